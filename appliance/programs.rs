@@ -1,5 +1,5 @@
-//! The command lines of the two programs that run on their own. They are here, and not with their `main`, so that the
-//! manual can be made from them.
+//! The command lines of `holdfastd` and `holdfast-target`. They are defined here, and not next to
+//! each `main`, so that the man pages can be generated from them.
 
 use crate::config::STATE_DEFAULT;
 use clap::{Args, Parser, Subcommand};
@@ -34,8 +34,9 @@ Exit codes:
 
 /// Run one member (node) of a Holdfast cluster.
 ///
-/// Holdfast is a high-availability IPsec/IKEv2 gateway and load balancer built on DPDK. The daemon runs in the
-/// foreground and is normally started by systemd. Use the `holdfast` command to monitor and configure the daemon.
+/// Holdfast is a high-availability IPsec/IKEv2 gateway and load balancer built on DPDK. The daemon
+/// runs in the foreground and is normally started by systemd. Use the `holdfast` command to monitor
+/// and configure the daemon.
 #[derive(Debug, Parser)]
 #[command(name = "holdfastd", version = env!("HOLDFAST_VERSION"), after_help = DAEMON_HELP)]
 pub struct DaemonArguments {
@@ -45,22 +46,22 @@ pub struct DaemonArguments {
     /// Allow a core dump if the daemon crashes. A core dump contains every key.
     #[arg(long)]
     pub core_dumps: bool,
-    /// Exit with this code after an error that a restart cannot fix, so that the service manager can stop restarting
-    /// the daemon. The packaged systemd unit uses 78.
+    /// Exit with this code after an error that a restart cannot fix, so that the service manager
+    /// can stop restarting the daemon. The packaged systemd unit uses 78.
     #[arg(long, value_name = "CODE", default_value_t = FAILURE)]
     pub final_code: u8,
 }
 
-/// The exit code of a program that could not go on, and may next time.
+/// The exit code for a failure that a restart may fix.
 pub const FAILURE: u8 = 1;
-/// The exit code where the file, or the command line, is wrong.
+/// The exit code for an invalid command line or configuration file.
 pub const USAGE: u8 = 2;
 
 /// Run the Holdfast agent on a target (backend server).
 ///
-/// The agent is optional. It learns from the cluster which member is the owner (the active node), sends the target's
-/// replies to that member, and reports the target's health and load. With `delivery = "gue"` it also accepts only
-/// GUE-encapsulated, authenticated packets.
+/// The agent is optional. It learns from the cluster which member is the owner (the active node),
+/// sends the target's replies to that member, and reports the target's health and load. With
+/// `delivery = "gue"` it also accepts only GUE-encapsulated, authenticated packets.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-target", version = env!("HOLDFAST_VERSION"), after_help = TARGET_HELP)]
 #[command(args_conflicts_with_subcommands = true, arg_required_else_help = true)]
@@ -87,13 +88,15 @@ pub enum TargetCommand {
     Status(TargetStatusArguments),
     /// Install a new certificate for this target, from the same CA or a new CA.
     ///
-    /// The command changes the files that the configuration names. Send SIGHUP to the running agent to load them.
+    /// The command changes the files that the configuration names. Send SIGHUP to the running agent
+    /// to load them.
     #[command(after_help = examples![
         "holdfast-target renew new-certificates --config /etc/holdfast-target/target.toml",
         "holdfast-target renew --conclude --config /etc/holdfast-target/target.toml",
     ])]
     Renew(TargetRenewArguments),
-    /// Remove the network settings that a crashed agent left behind, so that the host uses ARP again.
+    /// Remove the network settings that a crashed agent left behind, so that the host uses ARP
+    /// again.
     #[command(after_help = examples!["holdfast-target restore --config /etc/holdfast-target/target.toml"])]
     Restore {
         /// The configuration file that the agent was running with.
@@ -105,8 +108,8 @@ pub enum TargetCommand {
 /// Which certificate is taken over.
 #[derive(Debug, Args)]
 pub struct TargetRenewArguments {
-    /// The directory with the new ca.pem, target-NAME.pem and target-NAME.key. The previous CA stays trusted until you
-    /// run the command with --conclude.
+    /// The directory with the new ca.pem, target-NAME.pem and target-NAME.key. The previous CA
+    /// stays trusted until you run the command with --conclude.
     #[arg(value_name = "DIR", required_unless_present = "conclude")]
     pub folder: Option<PathBuf>,
     /// Remove the previous CA and certificate. Do this once every member has a new certificate.

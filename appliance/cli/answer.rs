@@ -1,4 +1,4 @@
-//! How a command ends.
+//! The result of a command: its output, error and exit code.
 
 use serde::Serialize;
 use std::fmt;
@@ -7,17 +7,17 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// All is well.
+    /// The command succeeded.
     Ok = 0,
-    /// It did not work.
+    /// The command failed.
     Failure = 1,
-    /// The command makes no sense.
+    /// The command line is invalid, or names something that does not exist.
     Usage = 2,
-    /// The cluster is not whole: it answered and says so, or it refused because of that.
+    /// The cluster or host is degraded, or the request was refused for that reason.
     Degraded = 3,
-    /// Only the owner can do this.
+    /// The command must be run on the owner.
     NotOwner = 4,
-    /// What was compared differs.
+    /// A comparison found differences.
     Different = 5,
 }
 
@@ -34,21 +34,21 @@ impl Exit {
     }
 }
 
-/// What a command found out.
+/// The output of a command.
 #[derive(Debug)]
 pub(super) struct Answer {
-    /// For people.
+    /// The human-readable output.
     pub(super) text: String,
-    /// For programs.
+    /// The output for `--json`.
     pub(super) json: String,
-    /// Remarks for people that are not part of the answer.
+    /// Remarks that are printed to standard error.
     pub(super) notes: Vec<String>,
-    /// How it ends.
+    /// The exit code.
     pub(super) exit: Exit,
 }
 
 impl Answer {
-    /// A good answer: `text` for people, `value` for programs.
+    /// Creates a successful answer that prints `text`, or `value` with `--json`.
     pub(super) fn new(text: String, value: &impl Serialize) -> Result<Self, Fault> {
         let json = serde_json::to_string_pretty(value).map_err(|error| Fault {
             exit: Exit::Failure,
@@ -58,19 +58,19 @@ impl Answer {
         Ok(Self { text, json, notes: Vec::new(), exit: Exit::Ok })
     }
 
-    /// Makes the text a note, where nothing may be added to what the output has.
+    /// Moves the text into a note, for commands whose standard output carries other data.
     pub(super) fn into_note(mut self) -> Self {
         self.notes.push(std::mem::take(&mut self.text));
         self
     }
 
-    /// Makes the command end with `exit`.
+    /// Sets the exit code.
     pub(super) fn ending(self, exit: Exit) -> Self {
         Self { exit, ..self }
     }
 }
 
-/// A fault that is shown like any answer.
+/// Converts an error into output that can be displayed like any other answer.
 impl From<Fault> for Answer {
     fn from(fault: Fault) -> Self {
         let (text, json) = (fault.to_string(), fault.json());
@@ -78,24 +78,24 @@ impl From<Fault> for Answer {
     }
 }
 
-/// Why a command came to nothing.
+/// The error of a failed command.
 #[derive(Debug)]
 pub(super) struct Fault {
-    /// How it ends.
+    /// The exit code.
     pub(super) exit: Exit,
-    /// What happened; one line, except for the list of a file's problems.
+    /// The error message. It is one line, unless it lists several problems.
     pub(super) message: String,
-    /// What to do about it; may be empty.
+    /// The suggested fix, which may be empty.
     pub(super) next_action: String,
 }
 
 impl Fault {
-    /// A plain failure.
+    /// Creates an error with the exit code [`Exit::Failure`].
     pub(super) fn failure(message: impl fmt::Display, next_action: impl Into<String>) -> Self {
         Self { exit: Exit::Failure, message: message.to_string(), next_action: next_action.into() }
     }
 
-    /// For programs.
+    /// Formats the error for `--json`.
     pub(super) fn json(&self) -> String {
         let (message, next_action) = (&self.message, &self.next_action);
         let error = serde_json::json!({

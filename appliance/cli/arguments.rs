@@ -35,14 +35,15 @@ Exit codes:
   4  The command must be run on the owner.
   5  `holdfast config diff` found differences.";
 
-/// Where a member's configuration is unless told.
+/// The default path of a member's configuration file.
 const CONFIG_DEFAULT: &str = "/etc/holdfast/holdfast.toml";
 
 /// Monitor and configure Holdfast, a high-availability IPsec/IKEv2 gateway and load balancer.
 ///
-/// A cluster consists of members (nodes). One member, the owner, holds the common address (the cluster VIP), terminates
-/// the tunnels and forwards their traffic to targets (backend servers). If the owner fails, a standby takes over.
-/// Most commands talk to the holdfastd daemon on this machine.
+/// A cluster consists of members (nodes). One member, the owner, holds the common address (the
+/// cluster VIP), terminates the tunnels and forwards their traffic to targets (backend servers). If
+/// the owner fails, a standby takes over. Most commands talk to the holdfastd daemon on this
+/// machine.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast", version = env!("HOLDFAST_VERSION"), after_help = EXIT_CODES)]
 #[command(help_template = super::help::template())]
@@ -64,11 +65,13 @@ pub struct Arguments {
 pub(super) enum Command {
     /// Show the cluster's health, its owner, and how to fix any problem.
     ///
-    /// The first word is OK, DEGRADED or FAILED, and the exit code is 3 unless it is OK. On a terminal the output is
-    /// shortened to one screen. Use --wide for complete lines, and --json for every problem.
+    /// The first word is OK, DEGRADED or FAILED, and the exit code is 3 unless it is OK. On a
+    /// terminal the output is shortened to one screen. Use --wide for complete lines, and --json
+    /// for every problem.
     ///
-    /// The epoch increases with every change of owner. The incarnation identifies one start of a member's daemon. The
-    /// leader and the term are those of Raft, the protocol that replicates the cluster's state.
+    /// The epoch increases with every change of owner. The incarnation identifies one start of a
+    /// member's daemon. The leader and the term are those of Raft, the protocol that replicates the
+    /// cluster's state.
     #[command(after_help = examples!["holdfast status", "holdfast status --json"])]
     Status,
     /// List, close or rekey security associations (IKE and Child SAs).
@@ -82,8 +85,8 @@ pub(super) enum Command {
     Flow(FlowCommand),
     /// Show which SA and target a flow would use, or why it is dropped.
     ///
-    /// The command looks the flow up in both directions and sends no packet. Run it on the owner. The exit code is 3
-    /// if packets would be dropped in either direction.
+    /// The command looks the flow up in both directions and sends no packet. Run it on the owner.
+    /// The exit code is 3 if packets would be dropped in either direction.
     #[command(after_help = examples![
         "holdfast explain tcp 10.77.0.5:40000 198.51.100.100:443",
         "holdfast explain udp 10.77.0.5:5000 198.51.100.100:53 --length 1480",
@@ -107,15 +110,17 @@ pub(super) enum Command {
     Cluster(ClusterCommand),
     /// Move the common address and all tunnels to another member.
     ///
-    /// A switchover is a planned change of owner, for example before maintenance. Tunnels stay up. Run this command on
-    /// the current owner. The earlier name of this command, `handover`, also works.
+    /// A switchover is a planned change of owner, for example before maintenance. Tunnels stay up.
+    /// Run this command on the current owner. The earlier name of this command, `handover`, also
+    /// works.
     #[command(name = "switchover", alias = "handover")]
     #[command(after_help = examples!["holdfast switchover", "holdfast switchover --to 2"])]
     Handover(HandoverArguments),
     /// Capture this member's packets as pcapng, with their drop reasons.
     ///
-    /// Packets are captured as they are on the wire: ESP on the outside port, and CLEARTEXT on the inside port. Only
-    /// you can read the new file, and it contains no keys. The drop reason of a packet is stored as its comment.
+    /// Packets are captured as they are on the wire: ESP on the outside port, and CLEARTEXT on the
+    /// inside port. Only you can read the new file, and it contains no keys. The drop reason of a
+    /// packet is stored as its comment.
     Capture(CaptureArguments),
     /// List peers that failed to connect or log in, with the reasons.
     ///
@@ -130,7 +135,8 @@ pub(super) enum Command {
     Log(LogCommand),
     /// Serve Prometheus metrics, health checks and a status page.
     ///
-    /// The exporter serves HTTP or HTTPS until it is interrupted. The systemd unit holdfast-exporter runs this command.
+    /// The exporter serves HTTP or HTTPS until it is interrupted. The systemd unit
+    /// holdfast-exporter runs this command.
     #[command(after_help = examples![
         "holdfast exporter",
         "holdfast exporter --listen 10.99.0.1:9179 --certificate tls.pem --key tls.key --token-file token",
@@ -138,15 +144,15 @@ pub(super) enum Command {
     Exporter(ExporterArguments),
     /// Run hook scripts when events occur on this member.
     ///
-    /// Each hook gets the event as one line of JSON on its standard input. The command runs until it is interrupted.
-    /// The systemd unit holdfast-hooks runs this command.
+    /// Each hook gets the event as one line of JSON on its standard input. The command runs until
+    /// it is interrupted. The systemd unit holdfast-hooks runs this command.
     #[command(after_help = examples!["holdfast hooks --dir /etc/holdfast/hooks.d --limit-s 60"])]
     Hooks(HooksArguments),
     /// Run the crash monitor, which speeds up failover after a crash.
     ///
-    /// The guardian watches the daemon on this machine. If the daemon dies, the guardian notifies the other members, so
-    /// that they need not wait for the ownership lease to expire. The command runs until it is interrupted. The systemd
-    /// unit holdfast-guardian runs this command.
+    /// The guardian watches the daemon on this machine. If the daemon dies, the guardian notifies
+    /// the other members, so that they need not wait for the ownership lease to expire. The command
+    /// runs until it is interrupted. The systemd unit holdfast-guardian runs this command.
     #[command(after_help = examples!["holdfast guardian --without-clone-detection silent"])]
     Guardian(GuardianArguments),
     /// Show how many packets were dropped, by reason.
@@ -156,7 +162,8 @@ pub(super) enum Command {
     DropReasons(DropReasonsArguments),
     /// Show the packet and byte counters of the data path.
     ///
-    /// The command reads the daemon's statistics file, so it also works when the daemon does not respond.
+    /// The command reads the daemon's statistics file, so it also works when the daemon does not
+    /// respond.
     #[command(after_help = examples!["holdfast counters", "holdfast counters --all --json"])]
     Counters(DropReasonsArguments),
     /// Check, show, apply, roll back or import the configuration.
@@ -164,7 +171,8 @@ pub(super) enum Command {
     Config(ConfigCommand),
     /// Check this host and its daemon for problems, and suggest fixes.
     ///
-    /// The command also works before the daemon's first start. The exit code is 3 if a check finds a fault.
+    /// The command also works before the daemon's first start. The exit code is 3 if a check finds
+    /// a fault.
     #[command(after_help = examples!["holdfast doctor", "holdfast doctor --config lab/m1/holdfast.toml"])]
     Doctor {
         /// This member's configuration file.
@@ -176,7 +184,8 @@ pub(super) enum Command {
     Top(TopArguments),
     /// Collect status, configuration and events for a bug report.
     ///
-    /// The report contains no keys or passwords, but it does contain the addresses and identities of peers.
+    /// The report contains no keys or passwords, but it does contain the addresses and identities
+    /// of peers.
     #[command(after_help = examples!["holdfast report report.json"])]
     Report(ReportArguments),
     /// Prepare this host's hugepages, NICs and kernel for DPDK.
@@ -187,8 +196,8 @@ pub(super) enum Command {
     System(SystemCommand),
     /// Run the status and recovery screen of an appliance.
     ///
-    /// The appliance runs this command on its display and serial port. The screen shows the member's status and lets
-    /// you change the management address.
+    /// The appliance runs this command on its display and serial port. The screen shows the
+    /// member's status and lets you change the management address.
     #[command(after_help = examples!["holdfast console"])]
     Console,
     /// Inspect the replicated SA records and the Raft log on disk.
@@ -211,7 +220,7 @@ pub(super) enum FlowCommand {
     List(View),
 }
 
-/// The question for connections, as far as the member chooses them.
+/// Builds the request for the flow list, with the row limit if the daemon can apply it.
 pub(super) fn flows_wanted(view: &View) -> RequestKind {
     let limit = view.limit_of_member();
     RequestKind::FlowList(FlowListRequest { limit, ..FlowListRequest::default() })
@@ -230,8 +239,9 @@ pub(super) enum LeaseCommand {
 pub(super) enum TargetCommand {
     /// List the targets with their state, health and number of flows.
     ///
-    /// OWNER ACK shows whether the target's holdfast-target agent has acknowledged the current owner. HEALTH shows
-    /// whether the target's services respond. A dash means that the value is not known.
+    /// OWNER ACK shows whether the target's holdfast-target agent has acknowledged the current
+    /// owner. HEALTH shows whether the target's services respond. A dash means that the value is
+    /// not known.
     #[command(after_help = examples!["holdfast target list", "holdfast target list --sort -flows --watch"])]
     List(View),
     /// Stop sending new flows to a target. Existing flows continue.
@@ -239,7 +249,8 @@ pub(super) enum TargetCommand {
     Drain {
         /// The target's name.
         name: String,
-        /// Move the remaining flows to other targets after this time, such as 90s, 5m or 1h. This resets TCP connections.
+        /// Move the remaining flows to other targets after this time, such as 90s, 5m or 1h. This
+        /// resets TCP connections.
         #[arg(long, value_name = "TIME", value_parser = super::settings::seconds)]
         deadline: Option<u32>,
     },
@@ -279,7 +290,8 @@ pub(super) enum TargetCommand {
 pub(super) struct CertificateArguments {
     /// The target's name, as in the members' configuration.
     pub(super) name: String,
-    /// The directory with the cluster's ca.pem and ca.key. The new files are written there, and no file is overwritten.
+    /// The directory with the cluster's ca.pem and ca.key. The new files are written there, and no
+    /// file is overwritten.
     #[arg(long, value_name = "DIR")]
     pub(super) dir: PathBuf,
     /// The cluster name to put in the certificates.
@@ -287,7 +299,7 @@ pub(super) struct CertificateArguments {
     pub(super) cluster: String,
 }
 
-/// What a command about targets is: a question to the member, or work on files.
+/// The action of a `target` subcommand: a request to the daemon, or an operation on local files.
 pub(super) enum TargetWork {
     List(View),
     Ask(RequestKind),
@@ -319,20 +331,23 @@ impl From<TargetCommand> for TargetWork {
 pub(super) enum ClusterCommand {
     /// Show the members, their health and the replication state, as seen by this member.
     ///
-    /// The exit code is 3 if a member is unreachable, or if the cluster has no owner or no Raft leader.
+    /// The exit code is 3 if a member is unreachable, or if the cluster has no owner or no Raft
+    /// leader.
     #[command(after_help = examples!["holdfast cluster status", "holdfast cluster status --watch"])]
     Status(View),
     /// Generate the configuration files, certificates and keys for a new cluster.
     ///
-    /// The new directory contains one subdirectory per member (copy it to /etc/holdfast on that member), `peers/` (one
-    /// subdirectory for each peer's administrator), `targets.sh` (run it on each target) and `authority/` (the
-    /// cluster's CA; store it safely). No file is overwritten. You can edit the files before you copy them, to set
-    /// options that this command does not offer.
+    /// The new directory contains one subdirectory per member (copy it to /etc/holdfast on that
+    /// member), `peers/` (one subdirectory for each peer's administrator), `targets.sh` (run it on
+    /// each target) and `authority/` (the cluster's CA; store it safely). No file is overwritten.
+    /// You can edit the files before you copy them, to set options that this command does not
+    /// offer.
     ///
-    /// For disaster recovery after all members are lost, use --from with a file written by `holdfast config export`.
-    /// The members and the CA are new. Connections, keys, targets and other settings are restored, so peers and targets
-    /// need no change, except that target agents need a new certificate. If a member of the previous cluster is still
-    /// running, two owners will answer for the common address.
+    /// For disaster recovery after all members are lost, use --from with a file written by
+    /// `holdfast config export`. The members and the CA are new. Connections, keys, targets and
+    /// other settings are restored, so peers and targets need no change, except that target agents
+    /// need a new certificate. If a member of the previous cluster is still running, two owners
+    /// will answer for the common address.
     New(super::new::NewArguments),
     /// Create the cluster's CA and a certificate for each member.
     #[command(after_help = examples![
@@ -353,7 +368,8 @@ pub(super) enum ClusterCommand {
     Renew(RenewArguments),
     /// Add a member to the running cluster.
     ///
-    /// First start holdfastd on the new member with `join = true` in `[cluster]`. Then run this command on the owner.
+    /// First start holdfastd on the new member with `join = true` in `[cluster]`. Then run this
+    /// command on the owner.
     #[command(after_help = examples!["holdfast cluster add 4=10.99.0.4:7000 --wait"])]
     Add(AddArguments),
     /// Remove a member from the cluster permanently.
@@ -370,8 +386,8 @@ pub(super) enum ClusterCommand {
     },
     /// Replace a member with a new member, for example after a disk failure.
     ///
-    /// First start holdfastd on the new member with a new ID and with `join = true` in `[cluster]`. Then run this
-    /// command on the owner.
+    /// First start holdfastd on the new member with a new ID and with `join = true` in `[cluster]`.
+    /// Then run this command on the owner.
     #[command(after_help = examples!["holdfast cluster replace 2 4=10.99.0.4:7000 --wait"])]
     Replace {
         /// The ID of the member to remove.
@@ -387,28 +403,32 @@ pub(super) enum ClusterCommand {
     Cancel,
     /// Finalize an upgrade and enable the new release's features.
     ///
-    /// This step is needed only with `finalize = "by hand"` in `[cluster]`. It raises the cluster's feature level, so
-    /// you cannot return to the previous release afterwards. Run this command on the owner.
+    /// This step is needed only with `finalize = "by hand"` in `[cluster]`. It raises the cluster's
+    /// feature level, so you cannot return to the previous release afterwards. Run this command on
+    /// the owner.
     #[command(after_help = examples!["holdfast cluster finalize"])]
     Finalize,
     /// Upgrade all members over SSH, one at a time (rolling upgrade).
     ///
-    /// Run this command on a machine outside the cluster that can log in to every member without a prompt. The owner is
-    /// upgraded last, after a switchover. The upgrade stops if the cluster cannot do without the next member, or if a
-    /// member does not become ready again.
+    /// Run this command on a machine outside the cluster that can log in to every member without a
+    /// prompt. The owner is upgraded last, after a switchover. The upgrade stops if the cluster
+    /// cannot do without the next member, or if a member does not become ready again.
     #[command(after_help = examples!["holdfast cluster upgrade holdfast_0.2.0_amd64.deb --at root@10.99.0.1"])]
     Upgrade(UpgradeArguments),
-    /// Force one stopped member to form a cluster alone after a permanent loss of quorum (DANGEROUS).
+    /// Force one stopped member to form a cluster alone after a permanent loss of quorum
+    /// (DANGEROUS).
     ///
-    /// Use this command only if a majority of the members is permanently lost. If those members are still running, the
-    /// common address will have two owners (split brain), and Holdfast cannot detect that. Disconnect or destroy the
-    /// other members first.
+    /// Use this command only if a majority of the members is permanently lost. If those members are
+    /// still running, the common address will have two owners (split brain), and Holdfast cannot
+    /// detect that. Disconnect or destroy the other members first.
     ///
-    /// The surviving member keeps everything in its Raft log except the SAs. All SAs are deleted, because the other
-    /// members may have used sequence numbers that the survivor does not know about, so peers must reconnect. The IDs
-    /// of the other members are retired, and a member that returns with such an ID is refused.
+    /// The surviving member keeps everything in its Raft log except the SAs. All SAs are deleted,
+    /// because the other members may have used sequence numbers that the survivor does not know
+    /// about, so peers must reconnect. The IDs of the other members are retired, and a member that
+    /// returns with such an ID is refused.
     ///
-    /// Afterwards, start holdfastd on the survivor and add members under new IDs with `holdfast cluster add`.
+    /// Afterwards, start holdfastd on the survivor and add members under new IDs with
+    /// `holdfast cluster add`.
     #[command(after_help = examples![
         "holdfast cluster force-quorum --config /etc/holdfast/holdfast.toml \\",
         "  --survivor 1 --i-know-the-others-are-dead",
@@ -431,7 +451,8 @@ pub(super) struct ForceArguments {
 
 #[derive(Debug, Args)]
 pub(super) struct MemberCertificateArguments {
-    /// The directory with the cluster's ca.pem and ca.key. The new files are written there, and no file is overwritten.
+    /// The directory with the cluster's ca.pem and ca.key. The new files are written there, and no
+    /// file is overwritten.
     #[arg(long, value_name = "DIR")]
     pub(super) dir: PathBuf,
     /// The new member's ID and its address for cluster traffic.
@@ -441,11 +462,12 @@ pub(super) struct MemberCertificateArguments {
 
 #[derive(Debug, Args)]
 pub(super) struct RenewArguments {
-    /// The directory with the new ca.pem, member-N.pem and member-N.key. The previous CA stays trusted until you run
-    /// the command with --conclude.
+    /// The directory with the new ca.pem, member-N.pem and member-N.key. The previous CA stays
+    /// trusted until you run the command with --conclude.
     #[arg(value_name = "DIR", required_unless_present = "conclude")]
     pub(super) folder: Option<PathBuf>,
-    /// Remove the previous CA and certificate. Do this once every member and target has a new certificate.
+    /// Remove the previous CA and certificate. Do this once every member and target has a new
+    /// certificate.
     #[arg(long, conflicts_with = "folder")]
     pub(super) conclude: bool,
     /// This member's configuration file, which names the certificate files to replace.
@@ -467,7 +489,8 @@ pub(super) struct AddArguments {
 }
 
 impl AddArguments {
-    /// The request, with who leaves at the same time.
+    /// Builds the request that adds this member and, if `remove` is set, removes that member in the
+    /// same change.
     pub(super) fn request(self, remove: Option<u64>) -> RequestKind {
         let NamedMember { id, address } = self.member;
         let add = NewMember { member: id, address: address.to_string(), witness: self.witness };
@@ -497,7 +520,7 @@ pub(super) struct InitArguments {
 
 const MEMBERS_MAX: u64 = crate::config::MEMBERS_MAX as u64;
 
-/// A member on the command line.
+/// A member given on the command line as `ID=ADDRESS:PORT`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NamedMember {
     pub(super) id: u64,
@@ -523,7 +546,8 @@ impl std::str::FromStr for NamedMember {
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct HandoverArguments {
-    /// The ID of the new owner. By default, the ready standby with the highest `preference` is chosen.
+    /// The ID of the new owner. By default, the ready standby with the highest `preference` is
+    /// chosen.
     #[arg(long, value_name = "ID")]
     to: Option<u64>,
 }
@@ -540,7 +564,8 @@ pub(super) struct DropReasonsArguments {
     /// Include counters that are zero.
     #[arg(long)]
     pub(super) all: bool,
-    /// Read the statistics file of the member with this configuration file, without contacting the daemon.
+    /// Read the statistics file of the member with this configuration file, without contacting the
+    /// daemon.
     #[arg(long, value_name = "FILE", conflicts_with = "segment")]
     pub(super) config: Option<PathBuf>,
     /// Read this statistics file (the socket's path plus `.stats`), without contacting the daemon.
@@ -552,8 +577,8 @@ pub(super) struct DropReasonsArguments {
 pub(super) enum ConfigCommand {
     /// Check a configuration file and report each problem with its line number.
     ///
-    /// The command needs no running daemon and changes nothing. The exit code is 1 if the file has an error, and 0 if
-    /// it has only warnings.
+    /// The command needs no running daemon and changes nothing. The exit code is 1 if the file has
+    /// an error, and 0 if it has only warnings.
     #[command(after_help = examples!["holdfast config check /etc/holdfast/holdfast.toml"])]
     Check {
         /// The configuration file to check.
@@ -563,9 +588,10 @@ pub(super) enum ConfigCommand {
     Shared(SharedCommand),
     /// Convert a strongSwan or libreswan configuration to Holdfast's format.
     ///
-    /// The command also reads included files, and the ipsec.secrets, strongswan.conf and certificates next to the file.
-    /// Comments above each section say how the section differs from the original. A connection that cannot work is
-    /// commented out, with the reason. The cluster is not changed. The exit code is 1 if no connection is usable.
+    /// The command also reads included files, and the ipsec.secrets, strongswan.conf and
+    /// certificates next to the file. Comments above each section say how the section differs from
+    /// the original. A connection that cannot work is commented out, with the reason. The cluster
+    /// is not changed. The exit code is 1 if no connection is usable.
     #[command(after_help = examples![
         "holdfast config import /etc/swanctl/swanctl.conf --output connections.toml",
         "holdfast config import /etc/ipsec.conf --local left --dialect libreswan",
@@ -577,7 +603,8 @@ pub(super) enum ConfigCommand {
 pub(super) enum HostCommand {
     /// Reserve hugepages and bind the configured NICs to DPDK.
     ///
-    /// Run this command as root before holdfastd starts. It changes nothing on a host that is already prepared.
+    /// Run this command as root before holdfastd starts. It changes nothing on a host that is
+    /// already prepared.
     #[command(after_help = examples!["holdfast host prepare --dry-run", "holdfast host prepare"])]
     Prepare {
         /// This member's configuration file.
@@ -625,10 +652,11 @@ impl StoreListArguments {
 pub(super) enum StoreCommand {
     /// List the replicated SA records that a standby needs for a failover.
     ///
-    /// Each IKE SA and each Child SA has a record, and a relation record links a Child SA to its IKE SA. A record is
-    /// `ready` if the current owner has written it, `inherited` if it is still from a previous owner, `pending` while
-    /// its SA is re-established, and `failed` if its SA was lost. Keys are never shown. The exit code is 3 if the
-    /// cluster is not ready for a failover or a record has failed.
+    /// Each IKE SA and each Child SA has a record, and a relation record links a Child SA to its
+    /// IKE SA. A record is `ready` if the current owner has written it, `inherited` if it is still
+    /// from a previous owner, `pending` while its SA is re-established, and `failed` if its SA was
+    /// lost. Keys are never shown. The exit code is 3 if the cluster is not ready for a failover or
+    /// a record has failed.
     #[command(after_help = examples!["holdfast store list", "holdfast store list --where readiness=failed"])]
     List(StoreListArguments),
     /// Check the Raft log of a stopped member for damage, without changing it.

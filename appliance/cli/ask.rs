@@ -1,4 +1,4 @@
-//! Questions to a member.
+//! Requests to a member's daemon over its control socket.
 
 use super::answer::{Answer, Exit, Fault};
 use super::lists::Picked;
@@ -14,19 +14,22 @@ use std::time::Duration;
 
 pub(super) const STATUS: RequestKind = RequestKind::Status(StatusRequest {});
 
-/// A member answers within milliseconds; one that needs longer than this is stuck.
+/// The timeout for queries. A daemon normally responds within milliseconds, so a slower daemon is
+/// stuck.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// An order waits for a majority, a handover for an election as well.
+/// The timeout for requests that change state. They wait for a quorum, and a switchover also waits
+/// for an election.
 const ORDER_MAX: Duration = Duration::from_secs(30);
 
-/// Asks the member behind `socket` and shows its answer.
+/// Sends a request to the daemon on `socket` and renders the response.
 pub(super) fn member(socket: &Path, kind: RequestKind, width: Width) -> Result<Answer, Fault> {
     let answer = call(socket, kind)?;
     let end = end(&answer);
     Ok(shown(answer, width)?.ending(end))
 }
 
-/// Asks for a list and shows what `pick` leaves of it. How the command ends, all of it decides.
+/// Requests a list and renders the rows that `pick` keeps. The exit code is based on the unfiltered
+/// list.
 pub(super) fn list(
     socket: &Path,
     kind: RequestKind,
@@ -74,7 +77,7 @@ fn shown(answer: ResponseKind, width: Width) -> Result<Answer, Fault> {
     }
 }
 
-/// How a command with this answer ends.
+/// Returns the exit code for a response.
 fn end(answer: &ResponseKind) -> Exit {
     let arrives = |journey: &Option<Journey>| {
         journey.as_ref().is_none_or(|journey| journey.drop_reason.is_empty())
@@ -89,7 +92,7 @@ fn end(answer: &ResponseKind) -> Exit {
     if well { Exit::Ok } else { Exit::Degraded }
 }
 
-/// Asks for the drop reasons.
+/// Fetches the drop counters from the daemon.
 pub(super) fn drop_reasons(socket: &Path) -> Result<DropReasons, Fault> {
     match call(socket, RequestKind::DropReasons(DropReasonsRequest {}))? {
         ResponseKind::DropReasons(reasons) => Ok(reasons),
@@ -97,7 +100,7 @@ pub(super) fn drop_reasons(socket: &Path) -> Result<DropReasons, Fault> {
     }
 }
 
-/// Whether one more failure could be survived.
+/// Returns whether the cluster has an owner and a leader, and all members are reachable.
 fn is_whole(cluster: &ClusterStatus) -> bool {
     let absent = i32::from(Role::Unreachable);
     cluster.owner.is_some()
@@ -112,12 +115,12 @@ pub(super) struct Member<'a> {
 }
 
 impl<'a> Member<'a> {
-    /// A member that answers at once.
+    /// Connects with the short timeout for queries.
     pub(super) fn connect(socket: &'a Path) -> Result<Self, Fault> {
         Self::with_patience(socket, ANSWER_MAX)
     }
 
-    /// A member that has others agree first.
+    /// Connects with the long timeout for requests that need a quorum.
     pub(super) fn for_order(socket: &'a Path) -> Result<Self, Fault> {
         Self::with_patience(socket, ORDER_MAX)
     }
@@ -127,7 +130,7 @@ impl<'a> Member<'a> {
         Ok(Self { client: client.map_err(|error| unreachable(error, socket))?, socket })
     }
 
-    /// Asks and waits for the answer; a refusal is a fault.
+    /// Sends a request and waits for the response. A refusal is returned as an error.
     pub(super) fn ask(&mut self, kind: RequestKind) -> Result<ResponseKind, Fault> {
         match self.client.call(kind).map_err(|error| unreachable(error, self.socket))? {
             ResponseKind::Failure(failure) => Err(refused(failure)),
@@ -136,7 +139,7 @@ impl<'a> Member<'a> {
     }
 }
 
-/// A whole answer, all its pages.
+/// Sends a request and returns the complete response, fetching all pages of a list.
 pub(super) fn call(socket: &Path, kind: RequestKind) -> Result<ResponseKind, Fault> {
     let order = matches!(
         kind,

@@ -1,4 +1,4 @@
-//! `holdfast client profile`: what the users of a client need to connect, as a file to hand out.
+//! `holdfast client profile`: generates a VPN profile to give to users.
 
 use super::answer::{Answer, Exit, Fault};
 use super::files::unsound;
@@ -19,7 +19,8 @@ use std::path::{Path, PathBuf};
 pub(super) enum ClientCommand {
     /// Generate a VPN profile for one connection and one kind of client.
     ///
-    /// The profile contains no password and no private key. See docs/clients.md for how to install it on each client.
+    /// The profile contains no password and no private key. See docs/clients.md for how to install
+    /// it on each client.
     #[command(after_help = examples![
         "holdfast client profile people --for apple --output people.mobileconfig",
         "holdfast client profile road --for strongswan --with-key --output road.conf",
@@ -34,18 +35,19 @@ pub(super) struct ProfileArguments {
     /// The kind of VPN client to generate the profile for.
     #[arg(long = "for", value_name = "CLIENT", value_enum)]
     client: Client,
-    /// The user name or peer identity to put in the profile. By default, the user enters it on the device.
+    /// The user name or peer identity to put in the profile. By default, the user enters it on the
+    /// device.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// The host name or address that the client connects to. The default is the name in the gateway's certificate, or
-    /// the common address.
+    /// The host name or address that the client connects to. The default is the name in the
+    /// gateway's certificate, or the common address.
     #[arg(long, value_name = "NAME")]
     server: Option<String>,
     /// Read this configuration file instead of querying the running daemon.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Write the profile to this new file instead of standard output. If the client needs the CA certificate as a
-    /// separate file, that file is written next to the profile.
+    /// Write the profile to this new file instead of standard output. If the client needs the CA
+    /// certificate as a separate file, that file is written next to the profile.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Include the pre-shared key in the profile. Only you can read the file.
@@ -53,7 +55,7 @@ pub(super) struct ProfileArguments {
     with_key: bool,
 }
 
-/// Writes a profile to the output or to a file.
+/// Writes a profile to standard output or to a file.
 pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault> {
     let ClientCommand::Profile(arguments) = command;
     let ProfileArguments { name, client, user, server, config, output, with_key } = arguments;
@@ -100,7 +102,8 @@ pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault
     Ok(answer)
 }
 
-/// Returns the faults that `config check` finds in a connection, such as that no peer can get it.
+/// Returns the faults that `config check` finds in a connection, for example that no peer can match
+/// it.
 fn faults_of(settings: &SettingMap, name: &str) -> Vec<String> {
     let subject = format!("connection {name:?}");
     let findings = config_of(settings).map(|config| config.warnings).unwrap_or_default();
@@ -109,9 +112,9 @@ fn faults_of(settings: &SettingMap, name: &str) -> Vec<String> {
     faults.map(|fault| format!("{}; {}", fault.what, fault.remedy)).collect()
 }
 
-/// What all members share, as one member's file says it.
+/// Reads the cluster-wide settings from a member's configuration file.
 fn of_file(file: &Path) -> Result<SettingMap, Fault> {
-    // That one names every problem.
+    // `Config::load` runs first because it reports every problem in the file.
     Config::load(file).map_err(|error| unsound(&error))?;
     let document = Document::load(file).map_err(|error| unsound(&error))?;
     Ok(document.settings().clone())
@@ -122,7 +125,8 @@ fn refused(unusable: Unusable) -> Fault {
     Fault { exit: Exit::Failure, message: clean(&what), next_action: clean(&remedy) }
 }
 
-/// Writes the profile, and the certificates of authorities beside it: both or none.
+/// Writes the profile and, if needed, the CA certificates next to it. On failure, neither file is
+/// kept.
 fn write(output: &Path, profile: &Profile, is_secret: bool) -> Result<Vec<PathBuf>, Fault> {
     let fault = |error| {
         Fault::failure(error, "choose another --output; existing files are never overwritten")

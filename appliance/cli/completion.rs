@@ -1,6 +1,7 @@
-//! What can follow on a command line: words of the program itself, and the names that the member knows.
+//! Shell completion for commands, options, and the names of targets, connections and users.
 //!
-//! The shell asks the program (`COMPLETE=bash holdfast`), so that both are always of one release.
+//! The shell calls the program itself (`COMPLETE=bash holdfast`), so completions always match the
+//! installed release.
 
 use super::Arguments;
 use clap::{Command, CommandFactory};
@@ -9,10 +10,11 @@ use holdfast_api::{Client, RequestKind, ResponseKind, SettingsRequest};
 use std::path::Path;
 use std::time::Duration;
 
-/// Whoever presses the tabulator does not wait longer for names than that.
+/// The timeout for fetching names from the daemon after the user presses Tab.
 const PATIENCE: Duration = Duration::from_millis(200);
 
-/// Arguments that are names: the commands, the argument, and the list of the shared configuration that has them.
+/// The arguments that complete to names: the subcommand path, the argument, and the list that holds
+/// the names.
 const NAMES: &[(&[&str], &str, List)] = &[
     (&["target", "drain"], "name", List::Target),
     (&["target", "undrain"], "name", List::Target),
@@ -28,7 +30,7 @@ const NAMES: &[(&[&str], &str, List)] = &[
     (&["user", "remove"], "name", List::User),
 ];
 
-/// A list of the shared configuration.
+/// A list of named entries in the cluster-wide configuration.
 #[derive(Debug, Clone, Copy)]
 enum List {
     Connection,
@@ -37,7 +39,7 @@ enum List {
 }
 
 impl List {
-    /// What the names of its entries begin with among the settings.
+    /// Returns the prefix of the setting names of this list's entries.
     const fn prefix(self) -> &'static str {
         match self {
             Self::Connection => "connection.",
@@ -46,7 +48,8 @@ impl List {
         }
     }
 
-    /// The names in it, as the member of the usual socket has them. Who may not ask gets none.
+    /// Fetches the names in this list from the default control socket. Returns no names on failure,
+    /// for example without permission.
     fn names(self) -> Vec<CompletionCandidate> {
         let ask = || {
             let mut member =
@@ -63,7 +66,7 @@ impl List {
     }
 }
 
-/// The command line with all that can be completed.
+/// Returns the command-line definition with dynamic completion of names.
 #[must_use]
 pub fn completed_command() -> Command {
     NAMES.iter().fold(Arguments::command(), |command, (path, argument, list)| {
@@ -85,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_that_is_completed_is_an_argument_of_its_command() {
+    fn name_completions_refer_to_existing_arguments() {
         let command = Arguments::command();
         for (path, argument, _) in NAMES {
             let find = |at: &Command, name: &&str| at.find_subcommand(name).cloned();

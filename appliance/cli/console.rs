@@ -1,7 +1,9 @@
-//! `holdfast console`: what an appliance shows on its screen and its serial line, where nobody logs in.
+//! `holdfast console`: the screen that an appliance shows on its display and serial port, without a
+//! login.
 //!
-//! What it is: how the member is, where the machine is reached, and a way to repair that. What it is not: a shell, or a
-//! way to keys and tunnels. Whoever stands before the machine could pull its plug as well.
+//! The console shows the member's status and the machine's addresses, and can change the management
+//! address. It offers no shell and no access to keys or tunnels. It needs no login because anyone
+//! with physical access could also unplug the machine.
 
 use super::answer::{Answer, Fault};
 use super::ask;
@@ -17,12 +19,13 @@ use std::process::Command;
 
 /// The size limit of a typed line, which is also that of a terminal.
 const LINE_BYTES_MAX: u64 = 4_096;
-/// A repaired address stands before all other files of the network, in the alphabet and so in force.
+/// The network file that `set` writes. Its name sorts first, so it takes precedence over the other
+/// network files.
 const FILE: &str = "/etc/holdfast/00-console.network";
-/// How old what is shown may be.
+/// The refresh interval of the screen.
 const REFRESH: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
 const STATUS_LINES: usize = 5;
-/// Takes the cursor to the first line of a terminal and removes what is there.
+/// The escape sequence that moves the cursor home and clears the screen.
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 const HELP: &str = "\
 To change the management address, type one of these commands:
@@ -31,7 +34,7 @@ To change the management address, type one of these commands:
   undo                                      return to the files in /etc/holdfast
 ";
 
-/// What somebody wants of the management network.
+/// A command typed at the console.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Wish {
     Set { network: String, interface: Option<String> },
@@ -87,12 +90,12 @@ impl Wish {
     }
 }
 
-/// Shows it until the line ends.
+/// Runs the console until its input is closed.
 pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Result<Answer, Fault> {
     let (mut shown, mut note) = (None, String::new());
     loop {
         let (member, addresses) = (member(socket), addresses());
-        // A serial line that somebody records gets what is new only.
+        // Redraw only after a change, so that a logged serial port is not flooded.
         let outline = Some((outline(&member), addresses.clone()));
         if outline != shown {
             let text = format!("{CLEAR}{member}\n\n{addresses}\n\n{HELP}{note}> ");
@@ -116,12 +119,12 @@ pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Result<Answer, Faul
     }
 }
 
-/// What is worth drawing again for: not that time goes by.
+/// Removes all digits, so that advancing times do not count as a change of the screen.
 fn outline(text: &str) -> String {
     text.chars().filter(|c| !c.is_ascii_digit()).collect()
 }
 
-/// How the member is: the head of its status, as the rest is for whoever logs in.
+/// Returns the first lines of `holdfast status`. The rest requires a login.
 fn member(socket: &Path) -> String {
     match ask::call(socket, ask::STATUS) {
         Ok(ResponseKind::Status(status)) => {
@@ -133,7 +136,7 @@ fn member(socket: &Path) -> String {
     }
 }
 
-/// Where the machine is reached.
+/// Returns the machine's global IP addresses, as listed by `ip`.
 fn addresses() -> String {
     let told = Command::new("ip").args(["-brief", "address", "show", "scope", "global"]).output();
     let told = told.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
@@ -157,7 +160,7 @@ fn carry_out(wish: &Wish) -> Result<String, String> {
             fs::write(FILE, text).map_err(|error| format!("Cannot write {FILE}: {error}"))?;
         }
     }
-    // The copy that networkd reads outlives the file.
+    // Also remove the copy that networkd reads, which would otherwise outlive `FILE`.
     let _none = fs::remove_file("/run/systemd/network/00-console.network");
     let restarted = Command::new("systemctl").args(["restart", "systemd-networkd"]).status();
     match restarted {
@@ -166,7 +169,8 @@ fn carry_out(wish: &Wish) -> Result<String, String> {
     }
 }
 
-/// The card that is meant where there is one: those of DPDK are the kernel's no more.
+/// Returns the name of the kernel's only NIC, or an error if there is none or several. NICs bound
+/// to DPDK are not listed.
 fn only_card(folder: &Path) -> Result<String, String> {
     let cards = fs::read_dir(folder)
         .map_err(|error| format!("Cannot read {}: {error}", folder.display()))?;
@@ -189,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_taken_only_as_a_whole() {
+    fn console_accepts_only_complete_and_valid_commands() {
         let set = |network: &str, interface: Option<&str>| {
             Ok(Wish::Set { network: network.to_owned(), interface: interface.map(str::to_owned) })
         };
@@ -217,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_card_needs_no_name() {
+    fn interface_name_is_optional_with_a_single_nic() {
         let folder = tempfile::tempdir().unwrap();
         let add = |name: &str| fs::create_dir_all(folder.path().join(name)).unwrap();
         add("lo");
@@ -229,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_alone_draws_nothing_anew() {
+    fn console_is_not_redrawn_when_only_times_change() {
         assert_eq!(outline("OK for 7.7 s"), outline("OK for 97.1 s"));
         assert_ne!(outline("OK for 7.7 s"), outline("FAILED for 7.7 s"));
     }

@@ -12,7 +12,8 @@ use toml::Table;
 
 /// Compares the CRLs that were in force `before` a change with those in force now.
 ///
-/// A reload and a rollback need this, because only the daemon knows their new configuration in advance.
+/// A reload and a rollback need this, because only the daemon knows their new configuration in
+/// advance.
 pub(super) fn warnings_since(socket: &Path, before: &SettingMap) -> Vec<String> {
     if crls(before).next().is_none() {
         return Vec::new();
@@ -25,7 +26,8 @@ pub(super) fn warnings_for(socket: &Path, wished: &SettingMap) -> Vec<String> {
     compare(socket, |in_force| warnings(in_force, wished))
 }
 
-/// Fetches the configuration for a comparison. A failure is only a warning, because it must not stop the change.
+/// Fetches the configuration for a comparison. A failure is only a warning, because it must not
+/// stop the change.
 fn compare(socket: &Path, with: impl FnOnce(&SettingMap) -> Vec<String>) -> Vec<String> {
     match fetch(socket, false) {
         Ok(in_force) => with(&as_map(&in_force)),
@@ -38,7 +40,8 @@ pub(super) fn cannot_compare(fault: &Fault) -> Vec<String> {
     vec![format!("warning: cannot compare the new CRLs with the previous CRLs: {}", fault.message)]
 }
 
-/// Returns a warning for each `[[authority]]` whose CRL `wished` removes or replaces by an older one.
+/// Returns a warning for each `[[authority]]` whose CRL `wished` removes or replaces by an older
+/// one.
 fn warnings(in_force: &SettingMap, wished: &SettingMap) -> Vec<String> {
     let texts: Vec<String> = crls(wished).map(|(_, _, text)| text).collect();
     let new = NewCrls::new(&texts);
@@ -74,7 +77,8 @@ fn crls(settings: &SettingMap) -> impl Iterator<Item = (&str, Table, String)> {
     })
 }
 
-/// Returns the hashes of the public keys in an entry's certificates, which identify its CAs under any name.
+/// Returns the hashes of the public keys in an entry's certificates, which identify its CAs under
+/// any name.
 fn ca_keys(entry: &Table) -> Vec<[u8; 20]> {
     let text = entry.get("certificate").and_then(toml::Value::as_str).unwrap_or_default();
     let pem = plain_pem(text.as_bytes(), Wanted::Certificates, None);

@@ -1,4 +1,4 @@
-//! `holdfast events` and `holdfast log level`: what happened, and how much of it the log tells.
+//! `holdfast events` and `holdfast log level`: show a member's events and change its log level.
 
 use super::answer::{Answer, Fault};
 use super::ask::{self, Member, misunderstood};
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-/// Between two questions of who follows: soon enough for people and for hooks.
+/// The polling interval of `--follow`.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
@@ -43,7 +43,7 @@ pub(super) struct LevelArguments {
     duration_s: u32,
 }
 
-/// Has the member's log tell more for a while.
+/// Changes the daemon's log level for a limited time.
 pub(super) fn set_level(
     socket: &Path,
     wish: LevelArguments,
@@ -53,7 +53,7 @@ pub(super) fn set_level(
     ask::member(socket, RequestKind::SetLogLevel(wish), width)
 }
 
-/// Shows what happened, and what happens.
+/// Prints past events and, with `--follow`, new events as they occur.
 pub(super) fn run(
     socket: &Path,
     wanted: &EventsArguments,
@@ -82,7 +82,7 @@ pub(super) fn run(
     }
 }
 
-/// One event in one line of JSON.
+/// Formats an event as one line of JSON.
 pub(super) fn object(event: &Event) -> String {
     serde_json::to_string(event).unwrap_or_default()
 }
@@ -92,7 +92,7 @@ fn line(event: &Event) -> String {
     format!("{moment}  {:5}  {:20}  {}\n", event.level, event.event, clean(&event.message))
 }
 
-/// Yields events in their order, each once, also over restarts of the daemon.
+/// A reader that returns each event once and in order, even across restarts of the daemon.
 pub(super) struct Follower<'a> {
     socket: &'a Path,
     member: Option<Member<'a>>,
@@ -101,19 +101,20 @@ pub(super) struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    /// Follows the member behind `socket`, which must answer now.
+    /// Connects to the daemon on `socket` to read events from `since_unix_ms` on. Fails if the
+    /// daemon is unreachable.
     pub(super) fn since(socket: &'a Path, since_unix_ms: u64) -> Result<Self, Fault> {
         let member = Some(Member::connect(socket)?);
         let cursor = EventCursor::since(since_unix_ms);
         Ok(Self { socket, member, cursor, page: Vec::new().into_iter() })
     }
 
-    /// The next event, if there is one already.
+    /// Returns the next event, or `None` if no new event has occurred yet.
     pub(super) fn next(&mut self) -> Result<Option<Event>, Fault> {
         if self.page.as_slice().is_empty() {
             self.page = match self.fetch()? {
                 Some(page) => page.events.into_iter(),
-                // Of a daemon that has started since, everything is new.
+                // The daemon has restarted, so all of its events are new.
                 None => self.fetch()?.unwrap_or_default().events.into_iter(),
             };
         }

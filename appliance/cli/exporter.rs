@@ -1,4 +1,5 @@
-//! `holdfast exporter`: figures for Prometheus, answers for load balancers, a page for people.
+//! `holdfast exporter`: serves Prometheus metrics, health checks for load balancers, and a status
+//! page.
 
 use super::answer::{Answer, Fault};
 use crate::exporter::{Door, DoorError, run as serve};
@@ -8,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
 pub(super) struct ExporterArguments {
-    /// The address to listen on. An address other than loopback requires --certificate and --token-file.
+    /// The address to listen on. An address other than loopback requires --certificate and
+    /// --token-file.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9179")]
     listen: SocketAddr,
     /// Serve HTTPS with this certificate (PEM), followed by any intermediate certificates.
@@ -17,21 +19,21 @@ pub(super) struct ExporterArguments {
     /// The private key of the TLS certificate (PEM).
     #[arg(long, value_name = "FILE", requires = "certificate")]
     key: Option<PathBuf>,
-    /// Require clients to send the token in this file (`Authorization: Bearer ...`). Without the token, /owner, /ready
-    /// and /live still return their HTTP status codes.
+    /// Require clients to send the token in this file (`Authorization: Bearer ...`). Without the
+    /// token, /owner, /ready and /live still return their HTTP status codes.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Also listen on this address for health checks from load balancers. It serves only the status codes of /owner,
-    /// /ready and /live, over plain HTTP and without a token.
+    /// Also listen on this address for health checks from load balancers. It serves only the status
+    /// codes of /owner, /ready and /live, over plain HTTP and without a token.
     #[arg(long, value_name = "ADDRESS:PORT")]
     probe_listen: Option<SocketAddr>,
-    /// Accept this name in the Host header, besides localhost and IP addresses, when there is neither TLS nor a token.
-    /// May be repeated.
+    /// Accept this name in the Host header, besides localhost and IP addresses, when there is
+    /// neither TLS nor a token. May be repeated.
     #[arg(long, value_name = "NAME")]
     allow_host: Vec<String>,
 }
 
-/// Serves until the process is ended.
+/// Runs the exporter until the process is terminated.
 pub(super) fn run(socket: &Path, wanted: &ExporterArguments) -> Result<Answer, Fault> {
     let pair = wanted.certificate.as_deref().zip(wanted.key.as_deref());
     let door = Door::new(wanted.listen, pair, wanted.token_file.as_deref(), &wanted.allow_host);

@@ -1,4 +1,4 @@
-//! Commands that work on files, without asking a member for more than it can give.
+//! Commands that work on local files: statistics, the configuration, the Raft log and certificates.
 
 use super::answer::{Answer, Exit, Fault};
 use super::arguments::{CertificateArguments, DropReasonsArguments, InitArguments};
@@ -16,7 +16,8 @@ use std::fmt::{Display, Write};
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Counts from the member or, when it does not answer or shall not be asked, from its segment.
+/// Shows the drop counters. They come from the daemon, or from its statistics file if the daemon
+/// does not respond or `--segment` or `--config` is given.
 pub(super) fn drop_reasons(
     socket: &Path,
     arguments: &DropReasonsArguments,
@@ -38,7 +39,8 @@ pub(super) fn drop_reasons(
     Ok(answer)
 }
 
-/// Everything the workers count but drops. Only the segment has it, which a busy daemon keeps up to date as well.
+/// Shows the workers' counters other than drops. They are only in the statistics file, which stays
+/// current even while the daemon is busy.
 pub(super) fn counters(
     socket: &Path,
     arguments: &DropReasonsArguments,
@@ -78,7 +80,7 @@ pub(super) fn counters(
         "counters": list,
     });
     let mut answer = Answer::new(text, &value)?;
-    // Zeros of a daemon that is gone would look like silence.
+    // Show the file's age, because counters left by a dead daemon would look like an idle daemon.
     answer.notes.push(origin(&path, &segment));
     Ok(answer)
 }
@@ -90,7 +92,7 @@ fn from_member(socket: &Path) -> Result<Counts, Fault> {
         Ok(reasons) => return Ok((reasons, None)),
         Err(fault) => fault,
     };
-    // The first reason is the one to repair; why the way out failed as well is of no interest.
+    // If the fallback also fails, report the daemon's error, which is the one to fix.
     let (reasons, note) =
         from_segment(&stats::path_beside(socket)).map_err(|_| Fault { ..fault })?;
     Ok((reasons, note))
@@ -131,7 +133,8 @@ fn unreadable(error: StatsError) -> Fault {
 /// The number of faults, and of warnings, that are printed as text. `--json` has the others.
 const FINDINGS_SHOWN: usize = 100;
 
-/// Reports every problem of a configuration, what may not be meant, and what could not be checked here.
+/// Reports a configuration file's errors and warnings, and the checks that could not be run on this
+/// machine.
 pub(super) fn check_config(path: &Path) -> Result<Answer, Fault> {
     let Checked { config, findings, unchecked } = match Config::check(path) {
         Ok(checked) => checked,
@@ -184,7 +187,8 @@ fn lines(path: &Path, said: &[impl Display]) -> String {
     render::clean_lines(&lines.collect::<String>())
 }
 
-/// What was found in a configuration, for programs; `warnings` is there when there are any.
+/// Builds the JSON result of `config check`. The `warnings` field is omitted if there are no
+/// warnings.
 fn verdict(path: &Path, problems: &[Problem], warnings: &[Problem]) -> serde_json::Value {
     let list = |all: &[Problem]| all.iter().map(problem_json).collect::<Vec<_>>();
     let mut value =
@@ -211,7 +215,7 @@ pub(super) fn unsound(error: &ConfigError) -> Fault {
     Fault::failure(error, next_action)
 }
 
-/// Reads the log of a member that does not run.
+/// Checks the Raft log of a stopped member.
 pub(super) fn check_store(folder: &Path) -> Result<Answer, Fault> {
     let checked = store::check(folder).map_err(|error| {
         Fault::failure(error, "check the path and make sure that holdfastd is stopped; if the log is damaged, replace the member with `holdfast cluster replace`")
@@ -246,7 +250,7 @@ pub(super) fn check_store(folder: &Path) -> Result<Answer, Fault> {
     Answer::new(text, &value)
 }
 
-/// Makes the authority and the members' certificates.
+/// Creates the cluster's CA and the members' certificates.
 pub(super) fn init_cluster(arguments: &InitArguments) -> Result<Answer, Fault> {
     let ids = members_of(arguments)?;
     let made = match &arguments.after {
@@ -282,7 +286,7 @@ pub(super) fn init_cluster(arguments: &InitArguments) -> Result<Answer, Fault> {
     Answer::new(text, &json!({ "members": ids, "files": files }))
 }
 
-/// Makes a target's certificate.
+/// Issues a target's certificate.
 pub(super) fn certify_target(arguments: &CertificateArguments) -> Result<Answer, Fault> {
     let CertificateArguments { name, dir, cluster } = arguments;
     let files = pki::issue_target(dir, cluster, name).map_err(|error| {

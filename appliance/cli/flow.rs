@@ -1,4 +1,5 @@
-//! A flow as people write it: `tcp 10.77.0.5:40000 198.51.100.100:443`.
+//! The parser for the flow argument of `holdfast explain`, such as
+//! `tcp 10.77.0.5:40000 198.51.100.100:443`.
 
 use super::answer::{Exit, Fault};
 use clap::Args;
@@ -8,18 +9,18 @@ use std::net::{IpAddr, SocketAddr};
 const FORM: &str =
     "write the flow like this: holdfast explain tcp 10.77.0.5:40000 198.51.100.100:443";
 
-/// The names of protocols that are written rather than numbered.
+/// The IP protocols that can be given by name.
 const PROTOCOLS: [(&str, u8); 7] =
     [("icmp", 1), ("tcp", 6), ("udp", 17), ("gre", 47), ("esp", 50), ("ah", 51), ("sctp", 132)];
 const TCP: u8 = 6;
 
-/// What people put between the ends of a flow.
+/// Words that may appear between the endpoints of a flow and are ignored.
 const FILLERS: [&str; 7] = ["->", "<->", "<>", ">", "to", "from", "and"];
 
 #[derive(Debug, Args)]
 pub(super) struct ExplainArguments {
-    /// The protocol (default tcp) and the flow's two endpoints in either order, each as `ADDRESS[:PORT]`. The second
-    /// endpoint defaults to the service address.
+    /// The protocol (default tcp) and the flow's two endpoints in either order, each as
+    /// `ADDRESS[:PORT]`. The second endpoint defaults to the service address.
     #[arg(value_name = "FLOW", required = true, num_args = 1..)]
     words: Vec<String>,
     /// Check a packet of this size, including its IP header, for example to find MTU problems.
@@ -28,7 +29,7 @@ pub(super) struct ExplainArguments {
 }
 
 impl ExplainArguments {
-    /// The question to the owner.
+    /// Parses the flow and builds the request for the owner.
     pub(super) fn request(&self) -> Result<RequestKind, Fault> {
         let flow = Flow::parse(&self.words.join(" ")).map_err(|message| Fault {
             exit: Exit::Usage,
@@ -107,7 +108,7 @@ fn end(word: &str) -> Result<End, String> {
     }
 }
 
-/// The number of a protocol, by its name or as it is.
+/// Parses an IP protocol given by name or number.
 pub(super) fn protocol(word: &str) -> Result<u8, String> {
     let name = word.to_ascii_lowercase();
     if let Some((_, number)) = PROTOCOLS.iter().find(|(known, _)| *known == name) {
@@ -122,7 +123,7 @@ pub(super) fn protocol(word: &str) -> Result<u8, String> {
     })
 }
 
-/// The name that was meant, if one is close enough.
+/// Returns the name most similar to a misspelled `word`, if any name is close enough.
 pub(super) fn closest<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let distance = |name: &&str| strsim::damerau_levenshtein(name, word);
     names.min_by_key(distance).filter(|name| distance(name) <= 1 + name.len() / 4)
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flow_is_read_as_people_and_their_tools_write_it() {
+    fn flow_is_parsed_in_all_common_notations() {
         let flow = Flow {
             protocol: 6,
             one: end_of("10.77.0.5:40000"),
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named() {
+    fn invalid_flow_gives_a_specific_error() {
         for (text, complaint) in [
             ("tpc 10.77.0.5", "\"tpc\" is neither a protocol nor an address; did you mean tcp?"),
             ("tcp", "the flow needs at least one IP address"),

@@ -9,13 +9,13 @@ use std::path::Path;
 
 #[derive(Debug, Args)]
 pub(super) struct GuardianArguments {
-    /// Choose whether to report crashes on a virtual machine where the guardian cannot detect that the machine was
-    /// cloned. The packaged systemd unit uses "silent".
+    /// Choose whether to report crashes on a virtual machine where the guardian cannot detect that
+    /// the machine was cloned. The packaged systemd unit uses "silent".
     #[arg(long, value_name = "ACTION", default_value = "report")]
     without_clone_detection: WithoutCloneDetection,
 }
 
-/// Watches until the process is ended.
+/// Monitors the daemon until this process is terminated.
 pub(super) fn run(socket: &Path, wanted: &GuardianArguments) -> Result<Answer, Fault> {
     let _last_lines = Log::start(&LogConfig { level: "info".to_owned(), format: LogFormat::Text });
     crate::guardian::run(socket, wanted.without_clone_detection).map_err(|error| {

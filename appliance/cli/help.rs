@@ -17,7 +17,8 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Services", &["exporter", "guardian", "hooks"]),
 ];
 
-/// Returns the template of the top-level help. clap itself can only list commands under one heading.
+/// Returns the template of the top-level help. clap itself can only list commands under one
+/// heading.
 pub(super) fn template() -> String {
     let all = Command::augment_subcommands(clap::Command::new("holdfast"));
     let names = GROUPS.iter().flat_map(|(_, names)| *names);
@@ -35,9 +36,11 @@ pub(super) fn template() -> String {
             Options:\n{options}{after-help}"
 }
 
-/// Returns the title and the lines of each section after a command's options, such as "Examples" and "Exit codes".
+/// Returns the title and the lines of each section after a command's options, such as "Examples"
+/// and "Exit codes".
 ///
-/// Empty lines separate the sections. Each section has a title that ends with a colon, and indented lines.
+/// Empty lines separate the sections. Each section has a title that ends with a colon, and indented
+/// lines.
 pub(super) fn sections(command: &clap::Command) -> Vec<(String, Vec<String>)> {
     let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let section = |text: &str| {

@@ -1,4 +1,4 @@
-//! Commands on the machine itself.
+//! `holdfast host` and `holdfast doctor`: prepare and check the local machine.
 
 use super::answer::{Answer, Exit, Fault};
 use super::ask;
@@ -13,7 +13,7 @@ use serde_json::json;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Makes the machine ready for the member of a configuration, or tells what that would take.
+/// Prepares this host for the member configured in `file`. With `dry_run`, only lists the steps.
 pub(super) fn prepare(file: &Path, dry_run: bool) -> Result<Answer, Fault> {
     let config = Config::load_own(file).map_err(|error| unsound(&error))?;
     let root = Path::new("/");
@@ -36,10 +36,12 @@ pub(super) fn prepare(file: &Path, dry_run: bool) -> Result<Answer, Fault> {
     Ok(if answer.notes.is_empty() { answer } else { answer.ending(Exit::Degraded) })
 }
 
-/// Tells what this machine lacks for its member, and what a running member says of itself.
+/// Checks this host against the member's configuration, and adds the problems that the running
+/// daemon reports.
 pub(super) fn doctor(socket: &Path, file: &Path) -> Result<Answer, Fault> {
     let config = Config::load_own(file).map_err(|error| unsound(&error))?;
-    // The checks need only the member's own sections, so a fault in the shared sections is one finding among others.
+    // The checks need only the member's own sections, so a fault in the shared sections is one
+    // finding among others.
     let mut findings = Vec::from_iter(Config::load(file).err().map(|error| Finding {
         check: "configuration",
         verdict: Verdict::Fault,
@@ -76,7 +78,7 @@ fn check_label(check: &str) -> &str {
     }
 }
 
-/// The problems that the member itself tells, such as a gateway that does not answer.
+/// Returns the problems that the daemon reports, such as a gateway that does not respond.
 fn of_member(socket: &Path) -> Vec<Finding> {
     let of = |problem: &Problem| Finding {
         check: "member",
@@ -123,7 +125,7 @@ fn refused(error: &HostError) -> Fault {
     Fault::failure(error, next_action)
 }
 
-/// Makes what the daemon needs for the groups of its sockets.
+/// Prepares the group ownership of the daemon's control sockets.
 pub(super) fn sockets(file: &Path) -> Result<Answer, Fault> {
     let config = Config::load_own(file).map_err(|error| unsound(&error))?;
     groups::prepare(&config.member).map_err(|error| {
@@ -132,7 +134,7 @@ pub(super) fn sockets(file: &Path) -> Result<Answer, Fault> {
     Answer::new(String::new(), &json!({ "file": file }))
 }
 
-/// What the kernel's command line should have for the member of a configuration.
+/// Returns the kernel boot parameters recommended for the member configured in `file`.
 pub(super) fn kernel_arguments(file: &Path) -> Result<Answer, Fault> {
     let config = Config::load_own(file).map_err(|error| unsound(&error))?;
     let arguments = host::kernel_arguments(&config, Path::new("/"));

@@ -1,4 +1,5 @@
-//! `holdfast config import`: connections of strongSwan and libreswan as sections of our configuration.
+//! `holdfast config import`: converts strongSwan and libreswan connections to Holdfast's
+//! configuration format.
 
 use super::answer::{Answer, Exit, Fault};
 use super::render::clean;
@@ -16,19 +17,21 @@ pub(super) struct ImportArguments {
     /// Write the result to this new file, which only you can read, instead of standard output.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Swap the local and remote sides, because the file is from a peer and not from the gateway being replaced.
+    /// Swap the local and remote sides, because the file is from a peer and not from the gateway
+    /// being replaced.
     #[arg(long)]
     from_peer: bool,
-    /// Choose which side of an ipsec.conf is the gateway, if the file is ambiguous: left, right, or an address or name
-    /// of the gateway. May be repeated.
+    /// Choose which side of an ipsec.conf is the gateway, if the file is ambiguous: left, right, or
+    /// an address or name of the gateway. May be repeated.
     #[arg(long, value_name = "SIDE|HOST")]
     local: Vec<String>,
-    /// Interpret an ipsec.conf as this program does. By default, the program is detected from the file's options.
+    /// Interpret an ipsec.conf as this program does. By default, the program is detected from the
+    /// file's options.
     #[arg(long, value_name = "PROGRAM")]
     dialect: Option<Dialect>,
 }
 
-/// Reads the file, and writes what came of it to the output or to a file.
+/// Converts the file and writes the result to standard output or to `--output`.
 pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
     let ImportArguments { file, output, from_peer, local, dialect } = arguments;
     let choices = Choices { from_peer: *from_peer, dialect: *dialect, local: local.clone() };
@@ -56,7 +59,7 @@ pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
     };
     let mut answer = Answer::new(text, &value)?;
     answer.notes = notes(&import, output.is_none());
-    // A file of which nothing can be used is no success, whatever was written about it.
+    // The command fails if no connection is usable, even though it produced output.
     Ok(if import.usable() == 0 { answer.ending(Exit::Failure) } else { answer })
 }
 
@@ -87,7 +90,7 @@ fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
     notes
 }
 
-/// Writes a new file for its owner's eyes, whole or not at all.
+/// Writes a new file that only its owner can read. The file is written completely or not at all.
 fn write(path: &Path, text: &str) -> Result<(), Fault> {
     write_private(path, text.as_bytes()).map_err(|error| {
         Fault::failure(error, "choose another --output; existing files are never overwritten")
@@ -127,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn the_result_goes_to_the_output_or_to_a_new_file_of_its_owner() {
+    fn import_writes_to_stdout_or_to_a_new_private_file() {
         let folder = tempfile::tempdir().unwrap();
         let place = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
         let (file, output) = (place("swanctl.conf"), place("new.toml"));
@@ -149,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_get_every_connection_with_what_is_in_its_way() {
+    fn import_json_lists_each_connection_with_the_reasons_it_is_unusable() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("swanctl.conf");
         fs::write(&file, FILE).unwrap();
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_can_be_used_is_a_failure() {
+    fn import_fails_if_no_connection_is_usable() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("swanctl.conf");
         fs::write(&file, "connections { b { children { b { } } } }").unwrap();

@@ -1,10 +1,11 @@
-//! `holdfast connection key`: a new pre-shared key, while peers still have the one before.
+//! `holdfast connection key`: rotates a pre-shared key while peers still use the previous key.
 //!
 //! ```text
-//!   key A  --psk-file B-->  key B, former key A  --forget-previous-->  key B
+//!   key A  --psk-file B-->  key B, previous key A  --forget-previous-->  key B
 //! ```
 //!
-//! Contract: of all keys only the new one is known here; digests stand for those that the connection has.
+//! This command sees only the new key. The connection's existing keys are represented by their
+//! digests.
 
 use super::answer::{Answer, Exit, Fault};
 use super::ask::misunderstood;
@@ -15,7 +16,7 @@ use clap::Args;
 use std::path::{Path, PathBuf};
 use toml::Table;
 
-/// What stands for the keys of a connection.
+/// The options that hold the digests of a connection's current and previous keys.
 const PRESENT: &str = "psk_digest";
 const FORMER: &str = "former_psk_digest";
 
@@ -33,7 +34,7 @@ pub(super) struct KeyArguments {
     trial: Trial,
 }
 
-/// Gives a connection a new key, or takes the former one from it.
+/// Sets a connection's new key, or removes its previous key.
 pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fault> {
     let KeyArguments { name, psk_file, forget_former, trial } = arguments;
     let key = psk_file.as_deref().map(read_key).transpose()?;
@@ -54,7 +55,8 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fau
     if *forget_former {
         return put(socket, ("connection", name), without_former(replaced), trial);
     }
-    // Who asks twice is not to lose the key that peers have.
+    // Running the command twice with the same key must not drop the previous key, which peers still
+    // use.
     if is_in_force(socket, ("connection", name), &replaced)? {
         return put(socket, ("connection", name), replaced, trial);
     }
@@ -66,7 +68,7 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fau
     Ok(answer)
 }
 
-/// The entry with this key in place of its present one.
+/// Returns the entry with its current key replaced by `key`.
 pub(super) fn with_key(mut entry: Table, key: &str) -> Table {
     entry.remove(PRESENT);
     entry.insert("psk_octets".to_owned(), key.into());
@@ -78,7 +80,8 @@ fn without_former(mut entry: Table) -> Table {
     entry
 }
 
-/// The entry with a new key beside the one it has.
+/// Returns the entry with `key` as its current key and the old key as its previous key. Fails if it
+/// already has a previous key.
 fn beside(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
     if entry.contains_key(FORMER) {
         let command = format!("holdfast connection key {} --forget-previous", shell_word(name));
@@ -101,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_before_stays_and_none_is_lost_unasked() {
+    fn psk_rotation_keeps_the_previous_key_and_refuses_to_overwrite_it() {
         let entry: Table = toml::from_str("name = \"road\"\npsk_digest = \"aa\"\n").unwrap();
         let changed = beside(entry, "road", "0102").unwrap();
         let expected = "former_psk_digest = \"aa\"\nname = \"road\"\npsk_octets = \"0102\"\n";

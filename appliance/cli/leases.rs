@@ -1,4 +1,4 @@
-//! `holdfast lease list`: which peer has which address of a pool.
+//! `holdfast lease list`: lists the leased pool addresses and their peers.
 
 use super::answer::{Answer, Fault};
 use super::ask::{call, misunderstood};
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
-/// One address, and who has it.
+/// A leased address and the peer that holds it.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub(super) struct LeaseRow {
     pub(super) address: String,
@@ -28,7 +28,8 @@ pub(super) fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, F
     Ok(picked.complete(answer))
 }
 
-/// Each address once: while an IKE SA is replaced both have it.
+/// Returns one row per address. While an IKE SA is being replaced, both the old and the new SA hold
+/// the address.
 fn rows(sas: &SaList) -> Vec<LeaseRow> {
     let leased = sas.ike_sas.iter().flat_map(|sa| {
         sa.lease.iter().map(move |address| {
@@ -38,7 +39,7 @@ fn rows(sas: &SaList) -> Vec<LeaseRow> {
                 peer: sa.peer.clone(),
                 connection: sa.connection.clone(),
             };
-            // By number: as texts 10.9.0.10 would come before 10.9.0.2.
+            // Sort numerically. As strings, 10.9.0.10 would come before 10.9.0.2.
             ((address.parse::<IpAddr>().ok(), address.clone()), row)
         })
     });
@@ -51,7 +52,7 @@ mod tests {
     use holdfast_api::IkeSa;
 
     #[test]
-    fn each_address_is_listed_once_in_the_order_of_numbers() {
+    fn leases_are_deduplicated_and_sorted_numerically() {
         let with = |address: &str| IkeSa { lease: vec![address.to_owned()], ..IkeSa::default() };
         let ike_sas = ["10.9.0.10", "10.9.0.2", "10.9.0.10"].map(with).to_vec();
         let list = SaList { ike_sas, ..SaList::default() };

@@ -1,7 +1,7 @@
-//! What of a list is shown: which rows, in which order, how many, and how often.
+//! The options that all list commands share: `--where`, `--sort`, `--limit` and `--watch`.
 //!
-//! All of that happens here, on what the member answers, so every list can do the same. Columns have the names that
-//! `--json` gives them.
+//! Filtering and sorting are applied to the daemon's response, so they work the same for every
+//! list. Columns are named as in the `--json` output.
 
 use super::answer::{Answer, Fault};
 use super::ask;
@@ -19,7 +19,7 @@ use std::str::FromStr;
 use std::thread;
 use std::time::Duration;
 
-/// Takes the cursor to the first line of a terminal and removes what is there.
+/// The escape sequence that moves the cursor home and clears the screen.
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 
 /// Column names as the tables print them, each with its field name in JSON.
@@ -33,8 +33,8 @@ const COLUMN_ALIASES: [(&str, &str); 4] = [
 /// How a list is shown.
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct View {
-    /// Show only rows with this value in a column. COLUMN is a field name from the --json output, and `*` in VALUE is a wildcard. May
-    /// be repeated.
+    /// Show only rows with this value in a column. COLUMN is a field name from the --json output,
+    /// and `*` in VALUE is a wildcard. May be repeated.
     #[arg(long = "where", value_name = "COLUMN=VALUE")]
     conditions: Vec<Condition>,
     /// Sort by this column. Put `-` before the name for descending order.
@@ -49,7 +49,7 @@ pub(super) struct View {
     watch: Option<u64>,
 }
 
-/// What a column is to have.
+/// A `--where COLUMN=VALUE` filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Condition {
     column: String,
@@ -74,17 +74,17 @@ impl Condition {
     }
 }
 
-/// What was left of a list.
+/// The messages that result from filtering a list.
 #[derive(Debug, Default)]
 pub(super) struct Picked {
-    /// Stands in place of a list that has no row left.
+    /// The text to show instead of the list if the filter matched no row.
     pub(super) nothing: Option<String>,
-    /// For people.
+    /// Remarks for standard error.
     notes: Vec<String>,
 }
 
 impl Picked {
-    /// Completes the answer that shows it.
+    /// Adds these messages to the rendered list.
     pub(super) fn complete(self, mut answer: Answer) -> Answer {
         if let Some(nothing) = self.nothing {
             answer.text = nothing;
@@ -95,7 +95,8 @@ impl Picked {
 }
 
 impl View {
-    /// The limit the member can see to; 0 for none. Where rows are chosen or put in order, all of them are wanted.
+    /// Returns the row limit to send to the daemon, or 0 for no limit. Filtering and sorting need
+    /// all rows.
     pub(super) fn limit_of_member(&self) -> u64 {
         self.limit.filter(|_| self.is_plain()).unwrap_or(0)
     }
@@ -108,7 +109,7 @@ impl View {
         self.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
     }
 
-    /// Leaves of an answer what is wanted.
+    /// Filters, sorts and limits the list in a response.
     pub(super) fn pick(&self, answer: &mut ResponseKind) -> Picked {
         match answer {
             ResponseKind::SaList(list) => self.pick_sas(list),
@@ -116,7 +117,7 @@ impl View {
                 let known = list.flows_total.filter(|_| self.is_plain());
                 let (fitting, mut picked) = self.choose(&mut list.flows, "flow");
                 let total = known.unwrap_or(0).max(fitting as u64);
-                // A member of an earlier release does not say how many more there are.
+                // A daemon of an earlier release does not report the total number of flows.
                 if known.is_some() || !self.is_plain() {
                     list.flows_total = Some(total);
                 } else if list.truncated && list.silent_workers.is_empty() {
@@ -132,21 +133,22 @@ impl View {
             ResponseKind::TargetList(list) => self.pick_rows(&mut list.targets, "target"),
             ResponseKind::Refusals(list) => self.pick_rows(&mut list.refusals, "refused peer"),
             ResponseKind::ClusterStatus(cluster) => {
-                // The sheet has more than its members.
+                // `cluster status` shows more than the member table, so keep its text even if no
+                // row matches.
                 Picked { nothing: None, ..self.pick_rows(&mut cluster.members, "member") }
             }
             _ => Picked::default(),
         }
     }
 
-    /// Leaves the rows that are wanted, in their order.
+    /// Filters, sorts and limits `rows`, with a note if the limit removed rows.
     pub(super) fn pick_rows<T: Serialize>(&self, rows: &mut Vec<T>, noun: &str) -> Picked {
         let (fitting, mut picked) = self.choose(rows, noun);
         picked.notes.extend(cut(rows.len(), fitting as u64, noun));
         picked
     }
 
-    /// Leaves the rows that are wanted, in their order; tells how many fit, with those beyond the limit.
+    /// Filters, sorts and limits `rows`. Also returns the number of matching rows before the limit.
     fn choose<T: Serialize>(&self, rows: &mut Vec<T>, noun: &str) -> (usize, Picked) {
         let (all, listed) = (rows.len(), &rows[..]);
         let notes = self.unknown_columns(&columns(listed), |column| has(listed, column));
@@ -157,7 +159,8 @@ impl View {
         (fitting, Picked { nothing: nothing(all, fitting, noun), notes })
     }
 
-    /// IKE SAs and Child SAs go together: one is shown when both are as wanted, as far as each has the columns.
+    /// Filters IKE SAs and their Child SAs together. Each condition applies to the SA types that
+    /// have its column, and an SA is shown only if its parent or child also matches.
     fn pick_sas(&self, list: &mut SaList) -> Picked {
         let mut picked = Picked::default();
         if !self.is_plain() {
@@ -186,7 +189,7 @@ impl View {
     }
 
     fn pick_records(&self, list: &mut StoreList) -> Picked {
-        // A relation is a record for itself.
+        // Each Child SA has a second record, for its relation to the IKE SA.
         let mut total = list.ike_sas.saturating_add(list.child_sas.saturating_mul(2));
         let mut picked = Picked::default();
         if !self.is_plain() {
@@ -212,7 +215,7 @@ impl View {
         let descending = column.strip_prefix('-');
         let name = column_name(descending.unwrap_or(column));
         let key = |row: &T| value_of(&row_of(row), &name).map_or(Key::Nothing, Key::of);
-        // Turned round twice, so that equal ones stay as they are.
+        // Reverse before and after the stable sort, so that equal rows keep their order.
         if descending.is_some() {
             rows.reverse();
         }
@@ -222,7 +225,7 @@ impl View {
         }
     }
 
-    /// What is said of columns that no row has.
+    /// Returns a note for each column in `--where` or `--sort` that no row has.
     fn unknown_columns(&self, known: &[String], has: impl Fn(&str) -> bool) -> Vec<String> {
         let sorted = self.sort.as_deref().map(|name| column_name(name.trim_start_matches('-')));
         let named = self.conditions.iter().map(|it| it.column.clone()).chain(sorted);
@@ -232,7 +235,7 @@ impl View {
         unknown.map(|name| format!("unknown column {name:?}; the columns are {known}")).collect()
     }
 
-    /// Shows an answer once, or anew again and again.
+    /// Runs `ask` once, or repeatedly with `--watch`.
     pub(super) fn show(
         &self,
         screen: &mut Screen<'_>,
@@ -245,7 +248,7 @@ impl View {
     }
 }
 
-/// Asks for a list and shows what is wanted of it.
+/// Requests a list and shows it with the options in `view`.
 pub(super) fn show(
     (socket, kind): (&Path, &RequestKind),
     (view, width): (&View, Width),
@@ -254,7 +257,7 @@ pub(super) fn show(
     view.show(screen, || ask::list(socket, kind.clone(), width, |answer| view.pick(answer)))
 }
 
-/// Where answers go that are shown more than once.
+/// The output streams of commands that print more than once.
 pub(super) struct Screen<'a> {
     pub(super) out: &'a mut dyn Write,
     pub(super) complaints: &'a mut dyn Write,
@@ -276,8 +279,8 @@ impl Screen<'_> {
     }
 }
 
-/// Shows answer after answer until nobody reads them. What goes wrong after the first one is shown too: a member may be
-/// on its way back.
+/// Redraws the result of `ask` until the output is closed. Errors after the first call are
+/// displayed and do not end the loop, because the daemon may be restarting.
 pub(super) fn repeat(
     pause: Duration,
     screen: &mut Screen<'_>,
@@ -291,7 +294,8 @@ pub(super) fn repeat(
     Ok(Answer { text: String::new(), json: String::new(), notes: Vec::new(), ..answer })
 }
 
-/// Child SAs go with their IKE SA, and where one is `needed`, IKE SAs with a Child SA that is left.
+/// Removes Child SAs whose IKE SA is not in the list. If `needed` is set, also removes IKE SAs that
+/// have no Child SA left.
 pub(super) fn relate(list: &mut SaList, needed: bool) {
     let ike_sas = list.ike_sas.iter().flat_map(|sa| [sa.initiator_spi, sa.responder_spi]);
     let ike_sas: BTreeSet<u64> = ike_sas.collect();
@@ -305,7 +309,8 @@ pub(super) fn relate(list: &mut SaList, needed: bool) {
         (list.ike_sas.len() as u64, list.child_sas.len() as u64);
 }
 
-/// Only the owner knows where the peer of an IKE SA is; the others know it of Child SAs.
+/// Fills in missing peer addresses of IKE SAs from their Child SAs. Only the owner knows the peer
+/// address of an IKE SA.
 pub(super) fn add_peers(list: &mut SaList) {
     let peers = list.child_sas.iter().map(|child| (child.ike_spi, &child.peer));
     let peers: BTreeMap<u64, &String> = peers.collect();
@@ -316,12 +321,12 @@ pub(super) fn add_peers(list: &mut SaList) {
     }
 }
 
-/// What is said when rows there are, and none is wanted.
+/// Returns the message for a non-empty list in which no row matches the filter.
 pub(super) fn nothing(all: usize, fitting: usize, noun: &str) -> Option<String> {
     (all > 0 && fitting == 0).then(|| format!("No {noun} matches the filter ({all} in total)."))
 }
 
-/// What is said of a list that is cut at its limit.
+/// Returns the note for a list that `--limit` has truncated.
 fn cut(shown: usize, total: u64, noun: &str) -> Option<String> {
     let is_cut = total > shown as u64;
     is_cut.then(|| {
@@ -346,7 +351,7 @@ fn has<T: Serialize>(rows: &[T], column: &str) -> bool {
     rows.iter().any(|row| value_of(&row_of(row), column).is_some())
 }
 
-/// The columns of the first row; others may have more.
+/// Returns the column names of the first row. Other rows may have more columns.
 fn columns<T: Serialize>(rows: &[T]) -> Vec<String> {
     let Some(Value::Object(row)) = rows.first().map(row_of) else { return Vec::new() };
     let names = row.into_iter().flat_map(|(name, value)| match value {
@@ -356,20 +361,22 @@ fn columns<T: Serialize>(rows: &[T]) -> Vec<String> {
     names.collect()
 }
 
-/// As people write it: in capitals, or with a minus in place of the underscore.
+/// Converts a column name as typed (in any case, with hyphens, or as an alias) to its JSON field
+/// name.
 fn column_name(text: &str) -> String {
     let name = text.trim().to_lowercase().replace('-', "_");
     let alias = COLUMN_ALIASES.iter().find(|(alias, _)| *alias == name);
     alias.map_or(name, |(_, field)| (*field).to_owned())
 }
 
-/// What a row has in a column, which may be one of a group.
+/// Returns a row's value in `column`, which may be a field of a nested object.
 fn value_of<'r>(row: &'r Value, column: &str) -> Option<&'r Value> {
     let mut groups = row.as_object()?.values().filter(|value| value.is_object());
     row.get(column).or_else(|| groups.find_map(|group| group.get(column)))
 }
 
-/// Whether a value is as wanted, which is in small letters. An address is, with its port or without.
+/// Returns whether `value` matches the lowercase pattern `wanted`. A socket address matches with or
+/// without its port.
 fn fits(value: &Value, wanted: &str) -> bool {
     match value {
         Value::Null => wanted.is_empty(),
@@ -385,7 +392,7 @@ fn fits(value: &Value, wanted: &str) -> bool {
     }
 }
 
-/// Whether a text is as a pattern says, in which `*` stands for anything.
+/// Returns whether `text` matches `pattern`, in which `*` matches any sequence of characters.
 fn is_like(text: &str, pattern: &str) -> bool {
     let mut parts = pattern.split('*');
     let Some(mut rest) = parts.next().and_then(|first| text.strip_prefix(first)) else {
@@ -399,7 +406,7 @@ fn is_like(text: &str, pattern: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// By what rows are put in order.
+/// The sort key of a row.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     Nothing,
@@ -433,7 +440,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn values_fit_as_people_write_them() {
+    fn where_matches_wildcards_addresses_and_ignores_case() {
         for (value, wanted, expected) in [
             (json!("Road"), "road", true),
             (json!("road"), "roa", false),
@@ -452,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_put_in_the_order_of_numbers_addresses_and_names() {
+    fn sort_orders_numbers_and_addresses_numerically() {
         let sorted = |column: &str, rows: [Value; 3]| {
             let view = View { sort: Some(column.to_owned()), ..View::default() };
             let mut rows = rows.to_vec();
@@ -473,7 +480,7 @@ mod tests {
         assert_eq!(sorted("octets_in", addresses), [3, 2, 1]);
     }
 
-    /// A pipe whose reader goes after some frames.
+    /// A mock pipe whose reader closes it after `frames` flushes.
     struct Reader {
         frames: usize,
         read: Vec<u8>,
@@ -492,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watched_list_is_shown_until_nobody_reads_it_also_while_its_member_is_away() {
+    fn watch_survives_daemon_errors_and_ends_when_the_output_closes() {
         let mut out = Reader { frames: 3, read: Vec::new() };
         let mut complaints = Vec::new();
         let mut screen =

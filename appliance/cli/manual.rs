@@ -1,4 +1,5 @@
-//! The manual's pages of the programs, from what they say of themselves: `holdfast manual FOLDER`, as packages ship them.
+//! `holdfast manual DIR`: generates the man pages that the packages ship from the programs' help
+//! text.
 
 use super::Arguments;
 use super::answer::{Answer, Fault};
@@ -11,12 +12,12 @@ use std::io::Write;
 use std::path::Path;
 use std::{fs, io};
 
-/// Programs that people call.
+/// The man section for user commands.
 const COMMANDS: &str = "1";
-/// Programs that the system runs.
+/// The man section for daemons.
 const DAEMONS: &str = "8";
 
-/// Writes a page for each program and each of its commands into a folder.
+/// Writes a man page for each program and each of its subcommands to `folder`.
 pub(super) fn write(folder: &Path) -> Result<Answer, Fault> {
     pages(folder).map_err(|error| {
         let what = format_args!("cannot write to {}: {error}", folder.display());
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_program_and_command_has_its_page() {
+    fn each_program_and_subcommand_has_a_man_page() {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path()).unwrap();
         for (page, word) in [

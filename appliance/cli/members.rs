@@ -1,4 +1,5 @@
-//! Certificates of new members, and the override after the loss of a quorum.
+//! Commands that issue and rotate member certificates, and that force a quorum after a majority is
+//! lost.
 
 use super::answer::{Answer, Exit, Fault};
 use super::arguments::{ForceArguments, MemberCertificateArguments, RenewArguments};
@@ -12,7 +13,7 @@ use std::fmt::Write;
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Makes one more member's certificate.
+/// Issues a certificate for a new member.
 pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Result<Answer, Fault> {
     let (id, address) = (arguments.member.id, arguments.member.address);
     let files = pki::issue(&arguments.dir, id).map_err(|error| {
@@ -47,7 +48,7 @@ pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Result<Answ
     Answer::new(text, &json!({ "member": id, "files": files }))
 }
 
-/// Has a member prove itself with another certificate, while it runs.
+/// Installs a new certificate on the running member or, with `--conclude`, removes the previous CA.
 pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer, Fault> {
     let config = Config::load_own(&arguments.config).map_err(|error| {
         Fault::failure(error, "give this member's configuration file with --config")
@@ -78,7 +79,8 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
     Answer::new(text, &json!({ "member": config.member.id, "changed": is_new }))
 }
 
-/// Nobody may be left out for showing a certificate of an authority that is believed no more.
+/// Checks that all members are connected and that no member or target still uses the previous CA.
+/// Removing that CA would lock them out.
 fn everybody_has_new_ones(socket: &Path) -> Result<(), Fault> {
     let answer = ask::call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?;
     let ResponseKind::ClusterStatus(status) = answer else { return Err(misunderstood()) };
@@ -100,7 +102,7 @@ fn everybody_has_new_ones(socket: &Path) -> Result<(), Fault> {
     })
 }
 
-/// Makes a stopped survivor the whole cluster.
+/// Makes a stopped surviving member the only member of the cluster.
 pub(super) fn force_quorum(arguments: &ForceArguments) -> Result<Answer, Fault> {
     let config = Config::load_own(&arguments.config).map_err(|error| {
         Fault::failure(error, "fix the file, then verify it with `holdfast config check`")

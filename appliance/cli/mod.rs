@@ -1,24 +1,26 @@
-//! The operator's tool: `holdfast`.
+//! `holdfast`, the operator's command-line tool.
 //!
-//! What it is: one question to one member (or one look at a file), shown as text for people or as
-//! JSON for programs; a long list is asked for page by page. What it is not: it decides nothing and keeps nothing; every judgement about
-//! the cluster is the member's.
+//! A typical command sends one request to one member, or reads a file, and prints the result as
+//! text or JSON. Long lists are fetched in pages. The tool keeps no state, and it leaves decisions
+//! about the cluster to the daemon.
 //!
 //! ```text
-//!   words --clap--> Arguments --> ask a member (Unix socket) --> Answer | Fault
-//!                             --> read a file (segment, config, log)      |
-//!                                          text or JSON, notes, exit code <
+//!   argv --clap--> Arguments --> query the daemon (Unix socket) --> Answer | Fault
+//!                            --> read a file (statistics, config, log)     |
+//!                                           text or JSON, notes, exit code <
 //! ```
 //!
-//! Contract:
-//! * exit codes: 0 all is well, 1 it did not work, 2 usage, 3 it worked and the cluster is
-//!   degraded, 4 only the owner can answer this, 5 what was compared differs ([`Exit`]);
-//! * with `--json` the standard output is exactly one JSON value with stable `snake_case` names,
-//!   also when something fails: `{"error": {"kind", "message", "next_action"}}`; with `--watch` one each time;
-//! * every failure says what to do about it;
-//! * text from elsewhere (identities, names) cannot steer the terminal;
-//! * keys are in the answers of `config export` and `config import` alone, and in the files of `client profile
-//!   --with-key`; certificates' keys go to files only.
+//! Guarantees:
+//! * The exit codes are 0 for success, 1 for failure, 2 for a usage error, 3 for a degraded
+//!   cluster, 4 if the command must be run on the owner, and 5 if a comparison found differences
+//!   ([`Exit`]).
+//! * With `--json`, standard output is exactly one JSON value with stable `snake_case` names, or
+//!   one value per refresh with `--watch`. An error is printed as
+//!   `{"error": {"kind", "message", "next_action"}}`.
+//! * Every error suggests a fix.
+//! * Untrusted text, such as identities and names, cannot inject terminal escape sequences.
+//! * Secret keys appear only in the output of `config export` and `config import`, and in the files
+//!   of `client profile --with-key`. The private keys of certificates are written only to files.
 
 mod answer;
 mod arguments;
@@ -77,7 +79,8 @@ use render::TERMINAL_COLUMNS;
 use std::ffi::OsString;
 use std::io::Write;
 
-/// Runs one command line, the program's name first, for a terminal of the usual width, and tells how it ended.
+/// Runs a command line, which starts with the program name, for an 80-column terminal. Returns the
+/// exit code.
 pub fn run<W>(
     words: impl IntoIterator<Item = W>,
     out: &mut dyn Write,
@@ -89,10 +92,10 @@ where
     run_within(Width::Terminal(TERMINAL_COLUMNS), words, out, complaints)
 }
 
-/// Runs one command line, the program's name first, whose text is to be so wide unless it says
-/// `--wide`, and tells how it ended.
+/// Runs a command line, which starts with the program name, and returns the exit code. Text is
+/// limited to `width` unless `--wide` is given.
 ///
-/// Who closes the output early (`holdfast sa list | head`) does not make it fail.
+/// Closing the output early (`holdfast sa list | head`) does not make the command fail.
 pub fn run_within<W>(
     width: Width,
     words: impl IntoIterator<Item = W>,
@@ -108,7 +111,7 @@ where
             let _closed = write!(complaints, "{}", error.render());
             return Exit::Usage;
         }
-        // Help and version are "errors" of clap's that succeed.
+        // clap reports `--help` and `--version` as errors, but they are successes.
         Err(error) => {
             let _closed = write!(out, "{}", error.render());
             return Exit::Ok;
@@ -136,7 +139,8 @@ where
     }
 }
 
-/// Only what lasts writes by itself, to `out` and `complaints`.
+/// Dispatches the command. Only long-running commands write directly to `out` and `complaints`
+/// (standard error).
 fn carry_out(
     arguments: Arguments,
     width: Width,

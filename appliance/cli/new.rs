@@ -1,9 +1,9 @@
-//! `holdfast cluster new`: a first cluster from one command.
+//! `holdfast cluster new`: generates all files for a new cluster.
 //!
 //! ```text
-//!   words --Reading--> Plan --founding--> folders, and what to do with them
-//!             |
-//!             '--> every problem at once, and nothing is written
+//!   arguments --Reading--> Plan --founding--> directories and next steps
+//!                 |
+//!                 '--> all problems in one error; nothing is written
 //! ```
 
 use super::answer::{Answer, Exit, Fault};
@@ -28,11 +28,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// Where members listen for each other unless told.
+/// The default port for cluster traffic.
 const PORT_DEFAULT: u16 = 7000;
-/// Longest name: what a label of DNS and most file systems take with an ending.
+/// The maximum length of a name. It fits a DNS label and, with an extension, a file name on most
+/// file systems.
 const NAME_BYTES_MAX: usize = 63;
-/// Longest pre-shared key of `--psk-file`: beyond what any peer takes, and short of a device that never ends.
+/// The read limit for `--psk-file`. It exceeds any key that a peer accepts, and stops reads from an
+/// endless device.
 const KEY_BYTES_MAX: u64 = 1_024;
 
 const HELP: &str = examples![
@@ -51,26 +53,32 @@ pub(super) struct NewArguments {
     /// The directory to create.
     #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// Restore the addresses, targets and connections from a file written by `holdfast config export`.
+    /// Restore the addresses, targets and connections from a file written by
+    /// `holdfast config export`.
     #[arg(long, value_name = "FILE")]
     #[arg(conflicts_with_all = ["common", "gateway", "inside", "targets", "connections", "psk_files"])]
     from: Option<PathBuf>,
-    /// A member's name and its address for cluster traffic (default port 7000). Repeat for each member.
+    /// A member's name and its address for cluster traffic (default port 7000). Repeat for each
+    /// member.
     #[arg(long = "member", value_name = "NAME=ADDRESS[:PORT]")]
     members: Vec<String>,
-    /// Make this member a witness, which votes but never carries traffic and needs no --ports. May be repeated.
+    /// Make this member a witness, which votes but never carries traffic and needs no --ports. May
+    /// be repeated.
     #[arg(long = "witness", value_name = "MEMBER")]
     witnesses: Vec<String>,
     /// The common address (cluster VIP) that peers connect to, with its prefix length.
     #[arg(long, visible_alias = "vip", value_name = "ADDRESS/LENGTH")]
     common: Option<String>,
-    /// The default gateway on the outside network. Without it, only peers on that network can connect.
+    /// The default gateway on the outside network. Without it, only peers on that network can
+    /// connect.
     #[arg(long, value_name = "ADDRESS")]
     gateway: Option<String>,
-    /// The cluster's address on the inside network, with its prefix length. Targets route their replies through it.
+    /// The cluster's address on the inside network, with its prefix length. Targets route their
+    /// replies through it.
     #[arg(long, value_name = "ADDRESS/LENGTH")]
     inside: Option<String>,
-    /// The outside and inside NICs, as PCI addresses or DPDK virtual devices, for all members or for one member.
+    /// The outside and inside NICs, as PCI addresses or DPDK virtual devices, for all members or
+    /// for one member.
     #[arg(long, value_name = "[MEMBER=]OUTSIDE,INSIDE")]
     ports: Vec<String>,
     /// A target (backend server) and its address on the inside network. Repeat for each target.
@@ -87,7 +95,7 @@ pub(super) struct NewArguments {
     name: Option<String>,
 }
 
-/// Makes the folder and tells what to do with it.
+/// Creates the cluster's directory and prints the next steps.
 pub(super) fn run(arguments: &NewArguments) -> Result<Answer, Fault> {
     let mut reading = Reading { words: arguments, problems: Vec::new() };
     let plan = reading.plan();
@@ -127,7 +135,7 @@ fn explain(error: FoundingError) -> Fault {
     Fault::failure(error, next_action)
 }
 
-/// What to do next, as lines to copy.
+/// Returns the next steps, with commands that can be pasted into a shell.
 fn next_steps(plan: &Plan, folder: &Path) -> String {
     let lab = render::shell_word(&folder.display().to_string());
     let mut text = format!(
@@ -190,7 +198,7 @@ fn summary(plan: &Plan, folder: &Path) -> serde_json::Value {
     })
 }
 
-/// The words, and what is wrong with them.
+/// A validator that collects all problems in the arguments.
 struct Reading<'a> {
     words: &'a NewArguments,
     problems: Vec<String>,
@@ -201,7 +209,8 @@ impl<'a> Reading<'a> {
         self.problems.push(format!("{what}; {remedy}"));
     }
 
-    /// Everything is looked at, whatever is wrong with the rest; `None` only when there is a problem.
+    /// Validates all arguments, continuing after errors. Returns `None` only if a problem was
+    /// recorded.
     fn plan(&mut self) -> Option<Plan> {
         let name = self.name();
         let members = self.members();
@@ -212,7 +221,7 @@ impl<'a> Reading<'a> {
         Some(Plan { name: name?, members, shared: shared? })
     }
 
-    /// What a cluster had that is lost.
+    /// Loads the settings of a lost cluster from the export given with `--from`.
     fn former(&mut self, file: &Path) -> Option<SettingMap> {
         let settings = match Document::load_wish(file) {
             Ok(settings) => settings,
@@ -242,7 +251,8 @@ impl<'a> Reading<'a> {
         Some(settings)
     }
 
-    /// Whom a first cluster is to serve.
+    /// Reads the addresses, targets and connections of a cluster that is not restored from an
+    /// export.
     fn service(&mut self) -> Option<Service> {
         let common = self.located("--common", &self.words.common, "198.51.100.100/24");
         let gateway = self.gateway(common);
@@ -264,7 +274,8 @@ impl<'a> Reading<'a> {
         Some(name.to_owned())
     }
 
-    /// Splits `NAME=VALUE` of an option that is there once for each name.
+    /// Splits the `NAME=VALUE` arguments of a repeated option, and checks that the names are valid
+    /// and unique.
     fn named(
         &mut self,
         option: &str,
@@ -356,7 +367,8 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Of which member, or of all (`None`), these are the ports.
+    /// Parses the `--ports` arguments. Each pair of devices is for one member, or for all members
+    /// (`None`).
     fn ports(&mut self, members: &[&str]) -> Vec<(Option<&'a str>, [String; 2])> {
         for witness in &self.words.witnesses {
             if !members.contains(&witness.as_str()) {
@@ -368,7 +380,8 @@ impl<'a> Reading<'a> {
         }
         let mut all = Vec::new();
         for word in &self.words.ports {
-            // A device has a colon or a comma before it has an equals sign.
+            // In a device string, a colon or comma precedes any `=`, so its start is never a valid
+            // name.
             let (member, devices) = match word.split_once('=') {
                 Some((member, devices)) if is_name(member) => (Some(member), devices),
                 _ => (None, word.as_str()),
@@ -398,7 +411,7 @@ impl<'a> Reading<'a> {
         all
     }
 
-    /// The ports of one member; `None` for a witness.
+    /// Returns the ports of one member, or `None` for a witness.
     fn ports_of(
         &mut self,
         member: &str,
@@ -528,7 +541,8 @@ impl<'a> Reading<'a> {
         connections
     }
 
-    /// The key in `file`, or a new one. No message has any of it.
+    /// Reads the pre-shared key from `file`, or generates a new key. Error messages never contain
+    /// the key.
     fn key(&mut self, name: &str, file: Option<&str>) -> Option<Zeroizing<String>> {
         let key = match file {
             None => draw_key().map_err(|error| error.to_string()),
@@ -543,7 +557,7 @@ impl<'a> Reading<'a> {
 const NAME_FORM: &str =
     "up to 63 letters, digits, '.', '_' and '-', starting with a letter or digit";
 
-/// Whether it can name a file, a section and a peer.
+/// Returns whether `text` is valid as the name of a file, a configuration section and a peer.
 fn is_name(text: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     text.len() <= NAME_BYTES_MAX
@@ -551,7 +565,8 @@ fn is_name(text: &str) -> bool {
         && text.chars().all(is_part)
 }
 
-/// An address such as `192.0.2.100/24`, which must not be that of the network itself.
+/// Parses a host address such as `192.0.2.100/24`. The network and broadcast addresses are
+/// rejected.
 fn located(word: &str) -> Option<Located> {
     let (address, length) = word.split_once('/')?;
     let address: Ipv4Addr = address.parse().ok()?;
@@ -561,7 +576,8 @@ fn located(word: &str) -> Option<Located> {
     (address != first && address != network.last()).then_some(Located { address, network })
 }
 
-/// Two devices with a comma between them, where a virtual one may have arguments behind commas of its own.
+/// Parses two comma-separated devices. A virtual device may have its own comma-separated
+/// `key=value` arguments.
 fn two_devices(word: &str) -> Result<[String; 2], String> {
     let mut devices: Vec<String> = Vec::new();
     for piece in word.split(',') {
@@ -582,7 +598,8 @@ fn two_devices(word: &str) -> Result<[String; 2], String> {
     }
 }
 
-/// One line of text: what members, strongSwan and whoever types it read alike.
+/// Reads a key that is one line of printable ASCII, which Holdfast, strongSwan and a person typing
+/// it all read the same way.
 fn read_key(path: &str) -> Result<Zeroizing<String>, String> {
     let mut octets = Zeroizing::new(Vec::new());
     let file = File::open(path).map_err(|error| error.to_string())?;

@@ -1,11 +1,13 @@
-//! Lists come in pages, so that no answer holds a member up; here they become whole again.
+//! Reassembly of paginated lists. The daemon sends lists in pages so that no response blocks it for
+//! long.
 
 use holdfast_api::{EventsRequest, RequestKind, ResponseKind};
 
-/// Pages of one list: far more than the tables of a member fill. Whoever sends more never ends.
+/// The maximum number of pages in one list. It far exceeds what a member's tables can fill, and
+/// only stops an endless response.
 pub(super) const PAGES_MAX: usize = 1 << 16;
 
-/// What to ask for the page behind `answer`, when it is a list with another page.
+/// Returns the request for the next page, if `answer` is a list that has more pages.
 pub(super) fn next(answer: &mut ResponseKind) -> Option<RequestKind> {
     match answer {
         ResponseKind::SaList(list) => list.next.take().map(RequestKind::SaList),
@@ -13,15 +15,15 @@ pub(super) fn next(answer: &mut ResponseKind) -> Option<RequestKind> {
         ResponseKind::StoreList(list) => list.next.take().map(RequestKind::StoreList),
         ResponseKind::Events(page) if page.more => {
             let after = page.events.last()?.number;
-            // A later page is of no earlier moment.
+            // Later pages contain only later events, so they need no time filter.
             Some(RequestKind::Events(EventsRequest { after, since_unix_ms: 0 }))
         }
         _ => None,
     }
 }
 
-/// Appends a page to the list it belongs to, whose other statements it renews. `None` when it is
-/// of another kind.
+/// Appends `page` to `list`, taking all other fields from the newer page. Returns `None` if the
+/// page is of a different kind.
 pub(super) fn append(list: ResponseKind, page: ResponseKind) -> Option<ResponseKind> {
     match (list, page) {
         (ResponseKind::SaList(mut list), ResponseKind::SaList(mut page)) => {
@@ -51,10 +53,10 @@ pub(super) fn append(list: ResponseKind, page: ResponseKind) -> Option<ResponseK
     }
 }
 
-/// A list that is whole, in the order people read it.
+/// Sorts a complete list for display.
 pub(super) fn arrange(answer: &mut ResponseKind) {
     if let ResponseKind::StoreList(list) = answer {
-        // An IKE SA has no inbound SPI, so it comes before what belongs to it.
+        // An IKE SA has no inbound SPI, so it sorts before its Child SAs.
         list.records.sort_by_key(|record| (record.ike_spi, record.inbound_spi, record.kind));
     }
 }

@@ -1,4 +1,5 @@
-//! `holdfast config reload`: reloads like SIGHUP, and reports the result. It is the systemd unit's `ExecReload`.
+//! `holdfast config reload`: reloads like SIGHUP, and reports the result. It is the systemd unit's
+//! `ExecReload`.
 
 use super::answer::{Answer, Exit, Fault};
 use super::render::clean;
@@ -12,7 +13,8 @@ use std::path::{Path, PathBuf};
 /// The file that the systemd unit starts the daemon with.
 const UNIT_CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
 
-/// Makes the member reread its configuration file and its certificates, and fails if the member refuses either.
+/// Makes the member reread its configuration file and its certificates, and fails if the member
+/// refuses either.
 pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
     let socket = &unit_socket(socket).unwrap_or_else(|| socket.to_owned());
     // A member that cannot show its configuration can still be reloaded.
@@ -39,15 +41,16 @@ pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
     Ok(Answer { notes, ..Answer::new(text, &value)? })
 }
 
-/// Returns the socket path from the unit's configuration file if the default socket is missing. The unit cannot pass
-/// `--socket`.
+/// Returns the socket path from the unit's configuration file if the default socket is missing. The
+/// unit cannot pass `--socket`.
 fn unit_socket(socket: &Path) -> Option<PathBuf> {
     let is_missing = socket == Path::new(SOCKET_DEFAULT) && !socket.exists();
     let config = is_missing.then(|| Config::load_own(Path::new(UNIT_CONFIGURATION)))?.ok()?;
     Some(config.member.socket)
 }
 
-/// Sends SIGHUP to the daemon that systemd names. After a package upgrade the unit is newer than the running daemon.
+/// Sends SIGHUP to the daemon that systemd names. After a package upgrade the unit is newer than
+/// the running daemon.
 fn signal_earlier_release(fault: Fault) -> Result<Answer, Fault> {
     let daemon = std::env::var("MAINPID").ok().and_then(|pid| pid.parse::<i32>().ok());
     let Some(daemon) = daemon.filter(|pid| *pid > 0).and_then(Pid::from_raw) else {

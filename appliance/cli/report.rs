@@ -1,6 +1,7 @@
-//! `holdfast report`: what members know of themselves and their cluster, in one file for whoever looks for a fault.
+//! `holdfast report`: collects the state of members and their cluster in one file for
+//! troubleshooting.
 //!
-//! Keys are digests there, as everywhere; peers' addresses and identities are what they are.
+//! Keys are replaced by digests. The addresses and identities of peers are not redacted.
 
 use super::answer::{Answer, Fault};
 use super::ask::{self, Member, STATUS};
@@ -20,14 +21,16 @@ pub(super) struct ReportArguments {
     /// The JSON file to create, which only you can read. Use `-` for standard output.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Also query another member through this socket, for example a socket forwarded with `ssh -L`. May be repeated.
+    /// Also query another member through this socket, for example a socket forwarded with `ssh -L`.
+    /// May be repeated.
     #[arg(long, value_name = "SOCKET")]
     also: Vec<PathBuf>,
 }
 
-/// Asks all that may help and writes it down. What is not answered has its reason in its place.
+/// Queries the members and writes the report. A failed query is recorded with its error in place of
+/// the response.
 pub(super) fn write(socket: &Path, wanted: &ReportArguments) -> Result<Answer, Fault> {
-    // A member that does not run has nothing to report.
+    // Fail early if the local daemon is not running, because there is nothing to report.
     drop(Member::connect(socket)?);
     let sockets = std::iter::once(socket).chain(wanted.also.iter().map(PathBuf::as_path));
     let mut members = Vec::new();
@@ -70,7 +73,8 @@ pub(super) fn write(socket: &Path, wanted: &ReportArguments) -> Result<Answer, F
     Ok(answer)
 }
 
-/// All that the member behind `socket` tells, and the cluster as it sees it if it answers.
+/// Runs all queries against the daemon on `socket`. Returns its cluster status, if available, and
+/// all responses as JSON.
 fn ask_all(socket: &Path) -> (Option<ClusterStatus>, Value) {
     let questions = [
         ("status", STATUS),
@@ -101,7 +105,7 @@ fn ask_all(socket: &Path) -> (Option<ClusterStatus>, Value) {
     (cluster, Value::Object(parts))
 }
 
-/// The other members, with what makes their own reports from here.
+/// Returns the ID of each other member, with the SSH command that fetches its report.
 fn others(cluster: &ClusterStatus) -> impl Iterator<Item = (u64, String)> {
     cluster.members.iter().filter(|it| !it.this).map(|it| {
         let host = it.address.rsplit_once(':').map_or(it.address.as_str(), |(host, _)| host);

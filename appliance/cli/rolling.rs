@@ -1,13 +1,14 @@
-//! `holdfast cluster upgrade`: one member after the other, over SSH.
+//! `holdfast cluster upgrade`: a rolling upgrade of all members over SSH.
 //!
 //! ```text
-//!   holdfast cluster status --json --> who there is --order--> each: copy, install, wait until it is ready
-//!                                                              the owner last, after a handover
+//!   holdfast cluster status --json --> members --order--> each: copy, install, wait until ready
+//!                                                         the owner last, after a switchover
 //! ```
 //!
-//! Contract:
-//! * a member is touched only after the previous one is ready again, and the first failure ends the upgrade;
-//! * before each step, the member and the owner must both show that the member may stop.
+//! Guarantees:
+//! * A member is upgraded only after the previous member is ready again, and the first failure ends
+//!   the upgrade.
+//! * Before each step, the member and the owner must both show that the member may stop.
 
 mod remote;
 
@@ -24,9 +25,10 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Between two looks at a member that restarts.
+/// The polling interval while waiting for a member.
 const PAUSE: Duration = Duration::from_secs(5);
-/// An appliance gives a new release a quarter of an hour, starts twice, and may have slow firmware.
+/// The timeout for a member to become ready. An appliance gives a new release 15 minutes, may boot
+/// twice, and may have slow firmware.
 const PATIENCE: Duration = Duration::from_secs(45 * 60);
 
 /// After a restart or a handover, the members' views of each other may need this long to settle.
@@ -34,17 +36,20 @@ const SETTLE: Duration = Duration::from_secs(30);
 
 const STATUS: &str = "holdfast status --json";
 const SYSTEM_STATUS: &str = "holdfast system status --json";
-/// Restarts the daemon and the other running services, which would otherwise keep running the previous binary.
-/// `try-restart` is not used: it fails for a masked unit before systemd 254, and masking turns the guardian off.
+/// Restarts the daemon and the other running services, which would otherwise keep running the
+/// previous binary. `try-restart` is not used: it fails for a masked unit before systemd 254, and
+/// masking turns the guardian off.
 const RESTART: &str = "systemctl restart holdfastd && \
     for unit in holdfast-exporter holdfast-guardian holdfast-hooks; do \
     if systemctl --quiet is-active $unit; then systemctl restart $unit || exit; fi; done";
 
 #[derive(Debug, Args)]
 pub(super) struct UpgradeArguments {
-    /// The release to install on every member: a Debian package, or a holdfast.system image for appliances.
+    /// The release to install on every member: a Debian package, or a holdfast.system image for
+    /// appliances.
     file: PathBuf,
-    /// The SSH login of any member. The other members are reached as the same user at their cluster addresses.
+    /// The SSH login of any member. The other members are reached as the same user at their cluster
+    /// addresses.
     #[arg(long, value_name = "USER@HOST")]
     at: String,
     /// The SSH command to run, with any options.
@@ -52,7 +57,7 @@ pub(super) struct UpgradeArguments {
     ssh: String,
 }
 
-/// A member as `holdfast cluster status` tells it.
+/// A member as reported by `holdfast cluster status`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Member {
     id: u64,
@@ -60,7 +65,7 @@ struct Member {
     owns: bool,
 }
 
-/// The members in the order in which they are upgraded.
+/// Returns the members in upgrade order, with the owner last.
 fn order(status: &Value) -> Option<Vec<Member>> {
     let owner = status.pointer("/owner/member")?.as_u64()?;
     let members = status.get("members")?.as_array()?.iter().map(|member| {
@@ -73,7 +78,8 @@ fn order(status: &Value) -> Option<Vec<Member>> {
     Some(members)
 }
 
-/// Whether a member serves, or could at once, by `holdfast status --json`, in another process than before.
+/// Returns whether the output of `holdfast status --json` shows a restarted daemon that is serving
+/// or ready to take over.
 fn is_back(status: &Value, started_before: u64) -> bool {
     let number = |key: &str| status.get(key).and_then(Value::as_u64);
     let members = status.pointer("/cluster/members").and_then(Value::as_array);
@@ -84,7 +90,8 @@ fn is_back(status: &Value, started_before: u64) -> bool {
         && number("child_sas_ready") == number("child_sas_total")
 }
 
-/// What became of the installation with this number, by `holdfast system status --json`: `None` while that is open.
+/// Returns whether the installed system `version` was kept or rolled back, according to
+/// `holdfast system status --json`. Returns `None` while that is undecided.
 fn outcome(status: &Value, version: u64) -> Option<bool> {
     let systems = status.get("systems")?.as_array()?;
     let new = systems.iter().find(|system| system["version"] == version)?;
@@ -95,7 +102,8 @@ fn outcome(status: &Value, version: u64) -> Option<bool> {
     }
 }
 
-/// Returns whether a daemon's version, such as `0.1.0 (1a2b3c4d5e6f)`, is that of a package as `dpkg-deb --show` prints it.
+/// Returns whether a daemon's version, such as `0.1.0 (1a2b3c4d5e6f)`, is that of a package as
+/// `dpkg-deb --show` prints it.
 fn is_release_of(package: &str, running: &str) -> bool {
     let Some(("holdfast", version)) = package.trim().split_once('\t') else { return false };
     let (number, build) = running.split_once(' ').unwrap_or((running, ""));
@@ -105,7 +113,7 @@ fn is_release_of(package: &str, running: &str) -> bool {
         && (commit == "debug build" || version.contains(commit))
 }
 
-/// Upgrades all members with a file.
+/// Upgrades all members to the given package or system image.
 pub(super) fn run(wanted: &UpgradeArguments, screen: &mut Screen<'_>) -> Result<Answer, Fault> {
     upgrade_all(wanted, SETTLE, screen)
 }
@@ -168,10 +176,10 @@ fn stopped(fault: &Fault, member: &Member, done: &[u64]) -> Fault {
     )
 }
 
-/// One run of the command.
+/// The state of one rolling upgrade.
 struct Upgrade<'a> {
     wanted: &'a UpgradeArguments,
-    /// The file's name.
+    /// The file name of the package or system image.
     name: &'a str,
     user: &'a str,
     members: &'a [Member],
@@ -183,8 +191,8 @@ impl Upgrade<'_> {
         Remote { ssh: &self.wanted.ssh, login: format!("{}@{}", self.user, member.host) }
     }
 
-    /// Returns the member's status if the member may stop. The owner is asked too, because a member that this one
-    /// reaches may be cut off from the owner.
+    /// Returns the member's status if the member may stop. The owner is asked too, because a third
+    /// member may be reachable from this member but not from the owner.
     fn status_if_it_may_stop(&self, member: &Member) -> Result<Value, Fault> {
         let status = self.reach(member).ask(STATUS, QUICK)?;
         may_stop(&status, member.id)?;
@@ -196,7 +204,7 @@ impl Upgrade<'_> {
         Ok(status)
     }
 
-    /// Asks until the member may stop, or until the cluster has had the time to settle.
+    /// Polls until the member may stop, or until the time for the cluster to settle has passed.
     fn wait_until_it_may_stop(&self, member: &Member) -> Result<Value, Fault> {
         let start = Instant::now();
         loop {
@@ -270,8 +278,8 @@ impl Upgrade<'_> {
     }
 }
 
-/// Refuses to upgrade a system that is on trial. Older releases lack this check, and would overwrite their only good
-/// system.
+/// Refuses to upgrade a system that is on trial. Older releases lack this check, and would
+/// overwrite their only good system.
 fn refuse_trial(status: &Value) -> Result<(), Fault> {
     let mut systems = status["systems"].as_array().into_iter().flatten();
     if systems.any(|system| system["state"] == "trial") {
@@ -298,7 +306,7 @@ fn install_system(remote: &Remote<'_>, file: &str) -> Result<(), Fault> {
     remote.run(&format!("rm -f {file}"), QUICK).map(drop)
 }
 
-/// Looks until there is something, or patience ends.
+/// Polls `look` until it returns a value or `PATIENCE` has elapsed.
 fn wait_for<T>(look: impl Fn() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {

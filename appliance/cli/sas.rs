@@ -1,4 +1,5 @@
-//! `holdfast sa`: security associations listed, closed and rekeyed, named in the same way for each.
+//! `holdfast sa`: lists, closes and rekeys security associations. All three subcommands select SAs
+//! in the same way.
 
 use super::answer::{Answer, Exit, Fault};
 use super::ask;
@@ -15,13 +16,14 @@ use std::str::FromStr;
 pub(super) enum SaCommand {
     /// List the IKE SAs and Child SAs.
     ///
-    /// Each Child SA row stands for an inbound and outbound pair. READY shows whether a standby could continue the SA
-    /// after a failover. SEQUENCE shows the state of its sequence numbers since the last failover. Only the owner knows
-    /// identities and traffic counters.
+    /// Each Child SA row stands for an inbound and outbound pair. READY shows whether a standby
+    /// could continue the SA after a failover. SEQUENCE shows the state of its sequence numbers
+    /// since the last failover. Only the owner knows identities and traffic counters.
     ///
-    /// With --wide, MISSING counts packets from the peer that were lost or late, REPLAYED counts anti-replay drops, and
-    /// BAD ICV counts failed integrity checks. OUT SEQ LIMIT is the end of the reserved outbound sequence numbers.
-    /// Inbound sequence numbers must be above IN SEQ FLOOR and at most IN SEQ LIMIT.
+    /// With --wide, MISSING counts packets from the peer that were lost or late, REPLAYED counts
+    /// anti-replay drops, and BAD ICV counts failed integrity checks. OUT SEQ LIMIT is the end of
+    /// the reserved outbound sequence numbers. Inbound sequence numbers must be above IN SEQ FLOOR
+    /// and at most IN SEQ LIMIT.
     #[command(after_help = examples![
         "holdfast sa list --connection road",
         "holdfast sa list --sort -bytes_in --limit 10",
@@ -34,14 +36,14 @@ pub(super) enum SaCommand {
     },
     /// Close SAs and notify the peer, which may reconnect.
     ///
-    /// Select the SAs by SPI, --peer or --connection, and run this command on the owner. To preview the selection, run
-    /// `holdfast sa list` with the same arguments.
+    /// Select the SAs by SPI, --peer or --connection, and run this command on the owner. To preview
+    /// the selection, run `holdfast sa list` with the same arguments.
     #[command(after_help = examples!["holdfast sa close --peer client@example.org", "holdfast sa close c0de0001"])]
     Close(Selection),
     /// Rekey SAs now, without interrupting their traffic.
     ///
-    /// Select the SAs by SPI, --peer or --connection, and run this command on the owner. To preview the selection, run
-    /// `holdfast sa list` with the same arguments.
+    /// Select the SAs by SPI, --peer or --connection, and run this command on the owner. To preview
+    /// the selection, run `holdfast sa list` with the same arguments.
     #[command(after_help = examples!["holdfast sa rekey --connection road"])]
     Rekey(Selection),
 }
@@ -60,7 +62,7 @@ pub(super) struct Selection {
     connection: Option<String>,
 }
 
-/// An SPI as `sa list` shows it.
+/// An SPI as shown by `holdfast sa list`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SaSpi {
     Ike(u64),
@@ -72,7 +74,7 @@ impl FromStr for SaSpi {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let digits = text.trim_start_matches("0x");
-        // Of 8 or of 16 digits, so that a name is none by accident.
+        // Require exactly 8 or 16 digits, so that a name is not mistaken for an SPI.
         let spi = match digits.len() {
             8 => u32::from_str_radix(digits, 16).ok().map(Self::Child),
             16 => u64::from_str_radix(digits, 16).ok().map(Self::Ike),
@@ -87,7 +89,7 @@ impl Selection {
         self.spi.is_none() && self.peer.is_none() && self.connection.is_none()
     }
 
-    /// The order to the owner.
+    /// Builds the request to close or rekey the selected SAs. An empty selection is a usage error.
     fn order(self, change: SaChange) -> Result<RequestKind, Fault> {
         if self.is_empty() {
             return Err(Fault {
@@ -110,7 +112,7 @@ impl Selection {
         }))
     }
 
-    /// Leaves of a list what is meant; says so when that is nothing.
+    /// Removes the SAs that are not selected from `list`. Returns a message if no SA matches.
     fn pick(&self, list: &mut SaList) -> Option<String> {
         if self.is_empty() {
             return None;
@@ -136,7 +138,7 @@ fn is_peer(name: &str, sa: &IkeSa) -> bool {
     name == sa.identity || name == sa.peer || address.is_ok_and(|it| name.parse() == Ok(it))
 }
 
-/// Carries a command about SAs out.
+/// Runs a `holdfast sa` subcommand.
 pub(super) fn run(
     socket: &Path,
     command: SaCommand,

@@ -1,4 +1,4 @@
-//! The configuration that all members share: shown, compared, changed.
+//! Commands that show, compare and change the cluster-wide configuration.
 
 use super::answer::{Answer, Exit, Fault};
 use super::ask::{Member, misunderstood};
@@ -27,15 +27,17 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 use zeroize::Zeroizing;
 
-/// Longest trial: who has not confirmed after a day will not.
+/// The maximum value of `--confirm-within` and other durations. An operator who has not confirmed a
+/// change within a day never will.
 const TRIAL_S_MAX: u64 = 24 * 3_600;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SharedCommand {
     /// Print the cluster-wide configuration as TOML.
     ///
-    /// Keys and passwords are replaced by digests. You can edit the output and pass it to `holdfast config apply`.
-    /// In a pipe or a file, renamed options keep their released names, so that existing scripts keep working.
+    /// Keys and passwords are replaced by digests. You can edit the output and pass it to
+    /// `holdfast config apply`. In a pipe or a file, renamed options keep their released names, so
+    /// that existing scripts keep working.
     #[command(after_help = examples!["holdfast config show > new.toml"])]
     Show {
         /// Print renamed options under their new names, as on a terminal.
@@ -47,13 +49,14 @@ pub(super) enum SharedCommand {
     /// The exit code is 5 if the file differs from the running configuration.
     #[command(after_help = examples!["holdfast config diff new.toml"])]
     Diff {
-        /// A member's configuration file, or edited output of `holdfast config show`. Use `-` for standard input.
+        /// A member's configuration file, or edited output of `holdfast config show`. Use `-` for
+        /// standard input.
         file: PathBuf,
     },
     /// Replace the cluster-wide configuration with the contents of a file.
     ///
-    /// Run this command on any member. The change is atomic: if a running member cannot use the new configuration,
-    /// nothing changes. Entries that are missing from the file are removed.
+    /// Run this command on any member. The change is atomic: if a running member cannot use the new
+    /// configuration, nothing changes. Entries that are missing from the file are removed.
     #[command(after_help = examples![
         "holdfast config apply new.toml",
         "# Roll back automatically unless the change is confirmed within five minutes",
@@ -62,8 +65,8 @@ pub(super) enum SharedCommand {
     Apply(ApplyArguments),
     /// Apply the edits in this member's configuration file, and reload its certificates.
     ///
-    /// The effect is the same as that of SIGHUP, but the command waits for the result. Edits to cluster-wide sections
-    /// apply to all members.
+    /// The effect is the same as that of SIGHUP, but the command waits for the result. Edits to
+    /// cluster-wide sections apply to all members.
     #[command(after_help = examples!["holdfast config reload"])]
     Reload,
     /// Confirm a change that was made with --confirm-within, so that it is not rolled back.
@@ -72,7 +75,8 @@ pub(super) enum SharedCommand {
     /// Restore an earlier revision of the cluster-wide configuration.
     #[command(after_help = examples!["holdfast config rollback", "holdfast config rollback 12"])]
     Rollback {
-        /// The revision number, as shown by `holdfast config log`. The default is the previous revision.
+        /// The revision number, as shown by `holdfast config log`. The default is the previous
+        /// revision.
         #[arg(value_name = "REVISION")]
         revision: Option<u64>,
         #[command(flatten)]
@@ -83,8 +87,9 @@ pub(super) enum SharedCommand {
     Log,
     /// Back up the cluster-wide configuration to a file, including all keys and passwords.
     ///
-    /// Restore the backup with `holdfast config apply`, or with the --from option of `holdfast cluster new`.
-    /// Renamed options keep their released names, so that an older release can restore the backup too.
+    /// Restore the backup with `holdfast config apply`, or with the --from option of
+    /// `holdfast cluster new`. Renamed options keep their released names, so that an older release
+    /// can restore the backup too.
     #[command(after_help = examples!["holdfast config export backup.toml"])]
     Export {
         /// The file to create. Only you can read it, and an existing file is not overwritten.
@@ -97,7 +102,8 @@ pub(super) enum SharedCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct ApplyArguments {
-    /// A member's configuration file, or edited output of `holdfast config show`. Use `-` for standard input.
+    /// A member's configuration file, or edited output of `holdfast config show`. Use `-` for
+    /// standard input.
     file: PathBuf,
     #[command(flatten)]
     trial: Trial,
@@ -106,7 +112,8 @@ pub(super) struct ApplyArguments {
 /// How a change is made.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Trial {
-    /// Roll the change back unless `holdfast config confirm` is run within this time, such as 90s, 5m or 1h.
+    /// Roll the change back unless `holdfast config confirm` is run within this time, such as 90s,
+    /// 5m or 1h.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     confirm_within: Option<u32>,
     /// A comment to show with this change in `holdfast config log`.
@@ -129,7 +136,8 @@ pub(super) enum ConnectionCommand {
     Add(ConnectionArguments),
     /// Rotate a connection's pre-shared key without an outage.
     ///
-    /// The previous key stays valid until you run the command with --forget-previous. Established tunnels stay up.
+    /// The previous key stays valid until you run the command with --forget-previous. Established
+    /// tunnels stay up.
     #[command(after_help = examples![
         "holdfast connection key road --psk-file new.psk",
         "# Once all peers use the new key",
@@ -138,7 +146,8 @@ pub(super) enum ConnectionCommand {
     Key(KeyArguments),
     /// Initiate a connection's tunnel now.
     ///
-    /// Run this command on the owner. It waits up to 20 seconds for the tunnel to come up or for the peer to refuse.
+    /// Run this command on the owner. It waits up to 20 seconds for the tunnel to come up or for
+    /// the peer to refuse.
     #[command(after_help = examples!["holdfast connection start branch"])]
     Start {
         /// The connection's name.
@@ -158,7 +167,8 @@ pub(super) enum ConnectionCommand {
 pub(super) struct ConnectionArguments {
     /// The connection's name.
     name: String,
-    /// The remote traffic selector: the peer's network inside the tunnel, such as 10.78.0.0/16. May be repeated.
+    /// The remote traffic selector: the peer's network inside the tunnel, such as 10.78.0.0/16. May
+    /// be repeated.
     #[arg(long, value_name = "NETWORK", required = true)]
     remote_ts: Vec<String>,
     /// Accept only peers with this IKE identity.
@@ -167,7 +177,8 @@ pub(super) struct ConnectionArguments {
     /// The file that contains the pre-shared key. Use `-` for standard input.
     #[arg(long, value_name = "FILE")]
     psk_file: PathBuf,
-    /// Set any other `[[connection]]` option, such as `esn=never` or `dpd_interval_s=0`. May be repeated.
+    /// Set any other `[[connection]]` option, such as `esn=never` or `dpd_interval_s=0`. May be
+    /// repeated.
     #[arg(long = "set", value_name = "OPTION=VALUE")]
     others: Vec<String>,
     #[command(flatten)]
@@ -188,7 +199,7 @@ pub(super) struct NewTarget {
     others: Vec<String>,
 }
 
-/// `90`, `90s`, `5m` or `1h`, in seconds.
+/// Parses a duration such as `90`, `90s`, `5m` or `1h` into seconds.
 pub(super) fn seconds(text: &str) -> Result<u32, String> {
     let (number, unit) = match text.char_indices().last() {
         Some((at, 's')) => (&text[..at], 1),
@@ -202,7 +213,7 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
     seconds.ok_or_else(|| "expected a duration from 1s to 24h, such as 90s, 5m or 1h".to_owned())
 }
 
-/// Carries a command about the whole configuration out.
+/// Runs a `holdfast config` subcommand on the cluster-wide configuration.
 pub(super) fn run(socket: &Path, command: SharedCommand, width: Width) -> Result<Answer, Fault> {
     match command {
         SharedCommand::Show { new_names } => show(socket, new_names || width != Width::Any),
@@ -235,7 +246,7 @@ pub(super) fn run(socket: &Path, command: SharedCommand, width: Width) -> Result
     }
 }
 
-/// Carries a command about one connection out.
+/// Runs a `holdfast connection` subcommand.
 pub(super) fn connection(
     socket: &Path,
     command: ConnectionCommand,
@@ -264,7 +275,7 @@ pub(super) fn connection(
     }
 }
 
-/// Adds a target, or gives it other settings.
+/// Adds or updates a target.
 pub(super) fn add_target(socket: &Path, target: &NewTarget) -> Result<Answer, Fault> {
     let mut entry = present(socket, "target", &target.name)?;
     entry.insert("address".to_owned(), target.address.to_string().into());
@@ -275,7 +286,8 @@ pub(super) fn add_target(socket: &Path, target: &NewTarget) -> Result<Answer, Fa
     put(socket, ("target", &target.name), entry, &Trial::none())
 }
 
-/// An entry as it is, or one that has nothing but its name.
+/// Returns the current options of an entry, or a table with only the name if the entry does not
+/// exist.
 fn present(socket: &Path, list: &str, name: &str) -> Result<Table, Fault> {
     let named = Table::from_iter([("name".to_owned(), Value::from(name))]);
     Ok(entry_of(&fetch(socket, false)?, list, name).unwrap_or(named))
@@ -286,7 +298,7 @@ pub(super) fn remove_target(socket: &Path, name: &str) -> Result<Answer, Fault> 
     remove(socket, ("target", name), &Trial::none())
 }
 
-/// Gives a target another share of new connections.
+/// Sets a target's load-balancing weight.
 pub(super) fn weigh_target(socket: &Path, name: &str, weight: u32) -> Result<Answer, Fault> {
     let mut entry = entry_of(&fetch(socket, false)?, "target", name)?;
     entry.insert("weight".to_owned(), i64::from(weight).into());
@@ -322,7 +334,7 @@ fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Result<(), Fa
                 next_action: "give the name as the first argument after `add`".to_owned(),
             });
         }
-        // Numbers, lists and the like as a file has them; whatever else is a text.
+        // Parse the value as TOML (a number, a list and so on), and fall back to a plain string.
         let parsed: Result<Table, _> = toml::from_str(&format!("value = {value}"));
         let value = parsed.ok().and_then(|mut table| table.remove("value"));
         let value = value.unwrap_or_else(|| Value::from(other[key.len() + 1..].to_owned()));
@@ -335,7 +347,7 @@ fn set_others(list: &str, entry: &mut Table, others: &[String]) -> Result<(), Fa
     })
 }
 
-/// Puts one entry of a list.
+/// Adds or replaces one named entry, such as a connection or a target.
 pub(super) fn put(
     socket: &Path,
     (list, name): (&str, &str),
@@ -347,7 +359,7 @@ pub(super) fn put(
     change(socket, wish, trial, &name)
 }
 
-/// Whether an entry of a list is so already.
+/// Returns whether the running configuration already contains exactly this entry.
 pub(super) fn is_in_force(
     socket: &Path,
     (list, name): (&str, &str),
@@ -378,12 +390,13 @@ pub(super) fn one(name: String, text: Option<String>) -> ChangeSettings {
     ChangeSettings { settings, ..ChangeSettings::default() }
 }
 
-/// An entry that must be there, with digests in place of its keys.
+/// Returns an entry's options, with digests in place of its keys. Fails if the entry does not
+/// exist.
 pub(super) fn entry_of(settings: &Settings, list: &str, name: &str) -> Result<Table, Fault> {
     toml::from_str(text_of(settings, list, name)?).map_err(|_| misunderstood())
 }
 
-/// The text of an entry that must be there.
+/// Returns an entry's TOML text. Fails if the entry does not exist.
 pub(super) fn text_of<'s>(
     settings: &'s Settings,
     list: &str,
@@ -423,7 +436,7 @@ fn read_input(file: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, Fault> 
     })
 }
 
-/// The octets of a file with a key.
+/// Reads a pre-shared key from a file or standard input, and rejects an empty key.
 pub(super) fn read_key(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
     let octets = read_octets(file)?;
     if octets.trim_ascii().is_empty() {
@@ -436,7 +449,8 @@ pub(super) fn read_key(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
     Ok(octets)
 }
 
-/// The configuration in a file, checked as far as that is possible here.
+/// Reads the desired configuration from a file or standard input, and runs the checks that need no
+/// daemon.
 fn read_wish(file: &Path) -> Result<SettingMap, Fault> {
     if file != Path::new("-") {
         return Document::load_wish(file).map_err(|error| unsound(&error));
@@ -483,7 +497,7 @@ fn planned(socket: &Path, wish: ChangeSettings) -> Result<SettingsPlan, Fault> {
     }
 }
 
-/// Tells what a change does, and makes it.
+/// Applies a change, and returns a description of its effects.
 pub(super) fn change(
     socket: &Path,
     wish: ChangeSettings,
@@ -521,7 +535,7 @@ pub(super) fn change(
     Answer::new(text, &value)
 }
 
-/// A plan for people: one line for each thing that changes.
+/// Formats a plan with one line per changed setting and per connection that loses SAs.
 fn told(plan: &SettingsPlan) -> String {
     if plan.changes.is_empty() {
         return format!("No changes: the configuration is the same as revision {}.", plan.revision);
@@ -584,7 +598,7 @@ fn as_file(settings: &Settings, new_names: bool) -> Zeroizing<String> {
     render(&as_map(settings))
 }
 
-/// What a member said, by the names of the settings.
+/// Converts the daemon's response into a map from setting names to settings.
 pub(super) fn as_map(settings: &Settings) -> SettingMap {
     let entries = settings.settings.iter().filter_map(|setting| {
         let text = SecretBytes::new(setting.text.clone()?.into_bytes());
@@ -614,23 +628,24 @@ fn export(socket: &Path, file: &Path, new_names: bool) -> Result<Answer, Fault> 
     Answer::new(text, &json!({ "file": file, "revision": settings.revision }))
 }
 
-/// One configured connection and how it is.
+/// A configured connection and its state, as one row of `holdfast connection list`.
 #[derive(Debug, Default, serde::Serialize)]
 pub(super) struct ConnectionRow {
     pub(super) name: String,
     pub(super) up: bool,
     pub(super) peers: u64,
     pub(super) child_sas: u64,
-    /// Whether peers may still have the key before the present one.
+    /// True if the previous pre-shared key is still accepted.
     pub(super) former_key: bool,
-    /// When the cluster begins it itself; empty where that is not known: at members that do not own, and where it is
-    /// not said where the peer is.
+    /// The connection's `start` option, which says when the cluster initiates the tunnel. It is
+    /// empty on a member that is not the owner, and if no peer address is configured.
     pub(super) start: String,
-    /// Since when it is being begun; 0 when it is not.
+    /// The time at which the current initiation started, or 0 if none is in progress.
     pub(super) dialling_since_unix_ms: u64,
-    /// When that is tried next; 0 when it is up or nothing asks for it.
+    /// The time of the next attempt to initiate, or 0 if the tunnel is up or no attempt is
+    /// scheduled.
     pub(super) next_attempt_unix_ms: u64,
-    /// Why a peer could not get in of late, or did not let us in, as the owner knows.
+    /// The latest reason why a peer was refused or refused us. Only the owner knows it.
     pub(super) last_refusal: String,
 }
 
@@ -659,14 +674,14 @@ fn connections(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault
     }
     let refused = Member::connect(socket)?.ask(RequestKind::Refusals(RefusalsRequest {}))?;
     let ResponseKind::Refusals(refused) = refused else { return Err(misunderstood()) };
-    // The latest comes first.
+    // The list starts with the most recent refusal. Iterate in reverse, so that it wins.
     for refused in refused.refusals.iter().rev() {
         for name in refused.connection.split(", ") {
             let why = format!("{}: {}", refused.peer, refused.reason.replace('_', " "));
             row_of(name, &|row| row.last_refusal.clone_from(&why));
         }
     }
-    // A member of an earlier release begins none.
+    // Ignore errors, because a daemon of an earlier release does not initiate tunnels.
     if let Ok(ResponseKind::Dials(dials)) =
         Member::connect(socket)?.ask(RequestKind::Dials(DialsRequest {}))
     {
@@ -696,7 +711,7 @@ mod tests {
     use holdfast_api::{EndingSas, SettingChange};
 
     #[test]
-    fn times_are_read_as_people_write_them() {
+    fn durations_are_parsed_with_units_and_limited_to_a_day() {
         for (text, expected) in
             [("90", 90), ("90s", 90), ("5m", 300), ("1h", 3_600), ("24h", 86_400)]
         {
@@ -708,7 +723,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_tells_what_changes_when_and_what_it_ends() {
+    fn a_plan_shows_each_change_when_it_takes_effect_and_the_sas_it_closes() {
         let change = |name: &str, kind: SettingChangeKind| SettingChange {
             name: name.to_owned(),
             kind: kind.into(),
@@ -733,7 +748,7 @@ mod tests {
     }
 
     #[test]
-    fn other_keys_are_taken_as_a_file_has_them() {
+    fn set_parses_values_as_toml_and_rejects_secrets() {
         let mut entry = Table::new();
         let others = ["esn=never", "liveness_s=0", "per_worker=true", "local_ts=[\"10.0.0.1\"]"];
         set_others("connection", &mut entry, &others.map(str::to_owned)).unwrap();

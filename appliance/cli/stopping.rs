@@ -1,7 +1,8 @@
 //! Answers the question "may this member stop?" for upgrades and rollbacks.
 //!
-//! The answer is derived from the JSON of `holdfast status`, and only from fields that every release has, because the
-//! daemon that is about to be upgraded runs an older release. For the same reason, faults are recognized by their text.
+//! The answer is derived from the JSON of `holdfast status`, and only from fields that every
+//! release has, because the daemon that is about to be upgraded runs an older release. For the same
+//! reason, faults are recognized by their text.
 
 use super::answer::{Exit, Fault};
 use crate::plural::counted;
@@ -16,11 +17,12 @@ const REPLICATION_FAULTS: [&str; 3] = [
     "its replication link was too slow or lossy for a lease",
 ];
 
-/// The number of committed entries that a voter may lack and still count. A handover allows the same lag.
+/// The number of committed entries that a voter may lack and still count. A handover allows the
+/// same lag.
 const LAG_MAX: u64 = 256;
 
-/// Checks that the cluster keeps its majority and a member that can serve while member `id` is stopped. The `status` may
-/// be that of any member.
+/// Checks that the cluster keeps its majority and a member that can serve while member `id` is
+/// stopped. The `status` may be that of any member.
 pub(super) fn may_stop(status: &Value, id: u64) -> Result<(), Fault> {
     let Some(reason) = obstacle(status, id) else { return Ok(()) };
     Err(Fault {
@@ -36,8 +38,8 @@ fn obstacle(status: &Value, id: u64) -> Option<String> {
     let Some(stopping) = members.iter().find(|member| member["member"] == id) else {
         return Some("the cluster status does not list this member".to_owned());
     };
-    // A joint configuration needs a majority of the old and of the new voters, and the status names neither set. Even
-    // a learner may get its vote at any moment.
+    // A joint configuration needs a majority of the old and of the new voters, and the status names
+    // neither set. Even a learner may get its vote at any moment.
     if let Some(change) = cluster["change"].as_str().filter(|change| !change.is_empty()) {
         return Some(format!("a membership change is in progress ({change})"));
     }
@@ -68,7 +70,8 @@ fn obstacle(status: &Value, id: u64) -> Option<String> {
         .then(|| "no other member could serve traffic while this member is stopped".to_owned())
 }
 
-/// Returns the reason why the majority cannot rely on a voter to store new log entries, if there is one.
+/// Returns the reason why the majority cannot rely on a voter to store new log entries, if there is
+/// one.
 fn why_not_counted(status: &Value, member: &Value, members: &[Value]) -> Option<String> {
     if !answers(member, members) {
         return Some("does not answer".to_owned());
@@ -77,7 +80,8 @@ fn why_not_counted(status: &Value, member: &Value, members: &[Value]) -> Option<
     if let Some(fault) = REPLICATION_FAULTS.iter().find(|fault| fitness.contains(*fault)) {
         return Some(format!("is unhealthy: {fault}"));
     }
-    // Only the problems show the stalled disk of a witness, and a log that is stuck just a few entries behind.
+    // Only the problems show the stalled disk of a witness, and a log that is stuck just a few
+    // entries behind.
     let subject = format!("member {} ", member["member"]);
     let problems = status["problems"].as_array().into_iter().flatten();
     let mut reported = problems.filter_map(|it| it["what"].as_str()?.strip_prefix(&subject));
@@ -92,7 +96,8 @@ fn why_not_counted(status: &Value, member: &Value, members: &[Value]) -> Option<
     })
 }
 
-/// Returns whether a member has answered recently. A connection alone does not show that: a frozen process keeps it.
+/// Returns whether a member has answered recently. A connection alone does not show that: a frozen
+/// process keeps it.
 fn answers(member: &Value, members: &[Value]) -> bool {
     if member["this"] == true {
         return true;
@@ -115,7 +120,8 @@ mod tests {
     use holdfast_api::{ClusterStatus, MemberInfo, Problem, Role, Status};
     use holdfast_member::Fault::{Bgp, Commits, Disk, Lease};
 
-    /// Returns the obstacle for member `id` in a healthy cluster of three, owned by member 1, after an edit.
+    /// Returns the obstacle for member `id` in a healthy cluster of three, owned by member 1, after
+    /// an edit.
     fn obstacle_after(id: u64, edit: impl FnOnce(&mut ClusterStatus)) -> Option<String> {
         let mut status = samples::status();
         edit(status.cluster.as_mut().unwrap());

@@ -1,4 +1,4 @@
-//! `holdfast system`: the releases on an appliance's disk.
+//! `holdfast system`: shows, upgrades and rolls back the system images on an appliance's disk.
 
 use super::answer::{Answer, Fault};
 use super::ask;
@@ -18,11 +18,12 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Between two looks at the member of a new system.
+/// The interval for polling the daemon's status.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The number of times that the daemon is asked again, after an installation, whether the member may stop.
+/// The number of times that the daemon is asked again, after an installation, whether the member
+/// may stop.
 const ASK_AGAIN_MAX: u32 = 15;
-/// Without it an appliance waits for its configuration, and no member runs.
+/// The appliance's configuration file. Until it exists, the daemon does not run.
 const CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
 
 #[derive(Debug, Subcommand)]
@@ -32,8 +33,8 @@ pub(super) enum SystemCommand {
     Status,
     /// Install a new system image next to the running image, and reboot into it.
     ///
-    /// An owner performs a switchover first. The new release is kept if the member becomes ready to take over.
-    /// Otherwise the appliance returns to the current release automatically.
+    /// An owner performs a switchover first. The new release is kept if the member becomes ready to
+    /// take over. Otherwise the appliance returns to the current release automatically.
     #[command(after_help = examples!["holdfast system upgrade /var/tmp/holdfast.system"])]
     Upgrade {
         /// The system image to install (holdfast.system, built by scripts/image).
@@ -45,12 +46,13 @@ pub(super) enum SystemCommand {
     /// Reboot this appliance into the previous release.
     #[command(after_help = examples!["holdfast system rollback"])]
     Rollback {
-        /// Roll back even if the cluster cannot serve without this member, or if the cluster's feature level is too
-        /// high for the previous release.
+        /// Roll back even if the cluster cannot serve without this member, or if the cluster's
+        /// feature level is too high for the previous release.
         #[arg(long)]
         force: bool,
     },
-    /// Keep or roll back a release after its first boot. The appliance runs this command at every boot.
+    /// Keep or roll back a release after its first boot. The appliance runs this command at every
+    /// boot.
     #[command(hide = true)]
     Trial {
         /// The time in which the member must become ready.
@@ -76,7 +78,8 @@ pub(super) fn run(
             let boot = Boot::of_this_machine().map_err(refused)?;
             system::may_install(&boot).map_err(refused)?;
             let status = member_status(socket);
-            // This program may be newer than the running system, so the daemon's own level is preferred.
+            // This program may be newer than the running system, so the daemon's own level is
+            // preferred.
             let running_level = status.as_ref().ok().and_then(own_level).unwrap_or(level::LEVEL);
             if !force && may_restart(&status?)? {
                 tell("switching over to another member");
@@ -94,7 +97,8 @@ pub(super) fn run(
         SystemCommand::Rollback { force } => {
             let boot = Boot::of_this_machine().map_err(refused)?;
             system::previous(&boot, None).map_err(refused)?;
-            // A daemon that does not run is of no use to the cluster, and is the usual reason for a rollback.
+            // A daemon that does not run is of no use to the cluster, and is the usual reason for a
+            // rollback.
             let running = running_socket(socket, Path::new(CONFIGURATION)).filter(|_| !force);
             let status =
                 running.as_deref().map(member_status).transpose().map_err(unless_forced)?;
@@ -113,8 +117,8 @@ fn refused(error: SystemError) -> Fault {
     Fault::failure(&error, error.next_action())
 }
 
-/// A moment from now, so that whoever gave the order over the network gets the answer. Units are stopped first, and an
-/// owner hands over.
+/// Schedules a reboot in three seconds, so that a remote caller still receives the output. The
+/// reboot stops the systemd units first, so an owner switches over.
 fn restart() -> Result<(), Fault> {
     let words = ["--quiet", "--on-active=3s", "systemctl", "reboot"];
     let ordered = Command::new("systemd-run").args(words).status();
@@ -131,7 +135,8 @@ fn member_status(socket: &Path) -> Result<Status, Fault> {
     }
 }
 
-/// Returns the socket on which the daemon listens: the given socket, or the socket that the configuration file names.
+/// Returns the socket on which the daemon listens: the given socket, or the socket that the
+/// configuration file names.
 fn running_socket(socket: &Path, file: &Path) -> Option<PathBuf> {
     let configured = Config::load_own(file).map(|config| config.member.socket);
     std::iter::once(socket.to_owned()).chain(configured).find(|socket| !is_down(socket))
@@ -156,8 +161,8 @@ fn this_member_may_stop(status: &Status) -> Result<(), Fault> {
     may_stop(&json!(status), id)
 }
 
-/// Checks that an upgrade may begin, and returns whether the member has to hand over first: writing a disk leaves an
-/// owner less time for packets.
+/// Checks that an upgrade may begin, and returns whether the member has to hand over first: writing
+/// a disk leaves an owner less time for packets.
 fn may_restart(status: &Status) -> Result<bool, Fault> {
     if !serves(status) {
         let what = "this member is not ready to take over, so an upgrade would fail its trial boot and be rolled back";
@@ -181,7 +186,8 @@ fn may_still_stop(socket: &Path) -> Result<(), Fault> {
     ask().map_err(|fault| Fault::failure(fault.message, next_action))
 }
 
-/// Checks that a rollback may restart the machine. A member that reaches no other is not part of any majority.
+/// Checks that a rollback may restart the machine. A member that reaches no other member is not
+/// part of any majority.
 fn may_roll_back(status: &Status) -> Result<(), Fault> {
     let is_isolated = status.cluster.as_ref().is_some_and(|cluster| {
         cluster.leader.is_none() && cluster.members.iter().all(|it| it.this || !it.connected)
@@ -189,7 +195,7 @@ fn may_roll_back(status: &Status) -> Result<(), Fault> {
     if is_isolated { Ok(()) } else { this_member_may_stop(status).map_err(unless_forced) }
 }
 
-/// Whether a member does all that it is for.
+/// Returns whether the member is ready to serve or, for a witness, knows a Raft leader.
 fn serves(status: &Status) -> bool {
     let follows = status.cluster.as_ref().is_some_and(|cluster| cluster.leader.is_some());
     status.is_ready() || status.role == i32::from(Role::Witness) && follows
@@ -202,7 +208,7 @@ fn trial(socket: &Path, within: Duration) -> Result<Answer, Fault> {
     if entry.tries.is_none() {
         return Answer::new(format!("{} has already passed its trial.", release(&entry)), &value);
     }
-    // Nobody is there to name another socket.
+    // This command runs unattended at boot, so take the socket path from the configuration.
     let config = Config::load_own(Path::new(CONFIGURATION));
     let socket = config.as_ref().map_or(socket, |config| &config.member.socket);
     let (start, mut trial) = (Instant::now(), Trial::new(within));
@@ -219,7 +225,8 @@ fn trial(socket: &Path, within: Duration) -> Result<Answer, Fault> {
                 );
             }
             Verdict::GoBack => {
-                // A loader that could not count would start it for ever.
+                // Mark the attempts as used up. A boot loader that cannot count attempts would
+                // otherwise boot this image forever.
                 boot.set_tries(Some((0, 1))).map_err(refused)?;
                 let what = format!(
                     "this member did not become ready in time after booting into {}",
@@ -241,7 +248,8 @@ fn release(entry: &Entry) -> String {
     }
 }
 
-/// How an entry stands; scripts and `holdfast cluster upgrade` go by it.
+/// Returns the state of a boot entry. Scripts and `holdfast cluster upgrade` depend on these
+/// strings.
 fn standing(entry: &Entry, runs: bool) -> &'static str {
     match entry.tries {
         None => "kept",
@@ -287,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_tells_what_became_of_an_upgrade() {
+    fn system_status_shows_each_state_of_an_upgrade() {
         let old = entry("holdfast.conf", "holdfast-system", 1);
         let states = |file: &str, runs_new: bool| {
             let new = entry(file, "holdfast-system-b", 2);

@@ -1,4 +1,4 @@
-//! `holdfast top`: who owns, how ready the others are, and what goes through, live.
+//! `holdfast top`: a live view of the owner, member health, traffic rates and drops.
 
 use super::answer::{Answer, Fault};
 use super::lists::{Screen, repeat};
@@ -12,9 +12,9 @@ use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 
-/// Rows of a part; the busiest come first.
+/// The maximum number of rows in the connection and drop tables. The busiest rows come first.
 const ROWS_MAX: usize = 8;
-/// Problems that are told; `holdfast status` has them all.
+/// The maximum number of problems shown. `holdfast status --json` lists all of them.
 const PROBLEMS_MAX: usize = 3;
 
 #[derive(Debug, Args)]
@@ -28,7 +28,7 @@ pub(super) struct TopArguments {
     once: bool,
 }
 
-/// Shows it until interrupted.
+/// Refreshes the view until interrupted, or prints it once with `--once`.
 pub(super) fn run(
     socket: &Path,
     wanted: &TopArguments,
@@ -63,7 +63,7 @@ fn rate(before: u64, now: u64, seconds: f64) -> f64 {
     now.saturating_sub(before) as f64 / seconds
 }
 
-/// Three digits and a unit: `1.25 M`.
+/// Formats a number with three digits and an SI prefix, such as `1.25 M`.
 fn short(value: f64) -> String {
     let units = [(1e12, " T"), (1e9, " G"), (1e6, " M"), (1e3, " k")];
     let (value, unit) = units
@@ -77,7 +77,7 @@ fn short(value: f64) -> String {
     }
 }
 
-/// What goes through a connection.
+/// The traffic rates of one connection.
 #[derive(Serialize)]
 struct Flowing<'a> {
     connection: &'a str,
@@ -88,7 +88,7 @@ struct Flowing<'a> {
     octets: u64,
 }
 
-/// What is dropped for one reason.
+/// The drop rate and total for one drop reason.
 #[derive(Serialize)]
 struct Dropping<'a> {
     name: &'a str,
@@ -124,7 +124,7 @@ fn role(role: i32) -> &'static str {
     Role::try_from(role).map_or("unknown", Role::name)
 }
 
-/// Who owns, and what is wrong.
+/// Renders the header with the health, the owner, the SA counts and the first problems.
 fn head(sample: &Sample) -> String {
     let status = &sample.status;
     let owner = sample.cluster().and_then(|cluster| cluster.owner.as_ref());
@@ -163,10 +163,10 @@ fn members(sample: &Sample, width: Width) -> Table {
     table
 }
 
-/// Every connection, the busiest first.
+/// Returns the rates of all connections, the busiest first.
 fn flowing<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<Flowing<'a>> {
     let of = |(name, it): (&'a String, &Connection)| {
-        // One that is new has no rate yet.
+        // A new connection has no previous sample, so its rate is zero.
         let was = before.connections.get(name).copied().unwrap_or(*it);
         Flowing {
             connection: name,
@@ -197,7 +197,7 @@ fn busiest(connections: &[Flowing<'_>], width: Width) -> Table {
     table
 }
 
-/// Every reason with packets, that of the most in this interval first.
+/// Returns the drop reasons with a nonzero count, the highest current rate first.
 fn dropping<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<Dropping<'a>> {
     let earlier = |name: &str| before.drops.iter().find(|was| was.name == name);
     let of = |it: &'a DropReason| {
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_of_the_last_interval_and_the_busiest_come_first() {
+    fn top_shows_rates_of_the_last_interval_with_the_busiest_first() {
         let answer = view(&sample(1_000, 500, 7), &sample(3_000, 250_500, 9), Width::Any).unwrap();
         let line = |word: &str| answer.text.lines().position(|it| it.starts_with(word)).unwrap();
         assert!(line("road") < line("idle"), "{}", answer.text);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_short() {
+    fn rates_are_formatted_with_three_digits_and_an_si_prefix() {
         let texts = [0.0, 7.4, 999.0, 1_250.0, 43_210.0, 512e6, 2e12].map(short);
         assert_eq!(texts, ["0", "7", "999", "1.25 k", "43.2 k", "512 M", "2.00 T"]);
     }

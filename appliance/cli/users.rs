@@ -1,5 +1,7 @@
-//! `holdfast user`: who logs in by name and password. A password comes from a file or the standard input: what stands
-//! on a command line others of the machine can read.
+//! `holdfast user`: manages the users who log in with a name and password.
+//!
+//! Passwords are read from a file or standard input, because other users of the machine can see the
+//! command line.
 
 use super::answer::{Answer, Exit, Fault};
 use super::lists::{Screen, View};
@@ -48,13 +50,14 @@ pub(super) enum UserCommand {
 /// What becomes of a user's devices.
 #[derive(Debug, Args)]
 pub(super) struct Devices {
-    /// Keep the user's devices connected until they next log in, or until you run `holdfast sa close`.
+    /// Keep the user's devices connected until they next log in, or until you run
+    /// `holdfast sa close`.
     #[arg(long)]
     keep_connected: bool,
 }
 
 impl Devices {
-    /// Gives a user this entry, or none any more.
+    /// Replaces the user's entry, or removes the user if `entry` is `None`.
     fn change(
         &self,
         socket: &Path,
@@ -80,13 +83,13 @@ pub(super) struct UserArguments {
     trial: Trial,
 }
 
-/// One user.
+/// One row of `holdfast user list`.
 #[derive(Debug, serde::Serialize)]
 pub(super) struct UserRow {
     pub(super) name: String,
 }
 
-/// Carries a command about users out.
+/// Runs a `holdfast user` subcommand.
 pub(super) fn run(
     socket: &Path,
     command: UserCommand,
@@ -126,7 +129,8 @@ fn names(settings: &Settings) -> impl Iterator<Item = &str> {
     settings.settings.iter().filter_map(|it| it.name.strip_prefix("user."))
 }
 
-/// Returns the configured spelling of the user that `name` means. As in a login, an exact spelling wins.
+/// Returns the configured spelling of the user that `name` means. As in a login, an exact spelling
+/// wins.
 fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<String> {
     let normal = normal_name(name);
     let similar = names.filter(|known| normal_name(known) == normal);

@@ -1,4 +1,4 @@
-//! `--wait`: a change of the members is told, step by step, until it is done.
+//! `--wait`: reports the progress of a membership change until the change is complete.
 
 use super::answer::{Answer, Fault};
 use super::ask::{self, misunderstood};
@@ -9,10 +9,11 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-/// Between two looks at how far it is.
+/// The interval for polling the progress.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
-/// Has the members change; with `waits` the command ends when that is done, and a new member could serve.
+/// Requests a membership change. With `waits`, returns only when the change is complete and any new
+/// member is ready to serve.
 pub(super) fn change(
     (socket, width): (&Path, Width),
     request: RequestKind,
@@ -31,7 +32,7 @@ pub(super) fn change(
         let cluster = match ask::call(socket, question) {
             Ok(ResponseKind::ClusterStatus(cluster)) => cluster,
             Ok(_) => return Err(misunderstood()),
-            // A member that has left ends.
+            // The daemon of a removed member exits.
             Err(_) if own.is_some() && own == leaving => return Ok(answer),
             Err(fault) => return Err(fault),
         };
@@ -45,7 +46,7 @@ pub(super) fn change(
     }
 }
 
-/// What is still under way.
+/// Describes the step that is in progress, or returns `None` if the change is complete.
 fn step(cluster: &ClusterStatus, new: Option<u64>) -> Option<String> {
     if !cluster.change.is_empty() {
         return Some(cluster.change.clone());
@@ -61,7 +62,7 @@ mod tests {
     use holdfast_api::MemberInfo;
 
     #[test]
-    fn a_change_is_done_when_the_new_member_could_serve() {
+    fn wait_ends_when_the_new_member_is_ready_to_serve() {
         let mut cluster =
             ClusterStatus { change: "member 4 joins: it votes".into(), ..Default::default() };
         assert_eq!(step(&cluster, Some(4)), Some("member 4 joins: it votes".to_owned()));

@@ -1,8 +1,9 @@
 //! Keeps the guardian of a cloned virtual machine from reporting the original's daemon as dead.
 //!
-//! A clone that includes the memory has a second daemon with the original's process number. The death of that daemon
-//! says nothing about the original. The kernel logs a notice when the hypervisor changes the VM generation ID, and the
-//! guardian reads the log for that notice immediately before it reports a death.
+//! A clone that includes the memory has a second daemon with the original's process number. The
+//! death of that daemon says nothing about the original. The kernel logs a notice when the
+//! hypervisor changes the VM generation ID, and the guardian reads the log for that notice
+//! immediately before it reports a death.
 
 use crate::rewound::KernelLog;
 use holdfast_api::Problem;
@@ -24,7 +25,8 @@ pub enum WithoutCloneDetection {
 pub(super) enum CloneCheck {
     /// The kernel log has had no notice so far.
     Log(KernelLog),
-    /// The kernel log cannot be read, and this machine is physical or the operator has accepted the risk.
+    /// The kernel log cannot be read, and this machine is physical or the operator has accepted the
+    /// risk.
     Unchecked,
     /// No death may be reported, for this reason.
     Silent(Problem),
@@ -57,7 +59,8 @@ impl CloneCheck {
         })
     }
 
-    /// Reads the new records of the kernel log. Returns whether a death that happened before the call may be reported.
+    /// Reads the new records of the kernel log. Returns whether a death that happened before the
+    /// call may be reported.
     pub(super) fn allows_report(&mut self) -> bool {
         let Self::Log(log) = self else { return matches!(self, Self::Unchecked) };
         match log.has_notice() {
@@ -70,8 +73,9 @@ impl CloneCheck {
                     next_action: "restart holdfastd".to_owned(),
                 });
             }
-            // The notice may have been among records that were overwritten. That matters only if the daemon has just
-            // died: a daemon that is still alive has read the notice itself, and has invalidated its locks.
+            // The notice may have been among records that were overwritten. That matters only if
+            // the daemon has just died: a daemon that is still alive has read the notice itself,
+            // and has invalidated its locks.
             Err(_) => {}
         }
         false
@@ -91,7 +95,8 @@ fn is_physical(root: &Path) -> bool {
         && !root.join("sys/hypervisor/type").exists()
 }
 
-/// Returns whether the `vmgenid` driver has a device. It is an ACPI or a platform driver, depending on the kernel.
+/// Returns whether the `vmgenid` driver has a device. It is an ACPI or a platform driver, depending
+/// on the kernel.
 fn has_generation_id(root: &Path) -> bool {
     let drivers =
         ["acpi", "platform"].map(|bus| root.join(format!("sys/bus/{bus}/drivers/vmgenid")));

@@ -1,4 +1,4 @@
-//! Network cards: from the kernel's driver to one that lets DPDK have them.
+//! Plans how to rebind NICs from their kernel drivers to a driver that DPDK can use.
 
 use super::own::{find_interfaces, interface_in_use, link_name};
 use super::{HostError, Step};
@@ -8,27 +8,28 @@ use std::path::Path;
 use std::process::Command;
 
 pub(super) const DEVICES: &str = "sys/bus/pci/devices";
-/// The class of network controllers.
+/// The PCI class of network controllers.
 const NETWORK_CLASS: &str = "0x02";
-/// The class of bridges, which no driver of a card's has anything to do with.
+/// The PCI class of bridges, which do not matter when a NIC is rebound.
 const BRIDGE_CLASS: &str = "0x06";
-/// Drivers that only give a card away.
+/// The drivers that expose a device to user space.
 const FOR_DPDK: [&str; 3] = ["vfio-pci", "uio_pci_generic", "igb_uio"];
-/// Drivers of the kernel's beside which DPDK uses a card.
+/// The bifurcated kernel drivers, which stay bound while DPDK uses the NIC.
 const SHARED: [&str; 2] = ["mlx4_core", "mlx5_core"];
-/// Drivers that vfio takes for none.
+/// The drivers that vfio tolerates on other devices of an IOMMU group.
 const HARMLESS: [&str; 2] = ["vfio-pci", "pci-stub"];
-/// Where systemd-networkd has its files, those of this start first.
+/// The configuration directories of systemd-networkd, the runtime directory first.
 const NETWORKD_FOLDERS: [&str; 2] = ["run/systemd/network", "etc/systemd/network"];
-/// Allows vfio where there is no IOMMU; there only if the kernel was built so.
+/// The parameter that enables vfio without an IOMMU. It exists only if the kernel was built with
+/// that mode.
 const WITHOUT_IOMMU: &str = "sys/module/vfio/parameters/enable_unsafe_noiommu_mode";
 
-/// The PCI addresses of the cards behind what a configuration names.
+/// Returns the PCI addresses of the NICs behind a configured device.
 pub(super) fn addresses_of(device: &str) -> Vec<String> {
     device.parse().map_or_else(|_| Vec::new(), |device: Device| device.cards().collect())
 }
 
-/// What brings cards into DPDK's hands: nothing for those that are there.
+/// Returns the steps that make the NICs usable by DPDK. NICs that are already usable need none.
 pub(super) fn hand_over(root: &Path, addresses: &[String]) -> Result<Vec<Step>, HostError> {
     let mut steps = Vec::new();
     let mut cards = addresses.to_vec();
@@ -77,8 +78,8 @@ fn hand_one_over(root: &Path, address: &str) -> Result<Vec<Step>, HostError> {
     Ok(steps)
 }
 
-/// Whether vfio, which DPDK prefers, can be had without an IOMMU. `uio_pci_generic` needs legacy interrupts,
-/// which virtual functions have not, and some cards work with vfio alone.
+/// Returns whether vfio, which DPDK prefers, supports running without an IOMMU. `uio_pci_generic`
+/// needs legacy interrupts, which virtual functions lack, and some NICs work only with vfio.
 fn can_do_without_iommu(root: &Path) -> bool {
     if root.join(WITHOUT_IOMMU).exists() {
         return true;
@@ -90,7 +91,8 @@ fn can_do_without_iommu(root: &Path) -> bool {
     String::from_utf8_lossy(&parameters).contains("enable_unsafe_noiommu_mode")
 }
 
-/// The other network cards that come with this one: vfio takes all of an IOMMU group or nothing.
+/// Returns the other NICs in this NIC's IOMMU group that must be rebound too, because vfio needs
+/// the whole group.
 fn neighbours(root: &Path, address: &str) -> Result<Vec<String>, HostError> {
     let card = root.join(DEVICES).join(address);
     let group = fs::read_dir(card.join("iommu_group/devices")).into_iter().flatten().flatten();
@@ -113,7 +115,8 @@ fn neighbours(root: &Path, address: &str) -> Result<Vec<String>, HostError> {
     Ok(neighbours)
 }
 
-/// A port that stays with the kernel is none of its network all the same: DPDK gets what comes there.
+/// Returns the steps that stop the kernel from configuring a NIC with a bifurcated driver, whose
+/// traffic goes to DPDK.
 fn keep_quiet(root: &Path, address: &str) -> Vec<Step> {
     let mut interfaces = Vec::new();
     find_interfaces(&root.join(DEVICES).join(address), 0, &mut interfaces);
@@ -134,7 +137,8 @@ fn keep_quiet(root: &Path, address: &str) -> Vec<Step> {
     steps
 }
 
-/// Whether systemd-networkd was told of networks: a file for every card would mean this one too.
+/// Returns whether systemd-networkd has any `.network` file. A file that matches all NICs would
+/// also match DPDK's.
 fn has_networkd(root: &Path) -> bool {
     let files = NETWORKD_FOLDERS.iter().flat_map(|folder| fs::read_dir(root.join(folder)));
     files
@@ -143,13 +147,14 @@ fn has_networkd(root: &Path) -> bool {
         .any(|file| file.path().extension().is_some_and(|extension| extension == "network"))
 }
 
-/// Intel's E810 in its kinds, which brings no port before the driver has given it a program.
+/// The PCI device IDs of Intel E810 NICs, whose ports do not work until the driver has loaded a DDP
+/// package.
 const E810: [&str; 6] = ["0x1591", "0x1592", "0x1593", "0x1599", "0x159a", "0x159b"];
-/// Where drivers look for that, whatever it is compressed with.
+/// The directories in which drivers look for the DDP package, which may be compressed.
 const E810_PACKAGES: [&str; 2] =
     ["lib/firmware/updates/intel/ice/ddp", "lib/firmware/intel/ice/ddp"];
 
-/// Whether a card is of no use without a package of firmware that the machine lacks.
+/// Returns whether a NIC needs a firmware package that is not installed.
 pub(super) fn lacks_firmware(root: &Path, address: &str) -> bool {
     let card = root.join(DEVICES).join(address);
     let says = |file: &str| fs::read_to_string(card.join(file)).unwrap_or_default();
@@ -159,7 +164,7 @@ pub(super) fn lacks_firmware(root: &Path, address: &str) -> bool {
     is_e810 && !files.flatten().flatten().any(is_package)
 }
 
-/// The network cards of the machine, for who named another one.
+/// Lists the machine's NICs, for the error about a NIC that does not exist.
 fn others(root: &Path) -> String {
     let entries = fs::read_dir(root.join(DEVICES)).into_iter().flatten().flatten();
     let mut cards: Vec<String> = entries

@@ -1,7 +1,8 @@
-//! Looks whether a machine has what its member needs, before the first start as well.
+//! The checks of `holdfast doctor`, which find out whether a machine is ready for its member. They
+//! also work before the first start.
 //!
-//! Contract: nothing is changed; each finding that is not well has a remedy that can be typed as it stands, where a command
-//! can mend it at all.
+//! The checks change nothing. If a command can fix a problem, the finding's remedy is that command,
+//! ready to run.
 
 use super::cards;
 use super::tuning::Tuning;
@@ -12,32 +13,33 @@ use crate::topology::cpus_in;
 use std::fs;
 use std::path::Path;
 
-/// Days from which on the end of a certificate is told.
+/// A certificate that expires within this many days is reported.
 const ENDING_DAYS: i64 = 30;
-/// The share of each period that real-time threads need, in percent. Under a flood the controller keeps below it.
+/// The share of each period that real-time threads need, in percent. Under a flood the controller
+/// keeps below it.
 const REAL_TIME_PERCENT_MIN: i64 = 90;
-/// Where systemd has what was added to the daemon's unit.
+/// The systemd drop-in for the daemon's unit that NICs without an IOMMU need.
 const UNIT_ADDITIONS: &str = "etc/systemd/system/holdfastd.service.d/cards.conf";
 const ENABLED: &str = "etc/systemd/system/multi-user.target.wants/holdfastd.service";
-/// One of these is there while the clock follows others.
+/// Paths of which at least one exists while a time synchronization service is running.
 const CLOCKS_FOLLOWED: [&str; 3] =
     ["run/systemd/timesync/synchronized", "run/chrony", "run/ntpd.pid"];
-/// Debian's own service for that, where it is enabled.
+/// The link that exists if systemd-timesyncd, Debian's default time service, is enabled.
 const CLOCK_SERVICE: &str = "etc/systemd/system/sysinit.target.wants/systemd-timesyncd.service";
 
-/// How well something is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// As it should be.
+    /// The check passed.
     Well,
-    /// The member runs, and would do better.
+    /// The member can run, but a change would improve it.
     Advice,
-    /// The member cannot do its work.
+    /// The member cannot work.
     Fault,
 }
 
 impl Verdict {
-    /// Its word in `--json`.
+    /// Returns the name used in `--json` output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -48,16 +50,16 @@ impl Verdict {
     }
 }
 
-/// What one look found.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What was looked at.
+    /// The name of the check.
     pub check: &'static str,
-    /// How well it is.
+    /// The severity.
     pub verdict: Verdict,
-    /// What was found.
+    /// A description of the result.
     pub what: String,
-    /// What mends it; empty where all is well.
+    /// The fix, or an empty string if the check passed.
     pub remedy: String,
 }
 
@@ -74,7 +76,8 @@ pub(super) fn finding(
     Finding { check, verdict, what: what.into(), remedy: remedy.into() }
 }
 
-/// Looks at the machine whose root folder is `root`, for the member of the configuration in `file`.
+/// Runs all checks on the machine whose root directory is `root`, for the member configured in
+/// `file`.
 #[must_use]
 pub fn examine(file: &Path, config: &Config, root: &Path, now_unix_ms: u64) -> Vec<Finding> {
     let prepare = format!("holdfast host prepare --config {}", file.display());
@@ -124,7 +127,8 @@ fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
     }
 }
 
-/// For whoever made the cluster as the manual does.
+/// Returns the command that copies the certificates again, assuming that the cluster was created as
+/// in the manual.
 fn bring_again(config: &Config) -> String {
     let (cluster, id) = (&config.cluster, config.member.id);
     let own = cluster.members.iter().find(|member| member.id == id);
@@ -133,7 +137,8 @@ fn bring_again(config: &Config) -> String {
     format!("scp lab/m{id}/*.pem lab/m{id}/*.key root@{host}:{}/", folder.display())
 }
 
-/// DPDK looks for the vfio module at every start, also with virtual ports, and gives up if the directory is missing.
+/// DPDK looks for the vfio module at every start, also with virtual ports, and gives up if the
+/// directory is missing.
 fn modules(root: &Path) -> Option<Finding> {
     let what = "/sys/module is missing, so DPDK fails to start with `Cannot init VFIO`";
     let remedy = "mount the host's /sys/module read-only into this container; with systemd-nspawn, add \
@@ -215,7 +220,8 @@ fn processors(dpdk: &Dpdk, tuning: &Tuning<'_>, root: &Path, file: &Path) -> Fin
     )
 }
 
-/// Linux stops a real-time thread that has used up its share of a period, usually for longer than a lease lasts.
+/// Linux stops a real-time thread that has used up its share of a period, usually for longer than a
+/// lease lasts.
 fn real_time(root: &Path) -> Option<Finding> {
     const CHECK: &str = "real time";
     let read = |name: &str| -> Option<i64> {

@@ -1,12 +1,12 @@
-//! Makes a machine ready for a member: memory for packets, and its network cards in DPDK's hands.
+//! Prepares a machine for a member: reserves hugepages and binds the NICs to DPDK.
 //!
 //! ```text
-//!   Config + what the kernel shows (sysfs, procfs) --plan--> steps --take--> the kernel
+//!   Config + sysfs and procfs --plan--> steps --take--> kernel
 //! ```
 //!
-//! Contract: planning changes nothing and works on any folder that looks like a machine; steps may be taken
-//! again, and those of a ready machine are none. A card through which the machine itself sends, or will once its
-//! network is up, is never taken away from it.
+//! Planning changes nothing and works on any directory that is laid out like a machine's root.
+//! Steps can be repeated, and a prepared machine needs none. A NIC that the machine itself uses, or
+//! will use once its network is up, is never rebound.
 
 mod cards;
 mod doctor;
@@ -26,72 +26,73 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use thiserror::Error;
 
-/// The number of hugepages of the size that every x86-64 machine has, in the directory of a node or of the machine.
+/// The number of hugepages of the size that every x86-64 machine has, in the directory of a node or
+/// of the machine.
 const PAGE_COUNT: &str = "hugepages-2048kB/nr_hugepages";
 /// The size of those pages in MiB.
 const PAGE_MB: u32 = 2;
 
-/// Why a machine cannot be made ready.
+/// An error that prevents a machine from being prepared.
 #[derive(Debug, Error)]
 pub enum HostError {
-    /// The configuration names a card that is not there.
+    /// A configured NIC does not exist.
     #[error("there is no PCI device {address}; {others}")]
     NoSuchCard {
-        /// As configured.
+        /// The configured PCI address.
         address: String,
-        /// What there is instead.
+        /// A description of the NICs that do exist.
         others: String,
     },
-    /// The kernel uses the card.
+    /// The machine itself uses the NIC.
     #[error(
         "the NIC {address} ({interface}) carries this machine's own traffic, so DPDK cannot use it"
     )]
     InUse {
-        /// The card.
+        /// The NIC's PCI address.
         address: String,
-        /// The kernel's name for it.
+        /// The interface or network file through which the NIC is used.
         interface: String,
     },
-    /// vfio would need more than the cards.
+    /// The NIC's IOMMU group contains a device that cannot be bound to vfio.
     #[error(
         "the NIC {address} shares its IOMMU group with the device {neighbour}, which is bound to \
          the kernel driver {driver}"
     )]
     Shared {
-        /// The card.
+        /// The NIC's PCI address.
         address: String,
-        /// The PCI address of what is in its group.
+        /// The PCI address of the other device.
         neighbour: String,
-        /// The driver of that.
+        /// The driver of the other device.
         driver: String,
     },
-    /// The kernel took no such step.
+    /// A step failed.
     #[error("`{step}` failed: {source}")]
     Refused {
-        /// What was to be done.
+        /// The step, as a shell command.
         step: String,
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// One change of the machine.
+/// One change to the machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// A kernel module is loaded.
+    /// Loads a kernel module.
     Load(&'static str),
-    /// A file of the kernel is written to.
+    /// Writes to a file in sysfs or procfs.
     Write {
-        /// The file, below the machine's root.
+        /// The path, relative to the machine's root.
         file: PathBuf,
-        /// What is written.
+        /// The text to write.
         text: String,
     },
-    /// A file that lasts until the machine is switched off tells a service something.
+    /// Creates a configuration file for a service, which lasts until the next reboot.
     Configure {
-        /// The file, below the machine's root.
+        /// The path, relative to the machine's root.
         file: PathBuf,
-        /// What is in it.
+        /// The lines of the file.
         lines: Vec<String>,
     },
 }
@@ -101,10 +102,10 @@ impl Step {
         Self::Write { file: file.into(), text: text.to_string() }
     }
 
-    /// Takes the step on the machine whose root folder is `root`.
+    /// Executes the step on the machine whose root directory is `root`.
     ///
     /// # Errors
-    /// [`HostError::Refused`].
+    /// Returns [`HostError::Refused`] if the step fails.
     pub fn take(&self, root: &Path) -> Result<(), HostError> {
         let outcome = match self {
             Self::Load(module) => match Command::new("modprobe").arg(module).status() {
@@ -124,14 +125,15 @@ impl Step {
         }
     }
 
-    /// A container is shown the kernel's memory and cannot set it aside. The member runs without.
+    /// Returns whether the error comes from reserving hugepages in a container, where sysfs is
+    /// read-only. The member runs without them.
     fn is_the_hosts(&self, error: &io::Error) -> bool {
         let is_memory = matches!(self, Self::Write { file, .. } if file.ends_with(PAGE_COUNT));
         is_memory && error.kind() == io::ErrorKind::ReadOnlyFilesystem
     }
 }
 
-/// As a shell would do it.
+/// Formats the step as a shell command.
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -144,10 +146,11 @@ impl fmt::Display for Step {
     }
 }
 
-/// What is still to be done on the machine whose root folder is `root`.
+/// Returns the steps that the machine whose root directory is `root` still needs.
 ///
 /// # Errors
-/// [`HostError::NoSuchCard`], [`HostError::InUse`] and [`HostError::Shared`].
+/// Returns [`HostError::NoSuchCard`], [`HostError::InUse`] or [`HostError::Shared`] if a NIC cannot
+/// be used.
 pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
     let Some(traffic) = &config.traffic else { return Ok(Vec::new()) };
     let mut steps = more_pages(traffic, root);
@@ -156,7 +159,7 @@ pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
     Ok(steps)
 }
 
-/// What the machine lacks for the cards of a configuration and no step brings.
+/// Describes what the configured NICs need and no step can provide, such as firmware.
 #[must_use]
 pub fn shortcomings(config: &Config, root: &Path) -> Vec<String> {
     let cards = config.traffic.iter().flat_map(cards_of);
@@ -171,7 +174,7 @@ pub fn shortcomings(config: &Config, root: &Path) -> Vec<String> {
         .collect()
 }
 
-/// The addresses of the cards behind both ports, each once.
+/// Returns the PCI addresses of the NICs behind both ports. A shared port is counted once.
 fn cards_of(traffic: &Traffic) -> impl Iterator<Item = String> {
     let outside = cards::addresses_of(&traffic.outside.device);
     let is_shared = traffic.outside.shares_device_with(&traffic.inside);
@@ -195,8 +198,8 @@ fn more_pages(traffic: &Traffic, root: &Path) -> Vec<Step> {
     reservations(traffic, root).into_iter().filter_map(step).collect()
 }
 
-/// Describes the hugepages that are still missing after the steps were taken. The kernel reserves only as many pages as
-/// it finds in one piece, and does not report an error.
+/// Describes the hugepages that are still missing after the steps were taken. The kernel reserves
+/// only as many pages as it finds in one piece, and does not report an error.
 #[must_use]
 pub fn missing_hugepages(config: &Config, root: &Path) -> Vec<String> {
     let note = |(node, wanted_mb): (Option<u16>, u32)| {
@@ -212,13 +215,14 @@ pub fn missing_hugepages(config: &Config, root: &Path) -> Vec<String> {
     config.traffic.iter().flat_map(|traffic| reservations(traffic, root)).filter_map(note).collect()
 }
 
-/// What the kernel's command line should have: memory set aside before it is in pieces, the workers' CPUs to
-/// themselves, and an IOMMU that lets cards reach packets and nothing else.
+/// Returns the recommended kernel command line. It reserves hugepages before memory is fragmented,
+/// isolates the workers' CPUs, and enables the IOMMU so that NICs can access only packet memory.
 #[must_use]
 pub fn kernel_arguments(config: &Config, root: &Path) -> String {
     let mut arguments = vec!["intel_iommu=on iommu=pt".to_owned()];
     let Some(traffic) = &config.traffic else { return String::new() };
-    // Linux 5.16 and later accept a list of NODE:COUNT. A plain count is divided evenly among all nodes.
+    // Linux 5.16 and later accept a list of NODE:COUNT. A plain count is divided evenly among all
+    // nodes.
     let counts = reservations(traffic, root).into_iter().map(|(node, wanted_mb)| {
         let node = node.map_or_else(String::new, |node| format!("{node}:"));
         format!("{node}{}", wanted_mb.div_ceil(PAGE_MB))

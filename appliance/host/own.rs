@@ -1,10 +1,10 @@
-//! Which cards are the machine's own: it is reached through them, so nobody takes them away.
+//! Detects the NICs that the machine itself uses, which must not be bound to DPDK.
 //!
 //! ```text
-//!   card -> its interfaces (also behind virtio, and those of its virtual functions)
-//!        -> what is stacked upon them: bonds, bridges, VLANs
-//!             a route of IPv4 or IPv6, or being a port of something?  in use
-//!   before there are routes: a file of the appliance configures the card
+//!   NIC -> its interfaces (including those behind virtio and of its virtual functions)
+//!       -> the interfaces stacked on them: bonds, bridges, VLANs
+//!            any IPv4 or IPv6 route, or membership of a bond or bridge?  in use
+//!   before routes exist: in use if an appliance network file configures the NIC
 //! ```
 
 use super::cards::DEVICES;
@@ -13,12 +13,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 const INTERFACES: &str = "sys/class/net";
-/// Where an appliance has the files of its management network.
+/// The directory with an appliance's management network files.
 const CONFIGURATION: &str = "etc/holdfast";
-/// Folders below a card's that lie between it and its interfaces.
+/// The maximum number of directory levels between a NIC and its interfaces in sysfs.
 const DEPTH_MAX: usize = 3;
 
-/// What the machine calls the card through which it sends: `None` when it does not send through it.
+/// Describes how the machine uses a NIC, or returns `None` if it does not use the NIC.
 pub(super) fn interface_in_use(root: &Path, address: &str) -> Option<String> {
     let card = root.join(DEVICES).join(address);
     let mut interfaces = Vec::new();
@@ -39,7 +39,8 @@ pub(super) fn interface_in_use(root: &Path, address: &str) -> Option<String> {
     })
 }
 
-/// The folders of all interfaces on a card. Its links lead to other devices, but for its virtual functions.
+/// Collects the sysfs directories of a NIC's interfaces. Only the symlinks to virtual functions are
+/// followed, because the others lead to other devices.
 pub(super) fn find_interfaces(folder: &Path, depth: usize, into: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let (path, name) = (entry.path(), entry.file_name());
@@ -52,14 +53,14 @@ pub(super) fn find_interfaces(folder: &Path, depth: usize, into: &mut Vec<PathBu
     }
 }
 
-/// An interface above another one.
+/// An interface stacked on another interface.
 struct Upper {
     name: String,
-    /// The other one is a port of it, as in a bond or a bridge.
+    /// Whether the lower interface is a port of this one, as in a bond or a bridge.
     is_master: bool,
 }
 
-/// Everything stacked upon an interface.
+/// Returns all interfaces stacked on an interface, directly or indirectly.
 fn stack(root: &Path, interface: &Path) -> Vec<Upper> {
     let mut stack: Vec<Upper> = Vec::new();
     let mut folders = vec![interface.to_owned()];
@@ -84,9 +85,9 @@ fn stack(root: &Path, interface: &Path) -> Vec<Upper> {
     stack
 }
 
-/// The interfaces through which the kernel has a route that somebody wanted.
+/// Returns the interfaces that have a route, ignoring automatic IPv6 routes.
 fn routes(root: &Path) -> Vec<String> {
-    /// Flags of ways that end here (`RTF_LOCAL`), are for anybody near (`RTF_ANYCAST`), or are none (`RTF_REJECT`).
+    /// The flags of routes that send nothing out: `RTF_LOCAL`, `RTF_ANYCAST` and `RTF_REJECT`.
     const NO_WAY: u32 = 0x8010_0200;
     let read = |file: &str| fs::read_to_string(root.join(file)).unwrap_or_default();
     let v4 = read("proc/net/route");
@@ -96,14 +97,14 @@ fn routes(root: &Path) -> Vec<String> {
         let fields: Vec<&str> = route.split_whitespace().collect();
         let [to, .., flags, interface] = fields.as_slice() else { return None };
         let flags = u32::from_str_radix(flags, 16).ok()?;
-        // Every interface that is up has one for its link and one for multicast.
+        // Every interface that is up has a link-local route and a multicast route.
         let by_itself = to.starts_with("fe8") || to.starts_with("ff");
         (!by_itself && flags & NO_WAY == 0).then_some(*interface)
     });
     v4.chain(v6).map(str::to_owned).collect()
 }
 
-/// The file of an appliance's own that configures the card for the kernel, below `root`.
+/// Returns the appliance's network file that configures a NIC for the kernel, relative to `root`.
 fn configured_by(root: &Path, address: &str, interfaces: &[PathBuf]) -> Option<PathBuf> {
     let files = fs::read_dir(root.join(CONFIGURATION)).into_iter().flatten().flatten();
     let mut files: Vec<PathBuf> = files
@@ -119,7 +120,7 @@ fn configured_by(root: &Path, address: &str, interfaces: &[PathBuf]) -> Option<P
     file.strip_prefix(root).ok().map(Path::to_owned)
 }
 
-/// By what a file of systemd-networkd may mean a card (systemd.network(5)).
+/// The names by which a systemd-networkd file can match a NIC (systemd.network(5)).
 struct Names {
     interfaces: Vec<String>,
     stations: Vec<String>,
@@ -136,7 +137,8 @@ impl Names {
         }
     }
 
-    /// Whether `[Match]` names a card, and this one. What is for every card is for none in particular.
+    /// Returns whether the `[Match]` section names this NIC specifically. A section without a name,
+    /// MAC address or path does not count.
     fn are_meant_by(&self, file: &str) -> bool {
         let of_key = |key: &str| match key {
             "Name" => Some(&self.interfaces),
@@ -164,7 +166,7 @@ fn is_unmanaged(file: &str) -> bool {
     settings(file, "Link").any(|(key, value)| key == "Unmanaged" && yes.contains(&value))
 }
 
-/// Keys and values of a section.
+/// Returns the keys and values of a section.
 fn settings<'a>(file: &'a str, section: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
     let mut is_inside = false;
     file.lines().filter_map(move |line| {
@@ -178,7 +180,8 @@ fn settings<'a>(file: &'a str, section: &'a str) -> impl Iterator<Item = (&'a st
     })
 }
 
-/// Whether a name fits a pattern in which `*` stands for anything and `?` for one character.
+/// Returns whether a name matches a pattern in which `*` matches any text and `?` matches one
+/// character.
 fn fits(name: &str, pattern: &str) -> bool {
     let Some(first) = pattern.chars().next() else { return name.is_empty() };
     let rest = pattern.get(first.len_utf8()..).unwrap_or_default();
@@ -198,7 +201,7 @@ fn name(path: &Path) -> Option<String> {
     Some(path.file_name()?.to_string_lossy().into_owned())
 }
 
-/// What a link points to.
+/// Returns the file name of a symlink's target.
 pub(super) fn link_name(link: &Path) -> Option<String> {
     name(&fs::read_link(link).ok()?)
 }
@@ -208,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_stands_for_names() {
+    fn glob_patterns_match_interface_names() {
         for (name, pattern, fitting) in [
             ("ens1f0", "ens1f0", true),
             ("ens1f0", "ens1f1", false),

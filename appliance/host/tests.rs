@@ -7,7 +7,8 @@ const PAGES: &str = "sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages";
 const OUTSIDE: &str = "0000:41:00.0";
 const INSIDE: &str = "0000:41:00.1";
 
-/// A folder that looks like a machine with two cards under the kernel's driver, as far as is looked at.
+/// A directory that imitates the sysfs and procfs of a machine with two NICs bound to a kernel
+/// driver.
 struct Machine(tempfile::TempDir);
 
 impl Machine {
@@ -48,7 +49,8 @@ fn card(address: &str) -> String {
     format!("sys/bus/pci/devices/{address}")
 }
 
-/// The example on two PCI cards, with 512 MiB, and with these lines under `[dpdk]`.
+/// Returns the example configuration with two PCI NICs, 512 MiB of memory and these lines in
+/// `[dpdk]`.
 fn config(dpdk: &str) -> Config {
     let text = include_str!("../config/example.toml")
         .replace("psk_file = \"road.psk\"", "psk = \"of no value\"")
@@ -64,7 +66,7 @@ fn config(dpdk: &str) -> Config {
 }
 
 #[test]
-fn only_memory_may_be_left_to_the_host_of_a_container() {
+fn a_read_only_sysfs_is_tolerated_only_for_hugepages() {
     let read_only = io::Error::from(io::ErrorKind::ReadOnlyFilesystem);
     assert!(Step::write(PAGES, 256).is_the_hosts(&read_only));
     assert!(!Step::write(PAGES, 256).is_the_hosts(&io::ErrorKind::PermissionDenied.into()));
@@ -72,7 +74,7 @@ fn only_memory_may_be_left_to_the_host_of_a_container() {
 }
 
 #[test]
-fn cards_go_from_the_kernel_to_dpdk_and_memory_is_set_aside() {
+fn prepare_binds_nics_to_dpdk_and_reserves_hugepages() {
     let steps = Machine::new().plan("").unwrap();
     assert_eq!(steps[0], format!("echo 256 > /{PAGES}"));
     assert_eq!(
@@ -88,7 +90,7 @@ fn cards_go_from_the_kernel_to_dpdk_and_memory_is_set_aside() {
 }
 
 #[test]
-fn a_ready_machine_is_left_alone() {
+fn prepare_has_no_steps_for_a_prepared_machine() {
     let machine = Machine::new();
     machine.put("sys/kernel/mm/hugepages/hugepages-1048576kB/free_hugepages", "1\n");
     machine.drive(OUTSIDE, "vfio-pci");
@@ -97,7 +99,7 @@ fn a_ready_machine_is_left_alone() {
 }
 
 #[test]
-fn pages_are_added_to_those_that_others_use() {
+fn hugepages_are_added_to_those_already_in_use() {
     let machine = Machine::new();
     machine.put(PAGES, "100\n");
     machine.put("sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages", "56\n");
@@ -105,14 +107,14 @@ fn pages_are_added_to_those_that_others_use() {
 }
 
 #[test]
-fn without_an_iommu_the_driver_is_the_one_that_needs_none() {
+fn uio_pci_generic_is_used_without_an_iommu() {
     let machine = Machine::new();
     fs::remove_dir_all(machine.0.path().join(card(OUTSIDE)).join("iommu_group")).unwrap();
     assert_eq!(machine.plan("").unwrap()[1], "modprobe uio_pci_generic");
 }
 
 #[test]
-fn a_card_the_machine_itself_sends_through_stays_where_it_is() {
+fn prepare_refuses_a_nic_that_has_a_route() {
     let machine = Machine::new();
     machine.put("proc/net/route", "Iface\tDestination\nens1f1\t00000000\n");
     let error = machine.plan("").unwrap_err();
@@ -123,13 +125,13 @@ fn a_card_the_machine_itself_sends_through_stays_where_it_is() {
     );
 }
 
-/// What the plan says of the inside port when the machine sends through it.
+/// Returns the planning error for a machine that uses the inside NIC itself.
 fn refusal(machine: &Machine) -> String {
     machine.plan("").expect_err("the machine's own card was taken")
 }
 
 #[test]
-fn nor_is_one_behind_virtio() {
+fn prepare_refuses_a_virtio_nic_that_has_a_route() {
     let machine = Machine::new();
     let card = machine.0.path().join(card(INSIDE));
     fs::create_dir_all(card.join("virtio2")).unwrap();
@@ -139,7 +141,7 @@ fn nor_is_one_behind_virtio() {
 }
 
 #[test]
-fn nor_one_below_a_vlan_on_a_bond_or_in_a_bridge() {
+fn prepare_refuses_a_nic_under_a_routed_vlan_or_in_a_bridge() {
     let machine = Machine::new();
     let root = machine.0.path();
     let port = root.join(card(INSIDE)).join("net/ens1f1");
@@ -156,7 +158,7 @@ fn nor_one_below_a_vlan_on_a_bond_or_in_a_bridge() {
 }
 
 #[test]
-fn nor_one_of_a_machine_that_has_ipv6_alone() {
+fn prepare_refuses_a_nic_that_has_only_an_ipv6_route() {
     const NONE: &str = "00000000000000000000000000000000";
     let machine = Machine::new();
     let route = |to: &str, flags: &str| {
@@ -170,7 +172,7 @@ fn nor_one_of_a_machine_that_has_ipv6_alone() {
 }
 
 #[test]
-fn nor_one_that_stays_with_the_kernels_driver_nor_one_whose_virtual_function_is_used() {
+fn prepare_refuses_an_mlx5_nic_if_it_or_its_virtual_function_has_a_route() {
     let machine = Machine::new();
     machine.drive(INSIDE, "mlx5_core");
     machine.put("proc/net/route", "Iface\tDestination\nens1f1\t00000000\n");
@@ -184,7 +186,7 @@ fn nor_one_that_stays_with_the_kernels_driver_nor_one_whose_virtual_function_is_
 }
 
 #[test]
-fn nor_one_that_an_appliance_will_be_reached_through_once_it_has_routes() {
+fn prepare_refuses_the_configured_management_nic_before_it_has_routes() {
     let machine = Machine::new();
     machine.put("proc/net/route", "Iface\tDestination\n");
     machine.put(&format!("{}/net/ens1f1/address", card(INSIDE)), "02:68:66:00:01:03\n");
@@ -203,7 +205,7 @@ fn nor_one_that_an_appliance_will_be_reached_through_once_it_has_routes() {
 }
 
 #[test]
-fn vfio_is_taken_without_an_iommu_where_the_kernel_allows_that() {
+fn vfio_no_iommu_mode_is_used_if_the_kernel_supports_it() {
     let machine = Machine::new();
     fs::remove_dir_all(machine.0.path().join(card(OUTSIDE)).join("iommu_group")).unwrap();
     let allows = "sys/module/vfio/parameters/enable_unsafe_noiommu_mode";
@@ -213,7 +215,7 @@ fn vfio_is_taken_without_an_iommu_where_the_kernel_allows_that() {
 }
 
 #[test]
-fn cards_of_an_iommu_group_change_hands_together_or_not_at_all() {
+fn nics_of_an_iommu_group_are_bound_together_or_not_at_all() {
     let machine = Machine::new();
     let second = "0000:41:00.2";
     machine.put(&format!("{}/class", card(second)), "0x020000\n");
@@ -236,7 +238,7 @@ fn cards_of_an_iommu_group_change_hands_together_or_not_at_all() {
 }
 
 #[test]
-fn a_port_that_stays_with_the_kernel_is_none_of_its_network() {
+fn prepare_disables_kernel_networking_on_an_mlx5_nic() {
     let machine = Machine::new();
     machine.drive(INSIDE, "mlx5_core");
     machine.drive(OUTSIDE, "vfio-pci");
@@ -252,7 +254,7 @@ fn a_port_that_stays_with_the_kernel_is_none_of_its_network() {
 }
 
 #[test]
-fn a_card_without_its_firmware_is_told() {
+fn missing_nic_firmware_is_reported() {
     let machine = Machine::new();
     machine.put(&format!("{}/vendor", card(INSIDE)), "0x8086\n");
     machine.put(&format!("{}/device", card(INSIDE)), "0x159b\n");
@@ -266,7 +268,7 @@ fn a_card_without_its_firmware_is_told() {
 }
 
 #[test]
-fn the_cards_of_a_bond_are_handed_over() {
+fn the_nics_of_a_bond_are_bound_to_dpdk() {
     let machine = Machine::new();
     let bond = format!("net_bonding0,mode=4,slave={OUTSIDE},slave={INSIDE}");
     let mut config = config("");
@@ -277,7 +279,7 @@ fn the_cards_of_a_bond_are_handed_over() {
 }
 
 #[test]
-fn a_card_that_is_not_there_is_told_with_those_that_are() {
+fn the_error_for_a_missing_nic_lists_the_available_nics() {
     let machine = Machine::new();
     fs::remove_dir_all(machine.0.path().join(card(OUTSIDE))).unwrap();
     assert_eq!(
@@ -287,7 +289,7 @@ fn a_card_that_is_not_there_is_told_with_those_that_are() {
 }
 
 #[test]
-fn the_kernel_is_told_of_memory_and_of_cpus_that_are_the_workers() {
+fn kernel_arguments_reserve_hugepages_and_isolate_worker_cpus() {
     let arguments = kernel_arguments(&config("cpus = [3]"), Path::new("/nowhere"));
     assert_eq!(
         arguments,
@@ -297,7 +299,7 @@ fn the_kernel_is_told_of_memory_and_of_cpus_that_are_the_workers() {
     assert!(!kernel_arguments(&config(""), Path::new("/nowhere")).contains("isolcpus"));
 }
 
-/// Findings that are not well, by what was looked at.
+/// Returns the check name and the remedy of each finding that is not OK.
 fn ills(machine: &Machine, dpdk: &str) -> Vec<(&'static str, String)> {
     let file = Path::new("/etc/holdfast/holdfast.toml");
     let found = examine(file, &config(dpdk), machine.0.path(), 0).into_iter();
@@ -317,7 +319,7 @@ fn the_doctor_reports_real_time_throttling_that_is_too_tight() {
 }
 
 #[test]
-fn the_doctor_tells_what_is_missing_and_a_remedy() {
+fn doctor_reports_each_problem_with_a_remedy() {
     let machine = Machine::new();
     let prepare = "holdfast host prepare --config /etc/holdfast/holdfast.toml";
     let ill = ills(&machine, "cpus = [1]");

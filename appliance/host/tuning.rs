@@ -1,4 +1,5 @@
-//! The `doctor` checks for throughput: hugepages, rings, holding buffers, and the placement of the workers.
+//! The `doctor` checks for throughput: hugepages, rings, holding buffers, and the placement of the
+//! workers.
 
 use super::cards::DEVICES;
 use super::doctor::{Finding, Verdict, finding, well};
@@ -41,7 +42,8 @@ impl<'a> Tuning<'a> {
         Some(Self { traffic, demand, nics, nodes, root, file })
     }
 
-    /// Checks that the hugepages are there. Those of a running daemon count, because its next start gets them again.
+    /// Checks that the hugepages are there. Those of a running daemon count, because its next start
+    /// gets them again.
     pub(super) fn hugepages(&self, prepare: &str) -> Finding {
         const CHECK: &str = "memory";
         let usable_mb = |node| {
@@ -71,7 +73,8 @@ impl<'a> Tuning<'a> {
 
     /// Returns the advice on everything that limits the throughput, apart from missing hugepages.
     pub(super) fn advice(&self) -> Vec<Finding> {
-        // A shortage of hugepages is a finding of its own, so these checks assume that the machine is prepared.
+        // A shortage of hugepages is a finding of its own, so these checks assume that the machine
+        // is prepared.
         let layout = self.demand.layout(&self.demand.allocate(self.root, |_| u32::MAX));
         let mut findings = vec![self.holding_buffers(layout.held)];
         if !self.nics.is_empty() {
@@ -82,7 +85,8 @@ impl<'a> Tuning<'a> {
         findings.into_iter().flatten().collect()
     }
 
-    /// Advises to pin the workers of PCI NICs, if the machine has a core for each of them and another CPU for the rest.
+    /// Advises to pin the workers of PCI NICs, if the machine has a core for each of them and
+    /// another CPU for the rest.
     pub(super) fn unpinned(&self) -> Option<Finding> {
         let cpus = self.best_cpus();
         if self.nics.is_empty()
@@ -96,7 +100,8 @@ impl<'a> Tuning<'a> {
         advice("processors", what.to_owned(), self.edit(&format!("set cpus = {cpus:?}")))
     }
 
-    /// Returns a command that moves the workers to the best CPUs, or unpins them if the machine has too few.
+    /// Returns a command that moves the workers to the best CPUs, or unpins them if the machine has
+    /// too few.
     pub(super) fn move_workers(&self) -> String {
         format!("sed -i 's/^cpus = .*/cpus = {:?}/' {}", self.best_cpus(), self.file.display())
     }
@@ -108,8 +113,9 @@ impl<'a> Tuning<'a> {
         )
     }
 
-    /// Chooses a core for each worker: on the NIC's node if that has enough, and under as few L3 caches as possible. Low
-    /// CPU numbers are left to the system. Returns nothing if the machine has too few cores.
+    /// Chooses a core for each worker: on the NIC's node if that has enough, and under as few L3
+    /// caches as possible. Low CPU numbers are left to the system. Returns nothing if the machine
+    /// has too few cores.
     fn best_cpus(&self) -> Vec<usize> {
         let workers = usize::from(self.traffic.outside.queues);
         let online = cpus_in(self.root, "cpu/online");
@@ -128,7 +134,8 @@ impl<'a> Tuning<'a> {
         near.into_iter().chain([online]).find_map(choose).unwrap_or_default()
     }
 
-    /// Returns [`Self::move_workers`] if `is_better` accepts the best CPUs, or else the advice to use fewer workers.
+    /// Returns [`Self::move_workers`] if `is_better` accepts the best CPUs, or else the advice to
+    /// use fewer workers.
     fn move_or_reduce(&self, is_better: impl Fn(&[usize]) -> bool) -> String {
         let best = self.best_cpus();
         if !best.is_empty() && is_better(&best) {
@@ -242,7 +249,8 @@ impl<'a> Tuning<'a> {
         self.edit(&format!("set {pages}memory_mb = {}", self.demand.ideal_mb()))
     }
 
-    /// An ENA with low-latency queues has its transmit descriptors written into BAR 2, which is slow without write combining.
+    /// An ENA with low-latency queues has its transmit descriptors written into BAR 2, which is
+    /// slow without write combining.
     fn write_combining(&self, nic: &str) -> Option<Finding> {
         let device = self.root.join(DEVICES).join(nic);
         let read = |file: &Path| fs::read_to_string(file).unwrap_or_default();
@@ -253,7 +261,8 @@ impl<'a> Tuning<'a> {
         }
         let resources = read(&device.join("resource"));
         let start = format!("{}-", resources.lines().nth(2)?.split(' ').next()?);
-        // The kernel lists the mapping only for root and only while the daemon runs. Otherwise the driver has to decide.
+        // The kernel lists the mapping only for root and only while the daemon runs. Otherwise the
+        // driver has to decide.
         let mappings = read(&self.root.join("sys/kernel/debug/x86/pat_memtype_list"));
         let mut own = mappings.lines().filter(|line| line.contains(&start)).peekable();
         let is_combined = match own.peek() {

@@ -1,7 +1,8 @@
-//! Decides which program an `ipsec.conf` was written for, and which end of each connection is the gateway.
+//! Decides which program an `ipsec.conf` was written for, and which end of each connection is the
+//! gateway.
 //!
-//! Both programs find their end by looking at the machine's interfaces. The import may run on another machine, so it
-//! concludes what it can from the files, and says so where it has to guess.
+//! Both programs find their end by looking at the machine's interfaces. The import may run on
+//! another machine, so it concludes what it can from the files, and says so where it has to guess.
 
 use super::identity;
 use super::ipsec::is_loaded;
@@ -46,7 +47,8 @@ impl Dialect {
         )
     }
 
-    /// Returns the program for which more options and values of the file speak, or `None` in a tie.
+    /// Returns the program that more of the file's options and values are specific to, or `None` in
+    /// a tie.
     pub(super) fn of(sections: &Sections) -> Option<Self> {
         let mut signs: BTreeSet<(&str, bool)> = sections
             .lines()
@@ -97,7 +99,8 @@ impl Dialect {
     }
 }
 
-/// Returns which program's users tend to write a line that both accept, or `None` if all of them do.
+/// Returns which program's users tend to write a line that both accept, or `None` if all of them
+/// do.
 fn is_libreswan_habit(key: &str, value: &str) -> Option<bool> {
     match key {
         "ike" | "esp" if value.contains("sha2_") => Some(true),
@@ -112,7 +115,8 @@ fn is_libreswan_habit(key: &str, value: &str) -> Option<bool> {
     }
 }
 
-/// Returns whether both ends have a subnet and one address to send from. To strongSwan that address would be a pool.
+/// Returns whether both ends have a subnet and one address to send from. To strongSwan that address
+/// would be a pool.
 fn has_source_addresses(settings: &Settings) -> bool {
     ["left", "right"].into_iter().all(|side| {
         let get = |name: &str| settings.get(&format!("{side}{name}"));
@@ -131,11 +135,12 @@ fn is_numbered_group(word: &str) -> bool {
     word.strip_prefix("dh").is_some_and(|number| number.parse::<u8>().is_ok())
 }
 
-/// Returns `None` for a value that both programs accept.
+/// Returns whether a value is specific to libreswan (`true`) or strongSwan (`false`), or `None` if
+/// both programs accept it.
 fn is_libreswan_value(key: &str, name: &str, value: &str) -> Option<bool> {
     let has_word = |word: &str| value.split(['-', ',']).any(|it| it == word);
     match name {
-        // strongSwan reads this as `%any`, which nobody means.
+        // strongSwan reads this as `%any`, which is unlikely to be intended.
         _ if key == "right" && value == "%defaultroute" => Some(true),
         // libreswan names an interface in this way.
         _ if key == "left" && is_interface(value) => Some(true),
@@ -187,7 +192,8 @@ pub(super) struct Gateway<'a> {
     certain: BTreeSet<&'a str>,
     /// Hosts that are an end of every connection, if there are several connections.
     everywhere: BTreeSet<&'a str>,
-    /// Hosts that earlier guesses took as the gateway. Later guesses agree, or the gateway would be its own peer.
+    /// Hosts that earlier guesses took as the gateway. Later guesses agree, or the gateway would be
+    /// its own peer.
     guessed: BTreeSet<String>,
 }
 
@@ -218,8 +224,8 @@ impl<'a> Gateway<'a> {
         }
     }
 
-    /// Returns the sides of a connection and, if they are a guess, a sentence that says so. `has_key` returns whether
-    /// the private key of a certificate is in the files.
+    /// Returns the sides of a connection and, if they are a guess, a sentence that says so.
+    /// `has_key` returns whether the private key of a certificate is in the files.
     pub(super) fn sides(
         &mut self,
         settings: &Settings,
@@ -323,7 +329,8 @@ fn evident(dialect: Dialect, settings: &Settings) -> Option<Sides> {
         Dialect::StrongSwan => {
             (host(settings, "right").is_none() || value("left") == "%defaultroute").then_some(LEFT)
         }
-        // Libreswan never takes a wildcard as its own end. Other keywords name one of its interfaces.
+        // Libreswan never takes a wildcard as its own end. Other keywords name one of its
+        // interfaces.
         Dialect::Libreswan => {
             let is_wildcard = |side: &str| {
                 let starts = ["%any", "%group", "%opportunistic"];

@@ -1,18 +1,21 @@
-//! What the users of a client need to connect, as an operator hands it out.
+//! Generates the VPN client profiles that an operator gives to users.
 //!
 //! ```text
-//!   settings that all members share --Access::new--> Access --profile--> Profile: a file of the client's own kind
-//!                                           |                   |
-//!                                           +---- Unusable -----+     why that client cannot connect, and the remedy
+//!   cluster-wide settings --Access::new--> Access --profile--> Profile: a file in the client's format
+//!                               |                     |
+//!                               +----- Unusable ------+   why the client cannot connect, and the fix
 //! ```
 //!
-//! What it is not: it changes nothing and asks nobody. What the clients themselves are like stands in their modules.
+//! This module changes nothing and contacts no daemon. Each client's peculiarities are described in
+//! its own submodule.
 //!
-//! Contract:
-//! * no password and no private key is in a profile, and the pre-shared key only if it is asked for;
-//! * names and texts of users are that and nothing else in every file, whatever signs they have;
-//! * a client that takes one set of algorithms is given one that the members take;
-//! * the same settings make the same profile, which replaces the one before on a device.
+//! Guarantees:
+//! * A profile contains no password and no private key. It contains the pre-shared key only on
+//!   request.
+//! * Names and other user-supplied text are escaped in every format, whatever characters they
+//!   contain.
+//! * A client that accepts only one set of algorithms is given a set that the members accept.
+//! * The same settings produce the same profile, which replaces the previous profile on a device.
 
 mod access;
 mod algorithms;
@@ -60,46 +63,47 @@ impl Client {
         }
     }
 
-    /// Whether it always asks for an inner address.
+    /// Returns whether the client always requests a virtual IP address.
     const fn wants_address(self) -> bool {
         !matches!(self, Self::Strongswan | Self::Networkmanager)
     }
 
-    /// Whether it believes RSA and ECDSA alone.
+    /// Returns whether the client can verify only RSA and ECDSA signatures.
     const fn knows_old_signatures(self) -> bool {
         matches!(self, Self::Apple | Self::Windows | Self::Android)
     }
 
-    /// Whether it has a pre-shared key among its ways to log in.
+    /// Returns whether the client supports pre-shared keys.
     const fn knows_keys(self) -> bool {
         !matches!(self, Self::Windows | Self::StrongswanApp)
     }
 }
 
-/// A file to hand out.
+/// A generated VPN profile.
 pub struct Profile {
-    /// The file.
+    /// The contents of the profile's file.
     pub text: Zeroizing<String>,
-    /// Certificates of authorities that the user needs beside it, in PEM; empty when they are in the file.
+    /// The CA certificates (PEM) that the user needs as a separate file. Empty if the profile
+    /// embeds them.
     pub authorities: String,
-    /// What the operator or the user has to do or to know.
+    /// Further instructions and warnings for the operator or the user.
     pub remarks: Vec<String>,
 }
 
-/// Tells nothing of the file, which may have a key in it.
+/// Omits the file's contents, which may include a key.
 impl fmt::Debug for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Profile").field("remarks", &self.remarks).finish_non_exhaustive()
     }
 }
 
-/// Why a client cannot use a connection: the operator can change that.
+/// The reason why a client cannot use a connection as it is configured.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub struct Unusable {
-    /// What is in the way.
+    /// The description of the problem.
     pub what: String,
-    /// What to do about it.
+    /// The suggested fix.
     pub remedy: String,
 }
 
@@ -109,10 +113,10 @@ impl Unusable {
     }
 }
 
-/// Writes what a user of `client` needs for a connection.
+/// Generates the profile that a user of `client` needs for a connection.
 ///
 /// # Errors
-/// When that client cannot use it.
+/// Returns [`Unusable`] if the client cannot use the connection.
 pub fn profile(client: Client, access: &Access) -> Result<Profile, Unusable> {
     check(client, access)?;
     let text = match client {
@@ -128,7 +132,8 @@ pub fn profile(client: Client, access: &Access) -> Result<Profile, Unusable> {
     Ok(Profile { text, authorities, remarks: remarks(client, access) })
 }
 
-/// What keeps several clients from a connection.
+/// Checks for incompatibilities between the connection and the client that are not specific to one
+/// file format.
 fn check(client: Client, access: &Access) -> Result<(), Unusable> {
     let (name, connection) = (client.name(), &access.connection);
     let unusable = |what: &str, remedy: &str| Err(Unusable::new(format!("{name} {what}"), remedy));

@@ -1,12 +1,14 @@
 //! Keeps the daemon's other threads off the workers' CPUs.
 //!
-//! The controller is a real-time thread. On a worker's CPU, it would stop that worker for longer than a receive ring lasts.
+//! The controller is a real-time thread. On a worker's CPU, it would stop that worker for longer
+//! than a receive ring lasts.
 
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 use std::{fs, io};
 
-/// Removes `cpus` from the affinity of every thread of this process, and so of the threads that they start later. A worker
-/// then moves to its own CPU. Returns `false`, and changes nothing, if no other CPU is available.
+/// Removes `cpus` from the affinity of every thread of this process, and so of the threads that
+/// they start later. A worker then moves to its own CPU. Returns `false`, and changes nothing, if
+/// no other CPU is available.
 ///
 /// # Errors
 /// Returns the error of the system call, or of listing the threads.
@@ -16,10 +18,11 @@ pub(crate) fn vacate(cpus: &[usize]) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Runs `start` while this thread may use every CPU, and then gives all threads this thread's previous affinity.
+/// Runs `start` while this thread may use every CPU, and then gives all threads this thread's
+/// previous affinity.
 ///
-/// DPDK notes the NUMA node of the thread that starts it, and aborts if that node has no hugepages. It notes no node for
-/// a thread whose CPUs are on several.
+/// DPDK notes the NUMA node of the thread that starts it, and aborts if that node has no hugepages.
+/// It notes no node for a thread whose CPUs are on several.
 pub(super) fn on_all_nodes<T>(start: impl FnOnce() -> T) -> T {
     let Ok(before) = sched_getaffinity(None) else { return start() };
     let mut all = CpuSet::new();

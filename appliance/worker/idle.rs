@@ -1,67 +1,71 @@
-//! What a worker does between polls that found nothing.
+//! Decides whether a worker spins or sleeps after an empty poll.
 
 use holdfast_datapath::PollResult;
 use holdfast_packet::Nanos;
 use std::time::Duration;
 
-/// Empty polls before the first sleep: some ten microseconds, longer than the gaps within a burst
-/// of traffic.
+/// The number of empty polls before the first sleep. They take tens of microseconds, which is
+/// longer than the gaps within a burst.
 const EMPTY_POLLS_BEFORE_SLEEP: u32 = 100;
-/// A worker on duty that no port wakes and that has had no packet for so long is taken to be out of business.
+/// The time without packets after which an active worker that its ports cannot wake counts as idle.
 const OUT_OF_BUSINESS_MS: u64 = 20;
-/// How much longer such a worker sleeps. The first packet waits that long, no other; and what comes meanwhile has to
-/// fit into the port's queue.
+/// The factor by which such an idle worker sleeps longer. Only the first packet waits that long,
+/// and the packets that arrive meanwhile must fit into the port's queue.
 const OUT_OF_BUSINESS_FACTOR: u64 = 4;
-/// The longest sleep of a worker that is woken when there is something for it to do: by its ports, or on a standby by the
-/// controller. There only frames for the member's own address wait: BFD gives them 150 ms, a bond's LACP wants a poll
-/// within 100.
+/// The longest sleep of a worker that is woken when it has work: by its ports, or on a standby by
+/// the controller.
+///
+/// On a standby, only frames for the member's own address are delayed. BFD allows them 150 ms, and
+/// a bond's LACP needs a poll every 100 ms.
 const SLEEP_MS_MAX: u64 = 20;
-/// A burst that follows at least this much silence and ends within this time is stray traffic, such as health probes.
+/// A burst that follows at least this much silence and ends within this time is stray traffic, such
+/// as health probes.
 const STRAY_MS: u64 = 5;
 
-/// The policy between polls.
+/// The behaviour of a worker that has no packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdlePolicy {
-    /// Poll on: the lowest latency for the price of a whole CPU.
+    /// Polls continuously, which gives the lowest latency and uses a whole CPU.
     BusyPoll,
-    /// Sleep when nothing comes, so that several members can share a small machine.
+    /// Sleeps when idle, so that several members can share a small machine.
     Adaptive {
-        /// How long one sleep lasts, in microseconds.
+        /// The duration of one sleep, in microseconds.
         sleep_us: u32,
     },
 }
 
 impl IdlePolicy {
-    /// About an eighth of a CPU with a packet a millisecond where no port wakes it, and 50 microseconds more latency.
+    /// The default sleep. It adds 50 microseconds of latency. At one packet per millisecond, a
+    /// worker that its ports cannot wake uses about an eighth of a CPU.
     pub const SLEEP_US_DEFAULT: u32 = 50;
 }
 
-/// What to do before the next poll.
+/// The pause before the next poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pause {
-    /// Poll at once.
+    /// Poll immediately.
     None,
-    /// Poll at once, but let the CPU's other thread have a moment.
+    /// Poll immediately, after a spin-loop hint for the sibling hyperthread.
     Relax,
-    /// Sleep.
+    /// Sleep for this time.
     Sleep(Duration),
-    /// Sleep, unless a frame comes.
+    /// Sleep for this time or until a frame arrives.
     Watch(Duration),
 }
 
-/// Whether a worker can wait for its ports.
+/// The ability of a worker's ports to wake it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ports {
-    /// They have to be polled.
+    /// The ports must be polled.
     Mute,
-    /// They end a sleep when a frame comes.
+    /// The ports end a sleep when a frame arrives.
     Waking,
-    /// One has ended the last sleep. If the poll after that finds nothing, it may go on doing so, as one whose interface
-    /// was taken down does.
+    /// A port ended the last sleep. If the next poll finds nothing, the port may keep waking the
+    /// worker spuriously, as happens when its interface is down.
     Woke,
 }
 
-/// Follows how busy a worker is.
+/// Tracks how long a worker has been idle.
 #[derive(Debug)]
 pub(super) struct Idle {
     policy: IdlePolicy,
@@ -76,7 +80,7 @@ impl Idle {
         Self { policy, empty_polls: 0, last_packet: now, strays_until: Nanos::ZERO }
     }
 
-    /// What to do after a poll at `now`.
+    /// Returns the pause to take after a poll at `now`.
     pub(super) fn after_poll(&mut self, now: Nanos, poll: PollResult, ports: Ports) -> Pause {
         if poll.packets > 0 {
             self.empty_polls = 0;
@@ -96,9 +100,11 @@ impl Idle {
             return Pause::Watch(Duration::from_millis(SLEEP_MS_MAX));
         }
         let (short_ns, quiet_ns) = (u64::from(sleep_us) * 1_000, now.since(self.last_packet));
-        // Half as long as nothing came: so a stray broadcast costs twenty wake-ups, not hundreds.
+        // Sleep for half of the idle time so far, so that a stray broadcast costs twenty wake-ups
+        // instead of hundreds.
         let long_ns = (quiet_ns / 2).min(SLEEP_MS_MAX * 1_000_000).max(short_ns);
-        // Not in the short ones: under load a sender would pay for a wake-up with every frame.
+        // Short sleeps do not watch the ports, because under load the sender would pay for a
+        // wake-up with every frame.
         if ports == Ports::Waking && long_ns > short_ns {
             return Pause::Watch(Duration::from_nanos(long_ns));
         }

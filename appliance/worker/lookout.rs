@@ -1,11 +1,12 @@
-//! Asks the ports for link and losses, in a thread of its own.
+//! Monitors the ports' link state and statistics in a separate thread.
 //!
-//! Some drivers answer at once. Others ask their firmware, another machine's driver or the kernel, which may be
-//! busy with something else for longer than a lease lasts. So the controller never asks: it takes what was seen.
+//! Some drivers answer immediately. Others query their firmware, the hypervisor's driver or the
+//! kernel, which can take longer than a lease. The controller therefore never queries a driver and
+//! uses the latest snapshot instead.
 //!
 //! ```text
-//!   lookout:     ask --> changed, or a second later? --sight--> ring, wake
-//!   controller:  Lookout::last  (never waits)
+//!   monitor thread:  query --> changed? --snapshot--> ring; wake on a link change
+//!   controller:      Lookout::last  (never blocks)
 //! ```
 
 use crate::clock;
@@ -18,47 +19,49 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-/// Pause between two questions for the link: an owner without one hands over, and the outage counts from here.
+/// The interval between link state queries. An owner that loses its link hands over, so this
+/// interval adds to the outage.
 const LINK_PAUSE: Duration = Duration::from_millis(10);
 
-/// The interval between two reads of the port statistics. Drivers take longer for statistics than for the link state,
-/// but only the statistics reveal a dead receive queue.
+/// The interval between two reads of the port statistics. Drivers take longer for statistics than
+/// for the link state, but only the statistics reveal a dead receive queue.
 const STATISTICS_MS: u64 = 100;
 
-/// Sights that may wait for a controller that is busy; the newest comes later then.
+/// The number of snapshots that can wait for a busy controller. If the ring is full, the latest
+/// snapshot is sent later.
 const WAITING_SIGHTS_MAX: usize = 16;
 
-/// Outside, inside, and the way to the target on this host.
+/// The number of ports: outside, inside, and the port to the target on this host.
 pub(super) const PORTS: usize = 3;
 
-/// What is seen of the ports at a moment.
+/// A snapshot of the ports' state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Sight {
-    /// Whether frames can pass.
+    /// Whether each port's link is up.
     pub(super) up: [bool; PORTS],
-    /// Which links of those that are bonds are up.
+    /// For each bond, a bit mask of its member links that are up.
     pub(super) below: [u32; PORTS],
-    /// Whether one is of no more use to this process.
+    /// Whether any port has become unusable for this process.
     pub(super) any_lost: bool,
-    /// What each counts.
+    /// The counters of each port.
     pub(super) statistics: [PortStatistics; PORTS],
 }
 
-/// What can be asked. Each question may take long.
+/// The queries that a port answers. They may block for a long time.
 pub(super) trait Ask {
-    /// Whether it is of no more use to this process. Answers at once.
+    /// Returns whether the port has become unusable for this process. Never blocks.
     fn is_lost(&self) -> bool;
-    /// Whether frames can pass.
+    /// Returns whether the link is up.
     fn link_up(&self) -> bool;
-    /// Which of the links that it is made of are up, a bit each.
+    /// Returns a bit mask of a bond's member links that are up.
     fn links_below(&self) -> u32 {
         0
     }
-    /// What it counts.
+    /// Returns the port's counters.
     fn statistics(&self) -> PortStatistics;
 }
 
-/// The controller's end. Ports close once this is dropped.
+/// The controller's handle to the monitor thread. Dropping it closes the ports.
 #[derive(Debug)]
 pub(super) struct Lookout {
     sights: RingReceiver<Sight>,
@@ -68,7 +71,8 @@ pub(super) struct Lookout {
 }
 
 impl Lookout {
-    /// Asks every port once, and from then on in a thread that calls `wake` when a link has changed.
+    /// Queries every port once, then starts a thread that keeps querying them and calls `wake` when
+    /// a link changes.
     pub(super) fn start<P: Ask + Send + 'static>(
         ports: [Option<P>; PORTS],
         wake: Arc<dyn Fn() + Send + Sync>,
@@ -84,14 +88,14 @@ impl Lookout {
         Ok(Self { sights, last, stop, thread: Some(thread) })
     }
 
-    /// Takes what was seen since the last call. Never waits.
+    /// Takes the snapshots that arrived since the last call. Never blocks.
     pub(super) fn update(&mut self) {
         while let Some(sight) = self.sights.pop() {
             self.last = sight;
         }
     }
 
-    /// What was seen last.
+    /// Returns the latest snapshot.
     pub(super) const fn last(&self) -> &Sight {
         &self.last
     }
@@ -102,13 +106,13 @@ impl Drop for Lookout {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             thread.thread().unpark();
-            // One that panicked has closed its ports.
+            // A thread that panicked has already closed its ports.
             let _ended = thread.join();
         }
     }
 }
 
-/// The thread's own.
+/// The state of the monitor thread.
 struct Watch<P> {
     ports: [Option<P>; PORTS],
     seen: Sight,
@@ -121,7 +125,7 @@ impl<P: Ask> Watch<P> {
         while !stop.load(Ordering::Relaxed) {
             thread::park_timeout(LINK_PAUSE);
             self.look(clock::now());
-            // A ring that is full is tried again after the next look.
+            // If the ring is full, the push is retried after the next query.
             if self.seen == told || news.push(self.seen).is_err() {
                 continue;
             }
@@ -156,7 +160,7 @@ mod tests {
     use std::sync::Mutex;
     use std::sync::mpsc::{Receiver, Sender, channel};
 
-    /// A port whose driver answers when it is let.
+    /// A port whose driver blocks until the test supplies an answer.
     struct Slow(Mutex<Receiver<bool>>);
 
     impl Ask for Slow {
@@ -165,7 +169,7 @@ mod tests {
         }
 
         fn link_up(&self) -> bool {
-            // Down once nobody is left to say.
+            // The link is down once the sender is dropped.
             self.0.lock().unwrap().recv().unwrap_or(false)
         }
 
@@ -180,13 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn the_controller_has_the_last_answer_while_a_driver_takes_its_time() {
+    fn the_controller_reads_the_last_link_state_while_a_driver_blocks() {
         let (answer, outside) = slow();
         let (woken, wakes) = channel();
         answer.send(true).unwrap();
         let wake = Arc::new(move || woken.send(()).unwrap());
         let mut lookout = Lookout::start([Some(outside), None, None], wake).unwrap();
-        // The thread waits for its driver; nobody else does.
+        // The monitor thread is blocked in the driver, but the controller is not.
         lookout.update();
         assert_eq!(lookout.last().up, [true, false, false]);
         assert_eq!(lookout.last().statistics[0].rx_missed, 7);

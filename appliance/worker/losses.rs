@@ -1,11 +1,12 @@
-//! Frames lost at the ports. No worker counts them: it never saw them come, or it has given them away.
+//! Counters of frames lost at the ports. Workers cannot count these, because the loss happens
+//! before receipt or after transmission.
 
 use holdfast_dpdk_wrap::PortStatistics;
 
 /// The ports in the order of [`WorkerSet::port_losses`](super::WorkerSet::port_losses).
 const PORTS: [&str; 3] = ["outside", "inside", "local"];
 
-/// A way to lose frames.
+/// A kind of frame loss.
 struct Loss {
     name: &'static str,
     description: &'static str,
@@ -41,22 +42,24 @@ const LOSSES: [Loss; 5] = [
     },
 ];
 
-/// The name and description of the last counter, which counts outgoing frames that never reached a worker.
+/// The name and description of the last counter, which counts outgoing frames that never reached a
+/// worker.
 const UNSENT: (&str, &str) = (
     "control_tx_full",
     "An outgoing IKE, ARP, ND or kernel interface frame was dropped because the queue to the workers was full.",
 );
 
-/// How many numbers tell the losses of all ports.
+/// The number of loss counters of all ports together.
 pub const PORT_LOSSES_LEN: usize = PORTS.len() * LOSSES.len() + 1;
 
-/// Name (`outside_rx_missed`) and meaning, one sentence, of each of these numbers.
+/// Returns the name, such as `outside_rx_missed`, and a description of each loss counter.
 pub fn port_loss_names() -> impl Iterator<Item = (String, &'static str)> {
     let of_port = |port| LOSSES.iter().map(move |l| (format!("{port}_{}", l.name), l.description));
     PORTS.into_iter().flat_map(of_port).chain([(UNSENT.0.to_owned(), UNSENT.1)])
 }
 
-/// Returns the loss counters, from each port's statistics and the number of frames that the controller has dropped.
+/// Returns the loss counters, from each port's statistics and the number of frames that the
+/// controller has dropped.
 pub(super) fn port_losses(
     ports: &[PortStatistics; PORTS.len()],
     unsent: u64,
@@ -70,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_number_stands_under_its_port_and_its_name() {
+    fn loss_counters_are_named_after_their_port_and_cause() {
         let outside = PortStatistics { rx_missed: 1, tx_errors: 2, ..PortStatistics::default() };
         let inside = PortStatistics { rx_too_long: 3, ..PortStatistics::default() };
         let local = PortStatistics { rx_no_buffer: 4, rx_errors: 5, ..PortStatistics::default() };

@@ -5,11 +5,13 @@
 //!                                                (MiB, nodes)   (rings, pools, holding buffers)
 //! ```
 //!
-//! `config check`, `host prepare`, `doctor` and the daemon all use these calculations. If memory is short, automatic
-//! sizes shrink to the defaults of virtual ports, so a machine that was prepared for those defaults still starts.
+//! `config check`, `host prepare`, `doctor` and the daemon all use these calculations. If memory is
+//! short, automatic sizes shrink to the defaults of virtual ports, so a machine that was prepared
+//! for those defaults still starts.
 //!
-//! All ports share one pool. Every worker serves both ports, so with NICs on two nodes each packet crosses between the
-//! nodes in any case, and a pool on each node would need the holding buffers twice.
+//! All ports share one pool. Every worker serves both ports, so with NICs on two nodes each packet
+//! crosses between the nodes in any case, and a pool on each node would need the holding buffers
+//! twice.
 
 use super::WorkerError;
 use crate::{config, topology};
@@ -18,10 +20,12 @@ use holdfast_dpdk_wrap::{Device, DpdkError, EalConfig, MempoolOptions};
 use holdfast_packet::BURST;
 use std::path::Path;
 
-/// The MTU of Ethernet without jumbo frames. A reassembled packet of this size fits into an ordinary buffer.
+/// The MTU of Ethernet without jumbo frames. A reassembled packet of this size fits into an
+/// ordinary buffer.
 pub(super) const MTU_USUAL: u16 = 1_500;
 
-/// The automatic receive and transmit ring sizes of a PCI NIC. The receive ring lasts 1.2 ms at 3.4 Mpps.
+/// The automatic receive and transmit ring sizes of a PCI NIC. The receive ring lasts 1.2 ms at 3.4
+/// Mpps.
 const NIC_RINGS: [u16; 2] = [4_096, 2_048];
 /// The size of a virtual port's rings, and the smallest automatic size of a NIC's rings.
 const RING_MIN: u16 = 512;
@@ -33,22 +37,25 @@ const WORKER_PPS_DEFAULT: u32 = 2_000_000;
 /// The limit on that default for all workers together: about two 100G links of full-sized packets.
 const MEMBER_PPS_DEFAULT: u32 = 16_000_000;
 
-/// The buffers that a worker has in the bursts that it is processing, and in its cache, which DPDK overfills by half.
+/// The buffers that a worker has in the bursts that it is processing, and in its cache, which DPDK
+/// overfills by half.
 const IN_HAND: u64 = 4 * BURST as u64 + MempoolOptions::THREAD_CACHE_DEFAULT as u64 / 2 * 3;
-/// The buffers that a worker may keep for fragments that wait for reassembly and for packets that wait to be fragmented.
+/// The buffers that a worker may keep for fragments that wait for reassembly and for packets that
+/// wait to be fragmented.
 const IN_FRAGMENTS: u64 = 256 + 2 * BURST as u64;
-/// The buffers of each worker that the smallest pool has beside the rings and [`IN_HAND`]. Raising this number would
-/// reject configurations that earlier releases accept.
+/// The buffers of each worker that the smallest pool has beside the rings and [`IN_HAND`]. Raising
+/// this number would reject configurations that earlier releases accept.
 const MARGIN_MIN: u64 = 1_024;
 
 /// Without hugepages, DPDK does not let a buffer cross the boundary of a page of this size.
 const SMALL_PAGE_BYTES: u64 = 4_096;
-/// The most holding buffers of all workers together where the pool is locked into ordinary memory, or is registered with
-/// the kernel once for each queue: 64 MiB.
+/// The most holding buffers of all workers together where the pool is locked into ordinary memory,
+/// or is registered with the kernel once for each queue: 64 MiB.
 const HOLDING_MODEST: u64 = 1 << 14;
 /// The memory for the drivers' own tables, in addition to a share that grows with the rings.
 const DRIVER_TABLES_BYTES: u64 = 64 << 20;
-/// The least memory that DPDK is started with, in MiB. It is also the lower limit of `dpdk.memory_mb`.
+/// The least memory that DPDK is started with, in MiB. It is also the lower limit of
+/// `dpdk.memory_mb`.
 const MEMORY_MB_MIN: u32 = 32;
 
 /// The ports and options that determine how much packet memory a member needs.
@@ -113,7 +120,8 @@ impl<'a> Demand<'a> {
         Ok(Self { devices, workers, mtu: outside.mtu.max(inside.mtu), dpdk })
     }
 
-    /// Collects the demand of a configuration. The parser has checked the devices, so this does not fail in practice.
+    /// Collects the demand of a configuration. The parser has checked the devices, so this does not
+    /// fail in practice.
     pub(crate) fn of(traffic: &'a config::Traffic) -> Option<Self> {
         Self::new([&traffic.outside, &traffic.inside], traffic.local.as_ref(), &traffic.dpdk).ok()
     }
@@ -142,7 +150,8 @@ impl<'a> Demand<'a> {
         self.dpdk.cpus.get(..self.workers as usize).unwrap_or(&self.dpdk.cpus)
     }
 
-    /// Returns the packet rate of one worker that the holding buffers should cover, if there is such a goal.
+    /// Returns the packet rate of one worker that the holding buffers should cover, if there is
+    /// such a goal.
     pub(crate) fn peak_pps(&self) -> Option<u32> {
         let default = WORKER_PPS_DEFAULT.min(MEMBER_PPS_DEFAULT / self.workers as u32);
         self.dpdk.peak_pps_per_worker.or_else(|| (!self.nics().is_empty()).then_some(default))
@@ -161,8 +170,8 @@ impl<'a> Demand<'a> {
         self.held_wanted() as u64 * self.workers > self.holding_max(true)
     }
 
-    /// Returns the packet rates that `held` buffers cover: of a tunnel that starts from idle, and of a worker during a
-    /// switchover.
+    /// Returns the packet rates that `held` buffers cover: of a tunnel that starts from idle, and
+    /// of a worker during a switchover.
     pub(crate) fn covered_pps(&self, held: usize) -> [u64; 2] {
         let [idle_ms, switchover_ms] = self.holding_times_ms();
         let half = held.max(HELD_PACKETS_MIN) / 2;
@@ -192,7 +201,8 @@ impl<'a> Demand<'a> {
         })
     }
 
-    /// Returns the MiB of hugepages to reserve on each NUMA node, or on the whole machine if the nodes do not matter.
+    /// Returns the MiB of hugepages to reserve on each NUMA node, or on the whole machine if the
+    /// nodes do not matter.
     pub(crate) fn reservations(&self, root: &Path) -> Vec<(Option<u16>, u32)> {
         let (nodes, wanted_mb) = (self.nodes(root), self.wanted_mb(root));
         match self.dpdk.hugepages {
@@ -205,7 +215,8 @@ impl<'a> Demand<'a> {
         }
     }
 
-    /// Decides which memory DPDK takes. `free_mb` returns the usable hugepages of a node or of the whole machine.
+    /// Decides which memory DPDK takes. `free_mb` returns the usable hugepages of a node or of the
+    /// whole machine.
     pub(crate) fn allocate(&self, root: &Path, free_mb: impl Fn(Option<u16>) -> u32) -> Allocation {
         if self.dpdk.hugepages == config::Hugepages::Off || free_mb(None) < self.hugepages_min_mb()
         {
@@ -215,7 +226,8 @@ impl<'a> Demand<'a> {
         let Some(&home) = nodes.first() else {
             return Allocation { memory_mb, pages: Pages::Huge };
         };
-        // Fewer buffers on the right node are better than more buffers of which a part is always remote.
+        // Fewer buffers on the right node are better than more buffers of which a part is always
+        // remote.
         for memory_mb in [memory_mb, memory_mb.min(free_mb(Some(home)))] {
             let shares = self.divide(memory_mb, &nodes);
             if memory_mb >= self.needed_mb().max(MEMORY_MB_MIN)
@@ -229,8 +241,8 @@ impl<'a> Demand<'a> {
 
     /// Divides an allocation into rings and holding buffers.
     pub(crate) fn layout(&self, allocation: &Allocation) -> Layout {
-        // A pool that spills over to other nodes stays as modest as one in ordinary pages. Otherwise it could use up the
-        // NIC's node, where the driver must allocate its descriptors.
+        // A pool that spills over to other nodes stays as modest as one in ordinary pages.
+        // Otherwise it could use up the NIC's node, where the driver must allocate its descriptors.
         let is_huge = matches!(allocation.pages, Pages::Huge | Pages::Near(_));
         let memory_mb = allocation.memory_mb;
         let usable = (u64::from(memory_mb) << 20) - self.drivers_bytes(memory_mb);
@@ -251,17 +263,20 @@ impl<'a> Demand<'a> {
         Layout { halvings, pool, long, buffers_min: self.pool(buffers_min).buffers, held }
     }
 
-    /// Returns the holding buffers of each worker, in a pool of `buffers` from which the started ports have taken `taken`.
-    /// A worker without enough of its own borrows [`MARGIN_MIN`]; more could leave a receive ring without buffers.
+    /// Returns the holding buffers of each worker, in a pool of `buffers` from which the started
+    /// ports have taken `taken`. A worker without enough of its own borrows [`MARGIN_MIN`]; more
+    /// could leave a receive ring without buffers.
     pub(super) fn held(&self, halvings: u32, buffers: u32, taken: u32) -> usize {
-        // Some drivers take more than their descriptors: vmxnet3 fills two rings for each receive queue.
+        // Some drivers take more than their descriptors: vmxnet3 fills two rings for each receive
+        // queue.
         let expected = self.in_rings(halvings, |[receive, _]| receive.into()) * self.workers;
         let in_use = self.in_use(halvings) + u64::from(taken).saturating_sub(expected);
         let spare = u64::from(buffers).saturating_sub(in_use) / self.workers;
         (spare as usize).clamp(MARGIN_MIN as usize, HELD_PACKETS_MAX)
     }
 
-    /// Returns the receive and transmit ring sizes of a device. Its driver may lower them to its limits.
+    /// Returns the receive and transmit ring sizes of a device. Its driver may lower them to its
+    /// limits.
     pub(super) fn rings_of(&self, device: &Device, halvings: u32) -> [u16; 2] {
         self.rings(if device.cards().next().is_some() { halvings } else { HALVINGS_MAX })
     }
@@ -272,7 +287,8 @@ impl<'a> Demand<'a> {
         [self.dpdk.rx_descriptors.unwrap_or(receive), self.dpdk.tx_descriptors.unwrap_or(transmit)]
     }
 
-    /// Returns the NICs' nodes, with the node for the pools first, or nothing if the machine has only one node.
+    /// Returns the NICs' nodes, with the node for the pools first, or nothing if the machine has
+    /// only one node.
     fn nodes(&self, root: &Path) -> Vec<u16> {
         if !topology::has_several_nodes(root) {
             return Vec::new();
@@ -280,7 +296,8 @@ impl<'a> Demand<'a> {
         topology::nodes_of_nics(root, &self.nics(), self.cpus())
     }
 
-    /// Divides memory among nodes. A node without the pools needs only what the driver of its NIC allocates.
+    /// Divides memory among nodes. A node without the pools needs only what the driver of its NIC
+    /// allocates.
     fn divide(&self, memory_mb: u32, nodes: &[u16]) -> Vec<(u16, u32)> {
         let count = nodes.len() as u32;
         let other_mb = (mebibytes(self.drivers_bytes(memory_mb)) / count) & !1;
@@ -306,8 +323,8 @@ impl<'a> Demand<'a> {
         self.dpdk.memory_mb.unwrap_or_else(automatic)
     }
 
-    /// Returns the MiB to take without hugepages. The automatic size is small, because DPDK touches every page at the
-    /// start and vfio limits the number of mappings.
+    /// Returns the MiB to take without hugepages. The automatic size is small, because DPDK touches
+    /// every page at the start and vfio limits the number of mappings.
     fn small_pages_mb(&self) -> u32 {
         self.dpdk.memory_mb.unwrap_or_else(|| {
             let with_holding = |_| self.in_use(HALVINGS_MAX) + self.holding_wanted(false);
@@ -321,7 +338,8 @@ impl<'a> Demand<'a> {
         self.devices.iter().any(|device| device.buffers_per_queue().is_some())
     }
 
-    /// Returns the limit on the holding buffers of all workers together, however large the memory is.
+    /// Returns the limit on the holding buffers of all workers together, however large the memory
+    /// is.
     fn holding_max(&self, is_huge: bool) -> u64 {
         if is_huge && !self.has_af_xdp() {
             HELD_PACKETS_MAX as u64 * self.workers
@@ -334,7 +352,8 @@ impl<'a> Demand<'a> {
         (self.held_wanted() as u64 * self.workers).min(self.holding_max(is_huge))
     }
 
-    /// Returns the buffers in one worker's rings on all ports. `count` selects the rings of a port that are counted.
+    /// Returns the buffers in one worker's rings on all ports. `count` selects the rings of a port
+    /// that are counted.
     fn in_rings(&self, halvings: u32, count: fn([u16; 2]) -> u64) -> u64 {
         let of_device = |device: &Device| {
             let own = device.buffers_per_queue().map_or(0, u64::from);
@@ -348,16 +367,19 @@ impl<'a> Demand<'a> {
         self.in_rings(halvings, |rings| rings.map(u64::from).iter().sum())
     }
 
-    /// Returns the most buffers that all workers can have in use at once, apart from their holding buffers.
+    /// Returns the most buffers that all workers can have in use at once, apart from their holding
+    /// buffers.
     fn in_use(&self, halvings: u32) -> u64 {
         let handoff = HANDOFF_RING as u64;
         (self.in_both_rings(halvings) + IN_HAND + IN_FRAGMENTS + handoff) * self.workers
     }
 
-    /// Returns the size of the smallest pool, with which a worker's other users of buffers share [`MARGIN_MIN`].
+    /// Returns the size of the smallest pool, with which a worker's other users of buffers share
+    /// [`MARGIN_MIN`].
     fn buffers_min(&self) -> u64 {
         let buffers = (self.in_both_rings(HALVINGS_MAX) + IN_HAND + MARGIN_MIN) * self.workers;
-        // One less than a power of two fills the pool's ring. With net_af_xdp, that would exceed the default memory.
+        // One less than a power of two fills the pool's ring. With net_af_xdp, that would exceed
+        // the default memory.
         if self.has_af_xdp() { buffers } else { buffers.next_power_of_two() - 1 }
     }
 
@@ -369,7 +391,8 @@ impl<'a> Demand<'a> {
 
     /// Returns the options of a pool whose buffers hold the longest frame of any port.
     fn pool(&self, buffers: u64) -> MempoolOptions {
-        // The 64 bytes are for link headers with tags. Some NICs count in whole KiB, and split a frame that does not fit.
+        // The 64 bytes are for link headers with tags. Some NICs count in whole KiB, and split a
+        // frame that does not fit.
         let frame = self.mtu.map_or(0, |mtu| mtu.saturating_add(64).next_multiple_of(1_024));
         MempoolOptions {
             buffers: u32::try_from(buffers).unwrap_or(u32::MAX),
@@ -378,8 +401,9 @@ impl<'a> Demand<'a> {
         }
     }
 
-    /// Returns the options of the pool for long reassembled packets. A worker may have one burst of them in hand and
-    /// another on its way to a second worker. With jumbo frames, they also stay in a transmit ring until it is full.
+    /// Returns the options of the pool for long reassembled packets. A worker may be processing one
+    /// burst of them while another is on its way to a second worker. With jumbo frames, they also
+    /// stay in a transmit ring until it is full.
     fn long_pool(&self, halvings: u32) -> MempoolOptions {
         let [_, transmit] = self.rings(halvings);
         let in_ring = if self.mtu.is_some_and(|mtu| mtu > MTU_USUAL) { transmit } else { 0 };
@@ -390,7 +414,8 @@ impl<'a> Demand<'a> {
 /// Returns the memory that one buffer of a pool takes.
 fn buffer_bytes(pool: &MempoolOptions, is_huge: bool) -> u64 {
     let bytes = MempoolOptions { buffers: 1, ..*pool }.memory_bytes();
-    // With hugepages, the pool's ring adds up to two pointers, and the end of each page stays unused.
+    // With hugepages, the pool's ring adds up to two pointers, and the end of each page stays
+    // unused.
     if is_huge { bytes + 16 + bytes / 128 } else { bytes.next_multiple_of(SMALL_PAGE_BYTES) }
 }
 

@@ -1,8 +1,7 @@
-//! The workers' shell: DPDK, ports and threads around [`holdfast_datapath::Worker`].
+//! Runs [`holdfast_datapath::Worker`]s on DPDK ports.
 //!
-//! What it is: it starts DPDK, takes the two ports, gives every worker one queue of each, runs the
-//! workers in threads of their own and carries commands and events. What it is not: it never looks
-//! into a packet.
+//! This module starts DPDK, opens the two ports, gives each worker one queue of each port, runs the
+//! workers in their own threads, and passes commands and events. It never inspects packets.
 //!
 //! ```text
 //!   controller thread                                     worker thread N
@@ -11,20 +10,22 @@
 //!   ..::receive_punt    <─ punt rings, one per class ──  │
 //!   wake()              <─ Bell, when events are new ──  │   idle? sleep
 //!   TablesPublisher, LeaseCell, Counters  ── shared ──>  └── stop?
-//!   WorkerSet::look     <─ ring ── lookout thread: asks the ports for link and losses
+//!   WorkerSet::look     <─ ring ── port monitor thread: reads link state and statistics
 //!
 //!   outside port ══ queue N ══╗
 //!                             ╠═ Worker N     one memory pool for both ports
 //!   inside port  ══ queue N ══╝
 //! ```
 //!
-//! Contract:
-//! * a worker is built in its own thread, on its CPU, so that its tables, rings and counters are in memory of
-//!   that CPU's NUMA node; SAs and keys come from the controller and are where it runs;
-//! * [`start`] returns when every worker polls. DPDK starts once in a process, so it is called once;
-//! * a worker whose controller is stuck falls silent when its lease ends; a worker that is stuck
-//!   itself stops counting polls, which [`WorkerSet::is_stuck`] tells within about a lease of when it was to wake;
-//! * dropping the [`WorkerSet`] joins the threads, then stops and closes the ports.
+//! Guarantees:
+//! * A worker is built in its own thread, on its CPU, so its tables, rings and counters are on that
+//!   CPU's NUMA node. SAs and keys are allocated by the controller, on the controller's node.
+//! * [`start`] returns once every worker is polling. Call it only once, because DPDK starts only
+//!   once per process.
+//! * If the controller is stuck, a worker stops sending when the lease ends. If a worker is stuck,
+//!   its poll counter stops, which [`WorkerSet::is_stuck`] detects within about one lease of when
+//!   the worker should have woken.
+//! * Dropping the [`WorkerSet`] joins the threads, then stops and closes the ports.
 
 mod affinity;
 mod idle;
@@ -66,39 +67,41 @@ use std::sync::Arc;
 use supplies::{Ends, Supplies};
 use thread::{Bells, ThreadOptions, WorkerThread};
 
-/// What the workers are started with.
+/// The configuration for starting the workers.
 pub struct WorkerPlan {
     /// The port towards the peers.
     pub outside: config::Port,
     /// The port towards the targets.
     pub inside: config::Port,
-    /// The way to the target on this host, if there is one.
+    /// The link to the target on this host, if there is one.
     pub local: Option<config::Local>,
-    /// Our UDP port for ESP.
+    /// The local UDP port for UDP-encapsulated ESP (NAT-T).
     pub nat_traversal_port: u16,
     /// The addresses that the ports must receive frames for.
     pub moving: MovingAddresses,
-    /// How DPDK is started and how the workers idle.
+    /// The DPDK options and the workers' idle policy.
     pub dpdk: config::Dpdk,
-    /// Whether this member is the owner.
+    /// The ownership lease, which shows whether this member is the owner.
     pub lease: LeaseCell,
-    /// What proves that the workers are dead, for the member's guardian; `None` where it has none.
+    /// The locks that prove to the crash monitor that the workers are dead, or `None` without a
+    /// crash monitor.
     pub locks: Option<&'static LifeLocks>,
-    /// The member's clockwork: a stuck worker is found as fast as a dead member.
+    /// The cluster's timers, so that a stuck worker is detected as quickly as a dead member.
     pub timing: Timing,
-    /// Called from a worker thread when events wait and the controller has not been called since
-    /// it last found none. Must be quick.
+    /// The callback that wakes the controller. A worker thread calls it for the first event after
+    /// the controller last found none. It must return quickly.
     pub wake: Arc<dyn Fn() + Send + Sync>,
 }
 
-/// Why the workers cannot be started. The configuration or the system is at fault.
+/// An error in the configuration or the system that prevents the workers from starting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WorkerError {
-    /// DPDK refused, or the configuration names no device.
+    /// DPDK reported an error, or a configured device is invalid.
     #[error(transparent)]
     Dpdk(#[from] DpdkError),
-    /// A worker needs a queue on both sides.
+    /// The ports have no queues or different numbers of them. Each worker needs a queue on both
+    /// sides.
     #[error(
         "outside.queues is {outside} and inside.queues is {inside}; set both to the same number, at least 1"
     )]
@@ -108,26 +111,27 @@ pub enum WorkerError {
         /// Queues of the inside port.
         inside: u16,
     },
-    /// The host's end of the way to the target on this host is not there.
+    /// The MAC address of the kernel interface that leads to the target on this host cannot be
+    /// read.
     #[error("cannot read the MAC address of {interface} (local.interface): {source}")]
     LocalInterface {
         /// The interface.
         interface: String,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The packet pool does not fit.
+    /// The packet pool does not fit into the configured memory.
     #[error(
         "dpdk.memory_mb is {memory_mb}, but the configured queues need {needed_mb} MiB; raise dpdk.memory_mb, or use \
          fewer queues or descriptors"
     )]
     TooLittleMemory {
-        /// What is needed.
+        /// The memory needed, in MiB.
         needed_mb: u64,
-        /// What is configured.
+        /// The memory configured, in MiB.
         memory_mb: u32,
     },
-    /// A worker cannot be bound to its CPU.
+    /// A worker cannot be pinned to its CPU.
     #[error(
         "dpdk.cpus lists CPU {cpu}, which does not exist or is not available to this process; choose another CPU"
     )]
@@ -135,7 +139,7 @@ pub enum WorkerError {
         /// The CPU.
         cpu: usize,
     },
-    /// The system starts no thread.
+    /// A thread cannot be started.
     #[error("cannot start a worker thread: {0}")]
     Thread(io::Error),
     /// A worker thread ended before it polled.
@@ -146,27 +150,28 @@ pub enum WorkerError {
     },
 }
 
-/// The running workers, in the controller's hands.
+/// The controller's handle to the running workers.
 #[derive(Debug)]
 pub struct WorkerSet {
-    /// Before the lookout, which has the ports, so that threads end before their ports stop.
+    /// Declared before `lookout`, which owns the ports, so that the threads end before their ports
+    /// stop.
     threads: Vec<WorkerThread>,
     workers: Vec<Controls>,
-    /// Of outside and inside.
+    /// The MAC addresses of the outside and inside ports.
     stations: [MacAddr; 2],
-    /// The place of the inside port among those that are looked at: 0 where both sides share one.
+    /// The index of the inside port among the monitored ports. It is 0 if both sides share a port.
     inside_port: usize,
     hashed_esp: EspKinds,
     /// `None` for a witness.
     lookout: Option<Lookout>,
     /// `None` for a witness.
     dpdk: Option<(Eal, Mempool)>,
-    /// Outside and inside.
+    /// The dead-queue detectors of the outside and inside ports.
     queue_watches: [QueueWatch; 2],
     unsent_frames: u64,
 }
 
-/// What the controller has of one worker.
+/// The controller's state for one worker.
 #[derive(Debug)]
 struct Controls {
     ends: Ends,
@@ -189,7 +194,7 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
     let inside_port = usize::from(inside.is_some());
     let hashed_esp = outside.steer(u16::try_from(count).unwrap_or(0), plan.nat_traversal_port);
     let ports = [Some(outside), inside, local.map(|(port, _)| port)];
-    // Of several workers one may get packets from another, which no port tells of.
+    // With several workers, packets also arrive from other workers, which no port signals.
     let mut sockets = if count == 1 { ports::sockets(&ports) } else { Vec::new() };
     let lookout = Lookout::start(ports, Arc::clone(&plan.wake)).map_err(WorkerError::Thread)?;
     let mut set = WorkerSet {
@@ -246,7 +251,7 @@ const fn idle_policy(idle: config::Idle) -> IdlePolicy {
 }
 
 impl WorkerSet {
-    /// No workers, no ports, no DPDK: what a witness has.
+    /// Returns an empty set without ports or DPDK, for a witness.
     pub const fn none() -> Self {
         let stations = [MacAddr::ZERO; 2];
         Self {
@@ -262,37 +267,38 @@ impl WorkerSet {
         }
     }
 
-    /// How many workers there are; they are numbered from 0.
+    /// Returns the number of workers. They are numbered from 0.
     pub fn count(&self) -> u32 {
         u32::try_from(self.workers.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the kinds of ESP for which the outside NIC chooses a worker by a hash that IKE can predict.
+    /// Returns the kinds of ESP for which the outside NIC chooses a worker by a hash that IKE can
+    /// predict.
     pub const fn hashed_esp(&self) -> EspKinds {
         self.hashed_esp
     }
 
-    /// The outside port's station address.
+    /// Returns the outside port's MAC address.
     pub const fn outside_mac(&self) -> MacAddr {
         let [outside, _] = self.stations;
         outside
     }
 
-    /// The inside port's station address.
+    /// Returns the inside port's MAC address.
     pub const fn inside_mac(&self) -> MacAddr {
         let [_, inside] = self.stations;
         inside
     }
 
-    /// Has the workers look at once at what is new for them: a lease that begins.
+    /// Wakes all workers, so that they notice a new lease immediately.
     pub fn wake(&self) {
         self.threads.iter().for_each(WorkerThread::wake);
     }
 
-    /// Gives a command to a worker, which looks at it at once.
+    /// Sends a command to a worker and wakes the worker.
     ///
     /// # Errors
-    /// The command itself when the ring is full or there is no such worker.
+    /// Returns the command if the ring is full or the worker does not exist.
     pub fn send(&self, worker: u32, command: WorkerCommand) -> Result<(), WorkerCommand> {
         match self.workers.get(worker as usize) {
             Some(controls) => controls.ends.commands.push(command)?,
@@ -309,7 +315,8 @@ impl WorkerSet {
         self.workers.get(worker as usize).map_or(0, |controls| controls.ends.commands.len())
     }
 
-    /// Takes the oldest event of a worker, punted frames aside. After `None` the next event wakes the controller.
+    /// Takes a worker's oldest event, excluding punted frames. After this returns `None`, the next
+    /// event wakes the controller.
     pub fn receive(&self, worker: u32) -> Option<WorkerEvent> {
         let controls = self.workers.get(worker as usize)?;
         controls.ends.events.pop_event().or_else(|| {
@@ -329,7 +336,7 @@ impl WorkerSet {
         self.workers.get(worker as usize)?.ends.events.pop_punt(class)
     }
 
-    /// What each worker counts, in order of their numbers.
+    /// Returns the counters of each worker, in worker order.
     pub fn counters(&self) -> impl Iterator<Item = &Arc<Counters>> {
         self.workers.iter().map(|controls| &controls.ends.counters)
     }
@@ -340,7 +347,8 @@ impl WorkerSet {
         workers.any(|(controls, thread)| controls.watch.is_late() && !thread.is_resting(now))
     }
 
-    /// Whether a worker does not poll and will not by itself: to be called at every tick.
+    /// Returns whether a worker has stopped polling and will not resume by itself. Call this on
+    /// every tick.
     pub fn is_stuck(&mut self, worker: u32, now: Nanos) -> bool {
         let thread = self.threads.get(worker as usize);
         if thread.is_some_and(|thread| thread.is_resting(now)) {
@@ -352,9 +360,9 @@ impl WorkerSet {
         })
     }
 
-    /// Returns a worker whose queue on `side` is dead although the link is up, or worker 0 if the buffer pool stays
-    /// empty. Call this about every 100 ms, after [`Self::look`]. The verdict ends when the queue works again, or after
-    /// ten seconds in which nothing has tested the queue.
+    /// Returns a worker whose queue on `side` is dead although the link is up, or worker 0 if the
+    /// buffer pool stays empty. Call this about every 100 ms, after [`Self::look`]. The verdict
+    /// ends when the queue works again, or after ten seconds in which nothing has tested the queue.
     pub fn queue_fault(&mut self, side: Side, now: Nanos) -> Option<u32> {
         let (_, pool) = self.dpdk?;
         let port = self.port_of(side);
@@ -364,7 +372,8 @@ impl WorkerSet {
             let sum = |metric: fn(Side) -> Metric| -> u64 {
                 sides().map(|side| counters.metric(metric(side))).sum()
             };
-            // A trunk discards these frames before the worker counts them as received, or counts their burst.
+            // A trunk discards these frames before the worker counts them as received, or counts
+            // their burst.
             let of_other_vlans = counters.dropped(DropReason::OtherVlan);
             QueueCounts {
                 polls: counters.metric(Metric::Polls),
@@ -384,9 +393,9 @@ impl WorkerSet {
         self.queue_watches.get_mut(side.index())?.fault(now, sample)
     }
 
-    /// Collects the port observations since the last call, and runs the drivers' timers. Call this from the thread that
-    /// called [`start`], which owns those timers. Like every method here that reports on the ports, it never waits for
-    /// a driver.
+    /// Collects the port observations since the last call, and runs the drivers' timers. Call this
+    /// from the thread that called [`start`], which owns those timers. Like every method here that
+    /// reports on the ports, it never waits for a driver.
     pub fn look(&mut self) {
         if let Some((eal, _)) = self.dpdk {
             eal.run_timers();
@@ -396,13 +405,13 @@ impl WorkerSet {
         }
     }
 
-    /// Which links of a side's port are up, if that is a bond.
+    /// Returns a bit mask of the member links that are up, if the side's port is a bond.
     pub fn links_below(&self, side: Side) -> u32 {
         let seen = self.lookout.as_ref().map(Lookout::last);
         seen.and_then(|seen| seen.below.get(self.port_of(side)).copied()).unwrap_or(0)
     }
 
-    /// The place of a side's port among those that are looked at.
+    /// Returns the index of a side's port among the monitored ports.
     const fn port_of(&self, side: Side) -> usize {
         match side {
             Side::Outside => 0,
@@ -410,24 +419,27 @@ impl WorkerSet {
         }
     }
 
-    /// Whether frames can pass on a side.
+    /// Returns whether the link of a side's port is up.
     pub fn link_up(&self, side: Side) -> bool {
         let seen = self.lookout.as_ref().map(Lookout::last);
         seen.is_some_and(|seen| seen.up.get(self.port_of(side)) == Some(&true))
     }
 
-    /// Whether a port was reset by who lent it, or is gone: only another process can take it again.
+    /// Returns whether a port was removed, or reset by the host that provides it. Only a new
+    /// process can use such a port again.
     pub fn any_port_lost(&self) -> bool {
         self.lookout.as_ref().is_some_and(|lookout| lookout.last().any_lost)
     }
 
-    /// The counters of a side's port, up to 100 ms old; zeros when the device is gone.
+    /// Returns the counters of a side's port, which are up to 100 ms old. They are zero if the
+    /// device is gone.
     pub fn port_statistics(&self, side: Side) -> PortStatistics {
         let seen = self.lookout.as_ref().map(Lookout::last);
         seen.and_then(|seen| seen.statistics.get(side.index())).copied().unwrap_or_default()
     }
 
-    /// Frames lost at the ports since the start, up to 100 ms ago, in the order of [`port_loss_names`].
+    /// Returns the frames lost at the ports since the start, in the order of [`port_loss_names`].
+    /// The counts are up to 100 ms old.
     pub fn port_losses(&self) -> [u64; PORT_LOSSES_LEN] {
         let seen = self.lookout.as_ref().map(Lookout::last);
         seen.map_or([0; PORT_LOSSES_LEN], |seen| {
@@ -435,7 +447,8 @@ impl WorkerSet {
         })
     }
 
-    /// Sets the number of frames that the controller has dropped on their way to the ports, for [`Self::port_losses`].
+    /// Sets the number of frames that the controller has dropped on their way to the ports, for
+    /// [`Self::port_losses`].
     pub const fn set_unsent_frames(&mut self, frames: u64) {
         self.unsent_frames = frames;
     }

@@ -1,4 +1,5 @@
-//! Starts DPDK with the memory that [`Demand`] allocates, creates the buffer pools, and logs every compromise.
+//! Starts DPDK with the memory that [`Demand`] allocates, creates the buffer pools, and logs every
+//! compromise.
 
 use super::affinity::on_all_nodes;
 use super::memory::{Allocation, Demand, Layout, Pages};
@@ -9,7 +10,8 @@ use holdfast_dpdk_wrap::{
 };
 use std::path::Path;
 
-/// The name of the directory that DPDK creates in its run directory. It stays empty, so members on one host share it.
+/// The name of the directory that DPDK creates in its run directory. It stays empty, so members on
+/// one host share it.
 const FILE_PREFIX: &str = "holdfast";
 
 /// A started DPDK with its buffer pools.
@@ -36,8 +38,9 @@ impl Pools {
         let turn = (allocate().pages != Pages::Small).then(HugepageTurn::wait);
         let mut allocation = allocate();
         let has_nics = !demand.nics().is_empty();
-        // CPUs with AVX-512 but without VAES, such as Skylake, lower their clock for 512-bit instructions. An operator who
-        // chooses a narrower cipher probably wants to avoid those instructions too.
+        // CPUs with AVX-512 but without VAES, such as Skylake, lower their clock for 512-bit
+        // instructions. An operator who chooses a narrower cipher probably wants to avoid those
+        // instructions too.
         let is_wide = dpdk.aead.is_none_or(|level| level == Level::Vaes512);
         let config = EalConfig {
             hugepages: match allocation.pages {
@@ -85,8 +88,8 @@ impl Pools {
         Ok(Self { eal, packets, long, layout, memory_mb: allocation.memory_mb })
     }
 
-    /// Returns the number of holding buffers of each worker, and logs what they cover. Call this after the ports have
-    /// started and filled their receive rings.
+    /// Returns the number of holding buffers of each worker, and logs what they cover. Call this
+    /// after the ports have started and filled their receive rings.
     pub(super) fn holding_buffers(&self, demand: &Demand<'_>, commit_ms: u32) -> usize {
         let Layout { halvings, pool, .. } = self.layout;
         let held = demand.held(halvings, pool.buffers, self.packets.in_use());

@@ -17,40 +17,43 @@ use std::iter;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 
-/// Both ports, started.
+/// The started ports and their queues.
 #[derive(Debug)]
 pub(super) struct Ports {
     pub(super) eal: Eal,
     /// The packet buffers of all ports.
     pub(super) pool: Mempool,
-    /// The number of buffers that each worker may hold while it waits for a commit or a change of owner.
+    /// The number of buffers that each worker may hold while it waits for a commit or a change of
+    /// owner.
     pub(super) held: usize,
     pub(super) outside: OpenPort,
-    /// `None` when it is a network of the outside port.
+    /// The inside port, or `None` if the inside network is on the outside port.
     pub(super) inside: Option<OpenPort>,
-    /// The way to the target on this host, with the station at the host's end.
+    /// The port to the target on this host, with the MAC address of the host's end.
     pub(super) local: Option<(OpenPort, MacAddr)>,
-    /// Its queues, one for each worker.
+    /// The queues of the local port, one per worker.
     pub(super) local_queues: Vec<QueuePair>,
-    /// For each worker its queues outside and inside; the second is missing where both share a port.
+    /// Each worker's outside and inside queues. The inside queues are `None` if both sides share a
+    /// port.
     pub(super) queues: Vec<(QueuePair, Option<QueuePair>)>,
 }
 
-/// A started port. Asking it anything may take long.
+/// A started port. Any query to its driver may block for a long time.
 #[derive(Debug)]
 pub(super) struct OpenPort {
     handle: Port<Started>,
     pub(super) mac: MacAddr,
-    /// The kernel's interface underneath.
+    /// The name of the underlying kernel interface.
     interface: Option<String>,
-    /// Which interface had that name when the port was started.
+    /// The interface that had that name when the port was started.
     identity: Option<InterfaceIdentity>,
-    /// The ports that it is made of, if it is a bond.
+    /// The member ports, if this port is a bond.
     links: Vec<String>,
     socket_drops: SocketDrops,
 }
 
-/// The index of a kernel interface. A driver stays bound to it, so it cannot use a new interface of the same name.
+/// The index of a kernel interface. A driver stays bound to it, so it cannot use a new interface of
+/// the same name.
 #[derive(Debug)]
 struct InterfaceIdentity {
     name: String,
@@ -66,7 +69,8 @@ impl InterfaceIdentity {
         Some(Self { name: name.to_owned(), index, socket })
     }
 
-    /// Returns whether another interface has the name now. While none has it, a restart would not help.
+    /// Returns whether another interface has the name now. While none has it, a restart would not
+    /// help.
     fn is_replaced(&self) -> bool {
         name_to_index(&self.socket, &self.name).is_ok_and(|index| index != self.index)
     }
@@ -84,7 +88,8 @@ impl Ask for OpenPort {
         self.handle.is_lost() || self.identity.as_ref().is_some_and(InterfaceIdentity::is_replaced)
     }
 
-    /// Drivers on an interface of the kernel always say yes; there the kernel is asked, too.
+    /// Also asks the kernel, because drivers on top of a kernel interface always report the link as
+    /// up.
     fn link_up(&self) -> bool {
         let driver_says = self.handle.link().is_ok_and(|link| link.up);
         driver_says && self.interface.as_deref().is_none_or(kernel_link_up)
@@ -102,25 +107,28 @@ impl Ask for OpenPort {
     }
 }
 
-/// What is readable while a frame waits at one of these ports, of one queue each; nothing unless all have such.
+/// Returns descriptors that are readable while a frame waits at one of these single-queue ports.
+/// Returns none unless every port has one.
 pub(super) fn sockets(ports: &[Option<OpenPort>]) -> Vec<OwnedFd> {
     let handles: Vec<_> = ports.iter().flatten().map(|port| &port.handle).collect();
     packet_sockets(&handles).unwrap_or_default()
 }
 
-/// The carrier as sysfs tells it, at once (the operational state follows up to a second later). It
-/// cannot be read while the interface is taken down. An interface that is not there counts as up:
-/// the one of another network namespace is not seen here.
+/// Returns an interface's carrier state from sysfs, which changes immediately, whereas the
+/// operational state lags by up to a second.
+///
+/// The carrier is unreadable while the interface is administratively down. A missing interface
+/// counts as up, because sysfs may show another network namespace.
 fn kernel_link_up(interface: &str) -> bool {
     match fs::read_to_string(format!("/sys/class/net/{interface}/carrier")) {
         Ok(carrier) => carrier.trim() == "1",
-        // The kernel answers EINVAL for an interface that is down. Other errors, such as a lack of file descriptors, say
-        // nothing about the link.
+        // The kernel answers EINVAL for an interface that is down. Other errors, such as a lack of
+        // file descriptors, say nothing about the link.
         Err(error) => error.kind() != io::ErrorKind::InvalidInput,
     }
 }
 
-/// Starts DPDK, takes both ports and makes their queues.
+/// Starts DPDK, opens the ports and creates their queues.
 pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let workers = plan.outside.queues;
     if workers == 0 || plan.inside.queues != workers {
@@ -133,7 +141,7 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let devices = [Some(&outside), inside.as_ref(), local.as_ref()];
     let demand = Demand::new([&plan.outside, &plan.inside], plan.local.as_ref(), &plan.dpdk)?;
     demand.check()?;
-    // First those that others are made of.
+    // The devices that other devices are built from must come first.
     let below = plan.dpdk.devices.iter().map(|text| text.parse());
     let mut all: Vec<Device> = below.collect::<Result<_, _>>()?;
     all.extend(devices.into_iter().flatten().cloned());
@@ -142,7 +150,8 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let options_of = |mtu: Option<u16>, device: &Device| {
         let [rx_descriptors, tx_descriptors] = demand.rings_of(device, layout.halvings);
         let mtu = mtu.or_else(|| narrow_mtu(device));
-        // All ports share one pool, so only a rare frame in a long buffer must be copied for fast free.
+        // All ports share one pool, so only a rare frame in a long buffer must be copied for fast
+        // free.
         let shared = PortOptions { queues: workers, fast_free: true, ..PortOptions::default() };
         PortOptions { rx_descriptors, tx_descriptors, mtu, ..shared }
     };
@@ -164,23 +173,24 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
         (way, local_queues) = (Some((port, station)), queues);
     }
     let held = pools.holding_buffers(&demand, plan.dpdk.commit_time_ms);
-    // Fragments are put together in buffers of the outside port.
+    // Fragments are reassembled in buffers of the outside port.
     let outside_queues = outside_queues.into_iter().map(|queue| queue.with_long_buffers(long));
     let inside_queues = inside_queues.into_iter().map(Some).chain(iter::repeat_with(|| None));
     let queues = outside_queues.zip(inside_queues).collect();
     Ok(Ports { eal, pool, held, outside, inside: inside_open, local: way, local_queues, queues })
 }
 
-/// The MTU of the kernel's interface under a device, where it is less than usual, as on most virtual networks.
-/// Drivers on such an interface believe in the usual one, and the kernel drops what is longer without a word.
-/// For more than the usual one buffers must be longer, too: that is what the `mtu` key is for.
+/// Returns the MTU of a device's kernel interface if it is below 1500, as on most virtual networks.
+///
+/// Drivers on such an interface assume 1500, and the kernel silently drops longer packets. An MTU
+/// above 1500 also needs larger buffers, so it must be set with the `mtu` option.
 fn narrow_mtu(device: &Device) -> Option<u16> {
     let mtu = interface_mtu(device.interface()?).ok()?;
     (mtu < MTU_USUAL).then_some(mtu)
 }
 
-/// A device as the configuration names it. A frame must not wait for a link: it would leave in the
-/// name of an owner of the past.
+/// Parses a device from the configuration. Frames must not wait for a link to come up, because this
+/// member may no longer be the owner when they leave.
 fn device(text: &str) -> Result<Device, DpdkError> {
     text.parse().map(Device::queued).map(Device::with_long_rings)
 }
@@ -217,7 +227,7 @@ fn start(
     Ok((OpenPort { handle, mac, interface, identity, links, socket_drops }, queues))
 }
 
-/// The station address of an interface of the kernel.
+/// Returns the MAC address of a kernel interface.
 fn station_of(interface: &str) -> Result<MacAddr, WorkerError> {
     let fault = |source| WorkerError::LocalInterface { interface: interface.to_owned(), source };
     let text = fs::read_to_string(format!("/sys/class/net/{interface}/address")).map_err(fault)?;
@@ -248,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_station_is_read_as_the_kernel_writes_it() {
+    fn mac_addresses_are_parsed_in_sysfs_format() {
         assert_eq!(parse_station("02:00:00:00:aa:01"), Some(MacAddr([2, 0, 0, 0, 0xaa, 1])));
         for text in ["", "02:00:00:00:aa", "02:00:00:00:aa:01:02", "02:00:00:00:aa:zz"] {
             assert_eq!(parse_station(text), None, "{text:?}");

@@ -1,4 +1,5 @@
-//! Detects NIC queues that are dead while their link is up, from the counters of the workers and of the port.
+//! Detects NIC queues that are dead while their link is up, from the counters of the workers and of
+//! the port.
 //!
 //! | fault | evidence in one interval | recovery |
 //! |---|---|---|
@@ -6,8 +7,8 @@
 //! | receive queue | its worker polled and got nothing, and the port lost frames that no overload explains | it delivers a frame |
 //! | buffer pool | it is empty, and no worker received anything | it has buffers again |
 //!
-//! A verdict needs evidence in several intervals. It expires without new evidence, because a standby may not use a
-//! queue at all and could otherwise never show that the queue works again.
+//! A verdict needs evidence in several intervals. It expires without new evidence, because a
+//! standby may not use a queue at all and could otherwise never show that the queue works again.
 
 #[cfg(test)]
 mod tests;
@@ -17,14 +18,15 @@ use holdfast_packet::Nanos;
 
 /// A verdict needs evidence in this many intervals...
 const EVIDENCE_MIN: u32 = 3;
-/// ...and this much time between the first and the last. With intervals of 100 ms the queue was dead for 300 ms.
+/// ...and this much time between the first and the last. With intervals of 100 ms the queue was
+/// dead for 300 ms.
 const EVIDENCE_SPAN_MS: u64 = 200;
 /// Evidence that has not led to a verdict is forgotten after this time.
 const SUSPICION_EXPIRES_MS: u64 = 1_500;
 /// A verdict is withdrawn after this time without new evidence.
 const VERDICT_EXPIRES_MS: u64 = 10_000;
-/// An overload explains the port's losses for this long. Another thread reads the port's counters, so they show a loss
-/// later than the workers' counters show its cause.
+/// An overload explains the port's losses for this long. Another thread reads the port's counters,
+/// so they show a loss later than the workers' counters show its cause.
 const OVERLOAD_REMEMBERED_MS: u64 = 500;
 
 /// The counters of one worker for one port, since the start.
@@ -68,7 +70,8 @@ impl QueueWatch {
         }
     }
 
-    /// Takes the next sample, and returns the first worker with a dead queue. An empty pool is blamed on worker 0.
+    /// Takes the next sample, and returns the first worker with a dead queue. An empty pool is
+    /// blamed on worker 0.
     pub(super) fn fault(&mut self, now: Nanos, sample: Sample) -> Option<u32> {
         if !sample.is_link_up {
             // Queues fill up without a link, and the lost link is reported by itself.

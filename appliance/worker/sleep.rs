@@ -1,4 +1,4 @@
-//! A worker's sleep, which its time ends, or the controller, or a frame.
+//! A worker's sleep, which ends on a timeout, a wake-up from the controller or an incoming frame.
 
 use super::lookout::PORTS;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
@@ -9,44 +9,46 @@ use std::time::Duration;
 
 const AWAKE: u8 = 0;
 const ASLEEP: u8 = 1;
-/// The next sleep ends at once, if none goes on.
+/// A wake-up is pending. If the thread is awake, its next sleep ends immediately.
 const CALLED: u8 = 2;
 
-/// Where one thread sleeps.
+/// An interruptible sleep for one thread.
 #[derive(Debug)]
 pub(super) struct Sleep {
     state: AtomicU8,
-    /// Written only for one who sleeps: a hundred thousand commands are no hundred thousand calls of the system.
+    /// An eventfd that is written only while the thread sleeps, so that commands do not each cost a
+    /// system call.
     call: OwnedFd,
-    /// Readable while a frame waits: one for each port, or none.
+    /// One descriptor per port that is readable while a frame waits, or none at all.
     ports: Vec<OwnedFd>,
 }
 
 impl Sleep {
-    /// One that these ports can end.
+    /// Creates a sleep that frames on `ports` can interrupt.
     ///
     /// # Errors
-    /// The system gives no descriptor.
+    /// Returns an error if the eventfd cannot be created.
     pub(super) fn new(ports: Vec<OwnedFd>) -> io::Result<Self> {
         let call = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let ports = if ports.len() <= PORTS { ports } else { Vec::new() };
         Ok(Self { state: AtomicU8::new(AWAKE), call, ports })
     }
 
-    /// Whether frames can end it.
+    /// Returns whether incoming frames can interrupt the sleep.
     pub(super) const fn has_ports(&self) -> bool {
         !self.ports.is_empty()
     }
 
-    /// Ends the sleep that goes on, or the next. Never waits.
+    /// Ends the current sleep, or else the next one. Never blocks.
     pub(super) fn end(&self) {
         if self.state.swap(CALLED, Ordering::AcqRel) == ASLEEP {
-            // It fails only when so many calls wait that it is readable anyway.
+            // The write fails only if the counter is full, and then the eventfd is readable anyway.
             let _ = rustix::io::write(&self.call, &1_u64.to_ne_bytes());
         }
     }
 
-    /// Sleeps for `time` at most, with `watching` only until a port has something to say. Gives whether one had.
+    /// Sleeps for at most `time`. With `watching`, a readable port also ends the sleep. Returns
+    /// whether a port did.
     pub(super) fn last(&self, time: Duration, watching: bool) -> bool {
         let fd = |at: usize| {
             let port = at.checked_sub(1).and_then(|port| self.ports.get(port));
@@ -56,7 +58,7 @@ impl Sleep {
         let count = 1 + if watching { self.ports.len() } else { 0 };
         let watched = all.get_mut(..count).unwrap_or_default();
         if self.state.swap(ASLEEP, Ordering::AcqRel) != CALLED {
-            // What interrupts it only makes it shorter.
+            // An interruption only shortens the sleep.
             let _ = poll(watched, Some(&Timespec::try_from(time).unwrap_or_default()));
         }
         self.state.swap(AWAKE, Ordering::AcqRel);
@@ -75,11 +77,11 @@ mod tests {
     use std::thread;
     use std::time::Instant;
 
-    /// A sleep of this length fails its test by not ending.
+    /// A sleep so long that the test hangs unless it is interrupted.
     const FOR_EVER: Duration = Duration::from_secs(86_400);
 
     #[test]
-    fn a_call_ends_one_sleep_whether_it_comes_before_or_in_it() {
+    fn a_wake_up_before_or_during_a_sleep_ends_exactly_one_sleep() {
         let sleep = Sleep::new(Vec::new()).unwrap();
         sleep.end();
         assert!(!sleep.last(FOR_EVER, true));
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_at_any_port_ends_a_sleep_that_watches() {
+    fn a_frame_on_any_watched_port_ends_the_sleep() {
         let [(_quiet, first), (sender, second)] = [0, 1].map(|_| UnixDatagram::pair().unwrap());
         let sleep = Sleep::new(vec![first.into(), second.into()]).unwrap();
         assert!(!sleep.last(Duration::ZERO, true));

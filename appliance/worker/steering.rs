@@ -30,12 +30,13 @@ impl MovingAddresses {
         Self { virtual_router: addresses.virtual_router, ipv6 }
     }
 
-    /// Returns the filters for a port with the address `mac` that serves `sides`, where this member has the
-    /// addresses `own`.
+    /// Returns the filters for a port with the address `mac` that serves `sides`, where this member
+    /// has the addresses `own`.
     fn filters(&self, sides: &[Side], own: &[Ipv6Addr], mac: MacAddr) -> MacFilters {
         let moving = self.ipv6.iter().filter(|(side, _)| sides.contains(side));
         let mut ipv6: Vec<_> = moving.map(|(_, address)| *address).collect();
-        // A virtual function has few filters, so the virtual MAC address for IPv6 is asked for only if it is used.
+        // A virtual function has few filters, so the virtual MAC address for IPv6 is asked for only
+        // if it is used.
         let stations = self.virtual_router.into_iter().flat_map(VirtualRouter::stations);
         let unicast = stations.take(if ipv6.is_empty() { 1 } else { 2 }).collect();
         ipv6.extend(own);
@@ -51,8 +52,8 @@ impl MovingAddresses {
     }
 }
 
-/// Makes the ports receive the virtual MAC addresses and the solicited-node groups, even if they may not be promiscuous.
-/// Without an `inside` port, `outside` serves both sides.
+/// Makes the ports receive the virtual MAC addresses and the solicited-node groups, even if they
+/// may not be promiscuous. Without an `inside` port, `outside` serves both sides.
 pub(super) fn set_filters(
     plan: &WorkerPlan,
     outside: &mut Port<Stopped>,
@@ -73,8 +74,8 @@ pub(super) fn set_filters(
     }
 }
 
-/// Makes the outside NIC deliver ESP to the workers of its SAs, as far as its driver allows, and logs the outcome.
-/// Returns the kinds of ESP whose SAs must be placed by their RSS hash for that.
+/// Makes the outside NIC deliver ESP to the workers of its SAs, as far as its driver allows, and
+/// logs the outcome. Returns the kinds of ESP whose SAs must be placed by their RSS hash for that.
 pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> EspKinds {
     let Steering { by_spi, by_hash, refusal } = steer(&mut Nic(port), workers, udp_port);
     if let Some(refusal) = refusal {

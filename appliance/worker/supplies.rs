@@ -1,5 +1,5 @@
-//! What a worker is made of, put together in the worker's own thread: memory is on the NUMA node of the CPU that
-//! writes to it first.
+//! Builds a worker in its own thread, because memory is placed on the NUMA node of the CPU that
+//! first writes to it.
 
 use super::thread::Polled;
 use holdfast_crypto::Engine;
@@ -11,7 +11,7 @@ use holdfast_dpdk_wrap::{Mbuf, QueuePair};
 use holdfast_packet::{MacAddr, Nanos, Port, VlanId};
 use std::sync::Arc;
 
-/// The controller's ends of what a worker has made.
+/// The controller's ends of a worker's rings, and the worker's counters.
 #[derive(Debug)]
 pub(super) struct Ends {
     pub(super) commands: RingSender<WorkerCommand>,
@@ -19,16 +19,16 @@ pub(super) struct Ends {
     pub(super) counters: Arc<Counters>,
 }
 
-/// All but the queues of its ports.
+/// The parts of a worker, except the queues of its outside and inside ports.
 pub(super) struct Supplies {
-    /// The way to the target on this host, with the station at the host's end.
+    /// The queues to the target on this host, with the MAC address of the host's end.
     pub(super) local: Option<(QueuePair, MacAddr)>,
     pub(super) handoff: Handoff<Mbuf>,
     pub(super) tables: TablesReader,
     pub(super) lease: LeaseCell,
-    /// How many connections it remembers.
+    /// The capacity of the worker's flow table.
     pub(super) flows: usize,
-    /// The number of its holding buffers.
+    /// The number of the worker's holding buffers.
     pub(super) held: usize,
 }
 
@@ -49,7 +49,7 @@ impl<P: Port> Polled for Worker<P> {
 }
 
 impl Supplies {
-    /// A worker between two networks without tags.
+    /// Builds a worker for two untagged networks.
     pub(super) fn on_ports(
         mut self,
         outside: QueuePair,
@@ -59,8 +59,8 @@ impl Supplies {
         self.assemble(outside, inside, local, Arc::new(Counters::new()))
     }
 
-    /// A worker between two networks that have tags, or one of them; both are on one port where there is none for
-    /// the inside.
+    /// Builds a worker for networks that may have VLAN tags. If `inside` is `None`, both networks
+    /// use the outside port.
     pub(super) fn on_trunks(
         mut self,
         outside: QueuePair,

@@ -1,4 +1,4 @@
-//! One worker thread: the loop around a poll.
+//! A worker thread and its polling loop.
 
 use super::WorkerError;
 use super::idle::{Idle, IdlePolicy, Pause, Ports};
@@ -20,25 +20,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 
-/// How a thread is set up.
+/// The settings of a worker thread.
 #[derive(Debug)]
 pub(super) struct ThreadOptions {
     /// The worker's number.
     pub(super) worker: u32,
-    /// The CPU it is bound to; `None` lets the system choose.
+    /// The CPU that the thread is pinned to. `None` lets the kernel choose.
     pub(super) cpu: Option<usize>,
     pub(super) idle: IdlePolicy,
     pub(super) locks: Option<&'static LifeLocks>,
-    /// What is readable while a frame waits for it, at each of its ports; none where they have to be polled.
+    /// One descriptor per port that is readable while a frame waits. Empty if the ports must be
+    /// polled.
     pub(super) ports: Vec<OwnedFd>,
 }
 
-/// What a thread polls.
+/// A worker that a thread polls.
 pub(super) trait Polled {
     fn poll(&mut self, now: Nanos) -> PollResult;
     /// See [`holdfast_datapath::Worker::sent_at`].
     fn sent_at(&self) -> Option<Nanos>;
-    /// A frame that came since the last poll and before this time would have been treated at once.
+    /// Notes that a frame arriving between the last poll and `time` would have been handled
+    /// immediately.
     fn watched_until(&mut self, time: Nanos);
 }
 
@@ -50,11 +52,12 @@ pub(super) struct WorkerThread {
     id: Pid,
 }
 
-/// What a thread and the controller tell each other.
+/// The state that a worker thread shares with the controller.
 #[derive(Debug)]
 struct Shared {
     stop: AtomicBool,
-    /// When its sleep ends, in nanoseconds: until then it is not stuck for not polling.
+    /// The end of the thread's sleep, in nanoseconds. Until then, the thread does not count as
+    /// stuck.
     wakes_at: AtomicU64,
     sleep: Sleep,
 }
@@ -66,19 +69,19 @@ impl Shared {
     }
 }
 
-/// Wakes the controller, once until it has looked.
+/// A signal that wakes the controller at most once until it is rearmed.
 ///
-/// Worker: push events, then [`Bell::ring`]. Controller: find the ring empty, [`Bell::rearm`], look
-/// once more. Both exchange the same flag: when the worker's exchange finds it set, it is ordered
-/// before the controller's, whose second look then sees the worker's events. So no event waits for
-/// the next one, and a worker enters the kernel at most once per look.
+/// The worker pushes events and calls [`Bell::ring`]. The controller finds the ring empty, calls
+/// [`Bell::rearm`] and checks the ring again. Both swap the same flag. If the worker finds the flag
+/// set, its swap is ordered before the controller's, whose second check then sees the events. So no
+/// wake-up is lost, and a worker makes at most one system call per rearm.
 pub(super) struct Bell {
     rung: AtomicBool,
     wake: Arc<dyn Fn() + Send + Sync>,
 }
 
-/// The wake-up signals from one worker. Punts have their own, which is not armed while the controller has no time for
-/// them.
+/// The wake-up signals from one worker. Punts have their own, which is not armed while the
+/// controller has no time for them.
 #[derive(Debug)]
 pub(super) struct Bells {
     pub(super) events: Bell,
@@ -92,11 +95,11 @@ impl Bells {
 }
 
 impl WorkerThread {
-    /// Starts a thread that goes to its CPU, builds what it polls, and polls that until it is stopped. Returns
-    /// what `build` has made for the controller once that is there.
+    /// Starts a thread that pins itself to its CPU, calls `build`, and polls the result until it is
+    /// stopped. Waits for `build` and returns its second value, which is for the controller.
     ///
     /// # Errors
-    /// See [`WorkerError`]; the thread has ended then.
+    /// See [`WorkerError`]. The thread has ended in that case.
     pub(super) fn start<P, C>(
         eal: Eal,
         mut options: ThreadOptions,
@@ -123,7 +126,7 @@ impl WorkerThread {
             let (mut polled, for_controller) = build();
             let _ = report.send(Ok((gettid(), for_controller)));
             run(&mut polled, options.idle, &of_thread, &bells);
-            // Buffers go back while the thread still has its cache.
+            // Return the buffers while the thread still has its mempool cache.
             drop(polled);
             drop(identity);
         };
@@ -138,27 +141,27 @@ impl WorkerThread {
         }
     }
 
-    /// Has it poll now if it sleeps.
+    /// Wakes the worker if it is sleeping.
     pub(super) fn wake(&self) {
         self.shared.wakes_at.store(0, Ordering::Relaxed);
         self.shared.sleep.end();
     }
 
-    /// Whether it sleeps on purpose, and was not asked to wake.
+    /// Returns whether the worker is in an intended sleep and has not been woken.
     pub(super) fn is_resting(&self, now: Nanos) -> bool {
         now.0 < self.shared.wakes_at.load(Ordering::Relaxed)
     }
 
-    /// What the system says of the thread; `None` when it says nothing. Reads a file of the kernel's:
-    /// some microseconds.
+    /// Returns the thread's scheduler state and CPU time, if available. Reading them from procfs
+    /// takes a few microseconds.
     pub(super) fn sight(&self) -> Option<ThreadSight> {
         let path = format!("/proc/self/task/{}/stat", self.id.as_raw_nonzero());
         parse_sight(&fs::read_to_string(path).ok()?)
     }
 }
 
-/// What `stat` of a thread says (proc(5)): behind the name in brackets the state first, the time in the
-/// program and in the kernel twelfth and thirteenth, in hundredths of a second.
+/// Parses a thread's `stat` file (proc(5)). After the name in parentheses, the first field is the
+/// state. The twelfth and thirteenth are the user and system time, in hundredths of a second.
 fn parse_sight(stat: &str) -> Option<ThreadSight> {
     const NS_PER_TICK: u64 = 10_000_000;
     let (_, behind_name) = stat.rsplit_once(") ")?;
@@ -174,7 +177,7 @@ impl Drop for WorkerThread {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.wake();
         if let Some(thread) = self.thread.take() {
-            // A worker that panicked has said so on standard error.
+            // A panic has already been printed to standard error.
             let _ = thread.join();
         }
     }
@@ -185,14 +188,14 @@ impl Bell {
         Self { rung: AtomicBool::new(false), wake }
     }
 
-    /// Wakes the controller unless it was woken and has not looked since.
+    /// Wakes the controller, unless it was already woken since the last rearm.
     pub(super) fn ring(&self) {
         if !self.rung.swap(true, Ordering::AcqRel) {
             (self.wake)();
         }
     }
 
-    /// From now on [`Bell::ring`] wakes again.
+    /// Lets the next [`Bell::ring`] wake the controller.
     pub(super) fn rearm(&self) {
         self.rung.swap(false, Ordering::AcqRel);
     }
@@ -205,7 +208,8 @@ impl fmt::Debug for Bell {
 }
 
 fn set_up_this_thread(eal: Eal, options: &ThreadOptions) -> Result<RegisteredThread, WorkerError> {
-    // Before it can send anything. Without it the guardian gets no charge, and all else goes on.
+    // This must happen before the thread can send. If it fails, the crash monitor cannot report a
+    // crash, but everything else works.
     if let Some(Err(error)) = options.locks.map(LifeLocks::hold) {
         tracing::warn!(worker = options.worker, %error, "cannot register this worker thread with the guardian, so the \
             guardian will not report a crash of this daemon");
@@ -284,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bell_rings_once_until_it_is_rearmed() {
+    fn the_controller_is_woken_once_until_the_bell_is_rearmed() {
         let wakes = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&wakes);
         let bell = Bell::new(Arc::new(move || {
@@ -299,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_is_seen_as_the_kernel_shows_it() {
+    fn thread_state_and_cpu_time_are_parsed_from_proc_stat() {
         let stat = "7 (worker) R) S 1 2 3 0 -1 4194368 90 0 0 0 12 30 0 0 20 0 9 0 100 0 0";
         let seen = parse_sight(stat);
         assert_eq!(seen, Some(ThreadSight { runnable: false, cpu_ns: 420_000_000 }));
@@ -311,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loop_polls_rings_and_stops() {
+    fn the_worker_loop_polls_wakes_the_controller_and_stops() {
         let shared = Shared::new(Vec::new()).unwrap();
         let wakes = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&wakes);

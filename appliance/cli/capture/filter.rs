@@ -1,11 +1,11 @@
-//! Filters as people write them: `host 10.77.0.5 tcp port 443`.
+//! The parser for capture filters, such as `host 10.77.0.5 tcp port 443`.
 
 use crate::cli::flow::{self, closest};
 use holdfast_api::CaptureRequest;
 use holdfast_ipsec::DropReason;
 use std::net::IpAddr;
 
-/// The question for what passes the filter `text`; every word of it must be true of a packet.
+/// Parses the filter `text` into a capture request. A packet must match every term.
 pub(super) fn parse(text: &str) -> Result<CaptureRequest, String> {
     let mut request = CaptureRequest::default();
     let mut words = text.split([' ', ',']).filter(|word| !word.is_empty() && *word != "and");
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_is_read_word_by_word() {
+    fn capture_filter_terms_are_parsed() {
         let filter = parse("host 10.77.0.0/16 and tcp port 443").unwrap();
         assert_eq!(
             filter,
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_in_a_filter_is_named() {
+    fn invalid_capture_filter_names_the_bad_term() {
         for (text, complaint) in [
             ("reason replaid", "unknown drop reason \"replaid\"; did you mean replayed?"),
             ("port https", "\"https\" is not a port number"),

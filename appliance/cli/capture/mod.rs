@@ -1,11 +1,11 @@
-//! `holdfast capture`: packets of a member as pcapng.
+//! `holdfast capture`: writes a member's packets as pcapng.
 //!
 //! ```text
 //!   member --page of packets--> blocks --whole pages--> file or standard output
 //! ```
 //!
-//! However it ends, what was written is a file that others can read: a page is written whole or cut off
-//! again, and the last blocks tell how many packets are missing.
+//! The file stays readable however the capture ends: a partly written page is truncated, and the
+//! final statistics blocks record how many packets were missed.
 
 mod filter;
 mod pcapng;
@@ -30,8 +30,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Between two questions for packets, unless some wait already: a member that fills a page in less is
-/// asked on at once.
+/// The pause between two requests for packets. It is skipped if the daemon has more packets
+/// waiting.
 const PAUSE: Duration = Duration::from_millis(20);
 
 const HELP: &str = concat!(
@@ -58,7 +58,8 @@ pub(super) struct CaptureArguments {
     /// Capture on this port only. By default, both ports are captured.
     #[arg(long, value_enum)]
     side: Option<SideName>,
-    /// Capture only packets that match all of these filter terms, such as `host 10.77.0.5 port 443`.
+    /// Capture only packets that match all of these filter terms, such as
+    /// `host 10.77.0.5 port 443`.
     #[arg(long, value_name = "WORDS", num_args = 1.., action = ArgAction::Append)]
     filter: Vec<String>,
     /// Capture only dropped packets.
@@ -104,20 +105,21 @@ impl CaptureArguments {
     }
 }
 
-/// Why a capture ended.
+/// The reason why a capture ended.
 #[derive(Debug)]
 enum End {
-    /// As was asked for, or by a signal.
+    /// The count or time limit was reached, or a signal arrived.
     Wanted,
-    /// Who read the output has gone.
+    /// The reader closed the pipe.
     Closed,
-    /// The output takes nothing more.
+    /// Writing the output failed.
     Unwritable(io::Error),
-    /// The member answers no more.
+    /// A request to the daemon failed.
     Broken(Fault),
 }
 
-/// Captures until it is to end. Remarks go to `complaints` when there is reason for them.
+/// Captures packets until a limit, a signal or an error ends the capture. Changes of ownership are
+/// reported to `complaints` (standard error).
 pub(super) fn run(
     socket: &Path,
     arguments: &CaptureArguments,
@@ -167,12 +169,12 @@ struct Recording<'a> {
     started_unix_ns: u64,
     ended_unix_ns: u64,
     interfaces: Vec<CaptureInterface>,
-    /// Packets written of each interface.
+    /// The number of packets written for each interface.
     written: Vec<u64>,
-    /// Packets that may still come.
+    /// The number of packets left until `--count` is reached.
     left: u64,
     owner: bool,
-    /// What is to be said with the next packet.
+    /// A comment to attach to the next packet.
     remark: Option<&'static str>,
 }
 
@@ -196,7 +198,8 @@ impl<'a> Recording<'a> {
         }
     }
 
-    /// Writes page after page until `ended`.
+    /// Fetches and writes pages until `ended` returns true, the count is reached or an error
+    /// occurs.
     fn follow(
         &mut self,
         member: &mut Member<'_>,
@@ -205,7 +208,7 @@ impl<'a> Recording<'a> {
         complaints: &mut dyn Write,
     ) -> End {
         loop {
-            // What was captured before the end belongs to it.
+            // The page that was already fetched is still written.
             let last = ended();
             self.note_owner(page.owner, complaints);
             self.add(&page);
@@ -261,7 +264,7 @@ impl<'a> Recording<'a> {
         let _closed = writeln!(complaints, "holdfast: {remark}; the capture continues");
     }
 
-    /// The last blocks, and the account.
+    /// Writes the statistics blocks and returns the summary.
     fn finish(mut self, end: End, place: &str) -> Result<Answer, Fault> {
         for ((at, interface), written) in (0..).zip(&self.interfaces).zip(&self.written) {
             self.blocks.statistics(Statistics {
@@ -273,7 +276,7 @@ impl<'a> Recording<'a> {
                 written: *written,
             });
         }
-        // Whoever has gone or is full does not take these either.
+        // This write fails too if the pipe is closed or the disk is full.
         let _complete = self.sink.write(&self.blocks.take());
         let packets: u64 = self.written.iter().sum();
         match end {

@@ -1,4 +1,5 @@
-//! The few blocks of pcapng that a capture is made of (draft-ietf-opsawg-pcapng), in network byte order.
+//! A writer for the pcapng blocks that a capture needs (draft-ietf-opsawg-pcapng), in network byte
+//! order.
 //!
 //! ```text
 //!   block    type (4) | total length (4) | body | options | total length (4)      all padded to 4
@@ -11,7 +12,7 @@ const INTERFACE_STATISTICS: u32 = 5;
 const ENHANCED_PACKET: u32 = 6;
 
 const BYTE_ORDER_MAGIC: u32 = 0x1a2b_3c4d;
-/// A section whose end is where the file ends.
+/// The section length for a section that extends to the end of the file.
 const LENGTH_UNKNOWN: i64 = -1;
 const LINKTYPE_ETHERNET: u16 = 1;
 
@@ -28,48 +29,48 @@ const ISB_IFRECV: u16 = 4;
 const ISB_IFDROP: u16 = 5;
 const ISB_USRDELIV: u16 = 8;
 
-/// Timestamps count 10^-9 s.
+/// The `if_tsresol` value for timestamps in units of 10^-9 s.
 const NANOSECONDS: u8 = 9;
 
-/// What a packet's block says.
+/// The contents of an Enhanced Packet Block.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Packet<'a> {
-    /// By the order of the interfaces.
+    /// The interface's index, in the order in which the interfaces were described.
     pub(super) interface: u32,
     pub(super) unix_ns: u64,
-    /// Whether it was sent, not received.
+    /// True for a sent packet, false for a received packet.
     pub(super) sent: bool,
-    /// Octets it had.
+    /// The original length in bytes.
     pub(super) len: u32,
-    /// Octets that were kept.
+    /// The captured bytes.
     pub(super) bytes: &'a [u8],
 }
 
-/// What an interface's statistics say.
+/// The contents of an Interface Statistics Block.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Statistics {
     pub(super) interface: u32,
     pub(super) started_unix_ns: u64,
     pub(super) ended_unix_ns: u64,
-    /// Packets that should be in the file.
+    /// The number of packets that matched the filter.
     pub(super) wanted: u64,
-    /// Those of them that are not.
+    /// The number of matching packets that the capture missed.
     pub(super) missed: u64,
-    /// Those that are.
+    /// The number of packets written to the file.
     pub(super) written: u64,
 }
 
-/// Writes blocks one behind the other.
+/// A buffer of encoded pcapng blocks.
 #[derive(Debug, Default)]
 pub(super) struct Blocks(Vec<u8>);
 
 impl Blocks {
-    /// What was written since the last time.
+    /// Returns the blocks added since the last call, and empties the buffer.
     pub(super) fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.0)
     }
 
-    /// Begins a file.
+    /// Adds the Section Header Block that starts a file.
     pub(super) fn section(&mut self, application: &str) {
         self.block(SECTION_HEADER, |body| {
             body.put(&BYTE_ORDER_MAGIC.to_be_bytes());
@@ -92,7 +93,7 @@ impl Blocks {
         });
     }
 
-    /// A packet with remarks on it.
+    /// Adds a packet with its comments.
     pub(super) fn packet<'a>(
         &mut self,
         packet: Packet<'_>,
@@ -100,7 +101,7 @@ impl Blocks {
     ) {
         self.block(ENHANCED_PACKET, |body| {
             body.put(&packet.interface.to_be_bytes());
-            // Its upper half comes first: network byte order.
+            // pcapng stores the upper 32 bits first, which matches a big-endian `u64`.
             body.put(&packet.unix_ns.to_be_bytes());
             body.put(&u32::try_from(packet.bytes.len()).unwrap_or(0).to_be_bytes());
             body.put(&packet.len.to_be_bytes());
@@ -114,7 +115,7 @@ impl Blocks {
         });
     }
 
-    /// How much there was on an interface, and how much of it is missing here.
+    /// Adds an interface's counts of matched, missed and written packets.
     pub(super) fn statistics(&mut self, statistics: Statistics) {
         let Statistics { interface, started_unix_ns, ended_unix_ns, .. } = statistics;
         self.block(INTERFACE_STATISTICS, |body| {
@@ -149,7 +150,7 @@ impl Blocks {
     }
 
     fn option(&mut self, code: u16, value: &[u8]) {
-        // None of ours is longer; a longer text is cut.
+        // No option that we write exceeds 65535 bytes. A longer value would be truncated.
         let length = u16::try_from(value.len()).unwrap_or(u16::MAX);
         self.put(&code.to_be_bytes());
         self.put(&length.to_be_bytes());
@@ -161,7 +162,8 @@ impl Blocks {
         self.0.extend_from_slice(bytes);
     }
 
-    /// Every block begins at a multiple of four, so the whole does.
+    /// Pads the buffer to a multiple of four bytes. This also aligns the current block, because
+    /// every block starts aligned.
     fn pad(&mut self) {
         self.0.resize(self.0.len().next_multiple_of(4), 0);
     }
@@ -179,7 +181,7 @@ mod tests {
     const NOON: u64 = 1_772_366_400_123_456_789;
 
     #[test]
-    fn another_reader_finds_what_was_written() {
+    fn pcapng_output_is_readable_by_an_independent_parser() {
         let mut blocks = Blocks::default();
         blocks.section("holdfast 1");
         blocks.interface("outside", "0000:41:00.0", 2_048);

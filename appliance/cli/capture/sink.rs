@@ -1,4 +1,4 @@
-//! Where a capture goes.
+//! The destination of a capture.
 
 use crate::cli::answer::Fault;
 use std::fs::{File, OpenOptions};
@@ -7,14 +7,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 pub(super) enum Sink<'a> {
-    /// A file and how much of it is whole.
+    /// A file, and the number of bytes of complete blocks in it.
     File(File, u64),
-    /// Whoever reads the output.
+    /// Standard output.
     Output(&'a mut dyn Write),
 }
 
 impl Sink<'_> {
-    /// A file for its owner's eyes: what was inside may be in clear there.
+    /// Opens the output file. A new file gets mode 0600, because packets from the inside port may
+    /// be cleartext.
     pub(super) fn file(path: &Path) -> Result<Self, Fault> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
@@ -27,7 +28,7 @@ impl Sink<'_> {
         Ok(Self::File(file, 0))
     }
 
-    /// Writes some blocks, all of them or, to a file, none.
+    /// Writes encoded blocks. If a write to a file fails, the partly written data is truncated.
     pub(super) fn write(&mut self, blocks: &[u8]) -> io::Result<()> {
         match self {
             Self::Output(out) => out.write_all(blocks).and_then(|()| out.flush()),
@@ -37,7 +38,7 @@ impl Sink<'_> {
                     Ok(())
                 }
                 Err(error) => {
-                    // A device cannot be cut, and need not be.
+                    // Truncation fails on a device, where it is not needed.
                     let _cut = file.set_len(*whole);
                     Err(error)
                 }

@@ -1,12 +1,13 @@
-//! `holdfast hooks`: runs the operator's programs for the member's events, for example to move an address in a cloud.
+//! `holdfast hooks`: runs the operator's programs for the member's events, for example to move an
+//! address in a cloud.
 //!
 //! ```text
 //!   daemon --events, role--> `watch` (a thread) --> `runner` --> one `queue` per program --> child processes
 //!          <--failing hooks--
 //! ```
 //!
-//! Hooks run outside the daemon, which waits for none of them. Each hook gets an event as one line of JSON on its
-//! standard input. The first event is `state`, which names the current role.
+//! Hooks run outside the daemon, which waits for none of them. Each hook gets an event as one line
+//! of JSON on its standard input. The first event is `state`, which names the current role.
 
 mod queue;
 mod runner;

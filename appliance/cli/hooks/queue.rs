@@ -1,7 +1,8 @@
-//! Decides which event one hook gets next, and when a running call is killed. This module does no I/O.
+//! Decides which event one hook gets next, and when a running call is killed. This module does no
+//! I/O.
 //!
-//! Each hook has two lanes. Ordinary events wait in order. Ownership is a state, so its lane holds only the event that
-//! names the current role, and that event is repeated until the hook succeeds.
+//! Each hook has two lanes. Ordinary events wait in order. Ownership is a state, so its lane holds
+//! only the event that names the current role, and that event is repeated until the hook succeeds.
 
 use holdfast_api::Event;
 use holdfast_packet::Nanos;
@@ -20,7 +21,8 @@ pub(super) enum Lane {
     Ordinary,
 }
 
-/// Returns whether an event says that this member is the owner, or `None` if the event is not about its role.
+/// Returns whether an event says that this member is the owner, or `None` if the event is not about
+/// its role.
 pub(super) fn ownership(event: &Event) -> Option<bool> {
     match event.event.as_str() {
         "ownership_taken" => Some(true),
@@ -46,7 +48,8 @@ impl Pending {
         Self { event, due: Nanos::ZERO, pause_ms: RETRY_MS.0, failure: None, follower: None }
     }
 
-    /// Returns whether `later` is a `state` event that only repeats the change of role in this event.
+    /// Returns whether `later` is a `state` event that only repeats the change of role in this
+    /// event.
     fn is_repeated_by(&self, later: &Event) -> bool {
         let owns = ownership(&self.event);
         later.event == "state"
@@ -78,10 +81,11 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Adds an event. An ownership event replaces the previous one, unless it only repeats the role.
+    /// Adds an event. An ownership event replaces the previous one, unless it only repeats the
+    /// role.
     pub(super) fn push(&mut self, event: Arc<Event>) {
-        // Every new connection to the daemon begins with `state`. Many hooks ignore that event, so it cannot take the
-        // place of an unfinished `ownership_taken` or `ownership_lost`.
+        // Every new connection to the daemon begins with `state`. Many hooks ignore that event, so
+        // it cannot take the place of an unfinished `ownership_taken` or `ownership_lost`.
         if let Some(pending) = &mut self.pending
             && pending.is_repeated_by(&event)
         {
@@ -128,7 +132,8 @@ impl Queue {
         self.call == Call::Outdated
     }
 
-    /// Returns the next call to start. A hook acts as the owner only if the daemon has just confirmed the role.
+    /// Returns the next call to start. A hook acts as the owner only if the daemon has just
+    /// confirmed the role.
     pub(super) fn next(&mut self, now: Nanos, is_confirmed: bool) -> Option<(Lane, Arc<Event>)> {
         if let Some(pending) = &self.pending {
             let may_act = is_confirmed || ownership(&pending.event) == Some(false);

@@ -76,14 +76,16 @@ impl Running {
         let _gone = kill_process_group(Pid::from_child(&self.child), signal);
     }
 
-    /// Reaps the process and returns how it failed, if it did, and whether that failure is tolerated.
+    /// Reaps the process and returns how it failed, if it did, and whether that failure is
+    /// tolerated.
     fn reap(mut self) -> Option<(String, bool)> {
         if self.killed.is_some() {
             // Its children may have ignored SIGTERM.
             self.kill();
         }
         let status = self.child.wait();
-        // A script that ends in `[ "$HOLDFAST_EVENT" = ownership_taken ] && ...` exits with 1 for every other role.
+        // A script that ends in `[ "$HOLDFAST_EVENT" = ownership_taken ] && ...` exits with 1 for
+        // every other role.
         let is_tolerated = self.killed.is_none()
             && ownership(&self.event) == Some(false)
             && status.as_ref().is_ok_and(|status| status.code() == Some(1));

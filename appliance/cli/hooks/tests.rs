@@ -200,7 +200,8 @@ impl Rig {
         }
     }
 
-    /// Returns the lines of the next writer of the pipe. The channel closes when all of its processes have closed it.
+    /// Returns the lines of the next writer of the pipe. The channel closes when all of its
+    /// processes have closed it.
     fn read_pipe(&self) -> Receiver<String> {
         let (path, (send, lines)) = (self.folder.path().join("pipe"), unbounded());
         thread::spawn(move || {

@@ -1,4 +1,5 @@
-//! Fetches the daemon's events and role for the runner, and reports failing hooks back to the daemon.
+//! Fetches the daemon's events and role for the runner, and reports failing hooks back to the
+//! daemon.
 
 use super::log;
 use super::queue::ownership;
@@ -40,7 +41,8 @@ pub(super) fn run(socket: &Path, runner: &Sender<Message>, problems: &Mutex<Vec<
     }
 }
 
-/// Follows one connection. `logged` is the last fault in the log, and is cleared once the daemon answers.
+/// Follows one connection. `logged` is the last fault in the log, and is cleared once the daemon
+/// answers.
 fn follow(
     socket: &Path,
     runner: &Sender<Message>,
@@ -74,7 +76,8 @@ fn follow(
         if current != reported || is_check_due && !current.is_empty() {
             let report =
                 ServiceReport { service: Service::Hooks.into(), problems: current.clone() };
-            // An older daemon refuses the report, and so does the read-only socket. Hooks run without it.
+            // An older daemon refuses the report, and so does the read-only socket. Hooks run
+            // without it.
             let _refused = ask::call(socket, RequestKind::ServiceReport(report));
             reported = current;
         }
@@ -93,8 +96,8 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// Adds the `state` event to a batch if the event for a change of role was lost. Returns the number of events that
-    /// are missing in or before the batch.
+    /// Adds the `state` event to a batch if the event for a change of role was lost. Returns the
+    /// number of events that are missing in or before the batch.
     pub(super) fn complete(&mut self, events: &mut Vec<Event>, state: Option<Event>) -> u64 {
         let mut missed = 0;
         for event in events.iter().filter(|event| event.number > 0) {

@@ -1,10 +1,10 @@
-//! What becomes of a flow: a paragraph for each direction.
+//! The text output of `holdfast explain`, with one paragraph per direction.
 
 use super::Width;
 use super::text::{clean, columns, wrap};
 use holdfast_api::{Explanation, Journey};
 
-/// The flow, what its packets meet on their way, and where they end.
+/// Renders a flow, the processing steps of its packets, and the outcome in each direction.
 pub(in crate::cli) fn explanation(flow: &Explanation, width: Width) -> String {
     let mut text = format!(
         "{} {} > {}, worker {}\n",
@@ -57,7 +57,7 @@ fn label(step: &str) -> &str {
     }
 }
 
-/// A sentence that begins `indent` columns from the left: broken, not cut.
+/// Wraps text that starts at column `indent`, without truncating it.
 fn sentence(text: &str, indent: usize, width: Width) -> String {
     wrap(&clean(text), width.room(indent), usize::MAX).join(&format!("\n{:indent$}", ""))
 }

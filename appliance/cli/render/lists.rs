@@ -1,4 +1,4 @@
-//! Lists: a table each, with a sentence where there is nothing to list.
+//! The text output of list commands: a table, or a sentence if the list is empty.
 
 use super::refusals::of_established;
 use super::table::{Column, Table};
@@ -14,7 +14,7 @@ use holdfast_api::{
 /// The width of the labels in `cluster status`.
 const LABEL_COLUMNS: usize = 14;
 
-/// IKE SAs and pairs of Child SAs.
+/// Renders the tables of IKE SAs and Child SAs.
 pub(in crate::cli) fn sa_list(list: &SaList, width: Width) -> String {
     let mut ike = Table::new(
         width,
@@ -57,7 +57,7 @@ pub(in crate::cli) fn sa_list(list: &SaList, width: Width) -> String {
     }
 }
 
-/// What an order to close or rekey SAs has begun.
+/// Renders the number of SAs that `sa close` or `sa rekey` has started to change.
 pub(in crate::cli) fn changed_sas(changed: &ChangedSas) -> String {
     let verb = match SaChange::try_from(changed.change) {
         Ok(SaChange::Close) => "Closing",
@@ -70,7 +70,7 @@ pub(in crate::cli) fn changed_sas(changed: &ChangedSas) -> String {
     format!("{verb} {}.", counts.join(" and "))
 }
 
-/// How many are shown, and of how many when those are more.
+/// Formats the number of rows shown, with the total if it is larger.
 fn shown(here: usize, total: u64, what: &str) -> String {
     if total > here as u64 {
         format!("{here} of {} shown", counted(total, what))
@@ -146,7 +146,7 @@ fn child_table(list: &SaList, width: Width) -> String {
     table.render()
 }
 
-/// Flows and their targets.
+/// Renders the table of flows and their targets.
 pub(in crate::cli) fn flow_list(list: &FlowList, width: Width) -> String {
     if list.flows.is_empty() {
         return "No flows.".to_owned();
@@ -180,7 +180,7 @@ pub(in crate::cli) fn flow_list(list: &FlowList, width: Width) -> String {
     format!("{}\n{}{more}.", table.render(), shown(here, total, "flow"))
 }
 
-/// Targets and how they are.
+/// Renders the table of targets and their states.
 pub(in crate::cli) fn target_list(list: &TargetList, width: Width) -> String {
     if list.targets.is_empty() {
         return "No targets are configured. Add one with `holdfast target add`.".to_owned();
@@ -227,7 +227,7 @@ pub(in crate::cli) fn target_list(list: &TargetList, width: Width) -> String {
     table.render()
 }
 
-/// Whether the target knows who owns the common address.
+/// Returns the OWNER ACK cell, which shows whether the target has acknowledged the current owner.
 fn notice(target: &Target) -> String {
     match (target.notice.as_str(), target.epoch, target.waiting_ms) {
         ("acknowledged", Some(epoch), _) => format!("epoch {epoch}"),
@@ -244,7 +244,7 @@ fn health(target: &Target) -> String {
     target.load_percent.map_or_else(|| health.into(), |load| format!("{health}, load {load}%"))
 }
 
-/// The cluster as one member sees it.
+/// Renders the cluster's status as seen by one member.
 pub(in crate::cli) fn cluster_status(cluster: &ClusterStatus, width: Width) -> String {
     let leader = cluster.leader.map_or_else(|| "no leader".into(), |id| format!("leader {id}"));
     let owner = cluster.owner.as_ref().map_or_else(
@@ -348,7 +348,7 @@ fn certificates(cluster: &ClusterStatus) -> Vec<Field> {
     vec![("Certificates", first), ("", previous)]
 }
 
-/// Who should own, and who could.
+/// Returns the fields on failback policy, member health, round-trip times and failover readiness.
 fn succession(cluster: &ClusterStatus) -> Vec<Field> {
     if cluster.takeback.is_empty() {
         return Vec::new();
@@ -407,7 +407,7 @@ pub(super) fn role_name(member: &MemberInfo) -> &'static str {
     Role::try_from(member.role).map_or("unknown", Role::name)
 }
 
-/// Reasons and their meaning, the most frequent first.
+/// Renders the drop reasons with their descriptions, the most frequent first.
 pub(in crate::cli) fn drop_reasons(list: &DropReasons, width: Width) -> String {
     if list.reasons.is_empty() {
         return "No packet was dropped.".to_owned();
@@ -421,11 +421,11 @@ pub(in crate::cli) fn drop_reasons(list: &DropReasons, width: Width) -> String {
     counts(&rows, width)
 }
 
-/// Numbers, each with its name and what it counts.
+/// Renders counters, each given as its value, name and description.
 pub(in crate::cli) fn counts(rows: &[(u64, &str, &str)], width: Width) -> String {
     let name_columns = rows.iter().map(|(_, name, _)| text::columns(name)).max().unwrap_or(0);
     let count_columns = rows.iter().map(|(count, ..)| count.to_string().len()).max().unwrap_or(0);
-    // A description is a sentence: broken, not cut.
+    // Descriptions are wrapped, not truncated.
     let indent = count_columns.saturating_add(name_columns).saturating_add(4);
     let room = width.room(indent).max(16);
     let mut shown = String::new();

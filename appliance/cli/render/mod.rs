@@ -1,4 +1,4 @@
-//! Answers as text for people.
+//! Rendering of responses as human-readable text.
 
 mod explain;
 mod lists;
@@ -29,20 +29,22 @@ use holdfast_api::MemberInfo;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 
-/// Columns of a terminal that does not say how many it has; what is made to be one screen fits them.
+/// The width assumed for a terminal that does not report its size. Single-screen output fits this
+/// width.
 pub(super) const TERMINAL_COLUMNS: usize = 80;
 
-/// How wide the text may become.
+/// The maximum width of text output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Width {
-    /// A terminal of so many columns: the important columns of tables, long values cut.
+    /// A terminal with this many columns. Tables show only their main columns, and long values are
+    /// truncated.
     Terminal(usize),
-    /// Every column, nothing cut: for a pipe or a file, so that `grep` finds what is there.
+    /// No limit. All columns are shown in full, so that `grep` works on a pipe or a file.
     Any,
 }
 
 impl Width {
-    /// What fits where `output` leads to.
+    /// Returns the terminal's width if `output` is a terminal, and [`Width::Any`] otherwise.
     pub fn of(output: &(impl IsTerminal + AsFd)) -> Self {
         if !output.is_terminal() {
             return Self::Any;
@@ -51,7 +53,7 @@ impl Width {
         Self::Terminal(if columns == 0 { TERMINAL_COLUMNS } else { columns })
     }
 
-    /// Columns that are left `indent` columns from the left.
+    /// Returns the number of columns left after an indent of `indent` columns.
     fn room(self, indent: usize) -> usize {
         match self {
             Self::Terminal(columns) => columns.saturating_sub(indent),
@@ -60,7 +62,8 @@ impl Width {
     }
 }
 
-/// Returns the word that text output uses for the value of a JSON field. The JSON keeps its released values.
+/// Returns the word that text output uses for the value of a JSON field. The JSON keeps its
+/// released values.
 pub(super) fn shown_value<'a>(field: &str, value: &'a str) -> &'a str {
     match (field, value) {
         ("fitness", "fit") => "healthy",
@@ -70,7 +73,8 @@ pub(super) fn shown_value<'a>(field: &str, value: &'a str) -> &'a str {
     }
 }
 
-/// Whether a member could serve, and how far it is if it is not yet.
+/// Describes a member's health, with the number of Child SAs left to load or the checks that are
+/// not verified.
 pub(super) fn fitness(member: &MemberInfo) -> String {
     let health = shown_value("fitness", &member.fitness);
     match member.unready_sas {

@@ -1,4 +1,4 @@
-//! Peers that could not get in: a paragraph each.
+//! The text output of `holdfast refusals`, with one paragraph per refused peer.
 
 use super::Width;
 use super::text::{clean, wrap};
@@ -6,10 +6,10 @@ use super::time::rfc3339;
 use crate::plural::counted;
 use holdfast_api::{IkeSa, Refusals, RefusedPeer};
 
-/// Columns in front of what is said of a peer.
+/// The width of the labels, including their indent.
 const INDENT: usize = 14;
 
-/// Each peer with what it offered and what would be accepted, the latest first.
+/// Renders each refused peer with what it offered and what was expected, the most recent first.
 pub(in crate::cli) fn refusals(list: &Refusals, width: Width) -> String {
     if list.refusals.is_empty() {
         return "No peer was refused.".to_owned();
@@ -37,7 +37,7 @@ fn paragraph(peer: &RefusedPeer, width: Width) -> String {
     text
 }
 
-/// What the peers of IKE SAs that stand did not get.
+/// Renders the refused requests of peers that have an established IKE SA.
 pub(super) fn of_established(sas: &[IkeSa], width: Width) -> String {
     let refused = sas.iter().filter(|sa| !sa.refused.is_empty());
     let lines = refused.map(|sa| {

@@ -1,4 +1,4 @@
-//! Connections and revisions of the shared configuration.
+//! The text output for connections, users, leases and configuration revisions.
 
 use super::Width;
 use super::table::{Column, Table};
@@ -13,7 +13,8 @@ use crate::plural::counted;
 use holdfast_api::{Dial, Dials, Settings};
 use holdfast_cluster::Occasion;
 
-/// In a few words, also what is done about a connection that is down.
+/// Returns a connection's state, including the progress of initiation or the next retry if it is
+/// down.
 fn state(row: &ConnectionRow) -> String {
     let now = unix_ms();
     match () {
@@ -28,7 +29,7 @@ fn state(row: &ConnectionRow) -> String {
     }
 }
 
-/// Who may connect, and who is connected.
+/// Renders the table of connections, with their numbers of peers and Child SAs.
 pub(in crate::cli) fn connections(rows: &[ConnectionRow], width: Width) -> String {
     if rows.is_empty() {
         return "No connection is configured.".to_owned();
@@ -60,7 +61,7 @@ pub(in crate::cli) fn connections(rows: &[ConnectionRow], width: Width) -> Strin
     text
 }
 
-/// Who may log in.
+/// Renders the table of users.
 pub(in crate::cli) fn users(rows: &[UserRow], width: Width) -> String {
     if rows.is_empty() {
         return "No user is configured.".to_owned();
@@ -72,7 +73,7 @@ pub(in crate::cli) fn users(rows: &[UserRow], width: Width) -> String {
     format!("{}\n{}.", table.render(), counted(rows.len(), "user"))
 }
 
-/// Who has which address.
+/// Renders the table of leased pool addresses.
 pub(in crate::cli) fn leases(rows: &[LeaseRow], width: Width) -> String {
     if rows.is_empty() {
         return "No pool address is leased.".to_owned();
@@ -91,7 +92,7 @@ pub(in crate::cli) fn leases(rows: &[LeaseRow], width: Width) -> String {
     format!("{}\n{}.", table.render(), counted(rows.len(), "address lease"))
 }
 
-/// How connections are that the cluster may begin, one line for each.
+/// Renders one line with the state of each connection that the cluster can initiate.
 pub(in crate::cli) fn dials(dials: &Dials) -> String {
     let line = |dial: &Dial| {
         let (name, address) = (clean(&dial.connection), clean(&dial.address));
@@ -106,7 +107,7 @@ pub(in crate::cli) fn dials(dials: &Dials) -> String {
     dials.dials.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// The last changes, the latest first.
+/// Renders the recent configuration revisions, the newest first.
 pub(in crate::cli) fn revisions(settings: &Settings, width: Width) -> String {
     if settings.revisions.is_empty() {
         return "There is no cluster-wide configuration yet. Each member uses its local file."

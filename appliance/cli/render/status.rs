@@ -1,8 +1,8 @@
-//! The state of a member and its cluster on one screen.
+//! The text output of `holdfast status`, which fits one screen.
 //!
-//! However many SAs, targets or problems there are, the sheet has at most [`LINES_MAX`] lines of
-//! [`TERMINAL_COLUMNS`]: every field has a limit, and the limits add up to it. In a pipe each line of a field is
-//! as long as it needs to be.
+//! Regardless of the number of SAs, targets or problems, the output has at most [`LINES_MAX`] lines
+//! of [`TERMINAL_COLUMNS`] columns. Each field has a line limit, and the limits add up to that
+//! total. In a pipe, lines are not limited in length.
 
 use super::lists::role_name;
 use super::text::{clean, fit, some_of, wrap};
@@ -12,19 +12,20 @@ use crate::plural::counted;
 use holdfast_api::{ClusterStatus, Health, Named, Ownership, Role, Status};
 use std::collections::BTreeMap;
 
-/// A terminal has 24 lines, and the prompt needs one.
+/// The maximum number of output lines. A terminal has 24 lines, and the prompt needs one.
 pub(in crate::cli) const LINES_MAX: usize = 23;
 
 const LABEL_COLUMNS: usize = 16;
 const VALUE_COLUMNS: usize = TERMINAL_COLUMNS - LABEL_COLUMNS;
 
-// Lines of each field. Title, one empty line and the count of further problems come on top; they
-// add up to LINES_MAX.
+// The line limit of each field. With the title, one empty line and the count of further problems,
+// they add up to LINES_MAX.
 const OWNER_LINES: usize = 2;
 const THIS_LINES: usize = 1;
 const CLUSTER_LINES: usize = 1;
 const MEMBER_LINES: usize = 3;
-/// Taken from those of the members where an upgrade waits for its end.
+/// The lines of the Upgrade field, which are taken from `MEMBER_LINES` while an upgrade waits to be
+/// finalized.
 const UPGRADE_LINES: usize = 2;
 const LOG_LINES: usize = 1;
 const SA_LINES: usize = 3;
@@ -49,7 +50,7 @@ const _: () = assert!(
             + ACTION_LINES
 );
 
-/// The sheet.
+/// Renders the status of a member and its cluster.
 pub(in crate::cli) fn status(status: &Status, width: Width) -> String {
     let columns = match width {
         Width::Terminal(_) => TERMINAL_COLUMNS,
@@ -96,7 +97,7 @@ impl Sheet {
         self.lines.push(fit(&title, self.columns));
     }
 
-    /// A labelled value, broken into at most `lines_max` lines.
+    /// Adds a labelled value, wrapped to at most `lines_max` lines.
     fn field(&mut self, label: &str, value: &str, lines_max: usize) {
         let mut label = label;
         for line in wrap(value, self.columns.saturating_sub(LABEL_COLUMNS), lines_max) {
@@ -109,7 +110,7 @@ impl Sheet {
         let not_ready: Vec<_> = status.child_sas.iter().filter(|sa| !sa.takeover_ready).collect();
         let listed = status.child_sas.len();
         let total = usize::try_from(status.child_sas_total).unwrap_or(usize::MAX);
-        // A daemon of an earlier release says how many there are by listing them.
+        // A daemon of an earlier release reports no totals, so count the listed SAs.
         let (total, ready) = match usize::try_from(status.child_sas_ready).unwrap_or(usize::MAX) {
             ready if total > 0 => (total, ready),
             _ => (listed, listed.saturating_sub(not_ready.len())),
@@ -124,7 +125,7 @@ impl Sheet {
         let Some(first) = not_ready.first() else { return };
         let mut spis: Vec<String> =
             not_ready.iter().map(|sa| format!("{:08x}", sa.inbound_spi)).collect();
-        // Those that are not listed count among the further ones.
+        // SAs that the daemon did not list still count in "and N more".
         spis.resize(total.saturating_sub(ready).max(spis.len()), String::new());
         const NOT_READY: &str = "not ready: ";
         let list = some_of(&spis, VALUE_COLUMNS.saturating_sub(NOT_READY.len()));
@@ -158,7 +159,7 @@ impl Sheet {
 
     fn problems(&mut self, status: &Status) {
         if status.problems.is_empty() {
-            // A member that is not well and cannot say why leaves two places to look at.
+            // If an unhealthy member reports no problem, tell the operator where else to look.
             if Health::try_from(status.health) != Ok(Health::Ok) {
                 self.lines.push(String::new());
                 self.field(
@@ -172,7 +173,8 @@ impl Sheet {
         self.lines.push(String::new());
         let shown = status.problems.len().min(PROBLEMS_SHOWN);
         let more = status.problems.len().saturating_sub(shown);
-        // The lines that the other fields did not need are shared between the problems and the next action.
+        // The lines that the other fields did not need are shared between the problems and the next
+        // action.
         let spare = self.lines_left().saturating_sub(shown + usize::from(more > 0) + ACTION_LINES);
         for problem in status.problems.iter().take(shown) {
             self.field("Problem", &clean(&problem.what), 1 + spare.div_ceil(shown + 1));
@@ -243,7 +245,7 @@ fn members(cluster: &ClusterStatus) -> String {
     each.collect::<Vec<_>>().join(", ")
 }
 
-/// What waits for an operator's word, if anything does.
+/// Returns the reminder to finalize an upgrade, or an empty string if no upgrade is waiting.
 fn upgrade(cluster: &ClusterStatus) -> String {
     let Some(level) = cluster.level_held_back else { return String::new() };
     let news = clean(&cluster.held_back.join(", "));
@@ -271,7 +273,8 @@ fn drops(status: &Status) -> String {
     if reasons.is_empty() { "none".to_owned() } else { some_of(&reasons, VALUE_COLUMNS) }
 }
 
-/// What a new owner does about the Child SAs, and for how many when the policies differ and all are listed.
+/// Summarizes the failover policies of the Child SAs. Counts are included if the policies differ
+/// and all SAs are listed.
 fn policies(status: &Status) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for sa in status.child_sas.iter().filter(|sa| !sa.policy.is_empty()) {
@@ -281,7 +284,7 @@ fn policies(status: &Status) -> String {
     let names: Vec<String> = match counts.len() {
         0 => return String::new(),
         1 => counts.into_keys().map(clean).collect(),
-        // The numbers would be those of the SAs listed.
+        // Counts would be misleading, because they would cover only the listed SAs.
         _ if status.child_sas_total > status.child_sas.len() as u64 => {
             counts.into_keys().map(clean).collect()
         }

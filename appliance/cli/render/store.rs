@@ -1,4 +1,4 @@
-//! The common store: how current, under whom, record by record.
+//! The text output of `holdfast store list`: the replication lag, the owner and the SA records.
 
 use super::Width;
 use super::table::{Column, Table};
@@ -7,7 +7,7 @@ use super::time::duration;
 use crate::plural::{counted, counted_irregular};
 use holdfast_api::{Named, RecordKind, RecordReadiness, StoreList, StoreRecord};
 
-/// The records of one common address.
+/// Renders the replicated records of one common address (cluster VIP).
 pub(in crate::cli) fn store_list(list: &StoreList, width: Width) -> String {
     let mut text = head(list);
     if !list.records.is_empty() {

@@ -1,24 +1,25 @@
-//! Tables of text: numbers to the right, the rest to the left, cut to the terminal where asked.
+//! Text tables with right-aligned numbers and left-aligned text, truncated to the terminal's width
+//! if needed.
 
 use super::Width;
 use super::text::{clean, columns, fit};
 
 const GAP: usize = 2;
-/// No column is cut below this: less than an SPI says nothing.
+/// The minimum width of a truncated column, which is the length of a Child SA's SPI.
 const SHRINK_MIN: usize = 8;
 
-/// How a column is shown.
+/// A column's title, alignment and truncation rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::cli) enum Column {
-    /// To the left; may be cut.
+    /// Left-aligned text that may be truncated.
     Text(&'static str),
-    /// To the left; never cut.
+    /// Left-aligned text that is never truncated.
     Key(&'static str),
-    /// To the right; never cut.
+    /// A right-aligned number that is never truncated.
     Number(&'static str),
-    /// To the left; shown only where width does not matter.
+    /// Left-aligned text that is shown only with [`Width::Any`].
     WideText(&'static str),
-    /// To the right; shown only where width does not matter.
+    /// A right-aligned number that is shown only with [`Width::Any`].
     WideNumber(&'static str),
 }
 
@@ -47,7 +48,7 @@ impl Column {
     }
 }
 
-/// A table being filled.
+/// A text table that is built row by row.
 #[derive(Debug)]
 pub(in crate::cli) struct Table {
     columns: Vec<Column>,
@@ -60,13 +61,13 @@ impl Table {
         Self { columns: columns.to_vec(), rows: Vec::new(), width }
     }
 
-    /// A row has a value for each column, those not shown included.
+    /// Adds a row, which must have a value for every column, including hidden columns.
     pub(in crate::cli) fn push<const N: usize>(&mut self, row: [String; N]) {
         debug_assert_eq!(row.len(), self.columns.len());
         self.rows.push(row.iter().map(|value| clean(value)).collect());
     }
 
-    /// The table with its titles, one line per row.
+    /// Renders the header and one line per row.
     pub(in crate::cli) fn render(&self) -> String {
         let shown: Vec<usize> = (0..)
             .zip(&self.columns)
@@ -92,7 +93,7 @@ impl Table {
         cells.join(&" ".repeat(GAP))
     }
 
-    /// The width of each shown column.
+    /// Returns the width of each visible column.
     fn widths(&self, shown: &[usize]) -> Vec<usize> {
         let natural = |at: &usize| {
             let values = self.rows.iter().filter_map(|row| row.get(*at)).map(|v| columns(v));
@@ -108,7 +109,7 @@ impl Table {
         widths
     }
 
-    /// The widest column that may still be cut.
+    /// Returns the width of the widest column that can still shrink.
     fn widest_text<'w>(&self, shown: &[usize], widths: &'w mut [usize]) -> Option<&'w mut usize> {
         let may_shrink = |at: &usize| matches!(self.columns.get(*at), Some(Column::Text(_)));
         shown
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_stand_to_the_right_and_wide_columns_wait_to_be_asked() {
+    fn table_right_aligns_numbers_and_hides_wide_columns_on_a_terminal() {
         assert_eq!(table(TERMINAL, "x"), "ID  NAME     N\na   x        7\nb   y     1234\n");
         assert_eq!(
             table(Width::Any, "x"),
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn long_values_are_cut_for_a_terminal_only() {
+    fn long_values_are_truncated_only_on_a_terminal() {
         let name = "n".repeat(200);
         for columns in [60, TERMINAL_COLUMNS, 120] {
             let table = table(Width::Terminal(columns), &name);

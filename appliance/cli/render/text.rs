@@ -1,9 +1,9 @@
-//! Text of unknown length and origin, made fit for a terminal.
+//! Escaping, wrapping and truncation of untrusted text for display on a terminal.
 
 const CUT: &str = "...";
 
-/// `text` on one line without anything that could steer a terminal: an identity is chosen by the
-/// peer, and an escape sequence in it must stay harmless.
+/// Escapes line breaks and other characters that could control a terminal. Peers choose their own
+/// identities, so an identity may contain an escape sequence.
 pub(in crate::cli) fn clean(text: &str) -> String {
     let shown = |c: char| matches!(c, ' '..='~') || c.is_alphanumeric();
     let mut cleaned = String::with_capacity(text.len());
@@ -13,7 +13,7 @@ pub(in crate::cli) fn clean(text: &str) -> String {
     cleaned
 }
 
-/// `text` as one word of a shell, in commands that people copy.
+/// Quotes `text` as one shell word, for commands that users copy.
 pub(in crate::cli) fn shell_word(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {
@@ -22,17 +22,17 @@ pub(in crate::cli) fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// [`clean`] for a text of several lines.
+/// Applies [`clean`] to each line of `text`.
 pub(in crate::cli) fn clean_lines(text: &str) -> String {
     text.lines().map(clean).collect::<Vec<_>>().join("\n")
 }
 
-/// Columns that `text` takes.
+/// Returns the display width of `text`, counting one column per character.
 pub(super) fn columns(text: &str) -> usize {
     text.chars().count()
 }
 
-/// `text` in at most `width` columns, cut visibly.
+/// Truncates `text` to at most `width` columns, marking a truncation with `...`.
 pub(super) fn fit(text: &str, width: usize) -> String {
     if columns(text) <= width {
         return text.to_owned();
@@ -42,8 +42,8 @@ pub(super) fn fit(text: &str, width: usize) -> String {
     format!("{}{CUT}", cut.trim_end()).chars().take(width).collect()
 }
 
-/// `text` broken at spaces into at most `lines_max` lines of at most `width` columns; what does not
-/// fit is cut visibly.
+/// Wraps `text` at spaces into at most `lines_max` lines of at most `width` columns. Text that does
+/// not fit is truncated with `...`.
 pub(super) fn wrap(text: &str, width: usize, lines_max: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {
@@ -53,7 +53,7 @@ pub(super) fn wrap(text: &str, width: usize, lines_max: usize) -> Vec<String> {
                 line.push(' ');
                 line.push_str(word);
             }
-            // The last line takes the rest and is cut below.
+            // The last line takes the remaining words and is truncated below.
             Some(line) if full => {
                 line.push(' ');
                 line.push_str(word);
@@ -64,11 +64,12 @@ pub(super) fn wrap(text: &str, width: usize, lines_max: usize) -> Vec<String> {
     lines.iter().map(|line| fit(line, width)).collect()
 }
 
-/// As many of `names` as fit `width` columns, the first one always, and how many there are more.
+/// Joins as many `names` as fit in `width` columns (at least one), followed by "and N more" if any
+/// are left out.
 pub(super) fn some_of(names: &[String], width: usize) -> String {
     let mut shown = names.join(", ");
     let mut more = String::new();
-    // No more names than columns can be shown.
+    // No more than `width` names can fit.
     let mut count = names.len().min(width.max(1));
     while columns(&shown).saturating_add(columns(&more)) > width && count > 1 {
         count = count.saturating_sub(1);
@@ -78,7 +79,7 @@ pub(super) fn some_of(names: &[String], width: usize) -> String {
     fit(&format!("{shown}{more}"), width)
 }
 
-/// Octets in three digits or so: `999`, `1.2k`, `3.4M`.
+/// Formats a byte count with an SI prefix, such as `999`, `1.2k` or `3.4M`.
 pub(super) fn volume(octets: u64) -> String {
     let units = "kMGTPE".chars().zip((1..).map(|power| 1_000_u64.pow(power)));
     match units.take_while(|(_, unit)| octets >= *unit).last() {
@@ -92,27 +93,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escape_sequences_become_visible_and_letters_stay() {
+    fn clean_escapes_control_characters_and_keeps_letters() {
         assert_eq!(clean("\u{1b}[2Jgone\r\n"), "\\u{1b}[2Jgone\\r\\n");
         assert_eq!(clean("\u{202e}txt büro-ß"), "\\u{202e}txt büro-ß");
         assert_eq!(clean_lines("a\u{7}\nb\n"), "a\\u{7}\nb");
     }
 
     #[test]
-    fn volumes_keep_one_decimal() {
+    fn byte_counts_are_formatted_with_one_decimal() {
         let shown = [0, 999, 1_000, 1_299_999, 12_600_000_000, u64::MAX].map(volume);
         assert_eq!(shown, ["0", "999", "1.0k", "1.2M", "12.6G", "18.4E"]);
     }
 
     #[test]
-    fn cut_text_says_so_and_fits() {
+    fn truncated_text_ends_with_an_ellipsis_and_fits() {
         assert_eq!(fit("abcdef", 6), "abcdef");
         assert_eq!(fit("abcdefg", 6), "abc...");
         assert_eq!(fit("abcdefg", 2), "..");
     }
 
     #[test]
-    fn wrapped_text_keeps_its_words_and_its_limits() {
+    fn wrap_breaks_at_spaces_within_the_width_and_line_limits() {
         assert_eq!(wrap("one two three", 7, 9), ["one two", "three"]);
         assert_eq!(wrap("one two three four", 7, 2), ["one two", "thre..."]);
         assert_eq!(wrap("abcdefghijkl m", 8, 3), ["abcde...", "m"]);

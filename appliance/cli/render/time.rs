@@ -1,18 +1,18 @@
-//! Times and durations for people.
+//! Formatting of timestamps and durations.
 
 const MS_PER_S: u64 = 1_000;
 const MS_PER_MIN: u64 = 60 * MS_PER_S;
 const MS_PER_H: u64 = 60 * MS_PER_MIN;
 const MS_PER_D: u64 = 24 * MS_PER_H;
 
-/// 2020-01-01: a wall clock that shows less has never been set.
+/// 2020-01-01 in Unix milliseconds. A wall clock that shows an earlier time has never been set.
 const CLOCK_SET_MS: u64 = 1_577_836_800_000;
 /// Days from 0000-03-01 to 1970-01-01 in the proleptic Gregorian calendar.
 const DAYS_TO_1970: u64 = 719_468;
-/// Days of 400 years, after which the Gregorian calendar repeats.
+/// The number of days in 400 years, after which the Gregorian calendar repeats.
 const DAYS_PER_ERA: u64 = 146_097;
 
-/// A duration in its two largest units.
+/// Formats a duration in its two largest units.
 pub(in crate::cli) fn duration(ms: u64) -> String {
     let pair = |large: u64, large_name: &str, small: u64, small_name: &str| {
         format!("{} {large_name} {} {small_name}", ms / large, ms % large / small)
@@ -26,7 +26,8 @@ pub(in crate::cli) fn duration(ms: u64) -> String {
     }
 }
 
-/// A moment as RFC 3339 demands, in UTC and whole seconds; `None` where the clock was never set.
+/// Formats a timestamp as RFC 3339, in UTC and whole seconds. Returns `None` if the clock was never
+/// set.
 pub(in crate::cli) fn rfc3339(unix_ms: u64) -> Option<String> {
     if unix_ms < CLOCK_SET_MS {
         return None;
@@ -38,16 +39,17 @@ pub(in crate::cli) fn rfc3339(unix_ms: u64) -> Option<String> {
     Some(format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z"))
 }
 
-/// Year, month and day. Years begin in March here, so that the leap day is a year's last.
+/// Returns the year, month and day. The calculation starts each year in March, so that the leap day
+/// is the last day of a year.
 fn date(days_since_1970: u64) -> (u64, u64, u64) {
     let days = days_since_1970.saturating_add(DAYS_TO_1970);
     let (era, of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
-    // Every fourth year is a leap year, every hundredth is none, every four hundredth is one.
+    // Every fourth year is a leap year, except century years that are not divisible by 400.
     let leap_days = (of_era / 1_460 + of_era / 146_096).saturating_sub(of_era / 36_524);
     let year_of_era = of_era.saturating_sub(leap_days) / 365;
     let before = 365 * year_of_era + year_of_era / 4 - year_of_era / 100;
     let of_year = of_era.saturating_sub(before);
-    // From March on, months have 31, 30, 31, 30, 31 days, and again: 153 in five.
+    // From March on, month lengths repeat as 31, 30, 31, 30, 31, which is 153 days per five months.
     let march_month = (5 * of_year + 2) / 153;
     let day = of_year.saturating_sub((153 * march_month + 2) / 5) + 1;
     let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
@@ -68,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_agree_with_date_of_coreutils() {
+    fn rfc3339_timestamps_match_coreutils_date() {
         // date -u -d @SECONDS +%FT%TZ
         for (seconds, text) in [
             (1_577_836_800, "2020-01-01T00:00:00Z"),

@@ -1,4 +1,4 @@
-//! Commands on a member, over SSH, each with a deadline.
+//! Runs commands on a member over SSH, each with a timeout.
 
 use crate::cli::answer::{Exit, Fault};
 use rustix::process::{Pid, Signal, kill_process};
@@ -50,7 +50,8 @@ impl Remote<'_> {
         Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
     }
 
-    /// Runs a command that prints JSON. A degraded cluster answers too, and the caller judges the answer.
+    /// Runs a command and parses its JSON output. The exit code for a degraded cluster is accepted,
+    /// and the caller evaluates the result.
     pub(super) fn ask(&self, command: &str, limit: Duration) -> Result<Value, Fault> {
         let text = self.output(command, Stdio::null(), &[Exit::Ok, Exit::Degraded], limit)?;
         serde_json::from_str(&text).map_err(|error| {

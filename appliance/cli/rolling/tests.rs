@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
-fn the_owner_comes_last() {
+fn the_owner_is_upgraded_last() {
     let mut cluster = samples::cluster();
     for (number, member) in (1..).zip(&mut cluster.members) {
         member.address = format!("10.99.0.{number}:7000");
@@ -18,7 +18,7 @@ fn the_owner_comes_last() {
 }
 
 #[test]
-fn an_installation_is_open_until_it_was_kept_or_given_up() {
+fn an_installation_is_undecided_until_it_is_kept_or_rolled_back() {
     let status = |state: &str| json!({ "systems": [{ "version": 1, "state": "kept" }, { "version": 2, "state": state }] });
     assert_eq!(outcome(&status("untried"), 2), None);
     assert_eq!(outcome(&status("trial"), 2), None);
@@ -27,7 +27,8 @@ fn an_installation_is_open_until_it_was_kept_or_given_up() {
     assert_eq!(outcome(&status("kept"), 3), None);
 }
 
-/// A mock of SSH that logs each command. The files beside the script determine how the members behave.
+/// A mock of SSH that logs each command. The files beside the script determine how the members
+/// behave.
 const SSH: &str = r#"#!/bin/sh
 cd "$(dirname "$0")" || exit 9
 host=${1#*@}; echo "$host $2" >>log
@@ -48,8 +49,9 @@ case $2 in
 esac
 "#;
 
-/// Upgrades the stand-ins: `owner` owns when its turn comes, though member 1 did at first, and answers an order to hand over
-/// with the code `handover`.
+/// Upgrades the mock members and returns the install and switchover commands that ran. Installation
+/// fails on the host `broken`. Member 1 is listed as the owner, but the host `owner` reports that
+/// role at its turn, and its switchover exits with the code `handover`.
 fn upgraded(broken: &str, owner: &str, handover: &str) -> (Result<Answer, Fault>, Vec<String>) {
     let files = [("broken", broken), ("owner", owner), ("handover", handover)];
     let (result, log) = upgraded_with("holdfast_1.deb", &files);
@@ -57,7 +59,8 @@ fn upgraded(broken: &str, owner: &str, handover: &str) -> (Result<Answer, Fault>
     (result, told.map(|line| line.split(' ').take(3).collect::<Vec<_>>().join(" ")).collect())
 }
 
-/// Returns the mocks' directory. Member 3 is down once the log matches the pattern in the file `fails-after`.
+/// Returns the mocks' directory. Member 3 is down once the log matches the pattern in the file
+/// `fails-after`.
 fn stand_ins(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
@@ -172,8 +175,9 @@ fn members_are_upgraded_one_after_the_other() {
 }
 
 #[test]
-fn an_owner_that_changes_meanwhile_ends_nothing() {
-    // Since the order was made, and between the look at it and the word to it.
+fn a_change_of_owner_does_not_abort_the_upgrade() {
+    // The owner changes after the upgrade order was chosen, and again between the status query and
+    // the switchover.
     let (result, told) = upgraded("nobody", "10.99.0.3", "4");
     assert_eq!(result.unwrap().text, "These members now run holdfast_1.deb: 2, 3, 1.");
     assert_eq!(told[1], "10.99.0.3 holdfast handover");
@@ -181,14 +185,14 @@ fn an_owner_that_changes_meanwhile_ends_nothing() {
 }
 
 #[test]
-fn a_refused_handover_ends_it() {
+fn a_refused_switchover_aborts_the_upgrade() {
     let (result, told) = upgraded("nobody", "10.99.0.1", "3");
     assert!(result.unwrap_err().message.contains("members upgraded so far: 2, 3"));
     assert_eq!(told.len(), 3, "{told:?}");
 }
 
 #[test]
-fn all_ends_at_the_first_that_does_not_come_back() {
+fn the_upgrade_stops_at_the_first_member_that_fails() {
     let (result, told) = upgraded("10.99.0.3", "10.99.0.1", "0");
     let fault = result.unwrap_err();
     assert!(fault.message.starts_with("member 3: "), "{}", fault.message);

@@ -1,4 +1,4 @@
-//! Captures: what is asked for, what is written, and how they end.
+//! Tests of `holdfast capture`: its requests, its output and the ways in which it ends.
 
 use super::*;
 use holdfast_api::{CaptureInterface, CapturePage, CaptureRequest, CapturedPacket};
@@ -32,7 +32,7 @@ fn packet(number: u8, drop_reason: &str) -> CapturedPacket {
     }
 }
 
-/// The number and the comments of each packet, and how many the statistics say are missing.
+/// Parses a pcapng file into each packet's number and comments, and the total of missed packets.
 fn read(file: &[u8]) -> (Vec<(u8, Vec<String>)>, u64) {
     let mut reader = PcapNgReader::new(file).unwrap();
     let (mut packets, mut missed) = (Vec::new(), 0);
@@ -62,7 +62,7 @@ fn read(file: &[u8]) -> (Vec<(u8, Vec<String>)>, u64) {
 }
 
 #[test]
-fn packets_are_written_with_their_drop_reasons_and_an_account() {
+fn capture_writes_packets_with_drop_reasons_and_statistics() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("drops.pcapng");
     let file = path.to_str().unwrap();
@@ -102,7 +102,7 @@ fn packets_are_written_with_their_drop_reasons_and_an_account() {
 }
 
 #[test]
-fn the_standard_output_has_packets_and_nothing_else() {
+fn capture_to_stdout_writes_only_pcapng() {
     let (mut out, mut complaints) = (Vec::new(), Vec::new());
     let (socket, member) = serve([ResponseKind::Capture(page(vec![packet(1, "")]))]);
     let path = socket.path().join("socket");
@@ -115,7 +115,7 @@ fn the_standard_output_has_packets_and_nothing_else() {
 }
 
 #[test]
-fn a_full_disk_ends_a_capture_with_its_reason() {
+fn capture_fails_with_an_error_on_a_full_disk() {
     let pages = [page(vec![packet(1, "")])].map(ResponseKind::Capture);
     let ran = against_all(pages, &["capture", "--write", "/dev/full"]).0;
     assert_eq!(ran.exit, Exit::Failure);
@@ -123,7 +123,7 @@ fn a_full_disk_ends_a_capture_with_its_reason() {
 }
 
 #[test]
-fn a_reader_who_goes_ends_a_capture_well() {
+fn capture_exits_successfully_on_a_broken_pipe() {
     struct Gone;
     impl Write for Gone {
         fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {
@@ -141,7 +141,7 @@ fn a_reader_who_goes_ends_a_capture_well() {
 }
 
 #[test]
-fn a_member_that_dies_leaves_a_file_that_can_be_read() {
+fn capture_file_stays_readable_if_the_daemon_dies() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file.pcapng");
     let pages = [page(vec![packet(1, "")])].map(ResponseKind::Capture);
@@ -152,7 +152,7 @@ fn a_member_that_dies_leaves_a_file_that_can_be_read() {
 }
 
 #[test]
-fn packets_and_json_do_not_share_the_output() {
+fn capture_rejects_json_with_stdout_and_other_invalid_arguments() {
     let ran = holdfast(&["capture", "--write", "-", "--json"]);
     assert_eq!(ran.exit, Exit::Usage);
     assert_eq!(holdfast(&["capture"]).exit, Exit::Usage, "it must be said where to write");

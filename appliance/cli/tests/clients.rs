@@ -1,4 +1,5 @@
-//! Profiles for clients: where they come from, and who may read them.
+//! Tests of `holdfast client profile`: the source of its settings, and the permissions of its
+//! files.
 
 use super::*;
 use crate::config::shared::{Document, text_of};
@@ -9,7 +10,7 @@ use std::os::unix::fs::PermissionsExt;
 
 const SECRET: &str = "correct-horse-battery-staple";
 
-/// The example, with a connection for people who log in.
+/// Returns the example configuration with an added EAP connection.
 fn configuration() -> String {
     let example = include_str!("../../config/example.toml");
     let example = example.replace("psk_file = \"road.psk\"", &format!("psk = \"{SECRET}\""));
@@ -27,7 +28,7 @@ fn mode(file: &Path) -> u32 {
 }
 
 #[test]
-fn a_profile_goes_by_a_file_and_only_its_owner_may_read_a_key() {
+fn profile_is_built_from_a_config_file_and_keys_go_only_to_private_files() {
     let folder = tempfile::tempdir().unwrap();
     let place = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let config = place("holdfast.toml");
@@ -76,9 +77,9 @@ fn a_profile_goes_by_a_file_and_only_its_owner_may_read_a_key() {
 }
 
 #[test]
-fn a_member_is_asked_for_keys_only_where_one_is_wished_for() {
+fn profile_does_not_request_keys_from_the_daemon_by_default() {
     let document = Document::parse(&configuration(), Path::new("/")).unwrap();
-    // As a member answers: digests stand for keys.
+    // Replace keys with digests, as the daemon does.
     let digested = |line: &str| {
         let is_key = ["psk =", "key =", "password ="].iter().any(|key| line.starts_with(key));
         let name = line.split(' ').next().unwrap_or_default();
@@ -101,7 +102,7 @@ fn a_member_is_asked_for_keys_only_where_one_is_wished_for() {
 }
 
 #[test]
-fn a_profile_for_a_connection_that_nobody_can_get_says_so() {
+fn profile_warns_about_a_connection_that_no_peer_can_match() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("holdfast.toml");
     let guests = "[[connection]]\nname = \"guests\"\nauth = \"eap\"\npool = \"people\"\n";

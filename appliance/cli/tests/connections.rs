@@ -1,4 +1,4 @@
-//! `holdfast connection`: what is begun, and how it goes.
+//! Tests of `holdfast connection start` and `holdfast connection list`.
 
 use super::*;
 use crate::cli::render::{Width, connections};
@@ -7,7 +7,7 @@ use crate::clock::unix_ms;
 use holdfast_api::{Dial, Dials, StartConnection};
 
 #[test]
-fn a_connection_is_started_by_its_name_and_tells_how_it_is() {
+fn connection_start_sends_the_name_and_prints_the_state() {
     let dial = Dial {
         connection: "site".to_owned(),
         start: "never".to_owned(),
@@ -34,7 +34,7 @@ fn a_connection_is_started_by_its_name_and_tells_how_it_is() {
 }
 
 #[test]
-fn the_list_tells_what_is_done_about_those_that_are_down() {
+fn connection_list_shows_initiation_and_retry_states() {
     let row = |name: &str| ConnectionRow { name: name.to_owned(), ..ConnectionRow::default() };
     let (before, after) = (unix_ms() - 61_000, unix_ms() + 3_630_000);
     let rows = [

@@ -1,4 +1,4 @@
-//! What becomes of a flow, as people and programs read it.
+//! Tests of the text and JSON output of `holdfast explain`.
 
 use super::*;
 use holdfast_api::{ExplainRequest, Explanation, Journey, Step};
@@ -42,7 +42,7 @@ fn explain(explanation: Explanation, words: &[&str]) -> (Ran, Option<RequestKind
 }
 
 #[test]
-fn a_flow_that_arrives_reads_like_this() {
+fn explain_prints_both_directions_of_a_delivered_flow() {
     let words = ["explain", "tcp", "10.77.0.5:40000", "198.51.100.100:443", "--length", "1400"];
     let (ran, asked) = explain(explanation(), &words);
     assert_eq!(
@@ -75,7 +75,7 @@ Back to the peer
 }
 
 #[test]
-fn a_flow_that_ends_on_its_way_says_why_and_what_to_do() {
+fn explain_prints_the_reason_and_fix_for_a_dropped_flow() {
     let dropped = Journey {
         drop_reason: "no_policy".into(),
         outcome: "No outbound policy takes the packet, so it must not leave.".into(),
@@ -100,7 +100,7 @@ fn a_flow_that_ends_on_its_way_says_why_and_what_to_do() {
 }
 
 #[test]
-fn a_flow_that_makes_no_sense_is_not_asked_for() {
+fn explain_rejects_an_invalid_flow_as_a_usage_error() {
     let ran = holdfast(&["explain", "tpc", "10.77.0.5"]);
     assert_eq!(ran.exit, Exit::Usage);
     assert!(ran.complaints.contains("tcp?"), "{}", ran.complaints);

@@ -1,4 +1,4 @@
-//! Commands on files.
+//! Tests of the commands that work on local files.
 
 use super::*;
 use crate::config::Config;
@@ -31,7 +31,7 @@ fn segment_with(socket: &Path, reason: DropReason, packets: u64) -> Writer {
 }
 
 #[test]
-fn a_sound_configuration_is_summed_up() {
+fn config_check_summarizes_a_valid_configuration() {
     let folder = tempfile::tempdir().unwrap();
     let ran = holdfast(&["config", "check", &configuration(folder.path(), |text| text)]);
     assert_eq!(ran.exit, Exit::Ok, "{}{}", ran.out, ran.complaints);
@@ -39,7 +39,7 @@ fn a_sound_configuration_is_summed_up() {
 }
 
 #[test]
-fn the_machine_is_told_what_a_configuration_wants_of_it() {
+fn host_commands_derive_kernel_arguments_and_steps_from_the_configuration() {
     let folder = tempfile::tempdir().unwrap();
     let file = configuration(folder.path(), |text| text.replace("cpus = []", "cpus = [2, 3]"));
     let words = ["host", "kernel-arguments", "--config", &file];
@@ -54,7 +54,8 @@ fn the_machine_is_told_what_a_configuration_wants_of_it() {
     assert_eq!(json["done"], false);
 }
 
-/// Writes a configuration that names a key file that does not exist, and has its data directory in `folder`.
+/// Writes a configuration that names a key file that does not exist, and has its data directory in
+/// `folder`.
 fn configuration_with_deleted_key(folder: &Path) -> String {
     configuration(folder, |text| {
         assert!(text.contains("\"/var/lib/holdfast\""));
@@ -98,7 +99,7 @@ fn counters_are_read_although_a_key_file_was_deleted() {
 }
 
 #[test]
-fn problems_of_a_configuration_are_told_with_their_place() {
+fn config_check_reports_problems_with_line_and_column() {
     let folder = tempfile::tempdir().unwrap();
     let file = configuration(folder.path(), |text| text.replace("data_dir", "data_dri"));
     let ran = holdfast(&["config", "check", &file]);
@@ -115,7 +116,7 @@ fn problems_of_a_configuration_are_told_with_their_place() {
 }
 
 #[test]
-fn what_may_not_be_meant_is_told_and_fails_only_where_nobody_can_mean_it() {
+fn config_check_warns_about_doubtful_settings_and_fails_on_certain_mistakes() {
     let folder = tempfile::tempdir().unwrap();
     let file = configuration(folder.path(), |text| text);
     let mode = |mode| fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
@@ -150,7 +151,7 @@ fn what_may_not_be_meant_is_told_and_fails_only_where_nobody_can_mean_it() {
 }
 
 #[test]
-fn no_key_is_printed_whatever_is_wrong_with_the_line_it_is_on() {
+fn syntax_errors_never_print_the_pre_shared_key() {
     let folder = tempfile::tempdir().unwrap();
     let quoted = format!("\"{SECRET}\"");
     for broken in [
@@ -173,7 +174,7 @@ fn no_key_is_printed_whatever_is_wrong_with_the_line_it_is_on() {
 }
 
 #[test]
-fn drop_reasons_are_read_from_the_segment_where_no_daemon_answers() {
+fn drop_reasons_falls_back_to_the_statistics_file() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("member.sock");
     let reason = DropReason::ALL[3];
@@ -198,7 +199,7 @@ fn drop_reasons_are_read_from_the_segment_where_no_daemon_answers() {
 }
 
 #[test]
-fn what_the_workers_count_is_shown_with_what_it_means() {
+fn counters_are_summed_over_workers_and_shown_with_descriptions() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("member.sock");
     let writer = Writer::create(&path_beside(&socket), 2).unwrap();
@@ -227,7 +228,7 @@ fn what_the_workers_count_is_shown_with_what_it_means() {
 }
 
 #[test]
-fn without_daemon_and_segment_the_daemon_is_what_is_missed() {
+fn drop_reasons_reports_a_missing_daemon_or_an_invalid_statistics_file() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("member.sock");
     let ran = holdfast(&["--socket", socket.to_str().unwrap(), "drop-reasons"]);
@@ -242,7 +243,7 @@ fn without_daemon_and_segment_the_daemon_is_what_is_missed() {
 }
 
 #[test]
-fn init_makes_certificates_tells_the_next_step_and_prints_no_key() {
+fn cluster_init_creates_certificates_and_prints_next_steps_but_no_key() {
     let folder = tempfile::tempdir().unwrap();
     let target = folder.path().join("pki");
     let dir = target.to_str().unwrap();
@@ -261,7 +262,7 @@ fn init_makes_certificates_tells_the_next_step_and_prints_no_key() {
 }
 
 #[test]
-fn init_takes_a_number_of_members_instead() {
+fn cluster_init_accepts_a_member_count() {
     let folder = tempfile::tempdir().unwrap();
     let target = folder.path().join("pki");
     let dir = target.to_str().unwrap();
@@ -271,7 +272,7 @@ fn init_takes_a_number_of_members_instead() {
 }
 
 #[test]
-fn members_that_make_no_sense_are_refused_before_anything_is_written() {
+fn cluster_init_rejects_invalid_members_before_writing_anything() {
     let folder = tempfile::tempdir().unwrap();
     let target = folder.path().join("pki");
     let dir = target.to_str().unwrap();
@@ -292,7 +293,7 @@ fn members_that_make_no_sense_are_refused_before_anything_is_written() {
 }
 
 #[test]
-fn a_data_directory_that_holds_no_log_is_told() {
+fn store_check_handles_a_missing_or_empty_data_directory() {
     let folder = tempfile::tempdir().unwrap();
     let missing = folder.path().join("nothing");
     let ran = holdfast(&["store", "check", missing.to_str().unwrap()]);

@@ -1,10 +1,11 @@
-//! The commands in the pages of the manual are understood as they are written there.
+//! Checks that every `holdfast` command in the documentation parses.
 
 use super::*;
 use clap::error::ErrorKind;
 use std::fs;
 
-/// What a reader would type of a line: without its comment, up to the next command.
+/// Splits a shell line into the words of its first command, ignoring comments, pipes and
+/// redirections.
 pub(super) fn typed(line: &str) -> Vec<&str> {
     let command = line.split(" #").next().unwrap_or_default();
     let command = command.split(['|', '&', ';', '>']).next().unwrap_or_default();
@@ -12,13 +13,13 @@ pub(super) fn typed(line: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_command_of_the_manual_is_understood() {
+fn every_command_in_the_documentation_parses() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let docs = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
     let pages = docs.filter(|path| path.extension().is_some_and(|ending| ending == "md"));
     let mut count = 0;
     for page in pages.chain([root.join("README.md")]) {
-        // A command may go on in the next line.
+        // Join continuation lines.
         let text = fs::read_to_string(&page).unwrap().replace("\\\n", " ");
         for (number, piece) in text.split("```").enumerate() {
             let is_block = number % 2 == 1;
@@ -32,7 +33,7 @@ fn every_command_of_the_manual_is_understood() {
                 if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
                     continue;
                 }
-                // In the text a command may be named without all that it needs.
+                // Prose may name a command without its required arguments.
                 let is_named = !is_block
                     && matches!(
                         error.kind(),

@@ -1,4 +1,4 @@
-//! The tool as its users meet it: sheets that fit, JSON that stays, exit codes that mean something.
+//! Tests of the command-line tool's text layout, JSON field names and exit codes.
 
 mod capture;
 mod clients;
@@ -27,7 +27,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::thread;
 
-/// What a command printed and how it ended.
+/// The output and exit code of a command.
 struct Ran {
     exit: Exit,
     out: String,
@@ -48,13 +48,14 @@ fn holdfast(words: &[&str]) -> Ran {
     Ran { exit, out: text(out), complaints: text(complaints) }
 }
 
-/// Runs a command against a member that gives one answer; also tells what it was asked.
+/// Runs a command against a mock daemon that sends one response. Also returns the request.
 fn against(answer: ResponseKind, words: &[&str]) -> (Ran, Option<RequestKind>) {
     let (ran, asked) = against_all([answer], words);
     (ran, asked.into_iter().next())
 }
 
-/// Runs a command against a member that gives these answers in turn; also tells what it was asked.
+/// Runs a command against a mock daemon that sends these responses in order. Also returns the
+/// requests.
 fn against_all<const N: usize>(
     answers: [ResponseKind; N],
     words: &[&str],
@@ -66,7 +67,8 @@ fn against_all<const N: usize>(
     (ran, member.join().unwrap())
 }
 
-/// A member behind `socket` in a folder that gives these answers in turn, and tells what it was asked.
+/// Starts a mock daemon on the file `socket` in a temporary directory. Its thread sends these
+/// responses in order and returns the requests.
 fn serve<const N: usize>(
     answers: [ResponseKind; N],
 ) -> (tempfile::TempDir, thread::JoinHandle<Vec<RequestKind>>) {
@@ -111,7 +113,7 @@ fn the_command_line_is_consistent() {
 }
 
 #[test]
-fn version_and_help_succeed_and_nonsense_is_usage() {
+fn version_and_help_succeed_and_invalid_arguments_are_usage_errors() {
     let version = holdfast(&["--version"]);
     assert_eq!(version.exit, Exit::Ok);
     assert_eq!(version.out.trim(), format!("holdfast {}", env!("HOLDFAST_VERSION")));
@@ -124,7 +126,7 @@ fn version_and_help_succeed_and_nonsense_is_usage() {
 }
 
 #[test]
-fn refused_peers_are_named_with_what_would_be_accepted() {
+fn refusals_shows_what_each_peer_offered_and_what_was_expected() {
     let list = samples::refusals();
     let (ran, asked) = against(ResponseKind::Refusals(list.clone()), &["refusals"]);
     assert_eq!(asked, Some(RequestKind::Refusals(RefusalsRequest {})));
@@ -150,7 +152,7 @@ fn refused_peers_are_named_with_what_would_be_accepted() {
 }
 
 #[test]
-fn what_an_established_peer_did_not_get_stands_below_its_sas() {
+fn sa_list_shows_refused_requests_of_established_peers() {
     let mut list = samples::sa_list(1);
     list.ike_sas[0].refused = "address_taken: asked for 10.77.0.5; 10.77.0.5 is held by a".into();
     let ran = against(ResponseKind::SaList(list), &["sa", "list"]).0;
@@ -159,7 +161,7 @@ fn what_an_established_peer_did_not_get_stands_below_its_sas() {
 }
 
 #[test]
-fn a_sound_cluster_reads_like_this() {
+fn status_of_a_healthy_cluster_matches_the_expected_text() {
     let status = Status { ike_sas: 1, child_sas: vec![samples::child_sa(1)], ..samples::status() };
     let ran = status_of(&status, &["status"]);
     assert_eq!(ran.exit, Exit::Ok);
@@ -182,7 +184,7 @@ Drops           none
 }
 
 #[test]
-fn status_fits_a_terminal_whatever_there_is_to_say() {
+fn status_always_fits_one_screen() {
     for sas in [0, 3, 5_000] {
         for status in [
             Status { ike_sas: sas, child_sas: samples::child_sas(sas), ..samples::status() },
@@ -199,7 +201,7 @@ fn status_fits_a_terminal_whatever_there_is_to_say() {
 }
 
 #[test]
-fn status_lists_what_is_not_ready_with_a_count_and_says_what_to_do() {
+fn status_lists_unready_sas_problems_and_the_next_action() {
     let ran = status_of(&samples::worst_status(5_000), &["status"]);
     assert_eq!(ran.exit, Exit::Degraded);
     for part in [
@@ -232,7 +234,7 @@ fn status_wraps_a_long_problem_when_the_screen_has_room() {
 }
 
 #[test]
-fn status_counts_every_child_sa_though_it_lists_some() {
+fn status_counts_all_child_sas_even_if_only_some_are_listed() {
     let listed = Status {
         ike_sas: 1_000,
         child_sas: samples::child_sas(256),
@@ -248,7 +250,7 @@ fn status_counts_every_child_sa_though_it_lists_some() {
 }
 
 #[test]
-fn nobody_owning_the_address_is_said_plainly() {
+fn status_reports_a_common_address_without_an_owner() {
     let cluster = Some(holdfast_api::ClusterStatus { owner: None, ..samples::cluster() });
     let failed = Status { cluster, health: Health::Failed.into(), ..samples::status() };
     let ran = status_of(&failed, &["status"]);
@@ -258,7 +260,7 @@ fn nobody_owning_the_address_is_said_plainly() {
 }
 
 #[test]
-fn a_clock_that_was_never_set_shows_how_long_only() {
+fn status_omits_the_date_if_the_clock_was_never_set() {
     let mut status = samples::status();
     status.now_unix_ms = 200_000;
     status.cluster.as_mut().unwrap().owner.as_mut().unwrap().since_unix_ms = 8_000;
@@ -268,7 +270,7 @@ fn a_clock_that_was_never_set_shows_how_long_only() {
 }
 
 #[test]
-fn tables_fit_a_terminal_unless_asked_otherwise() {
+fn tables_fit_a_terminal_unless_wide_is_given() {
     let answers = || {
         [
             (ResponseKind::SaList(samples::sa_list(3)), &["sa", "list"]),
@@ -291,7 +293,7 @@ fn tables_fit_a_terminal_unless_asked_otherwise() {
 }
 
 #[test]
-fn nothing_is_cut_nor_left_out_in_a_pipe() {
+fn piped_output_has_all_columns_and_is_not_truncated() {
     let name = "anna.van.der.waal@branch-office.example.org";
     let mut list = samples::sa_list(2);
     list.ike_sas[1].identity = name.to_owned();
@@ -314,7 +316,7 @@ fn nothing_is_cut_nor_left_out_in_a_pipe() {
 }
 
 #[test]
-fn the_store_shows_who_each_record_stands_under_and_how() {
+fn store_list_shows_the_epoch_and_readiness_of_each_record() {
     let store = || ResponseKind::StoreList(Box::new(samples::store()));
     let ran = against(store(), &["store", "list", "--address", "198.51.100.100"]).0;
     assert_eq!(ran.exit, Exit::Degraded, "a record failed");
@@ -344,7 +346,7 @@ fn the_store_shows_who_each_record_stands_under_and_how() {
 }
 
 #[test]
-fn an_old_answer_of_the_store_says_that_it_may_be_old() {
+fn store_list_warns_of_stale_data_without_a_leader() {
     let alone = StoreList { follows: false, ..samples::store() };
     let out = against(ResponseKind::StoreList(Box::new(alone)), &["store", "list"]).0.out;
     assert!(out.contains("possibly stale (no Raft leader)"), "{out}");
@@ -354,7 +356,7 @@ fn an_old_answer_of_the_store_says_that_it_may_be_old() {
 }
 
 #[test]
-fn the_cluster_shows_how_far_its_members_are_from_each_other() {
+fn cluster_status_shows_round_trip_times() {
     let cluster = ResponseKind::ClusterStatus(Box::new(samples::cluster()));
     let out = against(cluster, &["cluster", "status"]).0.out;
     assert!(out.contains("\nRTT           member 2: 0.3 ms; member 3: 0.3 ms\n"), "{out}");
@@ -379,7 +381,7 @@ fn cluster_status_shows_whose_guardian_is_connected() {
 }
 
 #[test]
-fn numbers_stand_to_the_right() {
+fn target_list_right_aligns_numbers() {
     let out = against(ResponseKind::TargetList(samples::targets(4)), &["target", "list"]).0.out;
     assert_eq!(
         out,
@@ -394,7 +396,7 @@ web4  192.0.2.4       1  down      clear     -          -                0
 }
 
 #[test]
-fn an_empty_list_is_a_sentence_for_people_and_a_list_for_programs() {
+fn an_empty_list_is_a_sentence_in_text_and_an_array_in_json() {
     let empty = || ResponseKind::SaList(SaList::default());
     assert_eq!(against(empty(), &["sa", "list"]).0.out, "No security associations.\n");
     let json = against(empty(), &["sa", "list", "--json"]).0.json();
@@ -402,7 +404,7 @@ fn an_empty_list_is_a_sentence_for_people_and_a_list_for_programs() {
 }
 
 #[test]
-fn drop_reasons_come_by_frequency_and_zeros_when_asked() {
+fn drop_reasons_are_sorted_by_count_and_zeros_need_the_all_flag() {
     let drops = || ResponseKind::DropReasons(samples::drops());
     let ran = against(drops(), &["drop-reasons"]).0;
     let first = ran.out.lines().next().unwrap();
@@ -552,7 +554,7 @@ fn lists_in_json_have_stable_names() {
 }
 
 #[test]
-fn orders_ask_for_what_was_written() {
+fn switchover_and_drain_send_the_requests_given_on_the_command_line() {
     let done = || ResponseKind::Done(Done { operation: 9, text: "member 2 owns it now".into() });
     let (ran, asked) = against(done(), &["handover", "--to", "2"]);
     assert_eq!(asked, Some(RequestKind::Handover(holdfast_api::Handover { to: Some(2) })));
@@ -581,7 +583,7 @@ fn a_drain_deadline_is_requested_and_listed() {
 }
 
 #[test]
-fn a_refusal_keeps_its_kind_and_its_remedy() {
+fn a_refused_request_keeps_its_exit_code_and_next_action() {
     for (kind, exit, name) in [
         (FailureKind::Failed, Exit::Failure, "failed"),
         (FailureKind::Usage, Exit::Usage, "usage"),
@@ -617,7 +619,7 @@ fn a_cluster_that_lacks_a_member_is_degraded() {
 }
 
 #[test]
-fn a_missing_or_dead_daemon_is_named_with_the_remedy() {
+fn a_missing_or_dead_daemon_is_reported_with_a_fix() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("socket");
     let ask = |path: &Path| holdfast(&["--socket", path.to_str().unwrap(), "status", "--json"]);
@@ -634,7 +636,7 @@ fn a_missing_or_dead_daemon_is_named_with_the_remedy() {
 }
 
 #[test]
-fn an_answer_of_the_wrong_kind_is_not_shown() {
+fn an_unexpected_response_type_is_an_error() {
     let done = ResponseKind::DropReasons(samples::drops());
     let ran = against(done, &["status"]).0;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Failure, ""));
@@ -642,7 +644,7 @@ fn an_answer_of_the_wrong_kind_is_not_shown() {
 }
 
 #[test]
-fn a_peer_cannot_steer_the_terminal() {
+fn a_peer_cannot_inject_terminal_escape_sequences() {
     let mut list = samples::sa_list(1);
     list.ike_sas[0].identity = "\u{1b}[2J\u{1b}]0;owned\u{7}".into();
     list.ike_sas[0].connection = "a\nb\u{9b}31m".into();

@@ -1,4 +1,4 @@
-//! Lists that come in pages are one list for their readers.
+//! Tests that paginated responses are shown as one list.
 
 use super::*;
 use holdfast_api::{
@@ -6,7 +6,7 @@ use holdfast_api::{
 };
 
 #[test]
-fn pages_of_sas_are_one_table_and_one_json_value() {
+fn sa_list_pages_are_merged_in_text_and_json() {
     let next = SaListRequest { limit: 0, after_ike_spi: Some(3), after_child_spi: Some(4) };
     let pages = || {
         let first = SaList { next: Some(next.clone()), ..samples::sa_list(3) };
@@ -27,7 +27,7 @@ fn pages_of_sas_are_one_table_and_one_json_value() {
 }
 
 #[test]
-fn records_stand_behind_their_ike_sa_whatever_page_they_came_on() {
+fn store_records_are_grouped_by_ike_sa_across_pages() {
     let record = |kind: RecordKind, ike_spi, inbound_spi| StoreRecord {
         kind: kind.into(),
         ike_spi,
@@ -55,7 +55,7 @@ fn records_stand_behind_their_ike_sa_whatever_page_they_came_on() {
 }
 
 #[test]
-fn a_list_that_breaks_off_is_not_shown_as_if_it_were_whole() {
+fn a_list_is_not_printed_if_a_later_page_fails() {
     let first =
         FlowList { next: Some(FlowListRequest::default()), truncated: true, ..samples::flows() };
     let refusal = Failure { kind: FailureKind::NotOwner.into(), ..Failure::default() };
@@ -65,7 +65,7 @@ fn a_list_that_breaks_off_is_not_shown_as_if_it_were_whole() {
 }
 
 #[test]
-fn flows_of_a_worker_that_does_not_answer_are_said_to_be_missing() {
+fn flow_list_warns_about_an_unresponsive_worker() {
     let silent = FlowList {
         next: Some(FlowListRequest { worker: 2, ..FlowListRequest::default() }),
         silent_workers: vec![1],

@@ -63,7 +63,8 @@ fn argument_row(argument: &Arg) -> String {
 fn description(command: &Command, is_program: bool) -> String {
     let about = command.get_long_about().or_else(|| command.get_about()).unwrap();
     let mut text = format!("{}\n\n", sentence(&about.to_string()));
-    // The line starts with "Usage:", so the test of the manual's commands does not try to parse its placeholders.
+    // The line starts with "Usage:", so the test of the manual's commands does not try to parse its
+    // placeholders.
     text += &format!("```text\n{}\n```\n\n", command.clone().render_usage());
     text.extend(command.get_all_aliases().map(|alias| format!("Alias: `{alias}`.\n\n")));
     let arguments = command.get_arguments().filter(|argument| {

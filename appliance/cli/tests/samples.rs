@@ -1,4 +1,4 @@
-//! Answers as members give them, from the smallest to the worst.
+//! Sample daemon responses for tests, from minimal to worst case.
 
 use holdfast_api::{
     ChildSa, ClusterStatus, DropReason, DropReasons, Flow, FlowList, Health, IkeSa, MemberInfo,
@@ -69,7 +69,7 @@ pub(super) fn sa_list(count: u32) -> SaList {
     }
 }
 
-/// A client with a wrong key.
+/// Returns one refused client that used the wrong key.
 pub(super) fn refusals() -> Refusals {
     let refused = RefusedPeer {
         peer: "198.51.100.21:4500".into(),
@@ -85,7 +85,7 @@ pub(super) fn refusals() -> Refusals {
     Refusals { refusals: vec![refused] }
 }
 
-/// An IKE SA with two Child SAs after a takeover that is not through, and one that failed.
+/// Returns the records of a failed IKE SA and its two Child SAs during an unfinished failover.
 pub(super) fn store() -> StoreList {
     let record = |kind: RecordKind, inbound_spi, epoch, readiness: RecordReadiness| StoreRecord {
         kind: kind.into(),
@@ -151,7 +151,7 @@ pub(super) fn target(number: u8) -> Target {
     }
 }
 
-/// One that runs holdfast-target.
+/// Returns `target` with the fields that a running holdfast-target agent provides.
 fn following(target: Target) -> Target {
     Target {
         delivery: "marked".into(),
@@ -257,7 +257,7 @@ pub(in crate::cli) fn cluster() -> ClusterStatus {
     }
 }
 
-/// A cluster that is well.
+/// Returns the status of a healthy cluster.
 pub(in crate::cli) fn status() -> Status {
     Status {
         version: "0.1.0 (1a2b3c4d5e6f)".into(),
@@ -288,7 +288,7 @@ pub(in crate::cli) fn status() -> Status {
     }
 }
 
-/// A status in which everything is wrong and every number and name is as long as it can be.
+/// Returns a status in which everything is wrong and every number and name has its maximum length.
 pub(super) fn worst_status(sas: u32) -> Status {
     let problem = |number: u32| Problem {
         what: format!("problem {number}: {}", "something long and winding is broken ".repeat(9)),

@@ -1,9 +1,10 @@
-//! SAs chosen, closed and rekeyed; and what every list can do.
+//! Tests of selecting, closing and rekeying SAs, and of the options that all lists share.
 
 use super::*;
 use holdfast_api::{ChangeSas, ChangedSas, FlowListRequest, SaChange, SaListRequest};
 
-/// An owner's list: two peers of connection road, and one of office with two pairs of Child SAs.
+/// Returns an owner's SA list with two peers on connection `road`, and one peer with two Child SAs
+/// on connection `office`.
 fn three_peers() -> SaList {
     let mut list = samples::sa_list(4);
     let peers = [("road", 10, "anna"), ("road", 9, "berta"), ("office", 20, "office.example.org")];
@@ -21,7 +22,7 @@ fn three_peers() -> SaList {
     list
 }
 
-/// The identities and the SPIs of Child SAs that a command shows.
+/// Returns the identities and Child SA SPIs that `sa list` shows with these arguments.
 fn chosen(words: &[&str]) -> (Vec<String>, Vec<String>) {
     let words = [&["sa", "list", "--json"][..], words].concat();
     let json = against(ResponseKind::SaList(three_peers()), &words).0.json();
@@ -33,7 +34,7 @@ fn chosen(words: &[&str]) -> (Vec<String>, Vec<String>) {
 }
 
 #[test]
-fn sas_are_chosen_by_spi_peer_connection_and_any_column_and_come_with_what_belongs_to_them() {
+fn sa_list_filters_by_spi_peer_connection_or_column_and_keeps_related_sas() {
     for (words, identities, spis) in [
         (&["--connection", "road"][..], &["anna", "berta"][..], &["c0de0001", "c0de0002"][..]),
         (&["--peer", "198.51.100.20"], &["office.example.org"], &["c0de0003", "c0de0004"]),
@@ -61,7 +62,7 @@ fn sas_are_chosen_by_spi_peer_connection_and_any_column_and_come_with_what_belon
 }
 
 #[test]
-fn a_standby_knows_the_peer_of_an_ike_sa_by_its_child_sas() {
+fn peer_filter_works_on_a_standby_through_child_sa_addresses() {
     let mut list = three_peers();
     for sa in &mut list.ike_sas {
         (sa.initiator_spi, sa.peer, sa.identity) = (0, String::new(), String::new());
@@ -73,8 +74,8 @@ fn a_standby_knows_the_peer_of_an_ike_sa_by_its_child_sas() {
 }
 
 #[test]
-fn a_list_that_is_cut_tells_how_much_there_is() {
-    // The member cuts it itself where it can.
+fn a_limited_list_shows_the_total_count() {
+    // The daemon applies the limit if there is no filter and no sorting.
     let cut = || {
         let list = SaList { ike_sas_total: 5_000, child_sas_total: 9_000, ..samples::sa_list(2) };
         ResponseKind::SaList(list)
@@ -92,7 +93,7 @@ fn a_list_that_is_cut_tells_how_much_there_is() {
     assert!(ran.out.ends_with("\n1 of 70000 flows shown.\n"), "{}", ran.out);
     assert!(ran.complaints.contains("showing 1 of 70000 flows"), "{}", ran.complaints);
 
-    // All are wanted where rows are chosen here.
+    // With a filter, all rows are requested.
     let words = ["flow", "list", "--limit", "1", "--where", "target=web1"];
     let asked = against(ResponseKind::FlowList(flows), &words).1;
     assert_eq!(asked, Some(RequestKind::FlowList(FlowListRequest::default())));
@@ -120,7 +121,7 @@ fn where_accepts_the_names_and_values_of_both_the_table_and_the_json() {
 }
 
 #[test]
-fn what_does_not_fit_or_is_mistyped_is_said() {
+fn filters_report_no_match_and_unknown_columns() {
     let targets = || ResponseKind::TargetList(samples::targets(4));
     let ran = against(targets(), &["target", "list", "--where", "name=web7"]).0;
     assert_eq!(
@@ -133,7 +134,7 @@ fn what_does_not_fit_or_is_mistyped_is_said() {
     assert_eq!(ran.out, "No IKE SA matches the filter (3 in total).\n");
     assert_eq!(holdfast(&["target", "list", "--where", "web1"]).exit, Exit::Usage);
 
-    // How a cluster is does not depend on who looks at how much of it.
+    // The exit code does not depend on the filter.
     let mut cluster = samples::cluster();
     cluster.members[2].role = Role::Unreachable.into();
     let words = ["cluster", "status", "--where", "role=owner", "--json"];
@@ -143,7 +144,7 @@ fn what_does_not_fit_or_is_mistyped_is_said() {
 }
 
 #[test]
-fn closing_and_rekeying_ask_for_what_was_named_and_tell_how_many_it_is() {
+fn sa_close_and_rekey_send_the_selection_and_print_the_counts() {
     let changed = |change: SaChange, ike_sas, child_sas| {
         ResponseKind::ChangedSas(ChangedSas { change: change.into(), ike_sas, child_sas })
     };

@@ -3,8 +3,8 @@
 use super::*;
 use crate::config::Dpdk;
 
-/// Returns a server with two nodes and both NICs on node 1. Each node has two L3 caches with four cores each, and the
-/// hyperthreads of a core are 16 apart.
+/// Returns a server with two nodes and both NICs on node 1. Each node has two L3 caches with four
+/// cores each, and the hyperthreads of a core are 16 apart.
 fn server() -> Machine {
     let machine = Machine::new();
     let put =
@@ -42,7 +42,8 @@ fn set_pages(machine: &Machine, [first, second]: [u32; 2]) {
     }
 }
 
-/// Returns a configuration with two workers on the CPUs 14 and 15, after a change to its `[dpdk]` section.
+/// Returns a configuration with two workers on the CPUs 14 and 15, after a change to its `[dpdk]`
+/// section.
 fn two_workers(change: impl FnOnce(&mut Dpdk)) -> Config {
     let mut config = config("cpus = [14, 15]");
     let traffic = config.traffic.as_mut().unwrap();

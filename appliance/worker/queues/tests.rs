@@ -1,4 +1,4 @@
-//! Dead queues, and healthy ones that look similar, in virtual time.
+//! Tests dead-queue detection in virtual time, with dead queues and healthy ones that look similar.
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn a_transmit_queue_that_accepts_nothing_is_dead_until_it_accepts_a_frame() {
 }
 
 #[test]
-fn the_verdict_on_an_unused_queue_expires() {
+fn a_dead_queue_verdict_expires_when_the_queue_is_unused() {
     let mut port = Port::new();
     port.steps::<3>(refuse);
     assert_eq!(port.steps(|_| {}), [Some(1); 99]);
@@ -139,7 +139,7 @@ fn bursts_whose_losses_are_reported_late_raise_no_alarm_about_an_idle_queue() {
 }
 
 #[test]
-fn isolated_losses_do_not_add_up_to_a_verdict() {
+fn isolated_losses_do_not_mark_a_queue_as_dead() {
     let mut port = Port::new();
     for _ in 0..5 {
         assert_eq!(port.step(|sample| sample.port.rx_missed += 1), None);

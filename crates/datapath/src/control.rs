@@ -1,5 +1,6 @@
-//! What passes between a worker and the controller or other workers: tables and the lease to it, SAs and grants by ring,
-//! counts and events back.
+//! Communication between a worker and the controller or other workers. A worker receives shared
+//! tables, the ownership lease, and SAs and sequence number grants (over a ring). It returns
+//! counters and events.
 
 pub(crate) mod aggregation;
 pub(crate) mod alone;

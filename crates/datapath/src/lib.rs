@@ -1,10 +1,9 @@
-//! The worker of the datapath: ESP from outside becomes clear packets for the targets, and what
-//! the targets answer becomes ESP again.
+//! The datapath worker: decrypts ESP from the outside network for the targets (backends), and
+//! encrypts the targets' replies.
 //!
-//! What it is: one struct, [`Worker`], generic over the ports it moves packets between, with one
-//! method that matters, [`Worker::poll`]; and the few things it shares with the controller.
-//! What it is not: it has no thread, socket or clock, knows no DPDK and no Raft, and negotiates
-//! nothing.
+//! The crate provides [`Worker`], which is generic over its ports and driven by [`Worker::poll`],
+//! and the types that a worker shares with the controller. It has no threads, sockets or clock of
+//! its own, does not depend on DPDK or Raft, and does not negotiate SAs.
 //!
 //! ```text
 //!  controller --WorkerCommand ring--> +--------------------------------------------------+
@@ -17,34 +16,40 @@
 //!                                     +--------------------------------------------------+
 //! ```
 //!
-//! `control` is what passes between it and others, `state` what it remembers, `nodes` what happens to packets.
+//! The `control` module holds the communication with the controller and other workers, `state`
+//! holds a worker's tables, and `nodes` holds the packet processing stages.
 //!
-//! Contract:
-//! * without a valid [`LeaseCell`] nothing is answered, opened or sealed; the lease is looked at
-//!   once more before a burst leaves, should the thread have been stopped meanwhile;
-//! * during a handover frames are passed on to the new owner, or kept for it, as they came; a new owner
-//!   serves each SA from the moment it is installed, keeps the frames of those that are not, and asks for
-//!   them;
-//! * sequence numbers come only from granted ranges, inbound numbers are accepted only up to the
-//!   committed horizon; both are enforced by `holdfast-ipsec`, asked for here in time;
-//! * a poll takes bounded time: at most one burst from each port, a few from other workers, and
-//!   [`COMMANDS_PER_POLL`] commands;
-//! * a poll neither locks, logs nor waits, and allocates nothing but the copy of a punted frame, within the
-//!   limits of its [`PuntClass`], and, when packets are not treated any more, the report for a handover. It frees
-//!   nothing: commands bring the memory for their answers along, and all memory goes home by
-//!   [`WorkerEvent`]s;
-//! * every packet that goes no further is counted under exactly one `DropReason`;
-//! * outer fragments are put together before they are looked at, within narrow bounds;
-//! * fragments inside the tunnel follow the first one of their datagram, which has its ports, to one
-//!   target; those that come before it wait a little;
-//! * a peer behind a NAT whose new packets come from another place than its SA sends to is told of;
-//! * a packet too long for its tunnel or target goes on in fragments if its sender allows that, else
-//!   its sender is told;
-//! * a packet whose hops end here goes no further, and its sender is told;
-//! * a packet from a peer that is for no service goes where [`InsideRoutes`] lead, or its sender is told;
-//! * an ICMP error that no selector takes passes an SA where answers to the packet it is about may;
-//! * a target whose [`Way`] is [`Way::Marked`] gets its packets in GUE with a tag under the key of
-//!   the epoch ([`Marker`]), never in clear.
+//! Guarantees:
+//! * Without a valid [`LeaseCell`], the worker does not answer for the cluster's addresses, decrypt
+//!   or encrypt. The lease is checked again just before a burst is sent, in case the thread was
+//!   paused.
+//! * During a handover (switchover), frames are forwarded to the new owner (active node), or held
+//!   for it, unchanged. A new owner serves each SA as soon as the SA is installed. It holds the
+//!   frames of missing SAs and requests those SAs.
+//! * Outbound sequence numbers come only from granted ranges, and inbound sequence numbers are
+//!   accepted only up to the committed horizon. `holdfast-ipsec` enforces both limits; this crate
+//!   requests more in time.
+//! * A poll takes bounded time: it handles one burst from each port (a few more while a backlog is
+//!   released), a few bursts from other workers, and at most [`COMMANDS_PER_POLL`] commands.
+//! * A poll does not lock, log or wait. It allocates only the copy of a punted frame, within the
+//!   limits of its [`PuntClass`], and the report for a handover, after packet processing has
+//!   stopped. It frees nothing: commands carry the memory for their replies, and all memory returns
+//!   to the controller in [`WorkerEvent`]s.
+//! * Every dropped packet is counted under exactly one `DropReason`.
+//! * Outer fragments are reassembled before further processing, within tight resource limits.
+//! * Inner fragments go to the same target as the first fragment of their datagram, which carries
+//!   the ports. Fragments that arrive before the first one are held briefly.
+//! * The controller is notified when new packets of a peer behind a NAT come from an address or
+//!   port other than the one that its SA sends to.
+//! * A packet that is too long for its tunnel or target is fragmented if its sender allows that.
+//!   Otherwise the sender gets an ICMP error.
+//! * A packet whose TTL or hop limit expires is dropped, and its sender gets an ICMP error.
+//! * A packet from a peer that is not addressed to a service is routed by [`InsideRoutes`], or its
+//!   sender gets an ICMP error.
+//! * An ICMP error that matches no traffic selector may use an SA that would carry replies to the
+//!   packet it quotes.
+//! * A target whose [`Way`] is [`Way::Marked`] always receives its packets encapsulated in GUE and
+//!   authenticated with the key of the current epoch ([`Marker`]).
 #![forbid(unsafe_code)]
 
 mod capture;

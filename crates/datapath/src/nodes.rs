@@ -1,4 +1,5 @@
-//! What happens to packets, station by station. Each file extends the worker's nodes; `worker` says in which order they come.
+//! The packet processing stages, called nodes. Each module adds methods to the worker's `Nodes`,
+//! and `worker` sets their order.
 //!
 //! ```text
 //!   outside --> inbound --> distribute --> io        from peers to targets, and elsewhere inside

@@ -1,4 +1,4 @@
-//! What a worker remembers from packet to packet, and how it finds it again.
+//! The state that a worker keeps between packets, and its lookup structures.
 
 pub(crate) mod fair_share;
 pub(crate) mod flows;

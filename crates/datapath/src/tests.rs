@@ -1,4 +1,4 @@
-//! The worker from the outside: frames in, frames out, with real SAs against a peer.
+//! Black-box tests of the worker, which exchange frames with a peer over real SAs.
 
 mod ahead;
 mod backlog;

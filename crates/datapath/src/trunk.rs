@@ -1,13 +1,17 @@
-//! Networks of a trunk as ports of their own (IEEE 802.1Q): one on a card by itself, or both on one card.
+//! IEEE 802.1Q VLANs as separate ports. A NIC carries either one network or both the outside and
+//! the inside network.
 //!
 //! ```text
-//!   card --rx--> tag: this network's --> into       other one's --> set aside for its port      else: `other_vlan`
-//!   card <--tx-- tag written <-- from
+//!   NIC --rx--> by tag: this network --> into    other network --> queued for its port    else: `other_vlan`
+//!   NIC <--tx-- add tag <-- from
 //! ```
 //!
-//! A bond is driven here too, with or without tags: its driver wants to be called when there is nothing to send.
-//! Tags are read and written here and not by the card: drivers differ in what they strip, and some write a tag only
-//! where they are asked for more than a burst. A worker without tags has ports of another type and pays nothing.
+//! Bonded ports also go through this module, with or without tags, because the bonding driver must
+//! be called even when there is nothing to send.
+//!
+//! Tags are read and written in software: drivers differ in what they strip, and some need more
+//! than a plain transmit call to insert a tag. A worker without tags uses another port type and has
+//! no overhead.
 
 use crate::control::counters::Counters;
 use arrayvec::ArrayVec;
@@ -17,16 +21,17 @@ use holdfast_packet::{BURST, MacAddr, PacketBuf, Port, VlanId, vlan};
 use std::fmt;
 use std::sync::Arc;
 
-/// Networks on one card: outside and inside.
+/// The maximum number of networks on one NIC: outside and inside.
 const NETWORKS_MAX: usize = 2;
 
-/// One network of a card. Frames without a tag, or with a mere priority (id 0), belong to the network that has no
-/// [`VlanId`].
+/// A port for one network on a NIC. Untagged and priority-tagged (VLAN ID 0) frames belong to the
+/// network that has no [`VlanId`].
 pub struct TrunkPort<P: Port> {
-    /// Taken out for as long as a call lasts. Both ports of a card serve one worker, whose thread makes one call at a
-    /// time: so it is always there, and nothing waits.
+    /// The shared NIC, which is taken out of the cell for the duration of a call. Both ports of a
+    /// NIC serve one single-threaded worker, so the cell is never empty when a call starts and no
+    /// call waits.
     card: Arc<AtomicCell<Option<Box<Card<P>>>>>,
-    /// Its place among the networks of the card.
+    /// The index of this port's network in `Card::networks`.
     network: usize,
     mac: MacAddr,
     mtu: u16,
@@ -40,12 +45,13 @@ struct Card<P: Port> {
 
 struct Network<B> {
     vlan: Option<VlanId>,
-    /// What came while another network asked.
+    /// Received frames that this network's port has not collected yet.
     aside: ArrayVec<B, BURST>,
 }
 
 impl<P: Port> TrunkPort<P> {
-    /// The only network that is used of a card. Frames of others are counted in `counters`.
+    /// Creates the port for the only network in use on a NIC. Frames of other VLANs are counted as
+    /// drops in `counters`.
     pub fn alone(port: P, vlan: Option<VlanId>, counters: &Arc<Counters>) -> Self {
         let (mac, mtu) = (port.mac(), port.mtu());
         let networks = ArrayVec::from_iter([Network::new(vlan)]);
@@ -53,7 +59,7 @@ impl<P: Port> TrunkPort<P> {
         Self { card: Arc::new(AtomicCell::new(Some(Box::new(card)))), network: 0, mac, mtu }
     }
 
-    /// Two networks of one card; their ids differ.
+    /// Creates the ports for two networks on one NIC. The VLAN IDs must differ.
     pub fn both(port: P, vlans: [Option<VlanId>; 2], counters: &Arc<Counters>) -> (Self, Self) {
         debug_assert_ne!(vlans[0], vlans[1]);
         let first = Self::alone(port, vlans[0], counters);
@@ -62,7 +68,7 @@ impl<P: Port> TrunkPort<P> {
         (first, second)
     }
 
-    /// Nothing only when a call before panicked.
+    /// Runs `act` on the NIC. Returns `None` only if an earlier call panicked.
     #[inline]
     fn with<T>(&self, act: impl FnOnce(&mut Card<P>) -> T) -> Option<T> {
         let mut card = self.card.take()?;
@@ -79,7 +85,8 @@ impl<B> Network<B> {
 }
 
 impl<P: Port> Card<P> {
-    /// Asks the card only when nothing is set aside: so there is always room for a whole burst.
+    /// Receives the frames of network `own`. The NIC is polled only when no frames are queued, so
+    /// there is always room for a whole burst.
     fn receive(&mut self, own: usize, into: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let before = into.len();
         if self.networks.iter().all(|network| network.aside.is_empty()) {
@@ -104,7 +111,7 @@ impl<P: Port> Card<P> {
         }
     }
 
-    /// What the card does not take comes back as it was.
+    /// Tags and sends frames. Frames that the NIC does not accept stay in `from`, untagged.
     fn send(&mut self, own: usize, from: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let vlan = self.networks.get(own).and_then(|network| network.vlan);
         let Some(vlan) = vlan else { return self.port.tx(from) };
@@ -169,7 +176,7 @@ mod tests {
     const OUTSIDE: Option<VlanId> = VlanId::new(100);
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 
-    /// A frame that ends with `last`, in a VLAN or with any other tag.
+    /// Builds a frame with an optional 802.1Q tag whose last byte is `last`.
     fn frame(tag: Option<u16>, last: u8) -> Vec<u8> {
         let tag = tag.map_or(Vec::new(), |id| [[0x81, 0], id.to_be_bytes()].concat());
         [&[7; 12][..], &tag, &[8, 0, last]].concat()
@@ -196,10 +203,10 @@ mod tests {
     }
 
     #[test]
-    fn a_network_gets_its_own_frames_without_their_tag() {
+    fn vlan_port_receives_only_its_own_frames_untagged() {
         let (card, counters) = card();
         let mut port = TrunkPort::alone(card, OUTSIDE, &counters);
-        // A priority in the tag changes nothing.
+        // The tag's priority bits are ignored.
         let tags = [Some(100), Some(0xe000 | 100), Some(101), Some(0), None];
         deliver(&port, tags.into_iter().zip(1..).map(|(tag, last)| frame(tag, last)));
         assert_eq!(received(&mut port), [frame(None, 1), frame(None, 2)]);
@@ -207,10 +214,10 @@ mod tests {
     }
 
     #[test]
-    fn two_networks_share_a_card_and_lose_nothing() {
+    fn two_vlans_share_a_nic_without_loss() {
         let (card, counters) = card();
         let (mut outside, mut inside) = TrunkPort::both(card, [OUTSIDE, None], &counters);
-        // More than a burst, most of it for the one that asks second.
+        // More than one burst, mostly for the port that is polled second.
         let tag = |n: u8| {
             if n.is_multiple_of(5) { Some(100) } else { Some(0).filter(|_| n.is_multiple_of(2)) }
         };
@@ -231,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn each_network_sends_with_its_own_tag() {
+    fn each_vlan_port_sends_with_its_own_tag() {
         let (card, counters) = card();
         let (mut outside, mut inside) = TrunkPort::both(card, [OUTSIDE, None], &counters);
         for port in [&mut outside, &mut inside] {
@@ -242,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_full_card_leaves_has_no_tag() {
+    fn frames_refused_by_a_full_nic_are_returned_untagged() {
         let (mut card, counters) = card();
         card.limit_tx(1);
         let mut port = TrunkPort::alone(card, OUTSIDE, &counters);

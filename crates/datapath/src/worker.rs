@@ -1,4 +1,4 @@
-//! The worker: one thread's whole life is calling [`Worker::poll`].
+//! The datapath worker. Each worker thread calls [`Worker::poll`] in a loop.
 
 use crate::control::command::{Retired, WorkerCommand, WorkerEvent};
 use crate::control::counters::{Counters, Metric};
@@ -32,23 +32,25 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-/// Commands taken in one poll, so that a mass installation does not stop the packets.
+/// The maximum number of commands handled in one poll, so that installing many SAs does not stall
+/// traffic.
 pub const COMMANDS_PER_POLL: usize = 64;
 
-/// For so many flows there is room for one over IPv6, whose keys are larger: 2^16, about 3 MiB.
+/// The ratio of IPv4 to IPv6 flow table entries. IPv6 keys are larger; the default is 2^16 IPv6
+/// flows, about 3 MiB.
 const FLOWS_PER_FLOW_V6: usize = 4;
-/// The place in a listing at which the flows over IPv6 begin: no table has so many places.
+/// The cursor value at which IPv6 flows begin in a flow listing. No table has this many entries.
 const FLOWS_V6_FROM: u32 = 1 << 31;
 
-/// How much a worker remembers.
+/// The capacities of a worker's tables and queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WorkerLimits {
-    /// Pairs of SAs.
+    /// The maximum number of SA pairs.
     pub sas: usize,
-    /// Flows, rounded up to a power of two.
+    /// The size of the flow table, rounded up to a power of two.
     pub flows: usize,
-    /// Packet buffers that may wait for a horizon or for a change of owner. One peer gets at most half of them, or half
-    /// of [`HELD_PACKETS_MIN`] if that is more.
+    /// Packet buffers that may wait for a horizon or for a change of owner. One peer gets at most
+    /// half of them, or half of [`HELD_PACKETS_MIN`] if that is more.
     pub held: usize,
 }
 
@@ -58,29 +60,29 @@ impl Default for WorkerLimits {
     }
 }
 
-/// Everything a worker is made of. Its number is the one of its `handoff`.
+/// The components needed to create a [`Worker`]. The worker's number comes from `handoff`.
 pub struct WorkerParts<P: Port> {
-    /// Its queue of the outside port.
+    /// The worker's queue on the outside port.
     pub outside: P,
-    /// Its queue of the inside port.
+    /// The worker's queue on the inside port.
     pub inside: P,
-    /// Orders of the controller.
+    /// Commands from the controller.
     pub commands: RingReceiver<WorkerCommand>,
-    /// News for the controller.
+    /// Events for the controller.
     pub events: EventSender,
-    /// Whether this member is the owner.
+    /// The ownership lease, which is valid while this member is the owner (active node).
     pub lease: LeaseCell,
-    /// What the lease is compared with right before a burst leaves.
+    /// The clock against which the lease is checked just before a burst is sent.
     pub clock: fn() -> Nanos,
-    /// What all workers know alike.
+    /// The tables shared by all workers.
     pub tables: TablesReader,
-    /// What it counts; nobody else may write there.
+    /// The worker's counters. No other thread may write to them.
     pub counters: Arc<Counters>,
-    /// Its place among the workers.
+    /// The worker's number and its rings to the other workers.
     pub handoff: Handoff<P::Buf>,
-    /// How it opens and seals.
+    /// The cipher implementation that encrypts and decrypts bursts.
     pub aead: Box<dyn AeadBurst>,
-    /// How much it remembers; all of it is allocated at once.
+    /// The table and queue capacities. All memory is allocated up front.
     pub limits: WorkerLimits,
 }
 
@@ -94,25 +96,27 @@ impl<P: Port> fmt::Debug for WorkerParts<P> {
     }
 }
 
-/// What one poll did.
+/// The result of one poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PollResult {
-    /// Packets received or taken over and commands taken, and one while SAs are reported or kept frames
-    /// treated; 0 means idle.
+    /// The amount of work done; 0 means idle. Counts packets from the ports and from other workers,
+    /// and commands, plus one while a handover is reporting SAs or processing held frames.
     pub packets: usize,
-    /// The controller should look at its event ring.
+    /// Whether the controller should check its event ring.
     pub events_pushed: bool,
-    /// The controller should look at its punt rings.
+    /// Whether the controller should check its punt rings.
     pub punts_pushed: bool,
-    /// Traffic may come any moment and is wanted: there is a lease, or a handover goes on.
+    /// Whether the worker must be ready for traffic, because the lease is valid or a handover is in
+    /// progress.
     pub is_on_duty: bool,
 }
 
-/// Moves packets between two ports: ESP to clear and clear to ESP.
+/// A datapath worker, which forwards packets between two ports and decrypts or encrypts ESP on the
+/// way.
 ///
-/// Without a valid lease it answers nothing and forwards nothing (first law). ARP still reaches the
-/// controller, so that a standby knows its neighbours, and of what the controller wants sent only
-/// questions leave that claim no address.
+/// Without a valid lease, the worker neither answers for the cluster's addresses nor forwards
+/// packets (invariant 1). ARP still reaches the controller, so that a standby knows its neighbours.
+/// Frames from the controller are then sent only if they claim no cluster address.
 pub struct Worker<P: Port> {
     commands: RingReceiver<WorkerCommand>,
     lease: LeaseCell,
@@ -121,66 +125,69 @@ pub struct Worker<P: Port> {
     nodes: Nodes<P>,
 }
 
-/// What is the same for all packets of a poll.
+/// The values that are constant for all packets of a poll.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) now: Nanos,
-    /// What packets are judged by.
+    /// The lease state that decides whether packets are processed.
     pub(crate) lease: LeaseState,
-    /// Whether this member may say that the addresses are here.
+    /// The lease state that decides whether this member may announce and answer for the cluster's
+    /// addresses.
     pub(crate) voice: LeaseState,
     pub(crate) tables: &'a Tables,
     pub(crate) counters: &'a Counters,
 }
 
 impl Context<'_> {
-    /// Counts a packet that goes no further; its buffer is freed by the caller letting it go.
+    /// Counts a dropped packet. The caller frees the buffer by dropping it.
     pub(crate) fn drop_packet(&self, reason: DropReason) {
         self.counters.drop_packet(reason);
     }
 }
 
-/// Where a burst comes from. A packet that has been handed over once is not handed over again.
+/// The source of a burst. A packet from another worker is not handed off a second time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     Port,
     OtherWorker,
 }
 
-/// What the nodes work on. Each node is a method over at most [`BURST`] packets; see the sibling
-/// modules `outside`, `inbound`, `distribute`, `inside`, `outbound` and `local`.
+/// The state of the packet processing stages (nodes). Each node is a method that handles at most
+/// [`BURST`] packets; see `outside`, `inbound`, `distribute`, `inside` and `outbound` in the
+/// `nodes` module.
 pub(crate) struct Nodes<P: Port> {
     pub(crate) io: Io<P>,
     pub(crate) events: EventSink,
     pub(crate) sad: Sad,
-    /// What waits for its horizon.
+    /// Decrypted packets that wait for their SA's horizon to be committed.
     pub(crate) ahead: Ahead<P::Buf>,
     pub(crate) backlog: Backlog,
     /// See [`WorkerLimits::held`].
     pub(crate) holding_budget: usize,
-    /// A suspension that waits until the packets that have their horizon are released. Later commands wait behind it.
+    /// A `Suspend` command that waits until all packets within their horizon are released. Later
+    /// commands wait behind it.
     postponed: Option<WorkerCommand>,
-    /// Connections over IPv4, and over IPv6.
+    /// Flow state for IPv4; `v6` is the same for IPv6.
     pub(crate) v4: Connections<P::Buf, PackedFlow>,
     pub(crate) v6: Connections<P::Buf, PackedFlowV6>,
-    /// Fragments from outside.
+    /// Fragments that wait for reassembly.
     pub(crate) reassembly: Reassembly<P::Buf>,
     pub(crate) handoff: Handoff<P::Buf>,
     pub(crate) load: Load,
     pub(crate) handover: Handover<P::Buf>,
     pub(crate) aead: Box<dyn AeadBurst>,
-    /// Low bits of our SPIs that name the worker.
+    /// The mask of the low SPI bits that identify the worker.
     pub(crate) spi_mask: u32,
     pub(crate) unknown_spi: Pace,
     pub(crate) awaited: Pace,
     pub(crate) reports_left: ReportsLeft,
     pub(crate) refusals: Refusals,
-    /// Packets of this burst that go on in fragments.
+    /// Packets of the current burst that must be fragmented.
     pub(crate) too_long: SetAside<P::Buf>,
 }
 
 impl<P: Port> Worker<P> {
-    /// A worker that has not polled yet. Allocates all it will need.
+    /// Creates a worker and allocates all of its memory.
     pub fn new(parts: WorkerParts<P>) -> Self {
         let spi_mask = parts.handoff.workers().next_power_of_two() - 1;
         let holding_budget = parts.limits.held.max(HELD_PACKETS_MIN);
@@ -215,31 +222,33 @@ impl<P: Port> Worker<P> {
         }
     }
 
-    /// Adds a port to the target on this member's own host; the host's end of it is `station`.
-    /// [`crate::Way::Local`] leads there.
+    /// Adds a port to the target on this member's own host, for use by [`crate::Way::Local`].
+    /// `station` is the MAC address of the host's end.
     #[must_use]
     pub fn with_local(mut self, port: P, station: MacAddr) -> Self {
         self.nodes.io.set_local(port, station);
         self
     }
 
-    /// The port to the target on this host, for the simulator to exchange frames with.
+    /// Returns the port to the target on this host, for the simulator to exchange frames with.
     pub fn local_port_mut(&mut self) -> Option<&mut P> {
         self.nodes.io.local_port_mut()
     }
 
-    /// Writes to the memory in which packets wait, so that a burst that has to wait causes no page faults.
+    /// Writes to the memory in which packets wait, so that a burst that has to wait causes no page
+    /// faults.
     pub fn touch_holding_memory(&mut self) {
         self.nodes.ahead.touch();
         self.nodes.handover.kept.touch();
     }
 
-    /// One round: one burst from each port (more while a backlog is released), and as many from the other workers.
+    /// Runs one iteration: processes commands, one burst from each port (more while a backlog is
+    /// released), and packets from other workers.
     ///
-    /// The tables are looked at before the commands: so an SA whose installation was pushed before
-    /// a table naming it was published is there when the table is. The lease is looked at after
-    /// both, and compared with `now`, which the caller must have read after the previous round or taken from
-    /// [`Self::sent_at`].
+    /// The tables are refreshed before the commands are read. So if an SA's install command was
+    /// pushed before a table that refers to the SA was published, the SA is present when the table
+    /// is. The lease is read after both and compared with `now`, which the caller must have read
+    /// after the previous poll or taken from [`Self::sent_at`].
     pub fn poll(&mut self, now: Nanos) -> PollResult {
         self.tables.refresh();
         let Self { commands, lease, tables, counters, nodes } = self;
@@ -283,39 +292,41 @@ impl<P: Port> Worker<P> {
         PollResult { packets, events_pushed, punts_pushed, is_on_duty }
     }
 
-    /// Returns the time at which the last poll sent its last burst under the lease, if it sent any. A caller that polls
-    /// again at once may pass it as `now` and save a reading of the clock: the next burst is checked again anyway.
+    /// Returns the time at which the last poll sent its last burst under the lease, if it sent any.
+    /// A caller that polls again at once may pass it as `now` and save a reading of the clock: the
+    /// next burst is checked again anyway.
     pub fn sent_at(&self) -> Option<Nanos> {
         self.nodes.io.sent_at()
     }
 
-    /// Tells that a frame which came since the last poll and before `time` would have been treated at once: so the next
-    /// packets are not taken to have piled up during that sleep.
+    /// Records that the caller watched the ports from the last poll until `time`, so any frame
+    /// would have been processed at once. The next packets are then not assumed to have accumulated
+    /// during that sleep.
     pub fn watched_until(&mut self, time: Nanos) {
         self.nodes.events.watched_until(time);
     }
 
-    /// This worker's number.
+    /// Returns this worker's number.
     pub fn id(&self) -> u32 {
         self.nodes.handoff.own()
     }
 
-    /// One of its ports.
+    /// Returns the port on `side`.
     pub fn port(&self, side: Side) -> &P {
         self.nodes.io.port(side)
     }
 
-    /// One of its ports, for the simulator to exchange frames with.
+    /// Returns the port on `side`, for the simulator to exchange frames with.
     pub fn port_mut(&mut self, side: Side) -> &mut P {
         self.nodes.io.port_mut(side)
     }
 
-    /// What it counts.
+    /// Returns the worker's counters.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.counters
     }
 
-    /// True when a packet of another worker or a command waits: not the moment to sleep.
+    /// Returns whether commands or packets are pending, in which case the caller should not sleep.
     pub fn has_work(&self) -> bool {
         !self.commands.is_empty()
             || !self.nodes.handoff.is_empty()
@@ -343,7 +354,7 @@ impl<P: Port> Nodes<P> {
         self.reports_left = ReportsLeft::of_a_poll();
     }
 
-    /// Does what a handover asks for, and judges the packets of this poll.
+    /// Advances a handover in progress, and adjusts the lease states in `context` for this poll.
     fn take_stance(&mut self, context: &mut Context<'_>) {
         if self.handover.stance != Stance::Serving {
             self.attend(context);
@@ -354,8 +365,9 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Each command is judged by the lease as it is once the command has been taken: an announcement
-    /// pushed after the lease was won must not meet the silence from before.
+    /// Executes pending commands. The lease is read again after each command is dequeued: an
+    /// announcement that was pushed after the lease was acquired must not be dropped because of a
+    /// stale lease state.
     #[inline(never)]
     fn take_commands<'a>(
         &mut self,
@@ -374,7 +386,8 @@ impl<P: Port> Nodes<P> {
                 }
             } else {
                 let Some(command) = self.postponed.take().or_else(|| commands.pop()) else { break };
-                // Decrypted packets cannot be passed on, so those that have their horizon leave before the stop.
+                // Decrypted packets cannot be forwarded to the new owner, so release those within
+                // their horizon before suspending.
                 if matches!(command, WorkerCommand::Suspend { .. }) && self.ahead.is_releasing() {
                     self.postponed = Some(command);
                     break;
@@ -485,7 +498,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Lists a piece of the flows over IPv4, or behind the last of them one of those over IPv6.
+    /// Lists one page of flows, IPv4 before IPv6, and returns the cursor of the next page.
     fn list_flows(&self, from: u32, now: Nanos, flows: &mut Vec<FlowInfo>) -> Option<u32> {
         if let Some(from) = from.checked_sub(FLOWS_V6_FROM) {
             let next = self.v6.flows.list(from, now, flows);
@@ -496,8 +509,8 @@ impl<P: Port> Nodes<P> {
         next.or(has_v6.then_some(FLOWS_V6_FROM))
     }
 
-    /// Sends a frame of the controller's. The lease is checked here too: the controller may have
-    /// written it while it was still the owner.
+    /// Sends a frame for the controller. The lease is checked again here, because it may have ended
+    /// since the controller built the frame.
     fn inject(&mut self, context: &Context<'_>, side: Side, frame: &[u8]) {
         let claims = |frame| !claims_nothing(frame, context.tables.member.v4_on(side));
         let reason = match context.voice {
@@ -519,14 +532,15 @@ impl<P: Port> Nodes<P> {
 
     /// Receives and processes one burst of up to 64 packets.
     ///
-    /// Bursts of 128 or 256 were measured: they gain nothing with one SA, and cost 6% to 28% more with 100,000 SAs. A
-    /// poll has a fixed cost, because it reads the clock twice for the lease and visits every node. A single packet
-    /// therefore takes about 1,700 instructions in addition to its cipher.
+    /// Bursts of 128 or 256 were measured: they gain nothing with one SA, and cost 6% to 28% more
+    /// with 100,000 SAs. A poll has a fixed cost, because it reads the clock twice for the lease
+    /// and visits every node. A single packet therefore takes about 1,700 instructions in addition
+    /// to its cipher.
     pub(crate) fn receive(&mut self, context: &Context<'_>, side: Side) -> usize {
         let mut burst = ArrayVec::new();
         let received = self.io.rx(side, &mut burst);
         if received > 0 {
-            // The two differ while a new owner keeps frames.
+            // The two states differ while a new owner holds frames.
             if context.lease != context.voice {
                 self.keep_tunnel_traffic(context, side, &mut burst);
             }
@@ -562,8 +576,8 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Returns whether a frame claims no address of the cluster: it is a health probe, an ARP probe (RFC 5227, 2.1.1), or
-/// comes from an address of this member alone.
+/// Returns whether a frame claims no address of the cluster: it is a health probe, an ARP probe
+/// (RFC 5227, 2.1.1), or comes from an address of this member alone.
 fn claims_nothing(frame: &[u8], own: Option<Ipv4Addr>) -> bool {
     let Ok(frame) = ethernet::View::parse(frame) else { return false };
     match frame.ether_type() {
@@ -573,7 +587,7 @@ fn claims_nothing(frame: &[u8], own: Option<Ipv4Addr>) -> bool {
                     && (arp.source.is_unspecified() || arp::is_prober_address(arp.source))
         }),
         probe::ETHER_TYPE => true,
-        // The kernel's word under that address.
+        // The kernel sends from the member's own address.
         ethernet::TYPE_IPV4 => {
             let packet = ipv4::View::parse(frame.payload());
             own.is_some() && packet.is_ok_and(|packet| Some(packet.source()) == own)
@@ -581,7 +595,7 @@ fn claims_nothing(frame: &[u8], own: Option<Ipv4Addr>) -> bool {
         ethernet::TYPE_IPV6 => {
             let Ok(packet) = ipv6::View::parse(frame.payload()) else { return false };
             let is_question = matches!(ndp::Repr::parse(&packet), Ok(ndp::Repr::Solicitation(_)));
-            // Who listens to a group says nothing of an address.
+            // An MLD report announces group membership and claims no address.
             (is_question || mld::is_report(&packet))
                 && packet.source() == ndp::link_local(frame.source())
         }

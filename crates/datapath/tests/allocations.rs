@@ -1,6 +1,8 @@
-//! A worker neither allocates nor frees memory while it polls: a million polls under a counting
-//! allocator, with packets of both versions of IP both ways, packets to drop and to report, new flows, grants and
-//! raised horizons; and thousands with what is seldom.
+//! Tests that a worker neither allocates nor frees memory while it polls.
+//!
+//! A million polls run under a counting allocator, with IPv4 and IPv6 packets in both directions,
+//! drops, ICMP errors, new flows, sequence range grants and raised horizons. Shorter runs cover the
+//! rare paths.
 
 #![allow(clippy::expect_used, reason = "a test reports by panicking")]
 
@@ -23,18 +25,20 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 const POLLS: u64 = 1_000_000;
-/// Numbers granted and horizons raised at a time.
+/// The number of polls between sequence range grants and horizon raises.
 const STEP: u64 = 1_000;
-/// Polls from one packet of the peer without hops left to the next. Each costs a number more in both directions.
+/// The number of polls between packets from the peer whose TTL expires. Each such packet uses one
+/// extra sequence number in both directions.
 const REPORT_STEP: u64 = 10 * STEP;
 
-/// Polls with orders and questions, fragments, a capture, and packets from another worker.
+/// The number of polls in the tests of rare paths: commands, queries, fragments, capture, and
+/// handoff between workers.
 const SELDOM_POLLS: u64 = 900;
 
-/// Bytes of the longest frame a buffer holds without growing.
+/// The length in bytes of the longest frame that a buffer holds without growing.
 const ROOM: usize = 1600;
 
-/// Both live on worker 0.
+/// The SPI of the main SA pair. This pair and the pair `OTHER_SPI` both belong to worker 0.
 const SPI: u32 = 0x1000;
 const OTHER_SPI: u32 = 0x1010;
 
@@ -76,7 +80,7 @@ fn a_million_polls_allocate_and_free_nothing() {
 }
 
 #[test]
-fn nor_do_orders_questions_fragments_captures_and_packets_of_other_workers() {
+fn commands_fragments_capture_and_handoff_allocate_and_free_nothing() {
     let mut mesh = Handoff::mesh(2);
     let mut other = Bench::new(mesh.remove(1));
     let mut bench = Bench::new(mesh.remove(0));
@@ -106,7 +110,7 @@ fn nor_do_orders_questions_fragments_captures_and_packets_of_other_workers() {
 }
 
 #[test]
-fn nor_do_packets_that_wait_for_a_horizon() {
+fn packets_waiting_for_a_horizon_allocate_and_free_nothing() {
     let mut bench = Bench::new(Handoff::mesh(1).remove(0));
     bench.order(WorkerCommand::InstallInbound(Box::new(InboundSa::new(&parameters(SPI), 0, 0))));
     let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, b"hello");
@@ -128,7 +132,7 @@ fn nor_do_packets_that_wait_for_a_horizon() {
     assert_eq!(counters.metric(Metric::Opened), 2 * SELDOM_POLLS - 5);
 }
 
-/// What was allocated and freed.
+/// The number of allocations and deallocations.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Memory {
     allocated: u64,
@@ -143,18 +147,19 @@ impl Memory {
     }
 }
 
-/// A worker, one pair of SAs, and the controller's ends.
+/// A worker, one SA pair, and the controller's ends of the worker's channels.
 struct Bench {
     worker: Worker<PoolPort>,
     controls: Controls,
     peer: OutboundSa,
-    /// From a target: to the client over either version of IP, to where no policy leads, and without hops left.
+    /// Frames from a target: to the client over IPv4 and IPv6, to an address without a policy, and
+    /// with a TTL of 1.
     replies: [Vec<u8>; 4],
     heard: u64,
 }
 
 impl Bench {
-    /// Without SAs.
+    /// Returns a fixture without SAs.
     fn new(handoff: Handoff<PoolBuf>) -> Self {
         let parameters = parameters(SPI);
         let (outside, inside) = (PoolPort::new(OUTSIDE_MAC), PoolPort::new(INSIDE_MAC));
@@ -179,7 +184,7 @@ impl Bench {
         }
     }
 
-    /// Has the pair of SAs installed.
+    /// Installs the main SA pair.
     fn install(&mut self) {
         self.order_install(SPI);
         self.poll(0);
@@ -201,7 +206,7 @@ impl Bench {
         self.controls.commands.push(command).expect("the ring has room");
     }
 
-    /// The frame in which the peer sends `packet`.
+    /// Encrypts `packet` and returns the frame that the peer would send.
     fn seal(&mut self, packet: &[u8]) -> Vec<u8> {
         let mut buf = HeapBuf::from_frame(packet);
         let is_v6 = packet.first().is_some_and(|first| first >> 4 == 6);
@@ -212,8 +217,8 @@ impl Bench {
         frame::ethernet_frame(OUTSIDE_MAC, OTHER_MAC, &packet)
     }
 
-    /// What poll `n` finds: a packet of a new or known flow, twice, one over IPv6, now and then one without hops
-    /// left, and four from a target.
+    /// Queues the input for poll `n`: an IPv4 packet of a new or known flow and its replay, an IPv6
+    /// packet, occasionally a packet whose TTL expires, and four packets from a target.
     fn provide(&mut self, n: u64) {
         let port = 1_000 + (n % 5_000) as u16;
         let mut packet = frame::udp_packet(CLIENT, port, COMMON, 80, b"hello");
@@ -233,14 +238,15 @@ impl Bench {
         }
         if n.is_multiple_of(STEP) {
             let spi = spi(SPI);
-            // Each poll takes two numbers both ways.
+            // Each poll uses two sequence numbers in each direction.
             let range = SequenceRange::new(2 * n + STEP, 2 * n + 4 * STEP);
             self.order(WorkerCommand::Grant { id: spi, range });
             self.order(WorkerCommand::Horizon { spi, horizon: 2 * n + 4 * STEP });
         }
     }
 
-    /// Every order that comes with memory, and those that send some home.
+    /// Queues every command that carries heap memory, and the commands that make the worker return
+    /// memory to the controller.
     fn order_much(&mut self, n: u64) {
         let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, b"");
         let flow = Flow::V4(FlowKey::parse(&packet).expect("a datagram"));
@@ -250,7 +256,7 @@ impl Bench {
         self.order(WorkerCommand::CountSas { question: n, sas });
         let frame = self.replies[0].as_slice().into();
         self.order(WorkerCommand::Transmit { side: Side::Inside, frame });
-        // Every second one is replaced, not removed.
+        // Every second SA pair is replaced instead of removed.
         self.order_install(OTHER_SPI);
         if n.is_multiple_of(2) {
             self.order(WorkerCommand::RemoveInbound(spi(OTHER_SPI)));
@@ -261,8 +267,8 @@ impl Bench {
         self.order(WorkerCommand::Capture(tap));
     }
 
-    /// A packet in an ESP packet in fragments, one in fragments that are sealed each, the last one first, and one
-    /// from a target that is too long for the tunnel.
+    /// Queues a fragmented ESP packet, an inner packet whose fragments are encrypted separately and
+    /// arrive in reverse order, and a packet from a target that exceeds the tunnel MTU.
     fn provide_fragments(&mut self) {
         let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, &[1; 600]);
         let whole = self.seal(&packet);
@@ -290,7 +296,7 @@ fn spi(spi: u32) -> Spi {
     Spi::new(spi).expect("not reserved")
 }
 
-/// Two fragments.
+/// Splits `packet` into fragments of at most 400 bytes.
 fn cut(packet: &[u8]) -> Vec<Vec<u8>> {
     let packet = ipv4::View::parse(packet).expect("a packet");
     let emit = |piece: fragment::Piece<'_>| {
@@ -334,7 +340,7 @@ fn tables(parameters: &ChildSaParameters) -> Tables {
     Tables { flow_seed: 42, v6: Some(OWN_V6), ..tables }
 }
 
-/// A port with buffers of its own, as a NIC has a pool: what is sent or dropped goes back there.
+/// A port with its own buffer pool, like a NIC. Sent and dropped buffers return to the pool.
 struct PoolPort {
     mac: MacAddr,
     pool: Arc<ArrayQueue<HeapBuf>>,

@@ -1,49 +1,56 @@
-//! Every bound and pace of a member, with its reason.
+//! All limits, intervals and timeouts of a member, with their reasons.
 
-/// Targets a member distributes over. The Maglev table stays even to about a hundredth of its size.
+/// The maximum number of targets. A Maglev table stays balanced up to about one target per 100
+/// rows.
 pub const TARGETS_MAX: usize = 512;
 
-/// Rows of the Maglev table: a prime more than a hundred times the targets, 1 % even.
+/// The size of the Maglev table: a prime above 100 times the number of targets, which balances to
+/// within 1%.
 pub const MAGLEV_ROWS: usize = 65_537;
 
-/// Station addresses known per side: a large access network. The oldest unneeded goes first.
+/// The maximum number of neighbour cache entries per side, enough for a large access network. The
+/// oldest unneeded entry is evicted first.
 pub const NEIGHBOURS_MAX: usize = 16_384;
 
-/// Frames kept while their next hop is being resolved. IKE peers repeat what is lost.
+/// The maximum number of frames held while their next hops are resolved. IKE peers retransmit lost
+/// messages.
 pub const HELD_FRAMES_MAX: usize = 256;
 
-/// Frames kept per next hop: an IKE message in a few fragments.
+/// The maximum number of frames held per next hop, enough for an IKE message in a few fragments.
 pub const HELD_FRAMES_PER_HOP_MAX: usize = 16;
 
-/// How long a frame is kept: longer than ARP takes, shorter than an IKE retransmission.
+/// The time for which a frame waits for its next hop: longer than ARP takes, shorter than an IKE
+/// retransmission timeout.
 pub const HELD_FRAME_MS: u64 = 500;
 
-/// ARP questions in one round of [`PROBE_ROUND_MS`]: a thousand per second at most, so that a
-/// large access network is not flooded by its gatekeeper.
+/// The maximum number of ARP requests per [`PROBE_ROUND_MS`]. This makes 1000 per second, so that a
+/// large access network is not flooded.
 pub const PROBES_PER_ROUND_MAX: usize = 20;
 
-/// Time between two rounds of ARP questions.
+/// The interval between rounds of ARP requests.
 pub const PROBE_ROUND_MS: u64 = 20;
 
-/// The owner checks each target this often; three times unanswered is down.
+/// The interval at which the owner probes each target. A target is down after three unanswered
+/// probes.
 pub const TARGET_CHECK_MS: u64 = 1_000;
 
-/// A standby checks targets this often where its owner does not tell how they are.
+/// The interval at which a standby probes targets if the owner does not report their health.
 pub const TARGET_CHECK_STANDBY_MS: u64 = 3_000;
 
-/// Next hops of peers that the owner tells the standbys with one bulletin, beside all targets: so all
-/// there can be are told in four seconds.
+/// The number of peers' next hops that the owner sends in each status message, in addition to all
+/// targets. A full neighbour cache takes four seconds.
 pub const NEXT_HOPS_TOLD: usize = 1_024;
 
-/// So long a new owner goes by what the owner before knew of the targets: longer than it takes to ask one that does
-/// not answer [`UNANSWERED_MAX`] times.
+/// The time for which a new owner trusts the previous owner's view of the targets. It is longer
+/// than [`UNANSWERED_MAX`] unanswered probes take.
 pub const TARGETS_TRUSTED_MS: u64 = 1_000;
 
-/// The deadline of a drain is compared with the system clock at least this often, because the clock may be set.
+/// The deadline of a drain is compared with the system clock at least this often, because the clock
+/// may be set.
 pub const DRAIN_REVIEW_S: u64 = 10;
 
-/// When a target serves again after none did, the other targets have this long to recover before their flows move. It
-/// covers the two health checks that a recovery takes.
+/// When a target serves again after none did, the other targets have this long to recover before
+/// their flows move. It covers the two health checks that a recovery takes.
 pub const RECOVERY_GRACE_MS: u64 = 5_000;
 
 /// Time between two log events about a full flow table.
@@ -52,59 +59,66 @@ pub const FLOW_TABLE_EVENT_MS: u64 = 60_000;
 /// `status` reports a full flow table for this long after it last lost an established connection.
 pub const FLOW_TABLE_PROBLEM_MS: u64 = 300_000;
 
-/// Time between the probes that find out whether a neighbour still answers at its MAC address, once another MAC address
-/// was heard for it. The new address is used when it answers the third probe.
+/// Time between the probes that find out whether a neighbour still answers at its MAC address, once
+/// another MAC address was heard for it. The new address is used when it answers the third probe.
 pub const VERIFY_RETRY_MS: u64 = 50;
 
-/// An address conflict is over when the second host was not heard for this long: three checks of a gateway.
+/// An address conflict is over when the second host was not heard for this long: three checks of a
+/// gateway.
 pub const CONFLICT_MS: u64 = 3 * NEXT_HOP_CHECK_MS;
 
 /// Address conflicts that `status` lists.
 pub const CONFLICTS_SHOWN: usize = 8;
 
-/// While an address is unknown it is asked for this often at most.
+/// The minimum interval between requests for an unresolved address.
 pub const RESOLVE_RETRY_MS: u64 = 200;
 
-/// How often the next hops of known peers are asked again. Their own traffic refreshes them too.
+/// The interval at which the next hops of known peers are resolved again. Their traffic also
+/// refreshes them.
 pub const NEXT_HOP_CHECK_MS: u64 = 5_000;
 
-/// Switches are told this often which groups a member listens to; they forget after some four minutes (RFC 3810, 9.4).
+/// The interval between multicast listener reports. Switches forget a listener after about four
+/// minutes (RFC 3810, 9.4).
 pub const GROUPS_TOLD_MS: u64 = 60_000;
 
-/// The next hops of peers that left are forgotten this often.
+/// The interval at which the next hops of departed peers are removed.
 pub const NEXT_HOP_REVIEW_MS: u64 = 60_000;
 
-/// Another station that has an address of this member alone is told of this often at most.
+/// The minimum interval between reports that another host uses one of this member's own addresses.
 pub const DOUBLE_TOLD_MS: u64 = 60_000;
 
-/// Another station's claim to our addresses is answered this often at most (RFC 5227 section 2.4
-/// warns of two stations defending against each other for ever).
+/// The minimum interval between defences of an address that another host claims. RFC 5227 section
+/// 2.4 warns of two hosts defending against each other forever.
 pub const DEFEND_PAUSE_MS: u64 = 1_000;
 
-/// An unanswered target is down after this many questions in a row.
+/// The number of consecutive unanswered probes after which a target is down.
 pub const UNANSWERED_MAX: u32 = 3;
 
-/// IKE outcomes waiting for their commit. A commit takes milliseconds, so this is tens of
-/// thousands of exchanges per second; beyond it datagrams are dropped and peers repeat them.
+/// The maximum number of IKE results waiting to be committed. A commit takes milliseconds, so this
+/// allows tens of thousands of exchanges per second. Further datagrams are dropped, and peers
+/// retransmit them.
 pub const PENDING_READY_MAX: usize = 1_024;
 
-/// Entries with IKE outcomes on their way at once. What comes meanwhile shares the next one: each costs messages to
-/// and from every member, and a share of a sync.
+/// The maximum number of uncommitted log entries with IKE results. Later results share the next
+/// entry, because each entry costs messages to and from every member and part of a disk sync.
 pub const STEPS_ENTRIES_MAX: usize = 2;
 
-/// Octets of such an entry, a fraction of what one may have: a message of it delays no heartbeat.
+/// The size limit of a log entry with IKE results. It is a fraction of the general limit, so that
+/// the entry delays no heartbeat.
 pub const STEPS_ENTRY_BYTES: usize = 128 * 1024;
 
-/// The same where simulated clusters run on little, so that they meet the bound.
+/// The value of [`PENDING_READY_MAX`] in simulations with small limits, so that they reach it.
 pub const PENDING_READY_SMALL: usize = 3;
 
-/// A grant entry waits this long for company: few entries at any packet rate, little delay.
+/// The time for which grant requests are batched. It keeps log entries few at any packet rate and
+/// adds little delay.
 pub const GRANT_BATCH_MS: u64 = 2;
 
 /// A request is urgent if the SA's numbers last for less than this time.
 pub const GRANT_URGENT_MS: u64 = 5;
 
-/// The least time between a grant entry and an urgent one. It bounds the entries that peers can cause to 4000 a second.
+/// The least time between a grant entry and an urgent one. It bounds the entries that peers can
+/// cause to 4000 a second.
 pub const GRANT_URGENT_PAUSE_US: u64 = 250;
 
 /// Up to this many grant requests a second, each SA gets the smallest step that its rate allows.
@@ -116,13 +130,15 @@ pub const GRANTS_PER_S_PER_DOUBLING: u64 = 10_000;
 /// ...up to this many times.
 pub const GRANT_DOUBLINGS_MAX: u64 = 6;
 
-/// A step that was doubled is at most the SA's traffic of this time, because it lengthens the ambiguous zone.
+/// A step that was doubled is at most the SA's traffic of this time, because it lengthens the
+/// ambiguous zone.
 pub const GRANT_STRETCH_MS_MAX: u64 = 2_000;
 
 /// The time over which the grant requests a second are averaged.
 pub const GRANT_DEMAND_MS: u64 = 250;
 
-/// The rate that a worker reported for an SA counts as current for this long. A busy SA reports with every request.
+/// The rate that a worker reported for an SA counts as current for this long. A busy SA reports
+/// with every request.
 pub const GRANT_RATE_VALID_MS: u64 = 200;
 
 /// Before a switchover, the rate of a busy SA is averaged over one to two times this period.
@@ -131,244 +147,263 @@ pub const GRANT_AVERAGE_MS: u64 = 100;
 /// A horizon moves further by the traffic of the time that commits take beyond this one.
 pub const GRANT_COMMIT_ORDINARY_MS: u64 = 4;
 
-/// A grant that was asked for is asked for again after this long, should it have been lost.
+/// The time after which an unanswered grant request is assumed lost and repeated.
 pub const GRANT_RETRY_MS: u64 = 100;
 
-/// A proposal that was not taken is tried again after this long.
+/// The delay before a rejected proposal is retried.
 pub const PROPOSE_RETRY_MS: u64 = 2;
 
-/// Renewals under way at the same time: a round trip of 10 ms then allows 6400 per second, while
-/// the key exchanges (about 0.2 ms each) leave the controller time for heartbeats.
+/// The maximum number of concurrent renewals. With a round trip of 10 ms this allows 6400 per
+/// second, and the key exchanges (about 0.2 ms each) still leave the controller time for
+/// heartbeats.
 pub const RENEWALS_OUTSTANDING_MAX: usize = 64;
 
-/// Renewals started in one go, so that the key exchanges do not delay a heartbeat.
+/// The maximum number of renewals started per round, so that the key exchanges do not delay a
+/// heartbeat.
 pub const RENEWALS_PER_ROUND_MAX: usize = 8;
 
 /// Time between two rounds of renewals.
 pub const RENEWAL_ROUND_MS: u64 = 2;
 
-/// Renewals under way beyond which only urgent ones are begun: peers that do not answer any more must
-/// not keep those waiting that were just heard.
+/// The number of concurrent renewals from which only urgent ones are started, so that unresponsive
+/// peers do not delay peers that are sending.
 pub const RENEWALS_PLANNED_MAX: usize = 48;
 
-/// A renewal without outcome stops counting as outstanding after this long: IKE goes on trying. Longer
-/// than a round trip with a repetition or two, short enough for thousands of dead peers.
+/// The time after which an unfinished renewal stops counting against the limits, although IKE keeps
+/// trying. It covers a round trip with one or two retransmissions, and is short enough for
+/// thousands of dead peers.
 pub const RENEWAL_PATIENCE_MS: u64 = 2_000;
 
-/// A renewal that failed is tried again after twice this long, then four times, and so on, each time
-/// with as much again of jitter.
+/// The base of the backoff for failed renewals. Retries wait twice this long, then four times, and
+/// so on, plus up to 100% jitter.
 pub const RENEWAL_RETRY_MS: u64 = 1_000;
 
-/// The same of a peer that goes on sending, whose packets are lost until then: a peer busy with an exchange of its own
-/// repeats that within half a second or so.
+/// Like [`RENEWAL_RETRY_MS`], for a peer that keeps sending and loses those packets meanwhile. A
+/// peer that is busy with its own exchange retransmits within about half a second.
 pub const URGENT_RENEWAL_RETRY_MS: u64 = 100;
 
-/// A renewal that failed this often is given up, and shown as failed.
+/// The number of failures after which a renewal is abandoned and shown as failed.
 pub const RENEWAL_ATTEMPTS_MAX: u32 = 6;
 
-/// SAs whose numbers moved shortly before the takeover are renewed between these two moments after it,
-/// unless they move on by themselves. A TCP sender that lost packets in the outage repeats one after
-/// 200 ms at the earliest (RFC 6298 says a second, Linux uses a fifth): the new SA is to be there by then,
-/// or the answer to it is refused as ambiguous and twice the time passes before the next.
+/// The window after a takeover in which recently active SAs are renewed, unless they pass the
+/// ambiguous zone first.
+///
+/// A TCP sender retransmits after 200 ms at the earliest (Linux; RFC 6298 says one second). The new
+/// SA should exist by then. Otherwise the reply is rejected as ambiguous, and the next
+/// retransmission takes twice as long.
 pub const ACTIVE_RENEWAL_MS: (u64, u64) = (20, 120);
 
-/// An SA is active when its horizon moved, or it was made, this long before the takeover: twice the
-/// time a flow of ten packets a second takes for the smallest step.
+/// An SA is active if it was created or its horizon moved within this time before the takeover.
+/// This is twice the time that a flow of ten packets per second needs for the smallest step.
 pub const ACTIVE_MS: u64 = 13_000;
 
-/// How far below the floor a peer that was not heard is taken to be: two steps of the horizon at some
-/// hundred thousand packets a second. One that is further below is heard in the ambiguous zone then, and
-/// rekeyed.
+/// The assumed distance of a silent peer below the floor: two horizon steps at a few hundred
+/// thousand packets per second. A peer that is further below then sends in the ambiguous zone and
+/// is rekeyed.
 pub const SYNC_GAP_PACKETS: u64 = 1 << 13;
 
-/// A peer that said it has counted on and is not seen beyond the floor between these two moments is
-/// rekeyed.
+/// The window in which an SA is rekeyed if its peer confirmed advancing its sequence numbers but
+/// has not passed the floor.
 pub const SYNC_GRACE_MS: (u64, u64) = (1_000, 2_000);
 
-/// Outbound numbers given up at a peer's wish; a peer that wants more is rekeyed.
+/// The maximum number of outbound sequence numbers skipped at a peer's request. If the peer asks
+/// for more, the SA is rekeyed.
 pub const COUNT_ON_PACKETS_MAX: u64 = 1 << 24;
 
-/// New IKE SAs in place of old ones are begun between these two moments after a takeover.
+/// The window after a takeover in which IKE SAs are re-established.
 pub const REESTABLISH_MS: (u64, u64) = (0, 1_000);
 
-/// Silent SAs are renewed between these two moments after a takeover, spread evenly by jitter.
+/// The window after a takeover in which idle SAs are renewed, spread evenly by jitter.
 pub const IDLE_RENEWAL_MS: (u64, u64) = (60_000, 360_000);
 
-/// Child SAs handed to the workers in one call after a takeover: a millisecond or two, so that no
+/// The number of Child SAs loaded per slice after a takeover. A slice takes 1 to 2 ms, so no
 /// heartbeat is late.
 pub const LOAD_CHILDREN_PER_ROUND: usize = 512;
 
-/// The same where simulated clusters run on little, so that their few SAs take several slices.
+/// The value of [`LOAD_CHILDREN_PER_ROUND`] in simulations with small limits, so that their few SAs
+/// need several slices.
 pub const LOAD_CHILDREN_SMALL: usize = 1;
 
-/// The longest pause between two of these slices, otherwise as long as the slice before took: a controller
-/// that was not run for a while is not to lose as much again.
+/// The longest pause between loading slices. A pause normally equals the previous slice's duration,
+/// but a descheduled controller should not lose that time twice.
 pub const LOAD_PAUSE_MS_MAX: u64 = 5;
 
-/// How long the workers of a new owner keep a frame at most until its SA is loaded: several times what a
-/// hundred thousand take on cores shared with other work. TCP has repeated a frame by then.
+/// The longest time for which a new owner's workers hold a frame until its SA is loaded. It is
+/// several times what 100,000 SAs take on shared cores, and TCP has retransmitted by then.
 pub const LOAD_HOLD_MS: u64 = 2_000;
 
-/// Child SAs made ready in one call on a standby: a fraction of a millisecond.
+/// The number of Child SAs that a standby prepares per slice, which takes a fraction of a
+/// millisecond.
 pub const WARM_CHILDREN_PER_ROUND: usize = 128;
 
-/// Time between two slices of them, at least.
+/// The shortest pause between slices in which a standby prepares SAs.
 pub const WARM_PAUSE_MS: u64 = 2;
 
-/// And so many times what a slice took, but no longer than [`WARM_PAUSE_MS_MAX`]: a fifth of the controller's
-/// time goes to getting ready, so that a hundred thousand are in three seconds. A member that has just
-/// handed over shares a crowded machine with workers that pass frames on.
+/// The pause between preparation slices as a multiple of a slice's duration, up to
+/// [`WARM_PAUSE_MS_MAX`].
+///
+/// Preparation gets a fifth of the controller's time and handles 100,000 SAs in three seconds.
+/// After a handover, the controller shares a busy machine with workers that forward frames to the
+/// new owner.
 pub const WARM_PAUSE_TIMES: u64 = 4;
 
-/// The longest time between two of these slices.
+/// The longest pause between slices in which a standby prepares SAs.
 pub const WARM_PAUSE_MS_MAX: u64 = 10;
 
 /// Child SAs whose policies are reviewed in one call after the whole state was replaced, every
 /// [`WARM_PAUSE_MS`]: a fraction of a millisecond.
 pub const REVIEW_POLICIES_PER_ROUND: usize = 256;
 
-/// A renewal whose IKE SA is not loaded yet is looked at again after this long.
+/// The delay before retrying a renewal whose IKE SA is not loaded yet.
 pub const RENEWAL_POSTPONED_MS: u64 = 25;
 
-/// IKE SAs loaded in one call after a takeover, for the same reason.
+/// The number of IKE SAs loaded per slice after a takeover, limited so that no heartbeat is late.
 pub const LOAD_IKE_SAS_PER_ROUND: usize = 128;
 
-/// Records carried on by one entry after a takeover: some kilobytes, and a millisecond or two of every
-/// member that applies it, so that a grant behind it is not late. One entry is in the log at a time, so a
-/// slow disk slows this down before anything else.
+/// The number of records adopted per log entry after a takeover. Such an entry has a few kilobytes
+/// and takes 1 to 2 ms to apply, so it does not delay a grant. Only one is in the log at a time, so
+/// a slow disk slows adoption before anything else.
 pub const CARRIED_PER_BATCH: usize = 1_024;
 
-/// Time from one of these entries to the next, at least: exchanges, grants and heartbeats have most of every
-/// member's time meanwhile. A hundred thousand SAs with as many IKE SAs are carried on in a second.
+/// The shortest pause between log entries that adopt records, which leaves most of the time to
+/// exchanges, grants and heartbeats. Adopting 100,000 Child SAs and as many IKE SAs takes a second.
 pub const CARRY_PAUSE_MS: u64 = 5;
 
-/// Records that are put on hold, or deleted after their time, in one go: each is an entry of its own.
+/// The number of records that are put on hold or expired per round. Each needs its own log entry.
 pub const HOLDS_PER_ROUND: usize = 64;
 
-/// How long the record of an SA is kept that could not be carried on nor re-established: long enough
-/// for an operator to see it, not longer than the Child SAs of a lost IKE SA may reasonably go on
-/// without anybody to rekey them.
+/// The time for which a record is kept if its SA could be neither adopted nor re-established. It is
+/// long enough for an operator to see the record, and no longer than Child SAs should run without
+/// an IKE SA to rekey them.
 pub const HOLD_FAILED_MS: u64 = 3_600_000;
 
-/// With every so many policies tables are published more rarely: generations share what did not
-/// change, but each change copies one shard of the policies, which grows with their number.
+/// Tables are published less often for each multiple of this number of policies. Generations share
+/// unchanged data, but each change copies one shard, whose size grows with the number of policies.
 pub const PUBLISH_POLICIES: u64 = 16_384;
 
-/// Tables are published at most this often when many SAs change at once; a single change at once.
+/// The minimum interval between table publications while many SAs change. A single change is
+/// published immediately.
 pub const PUBLISH_PAUSE_MS: u64 = 2;
 
-/// How long an election may take in a handover before it counts as failed.
+/// The timeout for the election in a handover.
 pub const HANDOVER_PATIENCE_MS: u64 = 2_000;
 
-/// How long IKE exchanges under way may take to be committed before a handover is given up: nothing
-/// has stopped yet, so there is time.
+/// The time allowed for IKE exchanges in progress to commit before a handover is abandoned. It can
+/// be generous because traffic is still flowing.
 pub const HANDOVER_DRAIN_MS: u64 = 500;
 
-/// Before a switchover, the horizon of a busy SA is moved this far ahead of its traffic, so that it lasts until the
-/// successor's first grant. One millisecond is added for every [`HANDOVER_CHILDREN_PER_MS`] Child SAs to settle and load.
+/// Before a switchover, the horizon of a busy SA is moved this far ahead of its traffic, so that it
+/// lasts until the successor's first grant. One millisecond is added for every
+/// [`HANDOVER_CHILDREN_PER_MS`] Child SAs to settle and load.
 pub const HANDOVER_AHEAD_MS: u64 = 100;
 /// See [`HANDOVER_AHEAD_MS`].
 pub const HANDOVER_CHILDREN_PER_MS: usize = 100;
 
-/// How long a successor may take to answer.
+/// The timeout for the successor's answer to a handover offer.
 pub const HANDOVER_OFFER_MS: u64 = 500;
 
-/// How long workers may take to stop and say where: each needs a few polls; the frames that arrive
-/// meanwhile wait at the successor, [`LOAD_HOLD_MS`] at most.
+/// The time allowed for the workers to stop and report their sequence numbers in a handover. Each
+/// needs a few polls. Frames that arrive meanwhile wait at the successor for at most
+/// [`LOAD_HOLD_MS`].
 pub const HANDOVER_SUSPEND_MS: u64 = 100;
 
-/// IKE frames kept from the beginning of a handover until the workers pass frames on: milliseconds.
-/// Peers repeat what is lost.
+/// The maximum number of IKE frames held during the milliseconds between the start of a handover
+/// and the start of forwarding. Peers retransmit lost messages.
 pub const HANDOVER_PUNTS_MAX: usize = 256;
 
-/// How long a former owner passes frames on: longer than an announcement takes to reach a neighbour
-/// that was busy, as long as z/OS keeps its MOVING state.
+/// The time for which a previous owner forwards frames to the new one. It is longer than an
+/// announcement takes to reach a busy neighbour, and matches the MOVING state of z/OS.
 pub const MOVING_MS: u64 = 10_000;
 
-/// How often a member says how it is when nothing changes.
+/// The interval between a member's status messages when nothing changes.
 pub const BULLETIN_MS: u64 = 250;
 
-/// How often a member that warms up looks whether it is warm, and says how it is: who depends on it
-/// should not wait for the next bulletin.
+/// The interval at which a member that is preparing SAs checks and reports its readiness, so that
+/// others need not wait for the next regular status message.
 pub const WARMING_CHECK_MS: u64 = 25;
 
-/// What a member said of itself is no news any more after this long: four bulletins lost.
+/// The age at which a member's status message is stale: four lost messages.
 pub const BULLETIN_STALE_MS: u64 = 1_100;
 
-/// A member whose lists differ is told the entries here this often at most.
+/// The minimum interval at which this member sends its list entries to a member whose lists differ.
 pub const ENTRIES_PAUSE_MS: u64 = 5_000;
 
-/// Lists of another member that are kept: those it has, and those it may have by the next moment.
+/// The number of lists kept for another member: its current ones and those it may have next.
 pub const LISTS_KEPT: usize = 4;
 
-/// Entries of one list of another member that are named because they differ.
+/// The maximum number of differing entries shown for one list of another member.
 pub const DIFFERENCES_SHOWN: usize = 8;
 
-/// Round trips to a member that are kept: the answers to bulletins of some two seconds.
+/// The number of round-trip times kept per member, which covers about two seconds of status
+/// messages.
 pub const ROUND_TRIPS_KEPT: usize = 9;
 
-/// How long an owner whose disk failed tries to hand over before it ends: several elections.
+/// The time for which an owner with a failed disk tries to hand over before it exits. It allows
+/// several elections.
 pub const STORAGE_FAREWELL_MS: u64 = 1_000;
 
-/// An unfit owner tries to hand over this often, when the last try failed.
+/// The delay before an unhealthy owner retries a failed handover.
 pub const UNFIT_RETRY_MS: u64 = 1_000;
 
-/// How long a worker has to list a piece of its flows, or to tell what SAs carried.
+/// The timeout for a worker to list a page of flows or report SA counters.
 pub const FLOW_LIST_PATIENCE_MS: u64 = 250;
 
-/// Flow listings under way at once: each holds memory for its answer.
+/// The maximum number of concurrent flow listings. Each holds memory for its response.
 pub const FLOW_LISTS_MAX: usize = 8;
 
-/// Connections a new owner is told of one by one, because they are not where the table of the targets has them:
-/// 3 MiB on each member. Others would move in a takeover.
+/// The maximum number of flows that are replicated individually because their target differs from
+/// the Maglev table. They take 3 MiB on each member. Further flows would move in a takeover.
 pub const PLACEMENTS_MAX: usize = 65_536;
 
-/// Of them in one message, which is then as long as a few packets.
+/// The number of flow placements per message, which is then a few packets long.
 pub const PLACEMENTS_PER_PART: usize = 128;
 
-/// So long after the table of the targets changed the owner begins to look which connections differ from it:
-/// its workers have it by then, and changes that come together are looked at together.
+/// The delay between a change of the target table and the owner's scan for flows that differ from
+/// it. By then the workers have the table, and changes that come together share one scan.
 pub const LOOK_PAUSE_MS: u64 = 20;
 
-/// The first look after a takeover: its workers have met the busy connections by then. What the others were told
-/// by the owner before holds until then.
+/// The delay before the first flow scan after a takeover, by which time the workers have seen the
+/// busy flows. The previous owner's placements apply until then.
 pub const FIRST_LOOK_MS: u64 = 2_000;
 
-/// How often the owner looks when nothing changes, to forget connections that have ended.
+/// The interval between flow scans when nothing changes, which removes flows that have ended.
 pub const LOOK_MS: u64 = 60_000;
 
-/// A part of the list that does not come is asked for again after this long.
+/// The timeout after which a missing part of the placement list is requested again.
 pub const LIST_PATIENCE_MS: u64 = 200;
 
-/// Child SAs a status shows.
+/// The maximum number of Child SAs in a status response.
 pub const STATUS_CHILDREN_MAX: usize = 256;
 
-/// Flows on one page of their list, and as many again that a worker tells at once.
+/// The number of flows per page of a listing, and per report from a worker.
 pub const FLOW_LIST_MAX: usize = 1_024;
 
-/// Peers that were refused and are remembered for the operator: a page of addresses to look through.
+/// The number of rejected peers that are remembered for the operator: about a page of addresses.
 pub const REFUSED_PEERS_MAX: usize = 256;
 
-/// Lines of the log in a minute about peers that were refused: what a person reads.
+/// The maximum number of log lines per minute about rejected peers, so that the log stays readable.
 pub const REFUSED_PEERS_LINES_A_MINUTE: u32 = 60;
 
-/// SAs of each kind on one page of their list or of the store's: a millisecond of the controller.
+/// The number of SAs of each kind per page of an SA or store listing, which takes the controller
+/// about 1 ms.
 pub const SA_LIST_MAX: usize = 1_024;
 
-/// SAs of which a worker tells at once what they carried: some ten lines of memory each, 0.1 ms.
+/// The number of SAs per counter query to a worker. Each touches about ten cache lines, and a query
+/// takes 0.1 ms.
 pub const COUNTED_SAS_MAX: usize = 128;
 
-/// Texts of the shared configuration in one entry of the log: half of what an entry may have.
+/// The bytes of shared configuration text per log entry: half of an entry's limit.
 pub const SETTINGS_PART_BYTES: usize = holdfast_cluster::limits::COMMAND_BYTES_MAX / 2;
 
-/// What the encoded form of one setting has beside its name and its text, at most.
+/// The maximum encoding overhead of one setting, in addition to its name and text.
 pub const SETTING_FRAME_BYTES: usize = 32;
 
-/// How long a member that runs may take to say whether it can use a configuration: it reads a thousand connections
-/// in some milliseconds, and may be starved.
+/// The timeout for a running member to report whether it can use a configuration. It parses 1000
+/// connections in milliseconds, but may be starved of CPU.
 pub const SETTINGS_PATIENCE_MS: u64 = 10_000;
 
-/// How often the owner looks how far a change of the configuration is, beside when something is heard of it.
+/// The interval at which the owner checks the progress of a configuration change, in addition to
+/// checking on each message about it.
 pub const SETTINGS_LOOK_MS: u64 = 50;
 
 /// Steps of [`SWEEP_STEPS`] that decoding one record counts as in a plan.
@@ -377,153 +412,176 @@ pub const DECODING_STEPS: usize = 1;
 /// Plans that may be in preparation at once. Each holds a copy of the configuration.
 pub const PLANS_MAX: usize = 32;
 
-/// Pieces of an order that another member passes on: as many as all the settings there may be fill, and one begun.
+/// The maximum number of parts in a request that another member forwards: enough for the largest
+/// configuration and a partly filled part.
 pub const SETTINGS_PARTS_MAX: usize =
     2 * holdfast_cluster::limits::SETTINGS_BYTES_MAX / SETTINGS_PART_BYTES;
 
-/// How long an operator's member waits for the owner: longer than that waits for the others.
+/// The timeout for the owner's response to a forwarded configuration request. It is longer than
+/// [`SETTINGS_PATIENCE_MS`].
 pub const SETTINGS_ORDER_MS: u64 = 15_000;
 
-/// Time between two attempts to take the members' files as the first configuration, when one could not use it.
+/// The interval between attempts to import the members' files as the first shared configuration,
+/// after a member could not use it.
 pub const FILES_AGAIN_MS: u64 = 60_000;
 
-/// Steps in one slice of the search for SAs that a configuration forbids. Looking at one record is one step.
+/// Steps in one slice of the search for SAs that a configuration forbids. Looking at one record is
+/// one step.
 pub const SWEEP_STEPS: usize = 1_024;
 
-/// Steps that closing one SA counts as, so that a slice closes no more SAs than an operator's order does.
+/// The steps that closing one SA counts as, so that a slice closes no more SAs than a round of an
+/// operator's command.
 pub const CLOSING_STEPS: usize = SWEEP_STEPS / CLOSED_PER_ROUND;
 
-/// Time between two of these, in which other exchanges have their turn.
+/// The pause between slices of the search for forbidden SAs, which leaves time for other exchanges.
 pub const SWEEP_PAUSE_MS: u64 = 5;
 
-/// Orders to close or rekey SAs under way at once: each remembers which.
+/// The maximum number of concurrent commands to close or rekey SAs. Each keeps a list of its SAs.
 pub const SA_ORDERS_MAX: usize = 4;
 
-/// Exchanges that close SAs, begun in one go every [`SWEEP_PAUSE_MS`]: a millisecond or two.
+/// The number of exchanges that close SAs started every [`SWEEP_PAUSE_MS`], which takes 1 to 2 ms.
 pub const CLOSED_PER_ROUND: usize = 64;
 
-/// Exchanges that rekey SAs, begun in as much time. Each costs two steps of a key exchange, 0.2 ms: a third of the
-/// controller's time at most, so that no heartbeat is late.
+/// The number of rekey exchanges started every [`SWEEP_PAUSE_MS`]. Each costs two key exchange
+/// operations of 0.2 ms. That is at most a third of the controller's time, so no heartbeat is late.
 pub const REKEYED_PER_ROUND: usize = 4;
 
-/// Names shown to an operator who meant one that is not there.
+/// The maximum number of names suggested when an operator gives an unknown one.
 pub const ALTERNATIVES_MAX: usize = 8;
 
-/// Operator changes waiting for their commit.
+/// The maximum number of operator changes waiting to be committed.
 pub const OPERATOR_PENDING_MAX: usize = 64;
 
-/// How long an operator's change may wait for its commit.
+/// The timeout for committing an operator's change.
 pub const OPERATOR_PATIENCE_MS: u64 = 2_000;
 
-/// First and longest pause before a target is told again who owns the common address. A notice is
-/// acknowledged within a round trip; the connection repeats what the network loses.
+/// The first and the longest delay before an owner announcement is resent to a target. An
+/// announcement is acknowledged within a round trip, and the transport retransmits lost packets.
 pub const NOTICE_RETRY_MS: (u64, u64) = (50, 1_000);
 
-/// A target that has not acknowledged for this long is a problem, and one that takes marked packets
-/// only gets no new connections. Long against any takeover, so that notices on their way change no
-/// connection's place.
+/// The time after which a target that has not acknowledged the owner is reported as a problem. If
+/// it accepts only GUE-encapsulated packets, it also gets no new flows. This is much longer than a
+/// takeover, so announcements in transit do not move flows.
 pub const NOTICE_PATIENCE_MS: u64 = 3_000;
 
-/// What a target said of itself is believed for this long: a few of its reports.
+/// The time for which a target's report stays valid: a few reporting intervals.
 pub const REPORT_LIFETIME_MS: u64 = 5_000;
 
-/// A load must fall this far below a step before the weight goes up again.
+/// The hysteresis of target weights: the load must fall this far below a threshold before the
+/// weight rises again.
 pub const LOAD_MARGIN_PERCENT: u32 = 10;
 
-/// The secret of the marks is proposed again after this long, should the entry have been lost.
+/// The time after which the secret that authenticates GUE packets is proposed again, in case the
+/// log entry was lost.
 pub const MARK_SECRET_RETRY_MS: u64 = 1_000;
 
-/// Outputs the shell may leave unfetched before punted frames are dropped unread.
+/// The number of outputs that the caller may leave unfetched before frames from the workers are
+/// dropped unread.
 pub const OUTPUTS_MAX: usize = 65_536;
 
-/// Rounds of proposing and applying in one call; in a cluster of one each round applies what the
-/// last one proposed.
+/// The maximum number of propose-and-apply rounds per call. In a single-member cluster, each round
+/// applies what the previous one proposed.
 pub const SETTLE_ROUNDS_MAX: usize = 1_024;
 
-/// Paths narrower than the outside port that are remembered; each is copied with every generation of
-/// tables.
+/// The maximum number of remembered path MTUs below the outside port's MTU. Each is copied into
+/// every generation of the tables.
 pub const PATHS_MAX: usize = 4_096;
 
-/// The narrowest path that is believed in: every host takes packets of that length (RFC 791, 3.1), and
-/// less would leave little beside the headers of the tunnel.
+/// The smallest accepted path MTU. Every host accepts packets of this size (RFC 791, 3.1), and less
+/// would leave little room after the tunnel headers.
 pub const PATH_MTU_MIN: u16 = 576;
 
-/// After so long a path may have become wider again (RFC 1191, 6.3).
+/// The time after which a path MTU expires, because it may have increased (RFC 1191, 6.3).
 pub const PATH_MEMORY_MS: u64 = 600_000;
 
-/// SPIs of deleted Child SAs that are remembered: a peer that sends to one is told to delete its half.
+/// SPIs of deleted Child SAs that are remembered: a peer that sends to one is told to delete its
+/// half.
 pub const GONE_SPIS_MAX: usize = 4_096;
 
-/// For so long after a Child SA is gone its last packets may still be on their way.
+/// The time after the deletion of a Child SA during which its last packets may still arrive.
 pub const STRAGGLERS_MS: u64 = 2_000;
 
-/// Time between two times one peer is told that it sends to an SPI that names nothing here: what
-/// provokes it is not authentic.
+/// The minimum interval between unknown-SPI notifications to one peer. The packets that trigger
+/// them are unauthenticated.
 pub const STRAY_PAUSE_MS: u64 = 10_000;
 
-/// Peers told so in that time, each at the price of one commit and one exchange.
+/// The maximum number of peers notified within [`STRAY_PAUSE_MS`]. Each costs one commit and one
+/// exchange.
 pub const STRAY_PEERS_MAX: usize = 256;
 
-/// So long a new owner leaves handshakes unanswered while not every member has shown what it can read. In a
-/// cluster that has just begun, or whose last member was just upgraded, that is a matter of moments, and
-/// peers ask again; later they get what all members are known to read.
+/// The longest time for which a new owner ignores handshakes until all members have reported their
+/// feature level.
+///
+/// After bootstrap or the last member's upgrade this takes only moments, and peers retransmit.
+/// After this time, the owner uses the level that all members are known to support.
 pub const LEVEL_PATIENCE_MS: u64 = 3_000;
 
-/// A certificate of IKE that ends within so many days is named as a problem: time enough for a new one.
+/// An IKE certificate that expires within this many days is reported as a problem, which leaves
+/// time to replace it.
 pub const CERTIFICATE_ENDING_DAYS: u64 = 30;
 
-/// Between two looks at the connections that may be begun here, when nothing calls for one: a fraction of what a
-/// person notices.
+/// The interval between checks for connections to initiate, when no event triggers a check. It is
+/// too short for a person to notice.
 pub const DIAL_LOOK_MS: u64 = 1_000;
 
-/// Connections begun in one round, and the pause to the next: each costs a key exchange of a fraction of a millisecond,
-/// and heartbeats do not wait.
+/// The number of connections initiated per round, and the pause between rounds. Each costs a key
+/// exchange of a fraction of a millisecond, so heartbeats are not delayed.
 pub const DIALS_PER_ROUND: usize = 4;
 /// See [`DIALS_PER_ROUND`].
 pub const DIAL_PAUSE_MS: u64 = 10;
 
-/// How long after the first failure a peer is dialled again at the latest; twice as long after each further one.
+/// The longest delay before initiating again after the first failure. It doubles with each further
+/// failure.
 pub const REDIAL_MS: u64 = 1_000;
 
-/// And never later than this: a peer that is back has its tunnel within a minute.
+/// The cap on the backoff of [`REDIAL_MS`], so that a peer that comes back has its tunnel within a
+/// minute.
 pub const REDIAL_MS_MAX: u64 = 60_000;
 
-/// A connection that ends sooner than this ended for a reason that will be there the next time, too.
+/// A connection that ends sooner than this is assumed to have a persistent fault.
 pub const DIAL_STEADY_MS: u64 = 10_000;
 
-/// Two IKE SAs with one peer stay side by side for so long: one that authenticates anew closes the old one itself.
+/// The time for which two IKE SAs with one peer may coexist. A peer that reauthenticates closes the
+/// old one itself.
 pub const DOUBLE_MS: u64 = 5_000;
 
-/// The number of times that a peer may replace a duplicate IKE SA that was closed here, before both IKE SAs are kept.
+/// The number of times that a peer may replace a duplicate IKE SA that was closed here, before both
+/// IKE SAs are kept.
 pub const DOUBLE_ROUNDS_MAX: u32 = 2;
 
-/// The time without duplicate IKE SAs after which these rounds are forgotten. Some peers wait minutes to initiate again.
+/// The time without duplicate IKE SAs after which these rounds are forgotten. Some peers wait
+/// minutes to initiate again.
 pub const DOUBLE_MEMORY_MS: u64 = 600_000;
 
-/// An operator who starts a connection waits no longer for what comes of it; its attempt may go on.
+/// The longest time for which an operator waits for the result of starting a connection. The
+/// attempt may continue afterwards.
 pub const DIAL_PATIENCE_MS: u64 = 20_000;
 
-/// How long after a peer did not make a Child SA beside others it is asked again: its operator may have added the subnet.
+/// The delay before an additional Child SA that the peer refused is requested again. The peer's
+/// operator may have added the subnet.
 pub const COMPLETE_MS: u64 = 60_000;
 
-/// Sessions of users whose traffic is being counted at a time. Workers answer within a millisecond or not at all.
+/// The maximum number of user sessions waiting for traffic counters. Workers answer within a
+/// millisecond or not at all.
 pub const SESSIONS_COUNTED_MAX: usize = 4_096;
 
-/// The pause between health probes while any member is in doubt, before half a lease is added: 50 ms by default.
+/// The pause between health probes while any member is in doubt, before half a lease is added: 50
+/// ms by default.
 pub const HEALTH_PROBE_FAST_MS: u64 = 38;
 
-/// The number of outcomes kept for each probed path. At the fast rate they are the window in which loss is measured.
+/// The number of outcomes kept for each probed path. At the fast rate they are the window in which
+/// loss is measured.
 pub const HEALTH_PROBES_KEPT: usize = 60;
 
 /// A path is in doubt while its most recent probes, this many, include both lost and answered ones.
 pub const HEALTH_PROBES_IN_DOUBT: usize = 16;
 
-/// The number of consecutive lost probes after which a port is silent. With fewer, a short outage would look like a
-/// dead port.
+/// The number of consecutive lost probes after which a port is silent. With fewer, a short outage
+/// would look like a dead port.
 pub const HEALTH_PROBES_LOST: usize = 6;
 
-/// The further probes that must be lost for each recent gap in the replies of the member with the fewest gaps. After one
-/// short outage, a dead port is still found within a second.
+/// The further probes that must be lost for each recent gap in the replies of the member with the
+/// fewest gaps. After one short outage, a dead port is still found within a second.
 pub const HEALTH_PROBES_PER_GAP: usize = 3;
 
 /// The time before a silence in which gaps count for [`HEALTH_PROBES_PER_GAP`].
@@ -535,13 +593,13 @@ pub const HEALTH_PROBES_LOST_MAX: usize = 24;
 /// Probes in a row that must be answered before a silent port is healthy again.
 pub const HEALTH_PROBES_RECOVERED: u32 = 6;
 
-/// The number of consecutive answers from hosts before a silent port is healthy again. Hosts are probed less often, so
-/// recovery takes about as long as with members.
+/// The number of consecutive answers from hosts before a silent port is healthy again. Hosts are
+/// probed less often, so recovery takes about as long as with members.
 pub const HEALTH_HOST_PROBES_RECOVERED: u32 = 3;
 
-/// Probes that a port must lose on an average path while another member loses none on its best one. If both ports
-/// were equally lossy, that would happen about once in 1000 comparisons, so the evidence of all other members
-/// must add up to this much for each member of their majority.
+/// Probes that a port must lose on an average path while another member loses none on its best one.
+/// If both ports were equally lossy, that would happen about once in 1000 comparisons, so the
+/// evidence of all other members must add up to this much for each member of their majority.
 pub const HEALTH_LOSS_EVIDENCE: usize = 7;
 
 /// The share of lost probes from which a port is lossy.
@@ -562,53 +620,59 @@ pub const HEALTH_HOST_PAUSE_MS: u64 = 200;
 /// The pause between probes to hosts that have never answered one.
 pub const HEALTH_UNANSWERED_HOST_MS: u64 = 2_000;
 
-/// Lost probes do not count for this long after an overload. The daemon reports an overload every 100 ms.
+/// Lost probes do not count for this long after an overload. The daemon reports an overload every
+/// 100 ms.
 pub const HEALTH_OVERLOAD_MS: u64 = 300;
 
-/// Health reviews, [`BULLETIN_MS`] apart, that must find a write unfinished before a disk is unhealthy.
+/// Health reviews, [`BULLETIN_MS`] apart, that must find a write unfinished before a disk is
+/// unhealthy.
 pub const HEALTH_SLOW_REVIEWS: u32 = 4;
 
-/// The number of reviews that must find one entry uncommitted, or gaps in the lease, before a leader suspects its link.
-/// The other members need this long to report a stalled disk or a longer round trip of their own.
+/// The number of reviews that must find one entry uncommitted, or gaps in the lease, before a
+/// leader suspects its link. The other members need this long to report a stalled disk or a longer
+/// round trip of their own.
 pub const HEALTH_STUCK_REVIEWS: u32 = 7;
 
-/// Reviews for which a fault of the disk or the replication link is held against a member without new evidence.
+/// Reviews for which a fault of the disk or the replication link is held against a member without
+/// new evidence.
 pub const HEALTH_HOLD_REVIEWS: u32 = 20;
 
 /// Time without a lease between two reviews that counts as a gap.
 pub const HEALTH_LAPSE_MS: u64 = 25;
 
-/// Expiries of the lease between two reviews that count as a gap, however short they are. A lossy link causes many short
-/// ones, and each of them drops packets.
+/// Expiries of the lease between two reviews that count as a gap, however short they are. A lossy
+/// link causes many short ones, and each of them drops packets.
 pub const HEALTH_LEASE_EXPIRIES: u32 = 2;
 
-/// Reviews for which health checks must fail here and pass elsewhere: members notice a dead service up to 2 s apart.
+/// Reviews for which health checks must fail here and pass elsewhere: members notice a dead service
+/// up to 2 s apart.
 pub const HEALTH_CHECKS_DIFFER_REVIEWS: u32 = 10;
 
-/// The longest time after its start for which a standby waits for its first health check results. Three checks that
-/// time out take up to 11 s.
+/// The longest time after its start for which a standby waits for its first health check results.
+/// Three checks that time out take up to 11 s.
 pub const FIRST_CHECKS_MS: u64 = 12_000;
 
-/// The maximum number of times that the pause between failed handovers doubles, for an owner that still carries
-/// traffic.
+/// The maximum number of times that the pause between failed handovers doubles, for an owner that
+/// still carries traffic.
 pub const UNFIT_DOUBLINGS_MAX: u32 = 5;
 
 /// The time that an owner waits to learn whether the other members have lost the same resource.
 pub const SHARED_FAULT_MS: u64 = 1_250;
 
-/// If the previous owner's fault appears on the new owner within this time, the fault is assumed to follow the
-/// ownership.
+/// If the previous owner's fault appears on the new owner within this time, the fault is assumed to
+/// follow the ownership.
 pub const FAULT_FOLLOWS_MS: u64 = 5_000;
 
-/// Like [`FAULT_FOLLOWS_MS`], for faults that take long to detect. Health checks that time out need up to 14 s, and a BGP
-/// session with data centre timers ends after 9 s.
+/// Like [`FAULT_FOLLOWS_MS`], for faults that take long to detect. Health checks that time out need
+/// up to 14 s, and a BGP session with data centre timers ends after 9 s.
 pub const SLOW_FAULT_FOLLOWS_MS: u64 = 20_000;
 
-/// The time for which the ownership does not return to a member, if a fault that stops all traffic follows the
-/// ownership.
+/// The time for which the ownership does not return to a member, if a fault that stops all traffic
+/// follows the ownership.
 pub const STAY_DEAD_MS: u64 = 30_000;
 
-/// Like [`STAY_DEAD_MS`], for a fault that lets some traffic pass. Each handover would disturb that traffic.
+/// Like [`STAY_DEAD_MS`], for a fault that lets some traffic pass. Each handover would disturb that
+/// traffic.
 pub const STAY_DEGRADED_MS: u64 = 3_600_000;
 
 /// `status` reports a member that was lost this many times within [`LOSSES_REMEMBERED_MS`].

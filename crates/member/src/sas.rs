@@ -1,10 +1,13 @@
-//! The SAs that workers have or will have, and their numbers.
+//! Installs Child SAs on the workers and grants them sequence numbers.
 //!
-//! Law 2 is kept here: workers get only ranges and horizons that were applied, each once per ownership.
+//! This module enforces invariant 2 ("commit before use"): a worker only gets outbound ranges and
+//! inbound horizons (the highest number it may accept) that are committed, each once per ownership.
 //!
 //! ```text
-//!   standby:  records --> warming              owner:  loading --> workers --> grants, volume, hearing, accounts, strays
-//!   takeover: records --> loading, carrying            ambiguous, old, spent --> renewals --> IKE
+//!   standby:  records --> warming
+//!   owner:    loading --> workers --> grants, volume, hearing, accounts, strays
+//!   takeover: records --> loading, carrying
+//!   ambiguous, old or retired SAs --> renewals --> IKE
 //! ```
 
 pub(crate) mod accounts;
@@ -49,12 +52,12 @@ use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
 use std::collections::BTreeSet;
 
-/// What this member knows of the SAs beyond their records. Only this folder looks into it.
+/// This member's local, unreplicated state about its SAs. Only this module accesses the fields.
 #[derive(Debug, Default)]
 pub(crate) struct Sas {
     loading: Loading,
     carrying: Carrying,
-    /// While this member is no owner: its SAs made ready.
+    /// The SAs that a standby has prepared for a takeover.
     warming: Warming,
     grants: Grants,
     volumes: Volumes,
@@ -62,127 +65,128 @@ pub(crate) struct Sas {
     accounts: Accounts,
     renewals: Renewals,
     activity: Activity,
-    /// SAs the workers forget once tables without them are published.
+    /// The SAs to remove from the workers once tables without them are published.
     removals: BTreeSet<Spi>,
     strays: Strays,
-    /// The workers get their Child SAs, and keep frames of those they have not got yet.
+    /// Whether the workers are still being given Child SAs, and so hold frames for unknown SAs.
     filling: bool,
 }
 
 impl Sas {
-    /// An entry of this ownership was applied, or refused by every replica.
+    /// Notes that a log entry of this ownership was applied, or rejected by every replica.
     pub(crate) fn applied(&mut self, id: ProposalId) {
         self.carrying.applied(id);
     }
 
-    /// A record was changed: it is held, or no longer, or gone.
+    /// Notes that a record was put on hold, released or deleted.
     pub(crate) fn note_record(&mut self, now: Nanos, record: RecordName, hold: Option<&Hold>) {
         self.carrying.held(now, record, hold);
     }
 
-    /// A grant was refused: it may be asked for again.
+    /// Notes that a grant was refused, so that it can be requested again.
     pub(crate) fn note_refused_grant(&mut self, spi: Spi, direction: Direction) {
         self.grants.answered(spi, direction);
     }
 
-    /// The workers are to forget these SAs as soon as their tables do not name them.
+    /// Schedules SAs for removal from the workers once the tables no longer refer to them.
     pub(crate) fn remove_once_published(&mut self, gone: BTreeSet<Spi>) {
         self.removals.extend(gone);
     }
 
-    /// Whether the workers have forgotten all SAs that are gone.
+    /// Returns whether no SA is waiting to be removed from the workers.
     pub(crate) fn are_removed(&self) -> bool {
         self.removals.is_empty()
     }
 
-    /// Has each deletion name the record it means.
+    /// Sets, in each deletion, the ownership that the record is expected to belong to.
     pub(crate) fn name_meant(&self, changes: &mut [StateChange], owner: Owner, state: &State) {
         self.carrying.name_meant(changes, owner, state);
     }
 
-    /// An entry of this ownership that changes these records is in the log.
+    /// Notes that a proposed log entry of this ownership changes `records`.
     pub(crate) fn proposed(&mut self, id: ProposalId, records: Vec<RecordName>) {
         self.carrying.proposed(id, records);
     }
 
-    /// The log takes nothing now: grants wait, too.
+    /// Delays the next batch of grants because the log accepts no proposals now.
     pub(crate) fn postpone(&mut self, now: Nanos) {
         self.grants.postpone(now);
     }
 
-    /// All that moved so far did so in an earlier life of this member.
+    /// Forgets the SA activity seen so far, because it dates from before this member's restart.
     pub(crate) fn forget_activity(&mut self) {
         self.activity = Activity::default();
     }
 
-    /// The pairs of all records are to be made ready.
+    /// Schedules the Child SAs of all records to be prepared for a takeover.
     pub(crate) fn begin_warming(&mut self, state: &State) {
         self.warming.begin(state);
     }
 
-    /// Makes the next pairs ready, when they are due.
+    /// Prepares the next slice of Child SAs, if it is due.
     pub(crate) fn warm_some(&mut self, now: Nanos, state: &State) {
         self.warming.step(now, state);
     }
 
-    /// When the next pairs are to be made ready.
+    /// Returns when the next slice of Child SAs is due to be prepared.
     pub(crate) fn warming_due(&self) -> Option<Nanos> {
         self.warming.due()
     }
 
-    /// Whether the workers could get every Child SA at once.
+    /// Returns whether the Child SAs are prepared for a takeover.
     pub(crate) fn are_warm(&self) -> bool {
         self.warming.is_warm()
     }
 
-    /// How many Child SAs are not ready for that yet.
+    /// Returns the number of Child SAs that are not yet prepared for a takeover.
     pub(crate) fn left_to_warm(&self) -> usize {
         self.warming.left()
     }
 
-    /// IKE lost all its SAs and is to get them from the records again.
+    /// Schedules all IKE SAs to be reloaded from the records after the IKE engine lost them.
     pub(crate) fn load_ike_anew(&mut self, state: &State) {
         self.loading.ike_anew(state);
     }
 
-    /// Whether the workers and IKE have all SAs of the records.
+    /// Returns whether the workers and the IKE engine have all recorded SAs.
     pub(crate) fn are_loaded(&self) -> bool {
         self.loading.is_done()
     }
 
-    /// How many of either kind they have not got yet.
+    /// Returns the number of Child SAs and IKE SAs that are not loaded yet.
     pub(crate) fn left_to_load(&self) -> usize {
         self.loading.left()
     }
 
-    /// Whether the workers keep frames of SAs that are still to come.
+    /// Returns whether the workers hold frames for SAs that are not loaded yet.
     pub(crate) const fn are_filling(&self) -> bool {
         self.filling
     }
 
-    /// A peer sent in the ambiguous zone: this number.
+    /// Notes that a peer sent number `sequence` in the ambiguous zone, where the previous owner may
+    /// have accepted it.
     pub(crate) fn note_ambiguous(&mut self, spi: Spi, sequence: u64) {
         self.renewals.ambiguous(spi, sequence);
     }
 
-    /// A peer sent behind the ambiguous zone.
+    /// Notes that a peer sent a sequence number above the ambiguous zone.
     pub(crate) fn note_in_use(&mut self, spi: Spi) {
         self.renewals.moved_on(spi);
     }
 
-    /// Whether packets of a Child SA can be told from repeated ones after the takeover.
+    /// Returns whether a Child SA's packets can be distinguished from replays after the takeover.
     pub(crate) fn continuity(&self, spi: Spi) -> Continuity {
         self.renewals.continuity(spi)
     }
 
-    /// How many Child SAs are in which state of renewal.
+    /// Returns the number of Child SAs in each renewal state.
     pub(crate) fn census(&self) -> Census {
         self.renewals.census()
     }
 }
 
 impl Member {
-    /// Outbound numbers were granted: the owner's worker may use them.
+    /// Handles a committed grant of outbound sequence numbers by passing it to the owner's worker.
     pub(crate) fn on_granted(&mut self, now: Nanos, ours: bool, spi: Spi, range: SequenceRange) {
         self.sas.grants.answered(spi, Direction::Outbound);
         let reserve = || self.replica.state().child(spi).map_or(0, |child| child.outbound_reserve);
@@ -192,7 +196,7 @@ impl Member {
         }
     }
 
-    /// Higher inbound numbers may be accepted.
+    /// Handles a committed horizon, which lets the worker accept higher inbound sequence numbers.
     pub(crate) fn on_horizon_moved(&mut self, now: Nanos, ours: bool, spi: Spi, horizon: u64) {
         self.sas.activity.note(now, spi);
         self.sas.grants.horizon_moved(now, spi, horizon);
@@ -202,7 +206,7 @@ impl Member {
         }
     }
 
-    /// The record of an SA is gone, and with it all that was known of the SA.
+    /// Forgets all local state of a Child SA whose record was deleted.
     pub(crate) fn on_child_removed(&mut self, now: Nanos, spi: Spi) {
         self.sas.carrying.held(now, RecordName::Child(spi), None);
         self.sas.warming.forget(spi);
@@ -215,7 +219,8 @@ impl Member {
         self.event(MemberEvent::SaRemoved { spi });
     }
 
-    /// Breaks law 2 for [`RangeNotCommitted`](holdfast_cluster::Mutation::RangeNotCommitted).
+    /// Deliberately breaks invariant 2 ("commit before use") for
+    /// [`RangeNotCommitted`](holdfast_cluster::Mutation::RangeNotCommitted).
     pub(crate) fn use_uncommitted(&mut self, grants: &[GrantItem]) {
         for item in grants.iter().filter(|item| item.direction == Direction::Outbound) {
             let Some(child) = self.replica.state().child(item.spi) else { continue };
@@ -227,7 +232,8 @@ impl Member {
         }
     }
 
-    /// `sent` is the lowest number not used, and the octets of the packets sealed.
+    /// Requests more outbound sequence numbers for an SA that is running low. `sent` holds the
+    /// lowest unused number and the bytes sent.
     pub(crate) fn on_range_low(&mut self, now: Nanos, spi: Spi, sent: (u64, u64), rate_pps: u64) {
         let (next, bytes) = sent;
         let Some(child) = self.replica.state().child(spi).filter(|child| !child.is_spent()) else {
@@ -235,7 +241,7 @@ impl Member {
         };
         let esn = child.parameters.esn;
         let life = self.volume(&child.parameters.connection);
-        // The first number is 1, and the end of a range is not in it.
+        // Sequence numbers start at 1, and the end of a range is exclusive.
         let granted = child.outbound_high.saturating_sub(1);
         let used = next.saturating_sub(1);
         let carried = self.sas.volumes.carried(child, Direction::Outbound, (used, bytes));
@@ -257,8 +263,10 @@ impl Member {
         }
     }
 
-    /// `received` is the highest number that authenticated, the worker's horizon, and the octets of the packets
-    /// accepted. The worker holds `waiting` packets above that horizon.
+    /// Requests a higher horizon for an SA that is approaching its current one.
+    ///
+    /// `received` holds the highest authenticated sequence number, the worker's horizon and the
+    /// bytes accepted. The worker holds `waiting` packets above that horizon.
     pub(crate) fn on_horizon_low(
         &mut self,
         now: Nanos,
@@ -304,8 +312,8 @@ impl Member {
         }
     }
 
-    /// Returns the time of traffic by which a horizon moves. No successor is elected in less time. Slow commits
-    /// use up a part of each step before it arrives, so their delay is added.
+    /// Returns the time of traffic by which a horizon moves. No successor is elected in less time.
+    /// Slow commits use up a part of each step before it arrives, so their delay is added.
     fn horizon_ahead_ms(&self) -> u64 {
         let promise_ms = self.config.timing.promise_ns() / 1_000_000;
         promise_ms + self.sas.grants.commit_delay_ms().min(promise_ms)
@@ -346,7 +354,8 @@ impl Member {
         });
     }
 
-    /// The worker may not have the SA yet after a takeover; it gets it with its new place then.
+    /// Handles a change of a Child SA's peer address. A worker that has not loaded the SA yet after
+    /// a takeover gets the new address when it does.
     pub(crate) fn on_child_redirected(&mut self, now: Nanos, ours: bool, spi: Spi) {
         self.sas.carrying.held(now, RecordName::Child(spi), None);
         let Some(child) = self.replica.state().child(spi) else { return };
@@ -358,12 +367,12 @@ impl Member {
             let worker = spi.worker(self.config.spi_mask());
             self.command(worker, WorkerCommand::Redirect { id: spi, remote, encapsulation });
         } else if !self.config.is_witness() {
-            // Prepared for the old place.
+            // The SA was prepared with the old address.
             self.sas.warming.add(spi);
         }
     }
 
-    /// Proposes the grants that are due. False when the log takes nothing now.
+    /// Proposes the grants that are due. Returns `false` if the log accepts no proposals now.
     pub(crate) fn propose_grants(&mut self, now: Nanos, owner: Owner) -> bool {
         let grants = self.sas.grants.batch(now);
         if !grants.is_empty() {
@@ -383,7 +392,7 @@ impl Member {
         true
     }
 
-    /// Has the workers forget SAs that their tables no longer name.
+    /// Removes from the workers the SAs that their tables no longer refer to.
     pub(crate) fn remove_from_workers(&mut self) {
         for spi in std::mem::take(&mut self.sas.removals) {
             self.command(spi.worker(self.config.spi_mask()), WorkerCommand::RemoveOutbound(spi));
@@ -391,7 +400,7 @@ impl Member {
         }
     }
 
-    /// When the owner has something to do for its SAs.
+    /// Returns when the owner next has work to do for its SAs.
     pub(crate) fn sas_due(&self, now: Nanos) -> Option<Nanos> {
         let Sas { loading, grants, carrying, renewals, .. } = &self.sas;
         let settling = self.succession.is_settling();
@@ -404,12 +413,12 @@ impl Member {
 
 #[cfg(test)]
 impl Sas {
-    /// Pairs that are ready.
+    /// Returns the number of prepared SA pairs.
     pub(crate) fn prepared(&self) -> usize {
         self.warming.prepared()
     }
 
-    /// Grants that were asked for and not answered.
+    /// Returns the number of unanswered grant requests.
     pub(crate) fn outstanding_grants(&self) -> usize {
         self.grants.outstanding()
     }

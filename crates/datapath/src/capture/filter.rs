@@ -1,4 +1,4 @@
-//! Which packets an operator wants to see.
+//! Packet capture filters.
 
 use crate::control::tables::Prefix;
 use holdfast_ipsec::DropReason;
@@ -7,20 +7,20 @@ use holdfast_packet::udp::{self, NatTraversal, PORT_IKE};
 use holdfast_packet::{FlowKey, FlowKeyV6, Side, arp, esp, gue, ipv4, ipv6};
 use std::net::IpAddr;
 
-/// What a packet must have to be copied: all that is named here.
+/// A packet capture filter. A packet must match all fields that are set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CaptureFilter {
-    /// The side it comes from or goes to.
+    /// The side on which the packet is received or sent.
     pub side: Option<Side>,
-    /// One of its addresses is in this network.
+    /// A network that contains the source or destination address.
     pub host: Option<Prefix>,
-    /// Its protocol.
+    /// The packet's protocol.
     pub protocol: Option<CaptureProtocol>,
-    /// One of its ports.
+    /// The source or destination port.
     pub port: Option<u16>,
-    /// Its SPI, whether ESP comes in UDP or not.
+    /// The SPI of an ESP packet, with or without UDP encapsulation.
     pub spi: Option<u32>,
-    /// What becomes of it.
+    /// The outcome of processing the packet.
     pub fate: CaptureFate,
 }
 
@@ -33,20 +33,20 @@ pub enum CaptureProtocol {
     Ip(u8),
 }
 
-/// What becomes of a packet that is wanted.
+/// A capture filter on the outcome of processing a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CaptureFate {
-    /// Whatever.
+    /// Any outcome.
     #[default]
     Any,
-    /// It is dropped.
+    /// The packet is dropped for any reason.
     Dropped,
-    /// It is dropped for this reason.
+    /// The packet is dropped for this reason.
     DroppedFor(DropReason),
 }
 
 impl CaptureFate {
-    /// Whether it became of a packet that was dropped for `reason`, or not at all.
+    /// Returns whether the filter matches a packet with this drop reason; `None` means not dropped.
     pub(super) fn is(self, reason: Option<DropReason>) -> bool {
         match self {
             Self::Any => true,
@@ -57,7 +57,7 @@ impl CaptureFate {
 }
 
 impl CaptureFilter {
-    /// Whether a frame is wanted, as far as its bytes tell.
+    /// Returns whether a frame matches all fields of the filter except `fate`.
     pub(super) fn takes(&self, side: Side, frame: &[u8]) -> bool {
         if self.side.is_some_and(|wanted| wanted != side) {
             return false;
@@ -104,7 +104,7 @@ impl CaptureFilter {
     }
 }
 
-/// What the headers of a packet say, over either version of IP.
+/// The header fields of an IPv4 or IPv6 packet that a filter examines.
 struct Headers<'a> {
     protocol: u8,
     addresses: [IpAddr; 2],
@@ -145,7 +145,8 @@ impl<'a> Headers<'a> {
         Some(esp::View::parse(bytes).ok()?.spi())
     }
 
-    /// What may be ESP: on which port it comes is the operator's choice, and an SPI is rare enough.
+    /// Returns a UDP payload that may be ESP. The NAT-T port is configurable and an accidental SPI
+    /// match is unlikely, so every port except IKE's qualifies.
     fn nat_traversal(&self) -> Option<&'a [u8]> {
         let datagram = self.udp()?;
         let ports = [datagram.source_port(), datagram.destination_port()];
@@ -158,7 +159,7 @@ impl<'a> Headers<'a> {
     }
 }
 
-/// The packet inside one that is marked for its target.
+/// Returns the inner headers of a packet that is GUE-encapsulated for its target.
 fn marked<'a>(packet: &ipv4::View<'a>) -> Option<Headers<'a>> {
     let datagram = Headers::of(packet).udp()?;
     if datagram.destination_port() != gue::PORT {

@@ -1,25 +1,26 @@
-//! Copies of packets for an operator to look at.
+//! Packet capture.
 //!
 //! ```text
-//!   burst --> wanted? --no--> treated together
+//!   burst --> matches? --no--> processed as a batch
 //!                |yes
 //!                v
-//!             copied, treated alone: what is counted meanwhile is its own drop reason
+//!             copied, processed alone: any drop counted meanwhile is this packet's
 //!                |
 //!   Tap --full slots--> CaptureReader --> operator
 //!       <--free slots--
 //! ```
 //!
-//! Contract:
-//! * a worker without a tap asks once per burst whether it has one;
-//! * one with a tap copies at most [`COPIES_PER_BURST`] packets of each burst and so much of each as the
-//!   slots hold. It never waits and allocates nothing: without a free slot the packet is counted as
-//!   missed, and treated like any other;
-//! * a packet is copied as it came or left, before decryption or after encryption outside, in clear
-//!   inside. There is no key in it;
-//! * packets stay in order;
-//! * a packet that another worker takes over is copied there, one that is kept when it is treated. One ahead of
-//!   its horizon is opened already: it is copied as it came, and shown once it is known what became of it.
+//! Guarantees:
+//! * Without a capture, the only cost to a worker is one check per burst.
+//! * During a capture, a worker copies at most [`COPIES_PER_BURST`] packets of each burst,
+//!   truncated to the slot size. It never waits or allocates: if no slot is free, the packet is
+//!   counted as missed and processed normally.
+//! * Packets are copied as they appear on the wire: encrypted outside and in cleartext inside.
+//!   Copies contain no keys.
+//! * Packets stay in order.
+//! * A packet that is handed off is captured by the receiving worker, and a held packet is captured
+//!   when it is processed. A packet above its horizon is held decrypted, so it is copied on arrival
+//!   and reported once its outcome is known.
 
 mod filter;
 
@@ -35,20 +36,21 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Packets of one burst that are copied at most. Each is treated alone, which costs more than together.
+/// The maximum number of packets captured per burst. Each is processed alone, which costs more than
+/// batch processing.
 pub const COPIES_PER_BURST: usize = 16;
 
-/// A copy of a packet, or the room for one.
+/// A capture slot, which holds a copy of one packet.
 pub struct Captured {
-    /// When it was received or sent.
+    /// The time at which the packet was received or sent.
     pub at: Nanos,
-    /// Where.
+    /// The side on which the packet was received or sent.
     pub side: Side,
-    /// Whether it was sent, not received.
+    /// Whether the packet was sent rather than received.
     pub sent: bool,
-    /// Why it went no further.
+    /// The drop reason, if the packet was dropped.
     pub reason: Option<DropReason>,
-    /// How long it was, Ethernet header included.
+    /// The original length in bytes, including the Ethernet header.
     pub len: usize,
     copied: usize,
     room: Box<[u8]>,
@@ -61,7 +63,7 @@ impl Captured {
         Self { at, side, sent: false, reason: None, len: 0, copied: 0, room }
     }
 
-    /// The frame, as much of it as was copied.
+    /// Returns the captured bytes of the frame, which may be truncated.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         self.room.get(..self.copied).unwrap_or_default()
@@ -78,24 +80,24 @@ impl Captured {
 }
 
 impl fmt::Debug for Captured {
-    /// Without the packet's bytes: it may be in clear.
+    /// Omits the packet's bytes, which may be cleartext.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { at, side, sent, reason, len, .. } = self;
         write!(f, "Captured({len} octets, {side:?}, sent: {sent}, at {at:?}, {reason:?})")
     }
 }
 
-/// What a capture has counted on one side.
+/// The capture statistics of one side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct CaptureCount {
     /// Packets that were copied.
     pub copied: u64,
-    /// Packets that were wanted, as far as their bytes tell, and not copied: too many in one burst, or no
-    /// room.
+    /// Packets whose headers matched the filter but that were not copied, because their burst had
+    /// too many matches or no slot was free.
     pub missed: u64,
 }
 
-/// By [`Side::index`]; written by the worker alone.
+/// Counters indexed by [`Side::index`]. Only the worker writes to them.
 #[derive(Debug, Default)]
 struct Counts {
     copied: [AtomicU64; 2],
@@ -110,14 +112,14 @@ impl Counts {
     }
 }
 
-/// A tap for one worker with `slots` for packets, of each of which `snap_len` octets are copied, and the
-/// other end of it.
+/// Creates a capture tap for one worker, and its reader. The tap has `slots` slots, each of which
+/// holds up to `snap_len` bytes of a packet.
 #[must_use]
 pub fn tap(filter: CaptureFilter, snap_len: usize, slots: usize) -> (Tap, CaptureReader) {
     let (giver, free) = ring(slots);
     let (full, taker) = ring(slots);
     for _ in 0..slots {
-        // There is room for each.
+        // The ring has room for every slot.
         let _given = giver.push(Box::new(Captured::new(snap_len)));
     }
     let counts = Arc::new(Counts::default());
@@ -130,7 +132,8 @@ pub struct Tap {
     filter: CaptureFilter,
     free: RingReceiver<Box<Captured>>,
     full: RingSender<Box<Captured>>,
-    /// Slots of packets that were not wanted in the end. There is room for all there are.
+    /// Slots to reuse because their packets were not reported. The vector has capacity for all
+    /// slots.
     #[expect(clippy::vec_box, reason = "the rings take them boxed")]
     spares: Vec<Box<Captured>>,
     counts: Arc<Counts>,
@@ -156,16 +159,16 @@ impl fmt::Debug for CaptureReader {
 }
 
 impl CaptureReader {
-    /// Shows the oldest packet that waits, and frees its slot.
+    /// Passes the oldest captured packet to `look`, and frees its slot.
     pub fn next<R>(&self, look: impl FnOnce(&Captured) -> R) -> Option<R> {
         let captured = self.full.pop()?;
         let seen = look(&captured);
-        // There is room for every slot.
+        // The ring has room for every slot.
         let _given = self.free.push(captured);
         Some(seen)
     }
 
-    /// What was counted on one side.
+    /// Returns the capture statistics of one side.
     #[must_use]
     pub fn count(&self, side: Side) -> CaptureCount {
         let load = |cells: &[AtomicU64; 2]| {
@@ -176,7 +179,7 @@ impl CaptureReader {
 }
 
 impl Tap {
-    /// A copy of a frame; `None`, and counted, when there is no room for it.
+    /// Copies a frame into a free slot. Counts a miss and returns `None` if no slot is free.
     fn copy(&mut self, way: (Side, bool), at: Nanos, frame: &[u8]) -> Option<Box<Captured>> {
         let Some(mut slot) = self.spares.pop().or_else(|| self.free.pop()) else {
             Counts::add_one(&self.counts.missed, way.0);
@@ -186,24 +189,25 @@ impl Tap {
         Some(slot)
     }
 
-    /// Passes a copy on if what became of its packet is wanted.
+    /// Passes a copy to the reader if its packet's outcome matches the filter.
     pub(crate) fn settle(&mut self, mut copy: Box<Captured>, reason: Option<DropReason>) {
         copy.reason = reason;
         if !self.filter.fate.is(reason) {
             return self.spares.push(copy);
         }
         Counts::add_one(&self.counts.copied, copy.side);
-        // There is room for every slot.
+        // The ring has room for every slot.
         self.spares.extend(self.full.push(copy).err());
     }
 
-    /// Takes back the copy of a packet of which nobody will tell what became of it.
+    /// Reclaims the copy of a packet whose outcome will never be reported, and counts a miss.
     fn give_up(&mut self, copy: Box<Captured>) {
         Counts::add_one(&self.counts.missed, copy.side);
         self.spares.push(copy);
     }
 
-    /// A copy of a frame that arrived, if it is wanted; `copied` counts those of its burst.
+    /// Copies a received frame if it matches the filter. `copied` counts the copies made from the
+    /// current burst.
     fn copy_received(
         &mut self,
         side: Side,
@@ -222,7 +226,7 @@ impl Tap {
         self.copy((side, false), at, frame)
     }
 
-    /// Sends a burst, and copies of it what is wanted.
+    /// Sends a burst and captures the frames that match the filter.
     #[cold]
     pub(crate) fn send<P: Port>(
         &mut self,
@@ -239,7 +243,7 @@ impl Tap {
         sent
     }
 
-    /// Copies of a burst that must not leave after all what is wanted.
+    /// Captures the matching frames of a burst that is dropped because the lease has expired.
     #[cold]
     pub(crate) fn refuse<B: PacketBuf>(&mut self, side: Side, now: Nanos, burst: &[B]) {
         for (_, copy) in self.copy_leaving(side, now, burst) {
@@ -247,7 +251,8 @@ impl Tap {
         }
     }
 
-    /// Copies of a burst, each with its place there.
+    /// Copies the matching frames of an outgoing burst, and returns each copy with its index in the
+    /// burst.
     fn copy_leaving<B: PacketBuf>(
         &mut self,
         side: Side,
@@ -270,7 +275,7 @@ impl Tap {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Treats a burst of which the tap may want some.
+    /// Processes a received burst while a capture is running.
     #[cold]
     pub(crate) fn dispatch_tapped(
         &mut self,
@@ -301,7 +306,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Has one packet treated, and passes its copy on with what became of it.
+    /// Processes one packet with `treat`, and passes its copy to the tap with the outcome.
     pub(crate) fn watch(
         &mut self,
         context: &Context<'_>,
@@ -310,7 +315,7 @@ impl<P: Port> Nodes<P> {
     ) {
         let before = Told::of(context.counters);
         treat(self);
-        // At once, so that it shows in what is counted.
+        // Flush now, so that a handoff shows in the counters.
         self.send_handed_off(context);
         let outcome = before.outcome(context.counters);
         let Some((tap, _)) = self.io.tap() else { return };
@@ -322,28 +327,28 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Lets an operator look on, or nobody any more; gives back what served for that before.
+    /// Starts, replaces or stops the packet capture, and returns the previous tap.
     pub(crate) fn set_tap(&mut self, tap: Option<Box<Tap>>) -> Option<Box<Tap>> {
         let mut before = self.io.set_tap(tap);
         if let Some(before) = &mut before {
-            // They are its memory.
+            // The copies of held packets are slots of the previous tap.
             self.ahead.take_copies().for_each(|copy| before.give_up(copy));
         }
         before
     }
 }
 
-/// What became of a packet that was treated alone.
+/// The outcome of a packet that was processed alone.
 enum Outcome {
     Passed,
     Dropped(DropReason),
-    /// Another worker has it, or it is kept as it came.
+    /// The packet was handed off to another worker or is held unmodified.
     Later,
-    /// It waits for its horizon.
+    /// The packet waits for its horizon to be committed.
     Ahead,
 }
 
-/// The counters before a packet was treated.
+/// A snapshot of the counters before a packet is processed.
 struct Told {
     drops: [u64; DropReason::COUNT],
     later: u64,
@@ -367,7 +372,7 @@ impl Told {
             return Outcome::Ahead;
         }
         let counted = DropReason::ALL.iter().zip(&self.drops);
-        // What a port does not take is another packet, which left before this one.
+        // A `TxFull` drop belongs to a packet that was queued earlier.
         let own = counted.filter(|(reason, _)| **reason != DropReason::TxFull);
         own.filter(|(reason, before)| counters.dropped(**reason) != **before)
             .map(|(reason, _)| Outcome::Dropped(*reason))
@@ -376,7 +381,7 @@ impl Told {
     }
 }
 
-/// Packets that were handed over, or kept as they came.
+/// Returns the number of packets that were handed off or held unmodified.
 fn later(counters: &Counters) -> u64 {
     let metrics = [Metric::HandedOff, Metric::Held, Metric::Awaiting];
     metrics.iter().fold(0, |sum, metric| sum.wrapping_add(counters.metric(*metric)))

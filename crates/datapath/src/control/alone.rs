@@ -1,4 +1,4 @@
-//! A worker by itself: the only one of its member.
+//! Setup for a member that has a single worker.
 
 use crate::control::command::WorkerCommand;
 use crate::control::counters::Counters;
@@ -20,23 +20,23 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// The controller's ends of what a worker is made of.
+/// The controller's handles to one worker.
 pub struct Controls {
-    /// Orders to the worker.
+    /// The ring of commands to the worker.
     pub commands: RingSender<WorkerCommand>,
-    /// Its news.
+    /// The rings of events from the worker.
     pub events: EventReceiver,
-    /// Writes the tables it reads; empty ones until then.
+    /// The publisher of the worker's tables, which are initially empty.
     pub publisher: TablesPublisher,
-    /// Not given yet.
+    /// The ownership lease, initially unset.
     pub lease: LeaseCell,
 }
 
 impl<P: Port> WorkerParts<P> {
-    /// The parts of a worker that has nobody to hand packets to, and the other ends of them.
+    /// Creates the parts of a single worker, and the controller's handles to it.
     ///
-    /// Its clock stands still, so that a lease ends when a poll says so; a caller with threads puts
-    /// the real one in its place.
+    /// The worker's clock is frozen, so only the time passed to a poll can end a lease. A caller
+    /// that uses threads replaces it with the real clock.
     pub fn alone(
         outside: P,
         inside: P,
@@ -65,8 +65,9 @@ impl<P: Port> WorkerParts<P> {
 }
 
 impl Tables {
-    /// Tables of an owner with one pair of SAs and one target, each at its station. The service is at our end
-    /// of the tunnel, which goes over IPv4.
+    /// Creates the tables of an owner with one SA pair and one target, and with the MAC addresses
+    /// of peer and target resolved. The tunnel runs over IPv4, and its local address is also the
+    /// service address.
     pub fn alone(
         sa: &ChildSaParameters,
         outside_mac: MacAddr,

@@ -1,4 +1,4 @@
-//! What the controller tells a worker, and what a worker tells the controller.
+//! Commands from the controller to a worker, and events from a worker to the controller.
 
 use crate::capture::Tap;
 use crate::control::explain::Explanation;
@@ -10,16 +10,16 @@ use holdfast_ipsec::{
 use holdfast_packet::{Flow, Nanos, Side};
 use std::net::{IpAddr, SocketAddr};
 
-/// An order for one worker. Orders take effect in the order they were pushed.
+/// A command for one worker. Commands take effect in the order in which they were pushed.
 #[derive(Debug)]
 pub enum WorkerCommand {
     /// Accept packets for this SA. Replaces an SA of the same SPI.
     InstallInbound(Box<InboundSa>),
-    /// Have this SA ready for the policies that name `id`. Replaces an SA of the same id.
+    /// Install an outbound SA for the policies that refer to `id`. Replaces an SA with the same ID.
     InstallOutbound {
-        /// The name of the pair: its inbound SPI.
+        /// The ID of the SA pair: its inbound SPI.
         id: Spi,
-        /// The SA, with its first range.
+        /// The SA, with its first range of sequence numbers.
         sa: Box<OutboundSa>,
     },
     /// Accept no more packets for this SPI.
@@ -28,272 +28,291 @@ pub enum WorkerCommand {
     RemoveOutbound(Spi),
     /// A committed range of outbound sequence numbers.
     Grant {
-        /// The name of the pair.
+        /// The ID of the SA pair.
         id: Spi,
-        /// The numbers granted.
+        /// The sequence numbers that the SA may use.
         range: SequenceRange,
     },
-    /// Accept numbers up to this committed horizon.
+    /// Accept inbound sequence numbers up to this committed limit (the horizon).
     Horizon {
         /// The inbound SPI.
         spi: Spi,
-        /// The new horizon; a lower one than known changes nothing.
+        /// The new horizon. A value below the current horizon is ignored.
         horizon: u64,
     },
-    /// The peer of a pair is at another address or port: its packets go there, with the numbers that
-    /// follow. The tunnel goes on over the same version of IP.
+    /// Send an SA pair's packets to a new peer address or port. Sequence numbers continue, and the
+    /// tunnel keeps its IP version.
     Redirect {
-        /// The name of the pair.
+        /// The ID of the SA pair.
         id: Spi,
         /// The peer's address.
         remote: IpAddr,
-        /// How ESP gets there.
+        /// The ESP encapsulation to use for the new address.
         encapsulation: Encapsulation,
     },
-    /// Forget all SAs and flows: this member is not the owner any more, or owns anew.
+    /// Remove all SAs and flows, because this member has lost the ownership or is starting a new
+    /// one.
     Clear,
-    /// Send this frame. Without a valid lease only questions that claim no address leave; see [`crate::Worker`].
+    /// Send this frame. Without a valid lease, only queries that claim no address are sent; see
+    /// [`crate::Worker`].
     Transmit {
-        /// Where to.
+        /// The side to send the frame on.
         side: Side,
         /// The whole frame with its Ethernet header.
         frame: Box<[u8]>,
     },
-    /// Stop opening and sealing, pass frames on to another member and report where each SA stopped
-    /// by [`WorkerEvent::Stopped`], whose lists are allocated in the worker, which has no packets to treat
-    /// then.
+    /// Stop decrypting and encrypting, forward frames to another member, and report each SA's final
+    /// position with [`WorkerEvent::Stopped`]. The worker allocates the report's lists itself,
+    /// because it has no packets to process at that point.
     Suspend {
-        /// Names the suspension in its report, so that no report is taken for that of another.
+        /// An ID that the report echoes, so that reports of different suspensions cannot be
+        /// confused.
         number: u64,
-        /// To whom.
+        /// The MAC addresses of the member to forward to.
         to: Stations,
-        /// Nothing is passed on from then on.
+        /// The time at which forwarding ends.
         until: Nanos,
     },
-    /// Pass frames on to this member.
+    /// Forward frames to another member.
     Forward {
-        /// To whom.
+        /// The MAC addresses of the member to forward to.
         to: Stations,
-        /// Nothing is passed on from then on.
+        /// The time at which forwarding ends.
         until: Nanos,
     },
-    /// Pass on this frame too, which was punted before the worker stopped.
+    /// Also forward this frame, which was punted to the controller before the worker was suspended.
     Pass {
-        /// Where it came from and goes to.
+        /// The side on which the frame arrived and is forwarded.
         side: Side,
         /// The whole frame with its Ethernet header.
         frame: Box<[u8]>,
     },
-    /// Keep the frames that arrive, in up to half of the holding buffers: this member is about to own.
+    /// Queue arriving frames in the holding buffers, because this member is about to become the
+    /// owner.
     Hold {
-        /// What is still kept then is dropped.
+        /// The time at which frames that are still queued are dropped.
         until: Nanos,
     },
-    /// Serve the SAs that are installed and keep the frames of others, as far as there is room,
-    /// each until its SA is installed; those SAs are asked for by [`WorkerEvent::Missing`]. This member
-    /// owns and is loading its SAs; [`WorkerCommand::Serve`] follows the last one.
+    /// Process traffic for the installed SAs. Queue other frames, space permitting, until their SA
+    /// is installed, and request those SAs with [`WorkerEvent::Missing`]. This command is used
+    /// while a new owner loads its SAs; [`WorkerCommand::Serve`] follows the last SA.
     Fill {
-        /// A frame that is kept for longer is dropped.
+        /// The longest time that a frame may stay queued before it is dropped.
         keep_ms: u64,
     },
-    /// The answer to [`WorkerEvent::Missing`] when there is no such SA: what was kept for it is dropped.
+    /// Drop the frames queued for this SPI. This is the reply to [`WorkerEvent::Missing`] if the SA
+    /// does not exist.
     NoSuchSa(Spi),
-    /// Neither pass on nor keep any more: treat what was kept, then what arrives, by the lease.
+    /// Stop forwarding and queuing. If the lease allows it, process the queued frames and then new
+    /// ones.
     Serve,
     /// Answer with [`WorkerEvent::Forwarded`].
     CountForwarded,
-    /// Fill in this list and give it back by [`WorkerEvent::Flows`]; see [`WorkerCommand::list_flows`].
+    /// Fill in this list and return it in [`WorkerEvent::Flows`]; see
+    /// [`WorkerCommand::list_flows`].
     ListFlows {
-        /// Names the question in its answer.
+        /// A request ID that the reply echoes.
         question: u64,
-        /// The place of the table to begin at: 0, or what the answer before said.
+        /// The table position to start at: 0, or `next` from the previous reply.
         from: u32,
-        /// Empty, with room for [`FLOWS_LISTED_MAX`]; flows without room are left out.
+        /// An empty list with capacity for [`FLOWS_LISTED_MAX`] flows. Flows that do not fit are
+        /// omitted.
         flows: Vec<FlowInfo>,
     },
-    /// Copy packets into this tap, or none any more. The one before comes back retired.
+    /// Copy packets into this tap, or stop capturing if it is `None`. The previous tap is returned
+    /// as [`Retired::Tap`].
     Capture(Option<Box<Tap>>),
-    /// Fill in this answer and give it back by [`WorkerEvent::Explained`]; see [`WorkerCommand::explain`].
+    /// Fill in this explanation and return it in [`WorkerEvent::Explained`]; see
+    /// [`WorkerCommand::explain`].
     Explain {
-        /// Names the question in its answer.
+        /// A request ID that the reply echoes.
         question: u64,
         /// The flow, from the peer to the service.
         flow: Flow,
-        /// Whatever it says is overwritten.
+        /// The buffer for the result. Its contents are overwritten.
         explanation: Box<Explanation>,
     },
-    /// Tell what these pairs have carried: fills the list in and gives it back by
-    /// [`WorkerEvent::Counted`].
+    /// Fill in the traffic counters of these SA pairs and return them in [`WorkerEvent::Counted`].
     CountSas {
-        /// Names the question in its answer.
+        /// A request ID that the reply echoes.
         question: u64,
-        /// The pairs, few enough that packets can wait meanwhile.
+        /// The SA pairs. The list must be short, because packets wait while it is filled in.
         sas: Box<[SaInfo]>,
     },
 }
 
 impl WorkerCommand {
-    /// Asks for the flows from place `from` of the table on, and brings the room for them along.
+    /// Creates a command that lists flows from table position `from`, and allocates the list for
+    /// the reply.
     #[must_use]
     pub fn list_flows(question: u64, from: u32) -> Self {
         Self::ListFlows { question, from, flows: Vec::with_capacity(FLOWS_LISTED_MAX) }
     }
 
-    /// Asks what would become of the packets of `flow`, from the peer to the service, and brings the room for
-    /// the answer along.
+    /// Creates a command that asks how the packets of `flow` (from the peer to the service) would
+    /// be handled, and allocates the reply.
     #[must_use]
     pub fn explain(question: u64, flow: Flow) -> Self {
         Self::Explain { question, flow, explanation: Box::new(Explanation::BLANK) }
     }
 }
 
-/// News from one worker.
+/// An event that a worker reports to the controller.
 #[derive(Debug)]
 pub enum WorkerEvent {
-    /// A frame that is not the worker's to handle: IKE (UDP 500, or UDP 4500 with the non-ESP
-    /// marker), ARP or neighbour discovery.
+    /// A frame for the controller to handle: IKE (UDP 500, or UDP 4500 with the non-ESP marker),
+    /// ARP or neighbour discovery.
     Punt {
-        /// Where it came from.
+        /// The side on which the frame arrived.
         side: Side,
         /// The whole frame with its Ethernet header.
         frame: Box<[u8]>,
     },
-    /// Less than half of an outbound range is left. Repeated with growing pauses until granted.
+    /// Less than half of an outbound sequence number range is left. Repeated with backoff until a
+    /// new range is granted.
     RangeLow {
-        /// The name of the pair.
+        /// The ID of the SA pair.
         id: Spi,
-        /// The lowest number not used.
+        /// The lowest unused sequence number.
         next: u64,
-        /// Numbers left.
+        /// The number of sequence numbers left in the range.
         remaining: u64,
-        /// Octets of the inner packets sealed so far.
+        /// The bytes of inner packets encrypted so far.
         bytes: u64,
         /// Estimated packets per second.
         rate_pps: u64,
     },
-    /// Less than half of the way to the horizon is left. Repeated like `RangeLow`.
+    /// An inbound SA has used more than half of the sequence numbers up to its horizon. Repeated
+    /// like `RangeLow`.
     HorizonLow {
         /// The inbound SPI.
         spi: Spi,
-        /// The highest number that authenticated, whether accepted or not; above the horizon when
-        /// the peer went on numbering during an outage.
+        /// The highest authenticated sequence number, whether or not its packet was accepted. It
+        /// exceeds the horizon if the peer kept sending during an outage.
         right_edge: u64,
-        /// The horizon known here.
+        /// The worker's current horizon for the SA.
         horizon: u64,
-        /// The packets that wait for a higher horizon. It has no meaning unless `right_edge` is above `horizon`.
+        /// The packets that wait for a higher horizon. It has no meaning unless `right_edge` is
+        /// above `horizon`.
         waiting: u32,
-        /// Octets of the inner packets accepted so far.
+        /// The bytes of inner packets accepted so far.
         bytes: u64,
         /// Estimated packets per second.
         rate_pps: u64,
     },
-    /// A packet authenticated in the ambiguous zone after a takeover: renew this SA first. Once
-    /// per installed SA.
+    /// After a failover, an authentic packet had a sequence number that the previous owner may have
+    /// accepted (the ambiguous zone). The SA should be rekeyed first. Reported once per installed
+    /// SA.
     Ambiguous {
         /// The inbound SPI.
         spi: Spi,
-        /// The number of that packet: the peer's next ones are higher.
+        /// The packet's sequence number. The peer's next packets have higher numbers.
         sequence: u64,
     },
-    /// The first packet was accepted on this SA: the peer has it, and counts beyond the floor. Once
-    /// per installed SA.
+    /// The SA accepted its first packet, so the peer has the SA and its sequence numbers are above
+    /// the replay floor. Reported once per installed SA.
     InUse {
         /// The inbound SPI.
         spi: Spi,
     },
-    /// New packets on an SA in UDP come from another address or port than it sends to: a NAT gave the
-    /// peer another mapping (RFC 7296, 2.23). Repeated with pauses until the SA is replaced.
+    /// New packets of a UDP-encapsulated SA come from a different address or port than the SA sends
+    /// to: the peer's NAT mapping has changed (RFC 7296, 2.23). Repeated at intervals until the SA
+    /// is replaced.
     Moved {
         /// The inbound SPI.
         spi: Spi,
-        /// Where the newest of them came from.
+        /// The source of the newest packet.
         source: SocketAddr,
     },
-    /// A packet from inside has no SA and is to get one: see [`Tables::awaited`](crate::Tables::awaited). Paced, so not
-    /// every packet.
+    /// A packet from inside has no SA, and one should be negotiated; see
+    /// [`Tables::awaited`](crate::Tables::awaited). This event is rate-limited.
     Awaited {
-        /// Its source.
+        /// The packet's source address.
         source: IpAddr,
-        /// Its destination.
+        /// The packet's destination address.
         destination: IpAddr,
     },
-    /// The flow table evicted an established TCP connection, or had no room for one. This event is rate-limited.
+    /// The flow table evicted an established TCP connection, or had no room for one. This event is
+    /// rate-limited.
     FlowTableFull,
-    /// ESP for an SPI nobody here knows. Paced, so not every packet.
+    /// An ESP packet has an unknown SPI. This event is rate-limited.
     UnknownSpi {
         /// The SPI in the packet.
         spi: u32,
-        /// Its unauthenticated source.
+        /// The packet's source address, which is not authenticated.
         source: IpAddr,
     },
-    /// A frame is kept for an SA that is not installed: it is to be loaded first, or there is none. Once
-    /// for each while it is waited for, or somewhat more often.
+    /// A frame is queued for an SA that is not installed. The controller should load that SA first,
+    /// or reply that it does not exist. Usually reported once per awaited SA, but duplicates are
+    /// possible.
     Missing {
-        /// The name of the pair.
+        /// The ID of the SA pair.
         id: Spi,
     },
     /// The sequence numbers of an outbound SA are used up for good (RFC 4303, 3.3.3). Once per
     /// installed SA.
     SequenceEnd {
-        /// The name of the pair.
+        /// The ID of the SA pair.
         id: Spi,
     },
-    /// A station address is wanted. Paced.
+    /// The worker needs the MAC address of a neighbour. This event is rate-limited.
     Resolve {
-        /// The network of the address.
+        /// The side that the neighbour is on.
         side: Side,
-        /// The address without a known station.
+        /// The IP address to resolve.
         address: IpAddr,
     },
-    /// Memory the worker has finished with; dropping it here is all there is to do.
+    /// Memory that the worker no longer needs. The controller only has to drop it.
     Retired(Retired),
-    /// After [`WorkerCommand::Suspend`]: where SAs stopped. Several, until the last one.
+    /// The final positions of SAs after [`WorkerCommand::Suspend`]. The report may span several
+    /// events.
     Stopped {
-        /// The number of the suspension.
+        /// The ID from the `Suspend` command.
         number: u64,
-        /// Those of them that had packets. One may be reported twice, alike.
+        /// SA pairs that carried packets. A pair may be reported twice, with the same values.
         sas: Vec<StoppedSa>,
-        /// All have been reported.
+        /// Whether this event completes the report.
         last: bool,
     },
     /// The answer to [`WorkerCommand::CountForwarded`].
     Forwarded {
-        /// Frames passed on since the worker was suspended last.
+        /// The number of frames forwarded since the worker was last suspended.
         frames: u64,
     },
     /// The answer to [`WorkerCommand::ListFlows`]: the flows of a small piece of the table.
     Flows {
-        /// The question.
+        /// The request ID from the command.
         question: u64,
         /// The flows, perhaps none.
         flows: Vec<FlowInfo>,
-        /// The place where the next piece begins; `None` at the end.
+        /// The table position to continue at, or `None` at the end.
         next: Option<u32>,
     },
     /// The answer to [`WorkerCommand::Explain`].
     Explained {
-        /// The question.
+        /// The request ID from the command.
         question: u64,
-        /// What would happen to the flow's packets.
+        /// The predicted handling of the flow's packets.
         explanation: Box<Explanation>,
     },
-    /// The answer to [`WorkerCommand::CountSas`]. A pair that is not here is as it was asked for.
+    /// The reply to [`WorkerCommand::CountSas`]. Entries for pairs that are not on this worker are
+    /// unchanged.
     Counted {
-        /// The question.
+        /// The request ID from the command.
         question: u64,
-        /// The pairs.
+        /// The SA pairs with their counters.
         sas: Box<[SaInfo]>,
     },
 }
 
-/// How far a pair of SAs was used when its worker stopped.
+/// The sequence number state of an SA pair when its worker was suspended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoppedSa {
-    /// The name of the pair: its inbound SPI.
+    /// The ID of the SA pair: its inbound SPI.
     pub id: Spi,
-    /// The lowest number not used; `None` when the outbound SA is not installed.
+    /// The lowest unused sequence number, or `None` if the outbound SA is not installed.
     pub outbound_next: Option<u64>,
-    /// What was accepted; `None` when the inbound SA is not installed.
+    /// The replay state, or `None` if the inbound SA is not installed.
     pub edge: Option<ReplayEdge>,
 }
 
@@ -310,10 +329,10 @@ pub enum Retired {
     Tap(Box<Tap>),
 }
 
-/// What a pair of SAs has carried since its worker has it.
+/// The traffic counters of an SA pair since it was installed on its worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SaInfo {
-    /// The name of the pair: its inbound SPI.
+    /// The ID of the SA pair: its inbound SPI.
     pub id: Spi,
     /// Packets accepted.
     pub inbound_packets: u64,
@@ -327,16 +346,16 @@ pub struct SaInfo {
     pub right_edge: u64,
     /// The committed horizon.
     pub horizon: u64,
-    /// Packets sealed.
+    /// Packets encrypted.
     pub outbound_packets: u64,
-    /// Bytes of the inner packets sealed.
+    /// Bytes of the inner packets encrypted.
     pub outbound_bytes: u64,
     /// Sequence numbers left in the committed range.
     pub outbound_remaining: u64,
 }
 
 impl SaInfo {
-    /// A pair that has carried nothing.
+    /// Returns zeroed counters for the pair `id`.
     pub const fn of(id: Spi) -> Self {
         Self {
             id,
@@ -353,14 +372,15 @@ impl SaInfo {
     }
 }
 
-/// Packets that an inbound SA refused; each count stops at its highest.
+/// Saturating counters of the packets that an inbound SA rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Refused {
-    /// Their numbers were accepted before, or may have been: replayed, or too late.
+    /// Packets whose sequence number was, or may have been, accepted before: replays and late
+    /// packets.
     pub replayed: u32,
-    /// Their ICV is not the SA's.
+    /// Packets that failed the integrity check.
     pub forged: u32,
-    /// For any other reason.
+    /// Packets rejected for any other reason.
     pub other: u32,
 }
 
@@ -374,7 +394,7 @@ impl Refused {
         *count = count.saturating_add(1);
     }
 
-    /// All of them.
+    /// Returns the total number of rejected packets.
     pub fn total(self) -> u64 {
         [self.replayed, self.forged, self.other].map(u64::from).iter().sum()
     }

@@ -1,8 +1,8 @@
-//! What a worker counts.
+//! Per-worker counters.
 //!
-//! One writer (the worker), any readers. The layout is a plain row of 64-bit numbers, metrics first
-//! and then one per [`DropReason`], so that the shell can copy it into a shared segment and the
-//! operator's tool can read it back with [`CountersView`].
+//! The worker is the only writer, and any thread may read. The layout is a flat array of 64-bit
+//! values: the metrics, then one value per [`DropReason`]. The daemon can therefore copy it into
+//! shared memory, where the command-line tool reads it with [`CountersView`].
 
 use crossbeam::utils::CachePadded;
 use holdfast_ipsec::DropReason;
@@ -61,10 +61,10 @@ holdfast_packet::counted! {
 }
 
 impl Metric {
-    /// Packets and bytes sent to the target on this host.
+    /// The packet and byte metrics for traffic sent to the target on this host.
     pub(crate) const LOCAL_TX: (Self, Self) = (Self::LocalTxPackets, Self::LocalTxBytes);
 
-    /// Packets and bytes received on `side`.
+    /// Returns the metrics for packets and bytes received on `side`.
     pub const fn rx(side: Side) -> (Self, Self) {
         match side {
             Side::Outside => (Self::OutsideRxPackets, Self::OutsideRxBytes),
@@ -80,7 +80,7 @@ impl Metric {
         }
     }
 
-    /// Packets and bytes sent on `side`.
+    /// Returns the metrics for packets and bytes sent on `side`.
     pub const fn tx(side: Side) -> (Self, Self) {
         match side {
             Side::Outside => (Self::OutsideTxPackets, Self::OutsideTxBytes),
@@ -89,7 +89,7 @@ impl Metric {
     }
 }
 
-/// Numbers in the layout: metrics, then drop reasons.
+/// The number of counters: the metrics, followed by the drop reasons.
 pub const COUNTERS_LEN: usize = Metric::ALL.len() + DropReason::ALL.len();
 
 /// The counters of one worker.
@@ -102,38 +102,40 @@ impl Default for Counters {
 }
 
 impl Counters {
-    /// All zero.
+    /// Creates counters that are all zero.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds to a metric. For the one writer only: it loads and stores without a locked instruction.
+    /// Adds `n` to a metric. Only the owning worker may call this, because the update is not an
+    /// atomic read-modify-write.
     #[inline]
     pub(crate) fn add(&self, metric: Metric, n: u64) {
         self.bump(metric as usize, n);
     }
 
-    /// Counts one dropped packet. For the one writer only.
+    /// Counts one dropped packet. Only the owning worker may call this.
     pub(crate) fn drop_packet(&self, reason: DropReason) {
         self.bump(Metric::ALL.len() + reason.index(), 1);
     }
 
-    /// Counts `n` dropped packets. For the one writer only.
+    /// Counts `n` dropped packets. Only the owning worker may call this.
     pub(crate) fn drop_packets(&self, reason: DropReason, n: u64) {
         self.bump(Metric::ALL.len() + reason.index(), n);
     }
 
-    /// One metric.
+    /// Returns the value of a metric.
     pub fn metric(&self, metric: Metric) -> u64 {
         self.load(metric as usize)
     }
 
-    /// Packets dropped for one reason.
+    /// Returns the number of packets dropped for `reason`.
     pub fn dropped(&self, reason: DropReason) -> u64 {
         self.load(Metric::ALL.len() + reason.index())
     }
 
-    /// All numbers in layout order. Not one moment: the worker goes on counting meanwhile.
+    /// Returns all counters in layout order. The snapshot is not atomic, because the worker keeps
+    /// counting.
     pub fn snapshot(&self) -> [u64; COUNTERS_LEN] {
         std::array::from_fn(|at| self.load(at))
     }
@@ -158,27 +160,27 @@ impl std::fmt::Debug for Counters {
     }
 }
 
-/// Reads numbers in the layout of [`Counters::snapshot`], wherever they are kept.
+/// A read-only view of counters in the layout of [`Counters::snapshot`].
 #[derive(Debug, Clone, Copy)]
 pub struct CountersView<'a>(&'a [u64]);
 
 impl<'a> CountersView<'a> {
-    /// A view of `numbers`; missing ones count as zero.
+    /// Creates a view of `numbers`. Missing values read as zero.
     pub const fn new(numbers: &'a [u64]) -> Self {
         Self(numbers)
     }
 
-    /// One metric.
+    /// Returns the value of a metric.
     pub fn metric(&self, metric: Metric) -> u64 {
         self.0.get(metric as usize).copied().unwrap_or(0)
     }
 
-    /// Packets dropped for one reason.
+    /// Returns the number of packets dropped for `reason`.
     pub fn dropped(&self, reason: DropReason) -> u64 {
         self.0.get(Metric::ALL.len() + reason.index()).copied().unwrap_or(0)
     }
 
-    /// Every number with its name; drops are named by their reason.
+    /// Returns every counter with its name. Drop counters are named after their reason.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> + use<'a> {
         let names = Metric::ALL
             .iter()
@@ -193,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layout_order_is_declaration_order() {
+    fn counters_are_laid_out_in_declaration_order() {
         for (at, metric) in Metric::ALL.iter().enumerate() {
             assert_eq!(*metric as usize, at);
         }
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_unique() {
+    fn counter_names_are_unique() {
         let counters = Counters::new();
         let snapshot = counters.snapshot();
         let names: std::collections::BTreeSet<_> =
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_reads_what_was_counted() {
+    fn counters_view_reads_the_values_of_a_snapshot() {
         let counters = Counters::new();
         counters.add(Metric::Sealed, 3);
         counters.drop_packet(DropReason::UnknownSpi);

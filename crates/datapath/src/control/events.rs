@@ -10,15 +10,18 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::{Nanos, Side};
 use std::net::IpAddr;
 
-/// Memory waiting for room in the event ring, alone or with an answer in it. While anything waits here, no command is
-/// taken, so a controller that does not listen only stops its own orders.
+/// The capacity of the backlog of replies and retired memory that wait for room in the event ring.
+/// The worker takes no commands while the backlog is not empty, so a controller that does not read
+/// events only blocks its own commands.
 const BACKLOG: usize = 8;
-/// Addresses whose last question is remembered, to pace [`WorkerEvent::Resolve`].
+/// The number of addresses whose last request is remembered, to rate-limit
+/// [`WorkerEvent::Resolve`].
 const RESOLVE_SLOTS: usize = 16;
-/// Time between two questions for one address.
+/// The minimum time between two resolution requests for one address.
 const RESOLVE_INTERVAL_MS: u64 = 50;
 
-/// Creates the rings of one of `workers` workers, with room for `capacity` events besides punted frames.
+/// Creates the rings of one of `workers` workers, with room for `capacity` events besides punted
+/// frames.
 #[must_use]
 pub fn event_rings(capacity: usize, workers: u32) -> (EventSender, EventReceiver) {
     let (event_sender, events) = ring(capacity);
@@ -56,7 +59,8 @@ impl EventReceiver {
         !self.punts.is_empty()
     }
 
-    /// Takes an event or, if there is none, a punted frame. This suits a caller that takes everything that waits.
+    /// Takes an event or, if there is none, a punted frame. This suits a caller that takes
+    /// everything that waits.
     pub fn pop(&self) -> Option<WorkerEvent> {
         let punt = |class: PuntClass| {
             self.pop_punt(class).map(|frame| WorkerEvent::Punt { side: class.side(), frame })
@@ -66,7 +70,8 @@ impl EventReceiver {
     }
 }
 
-/// Pushes events, keeps what must not be lost, paces what may repeat.
+/// The worker's event output. It buffers events that must not be lost and rate-limits events that
+/// repeat.
 #[derive(Debug)]
 pub(crate) struct EventSink {
     ring: RingSender<WorkerEvent>,
@@ -79,13 +84,13 @@ pub(crate) struct EventSink {
     pile: Pile,
 }
 
-/// Packets that are treated in one moment and arrived in a longer time: the worker did not poll, or kept
-/// them. Who takes them for a burst takes their SA for a fast one.
+/// A backlog of packets that arrived over some time but are processed at once, because the worker
+/// did not poll or queued them. Counting them as a burst would overestimate their SA's packet rate.
 #[derive(Debug, Clone, Copy, Default)]
 struct Pile {
-    /// How long they arrived.
+    /// The time over which the packets arrived.
     grew_ns: u64,
-    /// When the last of them is treated at the latest.
+    /// The time by which all of the packets will have been processed.
     until: Nanos,
 }
 
@@ -103,7 +108,7 @@ impl EventSink {
         }
     }
 
-    /// Packets treated from now on have waited since `since`.
+    /// Records that the packets processed next have been accumulating since `since`.
     #[inline]
     pub(crate) fn note_pile(&mut self, since: Nanos, now: Nanos) {
         let grew_ns = now.since(since);
@@ -112,7 +117,7 @@ impl EventSink {
         }
     }
 
-    /// How long the packets at hand took to arrive, when that is longer than it took to treat them.
+    /// Returns the time over which the current packet backlog arrived, or 0 if there is none.
     pub(crate) fn piled_ns(&self, now: Nanos) -> u64 {
         if now < self.pile.until { self.pile.grew_ns } else { 0 }
     }
@@ -131,20 +136,21 @@ impl EventSink {
         }
     }
 
-    /// Ends a poll after which no traffic is wanted: however long the worker sleeps, none piles up.
+    /// Ends a poll after which no traffic is expected, so that the following sleep does not count
+    /// as a packet backlog.
     #[inline]
     pub(crate) const fn rest(&mut self) {
         self.polled = Nanos::ZERO;
     }
 
-    /// Nothing has piled up before `time`.
+    /// Records that no packets accumulated before `time`.
     pub(crate) fn watched_until(&mut self, time: Nanos) {
         if self.polled > Nanos::ZERO {
             self.polled = time;
         }
     }
 
-    /// True when an event went out since [`EventSink::begin`].
+    /// Returns whether an event was pushed since [`EventSink::begin`].
     pub(crate) fn pushed(&self) -> bool {
         self.pushed
     }
@@ -154,7 +160,7 @@ impl EventSink {
         self.punted
     }
 
-    /// Pushes an event that will be raised again when it does not fit now; false then.
+    /// Pushes an event that can be raised again later. Returns false if the ring is full.
     pub(crate) fn raise(&mut self, event: WorkerEvent, counters: &Counters) -> bool {
         let fits = self.push(event).is_ok();
         if !fits {
@@ -163,21 +169,23 @@ impl EventSink {
         fits
     }
 
-    /// True when [`EventSink::answer`] can keep its promise.
+    /// Returns whether the backlog is empty, so that [`EventSink::answer`] is sure to deliver.
     pub(crate) fn can_answer(&self) -> bool {
         self.backlog.is_empty()
     }
 
-    /// Sends memory home, as [`EventSink::answer`] does.
+    /// Returns memory to the controller for freeing, under the same conditions as
+    /// [`EventSink::answer`].
     pub(crate) fn retire(&mut self, retired: Retired) {
         self.answer(WorkerEvent::Retired(retired));
     }
 
-    /// Sends an answer in the memory that its question brought along, now or as soon as the ring has room. To be
-    /// called only after [`EventSink::can_answer`], at most as often as the backlog is long.
+    /// Sends a reply in the memory that came with its request, now or as soon as the ring has room.
+    /// Call this only after [`EventSink::can_answer`] returned true, and at most [`BACKLOG`] times.
     pub(crate) fn answer(&mut self, event: WorkerEvent) {
         if let Err(event) = self.push(event) {
-            // Full only if the caller did not ask first; freeing late is then worse than freeing here.
+            // The backlog is full only if the caller skipped `can_answer`. The event is then freed
+            // here.
             drop(self.backlog.try_push(event));
         }
     }
@@ -198,7 +206,7 @@ impl EventSink {
         Ok(())
     }
 
-    /// Asks for a station address, not more than once per interval and address.
+    /// Asks the controller to resolve a MAC address, at most once per interval for each IP address.
     pub(crate) fn resolve(&mut self, side: Side, address: IpAddr, now: Nanos, counters: &Counters) {
         // The low bits tell hosts of a network apart.
         let low = match address {

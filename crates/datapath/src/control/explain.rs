@@ -1,7 +1,7 @@
-//! What a worker would do with the packets of a flow, told without one: a diagnosis.
+//! Diagnostics: reports what a worker would do with a flow's packets, without sending any.
 //!
-//! There is no rule here. Policies, SAs, flows, targets and lengths are looked up by what the nodes look
-//! them up with, in their order, and asking changes nothing.
+//! This module has no rules of its own. It looks up policies, SAs, flows, targets and size limits
+//! with the same functions and in the same order as the packet path, and changes no state.
 
 use crate::control::command::SaInfo;
 use crate::control::tables::{SaRef, TargetEntry, Way};
@@ -13,30 +13,31 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::{Flow, PackedFlow, PackedFlowV6, Port, Side};
 use std::net::Ipv4Addr;
 
-/// What would become of the packets of a flow, as its worker sees it.
+/// A worker's prediction of how it would handle a flow's packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// The pair of SAs that the policy for the answers names, or this worker's own for the same traffic. The peer
-    /// uses it too, unless it has not heard of it yet.
+    /// The SA pair that the policy selects for replies, or this worker's own pair for the same
+    /// traffic. The peer uses this pair too, unless it does not know it yet.
     pub sa: Option<SaRef>,
-    /// That pair, when this worker has it.
+    /// The counters of that pair, if it is installed on this worker.
     pub pair: Option<SaInfo>,
-    /// What is remembered of the flow.
+    /// The flow's entry in the flow table, if any.
     pub known: Option<FlowInfo>,
-    /// Its slot in the table of the targets, and how many there are.
+    /// The flow's slot in the Maglev table, and the size of that table.
     pub row: (usize, usize),
-    /// The target its next packet goes to.
+    /// The target that would receive the flow's next packet.
     pub target: Option<u64>,
-    /// Who inside takes its packets, when they are for no service.
+    /// The inside next hop, if the destination is not a service address.
     pub via: Option<Ipv4Addr>,
-    /// The longest packet that goes from the peer to the target, or to who else takes it, whole, or where packets end.
+    /// The largest packet that reaches the target or inside next hop unfragmented, or the reason
+    /// why packets from the peer are dropped.
     pub to_target: Result<usize, DropReason>,
-    /// The longest packet that goes back to the peer whole, or where packets end.
+    /// The largest reply that reaches the peer unfragmented, or the reason why replies are dropped.
     pub to_peer: Result<usize, DropReason>,
 }
 
 impl Explanation {
-    /// The room for one.
+    /// A placeholder for the worker to overwrite.
     pub const BLANK: Self = Self {
         sa: None,
         pair: None,
@@ -50,9 +51,10 @@ impl Explanation {
 }
 
 impl<P: Port> Nodes<P> {
-    /// What would happen to the packets of `flow`, from a peer to a service or elsewhere inside, and to the answers.
+    /// Predicts how the packets of `flow` (from a peer to the inside network) and their replies
+    /// would be handled.
     pub(crate) fn explain(&self, context: &Context<'_>, flow: &Flow) -> Explanation {
-        // As packets are judged during a handover.
+        // Apply the handover state to the lease, as the packet path does.
         let (lease, _) = self.handover.judge(context.lease);
         let context = &Context { lease, ..*context };
         let tables = context.tables;
@@ -94,7 +96,7 @@ impl<P: Port> Nodes<P> {
         target: Option<&TargetEntry>,
     ) -> Result<usize, DropReason> {
         context.lease.refusal().map_or(Ok(()), Err)?;
-        // Whatever SA a peer would send it through.
+        // Without a policy, no SA's selectors would accept the packet.
         let sa = sa.ok_or(DropReason::SelectorMismatch)?;
         let inbound = self.sad.find_inbound(sa.spi.get()).and_then(|place| self.sad.inbound(place));
         let sa = &inbound.ok_or(DropReason::UnknownSpi)?.sa;

@@ -5,9 +5,9 @@
 //!      '---flush---> the receiver's doorbell, one bit for each sender -----'
 //! ```
 //!
-//! Each ring has one producer and one consumer and is wait-free, so a preempted worker stalls nobody. An idle receiver
-//! only loads its doorbell. A bit stays set as long as the receiver finds packets in that ring, so nobody writes to a
-//! doorbell under steady load.
+//! Each ring has one producer and one consumer and is wait-free, so a preempted worker stalls
+//! nobody. An idle receiver only loads its doorbell. A bit stays set as long as the receiver finds
+//! packets in that ring, so nobody writes to a doorbell under steady load.
 
 #[cfg(test)]
 mod tests;
@@ -28,12 +28,14 @@ pub const WORKERS_MAX: u32 = u32::BITS;
 /// The number of packets that one worker may have waiting in all of its outgoing rings together.
 pub const HANDOFF_RING: usize = 1024;
 
-/// A ring may hold this many times the part of [`HANDOFF_RING`] that is still free. A receiver that has stopped
-/// therefore takes at most two thirds of what is left, and the sender can still reach the other workers.
+/// A ring may hold this many times the part of [`HANDOFF_RING`] that is still free. A receiver that
+/// has stopped therefore takes at most two thirds of what is left, and the sender can still reach
+/// the other workers.
 const RING_TO_FREE_RATIO: usize = 2;
 
-/// A receiver begins no further turn after this many packets in one poll. Three ports bring a worker as many, so
-/// the rings do not fill as long as all workers poll equally often.
+/// A receiver starts no further turn after this many packets in one poll. A worker receives at most
+/// as many from its three ports, so the rings do not fill as long as all workers poll equally
+/// often.
 const TAKEN_PER_POLL: usize = 3 * BURST;
 
 /// The packets that a receiver takes in one poll. The last turn may add a burst.
@@ -89,7 +91,8 @@ pub(crate) struct Sent {
 /// One worker's ends of the two rings that it shares with another worker.
 struct Link<B> {
     outgoing: Producer<Parcel<B>>,
-    /// An upper bound of the packets in `outgoing`. The exact number would cost a cache line of the receiver.
+    /// An upper bound of the packets in `outgoing`. The exact number would cost a cache line of the
+    /// receiver.
     queued: usize,
     incoming: Consumer<Parcel<B>>,
     /// The other worker's doorbell.
@@ -98,8 +101,9 @@ struct Link<B> {
 
 /// One worker's connections to all other workers.
 ///
-/// An SA lives on exactly one worker. A packet that arrives at another worker is handed to that one, and is dropped
-/// if the SA is not there either. Only fragments take a detour, through the worker that reassembles their datagram.
+/// An SA lives on exactly one worker. A packet that arrives at another worker is handed to that
+/// one, and is dropped if the SA is not there either. Only fragments take a detour, through the
+/// worker that reassembles their datagram.
 pub struct Handoff<B> {
     own: u32,
     doorbell: Doorbell,
@@ -117,7 +121,8 @@ pub struct Handoff<B> {
 }
 
 impl<B> Handoff<B> {
-    /// Connects `workers` workers (at least one, at most [`WORKERS_MAX`]), and returns their ends in order.
+    /// Connects `workers` workers (at least one, at most [`WORKERS_MAX`]), and returns their ends
+    /// in order.
     pub fn mesh(workers: u32) -> Vec<Self> {
         let workers = workers.clamp(1, WORKERS_MAX);
         let unconnected = |own| Self {
@@ -170,8 +175,8 @@ impl<B> Handoff<B> {
         self.links.get_mut(worker as usize)?.as_mut()
     }
 
-    /// Queues a packet for `worker`, which is notified by the next [`flush`](Self::flush). `generation` is that of
-    /// this poll's tables.
+    /// Queues a packet for `worker`, which is notified by the next [`flush`](Self::flush).
+    /// `generation` is that of this poll's tables.
     #[inline(always)]
     pub(crate) fn give(
         &mut self,
@@ -222,11 +227,13 @@ impl<B> Handoff<B> {
         self.has_outgoing
     }
 
-    /// Notifies the workers that were given packets, and returns the counts since the previous call.
+    /// Notifies the workers that were given packets, and returns the counts since the previous
+    /// call.
     pub(crate) fn flush(&mut self) -> Sent {
         self.has_outgoing = false;
         let own_bit = 1 << self.own;
-        // This pairs with the fence in `silence`: either we see the cleared bit, or the receiver sees our packets.
+        // This pairs with the fence in `silence`: either we see the cleared bit, or the receiver
+        // sees our packets.
         fence(Ordering::SeqCst);
         for worker in bits(std::mem::take(&mut self.receivers)) {
             if let Some(Link { doorbell, .. }) = self.link(worker)
@@ -238,14 +245,15 @@ impl<B> Handoff<B> {
         std::mem::take(&mut self.sent)
     }
 
-    /// Returns whether the doorbell is silent. It rings until a [`take`](Self::take) has found the rings empty.
+    /// Returns whether the doorbell is silent. It rings until a [`take`](Self::take) has found the
+    /// rings empty.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.doorbell.load(Ordering::Relaxed) == 0
     }
 
-    /// Moves waiting packets to `taken`. The senders take turns of at most one burst, and the next call continues with
-    /// the next sender.
+    /// Moves waiting packets to `taken`. The senders take turns of at most one burst, and the next
+    /// call continues with the next sender.
     pub(crate) fn take(&mut self, taken: &mut Taken<B>) {
         let mut senders = self.doorbell.load(Ordering::Acquire);
         let (mut served, mut idle) = (0, 0);

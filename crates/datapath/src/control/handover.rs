@@ -1,39 +1,41 @@
-//! What a worker does with packets while the ownership moves.
+//! Packet handling in a worker while the ownership moves to another member.
 //!
 //! ```text
-//!      old owner, on purpose                         new owner
-//!   Suspend  -->  Forwarding: open and seal    Hold --> Holding: keep what arrives, in order,
-//!                 nothing, pass frames on,              at most so much and for so long
+//!      old owner (switchover)                        new owner
+//!   Suspend  -->  Forwarding: no encryption,   Hold --> Holding: queue frames in order,
+//!                 forward frames as is,                 within size and time limits
 //!                 report where each SA                              |
 //!                 stopped                      Fill (also after     v
-//!   Serve, or until: without any SA            a crash) ---> Filling: serve the SAs that are
-//!            |                                          installed, keep frames of others
-//!            v                                          and ask for those SAs
+//!   Serve, or timeout: drop all SAs            a crash) ---> Filling: serve the SAs that are
+//!            |                                          installed, queue other frames
+//!            v                                          and request their SAs
 //!         Serving                                                   |
 //!                                              Serve (all SAs       v
-//!                                              are here)     Releasing: the kept frames first
+//!                                              are loaded)   Releasing: queued frames first
 //!                                                                   |
 //!                                                                   v
 //!                                                                Serving
 //! ```
 //!
-//! All of it lies behind the branches for frames without a lease, an SA or a policy's SA: while a worker
-//! serves, a packet costs nothing more.
+//! All of this code is behind the branches for frames without a lease or an SA, so it adds no
+//! per-packet cost in normal operation.
 //!
-//! A frame is passed on as it came, before decryption and before encryption, with other station
-//! addresses: from this member's port to the other's. A frame that comes from a member's port was
-//! passed on already and is not passed on again, so two members never send a frame to and fro.
+//! A frame is forwarded as it arrived, before decryption or encryption. Only its MAC addresses
+//! change, to go from this member's port to the other member's. A frame that comes from a member's
+//! port was already forwarded and is not forwarded again, so frames cannot loop between members.
 //!
-//! Why a report is true (second law): a worker takes one command at a time. From `Suspend` on its
-//! packets are judged as without a lease, in the same poll and in all later ones, until it is told
-//! to serve; so neither a window nor a next number moves between the stop and the report. A worker
-//! that nobody told to serve in time forgets its SAs: what it reported may be in use elsewhere, or
-//! here again in SAs that are on their way to it.
+//! The report of final SA positions is accurate (invariant 2, "commit before use") because a worker
+//! executes one command at a time. From `Suspend` until it is told to serve, it handles packets as
+//! if it had no lease, starting in the same poll. No replay window or sequence number can therefore
+//! advance between the stop and the report. A worker that is not told to serve in time removes its
+//! SAs, because the reported state may by then be in use on another member, or in SAs about to be
+//! reinstalled here.
 //!
-//! Why filling keeps the laws: only what the lease allows is treated, and an SA is used only once it is
-//! installed, which it is with the numbers, window and horizon its record grants. A packet whose SA is
-//! missing is kept as it came or dropped, and never leaves in clear. The frames of an SA stay in order
-//! ([`crate::state::kept`]). Kept frames are treated under a lease or not at all: without one they expire.
+//! The `Filling` state preserves the invariants too. Packets are processed only under the lease,
+//! and an SA is used only after it is installed with the sequence numbers, window and horizon that
+//! its record grants. A packet whose SA is missing is queued unchanged or dropped, and never leaves
+//! in clear. The frames of an SA stay in order ([`crate::state::kept`]). Without a lease, queued
+//! frames expire unprocessed.
 
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
@@ -46,42 +48,44 @@ use holdfast_ipsec::{DropReason, Spi};
 use holdfast_packet::{MacAddr, Nanos, PacketBuf, Port, Side, ethernet, ipv4, ipv6};
 use std::net::Ipv6Addr;
 
-/// Bursts of kept frames treated in one poll, so that they are gone soon and the ports still get
-/// their turn.
+/// The number of bursts of queued frames processed per poll. It drains the queue quickly without
+/// starving the ports.
 const RELEASED_BURSTS_PER_POLL: usize = 4;
 
-/// Slots of the SA tables looked at in one poll for the report: the window of each SA is looked
-/// through.
+/// The number of SA table slots scanned per poll for the suspension report. It is small because
+/// each SA's replay window is scanned.
 const STOPPED_SLOTS_PER_POLL: usize = 64;
 
-/// SAs asked for in one poll: who sends to many SPIs that name nothing must not fill the event ring.
+/// The number of SAs requested per poll, so that a flood of unknown SPIs cannot fill the event
+/// ring.
 const MISSING_PER_POLL: usize = 32;
 
-/// What becomes of packets.
+/// The handover state of a worker, which determines how it handles packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Stance {
-    /// Treated while the lease is valid, else dropped.
+    /// Packets are processed while the lease is valid, and dropped otherwise.
     #[default]
     Serving,
-    /// Passed on.
+    /// Packets are forwarded to another member.
     Forwarding { to: Stations, until: Nanos },
-    /// Kept.
+    /// Packets are queued.
     Holding { until: Nanos },
-    /// Treated while the lease is valid, those without it and those whose SA is missing kept so long.
+    /// Packets are processed while the lease is valid. Without a lease or an SA, they are queued
+    /// for up to `keep_ms`.
     Filling { keep_ms: u64 },
-    /// Kept behind those that were kept before, which are being treated.
+    /// The queue is being drained, and new packets are appended to it.
     Releasing,
 }
 
-/// The stance with all that belongs to it.
+/// The handover state with its frame queue and report progress.
 #[derive(Debug)]
 pub(crate) struct Handover<B> {
     pub(crate) stance: Stance,
     pub(crate) kept: Kept<B>,
-    /// Kept frames wait for the next poll.
+    /// Whether queued frames remain for the next poll.
     treating: bool,
     missing_left: usize,
-    /// The number of the suspension and the slot to go on reporting from, while there are more.
+    /// The suspension ID and the next slot to report, while the report is incomplete.
     reporting: Option<(u64, usize)>,
     forwarded: u64,
 }
@@ -98,26 +102,27 @@ impl<B> Handover<B> {
         }
     }
 
-    /// Frames passed on since the last suspension.
+    /// Returns the number of frames forwarded since the last suspension.
     pub(crate) fn forwarded(&self) -> u64 {
         self.forwarded
     }
 
-    /// Stops, passes frames on and reports.
+    /// Stops processing packets, and starts forwarding frames and reporting SA positions.
     pub(crate) fn suspend(&mut self, number: u64, to: Stations, until: Nanos) {
         self.forward(to, until);
         self.reporting = Some((number, 0));
         self.forwarded = 0;
     }
 
-    /// An SA goes: others may move in the table, also to where the report has been already.
+    /// Restarts the report when an SA is removed, because other SAs may move to slots that were
+    /// already scanned.
     pub(crate) fn report_anew(&mut self) {
         if let Some((_, slot)) = &mut self.reporting {
             *slot = 0;
         }
     }
 
-    /// There is more to report or to treat: not the moment to sleep.
+    /// Returns whether reporting or queued frames remain, in which case the worker must not sleep.
     pub(crate) fn is_busy(&self) -> bool {
         self.reporting.is_some() || self.treating
     }
@@ -127,25 +132,25 @@ impl<B> Handover<B> {
         matches!(self.stance, Stance::Filling { .. } | Stance::Releasing) && self.kept.has_arrived()
     }
 
-    /// All SAs go.
+    /// Cancels the report, because all SAs are being removed.
     pub(crate) fn report_no_more(&mut self) {
         self.reporting = None;
     }
 
-    /// Passes frames on, to this member from now on, and first those that are kept.
+    /// Starts forwarding frames to the member `to`, beginning with the queued frames.
     pub(crate) fn forward(&mut self, to: Stations, until: Nanos) {
         self.kept.release_all();
         self.stance = Stance::Forwarding { to, until };
     }
 
-    /// Keeps frames.
+    /// Starts queuing frames for a switchover.
     pub(crate) fn hold(&mut self, until: Nanos) {
         self.kept.release_all();
         self.kept.is_planned = true;
         self.stance = Stance::Holding { until };
     }
 
-    /// Serves the SAs that are installed, and keeps the frames of others.
+    /// Starts processing traffic for installed SAs and queuing all other frames.
     pub(crate) fn fill(&mut self, keep_ms: u64) {
         self.reporting = None;
         self.kept.release_all();
@@ -153,12 +158,12 @@ impl<B> Handover<B> {
         self.stance = Stance::Filling { keep_ms };
     }
 
-    /// An SA was installed.
+    /// Records that an SA was installed.
     pub(crate) fn note_installed(&mut self) {
         self.kept.note_installed();
     }
 
-    /// From now on the lease alone decides; kept frames come first.
+    /// Returns to normal operation, after the queued frames have been processed.
     pub(crate) fn serve(&mut self) {
         self.reporting = None;
         self.kept.release_all();
@@ -166,7 +171,8 @@ impl<B> Handover<B> {
         self.stance = if self.kept.is_empty() { Stance::Serving } else { Stance::Releasing };
     }
 
-    /// How packets are judged, and what may be said at all, given what the lease says.
+    /// Returns the effective lease states for processing packets and for sending anything at all,
+    /// given the actual lease.
     pub(crate) fn judge(&self, lease: LeaseState) -> (LeaseState, LeaseState) {
         match self.stance {
             Stance::Serving => (lease, lease),
@@ -187,7 +193,8 @@ impl<P: Port> Nodes<P> {
         self.holding_budget.saturating_sub(self.handover.kept.len() + self.ahead.len())
     }
 
-    /// What is due before packets are looked at. `context` judges packets by the lease alone.
+    /// Does the handover work that is due before a poll processes packets. `context` must hold the
+    /// actual lease state.
     pub(crate) fn attend(&mut self, context: &Context<'_>) {
         self.handover.treating = false;
         let leased = context.lease == LeaseState::Valid;
@@ -218,7 +225,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Treats what arrived, and first what waited for SAs that are there now.
+    /// Processes queued frames, starting with those whose SA has just been installed.
     fn fill(&mut self, context: &Context<'_>) {
         self.handover.missing_left = MISSING_PER_POLL;
         self.handover.kept.release_ready(&self.sad);
@@ -265,7 +272,7 @@ impl<P: Port> Nodes<P> {
         context.counters.drop_packets(DropReason::HoldExpired, late);
     }
 
-    /// What is kept is not waited for any more.
+    /// Drops all queued frames and returns to normal operation.
     fn give_up_kept(&mut self, context: &Context<'_>) {
         let late = self.handover.kept.clear();
         context.counters.drop_packets(DropReason::HoldExpired, late);
@@ -283,7 +290,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// A frame that arrived while packets are not treated here.
+    /// Forwards, queues or drops a frame that arrived while this worker is not processing packets.
     pub(crate) fn without_lease(
         &mut self,
         context: &Context<'_>,
@@ -294,7 +301,7 @@ impl<P: Port> Nodes<P> {
         match self.handover.stance {
             Stance::Serving => context.drop_packet(reason),
             _ if !is_ours(context, side, buf.bytes()) => context.drop_packet(reason),
-            // What is passed on stays in order.
+            // Forward directly only if nothing is queued, to preserve the order.
             Stance::Forwarding { to, .. } if !self.handover.kept.has_arrived() => {
                 self.pass_frame(context, side, buf, to);
             }
@@ -308,8 +315,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// A packet whose SA is not installed here; `packet` as it came. Kept while SAs are being loaded, else
-    /// given up.
+    /// Handles an unmodified frame whose SA is not installed: queues it while SAs are being loaded,
+    /// and drops it otherwise.
     #[cold]
     pub(crate) fn without_sa(
         &mut self,
@@ -335,7 +342,7 @@ impl<P: Port> Nodes<P> {
         kept.await_sa((side, context.now), buf, missing, asked);
     }
 
-    /// There is no such SA, says the controller: what waits for it gets the usual treatment.
+    /// Drops the frames that wait for an SA that the controller has reported as nonexistent.
     pub(crate) fn no_such_sa(&mut self, context: &Context<'_>, id: Spi) {
         let (mut inbound, mut outbound) = ((0, None), 0);
         self.handover.kept.give_up(id, |missing| match missing {
@@ -368,7 +375,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Passes on a frame that the controller had not treated when this member stopped.
+    /// Forwards a punted frame that the controller had not processed when this member was
+    /// suspended.
     pub(crate) fn pass(&mut self, context: &Context<'_>, side: Side, frame: &[u8]) {
         match self.io.copy_of(side, frame) {
             Some(buf) => self.without_lease(context, side, buf, DropReason::NotOwner),
@@ -377,15 +385,16 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Asks the controller for an SA; false when this poll or the event ring has no room for it.
+/// Requests an SA from the controller. Returns false if this poll's limit is reached or the event
+/// ring is full.
 fn ask(events: &mut EventSink, left: &mut usize, id: Spi, context: &Context<'_>) -> bool {
     let Some(less) = left.checked_sub(1) else { return false };
     *left = less;
     events.raise(WorkerEvent::Missing { id }, context.counters)
 }
 
-/// A packet the owner of the addresses would treat: outside for a common address, inside for
-/// anywhere.
+/// Returns whether the owner would process the frame: an outside packet for a common address
+/// (cluster VIP), or an inside packet for any destination.
 fn is_ours(context: &Context<'_>, side: Side, frame: &[u8]) -> bool {
     if let Some(destination) = destination_v6(frame) {
         let tables = context.tables;
@@ -403,7 +412,7 @@ fn is_ours(context: &Context<'_>, side: Side, frame: &[u8]) -> bool {
         })
 }
 
-/// Where a packet of IPv6 goes that is for one station.
+/// Returns the destination of an IPv6 packet in a unicast frame.
 fn destination_v6(frame: &[u8]) -> Option<Ipv6Addr> {
     let frame = ethernet::View::parse(frame).ok()?;
     let is_v6 = frame.ether_type() == ethernet::TYPE_IPV6 && !frame.destination().is_group();
@@ -425,7 +434,7 @@ fn pass_on(
     Ok(())
 }
 
-/// Whether a frame comes from another member's port.
+/// Returns whether `source` is the MAC address of another member's port.
 pub(crate) fn is_members(context: &Context<'_>, side: Side, source: MacAddr) -> bool {
     context.tables.members.iter().any(|stations| stations.on(side) == source)
 }

@@ -1,11 +1,14 @@
-//! The SPIs of the established IKE SAs. A worker uses them to distinguish real messages from a flood with made-up SPIs.
+//! The SPIs of the established IKE SAs. A worker uses them to distinguish real messages from a
+//! flood with made-up SPIs.
 
 use std::sync::Arc;
 
-/// A change copies one shard and the list of shards: about 8 KiB with the largest number of IKE SAs.
+/// A change copies one shard and the list of shards: about 8 KiB with the largest number of IKE
+/// SAs.
 const SHARDS: usize = 256;
 
-/// A set of this side's IKE SPIs. Clones share their memory, so every generation of the tables can have one.
+/// A set of this side's IKE SPIs. Clones share their memory, so every generation of the tables can
+/// have one.
 #[derive(Debug, Clone, Default)]
 pub struct IkeSpis(Arc<Vec<Arc<Vec<u64>>>>);
 

@@ -1,4 +1,4 @@
-//! The lease as the workers see it.
+//! The workers' view of the ownership lease.
 
 use crossbeam::utils::CachePadded;
 use holdfast_ipsec::DropReason;
@@ -6,14 +6,16 @@ use holdfast_packet::Nanos;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The end of this member's lease, shared by the controller (writes) and the workers (read).
+/// The expiry time of this member's ownership lease. The controller writes it and the workers read
+/// it.
 ///
-/// First law: a worker speaks for the common address only before this moment. The controller need
-/// not run for a lease to end, so a stalled controller falls silent by itself.
+/// Invariant 1: a worker sends from the common address (cluster VIP) only before this time. The
+/// lease expires without any action by the controller, so a member whose controller stalls stops
+/// sending by itself.
 #[derive(Debug, Clone, Default)]
 pub struct LeaseCell(Arc<CachePadded<AtomicU64>>);
 
-/// What the lease says at one moment.
+/// The state of the ownership lease at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseState {
     /// This member is the owner.
@@ -25,7 +27,7 @@ pub enum LeaseState {
 }
 
 impl LeaseState {
-    /// Why packets are not treated; `None` while they are.
+    /// Returns the reason for dropping packets, or `None` if the lease is valid.
     #[inline]
     pub(crate) const fn refusal(self) -> Option<DropReason> {
         match self {
@@ -37,28 +39,28 @@ impl LeaseState {
 }
 
 impl LeaseCell {
-    /// A cell without a lease.
+    /// Creates a cell without a lease.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// From now on the lease ends at `end`; [`Nanos::ZERO`] for none.
+    /// Sets the expiry time. [`Nanos::ZERO`] means no lease.
     pub fn set(&self, end: Nanos) {
-        // Release: what the controller published before it granted the lease is seen with it.
+        // Release ordering: a worker that sees the lease also sees everything published before it.
         self.0.store(end.0, Ordering::Release);
     }
 
-    /// When the lease ends; [`Nanos::ZERO`] for none.
+    /// Returns the expiry time, or [`Nanos::ZERO`] if there is no lease.
     pub fn end(&self) -> Nanos {
         Nanos(self.0.load(Ordering::Acquire))
     }
 
-    /// True while the lease holds. Its end is exclusive.
+    /// Returns whether `now` is strictly before the expiry time.
     pub fn valid(&self, now: Nanos) -> bool {
         self.state(now) == LeaseState::Valid
     }
 
-    /// The lease at `now`.
+    /// Returns the state of the lease at `now`.
     pub fn state(&self, now: Nanos) -> LeaseState {
         match self.end() {
             Nanos::ZERO => LeaseState::None,
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_is_exclusive() {
+    fn lease_is_expired_exactly_at_its_end_time() {
         let cell = LeaseCell::new();
         assert_eq!(cell.state(Nanos(0)), LeaseState::None);
         cell.set(Nanos(100));

@@ -1,4 +1,4 @@
-//! Ports that peers reach under other numbers than the targets serve them at.
+//! Port translation for services whose targets listen on a different port than peers connect to.
 
 use crate::control::lease::LeaseState;
 use crate::control::tables::Tables;
@@ -7,24 +7,25 @@ use holdfast_packet::ports::{End, change_port};
 use holdfast_packet::{PacketBuf, ethernet};
 use std::net::IpAddr;
 
-/// One port of a service, of TCP and of UDP. No port is on both sides of any, or packets would be changed twice.
+/// A port mapping of a service, for both TCP and UDP. No port may be both a `port` and a `served`
+/// port, or packets would be translated twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MappedPort {
-    /// The service address; `None` for all of them.
+    /// The service address, or `None` for all service addresses.
     pub service: Option<IpAddr>,
-    /// What peers send to.
+    /// The port that peers connect to.
     pub port: u16,
-    /// What the targets listen at.
+    /// The port that the targets listen on.
     pub served: u16,
 }
 
 impl Tables {
-    /// What targets serve a port of a service at, if that is another one.
+    /// Returns the targets' port for a service port, if the port is mapped.
     fn served_port(&self, service: IpAddr, port: u16) -> Option<u16> {
         self.mapped(service, |mapped| mapped.port == port).map(|mapped| mapped.served)
     }
 
-    /// The port that peers know, of one that targets serve.
+    /// Returns the service port that is mapped to the targets' port `served`, if any.
     fn port_of(&self, service: IpAddr, served: u16) -> Option<u16> {
         self.mapped(service, |mapped| mapped.served == served).map(|mapped| mapped.port)
     }
@@ -39,7 +40,8 @@ impl Tables {
 }
 
 impl Context<'_> {
-    /// Gives inner packets from peers the ports that targets listen at.
+    /// Translates the destination ports of decrypted packets to the ports that the targets listen
+    /// on.
     #[cold]
     pub(crate) fn map_ports_in<B: PacketBuf>(&self, packets: &mut [B]) {
         for packet in packets {
@@ -48,7 +50,8 @@ impl Context<'_> {
         }
     }
 
-    /// Gives frames from targets the ports that peers know. Not while another member treats them.
+    /// Translates the source ports of frames from targets back to the service ports. Does nothing
+    /// without a valid lease, because another member may process the frames.
     #[cold]
     pub(crate) fn map_ports_out<B: PacketBuf>(&self, frames: &mut [B]) {
         if self.lease != LeaseState::Valid {

@@ -1,34 +1,36 @@
-//! What one member has of its own on either network, beside what moves with the ownership.
+//! A member's own addresses, which do not move with the ownership.
 
 use holdfast_packet::Side;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The addresses of one member alone. It answers for them whether it owns or not: ARP, neighbour discovery and echo
-/// requests, so that routers and monitoring see each member. Nothing else is served there.
+/// The addresses that belong to a single member. The member answers ARP, neighbour discovery and
+/// echo requests for them even when it is not the owner, so that routers and monitoring can see
+/// each member. Workers serve nothing else on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberAddresses {
-    /// Outside and inside.
+    /// The outside and inside IPv4 addresses.
     pub v4: [Option<Ipv4Addr>; 2],
-    /// The same of IPv6.
+    /// The outside and inside IPv6 addresses.
     pub v6: [Option<Ipv6Addr>; 2],
-    /// Outside and inside: whether the kernel gets what is for the address of IPv4, and answers all but ARP.
+    /// For the outside and inside: whether packets for the IPv4 address go to the kernel, which
+    /// then answers everything except ARP.
     pub to_kernel: [bool; 2],
 }
 
 impl MemberAddresses {
-    /// The one of IPv4 on a side.
+    /// Returns the member's IPv4 address on `side`.
     #[must_use]
     pub fn v4_on(&self, side: Side) -> Option<Ipv4Addr> {
         self.v4.get(side.index()).copied().flatten()
     }
 
-    /// The one of IPv6 on a side.
+    /// Returns the member's IPv6 address on `side`.
     #[must_use]
     pub fn v6_on(&self, side: Side) -> Option<Ipv6Addr> {
         self.v6.get(side.index()).copied().flatten()
     }
 
-    /// Whether `address` is this member's on a side.
+    /// Returns whether `address` is this member's own address on `side`.
     #[must_use]
     pub fn has(&self, side: Side, address: IpAddr) -> bool {
         match address {
@@ -37,7 +39,7 @@ impl MemberAddresses {
         }
     }
 
-    /// Whether there is any.
+    /// Returns whether nothing is configured.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

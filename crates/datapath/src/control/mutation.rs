@@ -1,17 +1,18 @@
-//! Rules of a worker broken on purpose, to show that the simulator's checks notice; the like of
-//! `holdfast_cluster::Mutation`, which this floor cannot see. Without the feature `testing`
-//! [`mutated`] is the constant `false`.
+//! Deliberate worker bugs that prove that the simulator's checks detect them.
+//!
+//! This is the counterpart of `holdfast_cluster::Mutation`, which this layer cannot depend on.
+//! Without the feature `testing`, [`mutated`] is the constant `false`.
 
-/// A rule that is not kept.
+/// A bug that can be injected into a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
-    /// A worker takes every lease for valid.
+    /// The worker treats every lease as valid.
     LeaseUnheeded,
-    /// A worker sends what it should have encrypted as it is.
+    /// The worker sends packets in clear that it should have encrypted.
     SealSkipped,
 }
 
-/// Whether `mutation` is switched on for this thread.
+/// Returns whether `mutation` is enabled on this thread.
 #[inline]
 pub(crate) fn mutated(mutation: Mutation) -> bool {
     #[cfg(any(test, feature = "testing"))]
@@ -25,7 +26,7 @@ pub(crate) fn mutated(mutation: Mutation) -> bool {
     }
 }
 
-/// From now on, workers on this thread break `mutation`.
+/// Injects `mutation` into the workers on this thread. `None` restores correct behaviour.
 #[cfg(any(test, feature = "testing"))]
 pub fn set_mutation(mutation: Option<Mutation>) {
     active::MUTATION.set(mutation);

@@ -1,4 +1,5 @@
-//! The rings that carry punted frames to the controller: one for each class of traffic, each with a rate limit.
+//! The rings that carry punted frames to the controller: one for each class of traffic, each with a
+//! rate limit.
 //!
 //! ```text
 //!   worker: frame --> class --> FairShare::admits --> ring of the class --> controller
@@ -14,20 +15,23 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The IKE allowances are divided among the workers, because RSS spreads IKE over all of them. They are divided
-/// by this number at most, because a single busy source may still reach only one worker.
+/// The IKE allowances are divided among the workers, because RSS spreads IKE over all of them. They
+/// are divided by this number at most, because a single busy source may still reach only one
+/// worker.
 const IKE_DIVISOR_MAX: u32 = 8;
 
 /// A class of punted frames, with a ring and a rate limit of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PuntClass {
-    /// ARP and ND from another member, and replies from a gateway or target to this member's MAC address.
+    /// ARP and ND from another member, and replies from a gateway or target to this member's MAC
+    /// address.
     KnownNeighbour(Side),
     /// Replies from other hosts to this member's MAC address.
     NeighbourReply(Side),
     /// ARP and ND requests and announcements from other hosts.
     NeighbourRequest(Side),
-    /// Packets for the kernel port from a gateway, a target or another host on the link, such as BGP and BFD.
+    /// Packets for the kernel port from a gateway, a target or another host on the link, such as
+    /// BGP and BFD.
     KernelOnLink(Side),
     /// Packets for the kernel port from any other sender.
     KernelRemote(Side),
@@ -42,7 +46,8 @@ pub enum PuntClass {
 }
 
 impl PuntClass {
-    /// Every class. Of two classes that have had the same time, the controller serves the earlier one first.
+    /// Every class. Of two classes that have had the same time, the controller serves the earlier
+    /// one first.
     pub const ALL: [Self; 14] = [
         Self::KnownNeighbour(Side::Outside),
         Self::KnownNeighbour(Side::Inside),
@@ -89,7 +94,8 @@ impl PuntClass {
         }
     }
 
-    /// Returns the limits of the class on each of `workers` workers. `docs/limits.md` has the same table.
+    /// Returns the limits of the class on each of `workers` workers. `docs/limits.md` has the same
+    /// table.
     fn allowance(self, workers: u32) -> Allowance {
         let ike_divisor = workers.clamp(1, IKE_DIVISOR_MAX);
         let (per_second, source_per_second, burst, source_burst, divisor) = match self {
@@ -99,7 +105,8 @@ impl PuntClass {
             Self::KernelOnLink(_) => (20_000, 10_000, 2_048, 512, 1),
             Self::KernelRemote(_) => (5_000, 1_000, 512, 128, 1),
             Self::IkeEstablished => (40_000, 4_000, 4_096, 1_024, ike_divisor),
-            // A source's burst holds a thousand clients behind one NAT address that reconnect at once.
+            // A source's burst holds a thousand clients behind one NAT address that reconnect at
+            // once.
             Self::IkeInit | Self::IkeOther => (20_000, 1_000, 4_096, 1_024, ike_divisor),
             Self::Icmp => (100, 100, 16, 1, 1),
         };
@@ -148,7 +155,8 @@ impl PuntSender {
     /// Copies a frame to the controller, if its source is within its share of the class.
     ///
     /// # Errors
-    /// [`DropReason::PuntFull`] if the controller is slower than the rate limit, otherwise the reason of the class.
+    /// [`DropReason::PuntFull`] if the controller is slower than the rate limit, otherwise the
+    /// reason of the class.
     pub(crate) fn push(
         &mut self,
         now: Nanos,

@@ -1,15 +1,15 @@
-//! Bounded rings between the controller and a worker: one end pushes, the other pops, and neither ever
-//! waits for the other.
+//! Bounded single-producer, single-consumer rings between the controller and a worker. Neither end
+//! ever waits for the other.
 //!
 //! ```text
-//!   pushed: count of what was pushed and is whole     popped: count of what was taken wholly
-//!   push while pushed - popped < capacity             pop while popped < pushed
+//!   pushed: number of completed pushes          popped: number of completed pops
+//!   push while pushed - popped < capacity       pop while popped < pushed
 //! ```
 //!
-//! The queue underneath is lock-free, not wait-free: whoever meets an element that the other end is in the
-//! middle of pushing or popping spins until that is done. A controller with real-time priority that
-//! preempted its worker just there would spin for ever. With the counts no end looks at an element
-//! before the other has finished with it.
+//! The underlying queue is lock-free but not wait-free: a thread spins if it meets an element that
+//! the other end is still pushing or popping. A real-time controller that preempted its worker at
+//! that point would spin forever. The counters keep each end away from an element until the other
+//! end has finished with it.
 
 use crossbeam::queue::ArrayQueue;
 use crossbeam::utils::CachePadded;
@@ -19,12 +19,13 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Commands that may wait for a worker. A controller that installs more keeps its own backlog.
+/// The capacity of a worker's command ring. The controller keeps further commands in its own
+/// backlog.
 pub const COMMAND_RING: usize = 4096;
-/// Events that may wait for the controller. Punted frames have rings of their own.
+/// The capacity of a worker's event ring. Punted frames have separate rings.
 pub const EVENT_RING: usize = 4096;
 
-/// A ring of `capacity` (at least 1) elements: the end to push to, the end to pop from.
+/// Creates a ring for `capacity` elements (at least 1), and returns its two ends.
 pub fn ring<T>(capacity: usize) -> (RingSender<T>, RingReceiver<T>) {
     let shared = Arc::new(Shared {
         queue: ArrayQueue::new(capacity.max(1)),
@@ -44,26 +45,26 @@ struct Shared<T> {
 }
 
 impl<T> Shared<T> {
-    /// Elements that are whole and not taken wholly.
+    /// Returns the number of elements that are completely pushed and not yet completely popped.
     fn len(&self) -> usize {
-        // In this order: what was popped was pushed before.
+        // Load `popped` first, so that it cannot exceed `pushed`.
         let popped = self.popped.load(Ordering::Acquire);
         self.pushed.load(Ordering::Acquire).wrapping_sub(popped)
     }
 }
 
-/// The end to push to.
+/// The producer's end of a ring.
 pub struct RingSender<T> {
     shared: Arc<Shared<T>>,
-    /// May move to another thread, not be shared with one.
+    /// Makes the type `Send` but not `Sync`.
     one_thread: PhantomData<Cell<()>>,
 }
 
 impl<T> RingSender<T> {
-    /// Appends `item`; gives it back when the ring is full. Never waits.
+    /// Appends `item` without blocking.
     ///
     /// # Errors
-    /// The item itself when there is no room.
+    /// Returns the item if the ring is full.
     pub fn push(&self, item: T) -> Result<(), T> {
         let shared = &*self.shared;
         let pushed = shared.pushed.load(Ordering::Relaxed);
@@ -75,7 +76,7 @@ impl<T> RingSender<T> {
         Ok(())
     }
 
-    /// How many more elements fit now.
+    /// Returns the number of free slots.
     pub fn room(&self) -> usize {
         self.shared.queue.capacity().saturating_sub(self.shared.len())
     }
@@ -85,26 +86,26 @@ impl<T> RingSender<T> {
         self.shared.len()
     }
 
-    /// True when nothing waits.
+    /// Returns whether the ring is empty.
     pub fn is_empty(&self) -> bool {
         self.shared.len() == 0
     }
 
-    /// True when the other end is gone.
+    /// Returns whether the receiver has been dropped.
     pub fn is_abandoned(&self) -> bool {
         Arc::strong_count(&self.shared) == 1
     }
 }
 
-/// The end to pop from.
+/// The consumer's end of a ring.
 pub struct RingReceiver<T> {
     shared: Arc<Shared<T>>,
-    /// As at the other end.
+    /// Makes the type `Send` but not `Sync`.
     one_thread: PhantomData<Cell<()>>,
 }
 
 impl<T> RingReceiver<T> {
-    /// Takes the oldest element that is there as a whole. Never waits.
+    /// Removes the oldest completely pushed element without blocking.
     pub fn pop(&self) -> Option<T> {
         let shared = &*self.shared;
         let popped = shared.popped.load(Ordering::Relaxed);
@@ -116,12 +117,12 @@ impl<T> RingReceiver<T> {
         Some(item)
     }
 
-    /// How many elements wait.
+    /// Returns the number of elements in the ring.
     pub fn len(&self) -> usize {
         self.shared.len()
     }
 
-    /// True when nothing waits.
+    /// Returns whether the ring is empty.
     pub fn is_empty(&self) -> bool {
         self.shared.len() == 0
     }
@@ -146,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_ring_gives_the_element_back() {
+    fn push_to_a_full_ring_returns_the_element() {
         let (sender, receiver) = ring(2);
         assert_eq!(sender.push(1), Ok(()));
         assert_eq!(sender.push(2), Ok(()));
@@ -157,10 +158,10 @@ mod tests {
         assert!(sender.is_abandoned());
     }
 
-    /// As when the other end's thread was preempted in the middle of a push or a pop: what it is
-    /// at is neither taken nor overwritten, and nobody waits for it.
+    /// Simulates a thread that is preempted during a push or pop. The other end must not take,
+    /// overwrite or wait for that element.
     #[test]
-    fn an_end_does_not_touch_what_the_other_is_in_the_middle_of() {
+    fn ring_ignores_an_element_whose_push_or_pop_is_incomplete() {
         let (sender, receiver) = ring(2);
         sender.shared.queue.push(1).unwrap();
         assert_eq!((receiver.pop(), receiver.len()), (None, 0), "pushed, and not said so yet");
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn two_threads_lose_and_reorder_nothing() {
+    fn ring_delivers_all_elements_in_order_between_threads() {
         const ITEMS: u32 = 20_000;
         let (sender, receiver) = ring(7);
         let producer = std::thread::spawn(move || {

@@ -1,4 +1,5 @@
-//! Where packets from peers go that are for nobody here: to hosts of the inside network, and to its gateway.
+//! Routing of decrypted packets that are not for a service address: to inside hosts or to the
+//! inside gateway.
 
 use crate::control::tables::{Prefix, Tables};
 use holdfast_ipsec::DropReason;
@@ -6,24 +7,24 @@ use holdfast_packet::MacAddr;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-/// What peers reach inside beside the services. Nothing, as it is made.
+/// The inside destinations that peers may reach besides the services. The default allows none.
 #[derive(Debug, Clone, Default)]
 pub struct InsideRoutes {
-    /// The inside network, when its hosts are reached, each at its own station.
+    /// The inside network, if peers may reach its hosts directly.
     pub hosts: Option<Prefix>,
-    /// Who takes what is for everybody else, and all of IPv6.
+    /// The next hop for all other destinations, including all IPv6 destinations.
     pub gateway: Option<Ipv4Addr>,
-    /// The stations of that network, as far as they are known.
+    /// The known MAC addresses on the inside network.
     pub neighbours: BTreeMap<IpAddr, MacAddr>,
 }
 
 impl InsideRoutes {
-    /// Whether peers reach nothing but the services.
+    /// Returns whether peers can reach only the services.
     pub(crate) const fn are_closed(&self) -> bool {
         self.hosts.is_none() && self.gateway.is_none()
     }
 
-    /// Who takes packets for an address.
+    /// Returns the inside next hop for `destination`.
     fn next_hop(&self, destination: IpAddr) -> Result<Ipv4Addr, DropReason> {
         let on_link = self.hosts.filter(|hosts| hosts.contains(destination));
         match (destination, on_link, self.gateway) {
@@ -36,23 +37,25 @@ impl InsideRoutes {
 }
 
 impl Prefix {
-    /// Whether an address of this network can be that of one host: neither the network's own nor the one for all.
+    /// Returns whether `address` is a host address, that is, neither the network address nor the
+    /// broadcast address.
     fn is_host(&self, address: Ipv4Addr) -> bool {
         let host_bits = u32::MAX.checked_shr(self.length.into()).unwrap_or(0);
         let host = address.to_bits() & host_bits;
-        // Networks of one or two addresses have none to spare (RFC 3021).
+        // A /31 or /32 has no network or broadcast address (RFC 3021).
         self.length >= 31 || host != 0 && host != host_bits
     }
 }
 
 impl Tables {
-    /// Whether the targets serve this address. Each version of IP has a first one, which is asked about before.
+    /// Returns whether `address` is an additional service address. Callers check the primary one of
+    /// its IP version first.
     #[cold]
     pub(crate) fn serves_too(&self, address: IpAddr) -> bool {
         self.more_services.contains(&address)
     }
 
-    /// Whether the targets serve this address.
+    /// Returns whether `address` is a service address.
     pub(crate) fn serves(&self, address: IpAddr) -> bool {
         let is_first = match address {
             IpAddr::V4(address) => address == self.service,
@@ -61,10 +64,11 @@ impl Tables {
         is_first || self.serves_too(address)
     }
 
-    /// Who inside takes a packet from a peer that is for no service.
+    /// Returns the inside next hop for a decrypted packet that is not for a service address.
     ///
     /// # Errors
-    /// [`DropReason::NotForUs`] when nobody may, [`DropReason::NoRoute`] when somebody might but none is known.
+    /// [`DropReason::NotForUs`] if the destination is not allowed, and [`DropReason::NoRoute`] if
+    /// there is no route to it.
     pub(crate) fn inside_hop(&self, destination: IpAddr) -> Result<Ipv4Addr, DropReason> {
         if self.is_own(destination) || !is_forwarded(destination) {
             return Err(DropReason::NotForUs);
@@ -72,7 +76,7 @@ impl Tables {
         self.inside_routes.next_hop(destination)
     }
 
-    /// Whether an address is the cluster's own.
+    /// Returns whether `address` is the cluster's inside address or a common address (cluster VIP).
     fn is_own(&self, address: IpAddr) -> bool {
         let is_inside = match address {
             IpAddr::V4(address) => self.inside == address,
@@ -82,8 +86,8 @@ impl Tables {
     }
 }
 
-/// Whether routers pass on packets for an address: it is that of one host, and means the same everywhere (RFC 1812,
-/// 5.3.7; RFC 4291, 2.5.3, 2.5.6).
+/// Returns whether routers forward packets to `address`: it is unicast, and not local to a host or
+/// link (RFC 1812, 5.3.7; RFC 4291, 2.5.3, 2.5.6).
 fn is_forwarded(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {
@@ -129,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ours_or_for_many_goes_nowhere() {
+    fn own_broadcast_multicast_and_local_addresses_are_not_routed() {
         let ends = [
             "198.51.100.100",
             "192.0.2.100",
@@ -150,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_two_has_two_hosts() {
+    fn both_addresses_of_a_31_bit_prefix_are_routed_as_hosts() {
         let mut tables = tables(true, None);
         let pair = Prefix { address: IpAddr::V4(GATEWAY), length: 31 };
         tables.inside_routes.hosts = Some(pair);

@@ -1,32 +1,34 @@
-//! What decides over the target of a new connection.
+//! Load-balancing affinity: the hash that selects the target of a new flow.
 
 use holdfast_ipsec::{Spd, Spi};
 use holdfast_packet::Flow;
 
-/// Which connections meet at one target.
+/// The affinity mode, which determines the flows that go to the same target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Spread {
-    /// None: each goes by itself.
+    /// No affinity: each flow is balanced independently.
     #[default]
     Connection,
-    /// Those from one inner address.
+    /// Flows from the same inner source address go to the same target.
     Peer,
-    /// Those of one peer by who it proved to be, whatever addresses it has, now or the next time.
+    /// Flows from the same authenticated peer identity go to the same target, whichever addresses
+    /// the peer has now or later.
     Identity,
 }
 
-/// Who is behind the remote addresses of a Child SA.
+/// The identity of the peer behind a Child SA's remote addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Behind {
-    /// The SA, by its inbound SPI.
+    /// The SA's inbound SPI.
     pub spi: Spi,
-    /// A digest of its peer's identity.
+    /// A digest of the peer's identity.
     pub identity: u32,
 }
 
 impl Spread {
-    /// The place of a connection in the table of targets; `flow` leads to the service. One whose peer is not among the
-    /// `identities` goes by its address.
+    /// Returns the hash that selects a flow's slot in the Maglev table. `flow` is in the direction
+    /// towards the service. Identity affinity falls back to the source address if the peer is not
+    /// in `identities`.
     #[must_use]
     pub fn hash(self, flow: &Flow, seed: u64, identities: &Spd<Behind>) -> u64 {
         let behind = match (self, flow) {
@@ -62,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_of_one_peer_have_one_place_where_peers_are_spread() {
+    fn peer_affinity_gives_all_flows_of_an_address_the_same_hash() {
         let places = |spread, of| places(spread, of, &Spd::new());
         assert_eq!(places(Spread::Peer, ANN).len(), 1);
         assert_ne!(places(Spread::Peer, ANN), places(Spread::Peer, BOB));
@@ -70,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_of_one_identity_have_one_place_from_all_its_addresses() {
+    fn identity_affinity_gives_all_addresses_of_a_peer_the_same_hash() {
         const ANNS_OTHER: [u8; 4] = [10, 78, 0, 9];
         let mut identities = Spd::new();
         for (spi, address, identity) in [(300, ANN, 1), (301, ANNS_OTHER, 1), (302, BOB, 2)] {

@@ -1,4 +1,5 @@
-//! What all workers know alike: immutable, published whole, replaced whole.
+//! The lookup tables that all workers share. Each generation is immutable, and is published and
+//! replaced as a whole.
 
 use crate::control::ike_spis::IkeSpis;
 use crate::control::mapped_ports::MappedPort;
@@ -19,34 +20,35 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Where the outbound SA of a policy lives.
+/// The location of a policy's outbound SA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SaRef {
     /// The worker that keeps the SA.
     pub worker: u32,
-    /// The name of the pair of SAs: its inbound SPI.
+    /// The ID of the SA pair: its inbound SPI.
     pub spi: Spi,
 }
 
 impl SaRef {
-    /// For packets to an address of [`MemberAddresses`]: no SA protects them, whatever others are for.
+    /// A pseudo-SA for packets to one of the [`MemberAddresses`]. No SA protects such packets,
+    /// whatever other policies match.
     pub const MEMBER: Self = Self { worker: u32::MAX, spi: Spi::MAX };
 }
 
-/// A host behind the appliance.
+/// A target (backend) of the load balancer.
 #[derive(Debug, Clone)]
 pub struct TargetEntry {
-    /// Its address on the inside network.
+    /// The target's address on the inside network.
     pub address: IpAddr,
-    /// Its station address, once it is known.
+    /// The target's MAC address, once it is resolved.
     pub mac: Option<MacAddr>,
-    /// It keeps its connections and gets no new ones.
+    /// Whether the target is draining: it keeps its flows but gets no new ones.
     pub draining: bool,
     /// The flows that stay with this target.
     pub keeps: Keeps,
-    /// How packets reach it.
+    /// The method of delivering packets to the target.
     pub way: Way,
-    /// How many connections it was given; shared between generations.
+    /// The number of flows assigned to the target, shared between table generations.
     pub connections: ConnectionCount,
 }
 
@@ -55,8 +57,8 @@ pub struct TargetEntry {
 pub enum Keeps {
     /// Every flow stays.
     All,
-    /// Only TCP connections stay, because the service is down. Another target would reset them, whereas it can take
-    /// datagrams over.
+    /// Only TCP connections stay, because the service is down. Another target would reset them,
+    /// whereas it can take datagrams over.
     Tcp,
     /// No flow stays, because the host is gone or the deadline of its drain has passed.
     Nothing,
@@ -74,13 +76,13 @@ impl Keeps {
     }
 }
 
-/// Connections given to one target, counted by all workers: once for each connection, off the way
-/// of the other packets.
+/// The number of flows assigned to one target by all workers. It is updated once per flow, outside
+/// the fast path.
 #[derive(Debug, Clone, Default)]
 pub struct ConnectionCount(Arc<AtomicU64>);
 
 impl ConnectionCount {
-    /// How many there were.
+    /// Returns the number of flows assigned so far.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
@@ -91,35 +93,39 @@ impl ConnectionCount {
     }
 }
 
-/// How the packets of a connection reach their target.
+/// The method of delivering packets to a target.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Way {
-    /// As they are, to its station: whoever is on the inside network is trusted.
+    /// Packets are sent unencapsulated to the target's MAC address. The inside network is trusted.
     #[default]
     Clear,
-    /// Marked, because the target takes nothing else.
+    /// Packets are GUE-encapsulated and authenticated, because the target accepts nothing else.
     Marked(Arc<Marker>),
-    /// It is on this member's own host: through the port to it, never over the inside network.
+    /// The target runs on this member's host. Packets use the local port, never the inside network.
     Local,
-    /// Marked in principle, but the key of the epoch is not known yet: not at all.
+    /// The target requires authenticated GUE, but the key for this epoch is not known yet, so
+    /// packets are dropped.
     Unmarked,
 }
 
-/// The targets and how new connections spread over them.
+/// The targets and the distribution of new flows among them.
 #[derive(Debug, Clone)]
 pub struct TargetTable {
-    /// Over the targets that take new connections; shared between generations that agree.
+    /// The Maglev table of the targets that accept new flows. Generations share it while it is
+    /// unchanged.
     pub table: Arc<Table>,
-    /// Every target that may have connections. A target missing here is gone: its connections move.
+    /// Every target that may have flows. The flows of a target that is missing here move to another
+    /// target.
     pub by_id: BTreeMap<u64, TargetEntry>,
-    /// Where the connections of an earlier owner are, for those that its successor's workers have not met.
+    /// The previous owner's assignment of flows to targets, used for flows that this owner's
+    /// workers have not seen yet.
     pub inherited: Option<Arc<Placement>>,
-    /// Bytes in front of marked packets, at most: segments leave room for them.
+    /// The largest GUE encapsulation overhead in bytes. TCP segments must leave room for it.
     pub mark_overhead: usize,
 }
 
 impl TargetTable {
-    /// Whether a target has this address.
+    /// Returns whether any target has this address.
     pub(crate) fn has_address(&self, address: IpAddr) -> bool {
         self.by_id.values().any(|target| target.address == address)
     }
@@ -130,8 +136,9 @@ impl TargetTable {
         self.by_id.get(&id).filter(|target| target.keeps.includes(protocol))
     }
 
-    /// Returns the target of a connection: the one it has, or had under an earlier owner, if that target keeps it.
-    /// Otherwise returns the one that Maglev names, which is the same on every member.
+    /// Returns the target of a connection: the one it has, or had under an earlier owner, if that
+    /// target keeps it. Otherwise returns the one that Maglev names, which is the same on every
+    /// member.
     pub(crate) fn choose(
         &self,
         known: Option<u64>,
@@ -146,17 +153,17 @@ impl TargetTable {
     }
 }
 
-/// The station addresses of one member's ports.
+/// The MAC addresses of one member's ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stations {
-    /// Outside.
+    /// The MAC address of the outside port.
     pub outside: MacAddr,
-    /// Inside.
+    /// The MAC address of the inside port.
     pub inside: MacAddr,
 }
 
 impl Stations {
-    /// The one on a side.
+    /// Returns the MAC address of the port on `side`.
     #[must_use]
     pub const fn on(&self, side: Side) -> MacAddr {
         match side {
@@ -166,45 +173,46 @@ impl Stations {
     }
 }
 
-/// What a virtual router (RFC 9568, 7.3) has beside the station for IPv4: with one neighbours never learn another
-/// station for the addresses that move.
+/// The additional MAC addresses needed when the cluster uses a virtual router MAC address (RFC
+/// 9568, 7.3) for IPv4. Neighbours then never have to learn a new MAC address after a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VirtualRouter {
-    /// This member's ports, for what it says for itself.
+    /// The MAC addresses of this member's ports, for the member's own traffic.
     pub ports: Stations,
-    /// The station for IPv6, on both sides.
+    /// The virtual MAC address for IPv6, on both sides.
     pub v6: MacAddr,
 }
 
 impl VirtualRouter {
-    /// The stations of router `id`, for IPv4 and for IPv6.
+    /// Returns the IPv4 and IPv6 virtual MAC addresses of router `id`.
     #[must_use]
     pub const fn stations(id: u8) -> [MacAddr; 2] {
         [MacAddr([0, 0, 0x5e, 0, 1, id]), MacAddr([0, 0, 0x5e, 0, 2, id])]
     }
 }
 
-/// What happens to the packets of all tunnels at their ends here.
+/// Packet processing options that apply to all tunnels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TunnelRules {
-    /// The outer code point; `None` copies the inner one (RFC 4301, 5.1.2.1).
+    /// The DSCP of the outer header. `None` copies the inner DSCP (RFC 4301, 5.1.2.1).
     pub dscp: Option<u8>,
-    /// Whether congestion notification goes through the tunnel (RFC 6040, 4.1): normal mode, or
-    /// compatibility mode, in which the outer header takes no part in it.
+    /// Whether ECN uses normal mode (RFC 6040, 4.1). Otherwise it uses compatibility mode, in which
+    /// the outer header is not ECN-capable.
     pub ecn: bool,
     /// Whether fragmentation of the outer packet is forbidden (RFC 4301, 8.1).
     pub dont_fragment: DontFragment,
-    /// The flow label of outer headers of IPv6.
+    /// The flow label of outer IPv6 headers.
     pub flow_label: FlowLabel,
-    /// Whether the segment size of TCP connections is lowered to what fits into the tunnel, so that
-    /// they need no ICMP to find out.
+    /// Whether the TCP MSS is clamped to fit the tunnel, so that connections do not depend on ICMP.
     pub clamp_segment_size: bool,
-    /// Whether packets from targets, and IKE, may have checksums that were left to hardware which is none:
-    /// see [`holdfast_packet::offload`].
+    /// Whether packets from targets and IKE packets may have incomplete checksums, because their
+    /// sender relied on checksum offload that no hardware performed; see
+    /// [`holdfast_packet::offload`].
     pub finish_checksums: bool,
-    /// What new connections are spread over the targets by.
+    /// The load-balancing affinity of new flows.
     pub spread: Spread,
-    /// Whether new flows go to all reachable, undrained targets when every one of them fails its health check.
+    /// Whether new flows go to all reachable, undrained targets when every one of them fails its
+    /// health check.
     pub fail_open: bool,
 }
 
@@ -223,53 +231,54 @@ impl Default for TunnelRules {
     }
 }
 
-/// The ban on fragmentation in outer headers.
+/// The policy for the Don't Fragment (DF) bit of outer headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DontFragment {
-    /// As in the inner header.
+    /// Copy the bit from the inner header.
     Copy,
-    /// Always.
+    /// Always set the bit.
     Set,
-    /// Never.
+    /// Never set the bit.
     Clear,
 }
 
-/// The flow label in outer headers of IPv6 (RFC 4301, 5.1.2.2), by which routers spread packets over
-/// several ways (RFC 6438).
+/// The policy for the flow label of outer IPv6 headers (RFC 4301, 5.1.2.2), which routers use for
+/// multipath load balancing (RFC 6438).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlowLabel {
-    /// One for each SA: its packets stay in order, and nothing is told of the flows in it.
+    /// Use one label per SA. Its packets stay in order, and the label reveals nothing about the
+    /// inner flows.
     Sa,
-    /// That of the inner header, which IPv4 has not.
+    /// Copy the label from the inner header. Inner IPv4 packets have none.
     Copy,
-    /// None.
+    /// Set the label to zero.
     Zero,
 }
 
-/// Where peers reach the cluster over IPv6.
+/// The cluster's outside IPv6 configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutsideV6 {
-    /// The common address.
+    /// The common address (cluster VIP).
     pub common: Ipv6Addr,
     /// The outside network: peers in it are reached directly.
     pub prefix: Prefix,
-    /// Where other peers are reached; `None` when there is no such way.
+    /// The gateway to all other peers, if any.
     pub gateway: Option<Ipv6Addr>,
 }
 
-/// A common address beside the first one of its version of IP, in a network of its own on the same link.
+/// An additional common address (cluster VIP), in its own subnet on the same link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FurtherCommon {
-    /// Where peers reach the cluster, too.
+    /// The address that peers connect to.
     pub address: IpAddr,
     /// The network: peers in it are reached directly.
     pub prefix: Prefix,
-    /// Where other peers are reached that use this address; `None` when there is no such way.
+    /// The gateway to all other peers that use this address, if any.
     pub gateway: Option<IpAddr>,
 }
 
-/// The addresses for IPv6 inside tunnels. Every target holds the service address, and is reached by the
-/// station that has its IPv4 address.
+/// The addresses for IPv6 traffic inside tunnels. Every target has the service address, and is
+/// reached at the MAC address resolved for its IPv4 address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressesV6 {
     /// The address targets send their replies through.
@@ -281,70 +290,70 @@ pub struct AddressesV6 {
 /// One generation of everything a worker looks up.
 #[derive(Debug, Clone)]
 pub struct Tables {
-    /// Counts publications; ascending.
+    /// The generation number, which increases with every publication.
     pub generation: u64,
-    /// The address peers reach outside.
+    /// The common address (cluster VIP) that peers connect to.
     pub common: Ipv4Addr,
     /// The address targets send their replies through.
     pub inside: Ipv4Addr,
     /// The first address that the targets serve, often the common one.
     pub service: Ipv4Addr,
-    /// The addresses for IPv6 inside tunnels, when there is any.
+    /// The addresses for IPv6 traffic inside tunnels, if configured.
     pub v6: Option<AddressesV6>,
-    /// All others that the targets serve. They are looked through one after the other, so they are to be few.
+    /// Additional service addresses. The list is searched linearly, so it should be short.
     pub more_services: Arc<[IpAddr]>,
-    /// Ports of services that targets serve under other numbers.
+    /// The service ports that are translated to different ports on the targets.
     pub mapped_ports: Arc<[MappedPort]>,
-    /// What peers reach inside beside the services.
+    /// The inside destinations that peers may reach besides the services.
     pub inside_routes: InsideRoutes,
-    /// The station that has the common address while this member owns.
+    /// The MAC address for the common address while this member is the owner.
     pub outside_mac: MacAddr,
-    /// The station that has the inside address then.
+    /// The MAC address for the inside address while this member is the owner.
     pub inside_mac: MacAddr,
-    /// Whether these are a virtual router's, and not the ports' own.
+    /// Set if `outside_mac` and `inside_mac` are virtual router addresses instead of the ports'
+    /// own.
     pub virtual_router: Option<VirtualRouter>,
     /// The outside network: peers in it are reached directly.
     pub outside_prefix: Prefix,
-    /// Where peers beyond the outside network are reached; `None` when there is no such way.
+    /// The gateway to peers beyond the outside network, if any.
     pub gateway: Option<Ipv4Addr>,
-    /// Where peers reach the cluster over IPv6; `None` when there is no common address for them.
+    /// The outside IPv6 configuration, or `None` if there is no common IPv6 address.
     pub outside_v6: Option<OutsideV6>,
-    /// All others at which peers reach the cluster. They are looked through one after the other, so they are to be few.
+    /// Additional common addresses. The list is searched linearly, so it should be short.
     pub further_commons: Arc<[FurtherCommon]>,
-    /// Our UDP port for ESP and marked IKE (RFC 3948), at every common address.
+    /// The local UDP port for NAT-T (RFC 3948), on every common address.
     pub nat_traversal_port: u16,
-    /// Which packets from inside are encrypted with which SA.
+    /// The security policy database, which selects the SA for each packet from inside.
     pub spd: Spd<SaRef>,
-    /// Packets from inside that none of those takes, and that are to get an SA: they are told of by
-    /// [`WorkerEvent::Awaited`](crate::WorkerEvent::Awaited).
+    /// Selectors for inside traffic that should trigger a new SA if no policy in `spd` matches.
+    /// Such packets are reported with [`WorkerEvent::Awaited`](crate::WorkerEvent::Awaited).
     pub awaited: Arc<Spd<()>>,
     /// The peer identity behind each inner address, looked up as for packets towards the peer.
     pub identities: Spd<Behind>,
     /// SAs that may stand in for those in [`spd`](Self::spd).
     pub siblings: Siblings,
-    /// Those that have addresses out of networks of the same peer.
+    /// The SAs whose addresses lie within other networks of the same peer.
     pub nested: Nested,
-    /// Where packets from peers go.
+    /// The targets that receive packets from peers.
     pub targets: TargetTable,
-    /// Station addresses of the outside network.
+    /// The known MAC addresses on the outside network.
     pub neighbours: BTreeMap<IpAddr, MacAddr>,
-    /// The longest packets that get through to peers, in bytes, where that is less than the outside
-    /// port's MTU.
+    /// The path MTU in bytes for each peer whose path MTU is below the outside port's MTU.
     pub path_mtus: BTreeMap<IpAddr, u16>,
     /// Secret of [`holdfast_packet::FlowKey::hash`], the same on all members.
     pub flow_seed: u64,
-    /// What happens to packets at the ends of tunnels.
+    /// The packet processing options for all tunnels.
     pub tunnel: TunnelRules,
-    /// The ports of the other members, as far as they are known.
+    /// The known MAC addresses of the other members' ports.
     pub members: Vec<Stations>,
-    /// What this member has of its own.
+    /// This member's own addresses.
     pub member: MemberAddresses,
     /// The SPIs of the established IKE SAs, whose messages have a rate limit of their own.
     pub ike_spis: IkeSpis,
 }
 
 impl Tables {
-    /// Tables of a member that knows nothing: every packet is dropped.
+    /// Returns empty tables, with which a worker drops every packet.
     pub fn empty() -> Self {
         Self {
             generation: 0,
@@ -384,13 +393,14 @@ impl Tables {
         }
     }
 
-    /// Who must receive a frame from the common address `own` to `peer`: itself on the outside network, else the gateway.
+    /// Returns the next hop from the common address `own` to `peer`: the peer itself if it is on
+    /// the link, otherwise the gateway.
     pub fn next_hop(&self, own: IpAddr, peer: IpAddr) -> Option<IpAddr> {
         let first = (&self.outside_prefix, self.gateway);
         next_hop((own, peer), first, self.outside_v6.as_ref(), &self.further_commons)
     }
 
-    /// Whether peers reach the cluster at an address.
+    /// Returns whether `address` is a common address (cluster VIP).
     pub fn is_common(&self, address: IpAddr) -> bool {
         let is_first = match address {
             IpAddr::V4(address) => address == self.common,
@@ -399,12 +409,12 @@ impl Tables {
         is_first || self.is_further_common(address)
     }
 
-    /// Whether they do so at it beside the first common address.
+    /// Returns whether `address` is one of the additional common addresses.
     pub(crate) fn is_further_common(&self, address: IpAddr) -> bool {
         self.further_commons.iter().any(|further| further.address == address)
     }
 
-    /// The station that has the owner's address of IPv4 on a side.
+    /// Returns the MAC address for the owner's IPv4 address on `side`.
     pub const fn own_mac(&self, side: Side) -> MacAddr {
         match side {
             Side::Outside => self.outside_mac,
@@ -412,17 +422,17 @@ impl Tables {
         }
     }
 
-    /// The one that has the owner's address of IPv6.
+    /// Returns the MAC address for the owner's IPv6 address on `side`.
     pub fn own_mac_v6(&self, side: Side) -> MacAddr {
         self.virtual_router.map_or_else(|| self.own_mac(side), |router| router.v6)
     }
 
-    /// The one of this member's port.
+    /// Returns the MAC address of this member's port on `side`.
     pub fn port_mac(&self, side: Side) -> MacAddr {
         self.virtual_router.map_or_else(|| self.own_mac(side), |router| router.ports.on(side))
     }
 
-    /// Whether frames to a station are for this member, should it own.
+    /// Returns whether this member, as the owner, accepts frames sent to the MAC address `station`.
     pub fn receives(&self, side: Side, station: MacAddr) -> bool {
         let is_other =
             |router: VirtualRouter| station == router.ports.on(side) || station == router.v6;
@@ -430,8 +440,9 @@ impl Tables {
     }
 }
 
-/// Who must receive a frame from the common address `own` to `peer`: itself on the network of that address, else its
-/// gateway. What is from none of the further ones goes the way of the first of its version of IP.
+/// Returns the next hop from the common address `own` to `peer`: the peer itself if it is in that
+/// address's subnet, otherwise that subnet's gateway. If `own` is not in `further`, the primary
+/// subnet of the peer's IP version is used.
 pub fn next_hop(
     (own, peer): (IpAddr, IpAddr),
     (prefix, gateway): (&Prefix, Option<Ipv4Addr>),
@@ -449,17 +460,17 @@ pub fn next_hop(
     if prefix.contains(peer) { Some(peer) } else { gateway }
 }
 
-/// A network.
+/// An IP network prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Prefix {
-    /// Any address in it.
+    /// Any address in the network.
     pub address: IpAddr,
-    /// Leading bits that count; more than there are is all of them.
+    /// The prefix length in bits. Values above the address length are clamped to it.
     pub length: u8,
 }
 
 impl Prefix {
-    /// True when `address` is in the network.
+    /// Returns whether `address` is in the network.
     pub fn contains(&self, address: IpAddr) -> bool {
         let (differing, bits) = match (self.address, address) {
             (IpAddr::V4(own), IpAddr::V4(other)) => {
@@ -472,7 +483,8 @@ impl Prefix {
     }
 }
 
-/// The controller's end: publishes tables and keeps retired ones until no worker reads them.
+/// The controller's handle for publishing tables. It keeps old generations until no worker reads
+/// them.
 ///
 /// ```text
 ///   publish(new) --ring--> reader 1: current() -> &Tables
@@ -483,24 +495,24 @@ impl Prefix {
 #[derive(Debug, Default)]
 pub struct TablesPublisher {
     rings: Vec<RingSender<Arc<Tables>>>,
-    /// Every generation a reader may still hold, the published one last. At most the one it reads and
-    /// [`GENERATIONS_WAITING_MAX`] per reader, and the newest.
+    /// Every generation that a reader may still hold, newest last. Besides the newest, each reader
+    /// accounts for at most its current generation and [`GENERATIONS_WAITING_MAX`] queued ones.
     held: Vec<Arc<Tables>>,
-    /// Some reader's ring was full when the newest was to go in.
+    /// Whether a full ring kept the newest generation from some reader.
     behind: bool,
 }
 
-/// Generations that may wait for a worker: it fetches all of them at its next poll. One that does not
-/// poll for longer gets the newest once it does.
+/// The number of generations that may be queued for a worker, which takes them all in its next
+/// poll. A worker that falls further behind gets the newest generation after it resumes polling.
 const GENERATIONS_WAITING_MAX: usize = 8;
 
 impl TablesPublisher {
-    /// A publisher without readers, of [`Tables::empty`].
+    /// Creates a publisher with no readers and [`Tables::empty`] as its first generation.
     pub fn new() -> Self {
         Self { rings: Vec::new(), held: vec![Arc::new(Tables::empty())], behind: false }
     }
 
-    /// One more reader; it starts with what is published now.
+    /// Creates a reader that starts with the newest generation.
     pub fn reader(&mut self) -> TablesReader {
         let (sender, receiver) = ring(GENERATIONS_WAITING_MAX);
         self.rings.push(sender);
@@ -518,11 +530,11 @@ impl TablesPublisher {
     fn deliver(&mut self) {
         let newest = self.newest();
         let full = |ring: &RingSender<_>| ring.push(Arc::clone(&newest)).is_err();
-        // Every one, whether those before had room or not.
+        // Use `count`, not `any`, so that a full ring does not stop delivery to the others.
         self.behind = self.rings.iter().filter(|ring| full(ring)).count() > 0;
     }
 
-    /// Makes up for what could not be delivered: to be called now and then.
+    /// Retries a delivery that failed because a ring was full. Call this periodically.
     pub fn catch_up(&mut self) {
         if self.behind {
             self.deliver();
@@ -542,7 +554,7 @@ impl TablesPublisher {
     }
 }
 
-/// A worker's end: never blocks, never frees.
+/// A worker's handle for reading the tables. It never blocks and never frees memory.
 #[derive(Debug)]
 pub struct TablesReader {
     ring: RingReceiver<Arc<Tables>>,
@@ -566,25 +578,25 @@ impl TablesReader {
         }
     }
 
-    /// The generation of the last refresh.
+    /// Returns the generation as of the last refresh.
     pub fn current(&self) -> &Tables {
         &self.current
     }
 
-    /// The generation of the last refresh, to hold on to during a poll.
+    /// Returns a shared reference to the current generation, to keep during a poll.
     pub fn hold(&self) -> Arc<Tables> {
         Arc::clone(&self.current)
     }
 }
 
-/// Keeps a question from being asked more often than once per interval.
+/// A rate limiter that allows one action per interval.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Pace {
     next: Nanos,
 }
 
 impl Pace {
-    /// True at most once per `interval_ms`.
+    /// Returns true at most once per `interval_ms`.
     pub(crate) fn allows(&mut self, now: Nanos, interval_ms: u64) -> bool {
         let due = now >= self.next;
         if due {
@@ -603,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_see_the_newest_after_a_refresh() {
+    fn table_readers_see_the_newest_generation_after_a_refresh() {
         let mut publisher = TablesPublisher::new();
         let mut reader = publisher.reader();
         publisher.publish(generation(1));
@@ -615,7 +627,7 @@ mod tests {
     }
 
     #[test]
-    fn a_generation_outlives_its_last_reader_only_in_the_publisher() {
+    fn old_table_generations_are_freed_by_the_publisher_not_the_reader() {
         let mut publisher = TablesPublisher::new();
         let mut reader = publisher.reader();
         for n in 1..20 {
@@ -658,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn each_common_address_has_its_own_way_out() {
+    fn each_common_address_uses_its_own_subnet_and_gateway() {
         let further = |last: u8, gateway: Option<[u8; 4]>| FurtherCommon {
             address: [203, 0, last, 100].into(),
             prefix: Prefix { address: [203, 0, last, 0].into(), length: 24 },
@@ -684,7 +696,7 @@ mod tests {
     }
 
     #[test]
-    fn prefix_lengths_reach_from_all_to_one() {
+    fn prefix_matching_handles_zero_full_and_excess_lengths() {
         let prefix = |length| Prefix { address: [198, 51, 100, 0].into(), length };
         assert!(prefix(0).contains([203, 0, 113, 9].into()));
         assert!(!prefix(32).contains([198, 51, 100, 1].into()));

@@ -1,18 +1,21 @@
-//! Packets ahead of their horizon.
+//! Holds inbound packets whose sequence numbers are above their SA's horizon, the highest number
+//! that the cluster has committed to accepting.
 //!
 //! ```text
-//!   authentic, number above the horizon --> kept --the horizon is committed--> accepted, distributed
-//!                                            '--not in time, or the SA or the lease goes--> dropped
+//!   authentic, number above the horizon --> held --the horizon is committed--> accepted, distributed
+//!                                            '--timeout, SA removed or lease lost--> dropped
 //! ```
 //!
-//! A horizon lies close behind what an SA needs (second law), so the first packets of a fast flow, and those
-//! after a takeover or a jump of their peer, may come before the commit that lets them in. They are opened
-//! already; the replay window judges them once their horizon is there, like any other, and none of them
-//! goes on before.
+//! Packets are accepted only up to the committed horizon (invariant 2, "commit before use"), which
+//! stays close to what an SA needs. So the first packets of a fast flow, and those after a failover
+//! or a jump in the peer's sequence numbers, may arrive before the commit that admits them. They
+//! are held already decrypted. Once their horizon is committed, they go through the normal
+//! anti-replay check; none is forwarded earlier.
 //!
-//! The packets of one SA stay in order. A long queue is released over several polls, so that the ports are still served,
-//! and the release pauses while the transmit ring is full. Meanwhile the SA's own horizon rises only as far as the
-//! released packets, so newer packets queue up behind the older ones without an extra check on the fast path.
+//! The packets of one SA stay in order. A long queue is released over several polls, so that the
+//! ports are still served, and the release pauses while the transmit ring is full. Meanwhile the
+//! SA's own horizon rises only as far as the released packets, so newer packets queue up behind the
+//! older ones without an extra check on the fast path.
 
 use crate::capture::Captured;
 use crate::control::counters::Metric;
@@ -34,10 +37,12 @@ use holdfast_packet::{BURST, Nanos, PacketBuf, Port};
 /// While no more than this many packets wait, one poll releases all that are ready.
 const SHORT_BACKLOG_PACKETS: usize = 1_024;
 
-/// The bursts that one poll releases from a longer backlog: more than a poll receives, so that the backlog shrinks.
+/// The bursts that one poll releases from a longer backlog: more than a poll receives, so that the
+/// backlog shrinks.
 const RELEASED_BURSTS_PER_POLL: usize = 4;
 
-/// The packets that are released together. If the port refuses them, half a burst remains for other traffic.
+/// The packets that are released together. If the port refuses them, half a burst remains for other
+/// traffic.
 const RELEASED_TOGETHER: usize = BURST / 2;
 
 /// The discarded packets that one poll frees.
@@ -46,18 +51,20 @@ const FREED_PER_POLL: usize = 1_024;
 /// The queues that one poll checks for expired packets and unanswered requests.
 const QUEUES_VISITED_PER_POLL: usize = 32;
 
-/// Later than that a sender has given up on a packet, or sent it again.
+/// The maximum time for which a packet is held. After that, its sender has given up or
+/// retransmitted.
 const KEPT_MS: u64 = 100;
 
 #[derive(Debug)]
 struct Early<B> {
     since: Nanos,
     packet: Arriving<B>,
-    /// As it came, for an operator who looks on.
+    /// The packet as it was received, if it is being captured.
     copy: Option<Box<Captured>>,
 }
 
-/// Packets whose horizons are there, with the places of their SAs. One that an operator looks at is alone.
+/// Packets whose horizons are committed, with the table slots of their SAs. A captured packet is
+/// released on its own.
 struct Ready<B> {
     places: Runs<Option<Place>>,
     burst: ArrayVec<Arriving<B>, BURST>,
@@ -90,19 +97,20 @@ impl<B: PacketBuf> Ahead<B> {
         self.queues.first_raised().is_some()
     }
 
-    /// Keeps a copy with the packet that came last.
+    /// Attaches a capture copy to the most recently held packet.
     pub(crate) fn watch_newest(&mut self, copy: Box<Captured>) {
         if let Some(newest) = self.queues.newest_mut() {
             newest.copy = Some(copy);
         }
     }
 
-    /// The copies of all packets.
+    /// Removes and returns the capture copies of all held packets.
     pub(crate) fn take_copies(&mut self) -> impl Iterator<Item = Box<Captured>> {
         self.queues.iter_mut().filter_map(|early| early.copy.take())
     }
 
-    /// Drops the packets of an SA that arrived before `oldest`, passes their copies to `end`, and returns their number.
+    /// Drops the packets of an SA that arrived before `oldest`, passes their copies to `end`, and
+    /// returns their number.
     fn expire(&mut self, spi: Spi, oldest: Nanos, mut end: impl FnMut(Box<Captured>)) -> u64 {
         self.queues.pop_while(spi, |slot| {
             slot.take_if(|early| early.since < oldest)
@@ -118,8 +126,9 @@ impl<B: PacketBuf> Ahead<B> {
             .free_discarded(FREED_PER_POLL, |early| early.copy.into_iter().for_each(&mut end));
     }
 
-    /// Prefetches for the next two releases from a long queue, whose packets have left the caches. A buffer's metadata
-    /// says where its packet lies, so the metadata is fetched one release earlier.
+    /// Prefetches for the next two releases from a long queue, whose packets have left the caches.
+    /// A buffer's metadata says where its packet lies, so the metadata is fetched one release
+    /// earlier.
     fn prefetch(&self, spi: Spi) {
         let mut bufs = self.queues.packets(spi).filter_map(|early| early.packet.buf());
         for esp in bufs.by_ref().take(RELEASED_TOGETHER).map(PacketBuf::bytes) {
@@ -131,7 +140,8 @@ impl<B: PacketBuf> Ahead<B> {
         bufs.take(RELEASED_TOGETHER).for_each(PacketBuf::approach);
     }
 
-    /// Takes out a burst of packets whose horizons are committed, and raises the horizons of their SAs to admit them.
+    /// Takes out a burst of packets whose horizons are committed, and raises the horizons of their
+    /// SAs to admit them.
     fn next_burst(&mut self, sad: &mut Sad) -> Ready<B> {
         let mut ready = Ready { places: Runs::new(), burst: ArrayVec::new(), copy: None };
         while let Some((spi, horizon)) = self.queues.first_raised() {
@@ -170,7 +180,7 @@ impl<B: PacketBuf> Ahead<B> {
     }
 }
 
-/// Tells an operator who looks on that the packet of a copy came too early.
+/// Returns a closure that reports a captured packet as dropped for exceeding its horizon.
 fn too_early<P: Port>(io: &mut Io<P>) -> impl FnMut(Box<Captured>) {
     move |copy| {
         if let Some((tap, _)) = io.tap() {
@@ -180,8 +190,8 @@ fn too_early<P: Port>(io: &mut Io<P>) -> impl FnMut(Box<Captured>) {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Keeps the first `packets` of an SA as long as they are authentic, ahead of the horizon, and there is room. Returns
-    /// their number.
+    /// Holds the leading `packets` of an SA as long as they are authentic, above the horizon, and
+    /// there is room. Returns the number held.
     pub(crate) fn keep_ahead(
         &mut self,
         context: &Context<'_>,
@@ -215,20 +225,21 @@ impl<P: Port> Nodes<P> {
         }
         inbound.sa.note_ahead(highest);
         inbound.note_waiting(ahead.queues.len_of(spi));
-        // Where the peer is, the next packet that is accepted tells.
+        // The next accepted packet will reveal whether the peer's address has changed.
         inbound.note_authentic(new, context.now, |_| None, events, context.counters);
         context.counters.add(Metric::Ahead, kept as u64);
         kept
     }
 
-    /// The inbound SA of this SPI goes, or another takes its place.
+    /// Discards the held packets of an inbound SA that is being removed or replaced.
     pub(crate) fn forget_ahead(&mut self, context: &Context<'_>, spi: Spi) {
         self.ahead.queues.void_horizon(spi);
         let gone = self.ahead.queues.discard(spi);
         context.counters.drop_packets(DropReason::HorizonExceeded, gone as u64);
     }
 
-    /// Applies a committed horizon: at once, or step by step as the SA's waiting packets are released.
+    /// Applies a committed horizon: at once, or step by step as the SA's waiting packets are
+    /// released.
     pub(crate) fn raise_horizon(&mut self, spi: Spi, horizon: u64) {
         let Some(inbound) = self.sad.inbound_by_spi(spi) else { return };
         inbound.note_committed(horizon);
@@ -237,8 +248,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Releases waiting packets whose horizons are committed, and returns their number. `context` judges packets by the
-    /// lease alone.
+    /// Releases waiting packets whose horizons are committed, and returns their number.
+    /// `context.lease` must be the plain lease state, not adjusted for a handover.
     #[inline]
     pub(crate) fn treat_ahead(&mut self, context: &Context<'_>) -> usize {
         if self.ahead.queues.count() == 0 && !self.backlog.is_draining() {
@@ -249,7 +260,8 @@ impl<P: Port> Nodes<P> {
         self.release_ahead(context, most)
     }
 
-    /// Releases about `most` waiting packets. A worker that may not accept packets drops all of them instead.
+    /// Releases about `most` waiting packets. A worker that may not accept packets drops all of
+    /// them instead.
     #[inline(never)]
     fn release_ahead(&mut self, context: &Context<'_>, most: usize) -> usize {
         let stopped =
@@ -288,8 +300,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Drops expired packets of the next queues, and repeats the requests of their SAs. Without this, the end of a burst
-    /// would wait for a later packet to request its horizon.
+    /// Drops expired packets of the next queues, and repeats the requests of their SAs. Without
+    /// this, the end of a burst would wait for a later packet to request its horizon.
     fn visit_queues(&mut self, context: &Context<'_>) {
         let oldest = Nanos(context.now.0.saturating_sub(KEPT_MS * 1_000_000));
         for _ in 0..self.ahead.queues.count().min(QUEUES_VISITED_PER_POLL) {

@@ -10,8 +10,9 @@ use holdfast_packet::{MacAddr, PacketBuf, Port, Side, arp, ethernet, icmp, ipv4}
 use std::net::Ipv4Addr;
 
 impl<P: Port> Nodes<P> {
-    /// Answers questions for our own address while the lease is valid. Whatever tells where a
-    /// neighbour is goes to the controller, lease or not: a standby must know its neighbours too.
+    /// Handles an ARP packet. Requests for a cluster address are answered only while the lease is
+    /// valid. Packets that reveal a neighbour's MAC address always go to the controller, because a
+    /// standby must know its neighbours too.
     pub(crate) fn arp(&mut self, context: &Context<'_>, side: Side, buf: P::Buf) {
         let (address, mac) = own(context, side);
         let Some(packet) = ethernet::View::parse(buf.bytes())
@@ -68,8 +69,9 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Where the answer to a question goes: back to the station it came from, which is the next hop
-    /// to the asker, unless that is a member that passed the question on.
+    /// Returns the destination MAC address for a reply. This is the request's source MAC address,
+    /// unless another member forwarded the request from outside, in which case the next hop is
+    /// looked up.
     pub(crate) fn asker(&self, context: &Context<'_>, side: Side, frame: &[u8]) -> MacAddr {
         let Ok(view) = ethernet::View::parse(frame) else { return MacAddr::ZERO };
         let station = view.source();
@@ -82,7 +84,7 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// The address and station this member speaks for on `side`.
+/// Returns the cluster's IPv4 and MAC address on `side`.
 fn own(context: &Context<'_>, side: Side) -> (Ipv4Addr, MacAddr) {
     match side {
         Side::Outside => (context.tables.common, context.tables.outside_mac),
@@ -90,7 +92,7 @@ fn own(context: &Context<'_>, side: Side) -> (Ipv4Addr, MacAddr) {
     }
 }
 
-/// Makes the answer out of the question.
+/// Rewrites an echo request into its reply in place.
 fn echo_reply(frame: &mut [u8], own: MacAddr, asker: MacAddr) -> Option<()> {
     let packet = ipv4::View::parse(frame.get(ethernet::HEADER_LEN..)?).ok()?;
     let (source, destination) = (packet.source(), packet.destination());

@@ -1,4 +1,5 @@
-//! Node: packets from targets that no policy takes. Most must not leave; some are why a connection is to be begun.
+//! Node: packets from targets that match no policy. They are dropped, but some trigger the
+//! initiation of a tunnel.
 
 use crate::control::command::WorkerEvent;
 use crate::control::tables::Tables;
@@ -11,8 +12,8 @@ use std::net::IpAddr;
 const AWAITED_INTERVAL_MS: u64 = 20;
 
 impl<P: Port> Nodes<P> {
-    /// Drops a frame from inside that no policy takes, unless it is for this member, and tells of it if it is to get
-    /// one.
+    /// Drops a frame from inside that matches no policy, unless it is addressed to this member.
+    /// Notifies the controller if the traffic should trigger the negotiation of an SA.
     #[cold]
     pub(crate) fn without_policy(&mut self, context: &Context<'_>, buf: P::Buf) {
         let Some(buf) = self.for_this_member(context, Side::Inside, buf) else { return };
@@ -29,7 +30,8 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// The ends of a packet whose traffic is to get an SA.
+/// Returns a packet's source and destination if its traffic should trigger the negotiation of an
+/// SA.
 fn awaited(tables: &Tables, frame: &[u8]) -> Option<(IpAddr, IpAddr)> {
     let packet = frame.get(ethernet::HEADER_LEN..)?;
     if let Some(flow) = FlowKey::parse(packet) {

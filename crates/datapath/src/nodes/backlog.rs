@@ -1,12 +1,15 @@
-//! Works off packets that waited for a horizon or for a change of owner, without losing those that arrive meanwhile.
+//! Works off packets that waited for a horizon or for a change of owner, without losing those that
+//! arrive meanwhile.
 //!
-//! A backlog can be tens of milliseconds of traffic. Released at full speed, it would overflow the transmit ring, and the
-//! receive ring would overflow while the worker is busy with it. So the release pauses while a port refuses frames, and
-//! the worker empties its receive rings between two portions. New packets queue up behind the backlog, which therefore
-//! shrinks by whatever capacity the worker has to spare.
+//! A backlog can be tens of milliseconds of traffic. Released at full speed, it would overflow the
+//! transmit ring, and the receive ring would overflow while the worker is busy with it. So the
+//! release pauses while a port refuses frames, and the worker empties its receive rings between two
+//! portions. New packets queue up behind the backlog, which therefore shrinks by whatever capacity
+//! the worker has to spare.
 //!
-//! A packet that waited costs more than one that did not, because it has left the caches. A worker that could carry the
-//! traffic may therefore fail to catch up. The backlog then takes precedence, so that packets are lost only once.
+//! A packet that waited costs more than one that did not, because it has left the caches. A worker
+//! that could carry the traffic may therefore fail to catch up. The backlog then takes precedence,
+//! so that packets are lost only once.
 
 use crate::control::counters::Metric;
 use crate::control::lease::LeaseState;
@@ -16,28 +19,29 @@ use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
 use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
 
-/// How long a release waits for room in a transmit ring. After that, the port counts as overloaded and refused frames
-/// are dropped as usual. It is shorter than the time that the controller waits for a suspension.
+/// How long a release waits for room in a transmit ring. After that, the port counts as overloaded
+/// and refused frames are dropped as usual. It is shorter than the time that the controller waits
+/// for a suspension.
 const TRANSMIT_PATIENCE_MS: u64 = 50;
 
-/// A backlog that lasts longer means that the worker or a link is overloaded. From then on it is released at full speed,
-/// because a standing queue would only add delay.
+/// A backlog that lasts longer means that the worker or a link is overloaded. From then on it is
+/// released at full speed, because a standing queue would only add delay.
 const CATCH_UP_MS: u64 = 2_000;
 
-/// A backlog that grows by this many packets during its release is not going to shrink. The number is several receive
-/// rings, because a worker that was descheduled takes in a whole ring at once.
+/// A backlog that grows by this many packets during its release is not going to shrink. The number
+/// is several receive rings, because a worker that was descheduled takes in a whole ring at once.
 const GROWTH_PACKETS_MAX: usize = 1 << 14;
 
-/// The further bursts that a poll receives from a port during a release. Even at 32 frames each, they exceed what the
-/// poll releases.
+/// The maximum number of extra bursts that a poll receives from a port during a release. Even at 32
+/// frames each, they exceed what the poll releases.
 const FURTHER_BURSTS_MAX: usize = 8;
 
 /// The progress of a release.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Backlog {
-    /// When the release began.
+    /// The time at which the release began.
     since: Option<Nanos>,
-    /// When the ports had last accepted all frames.
+    /// The last time at which the ports accepted all frames.
     sent_at: Nanos,
     /// The fewest packets that have waited during this release.
     shortest: usize,
@@ -61,8 +65,9 @@ impl<P: Port> Nodes<P> {
         self.ahead.is_releasing() || self.handover.is_releasing()
     }
 
-    /// Has refused frames retried until the last released packet is sent. A capture would record each attempt as a drop,
-    /// so nothing is retried during one. `context` judges packets by the lease alone.
+    /// Decides whether frames that a port refuses are retried, which lasts until the last released
+    /// packet is sent. A capture would record each attempt as a drop, so retries are off during a
+    /// capture. `context.lease` must be the plain lease state, not adjusted for a handover.
     pub(crate) fn plan_retries(&mut self, context: &Context<'_>) {
         let has_rest = self.io.is_retrying() && self.io.has_unsent();
         let is_busy = context.lease == LeaseState::Valid && (self.has_backlog() || has_rest);
@@ -79,12 +84,14 @@ impl<P: Port> Nodes<P> {
         let retries = backlog.is_catching_up(context.now)
             && context.now.ms_since(backlog.sent_at) < TRANSMIT_PATIENCE_MS
             && !io.is_tapped();
-        // Packets that waited for a horizon never leave to the outside, so a full ring there must not delay them.
+        // Packets that waited for a horizon never leave to the outside, so a full ring there must
+        // not delay them.
         let outside = handover.is_releasing() || io.is_retrying_outside() && has_rest;
         io.retry_refused(retries, outside);
     }
 
-    /// Sends what is collected, and returns whether the ports have room for the next portion of a backlog.
+    /// Flushes the transmit queues, and returns whether the ports have room for the next portion of
+    /// a backlog.
     pub(crate) fn may_release(&mut self, context: &Context<'_>) -> bool {
         self.io.flush();
         let is_sent = !self.io.has_unsent();
@@ -94,8 +101,8 @@ impl<P: Port> Nodes<P> {
         is_sent
     }
 
-    /// Empties a receive ring while a backlog is being released, and returns the number of frames. `received` is the
-    /// length of the port's previous burst.
+    /// Empties a receive ring while a backlog is being released, and returns the number of frames.
+    /// `received` is the length of the port's previous burst.
     #[inline(never)]
     pub(crate) fn receive_behind_backlog(
         &mut self,
@@ -120,8 +127,9 @@ impl<P: Port> Nodes<P> {
         packets
     }
 
-    /// Moves the tunnel traffic at the front of a burst behind the kept frames. It is a shortcut for
-    /// [`Self::without_lease`], whose cost would use up the capacity that is needed to catch up.
+    /// Appends the tunnel traffic at the front of a burst to the frames held for a handover. This
+    /// is a shortcut for [`Self::without_lease`], whose cost would use up the capacity that is
+    /// needed to catch up.
     #[inline(never)]
     pub(crate) fn keep_tunnel_traffic(
         &mut self,

@@ -1,14 +1,14 @@
-//! What a received frame is, by its bytes alone.
+//! Stateless classification of received frames.
 //!
 //! ```text
-//!            for another station -------> NotUnicast
-//!   frame -> ARP, health probes -------> Arp, Probe              (with and without a lease)
-//!            no valid lease -----------> NotOwner, LeaseExpired  (or passed on, or kept)
-//!            outside, to common -------> Esp | Ike | Echo | Fragment | KeepAlive ...
-//!            inside, to inside address-> Echo
-//!            inside, to anywhere else -> Outbound
-//!            usual IPv6 to encrypt ----> goes on at once: `usual_packet_v6`
-//!            other IPv6 ---------------> as in `outside_v6` and `inside_v6`
+//!            for another MAC address ---> NotUnicast
+//!   frame -> ARP, health probes --------> Arp, Probe              (with and without a lease)
+//!            no valid lease ------------> NotOwner, LeaseExpired  (or forwarded, or held)
+//!            outside, to common address-> Esp | Ike | Echo | Fragment | KeepAlive ...
+//!            inside, to inside address--> Echo
+//!            inside, to anywhere else --> Outbound
+//!            plain IPv6 to encrypt -----> fast path: `usual_packet_v6`
+//!            other IPv6 ----------------> see `outside_v6` and `inside_v6`
 //! ```
 
 use crate::control::lease::LeaseState;
@@ -23,23 +23,24 @@ use holdfast_packet::{
 };
 use std::net::{IpAddr, Ipv4Addr};
 
-/// Where ESP lies behind Ethernet and an IPv4 header without options.
+/// The offset of ESP in a frame whose IPv4 header has no options.
 pub(crate) const ESP_START: u16 = (ethernet::HEADER_LEN + ipv4::HEADER_LEN) as u16;
-/// Bytes of an IKE header (RFC 7296, 3.1).
+/// The length of an IKE header in bytes (RFC 7296, 3.1).
 const IKE_HEADER_LEN: usize = 28;
 
-/// Where an ESP packet lies in its frame, and what its outer header says.
+/// The position of an ESP packet in its frame, and the ECN field of its outer header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EspAt {
     /// Offset of the ESP header in the frame.
     pub(crate) start: u16,
-    /// Bytes of the ESP packet.
+    /// The length of the ESP packet in bytes.
     pub(crate) len: u16,
     pub(crate) ecn: u8,
 }
 
 impl EspAt {
-    /// The ESP packet `esp_bytes` behind so many bytes of headers, link header included, and its SPI.
+    /// Returns the SPI and position of the ESP packet `esp_bytes`, which follows `headers_len`
+    /// bytes of headers, including Ethernet.
     #[inline]
     pub(crate) fn behind(
         headers_len: usize,
@@ -47,31 +48,32 @@ impl EspAt {
         ecn: u8,
     ) -> Result<(u32, Self), DropReason> {
         let header = esp::View::parse(esp_bytes).map_err(|_| DropReason::EspMalformed)?;
-        // Both are less than a packet is long.
+        // The casts are safe: both values are less than the packet's length.
         let at = Self { start: headers_len as u16, len: esp_bytes.len() as u16, ecn };
         Ok((header.spi(), at))
     }
 }
 
-/// What a packet from inside says that its outer header or its SA must know, but for its flow.
+/// The metadata of a packet from inside that outbound processing needs in addition to its flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct InnerPacket {
-    /// Bytes of the packet without its frame.
+    /// The packet's length in bytes, without the Ethernet header.
     pub(crate) len: u16,
-    /// It may open a TCP connection.
+    /// Whether the packet may open a TCP connection.
     pub(crate) opens: bool,
-    /// Hops left.
+    /// The TTL or hop limit.
     pub(crate) hops: u8,
-    /// Its sender has cut it, over IPv6, and it was put together here: so it may be cut again.
+    /// Whether the packet was reassembled here from its sender's fragments, so that it may be
+    /// fragmented again even over IPv6.
     pub(crate) was_cut: bool,
 }
 
 impl InnerPacket {
-    /// That of a checked packet, and its flow.
+    /// Returns the flow and metadata of a validated IPv4 packet.
     pub(crate) fn of(packet: &ipv4::View<'_>) -> Result<(PackedFlow, Self), DropReason> {
         let flow = FlowKey::of(packet).ok_or(DropReason::Ipv4Malformed)?;
         let inner = Self {
-            // An IPv4 packet is no longer.
+            // The IPv4 total length is a 16-bit field.
             len: packet.total_len() as u16,
             opens: packet.protocol() == ipv4::PROTOCOL_TCP && tcp::opens(packet.bytes()),
             hops: packet.ttl(),
@@ -80,11 +82,11 @@ impl InnerPacket {
         Ok((flow.packed(), inner))
     }
 
-    /// What the outer header or the SA must know of a checked IPv6 packet, and its flow.
+    /// Returns the flow and metadata of a validated IPv6 packet.
     pub(crate) fn of_v6(packet: &ipv6::View<'_>) -> Result<(PackedFlowV6, Self), DropReason> {
         let flow = FlowKeyV6::of(packet).ok_or(DropReason::Ipv6Malformed)?;
         let inner = Self {
-            // No tunnel takes more.
+            // No tunnel carries longer packets.
             len: u16::try_from(packet.total_len()).unwrap_or(u16::MAX),
             opens: flow.protocol == ipv4::PROTOCOL_TCP && tcp::may_open_v6(packet.bytes()),
             hops: packet.hop_limit(),
@@ -94,33 +96,35 @@ impl InnerPacket {
     }
 }
 
-/// What a frame from outside is.
+/// The classification of a frame from outside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FromOutside {
-    /// With its SPI.
+    /// An ESP packet and its SPI.
     Esp(u32, EspAt),
-    /// A piece of a packet to the common address.
+    /// A fragment addressed to the common address (cluster VIP).
     Fragment,
-    /// A router tells that a packet of ours did not fit.
+    /// An ICMP Fragmentation Needed error about one of our packets.
     TooNarrow,
     Ike,
     Arp,
     /// Another member's health probe, or its reply to ours.
     Probe,
     Echo,
-    /// For the nodes of IPv6.
+    /// An IPv6 frame, which `outside_v6` classifies.
     Ipv6,
-    /// This member does not treat packets now.
+    /// This member is not processing packets at present.
     Unleased(DropReason),
     Drop(DropReason),
 }
 
-/// Who sent the packet in a frame, as its header says; unspecified when there is none.
+/// Returns the source IP address of a frame, or the unspecified address if it has no valid IP
+/// header.
 pub(crate) fn source_of(frame: &[u8]) -> IpAddr {
     ends_of(frame).0
 }
 
-/// Who sent the packet in a frame, and to whom, as its header says; unspecified when there is none.
+/// Returns the source and destination IP addresses of a frame, or unspecified addresses if it has
+/// no valid IP header.
 pub(crate) fn ends_of(frame: &[u8]) -> (IpAddr, IpAddr) {
     let packet = frame.get(ethernet::HEADER_LEN..).unwrap_or_default();
     if let Ok(packet) = ipv4::View::parse(packet) {
@@ -131,22 +135,22 @@ pub(crate) fn ends_of(frame: &[u8]) -> (IpAddr, IpAddr) {
     ends.unwrap_or((nobody, nobody))
 }
 
-/// What a frame from inside is.
+/// The classification of a frame from inside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FromInside {
     Outbound(PackedFlow, InnerPacket),
-    /// For the nodes of IPv6, with our addresses.
+    /// An IPv6 frame, which `inside_v6` classifies, and our IPv6 addresses.
     Ipv6(AddressesV6),
     Arp,
     /// Another member's health probe, or its reply to ours.
     Probe,
     Echo,
-    /// This member does not treat packets now.
+    /// This member is not processing packets at present.
     Unleased(DropReason),
     Drop(DropReason),
 }
 
-/// What the layers below IP say.
+/// The link-layer classification of a frame.
 enum Link<'a> {
     Arp,
     Probe,
@@ -154,9 +158,12 @@ enum Link<'a> {
     Ipv4(ipv4::View<'a>),
 }
 
-/// The packet in a frame for our station `own`, to the first common address, when its header is as nearly all are.
-/// `None` says nothing: [`from_outside`] then tells what the frame is, as it does when neither [`usual_esp`] nor
-/// [`esp_in_udp`] finds ESP. Every check of that is in these three, too.
+/// Returns the header of a fast-path packet addressed to our MAC address `own` and the first common
+/// address.
+///
+/// If this returns `None`, or neither [`usual_esp`] nor [`esp_in_udp`] finds ESP, the caller falls
+/// back to [`from_outside`]. Together, the three fast-path functions make all of that function's
+/// checks.
 #[inline]
 pub(crate) fn usual_to_common(
     frame: &[u8],
@@ -168,8 +175,8 @@ pub(crate) fn usual_to_common(
     (packet.destination == tables.common && lease == LeaseState::Valid).then_some(packet)
 }
 
-/// ESP in a frame to one of the others, when its header is as nearly all are: its SPI, and where it lies. `None` says
-/// nothing.
+/// Returns the SPI and position of a fast-path ESP packet addressed to an additional common
+/// address. `None` means that the frame needs full classification.
 pub(crate) fn usual_to_further(
     frame: &[u8],
     tables: &Tables,
@@ -182,7 +189,8 @@ pub(crate) fn usual_to_further(
     usual_esp(&packet).or_else(|| esp_in_udp(frame, &packet, tables.nat_traversal_port))
 }
 
-/// Returns whether a frame is plainly ESP from a peer or a packet for one. `false` leaves open what the frame is.
+/// Returns whether a frame is plainly ESP from a peer or a packet for one. `false` leaves open what
+/// the frame is.
 #[inline]
 pub(crate) fn is_tunnel_traffic(side: Side, frame: &[u8], tables: &Tables) -> bool {
     match side {
@@ -203,7 +211,7 @@ pub(crate) fn is_tunnel_traffic(side: Side, frame: &[u8], tables: &Tables) -> bo
     }
 }
 
-/// The SPI of a packet that is ESP, and where that lies.
+/// Returns the SPI and position of a fast-path ESP packet without UDP encapsulation.
 #[inline]
 pub(crate) fn usual_esp(packet: &UsualHeader) -> Option<(u32, EspAt)> {
     if packet.protocol != ipv4::PROTOCOL_ESP
@@ -215,7 +223,8 @@ pub(crate) fn usual_esp(packet: &UsualHeader) -> Option<(u32, EspAt)> {
     Some((u32::from_be_bytes(packet.next), EspAt { start: ESP_START, len, ecn: packet.ecn() }))
 }
 
-/// The SPI of ESP in UDP to our `port`, in a datagram that fills its packet, and where the ESP packet lies.
+/// Returns the SPI and position of ESP in a UDP datagram to `port`. The datagram must fill its IP
+/// packet.
 #[inline]
 pub(crate) fn esp_in_udp(frame: &[u8], packet: &UsualHeader, port: u16) -> Option<(u32, EspAt)> {
     const START: usize = ESP_START as usize + udp::HEADER_LEN;
@@ -231,7 +240,7 @@ pub(crate) fn esp_in_udp(frame: &[u8], packet: &UsualHeader, port: u16) -> Optio
     let len = datagram_len - udp::HEADER_LEN as u16;
     let is_esp = u16::from_be_bytes([p0, p1]) == port
         && u16::from_be_bytes([l0, l1]) == datagram_len
-        // Else it is IKE (RFC 3948, 2.2).
+        // Four zero bytes mark an IKE message (RFC 3948, 2.2).
         && spi != 0;
     is_esp.then_some((spi, EspAt { start: START as u16, len, ecn: packet.ecn() }))
 }
@@ -257,8 +266,9 @@ pub(crate) fn from_outside(frame: &[u8], tables: &Tables, lease: LeaseState) -> 
     verdict.unwrap_or_else(FromOutside::Drop)
 }
 
-/// The packet of a frame from inside for our station `own`, when it is one to encrypt, as nearly all are. `None`
-/// says nothing: [`from_inside`] then tells what the frame is. Every check of that is here too.
+/// Returns the flow and metadata of a fast-path IPv4 packet from inside that is sent to our MAC
+/// address `own` and is to be encrypted. On `None`, the caller falls back to [`from_inside`], all
+/// of whose checks are also made here.
 #[inline]
 pub(crate) fn usual_packet(
     frame: &[u8],
@@ -280,8 +290,8 @@ pub(crate) fn usual_packet(
     Some((packet.flow()?, inner))
 }
 
-/// The IPv6 packet in a frame from inside, when it is one to encrypt, as nearly all are; `None` leaves open what the
-/// frame is.
+/// Returns the flow and metadata of a fast-path IPv6 packet from inside that is to be encrypted.
+/// `None` means that the frame needs full classification.
 #[inline]
 pub(crate) fn usual_packet_v6(
     frame: &[u8],
@@ -321,8 +331,8 @@ pub(crate) fn from_inside(frame: &[u8], tables: &Tables, lease: LeaseState) -> F
     verdict.unwrap_or_else(FromInside::Drop)
 }
 
-/// Whether a frame of the target on this host is one to forward. Its neighbour entry for the inside
-/// address is pinned, so it has nothing to ask.
+/// Checks that a frame from the target on this host should be forwarded. The host has a static
+/// neighbour entry for the inside address, so it needs no ARP or ND replies.
 pub(crate) fn from_local(frame: &[u8], tables: &Tables) -> Result<(), DropReason> {
     let ethernet = ethernet::View::parse(frame).map_err(|_| DropReason::Runt)?;
     if ethernet.ether_type() == TYPE_ARP {
@@ -372,20 +382,21 @@ fn link<'a>(
     checked_packet(ethernet.payload()).map(Link::Ipv4)
 }
 
-/// Why a frame of a type that nobody here speaks is dropped.
+/// Returns the drop reason for an unsupported EtherType.
 #[cold]
 const fn foreign(ether_type: u16) -> DropReason {
     if ether_type == TYPE_TAGGED { DropReason::OtherVlan } else { DropReason::NotIpv4 }
 }
 
-/// What the layers below say of a frame with IPv6.
+/// The link-layer classification of an IPv6 frame.
 pub(crate) enum LinkV6<'a> {
     Neighbour(ndp::Repr),
     Unleased(DropReason),
     Packet(ipv6::View<'a>),
 }
 
-/// What a frame with IPv6 for us carries: neighbour discovery, or a packet if we may treat it now.
+/// Classifies an IPv6 frame as neighbour discovery or as a packet for us, which requires a valid
+/// lease.
 pub(crate) fn link_v6<'a>(
     frame: &'a [u8],
     (tables, side): (&Tables, Side),
@@ -407,7 +418,7 @@ pub(crate) fn link_v6<'a>(
     Ok(lease.refusal().map_or(LinkV6::Packet(packet), LinkV6::Unleased))
 }
 
-/// An IPv4 packet with right lengths and header checksum.
+/// Parses an IPv4 packet and verifies its lengths and header checksum.
 #[inline]
 pub(crate) fn checked_packet(bytes: &[u8]) -> Result<ipv4::View<'_>, DropReason> {
     let packet = ipv4::View::parse(bytes).map_err(|error| match error {
@@ -447,15 +458,15 @@ fn outside_protocol(packet: &ipv4::View<'_>, esp_port: u16) -> Result<FromOutsid
     }
 }
 
-/// What a datagram to the common address carries.
+/// The payload of a UDP datagram to the common address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Carried<'a> {
     Ike,
     Esp(&'a [u8]),
 }
 
-/// Looks into a datagram, which has ESP when it is to `esp_port`. The checksum matters only to IKE: that of ESP
-/// is not to be relied upon (RFC 3948, 2.1).
+/// Classifies a UDP datagram as IKE or, on `esp_port`, as ESP. The checksum is verified only for
+/// IKE, because receivers must not rely on it for ESP (RFC 3948, 2.1).
 pub(crate) fn carried<'a>(
     bytes: &'a [u8],
     esp_port: u16,
@@ -483,8 +494,8 @@ pub(crate) fn carried<'a>(
     }
 }
 
-/// Accepts an echo request in one piece. Options would have to be reversed in the answer, so they
-/// are refused.
+/// Checks that a packet is an unfragmented echo request. Requests with IP options are rejected,
+/// because the reply would have to reverse them.
 pub(crate) fn echo(packet: &ipv4::View<'_>) -> Result<(), DropReason> {
     if packet.protocol() != ipv4::PROTOCOL_ICMP {
         return Err(DropReason::ProtocolUnsupported);

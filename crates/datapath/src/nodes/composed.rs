@@ -1,5 +1,5 @@
-//! Nodes: from inner packets to ESP packets, of SAs whose integrity has an algorithm of its own and that are as nearly
-//! all are otherwise. Like those in `outbound`, but for the layout.
+//! Nodes: the outbound fast path for encrypt-then-MAC SAs that need no other special handling. It
+//! works like `outbound`, but with a different packet layout.
 
 use crate::control::mutation::{Mutation, mutated};
 use crate::nodes::classify::InnerPacket;
@@ -15,13 +15,13 @@ use holdfast_ipsec::{Composer, SequenceRange};
 use holdfast_packet::{BURST, IpFlow, PacketBuf, Port, ethernet};
 
 impl<P: Port> Nodes<P> {
-    /// Whether all SAs of a burst are such.
+    /// Returns whether all SAs of a burst qualify for the encrypt-then-MAC fast path.
     pub(crate) fn are_only_composed(&self, places: &Places) -> bool {
         let mut sas = places.keys().filter_map(|place| self.sad.outbound(place?));
         sas.all(|outbound| outbound.sa.is_only_composed() && !outbound.outer.is_v6())
     }
 
-    /// Encrypts and sends the packets of such SAs.
+    /// Encrypts and sends a burst on the encrypt-then-MAC fast path.
     pub(crate) fn leave_composed<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -35,8 +35,8 @@ impl<P: Port> Nodes<P> {
         self.send_numbered(context, places, &mut numbers, leaving);
     }
 
-    /// Makes ESP packets of all packets and seals them in one call, whatever SAs they belong to. Leaves the numbers of
-    /// those for which there was no room.
+    /// Encapsulates all packets in ESP and encrypts them in one call, across SAs. The sequence
+    /// numbers of packets without buffer room stay in `numbers`.
     #[inline(never)]
     fn seal_composed<K: Inner>(
         &self,
@@ -79,8 +79,8 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Makes an ESP packet, still in clear, of the frame in `buf`, outer headers included, and takes one hop off the
-/// packet inside (RFC 4301, 5.1.2.1), and gives what seals it. `None` when there is no room.
+/// Wraps the packet in `buf` in ESP and outer headers, and decrements the inner TTL (RFC 4301,
+/// 5.1.2.1). Returns the encryption job, or `None` if the buffer has no room.
 #[inline]
 fn enclose<'a, K: Inner, B: PacketBuf>(
     (composer, outer): (&Composer<'a>, &Outer),
@@ -96,7 +96,7 @@ fn enclose<'a, K: Inner, B: PacketBuf>(
     let esp = frame.get_mut(headers_len..)?;
     let packet = esp.get_mut(in_front..)?;
     let traits = K::traits(packet);
-    // Whoever had none left has no number.
+    // Packets with an expired TTL were dropped before sequence numbers were assigned.
     K::take_spare_hop(packet)?;
     let sequence = composer.enclose(numbers, esp, inner_len, K::Unpacked::PROTOCOL)?;
     outer.write(frame, rules.of_packet(traits, sequence));

@@ -1,4 +1,4 @@
-//! Node: a packet too long for the way ahead of it goes on in fragments, if its sender allows that.
+//! Node: fragments a packet that is too long for its tunnel or target, if its sender allows that.
 //!
 //! ```text
 //!   number     --too long for the tunnel--> set aside --+          +--> outbound
@@ -6,9 +6,9 @@
 //!   distribute --too long for the target--> set aside --+          +--> distribute
 //! ```
 //!
-//! Packets for a tunnel are cut before they are encrypted, so that each piece is a packet of its
-//! own there and the peer need not put outer fragments together (RFC 4303, 3.3.4). All pieces carry
-//! the flow of the whole and count as received where that was, so they take its SA, or go to its target.
+//! Packets for a tunnel are fragmented before encryption, so that each fragment becomes its own ESP
+//! packet and the peer need not reassemble outer fragments (RFC 4303, 3.3.4). All fragments inherit
+//! the flow and origin of the original packet, so they use the same SA or go to the same target.
 
 use crate::control::counters::Metric;
 use crate::nodes::classify::InnerPacket;
@@ -23,11 +23,11 @@ use holdfast_packet::{
     fragment_v6, ipv4, ipv6,
 };
 
-/// One fragment over either version of IP, still in the packet it is cut out of.
+/// An IPv4 or IPv6 fragment that still borrows its data from the original packet.
 pub(crate) trait Cut {
-    /// Bytes of it, headers included.
+    /// Returns the fragment's length in bytes, including headers.
     fn len(&self) -> usize;
-    /// Writes it at the front of `into`; `None` when that is shorter.
+    /// Writes the fragment to the start of `into`. Returns `None` if `into` is too short.
     fn emit(&self, into: &mut [u8]) -> Option<()>;
 }
 
@@ -51,18 +51,18 @@ impl Cut for fragment_v6::Piece<'_> {
     }
 }
 
-/// Packets one call of a node may set aside: all of its burst.
+/// The maximum number of packets that one call of a node may set aside: a whole burst.
 const SET_ASIDE_MAX: usize = BURST;
 
-/// Packets set aside, in order.
+/// Packets set aside for fragmentation, in order.
 pub(crate) type SetAside<B> = ArrayVec<TooLong<B>, SET_ASIDE_MAX>;
 
-/// A packet that is to go on in pieces.
+/// A packet that is to be fragmented.
 #[derive(Debug)]
 pub(crate) struct TooLong<B> {
-    /// Behind [`Ahead::link_len`] bytes of link header.
+    /// The packet, preceded by [`Ahead::link_len`] bytes of link header.
     buf: B,
-    /// Bytes of the longest packet that fits.
+    /// The length in bytes of the longest packet that fits.
     largest: usize,
     ahead: Ahead,
 }
@@ -73,19 +73,20 @@ impl<B> TooLong<B> {
     }
 }
 
-/// What lies ahead of a packet.
+/// The destination of a packet's fragments.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Ahead {
-    /// Where the whole came from says which SAs its pieces may take.
+    /// A tunnel. The origin of the original packet determines which SAs its fragments may use.
     Tunnel(PackedFlow, InnerPacket, Origin),
-    /// Its flow, and the connection it is distributed by.
+    /// A target. Holds the packet's flow and the connection by which it is load-balanced.
     Target(PackedFlow, PackedFlow),
-    /// An IPv6 packet's flow, the connection it is distributed by, and what identifies its fragments.
+    /// A target, for IPv6. Holds the flow, the load-balanced connection and the fragment
+    /// identification.
     TargetV6(PackedFlowV6, PackedFlowV6, u32),
 }
 
 impl Ahead {
-    /// Bytes in front of the packet, which the next node cuts off.
+    /// Returns the length of the link header in front of the packet, which the next node removes.
     const fn link_len(&self) -> usize {
         match self {
             Self::Tunnel(..) => ethernet::HEADER_LEN,
@@ -95,7 +96,8 @@ impl Ahead {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Puts a packet of IPv6 aside that is too long for its target's network, and whose sender did not see it whole.
+    /// Sets aside an IPv6 transport mode packet that is too long for its target's network. Its
+    /// sender fragments only after encryption.
     #[cold]
     pub(crate) fn set_onward_aside_v6(
         &mut self,
@@ -116,7 +118,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends what was set aside on its way, in pieces; what may not be cut goes no further.
+    /// Fragments and sends the packets that were set aside. Drops packets that may not be
+    /// fragmented.
     #[cold]
     pub(crate) fn go_on_in_pieces(&mut self, context: &Context<'_>) {
         for packet in std::mem::take(&mut self.too_long) {
@@ -158,7 +161,7 @@ impl<P: Port> Nodes<P> {
     ) {
         let mut burst = LeavingBurst::new();
         for piece in pieces {
-            // No longer than the packet it is cut out of.
+            // The cast is safe: a fragment is no longer than the original packet.
             let inner = InnerPacket { len: piece.buffer_len() as u16, ..*whole };
             let buf = self.buffer_of(context, Side::Inside, &piece, ethernet::HEADER_LEN);
             burst.extend(buf.map(|buf| (flow, Leaving::new(buf, inner))));
@@ -191,7 +194,8 @@ impl<P: Port> Nodes<P> {
         self.distribute(context, &mut burst);
     }
 
-    /// A buffer with `piece` behind `link_len` bytes; `None`, and counted, when there is none.
+    /// Allocates a buffer and writes `piece` at offset `link_len`. Counts a drop and returns `None`
+    /// if no buffer is available.
     pub(crate) fn buffer_of(
         &mut self,
         context: &Context<'_>,
@@ -209,7 +213,8 @@ impl<P: Port> Nodes<P> {
         buf
     }
 
-    /// Sends the fragments of an ESP packet outside, each behind the header `link`.
+    /// Sends the fragments of an ESP packet on the outside port, each with the Ethernet header
+    /// `link`.
     pub(crate) fn send_in_pieces(
         &mut self,
         context: &Context<'_>,

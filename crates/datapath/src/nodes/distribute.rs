@@ -1,4 +1,5 @@
-//! Nodes: which target an inner packet goes to, and its way there.
+//! Nodes: load balancing. Selects the target (backend) for each decrypted packet and forwards the
+//! packet there.
 
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
@@ -24,28 +25,28 @@ use std::net::IpAddr;
 /// Time between two reports that the flow table has no room for established connections.
 const OVERFLOW_INTERVAL_MS: u64 = 1_000;
 
-/// What became of a packet that went to its target.
+/// The outcome of preparing a packet for its target.
 enum Went<B> {
-    /// Into a frame for the inside network.
+    /// The packet is now a frame for the inside network.
     Frame(B),
-    /// To the target on this host.
+    /// The packet was queued for the target on this host.
     Delivered,
-    /// Aside: its pieces are still to come.
+    /// The packet was set aside for fragmentation.
     Aside,
 }
 
-/// An inner packet that needs a closer look than most.
+/// A decrypted packet on the slow path.
 #[derive(Debug)]
 pub(crate) struct Passed<B, K = PackedFlow> {
     pub(crate) buf: B,
     pub(crate) flow: K,
-    /// What it is distributed by: its flow, or for an ICMP error the one that it reports on, for a fragment that
-    /// of its datagram.
+    /// The load-balancing key. This is normally the packet's flow. For an ICMP error it is the flow
+    /// that the error refers to, and for a fragment it is the flow of the whole datagram.
     pub(crate) connection: K,
 }
 
 impl<B: PacketBuf> Passed<B> {
-    /// The whole packet in `buf`.
+    /// Wraps the unfragmented packet in `buf`.
     pub(crate) fn whole(buf: B, flow: FlowKey) -> Self {
         let is_icmp = flow.protocol == ipv4::PROTOCOL_ICMP;
         let icmp = if is_icmp { ipv4::View::parse(buf.bytes()).ok() } else { None };
@@ -54,22 +55,24 @@ impl<B: PacketBuf> Passed<B> {
     }
 }
 
-/// What decides where a packet is sent on.
+/// The key that determines where a packet is forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Course<K> {
     connection: K,
-    /// Whether the packet's own flow is another: then it is alone on its course, and the flow is kept apart.
+    /// Whether the packet's own flow differs from `connection`. Such a packet forms a run of its
+    /// own, and its flow is stored separately.
     has_flow: bool,
 }
 
-/// Inner packets on their way to their targets, and which of them follow each other on one course.
+/// Decrypted packets for the targets, grouped into runs of consecutive packets with the same
+/// `Course`.
 #[derive(Debug)]
 pub(crate) struct Onward<B, K = PackedFlow> {
     packets: ArrayVec<B, BURST>,
     courses: Runs<Course<K>>,
     /// The hash of each course's connection.
     hashes: ArrayVec<u64, BURST>,
-    /// The flows of those that are distributed by another, in order.
+    /// The flows of the packets that are load-balanced by a different connection, in order.
     flows: ArrayVec<K, BURST>,
 }
 
@@ -84,7 +87,8 @@ impl<B, K: Inner> Onward<B, K> {
         }
     }
 
-    /// Adds a packet that is distributed by its own flow, and asks `table` for what looking that up will read.
+    /// Adds a packet that is load-balanced by its own flow, and prefetches the flow's entry in
+    /// `table`.
     #[inline(always)]
     pub(crate) fn push(&mut self, flow: K, buf: B, table: &FlowTable<K>, seed: u64) {
         self.packets.push(buf);
@@ -95,14 +99,15 @@ impl<B, K: Inner> Onward<B, K> {
         }
     }
 
-    /// Adds a packet that is distributed as the last one is.
+    /// Adds a packet of the same flow as the previous packet.
     #[inline]
     pub(crate) fn push_alike(&mut self, buf: B) {
         self.packets.push(buf);
         self.courses.lengthen();
     }
 
-    /// Adds any packet, also one that is distributed by another connection than its own flow, as ICMP errors are.
+    /// Adds any packet, including one that is not load-balanced by its own flow, such as an ICMP
+    /// error.
     pub(crate) fn add(&mut self, passed: Passed<B, K>, table: &FlowTable<K>, seed: u64) {
         let Passed { buf, flow, connection } = passed;
         if flow == connection {
@@ -114,7 +119,7 @@ impl<B, K: Inner> Onward<B, K> {
         self.hashes.push(connection.quick_hash(seed));
     }
 
-    /// In the order they were added.
+    /// Returns the packets in the order in which they were added.
     pub(crate) fn inner_packets(&mut self) -> &mut [B] {
         &mut self.packets
     }
@@ -128,7 +133,7 @@ impl<B, K: Inner> Onward<B, K> {
     }
 }
 
-/// What came out of one burst of ESP.
+/// The inner packets decrypted from one burst of ESP.
 #[derive(Debug)]
 pub(crate) struct OnwardBurst<B> {
     pub(crate) v4: Onward<B>,
@@ -143,8 +148,8 @@ impl<B> OnwardBurst<B> {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Sends each inner packet of a burst to the target of its connection, and after them the fragments that waited
-    /// for one of them.
+    /// Sends each inner packet of a burst to the target of its connection, followed by the held
+    /// fragments whose first fragment was in the burst.
     #[inline]
     pub(crate) fn distribute_burst(
         &mut self,
@@ -195,8 +200,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Adds the target of each connection to `known`, if it has one. Each step is a loop of its own, so that the processor
-    /// gets on with the next connections while it waits for memory.
+    /// Appends each connection's known target, if any, to `known`. Each step is a separate loop, so
+    /// that the CPU works on the next connections while it waits for memory.
     #[inline]
     fn find_targets<K: Inner>(
         &mut self,
@@ -215,7 +220,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends on packets of one course, and gives how many went.
+    /// Forwards a run of packets with the same `Course`, and returns the number sent.
     #[inline]
     fn send_on<K: Inner>(
         &mut self,
@@ -229,14 +234,15 @@ impl<P: Port> Nodes<P> {
         let is_tcp = flow.protocol() == ipv4::PROTOCOL_TCP;
         let mut left = self.hop::<K>(known, is_tcp, &mut packets, &mut count);
         if left.is_some() {
-            // A packet before may have given the connection another target.
+            // An earlier packet may have changed the connection's target.
             known = self.lookup(context, connection, hash);
         }
         while let Some(buf) = left {
             count += u64::from(self.forward(context, buf, (flow, connection), hash, known));
             let Connections { flows, hops, .. } = K::parts(self).connections;
             hops.refresh(flows, context.tables);
-            // A lookup counts as a further packet of the flow, so there is none after the last packet.
+            // A lookup counts as a further packet of the flow, so there is none after the last
+            // packet.
             let Some(next) = packets.next() else { break };
             known = self.lookup(context, connection, hash);
             left = self.hop::<K>(known, is_tcp, &mut std::iter::once(next), &mut count);
@@ -257,8 +263,8 @@ impl<P: Port> Nodes<P> {
         K::parts(self).connections.flows.lookup(hash, &connection.words(), context.now)
     }
 
-    /// Sends packets to a known target as long as they need nothing but an Ethernet header, and counts them.
-    /// Gives back the first with which there is more to do, unchanged.
+    /// Sends packets to a known target as long as they need only an Ethernet header, and adds them
+    /// to `count`. Returns the first packet that needs more processing, unchanged.
     #[inline]
     fn hop<K: Inner>(
         &mut self,
@@ -287,7 +293,7 @@ impl<P: Port> Nodes<P> {
         None
     }
 
-    /// Lowers the segment size in a SYN to what fits into the tunnel the answers will take.
+    /// Clamps the MSS of a SYN to fit the tunnel that the replies will use.
     #[cold]
     pub(crate) fn clamp_request<K: Inner>(
         &mut self,
@@ -301,8 +307,9 @@ impl<P: Port> Nodes<P> {
         clamp(context, buf.bytes_mut(), largest);
     }
 
-    /// Puts an Ethernet header in front: the target holds the service address itself, so nothing
-    /// else changes, unless it wants its packets marked. True when the packet is on its way.
+    /// Selects a target and forwards a packet to it. The target has the service address configured,
+    /// so the packet needs only an Ethernet header, plus GUE encapsulation if the target requires
+    /// it. Returns whether the packet was queued for transmission.
     #[inline(never)]
     fn forward<K: Inner>(
         &mut self,
@@ -331,7 +338,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// The frame for the target's station, if it takes one.
+    /// Prepares a packet for its target: builds the frame, delivers the packet locally, or sets it
+    /// aside for fragmentation.
     fn address<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -347,7 +355,8 @@ impl<P: Port> Nodes<P> {
         let largest = self.largest_to::<K>(target);
         if buf.bytes().len() > largest {
             self.report_to_peer(context, buf.bytes(), Obstacle::TooBig(largest));
-            // Over IPv6 only senders cut packets (RFC 8200, 5); those in transport mode have been cut.
+            // In IPv6, only the sender fragments (RFC 8200, 5). Transport mode packets were already
+            // fragmented.
             let ahead = K::in_pieces(*flow, *connection).ok_or(DropReason::TooBig)?;
             self.set_aside(context, TooLong::new(buf, largest, ahead));
             return Ok(Went::Aside);
@@ -367,7 +376,7 @@ impl<P: Port> Nodes<P> {
         Ok(Went::Frame(buf))
     }
 
-    /// Where a target is, which is asked for if it is not known.
+    /// Returns a target's MAC address, and requests address resolution if it is unknown.
     fn station_of(
         &mut self,
         context: &Context<'_>,
@@ -380,7 +389,7 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Puts the header of the link in front of a packet that goes inside.
+/// Prepends the Ethernet header to a packet for the inside network.
 pub(crate) fn put_link<K: Inner, B: PacketBuf>(
     context: &Context<'_>,
     buf: &mut B,
@@ -392,7 +401,7 @@ pub(crate) fn put_link<K: Inner, B: PacketBuf>(
     header.emit(buf.bytes_mut()).map_err(|_| DropReason::NoRoom)
 }
 
-/// Returns the part that a packet plays in the connection by which it is distributed.
+/// Returns a packet's role in the connection by which it is load-balanced.
 #[inline]
 fn role_of<K: Inner>((flow, connection): (&K, &K), packet: &[u8]) -> Role {
     if flow.protocol() != ipv4::PROTOCOL_TCP || connection.protocol() != ipv4::PROTOCOL_TCP {
@@ -407,7 +416,8 @@ fn role_of<K: Inner>((flow, connection): (&K, &K), packet: &[u8]) -> Role {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Returns the target that the connection has, or a new one for a new connection and for one that must leave its target.
+    /// Returns the connection's current target, or assigns a target if the connection is new or
+    /// must leave its target.
     #[inline]
     fn choose_target<'a, K: Inner>(
         &mut self,
@@ -425,7 +435,8 @@ impl<P: Port> Nodes<P> {
         kept.or_else(|| self.assign(context, (connection, hash), id, role))
     }
 
-    /// Gives a connection a target in place of the one it had `before`, if any, and remembers that target.
+    /// Assigns a target to a connection and records it in the flow table. `before` is the previous
+    /// target, if any.
     #[inline(never)]
     fn assign<'a, K: Inner>(
         &mut self,
@@ -454,7 +465,8 @@ impl<P: Port> Nodes<P> {
             entry.connections.add_one();
             return Some(entry);
         }
-        // A peer is recognized by its identity, so more addresses, more Child SAs and rekeys give it no more room.
+        // A peer is recognized by its identity, so more addresses, more Child SAs and rekeys give
+        // it no more room.
         let peer = Spread::Identity.hash(&flow, seed, &tables.identities) as u32;
         let inserted = flows.insert((connection, hash), (peer, role), chosen, now);
         let loses_established = inserted == Inserted::EvictedEstablished
@@ -471,8 +483,8 @@ impl<P: Port> Nodes<P> {
             }
             Inserted::Refused => {
                 counters.add(Metric::Untracked, 1);
-                // Later segments will be treated as a connection from before a failover, so the SYN must go to the same
-                // target.
+                // Later segments will be treated as a connection from before a failover, so the SYN
+                // must go to the same target.
                 let later = Arrival { opens: !is_tcp, ..arrival };
                 return tables.targets.choose(None, &later).map(|(_, entry)| entry);
             }
@@ -482,10 +494,10 @@ impl<P: Port> Nodes<P> {
         Some(entry)
     }
 
-    /// The longest packet that goes to a target whole.
+    /// Returns the longest packet that can be forwarded to a target without fragmenting it here.
     pub(crate) fn largest_to<K: Inner>(&self, target: &TargetEntry) -> usize {
         match target.way {
-            // Cut right in front of its port.
+            // `Io::send_local` fragments these packets.
             Way::Local if K::IS_CUT_HERE => usize::from(u16::MAX),
             Way::Local => self.io.local_mtu(),
             Way::Clear => self.io.mtu(Side::Inside),
@@ -495,7 +507,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Hands the packet to the target on this host. Nothing of it appears on the inside network.
+    /// Delivers a packet to the target on this host, bypassing the inside network.
     #[inline(never)]
     fn deliver<K: Inner>(
         &mut self,
@@ -508,8 +520,8 @@ impl<P: Port> Nodes<P> {
         Ok(())
     }
 
-    /// Treats what the target on this host sends like what comes from the inside network, but for
-    /// what would be answered there: that way nothing of it could appear on the wire.
+    /// Receives a burst from the target on this host and processes it like inside traffic. Frames
+    /// that the worker would answer are dropped, so that no reply appears on the inside network.
     pub(crate) fn receive_local(&mut self, context: &Context<'_>) -> usize {
         let mut burst = ArrayVec::new();
         let received = self.io.rx_local(&mut burst);
@@ -524,7 +536,7 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Puts the mark in front of the packet in `buf`.
+/// Encapsulates the packet in `buf` in authenticated GUE.
 #[inline(never)]
 fn mark<K: Inner, B: PacketBuf>(
     context: &Context<'_>,

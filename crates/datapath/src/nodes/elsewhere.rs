@@ -1,12 +1,13 @@
-//! Node: what peers send to hosts inside that serve nothing here, such as their DNS server, and beyond them.
+//! Node: routes packets from peers that are not addressed to a service, such as those for a DNS
+//! server on or beyond the inside network.
 //!
 //! ```text
-//!   distribute --no service--> who takes it? --a host, the gateway--> its station
-//!                                   '--nobody--> dropped, its sender told through the tunnel
+//!   distribute --no service--> next hop? --a host or the gateway--> its MAC address
+//!                                   '--none--> dropped, ICMP error through the tunnel
 //! ```
 //!
-//! Nothing is remembered of such a flow: whoever owns next sends its packets the same way, and what comes back is
-//! encrypted like any answer.
+//! These flows are stateless: the next owner routes their packets in the same way, and return
+//! traffic is encrypted like any other reply.
 
 use crate::control::counters::Metric;
 use crate::control::tables::Pace;
@@ -19,11 +20,12 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::{MacAddr, Nanos, PacketBuf, Port, Side, ipv4};
 use std::net::IpAddr;
 
-/// Peers that send all their packets into the tunnel go on when told that nobody takes them: 2000 a second are.
+/// The limit on ICMP unreachable errors, 2000 per second. Full-tunnel peers keep sending despite
+/// the errors.
 const REFUSALS_PER_PERIOD: u32 = 20;
 const REFUSAL_PERIOD_MS: u64 = 10;
 
-/// How many peers may still be told that nobody takes their packets.
+/// The rate limiter for ICMP unreachable errors to peers.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Refusals {
     period: Pace,
@@ -42,7 +44,8 @@ impl Refusals {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Sends packets of one flow, which is for no service, to who takes them, and gives how many went.
+    /// Routes the packets of one flow that is not addressed to a service, and returns the number
+    /// sent.
     #[inline(never)]
     pub(crate) fn send_elsewhere<K: Inner>(
         &mut self,
@@ -67,7 +70,8 @@ impl<P: Port> Nodes<P> {
         count
     }
 
-    /// The station of who takes packets for an address, which is asked for if it is not known.
+    /// Returns the MAC address of the next hop to `destination`, and requests address resolution if
+    /// it is unknown.
     fn station_inside(
         &mut self,
         context: &Context<'_>,
@@ -81,7 +85,8 @@ impl<P: Port> Nodes<P> {
         station.ok_or(DropReason::NeighbourUnresolved)
     }
 
-    /// Sends a packet to a station, and tells whether it went; if not, its pieces will.
+    /// Sends a packet to the MAC address `station`. Returns `false` if the packet was set aside for
+    /// fragmentation instead.
     fn route<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -104,7 +109,8 @@ impl<P: Port> Nodes<P> {
         Ok(true)
     }
 
-    /// Tells who sent a packet that nobody takes it. `reason` is what it is dropped for.
+    /// Sends a rate-limited ICMP unreachable error if `reason` calls for one, and returns `reason`
+    /// as the drop reason.
     fn refuse(
         &mut self,
         context: &Context<'_>,

@@ -1,15 +1,15 @@
-//! Which connection the fragments of a datagram from a peer belong to.
+//! Maps the inner fragments of a datagram from a peer to their connection.
 //!
 //! ```text
-//!   first fragment (has the ports) --> remembered under (addresses, protocol, identification)
-//!                                      --> goes on; those that waited for it follow
-//!   other fragment --> remembered? ----yes--> goes on with the connection of the first
+//!   first fragment (has the ports) --> recorded under (addresses, protocol, identification)
+//!                                      --> forwarded, followed by the held fragments
+//!   other fragment --> recorded? ------yes--> forwarded with the connection of the first
 //!                          |no
-//!                          +--> waits, for [`PATIENCE_MS`] at most
+//!                          +--> held, for `PATIENCE_MS` at most
 //! ```
 //!
-//! A distributor need not put a datagram together: the fragments only have to reach one target, and
-//! that one does. Everything here is bounded and forgets the oldest first.
+//! A load balancer need not reassemble a datagram: all fragments only have to reach the same
+//! target, which reassembles them. All state is bounded, and the oldest entries expire first.
 
 use crate::nodes::distribute::{Onward, Passed};
 use crate::nodes::inner::{Connections, Inner};
@@ -20,20 +20,22 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::{BURST, Nanos, PackedFlow, PackedFlowV6, PacketBuf, Port};
 use std::collections::VecDeque;
 
-/// Sets of places in which datagrams are remembered; with [`WAYS`] 1024 datagrams, those that are
-/// under way at once from all peers of one worker.
+/// The number of sets in the datagram cache. With [`WAYS`] entries each, a worker tracks 1024
+/// datagrams at once across all peers.
 const SETS: usize = 256;
-/// Places a datagram may be remembered in.
+/// The number of entries per set.
 const WAYS: usize = 4;
-/// A datagram is forgotten after so long without a fragment. Identifications come round after 2^16
-/// datagrams, at 30000 a second after two seconds.
+/// The idle time after which a datagram is forgotten. Identifications wrap after 2^16 datagrams,
+/// which takes two seconds at 30000 per second.
 const MEMORY_MS: u64 = 2_000;
-/// Fragments that wait for the first of their datagram; each holds a packet buffer.
+/// The maximum number of fragments that wait for their first fragment. Each occupies a packet
+/// buffer.
 pub(crate) const WAITING_MAX: usize = 128;
-/// How long a fragment waits: reordering on the way is shorter, and buffers are few.
+/// The maximum time for which a fragment is held. Reordering in the network takes less, and buffers
+/// are scarce.
 pub(crate) const PATIENCE_MS: u64 = 500;
 
-/// A datagram that is known.
+/// A datagram whose first fragment has been seen.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Known<K> {
     pub(crate) datagram: K,
@@ -41,7 +43,7 @@ pub(crate) struct Known<K> {
     pub(crate) seen: Nanos,
 }
 
-/// A fragment that waits.
+/// A fragment that waits for the first fragment of its datagram.
 #[derive(Debug)]
 struct Waiting<B, K> {
     datagram: K,
@@ -49,17 +51,17 @@ struct Waiting<B, K> {
     since: Nanos,
 }
 
-/// The fragments of one worker, over one version of IP.
+/// A worker's fragment tracking state for one IP version.
 #[derive(Debug)]
 pub(crate) struct FragmentTable<B, K> {
     known: Box<[[Option<Known<K>>; WAYS]]>,
     waiting: VecDeque<Waiting<B, K>>,
-    /// Datagrams whose first fragment came in this burst while others waited.
+    /// Datagrams whose first fragment arrived in this burst while fragments were waiting.
     begun: ArrayVec<K, BURST>,
 }
 
 impl<B, K: Key> FragmentTable<B, K> {
-    /// Knows nothing. Allocates all it will need.
+    /// Creates an empty table and allocates all of its memory.
     pub(crate) fn new() -> Self {
         Self {
             known: vec![[None; WAYS]; SETS].into_boxed_slice(),
@@ -72,8 +74,8 @@ impl<B, K: Key> FragmentTable<B, K> {
         self.known.get_mut(datagram.quick_hash(seed) as usize % SETS)
     }
 
-    /// Remembers what the first fragment of a datagram says, instead of the one longest unseen when
-    /// there is no room.
+    /// Records a datagram's connection from its first fragment. If the set is full, replaces the
+    /// least recently seen entry.
     pub(crate) fn remember(&mut self, new: Known<K>, seed: u64) {
         let rank = |way: &Option<Known<K>>| match way {
             Some(known) if known.datagram == new.datagram => (0, Nanos::ZERO),
@@ -87,12 +89,12 @@ impl<B, K: Key> FragmentTable<B, K> {
             *way = Some(new);
         }
         if !self.waiting.is_empty() {
-            // A burst has no more.
+            // The list has room for a whole burst.
             let _ = self.begun.try_push(new.datagram);
         }
     }
 
-    /// The connection of a datagram whose first fragment was here.
+    /// Returns the connection of a datagram whose first fragment has been seen.
     pub(crate) fn connection(&mut self, datagram: &K, now: Nanos, seed: u64) -> Option<K> {
         let mut known = self.set(datagram, seed)?.iter_mut().flatten();
         let known = known.find(|known| known.datagram == *datagram)?;
@@ -103,7 +105,7 @@ impl<B, K: Key> FragmentTable<B, K> {
         Some(known.connection)
     }
 
-    /// Keeps a fragment whose first is not here yet; false when too many wait.
+    /// Holds a fragment until the first fragment arrives. Returns `false` if the queue is full.
     pub(crate) fn wait(&mut self, datagram: K, buf: B, since: Nanos) -> bool {
         let room = self.waiting.len() < WAITING_MAX;
         if room {
@@ -112,7 +114,8 @@ impl<B, K: Key> FragmentTable<B, K> {
         room
     }
 
-    /// Takes one that waited for the first fragment of a datagram which has begun, and its datagram.
+    /// Removes a held fragment whose first fragment has arrived, and returns it with its datagram's
+    /// key.
     pub(crate) fn follower(&mut self) -> Option<(K, B)> {
         while let Some(datagram) = self.begun.last() {
             let at = self.waiting.iter().position(|waiting| waiting.datagram == *datagram);
@@ -124,7 +127,7 @@ impl<B, K: Key> FragmentTable<B, K> {
         None
     }
 
-    /// Lets those go that have waited too long.
+    /// Drops the held fragments that have timed out.
     #[inline]
     fn give_up(&mut self, context: &Context<'_>) {
         if self.waiting.is_empty() {
@@ -135,7 +138,7 @@ impl<B, K: Key> FragmentTable<B, K> {
         }
     }
 
-    /// Takes one that has waited in vain.
+    /// Removes and returns the oldest held fragment if it has timed out.
     fn given_up(&mut self, now: Nanos) -> Option<B> {
         let oldest = self.waiting.front()?;
         if now.ms_since(oldest.since) < PATIENCE_MS {
@@ -146,7 +149,8 @@ impl<B, K: Key> FragmentTable<B, K> {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Sends a fragment after the first one of its datagram, or has it wait for that.
+    /// Assigns a fragment to the connection of its datagram's first fragment, or holds it until
+    /// that fragment arrives.
     #[cold]
     pub(crate) fn follow<K: Inner>(
         &mut self,
@@ -170,7 +174,7 @@ impl<P: Port> Nodes<P> {
         Ok(Some(Passed { buf, flow, connection }))
     }
 
-    /// Sends those on that waited for a fragment of the burst that was just distributed.
+    /// Forwards the held fragments whose first fragment was in the burst just distributed.
     #[inline]
     pub(crate) fn distribute_followers(&mut self, context: &Context<'_>) {
         if !self.v4.fragments.begun.is_empty() {
@@ -199,7 +203,7 @@ impl<P: Port> Nodes<P> {
         self.distribute::<K>(context, &mut onward);
     }
 
-    /// Lets those go that have waited too long.
+    /// Drops the held IPv4 and IPv6 fragments that have timed out.
     #[inline]
     pub(crate) fn give_up_fragments(&mut self, context: &Context<'_>) {
         self.v4.fragments.give_up(context);

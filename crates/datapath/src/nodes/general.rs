@@ -1,9 +1,10 @@
-//! Nodes: from inner packets to ESP packets, where more is to be done than in `outbound`: for SAs with an integrity
-//! algorithm of their own, in transport mode or over IPv6, and for IPv6 too long for its tunnel.
+//! Nodes: the general outbound path, for cases that the fast path in `outbound` does not cover: SAs
+//! that use encrypt-then-MAC, transport mode, rate limits or outer IPv6, and IPv6 packets that are
+//! too long for their tunnel.
 //!
 //! ```text
-//!   a piece, for transport mode -> put together, and from the start again
-//!   hops left, does it fit? -> number, headers, trailer -> seal, many at once -> out, cut behind ESP where it must be
+//!   fragment in transport mode -> reassemble, start again
+//!   check TTL and MTU -> sequence number, headers, trailer -> encrypt as a batch -> fragment if needed, out
 //! ```
 
 use crate::control::counters::Metric;
@@ -27,18 +28,18 @@ use holdfast_packet::{
 };
 use std::cell::OnceCell;
 
-/// How a packet goes through its tunnel.
+/// The result of comparing a packet's length with its tunnel's MTU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fit {
     Whole,
-    /// Its ESP packet is too long for the path: it is cut here, or by routers of IPv4.
+    /// The ESP packet exceeds the path MTU and is fragmented here or by IPv4 routers.
     Cut,
-    /// The longest packet that goes through.
+    /// The packet does not fit. The value is the longest length that does.
     TooLong(usize),
 }
 
 impl<P: Port> Nodes<P> {
-    /// Encrypts and sends packets in their frames, whatever their SAs and lengths.
+    /// Encrypts and sends packets of any SA type and length.
     pub(crate) fn leave_generally<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -68,7 +69,8 @@ impl<P: Port> Nodes<P> {
         self.send_some(context, places, leaving);
     }
 
-    /// Keeps a piece for an SA in transport mode until the packet is whole, which then leaves by itself.
+    /// Holds a fragment for a transport mode SA until its packet is reassembled, then sends that
+    /// packet in a burst of its own.
     fn join_for_transport<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -93,7 +95,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Gives a packet its number and its headers.
+    /// Assigns a sequence number to a packet and writes its headers.
     #[inline(never)]
     fn number_one<K: Inner>(
         &mut self,
@@ -129,8 +131,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Seals all packets in one call, whatever SAs they belong to, and in another those with an integrity algorithm of
-    /// their own.
+    /// Encrypts the packets of all SAs in two calls: one for AEAD and one for encrypt-then-MAC.
     fn seal_some(&self, places: &Places, leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>) {
         let mut jobs: ArrayVec<SealJob<'_>, BURST> = ArrayVec::new();
         let mut composed: ArrayVec<ComposedPacket<'_>, BURST> = ArrayVec::new();
@@ -164,7 +165,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends what is sealed, in fragments where it is too long for the path.
+    /// Sends the encrypted packets, fragmenting IPv6 and transport mode packets that exceed the
+    /// path MTU.
     fn send_some(
         &mut self,
         context: &Context<'_>,
@@ -180,7 +182,7 @@ impl<P: Port> Nodes<P> {
                     continue;
                 };
                 let Some(sealing) = packet.sealing.as_ref().filter(|_| packet.sealed) else {
-                    // Never let a packet out in clear, whatever went wrong.
+                    // Never send a packet unencrypted, whatever went wrong.
                     context.drop_packet(DropReason::NoRoom);
                     continue;
                 };
@@ -242,7 +244,7 @@ fn packet_in<B: PacketBuf>(frame: &B) -> &[u8] {
     frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default()
 }
 
-/// How a packet goes through the tunnel of an SA and over its path, through a port of this MTU.
+/// Determines whether a packet fits an SA's tunnel and path MTU. `mtu` is the port's MTU.
 fn fit<K: Inner>(mtu: usize, outbound: &Outbound, packet: &[u8], inner: &InnerPacket) -> Fit {
     let len = usize::from(inner.len);
     let path = mtu.saturating_sub(outbound.outer.narrower().into());
@@ -251,12 +253,13 @@ fn fit<K: Inner>(mtu: usize, outbound: &Outbound, packet: &[u8], inner: &InnerPa
         return Fit::Whole;
     }
     if K::IS_CUT_HERE {
-        // In a tunnel pieces are encrypted each by itself.
+        // In tunnel mode, packets are fragmented before encryption instead.
         let is_cut_later = outbound.sa.is_transport() && K::may_be_cut(packet);
         return if is_cut_later { Fit::Cut } else { Fit::TooLong(through_path) };
     }
     let over_v6 = outbound.outer.is_v6();
-    // Its sender has cut it already, or the path is narrower than every link of IPv6 has to be for it.
+    // Fragment after encryption if the sender had already fragmented the packet, or if the packet
+    // is within the IPv6 minimum MTU that every link must carry.
     let is_narrow = len <= ipv6::MIN_MTU && (over_v6 || len <= longest_over::<K>(mtu, outbound));
     if is_narrow || over_v6 && inner.was_cut {
         Fit::Cut
@@ -265,7 +268,7 @@ fn fit<K: Inner>(mtu: usize, outbound: &Outbound, packet: &[u8], inner: &InnerPa
     }
 }
 
-/// Makes an ESP packet, still in clear, of the frame in `buf`, outer headers included.
+/// Wraps the packet in `buf` in ESP and outer headers, without encrypting it yet.
 fn begin<K: Inner, B: PacketBuf>(
     context: &Context<'_>,
     Outbound { sa, outer, .. }: &mut Outbound,
@@ -275,7 +278,7 @@ fn begin<K: Inner, B: PacketBuf>(
 ) -> Result<Sealing, DropReason> {
     buf.narrow(ethernet::HEADER_LEN, usize::from(inner.len));
     let (traits, label) = (K::traits(buf.bytes()), K::flow_label(buf.bytes()));
-    // What forwarding changes: one hop less (RFC 4301, 5.1.2.1), and segments that fit.
+    // Forwarding decrements the TTL (RFC 4301, 5.1.2.1) and clamps the MSS.
     K::take_hop(buf.bytes_mut()).ok_or(DropReason::TtlExpired)?;
     if inner.opens {
         clamp(context, buf.bytes_mut(), segment_max);

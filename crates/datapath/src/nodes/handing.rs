@@ -1,15 +1,17 @@
-//! Nodes: packets whose SA is at another worker go there, and those of other workers go on here.
+//! Nodes: hands packets off to the worker that has their SA, and processes packets from other
+//! workers.
 //!
 //! ```text
-//!   outside --SPI of another worker---------------> ring --> outside, from its beginning
-//!   inside --> policy --SA of another, findings---> ring --> its SA: `outbound`
-//!                                                     '--other tables, no lease, a capture--> inside, from its beginning
-//!   fragment --another worker reassembles it------> ring --> as if that worker's port had delivered it
+//!   outside --SPI of another worker-----------------> ring --> outside, from the start
+//!   inside --> policy --other worker's SA, finding--> ring --> that SA: `outbound`
+//!                                                       '--tables changed, no lease, or capture--> inside, from the start
+//!   fragment --another worker reassembles it--------> ring --> as if that worker's port had delivered it
 //! ```
 //!
-//! Passing a packet on costs a slot in a ring, two half bursts instead of one, and for ESP a second parse of the
-//! header. Between distant cores, the workers mostly wait for the packet's cache lines and for their rings, even though
-//! the lines are prefetched. `perf/results/README.md` has the measurements.
+//! A handoff costs a slot in a ring, two half bursts instead of one, and for ESP a second parse of
+//! the header. Between distant cores, the workers mostly wait for the packet's cache lines and for
+//! their rings, even though the lines are prefetched. `perf/results/README.md` has the
+//! measurements.
 
 use crate::control::counters::Metric;
 use crate::control::handoff::{Finding, Kind, Parcel, Sent, Taken};
@@ -29,7 +31,7 @@ struct Bundle<B> {
     /// The generation of the tables that the senders used.
     generation: u64,
     packets: ArrayVec<B, BURST>,
-    /// One for each packet of the kinds that have findings.
+    /// The sender's policy lookup result for each packet, for the kinds that have one.
     findings: ArrayVec<Finding, BURST>,
 }
 
@@ -40,26 +42,28 @@ impl<B> Bundle<B> {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Whether packets that come from there may be for another worker.
+    /// Returns whether packets from `origin` may be handed off to another worker.
     #[inline]
     pub(crate) fn may_hand_on(&self, origin: Origin) -> bool {
         self.spi_mask != 0 && origin == Origin::Port
     }
 
-    /// The other worker that an SPI names, if there is one.
+    /// Returns the worker that an SPI identifies, if that is an existing worker other than this
+    /// one.
     #[inline]
     pub(crate) fn other_worker_of(&self, spi: u32) -> Option<u32> {
         let worker = spi & self.spi_mask;
         (worker != self.handoff.own() && worker < self.handoff.workers()).then_some(worker)
     }
 
-    /// Gives a frame with ESP to the worker that keeps its SA, with others of this poll.
+    /// Queues an ESP frame for the worker that has its SA.
     #[inline(always)]
     pub(crate) fn hand_on_esp(&mut self, context: &Context<'_>, worker: u32, frame: P::Buf) {
         self.handoff.give((worker, Kind::Esp), context.tables.generation, frame, None);
     }
 
-    /// Gives packets from inside to the workers of their SAs, and protects those that stay. Leaves `leaving` empty.
+    /// Hands packets from inside off to the workers that have their SAs, and encrypts the remaining
+    /// packets. Leaves `leaving` empty.
     #[inline(never)]
     pub(crate) fn share_out<K: Inner>(
         &mut self,
@@ -88,7 +92,8 @@ impl<P: Port> Nodes<P> {
         self.protect::<K>(context, &own_named, &mut staying, Origin::Port);
     }
 
-    /// The SA to use of those that may stand in for the one a policy names: this worker's own.
+    /// Returns the SA to use among the siblings of the SA that a policy selected, preferring this
+    /// worker's own.
     #[inline]
     pub(crate) fn nearest(&self, context: &Context<'_>, named: SaRef) -> SaRef {
         let own = self.handoff.own();
@@ -105,7 +110,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Treats what other workers handed over, in as few bursts as it can, and gives how many packets that were.
+    /// Processes the packets from other workers in as few bursts as possible, and returns their
+    /// number.
     #[inline(never)]
     pub(crate) fn take_over(&mut self, context: &Context<'_>) -> usize {
         let mut taken = Taken::new();
@@ -138,7 +144,7 @@ impl<P: Port> Nodes<P> {
         if bundle.packets.is_empty() {
             return;
         }
-        // A second time: measured, that saves an eighth where the other processor is far.
+        // Prefetching a second time was measured to save an eighth when the other core is distant.
         prefetch(bundle.packets.iter().map(|buf| (buf, bundle.kind)));
         let findings_hold = bundle.generation == context.tables.generation
             && context.lease == LeaseState::Valid
@@ -151,7 +157,8 @@ impl<P: Port> Nodes<P> {
             Kind::ClearV4 | Kind::ClearV6 => {
                 self.dispatch(context, Side::Inside, packets, Origin::OtherWorker);
             }
-            // The reassembled packet may have to cross again. Its fragments stay, because all workers hash alike.
+            // The reassembled packet may have to cross again. Its fragments stay, because all
+            // workers hash alike.
             Kind::OutsideFragment => self.dispatch(context, Side::Outside, packets, Origin::Port),
             Kind::InsideFragment => self.dispatch(context, Side::Inside, packets, Origin::Port),
         }
@@ -159,7 +166,8 @@ impl<P: Port> Nodes<P> {
         bundle.findings.clear();
     }
 
-    /// Protects packets of which this worker would find what the other did.
+    /// Encrypts packets using the sending worker's policy lookup results, which must still be
+    /// valid.
     fn go_by_findings<K: Inner>(&mut self, context: &Context<'_>, bundle: &mut Bundle<P::Buf>) {
         let worker = self.handoff.own();
         let (mut named, mut leaving) = (Runs::new(), ArrayVec::new());
@@ -171,8 +179,8 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Prefetches packets that are in another core's cache: first the metadata of each, then the three cache lines that
-/// the processing of a short packet touches.
+/// Prefetches packets that are in another core's cache: first the metadata of each, then the three
+/// cache lines that the processing of a short packet touches.
 fn prefetch<'a, B: PacketBuf + 'a>(packets: impl Iterator<Item = (&'a B, Kind)> + Clone) {
     packets.clone().for_each(|(packet, _)| packet.approach());
     for (packet, kind) in packets {

@@ -1,12 +1,12 @@
-//! The Ethernet headers to the targets that flows have, ready to be put in front.
+//! A cache of prebuilt Ethernet headers for the targets in the flow table.
 
 use crate::control::tables::{Keeps, Tables, Way};
 use crate::nodes::inner::Inner;
 use crate::state::flows::{FlowTable, TARGETS_MAX, TargetNumber};
 use holdfast_packet::ethernet::{self, HEADER_LEN};
 
-/// By the flow table's numbers of the targets. Only what most packets need: targets that take their
-/// packets as they are, keep all their flows, and whose MAC address is known.
+/// Ethernet headers, indexed by the flow table's target numbers. Only fast-path targets have one:
+/// those that take unencapsulated packets, keep all their flows, and have a known MAC address.
 #[derive(Debug)]
 pub(crate) struct Hops {
     generation: u64,
@@ -15,14 +15,14 @@ pub(crate) struct Hops {
 }
 
 impl Hops {
-    /// Room for all targets is there from the beginning.
+    /// Creates an empty cache with capacity for the maximum number of targets.
     pub(crate) fn new() -> Self {
         let headers = Vec::with_capacity(TARGETS_MAX);
         Self { generation: u64::MAX, version: u64::MAX, headers }
     }
 
-    /// Makes them right for these flows and tables, if they are not: before a burst, and after a connection got another
-    /// target.
+    /// Rebuilds the cache if the flow table's targets or the shared tables have changed. Call this
+    /// before a burst and after a connection gets a new target.
     #[inline]
     pub(crate) fn refresh<K: Inner>(&mut self, flows: &FlowTable<K>, tables: &Tables) {
         if self.generation != tables.generation || self.version != flows.version() {
@@ -30,7 +30,7 @@ impl Hops {
         }
     }
 
-    /// The header to a target, when there is nothing else to do for its packets.
+    /// Returns the Ethernet header for a target, if its packets need no other processing.
     #[inline]
     pub(crate) fn get(&self, number: TargetNumber) -> Option<&[u8; HEADER_LEN]> {
         self.headers.get(number.index())?.as_ref()

@@ -1,17 +1,18 @@
-//! Nodes: from ESP packets to inner packets.
+//! Nodes: inbound processing, from ESP packets to inner packets.
 //!
 //! ```text
-//!   ESP -> find by SPI -> touch -> prepare (window, changes nothing), open many at once
-//!       -> finish in order (window again, so that of two equal packets in one burst one passes)
+//!   ESP -> find SA by SPI -> prefetch -> prepare (read-only replay check), decrypt as a batch
+//!       -> finish in order (second replay check, which catches duplicates within a burst)
 //!       -> decapsulate -> distribute
 //! ```
 //!
-//! Each node goes over the whole burst before the next begins. *Touch* asks for what the next nodes
-//! will read, and waits for none of it: so the cache misses of many packets and SAs overlap.
+//! Each node processes the whole burst before the next begins. The prefetch step (`touch_inbound`)
+//! requests the memory that later nodes read, so that the cache misses of many packets and SAs
+//! overlap.
 //!
 //! The outer source address is not compared with the SA's peer: an SA is found by its SPI alone
-//! (RFC 4301, 4.1), the ICV decides who sent the packet, and a peer behind a NAT may move
-//! (RFC 7296, 2.23), also between ESP with and without UDP. That it moved is told: `moved`.
+//! (RFC 4301, 4.1), the ICV authenticates the sender, and a peer behind a NAT may move (RFC 7296,
+//! 2.23), also between ESP with and without UDP. The `moved` module detects such moves.
 
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
@@ -42,25 +43,25 @@ use std::net::IpAddr;
 /// Time between two reports of unknown SPIs.
 const UNKNOWN_SPI_INTERVAL_MS: u64 = 10;
 
-/// An ESP packet on its way through the nodes; one without a buffer has left it.
+/// An inbound ESP packet in the pipeline. `buf` is `None` once the packet has left the pipeline.
 #[derive(Debug)]
 pub(crate) struct Arriving<B> {
-    /// Cut to the ESP packet.
+    /// The buffer, trimmed to the ESP packet.
     buf: Option<B>,
-    /// Bytes that were in front of it.
+    /// The offset of the ESP packet in its original frame.
     start: u16,
-    /// Of the outer header.
+    /// The ECN field of the outer header.
     ecn: u8,
-    /// What its SA said before it was opened.
+    /// The result of the SA's checks before decryption.
     opening: Result<Opening, DropReason>,
     authentic: bool,
 }
 
 impl<B: PacketBuf> Arriving<B> {
-    /// The ESP packet that lies `at` this place in the frame in `buf`.
+    /// Trims the frame in `buf` to the ESP packet at the given position.
     #[inline]
     pub(crate) fn new(mut buf: B, EspAt { start, len, ecn }: EspAt) -> Self {
-        // It lies in what is there.
+        // This cannot fail, because the range lies within the frame.
         let _ = buf.reframe(buf.headroom() + usize::from(start), usize::from(len));
         let opening = Err(DropReason::EspMalformed);
         Self { buf: Some(buf), start, ecn, opening, authentic: false }
@@ -72,39 +73,40 @@ impl<B: PacketBuf> Arriving<B> {
         self.buf.as_ref().is_some_and(|buf| InboundSa::aead_carries_v6(buf.bytes()))
     }
 
-    /// Bytes that were in front of the ESP packet in its frame.
+    /// Returns the offset of the ESP packet in its original frame.
     pub(crate) fn start(&self) -> usize {
         self.start.into()
     }
 
-    /// Returns its buffer, unless it has left the nodes.
+    /// Returns the packet's buffer, unless the packet has left the pipeline.
     pub(crate) const fn buf(&self) -> Option<&B> {
         self.buf.as_ref()
     }
 
-    /// Its number, if it is authentic.
+    /// Returns the sequence number, if the packet is authentic.
     pub(crate) fn sequence(&self) -> Option<u64> {
         let opening = self.opening.as_ref().ok().filter(|_| self.authentic)?;
         Some(opening.sequence())
     }
 
-    /// All of it: what stays has left the nodes.
+    /// Moves the packet out of the pipeline and leaves an empty placeholder.
     pub(crate) fn take(&mut self) -> Self {
         let gone = Err(DropReason::EspMalformed);
         let left = Self { buf: None, opening: gone, authentic: false, ..*self };
         std::mem::replace(self, left)
     }
 
-    /// Gives back the frame it came in, without what was behind the packet.
+    /// Takes the buffer and restores the outer headers, but not any bytes that followed the ESP
+    /// packet.
     fn take_frame(&mut self) -> Option<B> {
         let mut buf = self.buf.take()?;
         buf.prepend(usize::from(self.start)).ok()?;
         Some(buf)
     }
 
-    /// Takes the inner packet out when it is as nearly all are: accepted by its SA, and nothing to be carried
-    /// over from the outer header. `None` says nothing, and nothing has changed then. `allowed` as for
-    /// [`UsualRun::finish`].
+    /// Decapsulates a packet on the fast path, which applies if the SA accepts the packet and the
+    /// outer header has no ECN mark. `None` means that the packet is unchanged and needs the slow
+    /// path. See [`UsualRun::finish`] for `allowed`.
     #[inline]
     fn pass_usual<K: Inner, S: Shape>(
         &mut self,
@@ -129,7 +131,8 @@ impl<B: PacketBuf> Arriving<B> {
 }
 
 impl<B: PacketBuf> Arriving<B> {
-    /// Does the same in transport mode, and puts the packet's header where ESP's was.
+    /// Decapsulates a transport mode packet on the fast path, and writes its IP header over the ESP
+    /// header.
     #[inline]
     fn pass_transport<K: Inner, S: Shape>(
         &mut self,
@@ -147,7 +150,7 @@ impl<B: PacketBuf> Arriving<B> {
         let is_others = |spi, flow: &K, around: &AddressRange| is_others(tables, spi, flow, around);
         let finished = K::finish_transport(run, opening, esp, outer, allowed, is_others);
         let Some((opened, header)) = finished else {
-            // It was like this before.
+            // Restoring the previous bounds cannot fail.
             let _ = buf.reframe(start, len);
             return None;
         };
@@ -160,7 +163,7 @@ impl<B: PacketBuf> Arriving<B> {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Treats a burst of ESP; `spis` are the runs of its SPIs.
+    /// Processes a burst of ESP packets. `spis` groups consecutive packets by SPI.
     pub(crate) fn inbound(
         &mut self,
         context: &Context<'_>,
@@ -171,8 +174,8 @@ impl<P: Port> Nodes<P> {
         let mut places = Runs::new();
         self.find_inbound(context, spis, arriving, origin, &mut places);
         let mut onward = OnwardBurst::new();
-        // Algorithms with separate integrity are seldom, and their packets have lengths of their own; so are transport
-        // mode and limits. A burst without any does not ask again.
+        // Separate integrity algorithms (whose packet layout differs), transport mode and rate
+        // limits are rare. One check per burst keeps them off the fast path.
         if self.touch_inbound(&places) {
             self.inbound_generally(context, &places, arriving, &mut onward);
         } else {
@@ -182,8 +185,9 @@ impl<P: Port> Nodes<P> {
         self.distribute_burst(context, &mut onward);
     }
 
-    /// Treats a burst in which not all SAs are usual. Where all that is unusual is separate integrity, as with many
-    /// clients, or transport mode, its packets are accepted at one look, too.
+    /// Processes a burst in which some SAs do not qualify for the main fast path. Bursts that
+    /// differ only in using encrypt-then-MAC, as many clients do, or only in using transport mode
+    /// have fast paths of their own.
     #[inline(never)]
     fn inbound_generally(
         &mut self,
@@ -219,7 +223,7 @@ impl<P: Port> Nodes<P> {
         spis.keys().for_each(|spi| self.sad.approach_inbound(spi));
         let own = self.handoff.own();
         for (spi, packets) in spis.over(arriving) {
-            // What another worker has is not looked for here: a long search where numbers are dense.
+            // Skip the lookup for another worker's SPI: a miss is slow when SPIs are dense.
             let is_own = spi & self.spi_mask == own;
             let place = if is_own { self.sad.find_inbound(spi) } else { None };
             places.extend(place, packets.len());
@@ -229,7 +233,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Apart, so that the loop above keeps its registers.
+    /// Handles packets whose SA was not found. This is out of line so that the lookup loop keeps
+    /// its registers.
     #[cold]
     #[inline(never)]
     fn none_found(
@@ -242,7 +247,7 @@ impl<P: Port> Nodes<P> {
         packets.iter_mut().for_each(|packet| self.not_found(context, number, packet, origin));
     }
 
-    /// A packet whose SA is not here: at another worker, or nowhere.
+    /// Handles a packet whose SA is on another worker or does not exist.
     fn not_found(
         &mut self,
         context: &Context<'_>,
@@ -274,8 +279,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Gives whether any SA of the burst has separate integrity or limits, or is in transport mode: then all of it takes
-    /// the general path.
+    /// Prefetches the SAs of a burst. Returns whether any has a separate integrity algorithm or
+    /// rate limits or uses transport mode, in which case the whole burst takes the general path.
     #[inline(never)]
     fn touch_inbound(&self, places: &Runs<Option<Place>>) -> bool {
         let mut general = false;
@@ -290,8 +295,8 @@ impl<P: Port> Nodes<P> {
         general
     }
 
-    /// Drops what is more than its SA may have, before it costs anything. Only authentic packets use up a limit, so a
-    /// stranger cannot do it for a peer.
+    /// Drops packets that exceed their SA's rate limit before they are decrypted. Only authentic
+    /// packets count towards the limit, so an attacker cannot exhaust it for a peer.
     #[cold]
     fn hold_to_limits(
         &mut self,
@@ -314,8 +319,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Asks each packet's SA for a first opinion, and opens in one call all that pass, whatever SAs they
-    /// belong to; in another those with separate integrity.
+    /// Runs each SA's checks before decryption, then decrypts all packets that pass in one call,
+    /// across SAs. Encrypt-then-MAC packets are decrypted in a separate call.
     #[inline(never)]
     fn open<const GENERAL: bool>(
         &self,
@@ -350,7 +355,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Does what [`open`](Self::open) does for packets with separate integrity, and leaves all others alone.
+    /// Works like [`open`](Self::open) for encrypt-then-MAC packets, and skips all others.
     #[inline(never)]
     fn open_composed(
         &self,
@@ -382,8 +387,9 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Has the SA judge each opened packet, in order, and passes it on. With `GENERAL`, packets whose SAs have not the
-    /// shape of AEADs all have the shape `S`.
+    /// Runs the SA's final checks on each decrypted packet, in order, and adds accepted packets to
+    /// `onward`. With `GENERAL`, all packets that do not have the AEAD layout must have the layout
+    /// `S`.
     #[inline(never)]
     pub(crate) fn accept<S: Shape, const GENERAL: bool>(
         &mut self,
@@ -419,8 +425,8 @@ impl<P: Port> Nodes<P> {
         context.counters.add(Metric::Authenticated, authenticated as u64);
     }
 
-    /// Accepts the first packets of an SA, as long as they are as nearly all are, and gives how many they were.
-    /// What is the same for all of them is done once.
+    /// Accepts the leading packets of an SA as long as they qualify for the fast path, and returns
+    /// their number. Work that is common to all of them is done once.
     #[inline]
     fn accept_usual<K: Inner, S: Shape>(
         &mut self,
@@ -434,7 +440,7 @@ impl<P: Port> Nodes<P> {
         let (mut count, mut allowed) = (0, None);
         // Packets that waited for their horizon have counted towards the rate already.
         let before = inbound.sa.highest_authenticated();
-        // One alone may always be accepted.
+        // A single packet needs no limit.
         let until = match packets.len() {
             0..=1 => packets.len(),
             all => inbound.before_asking(context.now).min(all),
@@ -466,7 +472,8 @@ impl<P: Port> Nodes<P> {
         count
     }
 
-    /// Has the SA judge one opened packet, whatever it is like, and passes it on.
+    /// Runs the SA's final checks on one decrypted packet of any kind, and adds it to `onward`.
+    /// This is the slow path.
     #[inline(never)]
     fn finish<const GENERAL: bool>(
         &mut self,
@@ -548,7 +555,7 @@ impl<P: Port> Nodes<P> {
         Ok(())
     }
 
-    /// Takes what an SA has accepted out of the ESP packet in `buf`.
+    /// Decapsulates an accepted IPv4 packet from the ESP packet in `buf`.
     #[inline]
     fn arrive(
         &mut self,
@@ -570,7 +577,7 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// An accepted packet, over either version of IP.
+/// An accepted IPv4 or IPv6 packet.
 enum Finished {
     V4(Opened),
     V6(Opened<FlowKeyV6>),
@@ -585,15 +592,15 @@ impl Finished {
     }
 }
 
-/// How much of a datagram a packet is.
+/// The distinction between a whole datagram and a fragment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extent {
     Whole,
     Fragment,
 }
 
-/// Cuts the buffer to the inner packet and makes it one that was forwarded: checked, one hop less
-/// (RFC 4301, 5.1.2.1), congestion carried over. One without hops left stays as it came.
+/// Trims the buffer to the inner packet, validates its header, decrements its TTL (RFC 4301,
+/// 5.1.2.1) and propagates ECN. A packet whose TTL has expired is left unmodified.
 fn decapsulate<B: PacketBuf>(
     buf: &mut B,
     opened: &Opened,

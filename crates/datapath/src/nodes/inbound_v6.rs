@@ -1,4 +1,4 @@
-//! Nodes: inner IPv6 packets that need a closer look than most.
+//! Nodes: the slow path for decrypted IPv6 packets.
 
 use crate::control::tables::Way;
 use crate::nodes::distribute::Passed;
@@ -10,9 +10,11 @@ use holdfast_ipsec::{DropReason, Opened};
 use holdfast_packet::{FlowKeyV6, PackedFlowV6, PacketBuf, Port, Side, ipv6};
 
 impl<P: Port> Nodes<P> {
-    /// Takes what an SA has accepted out of the ESP packet in `buf`: as for IPv4. In transport mode there is an
-    /// `identification` for the fragments of a packet too long for its target: its sender cuts behind ESP, so it
-    /// would go on sending such ones.
+    /// Decapsulates an accepted IPv6 packet from the ESP packet in `buf`.
+    ///
+    /// In transport mode, `identification` is used to fragment a packet that is too long for its
+    /// target. The sender fragments after encryption, so an ICMPv6 error would not make its packets
+    /// shorter.
     #[cold]
     pub(crate) fn arrive_v6(
         &mut self,
@@ -49,7 +51,8 @@ impl<P: Port> Nodes<P> {
         Ok(Some(passed))
     }
 
-    /// The longest packet that every target takes whole. Which one it goes to is not known yet.
+    /// Returns the longest packet that every target accepts unfragmented, for use before a target
+    /// is chosen.
     fn largest_to_any(&self, context: &Context<'_>) -> usize {
         let mtu = self.io.mtu(Side::Inside);
         let largest = context.tables.targets.by_id.values().map(|target| match target.way {

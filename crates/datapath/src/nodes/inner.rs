@@ -1,5 +1,5 @@
-//! Packets of either version of IP inside tunnels: what the nodes must know of them, so that each node is written
-//! once and runs as if it were made for one of them.
+//! An abstraction over inner IPv4 and IPv6 packets, so that each node is written once and compiled
+//! separately for each IP version.
 
 use crate::control::events::EventSink;
 use crate::control::tables::{Pace, SaRef, Tables};
@@ -23,19 +23,19 @@ const TCP_FLAGS_AT: usize = 13;
 /// The flags that the flow table tracks.
 const OPENS_OR_CLOSES: u8 = tcp::FLAG_SYN | tcp::FLAG_FIN | tcp::FLAG_RST;
 
-/// What a worker remembers of connections over one version of IP.
+/// A worker's flow state for one IP version.
 #[derive(Debug)]
 pub(crate) struct Connections<B, K: Key> {
     pub(crate) flows: FlowTable<K>,
     pub(crate) hops: Hops,
     /// Fragments from peers, each with its flow.
     pub(crate) fragments: FragmentTable<(B, K), K>,
-    /// Paces the reports that `flows` has no room for established connections.
+    /// The rate limiter for reports that `flows` has no room for established connections.
     pub(crate) overflows: Pace,
 }
 
 impl<B, K: Key> Connections<B, K> {
-    /// Nothing yet; allocates all it will need, for so many flows.
+    /// Creates empty tables for `flows` flows and allocates all of their memory.
     pub(crate) fn new(flows: usize) -> Self {
         Self {
             flows: FlowTable::new(flows),
@@ -46,7 +46,7 @@ impl<B, K: Key> Connections<B, K> {
     }
 }
 
-/// Parts of a worker that its nodes change together.
+/// The parts of a worker that a node borrows mutably at the same time.
 pub(crate) struct Parts<'a, P: Port, K: Key> {
     pub(crate) connections: &'a mut Connections<P::Buf, K>,
     pub(crate) io: &'a mut Io<P>,
@@ -54,12 +54,13 @@ pub(crate) struct Parts<'a, P: Port, K: Key> {
     pub(crate) events: &'a mut EventSink,
 }
 
-/// A connection over one version of IP, and with it the packets that belong to it.
+/// The flow key of one IP version, with the operations that the nodes need on packets of that
+/// version.
 pub(crate) trait Inner: Key {
     const ETHER_TYPE: u16;
-    /// Packets too long for their way are cut here, not by their senders alone.
+    /// Whether the gateway may fragment oversized packets (IPv4), or only their senders may (IPv6).
     const IS_CUT_HERE: bool;
-    /// The connection by its parts.
+    /// The flow key with separate fields.
     type Unpacked: IpFlow<Packed = Self>;
 
     fn parts<P: Port>(nodes: &mut Nodes<P>) -> Parts<'_, P, Self>;
@@ -67,7 +68,7 @@ pub(crate) trait Inner: Key {
     fn protocol(&self) -> u8;
     #[must_use]
     fn reversed(&self) -> Self;
-    /// Whether this goes to a service.
+    /// Returns whether the flow's destination is a service address.
     fn is_served(&self, tables: &Tables) -> bool;
 
     /// See [`Spd::prefetch`].
@@ -82,30 +83,33 @@ pub(crate) trait Inner: Key {
         Some(Self::Unpacked::of_answers(&packet)?.packed())
     }
 
-    /// What the header in front of a tunnelled packet may have of it.
+    /// Returns the fields of a packet that may be copied to the outer header.
     fn traits(packet: &[u8]) -> Traits;
-    /// Takes one hop off a packet; `None` when none was left.
+    /// Decrements the TTL or hop limit. Returns `None` if it has expired.
     fn take_hop(packet: &mut [u8]) -> Option<u8>;
-    /// Takes one hop off a packet that is known to have one to spare; `None` when it is shorter than a header.
+    /// Decrements a TTL or hop limit that is known to be above 1. Returns `None` if the packet is
+    /// shorter than a header.
     fn take_spare_hop(packet: &mut [u8]) -> Option<u8>;
-    /// Whether a packet of TCP may open a connection.
+    /// Returns whether a TCP packet may open a connection.
     fn may_open(packet: &[u8]) -> bool;
-    /// Returns whether a TCP packet may have SYN, FIN or RST set. This costs as much as [`may_open`](Self::may_open).
+    /// Returns whether a TCP packet may have SYN, FIN or RST set. This costs as much as
+    /// [`may_open`](Self::may_open).
     fn may_open_or_close(packet: &[u8]) -> bool;
     /// Returns the flags of a TCP packet, or `None` if it is malformed or a fragment.
     fn tcp_flags(packet: &[u8]) -> Option<u8>;
-    /// The flow label, which IPv4 has not.
+    /// Returns the IPv6 flow label, or 0 for IPv4.
     fn flow_label(packet: &[u8]) -> u32;
-    /// Whether it is a fragment.
+    /// Returns whether a packet is a fragment.
     fn is_fragment(packet: &[u8]) -> bool {
         Self::Unpacked::view(packet).is_ok_and(|packet| Self::Unpacked::is_fragment(&packet))
     }
-    /// Whether routers may cut it.
+    /// Returns whether routers may fragment a packet.
     fn may_be_cut(packet: &[u8]) -> bool;
-    /// See [`InnerPacket`].
+    /// Parses a packet into its flow and its [`InnerPacket`] metadata.
     fn described(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason>;
-    /// What the fragments of a datagram have in common, and of the first one its connection. `None` when that is
-    /// too short for its ports.
+    /// Returns the key of a fragment's datagram and, for the first fragment, its connection.
+    /// Returns `None` if the packet is malformed or a first fragment is too short to hold the
+    /// ports.
     fn datagram(fragment: &[u8]) -> Option<(Self, Option<Self>)>;
 
     /// See [`UsualRun::finish`].
@@ -117,7 +121,7 @@ pub(crate) trait Inner: Key {
         is_others: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
     ) -> Option<OpenedUsual<Self>>;
 
-    /// See [`UsualRun::finish_transport`]. Of IPv6 nothing is usual there.
+    /// See [`UsualRun::finish_transport`]. IPv6 has no transport mode fast path.
     #[inline]
     fn finish_transport<S: Shape>(
         _run: &mut UsualRun<'_, S>,
@@ -130,11 +134,11 @@ pub(crate) trait Inner: Key {
         None
     }
 
-    /// What lies ahead of the pieces of a packet that is too long for its tunnel; `None` where only its sender may cut
-    /// it.
+    /// Returns the destination for the fragments of a packet that is too long for its tunnel, or
+    /// `None` if only the sender may fragment it.
     fn in_pieces_before(flow: Self, inner: InnerPacket, origin: Origin) -> Option<Ahead>;
-    /// What lies ahead of the pieces of a packet that is too long for its target; `None` where only its sender may
-    /// cut it.
+    /// Returns the destination for the fragments of a packet that is too long for its target, or
+    /// `None` if only the sender may fragment it.
     fn in_pieces(flow: Self, connection: Self) -> Option<Ahead>;
 }
 

@@ -1,4 +1,4 @@
-//! Node: sorts what came from inside.
+//! Node: dispatches frames received on the inside port.
 
 use crate::nodes::classify::{FromInside, from_inside, usual_packet, usual_packet_v6};
 use crate::nodes::io::finish_checksums;
@@ -8,7 +8,8 @@ use arrayvec::ArrayVec;
 use holdfast_packet::{BURST, PackedFlowV6, PacketBuf, Port, Side, Station, ethernet};
 
 impl<P: Port> Nodes<P> {
-    /// Packets that want to leave go on as one burst; everything else is finished here. Leaves `burst` empty.
+    /// Passes the packets to be encrypted on as a burst and handles all other frames here. Leaves
+    /// `burst` empty.
     pub(crate) fn inside(
         &mut self,
         context: &Context<'_>,
@@ -44,7 +45,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Finishes what does not leave, and adds what does.
+    /// Classifies a frame that missed the fast path. Adds a packet to be encrypted to `leaving` or
+    /// `leaving_v6`, and handles any other frame here.
     #[inline(never)]
     fn other_from_inside(
         &mut self,
@@ -53,7 +55,7 @@ impl<P: Port> Nodes<P> {
         leaving: &mut LeavingBurst<P::Buf>,
         leaving_v6: &mut LeavingBurst<P::Buf, PackedFlowV6>,
     ) {
-        // Behind a tag nobody has looked for a checksum yet.
+        // The earlier checksum pass skipped priority-tagged frames.
         if ethernet::drop_priority_tag(&mut buf) && context.tables.tunnel.finish_checksums {
             finish_checksums(context, std::slice::from_mut(&mut buf));
         }

@@ -1,15 +1,16 @@
-//! Node: sorts the IPv6 that came from inside, and answers what is meant for the inside address.
+//! Node: dispatches IPv6 frames received on the inside port, and answers those for the inside
+//! address.
 //!
 //! ```text
-//!            a question who has the inside address --> answered under a lease (RFC 4861, 7.2.4)
-//!   frame -> another station says it has it ---------> to the controller, which contradicts
-//!            a target's or member's answer ----------> to the controller
-//!            no valid lease -------------------------> dropped, passed on or kept
-//!            to the inside address ------------------> Echo
-//!            to anywhere else -----------------------> `outbound`, as one burst
+//!            solicitation for the inside address -----> answered under a lease (RFC 4861, 7.2.4)
+//!   frame -> another host advertises that address ----> to the controller, which defends it
+//!            advertisement of a target or member -----> to the controller
+//!            no valid lease --------------------------> dropped, forwarded or held
+//!            to the inside address -------------------> Echo
+//!            to anywhere else ------------------------> `outbound`, as one burst
 //! ```
 //!
-//! What others tell each other is of no interest.
+//! Neighbour discovery between other hosts is ignored.
 
 use crate::control::counters::Metric;
 use crate::control::handover;
@@ -23,13 +24,13 @@ use holdfast_packet::ipv6::{self, PROTOCOL_ICMPV6};
 use holdfast_packet::{MacAddr, PackedFlowV6, PacketBuf, Port, Side, ethernet, icmpv6, ndp};
 use std::net::Ipv6Addr;
 
-/// What a frame is.
+/// The classification of an IPv6 frame from inside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FromInside {
     Outbound(PackedFlowV6, InnerPacket),
     Neighbour(ndp::Repr),
     Echo,
-    /// This member does not treat packets now.
+    /// This member is not processing packets at present.
     Unleased(DropReason),
 }
 
@@ -54,7 +55,7 @@ fn classify(
     InnerPacket::of_v6(&packet).map(|(flow, inner)| FromInside::Outbound(flow, inner))
 }
 
-/// The station that has an address of ours.
+/// Returns the MAC address for one of our IPv6 addresses.
 fn station_of(context: &Context<'_>, side: Side, address: Ipv6Addr) -> MacAddr {
     let tables = context.tables;
     let port = tables.port_mac(side);
@@ -63,7 +64,8 @@ fn station_of(context: &Context<'_>, side: Side, address: Ipv6Addr) -> MacAddr {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Finishes a frame with IPv6 from inside, and gives back what wants to leave. `own` are our addresses.
+    /// Handles an IPv6 frame from inside, or returns the packet if it is to be encrypted. `own`
+    /// holds our addresses.
     #[inline(never)]
     pub(crate) fn inside_v6(
         &mut self,
@@ -117,7 +119,8 @@ impl<P: Port> Nodes<P> {
         self.answer_solicitation(context, Side::Inside, buf, &question)
     }
 
-    /// Tells who asked that the address is at this member's station. Only inside is that a router.
+    /// Answers a neighbour solicitation with our MAC address. The router flag is set only on the
+    /// inside.
     pub(crate) fn answer_solicitation(
         &mut self,
         context: &Context<'_>,
@@ -160,7 +163,7 @@ impl<P: Port> Nodes<P> {
         Ok(())
     }
 
-    /// An ICMPv6 message as a frame from one station to another, the destination first.
+    /// Builds an Ethernet frame that carries an ICMPv6 message.
     pub(crate) fn icmpv6_frame(
         &mut self,
         side: Side,

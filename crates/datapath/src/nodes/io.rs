@@ -1,4 +1,4 @@
-//! The ports and what waits to leave through them.
+//! A worker's ports and their transmit queues.
 
 use crate::capture::Tap;
 use crate::control::counters::{Counters, Metric};
@@ -14,22 +14,24 @@ use holdfast_packet::{
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// The length from which a burst counts as [`Metric::LongBursts`]. Some drivers deliver at most 32 frames at once,
-/// and two VLANs may share those.
+/// The length from which a burst counts as [`Metric::LongBursts`]. Some drivers deliver at most 32
+/// frames at once, and two VLANs may share those.
 pub(crate) const LONG_BURST: usize = 16;
 
-/// Whether frames that were made under a lease may still leave.
+/// The final lease check before frames are transmitted.
 ///
-/// A process can be stopped between looking at the lease and sending, and go on long after the lease
-/// has ended (SIGSTOP, a paused virtual machine). So the lease is compared with the clock again right
-/// before each burst is given to the port: once per burst, not per packet. What is left is a stop
-/// between this look and the port taking the burst: at most one burst per port, whose numbers no
-/// other owner uses, and which the new owner's next announcement makes harmless. The same goes for what
-/// a port has taken and its link not: a driver may keep it until the link is back.
+/// A process can be paused between checking the lease and sending, and resume long after the lease
+/// has ended (SIGSTOP, a paused virtual machine). So the lease is compared with the clock again
+/// just before each burst is passed to the port: once per burst, not per packet.
+///
+/// A pause between this check and the transmit call can still let one burst per port through. No
+/// other owner uses that burst's sequence numbers, and the new owner's next announcement makes the
+/// burst harmless. The same applies to frames that a port has accepted but not sent: a driver may
+/// keep them until its link is up again.
 pub(crate) struct Guard {
     lease: LeaseCell,
     clock: fn() -> Nanos,
-    /// The frames being collected were made under the lease.
+    /// Whether the queued frames were produced under the lease.
     leased: bool,
     /// The last reading of the clock in this poll.
     read_at: Cell<Option<Nanos>>,
@@ -49,7 +51,7 @@ impl Guard {
     }
 }
 
-/// One port with the burst being collected for it.
+/// A port and the burst that is queued for transmission on it.
 struct Queue<P: Port> {
     port: P,
     /// `None` for the port to the target on this host.
@@ -64,8 +66,9 @@ impl<P: Port> Queue<P> {
         Self { port, side, outgoing: ArrayVec::new_const(), retries: false }
     }
 
-    /// Sends what was collected, which is something. What the port does not take is dropped and counted: waiting for
-    /// room would stall every other packet.
+    /// Transmits the queued frames; the queue must not be empty. Frames that the port refuses are
+    /// dropped and counted unless retries are on, because waiting for room would stall all other
+    /// packets.
     fn flush(
         &mut self,
         (packets, bytes): (Metric, Metric),
@@ -94,8 +97,8 @@ impl<P: Port> Queue<P> {
         counters.add(bytes, sent_bytes);
     }
 
-    /// Drops and counts the frames that the port did not accept, and returns their length in bytes. If the queue retries,
-    /// they stay instead.
+    /// Drops and counts the frames that the port did not accept, and returns their length in bytes.
+    /// If the queue retries, they stay instead.
     #[cold]
     fn drop_refused(&mut self, counters: &Counters) -> u64 {
         let bytes = byte_count(&self.outgoing);
@@ -115,7 +118,8 @@ impl<P: Port> Queue<P> {
         self.outgoing.clear();
     }
 
-    /// Collects a frame after a flush. If that made no room, the frames that wait for a retry are dropped.
+    /// Queues a frame after a flush. If the flush made no room, the frames that wait for a retry
+    /// are dropped.
     fn push_after_flush(&mut self, frame: P::Buf, counters: &Counters) {
         if self.outgoing.is_full() {
             self.drop_all(counters);
@@ -128,8 +132,8 @@ fn byte_count<B: PacketBuf>(burst: &[B]) -> u64 {
     burst.iter().map(|buf| buf.packet_len() as u64).sum()
 }
 
-/// Prefetches the headers of a frame that a NIC has written to memory, and returns its length. A short packet is then
-/// there in full, and the cipher prefetches the rest of a longer one.
+/// Prefetches the headers of a frame that a NIC has written to memory, and returns its length. A
+/// short packet is then there in full, and the cipher prefetches the rest of a longer one.
 #[inline(always)]
 fn prefetch_received<B: PacketBuf>(buf: &B) -> u64 {
     if let Some(first) = buf.bytes().first() {
@@ -141,10 +145,10 @@ fn prefetch_received<B: PacketBuf>(buf: &B) -> u64 {
     buf.packet_len() as u64
 }
 
-/// The way to the target on this member's own host.
+/// The port to the target on this member's own host.
 struct LocalQueue<P: Port> {
     queue: Queue<P>,
-    /// The host's end of it.
+    /// The MAC address of the host's end.
     station: MacAddr,
 }
 
@@ -155,7 +159,7 @@ pub(crate) struct Io<P: Port> {
     local: Option<LocalQueue<P>>,
     counters: Arc<Counters>,
     guard: Guard,
-    /// Where an operator looks on, if one does.
+    /// The packet capture, if one is running.
     tap: Option<Box<Tap>>,
 }
 
@@ -166,22 +170,22 @@ impl<P: Port> Io<P> {
         Self { outside, inside, local: None, counters, guard, tap: None }
     }
 
-    /// Adds the way to the target on this host, whose end of it is `station`.
+    /// Adds the port to the target on this host. `station` is the MAC address of the host's end.
     pub(crate) fn set_local(&mut self, port: P, station: MacAddr) {
         self.local = Some(LocalQueue { queue: Queue::new(port, None), station });
     }
 
-    /// The host's end of the way to the target on this host, if there is one.
+    /// Returns the MAC address of the host's end of the local port, if there is a local port.
     pub(crate) fn local_station(&self) -> Option<MacAddr> {
         self.local.as_ref().map(|local| local.station)
     }
 
-    /// The longest packet that the way to the target on this host takes whole; 0 without one.
+    /// Returns the MTU of the port to the target on this host, or 0 if there is no such port.
     pub(crate) fn local_mtu(&self) -> usize {
         self.local.as_ref().map_or(0, |local| local.queue.port.mtu().into())
     }
 
-    /// Receives one burst of what the target on this host sends.
+    /// Receives one burst from the target on this host.
     pub(crate) fn rx_local(&mut self, into: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let received = self.local.as_mut().map_or(0, |local| local.queue.port.rx(into));
         if received > 0 {
@@ -190,7 +194,7 @@ impl<P: Port> Io<P> {
         received
     }
 
-    /// Collects a frame for the target on this host, in pieces when it is longer than its port sends.
+    /// Queues a frame for the target on this host, fragmenting it if it exceeds the port's MTU.
     pub(crate) fn send_local(&mut self, frame: P::Buf) {
         let Some(LocalQueue { queue, .. }) = &mut self.local else {
             return self.counters.drop_packet(DropReason::NoTarget);
@@ -205,7 +209,8 @@ impl<P: Port> Io<P> {
         queue.push_after_flush(frame, &self.counters);
     }
 
-    /// Drops the packet if its sender forbids to cut it.
+    /// Fragments a packet for the target on this host, or drops it if its sender forbids
+    /// fragmentation.
     #[cold]
     fn send_local_in_pieces(&mut self, frame: &P::Buf, mtu: usize) {
         let whole =
@@ -234,40 +239,42 @@ impl<P: Port> Io<P> {
         Some(buf)
     }
 
-    /// The port to the target on this host, for tests to exchange frames with.
+    /// Returns the port to the target on this host, for tests to exchange frames with.
     pub(crate) fn local_port_mut(&mut self) -> Option<&mut P> {
         self.local.as_mut().map(|local| &mut local.queue.port)
     }
 
-    /// Lets an operator look on, or nobody any more; gives back what served for that before.
+    /// Starts, replaces or stops the packet capture, and returns the previous tap.
     pub(crate) fn set_tap(&mut self, tap: Option<Box<Tap>>) -> Option<Box<Tap>> {
         std::mem::replace(&mut self.tap, tap)
     }
 
-    /// Whether an operator looks on.
+    /// Returns whether a packet capture is running.
     #[inline]
     pub(crate) const fn is_tapped(&self) -> bool {
         self.tap.is_some()
     }
 
-    /// Where an operator looks on, and the time.
+    /// Returns the capture tap and the current time, if a capture is running.
     pub(crate) fn tap(&mut self) -> Option<(&mut Tap, Nanos)> {
         self.tap.as_deref_mut().map(|tap| (tap, (self.guard.clock)()))
     }
 
-    /// Begins a poll. Only frames that wait for a retry are left from the previous one, and they need the lease.
+    /// Begins a poll. Only frames that wait for a retry are left from the previous one, and they
+    /// need the lease.
     pub(crate) fn begin(&mut self) {
         self.guard.leased = self.is_retrying();
         self.guard.read_at.set(None);
     }
 
-    /// Returns the time of the last lease check before a transmission in this poll, if there was one.
+    /// Returns the time of the last lease check before a transmission in this poll, if there was
+    /// one.
     pub(crate) fn sent_at(&self) -> Option<Nanos> {
         self.guard.read_at.get()
     }
 
-    /// Sets whether frames for the targets that a port refuses stay for the next flush instead of being dropped, and
-    /// whether frames to the `outside` do so too.
+    /// Sets whether frames for the targets that a port refuses stay for the next flush instead of
+    /// being dropped, and whether frames to the `outside` do so too.
     pub(crate) fn retry_refused(&mut self, retries: bool, outside: bool) {
         self.outside.retries = retries && outside;
         self.inside.retries = retries;
@@ -276,24 +283,24 @@ impl<P: Port> Io<P> {
         }
     }
 
-    /// Returns the setting of [`Self::retry_refused`].
+    /// Returns whether refused frames for the targets are retried; see [`Self::retry_refused`].
     pub(crate) const fn is_retrying(&self) -> bool {
         self.inside.retries
     }
 
-    /// Returns the other setting of [`Self::retry_refused`].
+    /// Returns whether refused frames on the outside port are retried; see [`Self::retry_refused`].
     pub(crate) const fn is_retrying_outside(&self) -> bool {
         self.outside.retries
     }
 
-    /// Returns whether frames are collected and not sent yet.
+    /// Returns whether any frames are queued for transmission.
     pub(crate) fn has_unsent(&self) -> bool {
         !self.inside.outgoing.is_empty()
             || !self.outside.outgoing.is_empty()
             || self.local.as_ref().is_some_and(|local| !local.queue.outgoing.is_empty())
     }
 
-    /// Some of the frames collected in this poll are made under a lease.
+    /// Records that some frames queued in this poll need a valid lease to be sent.
     pub(crate) fn mark_leased(&mut self) {
         self.guard.leased = true;
     }
@@ -312,7 +319,7 @@ impl<P: Port> Io<P> {
         received
     }
 
-    /// Collects a frame to be sent with the next burst.
+    /// Queues a frame to be sent with the next burst.
     #[inline]
     pub(crate) fn send(&mut self, side: Side, frame: P::Buf) {
         let queue = match side {
@@ -326,7 +333,7 @@ impl<P: Port> Io<P> {
         }
     }
 
-    /// Sends everything collected.
+    /// Transmits all queued frames.
     pub(crate) fn flush(&mut self) {
         let Self { outside, inside, local, counters, guard, tap } = self;
         for (side, queue) in [(Side::Outside, outside), (Side::Inside, inside)] {
@@ -339,7 +346,7 @@ impl<P: Port> Io<P> {
         }
     }
 
-    /// A fresh buffer that holds `frame`.
+    /// Copies `frame` into a new buffer.
     pub(crate) fn copy_of(&mut self, side: Side, frame: &[u8]) -> Option<P::Buf> {
         let mut buf = self.queue(side).port.alloc(frame.len())?;
         let bytes = buf.bytes_mut().get_mut(..frame.len())?;
@@ -351,8 +358,8 @@ impl<P: Port> Io<P> {
         self.queue(side).port.alloc(len)
     }
 
-    /// A buffer for a frame put together from several, with room behind it: it may be encrypted next. An
-    /// ordinary one, if that holds it.
+    /// Allocates a buffer for a reassembled frame, with tailroom because the frame may be encrypted
+    /// next. Uses a standard buffer if that is large enough.
     pub(crate) fn alloc_joined(&mut self, side: Side, len: usize) -> Option<P::Buf> {
         let port = &mut self.queue(side).port;
         if let Some(mut buf) = port.alloc(len.saturating_add(TAILROOM)) {
@@ -385,8 +392,9 @@ impl<P: Port> Io<P> {
     }
 }
 
-/// Before anything reads or changes the packets: a segment size is lowered together with a checksum that
-/// is whole.
+/// Completes checksums that the sender left to hardware offload. This must run before anything
+/// reads or changes the packets, because MSS clamping updates the checksum and needs a complete
+/// one.
 #[inline(never)]
 pub(crate) fn finish_checksums<B: PacketBuf>(context: &Context<'_>, burst: &mut [B]) {
     let finished = |buf: &mut B| {

@@ -1,4 +1,4 @@
-//! Node: packets for an address of this member alone, which it answers with and without a lease.
+//! Node: packets for this member's own addresses, which are handled with or without a lease.
 
 use crate::nodes::classify::{checked_packet, echo};
 use crate::worker::{Context, Nodes};
@@ -6,7 +6,7 @@ use holdfast_packet::ethernet::{self, TYPE_IPV4, TYPE_IPV6};
 use holdfast_packet::{PacketBuf, Port, Side, ipv4, ipv6, ndp};
 
 impl<P: Port> Nodes<P> {
-    /// Finishes a packet for such an address; gives back every other frame.
+    /// Handles a packet addressed to this member itself, and returns any other frame to the caller.
     pub(crate) fn for_this_member(
         &mut self,
         context: &Context<'_>,
@@ -36,8 +36,8 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Whether a frame for our station has a packet to this member's address. Neighbour discovery is for the nodes that
-/// know it.
+/// Returns whether a frame is sent to our MAC address and this member's own IP address. Neighbour
+/// discovery is excluded, because other nodes handle it.
 fn is_for_member(context: &Context<'_>, side: Side, frame: &[u8]) -> bool {
     let Ok(frame) = ethernet::View::parse(frame) else { return false };
     if !context.tables.receives(side, frame.destination()) {

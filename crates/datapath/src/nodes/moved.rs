@@ -1,18 +1,21 @@
-//! Noticing that a NAT gave a peer another address or port while it sends nothing but ESP (RFC 7296, 2.23).
+//! Detects that a NAT has changed the address or port of a peer that sends only ESP (RFC 7296,
+//! 2.23).
 //!
 //! ```text
-//!   first packet of a rate window --> SA in UDP, its turn to be looked at? --> accepted, with the highest number?
-//!     --> came from elsewhere than the SA sends to? --> Moved, at every turn until the SA is redirected
+//!   first packet of a rate window --> ESP in UDP, check due? --> accepted, highest sequence number?
+//!     --> source differs from the SA's destination? --> Moved, at every check until the SA is redirected
 //! ```
 //!
-//! The highest number: so nobody moves a peer by sending late, and from elsewhere, what he recorded.
+//! Only the highest sequence number counts, so that an attacker cannot redirect a peer by sending
+//! recorded packets later from another address.
 
 use crate::nodes::inbound::Arriving;
 use holdfast_packet::{PacketBuf, ethernet, ipv4, ipv6, udp};
 use std::net::{IpAddr, SocketAddr};
 
-/// Where the packet with number `newest` came from, of those `accepted` last, whose inner packets are at the
-/// end of `inner` and had `header_len` octets of ESP in front. `None` without UDP.
+/// Returns the UDP source of the packet in `accepted` whose sequence number is `newest`, or `None`
+/// if it was not UDP-encapsulated. The matching inner packets are at the end of `inner`, and each
+/// followed `header_len` bytes of ESP header.
 pub(crate) fn source_of_newest<B: PacketBuf>(
     accepted: &[Arriving<B>],
     inner: &mut [B],
@@ -25,15 +28,15 @@ pub(crate) fn source_of_newest<B: PacketBuf>(
     udp_source(buf, packet.start().saturating_add(header_len))
 }
 
-/// The address and port that an ESP packet in UDP came from. Its frame began `in_front` bytes in front of what
-/// `buf` holds now, and its headers are still there.
+/// Returns the source address and port of a UDP-encapsulated ESP packet. The original frame must
+/// start `in_front` bytes before the current data of `buf`, with its headers intact.
 pub(crate) fn udp_source<B: PacketBuf>(buf: &mut B, in_front: usize) -> Option<SocketAddr> {
     let (start, len) = (buf.headroom(), buf.bytes().len());
     let frame = start.checked_sub(in_front)?;
-    // The headers count what was cut off behind, too.
+    // The length fields in the headers include the trailer that was trimmed off.
     let whole = buf.reframe(frame, in_front + len + buf.tailroom()).ok()?;
     let source = source_within(whole);
-    // It was like this before.
+    // Restoring the previous bounds cannot fail.
     let _ = buf.reframe(start, len);
     source
 }

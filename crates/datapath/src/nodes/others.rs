@@ -1,4 +1,5 @@
-//! Whose a source address is, for SAs of whole networks: who has a network gives way to who has a part of it.
+//! Source address checks for SAs that cover whole networks. If the selectors of two peers overlap,
+//! an address belongs to the peer with the narrower selector.
 
 use crate::control::tables::Tables;
 use crate::nodes::inner::Inner;
@@ -7,17 +8,18 @@ use holdfast_packet::Flow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// SAs of one peer where one is for addresses out of the networks of the other, which may carry them too.
+/// Pairs of SAs of the same peer in which one SA's addresses lie within the other's networks. The
+/// wider SA may carry those addresses too.
 #[derive(Debug, Clone, Default)]
 pub struct Nested(Arc<BTreeSet<(Spi, Spi)>>);
 
 impl Nested {
-    /// `narrow` has some of the addresses of `wide`, and the same peer.
+    /// Records that `narrow` has the same peer as `wide` and covers some of its addresses.
     pub fn insert(&mut self, wide: Spi, narrow: Spi) {
         Arc::make_mut(&mut self.0).insert((wide, narrow));
     }
 
-    /// Forgets SAs that are gone.
+    /// Removes all pairs that contain an SA in `gone`.
     pub fn remove(&mut self, gone: &BTreeSet<Spi>) {
         let is_gone = |(wide, narrow): &(Spi, Spi)| gone.contains(wide) || gone.contains(narrow);
         if self.0.iter().any(is_gone) {
@@ -30,8 +32,9 @@ impl Nested {
     }
 }
 
-/// Whether answers to a flow that came through an SA go to another peer, because that one has fewer addresses
-/// around its source than the SA, which has those in `around`.
+/// Returns whether the source of a flow received on SA `spi` belongs to another peer. That is the
+/// case if replies match that peer's policy and it is narrower than `around`, the SA's own range
+/// that contains the source.
 pub(crate) fn is_others<K: Inner>(
     tables: &Tables,
     spi: Spi,
@@ -42,7 +45,7 @@ pub(crate) fn is_others<K: Inner>(
     owner.is_some_and(|owner| owner.spi != spi && !tables.nested.contains(spi, owner.spi))
 }
 
-/// Refuses what a peer sends from an address that another one has.
+/// Rejects a packet whose source address belongs to another peer.
 pub(crate) fn check_source(tables: &Tables, sa: &InboundSa, flow: &Flow) -> Result<(), DropReason> {
     let source = match flow {
         Flow::V4(flow) => flow.src.into(),

@@ -1,14 +1,16 @@
-//! Nodes: from inner packets to ESP packets.
+//! Nodes: outbound processing, from inner packets to ESP packets.
 //!
 //! ```text
-//!   inner -> policy -> its SA -> touch, next hop known? -> does it fit, has it a hop left?
-//!         -> as many numbers as it has packets here -> headers and trailer -> seal, many at once -> out
+//!   inner -> policy -> find SA -> prefetch, next hop known? -> check MTU and TTL
+//!         -> take sequence numbers -> headers and trailer -> encrypt as a batch -> out
 //! ```
 //!
-//! What can fail comes before numbers are taken: they are a granted resource. Only whether a buffer has room shows
-//! later, and then its number goes back.
-//! Each node goes over the whole burst before the next begins; see `inbound` for *touch*. Nodes fill lists that they are
-//! given: one that is returned is copied with all its room, however few packets there are.
+//! Sequence numbers are a granted resource, so checks that can fail come before numbers are taken.
+//! Only a lack of buffer room is detected later, and the unused number is then returned.
+//!
+//! Each node processes the whole burst before the next begins; see `inbound` for prefetching. Nodes
+//! fill lists that the caller passes in, because returning a list would copy its full capacity,
+//! however few packets it holds.
 
 use crate::control::counters::Metric;
 use crate::control::events::EventSink;
@@ -31,11 +33,13 @@ use holdfast_crypto::SealJob;
 use holdfast_ipsec::{DropReason, ESP_HEADER_LEN, OutboundSa, Sealing, SequenceRange, Spd};
 use holdfast_packet::{BURST, PackedFlow, PacketBuf, Port, Side, ethernet};
 
-/// A packet from inside on its way through the nodes; one without a buffer has left it.
+/// An outbound packet in the pipeline. `buf` is `None` once the packet has been dropped or
+/// diverted.
 #[derive(Debug)]
 pub(crate) struct Leaving<B> {
     pub(crate) buf: Option<B>,
-    /// What is known of it, as in [`InnerPacket`], but apart: so each is written where it stays, and at once.
+    /// This and the next three fields are those of [`InnerPacket`], inlined so that each is written
+    /// directly to its final location.
     len: u16,
     opens: bool,
     hops: u8,
@@ -58,7 +62,7 @@ impl<B> Leaving<B> {
     }
 }
 
-/// Packets that want to leave, and which of them follow each other in one flow.
+/// A burst of outbound packets, grouped into runs of consecutive packets of the same flow.
 #[derive(Debug)]
 pub(crate) struct LeavingBurst<B, K = PackedFlow> {
     packets: ArrayVec<Leaving<B>, BURST>,
@@ -77,7 +81,7 @@ impl<B, K: Inner> LeavingBurst<B, K> {
         self.flows.extend(flow, 1);
     }
 
-    /// Adds a packet, and asks for its policy, which comes while the next ones are looked at.
+    /// Adds a packet and prefetches its policy, which loads while the next packets are classified.
     #[inline(always)]
     pub(crate) fn push_asking(&mut self, flow: K, packet: Leaving<B>, spd: &Spd<SaRef>) {
         self.packets.push(packet);
@@ -101,7 +105,8 @@ impl<B, K: Inner> LeavingBurst<B, K> {
     }
 }
 
-/// The runs of packets that one SA protects, and where it is; `None` where the packets have left.
+/// Runs of consecutive packets that use the same SA, each with the SA's table slot. The slot is
+/// `None` for packets that have left the pipeline.
 pub(crate) type Places = Runs<Option<Place>>;
 
 impl<P: Port> Nodes<P> {
@@ -123,7 +128,7 @@ impl<P: Port> Nodes<P> {
         self.protect::<K>(context, &named, leaving, origin);
     }
 
-    /// Encrypts and sends packets by the SAs that are named for them, and leaves `leaving` empty.
+    /// Encrypts and sends packets with the SAs in `named`, and leaves `leaving` empty.
     #[inline]
     pub(crate) fn protect<K: Inner>(
         &mut self,
@@ -134,8 +139,8 @@ impl<P: Port> Nodes<P> {
     ) {
         let mut places = Runs::new();
         self.find_outbound(context, named, leaving, &mut places);
-        // Algorithms with separate integrity are seldom, and their packets have lengths of their own; so are transport
-        // mode, limits and tunnels over IPv6. A burst without any does not ask again.
+        // Separate integrity algorithms (whose packet layout differs), transport mode, rate limits
+        // and IPv6 tunnels are rare. One check per burst keeps them off the fast path.
         if self.touch_outbound(context, &places, leaving)
             || !K::IS_CUT_HERE && self.are_too_long(&places, leaving)
         {
@@ -152,7 +157,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Whether any packet does not fit into its tunnel, of SAs that are none of these.
+    /// Returns whether any packet is too long for its tunnel. All SAs must be fast-path SAs.
     #[inline]
     fn are_too_long(
         &self,
@@ -169,7 +174,7 @@ impl<P: Port> Nodes<P> {
         })
     }
 
-    /// Finds where the SA of each packet is, that its policy names.
+    /// Looks up the table slot of the SA that each packet's policy selected.
     #[inline(never)]
     fn find_outbound(
         &mut self,
@@ -198,11 +203,13 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Gives whether any SA of the burst has separate integrity or limits, is in transport mode or over IPv6.
+    /// Returns whether any SA of the burst has a separate integrity algorithm or rate limits, uses
+    /// transport mode, or runs over IPv6.
     ///
-    /// Also prefetches the SAs. With 100,000 SAs, a packet misses the caches on ten lines to encrypt and twelve to
-    /// decrypt (policy, index, SA, anti-replay window, flow, and five for the key), so each node prefetches what the
-    /// next nodes read. Prefetching the keys later, between the cipher's work, is slower.
+    /// Also prefetches the SAs. With 100,000 SAs, a packet misses the caches on ten lines to
+    /// encrypt and twelve to decrypt (policy, index, SA, anti-replay window, flow, and five for the
+    /// key), so each node prefetches what the next nodes read. Prefetching the keys later, between
+    /// the cipher's work, is slower.
     #[inline(never)]
     fn touch_outbound(
         &mut self,
@@ -225,8 +232,8 @@ impl<P: Port> Nodes<P> {
         general
     }
 
-    /// Makes the outer headers that are not of this generation of tables. A packet without any goes no
-    /// further.
+    /// Rebuilds outer header templates from older table generations. Drops the packets whose
+    /// template cannot be built.
     #[cold]
     fn renew_outers(
         &mut self,
@@ -245,7 +252,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Takes the numbers that each SA needs for its packets. What does not go on as it is has left then.
+    /// Takes the sequence numbers that each SA needs for its packets. Packets that are too long or
+    /// whose TTL has expired are removed first.
     #[inline(never)]
     pub(crate) fn number<K: Inner, const GENERAL: bool>(
         &mut self,
@@ -276,8 +284,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// The numbers for so many packets of an SA, which have so many bytes together. For what there is none, goes no
-    /// further.
+    /// Takes sequence numbers for `count` packets of an SA, with a total length of `bytes`. Drops
+    /// the packets for which no number is left.
     #[inline(always)]
     fn take_numbers(
         &mut self,
@@ -297,7 +305,8 @@ impl<P: Port> Nodes<P> {
         numbers
     }
 
-    /// A packet without hops left, or too long for its tunnel. Of IPv6 only the former come here.
+    /// Handles a packet whose TTL has expired or that is too long for its tunnel. Oversized IPv6
+    /// packets take the general path instead.
     #[cold]
     fn stop<K: Inner>(
         &mut self,
@@ -308,7 +317,7 @@ impl<P: Port> Nodes<P> {
         origin: Origin,
     ) {
         let Some(outbound) = self.sad.outbound(place) else { return };
-        // Before its length: its pieces would have no hops left either.
+        // Check the TTL first, because the fragments would expire too.
         let obstacle = if packet.hops <= 1 {
             Obstacle::Expired
         } else {
@@ -317,7 +326,8 @@ impl<P: Port> Nodes<P> {
         self.turn_back::<K>(context, packet, obstacle, origin);
     }
 
-    /// Tells the sender of a packet what is in its way. What is too long goes on in pieces if it may (RFC 4301, 8.1).
+    /// Sends an ICMP error about a packet where that is allowed, and drops the packet. An oversized
+    /// packet is fragmented instead if its sender permits (RFC 4301, 8.1).
     #[cold]
     pub(crate) fn turn_back<K: Inner>(
         &mut self,
@@ -339,8 +349,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// The longest packet that fits both into the tunnel of an outbound SA and, marked, onto the
-    /// inside network: a connection has two directions.
+    /// Returns the longest packet that fits in both directions of a connection: through the tunnel
+    /// of an outbound SA, and on the inside network with GUE encapsulation.
     #[cold]
     pub(crate) fn largest_through(&self, context: &Context<'_>, place: Option<Place>) -> usize {
         let outbound = place.and_then(|place| self.sad.outbound(place));
@@ -351,7 +361,7 @@ impl<P: Port> Nodes<P> {
         Largest::of(self.io.mtu(Side::Outside), self.io.mtu(Side::Inside))
     }
 
-    /// Makes the outer headers of an SA for this generation of tables.
+    /// Builds an SA's outer header template for the current table generation.
     #[cold]
     pub(crate) fn renew_outer(
         &mut self,
@@ -378,8 +388,8 @@ impl<P: Port> Nodes<P> {
         Err(DropReason::NeighbourUnresolved)
     }
 
-    /// Makes ESP packets of all packets and seals them in one call, whatever SAs they belong to. Leaves the numbers of
-    /// those for which there was no room.
+    /// Encapsulates all packets in ESP and encrypts them in one call, across SAs. The sequence
+    /// numbers of packets without buffer room stay in `numbers`.
     #[inline(never)]
     fn seal<K: Inner>(
         &self,
@@ -394,8 +404,8 @@ impl<P: Port> Nodes<P> {
         });
     }
 
-    /// The same where `enclose` makes an ESP packet, still in clear, of a frame, and gives it with what seals it; `None`
-    /// when there is no room.
+    /// Encapsulates packets with `enclose` and encrypts them in one call. `enclose` returns the
+    /// unencrypted ESP packet and its encryption parameters, or `None` if the buffer has no room.
     #[inline(always)]
     pub(crate) fn seal_by(
         &self,
@@ -440,7 +450,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends what is sealed, and gives the numbers that are left back to their SAs.
+    /// Sends the encrypted packets, and returns unused sequence numbers to their SAs.
     #[inline(always)]
     pub(crate) fn send_numbered(
         &mut self,
@@ -455,7 +465,7 @@ impl<P: Port> Nodes<P> {
         self.send_sealed(context, leaving);
     }
 
-    /// Gives numbers back to their SAs that were not used.
+    /// Returns unused sequence numbers to their SAs.
     #[cold]
     fn give_back(&mut self, places: &Places, numbers: &mut [SequenceRange]) {
         for (place, numbers) in places.keys().zip(numbers) {
@@ -465,7 +475,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends what is sealed.
+    /// Sends the encrypted packets and drops all others.
     #[inline(never)]
     fn send_sealed(
         &mut self,
@@ -479,7 +489,7 @@ impl<P: Port> Nodes<P> {
                 count += 1;
                 self.io.send(Side::Outside, buf);
             } else {
-                // Never let a packet out in clear, whatever went wrong.
+                // Never send a packet unencrypted, whatever went wrong.
                 context.drop_packet(DropReason::NoRoom);
             }
         }
@@ -487,7 +497,8 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Numbers for packets of an SA, of which there may be too few, or of which more are to be asked for on the way.
+/// Takes sequence numbers one packet at a time, for an SA that may run out of numbers or must
+/// request more during this burst.
 #[cold]
 fn take_one_by_one<B>(
     context: &Context<'_>,
@@ -509,8 +520,9 @@ fn take_one_by_one<B>(
     numbers
 }
 
-/// Makes an ESP packet, still in clear, of the frame in `buf`, outer headers included, and takes one hop off the
-/// packet inside (RFC 4301, 5.1.2.1). For tunnels over IPv4 whose SA is one transform. `None` when there is no room.
+/// Wraps the packet in `buf` in ESP and outer headers, without encrypting it yet, and decrements
+/// the inner TTL (RFC 4301, 5.1.2.1). Handles only IPv4 tunnels with an AEAD cipher. Returns `None`
+/// if the buffer has no room.
 #[inline]
 fn enclose<'a, K: Inner, B: PacketBuf>(
     Outbound { sa, outer, .. }: &Outbound,
@@ -526,7 +538,7 @@ fn enclose<'a, K: Inner, B: PacketBuf>(
     let esp = frame.get_mut(headers_len..)?;
     let packet = esp.get_mut(ESP_HEADER_LEN..)?;
     let traits = K::traits(packet);
-    // Whoever had none left has no number.
+    // Packets with an expired TTL were dropped before sequence numbers were assigned.
     K::take_spare_hop(packet)?;
     let sequence = numbers.next();
     let sealing = sa.enclose::<K::Unpacked>(numbers, esp, inner_len)?;

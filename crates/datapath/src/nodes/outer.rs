@@ -1,5 +1,5 @@
-//! The headers in front of an SA's packets: made once for each generation of tables, completed for
-//! each packet. Those of IPv6 are made anew for each packet but for the link's.
+//! The outer headers of an SA's packets. A template is built once per table generation and
+//! completed for each packet. For IPv6, only the Ethernet header is cached.
 
 use crate::control::tables::{DontFragment, FlowLabel, TunnelRules};
 use holdfast_ipsec::{Encapsulation, OutboundSa, Spi};
@@ -7,22 +7,22 @@ use holdfast_packet::ipv4::ECN_CE;
 use holdfast_packet::{MacAddr, checksum, ethernet, ipv4, ipv6, udp};
 use std::net::IpAddr;
 
-/// Ethernet, IPv4 and UDP.
+/// The length of the Ethernet, IPv4 and UDP headers.
 const LEN_MAX: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN + udp::HEADER_LEN;
-/// Without UDP.
+/// The length of the Ethernet and IPv4 headers.
 const LEN: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
-/// In the octet that has the flags.
+/// The DF bit in the flags byte of the IPv4 header.
 const DONT_FRAGMENT: u8 = 0x40;
-/// Of the type of service, explicit congestion notification (RFC 3168, 5).
+/// The ECN bits of the type of service byte (RFC 3168, 5).
 const ECN_BITS: u8 = 3;
-/// Its values (RFC 3168, 5), beside [`ECN_CE`].
+/// ECN codepoints (RFC 3168, 5); see also [`ECN_CE`].
 const ECN_ECT_1: u8 = 1;
 pub(crate) const ECN_NOT_ECT: u8 = 0;
-/// Where the protocol stands that follows IPv4.
+/// The offset of the IPv4 protocol field in a frame.
 const PROTOCOL_AT: usize = ethernet::HEADER_LEN + 9;
 
-/// Type of service and ban on fragmentation of a packet, where they stand in the first octets of an IPv4 header, in
-/// the order of the wire.
+/// A packet's type of service and DF bit, laid out as in the first eight bytes of an IPv4 header,
+/// in wire order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Traits(u64);
 
@@ -32,44 +32,47 @@ impl Traits {
         Self(u64::from_ne_bytes([0, service, 0, 0, 0, 0, flags, 0]))
     }
 
-    /// Those of an IPv4 packet. The other octets stay as they are: [rules](OuterRules) keep none of them.
+    /// Reads the fields from an IPv4 packet. The other bytes are not cleared, because the
+    /// [rules](OuterRules) mask them out.
     #[inline]
     pub(crate) fn of_v4(packet: &[u8]) -> Self {
         Self(packet.first_chunk().copied().map_or(0, u64::from_ne_bytes))
     }
 
-    /// Those of an IPv6 packet. What routers of IPv6 never do is forbidden (RFC 4301, 8.1).
+    /// Reads the fields from an IPv6 packet. DF counts as set, because IPv6 routers never fragment
+    /// (RFC 4301, 8.1).
     #[inline]
     pub(crate) fn of_v6(packet: &[u8]) -> Self {
-        // Between version and flow label, so 4 bits off.
+        // The traffic class lies between the version and the flow label, so it is shifted by 4
+        // bits.
         let front = packet.first_chunk().copied().map_or(0, u16::from_be_bytes);
         Self::new((front >> 4) as u8, true)
     }
 
-    /// Type of service, traffic class.
+    /// Returns the type of service (IPv4) or traffic class (IPv6).
     const fn service(self) -> u8 {
         let [_, service, ..] = self.0.to_ne_bytes();
         service
     }
 }
 
-/// What differs in the outer headers of an SA's packets.
+/// The outer header fields that vary between the packets of an SA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PerPacket {
     traits: Traits,
-    /// The low half of its sequence number.
+    /// The low 16 bits of the sequence number.
     number: u16,
 }
 
 impl PerPacket {
-    /// Forbids or allows fragmentation of the packet; all else stays.
+    /// Sets or clears the DF bit.
     pub(crate) const fn with_ban(self, dont_fragment: bool) -> Self {
         Self { traits: Traits::new(self.traits.service(), dont_fragment), ..self }
     }
 }
 
-/// The rules of a tunnel (RFC 4301, 5.1.2.1; RFC 6040, 4.1), as what of the inner header's [`Traits`] is kept and what
-/// is set.
+/// A tunnel's rules for the outer header (RFC 4301, 5.1.2.1; RFC 6040, 4.1), as masks of the
+/// [`Traits`] bits that are copied from the inner header and the bits that are set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OuterRules {
     kept: u64,
@@ -91,7 +94,7 @@ impl OuterRules {
         Self { kept, set }
     }
 
-    /// What the header in front of a packet says.
+    /// Returns the variable outer header fields for a packet.
     #[inline]
     pub(crate) const fn of_packet(self, inner: Traits, sequence: u64) -> PerPacket {
         PerPacket { traits: Traits(inner.0 & self.kept | self.set), number: sequence as u16 }
@@ -99,10 +102,10 @@ impl OuterRules {
 }
 
 impl FlowLabel {
-    /// The label for a packet with this one inside.
+    /// Returns the outer flow label for a packet whose own label is `inner`.
     pub(crate) const fn of(self, spi: Spi, inner: u32) -> u32 {
         match self {
-            // 20 bits of what tells SAs of a peer apart.
+            // Fold the SPI, which distinguishes a peer's SAs, into 20 bits.
             Self::Sa => (spi.get() ^ spi.get() >> 20) & 0x000f_ffff,
             Self::Copy => inner,
             Self::Zero => 0,
@@ -110,19 +113,21 @@ impl FlowLabel {
     }
 }
 
-/// What the identifications of an SA's packets have in common. `id` is the SPI that we chose for its pair: its low
-/// bits, which differ between workers, come to the top, where numbers change least.
+/// Returns the base value for the IP identifications of an SA's packets. `id` is the SPI that we
+/// chose for the SA pair. Its low bits, which differ between workers, move to the top, where
+/// sequence numbers change least.
 const fn pattern(id: Spi) -> u32 {
     id.get().reverse_bits()
 }
 
-/// What names the fragments of an IPv6 packet (RFC 8200, 4.5) of the pair `id` with this number. Several SAs may lead
-/// to one address: their packets with equal numbers get different names.
+/// Returns the IPv6 fragment identification (RFC 8200, 4.5) for a packet of the SA pair `id`.
+/// Several SAs may lead to one address, so equal sequence numbers on different SAs give different
+/// values.
 pub(crate) const fn identification(id: Spi, sequence: u64) -> u32 {
     pattern(id) ^ sequence as u32
 }
 
-/// What follows IP.
+/// Returns the protocol number for the outer IP header.
 const fn protocol_of(encapsulation: Encapsulation) -> u8 {
     match encapsulation {
         Encapsulation::Esp => ipv4::PROTOCOL_ESP,
@@ -130,28 +135,31 @@ const fn protocol_of(encapsulation: Encapsulation) -> u8 {
     }
 }
 
-/// The way of one SA: its headers, to the station that is the next hop in one generation of tables.
+/// The outer header template of an SA, including the next hop's MAC address. It is valid for one
+/// table generation.
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub(crate) struct Outer {
-    /// The generation it is right for, and the one after which there was none.
+    /// The table generation for which the template is valid; `u64::MAX` until the next hop is
+    /// resolved.
     generation: u64,
-    /// The sum of the words of the IPv4 header behind the eight octets that differ from packet to packet, in
-    /// the order of the wire.
+    /// The partial checksum of the IPv4 header without its first eight bytes, which vary between
+    /// packets. It is in wire order.
     sum: [u8; 2],
     id: Spi,
-    /// Bytes by which the path is narrower than the port.
+    /// The port's MTU minus the path MTU, in bytes.
     narrower: u16,
-    /// Of IPv6 only the header of the link stands here. Length, type of service and flags of IPv4 are 0, and the
-    /// identification is that of a packet with number 0.
+    /// The header template; for IPv6, only the Ethernet header. The IPv4 length, type of service
+    /// and flags are 0, and the identification is that of sequence number 0.
     bytes: [u8; LEN_MAX],
-    /// Bytes in front of ESP.
+    /// The length of the headers in front of ESP.
     len: u8,
     is_v6: bool,
 }
 
 impl Outer {
-    /// Of the pair `id`, before it was resolved. How long it will be is known.
+    /// Creates the template for the SA pair `id` before the next hop is resolved. Its length is
+    /// already correct.
     pub(crate) fn unknown(id: Spi, sa: &OutboundSa) -> Self {
         let mut bytes = [0; LEN_MAX];
         bytes[PROTOCOL_AT] = protocol_of(sa.encapsulation());
@@ -163,43 +171,43 @@ impl Outer {
         Self { generation: u64::MAX, sum: [0; 2], id, narrower: 0, bytes, len, is_v6 }
     }
 
-    /// The name of the pair of SAs.
+    /// Returns the SPI that identifies the SA pair.
     pub(crate) const fn id(&self) -> Spi {
         self.id
     }
 
-    /// Whether it was made for this generation.
+    /// Returns whether the template was built for this table generation.
     #[inline]
     pub(crate) const fn is_of(&self, generation: u64) -> bool {
         self.generation == generation
     }
 
-    /// Bytes by which the path is narrower than the port.
+    /// Returns the port's MTU minus the path MTU, in bytes.
     #[inline]
     pub(crate) const fn narrower(&self) -> u16 {
         self.narrower
     }
 
-    /// Whether the tunnel goes over IPv6.
+    /// Returns whether the outer header is IPv6.
     #[inline]
     pub(crate) const fn is_v6(&self) -> bool {
         self.is_v6
     }
 
-    /// Whether UDP is between IP and ESP.
+    /// Returns whether ESP is encapsulated in UDP.
     #[inline]
     pub(crate) const fn has_udp(&self) -> bool {
         self.bytes[PROTOCOL_AT] == ipv4::PROTOCOL_UDP
     }
 
-    /// Bytes in front of ESP.
+    /// Returns the length of the headers in front of ESP.
     #[inline]
     pub(crate) const fn len(&self) -> usize {
         self.len as usize
     }
 
-    /// Makes it right for a generation in which `next_hop` is the first station on the way, and the path
-    /// `narrower` bytes narrower than the port.
+    /// Rebuilds the template for a table generation. `narrower` is the port's MTU minus the path
+    /// MTU, in bytes.
     pub(crate) fn renew(
         &mut self,
         generation: u64,
@@ -239,10 +247,11 @@ impl Outer {
         self.sum = (!checksum::checksum(constant)).to_be_bytes();
     }
 
-    /// Writes the headers over the first [`len`](Self::len) bytes of a frame, in front of its ESP packet.
+    /// Writes the headers over the first [`len`](Self::len) bytes of a frame, in front of its ESP
+    /// packet.
     #[inline]
     pub(crate) fn write(&self, frame: &mut [u8], packet: PerPacket) {
-        // No port sends longer packets.
+        // The cast is safe: no port sends packets longer than `u16::MAX`.
         let total = frame.len().saturating_sub(ethernet::HEADER_LEN) as u16;
         if self.has_udp()
             && let Some(front) = frame.first_chunk_mut::<LEN_MAX>()
@@ -263,8 +272,8 @@ impl Outer {
         }
     }
 
-    /// Writes the headers of a tunnel over IPv6, with this flow label and hop limit, in front of an ESP packet. The
-    /// checksum of UDP is left to [`finish_v6`](Self::finish_v6).
+    /// Writes the outer headers of an IPv6 tunnel in front of an ESP packet.
+    /// [`finish_v6`](Self::finish_v6) adds the UDP checksum later.
     #[inline(never)]
     pub(crate) fn write_v6(
         &self,
@@ -294,8 +303,8 @@ impl Outer {
         }
     }
 
-    /// Completes a sealed packet: over IPv6 UDP needs a checksum (RFC 8200, 8.1), and not every receiver
-    /// takes tunnels for an exception (RFC 6935).
+    /// Writes the UDP checksum of an encrypted packet. IPv6 requires the checksum (RFC 8200, 8.1),
+    /// and not every receiver implements the exception for tunnels (RFC 6935).
     #[inline]
     pub(crate) fn finish_v6(&self, sa: &OutboundSa, frame: &mut [u8]) {
         if !self.is_v6 || !self.has_udp() {
@@ -308,15 +317,17 @@ impl Outer {
         }
     }
 
-    /// Fills in what differs from packet to packet, and the checksum, in a header as it stands here.
+    /// Fills in the per-packet fields and the checksum of an IPv4 header that was copied from the
+    /// template.
     #[inline]
     fn complete(&self, header: &mut [u8; ipv4::HEADER_LEN], total: u16, packet: PerPacket) {
         let PerPacket { traits: Traits(traits), number } = packet;
         let numbers = u64::from(total) << 32 | u64::from(number) << 16;
-        // Not read from the header: these octets were just written in two pieces, and a load would wait for both.
+        // Read from the template: these header bytes were just written by two stores, and a load
+        // would wait for both.
         let common = self.bytes.get(ethernet::HEADER_LEN..).and_then(<[u8]>::first_chunk);
         let (Some(front), Some(common)) = (header.first_chunk_mut(), common) else { return };
-        // So the number is laid over what the SA's identifications have in common at no further cost.
+        // The same XOR combines the sequence number with the SA's base identification.
         *front = (u64::from_ne_bytes(*common) ^ traits ^ numbers.to_be()).to_ne_bytes();
         let checksum = checksum::of_front(*front, self.sum);
         let [.., c0, c1, _, _, _, _, _, _, _, _] = header;
@@ -324,7 +335,8 @@ impl Outer {
     }
 }
 
-/// RFC 6040, figure 4; `None` where it says drop.
+/// Combines the inner and outer ECN fields as in RFC 6040, figure 4. Returns `None` if the packet
+/// must be dropped.
 #[inline]
 pub(crate) const fn combine_ecn(inner: u8, outer: u8) -> Option<u8> {
     match (inner, outer) {
@@ -341,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn congestion_is_combined_as_in_figure_4_of_rfc_6040() {
+    fn ecn_is_combined_as_in_figure_4_of_rfc_6040() {
         let (not_ect, ect_0, ect_1, ce) = (0, 2, 1, 3);
         let outer = [not_ect, ect_0, ect_1, ce];
         let rows = [

@@ -1,4 +1,4 @@
-//! Node: sorts what came from outside.
+//! Node: dispatches frames received on the outside port.
 
 use crate::nodes::classify::{
     EspAt, FromOutside, esp_in_udp, from_outside, usual_esp, usual_to_common, usual_to_further,
@@ -11,7 +11,8 @@ use arrayvec::ArrayVec;
 use holdfast_packet::{BURST, PacketBuf, Port, Side, Station, ethernet};
 
 impl<P: Port> Nodes<P> {
-    /// ESP goes on as one burst; everything else is finished here. Leaves `burst` empty.
+    /// Passes the ESP packets on as one burst and handles all other frames here. Leaves `burst`
+    /// empty.
     pub(crate) fn outside(
         &mut self,
         context: &Context<'_>,
@@ -30,7 +31,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Moves ESP from `burst` to `esp`; with `HANDS_ON`, what is usual and for another worker goes there at once.
+    /// Moves ESP packets from `burst` to `esp`. With `HANDS_ON`, fast-path packets for another
+    /// worker are handed off immediately.
     #[inline(always)]
     fn sort_outside<const HANDS_ON: bool>(
         &mut self,
@@ -44,7 +46,8 @@ impl<P: Port> Nodes<P> {
             let frame = buf.bytes();
             let usual = usual_to_common(frame, own, context.tables, context.lease);
             let port = context.tables.nat_traversal_port;
-            // Each arm adds its packet by itself, so that most are written where they stay at once.
+            // Each branch pushes its own packet, so that most packets are written directly to their
+            // final slot.
             if let Some(found) = usual.as_ref().and_then(usual_esp) {
                 self.add_esp::<HANDS_ON>(context, buf, found, spis, esp);
             } else if let Some(found) = usual.and_then(|packet| esp_in_udp(frame, &packet, port)) {
@@ -72,7 +75,8 @@ impl<P: Port> Nodes<P> {
         esp.push(Arriving::new(buf, at));
     }
 
-    /// Finishes what is no ESP, and gives back what is, with its SPI.
+    /// Classifies a frame that missed the fast path. Returns an ESP packet with its SPI, and
+    /// handles any other frame here.
     #[inline(never)]
     fn other_from_outside(
         &mut self,
@@ -85,7 +89,7 @@ impl<P: Port> Nodes<P> {
             return Some((spi, Arriving::new(buf, at)));
         }
         ethernet::drop_priority_tag(&mut buf);
-        // That of IKE matters.
+        // The UDP checksum of IKE messages is verified.
         if context.tables.tunnel.finish_checksums {
             finish_checksums(context, std::slice::from_mut(&mut buf));
         }

@@ -1,14 +1,15 @@
-//! Node: sorts the IPv6 that came from outside, and answers what is meant for the common address.
+//! Node: dispatches IPv6 frames received on the outside port, and answers those for the common
+//! address (cluster VIP).
 //!
 //! ```text
-//!            a question who has the common address --> answered under a lease (RFC 4861, 7.2.4)
-//!   frame -> what tells where a neighbour is --------> to the controller, with and without a lease
-//!            no valid lease -------------------------> dropped, passed on or kept
-//!            to the common address ------------------> Esp | Ike | Echo | Fragment | TooNarrow
+//!            solicitation for the common address -----> answered under a lease (RFC 4861, 7.2.4)
+//!   frame -> a neighbour's MAC address ---------------> to the controller, with and without a lease
+//!            no valid lease --------------------------> dropped, forwarded or held
+//!            to the common address -------------------> Esp | Ike | Echo | Fragment | TooNarrow
 //! ```
 //!
-//! Every member also answers for the address that its station has of its own: its questions come from
-//! there, and whom it asked wants to know whether that is true.
+//! Every member also answers for its own link-local address. It sends its solicitations from that
+//! address, and neighbours then verify that the address is reachable.
 
 use crate::control::lease::LeaseState;
 use crate::control::tables::Tables;
@@ -20,19 +21,19 @@ use holdfast_packet::ipv6::{self, PROTOCOL_ICMPV6};
 use holdfast_packet::path::TooNarrow;
 use holdfast_packet::{PacketBuf, Port, Side, ethernet, icmpv6, ipv4, ndp, udp};
 
-/// What a frame is.
+/// The classification of an IPv6 frame from outside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FromOutsideV6 {
-    /// With its SPI.
+    /// An ESP packet and its SPI.
     Esp(u32, EspAt),
-    /// A piece of a packet to the common address.
+    /// A fragment addressed to the common address.
     Fragment,
-    /// A router tells that a packet of ours did not fit.
+    /// An ICMPv6 Packet Too Big error about one of our packets.
     TooNarrow,
     Ike,
     Neighbour(ndp::Repr),
     Echo,
-    /// This member does not treat packets now.
+    /// This member is not processing packets at present.
     Unleased(DropReason),
 }
 
@@ -84,7 +85,7 @@ fn upper_layer(packet: &ipv6::View<'_>, esp_port: u16) -> Result<FromOutsideV6, 
 }
 
 impl<P: Port> Nodes<P> {
-    /// Finishes a frame with IPv6 from outside, and gives back what is ESP.
+    /// Handles an IPv6 frame from outside, or returns the packet with its SPI if it is ESP.
     #[inline(never)]
     pub(crate) fn outside_v6(
         &mut self,
@@ -142,7 +143,8 @@ impl<P: Port> Nodes<P> {
                     || context.tables.member.v6_on(Side::Outside) == Some(target)
             }
         };
-        // Who asks for the common address will be sent to.
+        // We will probably send to a host that solicits the common address, so learn its MAC
+        // address.
         let tells = is_common && question.source_mac.is_some();
         if tells {
             self.punt_neighbour(context, Side::Outside, buf.bytes(), question.source.into(), false);

@@ -1,4 +1,4 @@
-//! Node: finds the class and the source of a frame for the controller, and punts the frame within their limits.
+//! Node: punts frames to the controller, subject to rate limits per class and per source.
 
 use crate::control::counters::Metric;
 use crate::control::handover::is_members;
@@ -24,7 +24,8 @@ impl<P: Port> Nodes<P> {
         let header = IkeHeader::of(frame).unwrap_or_default();
         let mut levels = address_levels(source_of(frame), header.source_port);
         let class = if context.tables.ike_spis.contains(header.own_spi) {
-            // A sender that knows one SPI gets the share of one peer, however many addresses it forges.
+            // A sender that knows one SPI gets the share of one peer, however many addresses it
+            // forges.
             levels[0] = (0, header.own_spi);
             PuntClass::IkeEstablished
         } else if header.own_spi == 0 && header.exchange == IKE_SA_INIT {
@@ -66,7 +67,8 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn punt_to_kernel(&mut self, context: &Context<'_>, side: Side, frame: &[u8]) {
         let source = source_of(frame);
         let packet = ipv4::View::parse(frame.get(ethernet::HEADER_LEN..).unwrap_or_default());
-        // No packet that has passed a router has the highest TTL (RFC 5082), and BFD always uses it.
+        // No packet that has passed a router has the highest TTL (RFC 5082), and BFD always uses
+        // it.
         let is_on_link = packet.is_ok_and(|packet| packet.ttl() == u8::MAX)
             || side == Side::Outside && context.tables.outside_prefix.contains(source)
             || is_next_hop(context.tables, side, source);
@@ -76,7 +78,8 @@ impl<P: Port> Nodes<P> {
         self.punt(context, class, address_levels(source, protocol.into()), frame);
     }
 
-    /// Punts an ICMP error about the path to a peer. Only the controller can check whether the error is plausible.
+    /// Punts an ICMP error about the path to a peer. Only the controller can check whether the
+    /// error is plausible.
     pub(crate) fn punt_path_report(&mut self, context: &Context<'_>, frame: &[u8]) {
         self.punt(context, PuntClass::Icmp, address_levels(source_of(frame), 0), frame);
     }
@@ -135,8 +138,8 @@ const fn bits_of(address: IpAddr) -> u128 {
     }
 }
 
-/// Returns whether `address` is a configured gateway or target. Learned neighbours do not count, because any host on
-/// the link can become one.
+/// Returns whether `address` is a configured gateway or target. Learned neighbours do not count,
+/// because any host on the link can become one.
 fn is_next_hop(tables: &Tables, side: Side, address: IpAddr) -> bool {
     match side {
         Side::Outside => {
@@ -151,7 +154,8 @@ fn is_next_hop(tables: &Tables, side: Side, address: IpAddr) -> bool {
     }
 }
 
-/// Returns whether packets for a target are sent to `mac`, which may be a router in front of the target.
+/// Returns whether packets for a target are sent to `mac`, which may be a router in front of the
+/// target.
 fn leads_to_target(tables: &Tables, mac: MacAddr) -> bool {
     tables.targets.by_id.values().any(|target| target.mac == Some(mac))
 }

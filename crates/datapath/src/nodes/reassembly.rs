@@ -1,4 +1,4 @@
-//! Putting outer fragments together: ESP is opened whole (RFC 4303, 3.4.1).
+//! Reassembly of outer fragments, which must precede ESP decryption (RFC 4303, 3.4.1).
 //!
 //! ```text
 //!   fragment from outside --> its datagram --complete?--> one packet in a fresh buffer --> classify
@@ -6,13 +6,14 @@
 //!                                  +--> waits, for [`PATIENCE_MS`] at most
 //! ```
 //!
-//! Fragments cannot be told from forged ones before the whole is opened, so little is kept: the
-//! oldest datagram goes when there is no room for a new one, and one with pieces that overlap or
-//! contradict each other goes at once, as RFC 5722 demands for IPv6; so does one that no buffer
-//! holds. A piece that comes twice is ignored.
+//! Fragments cannot be authenticated until the whole packet is decrypted, so resources are tightly
+//! limited. The oldest datagram is dropped when there is no room for a new one. A datagram with
+//! overlapping or inconsistent fragments is dropped immediately, as RFC 5722 requires for IPv6, and
+//! so is a datagram that is too long for any buffer. Duplicate fragments are ignored.
 //!
-//! A NIC may deliver the fragments of one datagram to different workers, because only the first one has an SPI or
-//! ports. The workers therefore hand each fragment to the worker that a keyed hash of its datagram selects.
+//! A NIC may deliver the fragments of one datagram to different workers, because only the first one
+//! has an SPI or ports. The workers therefore hand each fragment to the worker that a keyed hash of
+//! its datagram selects.
 
 use crate::control::counters::Metric;
 use crate::control::handoff::Kind;
@@ -27,49 +28,52 @@ use holdfast_packet::{
     ipv4, ipv6,
 };
 
-/// Datagrams under way at once.
+/// The maximum number of datagrams in reassembly at once.
 const DATAGRAMS_MAX: usize = 64;
-/// Fragments of one datagram: the longest has no more on paths of 612 bytes and above.
+/// The maximum number of fragments per datagram. This suffices for the longest datagram at a path
+/// MTU of 612 bytes or more.
 pub(crate) const PIECES_MAX: usize = 16;
-/// Payload of one datagram, in bytes: what fits a buffer behind the longest headers.
+/// The maximum payload of a datagram in bytes: the room in a buffer after the longest headers.
 const PAYLOAD_MAX: usize = LONG_FRAME_MAX - ethernet::HEADER_LEN - fragment::HEADER_MAX;
-/// Fragments kept in all: each holds a packet buffer, of which the smallest pool has 16 times as many.
+/// The maximum total number of held fragments. Each occupies a packet buffer; the smallest pool has
+/// 16 times as many.
 const BUFFERS_MAX: usize = 256;
-/// How long a datagram waits for what is missing. Much shorter than hosts wait (RFC 791 names 15 s):
-/// the pieces of a tunnel's packet follow each other on the wire.
+/// The reassembly timeout. It is much shorter than that of hosts (RFC 791 suggests 15 s), because
+/// the fragments of a tunnel packet are sent back to back.
 pub(crate) const PATIENCE_MS: u64 = 1_000;
 
-/// A frame with a fragment, and where its payload lies.
+/// A frame that carries a fragment, and the position of its payload.
 #[derive(Debug)]
 struct Piece<B> {
     buf: B,
-    /// Of the payload in the frame.
+    /// The offset of the payload in the frame.
     start: usize,
-    /// Of the payload in the datagram.
+    /// The offset of the payload in the datagram.
     offset: usize,
     len: usize,
     is_last: bool,
 }
 
-/// A datagram of which something is missing.
+/// An incomplete datagram.
 #[derive(Debug)]
 struct Partial<B> {
     name: Flow,
     since: Nanos,
-    /// In the order of the datagram, without overlaps.
+    /// The fragments, sorted by offset and without overlaps.
     pieces: ArrayVec<Piece<B>, PIECES_MAX>,
-    /// Congestion was experienced by one of them (RFC 3168, 5.3).
+    /// Whether any fragment was marked ECN Congestion Experienced (RFC 3168, 5.3).
     congested: bool,
 }
 
-/// What a fragment makes of its datagram.
+/// The result of adding a fragment to its datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
     Waiting,
     Complete,
-    /// It was here already.
+    /// The fragment is a duplicate.
     Repeated,
-    /// It contradicts the others, there are too many, or they are too long together.
+    /// The fragment conflicts with the others, or the datagram has too many fragments or is too
+    /// long.
     Broken(DropReason),
 }
 
@@ -109,16 +113,16 @@ impl<B> Partial<B> {
     }
 }
 
-/// The datagrams one worker puts together.
+/// The datagrams that one worker is reassembling.
 #[derive(Debug)]
 pub(crate) struct Reassembly<B> {
-    /// The oldest first.
+    /// The incomplete datagrams, oldest first.
     partials: Vec<Partial<B>>,
     buffers: usize,
 }
 
 impl<B> Reassembly<B> {
-    /// Allocates all it will need.
+    /// Creates an empty table and allocates all of its memory.
     pub(crate) fn new() -> Self {
         Self { partials: Vec::with_capacity(DATAGRAMS_MAX), buffers: 0 }
     }
@@ -129,7 +133,7 @@ impl<B> Reassembly<B> {
         Some(partial)
     }
 
-    /// The place of a datagram, new ones included.
+    /// Returns the index of a datagram, adding the datagram if it is new.
     fn place(&mut self, name: Flow, now: Nanos) -> usize {
         if let Some(at) = self.partials.iter().position(|partial| partial.name == name) {
             return at;
@@ -141,11 +145,13 @@ impl<B> Reassembly<B> {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Keeps a fragment from outside or hands it on. Returns the whole packet if this was the last missing fragment.
+    /// Holds a fragment from outside or hands it off to another worker. Returns the whole packet if
+    /// this was the last missing fragment.
     #[cold]
     pub(crate) fn reassemble(&mut self, context: &Context<'_>, buf: P::Buf) -> Option<P::Buf> {
         let workers = u64::from(self.handoff.workers());
-        // The hash leaves out the identification, so that the fragmented packets of one peer stay in order.
+        // The hash leaves out the identification, so that the fragmented packets of one peer stay
+        // in order.
         let worker_of = |datagram: &Flow| {
             (workers > 1)
                 .then(|| (datagram.of_source().hash(context.tables.flow_seed) % workers) as u32)
@@ -153,8 +159,9 @@ impl<P: Port> Nodes<P> {
         self.reassemble_at(context, buf, Kind::OutsideFragment, worker_of)
     }
 
-    /// Does the same for a fragment from inside that has reached `sa`. All fragments of a datagram match the same
-    /// policy, so they have met already unless the SA has siblings on other workers.
+    /// Works like [`Self::reassemble`] for a fragment from inside that has reached `sa`. All
+    /// fragments of a datagram match the same policy, so they are already on one worker unless the
+    /// SA has siblings on other workers.
     #[cold]
     pub(crate) fn reassemble_for(
         &mut self,
@@ -171,7 +178,8 @@ impl<P: Port> Nodes<P> {
         self.reassemble_at(context, buf, Kind::InsideFragment, worker_of)
     }
 
-    /// Reassembles at the worker that `worker_of` selects for the datagram, or here if it selects none.
+    /// Reassembles at the worker that `worker_of` selects for the datagram, or here if it selects
+    /// none.
     fn reassemble_at(
         &mut self,
         context: &Context<'_>,
@@ -198,7 +206,8 @@ impl<P: Port> Nodes<P> {
         match progress {
             Progress::Waiting => {
                 self.reassembly.buffers += 1;
-                // Only now: a fragment that completes its datagram needs no room.
+                // Checked after adding, because a fragment that completes its datagram needs no
+                // room.
                 if self.reassembly.buffers > BUFFERS_MAX {
                     self.abandon(context, 0, DropReason::ReassemblyFull);
                 }
@@ -231,7 +240,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Lets those go that have waited too long.
+    /// Drops the datagrams whose reassembly has timed out.
     #[inline]
     pub(crate) fn give_up_reassembly(&mut self, context: &Context<'_>) {
         while let Some(oldest) = self.reassembly.partials.first()
@@ -241,7 +250,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// The packet that all pieces make, in a frame like that of the first.
+    /// Joins the fragments into one packet, using the headers of the first fragment.
     fn join(&mut self, context: &Context<'_>, whole: Partial<P::Buf>) -> Option<P::Buf> {
         let joined = self.joined(&whole);
         if joined.is_some() {
@@ -257,7 +266,7 @@ impl<P: Port> Nodes<P> {
         let frame = first.buf.bytes();
         let (header, fragment_header) = match whole.name {
             Flow::V4(_) => (frame.get(..first.start)?, None),
-            // The fragment header goes.
+            // Omit the Fragment header.
             Flow::V6(_) => {
                 let (header, rest) =
                     frame.split_at_checked(ethernet::HEADER_LEN + ipv6::HEADER_LEN)?;
@@ -284,8 +293,8 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// What a frame with a fragment says: the name of its datagram, its piece of it, and whether it
-/// experienced congestion.
+/// Parses a frame that carries a fragment. Returns the datagram's key, the fragment, and whether it
+/// is marked ECN Congestion Experienced.
 fn described<B: PacketBuf>(buf: B) -> Result<(Flow, Piece<B>, bool), DropReason> {
     let link = ethernet::View::parse(buf.bytes()).map_err(|_| DropReason::Runt)?;
     if link.ether_type() == ethernet::TYPE_IPV6 {
@@ -306,7 +315,7 @@ fn described<B: PacketBuf>(buf: B) -> Result<(Flow, Piece<B>, bool), DropReason>
 fn described_v6<B: PacketBuf>(buf: B) -> Result<(Flow, Piece<B>, bool), DropReason> {
     let packet = buf.bytes().get(ethernet::HEADER_LEN..).map(ipv6::View::parse);
     let packet = packet.and_then(Result::ok).ok_or(DropReason::Ipv6Malformed)?;
-    // ESP is what a sender cuts, and has no other headers in front.
+    // Senders fragment ESP directly, with no other extension headers in front.
     let Fragment { offset, more, identification, .. } =
         Fragment::of(&packet).ok_or(DropReason::Fragment)?;
     let name = FlowKeyV6::of_datagram(packet.source(), packet.destination(), identification);
@@ -319,7 +328,8 @@ fn described_v6<B: PacketBuf>(buf: B) -> Result<(Flow, Piece<B>, bool), DropReas
     Ok((Flow::V6(name), Piece { buf, start, offset, len, is_last: !more }, congested))
 }
 
-/// Every piece but the last ends where another can begin, and none is empty.
+/// Returns whether a fragment is malformed: empty, not 8-byte aligned, or not the last and of a
+/// length that is not a multiple of 8.
 const fn is_odd(offset: usize, len: usize, is_last: bool) -> bool {
     len == 0 || !offset.is_multiple_of(8) || !(is_last || len.is_multiple_of(8))
 }

@@ -1,8 +1,8 @@
-//! Who is told of a packet that goes no further: its sender, by an ICMP error.
+//! ICMP errors to the senders of packets that cannot be forwarded.
 //!
 //! ```text
-//!   target --packet--> stops here --error from the inside address--> the station it came from
-//!   peer   --packet--> stops here --error from a service address--> its tunnel, like any answer
+//!   target --packet--> dropped --error from the inside address--> the packet's source MAC address
+//!   peer   --packet--> dropped --error from a service address--> the peer's tunnel, like any reply
 //! ```
 
 use crate::control::counters::Metric;
@@ -14,29 +14,32 @@ use holdfast_packet::{
 };
 use std::net::{IpAddr, Ipv4Addr};
 
-/// Errors of one kind in one poll: a sender that ignores them must not make us flood (RFC 1812, 4.3.2.8; RFC
-/// 4443, 2.4 (f)).
+/// The maximum number of errors of each kind per poll, so that a sender that ignores them cannot
+/// cause a flood (RFC 1812, 4.3.2.8; RFC 4443, 2.4 (f)).
 const REPORTS_PER_POLL: usize = 8;
-/// The most bytes of a packet quoted in an error: 576 in all (RFC 1812, 4.3.2.3).
+/// The maximum number of bytes quoted in an ICMP error, which is at most 576 bytes long (RFC 1812,
+/// 4.3.2.3).
 const QUOTATION_LEN: usize = 576 - ipv4::HEADER_LEN - icmp::HEADER_LEN;
-/// The most bytes of a packet quoted in an ICMPv6 error, which is no longer than the smallest MTU (RFC 4443, 2.4).
+/// The most bytes of a packet quoted in an ICMPv6 error, which is no longer than the smallest MTU
+/// (RFC 4443, 2.4).
 const QUOTATION_LEN_V6: usize = ipv6::MIN_MTU - ipv6::HEADER_LEN - icmpv6::HEADER_LEN;
 
-/// Why a packet goes no further.
+/// The reason why a packet cannot be forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Obstacle {
-    /// It is longer than so many bytes.
+    /// The packet is longer than this many bytes.
     TooBig(usize),
-    /// It has no hops left.
+    /// The packet's TTL or hop limit has expired.
     Expired,
-    /// Peers may not reach its destination.
+    /// Peers are not allowed to reach the destination.
     Prohibited,
-    /// No way leads to its destination.
+    /// There is no route to the destination.
     NoRoute,
 }
 
 impl Obstacle {
-    /// The code of the error that its destination is unreachable, over IPv4 and IPv6, if that is the one to send.
+    /// Returns the ICMP and ICMPv6 Destination Unreachable codes, or `None` if another error type
+    /// applies.
     const fn unreachable(self) -> Option<(u8, u8)> {
         match self {
             Self::Prohibited => Some((icmp::CODE_PROHIBITED, icmpv6::CODE_PROHIBITED)),
@@ -46,8 +49,8 @@ impl Obstacle {
     }
 }
 
-/// Errors that may still be sent in a poll. Each kind has its own: whoever sends packets without hops keeps
-/// nobody from learning how long packets may be.
+/// The number of errors that may still be sent in this poll. Each kind has its own budget, so that
+/// a flood of expired packets cannot block path MTU discovery.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReportsLeft {
     too_big: usize,
@@ -61,7 +64,7 @@ impl ReportsLeft {
         Self { too_big, expired, unreachable }
     }
 
-    /// `None` when there is none left.
+    /// Uses up one error of this kind. Returns `None` if the budget is exhausted.
     fn take(&mut self, obstacle: Obstacle) -> Option<()> {
         let left = match obstacle {
             Obstacle::TooBig(_) => &mut self.too_big,
@@ -74,7 +77,7 @@ impl ReportsLeft {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Tells the sender inside of the packet in `frame`, if it may be told.
+    /// Sends an ICMP error to the inside sender of the packet in `frame`, if an error is allowed.
     #[cold]
     pub(crate) fn report_inside(
         &mut self,
@@ -93,8 +96,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Tells the peer's side of a packet, if it may be told. The error goes through the tunnel
-    /// like anything a target answers.
+    /// Sends an ICMP error about a packet from a peer, if an error is allowed. The error goes
+    /// through the tunnel like a target's reply.
     #[cold]
     pub(crate) fn report_to_peer(
         &mut self,
@@ -108,7 +111,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// The error about `packet` as a frame for a station, in a buffer of the side it will leave by.
+    /// Builds the ICMP error about `packet`. `way` holds the side on which the error will leave and
+    /// the frame's destination MAC address.
     fn error(
         &mut self,
         context: &Context<'_>,
@@ -196,7 +200,7 @@ impl<P: Port> Nodes<P> {
         self.icmpv6_frame(side, stations, (own, packet.source()), &message)
     }
 
-    /// An ICMP message as a frame from one station to another, the destination first.
+    /// Builds an Ethernet frame that carries an ICMP message.
     fn icmp_frame(
         &mut self,
         side: Side,
@@ -216,19 +220,22 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Whether peers are told of a packet by the address it is for, which is a service, or by the first service. `None` when
-/// nobody speaks for it: such packets go nowhere, and whoever drops one for that reason says so.
+/// Chooses the source address of an error to a peer: `true` for `destination`, which is a service
+/// address, and `false` for the first service address.
+///
+/// Returns `None` if no error should be sent, because the destination is neither served nor routed.
+/// Only a Destination Unreachable error is sent about such a packet.
 fn speaks_as(tables: &Tables, destination: IpAddr, obstacle: Obstacle) -> Option<bool> {
     let is_served = tables.serves(destination);
     let is_routed = obstacle.unreachable().is_some() || !tables.inside_routes.are_closed();
     (is_served || is_routed).then_some(is_served)
 }
 
-/// Whether an error may be sent about a packet (RFC 1122, 3.2.2; RFC 1812, 4.3.2.7). That it is too big is of
-/// interest only to who forbade fragmentation (RFC 1191, 4; RFC 4301, 8.2.1).
+/// Returns whether an ICMP error may be sent about a packet (RFC 1122, 3.2.2; RFC 1812, 4.3.2.7).
+/// Fragmentation Needed is sent only if DF is set (RFC 1191, 4; RFC 4301, 8.2.1).
 fn is_reportable(packet: &ipv4::View<'_>, obstacle: Obstacle) -> bool {
     let [network, ..] = packet.source().octets();
-    // Not "this network", loopback, multicast, nor what is reserved above that, broadcast included.
+    // Excludes "this network", loopback, multicast, and the reserved range including broadcast.
     let from_one_host = !matches!(network, 0 | 127 | 224..);
     let to_one_host = !packet.destination().is_multicast() && !packet.destination().is_broadcast();
     let message_type = packet.payload().first();
@@ -238,8 +245,9 @@ fn is_reportable(packet: &ipv4::View<'_>, obstacle: Obstacle) -> bool {
     from_one_host && to_one_host && packet.fragment_offset() == 0 && !is_error && is_asked_for
 }
 
-/// Whether an ICMPv6 error may be sent about a packet (RFC 4443, 2.4). That it is too big is also told of a
-/// multicast, and of a fragment behind the first: nobody else would cut it.
+/// Returns whether an ICMPv6 error may be sent about a packet (RFC 4443, 2.4). Packet Too Big is
+/// also sent for multicast packets and non-initial fragments, because only the sender can fragment
+/// them.
 fn is_reportable_v6(packet: &ipv6::View<'_>, obstacle: Obstacle) -> bool {
     let (source, destination) = (packet.source(), packet.destination());
     let from_one_host = !source.is_unspecified() && !source.is_multicast();
@@ -273,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_host_is_told_of_a_packet_to_one_host() {
+    fn icmp_errors_require_unicast_source_and_destination() {
         let udp = |source, destination| told(&packet(source, destination, ipv4::PROTOCOL_UDP, 0));
         assert_eq!(udp(HOST, OTHER), [true; 2]);
         for nobody in ["0.0.0.0", "0.1.2.3", "127.0.0.1", "224.0.0.1", "240.0.0.1"] {
@@ -286,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_and_later_fragments_are_reported_to_nobody() {
+    fn no_icmp_error_is_sent_about_icmp_errors_or_non_initial_fragments() {
         let icmp = |kind| told(&packet(HOST, OTHER, ipv4::PROTOCOL_ICMP, kind));
         let reported: Vec<u8> = (0..=18).filter(|kind| icmp(*kind) == [true; 2]).collect();
         assert_eq!(reported, [0, 1, 2, 6, 7, 8, 9, 10, 13, 14, 15, 16, 17, 18]);
@@ -298,14 +306,14 @@ mod tests {
     }
 
     #[test]
-    fn who_allows_fragments_is_told_of_hops_only() {
+    fn packet_without_df_gets_time_exceeded_but_not_fragmentation_needed() {
         let mut packet = packet(HOST, OTHER, ipv4::PROTOCOL_UDP, 0);
         packet[6] = 0;
         assert_eq!(told(&packet), [false, true]);
     }
 
     #[test]
-    fn over_ipv6_later_fragments_and_multicasts_are_reported_when_too_big() {
+    fn icmpv6_packet_too_big_is_also_sent_for_multicast_and_non_initial_fragments() {
         let host = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x10);
         let many = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
         let told = |source, destination, protocol, payload: &[u8]| {
@@ -321,7 +329,8 @@ mod tests {
         assert_eq!(udp(Ipv6Addr::UNSPECIFIED, host), [false; 2]);
         assert_eq!(told(host, host, PROTOCOL_ICMPV6, &[icmpv6::TYPE_ECHO_REQUEST; 8]), [true; 2]);
         assert_eq!(told(host, host, PROTOCOL_ICMPV6, &[icmpv6::TYPE_TIME_EXCEEDED; 8]), [false; 2]);
-        // A fragment header that names ICMPv6; what follows is its type in the first fragment alone.
+        // A Fragment header whose next header is ICMPv6. Only in the first fragment is the next
+        // byte the ICMPv6 type.
         let fragment = |place| [PROTOCOL_ICMPV6, 0, 0, place, 0, 0, 0, 1, 1, 1, 1, 1, 1, 1, 1, 1];
         assert_eq!(told(host, host, 44, &fragment(1)), [false; 2]);
         assert_eq!(told(host, host, 44, &fragment(8)), [true, false]);

@@ -1,4 +1,4 @@
-//! How long a packet through a tunnel may be.
+//! Tunnel MTU calculation and TCP MSS clamping.
 
 use crate::control::counters::Metric;
 use crate::nodes::inner::Inner;
@@ -7,17 +7,18 @@ use crate::worker::Context;
 use holdfast_ipsec::{ESP_HEADER_LEN, ICV_LEN};
 use holdfast_packet::{IpFlow, ethernet, ipv4, tcp, udp};
 
-/// Pad length and next header, and the boundary they end on (RFC 4303, 2.4).
+/// The length of ESP's Pad Length and Next Header fields, which must end on an `ALIGNMENT` boundary
+/// (RFC 4303, 2.4).
 const TRAILER_LEN: usize = 2;
 const ALIGNMENT: usize = 4;
 
 /// The longest inner packet whose ESP packet fits into the port's MTU.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Largest {
-    /// Where ESP is not in UDP.
+    /// The limit without UDP encapsulation.
     bare: usize,
     in_udp: usize,
-    /// Of the outside port.
+    /// The MTU of the outside port.
     mtu: usize,
     inside_mtu: usize,
 }
@@ -32,7 +33,7 @@ impl Largest {
         Self { bare: inner(around), in_udp: inner(around + udp::HEADER_LEN), mtu, inside_mtu }
     }
 
-    /// Through the tunnel and over the path of an SA.
+    /// Returns the longest inner packet that fits an SA's tunnel and path MTU.
     #[inline]
     pub(crate) fn over<const GENERAL: bool>(self, outbound: &Outbound) -> usize {
         match usize::from(outbound.outer.narrower()) {
@@ -44,8 +45,8 @@ impl Largest {
         }
     }
 
-    /// Both through the tunnel of an SA and over the inside network, with so much in front of a marked packet: a
-    /// connection has two directions.
+    /// Returns the longest packet that fits in both directions of a connection: through the SA's
+    /// tunnel, and on the inside network with `mark_overhead` bytes of GUE encapsulation.
     #[cold]
     pub(crate) fn both_ways(self, outbound: Option<&Outbound>, mark_overhead: usize) -> usize {
         let tunnel = outbound.map_or(self.in_udp, |outbound| self.over::<true>(outbound));
@@ -60,22 +61,23 @@ impl Largest {
         if GENERAL && (sa.has_separate_integrity() || sa.is_transport() || outer.is_v6()) {
             let around = outer.len() - ethernet::HEADER_LEN;
             let encrypted = sa.inner_len_max(self.mtu.saturating_sub(around));
-            // In transport mode the header is in front of ESP.
+            // In transport mode, the packet's IP header stays in front of ESP.
             return if sa.is_transport() { encrypted + ipv4::HEADER_LEN } else { encrypted };
         }
         if outer.has_udp() { self.in_udp } else { self.bare }
     }
 }
 
-/// The longest packet that an SA takes whole over a path of this MTU.
+/// Returns the longest packet that an SA can carry unfragmented over a path with this MTU.
 pub(crate) fn longest_over<K: Inner>(mtu: usize, Outbound { sa, outer, .. }: &Outbound) -> usize {
     let ip_len = outer.len() - ethernet::HEADER_LEN;
-    // In transport mode the header is in front of ESP.
+    // In transport mode, the packet's IP header stays in front of ESP.
     let kept = if sa.is_transport() { K::Unpacked::HEADER_LEN } else { 0 };
     sa.inner_len_max(mtu.saturating_sub(ip_len)) + kept
 }
 
-/// Lowers the segment size that the SYN in `packet` announces to what `largest` allows.
+/// Clamps the MSS of the SYN in `packet` so that packets are at most `largest` bytes long, if
+/// clamping is enabled.
 #[cold]
 pub(crate) fn clamp(context: &Context<'_>, packet: &mut [u8], largest: usize) {
     if context.tables.tunnel.clamp_segment_size && tcp::clamp_segment_size(packet, largest) {

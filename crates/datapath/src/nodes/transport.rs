@@ -1,5 +1,5 @@
-//! Packets of SAs in transport mode, where they differ from tunnelled ones: the header in front of ESP
-//! is their own (RFC 4301, 4.1).
+//! Transport mode support. Unlike in tunnel mode, the IP header in front of ESP is the packet's own
+//! (RFC 4301, 4.1).
 //!
 //! ```text
 //!   outside  | IP | [UDP] | ESP | segment |          the sender's header, or what a NAT made of it
@@ -8,16 +8,17 @@
 //!   inside   | IP | segment |       |                goes to a target as if it came out of a tunnel
 //! ```
 //!
-//! So the header's class, congestion and ban on fragmentation are the sender's, whatever the rules for
-//! tunnels say. Only whole packets are protected (RFC 4303, 3.3.4): those that targets send in fragments
-//! are put together first, and what is too long for the way is cut behind ESP. Peers do the same, so that
-//! they learn nothing from being told that a packet is too big for its target: that one is cut here, over
-//! IPv6 too.
+//! The DSCP, ECN and DF fields therefore keep the sender's values, regardless of the tunnel rules.
+//!
+//! Only whole packets are protected (RFC 4303, 3.3.4). Fragments from targets are reassembled
+//! first, and packets that exceed the path MTU are fragmented after encryption. Peers do the same,
+//! so an ICMP error about a packet that is too big for its target would not help. Such a packet is
+//! fragmented here, even over IPv6.
 
 use crate::control::tables::{DontFragment, FlowLabel, TunnelRules};
 use holdfast_packet::{PacketBuf, ethernet, ipv4, ipv6};
 
-/// The rules for tunnels, but that the header's own values go on.
+/// Returns `rules` modified to preserve the packet's own DSCP, ECN, DF and flow label.
 pub(crate) const fn header_kept(rules: TunnelRules) -> TunnelRules {
     TunnelRules {
         dscp: None,
@@ -28,7 +29,7 @@ pub(crate) const fn header_kept(rules: TunnelRules) -> TunnelRules {
     }
 }
 
-/// The header that an ESP packet came behind.
+/// The IP header that preceded an ESP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OuterHeader {
     V4(ipv4::Repr),
@@ -46,8 +47,8 @@ impl OuterHeader {
     }
 }
 
-/// The header that an ESP packet came behind. `buf` was cut to the ESP packet, which began `start` bytes
-/// into the frame, and has not grown since.
+/// Returns the IP header that preceded an ESP packet. `buf` must have been trimmed to the ESP
+/// packet, which began `start` bytes into the frame, and must not have grown since.
 #[inline(never)]
 pub(crate) fn outer_header<B: PacketBuf>(buf: &mut B, start: u16) -> Option<OuterHeader> {
     let start = usize::from(start);

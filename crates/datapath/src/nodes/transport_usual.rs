@@ -1,5 +1,6 @@
-//! Nodes: from packets of targets to ESP packets in transport mode, where all is as nearly always: whole packets without
-//! options that fit. Like those in `outbound`, but that the packet's header moves to the front.
+//! Nodes: the outbound fast path for transport mode, for unfragmented IPv4 packets without options
+//! that fit the path MTU. It works like `outbound`, except that the packet's IP header moves in
+//! front of ESP.
 
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::inner::Inner;
@@ -13,7 +14,7 @@ use holdfast_ipsec::{ESP_HEADER_LEN, OutboundSa, Sealing, SequenceRange};
 use holdfast_packet::{BURST, PacketBuf, Port, ethernet, ipv4};
 
 impl<P: Port> Nodes<P> {
-    /// Whether all of a burst is such.
+    /// Returns whether all packets of a burst qualify for the transport mode fast path.
     pub(crate) fn are_usual_in_transport(
         &self,
         places: &Places,
@@ -31,7 +32,7 @@ impl<P: Port> Nodes<P> {
         })
     }
 
-    /// Encrypts and sends the packets of such a burst.
+    /// Encrypts and sends a burst on the transport mode fast path.
     pub(crate) fn leave_in_transport<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -49,15 +50,15 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Whether a packet is whole, without options, and no longer than this.
+/// Returns whether a packet is unfragmented, has no IP options and is at most `largest` bytes long.
 fn is_usual<B: PacketBuf>(packet: &Leaving<B>, largest: usize) -> bool {
     let Some(buf) = &packet.buf else { return true };
     let header = buf.bytes().get(ethernet::HEADER_LEN..).and_then(|packet| packet.first_chunk());
     usize::from(packet.inner().len) <= largest && header.is_some_and(ipv4::is_plain)
 }
 
-/// Makes an ESP packet, still in clear, of what is behind the header of the packet in the frame in `buf`, outer headers
-/// included, with a hop less. `None` when there is no room.
+/// Wraps the IP payload of the frame in `buf` in ESP, without encrypting it yet, and writes the
+/// outer headers with the TTL decremented. Returns `None` if the buffer has no room.
 #[inline]
 fn enclose<'a, B: PacketBuf>(
     Outbound { sa, outer, .. }: &Outbound,
@@ -76,7 +77,7 @@ fn enclose<'a, B: PacketBuf>(
     let esp = frame.get_mut(headers_len..)?;
     let sealing = sa.enclose_payload(numbers, esp, payload_len, protocol)?;
     outer.write(frame, rules.of_packet(traits, sequence));
-    // Whoever had none left has no number.
+    // Packets with an expired TTL were dropped before sequence numbers were assigned.
     ipv4::set_ttl(frame.get_mut(ethernet::HEADER_LEN..)?, inner.hops.saturating_sub(1));
     Some((frame.get_mut(headers_len..)?, sealing))
 }

@@ -1,14 +1,16 @@
 //! A rate limit that is shared fairly among sources, and that limits a source only under pressure.
 //!
-//! Each admitted frame takes one of `burst` places. Places are freed in order, at the configured rate, and only once
-//! the controller has taken the frame. The fewer places are free, the fewer a source may hold. A flood therefore
-//! always leaves some places free, and a source that holds none gets one of them. The more places a source
-//! holds, the more slowly they are freed, so one flooding host causes much less work than the whole class may.
+//! Each admitted frame takes one of `burst` places. Places are freed in order, at the configured
+//! rate, and only once the controller has taken the frame. The fewer places are free, the fewer a
+//! source may hold. A flood therefore always leaves some places free, and a source that holds none
+//! gets one of them. The more places a source holds, the more slowly they are freed, so one
+//! flooding host causes much less work than the whole class may.
 //!
-//! The places of a source are counted at several levels, such as network, address and port, and the counts are
-//! averaged. A flood that varies its port or the host part of its address is still limited at the wider levels, and
-//! a neighbour of the flooding host shares only some of its counts. The counters are a fixed table indexed by a keyed
-//! hash, so an attacker can neither exhaust them nor aim at the counters of a victim.
+//! The places of a source are counted at several levels, such as network, address and port, and the
+//! counts are averaged. A flood that varies its port or the host part of its address is still
+//! limited at the wider levels, and a neighbour of the flooding host shares only some of its
+//! counts. The counters are a fixed table indexed by a keyed hash, so an attacker can neither
+//! exhaust them nor aim at the counters of a victim.
 
 use holdfast_packet::{Nanos, siphash_2_4};
 use std::collections::VecDeque;
@@ -68,8 +70,8 @@ impl FairShare {
         }
     }
 
-    /// Frees the places that are due, except those of the `waiting` frames that the controller has not taken.
-    /// Returns whether a place is overdue for that reason.
+    /// Frees the places that are due, except those of the `waiting` frames that the controller has
+    /// not taken. Returns whether a place is overdue for that reason.
     pub(crate) fn release(&mut self, now: Nanos, waiting: usize) -> bool {
         while self.next_release <= now {
             if self.places.len() <= waiting {
@@ -89,7 +91,8 @@ impl FairShare {
         let burst = u64::from(self.allowance.burst);
         let source_burst = u64::from(self.allowance.source_burst);
         let free = burst.saturating_sub(self.places.len() as u64);
-        // held / source_burst < free / (burst - source_burst): a lone source stops at exactly `source_burst`.
+        // held / source_burst < free / (burst - source_burst): a lone source stops at exactly
+        // `source_burst`.
         self.held_at_all_levels(source) * (burst - source_burst)
             < LEVELS as u64 * free * source_burst
     }
@@ -116,8 +119,8 @@ impl FairShare {
         source.0.into_iter().map(count).sum()
     }
 
-    /// Returns the time that freeing a place of `source` takes. It grows with the places that the source holds, from
-    /// the interval of the class to the interval of a single source.
+    /// Returns the time that freeing a place of `source` takes. It grows with the places that the
+    /// source holds, from the interval of the class to the interval of a single source.
     fn interval_ns(&self, source: Source) -> u64 {
         let Allowance { per_second, source_per_second, source_burst, .. } = self.allowance;
         let [least, most] =

@@ -1,16 +1,17 @@
-//! Which target keeps which connection.
+//! The flow table, which remembers the target of each flow.
 //!
-//! A set-associative table: the flow's hash names a set of [`WAYS`] slots; a flow lives in one of
-//! them or nowhere. So a lookup is bounded, a removal leaves no tombstone, and when a set is full
-//! [`eviction`] chooses the flow to evict. A flow that lost its entry is distributed again,
-//! which gives the same target while the set of targets is as it was at its beginning.
+//! The table is set-associative: a flow's hash selects a set of [`WAYS`] slots, and the flow can
+//! only be stored there. Lookups are therefore bounded and removals leave no tombstones. When a set
+//! is full, [`eviction`] chooses the flow to evict. An evicted flow is load-balanced again, and
+//! gets the same target if the set of targets has not changed since the flow began.
 //!
 //! ```text
 //!   a set, three cache lines    tags, last seen, targets and close times of 8 flows | their keys
 //! ```
 //!
-//! A lookup reads the first line and that one of the others which a tag leads to: two lines, however many flows there
-//! are. A flow's hash prefers one of the others, so that nearly always both are asked for at once.
+//! A lookup reads two cache lines, however many flows there are: the first line of the set, and the
+//! line of keys that a matching tag points to. A flow's hash prefers one of the lines of keys, so
+//! both lines can nearly always be prefetched together.
 
 mod eviction;
 
@@ -19,76 +20,79 @@ use eviction::{Resident, Shares, Worth};
 use holdfast_packet::{Flow, Nanos, PackedFlow, ipv4};
 use std::mem::{offset_of, size_of};
 
-/// Slots a flow may occupy.
+/// The number of slots in a set.
 pub const WAYS: usize = 8;
-/// Flows one worker remembers: 2^18, about 7 MiB.
+/// The capacity of one worker's flow table: 2^18 flows, about 7 MiB.
 pub const FLOWS: usize = 1 << 18;
-/// A silent TCP connection is forgotten after this time. RFC 5382 asks translators for two hours
-/// and four minutes; so do we.
+/// The idle timeout of a TCP flow: two hours and four minutes, as RFC 5382 requires of NATs.
 pub const TCP_IDLE_S: u64 = 7_440;
-/// Any other silent flow is forgotten after this time (RFC 4787 recommends five minutes).
+/// The idle timeout of all other flows (RFC 4787 recommends five minutes).
 pub const OTHER_IDLE_S: u64 = 300;
-/// Targets a table tells apart by its own numbers; with one more it forgets everything and begins
-/// anew. Ids of targets are not reused, so this is a limit over the worker's life.
+/// The number of targets that a table can distinguish. One more target clears the table. Target IDs
+/// are not reused, so removed targets count too.
 pub(crate) const TARGETS_MAX: usize = 1 << 16;
 
-/// A UDP stream or a half-closed TCP connection that was silent for this long is evicted as readily as a closed one.
+/// A UDP stream or a half-closed TCP connection that was silent for this long is evicted as readily
+/// as a closed one.
 const QUIET_S: u64 = 120;
 
-/// The last-seen time counts in 2^19 ns, about half a millisecond, modulo 2^32: twenty-six days. A flow that was
-/// silent for just as long may be taken for one just seen, and keeps its target.
+/// The last-seen time counts in 2^19 ns, about half a millisecond, modulo 2^32: twenty-six days. A
+/// flow that was silent for just as long may be taken for one just seen, and keeps its target.
 const TICK_NS_LOG: u32 = 19;
 
-/// The lowest bit of the last-seen time. Every lookup sets the bit along with the time, and the first packet of a flow
-/// or a SYN clears it. The table thus knows which flows got past their first packet without any work on the fast path.
+/// The lowest bit of the last-seen time. Every lookup sets the bit along with the time, and the
+/// first packet of a flow or a SYN clears it. The table thus knows which flows got past their first
+/// packet without any work on the fast path.
 const REPEATED: u32 = 1;
 
 /// Close times count in 2^12 ticks, about two seconds.
 const CLOSE_TICKS_LOG: u32 = 12;
 
-/// Sets listed at once: 24 KiB, which the worker reads in some microseconds.
+/// The number of sets listed per request: 24 KiB, which the worker reads in a few microseconds.
 const LISTED_SETS: usize = 128;
-/// Flows listed at once, at most.
+/// The maximum number of flows listed per request.
 pub const FLOWS_LISTED_MAX: usize = LISTED_SETS * WAYS;
 
 const fn ticks(now: Nanos) -> u32 {
     (now.0 >> TICK_NS_LOG) as u32 | REPEATED
 }
 
-/// Returns the coarse time that is stored for a FIN or RST. It is odd, because 0 stands for an open connection.
+/// Returns the coarse time that is stored for a FIN or RST. It is odd, because 0 stands for an open
+/// connection.
 const fn close_time(ticks: u32) -> u8 {
     (ticks >> CLOSE_TICKS_LOG << 1) as u8 | 1
 }
 
-/// Ticks of an idle time in seconds.
+/// Converts an idle time from seconds to ticks.
 const fn idle_ticks(idle_s: u64) -> u32 {
     ((idle_s * 1_000_000_000) >> TICK_NS_LOG) as u32
 }
 
-/// Slots whose keys share a line, for IPv4.
+/// The number of IPv4 keys in one cache line.
 const WAYS_A_LINE: usize = WAYS / 2;
 
-/// The first slot of those that a flow prefers: by a bit that neither its set nor its tag is chosen by, but in tables of
-/// more than 2^52 flows.
+/// Returns the first of a flow's preferred slots. The choice uses a hash bit that selects neither
+/// the tag nor the set, unless the table has more than 2^52 flows.
 #[inline]
 const fn preferred(hash: u64) -> usize {
     (hash >> 55) as usize % 2 * WAYS_A_LINE
 }
 
-/// What a slot's tag is for a hash: its upper bits, never 0, which is a free slot.
+/// Returns the slot tag for a hash: its top byte, but never 0, which marks a free slot.
 #[inline]
 const fn tag_of(hash: u64) -> u8 {
     let tag = (hash >> 56) as u8;
     if tag == 0 { 1 } else { tag }
 }
 
-/// The first bit of every octet.
+/// The lowest bit of every byte.
 const ONES: u64 = 0x0101_0101_0101_0101;
-/// The last bit of every octet.
+/// The highest bit of every byte.
 const TOPS: u64 = 0x8080_8080_8080_8080;
 
-/// Slots of a set that may hold a flow, as the top bits of octets. The lowest is right; a higher one
-/// may not be (S. Anderson, "Bit twiddling hacks": finding a zero octet), so keys are compared.
+/// The slots of a set whose tag may match, as the top bit of each byte. The lowest match is exact,
+/// but higher ones may be false positives (S. Anderson, "Bit twiddling hacks": finding a zero
+/// byte), so keys must be compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Ways(u64);
 
@@ -108,7 +112,7 @@ impl Iterator for Ways {
 struct Set<K: Key> {
     tags: [u8; WAYS],
     seen: [u32; WAYS],
-    /// The table's own numbers of the targets.
+    /// The [`TargetNumber`] of each flow's target.
     targets: [u16; WAYS],
     /// The [`close_time`] of the peer's last FIN or RST, or 0.
     closed: [u8; WAYS],
@@ -134,7 +138,7 @@ impl<K: Key> Set<K> {
         Ways(differing.wrapping_sub(ONES) & !differing & TOPS)
     }
 
-    /// The slot of a flow, forgotten or not.
+    /// Returns the slot of a flow, even if the flow has expired.
     #[inline]
     fn find(&self, tag: u8, key: K::Words) -> Option<usize> {
         self.ways(tag)
@@ -151,7 +155,7 @@ impl<K: Key> Set<K> {
         self.idle(way, now) > idle_ticks(idle_s)
     }
 
-    /// Ticks since a flow was seen.
+    /// Returns the ticks since the flow in a slot was last seen.
     #[inline]
     fn idle(&self, way: usize, now: Nanos) -> u32 {
         self.seen.get(way).map_or(0, |seen| ticks(now).wrapping_sub(*seen))
@@ -163,7 +167,8 @@ impl<K: Key> Set<K> {
             return Worth::Brief;
         };
         let is_active = self.idle(way, now) <= idle_ticks(QUIET_S);
-        // The last ACK follows a FIN at once. Later segments belong to a download on a half-closed connection.
+        // The last ACK follows a FIN at once. Later segments belong to a download on a half-closed
+        // connection.
         let is_half_closed = is_active && close_time(seen).wrapping_sub(closed) > 2;
         match (seen & REPEATED != 0, self.is_tcp(way)) {
             (true, true) if closed == 0 || is_half_closed => Worth::Established,
@@ -202,16 +207,17 @@ pub struct FlowInfo {
     pub target: u64,
     /// Time since its last packet from the peer.
     pub idle_ms: u64,
-    /// Whether the flow is closed, half-open or a single datagram, so that little is lost when it changes its target.
+    /// Whether the flow is closed, half-open or a single datagram, so that little is lost when it
+    /// changes its target.
     pub is_brief: bool,
 }
 
-/// What [`FlowTable::insert`] did to make room.
+/// The outcome of [`FlowTable::insert`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Inserted {
     /// No eviction was needed: a slot was free or held an expired flow.
     Room,
-    /// A living flow was evicted because its set is full.
+    /// An unexpired flow was evicted because the set was full.
     Evicted,
     /// The evicted flow was an established TCP connection.
     EvictedEstablished,
@@ -219,7 +225,7 @@ pub(crate) enum Inserted {
     Refused,
 }
 
-/// What a flow table calls a target.
+/// A flow table's compact index for a target ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TargetNumber(u16);
 
@@ -229,26 +235,25 @@ impl TargetNumber {
     }
 }
 
-/// The flows of one worker, over one version of IP.
+/// One worker's flow table for one IP version.
 #[derive(Debug)]
 pub(crate) struct FlowTable<K: Key = PackedFlow> {
     sets: Vec<Set<K>>,
     /// The peer of each slot's flow. It is kept apart from the sets, because no lookup reads it.
     peers: Vec<[u32; WAYS]>,
     shares: Shares,
-    /// The ids of targets, by the numbers that flows have of them. Room for them is there from the
-    /// beginning.
+    /// The target IDs, indexed by [`TargetNumber`]. The full capacity is preallocated.
     targets: Vec<u64>,
-    /// Counts how often that changed.
+    /// The number of changes to `targets`.
     version: u64,
 }
 
 impl<K: Key> FlowTable<K> {
-    /// Whether [`prefetch_set`](Self::prefetch_set) does not ask for a flow's key: those that it may prefer are in more
-    /// than a line.
+    /// Whether the key needs a separate prefetch after [`prefetch_set`](Self::prefetch_set),
+    /// because a flow's preferred keys span more than one cache line.
     pub(crate) const NEEDS_TWO_STEPS: bool = size_of::<[K::Words; WAYS_A_LINE]>() > 64;
 
-    /// A table for `flows`, rounded up to a power of two and at least one set.
+    /// Creates a table for `flows` flows, rounded up to a power of two and to at least one set.
     pub(crate) fn new(flows: usize) -> Self {
         let sets = flows.div_ceil(WAYS).next_power_of_two();
         Self {
@@ -261,7 +266,7 @@ impl<K: Key> FlowTable<K> {
         }
     }
 
-    /// Asks for the place where the lookup of a flow begins, so that the misses of many flows overlap.
+    /// Prefetches a flow's set, so that the cache misses of many flows overlap.
     #[inline]
     pub(crate) fn prefetch_set(&self, hash: u64) {
         if let Some(set) = self.sets.get(self.index(hash)) {
@@ -274,20 +279,20 @@ impl<K: Key> FlowTable<K> {
         }
     }
 
-    /// Asks for the place where the lookup of a flow goes on, once the set is there.
+    /// Prefetches a flow's key. Call this once its set is in the cache.
     #[inline]
     pub(crate) fn prefetch_flow(&self, hash: u64) {
         let set = self.sets.get(self.index(hash));
         let key = set.and_then(|set| set.keys.get(set.ways(tag_of(hash)).next()?));
         let Some(key) = key else { return };
         holdfast_crypto::prefetch(key, 1);
-        // It may lie in two lines.
+        // The key may span two cache lines.
         if let Some(last) = key.as_ref().last() {
             holdfast_crypto::prefetch(last, 1);
         }
     }
 
-    /// The number of a known flow's target, by the flow's words; it counts as seen now.
+    /// Returns the target number of an unexpired flow, and updates its last-seen time.
     #[inline]
     pub(crate) fn lookup(&mut self, hash: u64, key: &K::Words, now: Nanos) -> Option<TargetNumber> {
         let at = self.index(hash);
@@ -300,14 +305,14 @@ impl<K: Key> FlowTable<K> {
         set.targets.get(way).copied().map(TargetNumber)
     }
 
-    /// What is known of a living flow, which does not count as seen by being asked for.
+    /// Returns the entry of an unexpired flow without updating its last-seen time.
     pub(crate) fn peek(&self, hash: u64, key: &K, now: Nanos) -> Option<FlowInfo> {
         let set = self.sets.get(self.index(hash))?;
         let way = set.find(tag_of(hash), key.words())?;
         self.info(set, way, now)
     }
 
-    /// What is known of the living flow in a slot.
+    /// Returns the entry in a slot, unless the slot is empty or the flow has expired.
     fn info(&self, set: &Set<K>, way: usize, now: Nanos) -> Option<FlowInfo> {
         if set.tags.get(way) == Some(&0) || set.is_expired(way, now) {
             return None;
@@ -320,19 +325,19 @@ impl<K: Key> FlowTable<K> {
         })
     }
 
-    /// The id of a target.
+    /// Returns the target ID for a target number.
     #[inline]
     pub(crate) fn target(&self, number: TargetNumber) -> Option<u64> {
         self.targets.get(usize::from(number.0)).copied()
     }
 
-    /// Differs whenever a number may mean another target than before.
+    /// Returns a value that changes whenever the mapping from target numbers to IDs changes.
     #[inline]
     pub(crate) const fn version(&self) -> u64 {
         self.version
     }
 
-    /// The ids of all targets that flows have, by their numbers.
+    /// Returns the target IDs, indexed by target number.
     pub(crate) fn targets(&self) -> &[u64] {
         &self.targets
     }
@@ -384,7 +389,8 @@ impl<K: Key> FlowTable<K> {
                 self.shares.release(*old_peer);
             }
             self.shares.take(peer);
-            // A connection that is first met in its middle, as after a failover, is established already.
+            // A connection that is first met in its middle, as after a failover, is established
+            // already.
             *seen = if role == Role::Continues { ticks(now) } else { ticks(now) & !REPEATED };
             *closed = if role == Role::Closes { close_time(ticks(now)) } else { 0 };
             (*old_tag, *old_peer, *target, *words) = (tag, peer, number, key.words());
@@ -403,8 +409,9 @@ impl<K: Key> FlowTable<K> {
         }
     }
 
-    /// Records a SYN, FIN or RST of a known connection. Returns false for a SYN after the end of the connection: it opens
-    /// a new connection with the same ports, which is to be [inserted](Self::insert).
+    /// Records a SYN, FIN or RST of a known connection. Returns false for a SYN after the end of
+    /// the connection: it opens a new connection with the same ports, which is to be
+    /// [inserted](Self::insert).
     pub(crate) fn track(&mut self, (key, hash): (&K, u64), role: Role) -> bool {
         let at = self.index(hash);
         let Some(set) = self.sets.get_mut(at) else { return false };
@@ -421,11 +428,11 @@ impl<K: Key> FlowTable<K> {
         true
     }
 
-    /// Forgets everything.
+    /// Removes all flows.
     pub(crate) fn clear(&mut self) {
         if self.targets.is_empty() {
-            // No flow was remembered since the last time. A new owner is told to forget before it may
-            // serve, and its megabytes, long untouched, can take tens of milliseconds to write.
+            // The table is already empty. A new owner must clear it before serving, and writing
+            // megabytes of cold memory can take tens of milliseconds.
             return;
         }
         self.sets.fill(Set::EMPTY);
@@ -434,8 +441,9 @@ impl<K: Key> FlowTable<K> {
         self.version = self.version.wrapping_add(1);
     }
 
-    /// Adds the living flows of [`LISTED_SETS`] sets from the one numbered `from` on to `flows`, as far as there is
-    /// room, and tells where to go on. A flow never leaves its set, so one that lives all the time is listed once.
+    /// Appends the unexpired flows of [`LISTED_SETS`] sets, starting at set `from`, up to the
+    /// capacity of `flows`. Returns the set to continue at. Flows never change sets, so a flow that
+    /// exists throughout the listing appears exactly once.
     pub(crate) fn list(&self, from: u32, now: Nanos, flows: &mut Vec<FlowInfo>) -> Option<u32> {
         if self.targets.is_empty() {
             return None;
@@ -448,7 +456,7 @@ impl<K: Key> FlowTable<K> {
         u32::try_from(next).ok().filter(|_| next < self.sets.len())
     }
 
-    /// The number of a target, a new one for a new target.
+    /// Returns the number of a target, and assigns one if the target is new.
     fn number_of(&mut self, target: u64) -> u16 {
         if let Some(known) = self.targets.iter().position(|id| *id == target) {
             return u16::try_from(known).unwrap_or(u16::MAX);
@@ -463,7 +471,7 @@ impl<K: Key> FlowTable<K> {
 
     #[inline]
     fn index(&self, hash: u64) -> usize {
-        // The low bits: the tag has the high ones.
+        // Use the low bits, because the tag uses the high bits.
         hash as usize & (self.sets.len() - 1)
     }
 }
@@ -475,7 +483,7 @@ mod tests {
     use proptest::prelude::*;
     use std::net::Ipv4Addr;
 
-    /// The id of a known flow's target.
+    /// Returns the ID of a known flow's target.
     fn target(table: &mut FlowTable, hash: u64, key: &PackedFlow, now: Nanos) -> Option<u64> {
         table.lookup(hash, &key.words(), now).and_then(|number| table.target(number))
     }
@@ -497,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_flow_is_forgotten_after_its_protocols_time() {
+    fn idle_flow_expires_after_its_protocols_timeout() {
         let mut table = FlowTable::new(8);
         insert(&mut table, 1, key(1, ipv4::PROTOCOL_TCP), 5, Nanos::ZERO);
         insert(&mut table, 2, key(1, ipv4::PROTOCOL_UDP), 6, Nanos::ZERO);
@@ -508,7 +516,8 @@ mod tests {
         assert_eq!(target(&mut table, 1, &key(1, ipv4::PROTOCOL_TCP), much_later), None);
     }
 
-    /// Returns a table of one set that is full of one peer's connections. The higher the port, the longer the silence.
+    /// Returns a table of one set that is full of one peer's connections. The higher the port, the
+    /// longer the silence.
     fn full_set() -> FlowTable {
         let mut table = FlowTable::new(WAYS);
         for port in 0..WAYS as u16 {
@@ -519,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_silent_flow_of_a_full_set_gives_way() {
+    fn full_set_evicts_the_longest_idle_flow() {
         let mut table = full_set();
         let now = Nanos::from_ms(200);
         assert_eq!(insert(&mut table, 99, key(99, 6), 2, now), Inserted::EvictedEstablished);
@@ -552,12 +561,12 @@ mod tests {
     }
 
     #[test]
-    fn flows_that_stay_are_listed_once_whatever_comes_and_goes_meanwhile() {
+    fn flow_listing_returns_each_flow_once_despite_concurrent_inserts() {
         let mut table = FlowTable::new(4 * LISTED_SETS * WAYS);
         let insert = |table: &mut FlowTable, port: u16| {
             insert(table, key(port, 6).hash(7), key(port, 6), 1, Nanos::from_ms(port.into()));
         };
-        // So few that no set is full, whatever comes.
+        // Insert few enough flows that no set ever fills up.
         (1_000..1_500).for_each(|port| insert(&mut table, port));
         let (mut listed, mut from, mut pieces) = (Vec::new(), Some(0), 0);
         while let Some(place) = from {
@@ -574,7 +583,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn never_answers_for_another_flow(ports in prop::collection::vec(0u16..200, 0..200)) {
+        fn flow_lookup_never_returns_another_flows_target(ports in prop::collection::vec(0u16..200, 0..200)) {
             let mut table = FlowTable::new(64);
             for port in &ports {
                 let hash = key(*port, 6).hash(7);

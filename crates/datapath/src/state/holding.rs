@@ -1,11 +1,14 @@
-//! The packet buffers that a worker may hold on to, and the queues of packets that wait for a horizon.
+//! The packet buffers that a worker may hold on to, and the queues of packets that wait for a
+//! higher horizon (an SA's committed sequence number limit).
 //!
-//! A worker has one budget of holding buffers ([`WorkerLimits::held`](crate::WorkerLimits::held)). Each peer may take
-//! another buffer only while it holds fewer than are free. A single peer therefore gets half of the budget, and it
-//! always leaves buffers for the others, however many SAs it has. The frames that a worker keeps after a failover count as
-//! one more peer. During a switchover they are all of the worker's traffic, and may take four fifths of the budget.
+//! A worker has one budget of holding buffers ([`WorkerLimits::held`](crate::WorkerLimits::held)).
+//! Each peer may take another buffer only while it holds fewer than are free. A single peer
+//! therefore gets half of the budget, and it always leaves buffers for the others, however many SAs
+//! it has. The frames that a worker queues after a failover count as one more peer. During a
+//! switchover they are all of the worker's traffic, and may take four fifths of the budget.
 //!
-//! Each SA has its own queue, so the work for one SA does not depend on how many packets of other SAs wait.
+//! Each SA has its own queue, so the work for one SA does not depend on how many packets of other
+//! SAs wait.
 
 use crate::state::spi_table::SpiTable;
 use holdfast_ipsec::Spi;
@@ -14,21 +17,24 @@ use std::collections::VecDeque;
 use std::mem::MaybeUninit;
 use std::net::IpAddr;
 
-/// The smallest budget from which shares are computed. With fewer buffers, one peer can still hold half of this number,
-/// as far as the buffers go.
+/// The smallest budget from which shares are computed. With fewer buffers, one peer can still hold
+/// half of this number, as far as the buffers go.
 pub const HELD_PACKETS_MIN: usize = 1 << 11;
 
-/// The largest budget of holding buffers. It covers a switchover with 25 ms commits at 20 million packets a second.
+/// The largest budget of holding buffers. It covers a switchover with 25 ms commits at 20 million
+/// packets a second.
 pub const HELD_PACKETS_MAX: usize = 1 << 22;
 
-/// The packets at the front of a reordered queue that are searched for ready ones. It bounds the work of a poll.
+/// The packets at the front of a reordered queue that are searched for ready ones. It bounds the
+/// work of a poll.
 const SEARCHED_PACKETS_MAX: usize = 1 << 14;
 
-/// The searches for one horizon that may find less than an eighth of the packets ready. Without this limit, a peer could
-/// order its packets so that each costs a whole search.
+/// The searches for one horizon that may find less than an eighth of the packets ready. Without
+/// this limit, a peer could order its packets so that each costs a whole search.
 const POOR_SEARCHES_MAX: u8 = 3;
 
-/// The number of counters of held packets. Peers whose addresses hash to the same counter have one share together.
+/// The number of counters of held packets. Peers whose addresses hash to the same counter have one
+/// share together.
 const SHARES: usize = 4_096;
 
 /// Returns how many of the `free` buffers a user that holds `own` ones may take.
@@ -36,7 +42,8 @@ pub(crate) const fn room(own: usize, free: usize) -> usize {
     free.saturating_sub(own).div_ceil(2)
 }
 
-/// Writes to the unused capacity of a vector, so that the first packets that wait there cause no page faults.
+/// Writes to the unused capacity of a vector, so that the first packets that wait there cause no
+/// page faults.
 pub(crate) fn touch<T>(vector: &mut Vec<T>) {
     std::hint::black_box(vector.spare_capacity_mut()).fill_with(MaybeUninit::zeroed);
 }
@@ -67,7 +74,8 @@ fn join<T>(slots: &mut [Slot<T>], front: Ends, back: Ends) -> Ends {
     Some((first, last))
 }
 
-/// Moves slots from the front of a list to the `free` list as long as `take` empties them, and returns their number.
+/// Moves slots from the front of a list to the `free` list as long as `take` empties them, and
+/// returns their number.
 #[inline]
 fn pop_while<T>(
     slots: &mut [Slot<T>],
@@ -119,14 +127,16 @@ pub(crate) struct Queues<T> {
     queues: SpiTable<Queue>,
     /// Every SA in `queues`, once. Only [`Self::visit_next`] removes a queue.
     rotation: VecDeque<Spi>,
-    /// The SAs whose horizon was raised and whose packets have not been released up to it, each once.
+    /// The SAs whose horizon was raised and whose packets have not been released up to it, each
+    /// once.
     raised: VecDeque<Spi>,
     shares: Vec<u32>,
     newest: Option<usize>,
 }
 
 impl<T> Queues<T> {
-    /// Creates queues for `packets` packets of `sas` SAs, whose SPIs have `worker_bits` low bits in common.
+    /// Creates queues for `packets` packets of `sas` SAs, whose SPIs have `worker_bits` low bits in
+    /// common.
     pub(crate) fn new(packets: usize, sas: usize, worker_bits: u32) -> Self {
         let sas = sas.min(packets).max(1);
         Self {
@@ -152,20 +162,21 @@ impl<T> Queues<T> {
         self.queues.get(spi).map_or(0, |queue| queue.len as u32)
     }
 
-    /// Returns the number of queues, including empty ones that were not removed yet. It is not 0 while any packet is
-    /// queued or discarded.
+    /// Returns the number of queues, including empty ones that were not removed yet. It is not 0
+    /// while any packet is queued or discarded.
     #[inline]
     pub(crate) fn count(&self) -> usize {
         self.rotation.len()
     }
 
-    /// Touches the memory of all slots; see [`touch`].
+    /// Pre-faults the memory of all slots; see [`touch`].
     pub(crate) fn touch(&mut self) {
         touch(&mut self.slots);
     }
 
-    /// Returns how many packets the SA may queue while `free` buffers of the budget are free, and creates its queue if
-    /// that is any. `share` computes [`share_of`] its peer.
+    /// Returns how many packets the SA may queue while `free` buffers of the budget are free, and
+    /// creates its queue if the result is not zero. `share` computes [`share_of`] for the SA's
+    /// peer.
     pub(crate) fn admit(&mut self, spi: Spi, free: usize, share: impl FnOnce() -> usize) -> usize {
         let known = self.queues.get(spi).map(|queue| queue.share);
         let share = known.unwrap_or_else(share);
@@ -211,8 +222,8 @@ impl<T> Queues<T> {
         }
     }
 
-    /// Moves the ready packets of a [reordered](Self::note_reordered) queue in front of the others, and returns whether
-    /// there are any. Both groups keep their order.
+    /// Moves the ready packets of a [reordered](Self::note_reordered) queue in front of the others,
+    /// and returns whether there are any. Both groups keep their order.
     pub(crate) fn move_to_front(&mut self, spi: Spi, is_ready: impl Fn(&T) -> bool) -> bool {
         let Some(queue) = self
             .queues
@@ -248,7 +259,8 @@ impl<T> Queues<T> {
             .filter_map(|slot| slot.packet.as_ref())
     }
 
-    /// Removes the oldest packets of an SA as long as `take` takes them out of their slots, and returns their number.
+    /// Removes the oldest packets of an SA as long as `take` takes them out of their slots, and
+    /// returns their number.
     #[inline]
     pub(crate) fn pop_while(&mut self, spi: Spi, mut take: impl FnMut(&mut Option<T>)) -> usize {
         let Some(queue) = self.queues.get_mut(spi) else { return 0 };
@@ -261,8 +273,8 @@ impl<T> Queues<T> {
         count
     }
 
-    /// Empties the queue of an SA in constant time, and returns how many packets it had. They keep their buffers until
-    /// [`Self::free_discarded`] gets to them.
+    /// Empties the queue of an SA in constant time, and returns how many packets it had. They keep
+    /// their buffers until [`Self::free_discarded`] gets to them.
     pub(crate) fn discard(&mut self, spi: Spi) -> usize {
         let Some(queue) = self.queues.get_mut(spi) else { return 0 };
         self.discarded = join(&mut self.slots, self.discarded, queue.ends.take());
@@ -291,7 +303,8 @@ impl<T> Queues<T> {
         self.slots.iter_mut().filter_map(|slot| slot.packet.as_mut())
     }
 
-    /// Moves on to the next queue in rotation and returns its SA, or removes the queue if it is no longer needed.
+    /// Moves on to the next queue in rotation and returns its SA, or removes the queue if it is no
+    /// longer needed.
     pub(crate) fn visit_next(&mut self) -> Option<Spi> {
         let spi = self.rotation.pop_front()?;
         let queue = self.queues.get(spi)?;
@@ -319,7 +332,8 @@ impl<T> Queues<T> {
         self.queues.get(spi)?.raised_to
     }
 
-    /// Voids the recorded horizon of an SA, so that it cannot apply to another SA with the same SPI.
+    /// Voids the recorded horizon of an SA, so that it cannot apply to another SA with the same
+    /// SPI.
     pub(crate) fn void_horizon(&mut self, spi: Spi) {
         if let Some(horizon) = self.queues.get_mut(spi).and_then(|queue| queue.raised_to.as_mut()) {
             *horizon = 0;
@@ -332,7 +346,8 @@ impl<T> Queues<T> {
         Some((spi, self.raised_to(spi)?))
     }
 
-    /// Ends the turn of [`Self::first_raised`]. Unless the SA `is_done`, it gets another turn after the others.
+    /// Ends the turn of [`Self::first_raised`]. Unless the SA `is_done`, it gets another turn after
+    /// the others.
     pub(crate) fn end_turn(&mut self, is_done: bool) {
         let Some(spi) = self.raised.pop_front() else { return };
         if !is_done {

@@ -1,18 +1,18 @@
-//! Frames a worker keeps for later, in order.
+//! The ordered queues of frames that a worker holds back during a change of owner.
 //!
 //! ```text
-//!   kept without a look --> arrived --treated in order--> its SA is there: gone
-//!                              ^                     '--> its SA is missing
-//!                              |                               |
-//!                       (to the front)                         v
-//!                              '---- its SA was loaded ---- waiting
+//!   queued unexamined --> arrived --processed in order--> SA is installed: done
+//!                            ^                       '--> SA is missing
+//!                            |                                 |
+//!                     (to the front)                           v
+//!                            '------ SA was loaded -------- waiting
 //! ```
 //!
-//! Why no two frames of one SA change places: of one SA, what is in `waiting` came before what is in
-//! `arrived`, and that before what a port gives. For a frame gets to `waiting` only from the front of
-//! `arrived` or, while that is empty, from a port; when an SA is there, *all* frames that wait for it go
-//! to the front of `arrived`, in their order; and while anything is in `arrived` nothing from a port is
-//! treated: it goes behind.
+//! The frames of one SA are never reordered: those in `waiting` are older than those in `arrived`,
+//! which are older than those still in a port. Three rules ensure this. A frame enters `waiting`
+//! only from the front of `arrived`, or from a port while `arrived` is empty. When an SA is
+//! installed, *all* frames that wait for it move to the front of `arrived`, in order. While
+//! `arrived` is not empty, frames from a port are appended to it instead of being processed.
 
 use crate::control::aggregation::frame_packets;
 use crate::state::holding::{room, touch};
@@ -24,28 +24,29 @@ use holdfast_packet::{BURST, Nanos, PacketBuf, Side};
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
-/// The most frames that wait for an SA to be loaded. The worker searches all of them whenever an SA is loaded or turns
-/// out not to exist, so this limit does not grow with the budget of holding buffers.
+/// The most frames that wait for an SA to be loaded. The worker searches all of them whenever an SA
+/// is loaded or turns out not to exist, so this limit does not grow with the budget of holding
+/// buffers.
 const AWAITING_FRAMES_MAX: usize = 4_096;
 
-/// After so many frames for SAs that do not exist, a switchover stops waiting for room in that list. Anyone can send such
-/// frames, and they must not hold up the SAs that are loaded.
+/// After this many frames for nonexistent SAs, a switchover no longer stalls for room in the
+/// `waiting` queue. Anyone can send such frames, and they must not hold up the SAs that are loaded.
 const STRAYS_MAX: usize = 64;
 
-/// SAs of which is remembered that they were asked for; two in one place are asked for again.
+/// The size of the cache of requested SAs. A collision only causes a repeated request.
 const ASKED_SLOTS: usize = 256;
 
 /// The SA a frame waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Missing {
-    /// The one of this SPI, which this source sent to.
+    /// The inbound SA for an ESP packet from `source`.
     Inbound { spi: Spi, source: IpAddr },
-    /// The one of this pair, which a policy names.
+    /// The outbound SA of the pair that a policy selected.
     Outbound { id: Spi },
 }
 
 impl Missing {
-    /// The name of its pair.
+    /// Returns the ID of the SA pair.
     pub(crate) const fn id(self) -> Spi {
         match self {
             Self::Inbound { spi, .. } => spi,
@@ -72,18 +73,18 @@ struct Frame<B> {
 struct Waiting<B> {
     frame: Frame<B>,
     missing: Missing,
-    /// The controller was told.
+    /// Whether the SA was requested from the controller.
     asked: bool,
 }
 
-/// The frames kept.
+/// The frames that a worker has queued during a change of owner.
 #[derive(Debug)]
 pub(crate) struct Kept<B> {
     arrived: VecDeque<Frame<B>>,
     waiting: VecDeque<Waiting<B>>,
-    /// SAs were installed since `waiting` was looked through.
+    /// Whether SAs were installed since `waiting` was last scanned.
     installed: bool,
-    /// Some of `waiting` were not asked for.
+    /// Whether some frames in `waiting` need an SA that has not been requested.
     unasked: bool,
     asked: [Option<Spi>; ASKED_SLOTS],
     /// The frames are those of a switchover, which must not lose any.
@@ -95,8 +96,9 @@ pub(crate) struct Kept<B> {
 }
 
 impl<B> Kept<B> {
-    /// Allocates room for the share that these frames can get of `budget` holding buffers. The budget may exceed the
-    /// `buffers` that exist, because no user gets more than half of a small one.
+    /// Allocates room for the share that these frames can get of `budget` holding buffers. The
+    /// budget may exceed the `buffers` that exist, because no user gets more than half of a small
+    /// one.
     pub(crate) fn new(budget: usize, buffers: usize) -> Self {
         let most = (buffers - buffers / 5).max(budget.div_ceil(2));
         Self {
@@ -119,7 +121,7 @@ impl<B> Kept<B> {
         self.len() == 0
     }
 
-    /// Something is to be treated before what a port gives.
+    /// Returns whether queued frames must be processed before new frames from a port.
     pub(crate) fn has_arrived(&self) -> bool {
         !self.arrived.is_empty()
     }
@@ -134,7 +136,7 @@ impl<B> Kept<B> {
         if self.is_planned { free.saturating_sub(self.spared) } else { room(self.len(), free) }
     }
 
-    /// Touches the memory for the frames; see [`touch`].
+    /// Pre-faults the memory for the frames; see [`touch`].
     pub(crate) fn touch(&mut self) {
         let mut arrived = Vec::from(std::mem::take(&mut self.arrived));
         touch(&mut arrived);
@@ -143,32 +145,34 @@ impl<B> Kept<B> {
 
     /// Returns whether a further frame may wait for its SA while `free` holding buffers are free.
     pub(crate) fn may_await(&self, free: usize) -> bool {
-        // A switchover is stalled long before the limit, so the simulator's large frames need not be scaled there.
+        // A switchover is stalled long before the limit, so the simulator's large frames need not
+        // be scaled there.
         let scale = if self.is_planned { 1 } else { frame_packets() };
         !self.is_full(free) && self.waiting.len() * scale < AWAITING_FRAMES_MAX
     }
 
-    /// Returns whether all frames must wait until more SAs are loaded, because further ones might find no room among
-    /// those that wait for an SA. After a failover, the SAs that are loaded take precedence instead.
+    /// Returns whether all frames must wait until more SAs are loaded, because further ones might
+    /// find no room among those that wait for an SA. After a failover, the SAs that are loaded take
+    /// precedence instead.
     pub(crate) fn is_stalled(&self) -> bool {
         self.is_planned
             && self.strays < STRAYS_MAX
             && self.waiting.len() * frame_packets() >= AWAITING_FRAMES_MAX / 2
     }
 
-    /// Forgets what was asked for.
+    /// Forgets which SAs were requested, and resets the count of frames for nonexistent SAs.
     pub(crate) fn ask_anew(&mut self) {
         self.asked = [None; ASKED_SLOTS];
         self.strays = 0;
     }
 
-    /// Keeps a frame without a look; to be asked first whether there is [room](Self::is_full).
+    /// Queues a frame without examining it. The caller must check [`Self::is_full`] first.
     pub(crate) fn push(&mut self, side: Side, since: Nanos, buf: B) {
         self.arrived.push_back(Frame { side, since, buf });
     }
 
-    /// Keeps a frame until an SA is there, with whether the controller was told; to be asked first whether
-    /// there is [room](Self::may_await).
+    /// Queues a frame until its SA is installed. `asked` says whether the SA was already requested.
+    /// The caller must check [`Self::may_await`] first.
     pub(crate) fn await_sa(
         &mut self,
         (side, since): (Side, Nanos),
@@ -180,19 +184,19 @@ impl<B> Kept<B> {
         self.waiting.push_back(Waiting { frame: Frame { side, since, buf }, missing, asked });
     }
 
-    /// Whether an SA was asked for lately.
+    /// Returns whether the SA was requested recently.
     pub(crate) fn was_asked(&self, id: Spi) -> bool {
         self.asked.get(asked_slot(id)).is_some_and(|asked| *asked == Some(id))
     }
 
-    /// An SA was asked for.
+    /// Records that the SA was requested.
     pub(crate) fn note_asked(&mut self, id: Spi) {
         if let Some(slot) = self.asked.get_mut(asked_slot(id)) {
             *slot = Some(id);
         }
     }
 
-    /// Asks for what was not asked for yet, as long as `ask` takes it.
+    /// Calls `ask` for each awaited SA that has not been requested yet, until `ask` returns false.
     pub(crate) fn ask_for_rest(&mut self, mut ask: impl FnMut(Spi) -> bool) {
         if !std::mem::take(&mut self.unasked) {
             return;
@@ -212,25 +216,26 @@ impl<B> Kept<B> {
         }
     }
 
-    /// An SA was installed.
+    /// Records that an SA was installed.
     pub(crate) fn note_installed(&mut self) {
         self.installed = true;
     }
 
-    /// Moves what waits for SAs that are there to the front of what arrived.
+    /// Moves the frames whose SA is now installed to the front of `arrived`.
     pub(crate) fn release_ready(&mut self, sad: &Sad) {
         if std::mem::take(&mut self.installed) {
             self.release(|missing| missing.is_there(sad));
         }
     }
 
-    /// Moves all that waits to the front of what arrived.
+    /// Moves all waiting frames to the front of `arrived`.
     pub(crate) fn release_all(&mut self) {
         self.unasked = false;
         self.release(|_| true);
     }
 
-    /// From the back to the front, so that both orders stay.
+    /// Moves ready frames to `arrived`, working from back to front to preserve the order of both
+    /// queues.
     fn release(&mut self, is_ready: impl Fn(Missing) -> bool) {
         for _ in 0..self.waiting.len() {
             let Some(last) = self.waiting.pop_back() else { return };
@@ -242,7 +247,7 @@ impl<B> Kept<B> {
         }
     }
 
-    /// Ends the waiting for an SA that there is not: tells what its frames waited for, and lets them go.
+    /// Drops the frames that wait for a nonexistent SA, and calls `give_up` for each frame.
     pub(crate) fn give_up(&mut self, id: Spi, mut give_up: impl FnMut(Missing)) {
         if let Some(slot) = self.asked.get_mut(asked_slot(id)) {
             *slot = None;
@@ -257,7 +262,7 @@ impl<B> Kept<B> {
         });
     }
 
-    /// Lets frames go that are kept since before `oldest`; returns how many.
+    /// Drops the frames that were queued before `oldest`, and returns their number.
     pub(crate) fn expire(&mut self, oldest: Nanos) -> u64 {
         let before = self.len();
         while self.arrived.front().is_some_and(|frame| frame.since < oldest) {
@@ -269,7 +274,7 @@ impl<B> Kept<B> {
         before.saturating_sub(self.len()) as u64
     }
 
-    /// Lets all frames go; returns how many there were.
+    /// Drops all frames and returns their number.
     pub(crate) fn clear(&mut self) -> u64 {
         let count = self.len() as u64;
         self.arrived.clear();
@@ -277,7 +282,7 @@ impl<B> Kept<B> {
         count
     }
 
-    /// When the first of those that arrived did.
+    /// Returns the time at which the first frame in `arrived` was queued.
     pub(crate) fn arrived_since(&self) -> Option<Nanos> {
         self.arrived.front().map(|frame| frame.since)
     }
@@ -291,7 +296,8 @@ impl<B> Kept<B> {
         for Frame { side, buf, .. } in self.arrived.drain(..self.arrived.len().min(BURST)) {
             if side == Side::Outside { outside.push(buf) } else { inside.push(buf) }
         }
-        // The frames have left the caches. A buffer's metadata says where its frame lies, so it is fetched a burst earlier.
+        // The frames have left the caches. A buffer's metadata says where its frame lies, so it is
+        // fetched a burst earlier.
         let mut bufs = self.arrived.iter().map(|frame| &frame.buf);
         let headers = bufs.by_ref().take(BURST).filter_map(|buf| buf.bytes().first());
         headers.for_each(|first| prefetch_near(first, 2));
@@ -300,7 +306,8 @@ impl<B> Kept<B> {
     }
 }
 
-/// SPIs are drawn at random but for their low bits, which name the worker.
+/// Returns an SPI's slot in the cache of requested SAs. SPIs are random except for the low bits,
+/// which identify the worker.
 const fn asked_slot(id: Spi) -> usize {
     (id.get() >> 8) as usize % ASKED_SLOTS
 }

@@ -1,14 +1,14 @@
-//! What connections are found by, over either version of IP: so that their tables are written once, and
-//! the table of IPv4 stays as small as its keys.
+//! The flow key abstraction over IPv4 and IPv6. It lets the flow table be written once while the
+//! IPv4 table keeps its smaller keys.
 
 use holdfast_packet::{Flow, PackedFlow, PackedFlowV6};
 use std::fmt::Debug;
 
-/// The key of one version of IP.
+/// A flow key of one IP version.
 pub(crate) trait Key: Copy + Eq + Debug {
-    /// The key in whole words; different keys have different ones.
+    /// The key as 64-bit words. Different keys have different words.
     type Words: Copy + Eq + Debug + AsRef<[u64]>;
-    /// Where there is no key.
+    /// The value stored in an empty slot.
     const NO_WORDS: Self::Words;
 
     fn words(&self) -> Self::Words;

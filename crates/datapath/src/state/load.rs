@@ -1,18 +1,21 @@
 //! Decides whether a worker is busy, for the SAs that may use only a share of a busy worker.
 //!
-//! One burst says little: some drivers deliver at most 32 frames at once, and several workers split their bursts among
-//! each other. The verdict therefore comes from the counters that the worker keeps anyway. They are read only when a
-//! packet of a limited SA arrives, so other traffic pays nothing.
+//! One burst says little: some drivers deliver at most 32 frames at once, and several workers split
+//! their bursts among each other. The verdict therefore comes from the counters that the worker
+//! keeps anyway. They are read only when a packet of a limited SA arrives, so other traffic pays
+//! nothing.
 
 use crate::control::counters::{Counters, Metric};
 use holdfast_packet::{BURST, Side};
 
-/// The number of polls that a verdict is based on. A single train of packets does not make a worker busy.
+/// The number of polls that a verdict is based on. A single train of packets does not make a worker
+/// busy.
 const WINDOW_POLLS: u64 = 8;
-/// The longest burst of the drivers that deliver least. A share is never computed from fewer packets.
+/// The longest burst of the drivers that deliver least. A share is never computed from fewer
+/// packets.
 const SHORT_BURST: usize = 32;
-/// A worker is busy if its polls bring this many packets on average. The number is less than [`SHORT_BURST`] because
-/// a window begins and ends in the middle of a poll.
+/// A worker is busy if its polls bring this many packets on average. The number is less than
+/// [`SHORT_BURST`] because a window begins and ends in the middle of a poll.
 const BUSY_PACKETS_PER_POLL: u64 = 24;
 
 /// The counters of a worker at one moment.
@@ -52,8 +55,8 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Notes a burst from `side` that contains a limited SA. If the worker is busy, returns the number of packets in
-    /// this poll that an SA may have its share of.
+    /// Notes a burst from `side` that contains a limited SA. If the worker is busy, returns the
+    /// number of packets in this poll that an SA may have its share of.
     #[cold]
     pub(crate) fn observe(&mut self, counters: &Counters, side: Side, len: usize) -> Option<usize> {
         let (start, now) = (self.window_start, Sample::of(counters));

@@ -1,5 +1,5 @@
-//! The mark of a packet that came out of a tunnel: what lets a target refuse the same packet from
-//! anybody else.
+//! Authenticated GUE encapsulation (the "mark") for decrypted packets. It lets a target reject
+//! packets that did not come from the owner.
 //!
 //! ```text
 //!   Ethernet | IP inside -> target | UDP xxxxx -> 6080 | GUE epoch, tag | the inner packet
@@ -8,67 +8,70 @@
 //!                                           of epoch | length | first bytes of the inner packet
 //! ```
 //!
-//! **What a valid tag proves**: whoever made it knew the key that the owner of this epoch shares
-//! with this target, and made it for a packet of this length with these first bytes, 56 of IPv4 and 64 of IPv6 (zeroes
-//! behind a shorter one): its whole header; of TCP and UDP the whole header with its checksum.
+//! **A valid tag proves** that the sender knew the key that this epoch's owner shares with this
+//! target, and computed the tag for a packet with this length and these leading bytes: 56 for IPv4
+//! and 64 for IPv6, padded with zeros. They cover the IP header and the TCP or UDP header with its
+//! checksum.
 //!
-//! **What it does not prove**: that the rest of the payload is unchanged, for only the inner
-//! checksum, which is no secret, stands for it; and that the packet is seen for the first time. So
-//! a station that *reads* the inside network can repeat a packet of the present epoch, or replace
-//! its payload by another with the same checksum. A station that only sends there can do nothing,
-//! and nobody can carry anything from one epoch, or from one target, to another. Whoever does not
-//! trust the wire itself needs encryption there.
+//! **A valid tag does not prove** that the packet is fresh, or that the rest of the payload is
+//! unchanged, which only the unkeyed inner checksum protects. A host that can *read* the inside
+//! network can therefore replay a packet of the current epoch, or replace its payload with one that
+//! has the same checksum. A host that can only send can do neither, and no packet is valid for
+//! another epoch or target. An inside network that cannot be trusted needs encryption.
 //!
-//! SipHash is made for short messages under a secret key: the tag costs about as much as hashing
-//! the flow three times over, and no table, no state and no burst interface.
+//! SipHash is designed for short messages under a secret key. The tag costs about three flow
+//! hashes, and needs no table, state or burst interface.
 
 use holdfast_crypto::SecretBytes;
 use holdfast_packet::{PacketBuf, gue, ipv4, ipv6, siphash_2_4, udp};
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Bytes of a key.
+/// The length of a [`MarkKey`] in bytes.
 pub const MARK_KEY_LEN: usize = 16;
 
-/// Bytes in front of a packet that goes marked over IPv4, Ethernet not counted.
+/// The bytes that GUE encapsulation over IPv4 adds, excluding the Ethernet header.
 pub const MARK_OVERHEAD: usize = ipv4::HEADER_LEN + BEHIND_IP_LEN;
 
-/// Bytes in front of a packet that goes marked over IPv6, Ethernet not counted.
+/// The bytes that GUE encapsulation over IPv6 adds, excluding the Ethernet header.
 pub const MARK_OVERHEAD_V6: usize = ipv6::HEADER_LEN + BEHIND_IP_LEN;
 
 const BEHIND_IP_LEN: usize = udp::HEADER_LEN + gue::HEADER_LEN;
 
-/// Bytes in front of a packet that goes marked to this address, Ethernet not counted.
+/// Returns the bytes that GUE encapsulation to `target` adds, excluding the Ethernet header.
 #[must_use]
 pub const fn mark_overhead(target: IpAddr) -> usize {
     if target.is_ipv6() { MARK_OVERHEAD_V6 } else { MARK_OVERHEAD }
 }
 
-/// Words of the inner packet that the tag covers: a header of IPv6 and one of TCP. Of IPv4 it covers one less.
+/// The number of 64-bit words of an inner IPv6 packet that the tag covers, enough for the IPv6 and
+/// TCP headers. For IPv4 it covers one word less.
 const WORDS: usize = 8;
 
 /// Source ports are chosen among the dynamic ones (RFC 6335) by the flow's hash, so that a target's
 /// receive queues can tell connections apart.
 const DYNAMIC_PORTS: u16 = 0xc000;
 
-/// What one target and the owner of one epoch share. Wiped on drop, prints nothing of itself.
+/// The key that one target shares with the owner of one epoch. It is wiped on drop and omitted from
+/// debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct MarkKey(SecretBytes);
 
 impl MarkKey {
-    /// The first [`MARK_KEY_LEN`] bytes of a secret; `None` when it is shorter.
+    /// Creates a key from the first [`MARK_KEY_LEN`] bytes of `secret`. Returns `None` if the
+    /// secret is too short.
     #[must_use]
     pub fn new(secret: &[u8]) -> Option<Self> {
         secret.get(..MARK_KEY_LEN).map(|key| Self(SecretBytes::from(key)))
     }
 
-    /// The key itself, for the one who shares it.
+    /// Returns the secret key bytes, for sharing with the other party.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
 
-    /// The tag of `inner` in `epoch`.
+    /// Computes the authentication tag of the packet `inner` for `epoch`.
     #[must_use]
     pub fn tag(&self, epoch: u64, inner: &[u8]) -> u64 {
         let [k0, k1] = words(self.as_bytes());
@@ -87,7 +90,7 @@ impl fmt::Debug for MarkKey {
     }
 }
 
-/// The first `N` little-endian words, with zeroes behind the end.
+/// Returns the first `N` little-endian words, padded with zeros.
 fn words<const N: usize>(bytes: &[u8]) -> [u64; N] {
     let mut words = [0; N];
     for (word, chunk) in words.iter_mut().zip(bytes.chunks(8)) {
@@ -100,28 +103,29 @@ fn words<const N: usize>(bytes: &[u8]) -> [u64; N] {
     words
 }
 
-/// Everything needed to mark packets for one target.
+/// The parameters for encapsulating and authenticating packets to one target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Marker {
-    /// The ownership in whose name it marks.
+    /// The ownership epoch that packets carry.
     pub epoch: u64,
-    /// Shared with the target for this epoch.
+    /// The key shared with the target for this epoch.
     pub key: MarkKey,
-    /// Its own address and the target's.
+    /// The source and destination of the outer header.
     pub ends: MarkEnds,
 }
 
-/// Between which addresses marked packets go.
+/// The outer source and destination addresses of GUE packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MarkEnds {
-    /// From the inside address to the target's own.
+    /// The inside IPv4 address and the target's address.
     V4(Ipv4Addr, Ipv4Addr),
-    /// From the inside address of IPv6 to the target's own.
+    /// The inside IPv6 address and the target's address.
     V6(Ipv6Addr, Ipv6Addr),
 }
 
 impl Marker {
-    /// Puts the headers in front of a whole packet of either version of IP. `None` when there is no room for them.
+    /// Prepends the outer IP, UDP and GUE headers to an IPv4 or IPv6 packet. Returns `None` if the
+    /// buffer lacks headroom.
     #[must_use]
     pub(crate) fn put<B: PacketBuf>(&self, buf: &mut B, flow_hash: u64) -> Option<()> {
         let inner = buf.bytes();
@@ -137,12 +141,13 @@ impl Marker {
         let payload_len = inner.len().saturating_add(gue::HEADER_LEN);
         let datagram_len = payload_len.saturating_add(udp::HEADER_LEN);
         put_front(buf, &mark.bytes())?;
-        // Over IPv6 too, where tunnels may leave it out (RFC 6935): the tag tells more than a sum would.
+        // The UDP checksum is omitted over IPv6 too, as RFC 6935 allows for tunnels: the tag is the
+        // stronger check.
         put_front(buf, &ports.bytes_without_checksum(payload_len))?;
         match self.ends {
             MarkEnds::V4(source, destination) => {
                 let plain = ipv4::Repr::new(source, destination, ipv4::PROTOCOL_UDP, datagram_len);
-                // It was measured: it fits, and nobody reassembles marks.
+                // Set DF: the size was already checked, and targets do not reassemble GUE packets.
                 put_front(buf, &ipv4::Repr { dont_fragment: true, ..plain }.bytes())
             }
             MarkEnds::V6(source, destination) => {
@@ -169,10 +174,11 @@ holdfast_packet::counted! {
     }
 }
 
-/// The inner packet of a marked datagram's UDP payload, when it is marked for `epoch` under `key`.
+/// Verifies the UDP payload of a GUE packet against `epoch` and `key`, and returns the inner
+/// packet.
 ///
 /// # Errors
-/// [`MarkRefusal`] says what is wrong with it.
+/// Returns a [`MarkRefusal`] with the reason for rejecting the packet.
 pub fn open_mark<'a>(
     payload: &'a [u8],
     epoch: u64,
@@ -185,8 +191,7 @@ pub fn open_mark<'a>(
     if mark.epoch > epoch {
         return Err(MarkRefusal::Unknown);
     }
-    // Whoever can measure how soon a 64-bit comparison ends cannot see where in the word: it is one
-    // instruction.
+    // A 64-bit comparison is a single instruction, so its timing does not reveal which bits differ.
     if key.tag(epoch, inner) != mark.tag {
         return Err(MarkRefusal::Forged);
     }
@@ -217,7 +222,7 @@ mod tests {
         frame::udp_packet(CLIENT, 4000, COMMON, 80, payload)
     }
 
-    /// The UDP payload of the packet marked.
+    /// Encapsulates `inner` and returns the UDP payload.
     fn marked(inner: &[u8], epoch: u64) -> Vec<u8> {
         let mut buf = HeapBuf::with_room(inner, MARK_OVERHEAD, 0);
         marker(epoch).put(&mut buf, 0x1234).unwrap();
@@ -230,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_marked_can_be_opened_in_its_epoch_only() {
+    fn gue_packet_is_accepted_only_with_its_epoch_and_key() {
         let inner = packet(&[1; 200]);
         let payload = marked(&inner, 7);
         let key = marker(7).key;
@@ -242,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_does_not_fit_another_packet() {
+    fn gue_packet_with_modified_headers_or_length_is_rejected() {
         let (inner, key) = (packet(&[1; 200]), marker(7).key);
         let payload = marked(&inner, 7);
         let [client, common] = [[0xfd, 0x77], [0x20, 1]]
@@ -266,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authentic_mark_of_something_else_than_a_packet_is_malformed() {
+    fn authentic_gue_payload_that_is_not_an_ip_packet_is_malformed() {
         let key = marker(7).key;
         let payload = marked(b"no packet", 7);
         assert_eq!(open_mark(&payload, 7, &key), Err(MarkRefusal::Malformed));
@@ -274,14 +279,14 @@ mod tests {
     }
 
     #[test]
-    fn a_key_prints_nothing_of_itself() {
+    fn mark_key_is_hidden_in_debug_output_and_needs_16_bytes() {
         assert_eq!(format!("{:?}", marker(1).key), "MarkKey");
         assert_eq!(MarkKey::new(&[0; 15]), None);
     }
 
     proptest! {
         #[test]
-        fn any_datagram_is_refused(bytes: Vec<u8>, epoch: u64) {
+        fn random_datagrams_fail_gue_verification(bytes: Vec<u8>, epoch: u64) {
             prop_assert!(open_mark(&bytes, epoch, &marker(1).key).is_err());
         }
     }

@@ -1,53 +1,54 @@
-//! Where the connections of an earlier owner are.
+//! The previous owner's assignment of flows to targets.
 //!
-//! A successor's workers know no connection yet. Most are where the table of that time has them; those that were
-//! placed by another, before the set of targets changed, are named one by one. It is looked at once for each
-//! connection: from then on the worker knows it.
+//! A new owner's workers start with empty flow tables. Most flows are on the target that the
+//! previous Maglev table selects. Flows that were assigned before the set of targets changed are
+//! listed individually. A worker consults this data once per flow and then uses its own flow table.
 
 use holdfast_maglev::Table;
 use holdfast_packet::Flow;
 use std::sync::Arc;
 
-/// The targets of all connections at one moment.
+/// A snapshot of the assignment of flows to targets.
 #[derive(Debug, Clone)]
 pub struct Placement {
     table: Arc<Table>,
-    /// Ascending by connection.
+    /// The exceptions to `table`, sorted by flow.
     elsewhere: Vec<(Flow, u64)>,
 }
 
-/// A packet of a connection that the worker does not know.
+/// A packet of a flow that is not in the worker's flow table.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival {
-    /// From the peer to the service.
+    /// The flow, in the direction from the peer to the service.
     pub(crate) flow: Flow,
-    /// What the connection is distributed by.
+    /// The load-balancing hash of the flow.
     pub(crate) hash: u64,
     /// Whether the packet may be the first of its connection.
     pub(crate) opens: bool,
 }
 
 impl Placement {
-    /// Connections are where `table` has them, but for those `elsewhere`, each with the id of its target.
+    /// Creates a snapshot from a Maglev table and its exceptions, which are pairs of flow and
+    /// target ID.
     #[must_use]
     pub fn new(table: Arc<Table>, mut elsewhere: Vec<(Flow, u64)>) -> Self {
         elsewhere.sort_unstable();
         Self { table, elsewhere }
     }
 
-    /// By which the others are placed.
+    /// Returns the Maglev table, which applies to all flows that are not exceptions.
     #[must_use]
     pub const fn table(&self) -> &Arc<Table> {
         &self.table
     }
 
-    /// The connections that are not where the table has them.
+    /// Returns the flows whose target differs from the Maglev table's choice.
     #[must_use]
     pub fn elsewhere(&self) -> &[(Flow, u64)] {
         &self.elsewhere
     }
 
-    /// The target that a connection had; `None` when there may have been no such connection.
+    /// Returns the flow's previous target, or `None` if the flow may be new.
     pub(crate) fn target(&self, arrival: &Arrival) -> Option<u64> {
         let found = self.elsewhere.binary_search_by_key(&arrival.flow, |(flow, _)| *flow);
         match found.ok().and_then(|at| self.elsewhere.get(at)) {

@@ -1,4 +1,4 @@
-//! Node: which SA the policies name for packets from inside.
+//! The policy lookup node, which selects the SA for packets from inside.
 
 use crate::control::tables::SaRef;
 use crate::nodes::inner::Inner;
@@ -9,7 +9,7 @@ use arrayvec::ArrayVec;
 use holdfast_ipsec::Spd;
 use holdfast_packet::{BURST, PacketBuf, ethernet};
 
-/// Puts the SA that the policy of each flow names into `named`.
+/// Looks up the policy of each flow and appends its SA to `named`.
 #[inline(never)]
 pub(crate) fn policies<K: Inner, B: PacketBuf>(
     context: &Context<'_>,
@@ -29,8 +29,8 @@ pub(crate) fn policies<K: Inner, B: PacketBuf>(
     }
 }
 
-/// The SA of each packet where some flow has no policy: an ICMP error of such a flow takes that of the answers to
-/// the packet it is about (RFC 4301, 6.2).
+/// Returns the SA of each packet in a burst in which some flow has no policy. An ICMP error without
+/// a policy uses the SA for replies to the packet that it quotes (RFC 4301, 6.2).
 #[cold]
 fn policies_of_errors<K: Inner, B: PacketBuf>(
     spd: &Spd<SaRef>,

@@ -1,4 +1,4 @@
-//! Packets per second of one SA, and when to ask for more numbers.
+//! The packet rate estimate of an SA, and the backoff of its requests for more sequence numbers.
 
 use crate::control::aggregation::without_newest_burst;
 use holdfast_packet::Nanos;
@@ -7,10 +7,10 @@ use holdfast_packet::Nanos;
 const WINDOW_MS: u64 = 10;
 /// The shortest time a rate is computed over, so that one burst does not look like a flood.
 const SHORTEST_MS: u64 = 5;
-/// After a silence this long the past says nothing about the future.
+/// The idle time after which the previous estimate is discarded.
 const FORGET_MS: u64 = 1_000;
 
-/// A moving estimate: half the last window, half all before.
+/// A moving average of the packet rate, in which the last window has half of the weight.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RateMeter {
     window_start: Nanos,
@@ -19,7 +19,7 @@ pub(crate) struct RateMeter {
 }
 
 impl RateMeter {
-    /// Counts `packets` more.
+    /// Counts packets, starting a new window if the current one is over.
     #[inline]
     pub(crate) fn add(&mut self, packets: u32, now: Nanos) {
         if self.window_is_over(now) {
@@ -28,19 +28,19 @@ impl RateMeter {
         self.add_to_window(packets);
     }
 
-    /// Whether the next packets begin a window.
+    /// Returns whether the current window has ended.
     #[inline]
     pub(crate) const fn window_is_over(&self, now: Nanos) -> bool {
         now.since(self.window_start) >= WINDOW_MS * 1_000_000
     }
 
-    /// Counts `packets` more in the window that runs.
+    /// Adds packets to the current window.
     #[inline]
     pub(crate) const fn add_to_window(&mut self, packets: u32) {
         self.packets = self.packets.saturating_add(packets);
     }
 
-    /// When the window that runs began.
+    /// Returns the start time of the current window.
     pub(crate) const fn window_start(&self) -> Nanos {
         self.window_start
     }
@@ -56,8 +56,9 @@ impl RateMeter {
         self.packets = 0;
     }
 
-    /// The greater of the estimate and what the running window shows, so that a flow that starts
-    /// fast is seen before its first window ends. The packets of that took `piled_ns` to arrive, at least.
+    /// Returns the greater of the average and the current window's rate, so that a fast start is
+    /// seen before the first window ends. The window's packets are assumed to have taken at least
+    /// `piled_ns` to arrive.
     pub(crate) fn pps(&self, now: Nanos, piled_ns: u64) -> u64 {
         let running = Self { packets: without_newest_burst(self.packets), ..*self };
         u64::from(self.rate_pps).max(running.pps_over(now.since(self.window_start).max(piled_ns)))
@@ -69,38 +70,39 @@ impl RateMeter {
     }
 }
 
-/// First time to wait for an answer before asking again.
+/// The delay before the first retry of a request.
 const RESEND_MS: u8 = 2;
-/// The longest time between two questions.
+/// The longest delay between retries.
 const RESEND_LIMIT_MS: u8 = 64;
 
-/// Asks once, and again after 2, 4, 8, ... 64 ms while no answer comes.
+/// The retry timer of a request, with exponential backoff from 2 ms to 64 ms.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Asking {
-    /// When a question is due; the start of time while none went out.
+    /// The time at which the next request is due, or zero if none is outstanding.
     next: Nanos,
-    /// How long the last answer was waited for; 0 while no question went out.
+    /// The current retry delay, or 0 if no request is outstanding.
     wait_ms: u8,
-    /// The packets that waited for a horizon when the SA's queue was last extended or visited. An inbound SA reports
-    /// this number with its request, and has no other room for it in its cache line.
+    /// The packets that waited for a horizon when the SA's queue was last extended or visited. An
+    /// inbound SA reports this number with its request, and has no other room for it in its cache
+    /// line.
     pub(crate) waiting: u32,
 }
 
 impl Asking {
-    /// True when a question is due now.
+    /// Returns whether a request may be sent now.
     #[inline]
     pub(crate) fn is_due(&self, now: Nanos) -> bool {
         now >= self.next
     }
 
-    /// The question went out.
+    /// Records that a request was sent, and schedules the retry.
     pub(crate) fn asked(&mut self, now: Nanos) {
         let longer_ms = self.wait_ms.saturating_mul(2).min(RESEND_LIMIT_MS);
         self.wait_ms = longer_ms.max(RESEND_MS);
         self.next = now.plus_ms(u64::from(self.wait_ms));
     }
 
-    /// The answer came; the next question may go out at once.
+    /// Records the reply, so that the next request may be sent at once.
     pub(crate) fn answered(&mut self) {
         *self = Self { waiting: self.waiting, ..Self::default() };
     }
@@ -111,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_steady_flow_is_estimated_closely() {
+    fn rate_meter_estimates_a_steady_rate_closely() {
         let mut meter = RateMeter::default();
         for us in (0..200_000).step_by(100) {
             meter.add(1, Nanos::from_us(us));
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_start_is_seen_in_its_first_window() {
+    fn rate_meter_detects_a_fast_start_in_its_first_window() {
         let mut meter = RateMeter::default();
         let start = Nanos::from_secs(5);
         meter.add(64, start);
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waited_for_a_worker_is_no_burst() {
+    fn rate_meter_does_not_count_a_backlog_as_a_burst() {
         let mut meter = RateMeter::default();
         let start = Nanos::from_secs(5);
         (0..100).for_each(|ms| meter.add(1, start.plus_ms(ms)));
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_silence_is_forgotten_at_once() {
+    fn rate_meter_resets_after_a_long_idle_time() {
         let mut meter = RateMeter::default();
         for us in 0..100_000 {
             meter.add(1, Nanos::from_us(us));
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_back_off_until_answered() {
+    fn sequence_number_requests_back_off_until_answered() {
         let mut asking = Asking::default();
         let mut asked_at_ms = Vec::new();
         for ms in 0..200 {

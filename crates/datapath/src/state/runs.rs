@@ -1,7 +1,7 @@
-//! What packets of a burst have in common.
+//! Run-length grouping of the packets in a burst.
 //!
-//! Packets come in trains: of one connection, under one SA. So a node looks up once for each *run*, packets in a
-//! row with the same key, what depends on that key alone.
+//! Consecutive packets often belong to the same flow or SA. A node therefore does each lookup once
+//! per *run*, which is a sequence of consecutive packets with the same key.
 //!
 //! ```text
 //!   packets   p0 p1 p2 | p3 | p4 p5 p6 p7
@@ -11,7 +11,7 @@
 use arrayvec::ArrayVec;
 use holdfast_packet::BURST;
 
-/// The runs of a burst, in order: a key, and how many packets have it.
+/// The runs of a burst in order, each as a key and a packet count.
 #[derive(Debug)]
 pub(crate) struct Runs<K>(ArrayVec<(K, u32), BURST>);
 
@@ -21,10 +21,10 @@ impl<K: Copy + PartialEq> Runs<K> {
         Self(ArrayVec::new())
     }
 
-    /// `packets` more with this key. Gives whether a run begins with them.
+    /// Appends `packets` packets with this key, and returns whether they start a new run.
     #[inline]
     pub(crate) fn extend(&mut self, key: K, packets: usize) -> bool {
-        // No burst has more than fit here.
+        // The size of a burst always fits in a `u32`.
         let packets = packets as u32;
         match self.0.last_mut() {
             Some((last, count)) if *last == key => {
@@ -38,7 +38,7 @@ impl<K: Copy + PartialEq> Runs<K> {
         }
     }
 
-    /// One packet more with the key of the last.
+    /// Adds one packet to the last run.
     #[inline]
     pub(crate) fn lengthen(&mut self) {
         if let Some((_, count)) = self.0.last_mut() {
@@ -46,24 +46,25 @@ impl<K: Copy + PartialEq> Runs<K> {
         }
     }
 
-    /// One packet more, which begins a run of its own even if the last one has the same key.
+    /// Starts a new run of one packet, even if the last run has the same key.
     pub(crate) fn add(&mut self, key: K) {
         self.0.push((key, 1));
     }
 
-    /// The keys, with how many packets have them.
+    /// Returns the key and packet count of each run.
     #[inline]
     pub(crate) fn iter(&self) -> impl Iterator<Item = (K, usize)> {
         self.0.iter().map(|(key, count)| (*key, *count as usize))
     }
 
-    /// The keys alone.
+    /// Returns the key of each run.
     #[inline]
     pub(crate) fn keys(&self) -> impl Iterator<Item = K> {
         self.0.iter().map(|(key, _)| *key)
     }
 
-    /// The runs with their packets, which are those that were counted.
+    /// Returns each run's key with its slice of `packets`, which must be the packets that were
+    /// counted.
     #[inline]
     pub(crate) fn over<'a, T>(
         &'a self,

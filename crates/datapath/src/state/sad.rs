@@ -1,4 +1,4 @@
-//! The SAs that live on this worker, and what is asked for them.
+//! A worker's security association database (SAD), and its requests for more sequence numbers.
 
 use crate::control::aggregation::frame_packets;
 use crate::control::command::{Refused, Retired, SaInfo, StoppedSa, WorkerEvent};
@@ -12,18 +12,19 @@ use holdfast_packet::Nanos;
 use std::mem::{offset_of, size_of};
 use std::net::{IpAddr, SocketAddr};
 
-/// Pairs of SAs one worker keeps: a hundred thousand peers behind a single queue, and some room. An
-/// installation beyond it is given back as retired.
+/// The number of SA pairs that one worker can hold: 100,000 peers on a single queue, plus headroom.
+/// An SA installed beyond this limit is returned as retired.
 pub const SAS_PER_WORKER: usize = 131_072;
 
-/// So many numbers of a range never count as its reserve. Otherwise an SA whose lifetime does not allow a full reserve
-/// would request a grant with every packet.
+/// So many numbers of a range never count as its reserve. Otherwise an SA whose lifetime does not
+/// allow a full reserve would request a grant with every packet.
 const ORDINARY_NUMBERS_MIN: u64 = 1_024;
 
-/// Time between two looks at where the packets of one SA come from.
+/// The interval between checks of an SA's source address for a changed NAT mapping.
 const LOOK_MS: u64 = 500;
 
-/// An inbound SA with the state of its horizon, in one cache line.
+/// An inbound SA with the state of its horizon (the committed limit for sequence numbers), in one
+/// cache line.
 #[derive(Debug)]
 #[repr(align(64))]
 pub(crate) struct Inbound {
@@ -31,12 +32,12 @@ pub(crate) struct Inbound {
     pub(crate) refused: Refused,
     rate: RateMeter,
     asking: Asking,
-    /// The number whose packet shows that half of the way to the horizon is gone, as it was when the
-    /// horizon was last set.
+    /// The sequence number that triggers a request: halfway to the horizon, as of when the horizon
+    /// was last set.
     ask_from: u64,
     ambiguity_raised: bool,
     use_raised: bool,
-    /// Its packets come in UDP, so the peer may be behind a NAT.
+    /// Whether the SA is UDP-encapsulated, so that the peer may be behind a NAT.
     in_udp: bool,
 }
 
@@ -59,13 +60,15 @@ impl Inbound {
         self.asking.waiting = packets;
     }
 
-    /// Plans the next request after a horizon was committed. The caller raises the SA's own horizon.
+    /// Plans the next request after a horizon was committed. The caller raises the SA's own
+    /// horizon.
     pub(crate) fn note_committed(&mut self, horizon: u64) {
         self.ask_from = ask_from(&self.sa, horizon.max(self.sa.horizon()));
         self.asking.answered();
     }
 
-    /// Requests a higher horizon if a request is due and a packet lies beyond both the SA's horizon and `committed`.
+    /// Requests a higher horizon if a request is due and a packet lies beyond both the SA's horizon
+    /// and `committed`.
     pub(crate) fn ask_if_beyond(
         &mut self,
         committed: u64,
@@ -79,15 +82,16 @@ impl Inbound {
         }
     }
 
-    /// After an authentic packet, with the highest number that was authentic before it: asks for a higher
-    /// horizon once half of the way is gone, or at once when the peer's numbers are already beyond it.
+    /// Records an authentic packet. `before` is the highest sequence number authenticated before
+    /// it. Requests a higher horizon when the SA is halfway to the current one, or at once if the
+    /// peer is already beyond it.
     ///
-    /// The rate is that of packets whose numbers are higher than all before. What is replayed into the
-    /// ambiguous zone, and what was lost once and comes late, is authentic too; counting it would let anybody
-    /// who once listened raise the horizon by the speed of his replays, and with it the zone that the peer
-    /// has to cross after the next takeover.
+    /// The rate estimate counts only packets that raise the highest sequence number. Late packets
+    /// and replays into the ambiguous zone are authentic too. Counting them would let an
+    /// eavesdropper raise the horizon by replaying quickly, and so widen the zone that the peer
+    /// must cross after the next failover.
     ///
-    /// `source` as for [`note_new`](Self::note_new).
+    /// See [`note_new`](Self::note_new) for `source`.
     #[inline]
     pub(crate) fn note(
         &mut self,
@@ -101,7 +105,8 @@ impl Inbound {
         self.note_authentic(new, now, source, events, counters);
     }
 
-    /// Does what [`note`](Self::note) does, for packets in a row of which `new` had higher numbers than all before.
+    /// Does the same as [`note`](Self::note) for a run of packets, of which `new` raised the
+    /// highest sequence number.
     #[inline]
     pub(crate) fn note_authentic(
         &mut self,
@@ -112,15 +117,16 @@ impl Inbound {
         counters: &Counters,
     ) {
         if self.sa.highest_authenticated() >= self.ask_from {
-            // So it stays until the horizon is set again, whatever comes.
+            // Keep requesting until the horizon is set again, whichever packets arrive.
             self.ask_from = 0;
         }
         self.note_new(new, now, source, events, counters);
     }
 
-    /// After authentic packets in a row, `new` of which had higher numbers than all before: asks for a higher horizon
-    /// once half of the way is gone. `source` tells where the one with a given number came from, if it is among them
-    /// and came in UDP.
+    /// Records a run of authentic packets, of which `new` raised the highest sequence number, and
+    /// requests a higher horizon when the SA is halfway to the current one. `source` returns the
+    /// sender of the packet with a given sequence number, if that packet is in the run and was
+    /// UDP-encapsulated.
     #[inline]
     pub(crate) fn note_new(
         &mut self,
@@ -144,7 +150,7 @@ impl Inbound {
         }
     }
 
-    /// Begins to count anew, and tells when the peer is elsewhere than packets are sent to.
+    /// Starts a new rate window, and reports if the peer's address or port has changed.
     #[cold]
     #[inline(never)]
     fn begin_window(
@@ -161,20 +167,20 @@ impl Inbound {
             && let Encapsulation::Udp { remote_port, .. } = self.sa.encapsulation()
             && source != SocketAddr::new(self.sa.remote(), remote_port)
         {
-            // If it does not fit, the next look tells.
+            // If the ring is full, the next check reports the change.
             events.raise(WorkerEvent::Moved { spi: self.sa.spi(), source }, counters);
         }
     }
 
-    /// Whether it is to be looked where the next new packet comes from: once in [`LOOK_MS`] at most, for SAs
-    /// in UDP alone, and not for all of them in one moment.
+    /// Returns whether the source of the next new packet should be checked. Only UDP-encapsulated
+    /// SAs are checked, at most once per [`LOOK_MS`] and staggered by SPI.
     pub(crate) fn looks(&self, now: Nanos) -> bool {
         let turn = |at: Nanos| at.plus_ms(u64::from(self.sa.spi().get()) % LOOK_MS).ms() / LOOK_MS;
         self.in_udp && self.rate.window_is_over(now) && turn(now) != turn(self.rate.window_start())
     }
 
-    /// How many packets, at least one, may be accepted before [`note_new`](Self::note_new) is to hear of them: so
-    /// that it asks when it should, not a burst later.
+    /// Returns how many packets (at least one) may be accepted before [`note_new`](Self::note_new)
+    /// must be called, so that a horizon request is not delayed by a burst.
     #[inline]
     pub(crate) fn before_asking(&self, now: Nanos) -> usize {
         if !self.asking.is_due(now) {
@@ -184,7 +190,7 @@ impl Inbound {
         usize::try_from(left).unwrap_or(usize::MAX).max(1)
     }
 
-    /// Whether a higher horizon is to be asked for now.
+    /// Returns whether a higher horizon should be requested now.
     #[inline]
     fn wants_more(&self, now: Nanos) -> bool {
         self.sa.right_edge() >= self.ask_from && self.asking.is_due(now)
@@ -205,7 +211,8 @@ impl Inbound {
         }
     }
 
-    /// A packet authenticated in the ambiguous zone: says so once.
+    /// Reports, once per SA, an authentic packet that the previous owner may already have accepted
+    /// (the ambiguous zone).
     pub(crate) fn note_ambiguity(
         &mut self,
         sequence: u64,
@@ -219,13 +226,15 @@ impl Inbound {
     }
 }
 
-/// Less than half of the way from the highest authentic number to the horizon is left from here on.
+/// Returns the first sequence number that is more than halfway from the highest authenticated
+/// number to `horizon`.
 fn ask_from(sa: &InboundSa, horizon: u64) -> u64 {
     let span = horizon.saturating_sub(sa.highest_authenticated());
     (horizon - span / 2).saturating_add(1)
 }
 
-/// An outbound SA with the state of its range in one cache line, and in another its way to the peer.
+/// An outbound SA. One cache line holds the state of its sequence number range, and a second one
+/// its outer headers.
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub(crate) struct Outbound {
@@ -235,7 +244,7 @@ pub(crate) struct Outbound {
     /// See [`ask_outbound_from`].
     ask_from: u64,
     end_raised: bool,
-    /// What goes in front of its packets.
+    /// The outer headers for the SA's packets.
     pub(crate) outer: Outer,
 }
 
@@ -261,7 +270,8 @@ impl Outbound {
         self.asking.answered();
     }
 
-    /// After so many packets took a number or found none: asks for more once half is gone.
+    /// Records packets that used a sequence number or found none left, and requests more numbers
+    /// once half of the range is used.
     #[inline]
     pub(crate) fn note(
         &mut self,
@@ -276,8 +286,9 @@ impl Outbound {
         }
     }
 
-    /// After one packet, which found no number for the reason in `refused`, if there is one: asks for more once half is
-    /// gone, or tells that the last number of all is used.
+    /// Records one packet. `refused` is the reason why it got no sequence number, if any. Requests
+    /// more numbers once half of the range is used, or reports that the sequence number space is
+    /// exhausted.
     pub(crate) fn note_one(
         &mut self,
         refused: Option<DropReason>,
@@ -292,7 +303,8 @@ impl Outbound {
         }
     }
 
-    /// Whether more numbers are to be asked for before the last of so many packets takes one.
+    /// Returns whether a request for more sequence numbers falls due before the last of `packets`
+    /// packets is sent.
     #[inline]
     pub(crate) fn asks_within(&self, packets: u64, now: Nanos) -> bool {
         let next = self.sa.range().next();
@@ -302,7 +314,7 @@ impl Outbound {
             && self.asking.is_due(now)
     }
 
-    /// Whether more numbers are to be asked for now.
+    /// Returns whether more sequence numbers should be requested now.
     #[inline]
     fn wants_more(&self, now: Nanos) -> bool {
         self.sa.range().next() >= self.ask_from && !self.end_raised && self.asking.is_due(now)
@@ -322,7 +334,7 @@ impl Outbound {
         }
     }
 
-    /// The last number of all is used: says so once.
+    /// Reports, once per SA, that the sequence number space is exhausted.
     fn note_end(&mut self, events: &mut EventSink, counters: &Counters) {
         if !self.end_raised {
             self.end_raised =
@@ -340,24 +352,25 @@ fn ask_outbound_from(sa: &OutboundSa) -> u64 {
     sa.range().next().saturating_add(ordinary.div_ceil(2))
 }
 
-/// The next places to look at in the two tables.
+/// The next positions to clear in the inbound and outbound tables.
 #[derive(Debug, Clone, Copy, Default)]
 struct Cursors {
     inbound: usize,
     outbound: usize,
 }
 
-/// The SAs of one worker, inbound by SPI, outbound by the name of their pair.
+/// The SAs of one worker. Inbound SAs are keyed by SPI, and outbound SAs by the inbound SPI of
+/// their pair.
 #[derive(Debug)]
 pub(crate) struct Sad {
     inbound: SpiTable<Inbound>,
     outbound: SpiTable<Outbound>,
-    /// Where emptying the tables has got to. Meanwhile no SA is found.
+    /// The progress of clearing the tables. While this is set, lookups find no SA.
     clearing: Option<Cursors>,
 }
 
 impl Sad {
-    /// For so many pairs, whose SPIs have `worker_bits` low bits in common.
+    /// Creates a database for `pairs` SA pairs whose SPIs have `worker_bits` low bits in common.
     pub(crate) fn new(pairs: usize, worker_bits: u32) -> Self {
         Self {
             inbound: SpiTable::new(pairs, worker_bits),
@@ -366,24 +379,26 @@ impl Sad {
         }
     }
 
-    /// Asks for what [`find_inbound`](Self::find_inbound) will read first, so that the misses of many SAs
-    /// overlap.
+    /// Prefetches the index slot for [`find_inbound`](Self::find_inbound), so that the cache misses
+    /// of many SAs overlap.
     #[inline]
     pub(crate) fn approach_inbound(&self, spi: u32) {
         self.inbound.approach(spi);
     }
 
-    /// Asks for what [`find_outbound`](Self::find_outbound) will read first, so that the misses of many SAs overlap.
+    /// Prefetches the index slot for [`find_outbound`](Self::find_outbound), so that the cache
+    /// misses of many SAs overlap.
     #[inline]
     pub(crate) fn approach_outbound(&self, id: Spi) {
         self.outbound.approach(id.get());
     }
 
-    /// Where the inbound SA of an SPI is; valid until the next command.
+    /// Returns the position of the inbound SA for `spi`. The position is valid until the next
+    /// command.
     #[inline]
     pub(crate) fn find_inbound(&self, spi: u32) -> Option<Place> {
         let place = if self.clearing.is_some() { None } else { self.inbound.find(spi) };
-        // Whoever finds one reads it, though perhaps after many others.
+        // The caller will read the SA, though perhaps only after other lookups.
         place.inspect(|place| self.inbound.prefetch(*place))
     }
 
@@ -397,7 +412,7 @@ impl Sad {
         self.inbound.at_mut(place)
     }
 
-    /// Where the outbound SA of a pair is; valid until the next command.
+    /// Returns the position of a pair's outbound SA. The position is valid until the next command.
     #[inline]
     pub(crate) fn find_outbound(&self, id: Spi) -> Option<Place> {
         let place = if self.clearing.is_some() { None } else { self.outbound.find(id.get()) };
@@ -414,13 +429,14 @@ impl Sad {
         self.outbound.at_mut(place)
     }
 
-    /// Gives back the SA replaced, or the one there is no room for.
+    /// Installs an inbound SA. Returns the SA that it replaced, or the new SA if the table is full.
     pub(crate) fn install_inbound(&mut self, sa: Box<InboundSa>) -> Option<Retired> {
         let old = self.inbound.insert(sa.spi(), Inbound::new(sa)).unwrap_or_else(Some);
         old.map(|old| Retired::Inbound(old.sa))
     }
 
-    /// Gives back the SA replaced, or the one there is no room for.
+    /// Installs an outbound SA. Returns the SA that it replaced, or the new SA if the table is
+    /// full.
     pub(crate) fn install_outbound(&mut self, id: Spi, sa: Box<OutboundSa>) -> Option<Retired> {
         let old = self.outbound.insert(id, Outbound::new(id, sa)).unwrap_or_else(Some);
         old.map(|old| Retired::Outbound(old.sa))
@@ -444,7 +460,7 @@ impl Sad {
         self.inbound_mut(self.find_inbound(spi.get())?)
     }
 
-    /// The peer of a pair is elsewhere now.
+    /// Changes the peer address and encapsulation of an SA pair.
     pub(crate) fn redirect(&mut self, id: Spi, remote: IpAddr, encapsulation: Encapsulation) {
         if let Some(inbound) = self.inbound.get_mut(id) {
             inbound.sa.redirect(remote, encapsulation);
@@ -465,7 +481,8 @@ impl Sad {
         self.clearing.is_some()
     }
 
-    /// One SA out; `None` when the tables are empty, and then they serve again.
+    /// Removes one SA while clearing. Returns `None` once the tables are empty, which re-enables
+    /// lookups.
     pub(crate) fn clear_step(&mut self) -> Option<Retired> {
         let cursors = self.clearing.as_mut()?;
         if let Some(old) = self.inbound.pop_from(&mut cursors.inbound) {
@@ -478,8 +495,8 @@ impl Sad {
         None
     }
 
-    /// The pairs in `count` places from place `first` on that had packets, and where to go on; `None`
-    /// at the end.
+    /// Returns the SA pairs that carried packets among the `count` positions from `first`, and the
+    /// position to continue at (`None` at the end).
     pub(crate) fn stopped(&self, first: usize, count: usize) -> (Vec<StoppedSa>, Option<usize>) {
         let next = first.saturating_add(count);
         let mut stopped = Vec::new();
@@ -494,12 +511,12 @@ impl Sad {
                 });
             }
         }
-        // Both tables have equally many places.
+        // Both tables have the same capacity.
         (stopped, Some(next).filter(|next| *next < self.inbound.places()))
     }
 
-    /// The pair in a place of the inbound table, and the one in the same place of the outbound table
-    /// when that has no inbound SA.
+    /// Returns the pair at position `slot` of the inbound table, and the SA at the same position of
+    /// the outbound table if it has no inbound SA.
     fn pairs_at(
         &self,
         slot: usize,
@@ -510,7 +527,7 @@ impl Sad {
         whole.into_iter().chain(alone.map(|(id, outbound)| (id, None, Some(outbound))))
     }
 
-    /// How far a pair has been used, when its inbound SA is here.
+    /// Returns the counters of an SA pair, if its inbound SA is installed.
     pub(crate) fn info(&self, id: Spi) -> Option<SaInfo> {
         let inbound = self.inbound.get(id)?;
         let outbound = self.outbound.get(id).map(|outbound| &outbound.sa);

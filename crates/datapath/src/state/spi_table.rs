@@ -1,14 +1,15 @@
-//! SPI to whatever belongs to it, without allocation after construction.
+//! A map keyed by SPI that does not allocate after construction.
 
 use holdfast_ipsec::Spi;
 use std::num::NonZeroU32;
 
-/// Where a value lies. It stays there until it is removed, so that a burst looks each SPI up once.
+/// The position of a value. It is stable until the value is removed, so a burst looks up each SPI
+/// only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place(NonZeroU32);
 
 impl Place {
-    /// Numbers begin at 1, so that a place or none takes four octets.
+    /// Stores the index plus one, so that `Option<Place>` takes four bytes.
     const fn of(index: u32) -> Self {
         Self(NonZeroU32::MIN.saturating_add(index))
     }
@@ -19,7 +20,7 @@ impl Place {
     }
 }
 
-/// One place of the index; the SPI 0, which no SA has, for a free one.
+/// An entry of the hash index. SPI 0, which no SA has, marks a free slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Slot {
     spi: u32,
@@ -28,24 +29,27 @@ struct Slot {
 
 const FREE: Slot = Slot { spi: 0, place: Place(NonZeroU32::MAX) };
 
-/// A mask over the SPI gives its place in an index of eight slots a cache line, at most half full,
-/// with linear probing; the index names the value's place. A removal closes its gap, so there are
-/// no tombstones.
+/// A fixed-capacity hash map keyed by SPI.
 ///
-/// The controller chooses the SPIs, hence nobody outside can choose colliding ones.
+/// Masking the SPI gives its slot in an index, which points to the value. The index has eight slots
+/// per cache line, is at most half full and uses linear probing. A removal closes its gap, so there
+/// are no tombstones.
+///
+/// The controller chooses the SPIs, so an attacker cannot cause collisions.
 #[derive(Debug)]
 pub(crate) struct SpiTable<T> {
     index: Vec<Slot>,
     values: Vec<Option<T>>,
-    /// Whose the values are; apart from them, so that a value fills its cache lines.
+    /// The SPI of each value, stored separately so that values fill whole cache lines.
     spis: Vec<Option<Spi>>,
     free: Vec<Place>,
-    /// Low bits that all SPIs here have in common: they name the worker.
+    /// The number of low SPI bits that identify the worker, and are therefore equal for all
+    /// entries.
     worker_bits: u32,
 }
 
 impl<T> SpiTable<T> {
-    /// A table for `entries` whose SPIs have `worker_bits` low bits in common.
+    /// Creates a table for `entries` values whose SPIs have `worker_bits` low bits in common.
     pub(crate) fn new(entries: usize, worker_bits: u32) -> Self {
         let entries = u32::try_from(entries.max(1)).unwrap_or(u32::MAX);
         let size = (entries as usize).saturating_mul(2).next_power_of_two();
@@ -58,7 +62,7 @@ impl<T> SpiTable<T> {
         }
     }
 
-    /// Asks for the place where the search for an SPI begins.
+    /// Prefetches the index slot at which the search for `spi` begins.
     #[inline]
     pub(crate) fn approach(&self, spi: u32) {
         if let Some(slot) = self.index.get(self.home(spi)) {
@@ -66,14 +70,14 @@ impl<T> SpiTable<T> {
         }
     }
 
-    /// Where the value of an SPI lies.
+    /// Returns the position of the value for `spi`.
     #[inline]
     pub(crate) fn find(&self, spi: u32) -> Option<Place> {
         let at = self.slot_of(spi).ok()?;
         self.index.get(at).map(|slot| slot.place)
     }
 
-    /// Asks for a value that will be read soon.
+    /// Prefetches the value at `place`.
     #[inline]
     pub(crate) fn prefetch(&self, place: Place) {
         if let Some(value) = self.values.get(place.index()) {
@@ -99,8 +103,8 @@ impl<T> SpiTable<T> {
         self.at_mut(self.find(spi.get())?)
     }
 
-    /// Puts `value` under `spi`. Gives back what was there before, or `value` itself when the
-    /// table is full.
+    /// Inserts `value` and returns the previous value for `spi`, if any. Returns `value` as the
+    /// error if the table is full.
     pub(crate) fn insert(&mut self, spi: Spi, value: T) -> Result<Option<T>, T> {
         match self.slot_of(spi.get()) {
             Ok(at) => {
@@ -133,11 +137,11 @@ impl<T> SpiTable<T> {
         self.values.get_mut(place.index())?.take()
     }
 
-    /// Takes some entry out, for emptying the table piece by piece: starting with a cursor of 0 and
-    /// calling until `None`, each place is looked at once.
+    /// Removes the next entry, to empty the table incrementally. Start with a cursor of 0 and call
+    /// this until it returns `None`; the table is scanned only once.
     pub(crate) fn pop_from(&mut self, cursor: &mut usize) -> Option<T> {
         if self.free.len() == self.values.len() {
-            // Looking through all places of an empty table takes milliseconds.
+            // Scanning an empty table would take milliseconds.
             *cursor = self.values.len();
         }
         loop {
@@ -148,24 +152,24 @@ impl<T> SpiTable<T> {
         }
     }
 
-    /// How many places there are, taken or not.
+    /// Returns the capacity of the table.
     pub(crate) fn places(&self) -> usize {
         self.values.len()
     }
 
-    /// What is in a place.
+    /// Returns the SPI and value at a position, if it is occupied.
     pub(crate) fn entry(&self, place: usize) -> Option<(Spi, &T)> {
-        // Values are looked at only where there is one: those of all places are megabytes.
+        // Check `spis` first, because scanning all values would read megabytes.
         let spi = (*self.spis.get(place)?)?;
         Some((spi, self.values.get(place)?.as_ref()?))
     }
 
-    /// Frees a slot and moves those behind it up.
+    /// Frees an index slot and shifts the following entries back to close the gap.
     fn close(&mut self, mut gap: usize) {
         let mask = self.mask();
         let mut at = (gap + 1) & mask;
         while let Some(slot) = self.index.get(at).copied().filter(|slot| *slot != FREE) {
-            // An entry may move back into the gap when its home does not lie behind the gap.
+            // An entry may move into the gap unless its home slot comes after the gap.
             if at.wrapping_sub(self.home(slot.spi)) & mask >= at.wrapping_sub(gap) & mask {
                 self.index.swap(gap, at);
                 gap = at;
@@ -177,8 +181,8 @@ impl<T> SpiTable<T> {
         }
     }
 
-    /// The slot of `spi`, or the free slot where it would go. A free slot always exists. A number
-    /// that is no SPI has none.
+    /// Returns the slot of `spi`, or as the error the free slot where it would go. A free slot
+    /// always exists. SPI 0 is never found.
     #[inline]
     fn slot_of(&self, spi: u32) -> Result<usize, usize> {
         let mut at = self.home(spi);
@@ -213,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_gives_the_value_back() {
+    fn insert_into_a_full_spi_table_returns_the_value() {
         let mut table = SpiTable::new(3, 0);
         let mut taken = 0;
         while table.insert(spi(1000 + taken), taken).is_ok() {
@@ -226,7 +230,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn behaves_like_a_map(ops in prop::collection::vec((0u8..3, 256u32..300, any::<u16>()), 0..300)) {
+        fn spi_table_behaves_like_a_btree_map(ops in prop::collection::vec((0u8..3, 256u32..300, any::<u16>()), 0..300)) {
             let mut table = SpiTable::new(64, 2);
             let mut model = BTreeMap::new();
             for (op, key, value) in ops {

@@ -1,4 +1,5 @@
-//! Packets that come before the horizon that lets them in is committed.
+//! Tests of packets that arrive ahead of the horizon, the highest inbound sequence number that the
+//! cluster has committed. Such packets are held until a higher horizon is committed.
 
 use super::bench::*;
 use crate::{DropReason, Metric, Refused, WorkerCommand, WorkerEvent};
@@ -8,7 +9,7 @@ use std::net::Ipv4Addr;
 
 const HORIZON: u64 = 64;
 
-/// A worker with a new SA.
+/// Returns a worker with a newly installed inbound SA.
 fn begun() -> Bench {
     let mut bench = Bench::new();
     bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, HORIZON);
@@ -16,7 +17,7 @@ fn begun() -> Bench {
     bench
 }
 
-/// What the peer sends, each packet from a port of its own.
+/// Returns one encrypted request from the peer for each source port in `ports`.
 fn requests(bench: &mut Bench, ports: std::ops::Range<u16>) -> Vec<Vec<u8>> {
     ports.map(|port| bench.peer.seal(&request(port))).collect()
 }
@@ -25,7 +26,7 @@ fn commit(bench: &mut Bench, horizon: u64) {
     bench.command(WorkerCommand::Horizon { spi: bench.spi(), horizon });
 }
 
-/// The source ports of UDP packets that went to targets.
+/// Returns the source ports of UDP packets sent to the targets.
 fn ports(frames: &[Vec<u8>]) -> Vec<u16> {
     let port = |frame: &Vec<u8>| {
         let link = ethernet::View::parse(frame).unwrap();
@@ -35,14 +36,15 @@ fn ports(frames: &[Vec<u8>]) -> Vec<u16> {
     frames.iter().map(port).collect()
 }
 
-/// Delivers them burst by burst, and gives what reached the targets until the poll behind them.
+/// Delivers `frames` burst by burst, polls once more, and returns the source ports of the packets
+/// that reached the targets.
 fn arrive(bench: &mut Bench, frames: &[Vec<u8>]) -> Vec<u16> {
     let bursts = frames.chunks(BURST).chain([&[][..]]);
     bursts.flat_map(|burst| ports(&bench.inbound(burst))).collect()
 }
 
 #[test]
-fn a_burst_that_begins_an_sa_arrives_whole_and_in_order() {
+fn initial_burst_beyond_the_horizon_is_delivered_completely_and_in_order() {
     let mut bench = begun();
     let burst = requests(&mut bench, 0..500);
     assert_eq!(arrive(&mut bench, &burst), Vec::from_iter(0..64));
@@ -59,7 +61,7 @@ fn a_burst_that_begins_an_sa_arrives_whole_and_in_order() {
 }
 
 #[test]
-fn what_waits_is_judged_by_the_window_like_any_other() {
+fn held_packets_are_checked_against_replay_window_and_selectors() {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);
     let early = bench.peer.seal(&request(1));
@@ -74,7 +76,7 @@ fn what_waits_is_judged_by_the_window_like_any_other() {
 }
 
 #[test]
-fn a_forged_packet_is_not_kept() {
+fn forged_packet_beyond_the_horizon_is_not_held() {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);
     let mut forged = bench.peer.seal(&request(1));
@@ -84,7 +86,7 @@ fn a_forged_packet_is_not_kept() {
 }
 
 #[test]
-fn no_more_are_kept_than_there_is_room_for() {
+fn packets_held_beyond_the_horizon_are_bounded() {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);
     let room = AHEAD_PACKETS_MAX as u16;
@@ -96,7 +98,7 @@ fn no_more_are_kept_than_there_is_room_for() {
 }
 
 #[test]
-fn nothing_goes_on_without_its_horizon_its_sa_or_the_lease() {
+fn held_packets_are_dropped_on_timeout_lease_loss_sa_removal_or_suspend() {
     let ends: [fn(&mut Bench); 4] = [
         |bench| bench.now = bench.now.plus_ms(101),
         |bench| bench.lease.set(Nanos::ZERO),
@@ -120,7 +122,8 @@ fn nothing_goes_on_without_its_horizon_its_sa_or_the_lease() {
     }
 }
 
-/// Returns a worker with a backlog of 1500 packets of two peers. The peer of the bench sent ports 0 to 999.
+/// Returns a worker with a backlog of 1500 packets of two peers. The peer of the bench sent ports 0
+/// to 999.
 fn long_backlog() -> Bench {
     let mut bench = begun();
     let remote = Ipv4Addr::new(198, 51, 100, 77).into();
@@ -152,7 +155,7 @@ fn a_long_backlog_is_released_over_several_polls_and_newer_packets_stay_behind_i
 }
 
 #[test]
-fn a_worker_releases_packets_that_have_their_horizon_before_it_is_suspended() {
+fn packets_within_the_committed_horizon_are_released_before_suspend() {
     let mut bench = long_backlog();
     commit(&mut bench, 10_000);
     let until = bench.now.plus_ms(50);
@@ -192,7 +195,7 @@ fn a_release_waits_for_room_in_the_transmit_ring() {
 }
 
 #[test]
-fn a_release_does_not_wait_forever_for_a_port_that_sends_nothing() {
+fn released_packets_are_dropped_when_the_port_stays_blocked() {
     let mut bench = blocked_release();
     bench.now = bench.now.plus_ms(50);
     bench.poll();
@@ -209,7 +212,7 @@ fn frames_that_wait_for_the_transmit_ring_do_not_leave_without_the_lease() {
 }
 
 #[test]
-fn a_packet_far_ahead_does_not_hold_up_those_that_have_their_horizon() {
+fn packet_far_ahead_does_not_block_packets_within_the_horizon() {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);
     let mut burst = requests(&mut bench, 0..100);

@@ -1,4 +1,5 @@
-//! A new owner works off the frames that it kept, without overflowing its rings.
+//! Tests that a new owner processes the frames held during a switchover without overflowing its
+//! rings.
 
 use super::bench::*;
 use crate::{DropReason, MemberAddresses, Metric, WorkerCommand};
@@ -13,7 +14,8 @@ fn deliver(bench: &mut Bench, ports: Range<u16>) {
     ports.for_each(|port| bench.receive(Side::Inside, &from_target(&reply(port))));
 }
 
-/// Returns a worker that has kept the replies to the first [`KEPT`] ports and is told to serve.
+/// Returns a worker that holds the replies to the first [`KEPT`] ports and has a `Serve` command
+/// queued.
 fn new_owner() -> Bench {
     let mut bench = Bench::new();
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
@@ -37,14 +39,14 @@ fn assert_delivered(bench: &mut Bench, ports: Range<u16>) {
 }
 
 #[test]
-fn kept_frames_wait_for_room_in_the_transmit_ring() {
+fn held_frames_wait_for_room_in_the_transmit_ring() {
     let mut bench = new_owner();
     bench.worker.port_mut(Side::Outside).limit_tx(50);
     assert_delivered(&mut bench, 0..KEPT);
 }
 
 #[test]
-fn kept_frames_do_not_wait_forever_for_a_port_that_sends_nothing() {
+fn held_frames_are_dropped_when_the_port_stays_blocked() {
     let mut bench = new_owner();
     bench.worker.port_mut(Side::Outside).limit_tx(0);
     bench.poll();
@@ -57,7 +59,7 @@ fn kept_frames_do_not_wait_forever_for_a_port_that_sends_nothing() {
 }
 
 #[test]
-fn a_poll_that_releases_kept_frames_receives_as_many_even_from_a_driver_with_short_bursts() {
+fn poll_receives_as_many_frames_as_it_releases_even_with_short_rx_bursts() {
     let mut bench = new_owner();
     bench.worker.port_mut(Side::Inside).limit_rx(32);
     deliver(&mut bench, KEPT..KEPT + 256);
@@ -78,7 +80,7 @@ fn a_worker_that_cannot_catch_up_gives_its_backlog_precedence() {
 }
 
 #[test]
-fn a_switchover_keeps_more_frames_than_can_wait_for_their_sa() {
+fn switchover_holds_more_frames_than_can_wait_for_their_sa() {
     let mut bench = Bench::with_holding_buffers(16_384);
     let pair = parameters(0, Encapsulation::Esp);
     bench.add_policy(&pair, 0);
@@ -93,7 +95,7 @@ fn a_switchover_keeps_more_frames_than_can_wait_for_their_sa() {
 }
 
 #[test]
-fn frames_of_alternating_directions_are_released_as_fast_as_those_of_one() {
+fn held_frames_of_alternating_directions_are_released_at_full_rate() {
     let mut bench = Bench::new();
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
     for port in 0..200 {
@@ -108,7 +110,7 @@ fn frames_of_alternating_directions_are_released_as_fast_as_those_of_one() {
 }
 
 #[test]
-fn a_switchover_keeps_no_more_frames_than_a_small_pool_has_buffers() {
+fn switchover_holds_no_more_frames_than_a_small_pool_has_buffers() {
     let mut bench = Bench::with_holding_buffers(1_024);
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
     deliver(&mut bench, 0..1_030);
@@ -158,7 +160,7 @@ fn a_backlog_that_keeps_growing_takes_precedence_until_it_is_gone() {
 }
 
 #[test]
-fn a_packet_for_the_member_itself_does_not_wait_behind_kept_frames() {
+fn packet_for_the_member_itself_does_not_wait_behind_held_frames() {
     let own = Ipv4Addr::new(192, 0, 2, 201);
     let mut bench = new_owner();
     bench.tables.member = MemberAddresses {

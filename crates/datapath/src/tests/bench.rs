@@ -1,4 +1,4 @@
-//! A worker on two memory ports, and the peer at the other end of its tunnel.
+//! Test fixture: a worker on two in-memory ports, and the peer at the other end of its tunnel.
 
 use crate::{
     Counters, DropReason, EventReceiver, Handoff, LeaseCell, Metric, PollResult, Prefix, Retired,
@@ -19,13 +19,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-/// The holding buffers of a worker.
+/// The number of buffers in which a test worker can hold packets.
 const HELD_PACKETS: usize = crate::HELD_PACKETS_MIN;
 /// The share of the holding buffers that one peer can get.
 pub(super) const AHEAD_PACKETS_MAX: usize = HELD_PACKETS / 2;
-/// The share of the holding buffers that frames can get during a change of owner.
+/// The share of the holding buffers available to frames that wait for their SA on a new owner.
 pub(super) const HELD_FRAMES_MAX: usize = HELD_PACKETS / 2;
-/// The frames that a worker keeps during a switchover.
+/// The maximum number of frames that a worker holds during a switchover.
 pub(super) const SWITCHOVER_FRAMES_MAX: usize = HELD_PACKETS - HELD_PACKETS / 5;
 
 pub(super) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
@@ -37,13 +37,14 @@ pub(super) const INSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
 pub(super) const OUTSIDE_MAC: MacAddr = MacAddr([2, 0, 0, 0, 1, 1]);
 pub(super) const INSIDE_MAC: MacAddr = MacAddr([2, 0, 0, 0, 1, 2]);
 pub(super) const PEER_MAC: MacAddr = MacAddr([2, 0, 0, 0, 2, 1]);
-/// The ports of another member.
+/// The MAC addresses of another cluster member.
 pub(super) const OTHER: Stations =
     Stations { outside: MacAddr([2, 0, 0, 0, 9, 1]), inside: MacAddr([2, 0, 0, 0, 9, 2]) };
 pub(super) const MTU: u16 = 1500;
 pub(super) const NAT: Encapsulation = Encapsulation::Udp { local_port: 4500, remote_port: 31_000 };
 
-/// Horizon and first range of the SAs in the bench.
+/// The initial horizon (highest inbound sequence number accepted) of the test SAs. `RANGE` is the
+/// size of their first outbound sequence range.
 pub(super) const HORIZON: u64 = 100_000;
 pub(super) const RANGE: u64 = 100_000;
 
@@ -69,7 +70,7 @@ pub(super) fn target(id: u64) -> TargetEntry {
     }
 }
 
-/// Targets `ids`, all of them open for new connections.
+/// Returns a table of the targets `ids`, all of which accept new flows.
 pub(super) fn targets(ids: &[u64]) -> TargetTable {
     let weights: Vec<(u64, u32)> = ids.iter().map(|id| (*id, 1)).collect();
     TargetTable {
@@ -80,7 +81,8 @@ pub(super) fn targets(ids: &[u64]) -> TargetTable {
     }
 }
 
-/// The pair of SAs number `n` on worker `n % 4`, as the worker sees it.
+/// Returns the parameters of SA pair number `n`, as the worker sees them. With four workers, the
+/// pair belongs to worker `n % 4`.
 pub(super) fn parameters(n: u32, encapsulation: Encapsulation) -> ChildSaParameters {
     let key = || SaKey::new(AeadAlgorithm::Aes128Gcm16, &KEY_AND_SALT).unwrap();
     ChildSaParameters {
@@ -102,12 +104,13 @@ pub(super) fn parameters(n: u32, encapsulation: Encapsulation) -> ChildSaParamet
     }
 }
 
-/// These SAs between the IPv6 addresses of the cluster and the peer.
+/// Returns `parameters` with the IPv6 addresses of the cluster and the peer as tunnel endpoints.
 pub(super) fn over_ipv6(parameters: ChildSaParameters) -> ChildSaParameters {
     ChildSaParameters { local: COMMON_V6.into(), remote: PEER_V6.into(), ..parameters }
 }
 
-/// The pair of SAs number `n` in transport mode, with a host that calls itself `own`.
+/// Returns the parameters of SA pair number `n` in transport mode. `own` is the peer's address
+/// before any NAT.
 pub(super) fn transport(n: u32, encapsulation: Encapsulation, own: Ipv4Addr) -> ChildSaParameters {
     let host = |address| vec![TrafficSelector::host(address)];
     ChildSaParameters {
@@ -117,7 +120,8 @@ pub(super) fn transport(n: u32, encapsulation: Encapsulation, own: Ipv4Addr) -> 
     }
 }
 
-/// A pair of SAs as the peer sees it: inbound and outbound, local and remote change places.
+/// Returns an SA pair as the peer sees it, with inbound and outbound, and local and remote,
+/// swapped.
 fn mirrored(parameters: &ChildSaParameters) -> ChildSaParameters {
     ChildSaParameters {
         inbound_spi: parameters.outbound_spi,
@@ -134,7 +138,7 @@ fn mirrored(parameters: &ChildSaParameters) -> ChildSaParameters {
     }
 }
 
-/// The other end of one pair of SAs.
+/// The remote end of one SA pair.
 pub(super) struct Peer {
     parameters: ChildSaParameters,
     sender: OutboundSa,
@@ -153,13 +157,13 @@ impl Peer {
         }
     }
 
-    /// Goes on numbering at `sequence`.
+    /// Makes `sequence` the next outbound sequence number.
     pub(super) fn jump_to(&mut self, sequence: u64) {
         let range = SequenceRange::new(sequence, u64::from(u32::MAX));
         self.sender = OutboundSa::new(&self.parameters, range);
     }
 
-    /// The frame that carries `inner` through the tunnel.
+    /// Encrypts `inner` and returns the frame that carries it through the tunnel.
     pub(super) fn seal(&mut self, inner: &[u8]) -> Vec<u8> {
         let mut buf = HeapBuf::from_frame(inner);
         let is_v6 = inner.first().is_some_and(|first| first >> 4 == 6);
@@ -173,7 +177,8 @@ impl Peer {
         self.frame(buf.bytes())
     }
 
-    /// A frame whose ESP packet has this number and this text, trailer included, under the right key.
+    /// Returns a frame with an authentic ESP packet that has the given sequence number and
+    /// plaintext. `text` must include the ESP trailer.
     pub(super) fn seal_text(&self, sequence: u32, text: &[u8]) -> Vec<u8> {
         let key = AeadKey::new(AeadAlgorithm::Aes128Gcm16, &KEY_AND_SALT[..16]).unwrap();
         let mut esp = self.parameters.outbound_spi.get().to_be_bytes().to_vec();
@@ -189,12 +194,12 @@ impl Peer {
         self.frame(&esp)
     }
 
-    /// `esp` behind the outer headers.
+    /// Wraps the ESP packet `esp` in its outer headers.
     pub(super) fn frame(&self, esp: &[u8]) -> Vec<u8> {
         let (protocol, payload) = match self.parameters.encapsulation {
             Encapsulation::Esp => (ipv4::PROTOCOL_ESP, esp.to_vec()),
             Encapsulation::Udp { local_port, remote_port } => {
-                // As seen behind the NAT: the peer's own port is the remote one of our side.
+                // The ports are in the worker's view, so the peer's source port is `remote_port`.
                 let ports = udp::Repr { source_port: remote_port, destination_port: local_port };
                 let header = ports.bytes_without_checksum(esp.len());
                 (ipv4::PROTOCOL_UDP, [header.as_slice(), esp].concat())
@@ -210,7 +215,7 @@ impl Peer {
         frame::ethernet_frame(OUTSIDE_MAC, PEER_MAC, &packet)
     }
 
-    /// The inner packet of a frame the worker sent.
+    /// Decrypts a frame that the worker sent and returns the inner packet.
     pub(super) fn open(&mut self, frame: &[u8]) -> Result<Vec<u8>, DropReason> {
         let link = ethernet::View::parse(frame).unwrap();
         assert_eq!((link.destination(), link.source()), (PEER_MAC, OUTSIDE_MAC));
@@ -259,7 +264,7 @@ impl Peer {
     }
 }
 
-/// One worker, its controller's end of everything, and one peer.
+/// A test fixture with one worker, the controller's ends of its channels, and one peer.
 pub(super) struct Bench {
     pub(super) worker: Worker<MemoryPort>,
     pub(super) peer: Peer,
@@ -272,7 +277,7 @@ pub(super) struct Bench {
 }
 
 impl Bench {
-    /// An owner with one pair of SAs without NAT and the targets 1, 2, 3.
+    /// Returns an owner (active node) with one SA pair without NAT, and the targets 1, 2 and 3.
     pub(super) fn new() -> Self {
         Self::with_encapsulation(Encapsulation::Esp)
     }
@@ -281,7 +286,7 @@ impl Bench {
         Self::with_sas(&parameters(0, encapsulation))
     }
 
-    /// An owner with this pair of SAs.
+    /// Returns an owner with the given SA pair.
     pub(super) fn with_sas(parameters: &ChildSaParameters) -> Self {
         let mut handoffs = Handoff::mesh(1);
         let mut bench = Self::bare(handoffs.remove(0), 4096);
@@ -291,7 +296,7 @@ impl Bench {
         bench
     }
 
-    /// An owner with one pair of SAs, whose lease is compared with this clock before it sends.
+    /// Returns an owner with one SA pair that checks its lease against `clock` before it sends.
     pub(super) fn with_clock(clock: fn() -> Nanos) -> Self {
         let mut bench = Self::assemble(Handoff::mesh(1).remove(0), 4096, clock);
         bench.install(&parameters(0, Encapsulation::Esp));
@@ -299,7 +304,7 @@ impl Bench {
         bench
     }
 
-    /// An owner without SAs that is one of several workers.
+    /// Returns an owner without SAs, connected to the other workers through `handoff`.
     pub(super) fn bare(handoff: Handoff<HeapBuf>, event_ring: usize) -> Self {
         Self::assemble(handoff, event_ring, || Nanos::ZERO)
     }
@@ -345,7 +350,7 @@ impl Bench {
         bench
     }
 
-    /// Installs both SAs of a pair, and the policy that leads to them.
+    /// Installs both SAs of a pair, and the policy that selects them.
     pub(super) fn install(&mut self, parameters: &ChildSaParameters) {
         let id = parameters.inbound_spi;
         let range = SequenceRange::new(1, RANGE + 1);
@@ -368,7 +373,8 @@ impl Bench {
         self.publish();
     }
 
-    /// Gives the worker a port to a target on its own host.
+    /// Adds a port with the address `mac` that leads to a target on the same host. `station` is the
+    /// target's MAC address.
     pub(super) fn add_local(&mut self, mac: MacAddr, station: MacAddr) {
         let bench = Self::bare(Handoff::mesh(1).remove(0), 16);
         let worker = std::mem::replace(&mut self.worker, bench.worker);
@@ -394,7 +400,8 @@ impl Bench {
         assert!(self.worker.port_mut(side).deliver(frame));
     }
 
-    /// Lets a packet come from the peer and returns what reached the targets.
+    /// Delivers `frames` to the outside port, polls once, and returns the frames sent to the
+    /// targets.
     pub(super) fn inbound(&mut self, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
         for frame in frames {
             self.receive(Side::Outside, frame);
@@ -403,7 +410,8 @@ impl Bench {
         self.sent(Side::Inside)
     }
 
-    /// Lets bare packets come from target 1 and returns what left for the peers.
+    /// Delivers cleartext IP packets from target 1, polls once, and returns the frames sent to the
+    /// peers.
     pub(super) fn outbound(&mut self, packets: &[Vec<u8>]) -> Vec<Vec<u8>> {
         for packet in packets {
             self.receive(Side::Inside, &from_target(packet));
@@ -416,26 +424,26 @@ impl Bench {
         self.worker.port_mut(side).take_sent()
     }
 
-    /// What the worker told, memory sent home excepted.
+    /// Drains and returns the worker's events, except `Retired`.
     pub(super) fn events(&self) -> Vec<WorkerEvent> {
         std::iter::from_fn(|| self.ring.pop())
             .filter(|event| !matches!(event, WorkerEvent::Retired(_)))
             .collect()
     }
 
-    /// News but that SAs are in use.
+    /// Drains and returns the worker's events, except `Retired` and `InUse`.
     pub(super) fn other_events(&self) -> Vec<WorkerEvent> {
         let mut events = self.events();
         events.retain(|event| !matches!(event, WorkerEvent::InUse { .. }));
         events
     }
 
-    /// What the worker says of its pair of SAs.
+    /// Queries the worker for the state and counters of the default SA pair.
     pub(super) fn info(&mut self) -> SaInfo {
         self.infos(&[self.spi()])[0]
     }
 
-    /// What it says of the pairs with these names.
+    /// Queries the worker for the state and counters of the SA pairs `ids`.
     pub(super) fn infos(&mut self, ids: &[Spi]) -> Box<[SaInfo]> {
         let sas = ids.iter().copied().map(SaInfo::of).collect();
         self.command(WorkerCommand::CountSas { question: 7, sas });
@@ -446,7 +454,8 @@ impl Bench {
         }
     }
 
-    /// Where the worker says that the peer is, after these frames came a second later than all before.
+    /// Advances the clock by a second, delivers `frames`, and returns the new peer addresses that
+    /// the worker reports.
     pub(super) fn places_told(&mut self, frames: &[Vec<u8>]) -> Vec<SocketAddr> {
         self.now = self.now.plus_secs(1);
         self.inbound(frames);
@@ -457,7 +466,8 @@ impl Bench {
         self.events().into_iter().filter_map(place).collect()
     }
 
-    /// Memory sent home.
+    /// Drains the worker's events and returns the objects that it handed back to the controller to
+    /// be freed.
     pub(super) fn retired(&self) -> Vec<Retired> {
         std::iter::from_fn(|| self.ring.pop())
             .filter_map(|event| match event {
@@ -471,7 +481,7 @@ impl Bench {
         self.worker.counters().dropped(reason)
     }
 
-    /// Every reason with its count, but those of 0.
+    /// Returns all nonzero drop counters.
     pub(super) fn drops(&self) -> BTreeMap<DropReason, u64> {
         let all = DropReason::ALL.iter().map(|reason| (*reason, self.dropped(*reason)));
         all.filter(|(_, count)| *count > 0).collect()
@@ -501,17 +511,17 @@ fn tables() -> Tables {
     }
 }
 
-/// A datagram from the client to the service.
+/// Returns a UDP packet from the client to the service.
 pub(super) fn request(port: u16) -> Vec<u8> {
     frame::udp_packet(CLIENT, port, COMMON, 80, b"who is there?")
 }
 
-/// A datagram from the service to the client.
+/// Returns a UDP packet from the service to the client.
 pub(super) fn reply(port: u16) -> Vec<u8> {
     frame::udp_packet(COMMON, 80, CLIENT, port, b"it is me")
 }
 
-/// The ESP packet of a frame from the peer, in UDP from `source`.
+/// Returns a frame that carries the ESP packet of `frame` in a UDP datagram from `source`.
 pub(super) fn sent_from(source: SocketAddr, frame: &[u8]) -> Vec<u8> {
     let packet = ethernet::View::parse(frame).unwrap().payload();
     let (common, protocol, payload): (IpAddr, u8, &[u8]) = match ipv4::View::parse(packet) {
@@ -526,36 +536,36 @@ pub(super) fn sent_from(source: SocketAddr, frame: &[u8]) -> Vec<u8> {
     from_peer(&frame::datagram(source, SocketAddr::new(common, 4500), esp).unwrap())
 }
 
-/// `packet` in a frame from target 1 to us.
+/// Wraps `packet` in a frame from target 1 to the inside port.
 pub(super) fn from_target(packet: &[u8]) -> Vec<u8> {
     frame::ethernet_frame(INSIDE_MAC, target_mac(1), packet)
 }
 
-/// `packet` in a frame from the peer to us.
+/// Wraps `packet` in a frame from the peer to the outside port.
 pub(super) fn from_peer(packet: &[u8]) -> Vec<u8> {
     frame::ethernet_frame(OUTSIDE_MAC, PEER_MAC, packet)
 }
 
-/// The IPv4 packet of a frame, its lengths and checksum checked.
+/// Returns the IPv4 packet in `frame`, after checking its lengths and header checksum.
 pub(super) fn packet_of(frame: &[u8]) -> Vec<u8> {
     let packet = ipv4::View::parse(ethernet::View::parse(frame).unwrap().payload()).unwrap();
     assert!(packet.checksum_is_valid());
     packet.bytes().to_vec()
 }
 
-/// Where a frame goes to.
+/// Returns the destination MAC address of `frame`.
 pub(super) fn destination(frame: &[u8]) -> MacAddr {
     ethernet::View::parse(frame).unwrap().destination()
 }
 
-/// `packet` after one hop.
+/// Returns `packet` with its TTL decremented.
 pub(super) fn one_hop_on(packet: &[u8]) -> Vec<u8> {
     let mut packet = packet.to_vec();
     ipv4::decrement_ttl(&mut packet).unwrap();
     packet
 }
 
-/// The fragments of an IPv4 packet, none longer than `mtu`.
+/// Splits an IPv4 packet into fragments of at most `mtu` bytes.
 pub(super) fn cut(packet: &[u8], mtu: usize) -> Vec<Vec<u8>> {
     let emit = |piece: fragment::Piece<'_>| {
         let mut bytes = vec![0; piece.buffer_len()];
@@ -565,7 +575,7 @@ pub(super) fn cut(packet: &[u8], mtu: usize) -> Vec<Vec<u8>> {
     fragment::Pieces::of(&ipv4::View::parse(packet).unwrap(), mtu).unwrap().map(emit).collect()
 }
 
-/// The frame whose packet these frames carry in fragments, as its receiver makes it.
+/// Reassembles the IPv4 fragments in the frames `pieces` into one frame.
 pub(super) fn whole_of(pieces: &[Vec<u8>]) -> Vec<u8> {
     let mut pieces = pieces.to_vec();
     let place = |piece: &Vec<u8>| u16::from_be_bytes([piece[20] & 0x1f, piece[21]]);
@@ -585,13 +595,14 @@ pub(super) fn whole_of(pieces: &[Vec<u8>]) -> Vec<u8> {
     [link, &header, &payload].concat()
 }
 
-/// A packet of `len` bytes from the client to the service, no two stretches of which are alike.
+/// Returns a packet of `len` bytes from the client to the service. The payload varies, so that
+/// misplaced fragments are detected.
 pub(super) fn long_request(len: usize) -> Vec<u8> {
     let payload = (0..len - 28).map(|at| (at * at / 251) as u8).collect::<Vec<u8>>();
     frame::udp_packet(CLIENT, 7, COMMON, 80, &payload)
 }
 
-/// Three orders of the pieces: as they are, the last one first, and every second one first.
+/// Returns `pieces` in three orders: unchanged, reversed, and odd positions before even positions.
 pub(super) fn orders(pieces: &[Vec<u8>]) -> [Vec<Vec<u8>>; 3] {
     let (odd, even): (Vec<_>, Vec<_>) =
         pieces.iter().cloned().enumerate().partition(|(at, _)| at % 2 == 1);

@@ -1,5 +1,5 @@
-//! More packets at once than a poll takes, with every algorithm, through the engine the product has, at every
-//! level of the processor.
+//! Tests with more packets than one poll can take. They use the production crypto engine, with
+//! every algorithm and every CPU feature level.
 
 use super::bench::*;
 use crate::{DropReason, Metric, Worker, WorkerCommand, WorkerLimits, WorkerParts};
@@ -12,16 +12,16 @@ use std::env;
 use std::process::Command;
 use std::sync::Arc;
 
-/// No multiple of what any kernel does at a time, nor of a poll's burst.
+/// A packet count that is not a multiple of the burst size or of any crypto kernel's batch size.
 const PACKETS: u16 = 257;
-/// Names the level in a process of its own.
+/// The environment variable that selects the CPU feature level in a child process.
 const LEVEL: &str = "HOLDFAST_TEST_LEVEL";
 
 fn parameters_of(algorithm: AeadAlgorithm, encapsulation: Encapsulation) -> ChildSaParameters {
     let octets: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
     let key = SaKey::new(algorithm, &octets).unwrap();
     let plain = parameters(0, encapsulation);
-    // A window that still holds the first number when the last has come.
+    // The replay window must still cover the first packet when the last packet arrives.
     ChildSaParameters {
         inbound_key: key.clone(),
         outbound_key: key,
@@ -30,7 +30,7 @@ fn parameters_of(algorithm: AeadAlgorithm, encapsulation: Encapsulation) -> Chil
     }
 }
 
-/// An owner like the bench's, but that its worker treats whole bursts as the product does.
+/// Returns an owner whose worker uses the production crypto engine, which processes whole bursts.
 fn bench(parameters: &ChildSaParameters) -> Bench {
     let mut bench = Bench::with_sas(parameters);
     let (outside, inside) = (MemoryPort::new(OUTSIDE_MAC, MTU), MemoryPort::new(INSIDE_MAC, MTU));
@@ -47,7 +47,8 @@ fn bench(parameters: &ChildSaParameters) -> Bench {
     bench
 }
 
-/// What leaves on the other side when all these frames wait on one.
+/// Queues `frames` on the side `from`, polls until all are received, and returns the frames sent on
+/// the other side.
 fn through(bench: &mut Bench, from: Side, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     for frame in frames {
         bench.receive(from, frame);
@@ -58,7 +59,8 @@ fn through(bench: &mut Bench, from: Side, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     bench.sent(if from == Side::Outside { Side::Inside } else { Side::Outside })
 }
 
-/// Lengths of every remainder, from nothing to nearly what fits.
+/// Returns payload number `n`. The lengths range from 0 to nearly the MTU and cover every block
+/// alignment.
 fn payload(n: u16) -> Vec<u8> {
     (0..n * 131 % 1_300).map(|at| (at ^ n) as u8).collect()
 }
@@ -96,7 +98,8 @@ fn bursts_pass_both_ways(algorithm: AeadAlgorithm, encapsulation: Encapsulation)
     assert_eq!((bench.metric(Metric::Opened), bench.metric(Metric::Sealed)), (257, 257), "{what}");
 }
 
-/// A process expands keys for one level, so each has its own.
+/// A process expands keys for only one CPU feature level, so each level runs in its own child
+/// process.
 #[test]
 fn bursts_of_every_algorithm_pass_both_ways_at_every_level_of_the_processor() {
     const TEST: &str =

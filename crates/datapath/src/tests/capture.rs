@@ -1,4 +1,4 @@
-//! What an operator sees who looks on, and what it costs the packets.
+//! Tests of packet capture: the packets that an operator sees, and the effect on forwarding.
 
 use super::bench::*;
 use crate::{
@@ -11,7 +11,8 @@ use holdfast_packet::{Side, arp, frame};
 const SNAP_LEN: usize = 2_048;
 const SLOTS: usize = 64;
 
-/// A captured packet in short: where, whether it was sent, why it ended, and its bytes.
+/// A captured packet: its side, whether it was sent rather than received, its drop reason, and its
+/// bytes.
 type Seen = (Side, bool, Option<DropReason>, Vec<u8>);
 
 fn look_on(bench: &mut Bench, filter: CaptureFilter) -> CaptureReader {
@@ -29,7 +30,7 @@ fn seen(reader: &CaptureReader) -> Vec<Seen> {
 }
 
 #[test]
-fn a_packet_is_seen_encrypted_outside_and_in_clear_inside_in_both_directions() {
+fn capture_shows_ciphertext_outside_and_cleartext_inside_in_both_directions() {
     let mut bench = Bench::new();
     let reader = look_on(&mut bench, CaptureFilter::default());
     let sealed = bench.peer.seal(&request(1));
@@ -48,7 +49,7 @@ fn a_packet_is_seen_encrypted_outside_and_in_clear_inside_in_both_directions() {
 }
 
 #[test]
-fn each_packet_of_a_burst_has_its_own_drop_reason_and_is_as_it_came() {
+fn capture_records_original_bytes_and_drop_reason_of_each_packet() {
     let mut bench = Bench::new();
     let reader = look_on(
         &mut bench,
@@ -75,7 +76,7 @@ fn each_packet_of_a_burst_has_its_own_drop_reason_and_is_as_it_came() {
 }
 
 #[test]
-fn dropped_packets_alone_can_be_wanted_or_those_of_one_reason() {
+fn capture_filter_selects_all_drops_or_one_drop_reason() {
     for (fate, count) in [
         (CaptureFate::Dropped, 2),
         (CaptureFate::DroppedFor(DropReason::NoPolicy), 1),
@@ -93,7 +94,7 @@ fn dropped_packets_alone_can_be_wanted_or_those_of_one_reason() {
 }
 
 #[test]
-fn a_filter_asks_for_addresses_protocol_port_and_spi() {
+fn capture_filter_matches_address_protocol_port_and_spi() {
     let any = CaptureFilter::default();
     let host = |address: std::net::Ipv4Addr| Some(Prefix { address: address.into(), length: 32 });
     let arp = arp::Repr {
@@ -126,7 +127,7 @@ fn a_filter_asks_for_addresses_protocol_port_and_spi() {
 }
 
 #[test]
-fn what_is_too_much_is_treated_all_the_same_and_counted() {
+fn packets_over_the_capture_limit_are_forwarded_and_counted_as_missed() {
     let mut bench = Bench::new();
     let filter = CaptureFilter { side: Some(Side::Outside), ..CaptureFilter::default() };
     let reader = look_on(&mut bench, filter);
@@ -141,7 +142,7 @@ fn what_is_too_much_is_treated_all_the_same_and_counted() {
         (COPIES_PER_BURST as u64, 40 - COPIES_PER_BURST as u64)
     );
 
-    // Nobody reads: the rest of the slots, then nothing more.
+    // Without a reader, the remaining slots fill up and further packets are not captured.
     for port in 40..140 {
         let sealed = bench.peer.seal(&request(port));
         assert_eq!(bench.inbound(&[sealed]).len(), 1);
@@ -155,7 +156,7 @@ fn what_is_too_much_is_treated_all_the_same_and_counted() {
 }
 
 #[test]
-fn long_packets_are_cut_and_say_how_long_they_were() {
+fn capture_truncates_to_snap_length_and_records_original_length() {
     let mut bench = Bench::new();
     let (tap, reader) = tap(CaptureFilter::default(), 60, SLOTS);
     bench.command(WorkerCommand::Capture(Some(Box::new(tap))));
@@ -167,7 +168,7 @@ fn long_packets_are_cut_and_say_how_long_they_were() {
 }
 
 #[test]
-fn frames_a_port_does_not_take_are_said_to_be_dropped_and_those_it_takes_not() {
+fn capture_marks_only_frames_rejected_by_the_port_as_tx_full() {
     let mut bench = Bench::new();
     let filter = CaptureFilter { side: Some(Side::Inside), ..CaptureFilter::default() };
     let reader = look_on(&mut bench, filter);
@@ -179,7 +180,7 @@ fn frames_a_port_does_not_take_are_said_to_be_dropped_and_those_it_takes_not() {
 }
 
 #[test]
-fn a_packet_that_another_worker_takes_over_is_seen_there_once() {
+fn handed_off_packet_is_captured_once_on_the_receiving_worker() {
     let mut mesh = Handoff::mesh(2);
     let mut second = Bench::bare(mesh.remove(1), 64);
     let mut first = Bench::bare(mesh.remove(0), 64);
@@ -199,7 +200,7 @@ fn a_packet_that_another_worker_takes_over_is_seen_there_once() {
 }
 
 #[test]
-fn packets_that_wait_for_their_horizon_are_seen_with_what_became_of_them() {
+fn packets_waiting_for_a_horizon_are_captured_with_their_final_outcome() {
     let mut bench = Bench::new();
     bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 1);
     let filter = CaptureFilter { side: Some(Side::Outside), ..CaptureFilter::default() };
@@ -234,7 +235,7 @@ fn packets_that_wait_for_their_horizon_are_seen_with_what_became_of_them() {
 }
 
 #[test]
-fn a_packet_whose_end_a_capture_does_not_live_to_see_is_counted_as_missed() {
+fn packet_still_waiting_when_capture_stops_is_counted_as_missed() {
     let mut bench = Bench::new();
     bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 1);
     let reader = look_on(&mut bench, CaptureFilter::default());
@@ -248,7 +249,7 @@ fn a_packet_whose_end_a_capture_does_not_live_to_see_is_counted_as_missed() {
 }
 
 #[test]
-fn the_worker_frees_nothing_when_nobody_looks_on_any_more() {
+fn stopping_a_capture_returns_the_tap_to_the_controller() {
     let mut bench = Bench::new();
     let _reader = look_on(&mut bench, CaptureFilter::default());
     bench.retired();

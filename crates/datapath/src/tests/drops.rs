@@ -1,4 +1,4 @@
-//! Every reason a packet is dropped for, from the bytes that cause it.
+//! Tests that trigger every drop reason with a packet that causes it.
 
 use super::bench::*;
 use crate::{DropReason, WorkerCommand};
@@ -7,7 +7,7 @@ use holdfast_packet::{Nanos, Side, arp, frame, icmp, ipv4, ndp};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Never given here, and why.
+/// The drop reasons that other test modules cover.
 const NOT_HERE: &[DropReason] = &[
     DropReason::HandoffFull,     // needs two workers: in `workers`
     DropReason::FragmentOverlap, // takes two packets at least: in `reassembly`
@@ -16,7 +16,8 @@ const NOT_HERE: &[DropReason] = &[
 
 type Scenario = (DropReason, fn(&mut Bench));
 
-/// Each leaves exactly one packet to be dropped by the next poll, or has polled already.
+/// One scenario per drop reason. Each drops exactly one packet, either in the next poll or in a
+/// poll of its own.
 const SCENARIOS: &[Scenario] = &[
     (DropReason::Runt, |bench| bench.receive(Side::Outside, &[0; 13])),
     (DropReason::NotUnicast, |bench| {
@@ -193,7 +194,7 @@ const SCENARIOS: &[Scenario] = &[
         arrive_alone(bench, 128);
     }),
     (DropReason::TtlExpired, |bench| {
-        // Of the fate of errors nobody is told.
+        // The packet is an ICMP error, so dropping it sends no further error.
         let header = ipv4::Repr { ttl: 1, ..ipv4::Repr::new(COMMON, CLIENT, 1, 0) };
         let packet = frame::ipv4_packet(&header, &[icmp::TYPE_UNREACHABLE; 8]);
         bench.receive(Side::Inside, &from_target(&packet));
@@ -222,7 +223,7 @@ const SCENARIOS: &[Scenario] = &[
         bench.install_inbound(&all, 0, HORIZON);
         bench.tables.inside_routes.hosts = hosts;
         bench.publish();
-        // Of the fate of errors nobody is told.
+        // The packet is an ICMP error, so dropping it sends no further error.
         let beyond = Ipv4Addr::new(203, 0, 113, 99);
         let error = icmp::Repr::TimeExceeded { packet: &request(1) };
         let sealed = bench.peer.seal(&frame::icmp_packet(CLIENT, beyond, &error));
@@ -275,7 +276,7 @@ const SCENARIOS: &[Scenario] = &[
         bench.receive(Side::Inside, &from_target(&reply(1)));
     }),
     (DropReason::PuntFull, |bench| {
-        // The sender stays below the rate limit, but the controller takes nothing.
+        // The sender stays below the rate limit, but the controller does not drain the ring.
         while bench.drops().is_empty() {
             bench.now = bench.now.plus_ms(1);
             outside_udp(bench, 500, &[0; 40]);
@@ -311,7 +312,8 @@ const SCENARIOS: &[Scenario] = &[
     }),
 ];
 
-/// Repeats a frame, faster than any rate limit and to a controller that keeps up, until one is dropped.
+/// Repeats a frame, faster than any rate limit and to a controller that keeps up, until one is
+/// dropped.
 fn flood(bench: &mut Bench, frame: &[u8]) {
     while bench.drops().is_empty() {
         bench.receive(Side::Outside, frame);
@@ -321,7 +323,7 @@ fn flood(bench: &mut Bench, frame: &[u8]) {
 }
 
 #[test]
-fn each_cause_is_counted_under_its_reason_alone() {
+fn each_drop_is_counted_under_exactly_one_reason() {
     for (reason, scenario) in SCENARIOS {
         let mut bench = Bench::new();
         scenario(&mut bench);
@@ -332,7 +334,7 @@ fn each_cause_is_counted_under_its_reason_alone() {
 }
 
 #[test]
-fn no_reason_is_left_out() {
+fn every_drop_reason_has_a_test() {
     let covered: BTreeSet<DropReason> =
         SCENARIOS.iter().map(|(reason, _)| *reason).chain(NOT_HERE.iter().copied()).collect();
     let missing: Vec<_> =
@@ -354,7 +356,7 @@ fn dropped_packets_leave_by_neither_port() {
 }
 
 #[test]
-fn of_copies_in_one_burst_only_the_first_passes() {
+fn duplicates_within_one_burst_are_dropped_as_replays() {
     let mut bench = Bench::new();
     let sealed = bench.peer.seal(&request(1));
     assert_eq!(bench.inbound(&vec![sealed; 64]).len(), 1);
@@ -362,7 +364,7 @@ fn of_copies_in_one_burst_only_the_first_passes() {
 }
 
 #[test]
-fn a_forged_number_does_not_move_the_window() {
+fn forged_sequence_number_does_not_advance_the_replay_window() {
     let mut bench = Bench::new();
     let first = bench.peer.seal(&request(1));
     bench.peer.jump_to(900);
@@ -383,7 +385,7 @@ fn early_failures_do_not_harm_later_packets_of_the_burst() {
 }
 
 #[test]
-fn another_key_opens_nothing() {
+fn packet_encrypted_with_the_wrong_key_fails_the_icv_check() {
     let mut bench = Bench::new();
     let mut other = parameters(0, Encapsulation::Esp);
     let key = holdfast_crypto::AeadAlgorithm::Aes128Gcm16;
@@ -407,14 +409,14 @@ fn reserved_spis_are_unknown() {
 
 const INSIDE_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1);
 
-/// A packet from a target, where IPv6 is served.
+/// Enables IPv6 and delivers `packet` from a target.
 fn from_inside_v6(bench: &mut Bench, packet: &[u8]) {
     bench.tables.v6 = Some(crate::AddressesV6 { inside: INSIDE_V6, service: INSIDE_V6 });
     bench.publish();
     bench.receive(Side::Inside, &from_target(packet));
 }
 
-/// A neighbour solicitation.
+/// Returns a neighbour solicitation for `address`, without the Ethernet header.
 fn question_for(address: Ipv6Addr) -> Vec<u8> {
     let (mac, source) = (target_mac(1), Ipv6Addr::LOCALHOST);
     ndp::Solicitation::new(mac, source, address).frame(None, mac)[14..].to_vec()
@@ -435,7 +437,8 @@ fn echo_request() -> icmp::Repr<'static> {
     icmp::Repr::EchoRequest { identifier: 1, sequence: 1, data: b"" }
 }
 
-/// A fragment for the common address, with these flags and this offset.
+/// Delivers a fragment addressed to the common address. `place` is the IPv4 flags and fragment
+/// offset field.
 fn outside_fragment(bench: &mut Bench, identification: u16, place: u16, len: usize) {
     let header =
         ipv4::Repr { identification, ..ipv4::Repr::new(PEER, COMMON, ipv4::PROTOCOL_ESP, 0) };
@@ -445,7 +448,7 @@ fn outside_fragment(bench: &mut Bench, identification: u16, place: u16, len: usi
     bench.receive(Side::Outside, &from_peer(&packet));
 }
 
-/// The second fragment of a datagram.
+/// Delivers a non-first fragment through the tunnel, without the first fragment of its datagram.
 fn arrive_alone(bench: &mut Bench, identification: u16) {
     let mut packet = request(1);
     packet[4..6].copy_from_slice(&identification.to_be_bytes());
@@ -465,7 +468,8 @@ fn seal_text(bench: &mut Bench, text: &[u8]) {
     bench.receive(Side::Outside, &frame);
 }
 
-/// `payload`, zeros up to the boundary, and a trailer that says what it likes.
+/// Returns an ESP plaintext: `payload`, zero padding to a four-byte boundary, and a trailer with
+/// the given, possibly invalid, values.
 fn text(payload: &[u8], pad_len: u8, next_header: u8) -> Vec<u8> {
     let mut text = payload.to_vec();
     text.resize((payload.len() + 2).next_multiple_of(4) - 2, 0);

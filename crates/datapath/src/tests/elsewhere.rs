@@ -1,4 +1,5 @@
-//! Clients that send everything through their tunnel: services beside each other, hosts inside, and beyond them.
+//! Tests of full-tunnel clients, which reach several services, hosts on the inside network, and
+//! destinations beyond the inside gateway.
 
 use super::bench::*;
 use super::ipv6::{self as v6, OWN};
@@ -17,7 +18,7 @@ const BEYOND_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0xbe, 0, 0, 0, 0, 1);
 const HOST_MAC: MacAddr = MacAddr([2, 0, 0, 0, 4, 1]);
 const GATEWAY_MAC: MacAddr = MacAddr([2, 0, 0, 0, 4, 2]);
 
-/// The SAs of a client that has one address here and sends everything through them.
+/// Returns the SA parameters of a full-tunnel client with a single inner address.
 fn phone() -> ChildSaParameters {
     let everything = |length| TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, length);
     let selectors =
@@ -25,7 +26,7 @@ fn phone() -> ChildSaParameters {
     ChildSaParameters { selectors, ..parameters(0, Encapsulation::Esp) }
 }
 
-/// The way to hosts inside, to the gateway, or both, with their stations.
+/// Enables routing to inside hosts, to the inside gateway, or both, and adds their MAC addresses.
 fn open(bench: &mut Bench, hosts: bool, gateway: bool) {
     let routes = &mut bench.tables.inside_routes;
     routes.hosts = hosts.then_some(Prefix { address: INSIDE.into(), length: 24 });
@@ -44,7 +45,7 @@ fn arrive(bench: &mut Bench, packets: &[Vec<u8>]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn every_service_spreads_over_the_targets() {
+fn every_service_is_load_balanced_over_the_targets() {
     let mut bench = Bench::with_sas(&phone());
     bench.tables.more_services = SERVICES.map(IpAddr::from).into();
     bench.publish();
@@ -62,7 +63,7 @@ fn every_service_spreads_over_the_targets() {
 }
 
 #[test]
-fn every_service_of_ipv6_is_served() {
+fn every_ipv6_service_is_served() {
     let mut bench = v6::bench_of_all();
     bench.tables.more_services = [SERVICE_V6.into()].into();
     bench.publish();
@@ -73,7 +74,7 @@ fn every_service_of_ipv6_is_served() {
 }
 
 #[test]
-fn hosts_inside_are_reached_and_what_lies_beyond_goes_to_the_gateway() {
+fn inside_hosts_are_reached_directly_and_other_destinations_via_the_gateway() {
     let mut bench = Bench::with_sas(&phone());
     open(&mut bench, true, true);
     let packets = [HOST, BEYOND, COMMON, HOST].map(|to| datagram(1, to));
@@ -104,7 +105,7 @@ fn ipv6_goes_to_the_gateway() {
 }
 
 #[test]
-fn the_station_of_a_host_is_asked_for() {
+fn unknown_mac_address_of_an_inside_host_triggers_resolution() {
     let mut bench = Bench::with_sas(&phone());
     open(&mut bench, true, false);
     bench.tables.inside_routes.neighbours.clear();
@@ -122,7 +123,7 @@ fn the_station_of_a_host_is_asked_for() {
 }
 
 #[test]
-fn segments_to_others_fit_the_tunnel_of_the_answers_and_long_packets_are_cut() {
+fn routed_packets_are_mss_clamped_and_fragmented() {
     let mut bench = Bench::with_sas(&phone());
     open(&mut bench, true, true);
     let mut syn = [1_u16.to_be_bytes(), 443_u16.to_be_bytes()].concat();
@@ -137,7 +138,7 @@ fn segments_to_others_fit_the_tunnel_of_the_answers_and_long_packets_are_cut() {
     assert!(bench.drops().is_empty(), "{:?}", bench.drops());
 }
 
-/// The type and code of the error that a client got, and from whom.
+/// Returns the source address, type and code of each ICMP error sent to the client.
 fn told(bench: &mut Bench) -> Vec<(IpAddr, [u8; 2])> {
     let sent = bench.sent(Side::Outside);
     let read = |frame: &Vec<u8>| {
@@ -156,7 +157,7 @@ fn told(bench: &mut Bench) -> Vec<(IpAddr, [u8; 2])> {
 }
 
 #[test]
-fn who_sends_to_nobody_is_told_at_once() {
+fn unroutable_packet_gets_icmp_unreachable() {
     for (hosts, reason, code) in [(false, DropReason::NotForUs, 13), (true, DropReason::NoRoute, 0)]
     {
         let mut bench = Bench::with_sas(&phone());
@@ -178,14 +179,14 @@ fn who_sends_to_nobody_is_told_at_once() {
 }
 
 #[test]
-fn refusals_are_rare_however_much_is_sent() {
+fn icmp_unreachable_is_rate_limited() {
     let mut bench = Bench::with_sas(&phone());
     let mut refusals = 0;
     for _ in 0..1_000 {
         assert!(arrive(&mut bench, &[datagram(1, BEYOND), datagram(2, BEYOND)]).is_empty());
         refusals += told(&mut bench).len();
     }
-    // A poll takes 10 us here: these were 10 ms.
+    // Each poll advances the clock by 10 us, so the loop covered 10 ms.
     assert!((20..=40).contains(&refusals), "{refusals}");
     assert_eq!(bench.dropped(DropReason::NotForUs), 2_000);
     bench.now = bench.now.plus_secs(1);

@@ -1,4 +1,5 @@
-//! ICMP errors that an SA's selectors do not take by their own header: what they are about decides (RFC 4301, 6.2).
+//! Tests of ICMP errors whose own header does not match an SA's traffic selectors. The packet
+//! quoted in the error is matched instead (RFC 4301, 6.2).
 
 use super::bench::*;
 use super::ipv6::{self as v6, OWN};
@@ -7,7 +8,7 @@ use holdfast_ipsec::{AddressRange, Encapsulation, Selectors, TrafficSelector};
 use holdfast_packet::{Side, ethernet, frame, icmp, icmpv6, ipv4, ipv6};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// One connection, and a router outside of every selector.
+/// The endpoints of one flow, and a router that no traffic selector covers.
 #[derive(Clone, Copy)]
 struct Ends {
     client: IpAddr,
@@ -39,7 +40,8 @@ impl Ends {
     }
 }
 
-/// A TCP segment of a connection that is open, in a packet of `len` bytes that may not be cut.
+/// Returns a TCP segment of an established flow in a packet of `len` bytes that must not be
+/// fragmented.
 fn segment((from, source): (IpAddr, u16), (to, destination): (IpAddr, u16), len: usize) -> Vec<u8> {
     let mut tcp = [source.to_be_bytes(), destination.to_be_bytes()].concat();
     tcp.extend([0, 0, 0, 1, 0, 0, 0, 1, 0x50, 0x10, 1, 0, 0, 0, 0, 0]);
@@ -57,7 +59,7 @@ fn segment((from, source): (IpAddr, u16), (to, destination): (IpAddr, u16), len:
     }
 }
 
-/// Tells that `packet` was too big.
+/// Returns an ICMP or ICMPv6 error which reports that `packet` was too big.
 fn too_big(from: IpAddr, to: IpAddr, packet: &[u8]) -> Vec<u8> {
     match (from, to) {
         (IpAddr::V4(from), IpAddr::V4(to)) => {
@@ -71,7 +73,8 @@ fn too_big(from: IpAddr, to: IpAddr, packet: &[u8]) -> Vec<u8> {
     }
 }
 
-/// An owner whose SA is for all clients and, of the service, for this protocol and port alone.
+/// Returns an owner whose SA covers all clients, but only the given protocol and ports of the
+/// service.
 fn bench(protocol: u8, ports: (u16, u16)) -> Bench {
     let service = |ends: Ends| {
         let addresses = AddressRange::only(ends.service);
@@ -99,7 +102,7 @@ fn after_a_hop(packet: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_router_behind_the_peer_reaches_the_target_it_tells_of_a_narrow_path() {
+fn icmp_too_big_from_a_router_behind_the_peer_reaches_the_flows_target() {
     for ends in BOTH_VERSIONS {
         let mut bench = bench(0, TrafficSelector::ANY_PORT);
         for port in 0..20 {
@@ -116,14 +119,14 @@ fn a_router_behind_the_peer_reaches_the_target_it_tells_of_a_narrow_path() {
 }
 
 #[test]
-fn an_sa_for_one_port_carries_the_errors_about_it_both_ways() {
+fn single_port_sa_carries_related_icmp_errors_in_both_directions() {
     for ends in BOTH_VERSIONS {
         let mut bench = bench(ipv4::PROTOCOL_TCP, (HTTPS, HTTPS));
         let from_peer = too_big(ends.client, ends.service, &ends.reply(1));
         let sealed = bench.peer.seal(&from_peer);
         assert_eq!(bench.inbound(&[sealed]).len(), 1, "{:?}", bench.drops());
 
-        // Each packet of a burst goes its own way, whatever is around it.
+        // Each packet of a burst is matched independently of its neighbours.
         let about = |packet: &[u8]| too_big(ends.service, ends.client, packet);
         let other = segment((ends.client, 1), (ends.service, 80), 60);
         let burst = [ends.reply(1), about(&ends.request(1)), about(&other), ends.reply(2)];
@@ -135,7 +138,7 @@ fn an_sa_for_one_port_carries_the_errors_about_it_both_ways() {
 }
 
 #[test]
-fn a_peer_with_an_sa_for_one_port_is_told_what_is_too_big() {
+fn peer_with_single_port_sa_receives_icmp_too_big() {
     for ends in BOTH_VERSIONS {
         let mut bench = bench(ipv4::PROTOCOL_TCP, (HTTPS, HTTPS));
         let long = segment((ends.client, 1), (ends.service, HTTPS), usize::from(MTU) + 1);
@@ -149,12 +152,13 @@ fn a_peer_with_an_sa_for_one_port_is_told_what_is_too_big() {
 }
 
 #[test]
-fn an_error_about_traffic_of_others_passes_neither_way() {
+fn icmp_error_about_unrelated_traffic_is_dropped_in_both_directions() {
     for ends in BOTH_VERSIONS {
         let mut bench = bench(ipv4::PROTOCOL_TCP, (HTTPS, HTTPS));
         let Ends { client, service, router } = ends;
         let from_peer = [
-            // About another port, about another host's, and to who did not send what it is about.
+            // Errors that quote another port, quote another host's flow, or are not addressed to
+            // the quoted sender.
             too_big(router, service, &segment((service, 80), (client, 1), 60)),
             too_big(router, service, &segment((service, HTTPS), (router, 1), 60)),
             too_big(client, router, &ends.reply(1)),

@@ -1,4 +1,4 @@
-//! What the controller is told, when, and how often.
+//! Tests of the events that a worker sends to the controller, and of their timing and rate limits.
 
 use super::bench::*;
 use crate::{DropReason, Metric, Retired, WorkerCommand, WorkerEvent};
@@ -31,7 +31,7 @@ fn range_questions(events: &[WorkerEvent]) -> Vec<u64> {
         .collect()
 }
 
-/// Right edge and horizon of each question.
+/// Returns the right edge of the replay window and the horizon from each `HorizonLow` event.
 fn horizon_questions(events: &[WorkerEvent]) -> Vec<(u64, u64)> {
     events
         .iter()
@@ -43,7 +43,7 @@ fn horizon_questions(events: &[WorkerEvent]) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_range_is_asked_for_once_at_half_and_again_after_a_while() {
+fn sequence_range_is_requested_when_half_used_and_again_if_unanswered() {
     let mut bench = Bench::new();
     install_range(&mut bench, 100);
     bench.outbound(&vec![reply(1); 49]);
@@ -58,7 +58,7 @@ fn a_range_is_asked_for_once_at_half_and_again_after_a_while() {
 }
 
 #[test]
-fn a_grant_lets_the_sa_go_on_and_the_next_half_is_of_the_new_range() {
+fn granted_sequence_range_resumes_sending_and_resets_the_request_threshold() {
     let mut bench = Bench::new();
     install_range(&mut bench, 10);
     assert_eq!(bench.outbound(&vec![reply(1); 12]).len(), 10);
@@ -72,7 +72,7 @@ fn a_grant_lets_the_sa_go_on_and_the_next_half_is_of_the_new_range() {
 }
 
 #[test]
-fn the_end_of_all_numbers_is_told_once_and_nothing_follows() {
+fn sequence_number_exhaustion_is_reported_once_and_stops_sending() {
     let mut bench = Bench::new();
     let last = u64::from(u32::MAX);
     let range = SequenceRange::new(last - 1, last + 1);
@@ -87,7 +87,7 @@ fn the_end_of_all_numbers_is_told_once_and_nothing_follows() {
 }
 
 #[test]
-fn the_horizon_is_asked_for_at_half_and_moves_when_committed() {
+fn horizon_is_requested_when_half_used_and_advances_when_committed() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 0, 100);
     let frames: Vec<Vec<u8>> = (0..60).map(|_| bench.peer.seal(&request(1))).collect();
@@ -102,7 +102,7 @@ fn the_horizon_is_asked_for_at_half_and_moves_when_committed() {
 }
 
 #[test]
-fn a_peer_that_went_on_numbering_is_caught_up_with_by_one_question() {
+fn sequence_number_far_beyond_the_horizon_triggers_one_horizon_request() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 100, 228);
     bench.peer.jump_to(7_000);
@@ -112,7 +112,7 @@ fn a_peer_that_went_on_numbering_is_caught_up_with_by_one_question() {
 }
 
 #[test]
-fn a_forged_number_raises_no_question() {
+fn forged_sequence_number_triggers_no_horizon_request() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 0, 128);
     bench.peer.jump_to(7_000);
@@ -123,7 +123,7 @@ fn a_forged_number_raises_no_question() {
 }
 
 #[test]
-fn an_authentic_packet_in_the_ambiguous_zone_is_refused_and_told_once() {
+fn authentic_packets_below_the_replay_floor_are_dropped_and_reported_once() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 50, 178);
     bench.peer.jump_to(40);
@@ -140,7 +140,8 @@ fn an_authentic_packet_in_the_ambiguous_zone_is_refused_and_told_once() {
     assert_eq!(in_use.count(), 1, "once, when the peer counts beyond the floor");
 }
 
-/// Rate of the only question about a horizon: that of 3 new packets, whatever was replayed before.
+/// Replays `bursts_replayed` bursts, sends three new packets, and returns the packet rate in the
+/// resulting `HorizonLow` event.
 fn rate_asked_after(bursts_replayed: u64) -> u64 {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 50, 54);
@@ -154,7 +155,7 @@ fn rate_asked_after(bursts_replayed: u64) -> u64 {
     rate_asked_by_three(&mut bench)
 }
 
-/// Rate of the question about a horizon that the next three packets raise.
+/// Sends three packets and returns the packet rate in the resulting `HorizonLow` event.
 fn rate_asked_by_three(bench: &mut Bench) -> u64 {
     let fresh: Vec<Vec<u8>> = (0..3).map(|_| bench.peer.seal(&request(1))).collect();
     assert_eq!(bench.inbound(&fresh).len(), 3);
@@ -166,11 +167,12 @@ fn rate_asked_by_three(bench: &mut Bench) -> u64 {
 }
 
 #[test]
-fn replays_into_the_ambiguous_zone_do_not_count_as_the_peers_rate() {
+fn replays_below_the_replay_floor_do_not_affect_the_rate_estimate() {
     assert_eq!(rate_asked_after(0), rate_asked_after(10));
 }
 
-/// Rate of the question that three packets raise, so long after a poll with or without a lease.
+/// Returns the packet rate reported for three packets that arrive `pause_ms` after a poll with or
+/// without a lease.
 fn rate_asked_behind_pause(pause_ms: u64, had_lease: bool) -> u64 {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 0, 4);
@@ -182,14 +184,14 @@ fn rate_asked_behind_pause(pause_ms: u64, had_lease: bool) -> u64 {
 }
 
 #[test]
-fn the_sleep_of_a_standby_does_not_make_its_first_packets_look_slow() {
+fn standby_sleep_does_not_lower_the_rate_estimate() {
     let at_once = rate_asked_behind_pause(0, true);
     assert!(rate_asked_behind_pause(20, true) <= at_once / 4, "an owner's had piled up");
     assert_eq!(rate_asked_behind_pause(20, false), at_once);
 }
 
 #[test]
-fn a_sleep_that_a_packet_ends_does_not_make_the_first_ones_look_slow() {
+fn sleep_ended_by_a_packet_does_not_lower_the_rate_estimate() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 0, 4);
     bench.poll();
@@ -199,7 +201,7 @@ fn a_sleep_that_a_packet_ends_does_not_make_the_first_ones_look_slow() {
 }
 
 #[test]
-fn a_forged_packet_in_the_ambiguous_zone_tells_nothing() {
+fn forged_packet_below_the_replay_floor_raises_no_event() {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 50, 178);
     bench.peer.jump_to(40);
@@ -211,7 +213,7 @@ fn a_forged_packet_in_the_ambiguous_zone_tells_nothing() {
 }
 
 #[test]
-fn unknown_spis_are_told_with_pauses() {
+fn unknown_spi_events_are_rate_limited() {
     let mut bench = Bench::new();
     let stray = bench.peer.frame(&[0xab; 64]);
     bench.inbound(&vec![stray.clone(); 64]);
@@ -225,7 +227,7 @@ fn unknown_spis_are_told_with_pauses() {
 }
 
 #[test]
-fn a_missing_neighbour_is_asked_for_with_pauses() {
+fn neighbour_resolution_requests_are_rate_limited() {
     let mut bench = Bench::new();
     bench.tables.neighbours.clear();
     bench.publish();
@@ -260,13 +262,14 @@ fn ike_reaches_the_controller_as_whole_frames() {
 }
 
 #[test]
-fn a_full_event_ring_defers_questions_and_keeps_memory() {
+fn full_event_ring_defers_requests_and_leaks_no_memory() {
     let mut handoffs = crate::Handoff::mesh(1);
     let mut bench = Bench::bare(handoffs.remove(0), 1);
     bench.install(&parameters(0, Encapsulation::Esp));
     bench.poll();
     install_range(&mut bench, 10);
-    // Replacing the outbound SA sent the old one home, which fills the ring of one.
+    // The worker returns each replaced or removed SA to the controller, which fills the one-slot
+    // event ring.
     bench.command(WorkerCommand::RemoveInbound(bench.spi()));
     bench.poll();
     bench.outbound(&vec![reply(1); 8]);
@@ -284,7 +287,7 @@ fn a_full_event_ring_defers_questions_and_keeps_memory() {
 }
 
 #[test]
-fn clear_forgets_all_sas_at_once_and_sends_them_home() {
+fn clear_removes_all_sas_and_returns_them_to_the_controller() {
     let mut bench = Bench::new();
     for n in 1..30 {
         bench.install(&parameters(n, Encapsulation::Esp));
@@ -303,7 +306,7 @@ fn clear_forgets_all_sas_at_once_and_sends_them_home() {
 }
 
 #[test]
-fn a_table_of_sas_that_is_full_gives_the_newcomer_back() {
+fn full_sa_table_returns_the_new_sa_to_the_controller() {
     let mut bench = Bench::new();
     let mut returned = 0;
     for n in 1..200 {
@@ -317,7 +320,7 @@ fn a_table_of_sas_that_is_full_gives_the_newcomer_back() {
 }
 
 #[test]
-fn traffic_that_is_to_get_an_sa_is_told_of_with_pauses() {
+fn traffic_awaiting_an_on_demand_sa_is_reported_with_a_rate_limit() {
     let elsewhere = Ipv4Addr::new(10, 99, 0, 1);
     let packet = |to| frame::udp_packet(COMMON, 80, to, 1, b"");
     let mut bench = Bench::new();

@@ -1,4 +1,4 @@
-//! What is explained is what the worker then does.
+//! Tests that the worker's explanation of a flow matches how it then handles the flow's packets.
 
 use super::bench::*;
 use crate::{
@@ -25,7 +25,7 @@ fn explain(bench: &mut Bench, flow: FlowKey) -> Explanation {
     answers.last().expect("an explanation")
 }
 
-/// A packet of `len` octets, from the client or to it.
+/// Returns a packet of `len` bytes to or from the client.
 fn packet(len: usize, to_client: bool) -> Vec<u8> {
     let payload = vec![0; len - ipv4::HEADER_LEN - udp::HEADER_LEN];
     if to_client {
@@ -35,8 +35,10 @@ fn packet(len: usize, to_client: bool) -> Vec<u8> {
     }
 }
 
-/// Whether one direction of the flow is as explained: so many packets out of one of this length and one
-/// that is longer by an octet, or none and this reason.
+/// Asserts that one direction of the flow behaves as `told` predicts.
+///
+/// With `Ok(longest)`, a packet of that length passes whole and a packet one byte longer is
+/// fragmented. With `Err(reason)`, a packet is dropped for that reason.
 fn assert_told(
     bench: &mut Bench,
     told: Result<usize, DropReason>,
@@ -55,7 +57,8 @@ fn assert_told(
     }
 }
 
-/// Explains the flow, has a packet go each way, and compares.
+/// Requests an explanation of the flow, checks it against packets in both directions, and returns
+/// it.
 fn told(bench: &mut Bench) -> Explanation {
     let explanation = explain(bench, flow(PORT));
     assert_eq!(explain(bench, flow(PORT)), explanation, "asking changes nothing");
@@ -66,7 +69,7 @@ fn told(bench: &mut Bench) -> Explanation {
         assert!(frames.iter().all(|frame| Some(destination(frame)) == target));
         frames.len()
     });
-    // The client is told when nobody is there for it, by a packet that is no part of the flow.
+    // Discard any ICMP unreachable error sent to the client, which is not part of the flow.
     drop(bench.sent(Side::Outside));
     assert_told(bench, explanation.to_peer, |bench, len| {
         bench.outbound(&[packet(len, true)]).len()
@@ -75,7 +78,7 @@ fn told(bench: &mut Bench) -> Explanation {
 }
 
 #[test]
-fn a_flow_is_explained_by_its_sa_its_row_and_its_target() {
+fn explain_reports_sa_maglev_row_and_target() {
     let mut bench = Bench::new();
     let new = told(&mut bench);
     assert_eq!(new.sa, Some(SaRef { worker: 0, spi: bench.spi() }));
@@ -90,7 +93,7 @@ fn a_flow_is_explained_by_its_sa_its_row_and_its_target() {
 }
 
 #[test]
-fn a_known_flow_stays_with_a_draining_target_and_moves_from_one_that_is_gone() {
+fn explain_shows_flow_staying_on_draining_target_and_leaving_removed_target() {
     let mut bench = Bench::new();
     let first = told(&mut bench).target.unwrap();
     let others: Vec<u64> = (1..=3).filter(|id| *id != first).collect();
@@ -109,7 +112,7 @@ fn a_known_flow_stays_with_a_draining_target_and_moves_from_one_that_is_gone() {
 }
 
 #[test]
-fn the_way_to_a_target_ends_where_the_worker_ends_it() {
+fn explain_predicts_drops_on_the_path_to_a_target() {
     let marker = Marker {
         epoch: 1,
         key: MarkKey::new(&[1; 32]).unwrap(),
@@ -132,7 +135,7 @@ fn the_way_to_a_target_ends_where_the_worker_ends_it() {
 }
 
 #[test]
-fn a_flow_ends_where_no_target_service_or_policy_is_for_it() {
+fn explain_predicts_drops_for_missing_target_service_or_policy() {
     let mut bench = Bench::new();
     bench.tables.targets = targets(&[]);
     bench.publish();
@@ -153,7 +156,7 @@ fn a_flow_ends_where_no_target_service_or_policy_is_for_it() {
 }
 
 #[test]
-fn the_way_to_a_peer_ends_where_the_worker_ends_it() {
+fn explain_predicts_mtu_and_drops_on_the_path_to_a_peer() {
     for (narrow, end) in [(false, None), (true, None), (false, Some(DropReason::NoSa))] {
         let mut bench = Bench::new();
         if narrow {
@@ -172,7 +175,7 @@ fn the_way_to_a_peer_ends_where_the_worker_ends_it() {
 }
 
 #[test]
-fn numbers_that_are_used_up_end_the_way_to_a_peer() {
+fn explain_predicts_drops_when_sequence_numbers_are_exhausted() {
     let last = u64::from(u32::MAX);
     for (range, end) in [
         (SequenceRange::new(5, 5), DropReason::RangeExhausted),
@@ -187,7 +190,7 @@ fn numbers_that_are_used_up_end_the_way_to_a_peer() {
 }
 
 #[test]
-fn nothing_goes_any_way_without_an_sa_or_a_lease() {
+fn explain_predicts_drops_without_sa_or_lease() {
     let mut bench = Bench::new();
     bench.command(WorkerCommand::RemoveInbound(bench.spi()));
     assert_eq!(told(&mut bench).to_target, Err(DropReason::UnknownSpi));

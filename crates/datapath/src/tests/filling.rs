@@ -1,4 +1,5 @@
-//! A new owner serves each SA from the moment it is installed, and loses nothing of the others.
+//! Tests of a new owner that is still loading its SAs. It serves each SA as soon as that SA is
+//! installed, and holds the packets of the other SAs.
 
 use super::bench::*;
 use crate::{DropReason, Handoff, Metric, WorkerCommand, WorkerEvent};
@@ -8,7 +9,8 @@ use std::net::Ipv4Addr;
 
 const KEEP_MS: u64 = 100;
 
-/// A new owner that has the policies of so many pairs and none of their SAs.
+/// Returns a new owner that has the policies of `pairs` SA pairs but none of the SAs, and the
+/// parameters of these pairs.
 fn filling(pairs: u32) -> (Bench, Vec<ChildSaParameters>) {
     let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 4_096);
     let pairs: Vec<_> = (0..pairs).map(|n| parameters(n, Encapsulation::Esp)).collect();
@@ -52,18 +54,18 @@ fn asked(bench: &Bench) -> Vec<Spi> {
     asked.collect()
 }
 
-/// The ports clients sent from, as the targets see them.
+/// Returns the UDP source ports of frames sent to the targets.
 fn source_ports(frames: &[Vec<u8>]) -> Vec<u16> {
     frames.iter().map(|frame| u16::from_be_bytes([frame[34], frame[35]])).collect()
 }
 
-/// The ports of the clients that replies go to.
+/// Decrypts replies and returns their UDP destination ports.
 fn opened_ports(peer: &mut Peer, frames: &[Vec<u8>]) -> Vec<u16> {
     let inner = frames.iter().map(|frame| peer.open(frame).unwrap());
     inner.map(|packet| u16::from_be_bytes([packet[22], packet[23]])).collect()
 }
 
-/// The sequence numbers of ESP frames.
+/// Returns the sequence numbers of ESP frames.
 fn numbers(frames: &[Vec<u8>]) -> Vec<u32> {
     let esp = frames.iter().map(|frame| packet_of(frame));
     esp.map(|packet| u32::from_be_bytes(packet[24..28].try_into().unwrap())).collect()
@@ -84,7 +86,7 @@ fn an_installed_sa_is_served_while_others_are_missing() {
 }
 
 #[test]
-fn kept_frames_leave_in_order_as_soon_as_their_sa_is_there() {
+fn held_frames_are_sent_in_order_once_their_sa_is_installed() {
     let (mut bench, pairs) = filling(3);
     let mut peers: Vec<Peer> = pairs.iter().map(Peer::new).collect();
     for port in 1..=200 {
@@ -115,7 +117,7 @@ fn kept_frames_leave_in_order_as_soon_as_their_sa_is_there() {
 }
 
 #[test]
-fn frames_kept_before_the_lease_come_before_those_after_it() {
+fn frames_held_before_the_lease_are_sent_before_later_frames() {
     let (mut bench, pairs) = filling(1);
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
@@ -142,7 +144,7 @@ fn frames_kept_before_the_lease_come_before_those_after_it() {
 }
 
 #[test]
-fn nothing_is_treated_without_a_lease_and_what_is_kept_then_expires() {
+fn frames_held_without_a_lease_expire_unprocessed() {
     let (mut bench, pairs) = filling(1);
     bench.lease.set(Nanos::ZERO);
     bench.install_inbound(&pairs[0], 0, HORIZON);
@@ -168,7 +170,7 @@ fn a_frame_whose_sa_comes_too_late_is_dropped() {
 }
 
 #[test]
-fn horizon_floor_and_window_hold_for_what_was_kept() {
+fn horizon_floor_and_replay_window_apply_to_held_frames() {
     let (mut bench, pairs) = filling(1);
     let mut peer = Peer::new(&pairs[0]);
     let first = peer.seal(&request_of(0, 1));
@@ -189,7 +191,7 @@ fn horizon_floor_and_window_hold_for_what_was_kept() {
 }
 
 #[test]
-fn a_packet_never_leaves_in_clear_in_place_of_an_sa_that_is_not_loaded() {
+fn packet_is_never_sent_in_cleartext_when_its_sa_is_not_loaded() {
     let (mut bench, pairs) = filling(1);
     let stranger = frame::udp_packet(COMMON, 80, Ipv4Addr::new(10, 99, 0, 1), 1, b"no policy");
     assert!(bench.outbound(&[reply_to(0, 1), stranger]).is_empty());
@@ -205,7 +207,7 @@ fn a_packet_never_leaves_in_clear_in_place_of_an_sa_that_is_not_loaded() {
 }
 
 #[test]
-fn an_spi_that_names_nothing_is_treated_as_usual_once_that_is_known() {
+fn held_frames_are_dropped_as_unknown_spi_once_the_sa_is_known_not_to_exist() {
     let (mut bench, _) = filling(1);
     let mut stranger = Peer::new(&parameters(9, Encapsulation::Esp));
     let spi = parameters(9, Encapsulation::Esp).inbound_spi;
@@ -229,7 +231,7 @@ fn an_spi_that_names_nothing_is_treated_as_usual_once_that_is_known() {
 }
 
 #[test]
-fn kept_frames_are_bounded_and_more_are_still_asked_for() {
+fn missing_sas_are_still_requested_when_the_hold_queue_is_full() {
     let (mut bench, pairs) = filling(2);
     for port in 0..=HELD_FRAMES_MAX {
         bench.outbound(&[reply_to(0, port as u16)]);
@@ -243,7 +245,7 @@ fn kept_frames_are_bounded_and_more_are_still_asked_for() {
 }
 
 #[test]
-fn what_could_not_be_asked_for_at_once_is_asked_for_later() {
+fn sa_requests_over_the_per_poll_limit_are_sent_in_later_polls() {
     let (mut bench, pairs) = filling(64);
     let replies: Vec<_> = (0..64).map(|pair| reply_to(pair, 1)).collect();
     bench.outbound(&replies);
@@ -254,7 +256,7 @@ fn what_could_not_be_asked_for_at_once_is_asked_for_later() {
 }
 
 #[test]
-fn a_full_event_ring_delays_a_question_and_loses_none() {
+fn full_event_ring_delays_sa_requests_without_losing_any() {
     let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 2);
     let pairs: Vec<_> = (0..8).map(|n| parameters(n, Encapsulation::Esp)).collect();
     add_policies(&mut bench, &pairs);
@@ -269,7 +271,7 @@ fn a_full_event_ring_delays_a_question_and_loses_none() {
 }
 
 #[test]
-fn a_worker_that_has_all_sas_is_done_with_filling() {
+fn worker_releases_held_frames_and_goes_idle_once_all_sas_are_loaded() {
     let (mut bench, pairs) = filling(1);
     let mut peer = Peer::new(&pairs[0]);
     for port in 1..=300 {
@@ -286,7 +288,7 @@ fn a_worker_that_has_all_sas_is_done_with_filling() {
 }
 
 #[test]
-fn a_successor_that_is_stopped_while_it_treats_kept_frames_passes_the_rest_on() {
+fn worker_suspended_while_releasing_held_frames_forwards_the_rest() {
     let (mut bench, pairs) = filling(1);
     for port in 1..=600 {
         bench.outbound(&[reply_to(0, port)]);
@@ -311,7 +313,7 @@ fn a_successor_that_is_stopped_while_it_treats_kept_frames_passes_the_rest_on() 
 }
 
 #[test]
-fn frames_kept_for_an_ownership_that_went_elsewhere_are_passed_on_to_it() {
+fn held_frames_are_forwarded_when_another_member_becomes_owner() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: bench.now.plus_ms(50) });
@@ -327,7 +329,7 @@ fn frames_kept_for_an_ownership_that_went_elsewhere_are_passed_on_to_it() {
 }
 
 #[test]
-fn kept_frames_do_not_go_round_without_a_lease() {
+fn held_frames_released_without_a_lease_are_dropped_not_held_again() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
@@ -341,7 +343,7 @@ fn kept_frames_do_not_go_round_without_a_lease() {
 
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
     bench.outbound(&[reply(1)]);
-    // It expires in the very poll in which it begins.
+    // The forwarding period expires in the same poll in which it begins.
     bench.command(WorkerCommand::Forward { to: OTHER, until: bench.now });
     for _ in 0..3 {
         bench.poll();
@@ -353,7 +355,7 @@ fn kept_frames_do_not_go_round_without_a_lease() {
 }
 
 #[test]
-fn an_sa_missing_at_another_worker_is_asked_for_there() {
+fn missing_sa_is_requested_by_the_worker_it_belongs_to() {
     let mut handoffs = Handoff::mesh(2).into_iter();
     let mut first = Bench::bare(handoffs.next().unwrap(), 64);
     let mut second = Bench::bare(handoffs.next().unwrap(), 64);

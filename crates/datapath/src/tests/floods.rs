@@ -1,4 +1,5 @@
-//! Floods of frames for the controller: each is limited to its own class and to its sender's share.
+//! Tests of floods of frames that are punted to the controller. Each flood is limited to its own
+//! class and to its sender's share.
 
 use super::bench::*;
 use crate::{DropReason, Metric, PuntClass, WorkerCommand, WorkerEvent};
@@ -16,9 +17,11 @@ const INFORMATIONAL: u8 = 37;
 const ESTABLISHED: u64 = 0x1122_3344_5566_7788;
 const INITIATOR: u8 = 0x08;
 
-/// Polls of one flood. They take half a millisecond each, so the flood has 126000 frames a second.
+/// The number of polls in one flood. Each takes half a millisecond, so the flood has 126000 frames
+/// per second.
 const POLLS: u32 = 200;
-/// The first polls fill the class; from this one on, an honest frame follows the flood in every twentieth poll.
+/// The poll from which a legitimate frame follows the flood in every twentieth poll. The earlier
+/// polls exhaust the class's limit.
 const HONEST_FROM: u32 = 100;
 
 fn ike_header((initiator_spi, responder_spi): (u64, u64), exchange: u8, flags: u8) -> Vec<u8> {
@@ -60,8 +63,8 @@ fn bench() -> Bench {
     bench
 }
 
-/// Floods one side and checks that every honest frame reaches a controller that keeps up, that the flood is limited,
-/// and that each frame that is not punted is counted under `reason`.
+/// Floods one side and checks that every legitimate frame reaches a controller that keeps up, that
+/// the flood is limited, and that each frame that is not punted is counted under `reason`.
 #[track_caller]
 fn assert_survives(
     mut bench: Bench,
@@ -129,7 +132,7 @@ fn ike_floods_with_forged_addresses_and_spis_do_not_affect_other_classes() {
     let limit = DropReason::NewIkeLimit;
     let rekey = ike(PEER, 500, ESTABLISHED, INFORMATIONAL);
     assert_survives(bench(), Side::Outside, made_up, &rekey, limit);
-    // On an SA that this side initiated, its SPI comes first.
+    // If this side initiated the IKE SA, the local SPI is the first in the header.
     let message = ike_header((ESTABLISHED, 7), INFORMATIONAL, 0);
     let from_responder = from_peer(&frame::ike_packet(PEER, 500, COMMON, 500, &message));
     assert_survives(bench(), Side::Outside, made_up, &from_responder, limit);
@@ -219,7 +222,7 @@ fn a_flood_of_icmp_errors_leaves_room_for_another_router() {
 }
 
 #[test]
-fn a_request_for_a_grant_does_not_wait_behind_punts() {
+fn sequence_range_request_does_not_wait_behind_punts() {
     let mut bench = bench();
     for n in 0..5_000 {
         bench.receive(Side::Outside, &ike(forged(n), 500, 0, IKE_SA_INIT));

@@ -1,4 +1,5 @@
-//! Packets that pass: both directions, both encapsulations, whole bursts.
+//! Tests of normal forwarding in both directions, with plain ESP and ESP in UDP, and with full
+//! bursts.
 
 use super::bench::*;
 use crate::{DropReason, Metric};
@@ -8,7 +9,7 @@ use holdfast_packet::{HeapBuf, Side, frame, icmp, ipv4};
 use proptest::prelude::*;
 
 #[test]
-fn a_request_reaches_a_target_unchanged_but_for_one_hop() {
+fn request_reaches_a_target_with_only_its_ttl_decremented() {
     for encapsulation in [Encapsulation::Esp, NAT] {
         let mut bench = Bench::with_encapsulation(encapsulation);
         let sealed = bench.peer.seal(&request(4000));
@@ -30,7 +31,7 @@ fn a_reply_reaches_the_peer_through_the_tunnel() {
 }
 
 #[test]
-fn a_tag_that_names_no_vlan_changes_nothing() {
+fn priority_tag_with_vlan_id_0_is_accepted() {
     let tagged = |frame: &[u8], id: u8| [&frame[..12], &[0x81, 0, 0xa0, id], &frame[12..]].concat();
     let mut bench = Bench::new();
     let sealed = bench.peer.seal(&request(4000));
@@ -47,7 +48,7 @@ fn a_tag_that_names_no_vlan_changes_nothing() {
 }
 
 #[test]
-fn link_padding_does_not_travel_through_the_tunnel() {
+fn ethernet_padding_is_not_sent_through_the_tunnel() {
     let mut bench = Bench::new();
     let short = frame::udp_packet(COMMON, 80, CLIENT, 4000, b"");
     let out = bench.outbound(std::slice::from_ref(&short));
@@ -89,9 +90,10 @@ fn sas_of_every_kind_of_algorithm_share_one_burst() {
     ]);
 }
 
-/// The longest packet that fits is one that the boundary and the ICV of the SA's algorithm leave room for.
+/// The longest packet that fits the tunnel depends on the block alignment and ICV length of the
+/// SA's own algorithm.
 #[test]
-fn a_packet_that_only_another_algorithm_would_make_too_long_passes() {
+fn tunnel_mtu_depends_on_the_algorithm_of_the_sa() {
     let algorithm = AeadAlgorithm::Composed(Composition {
         mode: BlockMode::Cbc128,
         integrity: IntegrityAlgorithm::HmacSha512_256,
@@ -101,7 +103,8 @@ fn a_packet_that_only_another_algorithm_would_make_too_long_passes() {
     bench.install(&parameters);
     bench.poll();
     let mut peer = Peer::new(&parameters);
-    // 1500 less an IPv4 header, SPI and number, IV and ICV is 1424, 89 blocks.
+    // 1500 bytes minus the IPv4 header, SPI, sequence number, IV and ICV leaves 1424 bytes, or 89
+    // blocks.
     let reply =
         |len: usize| frame::udp_packet(COMMON, 80, [10, 77, 1, 9].into(), 1, &vec![b'y'; len - 28]);
     let out = bench.outbound(&[reply(1422)]);
@@ -154,7 +157,7 @@ fn peers_beyond_the_outside_network_are_reached_through_the_gateway() {
 }
 
 #[test]
-fn traffic_flow_padding_behind_the_inner_packet_is_cut_off() {
+fn tfc_padding_after_the_inner_packet_is_removed() {
     let mut bench = Bench::new();
     let inner = request(4000);
     let mut text = inner.clone();
@@ -169,7 +172,7 @@ fn traffic_flow_padding_behind_the_inner_packet_is_cut_off() {
 }
 
 #[test]
-fn service_class_and_congestion_cross_the_tunnel_both_ways() {
+fn dscp_and_ecn_propagate_through_the_tunnel() {
     let mut bench = Bench::new();
     let ect = ipv4::Repr {
         ecn: 2,
@@ -191,7 +194,7 @@ fn service_class_and_congestion_cross_the_tunnel_both_ways() {
 }
 
 #[test]
-fn a_packet_that_just_fits_passes_and_one_byte_more_is_reported() {
+fn packet_at_tunnel_mtu_passes_and_one_byte_more_gets_fragmentation_needed() {
     for encapsulation in [Encapsulation::Esp, NAT] {
         let mut bench = Bench::with_encapsulation(encapsulation);
         let udp_len = if encapsulation == NAT { 8 } else { 0 };
@@ -225,7 +228,7 @@ fn a_packet_that_just_fits_passes_and_one_byte_more_is_reported() {
 }
 
 #[test]
-fn too_big_packets_are_reported_only_when_asked_for_and_not_without_end() {
+fn fragmentation_needed_is_rate_limited_and_not_sent_for_icmp_errors() {
     let mut bench = Bench::new();
     let packet = |protocol, first| {
         let header =
@@ -242,7 +245,7 @@ fn too_big_packets_are_reported_only_when_asked_for_and_not_without_end() {
 }
 
 #[test]
-fn what_the_port_does_not_take_is_counted_and_freed() {
+fn frames_rejected_by_the_port_are_counted_as_tx_full() {
     let mut bench = Bench::new();
     bench.worker.port_mut(Side::Outside).limit_tx(3);
     assert_eq!(bench.outbound(&[reply(1), reply(2), reply(3), reply(4), reply(5)]).len(), 3);
@@ -251,7 +254,7 @@ fn what_the_port_does_not_take_is_counted_and_freed() {
 }
 
 #[test]
-fn a_buffer_without_room_is_dropped_and_uses_no_number() {
+fn buffer_without_room_for_esp_is_dropped_and_uses_no_sequence_number() {
     let mut bench = Bench::new();
     let tight = HeapBuf::with_room(&from_target(&reply(1)), 0, 0);
     assert!(bench.worker.port_mut(Side::Inside).deliver_buf(tight));
@@ -277,7 +280,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_esp_packet_never_gets_through(
+    fn tampered_esp_packet_is_always_dropped(
         flips in prop::collection::vec((any::<prop::sample::Index>(), 1u8..), 1..6),
         cut in prop::option::of(any::<prop::sample::Index>()),
     ) {
@@ -297,7 +300,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_never_stop_the_worker(frames in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..120), 0..64)) {
+    fn random_frames_never_crash_the_worker(frames in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..120), 0..64)) {
         let mut bench = Bench::new();
         for mut frame in frames {
             let header = from_target(&reply(1));
@@ -316,7 +319,7 @@ proptest! {
 }
 
 #[test]
-fn nothing_is_lost_without_being_counted() {
+fn every_received_packet_is_counted_as_sent_or_dropped() {
     let mut bench = Bench::new();
     let mut frames: Vec<Vec<u8>> = (0..20).map(|n| bench.peer.seal(&request(n))).collect();
     frames.push(frames[3].clone());

@@ -1,11 +1,12 @@
-//! Fragments: packets that are cut, and pieces that follow their connection.
+//! Tests of inner fragments: fragmenting long packets, and sending fragments to the target of their
+//! flow.
 
 use super::bench::*;
 use crate::{DropReason, Metric};
 use holdfast_packet::{MacAddr, Side, fragment, frame, ipv4};
 use std::collections::BTreeSet;
 
-/// The largest inner packet through the bench's tunnel.
+/// The length of the largest inner packet that fits the test tunnel.
 const LARGEST: usize = (1500 - 20 - 16 - 16) / 4 * 4 - 2;
 
 fn long_reply(payload_len: usize) -> Vec<u8> {
@@ -13,7 +14,7 @@ fn long_reply(payload_len: usize) -> Vec<u8> {
     frame::udp_packet(COMMON, 80, CLIENT, 4000, &payload)
 }
 
-/// The fragments of a request from `port`, each at most 500 bytes long.
+/// Returns the fragments of a request from `port`, each at most 500 bytes long.
 fn request_pieces(port: u16, identification: u16, payload_len: usize) -> Vec<Vec<u8>> {
     let header =
         ipv4::Repr { identification, ..ipv4::Repr::new(CLIENT, COMMON, ipv4::PROTOCOL_UDP, 0) };
@@ -28,19 +29,21 @@ fn request_pieces(port: u16, identification: u16, payload_len: usize) -> Vec<Vec
     fragment::Pieces::of(&view, 500).unwrap().map(emit).collect()
 }
 
-/// Where an unfragmented request from `port` goes.
+/// Sends an unfragmented request from `port` and returns the MAC address of its target.
 fn target_of(bench: &mut Bench, port: u16) -> MacAddr {
     let sealed = bench.peer.seal(&request(port));
     destination(&bench.inbound(&[sealed])[0])
 }
 
-/// Lets these packets come from the peer, in this order and one burst.
+/// Delivers `packets` through the tunnel, in order and in one burst, and returns the frames sent to
+/// the targets.
 fn arrive(bench: &mut Bench, packets: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let sealed: Vec<_> = packets.iter().map(|packet| bench.peer.seal(packet)).collect();
     bench.inbound(&sealed)
 }
 
-/// The payload of fragments that arrived in order, each a valid packet with one hop less.
+/// Concatenates the payloads of in-order fragments, and checks that each is valid and has a
+/// decremented TTL.
 fn joined(pieces: &[Vec<u8>]) -> Vec<u8> {
     let mut payload = Vec::new();
     for piece in pieces {
@@ -53,7 +56,7 @@ fn joined(pieces: &[Vec<u8>]) -> Vec<u8> {
 }
 
 #[test]
-fn a_packet_too_long_for_the_tunnel_is_cut_if_its_sender_allows_it() {
+fn packet_over_the_tunnel_mtu_is_fragmented_if_df_is_clear() {
     for encapsulation in [holdfast_ipsec::Encapsulation::Esp, NAT] {
         let mut bench = Bench::with_encapsulation(encapsulation);
         let packet = long_reply(3000);
@@ -69,7 +72,7 @@ fn a_packet_too_long_for_the_tunnel_is_cut_if_its_sender_allows_it() {
 }
 
 #[test]
-fn a_burst_of_long_packets_leaves_whole() {
+fn burst_of_oversized_packets_is_fragmented_without_loss() {
     let mut bench = Bench::new();
     let frames = bench.outbound(&vec![long_reply(LARGEST); 64]);
     assert_eq!((frames.len(), bench.metric(Metric::Fragmented)), (128, 64));
@@ -81,7 +84,7 @@ fn a_burst_of_long_packets_leaves_whole() {
 }
 
 #[test]
-fn a_piece_without_a_buffer_is_counted() {
+fn fragment_without_a_buffer_is_counted_as_dropped() {
     let mut bench = Bench::new();
     bench.worker.port_mut(Side::Inside).limit_alloc(1);
     assert_eq!(bench.outbound(&[long_reply(2000)]).len(), 1);
@@ -89,7 +92,7 @@ fn a_piece_without_a_buffer_is_counted() {
 }
 
 #[test]
-fn fragments_follow_their_connection_in_any_order() {
+fn fragments_reach_the_target_of_their_flow_in_any_order() {
     let mut bench = Bench::new();
     let mut used = BTreeSet::new();
     for port in 1..30 {
@@ -113,7 +116,7 @@ fn fragments_follow_their_connection_in_any_order() {
 }
 
 #[test]
-fn fragments_wait_over_bursts_for_the_first_of_their_datagram() {
+fn later_fragments_wait_across_bursts_for_the_first_fragment() {
     let mut bench = Bench::new();
     let pieces = request_pieces(7, 1, 1300);
     assert!(arrive(&mut bench, &pieces[1..2]).is_empty());
@@ -127,7 +130,7 @@ fn fragments_wait_over_bursts_for_the_first_of_their_datagram() {
 }
 
 #[test]
-fn a_full_table_forgets_the_datagram_longest_unseen() {
+fn full_fragment_table_evicts_the_least_recently_seen_datagram() {
     let mut bench = Bench::new();
     let (kept, forgotten) = (request_pieces(7, 60_001, 600), request_pieces(8, 60_000, 600));
     arrive(&mut bench, &[forgotten[0].clone(), kept[0].clone()]);

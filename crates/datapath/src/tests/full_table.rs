@@ -1,4 +1,4 @@
-//! Which connections keep their target when the flow table is full.
+//! Tests of which flows keep their target when the flow table is full.
 
 use super::bench::*;
 use crate::{Behind, Keeps, Metric, Placement, TargetEntry, WorkerEvent};
@@ -8,7 +8,8 @@ use holdfast_packet::{MacAddr, frame, ipv4};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
-/// The ports of the idle connections: few enough that they fit into the bench's table of 1024 flows.
+/// The ports of the idle connections: few enough that they fit into the bench's table of 1024
+/// flows.
 const IDLE: Range<u16> = 1..201;
 /// The ports of connections that fill the table several times.
 const FLOOD: Range<u16> = 10_000..14_000;
@@ -58,7 +59,8 @@ fn drain_target_3(bench: &mut Bench) {
     bench.publish();
 }
 
-/// Drains a target and counts the idle connections whose next segment goes to another target, which would reset them.
+/// Drains a target and counts the idle connections whose next segment goes to another target, which
+/// would reset them.
 fn reset_by_a_drain(bench: &mut Bench, tunnel: &mut Tunnel, before: &[MacAddr]) -> usize {
     assert!(before.contains(&target_mac(3)));
     drain_target_3(bench);
@@ -95,7 +97,7 @@ fn datagrams_evict_no_established_connection() {
 }
 
 #[test]
-fn a_peer_that_opens_connections_without_end_evicts_only_its_own() {
+fn peer_that_floods_the_flow_table_evicts_only_its_own_flows() {
     for flood_comes_first in [false, true] {
         let mut bench = Bench::new();
         let mut modest = Tunnel::open(&mut bench, 1, 1);
@@ -174,7 +176,7 @@ fn a_syn_that_finds_no_room_goes_to_the_same_target_as_the_rest_of_its_connectio
 }
 
 #[test]
-fn tcp_stays_with_a_target_whose_service_is_down_until_that_target_keeps_nothing() {
+fn tcp_flows_stay_on_a_target_with_keeps_tcp_and_move_with_keeps_nothing() {
     let mut bench = Bench::new();
     let mut tunnel = Tunnel::open(&mut bench, 1, 1);
     let before = tunnel.send_all(&mut bench, IDLE, HANDSHAKE);

@@ -1,4 +1,4 @@
-//! The ownership moves on purpose: nothing is lost, and nothing is used twice.
+//! Tests of planned switchover, in which no packet may be lost and no sequence number reused.
 
 use super::bench::*;
 use crate::{DropReason, Handoff, Metric, StoppedSa, WorkerCommand, WorkerEvent};
@@ -10,14 +10,15 @@ fn suspend(bench: &Bench) {
     bench.command(WorkerCommand::Suspend { number: 7, to: OTHER, until: Nanos::MAX });
 }
 
-/// Often enough for a whole report.
+/// Polls often enough for a suspended worker to report all its SAs.
 fn poll_some(bench: &mut Bench) {
     for _ in 0..4 {
         bench.poll();
     }
 }
 
-/// Everything reported, and whether the report came to its end.
+/// Returns the SAs in the worker's `Stopped` events, and whether the last of these events has
+/// arrived.
 fn report(bench: &Bench) -> (Vec<StoppedSa>, bool) {
     let mut all = Vec::new();
     let mut ended = false;
@@ -37,7 +38,7 @@ fn addresses(frame: &[u8]) -> (MacAddr, MacAddr) {
 }
 
 #[test]
-fn a_suspended_worker_passes_frames_on_as_they_came() {
+fn suspended_worker_forwards_frames_unchanged_to_the_successor() {
     let mut bench = Bench::new();
     suspend(&bench);
     let sealed = bench.peer.seal(&request(1));
@@ -61,7 +62,7 @@ fn a_suspended_worker_passes_frames_on_as_they_came() {
 }
 
 #[test]
-fn a_suspended_worker_says_nothing_in_the_name_of_the_address() {
+fn suspended_worker_sends_no_arp_for_the_common_address() {
     let mut bench = Bench::new();
     suspend(&bench);
     let question = arp::Repr::request(PEER_MAC, PEER, COMMON).frame(MacAddr::BROADCAST);
@@ -74,7 +75,7 @@ fn a_suspended_worker_says_nothing_in_the_name_of_the_address() {
 }
 
 #[test]
-fn the_report_is_what_a_successor_must_know_exactly() {
+fn suspend_reports_exact_sequence_number_and_replay_window() {
     let mut bench = Bench::new();
     bench.outbound(&[reply(1), reply(1), reply(1)]);
     let sealed: Vec<_> = (0..5).map(|_| bench.peer.seal(&request(1))).collect();
@@ -93,9 +94,9 @@ fn the_report_is_what_a_successor_must_know_exactly() {
 }
 
 #[test]
-fn an_sa_that_moves_in_its_table_while_another_goes_is_not_missed() {
-    // Where an SA is in the table depends on its SPI: some of these sets move one to where the
-    // report has been already.
+fn suspend_report_includes_sas_relocated_by_a_concurrent_removal() {
+    // An SA's slot in the table depends on its SPI. In some of these sets, a removal moves an SA to
+    // a slot that the report has already passed.
     for first in (0..1_000).step_by(50) {
         let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 4_096);
         let numbers = (0..48).map(|n: u32| first + n * n * n);
@@ -124,7 +125,7 @@ fn an_sa_that_moves_in_its_table_while_another_goes_is_not_missed() {
 }
 
 #[test]
-fn an_sa_without_packets_is_not_reported() {
+fn suspend_report_omits_unused_sas() {
     let mut bench = Bench::new();
     suspend(&bench);
     poll_some(&mut bench);
@@ -132,7 +133,7 @@ fn an_sa_without_packets_is_not_reported() {
 }
 
 #[test]
-fn a_worker_that_serves_again_goes_on_where_it_stopped() {
+fn resumed_worker_continues_with_the_next_sequence_number() {
     let mut bench = Bench::new();
     bench.outbound(&[reply(1)]);
     suspend(&bench);
@@ -143,7 +144,7 @@ fn a_worker_that_serves_again_goes_on_where_it_stopped() {
 }
 
 #[test]
-fn passing_on_ends_by_itself_and_then_only_the_lease_counts() {
+fn forwarding_to_the_successor_stops_at_its_deadline() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Forward { to: OTHER, until: bench.now.plus_ms(1) });
@@ -159,7 +160,7 @@ fn passing_on_ends_by_itself_and_then_only_the_lease_counts() {
 }
 
 #[test]
-fn a_suspension_that_runs_out_leaves_no_sa_behind_whatever_the_lease_says() {
+fn expired_suspension_removes_all_sas_even_with_a_valid_lease() {
     let mut bench = Bench::new();
     bench.outbound(&[reply(1)]);
     let until = bench.now.plus_ms(1);
@@ -178,7 +179,7 @@ fn a_suspension_that_runs_out_leaves_no_sa_behind_whatever_the_lease_says() {
 }
 
 #[test]
-fn a_frame_is_never_passed_to_and_fro() {
+fn frame_from_another_member_is_not_forwarded_again() {
     let mut bench = Bench::new();
     bench.tables.members = vec![OTHER];
     bench.publish();
@@ -190,7 +191,7 @@ fn a_frame_is_never_passed_to_and_fro() {
 }
 
 #[test]
-fn a_frame_the_controller_had_already_is_passed_on_too() {
+fn frame_returned_by_the_controller_is_forwarded_to_the_successor() {
     let mut bench = Bench::new();
     suspend(&bench);
     let ike = from_peer(&frame::ike_packet(PEER, 500, COMMON, 500, &[0; 40]));
@@ -200,7 +201,7 @@ fn a_frame_the_controller_had_already_is_passed_on_too() {
 }
 
 #[test]
-fn kept_frames_are_treated_in_order_once_this_member_owns() {
+fn held_frames_are_processed_in_order_once_the_member_is_owner() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
@@ -231,7 +232,7 @@ fn kept_frames_are_treated_in_order_once_this_member_owns() {
 }
 
 #[test]
-fn a_worker_is_on_duty_with_a_lease_and_in_a_handover() {
+fn poll_reports_on_duty_with_a_lease_and_during_switchover() {
     let mut bench = Bench::new();
     assert!(bench.poll().is_on_duty);
     bench.lease.set(Nanos::ZERO);
@@ -249,7 +250,7 @@ fn a_worker_is_on_duty_with_a_lease_and_in_a_handover() {
 }
 
 #[test]
-fn kept_frames_are_bounded_in_number_and_time() {
+fn held_frames_are_bounded_in_number_and_time() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     bench.command(WorkerCommand::Hold { until: bench.now.plus_ms(50) });
@@ -271,7 +272,7 @@ thread_local! {
 }
 
 #[test]
-fn a_worker_stopped_in_the_middle_of_a_poll_sends_nothing_when_it_goes_on() {
+fn worker_sends_nothing_if_its_lease_expires_during_a_poll() {
     let mut bench = Bench::with_clock(|| CLOCK.get());
     bench.lease.set(bench.now.plus_ms(25));
     assert_eq!(bench.outbound(&[reply(1)]).len(), 1);

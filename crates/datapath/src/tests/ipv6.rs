@@ -1,4 +1,4 @@
-//! IPv6 inside the tunnel, over IPv4 outside.
+//! Tests of IPv6 traffic inside an IPv4 tunnel.
 
 use super::bench::*;
 use super::targets::{HOST_MAC, LOCAL_MAC, from_host, local_port, marker, only_target};
@@ -30,12 +30,12 @@ pub(super) fn parameters_v6(encapsulation: Encapsulation) -> ChildSaParameters {
     parameters
 }
 
-/// An owner whose SA carries both versions of IP.
+/// Returns an owner whose SA carries both IPv4 and IPv6.
 fn bench_of(encapsulation: Encapsulation) -> Bench {
     bench_with(&parameters_v6(encapsulation))
 }
 
-/// The same for a client that sends everything through its tunnel.
+/// Returns an owner whose client sends all its IPv6 traffic through the tunnel.
 pub(super) fn bench_of_all() -> Bench {
     let mut parameters = parameters_v6(Encapsulation::Esp);
     let everything = AddressRange::prefix_v6(Ipv6Addr::UNSPECIFIED, 0);
@@ -70,7 +70,7 @@ pub(super) fn after_a_hop(packet: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// The IPv6 packet of a frame.
+/// Returns the IPv6 packet in `frame`.
 pub(super) fn inner_of(frame: &[u8]) -> Vec<u8> {
     let link = ethernet::View::parse(frame).unwrap();
     assert_eq!(link.ether_type(), ethernet::TYPE_IPV6);
@@ -83,7 +83,7 @@ fn target_of(bench: &mut Bench, port: u16) -> MacAddr {
 }
 
 #[test]
-fn packets_go_both_ways_beside_those_of_ipv4() {
+fn ipv6_and_ipv4_packets_share_a_burst_in_both_directions() {
     for encapsulation in [Encapsulation::Esp, NAT] {
         let mut bench = bench_of(encapsulation);
         let sealed = [request_v6(1), request(1), request_v6(2)].map(|p| bench.peer.seal(&p));
@@ -105,7 +105,7 @@ fn packets_go_both_ways_beside_those_of_ipv4() {
 }
 
 #[test]
-fn connections_spread_and_keep_their_target_when_others_come() {
+fn flows_are_load_balanced_and_keep_their_target_when_one_is_added() {
     let mut bench = bench();
     bench.tables.targets = targets(&[1, 2]);
     bench.publish();
@@ -134,7 +134,7 @@ fn connections_spread_and_keep_their_target_when_others_come() {
 }
 
 #[test]
-fn an_icmp_error_follows_its_connection() {
+fn icmpv6_error_goes_to_the_target_of_the_quoted_flow() {
     let mut bench = bench();
     for port in 0..20 {
         let target = target_of(&mut bench, port);
@@ -154,7 +154,7 @@ fn a_successor_chooses_the_same_targets() {
 }
 
 #[test]
-fn only_the_service_address_is_served_and_only_where_there_is_one() {
+fn ipv6_is_served_only_on_a_configured_service_address() {
     let mut bench = bench();
     bench.tables.v6 = Some(AddressesV6 { service: TARGET, ..OWN });
     bench.publish();
@@ -173,7 +173,7 @@ fn only_the_service_address_is_served_and_only_where_there_is_one() {
 }
 
 #[test]
-fn what_no_policy_takes_never_leaves() {
+fn packets_without_a_matching_policy_are_dropped() {
     let mut bench = bench();
     let elsewhere = frame::udp_packet_v6(OWN.service, 80, TARGET, 1, b"");
     let foreign = frame::udp_packet_v6(TARGET, 80, CLIENT, 1, b"");
@@ -182,7 +182,7 @@ fn what_no_policy_takes_never_leaves() {
 }
 
 #[test]
-fn the_owner_alone_says_who_has_the_inside_address() {
+fn only_the_owner_answers_neighbour_solicitations_for_the_inside_address() {
     let asker = target_mac(1);
     let question = ndp::Solicitation::new(asker, TARGET, OWN.inside).frame(None, asker);
     let other = ndp::Solicitation::new(asker, TARGET, CLIENT).frame(None, asker);
@@ -207,12 +207,13 @@ fn the_owner_alone_says_who_has_the_inside_address() {
 }
 
 #[test]
-fn who_looks_for_others_with_our_address_finds_us_and_who_claims_it_is_reported() {
+fn duplicate_address_probe_is_answered_and_conflicting_advertisement_is_punted() {
     let mut bench = bench();
     let (nobody, other) = (Ipv6Addr::UNSPECIFIED, target_mac(2));
     let new = ndp::Solicitation::new(other, nobody, OWN.inside);
     let mut question = ndp::Solicitation { source_mac: None, ..new }.frame(None, other);
-    // Without the option (RFC 4861, 7.1.1): 24 bytes of message.
+    // Remove the source link-layer address option (RFC 4861, 7.1.1), which leaves a 24-byte
+    // message.
     question[19] = 24;
     question[56..58].fill(0);
     let len = 24;
@@ -232,7 +233,7 @@ fn who_looks_for_others_with_our_address_finds_us_and_who_claims_it_is_reported(
     assert_eq!(punted(&mut bench), claim);
 }
 
-/// The only frame from inside that the controller is shown.
+/// Returns the inside frame punted to the controller, and panics unless there is exactly one.
 fn punted(bench: &mut Bench) -> Vec<u8> {
     let events = bench.other_events();
     let [WorkerEvent::Punt { side: Side::Inside, frame }] = events.as_slice() else {
@@ -242,7 +243,7 @@ fn punted(bench: &mut Bench) -> Vec<u8> {
 }
 
 #[test]
-fn a_target_tells_where_it_is_and_other_hosts_are_not_heard() {
+fn neighbour_advertisements_are_accepted_from_targets_and_not_other_hosts() {
     let mut bench = bench();
     for target in bench.tables.targets.by_id.values_mut() {
         target.address = TARGET.into();
@@ -256,7 +257,7 @@ fn a_target_tells_where_it_is_and_other_hosts_are_not_heard() {
     assert_eq!(punted(&mut bench), told);
     assert_eq!(bench.dropped(DropReason::NdpIgnored), 1);
 
-    // It asks in turn where the port is that asked for it.
+    // The target in turn resolves the link-local address of the port that solicited it.
     let own = ndp::link_local(INSIDE_MAC);
     let question = ndp::Solicitation::new(target_mac(1), TARGET, own);
     bench.receive(Side::Inside, &question.frame(None, target_mac(1)));
@@ -280,7 +281,7 @@ fn the_inside_address_answers_an_echo() {
     assert_eq!(inner_of(&sent[0]), frame::icmpv6_packet(OWN.inside, TARGET, &answer));
 }
 
-/// What the error in a packet says.
+/// Returns the source, destination, MTU and quoted packet of an ICMPv6 Packet Too Big message.
 fn too_big(packet: &[u8]) -> (Ipv6Addr, Ipv6Addr, u32, Vec<u8>) {
     let view = ipv6::View::parse(packet).unwrap();
     let (source, destination) = (view.source(), view.destination());
@@ -293,7 +294,7 @@ fn too_big(packet: &[u8]) -> (Ipv6Addr, Ipv6Addr, u32, Vec<u8>) {
 }
 
 #[test]
-fn who_sends_a_packet_too_long_for_the_tunnel_is_told() {
+fn packet_over_the_tunnel_mtu_gets_packet_too_big() {
     let mut bench = bench();
     let largest = (1500 - 20 - 16 - 16) / 4 * 4 - 2;
     let long = |len: usize| frame::udp_packet_v6(OWN.service, 80, CLIENT, 1, &vec![5; len - 48]);
@@ -312,7 +313,7 @@ fn who_sends_a_packet_too_long_for_the_tunnel_is_told() {
 }
 
 #[test]
-fn a_path_narrower_than_ipv6_allows_may_cut_the_esp_packet() {
+fn outer_df_is_cleared_when_the_path_mtu_is_below_the_ipv6_minimum() {
     let mut bench = bench();
     bench.tables.path_mtus.insert(PEER.into(), 1000);
     bench.publish();
@@ -328,7 +329,7 @@ fn a_path_narrower_than_ipv6_allows_may_cut_the_esp_packet() {
 }
 
 #[test]
-fn a_peer_whose_packet_is_too_long_for_the_targets_is_told_through_the_tunnel() {
+fn packet_over_the_inside_mtu_gets_packet_too_big_through_the_tunnel() {
     let mut bench = bench();
     let long = frame::udp_packet_v6(CLIENT, 1, OWN.service, 80, &[5; 1453]);
     let sealed = bench.peer.seal(&long);
@@ -338,7 +339,7 @@ fn a_peer_whose_packet_is_too_long_for_the_targets_is_told_through_the_tunnel() 
     assert_eq!((from, to, mtu), (OWN.service, CLIENT, 1500));
 }
 
-/// A SYN with a maximum segment size of 1440.
+/// Returns a TCP SYN with an MSS of 1440.
 fn syn(from: (Ipv6Addr, u16), to: (Ipv6Addr, u16)) -> Vec<u8> {
     let mut segment = [from.1.to_be_bytes(), to.1.to_be_bytes()].concat();
     segment.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 0, 0x60, tcp::FLAG_SYN, 255, 255, 0, 0, 0, 0]);
@@ -347,7 +348,7 @@ fn syn(from: (Ipv6Addr, u16), to: (Ipv6Addr, u16)) -> Vec<u8> {
 }
 
 #[test]
-fn connections_are_told_to_fit_the_tunnel_in_both_directions() {
+fn tcp_mss_is_clamped_in_both_directions() {
     let mut bench = bench();
     let largest: u16 = (1500 - 20 - 16 - 16) / 4 * 4 - 2;
     let size = |packet: &[u8]| u16::from_be_bytes([packet[62], packet[63]]);
@@ -358,7 +359,7 @@ fn connections_are_told_to_fit_the_tunnel_in_both_directions() {
 }
 
 #[test]
-fn service_class_and_congestion_go_through_the_tunnel() {
+fn dscp_and_ecn_propagate_through_the_tunnel() {
     let header = |dscp, ecn| ipv6::Repr {
         dscp,
         ecn,
@@ -376,7 +377,7 @@ fn service_class_and_congestion_go_through_the_tunnel() {
     let view = ipv4::View::parse(&outer).unwrap();
     assert_eq!((view.dscp(), view.ecn()), (3, 0));
 
-    // Congestion on the way of the ESP packet (RFC 6040, figure 4).
+    // The outer header is marked Congestion Experienced (RFC 6040, figure 4).
     bench.peer.ecn = 3;
     let capable = ipv6::Repr { source: CLIENT, destination: OWN.service, ..header(0, 2) };
     let sealed = bench.peer.seal(&frame::ipv6_packet(&capable, &[0; 8]));
@@ -388,7 +389,7 @@ fn service_class_and_congestion_go_through_the_tunnel() {
     assert_eq!(bench.dropped(DropReason::EcnCongested), 1);
 }
 
-/// Two fragments of a request from `port`.
+/// Returns the two fragments of a request from `port`.
 fn pieces(port: u16) -> [Vec<u8>; 2] {
     let whole = request_v6(port);
     let (head, tail) = whole[ipv6::HEADER_LEN..].split_at(16);
@@ -401,7 +402,7 @@ fn pieces(port: u16) -> [Vec<u8>; 2] {
 }
 
 #[test]
-fn fragments_follow_their_connection_in_any_order() {
+fn fragments_reach_the_target_of_their_flow_in_any_order() {
     let mut bench = bench();
     for port in 0..30 {
         let target = target_of(&mut bench, port);
@@ -421,7 +422,7 @@ fn fragments_follow_their_connection_in_any_order() {
 }
 
 #[test]
-fn packets_of_a_connection_stay_in_order_whatever_is_among_them() {
+fn flow_stays_in_order_with_oversized_packets_and_extension_headers() {
     let mut bench = bench();
     bench.tables.path_mtus.insert(PEER.into(), 1200);
     bench.publish();
@@ -450,7 +451,7 @@ fn packets_of_a_connection_stay_in_order_whatever_is_among_them() {
 }
 
 #[test]
-fn a_packet_without_hops_left_is_reported_and_the_others_go_on() {
+fn expired_hop_limit_gets_time_exceeded_and_other_packets_pass() {
     let mut bench = bench();
     let mut last = reply_v6(2);
     last[7] = 1;
@@ -465,7 +466,7 @@ fn a_packet_without_hops_left_is_reported_and_the_others_go_on() {
 }
 
 #[test]
-fn a_handover_passes_packets_on_as_they_came() {
+fn switchover_forwards_ipv6_packets_unchanged() {
     let mut bench = bench();
     bench.command(WorkerCommand::Suspend { number: 7, to: OTHER, until: Nanos::MAX });
     let clear = from_target(&reply_v6(1));
@@ -477,7 +478,7 @@ fn a_handover_passes_packets_on_as_they_came() {
 }
 
 #[test]
-fn a_flow_is_explained_as_its_packets_fare() {
+fn explain_matches_the_handling_of_an_ipv6_flow() {
     let mut bench = bench();
     let flow = Flow::V6(FlowKeyV6::parse(&request_v6(7)).unwrap());
     let explain = |bench: &mut Bench| {
@@ -513,7 +514,7 @@ fn a_flow_is_explained_as_its_packets_fare() {
 }
 
 #[test]
-fn a_marked_target_gets_its_packets_with_the_tag_of_the_epoch() {
+fn gue_target_receives_packets_authenticated_for_the_current_epoch() {
     let mut bench = bench();
     only_target(&mut bench, Way::Marked(marker()));
     let sealed = bench.peer.seal(&request_v6(7));
@@ -537,7 +538,7 @@ fn a_marked_target_gets_its_packets_with_the_tag_of_the_epoch() {
 }
 
 #[test]
-fn marks_go_over_ipv6_to_a_target_with_such_an_address() {
+fn gue_uses_ipv6_for_a_target_with_an_ipv6_address() {
     let mut bench = bench();
     let ends = MarkEnds::V6(OWN.inside, TARGET);
     only_target(&mut bench, Way::Marked(Arc::new(Marker { ends, ..Marker::clone(&marker()) })));
@@ -545,7 +546,8 @@ fn marks_go_over_ipv6_to_a_target_with_such_an_address() {
         target.address = TARGET.into();
     }
     bench.publish();
-    // Whatever is inside: the mark's own version of IP is that of the target's address.
+    // The GUE packet uses the IP version of the target's address, regardless of the inner packet's
+    // version.
     for (sealed, after) in [
         (bench.peer.seal(&request_v6(7)), after_a_hop(&request_v6(7))),
         (bench.peer.seal(&request(7)), {
@@ -585,7 +587,8 @@ fn a_target_on_this_host_is_served_without_the_inside_network() {
     let answer = bench.sent(Side::Outside).pop().unwrap();
     assert_eq!(bench.peer.open(&answer).unwrap(), after_a_hop(&reply_v6(7)));
 
-    // What its host asks its neighbours, and what it sends to the inside address, ends here.
+    // Neighbour solicitations from the local host, and its packets to the inside address, are
+    // dropped.
     let question = ndp::Solicitation::new(HOST_MAC, TARGET, OWN.inside);
     let echo = icmpv6::Repr::EchoRequest { identifier: 1, sequence: 1, data: b"" };
     for frame in [

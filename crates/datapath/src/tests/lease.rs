@@ -1,11 +1,12 @@
-//! The first law: without a valid lease, silence.
+//! Tests of invariant 1: without a valid ownership lease, a member sends nothing on behalf of the
+//! cluster.
 
 use super::bench::*;
 use crate::{DropReason, WorkerCommand, WorkerEvent};
 use holdfast_ipsec::{Encapsulation, OutboundSa, SequenceRange};
 use holdfast_packet::{MacAddr, Nanos, Side, arp, frame, icmp};
 
-/// One of everything an owner would answer or forward.
+/// Queues one of each kind of packet that an owner would answer, forward or send.
 fn provoke(bench: &mut Bench) {
     let sealed = bench.peer.seal(&request(1));
     bench.receive(Side::Outside, &sealed);
@@ -24,7 +25,7 @@ fn provoke(bench: &mut Bench) {
 }
 
 #[test]
-fn an_owner_speaks() {
+fn owner_with_a_valid_lease_answers_and_forwards() {
     let mut bench = Bench::new();
     provoke(&mut bench);
     bench.poll();
@@ -33,7 +34,7 @@ fn an_owner_speaks() {
 }
 
 #[test]
-fn an_expired_lease_silences_everything_in_the_same_poll() {
+fn expired_lease_stops_all_transmission_in_the_same_poll() {
     let mut bench = Bench::new();
     provoke(&mut bench);
     bench.lease.set(bench.now.plus_us(10));
@@ -44,7 +45,7 @@ fn an_expired_lease_silences_everything_in_the_same_poll() {
 }
 
 #[test]
-fn a_standby_is_silent_and_uses_no_numbers() {
+fn standby_sends_nothing_and_uses_no_sequence_numbers() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     provoke(&mut bench);
@@ -59,7 +60,7 @@ fn a_standby_is_silent_and_uses_no_numbers() {
 }
 
 #[test]
-fn a_standby_may_ask_for_its_neighbours_and_hears_the_answers() {
+fn standby_sends_arp_probes_and_punts_the_replies() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
     let probe = arp::Repr::probe(INSIDE_MAC, target_address(1)).frame(MacAddr::BROADCAST);
@@ -73,8 +74,8 @@ fn a_standby_may_ask_for_its_neighbours_and_hears_the_answers() {
     assert!(matches!(bench.events()[..], [WorkerEvent::Punt { side: Side::Inside, .. }]));
 }
 
-/// What the cluster commits with a takeover: outbound numbers behind every range granted, and the
-/// old horizon as the new floor.
+/// Installs the SA state that the cluster commits on failover: an outbound sequence range above all
+/// ranges granted so far, and the old horizon as the new replay floor.
 fn take_over(successor: &mut Bench) {
     let parameters = parameters(0, Encapsulation::Esp);
     let range = SequenceRange::new(RANGE + 1, 2 * RANGE + 1);
@@ -85,7 +86,7 @@ fn take_over(successor: &mut Bench) {
 }
 
 #[test]
-fn a_successor_repeats_no_number_and_accepts_no_replay() {
+fn failover_reuses_no_sequence_number_and_accepts_no_replay() {
     let (mut owner, mut successor) = (Bench::new(), Bench::new());
     successor.lease.set(Nanos::ZERO);
     let requests: Vec<Vec<u8>> = (0..64).map(|n| owner.peer.seal(&request(n))).collect();
@@ -101,7 +102,7 @@ fn a_successor_repeats_no_number_and_accepts_no_replay() {
     assert_eq!(successor.dropped(DropReason::Ambiguous), 64);
     let after = successor.outbound(&vec![reply(1); 64]);
     for frame in before.iter().chain(&after) {
-        // The peer's own replay window is the judge: a repeated number would be refused.
+        // The peer's replay window would reject a reused sequence number.
         assert!(owner.peer.open(frame).is_ok());
     }
     owner.peer.jump_to(HORIZON + 1);

@@ -1,4 +1,4 @@
-//! Peers that may use only so much.
+//! Tests of per-peer limits on bandwidth and on the share of a worker.
 
 use super::bench::*;
 use crate::{DropReason, Handoff, WorkerCommand};
@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 /// The longest burst of the ixgbe driver.
 const SHORT_BURST: usize = 32;
 
-/// The bench's pair of SAs with these limits.
+/// Returns an owner whose SA pair has the given limits.
 fn limited(limits: Limits) -> Bench {
     limit(Bench::new(), limits)
 }
@@ -28,7 +28,8 @@ fn limit(mut bench: Bench, limits: Limits) -> Bench {
     bench
 }
 
-/// Packets of a busy poll that pass, from the peer and to it.
+/// Offers a full burst in each direction in one poll, and returns how many packets pass from the
+/// peer and to the peer.
 fn passed(bench: &mut Bench) -> [usize; 2] {
     for port in 0..BURST as u16 {
         let sealed = bench.peer.seal(&request(port));
@@ -40,11 +41,11 @@ fn passed(bench: &mut Bench) -> [usize; 2] {
 }
 
 #[test]
-fn a_peer_gets_its_rate_both_ways_and_no_more() {
+fn rate_limit_applies_in_both_directions() {
     let packet_bytes = request(1).len() as u64;
     let burst_bytes = 9 * packet_bytes;
     let mut bench = limited(Limits { bytes_per_s: burst_bytes, burst_bytes, share_percent: 0 });
-    // What was admitted before the first one counted is paid for later.
+    // Packets admitted before the first packet was charged are charged later.
     let [from_peer, to_peer] = passed(&mut bench);
     assert!(from_peer == BURST && (10..13).contains(&to_peer), "{from_peer}, {to_peer}");
     assert_eq!(passed(&mut bench), [0, 0]);
@@ -54,7 +55,7 @@ fn a_peer_gets_its_rate_both_ways_and_no_more() {
 }
 
 #[test]
-fn a_share_of_a_busy_worker_leaves_room_for_others() {
+fn worker_share_limits_a_peer_only_while_the_worker_is_busy() {
     let mut bench = limited(Limits { share_percent: 50, ..Limits::default() });
     assert_eq!(passed(&mut bench), [BURST / 2; 2]);
     let sealed = bench.peer.seal(&request(1));
@@ -62,7 +63,7 @@ fn a_share_of_a_busy_worker_leaves_room_for_others() {
 }
 
 #[test]
-fn forged_packets_use_up_no_limit() {
+fn forged_packets_do_not_count_against_the_rate_limit() {
     let limits = Limits { bytes_per_s: 1_000, burst_bytes: 1_000, share_percent: 0 };
     let mut bench = limited(limits);
     for _ in 0..BURST {
@@ -77,7 +78,8 @@ fn forged_packets_use_up_no_limit() {
     assert_eq!(bench.inbound(&[sealed]).len(), 1);
 }
 
-/// Returns how many packets of the limited SA pass in each of 20 polls, while `offered` packets arrive on `side`.
+/// Returns how many packets of the limited SA pass in each of 20 polls, while `offered` packets
+/// arrive on `side`.
 fn passed_per_poll(bench: &mut Bench, side: Side, offered: usize) -> Vec<usize> {
     bench.worker.port_mut(side).limit_rx(SHORT_BURST);
     let poll = |_| match side {

@@ -1,4 +1,4 @@
-//! What the worker answers itself.
+//! Tests of packets that the worker handles itself: ARP, ICMP echo and NAT keepalives.
 
 use super::bench::*;
 use crate::{DropReason, Metric, WorkerEvent};
@@ -42,7 +42,7 @@ fn arp_for_others_and_announcements_are_not_answered() {
 }
 
 #[test]
-fn a_probe_for_our_address_is_defended_but_teaches_nothing() {
+fn arp_probe_for_the_common_address_is_answered_but_not_punted() {
     let mut bench = Bench::new();
     assert_eq!(ask(&mut bench, Side::Outside, arp::Repr::probe(PEER_MAC, COMMON)).len(), 1);
     assert!(bench.events().is_empty());
@@ -50,7 +50,7 @@ fn a_probe_for_our_address_is_defended_but_teaches_nothing() {
 }
 
 #[test]
-fn echo_is_answered_for_both_addresses() {
+fn icmp_echo_is_answered_for_the_common_and_inside_addresses() {
     let mut bench = Bench::new();
     for (side, address, own) in
         [(Side::Outside, COMMON, OUTSIDE_MAC), (Side::Inside, INSIDE, INSIDE_MAC)]
@@ -80,7 +80,7 @@ fn an_echo_through_the_tunnel_goes_to_a_target() {
 }
 
 #[test]
-fn keepalives_are_swallowed() {
+fn nat_keepalives_are_dropped_without_an_event() {
     let mut bench = Bench::new();
     let packet = frame::udp_packet(PEER, 31_000, COMMON, 4500, &[0xff]);
     bench.receive(Side::Outside, &from_peer(&packet));

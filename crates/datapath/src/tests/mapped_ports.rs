@@ -1,4 +1,5 @@
-//! Ports that peers reach under other numbers than the targets serve them at.
+//! Tests of port mapping, where peers reach a service on a different port than the targets listen
+//! on.
 
 use super::bench::*;
 use super::ipv6 as v6;
@@ -8,7 +9,7 @@ use holdfast_packet::{frame, ipv4, udp};
 const MAPPED: MappedPort = MappedPort { service: None, port: 443, served: 8443 };
 
 #[test]
-fn targets_get_their_port_and_peers_the_one_they_know() {
+fn mapped_port_is_translated_in_both_directions() {
     for service in [None, Some(COMMON.into())] {
         let mut bench = Bench::new();
         bench.tables.mapped_ports = [MappedPort { service, ..MAPPED }].into();
@@ -31,7 +32,7 @@ fn targets_get_their_port_and_peers_the_one_they_know() {
 }
 
 #[test]
-fn another_service_and_its_port_are_left_alone() {
+fn port_mapping_does_not_apply_to_other_services() {
     let mut bench = v6::bench_of_all();
     bench.tables.mapped_ports = [MappedPort { service: Some(COMMON.into()), ..MAPPED }].into();
     bench.publish();

@@ -1,4 +1,5 @@
-//! What a member answers for itself, whoever owns.
+//! Tests of traffic to a member's own addresses, which the member handles whether or not it is the
+//! owner.
 
 use super::bench::*;
 use crate::{DropReason, MemberAddresses, SaRef, Stations, WorkerCommand};
@@ -50,7 +51,7 @@ fn a_member_answers_for_its_own_addresses_with_and_without_a_lease() {
 }
 
 #[test]
-fn nothing_else_is_served_there() {
+fn ike_to_a_members_own_address_is_dropped() {
     let mut bench = member();
     for ((side, mac), own) in SIDES.into_iter().zip(OWN) {
         let packet = frame::udp_packet(PEER, 500, own, 500, &[0; 60]);
@@ -62,7 +63,7 @@ fn nothing_else_is_served_there() {
 }
 
 #[test]
-fn no_tunnel_takes_what_is_for_the_member() {
+fn catch_all_policy_does_not_capture_traffic_to_the_members_own_address() {
     let mut bench = member();
     let everything = AddressRange::V4(Ipv4Addr::UNSPECIFIED, Ipv4Addr::BROADCAST);
     let all = vec![TrafficSelector::any_of(everything)];
@@ -76,7 +77,7 @@ fn no_tunnel_takes_what_is_for_the_member() {
 }
 
 #[test]
-fn health_probes_pass_at_full_size_without_a_lease_and_only_members_replies_reach_the_controller() {
+fn full_size_health_probes_need_no_lease_and_only_member_replies_are_punted() {
     let mut bench = Bench::new();
     bench.tables.members = vec![Stations { outside: PEER_MAC, inside: PEER_MAC }];
     bench.publish();

@@ -1,4 +1,4 @@
-//! A NAT gives the peer another address and port while it sends nothing but ESP.
+//! Tests of NAT rebinding: the peer's address or port changes while it sends only ESP.
 
 use super::bench::*;
 use crate::DropReason;
@@ -12,12 +12,12 @@ const ADDRESS: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 9);
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(ADDRESS), 61_000);
 
 #[test]
-fn a_peer_that_sends_from_elsewhere_is_told_of_until_its_sa_is_replaced() {
+fn nat_rebinding_is_reported_repeatedly_with_a_rate_limit() {
     let from_host = frame::udp_packet(PEER, 4000, COMMON, 80, b"host");
     for algorithm in AeadAlgorithm::every() {
         let octets: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
         let key = SaKey::new(algorithm, &octets).unwrap();
-        // In transport mode the address is part of what was agreed on.
+        // In transport mode the address is part of the negotiated SA, so only the port changes.
         let modes = [
             (parameters(0, NAT), request(1), ELSEWHERE),
             (transport(0, NAT, PEER), from_host.clone(), SocketAddr::new(PEER.into(), 62_000)),
@@ -41,7 +41,7 @@ fn a_peer_that_sends_from_elsewhere_is_told_of_until_its_sa_is_replaced() {
 }
 
 #[test]
-fn nobody_moves_a_peer_by_what_he_recorded_or_made_up() {
+fn late_replayed_or_forged_packets_do_not_report_nat_rebinding() {
     let mut bench = Bench::with_encapsulation(NAT);
     let [late, newest, next] = [1, 2, 3].map(|port| bench.peer.seal(&request(port)));
     assert_eq!(bench.places_told(std::slice::from_ref(&newest)), []);
@@ -56,7 +56,7 @@ fn nobody_moves_a_peer_by_what_he_recorded_or_made_up() {
 }
 
 #[test]
-fn of_packets_that_overtook_each_other_the_newest_tells() {
+fn newest_of_reordered_packets_determines_the_peer_address() {
     let mut bench = Bench::with_encapsulation(NAT);
     let [first, second, third, fourth] = [1, 2, 3, 4].map(|port| bench.peer.seal(&request(port)));
     assert_eq!(bench.places_told(&[second, sent_from(ELSEWHERE, &first)]), []);
@@ -64,7 +64,7 @@ fn of_packets_that_overtook_each_other_the_newest_tells() {
 }
 
 #[test]
-fn without_udp_there_is_no_nat_to_follow() {
+fn nat_rebinding_is_not_reported_without_udp_encapsulation() {
     let mut bench = Bench::new();
     let [first, second] = [1, 2].map(|port| bench.peer.seal(&request(port)));
     let moved = ipv4::Repr::new(ADDRESS, COMMON, ipv4::PROTOCOL_ESP, 0);

@@ -1,4 +1,4 @@
-//! ESP in UDP (RFC 3948): on the port that the operator chose, and however the datagram is made.
+//! Tests of ESP in UDP (RFC 3948) on a configured NAT-T port, including unusual datagrams.
 
 use super::bench::*;
 use crate::control::lease::LeaseState;
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 const CHOSEN: u16 = 4501;
 
-/// An owner whose peer sends to the port 4501.
+/// Returns an owner whose NAT-T port is 4501.
 fn bench() -> Bench {
     let encapsulation = Encapsulation::Udp { local_port: CHOSEN, remote_port: 31_000 };
     let mut bench = Bench::with_encapsulation(encapsulation);
@@ -20,7 +20,7 @@ fn bench() -> Bench {
 }
 
 #[test]
-fn esp_goes_both_ways_over_the_port_we_chose() {
+fn esp_passes_in_both_directions_on_a_custom_nat_t_port() {
     let mut bench = bench();
     let sealed = bench.peer.seal(&request(4000));
     let out = bench.inbound(&[sealed]);
@@ -31,7 +31,7 @@ fn esp_goes_both_ways_over_the_port_we_chose() {
 }
 
 #[test]
-fn keepalives_and_ike_come_to_the_port_we_chose_and_nothing_to_the_usual_one() {
+fn custom_nat_t_port_accepts_keepalives_and_ike_and_port_4500_is_closed() {
     let mut bench = bench();
     let receive = |bench: &mut Bench, port, payload: &[u8]| {
         let packet = frame::udp_packet(PEER, 31_000, COMMON, port, payload);
@@ -49,7 +49,7 @@ fn keepalives_and_ike_come_to_the_port_we_chose_and_nothing_to_the_usual_one() {
 }
 
 #[test]
-fn a_datagram_need_not_fill_its_packet() {
+fn esp_in_udp_is_accepted_with_trailing_bytes_after_the_datagram() {
     let mut bench = bench();
     let sealed = bench.peer.seal(&request(4000));
     let mut packet = packet_of(&sealed);
@@ -65,7 +65,7 @@ fn a_datagram_need_not_fill_its_packet() {
 
 proptest! {
     #[test]
-    fn esp_in_udp_is_told_at_one_look(
+    fn fast_path_classifies_esp_in_udp_like_the_slow_path(
         port in prop::sample::select(vec![500, CHOSEN, CHOSEN, 4500]),
         spi in prop::sample::select(vec![0, 1, 0xc0de_0001_u32]),
         behind in 0..12_usize,

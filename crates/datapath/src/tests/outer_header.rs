@@ -1,5 +1,5 @@
-//! What of an outer header no inner one decides: its hops, and what the rules of tunnels set. Over either
-//! version of IP, with either inside.
+//! Tests of outer header fields that are not copied from the inner header: the TTL, and values set
+//! by the tunnel rules. The tests cover every combination of outer and inner IP version.
 
 use super::bench::*;
 use crate::{AddressesV6, OutsideV6, Prefix, TunnelRules};
@@ -10,7 +10,7 @@ use std::net::Ipv6Addr;
 const SERVICE_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x100);
 const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x10);
 
-/// What a header of IP says, of whatever version.
+/// The fields that IPv4 and IPv6 headers have in common. `hops` is the TTL or hop limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Header {
     dscp: u8,
@@ -18,7 +18,7 @@ struct Header {
     hops: u8,
 }
 
-/// An owner whose tunnel goes over IPv6 or IPv4 and takes both.
+/// Returns an owner whose tunnel runs over IPv6 or IPv4 and carries both versions.
 fn bench(over_v6: bool, encapsulation: Encapsulation, rules: TunnelRules) -> Bench {
     let only = |address: Ipv6Addr| TrafficSelector::any_of(AddressRange::only(address.into()));
     let mut parameters = parameters(0, encapsulation);
@@ -35,7 +35,7 @@ fn bench(over_v6: bool, encapsulation: Encapsulation, rules: TunnelRules) -> Ben
     bench
 }
 
-/// A datagram to the client with this header.
+/// Returns a UDP packet to the client with the given header fields.
 fn reply_with(header: Header, is_v6: bool) -> Vec<u8> {
     let Header { dscp, ecn, hops } = header;
     if is_v6 {
@@ -49,7 +49,7 @@ fn reply_with(header: Header, is_v6: bool) -> Vec<u8> {
     frame::ipv4_packet(&header, &plain[ipv4::HEADER_LEN..])
 }
 
-/// The outer header of the frame in which a packet with this one leaves.
+/// Sends a packet with the header `inner` through the tunnel and returns the outer header.
 fn outer_of(bench: &mut Bench, inner: Header, is_v6: bool) -> Header {
     let left = bench.outbound(&[reply_with(inner, is_v6)]);
     assert_eq!(left.len(), 1, "{:?}", bench.drops());
@@ -61,12 +61,12 @@ fn outer_of(bench: &mut Bench, inner: Header, is_v6: bool) -> Header {
     Header { dscp: outer.dscp, ecn: outer.ecn, hops: outer.ttl }
 }
 
-/// Whether the tunnel goes over IPv6, and whether IPv6 is inside.
+/// All combinations of (outer header is IPv6, inner header is IPv6).
 const VERSIONS: [(bool, bool); 4] = [(false, false), (false, true), (true, false), (true, true)];
 
-/// RFC 4301, 5.1.2.1: the hops outside are the tunnel's own, however many the packet inside has left.
+/// The outer TTL is set by the tunnel and does not depend on the inner TTL (RFC 4301, 5.1.2.1).
 #[test]
-fn the_way_through_the_tunnel_has_hops_of_its_own() {
+fn outer_ttl_is_independent_of_inner_ttl() {
     for ((over_v6, inner_v6), encapsulation) in
         VERSIONS.into_iter().flat_map(|versions| [(versions, Encapsulation::Esp), (versions, NAT)])
     {
@@ -80,7 +80,7 @@ fn the_way_through_the_tunnel_has_hops_of_its_own() {
 }
 
 #[test]
-fn a_fixed_code_point_and_no_congestion_marks_are_obeyed_over_either_version_of_ip() {
+fn fixed_dscp_and_disabled_ecn_apply_over_ipv4_and_ipv6() {
     let copy = TunnelRules::default();
     let rules = [
         (copy, None, true),

@@ -1,4 +1,4 @@
-//! Peers that come over IPv6.
+//! Tests of peers that connect over IPv6.
 
 use super::bench::*;
 use crate::{
@@ -29,7 +29,7 @@ fn outside() -> OutsideV6 {
     }
 }
 
-/// An owner with this pair of SAs, who is reached over IPv6 too.
+/// Returns an owner with the given SA pair that is also reachable over IPv6.
 fn bench_with(parameters: &ChildSaParameters) -> Bench {
     let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 4096);
     bench.peer = Peer::new(parameters);
@@ -40,7 +40,7 @@ fn bench_with(parameters: &ChildSaParameters) -> Bench {
     bench
 }
 
-/// With an SA for both versions of IP.
+/// Returns an owner with an SA over IPv6 that carries both IPv4 and IPv6.
 fn bench_of(encapsulation: Encapsulation) -> Bench {
     let only = |address: Ipv6Addr| TrafficSelector::any_of(AddressRange::only(address.into()));
     let mut parameters = over_ipv6(parameters(0, encapsulation));
@@ -67,14 +67,14 @@ fn after_a_hop(packet: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// The IPv6 packet of a frame.
+/// Returns the IPv6 packet in `frame`.
 fn packet_v6(frame: &[u8]) -> Vec<u8> {
     let link = ethernet::View::parse(frame).unwrap();
     ipv6::View::parse(link.payload()).unwrap().bytes().to_vec()
 }
 
 #[test]
-fn a_peer_behind_a_nat_that_sends_from_elsewhere_is_told_of() {
+fn nat_rebinding_is_reported_over_ipv6() {
     let elsewhere = SocketAddr::new("2001:db8:9::9".parse().unwrap(), 61_000);
     for packet in [request(1), request_v6(20)] {
         let mut bench = bench_of(NAT);
@@ -87,7 +87,7 @@ fn a_peer_behind_a_nat_that_sends_from_elsewhere_is_told_of() {
 }
 
 #[test]
-fn both_versions_of_ip_go_both_ways() {
+fn ipv6_tunnel_carries_ipv4_and_ipv6_in_both_directions() {
     for encapsulation in [Encapsulation::Esp, NAT] {
         let mut bench = bench_of(encapsulation);
         let sealed = [request(1), request_v6(20)].map(|packet| bench.peer.seal(&packet));
@@ -106,7 +106,8 @@ fn both_versions_of_ip_go_both_ways() {
     }
 }
 
-/// With an SA in transport mode, whose peer talks to the common address itself.
+/// Returns an owner with a transport mode SA whose peer talks to the common address (cluster VIP)
+/// itself.
 fn bench_in_transport_mode() -> Bench {
     let only =
         |address: Ipv6Addr| vec![TrafficSelector::any_of(AddressRange::only(address.into()))];
@@ -123,7 +124,7 @@ fn bench_in_transport_mode() -> Bench {
 }
 
 #[test]
-fn two_hosts_talk_in_transport_mode_and_keep_their_header() {
+fn transport_mode_preserves_the_ipv6_header() {
     let mut bench = bench_in_transport_mode();
     let packet = frame::udp_packet_v6(PEER_V6, 9, COMMON_V6, 80, b"who is there?");
     let sealed = bench.peer.seal(&packet);
@@ -142,7 +143,7 @@ fn two_hosts_talk_in_transport_mode_and_keep_their_header() {
     assert!(bench.drops().is_empty(), "{:?}", bench.drops());
 }
 
-/// RFC 4303, 3.3.4: transport mode protects whole packets, and both ends cut what it made of them.
+/// Transport mode protects whole packets, so both ends fragment after encryption (RFC 4303, 3.3.4).
 #[test]
 fn long_packets_go_both_ways_in_transport_mode() {
     let mut bench = bench_in_transport_mode();
@@ -159,14 +160,14 @@ fn long_packets_go_both_ways_in_transport_mode() {
     }
     assert!(bench.drops().is_empty(), "{:?}", bench.drops());
 
-    // Who has not cut it is told, and may do so.
+    // A sender that has not fragmented the packet gets Packet Too Big, and can then fragment it.
     let whole = frame::udp_packet_v6(COMMON_V6, 80, PEER_V6, 9, &[4; 1_453]);
     assert!(bench.outbound(&[whole]).is_empty());
     assert_eq!((bench.dropped(DropReason::TooBig), bench.metric(Metric::TooBigReported)), (1, 1));
 }
 
 #[test]
-fn the_outer_header_follows_the_rules() {
+fn outer_flow_label_follows_the_tunnel_rules() {
     let label = |rules: FlowLabel, inner: &[u8]| {
         let mut bench = bench();
         bench.tables.tunnel = TunnelRules { flow_label: rules, ..TunnelRules::default() };
@@ -189,7 +190,7 @@ fn the_outer_header_follows_the_rules() {
 }
 
 #[test]
-fn who_asks_for_the_common_address_is_answered_under_a_lease_alone() {
+fn neighbour_solicitation_for_the_common_address_is_answered_only_with_a_lease() {
     let question = ndp::Solicitation::new(PEER_MAC, PEER_V6, COMMON_V6).frame(None, PEER_MAC);
     let mut bench = bench();
     bench.receive(Side::Outside, &question);
@@ -209,7 +210,7 @@ fn who_asks_for_the_common_address_is_answered_under_a_lease_alone() {
 }
 
 #[test]
-fn a_station_answers_for_its_own_address_and_asks_from_there_without_a_lease() {
+fn standby_uses_ndp_only_with_its_link_local_address() {
     let own = ndp::link_local(OUTSIDE_MAC);
     let mut bench = bench();
     bench.lease.set(Nanos::ZERO);
@@ -232,7 +233,7 @@ fn a_station_answers_for_its_own_address_and_asks_from_there_without_a_lease() {
 }
 
 #[test]
-fn ike_pings_and_reports_find_their_way() {
+fn ike_and_packet_too_big_are_punted_and_echo_is_answered() {
     let mut bench = bench();
     let ike = frame::udp_packet_v6(PEER_V6, 500, COMMON_V6, 500, &[1; 40]);
     let marked = frame::ike_payload((4500, 4500), &[1; 40]);
@@ -258,7 +259,7 @@ fn ike_pings_and_reports_find_their_way() {
 }
 
 #[test]
-fn ike_whose_checksum_was_left_to_hardware_is_finished_where_there_is_none() {
+fn partial_offload_checksum_of_ike_is_completed_in_software() {
     let mut bench = bench();
     bench.tables.tunnel.finish_checksums = true;
     bench.publish();
@@ -290,7 +291,7 @@ fn ike_whose_checksum_was_left_to_hardware_is_finished_where_there_is_none() {
 }
 
 #[test]
-fn what_is_wrong_is_dropped_for_its_reason() {
+fn invalid_ipv6_packets_are_dropped_with_the_right_reason() {
     let mut bench = bench();
     let mut spoilt = frame::udp_packet_v6(PEER_V6, 500, COMMON_V6, 500, &[1; 40]);
     spoilt[60] ^= 1;
@@ -319,16 +320,18 @@ fn what_is_wrong_is_dropped_for_its_reason() {
     assert_eq!(bench.dropped(DropReason::NotIpv4), 1, "where nobody is reached over IPv6");
 }
 
-/// RFC 8200, 4.1: hop-by-hop options, destination options, a routing header that leads no further.
+/// Covers hop-by-hop options, destination options, and a routing header with no segments left (RFC
+/// 8200, 4.1).
 #[test]
-fn extension_headers_may_stand_before_esp() {
+fn extension_headers_before_esp_are_accepted() {
     const HEADERS: [u8; 3] = [0, 60, 43];
     for encapsulation in [Encapsulation::Esp, NAT] {
         let mut bench = bench_of(encapsulation);
         let mut packet = packet_v6(&bench.peer.seal(&request_v6(20)));
         let first = std::mem::replace(&mut packet[6], HEADERS[0]);
         let followers = HEADERS.into_iter().skip(1).chain([first]);
-        // Each of eight octets; the options are padding (type 1), the routing header has no segments left.
+        // Each header is eight bytes long. The options are padding (type 1), and the routing header
+        // has no segments left.
         let options = followers.flat_map(|next| [next, 0, 1, 0, 0, 0, 0, 0]);
         let payload: Vec<u8> = options.chain(packet[40..].iter().copied()).collect();
         packet[4..6].copy_from_slice(&(payload.len() as u16).to_be_bytes());
@@ -339,7 +342,7 @@ fn extension_headers_may_stand_before_esp() {
     }
 }
 
-/// Fragments of a frame's packet, each no longer than `mtu`.
+/// Splits the packet in `frame` into fragments of at most `mtu` bytes and returns them as frames.
 fn pieces(frame: &[u8], mtu: usize) -> Vec<Vec<u8>> {
     let packet = packet_v6(frame);
     let pieces = Pieces::of(&ipv6::View::parse(&packet).unwrap(), mtu, 77).unwrap();
@@ -351,7 +354,8 @@ fn pieces(frame: &[u8], mtu: usize) -> Vec<Vec<u8>> {
     pieces.map(emit).collect()
 }
 
-/// The frame whose packet these frames carry in fragments, in order, or the only one.
+/// Reassembles in-order IPv6 fragments into one frame. A single unfragmented frame is returned
+/// unchanged.
 fn whole_of_v6(frames: &[Vec<u8>]) -> Vec<u8> {
     let (mut whole, mut header, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
     for piece in frames.iter().map(|frame| packet_v6(frame)) {
@@ -371,7 +375,7 @@ fn whole_of_v6(frames: &[Vec<u8>]) -> Vec<u8> {
 }
 
 #[test]
-fn outer_fragments_are_put_together_in_any_order() {
+fn outer_fragments_are_reassembled_in_any_order() {
     for encapsulation in [Encapsulation::Esp, NAT] {
         let mut bench = bench_of(encapsulation);
         for order in [[0, 1, 2], [2, 0, 1], [1, 2, 0]] {
@@ -386,7 +390,7 @@ fn outer_fragments_are_put_together_in_any_order() {
 }
 
 #[test]
-fn a_packet_longer_than_any_frame_reaches_its_target_in_pieces_or_is_reported() {
+fn oversized_inner_ipv4_is_fragmented_and_inner_ipv6_gets_packet_too_big() {
     for encapsulation in [Encapsulation::Esp, NAT] {
         let mut bench = bench_of(encapsulation);
         for len in [4_020, 9_000, 9_216] {
@@ -399,7 +403,7 @@ fn a_packet_longer_than_any_frame_reaches_its_target_in_pieces_or_is_reported() 
         }
         assert!(bench.drops().is_empty(), "{:?}", bench.drops());
 
-        // Only the sender of IPv6 may cut it.
+        // Only the sender may fragment an IPv6 packet.
         let sealed = bench.peer.seal(&request_v6(9_000));
         assert!(bench.inbound(&pieces(&sealed, 1_500)).is_empty());
         let sent = bench.sent(Side::Outside);
@@ -412,9 +416,10 @@ fn a_packet_longer_than_any_frame_reaches_its_target_in_pieces_or_is_reported() 
     }
 }
 
-/// RFC 2473, 7.1: what every link must take goes through a tunnel of links that take no more.
+/// A packet of the minimum IPv6 MTU must pass through a tunnel whose path has only that MTU (RFC
+/// 2473, 7.1).
 #[test]
-fn a_packet_that_every_link_takes_goes_through_the_narrowest_path_in_fragments() {
+fn minimum_mtu_packet_crosses_a_minimum_mtu_path_in_outer_fragments() {
     let mut bench = bench();
     bench.tables.path_mtus.insert(PEER_V6.into(), 1280);
     bench.publish();
@@ -430,7 +435,7 @@ fn a_packet_that_every_link_takes_goes_through_the_narrowest_path_in_fragments()
 }
 
 #[test]
-fn ipv4_is_cut_before_it_is_encrypted() {
+fn inner_ipv4_is_fragmented_before_encryption() {
     let mut bench = bench();
     let packet = frame::udp_packet(COMMON, 80, CLIENT, 7, &[5; 1440]);
     let left = bench.outbound(std::slice::from_ref(&packet));
@@ -443,7 +448,7 @@ fn ipv4_is_cut_before_it_is_encrypted() {
 }
 
 #[test]
-fn while_the_ownership_moves_frames_are_passed_on() {
+fn esp_over_ipv6_is_forwarded_to_the_successor_during_switchover() {
     let mut bench = bench();
     let until = Nanos::from_secs(10);
     bench.command(WorkerCommand::Suspend { number: 1, to: OTHER, until });
@@ -460,7 +465,7 @@ fn while_the_ownership_moves_frames_are_passed_on() {
 }
 
 #[test]
-fn an_unknown_next_hop_is_asked_for() {
+fn unknown_next_hop_triggers_neighbour_resolution() {
     let mut bench = bench();
     bench.tables.neighbours.remove(&PEER_V6.into());
     bench.publish();

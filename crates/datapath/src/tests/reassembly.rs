@@ -1,4 +1,4 @@
-//! Outer fragments.
+//! Tests of the reassembly of fragmented outer packets.
 
 use super::bench::*;
 use crate::{DropReason, Metric, WorkerEvent};
@@ -6,13 +6,13 @@ use holdfast_packet::{Side, ethernet, frame, icmp, ipv4};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// The fragments of a frame's packet, as frames, each packet at most `mtu` bytes long.
+/// Splits the packet in `frame` into fragments of at most `mtu` bytes and returns them as frames.
 fn pieces(frame: &[u8], mtu: usize) -> Vec<Vec<u8>> {
     cut(&frame[ethernet::HEADER_LEN..], mtu).iter().map(|piece| from_peer(piece)).collect()
 }
 
 #[test]
-fn esp_in_fragments_is_opened_in_any_order() {
+fn fragmented_esp_is_reassembled_and_decrypted_in_any_order() {
     for encapsulation in [holdfast_ipsec::Encapsulation::Esp, NAT] {
         let mut bench = Bench::with_encapsulation(encapsulation);
         for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
@@ -27,9 +27,10 @@ fn esp_in_fragments_is_opened_in_any_order() {
     }
 }
 
-/// What the kernel of a peer makes of a long datagram, whose sender leaves it to others to cut it.
+/// A peer's kernel sends such fragments when it encrypts a long datagram whose sender permits
+/// fragmentation.
 #[test]
-fn a_packet_longer_than_any_frame_reaches_its_target_in_pieces() {
+fn reassembled_packet_over_the_mtu_reaches_its_target_in_fragments() {
     for encapsulation in [holdfast_ipsec::Encapsulation::Esp, NAT] {
         let mut bench = Bench::with_encapsulation(encapsulation);
         for len in [1_501, 2_000, 4_020, 9_000, 9_216] {
@@ -46,7 +47,7 @@ fn a_packet_longer_than_any_frame_reaches_its_target_in_pieces() {
 }
 
 #[test]
-fn a_long_packet_that_may_not_be_cut_is_reported_through_the_tunnel() {
+fn reassembled_df_packet_over_the_mtu_gets_fragmentation_needed() {
     let mut bench = Bench::new();
     let forbids = ipv4::Repr {
         dont_fragment: true,
@@ -69,7 +70,7 @@ fn a_long_packet_that_may_not_be_cut_is_reported_through_the_tunnel() {
 }
 
 #[test]
-fn nothing_is_kept_of_a_packet_that_no_buffer_holds() {
+fn all_fragments_of_a_packet_too_large_for_a_buffer_are_dropped() {
     let mut bench = Bench::new();
     let pieces = pieces(&bench.peer.seal(&long_request(60_000)), 1_500);
     assert!(bench.inbound(&pieces).is_empty());
@@ -79,9 +80,9 @@ fn nothing_is_kept_of_a_packet_that_no_buffer_holds() {
     assert_eq!(bench.drops(), all);
 }
 
-/// 256 fragments are kept in all, of 64 packets at most.
+/// The reassembly table holds at most 256 fragments of at most 64 packets.
 #[test]
-fn the_last_fragment_of_the_oldest_packet_needs_no_room() {
+fn last_fragment_completes_its_packet_when_the_reassembly_table_is_full() {
     let mut bench = Bench::new();
     let packet = frame::udp_packet(CLIENT, 7, COMMON, 80, &[5; 1000]);
     let sealed = |identification| {
@@ -102,7 +103,7 @@ fn the_last_fragment_of_the_oldest_packet_needs_no_room() {
 }
 
 #[test]
-fn a_message_of_ike_in_fragments_reaches_the_controller_whole() {
+fn fragmented_ike_packet_is_reassembled_for_the_controller() {
     let mut bench = Bench::new();
     let message: Vec<u8> = (0..2000).map(|i| i as u8).collect();
     let packet = frame::udp_packet(PEER, 500, COMMON, 500, &message);
@@ -116,7 +117,7 @@ fn a_message_of_ike_in_fragments_reaches_the_controller_whole() {
 }
 
 #[test]
-fn congestion_of_any_piece_is_that_of_the_whole() {
+fn ecn_ce_on_any_fragment_marks_the_reassembled_packet() {
     let mut bench = Bench::new();
     let header = ipv4::Repr { ecn: 2, ..ipv4::Repr::new(CLIENT, COMMON, ipv4::PROTOCOL_UDP, 0) };
     let plain = frame::udp_packet(CLIENT, 7, COMMON, 80, &[5; 1000]);
@@ -129,7 +130,7 @@ fn congestion_of_any_piece_is_that_of_the_whole() {
 }
 
 #[test]
-fn overlapping_fragments_take_their_packet_with_them() {
+fn overlapping_fragments_drop_the_whole_packet() {
     let mut bench = Bench::new();
     let sealed = bench.peer.seal(&frame::udp_packet(CLIENT, 7, COMMON, 80, &[5; 1000]));
     let (coarse, fine) = (pieces(&sealed, 600), pieces(&sealed, 300));
@@ -148,7 +149,7 @@ fn overlapping_fragments_take_their_packet_with_them() {
 }
 
 #[test]
-fn a_packet_without_a_buffer_is_counted_by_its_pieces() {
+fn reassembly_without_a_buffer_counts_each_fragment_as_dropped() {
     let mut bench = Bench::new();
     let sealed = bench.peer.seal(&frame::udp_packet(CLIENT, 7, COMMON, 80, &[5; 1000]));
     bench.worker.port_mut(Side::Outside).limit_alloc(0);
@@ -180,7 +181,8 @@ proptest! {
         let reassembled = bench.metric(Metric::Reassembled);
         let dropped: u64 = bench.drops().values().sum();
         prop_assert!(dropped <= fragments.len() as u64);
-        // A whole packet is dropped too, or handed on: it stands for at least one fragment.
+        // A reassembled packet is dropped or passed on as one packet, but accounts for all its
+        // fragments.
         prop_assert!(dropped + 16 * reassembled >= fragments.len() as u64);
     }
 }

@@ -1,4 +1,4 @@
-//! What senders are told of packets that go no further.
+//! Tests of the ICMP errors that the worker sends for packets that it cannot forward.
 
 use super::bench::*;
 use super::ipv6::{self as v6, OWN, inner_of};
@@ -7,10 +7,10 @@ use holdfast_ipsec::Encapsulation;
 use holdfast_packet::{Side, frame, icmp, icmpv6, ipv4, ipv6};
 use std::net::{IpAddr, Ipv4Addr};
 
-/// An error, its checksums checked: from, to, and what it quotes.
+/// The source, destination and quoted packet of an ICMP error.
 type Told = (IpAddr, IpAddr, Vec<u8>);
 
-/// What a "time exceeded" says.
+/// Parses an ICMP or ICMPv6 Time Exceeded message and verifies its checksums.
 fn time_exceeded(packet: &[u8]) -> Told {
     if let Ok(view) = ipv6::View::parse(packet) {
         let (from, to) = (view.source(), view.destination());
@@ -27,7 +27,7 @@ fn time_exceeded(packet: &[u8]) -> Told {
     (view.source().into(), view.destination().into(), packet.to_vec())
 }
 
-/// `packet` on its last hop.
+/// Returns `packet` with a TTL or hop limit of 1.
 fn dying(mut packet: Vec<u8>) -> Vec<u8> {
     match packet[0] >> 4 {
         6 => packet[7] = 1,
@@ -36,7 +36,7 @@ fn dying(mut packet: Vec<u8>) -> Vec<u8> {
     packet
 }
 
-/// `packet`, which may not be cut.
+/// Returns `packet` with the Don't Fragment bit set.
 fn uncut(packet: &[u8]) -> Vec<u8> {
     let header = ipv4::Repr::parse(packet).unwrap();
     let header = ipv4::Repr { dont_fragment: true, ..header };
@@ -49,14 +49,14 @@ fn echo(from: Ipv4Addr, to: Ipv4Addr, len: usize) -> Vec<u8> {
     frame::icmp_packet(from, to, &question)
 }
 
-/// An error about a packet, `len` bytes long itself.
+/// Returns an ICMP error packet that is `len` bytes long.
 fn error(from: Ipv4Addr, to: Ipv4Addr, len: usize) -> Vec<u8> {
     let quoted = vec![5; len - ipv4::HEADER_LEN - icmp::HEADER_LEN];
     frame::icmp_packet(from, to, &icmp::Repr::TimeExceeded { packet: &quoted })
 }
 
 #[test]
-fn a_target_is_told_where_its_packet_ended() {
+fn expired_ttl_sends_time_exceeded_to_the_target() {
     let plain = parameters(0, Encapsulation::Esp);
     for parameters in [plain.clone(), parameters(0, NAT), over_ipv6(plain)] {
         let mut bench = Bench::with_sas(&parameters);
@@ -69,7 +69,7 @@ fn a_target_is_told_where_its_packet_ended() {
             assert!(bench.outbound(std::slice::from_ref(&probe)).is_empty());
             let sent = bench.sent(Side::Inside);
             assert_eq!((sent.len(), destination(&sent[0])), (1, target_mac(1)));
-            // 576 bytes in all, 28 of them the error's own.
+            // The error is at most 576 bytes long, including 28 bytes of headers.
             let quoted = probe[..probe.len().min(548)].to_vec();
             let told = time_exceeded(&packet_of(&sent[0]));
             assert_eq!(told, (INSIDE.into(), COMMON.into(), quoted));
@@ -80,9 +80,9 @@ fn a_target_is_told_where_its_packet_ended() {
 }
 
 #[test]
-fn a_peer_is_told_through_its_tunnel_where_its_packet_ended() {
+fn expired_ttl_sends_time_exceeded_to_the_peer_through_the_tunnel() {
     let mut bench = Bench::new();
-    // Congestion on the way of the ESP packet changes nothing of what is quoted.
+    // A congestion mark on the outer header does not change the quoted packet.
     bench.peer.ecn = ipv4::ECN_CE;
     let capable = ipv4::Repr { ecn: 2, ..ipv4::Repr::new(CLIENT, COMMON, ipv4::PROTOCOL_UDP, 0) };
     let probe = dying(frame::ipv4_packet(&capable, &[5; 900]));
@@ -97,14 +97,14 @@ fn a_peer_is_told_through_its_tunnel_where_its_packet_ended() {
 }
 
 #[test]
-fn both_sides_are_told_over_ipv6() {
+fn expired_hop_limit_sends_icmpv6_time_exceeded_to_target_and_peer() {
     let mut bench = v6::bench();
     let from_target = dying(frame::udp_packet_v6(OWN.service, 80, v6::CLIENT, 1, &[5; 1300]));
     assert!(bench.outbound(std::slice::from_ref(&from_target)).is_empty());
     let sent = bench.sent(Side::Inside);
     assert_eq!((sent.len(), destination(&sent[0])), (1, target_mac(1)));
     let told = time_exceeded(&inner_of(&sent[0]));
-    // 1280 bytes in all, 48 of them the error's own.
+    // The error is 1280 bytes long, including 48 bytes of headers.
     assert_eq!(told, (OWN.inside.into(), OWN.service.into(), from_target[..1232].to_vec()));
 
     let from_peer = dying(frame::udp_packet_v6(v6::CLIENT, 1, OWN.service, 80, &[5; 1300]));
@@ -119,7 +119,7 @@ fn both_sides_are_told_over_ipv6() {
 }
 
 #[test]
-fn packets_around_one_without_hops_go_on() {
+fn expired_ttl_does_not_affect_other_packets_of_the_burst() {
     let mut bench = Bench::new();
     let left = bench.outbound(&[reply(1), dying(reply(1)), reply(1), dying(reply(2)), reply(2)]);
     let opened: Vec<_> = left.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
@@ -128,7 +128,7 @@ fn packets_around_one_without_hops_go_on() {
 }
 
 #[test]
-fn a_packet_without_hops_is_not_cut_first() {
+fn ttl_is_checked_before_fragmentation() {
     let mut bench = Bench::new();
     let long = dying(frame::udp_packet(COMMON, 80, CLIENT, 1, &[5; 1472]));
     for probe in [uncut(&long), long] {
@@ -142,7 +142,7 @@ fn a_packet_without_hops_is_not_cut_first() {
 }
 
 #[test]
-fn an_echo_too_big_is_told_both_ways_and_an_error_is_not() {
+fn oversized_echo_gets_fragmentation_needed_but_oversized_icmp_error_does_not() {
     let mut bench = Bench::new();
     let mtu_of = |packet: &[u8]| {
         let view = ipv4::View::parse(packet).unwrap();
@@ -151,7 +151,7 @@ fn an_echo_too_big_is_told_both_ways_and_an_error_is_not() {
             other => panic!("{other:?}"),
         }
     };
-    // As `ping -M do -s 1472` sends it.
+    // This is the packet that `ping -M do -s 1472` sends.
     assert!(bench.outbound(&[uncut(&echo(COMMON, CLIENT, 1500))]).is_empty());
     let sent = bench.sent(Side::Inside);
     assert_eq!(mtu_of(&packet_of(&sent[0])), (1500 - 20 - 16 - 16) / 4 * 4 - 2);
@@ -169,7 +169,7 @@ fn an_echo_too_big_is_told_both_ways_and_an_error_is_not() {
 }
 
 #[test]
-fn errors_without_hops_are_not_answered() {
+fn icmp_errors_with_expired_ttl_are_dropped_silently() {
     let mut bench = v6::bench();
     let error_v6 = icmpv6::Repr::TimeExceeded { packet: &[5; 60] };
     let (service, client) = (OWN.service, v6::CLIENT);
@@ -185,7 +185,7 @@ fn errors_without_hops_are_not_answered() {
 }
 
 #[test]
-fn nobody_speaks_for_an_address_that_is_not_served() {
+fn time_exceeded_is_not_sent_from_an_address_that_is_not_served() {
     let mut bench = Bench::new();
     bench.tables.service = INSIDE;
     bench.publish();
@@ -196,7 +196,7 @@ fn nobody_speaks_for_an_address_that_is_not_served() {
 }
 
 #[test]
-fn a_poll_reports_a_few_and_each_kind_has_its_own_share() {
+fn icmp_errors_are_limited_per_poll_and_per_type() {
     let mut bench = v6::bench();
     let long = uncut(&echo(COMMON, CLIENT, 1500));
     let dying_v6 = dying(frame::udp_packet_v6(OWN.service, 80, v6::CLIENT, 1, b""));

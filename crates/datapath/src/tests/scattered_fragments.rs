@@ -1,4 +1,4 @@
-//! Fragments of one datagram that the NIC delivers to different workers.
+//! Tests of fragments of one datagram that the NIC delivers to different workers.
 
 use super::bench::*;
 use crate::{AddressesV6, Handoff, Metric, OutsideV6, Prefix, SaRef};
@@ -13,7 +13,8 @@ const DATAGRAMS: u16 = 24;
 /// A packet of 1000 bytes has three fragments on this path.
 const PATH_MTU: usize = 500;
 
-/// Returns workers that are reachable over both IP versions. Only their own SAs are installed, and no policies.
+/// Returns workers that are reachable over both IP versions. Only their own SAs are installed, and
+/// no policies.
 fn workers(sas: &[ChildSaParameters]) -> Vec<Bench> {
     let start = |handoff| {
         let mut bench = Bench::bare(handoff, 4_096);
@@ -49,7 +50,7 @@ fn fragments(packet: &[u8], identification: u16) -> Vec<Vec<u8>> {
     fragment_v6::Pieces::of(&packet, PATH_MTU, identification.into()).unwrap().map(emit).collect()
 }
 
-/// Delivers each fragment of a packet to another worker, and polls until all workers are idle.
+/// Delivers each fragment of a packet to a different worker, and polls until all workers are idle.
 fn scatter(benches: &mut [Bench], side: Side, packet: &[u8], identification: u16) {
     let fragments = fragments(packet, identification);
     assert_eq!(fragments.len(), 3);
@@ -57,7 +58,7 @@ fn scatter(benches: &mut [Bench], side: Side, packet: &[u8], identification: u16
     for (at, fragment) in fragments.iter().enumerate() {
         benches[(at + usize::from(identification)) % WORKERS].receive(side, &frame(fragment));
     }
-    // A fragment crosses at most three times.
+    // A fragment is handed off between workers at most three times.
     for _ in 0..4 {
         for bench in &mut *benches {
             bench.poll();

@@ -1,4 +1,4 @@
-//! Which target gets what, and what happens when the set of targets changes.
+//! Tests of load balancing over the targets (backends), including changes to the set of targets.
 
 use super::bench::*;
 use crate::{
@@ -9,7 +9,8 @@ use holdfast_packet::{Flow, FlowKey, MacAddr, Side, ethernet, frame, gue, icmp, 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Sends one packet of each of `flows` connections; the target of each.
+/// Sends one packet on each of `flows` flows and returns the target's MAC address for each source
+/// port.
 fn probe(bench: &mut Bench, flows: u16) -> BTreeMap<u16, MacAddr> {
     (0..flows)
         .map(|port| {
@@ -21,7 +22,7 @@ fn probe(bench: &mut Bench, flows: u16) -> BTreeMap<u16, MacAddr> {
 }
 
 #[test]
-fn connections_spread_and_stay() {
+fn flows_are_load_balanced_and_keep_their_target() {
     let mut bench = Bench::new();
     let first = probe(&mut bench, 60);
     for id in 1..=3 {
@@ -58,7 +59,7 @@ fn a_draining_target_keeps_its_connections_and_gets_no_new_ones() {
     assert!(after.range(40..).all(|(_, mac)| *mac != target_mac(3)));
 }
 
-/// A segment of TCP from the client.
+/// Returns a TCP segment from the client.
 fn segment(port: u16, flags: u8) -> Vec<u8> {
     let mut segment = [port.to_be_bytes(), 80_u16.to_be_bytes()].concat();
     segment.extend([0, 0, 0, 1, 0, 0, 0, 1, 0x50, flags, 255, 255, 0, 0, 0, 0]);
@@ -66,7 +67,7 @@ fn segment(port: u16, flags: u8) -> Vec<u8> {
 }
 
 #[test]
-fn a_successor_finds_connections_where_they_were_and_places_new_ones_by_its_own_table() {
+fn new_owner_keeps_inherited_flow_targets_and_balances_new_flows_itself() {
     const ACK: u8 = 0x10;
     let mut bench = Bench::new();
     let key = |port| FlowKey::parse(&segment(port, ACK)).unwrap();
@@ -87,7 +88,7 @@ fn a_successor_finds_connections_where_they_were_and_places_new_ones_by_its_own_
     for port in [7, 9] {
         assert_eq!(target_of(&mut bench, &segment(port, ACK)), target_mac(3));
     }
-    // Its target is gone.
+    // The inherited target of this flow no longer exists.
     target_of(&mut bench, &segment(8, ACK));
     let opened: BTreeSet<MacAddr> =
         (100..140).map(|port| target_of(&mut bench, &segment(port, tcp::FLAG_SYN))).collect();
@@ -113,13 +114,13 @@ fn connections_of_a_removed_target_move_and_others_stay() {
 }
 
 #[test]
-fn two_members_choose_alike() {
+fn two_members_choose_the_same_targets() {
     let (mut one, mut other) = (Bench::new(), Bench::new());
     assert_eq!(probe(&mut one, 50), probe(&mut other, 50));
 }
 
 #[test]
-fn a_target_without_a_station_is_asked_for() {
+fn unknown_mac_address_of_a_target_triggers_resolution() {
     let mut bench = Bench::new();
     let mut silent = targets(&[1]);
     silent.by_id.insert(1, crate::TargetEntry { mac: None, ..target(1) });
@@ -136,7 +137,7 @@ fn a_target_without_a_station_is_asked_for() {
 }
 
 #[test]
-fn an_icmp_error_follows_its_connection() {
+fn icmp_error_goes_to_the_target_of_the_quoted_flow() {
     let mut bench = Bench::new();
     let flows = probe(&mut bench, 20);
     for (port, mac) in flows {
@@ -148,7 +149,7 @@ fn an_icmp_error_follows_its_connection() {
 }
 
 #[test]
-fn other_addresses_than_the_service_are_not_served() {
+fn packets_for_a_non_service_address_are_dropped() {
     let mut bench = Bench::new();
     bench.tables.service = [198, 51, 100, 200].into();
     bench.publish();
@@ -195,7 +196,7 @@ fn tables_shared_between_generations_are_not_copied() {
     assert!(Arc::ptr_eq(&next.targets.table, &bench.tables.targets.table));
 }
 
-/// Target 1 alone, reached by `way`.
+/// Makes target 1 the only target, with the delivery method `way`.
 pub(super) fn only_target(bench: &mut Bench, way: Way) {
     let mut one = targets(&[1]);
     one.by_id.insert(1, crate::TargetEntry { way, ..target(1) });
@@ -209,7 +210,7 @@ pub(super) fn marker() -> Arc<Marker> {
 }
 
 #[test]
-fn a_marked_target_gets_its_packets_with_the_tag_of_the_epoch() {
+fn gue_target_receives_packets_authenticated_for_the_current_epoch() {
     let mut bench = Bench::new();
     only_target(&mut bench, Way::Marked(marker()));
     let sealed = bench.peer.seal(&request(7));
@@ -229,7 +230,7 @@ fn a_marked_target_gets_its_packets_with_the_tag_of_the_epoch() {
 }
 
 #[test]
-fn a_packet_too_long_to_be_marked_is_answered_through_the_tunnel() {
+fn df_packet_too_long_for_gue_gets_an_icmp_error_through_the_tunnel() {
     let mut bench = Bench::new();
     only_target(&mut bench, Way::Marked(marker()));
     let room = usize::from(MTU) - MARK_OVERHEAD;
@@ -258,7 +259,7 @@ fn a_packet_too_long_to_be_marked_is_answered_through_the_tunnel() {
 }
 
 #[test]
-fn a_packet_too_long_to_be_marked_goes_in_pieces_if_its_sender_allows_it() {
+fn packet_too_long_for_gue_is_fragmented_if_df_is_clear() {
     let mut bench = Bench::new();
     only_target(&mut bench, Way::Marked(marker()));
     let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, &[9; 1472]);
@@ -274,7 +275,7 @@ fn a_packet_too_long_to_be_marked_goes_in_pieces_if_its_sender_allows_it() {
 pub(super) const HOST_MAC: MacAddr = MacAddr([2, 0, 0, 0, 4, 1]);
 pub(super) const LOCAL_MAC: MacAddr = MacAddr([2, 0, 0, 0, 4, 2]);
 
-/// A bench whose only target is on this member's own host.
+/// Returns an owner whose only target runs on the same host.
 fn local_bench() -> Bench {
     let mut bench = Bench::new();
     bench.add_local(LOCAL_MAC, HOST_MAC);
@@ -282,7 +283,7 @@ fn local_bench() -> Bench {
     bench
 }
 
-/// A frame of the target on this host.
+/// Wraps `packet` in a frame from the target on the same host.
 pub(super) fn from_host(packet: &[u8]) -> Vec<u8> {
     frame::ethernet_frame(INSIDE_MAC, HOST_MAC, packet)
 }
@@ -309,7 +310,7 @@ fn a_target_on_this_host_is_served_without_the_inside_network() {
 }
 
 #[test]
-fn a_long_packet_goes_to_the_target_on_this_host_in_pieces() {
+fn oversized_packet_to_a_local_target_is_fragmented() {
     let mut bench = local_bench();
     for (len, count) in [(1_500, 1), (1_501, 2), (9_000, 7)] {
         let packet = long_request(len);
@@ -330,7 +331,7 @@ fn a_long_packet_goes_to_the_target_on_this_host_in_pieces() {
 }
 
 #[test]
-fn nothing_of_a_target_on_this_host_appears_on_the_inside_network() {
+fn traffic_of_a_local_target_never_reaches_the_inside_network() {
     let mut bench = local_bench();
     let too_big = {
         let header = ipv4::Repr {

@@ -1,4 +1,4 @@
-//! Transport mode through a worker: headers, lengths and fragments.
+//! Tests of transport mode: headers, lengths and fragments.
 
 use super::bench::*;
 use crate::{DontFragment, DropReason, Metric, TunnelRules};
@@ -8,7 +8,7 @@ use holdfast_packet::checksum::Sum;
 use holdfast_packet::{Side, frame, ipv4};
 use std::net::Ipv4Addr;
 
-/// What a host behind a NAT calls itself.
+/// The private address of a host behind a NAT.
 const PRIVATE: Ipv4Addr = Ipv4Addr::new(10, 9, 8, 7);
 
 fn bench(encapsulation: Encapsulation) -> Bench {
@@ -19,7 +19,8 @@ fn to_peer(payload: &[u8]) -> Vec<u8> {
     frame::udp_packet(COMMON, 80, PEER, 4000, payload)
 }
 
-/// `packet` with this header, but for lengths, addresses and protocol.
+/// Returns `packet` with the header fields of `header`, except for the lengths, addresses and
+/// protocol.
 fn behind(header: ipv4::Repr, packet: &[u8]) -> Vec<u8> {
     let own = ipv4::Repr::parse(packet).unwrap();
     let ipv4::Repr { source, destination, protocol, .. } = own;
@@ -33,7 +34,7 @@ fn marked() -> ipv4::Repr {
 }
 
 #[test]
-fn segments_reach_targets_and_answers_the_host_with_every_algorithm() {
+fn transport_mode_works_in_both_directions_with_every_algorithm() {
     for algorithm in AeadAlgorithm::every() {
         for encapsulation in [Encapsulation::Esp, NAT] {
             let octets: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
@@ -54,7 +55,7 @@ fn segments_reach_targets_and_answers_the_host_with_every_algorithm() {
 }
 
 #[test]
-fn the_header_stays_the_senders_whatever_the_rules_for_tunnels_say() {
+fn transport_mode_keeps_the_original_header_and_ignores_tunnel_rules() {
     let mut bench = bench(Encapsulation::Esp);
     bench.tables.tunnel = TunnelRules {
         dscp: Some(1),
@@ -79,7 +80,7 @@ fn the_header_stays_the_senders_whatever_the_rules_for_tunnels_say() {
 }
 
 #[test]
-fn a_checksum_from_behind_a_nat_is_right_for_the_target() {
+fn udp_checksum_is_corrected_for_a_peer_behind_nat() {
     let mut bench = Bench::with_sas(&transport(0, NAT, PRIVATE));
     let sealed = bench.peer.seal(&frame::udp_packet(PRIVATE, 4000, COMMON, 80, b"who is there?"));
     let arrived = packet_of(&bench.inbound(&[sealed])[0]);
@@ -90,13 +91,14 @@ fn a_checksum_from_behind_a_nat_is_right_for_the_target() {
     assert!(sum.with(view.payload()).is_valid());
 }
 
-/// The longest packet that needs no fragments.
+/// Returns the length of the longest packet that needs no fragmentation, given `around` bytes of
+/// ESP and UDP overhead.
 fn largest(around: usize) -> usize {
     (1500 - 20 - around) / 4 * 4 - 2 + 20
 }
 
 #[test]
-fn what_is_too_long_is_cut_behind_esp_or_refused_with_its_length() {
+fn oversized_packet_is_fragmented_after_encryption_or_gets_fragmentation_needed() {
     for (encapsulation, around) in [(Encapsulation::Esp, 16 + 16), (NAT, 8 + 16 + 16)] {
         let mut bench = bench(encapsulation);
         let fits = to_peer(&vec![7; largest(around) - 28]);
@@ -116,9 +118,9 @@ fn what_is_too_long_is_cut_behind_esp_or_refused_with_its_length() {
     }
 }
 
-/// RFC 4303, 3.3.4: transport mode protects whole packets.
+/// Transport mode protects only whole packets (RFC 4303, 3.3.4).
 #[test]
-fn fragments_of_a_target_are_put_together_before_they_are_protected() {
+fn fragments_from_a_target_are_reassembled_before_encryption() {
     let mut bench = bench(Encapsulation::Esp);
     let whole = to_peer(&[9; 1200]);
     let mut pieces = cut(&whole, 500);
@@ -137,7 +139,7 @@ fn fragments_of_a_target_are_put_together_before_they_are_protected() {
 }
 
 #[test]
-fn tunnels_and_transport_share_one_burst() {
+fn tunnel_and_transport_mode_packets_share_one_burst() {
     let mut bench = Bench::new();
     let parameters = transport(1, Encapsulation::Esp, PEER);
     let mut host = Peer::new(&parameters);
@@ -153,9 +155,10 @@ fn tunnels_and_transport_share_one_burst() {
     assert_eq!(bench.peer.open(&left[1]), Ok(one_hop_on(&reply(1))));
 }
 
-/// A burst of one kind is treated at one look, a mixed one step by step.
+/// A burst of only transport mode packets takes the fast path, and a mixed burst takes the slow
+/// path.
 #[test]
-fn packets_fare_alike_by_themselves_and_beside_a_tunnels() {
+fn transport_mode_gives_the_same_result_on_the_fast_and_slow_paths() {
     let protocols = [ipv4::PROTOCOL_UDP, ipv4::PROTOCOL_TCP, ipv4::PROTOCOL_ICMP, 99];
     let (mut came, mut left) = (0, 0);
     for (protocol, len) in
@@ -211,7 +214,7 @@ fn packets_fare_alike_by_themselves_and_beside_a_tunnels() {
     assert!(came > 60 && left > 40, "{came}, {left}");
 }
 
-/// The packet with an option that does nothing.
+/// Returns `packet` with no-op IPv4 options added.
 fn with_option(packet: &[u8]) -> Vec<u8> {
     let (header, payload) = packet.split_at(ipv4::HEADER_LEN);
     let mut header = [header, &[1, 1, 1, 0]].concat();

@@ -1,4 +1,4 @@
-//! What outer headers take from inner ones, and what connections are told to fit the tunnel.
+//! Tests of outer header fields, TCP MSS clamping and the path MTU.
 
 use super::bench::*;
 use crate::{DontFragment, DropReason, Handoff, Metric, TunnelRules, WorkerEvent};
@@ -7,7 +7,8 @@ use holdfast_packet::{Side, checksum, frame, icmp, ipv4};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-/// The IPv4 header of the ESP packet made of a packet with these properties.
+/// Sends a packet with the given header fields and returns the DSCP, ECN and DF bit of the outer
+/// IPv4 header.
 fn outer_of(rules: TunnelRules, dscp: u8, ecn: u8, dont_fragment: bool) -> (u8, u8, bool) {
     let mut bench = Bench::new();
     bench.tables.tunnel = rules;
@@ -25,7 +26,7 @@ fn outer_of(rules: TunnelRules, dscp: u8, ecn: u8, dont_fragment: bool) -> (u8, 
 }
 
 #[test]
-fn outer_headers_are_copied_unless_told_otherwise() {
+fn dscp_ecn_and_df_are_copied_to_the_outer_header_unless_overridden() {
     let copy = TunnelRules::default();
     for dscp in [0, 10, 46, 63] {
         for ecn in 0..4 {
@@ -44,7 +45,7 @@ fn outer_headers_are_copied_unless_told_otherwise() {
     }
 }
 
-/// A SYN with a maximum segment size of 1460 and the flag ACK or not.
+/// Returns a TCP segment with an MSS option of 1460. `flags` is SYN or SYN-ACK.
 fn syn(from: (Ipv4Addr, u16), to: (Ipv4Addr, u16), flags: u8) -> Vec<u8> {
     let mut tcp = [from.1.to_be_bytes(), to.1.to_be_bytes()].concat();
     tcp.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 0, 0x60, flags, 255, 255, 0, 0, 0, 0]);
@@ -58,11 +59,11 @@ fn segment_size(packet: &[u8]) -> u16 {
 }
 
 #[test]
-fn connections_are_told_to_fit_the_tunnel_in_both_directions() {
+fn tcp_mss_is_clamped_in_both_directions() {
     for (encapsulation, around) in [(Encapsulation::Esp, 16 + 16), (NAT, 8 + 16 + 16)] {
         let mut bench = Bench::with_encapsulation(encapsulation);
         let largest = (1500 - 20 - around) / 4 * 4 - 2;
-        // The first meets a new flow, the others a known one.
+        // The first round creates the flow, and later rounds find it in the flow table.
         for round in 1..=3 {
             let sealed = bench.peer.seal(&syn((CLIENT, 4000), (COMMON, 80), 0x02));
             let arrived = packet_of(&bench.inbound(&[sealed])[0]);
@@ -75,7 +76,7 @@ fn connections_are_told_to_fit_the_tunnel_in_both_directions() {
 }
 
 #[test]
-fn connections_are_left_alone_where_the_rules_say_so() {
+fn tcp_mss_is_unchanged_when_clamping_is_disabled() {
     let mut bench = Bench::new();
     bench.tables.tunnel.clamp_segment_size = false;
     bench.publish();
@@ -87,7 +88,7 @@ fn connections_are_left_alone_where_the_rules_say_so() {
 }
 
 #[test]
-fn checksums_that_targets_left_to_hardware_are_finished_where_there_is_none() {
+fn partial_offload_checksums_from_targets_are_completed_in_software() {
     let whole = syn((COMMON, 80), (CLIENT, 4000), 0x12);
     let checksum = |packet: &[u8]| {
         let view = ipv4::View::parse(packet).unwrap();
@@ -114,7 +115,7 @@ fn checksums_that_targets_left_to_hardware_are_finished_where_there_is_none() {
 }
 
 #[test]
-fn a_narrow_path_makes_packets_shorter() {
+fn low_path_mtu_causes_fragmentation_and_lowers_the_mss() {
     let mut bench = Bench::new();
     let packet = frame::udp_packet(COMMON, 80, CLIENT, 1, &[0; 1300]);
     assert_eq!(bench.outbound(std::slice::from_ref(&packet)).len(), 1);
@@ -133,7 +134,7 @@ fn a_narrow_path_makes_packets_shorter() {
 }
 
 #[test]
-fn reports_of_routers_reach_the_controller_but_not_without_end() {
+fn icmp_fragmentation_needed_is_punted_with_a_rate_limit() {
     let mut bench = Bench::new();
     let quoted = frame::ipv4_packet(&ipv4::Repr::new(COMMON, PEER, 50, 0), &[0; 8]);
     let message = icmp::Repr::FragmentationNeeded { mtu: 1400, packet: &quoted };
@@ -148,9 +149,10 @@ fn reports_of_routers_reach_the_controller_but_not_without_end() {
     assert_eq!(bench.dropped(DropReason::RateLimited), 9);
 }
 
-/// Fragments are told apart by it (RFC 791, 3.2), and peers put together what several SAs send to them.
+/// The identification distinguishes fragments of different packets (RFC 791, 3.2), and a peer
+/// reassembles packets of several SAs together.
 #[test]
-fn packets_of_several_sas_have_different_identifications() {
+fn packets_of_different_sas_have_different_ipv4_identifications() {
     let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 64);
     for n in 0..16 {
         bench.install(&parameters(n, Encapsulation::Esp));

@@ -1,4 +1,5 @@
-//! Several workers: each SA lives on one, its packets find it from all.
+//! Tests with several workers. Each SA belongs to one worker, and the other workers hand its
+//! packets off to that worker.
 
 use super::bench::*;
 use super::ipv6 as v6;
@@ -8,10 +9,11 @@ use holdfast_packet::{BURST, Flow, FlowKey, Side, esp, frame, ipv4};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-/// Flows that take turns in a burst.
+/// The number of flows interleaved in a burst.
 const FLOWS: u8 = 4;
 
-/// Two workers; pair 0 lives on worker 0, pair 1 on worker 1. Both know both policies.
+/// Returns two workers, with SA pair 0 on worker 0 and SA pair 1 on worker 1. Both workers have
+/// both policies.
 fn two_workers() -> (Bench, Bench) {
     let mut handoffs = Handoff::mesh(2).into_iter();
     let mut first = Bench::bare(handoffs.next().unwrap(), 64);
@@ -28,7 +30,7 @@ fn two_workers() -> (Bench, Bench) {
     (first, second)
 }
 
-/// Gives both their tables as one generation, as a controller does.
+/// Publishes the tables of both workers with the same generation number, as the controller does.
 fn publish_alike(benches: [&mut Bench; 2]) {
     let newest = benches.iter().map(|bench| bench.tables.generation).max().unwrap();
     for bench in benches {
@@ -42,18 +44,18 @@ fn second_client() -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 1, 10)
 }
 
-/// Of a frame with ESP behind an IPv4 header without options.
+/// Returns the SPI of an ESP frame whose IPv4 header has no options.
 fn spi_of(frame: &[u8]) -> u32 {
     let packet = packet_of(frame);
     esp::View::parse(&packet[ipv4::HEADER_LEN..]).unwrap().spi()
 }
 
-/// Packets that many flows take turns in, each numbered in its last octet.
+/// Returns a burst of packets of interleaved flows. The last byte of each packet is its index.
 fn numbered(packet: impl Fn(u16, &[u8]) -> Vec<u8>) -> Vec<Vec<u8>> {
     (0..BURST as u8).map(|number| packet(u16::from(number % FLOWS), &[number])).collect()
 }
 
-/// The numbers of the packets of each flow, in the order they came.
+/// Returns the indices of each flow's packets, in order of arrival.
 fn order<'a>(packets: impl Iterator<Item = &'a Vec<u8>>) -> BTreeMap<FlowKey, Vec<u8>> {
     let mut flows: BTreeMap<FlowKey, Vec<u8>> = BTreeMap::new();
     for packet in packets {
@@ -64,7 +66,7 @@ fn order<'a>(packets: impl Iterator<Item = &'a Vec<u8>>) -> BTreeMap<FlowKey, Ve
 }
 
 #[test]
-fn esp_crosses_to_the_worker_of_its_spi_in_order() {
+fn esp_is_handed_off_in_order_to_the_worker_of_its_spi() {
     let (mut first, mut second) = two_workers();
     let inner = numbered(|port, data| frame::udp_packet(second_client(), port, COMMON, 80, data));
     let sealed: Vec<Vec<u8>> = inner.iter().map(|packet| second.peer.seal(packet)).collect();
@@ -79,7 +81,7 @@ fn esp_crosses_to_the_worker_of_its_spi_in_order() {
 }
 
 #[test]
-fn replies_cross_to_the_worker_of_their_sa_in_order() {
+fn replies_are_handed_off_in_order_to_the_worker_of_their_sa() {
     let (mut first, mut second) = two_workers();
     let replies = numbered(|port, data| frame::udp_packet(COMMON, 80, second_client(), port, data));
     assert!(first.outbound(&replies).is_empty());
@@ -91,7 +93,7 @@ fn replies_cross_to_the_worker_of_their_sa_in_order() {
 }
 
 #[test]
-fn of_a_mixed_burst_each_worker_treats_its_own_in_order() {
+fn each_worker_processes_its_part_of_a_mixed_burst_in_order() {
     let (mut first, mut second) = two_workers();
     let host = |number: &[u8]| if number[0].is_multiple_of(3) { CLIENT } else { second_client() };
     let replies = numbered(|port, data| frame::udp_packet(COMMON, 80, host(data), port, data));
@@ -117,10 +119,11 @@ fn of_a_mixed_burst_each_worker_treats_its_own_in_order() {
 }
 
 #[test]
-fn the_policy_of_a_reply_is_looked_up_again_only_in_other_tables() {
+fn policy_lookup_is_repeated_after_handoff_only_if_table_generations_differ() {
     let (mut first, mut second) = two_workers();
     let reply = [frame::udp_packet(COMMON, 80, second_client(), 5, b"hello")];
-    // No controller would: it shows who has looked.
+    // A controller never does this. The empty SPD reveals whether the second worker looks the
+    // policy up.
     second.tables.spd.retain(|_| false);
     publish_alike([&mut first, &mut second]);
     first.outbound(&reply);
@@ -137,7 +140,7 @@ fn the_policy_of_a_reply_is_looked_up_again_only_in_other_tables() {
 }
 
 #[test]
-fn replies_over_both_versions_of_ip_cross_side_by_side() {
+fn ipv4_and_ipv6_replies_are_handed_off_together() {
     let pair = v6::parameters_v6(Encapsulation::Esp);
     let mut mesh = Handoff::mesh(2).into_iter().map(|handoff| Bench::bare(handoff, 64));
     let (mut owner, mut other) = (mesh.next().unwrap(), mesh.next().unwrap());
@@ -146,7 +149,7 @@ fn replies_over_both_versions_of_ip_cross_side_by_side() {
     other.add_policy(&pair, 0);
     (owner.tables.v6, other.tables.v6) = (Some(v6::OWN), Some(v6::OWN));
     publish_alike([&mut owner, &mut other]);
-    // Bundles of two polls make one burst.
+    // The packets handed off in two polls are processed as one burst.
     for port in [1, 2] {
         assert!(other.outbound(&[v6::reply_v6(port), reply(port)]).is_empty());
     }
@@ -158,11 +161,11 @@ fn replies_over_both_versions_of_ip_cross_side_by_side() {
 }
 
 #[test]
-fn full_bursts_from_both_ports_are_taken_over_as_fast_as_they_come() {
+fn handoff_keeps_up_with_full_bursts_from_both_ports() {
     let (mut first, mut second) = two_workers();
     let request = frame::udp_packet(second_client(), 5, COMMON, 80, b"hello");
     let reply = from_target(&frame::udp_packet(COMMON, 80, second_client(), 5, b"hello"));
-    // What stays behind in each of so many polls would not fit into the inbox.
+    // With this many polls, the handoff ring would overflow if each poll left a burst behind.
     let polls = 2 * HANDOFF_RING / BURST;
     for _ in 0..polls {
         for _ in 0..BURST {
@@ -177,15 +180,15 @@ fn full_bursts_from_both_ports_are_taken_over_as_fast_as_they_come() {
 }
 
 #[test]
-fn replies_leave_by_the_own_sa_where_there_is_one_for_the_same_traffic() {
+fn replies_use_the_workers_own_sibling_sa_without_handoff() {
     let (mut first, mut second) = two_workers();
-    // The policy names the SA of worker 1; that of worker 0 protects the same.
+    // The policy names the SA of worker 1, but the SA of worker 0 protects the same traffic.
     let [own, others] =
         [0, 1].map(|n| SaRef { worker: n, spi: parameters(n, Encapsulation::Esp).inbound_spi });
     first.tables.siblings.insert([own, others]);
     first.publish();
     let packet = frame::udp_packet(COMMON, 80, second_client(), 5, b"hello");
-    // Goes in two pieces.
+    // This packet is split into two fragments.
     let long = frame::udp_packet(COMMON, 80, second_client(), 5, &[7; 1472]);
     let out = first.outbound(&[packet.clone(), long]);
     assert_eq!((out.len(), first.drops()), (3, BTreeMap::new()));
@@ -194,7 +197,7 @@ fn replies_leave_by_the_own_sa_where_there_is_one_for_the_same_traffic() {
     second.poll();
     assert!(second.sent(Side::Outside).is_empty());
     assert_eq!(first.metric(Metric::HandedOff), 0);
-    // Which is also what the worker says when asked.
+    // The explanation of the flow also names the worker's own SA.
     let flow = FlowKey::parse(&packet).unwrap().reversed();
     first.command(WorkerCommand::explain(1, Flow::V4(flow)));
     first.poll();
@@ -237,9 +240,9 @@ fn packets_reach_the_sas_of_all_32_workers() {
 }
 
 #[test]
-fn a_packet_handed_over_is_not_handed_back() {
+fn handed_off_packet_is_not_handed_back() {
     let (mut first, mut second) = two_workers();
-    // Worker 0 believes that pair 0 lives on worker 1, which believes the opposite.
+    // Worker 0's tables place pair 0 on worker 1, and worker 1's tables place it on worker 0.
     first.tables.spd.retain(|_| false);
     first.add_policy(&parameters(0, Encapsulation::Esp), 1);
     assert!(first.outbound(&[reply(1)]).is_empty());
@@ -249,7 +252,7 @@ fn a_packet_handed_over_is_not_handed_back() {
 }
 
 #[test]
-fn a_full_inbox_drops_and_counts() {
+fn full_handoff_ring_drops_and_counts_packets() {
     let (mut first, mut second) = two_workers();
     let inner = frame::udp_packet(second_client(), 5, COMMON, 80, b"hello");
     for _ in 0..HANDOFF_RING / 64 {
@@ -262,7 +265,7 @@ fn a_full_inbox_drops_and_counts() {
 }
 
 #[test]
-fn the_lease_is_checked_again_by_the_worker_that_takes_over() {
+fn lease_is_checked_again_after_handoff() {
     let (mut first, mut second) = two_workers();
     let inner = frame::udp_packet(second_client(), 5, COMMON, 80, b"hello");
     let sealed = second.peer.seal(&inner);

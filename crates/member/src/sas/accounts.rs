@@ -1,12 +1,13 @@
-//! What the sessions of users carried that a RADIUS server let in, and what the servers are told of them.
+//! RADIUS accounting: counts the traffic of RADIUS-authenticated sessions and reports it to the
+//! servers.
 //!
 //! ```text
-//!   IKE: a session began, is looked at, ended --> what have its Child SAs carried? --> the workers
-//!                                                          servers <-- Output::Account <--'
+//!   IKE: session started, sampled or ended --> read its Child SAs' counters --> workers
+//!                                                servers <-- Output::Account <--'
 //! ```
 //!
-//! A Child SA that goes is counted before its worker forgets it. After a takeover the sum goes on from what was recorded
-//! last, so it never gets less.
+//! A deleted Child SA is counted before its worker removes it. After a takeover, counting continues
+//! from the last recorded total, so the total never decreases.
 
 use crate::io::Output;
 use crate::limits;
@@ -19,28 +20,29 @@ use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Names these questions to the workers, with a number below; those of operators count up from 1.
+/// The tag in the IDs of accounting queries to the workers. The lower bits are a counter. The IDs
+/// of operator queries count up from 1.
 const QUESTIONS: u64 = 1 << 62;
 
 /// The sessions of this ownership.
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
-    /// What Child SAs carried that are gone.
+    /// The traffic of each session's deleted Child SAs.
     gone: BTreeMap<IkeSpi, Traffic>,
     last: u64,
     waiting: BTreeMap<u64, Waiting>,
 }
 
-/// News whose traffic is being counted.
+/// A session event that is waiting for the workers' counters.
 #[derive(Debug)]
 struct Waiting {
     news: SessionNews,
-    /// Answers missing yet.
+    /// The number of workers that have not answered yet.
     missing: usize,
     counted: Traffic,
 }
 
-/// Whether a worker's answer is to a question from here.
+/// Returns whether a query ID belongs to an accounting query.
 pub(crate) const fn is_question(question: u64) -> bool {
     question >> 62 == 1
 }
@@ -64,7 +66,7 @@ const fn of_pair(info: &SaInfo) -> Traffic {
 }
 
 impl Member {
-    /// Something became of a session.
+    /// Handles a session event by requesting the counters of the session's Child SAs.
     pub(crate) fn on_session(&mut self, now: Nanos, news: SessionNews) {
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         for spi in &news.children {
@@ -79,7 +81,7 @@ impl Member {
         accounts.last = accounts.last.wrapping_add(1) % QUESTIONS;
         let question = QUESTIONS | accounts.last;
         accounts.waiting.insert(question, waiting);
-        // A worker that does not answer keeps nobody's books open.
+        // An unresponsive worker must not block accounting forever.
         let late = match accounts.waiting.len() > limits::SESSIONS_COUNTED_MAX {
             true => accounts.waiting.pop_first(),
             false => None,
@@ -92,7 +94,7 @@ impl Member {
         }
     }
 
-    /// A worker has told what some Child SAs of a session carried.
+    /// Handles a worker's counters for some of a session's Child SAs.
     pub(crate) fn on_session_counted(&mut self, now: Nanos, question: u64, sas: &[SaInfo]) {
         let accounts = &mut self.sas.accounts;
         let Some(waiting) = accounts.waiting.get_mut(&question) else { return };

@@ -1,30 +1,33 @@
-//! When each SA last moved, as far as the log tells: known to every member, the successor among them.
+//! Tracks when each SA last had traffic, as far as the log shows. Every member does this, so a new
+//! owner knows which SAs are active.
 
 use crate::limits;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// The moments at which this member saw horizons move. Not replicated: each member has its own clock,
-/// and one that has just started knows nothing, which costs a flow that paused one round trip more.
+/// The times at which this member saw each SA's horizon move.
+///
+/// They are not replicated, because each member has its own clock. A member that has just started
+/// has none, which costs a paused flow one more round trip.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Activity {
     moved: BTreeMap<Spi, Nanos>,
 }
 
 impl Activity {
-    /// The SA was made, or its horizon moved.
+    /// Notes that an SA was created or its horizon moved.
     pub(crate) fn note(&mut self, now: Nanos, spi: Spi) {
         self.moved.insert(spi, now);
     }
 
-    /// The SA is gone.
+    /// Forgets a deleted SA.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.moved.remove(&spi);
     }
 
-    /// All that moved within the last [`limits::ACTIVE_MS`], the last one first: the busier an SA, the
-    /// more often its horizon moves.
+    /// Returns the SAs that were active within [`limits::ACTIVE_MS`], most recent first. Busier SAs
+    /// move their horizons more often, so they tend to come first.
     pub(crate) fn active(&self, now: Nanos) -> impl Iterator<Item = Spi> + use<> {
         let lately = |at: &Nanos| now.ms_since(*at) <= limits::ACTIVE_MS;
         let active = self.moved.iter().filter(|(_, at)| lately(at));
@@ -33,7 +36,7 @@ impl Activity {
         active.into_iter().map(|(_, spi)| spi)
     }
 
-    /// Whether it moved within the last [`limits::ACTIVE_MS`].
+    /// Returns whether an SA was active within [`limits::ACTIVE_MS`].
     pub(crate) fn is_active(&self, now: Nanos, spi: Spi) -> bool {
         self.moved.get(&spi).is_some_and(|moved| now.ms_since(*moved) <= limits::ACTIVE_MS)
     }
@@ -44,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_moved_last_comes_first_and_what_is_silent_not_at_all() {
+    fn active_sas_are_listed_most_recent_first_without_idle_ones() {
         let spi = |value| Spi::new(value).unwrap();
         let mut activity = Activity::default();
         let now = Nanos::from_ms(2 * limits::ACTIVE_MS);

@@ -1,4 +1,5 @@
-//! The inbound traffic of busy SAs, from which a rekey and a switchover size their horizons in advance.
+//! The inbound traffic of busy SAs, from which a rekey and a switchover size their horizons in
+//! advance.
 
 use crate::limits;
 use holdfast_cluster::limits::GRANTS_MAX;
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Report {
     pub(crate) at: Nanos,
-    /// The highest number that had authenticated.
+    /// The highest authenticated sequence number.
     pub(crate) right_edge: u64,
     pub(crate) rate_pps: u64,
     /// The highest horizon that the SA's lifetime allows for now.
@@ -31,8 +32,9 @@ struct History {
 }
 
 impl History {
-    /// Returns the horizon that lasts for `ms`. A horizon never moves back, and one that is too far ahead lengthens the
-    /// next outage. So a short burst counts only with its average over the last reports.
+    /// Returns the horizon that lasts for `ms`. A horizon never moves back, and one that is too far
+    /// ahead lengthens the next outage. So a short burst counts only with its average over the last
+    /// reports.
     fn horizon_for(&self, now: Nanos, ms: u64) -> u64 {
         let (Report { at, right_edge, rate_pps, allowed }, [(since, from), _]) =
             (self.latest, self.marks);
@@ -83,7 +85,8 @@ impl BusySas {
 mod tests {
     use super::*;
 
-    /// Returns the forecast at 1000 ms for the next 100 ms, of an SA that reported 8000 packets a second.
+    /// Returns the forecast at 1000 ms for the next 100 ms, of an SA that reported 8000 packets a
+    /// second.
     fn forecast(reports: impl IntoIterator<Item = (u64, u64)>, allowed: u64) -> Option<u64> {
         let mut busy = BusySas::default();
         for (ms, right_edge) in reports {

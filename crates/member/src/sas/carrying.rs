@@ -1,15 +1,16 @@
-//! After a takeover: one record after the other is put under this ownership.
+//! Adopts the previous owner's SA records after a takeover.
 //!
 //! ```text
 //!   TakeOwnership applied: every record is inherited
-//!      | SA handed to its worker, or to IKE: established here
+//!      | SA loaded into its worker or into IKE
 //!      v
-//!   [established] --CarryOn, one batch in the log at a time--> under us, the earlier owner's cleared
-//!                 \-Hold(failed), when its record cannot be read--> kept, deleted when its time is over
+//!   [established] --CarryOn, one batch in the log at a time--> adopted by this ownership
+//!                 \-Hold(failed), if the record is unreadable--> kept, deleted on expiry
 //! ```
 //!
-//! Whatever this member changes names the ownership under which the record stands *behind all that is
-//! proposed already*: the entries of one ownership are applied in the order they were proposed.
+//! Each change names the ownership that the record will belong to *after all entries that are
+//! already proposed*. This works because the entries of one ownership are applied in the order in
+//! which they were proposed.
 
 use crate::event::MemberEvent;
 use crate::limits;
@@ -22,29 +23,29 @@ use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The records of one ownership on their way from the earlier owner to this one.
+/// The progress of adopting the previous owner's records.
 #[derive(Debug, Default)]
 pub(crate) struct Carrying {
-    /// Established here, to be carried on.
+    /// Records whose SAs are loaded and that are waiting to be adopted.
     established: VecDeque<RecordName>,
-    /// Could not be carried on, to be said.
+    /// Records that cannot be adopted and are waiting to be put on hold, with the reason.
     failed: VecDeque<(RecordName, String)>,
     /// The batch in the log.
     batch: Option<ProposalId>,
-    /// When the next entries may follow.
+    /// The earliest time for the next entries.
     next: Nanos,
-    /// Records that entries of ours change which are in the log and not applied.
+    /// Records changed by this owner's entries that are proposed but not yet applied.
     touched: BTreeMap<RecordName, u64>,
     touched_by: VecDeque<(u64, Vec<RecordName>)>,
-    /// When records that are held are given up.
+    /// The expiry times of the records on hold.
     expiry: BTreeSet<(Nanos, RecordName)>,
     expiry_of: BTreeMap<RecordName, Nanos>,
-    /// When this ownership began, until its records are all its own.
+    /// The start of this ownership, until it has adopted all records.
     begun: Option<Nanos>,
 }
 
 impl Carrying {
-    /// An ownership that begins now with these records.
+    /// Creates the state for an ownership that begins now with the records in `state`.
     pub(crate) fn takeover(now: Nanos, state: &State) -> Self {
         let mut carrying = Self { begun: Some(now), ..Self::default() };
         for (record, hold) in state.held() {
@@ -53,12 +54,12 @@ impl Carrying {
         carrying
     }
 
-    /// Child SAs were handed to their workers.
+    /// Queues Child SAs for adoption after they were installed on their workers.
     pub(crate) fn children_established(&mut self, children: &[Spi]) {
         self.established.extend(children.iter().map(|spi| RecordName::Child(*spi)));
     }
 
-    /// IKE SAs were handed to IKE, but for those in `unreadable`.
+    /// Queues loaded IKE SAs for adoption, and the `unreadable` ones to be put on hold.
     pub(crate) fn ike_established(
         &mut self,
         ike_sas: &[IkeSpi],
@@ -71,7 +72,7 @@ impl Carrying {
         self.failed.extend(named);
     }
 
-    /// When something is to be proposed; `retry` is when proposals may be tried.
+    /// Returns when the next proposal is due. `retry` is the earliest time for any proposal.
     pub(crate) fn due(&self, retry: Nanos) -> Option<Nanos> {
         let waiting = !self.failed.is_empty() || !self.established.is_empty();
         let may = retry.max(self.next);
@@ -80,7 +81,7 @@ impl Carrying {
         batch.into_iter().chain(expiry).min()
     }
 
-    /// Under whom a record stands behind everything proposed so far.
+    /// Returns the ownership that a record will belong to once all proposed entries are applied.
     fn stands_under(&self, record: RecordName, owner: Owner, state: &State) -> Owner {
         if self.touched.contains_key(&record) {
             return owner;
@@ -88,9 +89,10 @@ impl Carrying {
         state.standing(record).map_or(owner, |standing| standing.owner)
     }
 
-    /// Has each deletion name the record it means.
+    /// Sets, in each deletion, the ownership that the record is expected to belong to.
     pub(crate) fn name_meant(&self, changes: &mut [StateChange], owner: Owner, state: &State) {
-        // What the same entry puts stands under us by the time the deletion is reached.
+        // A record written earlier in the same entry belongs to this ownership when the deletion is
+        // applied.
         let mut put = BTreeSet::new();
         for change in changes {
             match change {
@@ -124,7 +126,7 @@ impl Carrying {
         if put.contains(&record) { owner } else { self.stands_under(record, owner, state) }
     }
 
-    /// An entry of ours that changes these records is in the log.
+    /// Notes that a proposed entry of this owner changes `records`.
     pub(crate) fn proposed(&mut self, id: ProposalId, records: Vec<RecordName>) {
         for record in &records {
             self.touched.insert(*record, id.index);
@@ -132,7 +134,7 @@ impl Carrying {
         self.touched_by.push_back((id.index, records));
     }
 
-    /// An entry of ours was applied or refused.
+    /// Notes that an entry of this owner was applied or rejected.
     pub(crate) fn applied(&mut self, id: ProposalId) {
         if self.batch == Some(id) {
             self.batch = None;
@@ -147,7 +149,7 @@ impl Carrying {
         }
     }
 
-    /// A record is held, or no longer, or gone.
+    /// Updates a record's expiry after it was put on hold, released or deleted.
     pub(crate) fn held(&mut self, now: Nanos, record: RecordName, hold: Option<&Hold>) {
         if let Some(at) = self.expiry_of.remove(&record) {
             self.expiry.remove(&(at, record));
@@ -168,7 +170,7 @@ impl Carrying {
         Some(record)
     }
 
-    /// The next records to carry on, by the ownership they stand under.
+    /// Returns the next records to adopt, grouped by their current ownership.
     fn next_batch(&mut self, owner: Owner, state: &State) -> BTreeMap<Owner, Vec<RecordName>> {
         let mut batch: BTreeMap<Owner, Vec<RecordName>> = BTreeMap::new();
         let mut count = 0;
@@ -186,9 +188,9 @@ impl Carrying {
 }
 
 impl Member {
-    /// Proposes the next records to put under this ownership, one batch at a time and with a pause
-    /// between two: what waits in the log behind it is a grant or an exchange, and those must not wait
-    /// long, nor must whoever applies it be held up by nothing else.
+    /// Proposes the adoption of the next records. Batches go one at a time with a pause between
+    /// them, so that they neither delay grants and IKE exchanges nor monopolize the members that
+    /// apply them.
     pub(crate) fn carry_records_on(&mut self, now: Nanos, owner: Owner) {
         self.note_store_current(now, owner);
         if now < self.sas.carrying.next {
@@ -221,7 +223,7 @@ impl Member {
         }
     }
 
-    /// Says which records could not be carried on.
+    /// Puts the records that cannot be adopted on hold.
     fn hold_failed(&mut self, now: Nanos, owner: Owner, left: &mut usize) {
         while *left > 0
             && let Some((record, reason)) = self.sas.carrying.failed.pop_front()
@@ -235,7 +237,8 @@ impl Member {
         }
     }
 
-    /// Says why an SA does not run, or that it does. False when the log takes nothing now.
+    /// Proposes to put a record on hold with a reason, or to release it. Returns `false` if the log
+    /// accepts no proposals now.
     pub(crate) fn propose_hold(
         &mut self,
         now: Nanos,
@@ -256,7 +259,7 @@ impl Member {
         }
     }
 
-    /// Records whose time is over: what was pending has failed, what had failed is deleted.
+    /// Handles expired holds: a pending record is marked as failed, and a failed record is deleted.
     fn give_up_held(&mut self, now: Nanos, owner: Owner, left: &mut usize) {
         while now >= self.propose_retry
             && *left > 0
@@ -302,7 +305,7 @@ impl Member {
         }
     }
 
-    /// Says once that a successor would find nothing older than this ownership.
+    /// Emits an event, once, when no record of an earlier ownership remains.
     fn note_store_current(&mut self, now: Nanos, owner: Owner) {
         let state = self.replica.state();
         if self.sas.carrying.begun.is_none() || !self.sas.loading.is_done() || state.inherited() > 0
@@ -328,7 +331,7 @@ fn carry_on(owner: Owner, from: Owner, records: &[RecordName]) -> Command {
     Command::CarryOn { owner, from, ike_sas, children }
 }
 
-/// The records a list of changes touches.
+/// Returns the records that `changes` affect.
 pub(crate) fn records_of(changes: &[StateChange]) -> Vec<RecordName> {
     changes.iter().take(CHANGES_MAX).map(record_of).collect()
 }

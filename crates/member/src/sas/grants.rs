@@ -31,12 +31,12 @@ struct Asked {
     horizon: Option<u64>,
 }
 
-/// What is wanted and what was asked for.
+/// The grant requests that are queued or proposed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grants {
     wanted: BTreeMap<(Spi, Direction), Wanted>,
     asked: BTreeMap<(Spi, Direction), Asked>,
-    /// Outbound numbers yet to be given up.
+    /// The outbound sequence numbers that each SA still has to skip.
     giving_up: BTreeMap<Spi, u64>,
     pub(crate) busy: BusySas,
     pub(crate) demand: Demand,
@@ -48,19 +48,20 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
-    /// An SA is to have so many numbers more, whatever it has carried.
+    /// Requests `packets` more sequence numbers for an SA, regardless of its volume lifetime.
     pub(crate) fn want(&mut self, now: Nanos, spi: Spi, direction: Direction, packets: u32) {
         self.want_item(now, GrantItem { spi, direction, packets, bytes: 0 });
     }
 
-    /// An SA runs low. Asked for once at a time.
+    /// Queues a request, unless the SA already has one in the log for that direction.
     pub(crate) fn want_item(&mut self, now: Nanos, item: GrantItem) {
         if self.pending(now, item.spi, item.direction).is_none() {
             self.insert(Wanted { item, horizon: None });
         }
     }
 
-    /// Requests a `horizon` by adding `item` to the [planned](Self::planned_horizon) or else the committed horizon.
+    /// Requests a `horizon` by adding `item` to the [planned](Self::planned_horizon) or else the
+    /// committed horizon.
     pub(crate) fn want_horizon(&mut self, now: Nanos, item: GrantItem, horizon: u64) {
         let pending = self.pending(now, item.spi, item.direction);
         if pending.is_none_or(|asked| asked.horizon.is_some()) {
@@ -91,7 +92,8 @@ impl Grants {
         }
     }
 
-    /// So many outbound numbers are to be given up, in addition to those at the worker.
+    /// Schedules `packets` outbound sequence numbers to be skipped, in addition to those that the
+    /// worker has.
     pub(crate) fn count_on(&mut self, now: Nanos, spi: Spi, packets: u64) {
         let left = self.giving_up.entry(spi).or_insert(0);
         *left = left.saturating_add(packets);
@@ -99,8 +101,9 @@ impl Grants {
         self.want(now, spi, Direction::Outbound, wanted.max(1));
     }
 
-    /// Numbers were granted: whether they are to be given up. The worker gives up what it has when it
-    /// gets numbers behind a gap, so the last request also replaces the SA's `reserve`.
+    /// Returns whether newly granted numbers must be skipped, and if so requests the next ones. A
+    /// worker discards its remaining numbers when it gets a range after a gap, so the last request
+    /// also replaces the SA's `reserve`.
     pub(crate) fn gives_up(
         &mut self,
         now: Nanos,
@@ -118,18 +121,18 @@ impl Grants {
         true
     }
 
-    /// What is wanted, asked for or to be given up.
+    /// Returns the number of queued requests, proposed requests and pending skips.
     #[cfg(test)]
     pub(crate) fn outstanding(&self) -> usize {
         self.wanted.len() + self.asked.len() + self.giving_up.len()
     }
 
-    /// When the next batch leaves.
+    /// Returns when the next batch is due.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.wanted.is_empty()).then_some(self.flush_at)
     }
 
-    /// The batch to propose now; empty when there is none.
+    /// Returns the batch to propose now, which may be empty.
     pub(crate) fn batch(&mut self, now: Nanos) -> Vec<GrantItem> {
         if self.wanted.is_empty() || now < self.flush_at {
             return Vec::new();
@@ -137,7 +140,7 @@ impl Grants {
         self.wanted.values().take(GRANTS_MAX).map(|wanted| wanted.item).collect()
     }
 
-    /// The batch was proposed.
+    /// Notes that `batch` was proposed.
     pub(crate) fn proposed(&mut self, now: Nanos, batch: &[GrantItem]) {
         for item in batch {
             let key = (item.spi, item.direction);
@@ -149,13 +152,14 @@ impl Grants {
         self.flush_at = now.plus_ms(limits::GRANT_BATCH_MS);
     }
 
-    /// The batch could not be proposed: later.
+    /// Delays the next batch after a proposal failed.
     pub(crate) fn postpone(&mut self, now: Nanos) {
         self.flush_at = now.plus_ms(limits::PROPOSE_RETRY_MS);
         self.urgent_at = self.flush_at;
     }
 
-    /// Notes a committed horizon. It answers the SA's requests unless a higher one is still in the log.
+    /// Notes a committed horizon. It answers the SA's requests unless a higher one is still in the
+    /// log.
     pub(crate) fn horizon_moved(&mut self, now: Nanos, spi: Spi, horizon: u64) {
         if let Entry::Occupied(asked) = self.asked.entry((spi, Direction::Inbound))
             && asked.get().horizon.is_none_or(|planned| planned <= horizon)
@@ -170,12 +174,12 @@ impl Grants {
         (self.commit_us / 1_000).saturating_sub(limits::GRANT_COMMIT_ORDINARY_MS)
     }
 
-    /// The answer to what was asked for, whatever it was.
+    /// Notes that an SA's request was granted or refused.
     pub(crate) fn answered(&mut self, spi: Spi, direction: Direction) {
         self.asked.remove(&(spi, direction));
     }
 
-    /// The SA is gone.
+    /// Forgets a deleted SA.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.giving_up.remove(&spi);
         self.busy.note(spi, None);
@@ -195,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn low_sas_share_a_batch_and_ask_once() {
+    fn grant_requests_are_batched_and_not_duplicated() {
         let mut grants = Grants::default();
         let now = Nanos::from_ms(10);
         grants.want(now, spi(256), Direction::Outbound, 1_024);
@@ -214,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_a_peer_does_not_want_are_granted_and_given_up() {
+    fn sequence_numbers_are_granted_and_skipped_at_the_peers_request() {
         let mut grants = Grants::default();
         let asks = |grants: &mut Grants, ms| {
             let now = Nanos::from_ms(ms);
@@ -246,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_request_is_made_again() {
+    fn a_lost_grant_request_is_retried() {
         let mut grants = Grants::default();
         grants.want(Nanos::ZERO, spi(256), Direction::Outbound, 1_024);
         let batch = grants.batch(Nanos::ZERO);

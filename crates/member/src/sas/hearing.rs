@@ -1,12 +1,12 @@
-//! Whether a peer still sends, asked of the workers before IKE asks the peer itself (RFC 7296, 2.4).
+//! Checks the workers' counters for inbound traffic before IKE sends a DPD request (RFC 7296, 2.4).
 //!
 //! ```text
-//!   IKE: silent for long --> what has each of its SAs accepted? --> more than last time: it lives
-//!                                                              '--> as much: IKE asks the peer
+//!   IKE: peer is silent --> read its SAs' counters --> increased: the peer is alive
+//!                                                 '--> unchanged: IKE sends a DPD request
 //! ```
 //!
-//! Only accepted packets count: authentic, and newer than what was accepted before. A count does not say when the
-//! packets arrived, so IKE also learns the time of the previous count.
+//! Only accepted packets count, which are authenticated and not replayed. A counter does not show
+//! when the packets arrived, so IKE also gets the time of the previous reading.
 
 use crate::limits;
 use crate::member::Member;
@@ -16,32 +16,33 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// Names the question to the workers; those of operators count from below.
+/// The ID of these queries to the workers. The IDs of operator queries count up from the bottom.
 pub(crate) const QUESTION: u64 = u64::MAX;
 
-/// The number of packets that each SA had accepted when its worker last reported, and the time of that report.
+/// The number of packets that each SA had accepted when its worker last reported, and the time of
+/// that report.
 #[derive(Debug, Default)]
 pub(crate) struct Hearing {
     accepted: BTreeMap<Spi, (u64, Nanos)>,
 }
 
 impl Hearing {
-    /// Returns the time of the previous report, if an SA has accepted packets since then. An SA that is new to its
-    /// worker counts from zero again.
+    /// Returns the time of the previous report, if an SA has accepted packets since then. An SA
+    /// that is new to its worker counts from zero again.
     fn hears(&mut self, now: Nanos, info: &SaInfo) -> Option<Nanos> {
         let packets = info.inbound_packets;
         let (before, since) = self.accepted.insert(info.id, (packets, now)).unwrap_or_default();
         (before != packets && packets > 0).then_some(since)
     }
 
-    /// The SA is gone.
+    /// Forgets a deleted SA.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.accepted.remove(&spi);
     }
 }
 
 impl Member {
-    /// Asks the workers about the Child SAs of peers that IKE has not heard for long.
+    /// Requests the Child SA counters of peers whose IKE SAs have been silent for long.
     pub(crate) fn listen_for(&mut self, silent: &[IkeSpi]) {
         let state = self.replica.state();
         let mut of_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
@@ -56,7 +57,7 @@ impl Member {
         }
     }
 
-    /// A worker has told what some SAs accepted.
+    /// Handles a worker's counters by telling IKE which SAs have received traffic.
     pub(crate) fn on_heard(&mut self, now: Nanos, sas: &[SaInfo]) {
         for info in sas {
             if let Some(since) = self.sas.hearing.hears(now, info) {
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_heard_when_more_was_accepted_than_last_time() {
+    fn a_peer_is_alive_when_its_inbound_packet_count_increases() {
         let mut hearing = Hearing::default();
         let spi = Spi::new(0x1000).unwrap();
         let mut hears = |inbound_packets| {

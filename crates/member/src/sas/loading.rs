@@ -1,10 +1,12 @@
-//! Loading what the records hold after a takeover, a slice at a time.
+//! Decides the order in which recorded SAs are loaded after a takeover.
 //!
-//! A hundred thousand SAs take longer to set up than a lease lasts. So the Child SAs go to the workers
-//! in slices, between which heartbeats are answered: those that carry traffic come first, and one that
-//! a packet waits for at once. Behind the former come their IKE SAs, so that what is ambiguous is renewed
-//! as soon as with few SAs, then the rest of both kinds. Until the last IKE SA is there, IKE treats messages
-//! of those it has; the others are dropped, and peers repeat them.
+//! Loading 100,000 SAs takes longer than a lease, so it is done in slices, between which heartbeats
+//! are answered. Active Child SAs come first, and an SA for which a packet is waiting is loaded
+//! immediately. Their IKE SAs follow, so that ambiguous SAs are renewed as quickly as in a small
+//! cluster. The remaining Child SAs and IKE SAs come last.
+//!
+//! Meanwhile, IKE handles the messages of loaded IKE SAs and drops the others, which peers
+//! retransmit.
 
 use crate::limits;
 use crate::sas::slices::{Pause, Slices};
@@ -13,29 +15,30 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeSet, VecDeque};
 
-/// What is still to be loaded.
+/// The SAs that remain to be loaded.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Loading {
-    /// Those that carry traffic.
+    /// The Child SAs with recent traffic.
     busy: VecDeque<Spi>,
-    /// All, those of `busy` included.
+    /// All Child SAs, including those in `busy`.
     children: VecDeque<Spi>,
-    /// Which of `children` were loaded before their turn.
+    /// The entries of `children` that were loaded early.
     loaded: BTreeSet<Spi>,
     /// The IKE SAs of `busy`.
     busy_ike_sas: VecDeque<IkeSpi>,
-    /// All, those included.
+    /// All IKE SAs, including those in `busy_ike_sas`.
     ike_sas: VecDeque<IkeSpi>,
-    /// Which of `ike_sas` were loaded before their turn.
+    /// The entries of `ike_sas` that were loaded early.
     loaded_ike_sas: BTreeSet<IkeSpi>,
     slices: Slices,
 }
 
-/// Half of the controller's time is left for messages, and for the workers where they share its core.
+/// Half of the controller's time is left for messages, and for the workers where they share its
+/// core.
 const PAUSE: Pause = Pause { times: 1, least_ms: 0, most_ms: limits::LOAD_PAUSE_MS_MAX };
 
 impl Loading {
-    /// Everything in the records, `active` ones first.
+    /// Schedules all recorded SAs for loading, the `active` ones first.
     pub(crate) fn everything(state: &State, active: impl Iterator<Item = Spi>) -> Self {
         let children = state.children().map(|child| child.parameters.inbound_spi).collect();
         let busy: VecDeque<Spi> = active.filter(|spi| state.child(*spi).is_some()).collect();
@@ -46,54 +49,54 @@ impl Loading {
         loading
     }
 
-    /// All IKE SAs in the records are to be loaded, again or for the first time.
+    /// Schedules all recorded IKE SAs for loading or reloading.
     pub(crate) fn ike_anew(&mut self, state: &State) {
         self.ike_sas = state.ike_sas().map(|(spi, _)| spi).collect();
         self.loaded_ike_sas.clear();
     }
 
-    /// True when all is loaded.
+    /// Returns whether all SAs are loaded.
     pub(crate) fn is_done(&self) -> bool {
         self.children.is_empty() && self.ike_sas.is_empty()
     }
 
-    /// True when the workers have all Child SAs.
+    /// Returns whether the workers have all Child SAs.
     pub(crate) fn has_all_children(&self) -> bool {
         self.children.is_empty()
     }
 
-    /// Whether a Child SA is still to be loaded; it is not to be any more then.
+    /// Marks a Child SA as loaded early. Returns whether it was still waiting.
     pub(crate) fn take(&mut self, spi: Spi) -> bool {
-        // In the order of the records, which is that of the SPIs.
+        // `children` is in the order of the records, which are sorted by SPI.
         self.children.binary_search(&spi).is_ok() && self.loaded.insert(spi)
     }
 
-    /// A peer spoke: its IKE SA is wanted soon.
+    /// Prioritizes an IKE SA because its peer has sent a packet.
     pub(crate) fn hurry(&mut self, ike: IkeSpi) {
         if !self.ike_sas.is_empty() {
             self.busy_ike_sas.push_back(ike);
         }
     }
 
-    /// When to ask for the next slice, if there is one.
+    /// Returns when the next slice is due, if any remains.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.is_done()).then_some(self.slices.due())
     }
 
-    /// Whether a slice is to be loaded now.
+    /// Returns whether to load a slice now.
     pub(crate) fn begin_slice(&mut self, now: Nanos) -> bool {
         let more = !self.is_done();
         self.slices.begin(now, PAUSE, more)
     }
 
-    /// How many SAs of either kind are to come.
+    /// Returns the number of Child SAs and IKE SAs that remain.
     pub(crate) fn left(&self) -> usize {
         let children = self.children.len().saturating_sub(self.loaded.len());
         let ike_sas = self.ike_sas.len().saturating_sub(self.loaded_ike_sas.len());
         children.saturating_add(ike_sas)
     }
 
-    /// The Child SAs of the next slice, each once.
+    /// Returns the Child SAs of the next slice. No SA is returned twice.
     pub(crate) fn next_children(&mut self) -> Vec<Spi> {
         let most = small(limits::LOAD_CHILDREN_PER_ROUND, limits::LOAD_CHILDREN_SMALL);
         let mut slice = Vec::with_capacity(most);
@@ -114,8 +117,8 @@ impl Loading {
         slice
     }
 
-    /// The IKE SAs of the next slice, each once: those of busy Child SAs when all of these are loaded, the
-    /// others behind the last Child SA.
+    /// Returns the IKE SAs of the next slice. Those of active Child SAs follow the last active
+    /// Child SA, and the rest follow the last Child SA. No SA is returned twice.
     pub(crate) fn next_ike_sas(&mut self) -> Vec<IkeSpi> {
         let mut slice = Vec::new();
         while self.busy.is_empty()
@@ -147,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_sas_come_first_and_none_comes_twice() {
+    fn busy_sas_are_loaded_first_and_no_sa_is_loaded_twice() {
         let mut loading = Loading {
             busy: [300, 299, 300].map(spi).into(),
             children: (256..2_000).map(spi).collect(),
@@ -165,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn ike_sas_of_busy_sas_come_before_the_rest_of_either_kind() {
+    fn ike_sas_of_busy_child_sas_are_loaded_before_idle_sas() {
         let ike = |spis: std::ops::Range<u64>| spis.map(IkeSpi).collect::<VecDeque<_>>();
         let mut loading = Loading {
             busy: [300, 301].map(spi).into(),
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn an_sa_that_is_waited_for_comes_at_once_and_only_once() {
+    fn an_sa_with_a_waiting_packet_is_loaded_immediately_and_only_once() {
         let busy = VecDeque::from([spi(300)]);
         let children = (256..2_000).map(spi).collect();
         let mut loading = Loading { busy, children, ..Loading::default() };
@@ -210,7 +213,7 @@ mod tests {
         let (mut now, mut slices_us, mut messages_us) = (Nanos::from_secs(10), 0, 0);
         let start = now;
         while !loading.is_done() {
-            // Messages come without end, and each asks for a slice.
+            // Messages arrive continuously, and each one checks whether a slice is due.
             let (spent_us, sum_us) = if loading.begin_slice(now) {
                 loading.next_children();
                 (2_000, &mut slices_us)
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_controller_that_slept_does_not_pause_for_as_long() {
+    fn loading_pause_is_capped_after_the_controller_was_descheduled() {
         let children = (256..10_000).map(spi).collect();
         let mut loading = Loading { children, ..Loading::default() };
         let start = Nanos::from_secs(10);

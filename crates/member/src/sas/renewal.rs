@@ -1,4 +1,4 @@
-//! Carrying out renewals: from whose turn it is to what IKE is asked to do.
+//! Executes the renewals that are due by starting IKE exchanges, and handles their outcomes.
 
 use crate::event::MemberEvent;
 use crate::io::Output;
@@ -12,18 +12,18 @@ use holdfast_packet::{Nanos, udp};
 use std::net::SocketAddr;
 
 impl Member {
-    /// What a connection wants done after a takeover. One that was taken out of the configuration has
-    /// the default.
+    /// Returns a connection's takeover policy, or the default if the connection is no longer
+    /// configured.
     pub(crate) fn policy(&self, connection: &str) -> TakeoverPolicy {
         self.connection(connection).map_or(TakeoverPolicy::default(), |known| known.policy)
     }
 
-    /// What the configuration says of a connection, if it still names it.
+    /// Returns a connection's configuration, if it is still configured.
     pub(crate) fn connection(&self, name: &str) -> Option<&Connection> {
         self.config.connections().iter().find(|known| known.name == name)
     }
 
-    /// Begins the renewals whose turn it is.
+    /// Starts the renewals that are due.
     pub(crate) fn begin_renewals(&mut self, now: Nanos) {
         if !self.may_begin_exchange(now) {
             return;
@@ -37,8 +37,10 @@ impl Member {
         }
     }
 
-    /// Whether everything is loaded that it takes. In place of an IKE SA the owner before may have begun another:
-    /// with two the peer would take one for the only one, and we the other.
+    /// Returns whether the IKE SAs that a renewal needs are loaded.
+    ///
+    /// Re-establishing needs all of them, because the previous owner may already have initiated a
+    /// replacement. With two replacements, each side could keep a different one.
     fn may_begin(&self, renewal: Renewal) -> bool {
         match (renewal.subject, renewal.policy) {
             (Subject::Ike(_), TakeoverPolicy::Reestablish) => self.ike_is_complete(),
@@ -46,7 +48,7 @@ impl Member {
         }
     }
 
-    /// Whether the IKE SA it takes is loaded; true also when there is none to be loaded.
+    /// Returns whether the subject's IKE SA is loaded, or no IKE SA remains to be loaded.
     fn ike_has(&self, subject: Subject) -> bool {
         let ike = match subject {
             Subject::Child(spi) => self.replica.state().child(spi).map(|child| child.ike),
@@ -66,7 +68,8 @@ impl Member {
         }
     }
 
-    /// Has the peer count its Child SAs on (RFC 6311), or rekeys them where that cannot be.
+    /// Asks the peer to advance its Child SAs' sequence numbers (RFC 6311), or rekeys them if that
+    /// is impossible.
     fn synchronise(&mut self, now: Nanos, ike: IkeSpi) {
         let delta = self.delta(ike);
         let begun = self.ike.synchronise(now, holdfast_ike::IkeSpi(ike.0), delta);
@@ -79,8 +82,8 @@ impl Member {
         }
     }
 
-    /// Where the peer is now is only known of Child SAs that were heard: the others may land as far
-    /// beyond the floor as they are told to count on, and their first packet is to be accepted.
+    /// Moves the horizons of Child SAs that have been silent since the takeover. Their position is
+    /// unknown, so their next packet may be up to `delta` above the floor and must be accepted.
     fn expect_jump(&mut self, now: Nanos, ike: IkeSpi, delta: u64) {
         let children: Vec<Spi> = self.replica.state().children_of(ike).collect();
         for spi in children {
@@ -91,7 +94,8 @@ impl Member {
         }
     }
 
-    /// By how much the peer must count on so that each of its Child SAs gets beyond the floor.
+    /// Returns how far the peer must advance its sequence numbers for each Child SA to pass its
+    /// floor.
     fn delta(&self, ike: IkeSpi) -> u64 {
         let state = self.replica.state();
         let children = state.children_of(ike).filter_map(|spi| state.child(spi));
@@ -106,7 +110,7 @@ impl Member {
         children.map(gap).max().unwrap_or(0)
     }
 
-    /// Begins a new IKE SA in place of an old one, whether IKE can read the old one or not.
+    /// Initiates a new IKE SA to replace an old one, even if the old one's record is unreadable.
     fn reestablish(&mut self, now: Nanos, ike: IkeSpi) {
         let old = holdfast_ike::IkeSpi(ike.0);
         let begun = match self.ike.reestablish(now, old) {
@@ -118,7 +122,7 @@ impl Member {
         };
         match begun {
             Ok(()) => self.event(MemberEvent::IkeReestablishing { ike }),
-            // The peer is replacing or closing it.
+            // The peer is replacing or closing the IKE SA.
             Err(IkeError::Busy) => self.sas.renewals.finished(Subject::Ike(ike)),
             Err(error) => {
                 self.event(MemberEvent::IkeNotReestablished { ike, reason: error.to_string() });
@@ -127,8 +131,8 @@ impl Member {
         }
     }
 
-    /// What the records of Child SAs tell about how their peer can be reached, when that of their IKE
-    /// SA cannot be read.
+    /// Derives the parameters for initiating to a peer from its Child SA records. This is used when
+    /// the IKE SA's record is unreadable.
     fn dial(&self, ike: IkeSpi) -> Option<Dial> {
         let state = self.replica.state();
         let child = state.children_of(ike).find_map(|spi| state.child(spi))?;
@@ -148,7 +152,8 @@ impl Member {
         })
     }
 
-    /// Takes up what came of renewals, and what a peer that is a cluster itself asks for.
+    /// Handles the IKE engine's outcomes, such as results of renewals and requests from a peer that
+    /// is itself a cluster.
     pub(crate) fn conclude_renewals(&mut self, now: Nanos) {
         let mut silent = Vec::new();
         while let Some(outcome) = self.ike.poll_outcome() {
@@ -199,7 +204,8 @@ impl Member {
         self.listen_for(&silent);
     }
 
-    /// A Child SA whose keys are spent carries nothing. A peer that keeps refusing to replace it gets a new IKE SA.
+    /// Re-establishes the IKE SA if the peer repeatedly refuses to rekey a Child SA whose keys are
+    /// retired, because that SA carries no traffic.
     fn replace_if_useless(&mut self, now: Nanos, spi: Spi) {
         let spent = self.replica.state().child(spi).filter(|child| child.is_spent());
         if let Some(ike) = spent.map(|child| child.ike)
@@ -209,16 +215,17 @@ impl Member {
         }
     }
 
-    /// A peer that refused every renewal and goes on sending where nothing is accepted is told that the SA is over: it
-    /// may begin anew.
+    /// Deletes a Child SA whose peer refused every renewal and keeps sending in the ambiguous zone,
+    /// so that the peer can create a new one.
     fn close_if_stranded(&mut self, now: Nanos, spi: Spi) {
         if self.sas.renewals.is_stranded(spi) && self.speaks(now) && self.ike_serves() {
-            // Being closed already, or gone.
+            // An error means that the SA is already closing or deleted.
             let _ = self.ike.expire_child(now, spi);
         }
     }
 
-    /// A peer that does not answer is tried again later; one that refuses is left with what it has.
+    /// Handles a failure to re-establish an IKE SA. An unresponsive peer is retried later. A peer
+    /// that refuses keeps its IKE SA, and its Child SAs are rekeyed.
     fn not_reestablished(&mut self, now: Nanos, ike: IkeSpi, reason: Refusal) {
         self.event(MemberEvent::IkeNotReestablished {
             ike,
@@ -232,8 +239,9 @@ impl Member {
         }
     }
 
-    /// The peer is a cluster that took over: it wants our numbers beyond those it cannot tell apart.
-    /// So many are granted and given up; far more are spared by a rekey.
+    /// Advances an SA's outbound sequence number at the request of a peer that is a cluster and has
+    /// failed over. The numbers are granted and then skipped. If the peer asks for too many, the SA
+    /// is rekeyed instead.
     fn count_on(&mut self, now: Nanos, spi: Spi, packets: u64) {
         if packets > limits::COUNT_ON_PACKETS_MAX {
             return self.rekey(now, spi);
@@ -242,11 +250,11 @@ impl Member {
     }
 
     pub(crate) fn rekey(&mut self, now: Nanos, spi: Spi) {
-        // One whose IKE SA is not loaded yet keeps what is planned for it.
+        // An SA whose IKE SA is not loaded yet keeps its scheduled renewal.
         if !self.speaks(now) || !self.ike_serves() || !self.ike_has(Subject::Child(spi)) {
             return;
         }
-        // Being replaced already, or gone: either way there is nothing to begin.
+        // An error means that the SA is already being replaced or is deleted.
         if self.ike.rekey_child(now, spi).is_err() {
             self.sas.renewals.finished(Subject::Child(spi));
         }

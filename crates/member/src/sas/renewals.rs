@@ -1,16 +1,19 @@
-//! What a new owner does about the SAs it took over, and when.
+//! Schedules the renewal of the SAs that a new owner has taken over.
+//!
+//! The new owner rejects packets in an SA's ambiguous zone: the sequence numbers, up to the floor,
+//! that the previous owner may have accepted. A renewal gets the peer out of that zone.
 //!
 //! ```text
-//!   InUse{spi} ------> settled: the peer counts beyond the floor
-//!   Ambiguous{spi} --> urgent, first come, first served ------.
-//!   active lately ---> at a random moment within 0.1 s -------+--> bounded rounds --> rekey, sync,
-//!   silent ----------> at a random moment within minutes -----'          |            reestablish
-//!                            ^------ later, with jitter ----- failed <---'
+//!   InUse{spi} -------> done: the peer has passed the floor
+//!   Ambiguous{spi} ---> urgent, first come, first served ---.
+//!   recently active --> at a random time within 0.1 s ------+--> rounds --> rekey, sync,
+//!   silent -----------> at a random time within minutes ----'      |        reestablish
+//!                            ^--- later, with jitter --- failed <--'
 //! ```
 //!
-//! One renewal concerns one Child SA, or one IKE SA with all its Child SAs: see [`Subject`]. Urgent
-//! ones go first and alone may fill the last quarter of what may be under way at a time, so that peers
-//! who do not answer any more cannot keep those waiting that were just heard.
+//! A renewal covers one Child SA, or one IKE SA with all its Child SAs: see [`Subject`]. Urgent
+//! renewals go first, and the last quarter of the concurrency limit is reserved for them, so that
+//! unresponsive peers cannot delay peers that are sending.
 
 mod queue;
 #[cfg(test)]
@@ -24,34 +27,35 @@ use holdfast_packet::Nanos;
 use queue::Queue;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What one renewal concerns.
+/// The SA that a renewal applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
-    /// One pair of Child SAs: `renew`.
+    /// One pair of Child SAs, under the `renew` policy.
     Child(Spi),
-    /// An IKE SA with all its Child SAs: `sync`, `reestablish`.
+    /// An IKE SA with all its Child SAs, under the `sync` and `reestablish` policies.
     Ike(IkeSpi),
 }
 
-/// How certain the inbound numbers of a Child SA are since the last takeover.
+/// The state of a Child SA's inbound sequence numbers since the last takeover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Continuity {
-    /// Made by this owner, or the peer was seen to count beyond the floor.
+    /// The SA was created by this owner, or the peer has passed the ambiguous zone.
     Certain,
-    /// Taken over, and its peer was not heard since.
+    /// The SA was taken over, and no packet has arrived since.
     Silent,
-    /// Its peer was heard in the ambiguous zone and has to count its way out: policy `strict`.
+    /// The peer is sending in the ambiguous zone and must pass it without a renewal (policy
+    /// `strict`).
     Ambiguous,
-    /// Its peer was heard in the ambiguous zone; waits for its turn to be renewed.
+    /// The peer is sending in the ambiguous zone, and the renewal is queued.
     Waiting,
-    /// Being renewed.
+    /// A renewal is in progress.
     Renewing,
-    /// A renewal failed; it is tried again later, or was given up.
+    /// A renewal failed and is either retried later or abandoned.
     Failed,
 }
 
 impl Continuity {
-    /// Its name in answers.
+    /// Returns the name used in API responses.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -65,16 +69,16 @@ impl Continuity {
     }
 }
 
-/// A Child SA as a takeover finds it.
+/// A Child SA inherited in a takeover.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Inherited {
     pub(crate) spi: Spi,
     pub(crate) ike: IkeSpi,
     pub(crate) policy: TakeoverPolicy,
-    /// Whether its numbers moved shortly before the takeover.
+    /// Whether the SA had traffic shortly before the takeover.
     pub(crate) active: bool,
-    /// Whether the peer is known to have it. To one that has not, a rekey of it means nothing: its own
-    /// repetition brings it the answer first.
+    /// Whether the peer is known to have the SA. If it does not, a rekey is useless until the peer
+    /// has retransmitted its request and got the response.
     pub(crate) known_to_peer: bool,
 }
 
@@ -90,7 +94,7 @@ pub(crate) struct Renewal {
 struct Child {
     subject: Subject,
     continuity: Continuity,
-    /// The highest number known to have been used by the peer.
+    /// The highest sequence number that the peer is known to have used.
     heard: Option<u64>,
 }
 
@@ -100,7 +104,7 @@ struct Plan {
     children: BTreeSet<Spi>,
     begun: bool,
     failures: u32,
-    /// When it is tried again, at the earliest, should the peer speak.
+    /// The earliest time for a retry if the peer keeps sending.
     urgent_again: Nanos,
 }
 
@@ -114,12 +118,13 @@ pub(crate) struct Renewals {
 }
 
 impl Renewals {
-    /// A takeover that has inherited nothing yet.
+    /// Creates an empty schedule for a takeover.
     pub(crate) fn begin(seed: u64) -> Self {
         Self { seed, ..Self::default() }
     }
 
-    /// One SA of a takeover: plans its renewal, should it not move on by itself.
+    /// Schedules the renewal of an inherited SA, in case its peer does not pass the ambiguous zone
+    /// first.
     pub(crate) fn inherit(&mut self, now: Nanos, child: Inherited) {
         let subject = match child.policy {
             TakeoverPolicy::Renew | TakeoverPolicy::Strict => Subject::Child(child.spi),
@@ -151,7 +156,7 @@ impl Renewals {
         plan.children.insert(spi);
     }
 
-    /// A random moment in a window of milliseconds from now.
+    /// Returns a random time within a window given in milliseconds from now.
     fn within(&self, now: Nanos, (first_ms, last_ms): (u64, u64), subject: Subject) -> Nanos {
         let number = match subject {
             Subject::Child(spi) => u64::from(spi.get()),
@@ -161,8 +166,8 @@ impl Renewals {
         now.plus_ms(first_ms.saturating_add(mix(self.seed, number ^ now.ms()) % span_ms))
     }
 
-    /// A packet of this SA authenticated in the ambiguous zone, with number `sequence`. SAs made after
-    /// the takeover have none.
+    /// Notes an authenticated packet with number `sequence` in the ambiguous zone. SAs created
+    /// after the takeover have no such zone.
     pub(crate) fn ambiguous(&mut self, spi: Spi, sequence: u64) {
         let Some(child) = self.children.get_mut(&spi) else { return };
         child.heard = Some(child.heard.unwrap_or(0).max(sequence));
@@ -172,7 +177,8 @@ impl Renewals {
             child.continuity = Continuity::Ambiguous;
         } else if !plan.begun {
             child.continuity = Continuity::Waiting;
-            // A peer that has just refused is busy: each of its packets would use up an attempt.
+            // A peer that has just refused is busy. Without a delay, each of its packets would use
+            // up an attempt.
             match plan.failures {
                 0 => self.queue.hurry(subject),
                 _ => self.queue.plan(subject, plan.urgent_again),
@@ -180,7 +186,7 @@ impl Renewals {
         }
     }
 
-    /// The peer counts beyond the floor.
+    /// Notes that the peer has passed the ambiguous zone.
     pub(crate) fn moved_on(&mut self, spi: Spi) {
         let Some(child) = self.children.get_mut(&spi) else { return };
         child.continuity = Continuity::Certain;
@@ -189,7 +195,7 @@ impl Renewals {
             let certain = |spi| {
                 self.children.get(spi).is_none_or(|child| child.continuity == Continuity::Certain)
             };
-            // A policy that negotiates anew does so whether the old SA works or not.
+            // The `reestablish` policy applies even if the old SA works.
             plan.policy != TakeoverPolicy::Reestablish && plan.children.iter().all(certain)
         });
         if settled {
@@ -197,7 +203,7 @@ impl Renewals {
         }
     }
 
-    /// The SA is gone: replaced by its successor, or deleted.
+    /// Forgets an SA that was replaced or deleted.
     pub(crate) fn removed(&mut self, spi: Spi) {
         let Some(child) = self.children.remove(&spi) else { return };
         let Some(plan) = self.plans.get_mut(&child.subject) else { return };
@@ -208,7 +214,7 @@ impl Renewals {
         }
     }
 
-    /// It cannot begin yet.
+    /// Reschedules a renewal that cannot start yet.
     pub(crate) fn postpone(&mut self, now: Nanos, subject: Subject) {
         self.queue.remove(subject);
         if let Some(plan) = self.plans.get_mut(&subject) {
@@ -218,12 +224,12 @@ impl Renewals {
         }
     }
 
-    /// There is nothing to begin, or it came to a good end.
+    /// Dequeues a renewal that succeeded or is unnecessary.
     pub(crate) fn finished(&mut self, subject: Subject) {
         self.queue.remove(subject);
     }
 
-    /// It did not work: once more later, and ever more rarely, until it is given up.
+    /// Retries a failed renewal with exponential backoff, up to the limit on attempts.
     pub(crate) fn failed(&mut self, now: Nanos, subject: Subject) {
         self.queue.remove(subject);
         let Some(plan) = self.plans.get_mut(&subject) else { return };
@@ -239,8 +245,8 @@ impl Renewals {
         self.mark(subject, Continuity::Failed);
     }
 
-    /// The peer lets nobody rekey this Child SA: it has to count its way out of the ambiguous zone, as with policy
-    /// `strict`.
+    /// Switches a Child SA to the `strict` policy because its peer does not allow this side to
+    /// rekey it.
     pub(crate) fn leave_to_peer(&mut self, spi: Spi) {
         let subject = Subject::Child(spi);
         self.queue.remove(subject);
@@ -250,8 +256,8 @@ impl Renewals {
         }
     }
 
-    /// An IKE SA cannot be renewed as its policy says: its Child SAs are rekeyed instead, those heard
-    /// in the ambiguous zone first.
+    /// Falls back to rekeying the Child SAs of an IKE SA that cannot be renewed according to its
+    /// policy. SAs with packets in the ambiguous zone go first.
     pub(crate) fn fall_back(&mut self, now: Nanos, subject: Subject) {
         self.queue.remove(subject);
         let Some(plan) = self.plans.remove(&subject) else { return };
@@ -272,12 +278,12 @@ impl Renewals {
         }
     }
 
-    /// When [`Self::next`] may have something.
+    /// Returns when [`Self::next`] may have a renewal to start.
     pub(crate) fn due(&self) -> Option<Nanos> {
         self.queue.due()
     }
 
-    /// The renewals to begin now.
+    /// Returns the renewals to start now.
     pub(crate) fn next(&mut self, now: Nanos) -> Vec<Renewal> {
         let mut begin = Vec::new();
         for (subject, urgent) in self.queue.next(now) {
@@ -289,13 +295,14 @@ impl Renewals {
         begin
     }
 
-    /// Whether the peer sends on a Child SA that cannot be renewed: nothing of it is accepted.
+    /// Returns whether the peer is sending in the ambiguous zone of a Child SA whose renewal was
+    /// abandoned.
     pub(crate) fn is_stranded(&self, spi: Spi) -> bool {
         let given_up = self.failures(Subject::Child(spi)) >= limits::RENEWAL_ATTEMPTS_MAX;
         given_up && self.heard(spi).is_some()
     }
 
-    /// How often a renewal has failed in a row.
+    /// Returns the number of consecutive failures of a renewal.
     pub(crate) fn failures(&self, subject: Subject) -> u32 {
         self.plans.get(&subject).map_or(0, |plan| plan.failures)
     }
@@ -310,18 +317,18 @@ impl Renewals {
         }
     }
 
-    /// How certain the numbers of a Child SA are.
+    /// Returns the state of a Child SA's inbound sequence numbers.
     pub(crate) fn continuity(&self, spi: Spi) -> Continuity {
         self.children.get(&spi).map_or(Continuity::Certain, |child| child.continuity)
     }
 
-    /// The highest number a peer is known to have used since the takeover, from the ambiguous zone.
+    /// Returns the highest sequence number seen in the ambiguous zone since the takeover.
     pub(crate) fn heard(&self, spi: Spi) -> Option<u64> {
         self.children.get(&spi)?.heard
     }
 
-    /// The peer says that it has counted on. Should one that speaks not be seen beyond the floor all the
-    /// same, it is rekeyed.
+    /// Notes that the peer confirmed advancing its sequence numbers. An SA that has traffic and
+    /// still does not pass the floor is rekeyed.
     pub(crate) fn synchronised(&mut self, now: Nanos, subject: Subject) {
         self.queue.remove(subject);
         let Some(plan) = self.plans.remove(&subject) else { return };
@@ -337,7 +344,8 @@ impl Renewals {
         }
     }
 
-    /// How many Child SAs are in each state but [`Continuity::Certain`].
+    /// Counts the Child SAs in each state except [`Continuity::Certain`] and
+    /// [`Continuity::Silent`].
     pub(crate) fn census(&self) -> Census {
         let mut census = Census::default();
         for child in self.children.values() {
@@ -354,7 +362,7 @@ impl Renewals {
     }
 }
 
-/// Child SAs by how certain their numbers are.
+/// The number of Child SAs in each renewal state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Census {
     pub(crate) ambiguous: usize,
@@ -363,7 +371,7 @@ pub(crate) struct Census {
     pub(crate) failed: usize,
 }
 
-/// A well-mixed function of a seed and a number (the finaliser of SplitMix64): jitter only.
+/// Hashes a seed and a number with the SplitMix64 finaliser. Use this only for jitter.
 pub(crate) const fn mix(seed: u64, number: u64) -> u64 {
     let mut z = seed.wrapping_add(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,10 +1,12 @@
 //! The sequence numbers that a new Child SA starts with.
 //!
-//! A rekeyed SA gets all of its predecessor's traffic at once, and an idle SA may get any rate at any time. Waiting for
-//! a first grant would cost packets, so the entry that creates the SA also reserves numbers for it.
+//! A rekeyed SA gets all of its predecessor's traffic at once, and an idle SA may get any rate at
+//! any time. Waiting for a first grant would cost packets, so the entry that creates the SA also
+//! reserves numbers for it.
 //!
-//! Unused outbound numbers only make the sequence jump after a failover, so every SA gets enough for the fastest worker.
-//! Unused inbound numbers become the ambiguous zone, so an SA only gets those that its predecessor's rate justifies.
+//! Unused outbound numbers only make the sequence jump after a failover, so every SA gets enough
+//! for the fastest worker. Unused inbound numbers become the ambiguous zone, so an SA only gets
+//! those that its predecessor's rate justifies.
 
 use crate::member::Member;
 use crate::sas::steps::{Step, horizon_packets};
@@ -13,11 +15,12 @@ use holdfast_cluster::{IkeSpi, StateChange, level, limits::CHANGES_MAX, numbers,
 use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::Nanos;
 
-/// The outbound reserve where simulated clusters run on small numbers.
+/// The outbound reserve in simulations with small limits.
 const SMALL_RESERVE_PACKETS: u32 = 8;
 
 impl Member {
-    /// Inserts a reservation after each change that creates a Child SA, as far as the entry has room.
+    /// Inserts a reservation after each change that creates a Child SA, as far as the entry has
+    /// room.
     pub(crate) fn with_reservations(
         &self,
         now: Nanos,
@@ -57,7 +60,8 @@ impl Member {
         let predecessor = replaces.or_else(|| self.rekeyed_by_us(ike, parameters));
         let rate_pps = predecessor.and_then(|old| self.sas.grants.busy.rate_pps(now, old));
         let inbound = rate_pps.map_or(0, |rate_pps| {
-            // In a steady flow the horizon lies up to two steps ahead, so a failover finds no larger zone here.
+            // In a steady flow the horizon lies up to two steps ahead, so a failover finds no
+            // larger zone here.
             let step = Step { rate_pps, doublings: 0, level: self.level() };
             let step = step.inbound(self.horizon_ahead_ms() * 3 / 2);
             let horizon = numbers::begin_horizon(0, parameters.esn);
@@ -72,7 +76,8 @@ impl Member {
         Some(StateChange::ReserveNumbers { inbound_spi, inbound, outbound })
     }
 
-    /// Returns the SA that a new one replaces in a rekey that this side initiated. The change does not name it.
+    /// Returns the SA that a new one replaces in a rekey that this side initiated. The change does
+    /// not name it.
     fn rekeyed_by_us(&self, ike: IkeSpi, parameters: &ChildSaParameters) -> Option<Spi> {
         let state = self.replica.state();
         state.children_of(ike).find(|spi| {

@@ -1,38 +1,40 @@
-//! Work that takes longer than a lease lasts, done in slices with pauses between them.
+//! Splits work that takes longer than a lease into slices with pauses between them.
 //!
-//! What a slice costs includes what the controller does with its outcome after the call; and this core has
-//! no clock of its own. So a slice is measured from the call that begins it to the next one, which is due at
-//! once. Then comes a pause in proportion, however many messages arrive meanwhile.
+//! A slice's cost includes the controller's handling of its outputs after the call, and this crate
+//! has no clock. A slice is therefore timed from the call that starts it to the next call, which is
+//! due immediately. A proportional pause follows, however many messages arrive meanwhile.
 
 use holdfast_packet::Nanos;
 
-/// How long the pause after a slice is.
+/// The length of the pause after a slice.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Pause {
-    /// So many times what the slice took: with 1 the work takes at most half of the controller's time.
+    /// The pause as a multiple of the slice's duration. With 1, the work takes at most half of the
+    /// controller's time.
     pub(crate) times: u64,
-    /// But so long at least.
+    /// The shortest pause.
     pub(crate) least_ms: u64,
-    /// And so long at most: a controller that was not run for a while is not to lose as much again.
+    /// The longest pause, so that a controller that was descheduled does not lose the same time
+    /// again.
     pub(crate) most_ms: u64,
 }
 
-/// When the next slice is.
+/// The schedule of the next slice.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Slices {
-    /// When the last slice began, until it is known how long it took.
+    /// The start of the last slice, until its duration is known.
     begun: Option<Nanos>,
-    /// When the next one is, once that is known.
+    /// The start of the next slice, once it is known.
     due: Nanos,
 }
 
 impl Slices {
-    /// When to call [`begin`](Self::begin), while there is something to do.
+    /// Returns when to call [`begin`](Self::begin) if work remains.
     pub(crate) fn due(&self) -> Nanos {
         self.begun.unwrap_or(self.due)
     }
 
-    /// Whether to do a slice now; `more` is whether there is something to do.
+    /// Returns whether to run a slice now. `more` is whether work remains.
     pub(crate) fn begin(&mut self, now: Nanos, pause: Pause, more: bool) -> bool {
         if let Some(begun) = self.begun.take() {
             let [least_ns, most_ns] =
@@ -51,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_are_in_proportion_within_bounds() {
+    fn pause_is_proportional_to_the_slice_duration_within_bounds() {
         let pause = Pause { times: 4, least_ms: 2, most_ms: 10 };
         let mut slices = Slices::default();
         let mut now = Nanos::from_secs(1);

@@ -2,28 +2,31 @@
 //!
 //! # How far the horizon lies ahead
 //!
-//! With the rate `r` that the worker has measured, a grant moves the horizon one *step* of `r * T` numbers above the
-//! highest number that authenticated or above the previous horizon, whichever is higher. `T` is the time for which a
-//! follower that heard the leader elects no other (25 ms in the `default` profile), and so the shortest outage. The
-//! worker requests a grant when half of the way is gone. A step has at least 64 numbers. With slow commits it also has
-//! the numbers that the peer uses up during a commit, so the horizon ends up as far ahead as with fast ones.
+//! With the rate `r` that the worker has measured, a grant moves the horizon one *step* of `r * T`
+//! numbers above the highest number that authenticated or above the previous horizon, whichever is
+//! higher. `T` is the time for which a follower that heard the leader elects no other (25 ms in the
+//! `default` profile), and so the shortest outage. The worker requests a grant when half of the way
+//! is gone. A step has at least 64 numbers. With slow commits it also has the numbers that the peer
+//! uses up during a commit, so the horizon ends up as far ahead as with fast ones.
 //!
-//! A steady peer above 2560 packets a second therefore passes the ambiguous zone (at most two steps) at about the end of
-//! the outage. A slower peer needs 64 to 128 packets, which is up to 13 seconds at 10 a second. That is why an SA whose
-//! horizon moved in the last 13 seconds is rekeyed at once after a failover (see `renewals`).
+//! A steady peer above 2560 packets a second therefore passes the ambiguous zone (at most two
+//! steps) at about the end of the outage. A slower peer needs 64 to 128 packets, which is up to 13
+//! seconds at 10 a second. That is why an SA whose horizon moved in the last 13 seconds is rekeyed
+//! at once after a failover (see `renewals`).
 //!
 //! # While packets wait
 //!
-//! An SA normally has one request in the log. A flow that starts from idle outruns its first request, which was sized
-//! from a few packets. While packets wait at the worker, a further request therefore follows as soon as the horizon in
-//! the log is less than half a step ahead of them. It moves the horizon one step ahead and no further, so the ambiguous
-//! zone does not grow.
+//! An SA normally has one request in the log. A flow that starts from idle outruns its first
+//! request, which was sized from a few packets. While packets wait at the worker, a further request
+//! therefore follows as soon as the horizon in the log is less than half a step ahead of them. It
+//! moves the horizon one step ahead and no further, so the ambiguous zone does not grow.
 //!
 //! # Many busy SAs
 //!
-//! With steps of 64, 100 million packets a second would need 1.6 million grants a second. When the requests approach what
-//! the controller can handle, the smallest step grows. This lengthens the ambiguous zone of slow SAs, so it does not
-//! apply to horizons under the `strict` policy, which waits until the peer has passed the zone.
+//! With steps of 64, 100 million packets a second would need 1.6 million grants a second. When the
+//! requests approach what the controller can handle, the smallest step grows. This lengthens the
+//! ambiguous zone of slow SAs, so it does not apply to horizons under the `strict` policy, which
+//! waits until the peer has passed the zone.
 
 use crate::limits;
 use holdfast_cluster::{numbers, small};
@@ -35,7 +38,7 @@ pub(crate) const OUTBOUND_PACKETS_MIN: u64 = 1 << 10;
 /// The fewest numbers by which a horizon moves.
 const HORIZON_PACKETS_MIN: u64 = 64;
 
-/// The smallest step, and the largest outbound step, where simulated clusters run on small numbers.
+/// The smallest step, and the largest outbound step, in simulations with small limits.
 const SMALL_PACKETS_MIN: u64 = 8;
 const SMALL_PACKETS_MAX: u64 = 16;
 
@@ -78,7 +81,8 @@ pub(crate) struct Step {
 }
 
 impl Step {
-    /// Returns the outbound numbers to request: a second of traffic, so that even many SAs make few entries.
+    /// Returns the outbound numbers to request: a second of traffic, so that even many SAs make few
+    /// entries.
     pub(crate) fn outbound(self, esn: bool) -> u64 {
         let least = small(OUTBOUND_PACKETS_MIN << self.doublings, SMALL_PACKETS_MIN);
         let most = small(numbers::outbound_grant_max(esn, self.level), SMALL_PACKETS_MAX);
@@ -92,13 +96,15 @@ impl Step {
         self.packets(ahead_ms).max(least).max(stretched).min(numbers::horizon_grant_max(self.level))
     }
 
-    /// Returns whether the SA receives more during a switchover than a successor may accept without a grant.
+    /// Returns whether the SA receives more during a switchover than a successor may accept without
+    /// a grant.
     pub(crate) fn is_busy(self) -> bool {
         let at_first = small(numbers::INITIAL_HORIZON_PACKETS, SMALL_PACKETS_MIN);
         self.packets(limits::HANDOVER_AHEAD_MS) > at_first
     }
 
-    /// Returns whether the numbers that are `left` would run out during the pause between two batches and a commit.
+    /// Returns whether the numbers that are `left` would run out during the pause between two
+    /// batches and a commit.
     pub(crate) fn is_urgent(self, left: u64) -> bool {
         left <= self.packets(limits::GRANT_URGENT_MS)
     }
@@ -113,7 +119,8 @@ pub(crate) fn horizon_packets(step: u64, right_edge: u64, horizon: u64) -> u32 {
     narrow(right_edge.saturating_sub(horizon).saturating_add(step))
 }
 
-/// Returns how many numbers to add to a horizon that is `planned` but not committed, while packets wait for it.
+/// Returns how many numbers to add to a horizon that is `planned` but not committed, while packets
+/// wait for it.
 pub(crate) fn top_up_packets(step: u64, right_edge: u64, planned: u64) -> u32 {
     let missing = right_edge.saturating_add(step).saturating_sub(planned);
     if missing > step / 2 { narrow(missing) } else { 0 }

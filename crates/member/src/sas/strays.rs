@@ -1,21 +1,26 @@
-//! Peers that go on sending to an SPI that names nothing here, and what they are told.
+//! Notifies peers that keep sending to an unknown SPI.
 //!
-//! A peer can have a Child SA that the cluster has not: its delete was lost with an owner, or the
-//! operator forced a quorum. Everything it sends is dropped until it notices by itself. So its own IKE
-//! SA is used to tell it (`ike`, `disown`), which is protected and acknowledged.
+//! A peer can have a Child SA that the cluster does not have, because the Delete was lost in a
+//! failover or the operator forced a quorum. All its packets are dropped until it notices. The
+//! owner therefore notifies the peer through its IKE SA (`disown` in the `ike` crate), which is
+//! protected and acknowledged.
 //!
 //! ```text
-//!   worker: UnknownSpi (paced) --> owner with a lease? --> in no record and no exchange under way?
-//!     --> gone for more than stragglers take? --> exactly one IKE SA with its source? --> not told lately?
-//!     --> INFORMATIONAL in it
+//!   worker reports UnknownSpi (rate-limited)
+//!     --> this member is the owner and has a lease
+//!     --> the SPI is in no record and in no exchange in progress
+//!     --> the SA was not deleted just now
+//!     --> exactly one IKE SA has the packet's source address
+//!     --> that peer was not notified recently
+//!     --> send an INFORMATIONAL request in that IKE SA
 //! ```
 //!
-//! An SPI that was offered for an IKE SA that was then given up is another matter: its peer has made that one, and is told
-//! to close it.
+//! An SPI that was offered for an IKE SA that was later abandoned is handled differently: the peer
+//! has established that IKE SA and is told to close it.
 //!
-//! The packet is not authentic and its source may be forged. What a forger gains is one exchange between
-//! two parties that trust each other, in ten seconds and per peer; nothing is ever sent in clear, and
-//! nothing to an address without an IKE SA.
+//! The packet is unauthenticated and its source may be forged. A forger can only trigger one
+//! exchange per peer every ten seconds, between two parties that trust each other. Nothing is sent
+//! in the clear or to an address without an IKE SA.
 
 use crate::event::MemberEvent;
 use crate::limits;
@@ -26,17 +31,17 @@ use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
-/// SPIs that were ours, and who was told lately.
+/// The SPIs of recently deleted Child SAs, and the peers that were recently notified.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Strays {
     gone: BTreeMap<Spi, Nanos>,
-    /// The keys of `gone`, the longest gone first.
+    /// The keys of `gone`, oldest first.
     order: VecDeque<Spi>,
     told: BTreeMap<IkeSpi, Nanos>,
 }
 
 impl Strays {
-    /// A Child SA is gone.
+    /// Notes that a Child SA was deleted.
     pub(crate) fn note(&mut self, now: Nanos, spi: Spi) {
         if self.gone.insert(spi, now).is_none() {
             self.order.push_back(spi);
@@ -48,12 +53,13 @@ impl Strays {
         }
     }
 
-    /// Since when a Child SA of this SPI is gone, while that is remembered.
+    /// Returns when the Child SA with this SPI was deleted, if that is still remembered.
     fn gone_since(&self, spi: Spi) -> Option<Nanos> {
         self.gone.get(&spi).copied()
     }
 
-    /// Whether a peer may be told now; takes note that it is.
+    /// Returns whether the rate limit allows notifying a peer now, and if so counts the
+    /// notification.
     fn may_tell(&mut self, now: Nanos, ike: IkeSpi) -> bool {
         let recent = |at: Nanos| now.ms_since(at) < limits::STRAY_PAUSE_MS;
         if self.told.get(&ike).copied().is_some_and(recent) {
@@ -71,15 +77,15 @@ impl Strays {
 }
 
 impl Member {
-    /// ESP came from `source` for an SPI that no worker knows.
+    /// Handles an ESP packet from `source` with an SPI that no worker knows.
     pub(crate) fn on_unknown_spi(&mut self, now: Nanos, spi: u32, source: IpAddr) {
         let Ok(spi) = Spi::new(spi) else { return };
         let able = self.may_begin_exchange(now) && self.ike_is_complete();
-        // In the records it is about to be installed or removed.
+        // An SA that has a record is about to be installed or removed.
         if !able || self.replica.state().child(spi).is_some() {
             return;
         }
-        // Offered, the peer may be ahead of its own answer, or that was lost.
+        // The SPI was offered: the peer's packets overtook its response, or the response was lost.
         if self.ike.uses(spi) {
             return self.ike.recall(now, spi);
         }
@@ -91,7 +97,7 @@ impl Member {
         if !self.sas.strays.may_tell(now, ike) {
             return;
         }
-        // Busy with its end: then the peer learns of that.
+        // This fails if the IKE SA is being closed, which the peer learns anyway.
         if self.ike.disown(now, ike, (spi, gone.is_some())).is_ok() {
             self.event(MemberEvent::SpiDisowned { spi, peer: source, deleted: gone.is_some() });
         }
@@ -103,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_remembered_is_bounded_and_the_oldest_goes_first() {
+    fn deleted_spis_are_bounded_and_the_oldest_is_evicted_first() {
         let mut strays = Strays::default();
         let spi = |number: usize| Spi::new(256 + u32::try_from(number).unwrap()).unwrap();
         for number in 0..limits::GONE_SPIS_MAX + 10 {
@@ -115,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn each_peer_is_told_once_in_a_while_and_few_at_a_time() {
+    fn unknown_spi_notifications_are_rate_limited_per_peer_and_in_total() {
         let mut strays = Strays::default();
         let start = Nanos::from_secs(100);
         for peer in 1..=limits::STRAY_PEERS_MAX as u64 {

@@ -1,5 +1,5 @@
-//! Handing the SAs of the records to the workers and to IKE when this member takes over, slice by slice, and taking
-//! them back.
+//! Loads the recorded SAs into the workers and the IKE engine, in slices, when this member takes
+//! over, and removes them when it loses the ownership.
 
 use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
@@ -17,8 +17,8 @@ use holdfast_packet::Nanos;
 use std::net::Ipv4Addr;
 
 impl Member {
-    /// This member is the owner from now on: its workers get all SAs anew, and keep frames of those that come later.
-    /// `seed` spreads the renewals.
+    /// Starts loading all SAs because this member has become the owner. Until that is done, the
+    /// workers hold frames for missing SAs. `seed` provides the jitter of the renewals.
     pub(crate) fn take_sas_over(&mut self, now: Nanos, seed: u64) {
         self.discard_sas();
         self.command_all(|| WorkerCommand::Clear);
@@ -31,13 +31,13 @@ impl Member {
         self.load_slice(now);
     }
 
-    /// Goes on loading after a takeover.
+    /// Continues loading SAs after a takeover.
     pub(crate) fn load(&mut self, now: Nanos) {
         self.load_slice(now);
         self.serve_when_filled();
     }
 
-    /// Lets the workers drop what they have no SA for, once they have all.
+    /// Tells the workers to drop frames for unknown SAs, once all Child SAs are loaded.
     pub(crate) fn serve_when_filled(&mut self) {
         if self.sas.filling && self.sas.loading.has_all_children() {
             self.sas.filling = false;
@@ -45,7 +45,7 @@ impl Member {
         }
     }
 
-    /// A worker keeps a frame for an SA it has not got.
+    /// Handles a worker's report that it is holding a frame for an SA that is not loaded.
     pub(crate) fn on_missing(&mut self, now: Nanos, worker: u32, spi: Spi) {
         if !self.sas.filling {
             return;
@@ -87,7 +87,8 @@ impl Member {
         }
         let state = self.replica.state();
         for ike in &slice {
-            // The record of one whose peer is searched for stands as it was, and Child SAs may have ended since.
+            // While a peer is being searched for, its IKE SA's record is not updated, so it may
+            // list Child SAs that have ended.
             let ended = |spi| state.child(spi).is_none();
             self.ike.forget_children(holdfast_ike::IkeSpi(ike.0), ended);
         }
@@ -101,7 +102,7 @@ impl Member {
 
     fn load_children(&mut self, now: Nanos, slice: &[Spi]) {
         for spi in slice {
-            // It may have been removed meanwhile.
+            // The SA may have been removed in the meantime.
             if let Some(child) = self.replica.state().child(*spi).cloned() {
                 self.install(&child);
             }
@@ -110,19 +111,21 @@ impl Member {
         self.sas.carrying.children_established(slice);
     }
 
-    /// Plans the renewal of SAs just loaded. In slices like the loading: a hundred thousand at once
-    /// would outlast the lease.
+    /// Schedules the renewal of the SAs that were just loaded. This is done slice by slice because
+    /// scheduling 100,000 at once would take longer than the lease.
     fn plan_renewals(&mut self, now: Nanos, loaded: &[Spi]) {
         let state = self.replica.state();
         for spi in loaded {
             let Some(child) = state.child(*spi) else { continue };
-            // A floor of 0: no earlier owner left anything ambiguous. An edge beyond the floor: the
-            // peer has counted past it, and the owner it met there said so when it handed over.
+            // A floor of 0 means that no earlier owner left an ambiguous zone. A right edge above
+            // the floor means that the peer has passed the zone, as the previous owner reported at
+            // its handover.
             if child.floor == 0 || child.edge.right_edge > child.floor {
                 continue;
             }
             let policy = self.policy(&child.parameters.connection);
-            // One that carries nothing is renewed at once, whatever else the policy would wait for.
+            // An SA with retired keys carries no traffic, so it is renewed at once under any
+            // policy.
             let spent = child.is_spent();
             let rekeyed = spent && policy != TakeoverPolicy::Reestablish;
             let inherited = Inherited {
@@ -136,7 +139,7 @@ impl Member {
         }
     }
 
-    /// Has the worker of a Child SA use it with the numbers the records grant.
+    /// Installs a Child SA on its worker, with the sequence numbers that its record grants.
     pub(crate) fn install(&mut self, child: &ChildRecord) {
         let spi = child.parameters.inbound_spi;
         let worker = spi.worker(self.config.spi_mask());
@@ -160,7 +163,7 @@ impl Member {
         self.command(worker, WorkerCommand::InstallOutbound { id: spi, sa: outbound });
     }
 
-    /// Forgets what there is one of for each SA.
+    /// Discards all per-SA state.
     fn discard_sas(&mut self) {
         let loading = std::mem::take(&mut self.sas.loading);
         let carrying = std::mem::take(&mut self.sas.carrying);
@@ -173,14 +176,15 @@ impl Member {
         self.output(Output::Discard(Discarded::new("a former ownership", all)));
     }
 
-    /// No more SAs come: what waits for them is dropped.
+    /// Stops waiting for SAs to load, so the workers drop the frames that they hold for them.
     pub(crate) fn stop_filling(&mut self, now: Nanos) {
         if std::mem::take(&mut self.sas.filling) {
             self.command_all(|| WorkerCommand::Hold { until: now });
         }
     }
 
-    /// This member is the owner no more: its workers forget all SAs, and new pairs are made ready.
+    /// Removes all SAs from the workers because this member is no longer the owner, and starts
+    /// preparing them for the next takeover.
     pub(crate) fn give_sas_up(&mut self) {
         self.command_all(|| WorkerCommand::Clear);
         self.sas.removals.clear();

@@ -1,19 +1,21 @@
-//! Lifetimes by volume: how much a Child SA may carry before it is replaced (RFC 4301 section 4.4.2.1).
+//! Volume lifetimes: the packets and bytes that a Child SA may carry before it is replaced (RFC
+//! 4301 section 4.4.2.1).
 //!
 //! ```text
-//!   0 ------------------------- 8/10 to 9/10 ------------- lifetime
-//!            fresh                    |        worn           |  spent: it carries nothing more
-//!                                     '- rekeyed, traffic goes on
+//!   0 ------------------ 80% to 90% ------------------ lifetime
+//!          Fresh             |          Worn              |  Spent: no more traffic
+//!                            '- rekey; traffic continues
 //! ```
 //!
-//! Lifetimes by time are IKE's own. What an SA has carried is looked at whenever it needs more numbers
-//! (`grants`). It never has more of them than [`AHEAD_PARTS`] and what is left of its lifetime allow, were
-//! all packets to come as long as any: so a fast one is seen to be worn before it is spent, and one that is
-//! not replaced in time stops at its lifetime. It is deleted only when the peer refuses to replace it.
+//! The IKE engine handles time-based lifetimes. An SA's volume is checked whenever it needs more
+//! sequence numbers (`grants`). It never has more numbers than [`AHEAD_PARTS`] and its remaining
+//! lifetime allow, assuming full-sized packets. A fast SA therefore reaches its soft limit before
+//! its hard limit, and an SA that is not replaced in time stops at the hard limit. It is deleted
+//! only if the peer refuses to replace it.
 //!
-//! Packets are counted by their numbers, also those that a takeover skipped. Octets are counted by the
-//! worker and told to the records with each grant. A successor goes on from there: what its predecessor
-//! carried after its last grant is not counted, and nothing is counted that was not carried.
+//! Packets are counted by sequence number, including numbers skipped in a takeover. The worker
+//! counts bytes, and each grant stores the count in the record. A new owner continues from that
+//! count, so it misses the traffic after the last grant but never overcounts.
 
 use crate::event::MemberEvent;
 use crate::member::Member;
@@ -22,49 +24,50 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Octets that a packet to come is thought to have, unless those before it had more: what Ethernet
-/// carries at most without jumbo frames.
+/// The assumed size of future packets, unless past ones were larger on average: the Ethernet MTU
+/// without jumbo frames.
 const PACKET_BYTES: u64 = 1_500;
 
-/// An SA has numbers for one part of its lifetime at a time, of so many: half of what is between worn and
-/// spent.
+/// An SA is granted at most its lifetime divided by this number at a time. That is half of the
+/// smallest gap between the soft and hard limits.
 const AHEAD_PARTS: u64 = 20;
 
-/// The outbound reserve is at most one of so many parts of a lifetime in packets, because each failover counts it as used.
+/// The outbound reserve is at most one of so many parts of a lifetime in packets, because each
+/// failover counts it as used.
 const RESERVE_PARTS: u64 = 1_000;
 
-/// Outbound numbers of 32 bits from which on the SA is renewed before they are used up: three
-/// quarters of them (RFC 4303 section 3.3.3 forbids the counter to cycle).
+/// The 32-bit outbound sequence number at which an SA is rekeyed: three quarters of the range. RFC
+/// 4303 section 3.3.3 forbids the counter to cycle.
 const WORN_OUT: u64 = 3 << 30;
 
-/// A lifetime: what an SA may carry in one direction.
+/// The volume lifetime of an SA in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Volume {
-    /// 0 is no bound.
+    /// The packet limit, or 0 for none.
     pub(crate) packets: u64,
-    /// Of the inner packets; 0 is no bound.
+    /// The limit on the bytes of inner packets, or 0 for none.
     pub(crate) bytes: u64,
 }
 
-/// What an SA has carried in one direction, under all owners.
+/// The traffic that an SA has carried in one direction, under all owners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Carried {
-    /// The highest number used.
+    /// The highest sequence number used.
     packets: u64,
-    /// Octets of the inner packets.
+    /// The bytes of the inner packets.
     bytes: u64,
-    /// What the next packets are thought to have.
+    /// The assumed size of future packets.
     packet_bytes: u64,
 }
 
-/// What a volume means for its SA.
+/// An SA's state relative to its volume lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wear {
-    /// Nothing.
+    /// The SA is below its soft limit.
     Fresh,
-    /// To be rekeyed.
+    /// The SA has reached its soft limit and must be rekeyed.
     Worn,
-    /// To carry nothing more.
+    /// The SA has reached its hard limit and may carry no more traffic.
     Spent,
 }
 
@@ -72,7 +75,8 @@ impl Carried {
     /// The state of a new SA.
     pub(crate) const NOTHING: Self = Self { packets: 0, bytes: 0, packet_bytes: PACKET_BYTES };
 
-    /// So many octets were counted since number `first`, and `earlier_bytes` before.
+    /// Combines the `bytes` counted between sequence numbers `first` and `last` with the
+    /// `earlier_bytes`.
     fn new(first: u64, last: u64, bytes: u64, earlier_bytes: u64) -> Self {
         let mean = bytes.checked_div(last.saturating_sub(first)).unwrap_or(0);
         Self {
@@ -82,8 +86,8 @@ impl Carried {
         }
     }
 
-    /// Numbers up to `last` were received besides, ahead of their horizon. The packets that are `waiting` at the worker
-    /// may still be accepted, and count then; the other numbers are gone.
+    /// Adds the sequence numbers up to `last` that were received above the horizon. The packets
+    /// `waiting` at the worker are left out, because they count when they are accepted.
     pub(crate) fn with_ahead(self, last: u64, waiting: u64) -> Self {
         let gone = last.saturating_sub(self.packets).saturating_sub(waiting);
         Self { packets: self.packets.saturating_add(gone), ..self }
@@ -91,28 +95,30 @@ impl Carried {
 }
 
 impl Volume {
-    /// Packets that fit into what `part` makes of a lifetime and of what was carried of it.
+    /// Returns how many packets fit into the budget that `part` computes from a limit and its used
+    /// amount.
     fn packets(self, carried: &Carried, part: impl Fn(u64, u64) -> u64) -> u64 {
         let of = |life, carried| if life == 0 { u64::MAX } else { part(life, carried) };
         let by_bytes = of(self.bytes, carried.bytes) / carried.packet_bytes;
         of(self.packets, carried.packets).min(by_bytes)
     }
 
-    /// How many numbers to ask for behind the last one `granted`, at most `wanted`.
+    /// Returns how many sequence numbers to request after the last one `granted`, at most `wanted`.
     pub(crate) fn grant(self, carried: &Carried, granted: u64, wanted: u32) -> u32 {
         let ahead = |life: u64, carried| life.saturating_sub(carried).min(life / AHEAD_PARTS);
         let end = carried.packets.saturating_add(self.packets(carried, ahead));
         u32::try_from(end.saturating_sub(granted)).map_or(wanted, |most| most.min(wanted))
     }
 
-    /// Returns the outbound reserve of a new SA, at most `wanted`. It leaves half of a part for ordinary grants.
+    /// Returns the outbound reserve of a new SA, at most `wanted`. It leaves half of a part for
+    /// ordinary grants.
     pub(crate) fn reserve(self, wanted: u32) -> u32 {
         let half_part = self.packets(&Carried::NOTHING, |life, _| life / AHEAD_PARTS / 2);
         let skipped = if self.packets == 0 { u64::MAX } else { self.packets / RESERVE_PARTS };
         u32::try_from(half_part.min(skipped)).map_or(wanted, |most| most.min(wanted))
     }
 
-    /// How an SA stands that has a lifetime of `self`.
+    /// Returns the state of an SA that has this lifetime.
     pub(crate) fn wear(self, carried: &Carried, spi: Spi) -> Wear {
         if self.packets(carried, u64::saturating_sub) == 0 {
             Wear::Spent
@@ -126,8 +132,9 @@ impl Volume {
     }
 }
 
-/// Worn at nine tenths of its life, earlier by up to a tenth that depends on the SPI, so that SAs with
-/// the same traffic are not due at once (RFC 7296 section 2.8).
+/// Returns whether the soft limit is reached. It lies between 80% and 90% of the lifetime,
+/// depending on the SPI, so that SAs with equal traffic are not rekeyed together (RFC 7296 section
+/// 2.8).
 fn is_worn(life: u64, carried: u64, spi: Spi) -> bool {
     let tenth = life / 10;
     let spread = u64::from(spi.get()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
@@ -138,13 +145,13 @@ fn is_worn(life: u64, carried: u64, spi: Spi) -> bool {
 /// The volumes of the SAs of one ownership.
 #[derive(Debug, Default)]
 pub(crate) struct Volumes {
-    /// Octets received and sent under earlier owners, where they were counted.
+    /// The bytes received and sent under earlier owners, if they were counted.
     earlier: BTreeMap<Spi, (u64, u64)>,
     spent: BTreeSet<Spi>,
 }
 
 impl Volumes {
-    /// An SA is handed to its worker, which counts from 0.
+    /// Saves an SA's recorded byte counts when it is installed on its worker, which counts from 0.
     pub(crate) fn begin(&mut self, child: &ChildRecord) {
         let earlier = (child.inbound_bytes, child.outbound_bytes);
         if earlier != (0, 0) {
@@ -152,7 +159,8 @@ impl Volumes {
         }
     }
 
-    /// What an SA has carried whose worker has come to number `last` and counted so many octets.
+    /// Returns an SA's total traffic, given its worker's `last` sequence number and count of
+    /// `bytes`.
     pub(crate) fn carried(
         &self,
         child: &ChildRecord,
@@ -169,7 +177,7 @@ impl Volumes {
         }
     }
 
-    /// The SA is gone.
+    /// Forgets a deleted SA.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.earlier.remove(&spi);
         self.spent.remove(&spi);
@@ -177,7 +185,7 @@ impl Volumes {
 }
 
 impl Member {
-    /// What the connection of a Child SA lets it carry in each direction.
+    /// Returns a connection's volume lifetime for each direction of a Child SA.
     pub(crate) fn volume(&self, connection: &str) -> Volume {
         self.connection(connection).map_or(Volume { packets: 0, bytes: 0 }, |known| Volume {
             packets: known.child_lifetime_packets,
@@ -185,7 +193,8 @@ impl Member {
         })
     }
 
-    /// Returns the request for `packets` numbers, if that is any. The request tells the records what was carried.
+    /// Returns a request for `packets` sequence numbers, unless that is 0. The request also stores
+    /// the byte count in the record.
     pub(crate) fn grant_item(
         &self,
         (spi, direction): (Spi, Direction),
@@ -197,9 +206,11 @@ impl Member {
         (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
     }
 
-    /// Has an SA replaced by what it has carried. One that is spent gets no more numbers, but stays until
-    /// its successor is there: deleted first, it would leave a gap, and take along what the peer is
-    /// putting in its place.
+    /// Rekeys an SA that has reached its soft or hard volume limit.
+    ///
+    /// At the hard limit the SA gets no more sequence numbers, but stays until its successor
+    /// exists. Deleting it first would leave a gap and also delete the replacement that the peer is
+    /// creating.
     pub(crate) fn mind_volume(&mut self, now: Nanos, spi: Spi, wear: Wear) {
         match wear {
             Wear::Fresh => {}
@@ -207,7 +218,8 @@ impl Member {
             Wear::Spent => {
                 self.tables.release(spi);
                 let may = self.speaks(now) && self.ike_serves();
-                // Replaced or being closed already, or gone: nobody waits for it.
+                // The rekey fails if the SA is already replaced, closing or deleted, and then
+                // nothing waits for it.
                 if may
                     && self.ike.rekey_child(now, spi).is_ok()
                     && self.sas.volumes.spent.insert(spi)
@@ -218,17 +230,18 @@ impl Member {
         }
     }
 
-    /// The peer refused to replace an SA. One that is spent is of no use to it any more, and it is told so:
-    /// it may make a new one.
+    /// Deletes an SA at its hard limit after the peer refused to rekey it, so that the peer can
+    /// create a new one.
     pub(crate) fn close_if_spent(&mut self, now: Nanos, spi: Spi) {
         if self.sas.volumes.spent.contains(&spi) && self.speaks(now) && self.ike_serves() {
-            // Being closed already, or gone.
+            // An error means that the SA is already closing or deleted.
             let _ = self.ike.expire_child(now, spi);
         }
     }
 }
 
-/// Whether so many outbound numbers of 32 bits are granted that the SA is to be replaced.
+/// Returns [`Wear::Worn`] if an SA without ESN has been granted so many outbound numbers that it
+/// must be rekeyed.
 pub(crate) fn numbers_worn(granted: u64, esn: bool) -> Wear {
     if !esn && granted >= WORN_OUT { Wear::Worn } else { Wear::Fresh }
 }
@@ -252,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn an_sa_is_worn_before_it_is_spent_and_not_all_at_once() {
+    fn soft_limit_precedes_the_hard_limit_and_varies_by_spi() {
         let worn_from = |number| {
             let is_worn = |used: &u64| LIFE.wear(&packets(*used), spi(number)) == Wear::Worn;
             (0..1_000_000).step_by(1_000).find(is_worn).unwrap()
@@ -264,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn octets_count_as_well_and_the_last_packet_has_room() {
+    fn byte_lifetime_ends_when_a_full_packet_no_longer_fits() {
         assert_eq!(LIFE.wear(&bytes(1 << 29), spi(256)), Wear::Fresh);
         assert_eq!(LIFE.wear(&bytes(LIFE.bytes - 1_500), spi(256)), Wear::Worn);
         assert_eq!(LIFE.wear(&bytes(LIFE.bytes - 1_499), spi(256)), Wear::Spent);
@@ -273,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_lifetime_nothing_wears_but_numbers_of_32_bits() {
+    fn without_a_lifetime_only_32_bit_sequence_numbers_force_a_rekey() {
         let none = Volume { packets: 0, bytes: 0 };
         let much = Carried::new(0, 1 << 60, u64::MAX, 0);
         assert_eq!(none.wear(&much, spi(256)), Wear::Fresh);
@@ -300,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_asked_for_in_parts_of_the_lifetime_and_none_beyond_it() {
+    fn grants_cover_a_fraction_of_the_lifetime_and_never_exceed_it() {
         assert_eq!(
             LIFE.grant(&packets(0), 4_096, 1 << 20),
             35_791 - 4_096,

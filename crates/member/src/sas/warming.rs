@@ -1,15 +1,18 @@
-//! SAs made ready on a standby, so that a takeover only has to give them numbers.
+//! Prepares SAs on a standby, so that a takeover only has to set their sequence numbers.
 //!
 //! ```text
-//!   standby   record applied --a slice now and then--> [prepared: expanded keys, selectors, window]
-//!   takeover                    numbers of the TakeOwnership entry, and off to the worker
+//!   standby:   record applied --in slices--> prepared: expanded keys, selectors, window
+//!   takeover:  set the numbers from the TakeOwnership entry --> worker
 //! ```
 //!
-//! Expanding two keys and allocating for them is a tenth of what it takes to hand an SA to a worker
-//! (`perf/results/README.md`). It needs nothing but the parameters, which change only when a peer is followed to another
-//! place, so it is done before. The numbers are not: they come out of the entry that makes this member the owner, when the
-//! pair is [taken](Warming::take), as if it were made then. So law 2 does not rest on this; a pair that
-//! is not prepared, or was prepared from other parameters, is simply made then.
+//! Expanding and allocating the two keys is a tenth of the cost of installing an SA on a worker
+//! (`perf/results/README.md`). It can be done in advance because it needs only the SA's parameters,
+//! which change only when the peer's address changes.
+//!
+//! The sequence numbers come from the log entry that makes this member the owner, and are set when
+//! the pair is [taken](Warming::take). Invariant 2 ("commit before use") therefore does not depend
+//! on this module. A pair that is missing or was prepared from other parameters is built at that
+//! time.
 
 use crate::limits;
 use crate::sas::slices::{Pause, Slices};
@@ -22,19 +25,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-/// A pair of SAs without numbers.
+/// An inbound and an outbound SA without sequence numbers.
 struct Prepared {
-    /// What it was made of.
+    /// The parameters that the pair was built from.
     parameters: Arc<ChildSaParameters>,
     inbound: Box<InboundSa>,
     outbound: Box<OutboundSa>,
 }
 
-/// The pairs that are prepared and those that are to be.
+/// The SA pairs that are prepared or waiting to be prepared.
 #[derive(Default)]
 pub(crate) struct Warming {
     waiting: VecDeque<Spi>,
-    /// Prepared, and perhaps no longer in the records.
+    /// Prepared pairs whose records may no longer exist.
     doubtful: VecDeque<Spi>,
     prepared: BTreeMap<Spi, Prepared>,
     slices: Slices,
@@ -53,23 +56,24 @@ impl fmt::Debug for Warming {
 }
 
 impl Warming {
-    /// Everything in the records is to be prepared; what is prepared already may be used still.
+    /// Schedules all recorded Child SAs for preparation. Pairs that are already prepared remain
+    /// usable.
     pub(crate) fn begin(&mut self, state: &State) {
         self.doubtful = self.prepared.keys().copied().collect();
         self.waiting = state.children().map(|child| child.parameters.inbound_spi).collect();
     }
 
-    /// A Child SA is new.
+    /// Schedules a Child SA for preparation.
     pub(crate) fn add(&mut self, spi: Spi) {
         self.waiting.push_back(spi);
     }
 
-    /// A Child SA is gone, and its keys with it.
+    /// Drops a deleted Child SA and its keys.
     pub(crate) fn forget(&mut self, spi: Spi) {
         self.prepared.remove(&spi);
     }
 
-    /// Nothing more is prepared; what is may be used still.
+    /// Stops preparing SAs. Pairs that are already prepared remain usable.
     pub(crate) fn end(&mut self) {
         self.waiting.clear();
     }
@@ -78,28 +82,28 @@ impl Warming {
         self.waiting.is_empty() && self.doubtful.is_empty()
     }
 
-    /// Whether every Child SA is prepared, but for those of the last moment.
+    /// Returns whether at most one slice of Child SAs remains to be prepared.
     pub(crate) fn is_warm(&self) -> bool {
         self.waiting.len() <= limits::WARM_CHILDREN_PER_ROUND
     }
 
-    /// How many pairs are still to be prepared; those of the last moment do not count.
+    /// Returns the number of pairs left to prepare, or 0 if at most one slice remains.
     pub(crate) fn left(&self) -> usize {
         if self.is_warm() { 0 } else { self.waiting.len() }
     }
 
-    /// How many pairs are prepared.
+    /// Returns the number of prepared pairs.
     #[cfg(test)]
     pub(crate) fn prepared(&self) -> usize {
         self.prepared.len()
     }
 
-    /// When the next slice is to be prepared.
+    /// Returns when the next slice is due.
     pub(crate) fn due(&self) -> Option<Nanos> {
         (!self.is_done()).then_some(self.slices.due())
     }
 
-    /// Prepares the next slice, when it is due, and forgets some of what is no longer in the records.
+    /// Prepares the next slice if it is due, and drops some pairs whose records no longer exist.
     pub(crate) fn step(&mut self, now: Nanos, state: &State) {
         let more = !self.is_done();
         if !self.slices.begin(now, PAUSE, more) {
@@ -121,7 +125,8 @@ impl Warming {
         }
     }
 
-    /// The pair of SAs of a record with the numbers the record grants. There are so many `pairs` in all.
+    /// Returns a record's SA pair with the sequence numbers that the record grants. `pairs` is the
+    /// total number of pairs.
     pub(crate) fn take(
         &mut self,
         child: &ChildRecord,
@@ -139,7 +144,8 @@ impl Warming {
 }
 
 impl Prepared {
-    /// One of so many pairs. Neither accepts nor sends anything: the horizon is at the floor and the range is empty.
+    /// Builds a pair that cannot receive or send yet: its horizon equals its floor and its range is
+    /// empty. `pairs` is the total number of pairs.
     fn new(parameters: &Arc<ChildSaParameters>, pairs: usize) -> Self {
         let mut inbound = Box::new(InboundSa::new(parameters, 0, 0));
         let mut outbound = Box::new(OutboundSa::new(parameters, SequenceRange::new(1, 1)));

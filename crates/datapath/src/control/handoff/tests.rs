@@ -1,4 +1,4 @@
-//! The mesh by itself, with numbers in place of packets.
+//! Unit tests of the rings between workers, with numbers in place of packets.
 
 use super::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,7 +150,7 @@ fn each_ring_is_written_only_by_the_two_workers_of_its_pair() {
 }
 
 #[test]
-fn threads_lose_and_reorder_nothing() {
+fn handoff_delivers_all_packets_in_order_between_threads() {
     const WORKERS: usize = 4;
     const PACKETS: usize = 3_000;
     let finished_senders = &AtomicUsize::new(0);

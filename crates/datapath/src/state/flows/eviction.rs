@@ -1,10 +1,11 @@
 //! The choice of the flow to evict when a set of the flow table is full.
 //!
 //! 1. Brief flows go first, whichever peer they belong to.
-//! 2. Otherwise a stream goes: one of the same peer, or of a peer that holds more than an equal share of the table and
-//!    more than twice as many slots as the newcomer's peer.
-//! 3. Otherwise an established connection replaces another one of the same peer. It replaces one of another peer only
-//!    if that peer holds more than half of the table, because a peer must not keep all others out by filling it first.
+//! 2. Otherwise a stream goes: one of the same peer, or of a peer that holds more than an equal
+//!    share of the table and more than twice as many slots as the newcomer's peer.
+//! 3. Otherwise an established connection replaces another one of the same peer. It replaces one of
+//!    another peer only if that peer holds more than half of the table, because a peer must not
+//!    keep all others out by filling it first.
 //! 4. Otherwise the new flow is forwarded without being remembered.
 
 use super::{Role, WAYS};
@@ -15,7 +16,7 @@ use std::cmp::Reverse;
 pub(super) enum Worth {
     /// A closed or half-open TCP connection, a single datagram, or a stream that has gone quiet.
     Brief,
-    /// Several datagrams of another protocol than TCP.
+    /// A non-TCP flow of several datagrams.
     Stream,
     /// An established TCP connection, which another target would reset.
     Established,
@@ -30,7 +31,8 @@ pub(super) struct Resident {
     pub(super) idle: u32,
 }
 
-/// Counters of a table. Peers whose digests select the same counter are counted together.
+/// The number of per-peer counters in a table. Peers whose digests select the same counter are
+/// counted together.
 const COUNTERS: usize = 1 << 15;
 
 /// The number of slots that each peer holds.

@@ -1,25 +1,25 @@
-//! Whose turn it is: urgent ones first, planned ones when their moment has come, few at a time.
+//! The renewal queue. It starts urgent renewals first and scheduled ones when due, a few at a time.
 
 use super::Subject;
 use crate::limits;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Renewals that wait, and those under way.
+/// The renewals that are waiting or in progress.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Queue {
     urgent: VecDeque<Subject>,
-    /// What is in `urgent`.
+    /// The entries of `urgent` that have not been cancelled.
     hurried: BTreeSet<Subject>,
     planned: BTreeSet<(Nanos, Subject)>,
     planned_at: BTreeMap<Subject, Nanos>,
-    /// Under way, with the moment each stops counting.
+    /// The renewals in progress, with the time at which each stops counting against the limit.
     outstanding: BTreeMap<Subject, Nanos>,
     next_round: Nanos,
 }
 
 impl Queue {
-    /// Has its turn at `at`, or earlier if it was planned for an earlier moment.
+    /// Schedules a renewal for `at`, unless it is already scheduled earlier.
     pub(super) fn plan(&mut self, subject: Subject, at: Nanos) {
         if self.planned_at.get(&subject).is_some_and(|planned| *planned <= at) {
             return;
@@ -29,7 +29,7 @@ impl Queue {
         self.planned_at.insert(subject, at);
     }
 
-    /// Goes before all that are not urgent, behind all that were urgent before.
+    /// Appends a renewal to the urgent queue, which is served before scheduled renewals.
     pub(super) fn hurry(&mut self, subject: Subject) {
         self.cancel_plan(subject);
         if self.hurried.insert(subject) {
@@ -37,20 +37,20 @@ impl Queue {
         }
     }
 
-    /// Needs no turn. What is under way goes on.
+    /// Cancels a waiting renewal. A renewal in progress continues.
     pub(super) fn cancel(&mut self, subject: Subject) {
         self.cancel_plan(subject);
-        // Taken out of `urgent` when it comes to the front.
+        // The entry in `urgent` is dropped when it reaches the front.
         self.hurried.remove(&subject);
     }
 
-    /// Needs no turn, and is not under way any more.
+    /// Removes a renewal, whether it is waiting or in progress.
     pub(super) fn remove(&mut self, subject: Subject) {
         self.cancel(subject);
         self.outstanding.remove(&subject);
     }
 
-    /// When [`Self::next`] may have something.
+    /// Returns when [`Self::next`] may have a renewal to start.
     pub(super) fn due(&self) -> Option<Nanos> {
         let under_way = self.outstanding.len();
         let urgent = (!self.hurried.is_empty()).then_some(Nanos::ZERO);
@@ -63,7 +63,7 @@ impl Queue {
         [urgent, planned, room].into_iter().flatten().min().map(|due| due.max(self.next_round))
     }
 
-    /// The renewals to begin now, and whether each is urgent.
+    /// Returns the renewals to start now, and whether each is urgent.
     pub(super) fn next(&mut self, now: Nanos) -> Vec<(Subject, bool)> {
         let mut begin = Vec::new();
         if now < self.next_round {
@@ -105,7 +105,7 @@ impl Queue {
         }
     }
 
-    /// How many are under way.
+    /// Returns the number of renewals in progress.
     #[cfg(test)]
     pub(super) fn outstanding(&self) -> usize {
         self.outstanding.len()

@@ -26,7 +26,7 @@ fn takeover(count: u32, policy: TakeoverPolicy) -> Renewals {
 }
 
 #[test]
-fn an_ambiguous_sa_goes_first_and_only_once() {
+fn an_ambiguous_sa_is_renewed_first_and_only_once() {
     let mut renewals = takeover(3, TakeoverPolicy::Renew);
     renewals.ambiguous(spi(1), 10);
     renewals.ambiguous(spi(1), 11);
@@ -40,7 +40,7 @@ fn an_ambiguous_sa_goes_first_and_only_once() {
 }
 
 #[test]
-fn strict_waits_and_shows_who_is_in_the_zone() {
+fn strict_policy_reports_ambiguous_sas_without_renewing_them() {
     let mut renewals = takeover(3, TakeoverPolicy::Strict);
     renewals.ambiguous(spi(1), 10);
     assert_eq!(renewals.due(), None);
@@ -52,7 +52,7 @@ fn strict_waits_and_shows_who_is_in_the_zone() {
 }
 
 #[test]
-fn what_moves_on_by_itself_is_left_alone() {
+fn an_sa_that_passes_the_ambiguous_zone_is_not_renewed() {
     let active = inherited(2, TakeoverPolicy::Renew).map(|sa| Inherited { active: true, ..sa });
     let mut renewals = took_over(Nanos::ZERO, active, 7);
     renewals.moved_on(spi(0));
@@ -63,7 +63,7 @@ fn what_moves_on_by_itself_is_left_alone() {
 }
 
 #[test]
-fn a_failed_renewal_is_tried_again_ever_more_rarely_and_given_up_visibly() {
+fn a_failed_renewal_backs_off_and_is_finally_reported_as_failed() {
     let mut renewals = takeover(1, TakeoverPolicy::Reestablish);
     let mut moments = Vec::new();
     while let Some(due) = renewals.due() {
@@ -82,7 +82,7 @@ fn a_failed_renewal_is_tried_again_ever_more_rarely_and_given_up_visibly() {
     assert_eq!(renewals.census(), Census { failed: 1, ..Census::default() });
 }
 
-/// A peer that is busy with an exchange of its own refuses for half a second, and sends all the while.
+/// A peer that is busy with its own exchange refuses for half a second and keeps sending meanwhile.
 #[test]
 fn packets_of_a_peer_that_refuses_do_not_use_up_its_attempts() {
     let mut renewals = takeover(1, TakeoverPolicy::Renew);
@@ -112,7 +112,7 @@ fn a_peer_that_cannot_sync_is_rekeyed_instead() {
 }
 
 #[test]
-fn silent_sas_are_renewed_within_minutes_and_spread() {
+fn silent_sas_are_renewed_within_minutes_with_jitter() {
     let mut renewals = takeover(50, TakeoverPolicy::Renew);
     renewals.moved_on(spi(0));
     let mut moments = Vec::new();
@@ -130,8 +130,8 @@ fn silent_sas_are_renewed_within_minutes_and_spread() {
     assert!(spread > (last_ms - first_ms) / 2, "{spread} ms");
 }
 
-/// Ten thousand peers after a takeover. Each answers after a round trip of 20 ms, but every third does
-/// not answer at all; every fourth is heard in the ambiguous zone at a moment of its own.
+/// Ten thousand peers after a takeover. Every third never answers, and the others answer after 20
+/// ms. Every fourth sends in the ambiguous zone at a random time.
 struct Crowd {
     renewals: Renewals,
     answers: BTreeMap<(Nanos, Subject), bool>,
@@ -201,13 +201,13 @@ impl Crowd {
     }
 }
 
-/// Everybody who speaks does so within the first second.
+/// Returns when a peer first sends, which is within the first second.
 fn heard_at(number: u32) -> Nanos {
     Nanos::from_ms(mix(9, u64::from(number)) % 1_000)
 }
 
 #[test]
-fn ten_thousand_peers_do_not_storm_and_none_is_forgotten() {
+fn renewals_of_ten_thousand_peers_are_rate_limited_and_all_started() {
     for policy in [TakeoverPolicy::Renew, TakeoverPolicy::Sync, TakeoverPolicy::Reestablish] {
         let crowd = Crowd::run(policy, Nanos::from_secs(1_200));
         assert!(crowd.outstanding_max <= limits::RENEWALS_OUTSTANDING_MAX, "{policy:?}");
