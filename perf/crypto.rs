@@ -1,8 +1,10 @@
-//! The ciphers by themselves: every level of this crate's engine, the crates that run everywhere, aws-lc-rs and
-//! ipsec-mb in one interleaved run. `./perf/crypto` builds and starts it; see perf/README.md.
+//! Benchmarks the ciphers alone. One interleaved run compares every instruction set level of
+//! Holdfast's engine, the portable crates, aws-lc-rs and ipsec-mb. `./perf/crypto` builds and
+//! starts the benchmark; see perf/README.md.
 //!
-//! Bursts of 64 packets in place, laid out like mbufs, 8 octets of AAD. Each burst is timed by
-//! itself, after its packets were written anew; job descriptors and keys are made beforehand.
+//! Bursts of 64 packets with 8 bytes of AAD are processed in place, in buffers laid out like mbufs.
+//! Each burst is timed separately, after its packets have been rewritten. Job descriptors and keys
+//! are prepared beforehand.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 #![allow(clippy::expect_used, reason = "a bench has nobody to report an impossible setup to")]
@@ -29,21 +31,23 @@ use clock::Tsc;
 use holdfast_crypto::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 use report::Row;
 
-/// The builds of ipsec-mb, and the variables in which `./perf/crypto` names their programs.
+/// The builds of ipsec-mb, and the environment variables in which `./perf/crypto` passes their
+/// executables.
 const IPSEC_MB: [(&str, &str); 2] =
     [("ipsec-mb", "HOLDFAST_IPSEC_MB"), ("ipsec-mb-system", "HOLDFAST_SYSTEM_IPSEC_MB")];
-/// Packets of a burst.
+/// The number of packets in a burst.
 const BURST: usize = 64;
-/// Bursts an implementation runs at a stretch: every packet of 1000 SAs once.
+/// The number of consecutive bursts that an implementation runs, called a stretch. This is enough
+/// to use each of 1000 SAs once.
 const STRETCH: usize = 16;
-/// Stretches an implementation has in a row of the table, unless told otherwise.
+/// The default number of stretches that an implementation runs for one row.
 const ROUNDS: usize = 40;
-/// Sizes of the data in octets.
+/// The payload sizes in bytes.
 const SIZES: [usize; 6] = [64, 256, 512, 1024, 1420, 9000];
-/// How many keys take turns.
+/// The numbers of SAs, whose keys are used in rotation.
 const SAS: [usize; 2] = [1, 1000];
-/// Where the data begins in a buffer, and how far the buffers lie apart: an odd number of cache lines,
-/// so that they do not fight for the same places of a cache.
+/// The offset of the data in a buffer, and the distance between buffers. The distance is an odd
+/// number of cache lines, so that the buffers do not compete for the same cache sets.
 const HEAD: usize = 128 + 50;
 const ROOM: usize = 147 * 64;
 const TAG: usize = 16;
@@ -65,7 +69,7 @@ impl Direction {
     }
 }
 
-/// The AEADs that are measured, beside [what is composed](composed::ALL).
+/// The AEADs to measure, in addition to the [encrypt-then-MAC algorithms](composed::ALL).
 const AEADS: [AeadAlgorithm; 4] = [
     AeadAlgorithm::Aes128Gcm16,
     AeadAlgorithm::Aes192Gcm16,
@@ -73,11 +77,11 @@ const AEADS: [AeadAlgorithm; 4] = [
     AeadAlgorithm::ChaCha20Poly1305,
 ];
 
-/// What is timed for one row of every implementation.
+/// The parameters of one measurement, which produces a row for every implementation.
 #[derive(Clone, Copy)]
 struct Case {
     direction: Direction,
-    /// What rows, and ipsec-mb's program, call the algorithm.
+    /// The algorithm's name in the results and in requests to the ipsec-mb program.
     name: &'static str,
     algorithm: AeadAlgorithm,
     size: usize,
@@ -87,11 +91,11 @@ struct Case {
 /// An implementation, with keys for one algorithm.
 trait Candidate {
     fn name(&self) -> String;
-    /// Returns the version if this is an ipsec-mb.
+    /// Returns the library version if this is an ipsec-mb build.
     fn version(&mut self) -> Option<String> {
         None
     }
-    /// Nanoseconds of each burst of a stretch.
+    /// Runs [`STRETCH`] bursts and returns the duration of each in nanoseconds.
     fn stretch(&mut self, case: Case) -> Vec<f64>;
 }
 
@@ -101,14 +105,15 @@ fn key_octets(algorithm: AeadAlgorithm, index: usize) -> Vec<u8> {
     key
 }
 
-/// Packet buffers, and what they are written anew from.
+/// Packet buffers, and the templates from which they are refilled.
 struct Packets {
     rooms: Vec<u8>,
     images: Vec<Vec<u8>>,
 }
 
 impl Packets {
-    /// `seal` makes an image what a peer with key number so and so would send.
+    /// Creates a template for each SA. For decryption, `seal` encrypts the template as a peer with
+    /// the given key index would.
     fn new(case: Case, seal: impl Fn(usize, &mut [u8], &mut [u8; TAG])) -> Self {
         let images = (0..case.sas)
             .map(|at| {
@@ -123,7 +128,7 @@ impl Packets {
         Self { rooms: vec![0; BURST * ROOM], images }
     }
 
-    /// The packets of burst `number`, as new.
+    /// Refills the buffers for burst `number` and returns each packet with the index of its SA.
     fn burst(&mut self, number: usize) -> impl Iterator<Item = (usize, &mut [u8])> {
         let images = &self.images;
         self.rooms.chunks_mut(ROOM).enumerate().map(move |(at, room)| {
@@ -135,10 +140,10 @@ impl Packets {
     }
 }
 
-/// This crate, at one level.
+/// Holdfast's implementation at one instruction set level.
 struct Ours {
     level: Level,
-    /// What the crate is called that [`Level::Portable`] is.
+    /// The name of the crate that implements [`Level::Portable`].
     portable: &'static str,
     keys: Vec<AeadKey>,
     packets: Option<Packets>,
@@ -198,7 +203,7 @@ impl Candidate for Ours {
     }
 }
 
-/// aws-lc-rs as its users call it.
+/// aws-lc-rs, called through its ordinary public API.
 #[cfg(feature = "aws-lc-rs")]
 struct AwsLc {
     keys: Vec<LessSafeKey>,
@@ -256,7 +261,8 @@ impl Candidate for AwsLc {
     }
 }
 
-/// ipsec-mb by its fastest way, in another process on the same processor (perf/ipsec_mb.c).
+/// ipsec-mb, called through its fastest API in a separate process on the same CPU
+/// (perf/ipsec_mb.c).
 struct IpsecMb {
     name: &'static str,
     process: Child,
@@ -314,25 +320,25 @@ impl Candidate for IpsecMb {
     }
 }
 
-/// Nanoseconds that something takes.
+/// Returns the time that `what` takes, in nanoseconds.
 fn timed(what: impl FnOnce()) -> f64 {
     let start = Instant::now();
     what();
     start.elapsed().as_secs_f64() * 1e9
 }
 
-/// What reading the clock twice takes, at least.
+/// Returns the minimum overhead of reading the clock twice, in nanoseconds.
 fn clock_ns() -> f64 {
     (0..1000).map(|_| timed(|| ())).fold(f64::INFINITY, f64::min)
 }
 
 struct Options {
-    /// The name and the program of each build.
+    /// The name and the executable of each ipsec-mb build.
     ipsec_mb: Vec<(&'static str, String)>,
     rounds: usize,
     sizes: Vec<usize>,
     sas: Vec<usize>,
-    /// In the names of the ciphers that are measured.
+    /// A filter: only ciphers whose names contain this string are measured.
     only: String,
 }
 
@@ -356,13 +362,15 @@ impl Options {
         }
     }
 
-    /// The figures that are kept are those of all ciphers, sizes and numbers of SAs, beside ipsec-mb's.
+    /// Returns whether the run covers all ciphers, sizes and numbers of SAs, and includes ipsec-mb.
+    /// Only such a run may replace the stored results.
     fn is_all(&self) -> bool {
         self.only.is_empty() && self.sizes == SIZES && self.sas == SAS && !self.ipsec_mb.is_empty()
     }
 }
 
-/// Nanoseconds of one round of AES and one carry-less product of 512 bits, as measured.
+/// The measured time in nanoseconds of one AES round and of one carry-less multiplication, each
+/// over 512 bits.
 #[derive(Clone, Copy)]
 struct Units {
     aes_ns: f64,
@@ -376,9 +384,11 @@ impl Units {
         Self { aes_ns: aes / 1000.0, product_ns: product / 1000.0 }
     }
 
-    /// The longer of what the two units need for a packet when nothing else costs anything: rounds
-    /// over its counter blocks and the tag's, and products over the blocks hashed: four for each vector
-    /// in the 512-bit kernels, three in the others.
+    /// Returns a lower bound on the time for one packet: the longer of the time in the AES unit and
+    /// the time in the carry-less multiplier, ignoring all other costs.
+    ///
+    /// AES rounds are needed for the packet's counter blocks and for the tag's block. Hashing needs
+    /// four multiplications per vector in the 512-bit kernels and three in the others.
     fn bound_ns(self, algorithm: AeadAlgorithm, size: usize) -> f64 {
         let blocks = size.div_ceil(16) as f64;
         let rounds = (algorithm.key_len() / 4 + 6) as f64;
@@ -393,7 +403,7 @@ fn candidates(
     ipsec_mb: &[(&'static str, String)],
 ) -> Vec<Box<dyn Candidate>> {
     let mut candidates: Vec<Box<dyn Candidate>> = Vec::new();
-    // ChaCha20-Poly1305 does not ask for VAES.
+    // ChaCha20-Poly1305 does not use VAES, so skip the AES-NI level unless it is the selected one.
     let is_told_apart = |level: Level| {
         algorithm != AeadAlgorithm::ChaCha20Poly1305
             || level != Level::Aesni
@@ -420,7 +430,7 @@ fn candidates(
     candidates
 }
 
-/// All implementations in turn, round after round.
+/// Measures one case. The implementations alternate in each round.
 fn measure(case: Case, options: &Options, clock_ns: f64, tsc: Tsc) -> Vec<Row> {
     let mut candidates = candidates(case.algorithm, &options.ipsec_mb);
     let mut cycles: Vec<Vec<f64>> = candidates.iter().map(|_| Vec::new()).collect();
@@ -461,7 +471,8 @@ fn row(name: &'static str, size: usize) -> Row {
     Row { aead: Some(name), size: Some(size.to_string()), ..Row::default() }
 }
 
-/// What this processor needs at least, whatever the direction and the number of SAs.
+/// Returns rows with this CPU's theoretical lower bound, which is independent of the direction and
+/// the number of SAs.
 fn bounds(algorithm: AeadAlgorithm, sizes: &[usize], units: Units, tsc: Tsc) -> Vec<Row> {
     let bound = |size: &usize| Row {
         implementation: Some("bound".to_owned()),
@@ -499,7 +510,7 @@ fn main() {
     report::write("crypto", &rows, options.is_all(), &markdown(&rows));
 }
 
-/// A line for each implementation, a column for each size.
+/// Renders a table with a line for each implementation and a column for each packet size.
 fn markdown(rows: &[Row]) -> String {
     let heads = ["direction", "aead", "sas", "implementation"];
     let table = report::table(rows, &heads, "size", Row::cycles);

@@ -1,4 +1,5 @@
-//! AES-CBC with HMAC, whose packets are laid out otherwise than those of an AEAD.
+//! Benchmarks AES-CBC with HMAC (encrypt-then-MAC), whose packet layout differs from that of an
+//! AEAD.
 
 use holdfast_crypto::{
     AeadAlgorithm, AeadBurst, AeadKey, BlockMode, ComposedKey, ComposedPacket, Composition, Engine,
@@ -7,7 +8,7 @@ use holdfast_crypto::{
 
 use crate::{BURST, Candidate, Case, Direction, HEAD, ROOM, STRETCH, key_octets, timed};
 
-/// SPI and sequence number, and the IV.
+/// The lengths in bytes of the ESP header (SPI and sequence number) and of the IV.
 const BEFORE: usize = 8;
 const IV: usize = 16;
 
@@ -15,7 +16,8 @@ const fn composed(mode: BlockMode, integrity: IntegrityAlgorithm) -> AeadAlgorit
     AeadAlgorithm::Composed(Composition { mode, integrity })
 }
 
-/// What is measured, with the names that rows have for it: what peers come with.
+/// The algorithms to measure, with their names in the results. These are the combinations that
+/// peers commonly propose.
 pub(crate) const ALL: &[(&str, AeadAlgorithm)] = &[
     ("aes-128-cbc-sha1", composed(BlockMode::Cbc128, IntegrityAlgorithm::HmacSha1_96)),
     ("aes-256-cbc-sha256", composed(BlockMode::Cbc256, IntegrityAlgorithm::HmacSha256_128)),
@@ -23,12 +25,12 @@ pub(crate) const ALL: &[(&str, AeadAlgorithm)] = &[
     ("aes-256-cbc-sha512", composed(BlockMode::Cbc256, IntegrityAlgorithm::HmacSha512_256)),
 ];
 
-/// This crate, at one level.
+/// Holdfast's implementation at one instruction set level.
 pub(crate) struct Ours {
     level: Level,
     composition: Composition,
     keys: Vec<AeadKey>,
-    /// A packet of each SA, as it is before it is sealed or opened.
+    /// A template packet for each SA, in its state before encryption or decryption.
     images: Vec<Vec<u8>>,
     rooms: Vec<u8>,
 }

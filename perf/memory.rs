@@ -1,7 +1,8 @@
-//! What an SA, a policy and a flow take of memory. `./perf/run memory [--json FILE]`.
+//! Measures the memory used by an SA, a policy and a flow. Run it with
+//! `./perf/run memory [--json FILE]`.
 //!
-//! A counting allocator counts, so the figures are exact and repeat: octets asked for, without what
-//! the allocator itself adds.
+//! A counting allocator makes the results exact and reproducible. It counts the bytes requested,
+//! without the allocator's own overhead.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 #![allow(clippy::expect_used, reason = "a bench has nobody to report an impossible setup to")]
@@ -21,7 +22,7 @@ use holdfast_packet::{MacAddr, MemoryPort};
 use std::net::Ipv4Addr;
 use support::report::{self, Row};
 
-/// How many of each are made, so that what they share counts for little.
+/// The number of objects to create of each kind, large enough to make shared overhead negligible.
 const MANY: u32 = 65_536;
 const WINDOWS: [u32; 3] = [64, 1024, 131_072];
 
@@ -36,7 +37,7 @@ fn main() {
     report::write("memory", &rows, true, &format!("Keys expanded for {level}.\n\n{table}"));
 }
 
-/// One SA of each direction, with all that hangs on it.
+/// Measures outbound and inbound SAs, including all heap memory that they own.
 fn sas(algorithm: AeadAlgorithm) -> Vec<Row> {
     let row = |window| Row { aead: Some(algorithm.name()), window, ..Row::default() };
     let outbound = kept(|| Box::new(OutboundSa::new(&parameters(algorithm, 1, 64), range())));
@@ -55,7 +56,8 @@ fn sas(algorithm: AeadAlgorithm) -> Vec<Row> {
     rows
 }
 
-/// What a worker keeps ready for each pair and each flow, and what a policy for a host takes.
+/// Measures the memory that a worker preallocates per SA pair and per flow, and the memory of a
+/// single-host policy.
 fn places() -> Vec<Row> {
     let few = WorkerLimits { sas: 64, flows: 64, ..WorkerLimits::default() };
     let none = kept(|| worker(few));
@@ -78,7 +80,7 @@ fn places() -> Vec<Row> {
     ]
 }
 
-/// Octets that what is made keeps.
+/// Returns the heap bytes retained by the value that `make` returns.
 fn kept<T>(make: impl FnOnce() -> T) -> f64 {
     let mut made = None;
     let counted = measure(|| made = Some(make()));

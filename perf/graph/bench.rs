@@ -1,4 +1,4 @@
-//! One worker between two ports, and rounds of packets through it.
+//! A test harness that times rounds of packets through one worker between two in-memory ports.
 
 use crate::port::{LoopPort, PooledBuf};
 use crate::support::clock::Tsc;
@@ -10,19 +10,22 @@ use holdfast_datapath::{CaptureFilter, CaptureReader, Controls, Worker, WorkerCo
 use holdfast_packet::{Nanos, Side};
 use std::time::Instant;
 
-/// Packets of one timed round: as many as a vector of the comparison, so that their buffers stay in
-/// the second level cache.
+/// The number of packets in one timed round. It equals VPP's vector size and is small enough for
+/// the buffers to stay in the L2 cache.
 pub(crate) const PACKETS_PER_ROUND: usize = 256;
-/// Rounds of a run. A run counts as its median round, which a busy neighbour does not move.
+/// The number of rounds in a run. A run's result is its median round, which is robust against
+/// interference from other processes.
 pub(crate) const ROUNDS_PER_RUN: usize = 60;
-/// Time that passes in a poll: twelve million packets a second.
+/// The simulated time per poll in microseconds. It corresponds to about 12 million packets per
+/// second.
 pub(crate) const POLL_US: u64 = 5;
 
-/// Octets of a packet that a capture keeps, and packets that wait for its reader: as the daemon has it.
+/// The bytes captured per packet, and the number of packets that can wait for the capture reader.
+/// Both values match the daemon's.
 const SNAP_LEN: usize = 1_600;
 const SLOTS: usize = 2_621;
 
-/// No cryptography at all: what is left is the graph's own.
+/// An AEAD stub that performs no cryptography, so that only the graph's own cost is measured.
 pub(crate) struct NoAead;
 
 impl AeadBurst for NoAead {
@@ -49,7 +52,7 @@ impl AeadBurst for NoAead {
     }
 }
 
-/// A worker with its SAs, and the frames it will be given.
+/// A worker with its SAs installed, and the frames that it will receive.
 pub(crate) struct Bench {
     worker: Worker<LoopPort>,
     controls: Controls,
@@ -63,7 +66,7 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    /// Every flow has been seen once when it is ready.
+    /// Creates the worker, installs its SAs and warms it up until it has seen every flow once.
     pub(crate) fn new(
         direction: Direction,
         load: &Load,
@@ -114,14 +117,14 @@ impl Bench {
         }
     }
 
-    /// Has the worker copy packets from now on, for a reader who is always in time.
+    /// Starts a packet capture in the worker, with a reader that always keeps up.
     pub(crate) fn capture(&mut self, filter: CaptureFilter) {
         let (tap, reader) = tap(filter, SNAP_LEN, SLOTS);
         self.command(WorkerCommand::Capture(Some(Box::new(tap))));
         self.capture = Some(reader);
     }
 
-    /// Cycles a packet: the median round of a run.
+    /// Performs one run and returns the cycles per packet of its median round.
     pub(crate) fn run(&mut self, tsc: Tsc) -> f64 {
         let mut rounds: Vec<f64> = (0..ROUNDS_PER_RUN)
             .map(|_| tsc.cycles(self.round()) / PACKETS_PER_ROUND as f64)
@@ -130,18 +133,20 @@ impl Bench {
         rounds[ROUNDS_PER_RUN / 2]
     }
 
-    /// Cycles a packet: the mean of as many rounds as so many runs have, whatever interrupts them.
+    /// Returns the mean cycles per packet over all rounds of `runs` runs, including any
+    /// interruptions.
     pub(crate) fn mean(&mut self, runs: usize, tsc: Tsc) -> f64 {
         let rounds = runs * ROUNDS_PER_RUN;
         tsc.cycles((0..rounds).map(|_| self.round()).sum()) / (rounds * PACKETS_PER_ROUND) as f64
     }
 
-    /// Returns the cycles per packet of a run's median round. All buffers of the run are filled first, and `evict` then
-    /// empties the caches. The worker's own state returns to them during the first few rounds.
+    /// Returns the cycles per packet of a run's median round. All buffers of the run are filled
+    /// first, and `evict` then empties the caches. The worker's own state is cached again during
+    /// the first few rounds.
     pub(crate) fn cold_run(&mut self, evict: impl FnOnce(), tsc: Tsc) -> f64 {
         let packets = ROUNDS_PER_RUN * PACKETS_PER_ROUND;
         self.pool.resize_with(packets, PooledBuf::empty);
-        // In the order of their addresses, the CPU would prefetch the buffers by itself.
+        // If the buffers were in address order, the hardware prefetcher would load them.
         frames::shuffle(&mut self.pool);
         self.fill(packets);
         evict();
@@ -149,7 +154,7 @@ impl Bench {
         report::median(rounds.collect()) / PACKETS_PER_ROUND as f64
     }
 
-    /// Fills the buffers, and times only what the worker does with them.
+    /// Fills the buffers for one round, then times only the worker's processing.
     fn round(&mut self) -> std::time::Duration {
         self.fill(PACKETS_PER_ROUND);
         self.time_round()
@@ -192,8 +197,8 @@ impl Bench {
     }
 }
 
-/// Prints cycles a packet, the least and the median of the runs, and how the least compares with that of
-/// the first. The workers take turns, run by run.
+/// Prints the minimum and median cycles per packet of each benchmark, and the ratio of its minimum
+/// to that of the first benchmark. The benchmarks alternate run by run.
 pub(crate) fn compare<const N: usize>(
     what: &str,
     benches: [(&str, Bench); N],

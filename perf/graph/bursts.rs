@@ -1,4 +1,5 @@
-//! What a packet costs where few come at once, so that less is done once for all of them.
+//! Measures the cost per packet in short bursts, where fewer packets share the fixed cost of a
+//! poll.
 
 use crate::bench::{Bench, compare};
 use crate::support::clock::Tsc;

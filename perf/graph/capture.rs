@@ -1,4 +1,6 @@
-//! What `holdfast capture` costs the worker: `cargo bench -p holdfast-datapath --bench graph -- --capture [--runs N]`.
+//! Measures the overhead of `holdfast capture` in a worker.
+//!
+//! Run it with `cargo bench -p holdfast-datapath --bench graph -- --capture [--runs N]`.
 
 use crate::Options;
 use crate::bench::{Bench, compare};
@@ -8,7 +10,7 @@ use crate::support::setup::Direction;
 use holdfast_crypto::Engine;
 use holdfast_datapath::{CaptureFate, CaptureFilter};
 
-/// What is captured, in the order of the columns.
+/// Returns the name and filter of each capture to measure, in output order.
 fn captures() -> [(&'static str, Option<CaptureFilter>); 4] {
     let all = CaptureFilter::default();
     [
@@ -19,7 +21,7 @@ fn captures() -> [(&'static str, Option<CaptureFilter>); 4] {
     ]
 }
 
-/// Compares each capture with none.
+/// Compares each capture filter with running no capture.
 pub(crate) fn run(options: &Options, tsc: Tsc) {
     for direction in [Direction::Encrypt, Direction::Decrypt] {
         for size in [Size::Octets(64), Size::Octets(1420)] {

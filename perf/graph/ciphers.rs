@@ -1,4 +1,5 @@
-//! The graph's own share where packets have the shape of another cipher than AES-GCM: no cryptography is done.
+//! Measures the packet processing graph with the ESP packet layout of each kind of cipher. No
+//! cryptography is performed, so the results show only the graph's own cost.
 
 use crate::Options;
 use crate::bench::{Bench, NoAead, compare};

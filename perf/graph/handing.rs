@@ -1,9 +1,13 @@
-//! What it costs when packets meet the wrong worker: two workers, with each packet at the worker of its SA, and with half
-//! of them at the other one, who hands them on.
+//! Measures the cost of handing a packet to another worker when it arrives at a worker that does
+//! not hold its SA.
 //!
-//! The two take turns round by round, and only polls that find packets count: else a worker that waits for a slower
-//! one, or a machine whose speed changes, would pass for a cost. With both workers on one processor no cache line
-//! crosses, which leaves their work.
+//! Two workers run in two scenarios. In the first, every packet arrives at the worker that holds
+//! its SA. In the second, half of the packets arrive at the other worker, which hands them off.
+//!
+//! The scenarios alternate round by round, and only polls that find packets are timed. Otherwise,
+//! waiting for a slower worker or a change in the machine's speed would be counted as handoff cost.
+//! With both workers on one CPU, no cache line moves between CPUs, so only the processing cost
+//! remains.
 
 use crate::bench::POLL_US;
 use crate::port::{LoopPort, PooledBuf};
@@ -21,23 +25,25 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const WORKERS: u32 = 2;
-/// Packets of a round at each worker.
+/// The number of packets per worker in one round.
 const PACKETS_PER_ROUND: usize = 512;
 const ROUNDS_PER_RUN: usize = 30;
-/// So many that neighbours in a burst never have one SA, wherever they arrive: such packets cost less.
+/// A small number of SAs that is still large enough that consecutive packets in a burst never share
+/// an SA, at either worker. Consecutive packets of one SA would be cheaper to process.
 const FEW_SAS: u32 = 8;
 
-/// Where packets arrive.
+/// The distribution of arriving packets over the workers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Spread {
-    /// At the worker of their SA.
+    /// Each packet arrives at the worker that holds its SA.
     Right,
-    /// At either, so that half have to be handed on.
+    /// Packets arrive at either worker, so half of them must be handed off.
     Blind,
 }
 
 impl Spread {
-    /// The worker whose port gets the packets of an SA; the SA lives on the one that its number names.
+    /// Returns the worker whose port receives the packets of `sa`. The SA itself is held by worker
+    /// `sa % WORKERS`.
     const fn port(self, sa: u32) -> u32 {
         match self {
             Self::Right => sa % WORKERS,
@@ -46,7 +52,8 @@ impl Spread {
     }
 }
 
-/// Cycles a packet: at the right worker, spread blindly, and for fetching its buffer from the other processor.
+/// Cycles per packet with [`Spread::Right`], with [`Spread::Blind`], and for only fetching the
+/// packet's buffer from the other CPU's cache.
 type Cycles = [f64; 3];
 
 pub(crate) fn run(options: &Options, tsc: Tsc) {
@@ -78,7 +85,8 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
     }
 }
 
-/// Each run with the workers on so many processors: the mean of these.
+/// Runs the workers on `processors` CPUs and returns the results of each run, averaged over the
+/// CPUs.
 fn measure(
     direction: Direction,
     load: &Load,
@@ -118,17 +126,17 @@ fn measure(
     (0..runs).map(|run| [0, 1, 2].map(|at| mean(run, at))).collect()
 }
 
-/// What the processors have in common.
+/// The state shared between the benchmark's threads.
 #[derive(Default)]
 struct Meeting {
     processors: usize,
     arrivals: AtomicUsize,
-    /// Buffers that each has written to, for the other one.
+    /// The buffers that each CPU has written to, for the other CPU to pick up.
     buffers: [Mutex<Vec<PooledBuf>>; WORKERS as usize],
 }
 
 impl Meeting {
-    /// Waits for all without giving up the processor.
+    /// Spins until all threads have reached this barrier.
     fn meet(&self) {
         let turn = self.arrivals.fetch_add(1, Ordering::AcqRel) / self.processors;
         while self.arrivals.load(Ordering::Acquire) < (turn + 1) * self.processors {
@@ -137,18 +145,19 @@ impl Meeting {
     }
 }
 
-/// One processor with its workers.
+/// One CPU and the workers that run on it.
 struct Processor<'a> {
     number: usize,
     halves: Vec<Half>,
-    /// Buffers that only cross: the workers' own would leave lines at the other processor.
+    /// Buffers used only to measure cache line transfers. Using the workers' buffers would leave
+    /// their cache lines on the other CPU.
     crossing: Vec<PooledBuf>,
     meeting: &'a Meeting,
     frames: &'a Frames,
 }
 
 impl Processor<'_> {
-    /// The median rounds of a run, of which one more warms up.
+    /// Returns the medians of one run's rounds, after one extra warm-up round.
     fn run(&mut self, tsc: Tsc) -> Cycles {
         let round = |_| [self.round(Spread::Right), self.round(Spread::Blind), self.crossing()];
         let rounds: Vec<_> = (0..=ROUNDS_PER_RUN).map(round).skip(1).collect();
@@ -176,8 +185,9 @@ impl Processor<'_> {
         busy
     }
 
-    /// How much longer it takes to write to buffers that the other processor has than to those of this one, with nothing
-    /// else to do and a burst's lines all asked for at once.
+    /// Returns how much longer it takes to write to buffers in the other CPU's cache than to
+    /// buffers in this CPU's cache. No other work is done, and all cache lines of a burst are
+    /// prefetched together.
     fn crossing(&mut self) -> Duration {
         let Meeting { processors, buffers, .. } = self.meeting;
         let place = |number: usize| buffers[number % processors].lock().expect("nobody panics");
@@ -193,7 +203,8 @@ impl Processor<'_> {
     }
 }
 
-/// Writes to the lines that a short packet has: its descriptor, and three of its octets.
+/// Writes to the cache lines of a short packet in each buffer (one of metadata and three of data),
+/// and returns the time taken.
 fn touch(buffers: &mut [PooledBuf]) -> Duration {
     let start = Instant::now();
     for burst in buffers.chunks_mut(BURST) {
@@ -203,15 +214,15 @@ fn touch(buffers: &mut [PooledBuf]) -> Duration {
     start.elapsed()
 }
 
-/// One of the workers.
+/// One of the two workers, with its benchmark state.
 struct Half {
     worker: Worker<LoopPort>,
     controls: Controls,
     direction: Direction,
     sas: u32,
-    /// The first frame of the next round.
+    /// The index of the first frame of the next round.
     next: usize,
-    /// What it will have counted at the end of this one.
+    /// The value that the worker's packet counter reaches at the end of the current round.
     wanted: u64,
     now: Nanos,
     pool: Vec<PooledBuf>,
@@ -231,7 +242,7 @@ impl Half {
         Self { worker, controls, direction, sas, next: 0, wanted: 0, now, pool: Vec::new() }
     }
 
-    /// Puts its share of a round's frames into its port.
+    /// Queues this worker's share of a round's frames on its port.
     fn fill(&mut self, frames: &Frames, spread: Spread) {
         let (first, number) = (self.next, self.worker.id());
         self.next += PACKETS_PER_ROUND * WORKERS as usize;
@@ -245,7 +256,7 @@ impl Half {
         port.ready();
     }
 
-    /// Whether there were packets.
+    /// Polls the worker once and returns whether it found packets.
     fn poll(&mut self) -> bool {
         self.now = self.now.plus_us(POLL_US);
         self.worker.poll(self.now).packets > 0

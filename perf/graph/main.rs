@@ -1,11 +1,15 @@
-//! The whole worker graph over in-memory frames: from parsing the Ethernet header to handing over
-//! for transmission, no NIC. `cargo bench -p holdfast-datapath --bench graph -- [--json FILE] [--runs N] [--turns N] [--quick]
-//! [--scale | --bursts | --capture | --ciphers | --cold | --handing | --networks | --vpp BUILD]`.
+//! Benchmarks a worker's whole packet processing graph on in-memory frames, from parsing the
+//! Ethernet header to passing the frame to the transmit port. No NIC is involved.
 //!
-//! The graph is saturated: every frame is full. Buffers are filled outside of the time that
-//! counts, 256 at a time, so they are in the second level cache, as in the comparison. A *run* is the
-//! median of its rounds; a row has the least, the median and the greatest of its runs. The
-//! implementations of a row take turns, run by run, so they may be compared with each other.
+//! ```text
+//! cargo bench -p holdfast-datapath --bench graph -- [--json FILE] [--runs N] [--turns N] [--quick]
+//!     [--scale | --bursts | --capture | --ciphers | --cold | --handing | --networks | --vpp BUILD]
+//! ```
+//!
+//! The graph is saturated: every burst is full. Buffers are filled outside the timed section, 256
+//! at a time, so they are in the L2 cache. Processing those 256 packets is a *round*. The result of
+//! a *run* is the median of its rounds, and a row reports the minimum, median and maximum of its
+//! runs. The implementations being compared alternate run by run, so their results are comparable.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 #![allow(clippy::expect_used, reason = "a bench has nobody to report an impossible setup to")]
@@ -33,7 +37,7 @@ use support::frames::{Load, Size, Tunnel};
 use support::report::{self, Row};
 use support::setup::Direction;
 
-/// Runs of a row, unless told otherwise.
+/// The default number of runs per row.
 const RUNS: usize = 7;
 const WIDE_WINDOW: u32 = 131_072;
 const MANY_FLOWS: u32 = 1_000_000;
@@ -46,28 +50,28 @@ const ALL_SIZES: [Size; 6] = [
     Size::Imix,
 ];
 
-/// What the words on the command line say.
+/// The command-line options.
 struct Options {
     runs: usize,
-    /// How often the whole table is gone through: where others use the machine as well, each row meets a calm moment
-    /// in one of them.
+    /// The number of passes over the whole table. On a shared machine, several passes give each row
+    /// a chance to be measured while the machine is quiet.
     turns: usize,
     quick: bool,
-    /// How the figures grow, instead of the table.
+    /// Measures scaling with SAs, flows and workers instead of the main table.
     scale: bool,
-    /// What a capture costs, instead of the table.
+    /// Measures the overhead of packet capture instead of the main table.
     capture: bool,
-    /// What packets cost that come in short bursts, instead of the table.
+    /// Measures short bursts instead of the main table.
     bursts: bool,
-    /// The graph's own share with each kind of cipher, instead of the table.
+    /// Measures the graph's own cost with each kind of cipher instead of the main table.
     ciphers: bool,
-    /// Compares cached frames with frames that are in no cache, instead of the table.
+    /// Compares cached with uncached frames instead of measuring the main table.
     cold: bool,
-    /// What it costs to hand a packet on to another worker, instead of the table.
+    /// Measures the cost of handing a packet to another worker instead of the main table.
     handing: bool,
-    /// What a policy for a network costs, instead of the table.
+    /// Compares subnet policies with host policies instead of measuring the main table.
     networks: bool,
-    /// Only rows whose names have all of these words.
+    /// A filter: only rows whose names contain all of these words are measured.
     only: Vec<String>,
     implementation: Option<String>,
 }
@@ -109,7 +113,7 @@ impl Options {
         options
     }
 
-    /// The figures that are kept are those of all rows.
+    /// Returns whether all rows are measured. Only a complete set may replace the stored results.
     fn is_all(&self) -> bool {
         self.only.is_empty() && self.implementation.is_none() && !self.quick
     }
@@ -124,7 +128,8 @@ impl Options {
     }
 }
 
-/// A number of runs: with none there would be no row, and the kept figures replaced by nothing.
+/// Parses a positive count. Zero is rejected because it would produce no rows and overwrite the
+/// stored results with an empty table.
 fn at_least_one(word: Option<String>) -> Option<usize> {
     word?.parse().ok().map(NonZeroUsize::get)
 }
@@ -161,7 +166,7 @@ fn main() {
     report::write("graph", &rows, options.is_all(), &markdown(&rows));
 }
 
-/// Measures every row, and prints it with all its runs so far.
+/// Measures every row. In each pass, prints the row with the statistics of all its runs so far.
 fn table(options: &Options, tsc: Tsc) -> Vec<Row> {
     let mut cases = cases(options.quick);
     cases.retain(|(direction, load)| options.wants(&direction.row(load)));
@@ -182,14 +187,14 @@ fn table(options: &Options, tsc: Tsc) -> Vec<Row> {
     rows
 }
 
-/// A line for each load and implementation, a column for each size.
+/// Renders a table with a line for each load and implementation and a column for each packet size.
 fn markdown(rows: &[Row]) -> String {
     let heads = ["direction", "aead", "sas", "flows", "window", "implementation"];
     let table = report::table(rows, &heads, "size", Row::cycles);
     format!("Cycles per packet: minimum / median of the runs.\n\n{table}")
 }
 
-/// Every row's load, in the order of the table.
+/// Returns the direction and load of every row, in table order.
 fn cases(quick: bool) -> Vec<(Direction, Load)> {
     let mut cases = Vec::new();
     for direction in [Direction::Encrypt, Direction::Decrypt] {
@@ -230,12 +235,13 @@ fn cases(quick: bool) -> Vec<(Direction, Load)> {
     cases
 }
 
-/// How packets are sealed and opened: as in the product, and not at all.
+/// Returns the AEAD implementations to compare: the production engine, and a stub that performs no
+/// cryptography.
 fn implementations() -> Vec<Box<dyn AeadBurst>> {
     vec![Box::new(Engine), Box::new(NoAead)]
 }
 
-/// The cycles a packet of each run, by implementation.
+/// Returns the cycles per packet of each run, for each implementation.
 fn measure(
     direction: Direction,
     load: &Load,

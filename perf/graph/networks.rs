@@ -1,4 +1,6 @@
-//! What a policy for a network costs beside one for a host: `cargo bench -p holdfast-datapath --bench graph -- --networks [--runs N]`.
+//! Compares the cost of subnet policies with that of single-host policies.
+//!
+//! Run it with `cargo bench -p holdfast-datapath --bench graph -- --networks [--runs N]`.
 
 use crate::Options;
 use crate::bench::{Bench, NoAead, compare};
@@ -7,12 +9,13 @@ use crate::support::frames::{Load, Size};
 use crate::support::setup::Direction;
 use holdfast_crypto::{AeadBurst, Engine};
 
-/// Peers with an SA and a policy each.
+/// The numbers of peers to measure. Each peer has one SA and one policy.
 const PEERS: [u32; 3] = [1_000, 5_000, 50_000];
-/// With cryptography and without.
+/// The AEAD implementations: with and without cryptography.
 const AEADS: [fn() -> Box<dyn AeadBurst>; 2] = [|| Box::new(Engine), || Box::new(NoAead)];
 
-/// Encrypts for peers with a host each, and for as many with a network each, in turns.
+/// Alternates between encrypting for peers with one host each and for the same number of peers with
+/// one subnet each.
 pub(crate) fn run(options: &Options, tsc: Tsc) {
     for sas in PEERS {
         for aead in AEADS {

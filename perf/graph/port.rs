@@ -1,24 +1,24 @@
-//! A port in memory: receives what was put into its buffers beforehand, and gives what it sends
-//! back to its pool.
+//! An in-memory port. It receives frames that were queued beforehand, and keeps transmitted buffers
+//! so that they can be returned to the pool.
 
 use holdfast_packet::{ArrayVec, BURST, MacAddr, NoRoom, PacketBuf, Port};
 
-/// Room in front, as an mbuf has it.
+/// The headroom in bytes, as in a DPDK mbuf.
 const HEADROOM: usize = 128;
-/// Room in all, as an mbuf of the usual size has it.
+/// The total buffer size in bytes, as in a DPDK mbuf of the default size.
 const ROOM: usize = 2048 + HEADROOM;
-/// Where the cache lines begin that 64 octets in ESP take.
+/// The offsets of the cache lines that a 64-byte packet occupies once it is encapsulated in ESP.
 const SHORT_LINES: [usize; 3] = [HEADROOM, HEADROOM + 64, HEADROOM + 128];
 
-/// A buffer laid out like an mbuf: what describes the packet lies in memory beside its bytes, and
-/// a burst is a row of pointers.
+/// A packet buffer laid out like a DPDK mbuf: the metadata is stored next to the packet data, and a
+/// burst is an array of pointers.
 pub(crate) struct PooledBuf(Box<Block>);
 
 #[repr(C, align(64))]
 struct Block {
     start: usize,
     end: usize,
-    /// Bytes begin in a cache line of their own.
+    /// Padding that makes the packet data start in its own cache line.
     _pad: [u8; 48],
     room: [u8; ROOM],
 }
@@ -28,7 +28,7 @@ impl PooledBuf {
         Self(Box::new(Block { start: HEADROOM, end: HEADROOM, _pad: [0; 48], room: [0; ROOM] }))
     }
 
-    /// Makes it hold `frame`, as a NIC would.
+    /// Copies `frame` into the buffer, as a NIC would.
     fn fill(&mut self, frame: &[u8]) {
         let block = &mut *self.0;
         block.start = HEADROOM;
@@ -36,7 +36,7 @@ impl PooledBuf {
         block.room[block.start..block.end].copy_from_slice(frame);
     }
 
-    /// Asks for the lines that [`touch`](Self::touch) writes to.
+    /// Prefetches the cache lines that [`touch`](Self::touch) writes to.
     pub(crate) fn approach_all(&self) {
         self.approach();
         for line in SHORT_LINES {
@@ -44,7 +44,7 @@ impl PooledBuf {
         }
     }
 
-    /// Writes to what describes it, and to the lines of a short frame with ESP.
+    /// Writes to the metadata and to each cache line of a short ESP frame.
     pub(crate) fn touch(&mut self) {
         let block = &mut *self.0;
         (block.start, block.end) = (HEADROOM, HEADROOM);
@@ -94,15 +94,15 @@ impl PacketBuf for PooledBuf {
     }
 }
 
-/// Frames that a port takes or gives at once.
+/// The frames that a port receives or transmits in one call.
 type Burst = ArrayVec<PooledBuf, BURST>;
 
-/// A port that never waits for a NIC. Bursts go through it whole, as a driver works on rows of pointers.
+/// A port that never waits for a NIC. It moves whole bursts, as a driver moves arrays of pointers.
 pub(crate) struct LoopPort {
     mac: MacAddr,
-    /// The next one is the last.
+    /// The bursts waiting to be received. The last element is received next.
     waiting: Vec<Burst>,
-    /// Frames that a burst brings at most.
+    /// The maximum number of frames in a received burst.
     burst: usize,
     sent: Vec<Burst>,
 }
@@ -112,12 +112,13 @@ impl LoopPort {
         Self { mac, waiting: Vec::new(), burst: BURST, sent: Vec::new() }
     }
 
-    /// One that never brings more than so many frames at once, as a NIC whose worker has time for every one.
+    /// Limits each received burst to `burst` frames, as on a NIC whose worker keeps up with the
+    /// traffic.
     pub(crate) fn with_bursts_of(self, burst: usize) -> Self {
         Self { burst, ..self }
     }
 
-    /// Lets `frame` wait in a buffer of `pool`.
+    /// Copies `frame` into a buffer from `pool` and queues it for reception.
     pub(crate) fn put(&mut self, frame: &[u8], pool: &mut Vec<PooledBuf>) {
         let mut buf = pool.pop().unwrap_or_else(PooledBuf::empty);
         buf.fill(frame);
@@ -129,12 +130,12 @@ impl LoopPort {
         }
     }
 
-    /// What waits is received in the order it was put.
+    /// Prepares the queued frames to be received in the order in which they were queued.
     pub(crate) fn ready(&mut self) {
         self.waiting.reverse();
     }
 
-    /// Gives the buffers sent since to `pool`, and says how many they were.
+    /// Moves the buffers transmitted since the last call to `pool`, and returns their number.
     pub(crate) fn take_sent(&mut self, pool: &mut Vec<PooledBuf>) -> usize {
         let before = pool.len();
         pool.extend(self.sent.drain(..).flatten());

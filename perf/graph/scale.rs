@@ -1,7 +1,8 @@
-//! How the figures grow: with SAs, with flows, with workers. `./perf/run scale`.
+//! Measures how performance scales with the number of SAs, flows and workers. Run it with
+//! `./perf/run scale`.
 //!
-//! Workers share nothing but the processor's caches and memory: each has its SAs, its flows and its
-//! packets, as with a queue each. They work at the same time, each on a processor of its own.
+//! Workers share only the CPU caches and memory. Each worker has its own SAs, flows and packets, as
+//! if it had its own NIC queue. The workers run concurrently, each on its own CPU.
 
 use crate::bench::Bench;
 use crate::support::clock::Tsc;
@@ -14,16 +15,16 @@ use std::sync::Barrier;
 use std::thread;
 
 const SAS: [u32; 5] = [1, 100, 1_000, 10_000, 100_000];
-/// Of one SA.
+/// The numbers of flows to measure with a single SA.
 const FLOWS: [u32; 4] = [1_000, 100_000, 1_000_000, 4_000_000];
-/// Loads that more than one worker is tried with.
+/// The numbers of SAs per worker to measure with more than one worker.
 const SAS_PER_WORKER: [u32; 2] = [1, 1_000];
 
-/// What one row is measured with.
+/// The parameters of one result row.
 #[derive(Debug, Clone, Copy)]
 struct Case {
     direction: Direction,
-    /// Of each worker.
+    /// The load on each worker.
     load: Load,
     workers: usize,
 }
@@ -64,7 +65,8 @@ fn measure(case: &Case, options: &Options, tsc: Tsc) -> Vec<Row> {
         .collect()
 }
 
-/// Cycles a packet of each run, the mean of the workers.
+/// Runs all workers concurrently and returns the cycles per packet of each run, averaged over the
+/// workers.
 fn together(case: &Case, implementation: &str, runs: usize, tsc: Tsc) -> Vec<f64> {
     let barrier = Barrier::new(case.workers);
     let work = &|cpu: usize| {
@@ -82,7 +84,7 @@ fn together(case: &Case, implementation: &str, runs: usize, tsc: Tsc) -> Vec<f64
     };
     let processors = thread::available_parallelism().map_or(1, usize::from);
     let each: Vec<Vec<f64>> = thread::scope(|scope| {
-        // The last processors first: interrupts tend to meet the first.
+        // Use the highest-numbered CPUs first, because interrupts tend to go to CPU 0.
         let cpus = (0..processors.max(case.workers)).rev().take(case.workers);
         let threads: Vec<_> = cpus.map(|cpu| scope.spawn(move || work(cpu))).collect();
         threads.into_iter().map(|thread| thread.join().expect("it has worked")).collect()
@@ -92,13 +94,14 @@ fn together(case: &Case, implementation: &str, runs: usize, tsc: Tsc) -> Vec<f64
 }
 
 impl Case {
-    /// Its row, without figures.
+    /// Returns the row for this case, without results.
     fn row(&self) -> Row {
         Row { workers: Some(self.workers as u32), ..self.direction.row(&self.load) }
     }
 }
 
-/// A line for each case: packets a second of all workers, and cycles, with the AEAD and without.
+/// Renders a table with a line for each case. The cells show the total packet rate and the cycles
+/// per packet, with and without cryptography.
 fn markdown(rows: &[Row]) -> String {
     let heads = ["direction", "sas", "flows", "workers"];
     let table = report::table(rows, &heads, "implementation", Row::mpps);

@@ -1,4 +1,5 @@
-//! Peers that connect: IKE_SA_INIT and IKE_AUTH with a pre-shared key over Curve25519, each from an address of its own.
+//! Simulated IKEv2 peers. Each peer connects from its own address, using IKE_SA_INIT with
+//! Curve25519 and IKE_AUTH with a pre-shared key.
 
 use crate::member::COMMON;
 use holdfast_crypto::SecretBytes;
@@ -9,14 +10,16 @@ use holdfast_packet::Nanos;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 const PSK: &[u8] = b"a pre-shared key of the bench";
-/// The first peer's address, and the first inner one.
+/// The outer and inner addresses of the first peer.
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 0);
 const INSIDE: Ipv4Addr = Ipv4Addr::new(10, 64, 0, 0);
 
-/// Peers under way at the same time: with more a cookie is demanded, which costs the peer a round trip and us little.
+/// The number of concurrent handshakes. With more, the gateway would demand a cookie, which costs
+/// the peer a round trip but costs the gateway little.
 pub(crate) const AT_ONCE: u32 = 24;
 
-/// What lets them in, with every number at its default.
+/// Returns a gateway configuration that accepts the peers, with all numeric options at their
+/// defaults.
 pub(crate) fn gateway() -> IkeConfig {
     let mut config = IkeConfig::new(COMMON, Identity::Ipv4(COMMON));
     let mut connection = Connection::new("road", SecretBytes::new(PSK.to_vec()));
@@ -57,7 +60,7 @@ impl Peer {
         self.address
     }
 
-    /// What it has to say, as the gateway sees it.
+    /// Returns the peer's pending datagrams, addressed as the gateway receives them.
     pub(crate) fn says(&mut self) -> Vec<Datagram> {
         let mut said = Vec::new();
         while let Some(ready) = self.client.poll_ready() {
@@ -72,7 +75,7 @@ impl Peer {
         said
     }
 
-    /// Takes in what the gateway sent it.
+    /// Delivers a datagram from the gateway to the peer.
     pub(crate) fn hears(&mut self, now: Nanos, datagram: &Datagram) {
         let remote = SocketAddr::new(COMMON.into(), datagram.local_port);
         let local_port = datagram.remote.port();

@@ -1,5 +1,5 @@
-//! Three members, whose disks and network take no time: what the owner's controller costs a peer, and what each
-//! member keeps of it.
+//! Measures the controller's CPU time per peer and each member's memory per peer in a three-member
+//! cluster. Disk and network are simulated and take no time.
 
 use crate::clients::{AT_ONCE, Peer, gateway};
 use crate::member::{COMMON, config};
@@ -18,16 +18,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 const MEMBERS: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
-/// The router that all peers are behind.
+/// The MAC address of the router that all peers are behind.
 const STATION: MacAddr = MacAddr([2, 0, 0, 0, 0, 0xaa]);
-/// A cluster has an owner by then, in the time of the members.
+/// The simulated time by which the cluster has an owner (active node).
 const START: Nanos = Nanos::from_secs(30);
-/// Each group of peers takes so long: a hundred thousand connect in seconds, as after an outage of their network.
+/// The simulated time for each group of peers to connect. At this rate 100,000 peers connect within
+/// seconds, as they would after a network outage.
 const GROUP_US: u64 = 2_000;
-/// Until standbys have everything ready, the log is shortened, and no peer may still repeat its IKE_SA_INIT.
+/// The simulated time to wait until the standbys have prepared all SAs, the log is compacted, and
+/// no peer can still retransmit its IKE_SA_INIT request.
 const SETTLED_MS: u64 = 35_000;
 
-/// A member with what it gave to its workers.
+/// A member, with the SAs and tables that it has given to its workers.
 struct Node {
     id: MemberId,
     member: Member,
@@ -40,9 +42,9 @@ struct Node {
 struct Cluster {
     now: Nanos,
     nodes: Vec<Node>,
-    /// From whom, to whom.
+    /// The messages in flight, as (sender, recipient, lane, bytes).
     messages: VecDeque<(MemberId, MemberId, Lane, Vec<u8>)>,
-    /// For the peers.
+    /// The datagrams that the members have sent to peers.
     sent: Vec<Datagram>,
 }
 
@@ -141,7 +143,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass, and every member do what is due.
+    /// Advances the simulated time to `now` and runs every member's expired timers.
     fn pass_to(&mut self, now: Nanos) {
         self.now = now;
         for id in MEMBERS {
@@ -154,7 +156,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Carries messages until there are none.
+    /// Delivers messages between members until none are left.
     fn settle(&mut self) {
         for id in MEMBERS {
             self.call(id, |_, _| {});
@@ -168,7 +170,7 @@ impl Cluster {
         }
     }
 
-    /// Calls a member and carries out what it wants, its disk included.
+    /// Runs `call` on a member and executes the member's outputs, including its disk writes.
     fn call(&mut self, id: MemberId, call: impl FnOnce(&mut Member, Nanos)) {
         let Some(node) = self.nodes.iter_mut().find(|node| node.id == id) else { return };
         let begin = cpu_ms();
@@ -181,7 +183,8 @@ impl Cluster {
                 }
                 Output::Persist(batch) => {
                     let number = batch.number;
-                    // What a thread of its own does: it reads a leader's snapshot, and encodes those of this member.
+                    // The storage thread does this work, so it is not timed: restoring a snapshot
+                    // from the leader, and encoding this member's own snapshots.
                     if let Some(checkpoint) = &batch.checkpoint {
                         checkpoint.snapshot.data.restore().expect("a leader's snapshot");
                         assert!(!checkpoint.snapshot.data.is_empty(), "it has content");
@@ -200,7 +203,8 @@ impl Cluster {
 }
 
 impl Node {
-    /// What a worker does with an order; a message to a peer.
+    /// Executes `command` as a worker would. Returns the datagram if the command sends one to a
+    /// peer.
     fn obey(&mut self, command: WorkerCommand) -> Option<Datagram> {
         match command {
             WorkerCommand::InstallInbound(sa) => {

@@ -1,4 +1,5 @@
-//! The IKE machine by itself: no log, no packet around its messages.
+//! Measures the IKE state machine alone, without the replicated log and without packet headers
+//! around its messages.
 
 use crate::clients::{AT_ONCE, Peer, gateway};
 use crate::support::report::Row;

@@ -1,8 +1,10 @@
-//! Peers that connect: how many a second, and what each takes of memory.
-//! `cargo bench -p holdfast-member --bench peers -- [--peers N] [--json FILE]`.
+//! Measures the IKE handshake rate and the memory per connected peer.
 //!
-//! Pure code in one thread, no network and no disk: times are processor time of the gateway alone. A counting
-//! allocator counts memory: octets asked for, without what the allocator itself adds.
+//! Run it with `cargo bench -p holdfast-member --bench peers -- [--peers N] [--json FILE]`.
+//!
+//! The benchmark runs in one thread without network or disk I/O. Times are the CPU time of the
+//! gateway alone. Memory is measured with a counting allocator, as the bytes requested, without the
+//! allocator's own overhead.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 #![allow(clippy::expect_used, reason = "a bench has nobody to report an impossible setup to")]
@@ -19,10 +21,10 @@ mod support;
 use rustix::time::{ClockId, clock_gettime};
 use support::report::{self, Row};
 
-/// As many as one cluster is meant for.
+/// The default number of peers, which is the number that one cluster is designed for.
 const PEERS: u32 = 100_000;
 
-/// Processor time of this thread in milliseconds: what else runs on the machine does not count.
+/// Returns this thread's CPU time in milliseconds, which excludes other load on the machine.
 fn cpu_ms() -> f64 {
     let now = clock_gettime(ClockId::ThreadCPUTime);
     now.tv_sec as f64 * 1e3 + now.tv_nsec as f64 / 1e6

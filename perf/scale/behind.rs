@@ -1,5 +1,5 @@
-//! A member so far behind that its leader sends it a whole snapshot: how long each call of its controller
-//! takes from then on until it has everything ready.
+//! Measures a member that is so far behind that the leader sends it a full snapshot. Each call into
+//! the member's controller is timed until the member has prepared all SAs.
 
 use crate::member::config;
 use crate::support::report::Row;
@@ -14,20 +14,21 @@ use std::collections::VecDeque;
 const LEADER: MemberId = MemberId(1);
 const BEHIND: MemberId = MemberId(2);
 
-/// How long at most a hundred thousand SAs are made ready in slices after that, in the time of the members.
+/// The maximum simulated time that the member needs, after installing the snapshot, to prepare
+/// 100,000 SAs incrementally.
 const WARMING_MS: u64 = 5_000;
 
-/// Longest calls of the member that is behind, in ms.
+/// The durations of the lagging member's longest calls, in milliseconds.
 #[derive(Default)]
 struct Longest {
     received: f64,
     replaced: f64,
     other: f64,
-    /// What another thread does.
+    /// The longest piece of work that runs outside the controller, in the storage thread.
     elsewhere: f64,
 }
 
-/// A leader and a follower, and what is on its way between them.
+/// A leader, a follower and the messages in flight between them.
 struct Pair {
     now: Nanos,
     members: [Member; 2],
@@ -73,7 +74,8 @@ impl Pair {
         if id == LEADER { leader } else { behind }
     }
 
-    /// The next message, or the next moment of the member that wants to be called first.
+    /// Delivers the next message or, if there is none, advances the time to the earliest deadline
+    /// and runs that member's timers.
     fn step(&mut self) {
         if let Some((from, to, lane, bytes)) = self.messages.pop_front() {
             let snapshot = lane == Lane::Snapshot;
@@ -122,7 +124,7 @@ impl Pair {
                     self.messages.push_back((id, to, lane, bytes.into_vec()));
                 }
                 Output::Persist(batch) => stored.push(batch),
-                // Dropped here, where no call is timed.
+                // Other outputs are dropped here, outside the timed calls.
                 _ => {}
             }
         }

@@ -1,9 +1,11 @@
-//! What a hundred thousand SAs cost: the takeover, the records, the steady replication.
-//! `cargo bench --bench scale -- [--sas N,N,...] [--json FILE]`.
+//! Measures the controller with up to 100,000 SAs: failover, the replicated records and
+//! steady-state replication.
 //!
-//! Pure code in one thread, no network and no disk: times are processor time of the controller's thread,
-//! so that what else runs on the machine does not count.
-//! Counts (entries, bytes, items) are exact and repeat.
+//! Run it with `cargo bench --bench scale -- [--sas N,N,...] [--json FILE]`.
+//!
+//! The benchmark runs in one thread without network or disk I/O. Times are the CPU time of the
+//! controller's thread, which excludes other load on the machine. Counts (entries, bytes, items)
+//! are exact and reproducible.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 #![allow(clippy::expect_used, reason = "a bench has nobody to report an impossible setup to")]
@@ -21,13 +23,13 @@ mod takeover;
 use rustix::time::{ClockId, clock_gettime};
 use support::report::{self, Row};
 
-/// Processor time of this thread in milliseconds: what else runs on the machine does not count.
+/// Returns this thread's CPU time in milliseconds, which excludes other load on the machine.
 fn cpu_ms() -> f64 {
     let now = clock_gettime(ClockId::ThreadCPUTime);
     now.tv_sec as f64 * 1e3 + now.tv_nsec as f64 / 1e6
 }
 
-/// How long something took, or how much of it there was.
+/// Returns a result row for a duration or a quantity.
 fn figure(part: &str, sas: u32, name: &str, value: f64, unit: &'static str) -> Row {
     Row { sas: Some(sas), ..Row::default() }.counted(&format!("{part}: {name}"), value, unit)
 }
@@ -51,7 +53,7 @@ fn main() {
     report::write("controller", &rows, named.is_none(), &markdown(&rows));
 }
 
-/// A line for each figure, a column for each number of SAs.
+/// Renders a table with a line for each result and a column for each number of SAs.
 fn markdown(rows: &[Row]) -> String {
     let value = |row: &Row| format!("{:.1}", row.value.unwrap_or(f64::NAN));
     let table = report::table(rows, &["what", "unit"], "sas", value);

@@ -1,4 +1,4 @@
-//! The replicated state by itself.
+//! Measures the replicated state alone: its memory, its snapshots and the time to apply commands.
 
 use crate::member::COMMON;
 use crate::support::report::Row;
@@ -21,7 +21,7 @@ pub(crate) fn owner(epoch: u64) -> Owner {
     Owner { member: MemberId(9), incarnation: Incarnation(1), epoch: Epoch(epoch) }
 }
 
-/// What one handshake leaves of its IKE SA, as `ike` exports it.
+/// Performs one handshake and returns the resulting IKE SA as the `ike` crate serializes it.
 fn exported_ike_sa() -> Vec<u8> {
     let mut config = IkeConfig::new(COMMON, Identity::Ipv4(COMMON));
     let connection = Connection::new("road", SecretBytes::new(PSK.to_vec()));
@@ -33,7 +33,8 @@ fn exported_ike_sa() -> Vec<u8> {
     exported.as_bytes().to_vec()
 }
 
-/// SPIs as the owner draws them: spread over the whole space.
+/// Returns the SPI for SA `number`. The SPIs are spread over the whole range, like those that the
+/// owner chooses.
 pub(crate) fn spi(number: u32) -> Spi {
     Spi::new(0x0001_0000 + number.wrapping_mul(0x9e37)).expect("an SPI")
 }
@@ -59,7 +60,8 @@ fn child(number: u32) -> ChildSaParameters {
     }
 }
 
-/// A state with `sas` IKE SAs of one Child SA each, and the index of its last entry.
+/// Returns a state with `sas` IKE SAs that have one Child SA each, and the index of its last log
+/// entry.
 pub(crate) fn state(sas: u32) -> (State, u64) {
     let exported = exported_ike_sa();
     let (mut state, mut index) = (State::new(), 1);
@@ -93,7 +95,7 @@ pub(crate) fn state(sas: u32) -> (State, u64) {
     (state, index)
 }
 
-/// Resident memory of this process in bytes.
+/// Returns the resident memory of this process in bytes.
 pub(crate) fn resident_bytes() -> f64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<f64>().ok());

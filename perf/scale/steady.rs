@@ -1,8 +1,9 @@
-//! Steady replication: so many SAs under full load, in virtual time.
+//! Measures steady-state replication for a given number of SAs under full load, in simulated time.
 //!
-//! Ten million packets a second in each direction, spread evenly over all SAs. A worker asks when half
-//! of what it has is gone, as the datapath does; the member batches, proposes and grants. Counted
-//! are the entries of the log and their bytes.
+//! The load is 10 million packets per second in each direction, spread evenly over all SAs. As in
+//! the datapath, a worker requests more sequence numbers when it has used half of its grant. The
+//! member batches the requests, proposes them to the log and grants them. The benchmark counts the
+//! log entries and their bytes.
 
 use crate::member::config;
 use crate::support::report::Row;
@@ -16,10 +17,10 @@ use std::collections::BTreeMap;
 
 const PACKETS_PER_SECOND: u64 = 10_000_000;
 const SECONDS: u64 = 10;
-/// Virtual time between two looks at the numbers.
+/// The simulated time between two checks of the remaining sequence numbers.
 const STEP_US: u64 = 1_000;
 
-/// One SA as its worker sees it.
+/// A worker's sequence number state for one SA.
 struct Sa {
     worker: u32,
     out_next: u64,
@@ -85,7 +86,7 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
     ]
 }
 
-/// Not all SAs run low at the same moment.
+/// Staggers the SAs so that they do not all run low on sequence numbers at the same time.
 fn spread(known: &mut BTreeMap<Spi, Sa>) {
     for (at, sa) in known.values_mut().enumerate() {
         let share = at as u64 % 97;
@@ -172,7 +173,7 @@ fn carry_out(output: Output, known: &mut BTreeMap<Spi, Sa>, log: &mut Log) {
         Output::Worker { command: WorkerCommand::Horizon { spi, horizon }, .. } => {
             log.items += 1;
             if let Some(sa) = known.get_mut(&spi) {
-                // Counted from where this takeover began.
+                // Make the horizon relative to the sequence number at which this failover started.
                 sa.horizon = horizon.saturating_sub(128);
                 sa.span = sa.horizon.saturating_sub(sa.in_edge);
                 sa.in_asked = false;

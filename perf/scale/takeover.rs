@@ -1,7 +1,8 @@
-//! One member takes over: how long its controller is busy until which step.
+//! Measures the controller's CPU time up to each step of a failover (takeover).
 //!
-//! A cluster of one, so that every microsecond is this member's own. Detection and agreement are
-//! measured elsewhere; here it counts what the number of SAs adds to them.
+//! The cluster has a single member, so all measured time is that member's. Failure detection and
+//! consensus are measured elsewhere. This benchmark measures the additional time that depends on
+//! the number of SAs.
 
 use crate::member::config;
 use crate::records::state;
@@ -22,7 +23,8 @@ pub(crate) fn disk(sas: u32) -> Recovered {
     }
 }
 
-/// When, in controller time since the claim was committed, each step was through.
+/// The times at which each failover step completed, in controller CPU time since the ownership
+/// claim was committed.
 #[derive(Default)]
 struct Steps {
     began: bool,
@@ -34,7 +36,8 @@ struct Steps {
     current: Option<f64>,
 }
 
-/// A takeover by a standby that has every SA ready, and by a member that has just started.
+/// Measures a failover to a standby that has prepared every SA, and to a member that has just
+/// started.
 pub(crate) fn measure(sas: u32) -> Vec<Row> {
     let slow = Timing { tick_ms: WARM_TICK_MS, ..Timing::DEFAULT };
     let mut figures = measure_one("warm takeover", sas, MemberConfig { timing: slow, ..config() });
@@ -42,7 +45,7 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
     figures
 }
 
-/// So slow a clockwork that the boot quarantine is long enough to get every SA ready in.
+/// A tick interval so long that the member can prepare every SA during its boot quarantine.
 const WARM_TICK_MS: u64 = 1_000;
 
 fn measure_one(part: &str, sas: u32, config: MemberConfig) -> Vec<Row> {
@@ -83,7 +86,7 @@ fn measure_one(part: &str, sas: u32, config: MemberConfig) -> Vec<Row> {
     ]
 }
 
-/// Carries the outputs out; returns the write to acknowledge.
+/// Processes the member's outputs and returns the number of the disk write to acknowledge, if any.
 fn drain(member: &mut Member, steps: &mut Steps, sas: u32) -> Option<u64> {
     let mut persisted = None;
     while let Some(output) = member.poll_output() {

@@ -1,15 +1,16 @@
-//! Time in cycles of the time stamp counter.
+//! Converts durations to cycles of the time stamp counter (TSC).
 
 use std::fs;
 use std::time::Duration;
 
-/// What the counter is taken for where its rate cannot be read: then a cycle is a nanosecond.
+/// The TSC frequency assumed when the real one cannot be read. At this rate a cycle is one
+/// nanosecond.
 const UNKNOWN_MHZ: f64 = 1000.0;
 
-/// The rate of the processor's time stamp counter.
+/// The frequency of the CPU's time stamp counter.
 ///
-/// Linux derives BogoMIPS from it when the counter is invariant: twice the rate in MHz. So the
-/// monotonic clock, which is scaled from the same counter, can be read as cycles.
+/// When the counter is invariant, Linux reports twice its frequency in MHz as BogoMIPS. The
+/// monotonic clock is derived from the same counter, so its durations can be converted to cycles.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Tsc {
     pub(crate) mhz: f64,
@@ -27,7 +28,7 @@ impl Tsc {
     }
 }
 
-/// Name of the processor and how many there are.
+/// Returns the number of CPUs and their model name.
 pub(crate) fn machine() -> String {
     let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = field(&info, "model name").unwrap_or("unknown processor");

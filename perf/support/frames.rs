@@ -1,11 +1,14 @@
-//! The packets: those of the comparison's generator, by the same formulas, with keys of our own.
+//! Generates the benchmarks' packets and keys. Addresses and SPIs are derived from the SA's index
+//! `i`, with `a = i >> 8` and `b = i & 255`:
 //!
 //! ```text
 //!   SA i    peer 100.64.(i>>8).(i&255), its inner host 10.(i>>8).(i&255).5, SPI 0x10000 + i
 //!   plain   192.0.2.2 -> 10.a.b.5 in Ethernet
 //!   ESP     100.64.a.b -> 198.51.100.1 in Ethernet, inside it 10.a.b.5 -> 192.0.2.2
 //! ```
-//! Over IPv6 inside a tunnel hosts have the same address behind fd00:: (`over_v6`).
+//!
+//! For IPv6 inside the tunnel, a host's address is its IPv4 address appended to `fd00::` (see
+//! `over_v6`).
 
 use super::setup::Direction;
 use holdfast_crypto::AeadAlgorithm;
@@ -25,18 +28,19 @@ pub(crate) const OUTSIDE_MAC: MacAddr = MacAddr([2, 0xfe, 0, 0, 0, 2]);
 pub(crate) const INSIDE_MAC: MacAddr = MacAddr([2, 0xfe, 0, 0, 0, 1]);
 pub(crate) const OTHER_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 0xaa]);
 
-/// The ports at both ends of ESP in UDP, the peer's as its NAT has it.
+/// The gateway's and the peer's UDP port for UDP-encapsulated ESP. The peer's port is the one
+/// assigned by its NAT.
 const UDP_PORTS: (u16, u16) = (udp::PORT_NAT_TRAVERSAL, 31_000);
-/// Ports of the first flow; the others count up from here.
+/// The source and destination port of the first flow. Further flows count up from this port.
 const PORT: u16 = 4444;
-/// Flows that differ in the peer's port alone.
+/// The number of flows that differ only in the peer's port.
 const PORTS: u32 = 50_000;
-/// Seven small, four middling, one large.
+/// The IMIX packet sizes: seven small, four medium and one large.
 const IMIX: [usize; 12] = [64, 64, 64, 64, 64, 64, 64, 570, 570, 570, 570, 1420];
-/// IMIX packets after which the order repeats.
+/// The number of IMIX packets after which the order of sizes repeats.
 const IMIX_ORDER: usize = 240;
 
-/// Octets of the inner packets.
+/// The size of the inner packets: a fixed number of bytes, or IMIX.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Size {
     Octets(usize),
@@ -44,7 +48,7 @@ pub(crate) enum Size {
 }
 
 impl Size {
-    /// Sizes to repeat.
+    /// Returns the repeating sequence of packet sizes.
     fn order(self) -> Vec<usize> {
         match self {
             Self::Octets(octets) => vec![octets],
@@ -75,7 +79,7 @@ impl fmt::Display for Size {
     }
 }
 
-/// How packets go through the tunnel, over IPv4.
+/// The encapsulation of the packets. The outer header is always IPv4.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tunnel {
     /// IPv4 in ESP.
@@ -84,33 +88,33 @@ pub(crate) enum Tunnel {
     Udp,
     /// IPv6 in ESP.
     CarriesV6,
-    /// No tunnel: transport mode, between each peer and the common address.
+    /// Transport mode between each peer and the common address (cluster VIP).
     Transport,
 }
 
-/// What is measured with.
+/// The traffic and SA parameters of a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Load {
     pub(crate) algorithm: AeadAlgorithm,
     pub(crate) tunnel: Tunnel,
     pub(crate) size: Size,
     pub(crate) sas: u32,
-    /// Flows in all; at least one for each SA.
+    /// The total number of flows. Each SA has at least one flow.
     pub(crate) flows: u32,
     pub(crate) window_packets: u32,
-    /// Whether there is a network (/24) behind each peer, not a single host.
+    /// Whether each peer has a /24 subnet behind it instead of a single host.
     pub(crate) networks: bool,
-    /// Frames that arrive at once.
+    /// The number of frames received per poll.
     pub(crate) burst: usize,
-    /// Workers that the SAs are spread over.
+    /// The number of workers that the SAs are distributed over.
     pub(crate) workers: u32,
 }
 
-/// Numbers in the replay window, unless that is what is measured.
+/// The default size of the anti-replay window, in packets.
 const WINDOW: u32 = 1024;
 
 impl Load {
-    /// AES-128-GCM with one flow for each SA, between hosts.
+    /// Returns the default load: AES-128-GCM between single hosts, with one flow per SA.
     pub(crate) const fn usual(size: Size, sas: u32) -> Self {
         Self {
             algorithm: AeadAlgorithm::Aes128Gcm16,
@@ -125,7 +129,7 @@ impl Load {
         }
     }
 
-    /// A direction with what is unusual about the tunnel, as one word.
+    /// Returns a label for the direction and any non-default encapsulation, such as `encrypt-udp`.
     pub(crate) const fn way(&self, direction: Direction) -> &'static str {
         match (direction, self.tunnel) {
             (_, Tunnel::Esp) => direction.name(),
@@ -138,7 +142,7 @@ impl Load {
         }
     }
 
-    /// The service, and who talks to it through an SA.
+    /// Returns the service address and the address of the client that reaches it through `sa`.
     pub(crate) fn ends(&self, sa: u32) -> (Ipv4Addr, Ipv4Addr) {
         match self.tunnel {
             Tunnel::Transport => (COMMON, peer(sa)),
@@ -146,7 +150,7 @@ impl Load {
         }
     }
 
-    /// Key and salt of an SA.
+    /// Returns the key and salt of `sa`.
     pub(crate) fn keymat(&self, sa: u32) -> Vec<u8> {
         (0..)
             .take(SaKey::keymat_len(self.algorithm))
@@ -189,21 +193,21 @@ impl Load {
         }
     }
 
-    /// The SA number `sa` as the peer sees it: with the selectors the other way round.
+    /// Returns the parameters of `sa` as the peer sees them, with the traffic selectors swapped.
     pub(crate) fn mirrored(&self, sa: u32) -> ChildSaParameters {
         let parameters = self.parameters(sa);
         let Selectors { local, remote } = parameters.selectors;
         ChildSaParameters { selectors: Selectors { local: remote, remote: local }, ..parameters }
     }
 
-    /// The inner packet number `n` of those from the peers.
+    /// Returns the `n`th inner packet that the peers send.
     pub(crate) fn peer_packet(&self, n: usize) -> Vec<u8> {
         let (sa, (peer_port, port), octets) = self.packet(&self.size.order(), n);
         let (service, host) = self.ends(sa);
         self.inner((host, peer_port), (service, port), octets, n)
     }
 
-    /// UDP without checksum, as in the comparison.
+    /// Builds an inner UDP packet of `octets` bytes, without a UDP checksum.
     fn inner(
         &self,
         from: (Ipv4Addr, u16),
@@ -230,7 +234,7 @@ impl Load {
         frame::ipv4_packet(&header, &datagram)
     }
 
-    /// The packet with this ESP, as it comes from the peer of an SA.
+    /// Wraps `esp` in the outer headers that the peer of `sa` sends.
     fn outer(&self, sa: u32, esp: &[u8]) -> Vec<u8> {
         let (protocol, udp) = match self.tunnel {
             Tunnel::Udp => {
@@ -243,7 +247,7 @@ impl Load {
         frame::ipv4_packet(&ipv4::Repr::new(peer(sa), COMMON, protocol, 0), &[&udp, esp].concat())
     }
 
-    /// SA and flow of the packet number `n`, and its size.
+    /// Returns the SA, the flow's ports and the size of packet `n`.
     fn packet(&self, order: &[usize], n: usize) -> (u32, (u16, u16), usize) {
         let (round, sa) = (n as u32 / self.sas, n as u32 % self.sas);
         let flow = round % (self.flows / self.sas).max(1);
@@ -252,17 +256,17 @@ impl Load {
     }
 }
 
-/// `base` plus a number; 10.a.b.5 has it above the last octet.
+/// Returns the address `base + n`. For 10.a.b.5, the caller shifts `n` past the last byte.
 fn address(base: Ipv4Addr, n: u32) -> Ipv4Addr {
     Ipv4Addr::from_bits(base.to_bits() + n)
 }
 
-/// The peer of an SA.
+/// Returns the outer address of the peer of `sa`.
 pub(crate) fn peer(sa: u32) -> Ipv4Addr {
     address(Ipv4Addr::new(100, 64, 0, 0), sa)
 }
 
-/// The host behind the peer.
+/// Returns the address of the host behind the peer of `sa`.
 pub(crate) fn host(sa: u32) -> Ipv4Addr {
     address(Ipv4Addr::new(10, 0, 0, 5), sa << 8 & 0x00ff_ff00)
         .to_bits()
@@ -270,19 +274,19 @@ pub(crate) fn host(sa: u32) -> Ipv4Addr {
         .map_or(Ipv4Addr::UNSPECIFIED, Ipv4Addr::from_bits)
 }
 
-/// The IPv6 address of a host: its IPv4 address behind `fd00::`.
+/// Returns a host's IPv6 address, which is its IPv4 address appended to `fd00::`.
 pub(crate) fn over_v6(host: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::from_bits(0xfd00 << 112 | u128::from(host.to_bits()))
 }
 
-/// Frames one behind the other.
+/// A sequence of frames stored contiguously.
 pub(crate) struct Frames {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
 impl Frames {
-    /// Frames from the targets' side, until they repeat: as many as the comparison has.
+    /// Returns the cleartext frames that the targets (backends) send, to be replayed in a loop.
     pub(crate) fn plain(load: &Load) -> Self {
         let order = load.size.order();
         let each = if load.size == Size::Imix && load.sas > 1 { 3 } else { 1 };
@@ -295,7 +299,8 @@ impl Frames {
         }))
     }
 
-    /// Frames from the peers; `sealed` or else in clear with an ICV of zeros.
+    /// Returns `count` ESP frames from the peers. Unless `sealed` is set, the payload stays in
+    /// cleartext and the ICV is all zeros.
     pub(crate) fn esp(load: &Load, count: usize, sealed: bool) -> Self {
         let order = load.size.order();
         let range = || SequenceRange::new(1, u64::from(u32::MAX));

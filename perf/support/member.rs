@@ -1,4 +1,4 @@
-//! A member as the benches of the controller have it.
+//! The member configuration used by the controller benchmarks.
 
 use holdfast_cluster::{Incarnation, MemberId, SettingMap};
 use holdfast_datapath::{Prefix, Stations};
@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 pub(crate) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
-/// Peers that are not on the outside network are reached through it.
+/// The router for peers that are not on the outside network.
 pub(crate) const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 1);
 
-/// Member 1 of a cluster of one.
+/// Returns the configuration of member 1 in a single-member cluster.
 pub(crate) fn config() -> MemberConfig {
     MemberConfig {
         id: MemberId(1),

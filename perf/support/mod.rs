@@ -1,5 +1,5 @@
-//! What the benches of the data plane have in common: the packets, the worker they go through, the
-//! clock, and how figures are written down.
+//! Code shared by the data plane benchmarks: packet generation, worker setup, the clock and result
+//! reporting.
 
 pub(crate) mod clock;
 pub(crate) mod frames;

@@ -1,11 +1,11 @@
-//! Frames in files, as other programs replay and capture them.
+//! Reads and writes pcap files, which the compared programs replay and capture.
 
 use pcap_file::pcap::{PcapPacket, PcapReader, PcapWriter};
 use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-/// Writes frames one after the other.
+/// Writes `frames` to a pcap file, in order.
 pub(crate) fn write(file: &Path, frames: &[Vec<u8>]) {
     let file = File::create(file).expect("the file can be written");
     let mut writer = PcapWriter::new(file).expect("the file can be written");
@@ -16,7 +16,7 @@ pub(crate) fn write(file: &Path, frames: &[Vec<u8>]) {
     }
 }
 
-/// All frames of a capture.
+/// Reads all frames from a pcap file.
 pub(crate) fn read(file: &Path) -> Vec<Vec<u8>> {
     let mut reader = PcapReader::new(File::open(file).expect("it has been captured"))
         .expect("the capture has a header");

@@ -1,7 +1,7 @@
-//! Figures, and the files they are written to: rows of every bench have the same fields.
+//! Benchmark results and their output files. The rows of all benchmarks have the same fields.
 //!
-//! So each bench knows `--json FILE`, and `--results`, which is how `./perf/run` has the kept figures
-//! replaced.
+//! Every benchmark therefore accepts `--json FILE`, and `--results`, which `./perf/run` passes to
+//! replace the stored results.
 
 use super::clock::{self, Tsc};
 use serde_json::{Value, json};
@@ -9,25 +9,25 @@ use std::fmt;
 use std::fs;
 use std::path::Path;
 
-/// What was measured, with all that tells it apart. `None` is what does not apply.
+/// One result, with the parameters that identify it. Fields that do not apply are `None`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Row {
     pub(crate) direction: Option<&'static str>,
     pub(crate) aead: Option<&'static str>,
-    /// Octets, or `imix`.
+    /// The packet size in bytes, or `imix`.
     pub(crate) size: Option<String>,
     pub(crate) sas: Option<u32>,
     pub(crate) flows: Option<u32>,
-    /// Of the replays, in packets.
+    /// The size of the anti-replay window, in packets.
     pub(crate) window: Option<u32>,
     pub(crate) workers: Option<u32>,
     pub(crate) implementation: Option<String>,
-    /// Cycles a packet: the least, the median and the greatest of the runs. A bound has the least only,
-    /// the others are no numbers.
+    /// The minimum, median and maximum cycles per packet over the runs. A theoretical lower bound
+    /// has only the minimum, and the other two values are NaN.
     pub(crate) cycles: Option<[f64; 3]>,
-    /// Of all workers together.
+    /// The median rate of all workers together, in millions of packets per second.
     pub(crate) mpps_p50: Option<f64>,
-    /// A figure that is not cycles a packet.
+    /// The name of a result that is not in cycles per packet.
     pub(crate) what: Option<String>,
     pub(crate) value: Option<f64>,
     pub(crate) unit: Option<&'static str>,
@@ -43,7 +43,7 @@ const FIELDS: usize = 19;
 pub(crate) const PAIRED: &str = "the median (and quartiles) of the ratios within each round";
 
 impl Row {
-    /// With the cycles a packet that each run took.
+    /// Adds the statistics of `runs`, which holds the cycles per packet of each run.
     pub(crate) fn timed(self, implementation: &str, runs: Vec<f64>, tsc: Tsc) -> Self {
         let cycles = spread(runs);
         let workers = f64::from(self.workers.unwrap_or(1));
@@ -55,12 +55,12 @@ impl Row {
         }
     }
 
-    /// With a figure that is not cycles a packet.
+    /// Adds a result that is not in cycles per packet.
     pub(crate) fn counted(self, what: &str, value: f64, unit: &'static str) -> Self {
         Self { what: Some(what.to_owned()), value: Some(value), unit: Some(unit), ..self }
     }
 
-    /// Names and values, in the order of the columns. What is no number is null in JSON.
+    /// Returns the names and values of the fields in column order. NaN becomes null in JSON.
     fn fields(&self) -> [(&'static str, Value); FIELDS] {
         let rounded = |figure: Option<f64>| json!(figure.map(|f| (f * 100.0).round() / 100.0));
         let cycles = |at: usize| rounded(self.cycles.map(|cycles| cycles[at]));
@@ -94,13 +94,13 @@ impl Row {
         as_text(&found.expect("a field of that name").1)
     }
 
-    /// The least and the median, for a cell of a table.
+    /// Formats the minimum and median cycles for a table cell.
     pub(crate) fn cycles(&self) -> String {
         let both = self.cycles.iter().flatten().take(2).filter(|cycles| cycles.is_finite());
         both.map(|cycles| format!("{cycles:.0}")).collect::<Vec<_>>().join(" / ")
     }
 
-    /// Whether it is of this implementation.
+    /// Returns whether this row belongs to `implementation`.
     pub(crate) fn is_of(&self, implementation: &str) -> bool {
         self.implementation.as_deref() == Some(implementation)
     }
@@ -115,13 +115,13 @@ impl Row {
         ratio_cell(self.ratio.map(|[low, median, high]| [high, median, low].map(f64::recip)))
     }
 
-    /// Packets a second before the cycles, for a cell of a table.
+    /// Formats the packet rate, followed by the cycles, for a table cell.
     pub(crate) fn mpps(&self) -> String {
         format!("{:.1} ({})", self.mpps_p50.unwrap_or(f64::NAN), self.cycles())
     }
 }
 
-/// Words as they are, numbers with their names.
+/// Prints text fields as they are, and numeric fields as `name=value`.
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let words = self.fields().into_iter().filter_map(|(name, value)| match value {
@@ -141,26 +141,27 @@ fn as_text(value: &Value) -> String {
     }
 }
 
-/// The least, the median and the greatest of some runs.
+/// Returns the minimum, median and maximum of `runs`.
 pub(crate) fn spread(mut runs: Vec<f64>) -> [f64; 3] {
     runs.sort_by(f64::total_cmp);
     let at = |index: usize| runs.get(index).copied().unwrap_or(f64::NAN);
     [at(0), at(runs.len() / 2), at(runs.len().saturating_sub(1))]
 }
 
-/// Returns the median of some runs.
+/// Returns the median of `runs`.
 pub(crate) fn median(runs: Vec<f64>) -> f64 {
     spread(runs)[1]
 }
 
-/// Returns the index of the implementation with the fewest cycles by its median. Choosing it once, and not in each
-/// round, keeps noise from favouring a program that has many modes.
+/// Returns the index of the implementation with the lowest median cycles. Choosing it once, rather
+/// than in each round, keeps noise from favouring a program that has many modes.
 pub(crate) fn fastest(implementations: &[Vec<f64>]) -> usize {
     let medians = implementations.iter().cloned().map(median).enumerate();
     medians.min_by(|a, b| a.1.total_cmp(&b.1)).expect("there is an implementation").0
 }
 
-/// Divides the figures of the same round, and returns the first quartile, the median and the third quartile.
+/// Divides `ours` by `theirs` round by round, and returns the first quartile, the median and the
+/// third quartile of the ratios.
 pub(crate) fn paired(ours: &[f64], theirs: &[f64]) -> [f64; 3] {
     assert_eq!(ours.len(), theirs.len(), "every round has a figure of both");
     let mut ratios: Vec<f64> =
@@ -175,15 +176,15 @@ fn ratio_cell(ratio: Option<[f64; 3]>) -> String {
     })
 }
 
-/// The word after `name` on the command line.
+/// Returns the command-line argument that follows `name`.
 pub(crate) fn option(name: &str) -> Option<String> {
     std::env::args().skip_while(|word| word != name).nth(1)
 }
 
-/// Rows as a Markdown table.
+/// Renders rows as a Markdown table.
 ///
-/// Those that agree in the fields `heads` make one line, which has a cell for each value of the field
-/// `across`.
+/// Rows with equal values in the fields `heads` form one line, which has a cell for each value of
+/// the field `across`.
 pub(crate) fn table(
     rows: &[Row],
     heads: &[&str],
@@ -215,11 +216,15 @@ pub(crate) fn table(
     text
 }
 
-/// Writes the rows as JSON where that is wanted, one a line. If they are `all` that the bench has, and the
-/// kept ones may be replaced, writes `perf/results/BENCH.csv` as well, and `text`, which shows them, into
-/// `perf/results/README.md` between the two lines for the bench.
+/// Writes the results to the files requested on the command line.
+///
+/// With `--json FILE`, writes the rows as JSON, one per line. With `--results`, and only if `all`
+/// says that the rows are the benchmark's complete set, also writes `perf/results/BENCH.csv` and
+/// inserts the rendered `text` between the benchmark's two marker lines in
+/// `perf/results/README.md`.
 pub(crate) fn write(bench: &str, rows: &[Row], all: bool, text: &str) {
-    // A bench of another package has its manifest, and is started, further down.
+    // Search upwards for the repository root: a benchmark's manifest and working directory can be
+    // in a subdirectory.
     let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
     let root = folders.find(|folder| folder.join("perf").is_dir()).expect("it has this file");
     if let Some(file) = option("--json") {

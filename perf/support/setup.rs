@@ -1,4 +1,4 @@
-//! The worker that packets go through, and what its controller tells it.
+//! Sets up the worker under test, with the commands and tables that its controller would send.
 
 use super::frames::{COMMON, INSIDE_MAC, Load, OTHER_MAC, OUTSIDE_MAC, SERVICE, Tunnel, over_v6};
 use super::report::Row;
@@ -18,7 +18,7 @@ pub(crate) const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 254);
 pub(crate) const INSIDE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 100);
 const TARGETS: u64 = 3;
 
-/// Which way packets go.
+/// The direction of the traffic through the worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
     Encrypt,
@@ -33,7 +33,7 @@ impl Direction {
         }
     }
 
-    /// Where packets come from.
+    /// Returns the side on which packets arrive.
     pub(crate) const fn from(self) -> Side {
         match self {
             Self::Encrypt => Side::Inside,
@@ -41,7 +41,7 @@ impl Direction {
         }
     }
 
-    /// What counts the packets that come through.
+    /// Returns the metric that counts successfully processed packets.
     pub(crate) const fn metric(self) -> Metric {
         match self {
             Self::Encrypt => Metric::Sealed,
@@ -49,7 +49,7 @@ impl Direction {
         }
     }
 
-    /// The row of a load, without figures.
+    /// Returns the row for `load`, without results.
     pub(crate) fn row(self, load: &Load) -> Row {
         Row {
             direction: Some(load.way(self)),
@@ -62,11 +62,12 @@ impl Direction {
         }
     }
 
-    /// Gives the worker SA number `sa` of the load, fresh.
+    /// Returns the command that installs a new, unused SA with index `sa` in the worker.
     pub(crate) fn installation(self, load: &Load, sa: u32) -> WorkerCommand {
         let parameters = load.parameters(sa);
         let most = u64::from(u32::MAX);
-        // As a member has them that got one after the other.
+        // Halve the expanded keys of the same SAs as a member that installed them in this order
+        // would.
         let is_halved = sa as usize >= WHOLE_KEY_PAIRS;
         match self {
             Self::Encrypt => {
@@ -87,14 +88,14 @@ impl Direction {
     }
 }
 
-/// The parts of a worker that serves the load, leased for ever.
+/// Returns the parts of a worker configured for `load`, with an ownership lease that never expires.
 pub(crate) fn parts<P: Port>(
     outside: P,
     inside: P,
     load: &Load,
     aead: Box<dyn AeadBurst>,
 ) -> (WorkerParts<P>, Controls) {
-    // There is room for a quarter as many over IPv6.
+    // The flow table holds only a quarter as many IPv6 flows as IPv4 flows.
     let flows = load.flows as usize * if load.tunnel == Tunnel::CarriesV6 { 8 } else { 2 };
     let limits = WorkerLimits { sas: load.sas.max(64) as usize, flows, ..WorkerLimits::default() };
     let (parts, mut controls) = WorkerParts::alone(outside, inside, aead, limits);

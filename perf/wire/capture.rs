@@ -1,16 +1,16 @@
-//! Whether what an implementation sent is right.
+//! Verifies the packets that an implementation transmitted.
 
 use crate::case::Case;
 use crate::support::setup::Direction;
 use holdfast_ipsec::InboundSa;
 use holdfast_packet::{ethernet, ipv4};
 
-/// Checks that the capture holds every packet of the replay, in order, as it has to be on the other
-/// side: sealed with the SA's key under numbers that rise, or opened. The portable AEAD opens what was
-/// sealed, which shares no code with either implementation under test.
+/// Checks that the capture contains every packet of the replay, in order, either decrypted or
+/// encrypted with the SA's key and increasing sequence numbers. Encrypted packets are decrypted
+/// with the portable AEAD, which shares no code with either implementation under test.
 ///
 /// # Errors
-/// What is wrong.
+/// Returns a description of the first mismatch.
 pub(crate) fn check(case: &Case, frames: &[Vec<u8>]) -> Result<(), String> {
     if frames.len() != case.packets() {
         return Err(format!("{} of {} packets arrived", frames.len(), case.packets()));
@@ -37,7 +37,8 @@ fn opened(receiver: &mut InboundSa, outer: &[u8]) -> Result<Vec<u8>, String> {
     Ok(esp.get(opened.inner).unwrap_or_default().to_vec())
 }
 
-/// Whether a packet is another one but for what a hop changes: the time to live and the checksum.
+/// Returns whether `after` has a valid checksum and equals `before` except for the fields that
+/// forwarding changes: the TTL and the header checksum.
 fn is_forwarded(before: &[u8], after: &[u8]) -> bool {
     let parts = |packet: &[u8]| {
         let fields = [packet.get(..8), packet.get(9..10), packet.get(12..)];

@@ -1,4 +1,4 @@
-//! What is measured: a direction and a load, and the packets of it.
+//! The benchmark cases: a direction, a load and the corresponding packets.
 
 use crate::device::WORKER;
 use crate::support::frames::{Frames, Load, Size};
@@ -8,10 +8,11 @@ use holdfast_crypto::AeadAlgorithm;
 use holdfast_packet::ethernet;
 use std::fmt;
 
-/// The fewest packets of a replay. The sizes of IMIX repeat within them, and small ones stay in the L2 cache.
+/// The minimum number of packets in a replay. It is a multiple of the IMIX sequence's length, and
+/// this many small packets fit in the L2 cache.
 const PACKETS: usize = 1920;
 
-/// One line of the table.
+/// The parameters of one line of the results table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Case {
     pub(crate) direction: Direction,
@@ -19,7 +20,8 @@ pub(crate) struct Case {
 }
 
 impl Case {
-    /// Both directions, both key sizes, all sizes, with one SA and with 1,000.
+    /// Returns all cases: both directions, both key sizes and all packet sizes, with 1 and with
+    /// 1,000 SAs.
     pub(crate) fn all() -> Vec<Self> {
         let mut all = Vec::new();
         for direction in [Direction::Encrypt, Direction::Decrypt] {
@@ -35,24 +37,24 @@ impl Case {
         all
     }
 
-    /// The case of this name.
+    /// Returns the case with the given name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::all().into_iter().find(|case| case.to_string() == name)
     }
 
-    /// Returns the number of packets in the replay, of which every SA has the same share.
+    /// Returns the number of packets in the replay. Every SA has the same number of packets.
     pub(crate) const fn packets(&self) -> usize {
         PACKETS.next_multiple_of(self.load.sas as usize)
     }
 
-    /// Returns an implementation's row, without figures.
+    /// Returns the row for `implementation`, without results.
     pub(crate) fn row(&self, implementation: &str) -> Row {
         let row = self.direction.row(&self.load);
         let checks_replays = self.direction == Direction::Decrypt && implementation == WORKER;
         Row { window: row.window.filter(|_| checks_replays), ..row }
     }
 
-    /// The frames to receive.
+    /// Returns the frames that the program under test receives.
     pub(crate) fn frames(&self) -> Vec<Vec<u8>> {
         let frames = match self.direction {
             Direction::Encrypt => Frames::plain(&self.load),
@@ -61,7 +63,7 @@ impl Case {
         (0..self.packets()).map(|n| frames.get(n % frames.len()).to_vec()).collect()
     }
 
-    /// The inner packets of [`Self::frames`].
+    /// Returns the inner packets of [`Self::frames`].
     pub(crate) fn inner_packets(&self) -> Vec<Vec<u8>> {
         match self.direction {
             Direction::Encrypt => {

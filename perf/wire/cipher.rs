@@ -15,7 +15,8 @@ const SPI_AT: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
 const IV_AT: usize = SPI_AT + 8;
 const PAYLOAD_AT: usize = IV_AT + 8;
 
-/// A buffer of an odd number of cache lines, so that the buffers of a burst use different cache sets.
+/// A buffer of an odd number of cache lines, so that the buffers of a burst use different cache
+/// sets.
 #[derive(Clone)]
 #[repr(align(64))]
 struct Buffer([u8; 37 * 64]);
@@ -54,11 +55,12 @@ impl Cipher {
             let pass = |_| (0..packets).step_by(BURST).map(|first| self.burst(first)).sum();
             (0..PASSES).map(pass).map(|time| tsc.cycles(time) / packets as f64).collect()
         };
-        // Another thread is pinned, because the programs inherit this thread's CPUs.
+        // Pin a separate thread, because child processes inherit this thread's CPU affinity.
         std::thread::scope(|scope| report::median(scope.spawn(slice).join().expect("it ends")))
     }
 
-    /// Times the burst that starts with frame `first`, without copying the frames or describing the jobs.
+    /// Times the burst that starts with frame `first`. Copying the frames and building the job
+    /// descriptors are not timed.
     fn burst(&mut self, first: usize) -> Duration {
         let Self { sas, frames, .. } = self;
         let jobs = self.buffers.iter_mut().zip(first..frames.len()).map(|(buffer, n)| {
@@ -103,8 +105,8 @@ fn job<'a>((key, salt): &'a (AeadKey, [u8; 4]), frame: &'a mut [u8]) -> SealJob<
     SealJob { key, nonce, aad: &headers[SPI_AT..IV_AT], data, tag }
 }
 
-/// Returns, for each received ESP frame, the change in its tag when the lowest bit of its sequence number flips.
-/// `pace.c` derives the tag for any other number from it.
+/// Returns, for each received ESP frame, the change in its tag when the lowest bit of its sequence
+/// number flips. `pace.c` derives the tag for any other number from it.
 pub(crate) fn tag_changes(case: &Case) -> Vec<u8> {
     if case.direction == Direction::Encrypt {
         return Vec::new();

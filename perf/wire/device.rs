@@ -1,7 +1,8 @@
-//! Runs Holdfast's worker, or the ports alone, in a process of its own until the benchmark kills it.
+//! Runs Holdfast's worker, or a baseline that only forwards between the ports, in a separate
+//! process until the benchmark kills it.
 //!
-//! The loop is that of the daemon's busy workers: read the clock, then poll. The ports, the buffers and the cipher are
-//! the daemon's too.
+//! The loop is the same as in the daemon's busy-polling workers: read the clock, then poll. The
+//! ports, buffers and cipher are also the same as in the daemon.
 
 use crate::boot_time;
 use crate::case::Case;
@@ -15,7 +16,7 @@ use holdfast_dpdk_wrap::{
 use holdfast_packet::{ArrayVec, Port as _};
 use std::process::Command;
 
-/// The first argument of this process.
+/// The first command-line argument of the child process.
 pub(crate) const COMMAND: &str = "device";
 /// The names of the two implementations.
 pub(crate) const WORKER: &str = "holdfast";

@@ -8,21 +8,23 @@ use std::fmt::Write;
 use std::fs;
 use std::process::Command;
 
-/// Buffers, as in the recipe that its published figures come from.
+/// The number of packet buffers, as in the setup behind the published `ipsec-secgw` results.
 const BUFFERS: &str = "32768";
-/// Both ports, as a mask.
+/// The port mask that enables both ports.
 const PORTS: &str = "0x3";
-/// The entries of its SA cache. The default of 128 would miss for every packet of 1,000 SAs.
+/// The number of entries in the gateway's SA cache. With 1,000 SAs, the default of 128 would miss
+/// on every packet.
 const SA_CACHE: &str = "1024";
 
-/// A way in which the gateway passes packets to the cipher.
+/// A mode in which `ipsec-secgw` passes packets to the cipher.
 pub(crate) struct Mode {
     name: &'static str,
     arguments: &'static [&'static str],
     sa_options: &'static str,
 }
 
-/// A crypto device's queues, DPDK's IPsec library with those queues, and that library with synchronous calls.
+/// The modes to measure: a crypto device's queues, DPDK's IPsec library with those queues, and the
+/// same library with synchronous calls.
 pub(crate) const MODES: [Mode; 3] = [
     Mode { name: "ipsec-secgw", arguments: &[], sa_options: "" },
     Mode { name: "ipsec-secgw -l", arguments: &["-l"], sa_options: "" },
@@ -34,7 +36,7 @@ impl Mode {
         let configuration = replay.directory.join(format!("{}.cfg", self.name));
         fs::write(&configuration, configuration_of(&replay.case, self.sa_options))
             .expect("a file can be written");
-        // The mask of the ports towards the peers.
+        // The mask of the ports that face the peers.
         let unprotected = match replay.case.direction {
             Direction::Encrypt => "0x2",
             Direction::Decrypt => "0x1",
@@ -54,7 +56,8 @@ impl Mode {
     }
 }
 
-/// Returns the versions of DPDK and ipsec-mb in the gateway, if `implementation` is one of its modes.
+/// Returns the versions of DPDK and ipsec-mb in the gateway, if `implementation` is one of its
+/// modes.
 pub(crate) fn version(implementation: &str, replay: &Replay<'_>) -> Option<String> {
     MODES.iter().any(|mode| mode.name == implementation).then(|| {
         let text = fs::read_to_string(replay.built.join("version"));
@@ -62,19 +65,19 @@ pub(crate) fn version(implementation: &str, replay: &Replay<'_>) -> Option<Strin
     })
 }
 
-/// The configuration of ipsec-secgw, in its own language: the SAs and policies that our worker has.
+/// Returns an `ipsec-secgw` configuration file with the same SAs and policies as Holdfast's worker.
 fn configuration_of(case: &Case, sa_options: &str) -> String {
     let mut text = String::new();
     let ports = "sport 0:65535 dport 0:65535";
     for sa in 0..case.load.sas {
         let parameters = case.load.parameters(sa);
         let spi = parameters.inbound_spi.get();
-        // It calls them as we do.
+        // `ipsec-secgw` uses the same algorithm names as Holdfast.
         let aead = case.load.algorithm.name();
         let key: Vec<String> =
             case.load.keymat(sa).iter().map(|octet| format!("{octet:02x}")).collect();
         let key = key.join(":");
-        // It starts with SAs for both directions only.
+        // `ipsec-secgw` starts only if it has SAs for both directions.
         let ways = [
             ("out", (SERVICE, host(sa)), (COMMON, peer(sa))),
             ("in", (host(sa), SERVICE), (peer(sa), COMMON)),

@@ -1,4 +1,4 @@
-//! Measures the time that a packet spends between the ports, at shares of each program's own highest rate.
+//! Measures the port-to-port latency at several percentages of each program's own maximum rate.
 
 use crate::device::PORTS_ALONE;
 use crate::gateway;
@@ -6,13 +6,15 @@ use crate::pace::{Feed, Program, Replay};
 use crate::support::clock::Tsc;
 use crate::support::report::{self, Row};
 
-/// The default number of windows for each program and load.
+/// The default number of measurement windows for each program and load.
 pub(crate) const ROUNDS: usize = 31;
 const LOADS_PERCENT: [u32; 3] = [10, 50, 90];
-/// The length of a window. Each starts with no packet waiting, so a stall of the machine spoils only one.
+/// The length of a measurement window. Each window starts with an empty queue, so a stall of the
+/// machine affects only one window.
 const WINDOW_US: f64 = 100_000.0;
 
-/// Returns the percentiles of each program's median window at each load.
+/// Returns the 50th and 99th latency percentiles of each program at each load. Each value is the
+/// median over the measurement windows.
 pub(crate) fn measure(
     replay: &Replay<'_>,
     programs: &mut [Program],
@@ -25,7 +27,8 @@ pub(crate) fn measure(
         for _ in 0..rounds {
             let all = programs.iter_mut().zip(&mut windows);
             for (program, windows) in all.filter(|(program, _)| program.name != PORTS_ALONE) {
-                // The highest rate drifts on a shared machine, so it is measured just before each window.
+                // The maximum rate drifts on a shared machine, so it is measured just before each
+                // window.
                 let gap = program.cycles(Feed::Warm) * 100.0 / f64::from(percent);
                 let mpps = tsc.mhz / gap;
                 let [p50, p99] = program.latency((mpps * WINDOW_US).ceil() as usize, gap);
@@ -48,7 +51,7 @@ pub(crate) fn measure(
     rows
 }
 
-/// Returns a line for each program, with a column for each load and percentile.
+/// Renders a table with a line for each program and a column for each load and percentile.
 pub(crate) fn markdown(rows: &[Row]) -> String {
     let cell = |row: &Row| format!("{:.1}", row.value.unwrap_or(f64::NAN));
     let table = report::table(rows, &["direction", "size", "implementation"], "what", cell);

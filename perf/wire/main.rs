@@ -1,8 +1,13 @@
-//! Compares a Holdfast worker with DPDK's example gateway `ipsec-secgw`, through virtual DPDK ports on one CPU.
-//! `./perf/run wire [--json FILE] [--rounds N] [--only WORD]... [--bursts | --latency | --targets]`.
+//! Compares a Holdfast worker with DPDK's example gateway `ipsec-secgw`, through virtual DPDK ports
+//! on one CPU.
 //!
-//! Every program is a process that replays the same file from `net_pcap` and sends to `net_null`. The processes run in
-//! alternating slices of some milliseconds, so that each round gives a ratio of figures from nearly the same moment.
+//! ```text
+//! ./perf/run wire [--json FILE] [--rounds N] [--only WORD]... [--bursts | --latency | --targets]
+//! ```
+//!
+//! Every program is a process that replays the same file from `net_pcap` and sends to `net_null`.
+//! The processes run in alternating time slices of a few milliseconds, so each round gives a ratio
+//! of results from nearly the same moment.
 
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 #![allow(clippy::expect_used, reason = "a bench has nobody to report an impossible setup to")]
@@ -30,7 +35,7 @@ use support::clock::{self, Tsc};
 use support::frames::Size;
 use support::report::{self, Row};
 
-/// The default number of slices that each program runs for one row.
+/// The default number of time slices that each program runs for one row.
 const ROUNDS: usize = 21;
 
 /// One of the benchmark's tables.
@@ -39,7 +44,8 @@ enum Table {
     Wire,
     Bursts,
     Latency,
-    /// The few rows of `Wire` and `Bursts` that matter most for tuning. They are never stored.
+    /// The few rows of `Wire` and `Bursts` that matter most for tuning. These results are never
+    /// stored.
     Targets,
 }
 
@@ -62,7 +68,7 @@ impl Table {
         }
     }
 
-    /// Returns the ways in which this table delivers the frames of a case.
+    /// Returns the frame delivery modes that this table measures for a case.
     fn feeds(self, Case { load, .. }: &Case) -> &'static [Feed] {
         match (self, load.sas, load.size) {
             (Self::Wire, ..) => &[Feed::Warm, Feed::Cold],
@@ -95,7 +101,8 @@ fn compare(table: Table, words: &[String]) {
     let only: Vec<&String> =
         words.windows(2).filter(|pair| pair[0] == "--only").map(|pair| &pair[1]).collect();
     let built = std::env::var_os("HOLDFAST_WIRE").expect("perf/wire/run starts this benchmark");
-    // This process encrypts the input and checks the output with a cipher that no measured program uses.
+    // This process encrypts the input and checks the output with a cipher that no measured program
+    // uses.
     Level::Portable.choose().expect("no key has been expanded yet");
     let tsc = Tsc::of_this_machine();
     println!("# {}, {} MHz TSC, {rounds} rounds", clock::machine(), tsc.mhz);
@@ -130,7 +137,8 @@ fn compare(table: Table, words: &[String]) {
     report::write(table.name(), &rows, only.is_empty() && table != Table::Targets, &text);
 }
 
-/// Starts Holdfast's worker, each mode of `ipsec-secgw` and the ports alone, in this order, and checks their output.
+/// Starts Holdfast's worker, each mode of `ipsec-secgw` and the ports-only baseline, in this order,
+/// and checks the output of the gateways.
 fn start(replay: &Replay<'_>) -> Vec<Program> {
     let mut programs = vec![device::start(device::WORKER, replay)];
     programs.extend(gateway::MODES.iter().map(|mode| mode.start(replay)));

@@ -1,4 +1,5 @@
-//! Runs a program in slices. The other side of this protocol is `pace.c`, inside the program.
+//! Runs a program under test in time slices. The other side of this protocol is `pace.c`, which
+//! runs inside the program.
 
 use crate::case::Case;
 use crate::cipher;
@@ -11,21 +12,22 @@ use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-/// Untimed passes of the replay that start a slice, because the other programs have used the caches meanwhile.
+/// The number of untimed passes over the replay at the start of a slice. They refill the caches,
+/// which the other programs have used in the meantime.
 const WARM_UP_PASSES: usize = 2;
-/// Timed passes of the replay in a slice.
+/// The number of timed passes over the replay in a slice.
 pub(crate) const PASSES: usize = 16;
-/// The sending port of every program.
+/// The DPDK device that every program transmits to.
 pub(crate) const SINK: &str = "net_null1,no-rx=1";
 
-/// A way of delivering frames as fast as a program takes them.
+/// A mode of delivering frames as fast as a program accepts them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Feed {
     /// Full bursts that are still in the cache.
     Warm,
-    /// Full bursts that are in no cache.
+    /// Full bursts that are not in any cache.
     Cold,
-    /// Cached frames, at most this many in a poll.
+    /// Cached frames, at most this many per poll.
     Bursts(usize),
 }
 
@@ -39,7 +41,7 @@ impl fmt::Display for Feed {
     }
 }
 
-/// The files from which the programs receive a case.
+/// The input files that the programs replay for one case.
 pub(crate) struct Replay<'a> {
     pub(crate) case: Case,
     pub(crate) directory: &'a Path,
@@ -58,7 +60,7 @@ impl<'a> Replay<'a> {
         Self { case, directory, built, cpu }
     }
 
-    /// Returns the receiving port of every program.
+    /// Returns the DPDK device that every program receives from.
     pub(crate) fn source(&self) -> String {
         format!("net_pcap0,rx_pcap={},infinite_rx=1", self.directory.join("replay.pcap").display())
     }
@@ -96,7 +98,8 @@ impl Program {
         Self { name, case, child, output, log }
     }
 
-    /// Returns the frames that the program sends for one pass of the replay. This must be its first slice.
+    /// Returns the frames that the program sends for one pass over the replay. This must be the
+    /// program's first slice.
     pub(crate) fn capture(&mut self, replay: &Replay<'_>) -> Vec<Vec<u8>> {
         self.slice(&format!("0 {} {BURST} 0 0", self.case.packets()));
         pcap::read(&replay.directory.join("sent.pcap"))
@@ -111,14 +114,16 @@ impl Program {
         self.slice(&format!("{warm_up} {packets} {burst} {cold} 0"))[0]
     }
 
-    /// Delivers a packet every `gap` cycles. Returns the median and the 99th percentile of the latency, in cycles.
+    /// Delivers a packet every `gap` cycles. Returns the median and the 99th percentile of the
+    /// latency, in cycles.
     pub(crate) fn latency(&mut self, packets: usize, gap: f64) -> [f64; 2] {
         let [_, p50, p99] = self.slice(&format!("0 {packets} {BURST} 0 {gap}"));
         [p50, p99]
     }
 
     fn slice(&mut self, order: &str) -> [f64; 3] {
-        // If the program has ended, the missing answer reports it, together with the log.
+        // Ignore write errors: if the program has exited, the missing answer is reported below,
+        // together with the log.
         let _ = writeln!(self.child.stdin.as_mut().expect("it is piped"), "{order}");
         let answer = self.output.by_ref().map_while(Result::ok).find_map(|line| {
             let words = line.strip_prefix("slice ")?.split(' ');

@@ -8,10 +8,12 @@ use crate::support::clock::Tsc;
 use crate::support::report::{self, Row};
 
 const CIPHER_ALONE: &str = "cipher alone";
-/// The sum of the cipher alone and the ports alone in each round.
+/// The name of the row that adds the cycles of the cipher alone and of the ports alone in each
+/// round.
 const FLOOR: &str = "cipher + ports";
 
-/// Returns a row for each program, one for the cipher alone and one for the sum of cipher and ports.
+/// Returns a row for each program, one for the cipher alone and one for the sum of cipher and
+/// ports.
 pub(crate) fn measure(
     replay: &Replay<'_>,
     programs: &mut [Program],
@@ -19,7 +21,7 @@ pub(crate) fn measure(
     rounds: usize,
     tsc: Tsc,
 ) -> Vec<Row> {
-    // The cipher is timed in full bursts, which is no floor for short ones.
+    // The cipher is timed in full bursts, so it is not a useful lower bound for short bursts.
     let mut cipher = (!matches!(feed, Feed::Bursts(_))).then(|| Cipher::new(&replay.case));
     let (mut cycles, mut of_cipher) = (vec![Vec::new(); programs.len()], Vec::new());
     for _ in 0..rounds {

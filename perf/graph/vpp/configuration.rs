@@ -1,4 +1,5 @@
-//! What our worker has, in VPP's words: two interfaces, and for each SA a tunnel interface with a route.
+//! The VPP configuration that is equivalent to the Holdfast worker's: two interfaces, and a tunnel
+//! interface with a route for each SA.
 
 use super::PACKETS;
 use crate::support::frames::{
@@ -8,10 +9,10 @@ use crate::support::setup::{Direction, GATEWAY, INSIDE};
 use std::fmt::Write;
 use std::path::Path;
 
-/// The next hop of the service.
+/// The next hop for the service address.
 const TARGET: &str = "203.0.113.1";
 
-/// The interface that packets come from, and the one they leave by.
+/// Returns the names of the ingress and egress interfaces.
 pub(super) const fn interfaces(direction: Direction) -> (&'static str, &'static str) {
     match direction {
         Direction::Encrypt => ("pg0", "pg1"),
@@ -19,7 +20,8 @@ pub(super) const fn interfaces(direction: Direction) -> (&'static str, &'static 
     }
 }
 
-/// Its startup configuration: one thread, no plugin, and nothing outside of `folder` but its shared memory.
+/// Returns VPP's startup configuration: one thread, no plugins, and no files outside `folder`
+/// except shared memory.
 pub(super) fn startup(folder: &Path, cpu: usize) -> String {
     let (folder, process) = (folder.display(), std::process::id());
     format!(
@@ -31,7 +33,8 @@ pub(super) fn startup(folder: &Path, cpu: usize) -> String {
     )
 }
 
-/// What it is told when it has started; `replay` has the frames.
+/// Returns the CLI commands that VPP executes at startup. `replay` is the pcap file with the
+/// frames.
 pub(super) fn commands(direction: Direction, load: &Load, replay: &Path) -> String {
     let mut text = String::new();
     let ends = [("pg0", INSIDE_MAC, INSIDE), ("pg1", OUTSIDE_MAC, COMMON)];
@@ -60,7 +63,8 @@ pub(super) fn commands(direction: Direction, load: &Load, replay: &Path) -> Stri
     text
 }
 
-/// Without a look for replays: the same numbers come again and again.
+/// Returns the commands that create the tunnel for `sa`. Anti-replay is off, because the replayed
+/// frames repeat their sequence numbers.
 fn tunnel(load: &Load, sa: u32) -> String {
     let keymat: String = load.keymat(sa).iter().map(|octet| format!("{octet:02x}")).collect();
     let (key, salt) = keymat.split_at(2 * load.algorithm.key_len());

@@ -1,7 +1,9 @@
-//! The worker graph beside VPP's: the same frames, keys and processor, by turns.
+//! Compares the worker's packet processing graph with VPP's. The two alternate on the same CPU,
+//! with the same frames and keys.
 //!
-//! VPP replays them by its packet generator and tells the cycles of each node; all nodes but the generator count.
-//! These are means, so ours are means here too, over as many packets.
+//! VPP replays the frames with its packet generator and reports the cycles spent in each node. All
+//! nodes except the generator are counted. VPP reports means, so Holdfast's results here are also
+//! means, over the same number of packets.
 
 mod configuration;
 mod process;
@@ -18,9 +20,9 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use std::path::Path;
 
 const OURS: &str = "holdfast";
-/// A turn is as long as so many of our runs: about ten milliseconds.
+/// The length of one program's turn, in Holdfast runs. A turn takes about 10 ms.
 const RUNS_A_TURN: usize = 4;
-/// Of a turn.
+/// The number of packets in one turn.
 const PACKETS: u64 = (RUNS_A_TURN * ROUNDS_PER_RUN * PACKETS_PER_ROUND) as u64;
 
 pub(crate) fn run(build: &Path, options: &Options, tsc: Tsc) {
@@ -52,7 +54,7 @@ fn cases() -> impl Iterator<Item = (Direction, Load)> {
     cases.into_iter()
 }
 
-/// A row of ours, and one for each of VPP's engines.
+/// Returns one row for Holdfast and one for each VPP crypto engine.
 fn measure(
     vpp: &Vpp,
     (direction, load): (Direction, &Load),
@@ -68,7 +70,7 @@ fn measure(
     for _ in 0..options.runs {
         go_to(cpu);
         ours.push(bench.mean(RUNS_A_TURN, tsc));
-        // What tells VPP what to do is not to take its processor.
+        // Move to CPU 0 so that this thread and `vppctl` do not compete for VPP's CPU.
         go_to(0);
         for (engine, cycles) in engines.iter().zip(&mut theirs) {
             cycles.push(vpp.run(engine));
@@ -77,7 +79,7 @@ fn measure(
     let row = |name: &str, cycles: &[f64]| direction.row(load).timed(name, cycles.to_vec(), tsc);
     let (best, version) = (report::fastest(&theirs), vpp.version());
     let rows = engines.iter().zip(&theirs).enumerate().map(|(at, (engine, cycles))| Row {
-        // Only our worker looks for replays.
+        // Only Holdfast's worker performs the anti-replay check.
         window: None,
         ratio: (at == best).then(|| report::paired(&ours, cycles)),
         version: Some(version.clone()),

@@ -1,4 +1,4 @@
-//! A running VPP, and what it tells of its nodes.
+//! Runs a VPP process and reads the statistics of its graph nodes.
 
 use super::{PACKETS, configuration};
 use crate::support::frames::{Frames, Load};
@@ -11,16 +11,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Its implementations of AES-GCM that may be the fastest.
+/// The VPP crypto engines that may have the fastest AES-GCM.
 const ENGINES: [&str; 2] = ["native", "ipsecmb"];
-/// For its start, and for a run.
+/// The timeout for VPP's startup and for one run.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two questions: each takes its thread from the packets.
+/// The interval between status queries. Each query takes VPP's only thread away from processing
+/// packets.
 const LOOK: Duration = Duration::from_millis(40);
-/// The node that stands in for a card's driver.
+/// The VPP node that takes the place of a NIC driver.
 const GENERATOR: &str = "pg-input";
 
-/// Ended when dropped.
+/// A running VPP process, which is terminated when dropped.
 pub(super) struct Vpp {
     child: Child,
     control: PathBuf,
@@ -36,7 +37,7 @@ struct Node {
 }
 
 impl Vpp {
-    /// Starts the one in the folder `build`, and waits until it has its tunnels.
+    /// Starts the VPP in the directory `build` and waits until its tunnels are configured.
     pub(super) fn start(build: &Path, direction: Direction, load: &Load, cpu: usize) -> Self {
         let folder = tempfile::tempdir().expect("there is room for files");
         let file = |name: &str| folder.path().join(name);
@@ -70,7 +71,7 @@ impl Vpp {
         self.ask("show version").split(" built").next().unwrap_or_default().to_owned()
     }
 
-    /// Those that this build has.
+    /// Returns the entries of [`ENGINES`] that this VPP build provides.
     pub(super) fn engines(&self) -> Vec<&'static str> {
         let all = self.ask("show crypto engines");
         let engines: Vec<_> = ENGINES.into_iter().filter(|name| all.contains(name)).collect();
@@ -78,7 +79,8 @@ impl Vpp {
         engines
     }
 
-    /// Cycles a packet of one run, in which every packet has to get through.
+    /// Performs one run with `engine` and returns the cycles per packet. Panics unless every packet
+    /// is forwarded.
     pub(super) fn run(&self, engine: &str) -> f64 {
         for bits in [128, 256] {
             for suffix in ["", "-icv16-aad8"] {
@@ -123,7 +125,7 @@ impl Vpp {
 
 impl Drop for Vpp {
     fn drop(&mut self) {
-        // Asked to end, it removes its shared memory.
+        // On SIGTERM, VPP removes its shared memory.
         let pid = rustix::process::Pid::from_child(&self.child);
         let _gone = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         let _ended = self.child.wait();
@@ -135,7 +137,8 @@ fn passed(nodes: &[Node], name: &str) -> u64 {
 }
 
 impl Node {
-    /// Of name, state, calls, packets, suspensions, cycles a packet and packets a call; a state may have several words.
+    /// Parses a line with the columns name, state, calls, packets, suspends, cycles per packet and
+    /// packets per call. The state can consist of several words.
     fn parse(line: &str) -> Option<Self> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let [name, .., packets, _, cycles, _] = *words else { return None };

@@ -1,4 +1,4 @@
-//! `holdfast-chaos`: a storm of faults over a cluster that serves.
+//! `holdfast-chaos`: injects random faults into a cluster while it carries traffic.
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
@@ -17,21 +17,24 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The faults that one name selects. The alias keeps clap from treating the nested list as grouped arguments.
+/// The faults that one name selects. The alias keeps clap from treating the nested list as grouped
+/// arguments.
 type Selection = Vec<Fault>;
 
-/// Run a chaos test: inject random faults into a cluster while clients download, probe and rekey, and check that
-/// Holdfast's guarantees hold.
+/// Run a chaos test: inject random faults into a cluster while clients download, probe and rekey,
+/// and check that Holdfast's guarantees hold.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-chaos", version)]
 struct Arguments {
     /// Run for this many minutes.
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
-    /// Choose the faults with this random seed; the same seed repeats the same faults [default: the current time].
+    /// Choose the faults with this random seed; the same seed repeats the same faults [default: the
+    /// current time].
     #[arg(long)]
     seed: Option<u64>,
-    /// Inject only these faults, given by name or as the groups "clean" and "partial" [default: all].
+    /// Inject only these faults, given by name or as the groups "clean" and "partial" [default:
+    /// all].
     #[arg(long, value_name = "FAULT,...", value_delimiter = ',', value_parser = Fault::named)]
     only: Vec<Selection>,
     /// Also write the results as JSON to FILE ("-" for standard output).
@@ -40,13 +43,16 @@ struct Arguments {
     /// Use the relaxed timing profile (longer timeouts), for busy machines.
     #[arg(long)]
     relaxed: bool,
-    /// Inject no faults. Run at full load over a lossy cluster network, and check that no false failover happens.
+    /// Inject no faults. Run at full load over a lossy cluster network, and check that no false
+    /// failover happens.
     #[arg(long, conflicts_with_all = ["seed", "keep", "only"])]
     calm: bool,
-    /// With --calm, drop this percentage of the packets between members, in each direction at each member.
+    /// With --calm, drop this percentage of the packets between members, in each direction at each
+    /// member.
     #[arg(long, value_name = "PERCENT", default_value_t = 0.5, requires = "calm")]
     loss: f64,
-    /// Keep the packet captures and logs in DIR. A long test starts a new cluster every 8 minutes and keeps the last.
+    /// Keep the packet captures and logs in DIR. A long test starts a new cluster every 8 minutes
+    /// and keeps the last.
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
     /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
@@ -68,7 +74,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether everything promised was kept.
+/// Runs the chaos test and returns whether all checks passed.
 fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     if arguments.cleanup {
         clean_up_orphans()?;

@@ -1,4 +1,4 @@
-//! `holdfast-demo`: the main job end to end, on this machine, in network namespaces.
+//! `holdfast-demo`: demonstrates a failover end to end, in network namespaces on this machine.
 #![allow(clippy::print_stdout, reason = "a demonstration talks to the person who runs it")]
 
 use clap::{Parser, Subcommand};
@@ -12,10 +12,12 @@ use holdfast_bed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Demonstrate a failover: kill the active node during a download through an IPsec tunnel, and measure the outage.
+/// Demonstrate a failover: kill the active node during a download through an IPsec tunnel, and
+/// measure the outage.
 ///
-/// The demo runs a strongSwan client, three Holdfast members and three web servers in network namespaces on this
-/// machine, so it needs root. The exit code is 0 if all checks pass, 1 if a check fails, and 2 if the demo cannot run.
+/// The demo runs a strongSwan client, three Holdfast members and three web servers in network
+/// namespaces on this machine, so it needs root. The exit code is 0 if all checks pass, 1 if a
+/// check fails, and 2 if the demo cannot run.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-demo", version)]
 struct Arguments {
@@ -33,8 +35,8 @@ struct Arguments {
     /// Kill the active node this many times.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=20))]
     kills: u8,
-    /// Run three VPN clients, each with its own download: an office with a pre-shared key, a phone with a username and
-    /// password, and a laptop with a certificate.
+    /// Run three VPN clients, each with its own download: an office with a pre-shared key, a phone
+    /// with a username and password, and a laptop with a certificate.
     #[arg(long)]
     clients: bool,
     /// Write the SVG chart, and the files of --keep, to DIR.
@@ -63,7 +65,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether everything promised was kept.
+/// Runs the demo and returns whether all checks passed.
 fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     if let Some(Task::Cleanup) = arguments.command {
         for name in clean_up_orphans()? {
@@ -78,7 +80,7 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
         programs,
         profile: if arguments.relaxed { Profile::Relaxed } else { Profile::Default },
         kills: arguments.kills,
-        // Together they load as much.
+        // Three clients together download as much as a single client would.
         download_bytes: DOWNLOAD_MIN_BYTES / if arguments.clients { 3 } else { 1 } + (1 << 20),
         clients: arguments.clients,
         keep: arguments.keep,

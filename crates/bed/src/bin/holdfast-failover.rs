@@ -1,4 +1,5 @@
-//! `holdfast-failover`: how long the service is away when its owner dies, beside the rivals.
+//! `holdfast-failover`: measures the outage when the owner (active node) fails, and optionally
+//! compares it with keepalived and strongSwan.
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::Parser;
@@ -16,10 +17,12 @@ use std::process::ExitCode;
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-failover", version)]
 struct Arguments {
-    /// Kill the owner this many times for each value of --sas (a tenth as often, at least 5, from 10000 Child SAs up).
+    /// Kill the owner this many times for each value of --sas (a tenth as often, at least 5, from
+    /// 10000 Child SAs up).
     #[arg(long, default_value_t = 50)]
     kills: usize,
-    /// Kill the owner this many times in a second cluster with one Child SA and the brisk timing profile.
+    /// Kill the owner this many times in a second cluster with one Child SA and the brisk timing
+    /// profile.
     #[arg(long, default_value_t = 50)]
     brisk_kills: usize,
     /// Make this many planned switchovers for each value of --sas (reduced like --kills).
@@ -30,13 +33,15 @@ struct Arguments {
         default_value_t = 20
     )]
     handovers: usize,
-    /// Measure with these numbers of Child SAs, in ascending order. Each Child SA is a pair of ESP SAs.
+    /// Measure with these numbers of Child SAs, in ascending order. Each Child SA is a pair of ESP
+    /// SAs.
     #[arg(long, value_delimiter = ',', default_value = "1,1000,50000")]
     sas: Vec<u32>,
     /// Repeat each kill with a guardian (crash monitor) running on every member.
     #[arg(long)]
     guardians: bool,
-    /// Stop the owner with this shell command instead of SIGKILL. The command gets the process ID as $1.
+    /// Stop the owner with this shell command instead of SIGKILL. The command gets the process ID
+    /// as $1.
     #[arg(long, value_name = "COMMAND")]
     by: Option<String>,
     /// Also measure keepalived (VRRP) and strongSwan (DPD and the ha plugin) for comparison.
@@ -73,7 +78,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether Holdfast came back after every failure.
+/// Runs the measurements and returns whether Holdfast recovered from every failure.
 fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     if arguments.cleanup {
         clean_up_orphans()?;
@@ -116,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn released_option_names_still_work() {
+    fn rivals_and_handovers_are_accepted_as_option_aliases() {
         for [baselines, switchovers] in
             [["--baselines", "--switchovers"], ["--rivals", "--handovers"]]
         {

@@ -1,4 +1,4 @@
-//! `holdfast-handshakes`: how many peers a second get in, beside strongSwan's charon.
+//! `holdfast-handshakes`: measures the tunnel setup rate and compares it with strongSwan's charon.
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::Parser;
@@ -11,7 +11,8 @@ use holdfast_bed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Measure the tunnel setup rate: connect thousands of IKEv2 peers to Holdfast and to strongSwan's charon in turn.
+/// Measure the tunnel setup rate: connect thousands of IKEv2 peers to Holdfast and to strongSwan's
+/// charon in turn.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-handshakes", version)]
 struct Arguments {

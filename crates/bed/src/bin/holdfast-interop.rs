@@ -1,4 +1,4 @@
-//! `holdfast-interop`: which clients connect as they are shipped.
+//! `holdfast-interop`: tests which VPN clients can connect in their default configuration.
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
@@ -14,15 +14,17 @@ use std::process::ExitCode;
 
 /// Test interoperability with VPN clients in their default configuration.
 ///
-/// Each client connects with each of its authentication methods, with and without NAT. The test then checks traffic,
-/// rekeys from both sides and a failover. Clients that cannot run on Linux are emulated with strongSwan.
+/// Each client connects with each of its authentication methods, with and without NAT. The test
+/// then checks traffic, rekeys from both sides and a failover. Clients that cannot run on Linux are
+/// emulated with strongSwan.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-interop", version)]
 struct Arguments {
     /// Also write the results as JSON to FILE ("-" for standard output).
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Run only the tests whose name starts with NAME, such as `windows` or `apple-psk`. Can be repeated.
+    /// Run only the tests whose name starts with NAME, such as `windows` or `apple-psk`. Can be
+    /// repeated.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
     /// Use the holdfastd and holdfast programs in DIR [default: this program's directory].
@@ -43,7 +45,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether every client got through.
+/// Runs the tests and returns whether all of them passed.
 fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     if arguments.cleanup {
         clean_up_orphans()?;
@@ -75,7 +77,8 @@ fn print_row(row: &Row) {
     }
 }
 
-/// Who that was, and how near.
+/// Prints the client that a profile represents and, for an emulated client, the emulation's details
+/// and the source of its settings.
 fn print_client(profile: &Profile) {
     let Profile { name, client, stand_in, source, .. } = profile;
     println!("\n{name}: {client}");

@@ -1,4 +1,4 @@
-//! `holdfast-load`: the cluster under the load of a packet generator, on this machine.
+//! `holdfast-load`: measures a cluster on this machine under load from a packet generator.
 #![allow(clippy::print_stdout, reason = "a bench prints its rows")]
 
 use clap::Parser;
@@ -14,7 +14,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Measure packet loss under load: send generated traffic through a local cluster, with and without a failover.
+/// Measure packet loss under load: send generated traffic through a local cluster, with and without
+/// a failover.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-load", version)]
 struct Arguments {

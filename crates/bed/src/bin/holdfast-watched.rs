@@ -1,4 +1,5 @@
-//! `holdfast-watched`: a command with a cluster to look at, on this machine, in network namespaces.
+//! `holdfast-watched`: starts a cluster in network namespaces on this machine and runs a command
+//! that inspects it.
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
@@ -11,13 +12,14 @@ use holdfast_bed::watched::{Watched, WatchedOptions};
 use std::process::{Command, ExitCode, ExitStatus};
 use std::time::Duration;
 
-/// Traffic between the two kills.
+/// The time for which traffic runs between the two failovers.
 const BETWEEN_KILLS: Duration = Duration::from_secs(10);
 
-/// Start three members with traffic, cause two failovers, then run COMMAND where it can reach the members' exporters.
+/// Start three members with traffic, cause two failovers, then run COMMAND where it can reach the
+/// members' exporters.
 ///
-/// COMMAND gets the status page URLs in PAGE_1 to PAGE_3, the control sockets in SOCKET_1 to SOCKET_3, and the owner's
-/// member ID in OWNER.
+/// COMMAND gets the status page URLs in PAGE_1 to PAGE_3, the control sockets in SOCKET_1 to
+/// SOCKET_3, and the owner's member ID in OWNER.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-watched", version)]
 struct Arguments {
@@ -46,7 +48,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether the command ended well.
+/// Starts the cluster, runs the command and returns whether the command succeeded.
 fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     if arguments.cleanup {
         return clean_up_orphans().map(|_| true);
