@@ -54,6 +54,7 @@ pub(crate) struct Finding {
     pub(crate) event_ms: f64,
     /// The trials that were repeated because the machine may have caused their loss.
     pub(crate) discarded: u32,
+    pub(crate) failed_switchovers: u32,
     /// The number of times that the machine stalled the worker.
     pub(crate) stalls: u64,
     /// The duration of all trials.
@@ -230,9 +231,7 @@ impl<'a> Bench<'a> {
             Kind::Rekey => {
                 self.rig.swarm.rekey_all(Duration::from_secs_f64(EVENT_LIMIT_S))?;
             }
-            Kind::Switchover => {
-                self.rig.cluster.ask(owner, &["handover"])?;
-            }
+            Kind::Switchover => self.switch_over(&trial, owner)?,
             Kind::Kill => {
                 self.rig.switch.set(Setting::Killed, owner.into())?;
                 self.rig.cluster.kill(owner)?;
@@ -245,10 +244,21 @@ impl<'a> Bench<'a> {
         if kind == Kind::Kill {
             self.rig.start_member(owner)?;
         }
-        if self.rig.settle()? == owner && kind == Kind::Switchover {
-            return Err("the owner is the same after a switchover".into());
-        }
+        self.rig.settle()?;
         Ok(outcome)
+    }
+
+    /// Requests a switchover until the traffic has moved. The losses of failed attempts count too.
+    fn switch_over(&mut self, trial: &Trial, owner: u8) -> Result {
+        for _ in 0..ATTEMPTS {
+            let Err(error) = self.rig.cluster.ask(owner, &["handover"]) else { break };
+            println!("  {}", error.to_string().lines().next().unwrap_or_default());
+            self.finding.failed_switchovers += 1;
+            if trial.run(&self.rig, TAIL_S, |_| false)?.moved_ns > 0 {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn run_until_recovered(&self, trial: &Trial) -> Result {

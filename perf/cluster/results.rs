@@ -4,6 +4,7 @@ use crate::case::{Case, Kind};
 use crate::measure::{EVENT_LOAD, Finding, KILL_LOAD};
 use crate::report::{Row, spread};
 use crate::trial::Outcome;
+use holdfast_bed::tool::counted;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -49,7 +50,9 @@ impl Finding {
     fn reasons(&self) -> String {
         let reasons =
             self.losses().into_iter().map(|(reason, packets)| format!("`{reason}` {packets:.0}"));
-        reasons.collect::<Vec<_>>().join(", ")
+        let failed = (self.failed_switchovers > 0)
+            .then(|| counted(self.failed_switchovers, "failed attempt"));
+        reasons.chain(failed).collect::<Vec<_>>().join(", ")
     }
 
     fn commit(&self) -> String {
@@ -180,6 +183,9 @@ pub(crate) fn rows((case, finding): &(Case, Finding)) -> Vec<Row> {
         add("outage when idle", idle, "ms");
         add("ratio", loaded / idle, "ratio");
     }
+    if case.kind == Kind::Switchover {
+        add("failed", finding.failed_switchovers.into(), "attempts");
+    }
     let when = if case.kind == Kind::Rate { " one step higher" } else { "" };
     for (reason, packets) in finding.losses() {
         add(&format!("lost to {reason}{when}"), packets, "packets");
@@ -245,7 +251,11 @@ pub(crate) fn verdicts(findings: &[(Case, Finding)]) -> String {
         &|case, it| ratio(case, it, true),
     );
     judge("Packets lost from idle, in a rekey or in a switchover", 0.0, false, &|case, it| {
-        (!matches!(case.kind, Kind::Rate | Kind::Kill)).then(|| it.lost())
+        // A switchover that never happens loses nothing, but it does not meet the target.
+        let has_stayed =
+            |trial: &Outcome| case.kind == Kind::Switchover && trial.counts.moved_ns == 0;
+        let lost = if it.trials.iter().any(has_stayed) { f64::INFINITY } else { it.lost() };
+        (!matches!(case.kind, Kind::Rate | Kind::Kill)).then_some(lost)
     });
     judge("Outage after a kill against an idle cluster's", OUTAGE_RATIO_MAX, false, &|case, it| {
         let [loaded, idle] = it.outages_ms();

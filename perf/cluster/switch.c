@@ -35,9 +35,10 @@ enum {
         SAMPLE_INTERVAL_NS = 10000000,
         TUNNELS_MAX = 131072,
         FORWARD_SLOTS = 4096,
-        /* During a switchover, the old owner passes its CPU to the successor after this many frames or this much time. */
-        TURN_FRAMES = 512,
-        TURN_NS = 100000,
+        /* During a switchover, the old owner passes its CPU to the successor after this many frames or this much time.
+         * With shorter turns, the context switches would take most of the CPU. */
+        TURN_FRAMES = 3072,
+        TURN_NS = 250000,
         TURN_TIMEOUT_NS = 50000000,
         /* After a longer gap between polls, the kernel is asked whether the worker was running. */
         GAP_NS = 30000,
@@ -247,6 +248,9 @@ static void begin_poll(void)
 {
         if (!worker.now_ns) {
                 shared->threads[me] = gettid();
+                /* Otherwise any other busy process gets a whole time slice whenever two workers change turns. */
+                if (setpriority(PRIO_PROCESS, shared->threads[me], PRIO_MIN))
+                        perror("switch.so: cannot raise the worker's priority");
                 restart_clock();
         }
         uint64_t trial = LOAD(shared->trial);
