@@ -54,11 +54,7 @@ const BEHAVIOURS: &[Row] = &[
         "a real kernel is the peer, with every kind of cipher",
         "linux_esp_interoperates_in_every_mode_ip_version_and_cipher_family",
     ),
-    (
-        INTEROP,
-        "every cipher is negotiated and carries traffic",
-        "every_esp_cipher_family_connects",
-    ),
+    (INTEROP, "every cipher is negotiated and carries traffic", "every_esp_cipher_family_connects"),
     (
         WORKER,
         "SAs of all algorithms share one burst",
@@ -70,8 +66,16 @@ const BEHAVIOURS: &[Row] = &[
         "bursts_of_every_algorithm_pass_both_ways_at_every_level_of_the_processor",
     ),
     // Replay protection and sequence numbers.
-    (WINDOWS, "windows of 64 to 131072, exact", "replay_window_matches_the_model_for_packets_from_scapy"),
-    (WINDOWS, "the same with every algorithm", "replay_window_matches_the_model_for_every_algorithm"),
+    (
+        WINDOWS,
+        "windows of 64 to 131072, exact",
+        "replay_window_matches_the_model_for_packets_from_scapy",
+    ),
+    (
+        WINDOWS,
+        "the same with every algorithm",
+        "replay_window_matches_the_model_for_every_algorithm",
+    ),
     (
         WINDOWS,
         "replays before the window is full",
@@ -151,7 +155,11 @@ const BEHAVIOURS: &[Row] = &[
         "nat_rebinding_is_reported_repeatedly_with_a_rate_limit",
     ),
     (WORKER, "no hops left", "expired_ttl_sends_time_exceeded_to_the_target"),
-    (WORKER, "buffers without room", "buffer_without_room_for_esp_is_dropped_and_uses_no_sequence_number"),
+    (
+        WORKER,
+        "buffers without room",
+        "buffer_without_room_for_esp_is_dropped_and_uses_no_sequence_number",
+    ),
     (WORKER, "extension headers before ESP", "extension_headers_before_esp_are_accepted"),
     // Fragments and sizes.
     (WORKER, "ESP in fragments, IPv4", "fragmented_esp_is_reassembled_and_decrypted_in_any_order"),
@@ -169,8 +177,16 @@ const BEHAVIOURS: &[Row] = &[
     (WORKER, "paths become narrow", "low_path_mtu_causes_fragmentation_and_lowers_the_mss"),
     (WORKER, "TCP is told to fit", "tcp_mss_is_clamped_in_both_directions"),
     // Headers.
-    (WORKER, "four combinations of IPv4 and IPv6", "ipv6_tunnel_carries_ipv4_and_ipv6_in_both_directions"),
-    (WORKER, "DSCP, ECN, DF by the rules", "dscp_ecn_and_df_are_copied_to_the_outer_header_unless_overridden"),
+    (
+        WORKER,
+        "four combinations of IPv4 and IPv6",
+        "ipv6_tunnel_carries_ipv4_and_ipv6_in_both_directions",
+    ),
+    (
+        WORKER,
+        "DSCP, ECN, DF by the rules",
+        "dscp_ecn_and_df_are_copied_to_the_outer_header_unless_overridden",
+    ),
     (WORKER, "flow label", "outer_flow_label_follows_the_tunnel_rules"),
     (
         WORKER,
@@ -178,11 +194,7 @@ const BEHAVIOURS: &[Row] = &[
         "fixed_dscp_and_disabled_ecn_apply_over_ipv4_and_ipv6",
     ),
     (WORKER, "outer TTL and hop limit", "outer_ttl_is_independent_of_inner_ttl"),
-    (
-        WORKER,
-        "congestion comes out of the tunnel",
-        "dscp_and_ecn_propagate_through_the_tunnel",
-    ),
+    (WORKER, "congestion comes out of the tunnel", "dscp_and_ecn_propagate_through_the_tunnel"),
     (
         WORKER,
         "checksums left to hardware",
