@@ -139,7 +139,7 @@ fn doctor_reports_small_rings_and_too_few_holding_buffers() {
     assert_advice(&machine, &short, "holding buffers", &format!("set memory_mb = {ideal_mb} "));
     assert_eq!(problems(&machine, &two_workers(|dpdk| dpdk.memory_mb = Some(ideal_mb))), []);
 
-    set_pages(&machine, [0, 8_192]);
+    set_pages(&machine, [0, 16_384]);
     let beyond = two_workers(|dpdk| dpdk.commit_time_ms = 1_000);
     assert_advice(&machine, &beyond, "holding buffers", "at their limit");
 }
