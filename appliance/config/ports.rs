@@ -1,4 +1,5 @@
-//! `[outside]`, `[inside]`, `[local]` and `[dpdk]`: the ports of this member, and what drives them.
+//! Parses and checks `[outside]`, `[inside]`, `[local]` and `[dpdk]`: this member's network ports
+//! and DPDK options.
 
 use super::read::{Problems, Section, flag, list, number, parsed, text, word};
 use super::sections::{ADDRESS, Places, explained, prefix};
@@ -10,18 +11,20 @@ use holdfast_dpdk_wrap::Device;
 use holdfast_packet::VlanId;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// What every link of IPv6 carries, and the longest packets that Ethernet cards take.
+/// The MTU limits: the minimum that IPv6 requires, and the largest packet that Ethernet NICs
+/// accept.
 const MTU_MIN: u64 = 1_280;
 const MTU_MAX: u64 = 9_600;
 
-/// The outside port. Its network may be another than that of the other members.
+/// Reads the outside port, whose network may differ from that of the other members.
 pub(super) fn outside(s: Section<'_, '_>) -> Option<Port> {
     let network = s.optional("network", prefix).map(|at| at.value);
     let gateway = s.optional("gateway", parsed::<Ipv4Addr>(ADDRESS)).map(|at| at.value);
     inside(s).map(|(port, ..)| Port { network, gateway, ..port })
 }
 
-/// The inside port, and where its device and its queues stand.
+/// Reads the inside port, and returns it with the byte offsets of its `device` and `queues`
+/// options.
 pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
     let device = s.required("device", |value| {
         let _known: Device = explained(value)?;
@@ -53,7 +56,7 @@ pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
     Some((port, places.0, places.1))
 }
 
-/// The way to the target on this host.
+/// Reads the link to the target on this host.
 pub(super) fn local(s: Section<'_, '_>) -> Option<Local> {
     let device = s.required("device", |value| {
         let _known: Device = explained(value)?;
@@ -70,23 +73,30 @@ impl Default for Dpdk {
         Self {
             devices: Vec::new(),
             hugepages,
-            memory_mb: 64,
+            memory_mb: Some(64),
+            peak_pps_per_worker: None,
+            commit_time_ms: 5,
             flows: FLOWS,
             cpus: Vec::new(),
             idle,
-            rx_descriptors: 512,
-            tx_descriptors: 512,
+            rx_descriptors: Some(512),
+            tx_descriptors: Some(512),
             telemetry: false,
             aead: None,
         }
     }
 }
 
-/// Cards fill their queues faster than a worker wakes up.
-pub(super) fn idle_for(ports: [&Option<Port>; 2]) -> Idle {
+/// Returns the defaults of `[dpdk]`. A PCI NIC fills its queues faster than a worker wakes up, and
+/// needs more memory.
+pub(super) fn dpdk_defaults(ports: [&Option<Port>; 2]) -> Dpdk {
     let is_card =
         |port: &Port| port.device.parse::<Device>().is_ok_and(|d| d.cards().next().is_some());
-    if ports.into_iter().flatten().any(is_card) { Idle::Busy } else { Idle::Adaptive }
+    if !ports.into_iter().flatten().any(is_card) {
+        return Dpdk::default();
+    }
+    let (memory_mb, rx_descriptors, tx_descriptors) = (None, None, None);
+    Dpdk { idle: Idle::Busy, memory_mb, rx_descriptors, tx_descriptors, ..Dpdk::default() }
 }
 
 pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dpdk {
@@ -105,13 +115,18 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dp
     };
     let devices = s.or("devices", default.devices, list(device)).value;
     let hugepages = s.or("hugepages", default.hugepages, word(HUGEPAGES)).value;
-    let memory_mb = s.or("memory_mb", default.memory_mb, number(32, 1 << 20)).value;
+    let memory_mb = s.optional("memory_mb", number(32, 1 << 20)).map(|at| at.value);
+    let peak_pps_per_worker =
+        s.optional("peak_pps_per_worker", number(1_000, 100_000_000)).map(|at| at.value);
+    let commit_time_ms = s.or("commit_time_ms", default.commit_time_ms, number(1, 1_000)).value;
+    // A configured packet rate determines the memory size, even with virtual ports.
+    let memory_mb = memory_mb.or(default.memory_mb.filter(|_| peak_pps_per_worker.is_none()));
     let flows = s.or("flows", default.flows, number(1 << 10, 1 << 24)).value;
     let cpus = s.or("cpus", default.cpus, list(number(0, 1_023)));
     let idle = s.or("idle", default.idle, word(IDLES)).value;
-    let descriptors = || number(64, 1 << 15);
-    let rx_descriptors = s.or("rx_descriptors", default.rx_descriptors, descriptors()).value;
-    let tx_descriptors = s.or("tx_descriptors", default.tx_descriptors, descriptors()).value;
+    let descriptors = |option| s.optional(option, number(64, 1 << 15)).map(|at| at.value);
+    let rx_descriptors = descriptors("rx_descriptors").or(default.rx_descriptors);
+    let tx_descriptors = descriptors("tx_descriptors").or(default.tx_descriptors);
     let telemetry = s.or("telemetry", default.telemetry, flag).value;
     let aead = s.or("aead", default.aead, word(AEADS)).value;
     s.finish();
@@ -120,6 +135,8 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dp
         devices,
         hugepages,
         memory_mb,
+        peak_pps_per_worker,
+        commit_time_ms,
         flows,
         cpus: cpus.value,
         idle,
@@ -130,8 +147,8 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dp
     }
 }
 
-/// Whether the port's frames come from an interface of this host's kernel, which may have left
-/// checksums to it.
+/// Returns whether the port receives its frames from a kernel interface, where checksum offload may
+/// leave checksums incomplete.
 pub(super) fn sits_on_the_kernel(port: &Port) -> bool {
     port.device.parse::<Device>().is_ok_and(|device| device.interface().is_some())
 }
@@ -168,7 +185,7 @@ pub(super) fn check(config: &Traffic, places: &Places, problems: &Problems<'_>) 
         problems.add(
             places.inside_queues,
             what,
-            "use 1, 2, 4, 8 or 16, because the low bits of an SPI select the worker",
+            "use 1, 2, 4, 8, 16 or 32, because the low bits of an SPI select the worker",
         );
     }
     let (cpus, workers) = (config.dpdk.cpus.len(), usize::from(config.outside.queues));
@@ -181,7 +198,7 @@ pub(super) fn check(config: &Traffic, places: &Places, problems: &Problems<'_>) 
     }
 }
 
-/// What this member has beside what moves with the ownership.
+/// Checks this member's own addresses, which do not fail over.
 pub(super) fn check_addresses(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     let shared = &config.addresses;
     let outside_v6 = shared.outside_ipv6;

@@ -1,43 +1,45 @@
-//! Looks whether a machine has what its member needs, before the first start as well.
+//! The checks of `holdfast doctor`, which find out whether a machine is ready for its member. They
+//! also work before the first start.
 //!
-//! Contract: nothing is changed; each finding that is not well has a remedy that can be typed as it stands, where a command
-//! can mend it at all.
+//! The checks change nothing. If a command can fix a problem, the finding's remedy is that command,
+//! ready to run.
 
 use super::cards;
-use super::more_pages;
+use super::tuning::Tuning;
 use crate::config::{Config, Dpdk, Traffic};
 use crate::pki::Credentials;
 use crate::plural::counted;
-use std::collections::BTreeSet;
+use crate::topology::cpus_in;
 use std::fs;
 use std::path::Path;
 
-/// Days from which on the end of a certificate is told.
+/// A certificate that expires within this many days is reported.
 const ENDING_DAYS: i64 = 30;
-/// The share of each period that real-time threads need, in percent. Under a flood the controller keeps below it.
+/// The share of each period that real-time threads need, in percent. Under a flood the controller
+/// keeps below it.
 const REAL_TIME_PERCENT_MIN: i64 = 90;
-/// Where systemd has what was added to the daemon's unit.
+/// The systemd drop-in for the daemon's unit that NICs without an IOMMU need.
 const UNIT_ADDITIONS: &str = "etc/systemd/system/holdfastd.service.d/cards.conf";
 const ENABLED: &str = "etc/systemd/system/multi-user.target.wants/holdfastd.service";
-/// One of these is there while the clock follows others.
+/// Paths of which at least one exists while a time synchronization service is running.
 const CLOCKS_FOLLOWED: [&str; 3] =
     ["run/systemd/timesync/synchronized", "run/chrony", "run/ntpd.pid"];
-/// Debian's own service for that, where it is enabled.
+/// The link that exists if systemd-timesyncd, Debian's default time service, is enabled.
 const CLOCK_SERVICE: &str = "etc/systemd/system/sysinit.target.wants/systemd-timesyncd.service";
 
-/// How well something is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// As it should be.
+    /// The check passed.
     Well,
-    /// The member runs, and would do better.
+    /// The member can run, but a change would improve it.
     Advice,
-    /// The member cannot do its work.
+    /// The member cannot work.
     Fault,
 }
 
 impl Verdict {
-    /// Its word in `--json`.
+    /// Returns the name used in `--json` output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -48,24 +50,24 @@ impl Verdict {
     }
 }
 
-/// What one look found.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What was looked at.
+    /// The name of the check.
     pub check: &'static str,
-    /// How well it is.
+    /// The severity.
     pub verdict: Verdict,
-    /// What was found.
+    /// A description of the result.
     pub what: String,
-    /// What mends it; empty where all is well.
+    /// The fix, or an empty string if the check passed.
     pub remedy: String,
 }
 
-fn well(check: &'static str, what: impl Into<String>) -> Finding {
+pub(super) fn well(check: &'static str, what: impl Into<String>) -> Finding {
     Finding { check, verdict: Verdict::Well, what: what.into(), remedy: String::new() }
 }
 
-fn finding(
+pub(super) fn finding(
     check: &'static str,
     verdict: Verdict,
     what: impl Into<String>,
@@ -74,16 +76,20 @@ fn finding(
     Finding { check, verdict, what: what.into(), remedy: remedy.into() }
 }
 
-/// Looks at the machine whose root folder is `root`, for the member of the configuration in `file`.
+/// Runs all checks on the machine whose root directory is `root`, for the member configured in
+/// `file`.
 #[must_use]
 pub fn examine(file: &Path, config: &Config, root: &Path, now_unix_ms: u64) -> Vec<Finding> {
     let prepare = format!("holdfast host prepare --config {}", file.display());
     let mut findings = vec![certificates(config, now_unix_ms)];
-    if let Some(traffic) = &config.traffic {
-        findings.push(memory(traffic, root, &prepare));
+    if let Some(traffic) = &config.traffic
+        && let Some(tuning) = Tuning::new(traffic, root, file)
+    {
+        findings.extend(modules(root));
+        findings.push(tuning.hugepages(&prepare));
         findings.extend(cards_of(traffic, root, &prepare));
-        findings.push(processors(&traffic.dpdk, root, file));
-        findings.extend(nodes(traffic, root, file));
+        findings.push(processors(&traffic.dpdk, &tuning, root, file));
+        findings.extend(tuning.advice());
     }
     findings.extend(real_time(root));
     findings.push(clock(root));
@@ -121,7 +127,8 @@ fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
     }
 }
 
-/// For whoever made the cluster as the manual does.
+/// Returns the command that copies the certificates again, assuming that the cluster was created as
+/// in the manual.
 fn bring_again(config: &Config) -> String {
     let (cluster, id) = (&config.cluster, config.member.id);
     let own = cluster.members.iter().find(|member| member.id == id);
@@ -130,21 +137,13 @@ fn bring_again(config: &Config) -> String {
     format!("scp lab/m{id}/*.pem lab/m{id}/*.key root@{host}:{}/", folder.display())
 }
 
-fn memory(traffic: &Traffic, root: &Path, prepare: &str) -> Finding {
-    const CHECK: &str = "memory";
-    match more_pages(&traffic.dpdk, root) {
-        Some(_) => {
-            let what = format!(
-                "dpdk.memory_mb needs {} MiB of free hugepages, and this machine has less",
-                traffic.dpdk.memory_mb
-            );
-            finding(CHECK, Verdict::Fault, what, prepare)
-        }
-        None => well(
-            CHECK,
-            format!("packet buffers use {} MiB (dpdk.memory_mb)", traffic.dpdk.memory_mb),
-        ),
-    }
+/// DPDK looks for the vfio module at every start, also with virtual ports, and gives up if the
+/// directory is missing.
+fn modules(root: &Path) -> Option<Finding> {
+    let what = "/sys/module is missing, so DPDK fails to start with `Cannot init VFIO`";
+    let remedy = "mount the host's /sys/module read-only into this container; with systemd-nspawn, add \
+        --bind-ro=/sys/module";
+    (!root.join("sys/module").is_dir()).then(|| finding("sysfs", Verdict::Fault, what, remedy))
 }
 
 fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
@@ -189,31 +188,7 @@ fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
     findings
 }
 
-/// A list as the kernel writes it: `0-3,8`.
-fn cpu_list(text: &str) -> BTreeSet<usize> {
-    let ranges = text.trim().split(',').filter_map(|range| {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        Some(first.parse::<usize>().ok()?..=last.parse::<usize>().ok()?)
-    });
-    ranges.flatten().collect()
-}
-
-fn cpus_in(root: &Path, file: &str) -> BTreeSet<usize> {
-    let path = root.join("sys/devices/system").join(file);
-    fs::read_to_string(path).map(|text| cpu_list(&text)).unwrap_or_default()
-}
-
-/// What has the workers run on others: as many of `among` as before, the first ones left to the system; on any where
-/// there are not enough.
-fn choose(dpdk: &Dpdk, among: &BTreeSet<usize>, file: &Path) -> String {
-    let wanted = dpdk.cpus.len();
-    let mut chosen: Vec<usize> = among.iter().rev().take(wanted).copied().collect();
-    chosen.sort_unstable();
-    chosen.truncate(if chosen.len() < wanted { 0 } else { wanted });
-    format!("sed -i 's/^cpus = .*/cpus = {chosen:?}/' {}", file.display())
-}
-
-fn processors(dpdk: &Dpdk, root: &Path, file: &Path) -> Finding {
+fn processors(dpdk: &Dpdk, tuning: &Tuning<'_>, root: &Path, file: &Path) -> Finding {
     const CHECK: &str = "processors";
     let (online, isolated) = (cpus_in(root, "cpu/online"), cpus_in(root, "cpu/isolated"));
     let missing: Vec<String> =
@@ -223,10 +198,11 @@ fn processors(dpdk: &Dpdk, root: &Path, file: &Path) -> Finding {
             "dpdk.cpus lists CPUs that are missing or offline on this machine: {}",
             missing.join(", ")
         );
-        return finding(CHECK, Verdict::Fault, what, choose(dpdk, &online, file));
+        return finding(CHECK, Verdict::Fault, what, tuning.move_workers());
     }
     if dpdk.cpus.is_empty() {
-        return well(CHECK, "dpdk.cpus is empty, so the kernel chooses the CPUs for the workers");
+        let what = "dpdk.cpus is empty, so the kernel chooses the CPUs for the workers";
+        return tuning.unpinned().unwrap_or_else(|| well(CHECK, what));
     }
     if dpdk.cpus.iter().all(|cpu| isolated.contains(cpu)) {
         return well(CHECK, "the workers' CPUs are isolated from other tasks");
@@ -244,29 +220,8 @@ fn processors(dpdk: &Dpdk, root: &Path, file: &Path) -> Finding {
     )
 }
 
-/// Cards far from the workers' memory cost a third of the packets.
-fn nodes(traffic: &Traffic, root: &Path, file: &Path) -> Option<Finding> {
-    const CHECK: &str = "memory nodes";
-    let node_of = |address: String| {
-        let file = root.join(cards::DEVICES).join(address).join("numa_node");
-        fs::read_to_string(file).ok()?.trim().parse::<usize>().ok()
-    };
-    let node = super::cards_of(traffic).find_map(node_of)?;
-    let near = cpus_in(root, &format!("node/node{node}/cpulist"));
-    let far: Vec<String> =
-        traffic.dpdk.cpus.iter().filter(|cpu| !near.contains(cpu)).map(usize::to_string).collect();
-    if near.is_empty() || far.is_empty() {
-        return None;
-    }
-    let what = format!(
-        "the NICs are on NUMA node {node}, but dpdk.cpus lists CPUs of another node, which lowers \
-         throughput: {}",
-        far.join(", ")
-    );
-    Some(finding(CHECK, Verdict::Advice, what, choose(&traffic.dpdk, &near, file)))
-}
-
-/// Linux stops a real-time thread that has used up its share of a period, usually for longer than a lease lasts.
+/// Linux stops a real-time thread that has used up its share of a period, usually for longer than a
+/// lease lasts.
 fn real_time(root: &Path) -> Option<Finding> {
     const CHECK: &str = "real time";
     let read = |name: &str| -> Option<i64> {

@@ -1,4 +1,10 @@
-//! Ports: devices with queues.
+//! DPDK Ethernet ports: opening, configuration, link state and statistics.
+
+mod filters;
+mod steering;
+
+pub use filters::MacFilters;
+pub use steering::{EspRule, RssInfo};
 
 use crate::error::{DpdkError, c_string, check};
 use crate::queue::{QueuePair, RxQueue, TxQueue};
@@ -6,69 +12,72 @@ use crate::{Eal, Mempool};
 use holdfast_dpdk_sys as sys;
 use holdfast_packet::MacAddr;
 use std::collections::BTreeSet;
-use std::ffi::{c_int, c_void};
+use std::ffi::{CStr, c_int, c_void};
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// `ENOTSUP`: a driver has no such call.
+/// The vmxnet3 driver fills two receive rings for each queue. With larger ones, it could use up the pool.
+const VMXNET3_RX_DESCRIPTORS_MAX: u16 = 2_048;
+
+/// `-ENOTSUP`, which a driver returns for a call that it does not implement.
 const NOT_SUPPORTED: c_int = -95;
 
-/// State of a port that is not started: it can be configured.
+/// The state of a port that is stopped and can be configured.
 #[derive(Debug)]
 pub struct Stopped {
     device: Arc<OpenDevice>,
+    filters: MacFilters,
 }
 
-/// State of a port whose queues move packets.
+/// The state of a port that is started and can send and receive.
 #[derive(Debug)]
 pub struct Started {
     running: Arc<Running>,
 }
 
-/// A device's port, `Port<Stopped>` or `Port<Started>`.
+/// A DPDK Ethernet port, either `Port<Stopped>` or `Port<Started>`.
 #[derive(Debug)]
 pub struct Port<State> {
     state: State,
 }
 
-/// What a port is started with.
+/// The settings for starting a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortOptions {
-    /// Queue pairs, one for each worker. Packets are spread over them by RSS where the device can.
+    /// The number of queue pairs, one per worker. RSS distributes packets over them if the device
+    /// supports it.
     pub queues: u16,
-    /// Receive descriptors of each queue; rounded to what the device takes.
+    /// The number of receive descriptors per queue, adjusted to the device's limits.
     pub rx_descriptors: u16,
-    /// Transmit descriptors of each queue; rounded to what the device takes.
+    /// The number of transmit descriptors per queue, adjusted to the device's limits.
     pub tx_descriptors: u16,
-    /// Receive every frame, whatever station it is addressed to.
+    /// Whether to receive all frames, regardless of their destination MAC address.
     pub promiscuous: bool,
-    /// The largest packet behind the Ethernet header, in bytes; `None` leaves it to the device. Buffers
-    /// must hold it.
+    /// The MTU in bytes, excluding the Ethernet header. `None` keeps the device's MTU. The buffers
+    /// must be large enough for it.
     pub mtu: Option<u16>,
+    /// Whether the driver may return sent buffers to the port's pool without looking at them
+    /// (`RTE_ETH_TX_OFFLOAD_MBUF_FAST_FREE`), if it offers that. A frame in a buffer of another
+    /// pool is then copied before it is sent, so set this only if nearly all frames are in the
+    /// port's own pool.
+    pub fast_free: bool,
 }
 
 impl Default for PortOptions {
-    /// One queue pair of 512 descriptors (eight bursts) each way, promiscuous.
+    /// Returns options for one queue pair with 512 descriptors (eight bursts) in each direction, in
+    /// promiscuous mode.
     fn default() -> Self {
         let (rx_descriptors, tx_descriptors) = (512, 512);
-        Self { queues: 1, rx_descriptors, tx_descriptors, promiscuous: true, mtu: None }
+        let (promiscuous, fast_free) = (true, false);
+        Self { queues: 1, rx_descriptors, tx_descriptors, promiscuous, mtu: None, fast_free }
     }
-}
-
-/// The ways ESP can come that a port brings to the queue its SPI names, without being asked again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Steering {
-    /// By itself, over IPv4 and over IPv6.
-    pub plain: [bool; 2],
-    /// In UDP (RFC 3948), likewise.
-    pub in_udp: [bool; 2],
 }
 
 /// The state of a port's link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
-    /// Frames can pass.
+    /// Whether the link is up.
     pub up: bool,
     /// Speed in Mbit/s; 0 or `u32::MAX` when unknown.
     pub speed_mbps: u32,
@@ -83,15 +92,18 @@ pub struct PortStatistics {
     pub rx_bytes: u64,
     /// Frames lost because no receive descriptor was free.
     pub rx_missed: u64,
-    /// Frames received damaged.
+    /// Frames received with errors.
     pub rx_errors: u64,
     /// Frames lost because the pool was empty.
     pub rx_no_buffer: u64,
-    /// Frames lost at each of the first 16 receive queues. Many drivers leave these at zero.
-    pub rx_queue_lost: [u64; 16],
-    /// Frames that came in several buffers and were copied into one.
+    /// Frames lost at each receive queue. DPDK has counters for the first 16 queues, and many
+    /// drivers leave them at zero. The losses of packet sockets come from the kernel and cover all
+    /// queues.
+    pub rx_queue_lost: [u64; 32],
+    /// Multi-segment frames that were copied into one buffer.
     pub rx_joined: u64,
-    /// Frames refused because no buffer holds all of them, or none was free for it.
+    /// Multi-segment frames that were dropped because they did not fit one buffer, or no buffer was
+    /// free.
     pub rx_too_long: u64,
     /// Frames sent.
     pub tx_packets: u64,
@@ -101,16 +113,17 @@ pub struct PortStatistics {
     pub tx_errors: u64,
 }
 
-/// An attached device whose port is ours. Closed when dropped: by a [`Stopped`] or a [`Running`].
+/// An attached device whose port this process has opened. The port is closed when the last
+/// [`Stopped`] or [`Running`] that refers to it is dropped.
 #[derive(Debug)]
 struct OpenDevice {
     id: u16,
     name: String,
-    /// Set by the driver's thread once the device is of no more use.
+    /// A flag that the driver's thread sets when the device is reset or removed.
     lost: &'static AtomicBool,
 }
 
-/// A started device. Stopped when dropped: when the port's handle and all its queues are gone.
+/// A started device. It is stopped when the port's handle and all its queues have been dropped.
 #[derive(Debug)]
 pub(crate) struct Running {
     device: Arc<OpenDevice>,
@@ -121,11 +134,11 @@ pub(crate) struct Running {
 }
 
 impl Port<Stopped> {
-    /// Takes the port of an attached device: a virtual device's name or a PCI address, as
-    /// [`crate::Device::port_name`] tells. Each can be taken once in a process.
+    /// Opens the port of an attached device. `name` is a virtual device's name or a PCI address, as
+    /// returned by [`crate::Device::port_name`]. A process can open each port only once.
     ///
     /// # Errors
-    /// [`DpdkError::NoSuchPort`], [`DpdkError::AlreadyOpen`], [`DpdkError::ZeroByte`].
+    /// Returns [`DpdkError::NoSuchPort`], [`DpdkError::AlreadyOpen`] or [`DpdkError::ZeroByte`].
     pub fn open(eal: Eal, name: &str) -> Result<Self, DpdkError> {
         let c_name = c_string(name)?;
         let mut id = 0;
@@ -134,11 +147,11 @@ impl Port<Stopped> {
         if code == 0 { Self::take(id, name) } else { Self::open_of_device(eal, name, 0) }
     }
 
-    /// Takes the port that a device brings, whatever the driver calls it: some add the function's or the bond's
-    /// name to the PCI address. Of several it is the one at place `number`.
+    /// Opens port `number` (counted from 0) of a device, regardless of the port's name. Some
+    /// drivers append the name of the function or bond to the PCI address.
     ///
     /// # Errors
-    /// [`DpdkError::NoSuchPort`], [`DpdkError::AlreadyOpen`], [`DpdkError::ZeroByte`].
+    /// Returns [`DpdkError::NoSuchPort`], [`DpdkError::AlreadyOpen`] or [`DpdkError::ZeroByte`].
     pub fn open_of_device(_: Eal, device: &str, number: u16) -> Result<Self, DpdkError> {
         let c_name = c_string(device)?;
         let mut id = 0;
@@ -156,39 +169,41 @@ impl Port<Stopped> {
         if !OPENED.lock().unwrap_or_else(PoisonError::into_inner).insert(id) {
             return Err(DpdkError::AlreadyOpen { name: name.to_owned() });
         }
-        // A port is opened once, and the driver may call until the process ends.
+        // The flag is leaked because the driver may call back until the process ends. Each port is
+        // opened only once.
         let lost = Box::leak(Box::new(AtomicBool::new(false)));
         let device = Arc::new(OpenDevice { id, name: name.to_owned(), lost });
-        Ok(Self { state: Stopped { device } })
+        Ok(Self { state: Stopped { device, filters: MacFilters::default() } })
     }
 
-    /// The station address.
+    /// Returns the port's MAC address.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when the device is gone.
+    /// Returns [`DpdkError::Refused`] if the device has been removed.
     pub fn mac(&self) -> Result<MacAddr, DpdkError> {
         self.state.device.mac()
     }
 
-    /// The largest packet behind the Ethernet header, in bytes.
+    /// Returns the MTU in bytes, excluding the Ethernet header.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when the device is gone.
+    /// Returns [`DpdkError::Refused`] if the device has been removed.
     pub fn mtu(&self) -> Result<u16, DpdkError> {
         self.state.device.mtu()
     }
 
-    /// The NUMA node the device is on; `None` when it is on no particular one.
+    /// Returns the device's NUMA node, or `None` if it belongs to no particular node.
     pub fn numa_node(&self) -> Option<u16> {
         // SAFETY: an open port.
         let node = unsafe { sys::rte_eth_dev_socket_id(self.state.device.id) };
         u16::try_from(node).ok()
     }
 
-    /// Gives the device another station address.
+    /// Sets the port's MAC address.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when the address is no unicast one or the driver cannot.
+    /// Returns [`DpdkError::Refused`] if `mac` is not a unicast address or the driver cannot change
+    /// the address.
     pub fn set_mac(&mut self, mac: MacAddr) -> Result<(), DpdkError> {
         let device = &self.state.device;
         let mut address = sys::rte_ether_addr { addr_bytes: mac.0 };
@@ -197,19 +212,20 @@ impl Port<Stopped> {
         check(code, "rte_eth_dev_default_mac_addr_set", &device.name)
     }
 
-    /// Makes the queues and starts the device. Received packets come from `pool`, and so do those
-    /// a queue pair allocates.
+    /// Creates the queues and starts the device. `pool` supplies the buffers for received packets
+    /// and for packets that a queue pair allocates.
     ///
     /// # Errors
-    /// [`DpdkError::TooFewQueues`], or [`DpdkError::Refused`] when the driver cannot, for instance
-    /// because the pool's data room is smaller than the device's frames. The device is closed then.
+    /// Returns [`DpdkError::TooFewQueues`], or [`DpdkError::Refused`] if the driver fails, for
+    /// example because the pool's data room is smaller than the device's frames. The device is
+    /// closed on error.
     pub fn start(
         self,
         options: &PortOptions,
         pool: Mempool,
     ) -> Result<(Port<Started>, Vec<QueuePair>), DpdkError> {
-        let device = self.state.device;
-        device.configure(options, pool)?;
+        let Stopped { device, filters } = self.state;
+        let fast_free_pool = device.configure(options, pool)?.then_some(pool);
         device.watch()?;
         let mac = device.mac()?;
         let mtu = device.mtu()?;
@@ -217,11 +233,11 @@ impl Port<Stopped> {
         // SAFETY: an open, configured port.
         check(unsafe { sys::rte_eth_dev_start(id) }, "rte_eth_dev_start", &device.name)?;
         let (joined, too_long) = (AtomicU64::new(0), AtomicU64::new(0));
-        let refusals = if options.promiscuous { device.receive_everything() } else { Vec::new() };
+        let refusals = device.receive(&filters, options.promiscuous);
         let running = Arc::new(Running { device, id, joined, too_long, refusals });
         let queue_pair = |queue| {
             let rx = RxQueue::new(Arc::clone(&running), queue, pool);
-            let tx = TxQueue::new(Arc::clone(&running), queue);
+            let tx = TxQueue::new(Arc::clone(&running), queue, fast_free_pool);
             QueuePair::new(rx, tx, pool, mac, mtu)
         };
         let queue_pairs = (0..options.queues).map(queue_pair).collect();
@@ -230,24 +246,25 @@ impl Port<Stopped> {
 }
 
 impl Port<Started> {
-    /// The port's name.
+    /// Returns the port's name.
     pub fn name(&self) -> &str {
         self.state.running.name()
     }
 
-    /// What the driver refused that a port can do without: to bring frames for other stations, or those for every
-    /// group. Virtual functions are often not trusted with that.
+    /// Returns the optional settings that the driver refused: promiscuous mode, all-multicast mode
+    /// or one of the [`MacFilters`]. SR-IOV virtual functions are often not allowed to use these.
     pub fn refusals(&self) -> &[DpdkError] {
         &self.state.running.refusals
     }
 
-    /// Whether the device was reset by who lent it, or is gone: nothing moves on it until it is opened anew, by
-    /// another process. Its link may say that it is up all the same.
+    /// Returns whether the device was removed or reset, for example by the host of a virtual
+    /// function. Such a device passes no traffic until a new process opens it, although its link
+    /// may still be reported as up.
     pub fn is_lost(&self) -> bool {
         self.state.running.device.lost.load(Ordering::Acquire)
     }
 
-    /// Has the driver say that the device was reset. `false` where that cannot be pretended.
+    /// Simulates the driver's reset event. Returns `false` if the event cannot be simulated.
     #[cfg(feature = "testing")]
     pub fn pretend_reset(&self) -> bool {
         use std::ffi::c_char;
@@ -264,37 +281,27 @@ impl Port<Started> {
         if find.is_null() || tell.is_null() {
             return false;
         }
-        // SAFETY: what drivers call to find a device by its name.
+        // SAFETY: `Find` is the signature of the function that drivers call to find a device by
+        // name.
         let find = unsafe { std::mem::transmute::<*mut c_void, Find>(find) };
-        // SAFETY: what drivers call when something has happened to a device.
+        // SAFETY: `Tell` is the signature of the function that drivers call to report a device
+        // event.
         let tell = unsafe { std::mem::transmute::<*mut c_void, Tell>(tell) };
         // SAFETY: a C string.
         let device = unsafe { find(name.as_ptr()) };
         if device.is_null() {
             return false;
         }
-        // SAFETY: a device that was found, and an event without an answer.
+        // SAFETY: the device exists, and this event has no return parameter.
         let code = unsafe { tell(device, sys::RTE_ETH_EVENT_INTR_RESET, ptr::null_mut()) };
         code == 0
     }
 
-    /// Has the device put ESP packets into the queue that the low bits of their SPI name, where it can match
-    /// them; others go on to be spread by RSS. `queues` is how many the port was started with, a power of two;
-    /// `udp_port` is where ESP in UDP comes to.
-    pub fn steer_esp(&self, queues: u16, udp_port: u16) -> Steering {
-        let id = self.state.running.id;
-        // SAFETY: a started port; the rules are the device's own and end with it.
-        let steer = |kind| unsafe { sys::holdfast_port_steer_esp(id, queues, kind, udp_port) } == 0;
-        Steering {
-            plain: [sys::HOLDFAST_ESP_V4, sys::HOLDFAST_ESP_V6].map(steer),
-            in_udp: [sys::HOLDFAST_ESP_IN_UDP_V4, sys::HOLDFAST_ESP_IN_UDP_V6].map(steer),
-        }
-    }
-
-    /// Reads the link's state. Not a matter for the packet path: some drivers ask the kernel.
+    /// Reads the link state. Do not call this on the packet path, because some drivers make a
+    /// system call.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when the device is gone.
+    /// Returns [`DpdkError::Refused`] if the device has been removed.
     pub fn link(&self) -> Result<Link, DpdkError> {
         let (mut up, mut speed_mbps): (c_int, u32) = (0, 0);
         let id = self.state.running.id;
@@ -304,7 +311,8 @@ impl Port<Started> {
         Ok(Link { up: up != 0, speed_mbps })
     }
 
-    /// Whether another port has a link, by its name: one that a bond is made of. False for one that is not there.
+    /// Returns whether the link of the port `name`, such as a member of this bond, is up. Returns
+    /// `false` if there is no such port.
     pub fn link_below(&self, name: &str) -> bool {
         let Ok(name) = c_string(name) else { return false };
         let (mut id, mut up, mut speed_mbps) = (0, 0, 0);
@@ -316,10 +324,10 @@ impl Port<Started> {
             && up != 0
     }
 
-    /// Reads the counters.
+    /// Reads the port's counters.
     ///
     /// # Errors
-    /// [`DpdkError::Refused`] when the device is gone.
+    /// Returns [`DpdkError::Refused`] if the device has been removed.
     pub fn statistics(&self) -> Result<PortStatistics, DpdkError> {
         let mut raw = sys::rte_eth_stats::default();
         // SAFETY: a started port, and a place for the answer.
@@ -340,16 +348,16 @@ impl Port<Started> {
         })
     }
 
-    /// Stops the device. Its queue pairs must be gone.
+    /// Stops the device. Drop all its queue pairs first.
     ///
     /// # Errors
-    /// Gives the port back when a queue pair is still in use.
+    /// Returns the started port if a queue pair still exists.
     pub fn stop(self) -> Result<Port<Stopped>, Self> {
         let running = Arc::try_unwrap(self.state.running)
             .map_err(|running| Self { state: Started { running } })?;
         let device = Arc::clone(&running.device);
         drop(running); // stops the device
-        Ok(Port { state: Stopped { device } })
+        Ok(Port { state: Stopped { device, filters: MacFilters::default() } })
     }
 }
 
@@ -370,12 +378,21 @@ impl OpenDevice {
         Ok(mtu)
     }
 
-    fn configure(&self, options: &PortOptions, pool: Mempool) -> Result<(), DpdkError> {
-        let mut available = 0;
-        // SAFETY: an open, stopped port, and a place for the answer.
+    fn has_driver(&self, name: &CStr) -> bool {
+        // SAFETY: an open port and a C string.
+        unsafe { sys::holdfast_port_has_driver(self.id, name.as_ptr()) != 0 }
+    }
+
+    /// Configures the device and its queues. Returns whether the driver frees sent buffers without
+    /// looking at them.
+    fn configure(&self, options: &PortOptions, pool: Mempool) -> Result<bool, DpdkError> {
+        let (mut available, mtu) = (0, options.mtu.unwrap_or(0));
+        // A bond's driver sends frames from pools of its own, and shares buffers between its links.
+        let mut fast_free = c_int::from(options.fast_free && !self.has_driver(c"net_bonding"));
+        // SAFETY: an open, stopped port, and places for the answers.
         let code = unsafe {
-            let mtu = options.mtu.unwrap_or(0);
-            sys::holdfast_port_configure(self.id, options.queues, mtu, &raw mut available)
+            let (available, fast_free) = (&raw mut available, &raw mut fast_free);
+            sys::holdfast_port_configure(self.id, options.queues, mtu, available, fast_free)
         };
         if options.queues > available {
             let name = self.name.clone();
@@ -387,20 +404,30 @@ impl OpenDevice {
         let code =
             unsafe { sys::rte_eth_dev_adjust_nb_rx_tx_desc(self.id, &raw mut rx, &raw mut tx) };
         check(code, "rte_eth_dev_adjust_nb_rx_tx_desc", &self.name)?;
-        // A device on no particular NUMA node says -1, which means any.
+        if self.has_driver(c"net_ena") {
+            // The driver refuses other counts, and its limits do not say so. The pool was sized for
+            // the count that was asked for, so the count is rounded down.
+            [rx, tx] = [rx, tx].map(|count| 1 << count.max(1).ilog2());
+        }
+        if self.has_driver(c"net_vmxnet3") {
+            rx = rx.min(VMXNET3_RX_DESCRIPTORS_MAX);
+        }
+        // A device without a NUMA node reports -1, which means any node.
         // SAFETY: an open port.
         let node = unsafe { sys::rte_eth_dev_socket_id(self.id) }.cast_unsigned();
         for queue in 0..options.queues {
             self.set_up_queue(queue, options.queues, (rx, tx), node, pool)?;
         }
-        options.mtu.map_or(Ok(()), |mtu| self.set_mtu(mtu))
+        options.mtu.map_or(Ok(()), |mtu| self.set_mtu(mtu))?;
+        Ok(fast_free != 0)
     }
 
-    /// Has the driver say when the device is of no more use.
+    /// Registers a callback that sets `lost` when the device is reset or removed.
     fn watch(&self) -> Result<(), DpdkError> {
         for event in [sys::RTE_ETH_EVENT_INTR_RESET, sys::RTE_ETH_EVENT_INTR_RMV] {
             let lost = ptr::from_ref(self.lost).cast_mut().cast();
-            // SAFETY: an open port; the function takes what is given with it, which lives for ever.
+            // SAFETY: an open port; `note_loss` expects a pointer to this flag, which is never
+            // freed.
             let code = unsafe {
                 sys::rte_eth_dev_callback_register(self.id, event, Some(note_loss), lost)
             };
@@ -409,20 +436,8 @@ impl OpenDevice {
         Ok(())
     }
 
-    /// Asks for frames to every station and to every group; what is refused comes back. Drivers that receive
-    /// everything anyway may not know the calls.
-    fn receive_everything(&self) -> Vec<DpdkError> {
-        // SAFETY: a started port.
-        let stations = unsafe { sys::rte_eth_promiscuous_enable(self.id) };
-        // SAFETY: as above.
-        let groups = unsafe { sys::rte_eth_allmulticast_enable(self.id) };
-        let calls =
-            [(stations, "rte_eth_promiscuous_enable"), (groups, "rte_eth_allmulticast_enable")];
-        let refused = calls.into_iter().filter(|(code, _)| *code != NOT_SUPPORTED);
-        refused.filter_map(|(code, call)| check(code, call, &self.name).err()).collect()
-    }
-
-    /// Tells the interface underneath, where there is one; other drivers know already.
+    /// Sets the MTU of the underlying interface, if there is one. Other drivers got the MTU when
+    /// the port was configured.
     fn set_mtu(&self, mtu: u16) -> Result<(), DpdkError> {
         // SAFETY: an open port.
         let code = unsafe { sys::rte_eth_dev_set_mtu(self.id, mtu) };
@@ -468,7 +483,7 @@ impl Running {
     }
 }
 
-/// Called by a thread of DPDK's, with the flag that [`OpenDevice::watch`] gave.
+/// Sets the flag that [`OpenDevice::watch`] registered. A DPDK thread calls this function.
 unsafe extern "C" fn note_loss(
     _port: u16,
     _event: sys::rte_eth_event_type,

@@ -1,23 +1,24 @@
-//! What a serious ESP data plane is tested for, and the test of each behaviour: an index over the crates,
-//! kept true by looking each name up. Only what ESP itself does; IKE, targets and takeovers have their own tests.
+//! An index of the behaviors that ESP data planes are commonly tested for, with the test for each.
+//! A test checks that every listed name exists. The index covers only ESP; IKE, targets and
+//! failover have their own tests.
 //!
-//! What others are tested for and Holdfast does not have:
+//! Other implementations are also tested for these features, which Holdfast does not have:
 //!
-//! - AH (RFC 4302): ESP with AES-GMAC authenticates without encrypting.
-//! - 3DES, MD5, SHA-1, and ESP without authentication: no connection can name them.
-//! - SAs without a replay window: the smallest has 64 packets.
-//! - Lost packets that count once the window was full: they count from the first on.
-//! - Packets in several buffers: what no buffer holds is dropped and counted.
-//! - Another engine under SAs in use, or ciphers on other threads: the level of the processor is chosen at the
-//!   start, and an SA stays on its worker.
-//! - Another address or port for an SA in use: a peer that moved gets new SAs.
-//! - Policies that bypass IPsec or discard: what no policy protects is dropped.
-//! - GRE, MPLS or Ethernet in a tunnel: it carries IPv4 and IPv6.
-//! - Interfaces, tables of routes and policers of tunnels: selectors lead to SAs.
+//! - AH (RFC 4302). ESP with AES-GMAC authenticates without encrypting.
+//! - 3DES, MD5, and ESP without authentication. No connection can be configured with them.
+//! - SAs without a replay window. The smallest window has 64 packets.
+//! - Counting lost packets only after the window has filled. Holdfast counts from the first packet.
+//! - Multi-segment packets. A packet that fits no single buffer is dropped and counted.
+//! - Switching the crypto engine of active SAs, or running ciphers on other threads. The
+//!   CPU-specific implementation is chosen at startup, and an SA stays on its worker.
+//! - Changing the address or port of an active SA. A peer that has moved gets new SAs.
+//! - Bypass and discard policies. A packet that no policy protects is dropped.
+//! - GRE, MPLS or Ethernet in a tunnel. Tunnels carry IPv4 and IPv6.
+//! - Tunnel interfaces, routing tables and policers. Traffic selectors choose the SA.
 
 use std::path::Path;
 
-/// File, behaviour, test.
+/// The file or directory of a test, the behavior, and the test's name.
 type Row = (&'static str, &'static str, &'static str);
 
 const ESP: &str = "tests/esp/main.rs";
@@ -36,12 +37,12 @@ const BEHAVIOURS: &[Row] = &[
     (
         ESP,
         "every algorithm, ESN, mode and family is read by another implementation",
-        "scapy_opens_what_we_seal",
+        "scapy_decrypts_our_esp_packets",
     ),
     (
         ESP,
         "and what that writes is read, as long as ours, up to 4020 octets",
-        "we_open_what_scapy_seals_and_pad_no_more_than_it_does",
+        "esp_packets_from_scapy_decrypt_and_are_as_long_as_ours",
     ),
     (
         ESP,
@@ -51,13 +52,9 @@ const BEHAVIOURS: &[Row] = &[
     (
         KERNEL,
         "a real kernel is the peer, with every kind of cipher",
-        "a_kernel_understands_us_over_either_version_of_ip_in_every_shape",
+        "linux_esp_interoperates_in_every_mode_ip_version_and_cipher_family",
     ),
-    (
-        INTEROP,
-        "every cipher is negotiated and carries traffic",
-        "every_kind_of_cipher_of_esp_connects",
-    ),
+    (INTEROP, "every cipher is negotiated and carries traffic", "every_esp_cipher_family_connects"),
     (
         WORKER,
         "SAs of all algorithms share one burst",
@@ -68,143 +65,159 @@ const BEHAVIOURS: &[Row] = &[
         "bursts of 257 packets, both ways, at every level of the processor",
         "bursts_of_every_algorithm_pass_both_ways_at_every_level_of_the_processor",
     ),
-    // Replays and numbers.
-    (WINDOWS, "windows of 64 to 131072, exact", "every_window_says_what_a_set_of_numbers_says"),
-    (WINDOWS, "the same with every algorithm", "every_window_says_so_of_every_algorithm"),
+    // Replay protection and sequence numbers.
+    (
+        WINDOWS,
+        "windows of 64 to 131072, exact",
+        "replay_window_matches_the_model_for_packets_from_scapy",
+    ),
+    (
+        WINDOWS,
+        "the same with every algorithm",
+        "replay_window_matches_the_model_for_every_algorithm",
+    ),
     (
         WINDOWS,
         "replays before the window is full",
-        "what_comes_again_before_the_window_is_full_is_a_replay_each_time",
+        "replays_are_detected_before_the_window_is_full",
     ),
     (
         REPLAY,
         "a jump, and old numbers behind it",
-        "a_jump_leaves_the_old_numbers_of_the_window_open",
+        "skipped_numbers_inside_the_window_are_accepted_after_a_jump",
     ),
     (
         REPLAY,
         "the high half of ESN is inferred (RFC 4303, A2.2)",
-        "the_upper_half_is_inferred_as_appendix_a2_says",
+        "esn_high_bits_are_inferred_as_in_rfc_4303_appendix_a2",
     ),
     (
         EXTENDED,
         "and what an SA makes of numbers around each window",
-        "numbers_around_every_window_of_appendix_a2_are_judged_as_what_they_are",
+        "esn_high_half_is_inferred_around_every_window_of_appendix_a2",
     ),
     (
         EXTENDED,
         "the window moves within a burst",
-        "a_burst_that_moves_the_window_over_a_wrap_is_judged_by_where_the_window_is",
+        "burst_across_an_esn_wrap_is_checked_against_the_current_window",
     ),
     (
         REPLAY,
         "the window moves over a wrap of the low half",
-        "the_window_moves_from_one_subspace_to_the_next_and_judges_both",
+        "replays_are_detected_on_both_sides_of_a_32_bit_wrap",
     ),
     (
         INBOUND,
         "a wrong high half is a forgery, not a replay",
-        "a_composition_refuses_copies_changed_bits_and_the_wrong_high_half",
+        "separate_integrity_rejects_replays_bit_flips_and_wrong_esn_high_bits",
     ),
-    (WORKER, "copies in one burst pass once", "of_copies_in_one_burst_only_the_first_passes"),
+    (WORKER, "copies in one burst pass once", "duplicates_within_one_burst_are_dropped_as_replays"),
     (
         WORKER,
         "a forged number does not move the window",
-        "a_forged_number_does_not_move_the_window",
+        "forged_sequence_number_does_not_advance_the_replay_window",
     ),
     (
         WORKER,
         "an early failure harms no later packet",
         "early_failures_do_not_harm_later_packets_of_the_burst",
     ),
-    (OUTBOUND, "numbers of 32 bits stop at their end", "thirty_two_bits_stop_at_their_last_number"),
-    (OUTBOUND, "extended ones go on", "extended_numbers_go_on_past_thirty_two_bits"),
-    (WINDOWS, "lost packets are counted", "lost_packets_are_counted_until_they_come"),
+    (OUTBOUND, "numbers of 32 bits stop at their end", "sequence_numbers_do_not_wrap_without_esn"),
+    (OUTBOUND, "extended ones go on", "esn_sequence_numbers_continue_past_32_bits"),
+    (WINDOWS, "lost packets are counted", "missing_packets_are_counted_until_they_arrive"),
     (
         INBOUND,
         "by a successor from where it begins",
-        "what_a_peer_sent_and_did_not_arrive_is_known_until_it_does",
+        "missing_counter_tracks_lost_and_reordered_packets",
     ),
     // Corrupt and hostile input.
     (ESP, "one flipped bit anywhere is refused", "one_flipped_bit_anywhere_is_refused_by_both"),
     (
         WORKER,
         "runts, pad lengths, next headers, dummy packets, unknown SPIs",
-        "each_cause_is_counted_under_its_reason_alone",
+        "each_drop_is_counted_under_exactly_one_reason",
     ),
     (
         INBOUND,
         "authentic nonsense",
-        "authentic_nonsense_is_refused_and_wiped_but_its_number_is_spent",
+        "authentic_malformed_packet_is_rejected_but_consumes_its_sequence_number",
     ),
     (
         WORKER,
         "traffic flow confidentiality padding",
-        "traffic_flow_padding_behind_the_inner_packet_is_cut_off",
+        "tfc_padding_after_the_inner_packet_is_removed",
     ),
-    (WORKER, "keepalives of NATs", "keepalives_are_swallowed"),
-    (WORKER, "UDP on any port", "esp_goes_both_ways_over_the_port_we_chose"),
+    (WORKER, "keepalives of NATs", "nat_keepalives_are_dropped_without_an_event"),
+    (WORKER, "UDP on any port", "esp_passes_in_both_directions_on_a_custom_nat_t_port"),
     (
         WORKER,
         "a NAT gives a peer another port",
-        "a_peer_that_sends_from_elsewhere_is_told_of_until_its_sa_is_replaced",
+        "nat_rebinding_is_reported_repeatedly_with_a_rate_limit",
     ),
-    (WORKER, "no hops left", "a_target_is_told_where_its_packet_ended"),
-    (WORKER, "buffers without room", "a_buffer_without_room_is_dropped_and_uses_no_number"),
-    (WORKER, "extension headers before ESP", "extension_headers_may_stand_before_esp"),
+    (WORKER, "no hops left", "expired_ttl_sends_time_exceeded_to_the_target"),
+    (
+        WORKER,
+        "buffers without room",
+        "buffer_without_room_for_esp_is_dropped_and_uses_no_sequence_number",
+    ),
+    (WORKER, "extension headers before ESP", "extension_headers_before_esp_are_accepted"),
     // Fragments and sizes.
-    (WORKER, "ESP in fragments, IPv4", "esp_in_fragments_is_opened_in_any_order"),
-    (WORKER, "ESP in fragments, IPv6", "outer_fragments_are_put_together_in_any_order"),
+    (WORKER, "ESP in fragments, IPv4", "fragmented_esp_is_reassembled_and_decrypted_in_any_order"),
+    (WORKER, "ESP in fragments, IPv6", "outer_fragments_are_reassembled_in_any_order"),
     (
         WORKER,
         "what is too long is cut first",
-        "a_packet_too_long_for_the_tunnel_is_cut_if_its_sender_allows_it",
+        "packet_over_the_tunnel_mtu_is_fragmented_if_df_is_clear",
     ),
     (
         WORKER,
         "or its sender is told",
-        "a_packet_that_just_fits_passes_and_one_byte_more_is_reported",
+        "packet_at_tunnel_mtu_passes_and_one_byte_more_gets_fragmentation_needed",
     ),
-    (WORKER, "paths become narrow", "a_narrow_path_makes_packets_shorter"),
-    (WORKER, "TCP is told to fit", "connections_are_told_to_fit_the_tunnel_in_both_directions"),
+    (WORKER, "paths become narrow", "low_path_mtu_causes_fragmentation_and_lowers_the_mss"),
+    (WORKER, "TCP is told to fit", "tcp_mss_is_clamped_in_both_directions"),
     // Headers.
-    (WORKER, "four combinations of IPv4 and IPv6", "both_versions_of_ip_go_both_ways"),
-    (WORKER, "DSCP, ECN, DF by the rules", "outer_headers_are_copied_unless_told_otherwise"),
-    (WORKER, "flow label", "the_outer_header_follows_the_rules"),
+    (
+        WORKER,
+        "four combinations of IPv4 and IPv6",
+        "ipv6_tunnel_carries_ipv4_and_ipv6_in_both_directions",
+    ),
+    (
+        WORKER,
+        "DSCP, ECN, DF by the rules",
+        "dscp_ecn_and_df_are_copied_to_the_outer_header_unless_overridden",
+    ),
+    (WORKER, "flow label", "outer_flow_label_follows_the_tunnel_rules"),
     (
         WORKER,
         "fixed DSCP and ECN off over either version of IP",
-        "a_fixed_code_point_and_no_congestion_marks_are_obeyed_over_either_version_of_ip",
+        "fixed_dscp_and_disabled_ecn_apply_over_ipv4_and_ipv6",
     ),
-    (WORKER, "outer TTL and hop limit", "the_way_through_the_tunnel_has_hops_of_its_own"),
-    (
-        WORKER,
-        "congestion comes out of the tunnel",
-        "service_class_and_congestion_cross_the_tunnel_both_ways",
-    ),
+    (WORKER, "outer TTL and hop limit", "outer_ttl_is_independent_of_inner_ttl"),
+    (WORKER, "congestion comes out of the tunnel", "dscp_and_ecn_propagate_through_the_tunnel"),
     (
         WORKER,
         "checksums left to hardware",
-        "checksums_that_targets_left_to_hardware_are_finished_where_there_is_none",
+        "partial_offload_checksums_from_targets_are_completed_in_software",
     ),
-    (WORKER, "transport mode behind a NAT", "a_checksum_from_behind_a_nat_is_right_for_the_target"),
+    (WORKER, "transport mode behind a NAT", "udp_checksum_is_corrected_for_a_peer_behind_nat"),
     // Many SAs, many workers, policies.
     (WORKER, "many SAs in one burst", "several_sas_share_one_burst"),
     (
         WORKER,
         "packets cross to the worker of their SA",
-        "esp_crosses_to_the_worker_of_its_spi_in_order",
+        "esp_is_handed_off_in_order_to_the_worker_of_its_spi",
     ),
     (WORKER, "an SA that was removed is gone at once", "a_removed_sa_is_unknown_at_once"),
     (
         SPD,
         "after a rekey the newest policy wins",
-        "of_equal_policies_the_newest_wins_in_whatever_order_they_are_put",
+        "newest_of_equal_policies_wins_regardless_of_insertion_order",
     ),
-    (SPD, "what no policy takes stays inside", "a_packet_no_policy_takes_stays_inside"),
+    (SPD, "what no policy takes stays inside", "lookup_returns_none_if_no_policy_matches"),
 ];
 
-/// The text of a file, or of all files in a folder.
+/// Returns the text of a file, or of all files in a directory.
 fn text(path: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     let Ok(folder) = std::fs::read_dir(&path) else {

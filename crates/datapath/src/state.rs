@@ -1,10 +1,11 @@
-//! What a worker remembers from packet to packet, and how it finds it again.
+//! The state that a worker keeps between packets, and its lookup structures.
 
 pub(crate) mod fair_share;
 pub(crate) mod flows;
 pub(crate) mod holding;
 pub(crate) mod kept;
 pub(crate) mod key;
+pub(crate) mod load;
 pub(crate) mod mark;
 pub(crate) mod placement;
 pub(crate) mod policies;

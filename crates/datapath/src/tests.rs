@@ -1,6 +1,7 @@
-//! The worker from the outside: frames in, frames out, with real SAs against a peer.
+//! Black-box tests of the worker, which exchange frames with a peer over real SAs.
 
 mod ahead;
+mod backlog;
 mod bench;
 mod bursts;
 mod capture;
@@ -28,6 +29,7 @@ mod outer_header;
 mod outside_v6;
 mod reassembly;
 mod reports;
+mod scattered_fragments;
 mod targets;
 mod transport;
 mod tunnel;

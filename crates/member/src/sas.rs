@@ -1,21 +1,27 @@
-//! The SAs that workers have or will have, and their numbers.
+//! Installs Child SAs on the workers and grants them sequence numbers.
 //!
-//! Law 2 is kept here: workers get only ranges and horizons that were applied, each once per ownership.
+//! This module enforces invariant 2 ("commit before use"): a worker only gets outbound ranges and
+//! inbound horizons (the highest number it may accept) that are committed, each once per ownership.
 //!
 //! ```text
-//!   standby:  records --> warming              owner:  loading --> workers --> grants, volume, hearing, accounts, strays
-//!   takeover: records --> loading, carrying            ambiguous, old, spent --> renewals --> IKE
+//!   standby:  records --> warming
+//!   owner:    loading --> workers --> grants, volume, hearing, accounts, strays
+//!   takeover: records --> loading, carrying
+//!   ambiguous, old or retired SAs --> renewals --> IKE
 //! ```
 
 pub(crate) mod accounts;
 pub(crate) mod activity;
+mod busy;
 pub(crate) mod carrying;
 pub(crate) mod grants;
 pub(crate) mod hearing;
 pub(crate) mod loading;
 pub(crate) mod renewal;
 pub(crate) mod renewals;
+mod reservation;
 pub(crate) mod slices;
+pub(crate) mod steps;
 pub(crate) mod strays;
 pub(crate) mod takeover;
 pub(crate) mod volume;
@@ -25,11 +31,13 @@ use crate::event::MemberEvent;
 use crate::member::Member;
 use crate::sas::accounts::Accounts;
 use crate::sas::activity::Activity;
+use crate::sas::busy::Report;
 use crate::sas::carrying::Carrying;
-use crate::sas::grants::{Grants, horizon_packets, is_urgent, outbound_packets, top_up_packets};
+use crate::sas::grants::Grants;
 use crate::sas::hearing::Hearing;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Census, Continuity, Renewals};
+use crate::sas::steps::{Step, horizon_packets, narrow, top_up_packets};
 use crate::sas::strays::Strays;
 use crate::sas::volume::{Volumes, numbers_worn};
 use crate::sas::warming::Warming;
@@ -38,17 +46,18 @@ use holdfast_cluster::{
     numbers,
 };
 use holdfast_datapath::WorkerCommand;
+use holdfast_ike::TakeoverPolicy;
 use holdfast_ipsec::{SequenceRange, Spi};
 use holdfast_packet::Nanos;
 use holdfast_replica::ProposalId;
 use std::collections::BTreeSet;
 
-/// What this member knows of the SAs beyond their records. Only this folder looks into it.
+/// This member's local, unreplicated state about its SAs. Only this module accesses the fields.
 #[derive(Debug, Default)]
 pub(crate) struct Sas {
     loading: Loading,
     carrying: Carrying,
-    /// While this member is no owner: its SAs made ready.
+    /// The SAs that a standby has prepared for a takeover.
     warming: Warming,
     grants: Grants,
     volumes: Volumes,
@@ -56,151 +65,148 @@ pub(crate) struct Sas {
     accounts: Accounts,
     renewals: Renewals,
     activity: Activity,
-    /// SAs the workers forget once tables without them are published.
+    /// The SAs to remove from the workers once tables without them are published.
     removals: BTreeSet<Spi>,
     strays: Strays,
-    /// The workers get their Child SAs, and keep frames of those they have not got yet.
+    /// Whether the workers are still being given Child SAs, and so hold frames for unknown SAs.
     filling: bool,
 }
 
 impl Sas {
-    /// An entry of this ownership was applied, or refused by every replica.
+    /// Notes that a log entry of this ownership was applied, or rejected by every replica.
     pub(crate) fn applied(&mut self, id: ProposalId) {
         self.carrying.applied(id);
     }
 
-    /// A record was changed: it is held, or no longer, or gone.
+    /// Notes that a record was put on hold, released or deleted.
     pub(crate) fn note_record(&mut self, now: Nanos, record: RecordName, hold: Option<&Hold>) {
         self.carrying.held(now, record, hold);
     }
 
-    /// A grant was refused: it may be asked for again.
+    /// Notes that a grant was refused, so that it can be requested again.
     pub(crate) fn note_refused_grant(&mut self, spi: Spi, direction: Direction) {
         self.grants.answered(spi, direction);
     }
 
-    /// The workers are to forget these SAs as soon as their tables do not name them.
+    /// Schedules SAs for removal from the workers once the tables no longer refer to them.
     pub(crate) fn remove_once_published(&mut self, gone: BTreeSet<Spi>) {
         self.removals.extend(gone);
     }
 
-    /// Whether the workers have forgotten all SAs that are gone.
+    /// Returns whether no SA is waiting to be removed from the workers.
     pub(crate) fn are_removed(&self) -> bool {
         self.removals.is_empty()
     }
 
-    /// Has each deletion name the record it means.
+    /// Sets, in each deletion, the ownership that the record is expected to belong to.
     pub(crate) fn name_meant(&self, changes: &mut [StateChange], owner: Owner, state: &State) {
         self.carrying.name_meant(changes, owner, state);
     }
 
-    /// An entry of this ownership that changes these records is in the log.
+    /// Notes that a proposed log entry of this ownership changes `records`.
     pub(crate) fn proposed(&mut self, id: ProposalId, records: Vec<RecordName>) {
         self.carrying.proposed(id, records);
     }
 
-    /// The log takes nothing now: grants wait, too.
+    /// Delays the next batch of grants because the log accepts no proposals now.
     pub(crate) fn postpone(&mut self, now: Nanos) {
         self.grants.postpone(now);
     }
 
-    /// All that moved so far did so in an earlier life of this member.
+    /// Forgets the SA activity seen so far, because it dates from before this member's restart.
     pub(crate) fn forget_activity(&mut self) {
         self.activity = Activity::default();
     }
 
-    /// The pairs of all records are to be made ready.
+    /// Schedules the Child SAs of all records to be prepared for a takeover.
     pub(crate) fn begin_warming(&mut self, state: &State) {
         self.warming.begin(state);
     }
 
-    /// Makes the next pairs ready, when they are due.
+    /// Prepares the next slice of Child SAs, if it is due.
     pub(crate) fn warm_some(&mut self, now: Nanos, state: &State) {
         self.warming.step(now, state);
     }
 
-    /// When the next pairs are to be made ready.
+    /// Returns when the next slice of Child SAs is due to be prepared.
     pub(crate) fn warming_due(&self) -> Option<Nanos> {
         self.warming.due()
     }
 
-    /// Whether the workers could get every Child SA at once.
+    /// Returns whether the Child SAs are prepared for a takeover.
     pub(crate) fn are_warm(&self) -> bool {
         self.warming.is_warm()
     }
 
-    /// How many Child SAs are not ready for that yet.
+    /// Returns the number of Child SAs that are not yet prepared for a takeover.
     pub(crate) fn left_to_warm(&self) -> usize {
         self.warming.left()
     }
 
-    /// IKE lost all its SAs and is to get them from the records again.
+    /// Schedules all IKE SAs to be reloaded from the records after the IKE engine lost them.
     pub(crate) fn load_ike_anew(&mut self, state: &State) {
         self.loading.ike_anew(state);
     }
 
-    /// Whether the workers and IKE have all SAs of the records.
+    /// Returns whether the workers and the IKE engine have all recorded SAs.
     pub(crate) fn are_loaded(&self) -> bool {
         self.loading.is_done()
     }
 
-    /// How many of either kind they have not got yet.
+    /// Returns the number of Child SAs and IKE SAs that are not loaded yet.
     pub(crate) fn left_to_load(&self) -> usize {
         self.loading.left()
     }
 
-    /// Whether the workers keep frames of SAs that are still to come.
+    /// Returns whether the workers hold frames for SAs that are not loaded yet.
     pub(crate) const fn are_filling(&self) -> bool {
         self.filling
     }
 
-    /// A peer sent in the ambiguous zone: this number.
+    /// Notes that a peer sent number `sequence` in the ambiguous zone, where the previous owner may
+    /// have accepted it.
     pub(crate) fn note_ambiguous(&mut self, spi: Spi, sequence: u64) {
         self.renewals.ambiguous(spi, sequence);
     }
 
-    /// A peer sent behind the ambiguous zone.
+    /// Notes that a peer sent a sequence number above the ambiguous zone.
     pub(crate) fn note_in_use(&mut self, spi: Spi) {
         self.renewals.moved_on(spi);
     }
 
-    /// Whether packets of a Child SA can be told from repeated ones after the takeover.
+    /// Returns whether a Child SA's packets can be distinguished from replays after the takeover.
     pub(crate) fn continuity(&self, spi: Spi) -> Continuity {
         self.renewals.continuity(spi)
     }
 
-    /// How many Child SAs are in which state of renewal.
+    /// Returns the number of Child SAs in each renewal state.
     pub(crate) fn census(&self) -> Census {
         self.renewals.census()
-    }
-
-    /// The packets that each busy SA may receive in so many milliseconds.
-    pub(crate) fn ahead(&self, ms: u64) -> impl Iterator<Item = (Spi, u64)> {
-        self.grants.ahead(ms)
     }
 }
 
 impl Member {
-    /// Outbound numbers were granted: the owner's worker may use them.
+    /// Handles a committed grant of outbound sequence numbers by passing it to the owner's worker.
     pub(crate) fn on_granted(&mut self, now: Nanos, ours: bool, spi: Spi, range: SequenceRange) {
         self.sas.grants.answered(spi, Direction::Outbound);
-        if ours && !self.sas.grants.gives_up(now, spi, range.len()) {
+        let reserve = || self.replica.state().child(spi).map_or(0, |child| child.outbound_reserve);
+        if ours && !self.sas.grants.gives_up(now, spi, range.len(), reserve) {
             let worker = spi.worker(self.config.spi_mask());
             self.command(worker, WorkerCommand::Grant { id: spi, range });
         }
     }
 
-    /// Higher inbound numbers may be accepted.
+    /// Handles a committed horizon, which lets the worker accept higher inbound sequence numbers.
     pub(crate) fn on_horizon_moved(&mut self, now: Nanos, ours: bool, spi: Spi, horizon: u64) {
         self.sas.activity.note(now, spi);
-        self.sas.grants.horizon_moved(spi, horizon);
+        self.sas.grants.horizon_moved(now, spi, horizon);
         if ours {
             let worker = spi.worker(self.config.spi_mask());
             self.command(worker, WorkerCommand::Horizon { spi, horizon });
         }
     }
 
-    /// The record of an SA is gone, and with it all that was known of the SA.
+    /// Forgets all local state of a Child SA whose record was deleted.
     pub(crate) fn on_child_removed(&mut self, now: Nanos, spi: Spi) {
         self.sas.carrying.held(now, RecordName::Child(spi), None);
         self.sas.warming.forget(spi);
@@ -213,19 +219,21 @@ impl Member {
         self.event(MemberEvent::SaRemoved { spi });
     }
 
-    /// Breaks law 2 for [`RangeNotCommitted`](holdfast_cluster::Mutation::RangeNotCommitted).
+    /// Deliberately breaks invariant 2 ("commit before use") for
+    /// [`RangeNotCommitted`](holdfast_cluster::Mutation::RangeNotCommitted).
     pub(crate) fn use_uncommitted(&mut self, grants: &[GrantItem]) {
         for item in grants.iter().filter(|item| item.direction == Direction::Outbound) {
             let Some(child) = self.replica.state().child(item.spi) else { continue };
             let (start, esn) = (child.outbound_high, child.parameters.esn);
-            let end = numbers::extend_outbound(start, u64::from(item.packets), esn);
+            let end = numbers::extend_outbound(start, u64::from(item.packets), esn, self.level());
             let range = SequenceRange::new(start, end);
             let worker = item.spi.worker(self.config.spi_mask());
             self.command(worker, WorkerCommand::Grant { id: item.spi, range });
         }
     }
 
-    /// `sent` is the lowest number not used, and the octets of the packets sealed.
+    /// Requests more outbound sequence numbers for an SA that is running low. `sent` holds the
+    /// lowest unused number and the bytes sent.
     pub(crate) fn on_range_low(&mut self, now: Nanos, spi: Spi, sent: (u64, u64), rate_pps: u64) {
         let (next, bytes) = sent;
         let Some(child) = self.replica.state().child(spi).filter(|child| !child.is_spent()) else {
@@ -233,29 +241,38 @@ impl Member {
         };
         let esn = child.parameters.esn;
         let life = self.volume(&child.parameters.connection);
-        // The first number is 1, and the end of a range is not in it.
+        // Sequence numbers start at 1, and the end of a range is exclusive.
         let granted = child.outbound_high.saturating_sub(1);
         let used = next.saturating_sub(1);
         let carried = self.sas.volumes.carried(child, Direction::Outbound, (used, bytes));
         let wear = life.wear(&carried, spi).max(numbers_worn(granted, esn));
-        let packets = life.grant(&carried, granted, outbound_packets(rate_pps, esn));
+        let step = Step {
+            rate_pps,
+            doublings: self.sas.grants.demand.doublings(now),
+            level: self.level(),
+        };
+        let left = granted.saturating_sub(used);
+        let refill = u64::from(child.outbound_reserve).saturating_sub(left);
+        let packets = life.grant(&carried, granted, narrow(step.outbound(esn) + refill));
         self.mind_volume(now, spi, wear);
         if let Some(item) = self.grant_item((spi, Direction::Outbound), (life, carried), packets) {
             self.sas.grants.want_item(now, item);
-            if is_urgent(rate_pps, granted.saturating_sub(used)) {
+            if step.is_urgent(left) {
                 self.sas.grants.hurry();
             }
         }
     }
 
-    /// `received` is the highest number that authenticated, the worker's horizon, and the octets of the packets
-    /// accepted. The worker holds `waiting` packets above that horizon.
+    /// Requests a higher horizon for an SA that is approaching its current one.
+    ///
+    /// `received` holds the highest authenticated sequence number, the worker's horizon and the
+    /// bytes accepted. The worker holds `waiting` packets above that horizon.
     pub(crate) fn on_horizon_low(
         &mut self,
         now: Nanos,
         spi: Spi,
         received: (u64, u64, u64),
-        waiting: u16,
+        waiting: u32,
         rate_pps: u64,
     ) {
         let (right_edge, horizon, bytes) = received;
@@ -267,28 +284,54 @@ impl Member {
         let accepted = (right_edge.min(horizon), bytes);
         let carried = self.sas.volumes.carried(child, Direction::Inbound, accepted);
         let carried = carried.with_ahead(right_edge, waiting.into());
-        // No successor is elected before the promises given to this owner have ended.
-        let ahead_ms = self.config.timing.promise_ns() / 1_000_000;
+        let doublings = match self.sas.grants.demand.doublings(now) {
+            1.. if self.policy(&child.parameters.connection) == TakeoverPolicy::Strict => 0,
+            doublings => doublings,
+        };
+        let step = Step { rate_pps, doublings, level: self.level() };
+        let ahead = step.inbound(self.horizon_ahead_ms());
         let (committed, esn) = (child.horizon, child.parameters.esn);
         let planned = self.sas.grants.planned_horizon(now, spi);
         let base = planned.map_or(committed, |planned| planned.max(committed));
         let wanted = match planned {
-            None => horizon_packets(rate_pps, ahead_ms, right_edge, base),
-            Some(_) if right_edge > committed => {
-                top_up_packets(rate_pps, ahead_ms, right_edge, base)
-            }
+            None => horizon_packets(ahead, right_edge, base),
+            Some(_) if right_edge > committed => top_up_packets(ahead, right_edge, base),
             Some(_) => 0,
         };
         let packets = life.grant(&carried, base, wanted);
-        self.sas.grants.note_pace(now, spi, right_edge);
+        let allowed = base.saturating_add(life.grant(&carried, base, u32::MAX).into());
+        let report = Report { at: now, right_edge, rate_pps, allowed };
+        self.sas.grants.busy.note(spi, step.is_busy().then_some(report));
         self.mind_volume(now, spi, life.wear(&carried, spi));
         if let Some(item) = self.grant_item((spi, Direction::Inbound), (life, carried), packets) {
-            let horizon = numbers::extend_horizon(base, packets.into(), esn);
+            let horizon = numbers::extend_horizon(base, packets.into(), esn, step.level);
             self.sas.grants.want_horizon(now, item, horizon);
-            if is_urgent(rate_pps, committed.saturating_sub(right_edge)) {
+            if step.is_urgent(committed.saturating_sub(right_edge)) {
                 self.sas.grants.hurry();
             }
         }
+    }
+
+    /// Returns the time of traffic by which a horizon moves. No successor is elected in less time.
+    /// Slow commits use up a part of each step before it arrives, so their delay is added.
+    fn horizon_ahead_ms(&self) -> u64 {
+        let promise_ms = self.config.timing.promise_ns() / 1_000_000;
+        promise_ms + self.sas.grants.commit_delay_ms().min(promise_ms)
+    }
+
+    /// Returns the grants that the horizons of busy SAs lack to last for `ms`.
+    pub(crate) fn horizon_shortfalls(&self, now: Nanos, ms: u64) -> Vec<GrantItem> {
+        let shortfall = |(spi, needed): (Spi, u64)| {
+            let horizon = self.replica.state().child(spi)?.horizon;
+            let packets = narrow(needed.saturating_sub(horizon));
+            (packets > 0).then_some(GrantItem {
+                spi,
+                direction: Direction::Inbound,
+                packets,
+                bytes: 0,
+            })
+        };
+        self.sas.grants.busy.forecast(now, ms).filter_map(shortfall).collect()
     }
 
     pub(crate) fn on_child_installed(&mut self, now: Nanos, ours: bool, spi: Spi) {
@@ -311,7 +354,8 @@ impl Member {
         });
     }
 
-    /// The worker may not have the SA yet after a takeover; it gets it with its new place then.
+    /// Handles a change of a Child SA's peer address. A worker that has not loaded the SA yet after
+    /// a takeover gets the new address when it does.
     pub(crate) fn on_child_redirected(&mut self, now: Nanos, ours: bool, spi: Spi) {
         self.sas.carrying.held(now, RecordName::Child(spi), None);
         let Some(child) = self.replica.state().child(spi) else { return };
@@ -323,12 +367,12 @@ impl Member {
             let worker = spi.worker(self.config.spi_mask());
             self.command(worker, WorkerCommand::Redirect { id: spi, remote, encapsulation });
         } else if !self.config.is_witness() {
-            // Prepared for the old place.
+            // The SA was prepared with the old address.
             self.sas.warming.add(spi);
         }
     }
 
-    /// Proposes the grants that are due. False when the log takes nothing now.
+    /// Proposes the grants that are due. Returns `false` if the log accepts no proposals now.
     pub(crate) fn propose_grants(&mut self, now: Nanos, owner: Owner) -> bool {
         let grants = self.sas.grants.batch(now);
         if !grants.is_empty() {
@@ -348,7 +392,7 @@ impl Member {
         true
     }
 
-    /// Has the workers forget SAs that their tables no longer name.
+    /// Removes from the workers the SAs that their tables no longer refer to.
     pub(crate) fn remove_from_workers(&mut self) {
         for spi in std::mem::take(&mut self.sas.removals) {
             self.command(spi.worker(self.config.spi_mask()), WorkerCommand::RemoveOutbound(spi));
@@ -356,7 +400,7 @@ impl Member {
         }
     }
 
-    /// When the owner has something to do for its SAs.
+    /// Returns when the owner next has work to do for its SAs.
     pub(crate) fn sas_due(&self, now: Nanos) -> Option<Nanos> {
         let Sas { loading, grants, carrying, renewals, .. } = &self.sas;
         let settling = self.succession.is_settling();
@@ -369,12 +413,12 @@ impl Member {
 
 #[cfg(test)]
 impl Sas {
-    /// Pairs that are ready.
+    /// Returns the number of prepared SA pairs.
     pub(crate) fn prepared(&self) -> usize {
         self.warming.prepared()
     }
 
-    /// Grants that were asked for and not answered.
+    /// Returns the number of unanswered grant requests.
     pub(crate) fn outstanding_grants(&self) -> usize {
         self.grants.outstanding()
     }

@@ -1,13 +1,15 @@
-//! Nodes: from inner packets to ESP packets, where more is to be done than in `outbound`: for SAs with an integrity
-//! algorithm of their own, in transport mode or over IPv6, and for IPv6 too long for its tunnel.
+//! Nodes: the general outbound path, for cases that the fast path in `outbound` does not cover: SAs
+//! that use encrypt-then-MAC, transport mode, rate limits or outer IPv6, and IPv6 packets that are
+//! too long for their tunnel.
 //!
 //! ```text
-//!   a piece, for transport mode -> put together, and from the start again
-//!   hops left, does it fit? -> number, headers, trailer -> seal, many at once -> out, cut behind ESP where it must be
+//!   fragment in transport mode -> reassemble, start again
+//!   check TTL and MTU -> sequence number, headers, trailer -> encrypt as a batch -> fragment if needed, out
 //! ```
 
 use crate::control::counters::Metric;
 use crate::control::mutation::{Mutation, mutated};
+use crate::control::tables::SaRef;
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::inner::Inner;
 use crate::nodes::outbound::{Leaving, LeavingBurst, Places};
@@ -20,23 +22,24 @@ use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_crypto::{ComposedPacket, SealJob};
-use holdfast_ipsec::{DropReason, Sealing};
+use holdfast_ipsec::{DropReason, Limiter, Sealing};
 use holdfast_packet::{
     BURST, PacketBuf, Port, Side, WireError, ethernet, fragment, fragment_v6, ipv4, ipv6,
 };
+use std::cell::OnceCell;
 
-/// How a packet goes through its tunnel.
+/// The result of comparing a packet's length with its tunnel's MTU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fit {
     Whole,
-    /// Its ESP packet is too long for the path: it is cut here, or by routers of IPv4.
+    /// The ESP packet exceeds the path MTU and is fragmented here or by IPv4 routers.
     Cut,
-    /// The longest packet that goes through.
+    /// The packet does not fit. The value is the longest length that does.
     TooLong(usize),
 }
 
 impl<P: Port> Nodes<P> {
-    /// Encrypts and sends packets in their frames, whatever their SAs and lengths.
+    /// Encrypts and sends packets of any SA type and length.
     pub(crate) fn leave_generally<K: Inner>(
         &mut self,
         context: &Context<'_>,
@@ -50,12 +53,15 @@ impl<P: Port> Nodes<P> {
         if K::IS_CUT_HERE && self.are_usual_in_transport(places, leaving) {
             return self.leave_in_transport::<K>(context, places, leaving, origin);
         }
-        let is_busy = leaving.is_full();
+        let (len, load) = (leaving.len(), OnceCell::new());
         for (place, packets) in places.over(leaving) {
             let Some(place) = place else { continue };
+            if let Some(limiter) = self.sad.outbound_mut(place).and_then(|it| it.sa.limiter()) {
+                let observe = || self.load.observe(context.counters, Side::Inside, len);
+                hold_to_limit(context, limiter, packets, *load.get_or_init(observe));
+            }
             for packet in packets {
-                self.hold_to_limit(context, place, packet, is_busy);
-                self.join_for_transport::<K>(context, place, packet, origin);
+                self.join_for_transport::<K>(context, place, packet);
                 self.number_one::<K>(context, place, packet, origin);
             }
         }
@@ -63,53 +69,33 @@ impl<P: Port> Nodes<P> {
         self.send_some(context, places, leaving);
     }
 
-    /// Drops a packet that is more than its SA may send.
-    fn hold_to_limit(
-        &mut self,
-        context: &Context<'_>,
-        place: Place,
-        leaving: &mut Leaving<P::Buf>,
-        is_busy: bool,
-    ) {
-        let outbound = self.sad.outbound_mut(place);
-        let limiter = outbound.and_then(|outbound| outbound.sa.limiter());
-        let (Some(limiter), Some(_)) = (limiter, &leaving.buf) else { return };
-        if limiter.admits(context.now, is_busy) {
-            limiter.spend(context.now, leaving.inner().len.into());
-        } else {
-            leaving.buf = None;
-            context.drop_packet(DropReason::OverLimit);
-        }
-    }
-
-    /// Keeps a piece for an SA in transport mode until the packet is whole, which then leaves by itself.
+    /// Holds a fragment for a transport mode SA until its packet is reassembled, then sends that
+    /// packet in a burst of its own.
     fn join_for_transport<K: Inner>(
         &mut self,
         context: &Context<'_>,
         place: Place,
         leaving: &mut Leaving<P::Buf>,
-        origin: Origin,
     ) {
-        let is_transport =
-            self.sad.outbound(place).is_some_and(|outbound| outbound.sa.is_transport());
-        let is_piece = |buf: &P::Buf| K::is_fragment(packet_in(buf));
-        if !is_transport || !leaving.buf.as_ref().is_some_and(is_piece) {
-            return;
-        }
-        let Some(buf) = leaving.buf.take() else { return };
-        let Some(whole) = self.reassemble(context, buf) else { return };
+        let Some(outbound) = self.sad.outbound(place) else { return };
+        let is_piece =
+            |buf: &mut P::Buf| outbound.sa.is_transport() && K::is_fragment(packet_in(buf));
+        let Some(buf) = leaving.buf.take_if(is_piece) else { return };
+        let sa = SaRef { worker: self.handoff.own(), spi: outbound.outer.id() };
+        let Some(whole) = self.reassemble_for(context, buf, sa) else { return };
         match K::described(packet_in(&whole)) {
             Ok((flow, inner)) => {
                 let inner = InnerPacket { was_cut: true, ..inner };
                 let mut burst = LeavingBurst::new();
                 burst.push(flow, Leaving::new(whole, inner));
-                self.outbound(context, &mut burst, origin);
+                // The whole packet has ports, so its policy may name an SA on another worker.
+                self.outbound(context, &mut burst, Origin::Port);
             }
             Err(reason) => context.drop_packet(reason),
         }
     }
 
-    /// Gives a packet its number and its headers.
+    /// Assigns a sequence number to a packet and writes its headers.
     #[inline(never)]
     fn number_one<K: Inner>(
         &mut self,
@@ -145,8 +131,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Seals all packets in one call, whatever SAs they belong to, and in another those with an integrity algorithm of
-    /// their own.
+    /// Encrypts the packets of all SAs in two calls: one for AEAD and one for encrypt-then-MAC.
     fn seal_some(&self, places: &Places, leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>) {
         let mut jobs: ArrayVec<SealJob<'_>, BURST> = ArrayVec::new();
         let mut composed: ArrayVec<ComposedPacket<'_>, BURST> = ArrayVec::new();
@@ -180,7 +165,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Sends what is sealed, in fragments where it is too long for the path.
+    /// Sends the encrypted packets, fragmenting IPv6 and transport mode packets that exceed the
+    /// path MTU.
     fn send_some(
         &mut self,
         context: &Context<'_>,
@@ -196,7 +182,7 @@ impl<P: Port> Nodes<P> {
                     continue;
                 };
                 let Some(sealing) = packet.sealing.as_ref().filter(|_| packet.sealed) else {
-                    // Never let a packet out in clear, whatever went wrong.
+                    // Never send a packet unencrypted, whatever went wrong.
                     context.drop_packet(DropReason::NoRoom);
                     continue;
                 };
@@ -237,11 +223,28 @@ impl<P: Port> Nodes<P> {
     }
 }
 
+/// Drops the packets that exceed the limits of their SA. See [`Limiter::admits`] for `load`.
+fn hold_to_limit<B>(
+    context: &Context<'_>,
+    limiter: &mut Limiter,
+    packets: &mut [Leaving<B>],
+    load: Option<usize>,
+) {
+    for packet in packets.iter_mut().filter(|packet| packet.buf.is_some()) {
+        if limiter.admits(context.now, load) {
+            limiter.spend(context.now, packet.inner().len.into());
+        } else {
+            packet.buf = None;
+            context.drop_packet(DropReason::OverLimit);
+        }
+    }
+}
+
 fn packet_in<B: PacketBuf>(frame: &B) -> &[u8] {
     frame.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default()
 }
 
-/// How a packet goes through the tunnel of an SA and over its path, through a port of this MTU.
+/// Determines whether a packet fits an SA's tunnel and path MTU. `mtu` is the port's MTU.
 fn fit<K: Inner>(mtu: usize, outbound: &Outbound, packet: &[u8], inner: &InnerPacket) -> Fit {
     let len = usize::from(inner.len);
     let path = mtu.saturating_sub(outbound.outer.narrower().into());
@@ -250,12 +253,13 @@ fn fit<K: Inner>(mtu: usize, outbound: &Outbound, packet: &[u8], inner: &InnerPa
         return Fit::Whole;
     }
     if K::IS_CUT_HERE {
-        // In a tunnel pieces are encrypted each by itself.
+        // In tunnel mode, packets are fragmented before encryption instead.
         let is_cut_later = outbound.sa.is_transport() && K::may_be_cut(packet);
         return if is_cut_later { Fit::Cut } else { Fit::TooLong(through_path) };
     }
     let over_v6 = outbound.outer.is_v6();
-    // Its sender has cut it already, or the path is narrower than every link of IPv6 has to be for it.
+    // Fragment after encryption if the sender had already fragmented the packet, or if the packet
+    // is within the IPv6 minimum MTU that every link must carry.
     let is_narrow = len <= ipv6::MIN_MTU && (over_v6 || len <= longest_over::<K>(mtu, outbound));
     if is_narrow || over_v6 && inner.was_cut {
         Fit::Cut
@@ -264,7 +268,7 @@ fn fit<K: Inner>(mtu: usize, outbound: &Outbound, packet: &[u8], inner: &InnerPa
     }
 }
 
-/// Makes an ESP packet, still in clear, of the frame in `buf`, outer headers included.
+/// Wraps the packet in `buf` in ESP and outer headers, without encrypting it yet.
 fn begin<K: Inner, B: PacketBuf>(
     context: &Context<'_>,
     Outbound { sa, outer, .. }: &mut Outbound,
@@ -274,7 +278,7 @@ fn begin<K: Inner, B: PacketBuf>(
 ) -> Result<Sealing, DropReason> {
     buf.narrow(ethernet::HEADER_LEN, usize::from(inner.len));
     let (traits, label) = (K::traits(buf.bytes()), K::flow_label(buf.bytes()));
-    // What forwarding changes: one hop less (RFC 4301, 5.1.2.1), and segments that fit.
+    // Forwarding decrements the TTL (RFC 4301, 5.1.2.1) and clamps the MSS.
     K::take_hop(buf.bytes_mut()).ok_or(DropReason::TtlExpired)?;
     if inner.opens {
         clamp(context, buf.bytes_mut(), segment_max);

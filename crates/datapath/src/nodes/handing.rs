@@ -1,17 +1,20 @@
-//! Nodes: packets whose SA is at another worker go there, and those of other workers go on here.
+//! Nodes: hands packets off to the worker that has their SA, and processes packets from other
+//! workers.
 //!
 //! ```text
-//!   outside --SPI of another----------------------> bundle --> outside, from its beginning
-//!   inside --> policy --SA of another, findings---> bundle --> its SA: `outbound`
-//!                                                     '--other tables, no lease, a capture--> inside, from its beginning
+//!   outside --SPI of another worker-----------------> ring --> outside, from the start
+//!   inside --> policy --other worker's SA, finding--> ring --> that SA: `outbound`
+//!                                                       '--tables changed, no lease, or capture--> inside, from the start
+//!   fragment --another worker reassembles it--------> ring --> as if that worker's port had delivered it
 //! ```
 //!
-//! Passing a packet on costs the sorting into bundles, two half bursts instead of one, and for ESP a second parse of the
-//! header. Between distant cores, the workers mostly wait for the packet's cache lines and for their inboxes, even though
-//! the lines are prefetched. `perf/results/README.md` has the measurements.
+//! A handoff costs a slot in a ring, two half bursts instead of one, and for ESP a second parse of
+//! the header. Between distant cores, the workers mostly wait for the packet's cache lines and for
+//! their rings, even though the lines are prefetched. `perf/results/README.md` has the
+//! measurements.
 
 use crate::control::counters::Metric;
-use crate::control::handoff::{Bundle, Finding, Kind, OfEachKind, Sent};
+use crate::control::handoff::{Finding, Kind, Parcel, Sent, Taken};
 use crate::control::lease::LeaseState;
 use crate::control::tables::SaRef;
 use crate::nodes::inner::Inner;
@@ -22,32 +25,45 @@ use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::{BURST, PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet};
 
-/// Packets taken over from other workers in one poll, or a bundle more: as many as the ports (outside, inside, and that
-/// to the target on this host) bring to a worker. So if all of them poll equally often, an inbox does not fill for being
-/// looked at too little.
-const PACKETS_TAKEN_OVER_PER_POLL: usize = 3 * BURST;
+/// A burst of packets of one kind from any of the other workers.
+struct Bundle<B> {
+    kind: Kind,
+    /// The generation of the tables that the senders used.
+    generation: u64,
+    packets: ArrayVec<B, BURST>,
+    /// The sender's policy lookup result for each packet, for the kinds that have one.
+    findings: ArrayVec<Finding, BURST>,
+}
+
+impl<B> Bundle<B> {
+    fn new() -> Self {
+        Self { kind: Kind::Esp, generation: 0, packets: ArrayVec::new(), findings: ArrayVec::new() }
+    }
+}
 
 impl<P: Port> Nodes<P> {
-    /// Whether packets that come from there may be for another worker.
+    /// Returns whether packets from `origin` may be handed off to another worker.
     #[inline]
     pub(crate) fn may_hand_on(&self, origin: Origin) -> bool {
         self.spi_mask != 0 && origin == Origin::Port
     }
 
-    /// The other worker that an SPI names, if there is one.
+    /// Returns the worker that an SPI identifies, if that is an existing worker other than this
+    /// one.
     #[inline]
     pub(crate) fn other_worker_of(&self, spi: u32) -> Option<u32> {
         let worker = spi & self.spi_mask;
         (worker != self.handoff.own() && worker < self.handoff.workers()).then_some(worker)
     }
 
-    /// Gives a frame with ESP to the worker that keeps its SA, with others of this poll.
+    /// Queues an ESP frame for the worker that has its SA.
     #[inline(always)]
     pub(crate) fn hand_on_esp(&mut self, context: &Context<'_>, worker: u32, frame: P::Buf) {
         self.handoff.give((worker, Kind::Esp), context.tables.generation, frame, None);
     }
 
-    /// Gives packets from inside to the workers of their SAs, and protects those that stay. Leaves `leaving` empty.
+    /// Hands packets from inside off to the workers that have their SAs, and encrypts the remaining
+    /// packets. Leaves `leaving` empty.
     #[inline(never)]
     pub(crate) fn share_out<K: Inner>(
         &mut self,
@@ -76,14 +92,15 @@ impl<P: Port> Nodes<P> {
         self.protect::<K>(context, &own_named, &mut staying, Origin::Port);
     }
 
-    /// The SA to use of those that may stand in for the one a policy names: this worker's own.
+    /// Returns the SA to use among the siblings of the SA that a policy selected, preferring this
+    /// worker's own.
     #[inline]
     pub(crate) fn nearest(&self, context: &Context<'_>, named: SaRef) -> SaRef {
         let own = self.handoff.own();
         if named.worker == own { named } else { context.tables.siblings.nearest(named, own) }
     }
 
-    /// Sends other workers what was kept for them.
+    /// Notifies the workers that were given packets, and counts those packets.
     #[inline]
     pub(crate) fn send_handed_off(&mut self, context: &Context<'_>) {
         if self.handoff.has_outgoing() {
@@ -93,52 +110,64 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Treats what other workers handed over, in as few bursts as it can, and gives how many packets that were.
+    /// Processes the packets from other workers in as few bursts as possible, and returns their
+    /// number.
     #[inline(never)]
     pub(crate) fn take_over(&mut self, context: &Context<'_>) -> usize {
-        let mut bursts: OfEachKind<P::Buf> = Default::default();
-        let mut taken = 0;
-        while taken < PACKETS_TAKEN_OVER_PER_POLL {
-            let Some(mut bundle) = self.handoff.take() else { break };
-            taken += bundle.packets.len();
-            approach(&bundle);
-            let Some(burst) = bursts.get_mut(bundle.kind as usize) else { break };
-            if let Some(burst) = burst.as_mut().filter(|burst| burst.can_take(&bundle)) {
-                burst.take_from(&mut bundle);
-                self.handoff.give_back(bundle);
-            } else if let Some(earlier) = burst.replace(bundle) {
-                self.treat_bundle(context, earlier);
+        let mut taken = Taken::new();
+        self.handoff.take(&mut taken);
+        let count = taken.len();
+        context.counters.add(Metric::HandoffsReceived, count as u64);
+        prefetch(taken.iter().map(|parcel| (&parcel.buf, parcel.kind)));
+        // Separate variables, because building an array would copy all of their unused room.
+        let (mut esp, mut clear_v4, mut clear_v6) = (Bundle::new(), Bundle::new(), Bundle::new());
+        let (mut outside_fragments, mut inside_fragments) = (Bundle::new(), Bundle::new());
+        let mut bundles: [_; Kind::COUNT] =
+            [&mut esp, &mut clear_v4, &mut clear_v6, &mut outside_fragments, &mut inside_fragments];
+        for Parcel { buf, kind, generation, finding } in taken.drain(..) {
+            let Some(bundle) = bundles.get_mut(kind as usize) else { continue };
+            if bundle.packets.is_full() || bundle.generation != generation {
+                self.treat_bundle(context, bundle);
+            }
+            (bundle.kind, bundle.generation) = (kind, generation);
+            bundle.packets.push(buf);
+            if let Some(finding) = finding {
+                bundle.findings.push(finding);
             }
         }
-        context.counters.add(Metric::HandoffsReceived, taken as u64);
-        bursts.into_iter().flatten().for_each(|burst| self.treat_bundle(context, burst));
-        taken
+        bundles.into_iter().for_each(|bundle| self.treat_bundle(context, bundle));
+        count
     }
 
-    fn treat_bundle(&mut self, context: &Context<'_>, mut bundle: Box<Bundle<P::Buf>>) {
-        // A second time: measured, that saves an eighth where the other processor is far.
-        approach(&bundle);
+    /// Processes the packets of a bundle, and leaves it empty.
+    fn treat_bundle(&mut self, context: &Context<'_>, bundle: &mut Bundle<P::Buf>) {
+        if bundle.packets.is_empty() {
+            return;
+        }
+        // Prefetching a second time was measured to save an eighth when the other core is distant.
+        prefetch(bundle.packets.iter().map(|buf| (buf, bundle.kind)));
         let findings_hold = bundle.generation == context.tables.generation
             && context.lease == LeaseState::Valid
             && !self.io.is_tapped();
+        let packets = &mut bundle.packets;
         match bundle.kind {
-            Kind::Esp => {
-                self.dispatch(context, Side::Outside, &mut bundle.packets, Origin::OtherWorker);
-            }
-            Kind::ClearV4 if findings_hold => {
-                self.go_by_findings::<PackedFlow>(context, &mut bundle)
-            }
-            Kind::ClearV6 if findings_hold => {
-                self.go_by_findings::<PackedFlowV6>(context, &mut bundle);
-            }
+            Kind::Esp => self.dispatch(context, Side::Outside, packets, Origin::OtherWorker),
+            Kind::ClearV4 if findings_hold => self.go_by_findings::<PackedFlow>(context, bundle),
+            Kind::ClearV6 if findings_hold => self.go_by_findings::<PackedFlowV6>(context, bundle),
             Kind::ClearV4 | Kind::ClearV6 => {
-                self.dispatch(context, Side::Inside, &mut bundle.packets, Origin::OtherWorker);
+                self.dispatch(context, Side::Inside, packets, Origin::OtherWorker);
             }
+            // The reassembled packet may have to cross again. Its fragments stay, because all
+            // workers hash alike.
+            Kind::OutsideFragment => self.dispatch(context, Side::Outside, packets, Origin::Port),
+            Kind::InsideFragment => self.dispatch(context, Side::Inside, packets, Origin::Port),
         }
-        self.handoff.give_back(bundle);
+        bundle.packets.clear();
+        bundle.findings.clear();
     }
 
-    /// Protects packets of which this worker would find what the other did.
+    /// Encrypts packets using the sending worker's policy lookup results, which must still be
+    /// valid.
     fn go_by_findings<K: Inner>(&mut self, context: &Context<'_>, bundle: &mut Bundle<P::Buf>) {
         let worker = self.handoff.own();
         let (mut named, mut leaving) = (Runs::new(), ArrayVec::new());
@@ -150,13 +179,14 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Asks for packets that another processor has: first for what describes each, then for the three lines that a short
-/// one is worked on in.
-fn approach<B: PacketBuf>(Bundle { kind, packets, .. }: &Bundle<B>) {
-    // Headers are put in front of what is clear; of ESP the ICV lies behind.
-    let third = if *kind == Kind::Esp { 128 } else { -64 };
-    packets.iter().for_each(PacketBuf::approach);
-    for first in packets.iter().filter_map(|packet| packet.bytes().first()) {
+/// Prefetches packets that are in another core's cache: first the metadata of each, then the three
+/// cache lines that the processing of a short packet touches.
+fn prefetch<'a, B: PacketBuf + 'a>(packets: impl Iterator<Item = (&'a B, Kind)> + Clone) {
+    packets.clone().for_each(|(packet, _)| packet.approach());
+    for (packet, kind) in packets {
+        let Some(first) = packet.bytes().first() else { continue };
+        // Headers are put in front of a clear packet, whereas the ICV of ESP is at the end.
+        let third = if kind == Kind::Esp { 128 } else { -64 };
         for offset in [0, 64, third] {
             holdfast_crypto::prefetch_to_write(first, offset);
         }

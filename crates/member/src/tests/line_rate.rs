@@ -1,4 +1,5 @@
-//! Replication does not cost packets: a fast tunnel loses nothing while it waits for sequence number grants.
+//! Replication does not cost packets: a fast tunnel loses nothing while it waits for sequence
+//! number grants.
 
 use super::*;
 use crate::testing::DiskHealth;
@@ -30,7 +31,8 @@ fn idle_tunnel(setup: Setup, sync_us: u64) -> World {
     world
 }
 
-/// Has the peer send one packet per `interval_us`, or nothing, and lets `ms` pass.
+/// Makes the peer send one packet per `interval_us`, or nothing, and advances the simulation by
+/// `ms`.
 fn send(world: &mut World, interval_us: Option<u64>, ms: u64) {
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, interval_us);
@@ -53,7 +55,8 @@ fn losses(world: &mut World, scenario: impl FnOnce(&mut World)) -> Losses {
     assert!(answered >= 1_000, "only {answered} requests were answered");
     let mut lost = drops(world);
     lost.iter_mut().for_each(|(reason, count)| *count -= before[reason]);
-    // Standbys drop the broadcasts that they hear. A packet of the tunnel would also count as unanswered.
+    // Standbys drop the broadcasts that they hear. A packet of the tunnel would also count as
+    // unanswered.
     lost.remove(DropReason::NotOwner.name());
     lost.insert("unanswered", world.peers()[0].unanswered_since(start));
     lost.retain(|_, count| *count > 0);
@@ -76,14 +79,22 @@ fn a_tunnel_that_starts_from_idle_loses_no_packet() {
     });
 }
 
-/// The replies are not checked: outbound packets are not held, so a new SA can run out of numbers during a slow commit.
 #[test]
-fn with_slow_disks_a_tunnel_that_starts_from_idle_loses_no_inbound_packet() {
-    for sync_us in [10_000, 20_000, 25_000] {
+fn with_slow_disks_a_tunnel_that_starts_from_idle_loses_no_packet() {
+    assert_lossless(&[10_000, 20_000, 25_000], |sync_us| {
         let mut world = idle_tunnel(Setup::default(), sync_us);
-        let lost = losses(&mut world, |world| send(world, Some(10), 120));
-        assert_eq!(lost.get(DropReason::HorizonExceeded.name()), None, "{sync_us} us: {lost:?}");
-    }
+        losses(&mut world, |world| send(world, Some(10), 120))
+    });
+}
+
+#[test]
+fn an_outbound_reserve_does_not_delay_the_reports_that_lifetimes_rely_on() {
+    let mut world = idle_tunnel(Setup::default(), 500);
+    send(&mut world, Some(MODERATE_US), 60);
+    let state = world.node(owner(&world)).unwrap().member().state();
+    let child = state.children().next().unwrap();
+    assert_eq!(child.outbound_reserve, 1 << 20);
+    assert!(child.outbound().len() > (1 << 20) + 4_096, "the worker reported after 2048 packets");
 }
 
 #[test]
@@ -97,7 +108,7 @@ fn a_steady_flow_loses_no_packet() {
 
 #[test]
 fn a_rekey_under_load_loses_no_packet() {
-    assert_lossless(&SYNC_US, |sync_us| {
+    assert_lossless(&[500, 2_000, 25_000], |sync_us| {
         let mut world = idle_tunnel(Setup::default(), sync_us);
         send(&mut world, Some(FAST_US), 20 + sync_us / 250);
         let lost = losses(&mut world, |world| {
@@ -114,7 +125,7 @@ fn a_rekey_under_load_loses_no_packet() {
 fn a_switchover_under_load_loses_no_packet() {
     assert_lossless(&[500, 2_000, 10_000], |sync_us| {
         let mut world = idle_tunnel(Setup::default(), sync_us);
-        send(&mut world, Some(MODERATE_US), 600);
+        send(&mut world, Some(MODERATE_US), 100);
         losses(&mut world, |world| {
             let reply = ask(world, owner(world), OperatorRequest::Handover { to: None });
             assert!(matches!(reply, OperatorReply::Done(_)), "{sync_us} us: {reply:?}");
@@ -123,7 +134,8 @@ fn a_switchover_under_load_loses_no_packet() {
     });
 }
 
-/// A horizon that lies further ahead would leave a larger ambiguous zone, and so prolong the outage.
+/// A horizon that lies further ahead would leave a larger ambiguous zone, and so prolong the
+/// outage.
 #[test]
 fn the_outage_after_a_crash_under_load_stays_short() {
     let outage_ms = |sync_us, after_ms| {

@@ -1,4 +1,4 @@
-//! Four blocks an instruction: 512-bit vectors of AVX-512.
+//! AES-GCM with four blocks per instruction, in 512-bit AVX-512 vectors.
 
 mod counters;
 mod keys;
@@ -21,6 +21,7 @@ use super::job::{Expanded, Job, Keyed, finish};
 use super::schedule::{Schedule, Size};
 use super::width::{Key, Lanes, Wide, Width, has_vector_aes};
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
+use crate::simd::upcoming::Upcoming;
 
 impl Width for Wide {
     const LANES: Lanes = Lanes::Wide;
@@ -42,7 +43,7 @@ impl Width for Wide {
         data: &mut [u8],
     ) -> [u8; TAG_LEN] {
         if seals {
-            // SAFETY: the caller says that the instructions are there.
+            // SAFETY: the caller guarantees that the CPU supports the required instructions.
             unsafe { one::<true>(key, nonce, aad, data) }
         } else {
             // SAFETY: as above.
@@ -51,7 +52,7 @@ impl Width for Wide {
     }
 }
 
-/// Runs a function of [`Four`] for a layout.
+/// Calls `$run` with the const parameters of [`Four`] for a layout.
 macro_rules! for_layout {
     ($layout:expr, $run:ident::<$($type:ty),*>($($argument:expr),*)) => {
         match $layout {
@@ -67,10 +68,10 @@ macro_rules! for_layout {
     };
 }
 
-// Behind the macro, which it uses.
+// Declared here because the module uses the macro above.
 pub(super) mod halves;
 
-/// Layouts of packets in lockstep: with longer ones the registers do not hold four.
+/// The lockstep layouts. Four longer packets would not fit in the registers.
 const ONE_VECTOR: u8 = 0;
 const AND_A_BLOCK: u8 = 1;
 const AND_TWO_BLOCKS: u8 = 2;
@@ -80,7 +81,7 @@ const PART_OF_THREE: u8 = 5;
 const PART_OF_FOUR: u8 = 6;
 const FOUR_AND_A_BLOCK: u8 = 7;
 
-/// The layout for so many blocks, if the last may be short.
+/// The layout for each number of data blocks, where the last block may be partial.
 static LAYOUTS: [u8; 18] = {
     let mut table = [PART_OF_FOUR; 18];
     let mut blocks = 0;
@@ -101,7 +102,7 @@ static LAYOUTS: [u8; 18] = {
 /// Runs every job, in any order.
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(super) fn run<'k, J: Keyed<'k>>(jobs: &mut [J]) {
-    // SAFETY: the instructions are those of this function.
+    // SAFETY: this function enables the required target features.
     unsafe { burst::run::<Wide, J>(jobs) }
 }
 
@@ -115,20 +116,20 @@ impl Lockstep for Wide {
     #[inline(always)]
     unsafe fn run_alike<J: Job>(alike: &Alike<'_, J::Key>, layout: u8, jobs: &mut [J]) -> usize {
         let Some(key) = alike.key() else { return 0 };
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { for_layout!(layout, run_alike::<J>(alike, &key, jobs)) }
     }
 
     #[inline(always)]
     unsafe fn run_four<J: Job>(keys: burst::Keys<'_>, layout: u8, jobs: [&mut J; LOCKSTEP]) {
-        // SAFETY: the caller says that the instructions are there.
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { for_layout!(layout, run_four::<J>(keys, jobs)) };
     }
 
     #[inline(always)]
-    unsafe fn run_one<J: Job>(job: &mut J) {
-        // SAFETY: the caller says that the instructions are there.
-        unsafe { run_one(job) };
+    unsafe fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
+        // SAFETY: the caller guarantees that the CPU supports the required instructions.
+        unsafe { run_one(job, upcoming) };
     }
 }
 
@@ -160,19 +161,19 @@ fn run_four<J: Job, const OWN: usize, const SHARED: usize, const PART: bool>(
 }
 
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-fn run_one<J: Job>(job: &mut J) {
+fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
     let (key, nonce, aad, data) = job.parts();
     let Some(key) = key.vectors::<Wide>() else { return };
-    let tag = run_parts::<J>(&key, nonce, aad, data);
+    let tag = run_parts::<J>(&key, nonce, aad, data, upcoming);
     finish(job, tag);
 }
 
-/// Runs a job under another form of its key.
+/// Processes a job with `key`, the rebuilt form of the job's half-size key.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-fn run_under<J: Job>(key: &Key<'_, Wide>, job: &mut J) {
+fn run_under<J: Job>(key: &Key<'_, Wide>, job: &mut J, upcoming: Upcoming) {
     let (_, nonce, aad, data) = job.parts();
-    let tag = run_parts::<J>(key, nonce, aad, data);
+    let tag = run_parts::<J>(key, nonce, aad, data, upcoming);
     finish(job, tag);
 }
 
@@ -183,11 +184,12 @@ fn run_parts<J: Job>(
     nonce: &[u8; NONCE_LEN],
     aad: &[u8],
     data: &mut [u8],
+    upcoming: Upcoming,
 ) -> __m128i {
     if J::SEALS {
-        dispatch::<true>(key, nonce, aad, data)
+        dispatch::<true>(key, nonce, aad, data, upcoming)
     } else {
-        dispatch::<false>(key, nonce, aad, data)
+        dispatch::<false>(key, nonce, aad, data, upcoming)
     }
 }
 
@@ -199,7 +201,8 @@ fn one<const SEALS: bool>(
     data: &mut [u8],
 ) -> [u8; TAG_LEN] {
     let mut tag = [0; TAG_LEN];
-    store_block(&mut tag, dispatch::<SEALS>(key, nonce, aad, data));
+    let upcoming = Upcoming::none(data);
+    store_block(&mut tag, dispatch::<SEALS>(key, nonce, aad, data, upcoming));
     tag
 }
 
@@ -210,9 +213,14 @@ fn dispatch<const SEALS: bool>(
     nonce: &[u8; NONCE_LEN],
     aad: &[u8],
     data: &mut [u8],
+    upcoming: Upcoming,
 ) -> __m128i {
-    let header =
-        Header { nonce, aad: last_aad_block(key.schedule, aad), lengths: lengths(aad, data) };
+    let header = Header {
+        nonce,
+        aad: last_aad_block(key.schedule, aad),
+        lengths: lengths(aad, data),
+        upcoming,
+    };
     match key.size {
         Size::Aes128 => whole::run::<10, SEALS>(key.schedule, &header, data),
         Size::Aes192 => whole::run::<12, SEALS>(key.schedule, &header, data),
@@ -220,7 +228,8 @@ fn dispatch<const SEALS: bool>(
     }
 }
 
-/// See [`last_aad_block`](super::header::last_aad_block); reads all of up to a block by a mask.
+/// Does the same as [`last_aad_block`](super::header::last_aad_block), but uses a masked load for
+/// any AAD of up to one block.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn last_aad_block(schedule: &Schedule, aad: &[u8]) -> __m128i {

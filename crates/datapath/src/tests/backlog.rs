@@ -1,0 +1,176 @@
+//! Tests that a new owner processes the frames held during a switchover without overflowing its
+//! rings.
+
+use super::bench::*;
+use crate::{DropReason, MemberAddresses, Metric, WorkerCommand};
+use holdfast_ipsec::Encapsulation;
+use holdfast_packet::{BURST, Nanos, Side, frame};
+use std::net::Ipv4Addr;
+use std::ops::Range;
+
+const KEPT: u16 = 900;
+
+fn deliver(bench: &mut Bench, ports: Range<u16>) {
+    ports.for_each(|port| bench.receive(Side::Inside, &from_target(&reply(port))));
+}
+
+/// Returns a worker that holds the replies to the first [`KEPT`] ports and has a `Serve` command
+/// queued.
+fn new_owner() -> Bench {
+    let mut bench = Bench::new();
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    deliver(&mut bench, 0..KEPT);
+    while bench.poll().packets > 0 {}
+    assert_eq!(bench.metric(Metric::Held), u64::from(KEPT));
+    bench.command(WorkerCommand::Serve);
+    bench
+}
+
+/// Polls until the worker is done, and asserts that the peer got the replies to `ports` in order.
+fn assert_delivered(bench: &mut Bench, ports: Range<u16>) {
+    let mut sent = bench.sent(Side::Outside);
+    while bench.poll().packets > 0 || bench.worker.has_work() {
+        sent.extend(bench.sent(Side::Outside));
+    }
+    sent.extend(bench.sent(Side::Outside));
+    let opened: Vec<_> = sent.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
+    assert_eq!(opened, ports.map(|port| one_hop_on(&reply(port))).collect::<Vec<_>>());
+    assert_eq!(bench.drops().len(), 0, "{:?}", bench.drops());
+}
+
+#[test]
+fn held_frames_wait_for_room_in_the_transmit_ring() {
+    let mut bench = new_owner();
+    bench.worker.port_mut(Side::Outside).limit_tx(50);
+    assert_delivered(&mut bench, 0..KEPT);
+}
+
+#[test]
+fn held_frames_are_dropped_when_the_port_stays_blocked() {
+    let mut bench = new_owner();
+    bench.worker.port_mut(Side::Outside).limit_tx(0);
+    bench.poll();
+    bench.now = bench.now.plus_ms(50);
+    for _ in 0..5 {
+        bench.poll();
+    }
+    assert_eq!(bench.dropped(DropReason::TxFull), u64::from(KEPT));
+    assert!(!bench.worker.has_work());
+}
+
+#[test]
+fn poll_receives_as_many_frames_as_it_releases_even_with_short_rx_bursts() {
+    let mut bench = new_owner();
+    bench.worker.port_mut(Side::Inside).limit_rx(32);
+    deliver(&mut bench, KEPT..KEPT + 256);
+    bench.poll();
+    assert_eq!(bench.metric(Metric::Sealed), 256);
+    assert_eq!(bench.worker.port(Side::Inside).waiting(), 0);
+    assert_delivered(&mut bench, 0..KEPT + 256);
+}
+
+#[test]
+fn a_worker_that_cannot_catch_up_gives_its_backlog_precedence() {
+    let mut bench = new_owner();
+    bench.poll();
+    bench.now = bench.now.plus_ms(2_000);
+    deliver(&mut bench, KEPT..KEPT + 256);
+    bench.poll();
+    assert_eq!(bench.worker.port(Side::Inside).waiting(), 256 - BURST);
+}
+
+#[test]
+fn switchover_holds_more_frames_than_can_wait_for_their_sa() {
+    let mut bench = Bench::with_holding_buffers(16_384);
+    let pair = parameters(0, Encapsulation::Esp);
+    bench.add_policy(&pair, 0);
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    bench.command(WorkerCommand::Fill { keep_ms: 1_000 });
+    for first in (0..5_000).step_by(50) {
+        deliver(&mut bench, first..first + 50);
+        bench.poll();
+    }
+    bench.install(&pair);
+    assert_delivered(&mut bench, 0..5_000);
+}
+
+#[test]
+fn held_frames_of_alternating_directions_are_released_at_full_rate() {
+    let mut bench = Bench::new();
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    for port in 0..200 {
+        let sealed = bench.peer.seal(&request(port));
+        bench.receive(Side::Outside, &sealed);
+        deliver(&mut bench, port..port + 1);
+        bench.poll();
+    }
+    bench.command(WorkerCommand::Serve);
+    bench.poll();
+    assert_eq!([Metric::Opened, Metric::Sealed].map(|it| bench.metric(it)), [128; 2]);
+}
+
+#[test]
+fn switchover_holds_no_more_frames_than_a_small_pool_has_buffers() {
+    let mut bench = Bench::with_holding_buffers(1_024);
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    deliver(&mut bench, 0..1_030);
+    while bench.poll().packets > 0 {}
+    assert_eq!((bench.metric(Metric::Held), bench.dropped(DropReason::HoldFull)), (1_024, 6));
+}
+
+#[test]
+fn frames_for_sas_that_do_not_exist_do_not_stall_a_switchover() {
+    let mut bench = Bench::with_holding_buffers(16_384);
+    bench.install(&parameters(0, Encapsulation::Esp));
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    bench.command(WorkerCommand::Fill { keep_ms: 1_000 });
+    let strays = [1, 2].map(|n| parameters(n, Encapsulation::Esp));
+    for (stray, bursts) in strays.iter().zip([2, 60]) {
+        let burst = vec![Peer::new(stray).seal(&request(1)); 50];
+        (0..bursts).for_each(|_| assert!(bench.inbound(&burst).is_empty()));
+    }
+    assert!(bench.outbound(&[reply(0)]).is_empty(), "the SAs might exist");
+    bench.command(WorkerCommand::NoSuchSa(strays[0].inbound_spi));
+    for _ in 0..5 {
+        bench.poll();
+    }
+    assert_eq!(bench.sent(Side::Outside).len(), 1);
+}
+
+#[test]
+fn a_backlog_that_keeps_growing_takes_precedence_until_it_is_gone() {
+    let mut bench = Bench::with_holding_buffers(32_768);
+    bench.install(&parameters(0, Encapsulation::Esp));
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    deliver(&mut bench, 0..300);
+    while bench.poll().packets > 0 {}
+    bench.command(WorkerCommand::Serve);
+    let frame = from_target(&reply(1));
+    let mut received_by_poll = || {
+        let before = bench.metric(Metric::Held);
+        while bench.worker.port(Side::Inside).waiting() < 10 * BURST {
+            bench.receive(Side::Inside, &frame);
+        }
+        bench.poll();
+        bench.sent(Side::Outside);
+        bench.metric(Metric::Held) - before
+    };
+    let polls: Vec<_> = (0..60).map(|_| received_by_poll()).collect();
+    assert_eq!(polls, [[576; 52].as_slice(), &[64; 8]].concat());
+}
+
+#[test]
+fn packet_for_the_member_itself_does_not_wait_behind_held_frames() {
+    let own = Ipv4Addr::new(192, 0, 2, 201);
+    let mut bench = new_owner();
+    bench.tables.member = MemberAddresses {
+        v4: [None, Some(own)],
+        to_kernel: [true; 2],
+        ..MemberAddresses::default()
+    };
+    bench.publish();
+    let packet = frame::udp_packet(target_address(1), 7000, own, 7000, b"heartbeat");
+    bench.receive(Side::Inside, &from_target(&packet));
+    assert!(bench.poll().punts_pushed);
+    assert_eq!(bench.metric(Metric::Held), u64::from(KEPT));
+}
