@@ -12,6 +12,7 @@
 #include <immintrin.h>
 #include <limits.h>
 #include <linux/futex.h>
+#include <netinet/in.h>
 #include <rte_ethdev.h>
 #include <rte_memcpy.h>
 #include <sched.h>
@@ -55,9 +56,14 @@ enum {
         ETHER_TYPE = 12,
         ARP_SENDER = 28,
         ARP_TARGET = 38,
+        IP_PROTOCOL = 23,
+        UDP_DESTINATION = 36,
         ESP_SPI = 42,
         ESP_SEQUENCE = 46,
         TAG_BYTES = 16,
+        /* The UDP ports of ESP and of the inner packets. */
+        PORT_ESP = 4500,
+        PORT_INNER = 4444,
 };
 
 #define AT(offset) __attribute__((aligned(offset)))
@@ -483,11 +489,24 @@ static void count_received(unsigned port, struct rte_mbuf **packets, uint16_t co
         ADD(shared->received, count);
 }
 
+/* Returns a frame's mark. A frame that waited in a long queue has a new buffer, and is recognised by its content. */
+static inline uint16_t mark_of(struct rte_mbuf *packet)
+{
+        const uint8_t *frame = rte_pktmbuf_mtod(packet, const uint8_t *);
+        if (packet->port != RTE_MBUF_PORT_INVALID || packet->data_len < ESP_SEQUENCE ||
+            memcmp(frame + ETHER_TYPE, "\x08\x00", 2) || frame[IP_PROTOCOL] != IPPROTO_UDP)
+                return packet->port;
+        uint16_t port = rte_be_to_cpu_16(*(const unaligned_uint16_t *)(frame + UDP_DESTINATION));
+        if (port == PORT_INNER || (port == PORT_ESP && *(const unaligned_uint32_t *)(frame + ESP_SPI)))
+                packet->port = MARK | (worker.trial & MARK_TRIAL);
+        return packet->port;
+}
+
 static inline uint16_t transmit(unsigned port, void *queue, struct rte_mbuf **packets, uint16_t count)
 {
         for (uint16_t first = 0, end; first < count; first = end) {
-                uint16_t mark = packets[first]->port;
-                for (end = first + 1; end < count && packets[end]->port == mark;)
+                uint16_t mark = mark_of(packets[first]);
+                for (end = first + 1; end < count && mark_of(packets[end]) == mark;)
                         end++;
                 if ((mark & ~MARK_TRIAL) != MARK) {
                         for (uint16_t i = first; i < end; i++)

@@ -7,6 +7,7 @@ pub(crate) mod kept;
 pub(crate) mod key;
 pub(crate) mod load;
 pub(crate) mod mark;
+pub(crate) mod parked;
 pub(crate) mod placement;
 pub(crate) mod policies;
 pub(crate) mod rate;

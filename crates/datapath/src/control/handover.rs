@@ -44,17 +44,18 @@ use crate::control::lease::LeaseState;
 use crate::control::tables::Stations;
 use crate::state::kept::{Kept, Missing};
 use crate::worker::{Context, Nodes, Origin};
+use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, Spi};
-use holdfast_packet::{MacAddr, Nanos, PacketBuf, Port, Side, ethernet, ipv4, ipv6};
+use holdfast_packet::{BURST, MacAddr, Nanos, PacketBuf, Port, Side, ethernet, ipv4, ipv6};
 use std::net::Ipv6Addr;
 
 /// The number of bursts of queued frames processed per poll. It drains the queue quickly without
 /// starving the ports.
 const RELEASED_BURSTS_PER_POLL: usize = 4;
 
-/// The number of SA table slots scanned per poll for the suspension report. It is small because
-/// each SA's replay window is scanned.
-const STOPPED_SLOTS_PER_POLL: usize = 64;
+/// The number of SAs that one poll examines for the suspension report. It is small because each
+/// SA's replay window is scanned.
+const STOPPED_SAS_PER_POLL: usize = 64;
 
 /// The number of SAs requested per poll, so that a flood of unknown SPIs cannot fill the event
 /// ring.
@@ -247,7 +248,7 @@ impl<P: Port> Nodes<P> {
             {
                 break;
             }
-            for (side, burst) in &mut self.handover.kept.next_bursts() {
+            for (side, burst) in &mut self.next_kept_bursts() {
                 if !burst.is_empty() {
                     self.dispatch(context, *side, burst, Origin::Port);
                 }
@@ -257,9 +258,13 @@ impl<P: Port> Nodes<P> {
             self.handover.kept.has_arrived() && !self.handover.kept.is_stalled();
     }
 
+    fn next_kept_bursts(&mut self) -> [(Side, ArrayVec<P::Buf, BURST>); 2] {
+        self.handover.kept.next_bursts(|side, len| self.io.alloc_or_count(side, len))
+    }
+
     fn treat_kept(&mut self, mut treat: impl FnMut(&mut Self, Side, P::Buf)) {
         for _ in 0..RELEASED_BURSTS_PER_POLL {
-            for (side, burst) in self.handover.kept.next_bursts() {
+            for (side, burst) in self.next_kept_bursts() {
                 burst.into_iter().for_each(|buf| treat(self, side, buf));
             }
         }
@@ -281,7 +286,7 @@ impl<P: Port> Nodes<P> {
 
     fn report_stopped(&mut self, context: &Context<'_>) {
         let Some((number, slot)) = self.handover.reporting else { return };
-        let (sas, next) = self.sad.stopped(slot, STOPPED_SLOTS_PER_POLL);
+        let (sas, next) = self.sad.stopped(slot, STOPPED_SAS_PER_POLL);
         let last = next.is_none();
         let tells = last || !sas.is_empty();
         let report = WorkerEvent::Stopped { number, sas, last };

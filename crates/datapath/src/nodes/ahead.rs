@@ -25,6 +25,7 @@ use crate::nodes::distribute::OnwardBurst;
 use crate::nodes::inbound::Arriving;
 use crate::nodes::io::Io;
 use crate::state::holding::{Queues, share_of};
+use crate::state::parked::Parked;
 use crate::state::runs::Runs;
 use crate::state::sad::Sad;
 use crate::state::spi_table::Place;
@@ -32,7 +33,7 @@ use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
 use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::{AeadShape, DropReason, ICV_LEN, Spi};
-use holdfast_packet::{BURST, Nanos, PacketBuf, Port};
+use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
 
 /// While no more than this many packets wait, one poll releases all that are ready.
 const SHORT_BACKLOG_PACKETS: usize = 1_024;
@@ -58,7 +59,7 @@ const KEPT_MS: u64 = 100;
 #[derive(Debug)]
 struct Early<B> {
     since: Nanos,
-    packet: Arriving<B>,
+    packet: Arriving<Parked<B>>,
     /// The packet as it was received, if it is being captured.
     copy: Option<Box<Captured>>,
 }
@@ -130,19 +131,20 @@ impl<B: PacketBuf> Ahead<B> {
     /// A buffer's metadata says where its packet lies, so the metadata is fetched one release
     /// earlier.
     fn prefetch(&self, spi: Spi) {
-        let mut bufs = self.queues.packets(spi).filter_map(|early| early.packet.buf());
-        for esp in bufs.by_ref().take(RELEASED_TOGETHER).map(PacketBuf::bytes) {
+        let mut bufs = self.queues.packets(spi).map(|early| early.packet.buf()?.buffer());
+        for esp in bufs.by_ref().take(RELEASED_TOGETHER).flatten().map(PacketBuf::bytes) {
             // The inner headers follow the ESP header, and the trailer precedes the ICV.
             let trailer = esp.get(esp.len().wrapping_sub(ICV_LEN + 1));
             esp.first().into_iter().for_each(|first| prefetch_near(first, 2));
             trailer.into_iter().for_each(|trailer| prefetch_near(trailer, 1));
         }
-        bufs.take(RELEASED_TOGETHER).for_each(PacketBuf::approach);
+        bufs.take(RELEASED_TOGETHER).flatten().for_each(PacketBuf::approach);
     }
 
     /// Takes out a burst of packets whose horizons are committed, and raises the horizons of their
-    /// SAs to admit them.
-    fn next_burst(&mut self, sad: &mut Sad) -> Ready<B> {
+    /// SAs to admit them. `alloc` supplies the buffers of copied packets, and counts a packet that
+    /// gets none as dropped.
+    fn next_burst(&mut self, sad: &mut Sad, mut alloc: impl FnMut(usize) -> Option<B>) -> Ready<B> {
         let mut ready = Ready { places: Runs::new(), burst: ArrayVec::new(), copy: None };
         while let Some((spi, horizon)) = self.queues.first_raised() {
             let place = sad.find_inbound(spi.get());
@@ -152,19 +154,21 @@ impl<B: PacketBuf> Ahead<B> {
             };
             let is_ready =
                 |early: &Early<B>| early.packet.sequence().is_some_and(|it| it <= horizon);
-            let mut is_full = false;
-            let count = self.queues.pop_while(spi, |slot| {
+            let (mut is_full, before) = (false, ready.burst.len());
+            self.queues.pop_while(spi, |slot| {
                 let Some(early) = slot.as_ref().filter(|early| is_ready(early)) else { return };
                 let is_watched = early.copy.is_some() || ready.copy.is_some();
                 is_full =
                     ready.burst.len() >= RELEASED_TOGETHER || is_watched && !ready.burst.is_empty();
                 let Some(early) = slot.take_if(|_| !is_full) else { return };
                 inbound.sa.extend_horizon(early.packet.sequence().unwrap_or(0));
-                ready.burst.push(early.packet);
-                ready.copy = early.copy;
+                if let Some(packet) = early.packet.resume(&mut alloc) {
+                    ready.burst.push(packet);
+                    ready.copy = early.copy;
+                }
             });
-            if count > 0 {
-                ready.places.extend(place, count);
+            if ready.burst.len() > before {
+                ready.places.extend(place, ready.burst.len() - before);
             }
             if is_full {
                 self.prefetch(spi);
@@ -210,11 +214,12 @@ impl<P: Port> Nodes<P> {
         let share = || share_of(context.tables.flow_seed, inbound.sa.remote());
         let room = ahead.queues.admit(spi, free, share);
         let (mut highest, mut new) = (inbound.sa.highest_authenticated(), 0);
+        let waiting = ahead.len();
         let early = packets.iter_mut().take(room).map_while(|packet| {
             let sequence = number_if_ahead(packet)?;
             new += usize::from(sequence > highest);
             highest = highest.max(sequence);
-            Some(Early { since: context.now, packet: packet.take(), copy: None })
+            Some(Early { since: context.now, packet: packet.park(waiting), copy: None })
         });
         let kept = ahead.queues.extend(spi, early);
         if kept == 0 {
@@ -279,7 +284,9 @@ impl<P: Port> Nodes<P> {
             if !self.may_release(context) {
                 break;
             }
-            let Ready { places, burst, copy } = self.ahead.next_burst(&mut self.sad);
+            let Ready { places, burst, copy } = self
+                .ahead
+                .next_burst(&mut self.sad, |len| self.io.alloc_or_count(Side::Outside, len));
             released += burst.len();
             match copy {
                 None if burst.is_empty() => {}

@@ -26,6 +26,7 @@ use crate::nodes::outer::{ECN_NOT_ECT, combine_ecn, identification};
 use crate::nodes::report::Obstacle;
 use crate::nodes::transport::{OuterHeader, outer_header};
 use crate::state::kept::Missing;
+use crate::state::parked::Parked;
 use crate::state::runs::Runs;
 use crate::state::sad::Inbound;
 use crate::state::spi_table::Place;
@@ -57,6 +58,28 @@ pub(crate) struct Arriving<B> {
     authentic: bool,
 }
 
+impl<B> Arriving<B> {
+    /// Returns the packet's buffer, unless the packet has left the pipeline.
+    pub(crate) const fn buf(&self) -> Option<&B> {
+        self.buf.as_ref()
+    }
+
+    /// Returns the sequence number, if the packet is authentic.
+    pub(crate) fn sequence(&self) -> Option<u64> {
+        let opening = self.opening.as_ref().ok().filter(|_| self.authentic)?;
+        Some(opening.sequence())
+    }
+}
+
+impl<B: PacketBuf> Arriving<Parked<B>> {
+    /// Returns a waiting packet to the pipeline; see [`Parked::into_buffer`].
+    #[inline(always)]
+    pub(crate) fn resume(self, alloc: impl FnOnce(usize) -> Option<B>) -> Option<Arriving<B>> {
+        let Self { buf, start, ecn, opening, authentic } = self;
+        Some(Arriving { buf: Some(buf?.into_buffer(alloc)?), start, ecn, opening, authentic })
+    }
+}
+
 impl<B: PacketBuf> Arriving<B> {
     /// Trims the frame in `buf` to the ESP packet at the given position.
     #[inline]
@@ -78,15 +101,12 @@ impl<B: PacketBuf> Arriving<B> {
         self.start.into()
     }
 
-    /// Returns the packet's buffer, unless the packet has left the pipeline.
-    pub(crate) const fn buf(&self) -> Option<&B> {
-        self.buf.as_ref()
-    }
-
-    /// Returns the sequence number, if the packet is authentic.
-    pub(crate) fn sequence(&self) -> Option<u64> {
-        let opening = self.opening.as_ref().ok().filter(|_| self.authentic)?;
-        Some(opening.sequence())
+    /// Takes the packet out of the pipeline to wait behind `waiting` others.
+    #[inline(always)]
+    pub(crate) fn park(&mut self, waiting: usize) -> Arriving<Parked<B>> {
+        let Self { buf, start, ecn, opening, authentic } = self.take();
+        let buf = buf.map(|buf| Parked::new(buf, start.into(), waiting));
+        Arriving { buf, start, ecn, opening, authentic }
     }
 
     /// Moves the packet out of the pipeline and leaves an empty placeholder.

@@ -358,6 +358,16 @@ impl<P: Port> Io<P> {
         self.queue(side).port.alloc(len)
     }
 
+    /// Allocates a buffer for a packet that waited as a copy, or counts the packet as dropped.
+    #[inline]
+    pub(crate) fn alloc_or_count(&mut self, side: Side, len: usize) -> Option<P::Buf> {
+        let buf = self.alloc(side, len);
+        if buf.is_none() {
+            self.counters.drop_packet(DropReason::NoBuffer);
+        }
+        buf
+    }
+
     /// Allocates a buffer for a reassembled frame, with tailroom because the frame may be encrypted
     /// next. Uses a standard buffer if that is large enough.
     pub(crate) fn alloc_joined(&mut self, side: Side, len: usize) -> Option<P::Buf> {

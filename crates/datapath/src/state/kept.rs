@@ -16,6 +16,7 @@
 
 use crate::control::aggregation::frame_packets;
 use crate::state::holding::{room, touch};
+use crate::state::parked::Parked;
 use crate::state::sad::Sad;
 use arrayvec::ArrayVec;
 use holdfast_crypto::prefetch_near;
@@ -66,7 +67,7 @@ impl Missing {
 struct Frame<B> {
     side: Side,
     since: Nanos,
-    buf: B,
+    packet: Parked<B>,
 }
 
 #[derive(Debug)]
@@ -167,8 +168,13 @@ impl<B> Kept<B> {
     }
 
     /// Queues a frame without examining it. The caller must check [`Self::is_full`] first.
-    pub(crate) fn push(&mut self, side: Side, since: Nanos, buf: B) {
-        self.arrived.push_back(Frame { side, since, buf });
+    #[inline]
+    pub(crate) fn push(&mut self, side: Side, since: Nanos, buf: B)
+    where
+        B: PacketBuf,
+    {
+        let packet = Parked::new(buf, 0, self.arrived.len());
+        self.arrived.push_back(Frame { side, since, packet });
     }
 
     /// Queues a frame until its SA is installed. `asked` says whether the SA was already requested.
@@ -181,7 +187,8 @@ impl<B> Kept<B> {
         asked: bool,
     ) {
         self.unasked |= !asked;
-        self.waiting.push_back(Waiting { frame: Frame { side, since, buf }, missing, asked });
+        let frame = Frame { side, since, packet: Parked::Buffer(buf) };
+        self.waiting.push_back(Waiting { frame, missing, asked });
     }
 
     /// Returns whether the SA was requested recently.
@@ -288,20 +295,25 @@ impl<B> Kept<B> {
     }
 
     /// Takes the next [`BURST`] frames that arrived, and returns those of each side in their order.
-    pub(crate) fn next_bursts(&mut self) -> [(Side, ArrayVec<B, BURST>); 2]
+    /// `alloc` supplies the buffers of copied frames, and counts a frame that gets none as dropped.
+    pub(crate) fn next_bursts(
+        &mut self,
+        mut alloc: impl FnMut(Side, usize) -> Option<B>,
+    ) -> [(Side, ArrayVec<B, BURST>); 2]
     where
         B: PacketBuf,
     {
         let (mut outside, mut inside) = (ArrayVec::new(), ArrayVec::new());
-        for Frame { side, buf, .. } in self.arrived.drain(..self.arrived.len().min(BURST)) {
+        for Frame { side, packet, .. } in self.arrived.drain(..self.arrived.len().min(BURST)) {
+            let Some(buf) = packet.into_buffer(|len| alloc(side, len)) else { continue };
             if side == Side::Outside { outside.push(buf) } else { inside.push(buf) }
         }
         // The frames have left the caches. A buffer's metadata says where its frame lies, so it is
         // fetched a burst earlier.
-        let mut bufs = self.arrived.iter().map(|frame| &frame.buf);
-        let headers = bufs.by_ref().take(BURST).filter_map(|buf| buf.bytes().first());
+        let mut bufs = self.arrived.iter().map(|frame| frame.packet.buffer());
+        let headers = bufs.by_ref().take(BURST).filter_map(|buf| buf?.bytes().first());
         headers.for_each(|first| prefetch_near(first, 2));
-        bufs.take(BURST).for_each(PacketBuf::approach);
+        bufs.take(BURST).flatten().for_each(PacketBuf::approach);
         [(Side::Outside, outside), (Side::Inside, inside)]
     }
 }

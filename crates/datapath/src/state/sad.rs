@@ -20,6 +20,10 @@ pub const SAS_PER_WORKER: usize = 131_072;
 /// allow a full reserve would request a grant with every packet.
 const ORDINARY_NUMBERS_MIN: u64 = 1_024;
 
+/// The table positions that one step of the suspension report searches for SAs. An empty position
+/// costs only a few instructions.
+const SCANNED_PLACES_MAX: usize = 4_096;
+
 /// The interval between checks of an SA's source address for a changed NAT mapping.
 const LOOK_MS: u64 = 500;
 
@@ -495,10 +499,12 @@ impl Sad {
         None
     }
 
-    /// Returns the SA pairs that carried packets among the `count` positions from `first`, and the
-    /// position to continue at (`None` at the end).
+    /// Examines about `count` SA pairs from position `first`. Returns those that carried packets,
+    /// and the position to continue at (`None` at the end).
     pub(crate) fn stopped(&self, first: usize, count: usize) -> (Vec<StoppedSa>, Option<usize>) {
-        let next = first.saturating_add(count);
+        let end = first.saturating_add(SCANNED_PLACES_MAX);
+        let mut occupied = (first..end).filter(|slot| self.pairs_at(*slot).next().is_some());
+        let next = occupied.nth(count).unwrap_or(end);
         let mut stopped = Vec::new();
         for (id, inbound, outbound) in (first..next).flat_map(|slot| self.pairs_at(slot)) {
             let used = inbound.is_some_and(|inbound| inbound.sa.packets() > 0)

@@ -174,3 +174,16 @@ fn packet_for_the_member_itself_does_not_wait_behind_held_frames() {
     assert!(bench.poll().punts_pushed);
     assert_eq!(bench.metric(Metric::Held), u64::from(KEPT));
 }
+
+#[test]
+fn held_frames_that_get_no_buffer_back_are_counted() {
+    let mut bench = Bench::with_holding_buffers(16_384);
+    bench.install(&parameters(0, Encapsulation::Esp));
+    bench.command(WorkerCommand::Hold { until: Nanos::MAX });
+    deliver(&mut bench, 0..1_100);
+    while bench.poll().packets > 0 {}
+    bench.worker.port_mut(Side::Inside).limit_alloc(6);
+    bench.command(WorkerCommand::Serve);
+    while bench.poll().packets > 0 {}
+    assert_eq!((bench.metric(Metric::Sealed), bench.dropped(DropReason::NoBuffer)), (1_030, 70));
+}

@@ -1,6 +1,7 @@
 //! Tests of planned switchover, in which no packet may be lost and no sequence number reused.
 
 use super::bench::*;
+use crate::state::sad::{SAS_PER_WORKER, Sad};
 use crate::{DropReason, Handoff, Metric, StoppedSa, WorkerCommand, WorkerEvent};
 use holdfast_ipsec::{Encapsulation, ReplayEdge};
 use holdfast_packet::{MacAddr, Nanos, Side, arp, ethernet, frame};
@@ -279,4 +280,11 @@ fn worker_sends_nothing_if_its_lease_expires_during_a_poll() {
     CLOCK.set(bench.now.plus_ms(25));
     assert!(bench.outbound(&[reply(1)]).is_empty(), "the poll began under a lease that has ended");
     assert_eq!(bench.dropped(DropReason::LeaseExpired), 1);
+}
+
+#[test]
+fn suspend_report_skips_the_empty_part_of_a_full_size_table_in_few_polls() {
+    let sad = Sad::new(SAS_PER_WORKER, 0);
+    let polls = std::iter::successors(Some(0), |slot| sad.stopped(*slot, 64).1).count();
+    assert_eq!(polls, 32);
 }
