@@ -7,6 +7,8 @@
 //!
 //! * A turn has one budget, however many workers there are, so heartbeats leave on time.
 //! * Events, which include requests for grants, come before punts.
+//! * While events are frequent, the controller polls for them on a timer. A wake-up for each would
+//!   cost the worker a system call and the controller a whole turn.
 //! * Each class of punts gets the same time, so a flood in one class does not delay another class.
 //! * Punts take at most half of the time, and less while the controller is nearly always busy.
 //!   Linux stops a real-time thread that has run for 950 ms in one second, and the stop lasts
@@ -27,6 +29,9 @@ const TURN_US: u64 = 1_000;
 const EVENTS_US: u64 = 750;
 /// The events that are taken from one worker before the next worker is served.
 const EVENTS_PER_VISIT: usize = 8;
+/// The interval at which the controller polls for events, as long as they are less than twice this
+/// far apart.
+const EVENT_POLL_US: u64 = 250;
 
 /// Classes are compared in steps of this much time. A class that needs little therefore always ties
 /// with a flooded class at worst, and wins the tie if it comes earlier in [`PuntClass::ALL`].
@@ -62,6 +67,8 @@ trait Work {
     fn workers(&self) -> u32;
     /// Handles one event of a worker, and returns whether there was one.
     fn event(&mut self, worker: u32) -> Result<bool, Self::Error>;
+    /// Lets the next event wake the controller, and returns whether any waits already.
+    fn listen_for_events(&mut self) -> bool;
     /// Lets the next punt wake the controller, and returns whether any punt or kernel frame waits
     /// already.
     fn listen_for_punts(&mut self) -> bool;
@@ -77,6 +84,10 @@ trait Work {
 pub(super) struct Intake {
     /// The worker whose events are served next.
     next_worker: u32,
+    /// The end of the last turn that found events.
+    last_event_at: Option<Nanos>,
+    /// The time of the next poll for events, while events do not wake the controller.
+    poll_at: Option<Nanos>,
     queues: [Queue; QUEUES],
     allowance: Allowance,
     /// Work was left over at this time.
@@ -110,12 +121,20 @@ impl Intake {
             paused_until: None,
             window: (Nanos::ZERO, Nanos::ZERO),
         };
-        Self { next_worker: 0, queues: [Queue::default(); QUEUES], allowance, unfinished_at: None }
+        Self {
+            next_worker: 0,
+            last_event_at: None,
+            poll_at: None,
+            queues: [Queue::default(); QUEUES],
+            allowance,
+            unfinished_at: None,
+        }
     }
 
     /// Returns the time at which the controller must take another turn, even if nothing wakes it.
     pub(super) fn deadline(&self) -> Option<Nanos> {
-        self.unfinished_at.or(self.allowance.paused_until)
+        let timers = [self.poll_at, self.allowance.paused_until];
+        self.unfinished_at.or(timers.into_iter().flatten().min())
     }
 
     /// Handles as much work as one turn allows.
@@ -132,12 +151,13 @@ impl Intake {
 
     fn take_events<W: Work>(&mut self, work: &mut W, end: Nanos) -> Result<(), W::Error> {
         let workers = work.workers();
-        let mut drained_in_a_row = 0;
+        let (mut drained_in_a_row, mut has_taken) = (0, false);
         while drained_in_a_row < workers {
             let worker = rotate(&mut self.next_worker, workers);
             let mut taken = 0;
             while taken < EVENTS_PER_VISIT && work.event(worker)? {
                 taken += 1;
+                has_taken = true;
                 if work.now() >= end {
                     self.unfinished_at = Some(end);
                     return Ok(());
@@ -145,7 +165,23 @@ impl Intake {
             }
             drained_in_a_row = if taken < EVENTS_PER_VISIT { drained_in_a_row + 1 } else { 0 };
         }
+        self.await_events(work, has_taken);
         Ok(())
+    }
+
+    /// Decides whether the next event wakes the controller or waits for a poll.
+    fn await_events<W: Work>(&mut self, work: &mut W, has_taken: bool) {
+        let now = work.now();
+        self.poll_at = if has_taken {
+            let previous = self.last_event_at.replace(now);
+            let is_frequent = previous.is_some_and(|at| now < at.plus_us(2 * EVENT_POLL_US));
+            is_frequent.then(|| now.plus_us(EVENT_POLL_US))
+        } else {
+            self.poll_at.filter(|at| now < *at)
+        };
+        if self.poll_at.is_none() && work.listen_for_events() {
+            self.unfinished_at = Some(now);
+        }
     }
 
     fn take_punts<W: Work>(&mut self, work: &mut W, end: Nanos) -> Result<(), W::Error> {

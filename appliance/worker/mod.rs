@@ -315,14 +315,15 @@ impl WorkerSet {
         self.workers.get(worker as usize).map_or(0, |controls| controls.ends.commands.len())
     }
 
-    /// Takes a worker's oldest event, excluding punted frames. After this returns `None`, the next
-    /// event wakes the controller.
+    /// Takes a worker's oldest event, excluding punted frames.
     pub fn receive(&self, worker: u32) -> Option<WorkerEvent> {
-        let controls = self.workers.get(worker as usize)?;
-        controls.ends.events.pop_event().or_else(|| {
-            controls.bells.events.rearm();
-            controls.ends.events.pop_event()
-        })
+        self.workers.get(worker as usize)?.ends.events.pop_event()
+    }
+
+    /// Lets the next event wake the controller, and returns whether any waits already.
+    pub fn listen_for_events(&self) -> bool {
+        self.workers.iter().for_each(|controls| controls.bells.events.rearm());
+        self.workers.iter().any(|controls| controls.ends.events.has_events())
     }
 
     /// Lets the next punted frame wake the controller, and returns whether any waits already.

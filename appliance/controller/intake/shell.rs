@@ -57,6 +57,10 @@ impl Work for Shell<'_> {
         Ok(true)
     }
 
+    fn listen_for_events(&mut self) -> bool {
+        self.controller.parts.workers.listen_for_events()
+    }
+
     fn listen_for_punts(&mut self) -> bool {
         let parts = &self.controller.parts;
         parts.workers.listen_for_punts() || parts.kernel_ports.has_unread()

@@ -15,6 +15,10 @@ struct Machine {
     cpu: Nanos,
     /// The cost of one event, if the event rings are full.
     event_us: Option<u64>,
+    /// The events that wait at the first worker, unless the rings are full.
+    single_events: u64,
+    /// Whether the next event wakes the controller.
+    is_listening: bool,
     /// The classes whose rings are full on every worker, with the cost of one frame.
     floods: Vec<(PuntClass, u64)>,
     /// The cost of one batch, if the kernel never stops sending.
@@ -74,10 +78,17 @@ impl Work for Machine {
     }
 
     fn event(&mut self, worker: u32) -> Result<bool, Infallible> {
-        let Some(us) = self.event_us else { return Ok(false) };
+        let is_single = worker == 0 && self.single_events > 0;
+        self.single_events -= u64::from(is_single);
+        let Some(us) = self.event_us.or(is_single.then_some(1)) else { return Ok(false) };
         self.spend(us);
         self.events[worker as usize] += 1;
         Ok(true)
+    }
+
+    fn listen_for_events(&mut self) -> bool {
+        self.is_listening = true;
+        self.event_us.is_some() || self.single_events > 0
     }
 
     fn listen_for_punts(&mut self) -> bool {
@@ -170,4 +181,39 @@ fn an_idle_intake_does_not_wake_the_controller() {
     machine.floods.clear();
     machine.run_second(&mut intake, Some(PROBE));
     assert_eq!(intake.deadline(), None);
+}
+
+/// Raises 400 events, `interval_us` apart. Returns how many of them woke the controller, and the
+/// most that waited at once.
+fn wake_ups(interval_us: u64) -> (u64, u64) {
+    let (mut machine, mut intake) = (Machine::default(), Intake::new());
+    let Ok(()) = intake.turn(&mut machine);
+    let (mut wake_ups, mut most_waiting) = (0, 0);
+    for number in 1..=401 {
+        let raised = Nanos::ZERO.plus_us(number * interval_us);
+        // After the last event, the controller runs until it has no deadline.
+        while let Some(due) = intake.deadline().filter(|due| *due <= raised || number > 400) {
+            machine.now = machine.now.max(due);
+            let Ok(()) = intake.turn(&mut machine);
+        }
+        if number <= 400 {
+            machine.now = machine.now.max(raised);
+            machine.single_events += 1;
+            most_waiting = most_waiting.max(machine.single_events);
+            if std::mem::take(&mut machine.is_listening) {
+                wake_ups += 1;
+                let Ok(()) = intake.turn(&mut machine);
+            }
+        }
+    }
+    assert_eq!((machine.events[0], machine.is_listening), (400, true));
+    (wake_ups, most_waiting)
+}
+
+#[test]
+fn rare_events_wake_the_controller_and_frequent_events_are_polled() {
+    assert_eq!(wake_ups(1_000), (400, 1));
+    let (wake_ups, most_waiting) = wake_ups(25);
+    assert_eq!(wake_ups, 2);
+    assert!(most_waiting <= 11, "{most_waiting} events waited");
 }

@@ -19,7 +19,7 @@ use crate::succession::health::fault::Fault;
 use crate::targets::Targets;
 use holdfast_cluster::{MemberId, State};
 use holdfast_crypto::PrfAlgorithm;
-use holdfast_datapath::WorkerCommand;
+use holdfast_datapath::{WorkerCommand, WorkerEvent};
 use holdfast_ike::{Ike, IkeCounters};
 use holdfast_packet::{MacAddr, Nanos, Side};
 use holdfast_replica::{Config, Recovered, Replica};
@@ -155,7 +155,15 @@ impl Member {
             }
             Input::Persisted(number) => self.replica.persisted(now, number),
             Input::StorageFailed(reason) => self.on_storage_failed(now, reason),
-            Input::Worker { worker, event } => self.on_worker(now, worker, event),
+            Input::Worker { worker, event } => {
+                let asks_for_numbers =
+                    matches!(event, WorkerEvent::RangeLow { .. } | WorkerEvent::HorizonLow { .. });
+                self.on_worker(now, worker, event);
+                // These requests are by far the most frequent input, and they only join a batch.
+                if asks_for_numbers && self.sas_due(now).is_none_or(|due| now < due) {
+                    return;
+                }
+            }
             Input::WorkerStalled { worker, stalled } => {
                 self.succession.note_worker(worker, stalled)
             }

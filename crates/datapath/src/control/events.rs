@@ -49,6 +49,11 @@ impl EventReceiver {
         self.events.pop()
     }
 
+    /// Returns whether an event waits that is not a punted frame.
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
     /// Takes the oldest punted frame of a class.
     pub fn pop_punt(&self, class: PuntClass) -> Option<Box<[u8]>> {
         self.punts.pop(class)
