@@ -70,7 +70,15 @@ impl Member {
         let refused = refusal.is_some();
         let mut gone = BTreeSet::new();
         for effect in effects {
-            self.on_effect(now, ours, effect, &mut gone);
+            match effect {
+                // A busy SA often has a grant under way when a rekey deletes it.
+                Effect::Refused(refusal @ Refusal::UnknownChildSa(_))
+                    if matches!(command, Command::Grant { .. }) =>
+                {
+                    self.operations.count_refusal(refusal_name(&refusal));
+                }
+                effect => self.on_effect(now, ours, effect, &mut gone),
+            }
         }
         if !gone.is_empty() {
             self.tables.remove(&gone, self.replica.state(), self.config.spi_mask());
