@@ -303,6 +303,12 @@ impl Ike {
         self.ready.pop_front()
     }
 
+    /// Returns whether a step, an event or a job of an initiated exchange waits to be polled.
+    #[must_use]
+    pub fn has_output(&self) -> bool {
+        !(self.ready.is_empty() && self.outcomes.is_empty() && self.initiator_jobs.is_empty())
+    }
+
     /// Returns the next event, such as the result of a local command. Call this after every input.
     pub fn poll_outcome(&mut self) -> Option<Outcome> {
         self.outcomes.pop_front()

@@ -159,8 +159,12 @@ impl Member {
                 let asks_for_numbers =
                     matches!(event, WorkerEvent::RangeLow { .. } | WorkerEvent::HorizonLow { .. });
                 self.on_worker(now, worker, event);
-                // These requests are by far the most frequent input, and they only join a batch.
-                if asks_for_numbers && self.sas_due(now).is_none_or(|due| now < due) {
+                // These requests are by far the most frequent input. Unless one starts a rekey, they
+                // only join a batch.
+                if asks_for_numbers
+                    && !self.ike.has_output()
+                    && self.sas_due(now).is_none_or(|due| now < due)
+                {
                     return;
                 }
             }
