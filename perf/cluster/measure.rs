@@ -36,8 +36,9 @@ const LEAD_S: f64 = 0.3;
 const TAIL_S: f64 = 0.5;
 /// A cluster has recovered from a kill when it loses less than a thousandth for this long.
 const RECOVERED_S: f64 = 0.25;
-/// The longest time that a recovery or the rekey of all tunnels may take.
-const EVENT_LIMIT_S: f64 = 30.0;
+/// The longest time that a recovery or the rekey of all tunnels may take. The peers share their
+/// CPUs with three real-time controllers.
+const EVENT_LIMIT_S: f64 = 90.0;
 
 /// The result of a case.
 #[derive(Debug, Default)]

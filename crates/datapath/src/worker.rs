@@ -20,6 +20,7 @@ use crate::nodes::report::ReportsLeft;
 use crate::state::flows::{FLOWS, FlowInfo};
 use crate::state::holding::HELD_PACKETS_MIN;
 use crate::state::load::Load;
+use crate::state::parked::Parking;
 use crate::state::sad::{SAS_PER_WORKER, Sad};
 use arrayvec::ArrayVec;
 use holdfast_crypto::AeadBurst;
@@ -161,6 +162,8 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) sad: Sad,
     /// Decrypted packets that wait for their SA's horizon to be committed.
     pub(crate) ahead: Ahead<P::Buf>,
+    /// The copies of short packets that wait in `ahead` or for a handover.
+    pub(crate) parking: Parking<P::Buf>,
     pub(crate) backlog: Backlog,
     /// See [`WorkerLimits::held`].
     pub(crate) holding_budget: usize,
@@ -203,6 +206,7 @@ impl<P: Port> Worker<P> {
                 sad: Sad::new(parts.limits.sas, spi_mask.count_ones()),
                 ahead: Ahead::new(parts.limits.held, parts.limits.sas, spi_mask.count_ones()),
                 backlog: Backlog::default(),
+                parking: Parking::new(parts.limits.held),
                 holding_budget,
                 postponed: None,
                 v4: Connections::new(parts.limits.flows),
@@ -239,6 +243,7 @@ impl<P: Port> Worker<P> {
     /// faults.
     pub fn touch_holding_memory(&mut self) {
         self.nodes.ahead.touch();
+        self.nodes.parking.touch();
         self.nodes.handover.kept.touch();
     }
 
@@ -540,8 +545,7 @@ impl<P: Port> Nodes<P> {
         let mut burst = ArrayVec::new();
         let received = self.io.rx(side, &mut burst);
         if received > 0 {
-            // The two states differ while a new owner holds frames.
-            if context.lease != context.voice {
+            if context.lease != LeaseState::Valid {
                 self.keep_tunnel_traffic(context, side, &mut burst);
             }
             self.dispatch(context, side, &mut burst, Origin::Port);

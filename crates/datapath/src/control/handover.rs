@@ -194,6 +194,13 @@ impl<P: Port> Nodes<P> {
         self.holding_budget.saturating_sub(self.handover.kept.len() + self.ahead.len())
     }
 
+    /// Frees the copies of dropped packets and the spare buffers once no packet waits.
+    pub(crate) fn reset_parking_if_unused(&mut self) {
+        if self.handover.kept.is_empty() && self.ahead.len() == 0 {
+            self.parking.reset();
+        }
+    }
+
     /// Does the handover work that is due before a poll processes packets. `context` must hold the
     /// actual lease state.
     pub(crate) fn attend(&mut self, context: &Context<'_>) {
@@ -224,6 +231,7 @@ impl<P: Port> Nodes<P> {
             }
             Stance::Releasing => self.give_up_kept(context),
         }
+        self.reset_parking_if_unused();
     }
 
     /// Processes queued frames, starting with those whose SA has just been installed.
@@ -259,7 +267,9 @@ impl<P: Port> Nodes<P> {
     }
 
     fn next_kept_bursts(&mut self) -> [(Side, ArrayVec<P::Buf, BURST>); 2] {
-        self.handover.kept.next_bursts(|side, len| self.io.alloc_or_count(side, len))
+        self.handover
+            .kept
+            .next_bursts(&mut self.parking, |side, len| self.io.alloc_or_count(side, len))
     }
 
     fn treat_kept(&mut self, mut treat: impl FnMut(&mut Self, Side, P::Buf)) {
@@ -315,7 +325,7 @@ impl<P: Port> Nodes<P> {
             }
             _ => {
                 context.counters.add(Metric::Held, 1);
-                self.handover.kept.push(side, context.now, buf);
+                self.handover.kept.push(side, context.now, buf, &mut self.parking);
             }
         }
     }
@@ -369,7 +379,13 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    fn pass_frame(&mut self, context: &Context<'_>, side: Side, mut buf: P::Buf, to: Stations) {
+    pub(crate) fn pass_frame(
+        &mut self,
+        context: &Context<'_>,
+        side: Side,
+        mut buf: P::Buf,
+        to: Stations,
+    ) {
         match pass_on(context, side, buf.bytes_mut(), to) {
             Ok(()) => {
                 self.handover.forwarded = self.handover.forwarded.wrapping_add(1);

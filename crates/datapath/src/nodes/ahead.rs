@@ -25,7 +25,7 @@ use crate::nodes::distribute::OnwardBurst;
 use crate::nodes::inbound::Arriving;
 use crate::nodes::io::Io;
 use crate::state::holding::{Queues, share_of};
-use crate::state::parked::Parked;
+use crate::state::parked::{Parked, Parking};
 use crate::state::runs::Runs;
 use crate::state::sad::Sad;
 use crate::state::spi_table::Place;
@@ -70,6 +70,8 @@ struct Ready<B> {
     places: Runs<Option<Place>>,
     burst: ArrayVec<Arriving<B>, BURST>,
     copy: Option<Box<Captured>>,
+    /// The packets taken from the queues, including those that got no buffer.
+    taken: usize,
 }
 
 /// The authentic packets that wait for a horizon.
@@ -130,22 +132,33 @@ impl<B: PacketBuf> Ahead<B> {
     /// Prefetches for the next two releases from a long queue, whose packets have left the caches.
     /// A buffer's metadata says where its packet lies, so the metadata is fetched one release
     /// earlier.
-    fn prefetch(&self, spi: Spi) {
-        let mut bufs = self.queues.packets(spi).map(|early| early.packet.buf()?.buffer());
-        for esp in bufs.by_ref().take(RELEASED_TOGETHER).flatten().map(PacketBuf::bytes) {
+    fn prefetch(&self, spi: Spi, parking: &Parking<B>) {
+        let mut packets = self.queues.packets(spi).filter_map(|early| early.packet.buf());
+        let mut has_buffers = false;
+        for packet in packets.by_ref().take(RELEASED_TOGETHER) {
+            parking.prefetch(packet);
+            let Some(esp) = packet.buffer().map(PacketBuf::bytes) else { continue };
+            has_buffers = true;
             // The inner headers follow the ESP header, and the trailer precedes the ICV.
             let trailer = esp.get(esp.len().wrapping_sub(ICV_LEN + 1));
             esp.first().into_iter().for_each(|first| prefetch_near(first, 2));
             trailer.into_iter().for_each(|trailer| prefetch_near(trailer, 1));
         }
-        bufs.take(RELEASED_TOGETHER).flatten().for_each(PacketBuf::approach);
+        if has_buffers {
+            packets.take(RELEASED_TOGETHER).filter_map(Parked::buffer).for_each(B::approach);
+        }
     }
 
     /// Takes out a burst of packets whose horizons are committed, and raises the horizons of their
     /// SAs to admit them. `alloc` supplies the buffers of copied packets, and counts a packet that
     /// gets none as dropped.
-    fn next_burst(&mut self, sad: &mut Sad, mut alloc: impl FnMut(usize) -> Option<B>) -> Ready<B> {
-        let mut ready = Ready { places: Runs::new(), burst: ArrayVec::new(), copy: None };
+    fn next_burst(
+        &mut self,
+        sad: &mut Sad,
+        parking: &mut Parking<B>,
+        mut alloc: impl FnMut(usize) -> Option<B>,
+    ) -> Ready<B> {
+        let mut ready = Ready { places: Runs::new(), burst: ArrayVec::new(), copy: None, taken: 0 };
         while let Some((spi, horizon)) = self.queues.first_raised() {
             let place = sad.find_inbound(spi.get());
             let Some(inbound) = place.and_then(|place| sad.inbound_mut(place)) else {
@@ -158,11 +171,11 @@ impl<B: PacketBuf> Ahead<B> {
             self.queues.pop_while(spi, |slot| {
                 let Some(early) = slot.as_ref().filter(|early| is_ready(early)) else { return };
                 let is_watched = early.copy.is_some() || ready.copy.is_some();
-                is_full =
-                    ready.burst.len() >= RELEASED_TOGETHER || is_watched && !ready.burst.is_empty();
+                is_full = ready.taken >= RELEASED_TOGETHER || is_watched && !ready.burst.is_empty();
                 let Some(early) = slot.take_if(|_| !is_full) else { return };
+                ready.taken += 1;
                 inbound.sa.extend_horizon(early.packet.sequence().unwrap_or(0));
-                if let Some(packet) = early.packet.resume(&mut alloc) {
+                if let Some(packet) = early.packet.resume(parking, &mut alloc) {
                     ready.burst.push(packet);
                     ready.copy = early.copy;
                 }
@@ -171,7 +184,7 @@ impl<B: PacketBuf> Ahead<B> {
                 ready.places.extend(place, ready.burst.len() - before);
             }
             if is_full {
-                self.prefetch(spi);
+                self.prefetch(spi, parking);
                 self.queues.end_turn(false);
                 return ready;
             }
@@ -203,7 +216,7 @@ impl<P: Port> Nodes<P> {
         packets: &mut [Arriving<P::Buf>],
     ) -> usize {
         let free = self.free_holding_buffers();
-        let Self { ahead, sad, events, .. } = self;
+        let Self { ahead, sad, events, parking, io, .. } = self;
         let Some(inbound) = sad.inbound_mut(place) else { return 0 };
         let (spi, horizon) = (inbound.sa.spi(), inbound.sa.horizon());
         let number_if_ahead =
@@ -214,12 +227,13 @@ impl<P: Port> Nodes<P> {
         let share = || share_of(context.tables.flow_seed, inbound.sa.remote());
         let room = ahead.queues.admit(spi, free, share);
         let (mut highest, mut new) = (inbound.sa.highest_authenticated(), 0);
-        let waiting = ahead.len();
+        // A captured packet keeps its buffer, so that its release cannot fail.
+        let waiting = if io.is_tapped() { 0 } else { ahead.len() };
         let early = packets.iter_mut().take(room).map_while(|packet| {
             let sequence = number_if_ahead(packet)?;
             new += usize::from(sequence > highest);
             highest = highest.max(sequence);
-            Some(Early { since: context.now, packet: packet.park(waiting), copy: None })
+            Some(Early { since: context.now, packet: packet.park(parking, waiting), copy: None })
         });
         let kept = ahead.queues.extend(spi, early);
         if kept == 0 {
@@ -284,10 +298,11 @@ impl<P: Port> Nodes<P> {
             if !self.may_release(context) {
                 break;
             }
-            let Ready { places, burst, copy } = self
-                .ahead
-                .next_burst(&mut self.sad, |len| self.io.alloc_or_count(Side::Outside, len));
-            released += burst.len();
+            let Ready { places, burst, copy, taken } =
+                self.ahead.next_burst(&mut self.sad, &mut self.parking, |len| {
+                    self.io.alloc_or_count(Side::Outside, len)
+                });
+            released += taken;
             match copy {
                 None if burst.is_empty() => {}
                 None => self.go_on(context, &places, burst),
@@ -296,6 +311,7 @@ impl<P: Port> Nodes<P> {
                 }
             }
         }
+        self.reset_parking_if_unused();
         released
     }
 

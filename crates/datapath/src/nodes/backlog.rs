@@ -12,6 +12,7 @@
 //! so that packets are lost only once.
 
 use crate::control::counters::Metric;
+use crate::control::handover::Stance;
 use crate::control::lease::LeaseState;
 use crate::nodes::classify::is_tunnel_traffic;
 use crate::nodes::io::LONG_BURST;
@@ -127,8 +128,8 @@ impl<P: Port> Nodes<P> {
         packets
     }
 
-    /// Appends the tunnel traffic at the front of a burst to the frames held for a handover. This
-    /// is a shortcut for [`Self::without_lease`], whose cost would use up the capacity that is
+    /// Forwards or holds the tunnel traffic at the front of a burst during a handover. This is a
+    /// shortcut for [`Self::without_lease`], whose cost would use up the capacity that is
     /// needed to catch up.
     #[inline(never)]
     pub(crate) fn keep_tunnel_traffic(
@@ -137,13 +138,20 @@ impl<P: Port> Nodes<P> {
         side: Side,
         burst: &mut ArrayVec<P::Buf, BURST>,
     ) {
-        if self.io.is_tapped() {
+        if self.io.is_tapped() || self.handover.stance == Stance::Serving {
             return;
         }
-        let room = self.handover.kept.room(self.free_holding_buffers());
         let is_plain = |buf: &&P::Buf| is_tunnel_traffic(side, buf.bytes(), context.tables);
-        let count = burst.iter().take(room).take_while(is_plain).count();
-        burst.drain(..count).for_each(|buf| self.handover.kept.push(side, context.now, buf));
+        let count = burst.iter().take_while(is_plain).count();
+        if let Stance::Forwarding { to, .. } = self.handover.stance
+            && !self.handover.kept.has_arrived()
+        {
+            return burst.drain(..count).for_each(|buf| self.pass_frame(context, side, buf, to));
+        }
+        let count = count.min(self.handover.kept.room(self.free_holding_buffers()));
+        for buf in burst.drain(..count) {
+            self.handover.kept.push(side, context.now, buf, &mut self.parking);
+        }
         context.counters.add(Metric::Held, count as u64);
     }
 }

@@ -26,7 +26,7 @@ use crate::nodes::outer::{ECN_NOT_ECT, combine_ecn, identification};
 use crate::nodes::report::Obstacle;
 use crate::nodes::transport::{OuterHeader, outer_header};
 use crate::state::kept::Missing;
-use crate::state::parked::Parked;
+use crate::state::parked::{Parked, Parking};
 use crate::state::runs::Runs;
 use crate::state::sad::Inbound;
 use crate::state::spi_table::Place;
@@ -72,11 +72,15 @@ impl<B> Arriving<B> {
 }
 
 impl<B: PacketBuf> Arriving<Parked<B>> {
-    /// Returns a waiting packet to the pipeline; see [`Parked::into_buffer`].
+    /// Returns a waiting packet to the pipeline; see [`Parking::resume`].
     #[inline(always)]
-    pub(crate) fn resume(self, alloc: impl FnOnce(usize) -> Option<B>) -> Option<Arriving<B>> {
+    pub(crate) fn resume(
+        self,
+        parking: &mut Parking<B>,
+        alloc: impl FnOnce(usize) -> Option<B>,
+    ) -> Option<Arriving<B>> {
         let Self { buf, start, ecn, opening, authentic } = self;
-        Some(Arriving { buf: Some(buf?.into_buffer(alloc)?), start, ecn, opening, authentic })
+        Some(Arriving { buf: Some(parking.resume(buf?, alloc)?), start, ecn, opening, authentic })
     }
 }
 
@@ -103,9 +107,9 @@ impl<B: PacketBuf> Arriving<B> {
 
     /// Takes the packet out of the pipeline to wait behind `waiting` others.
     #[inline(always)]
-    pub(crate) fn park(&mut self, waiting: usize) -> Arriving<Parked<B>> {
+    pub(crate) fn park(&mut self, parking: &mut Parking<B>, waiting: usize) -> Arriving<Parked<B>> {
         let Self { buf, start, ecn, opening, authentic } = self.take();
-        let buf = buf.map(|buf| Parked::new(buf, start.into(), waiting));
+        let buf = buf.map(|buf| parking.park(buf, start.into(), waiting));
         Arriving { buf, start, ecn, opening, authentic }
     }
 

@@ -11,8 +11,9 @@
 //! SAs wait.
 
 use crate::state::spi_table::SpiTable;
+use holdfast_crypto::prefetch_to_write;
 use holdfast_ipsec::Spi;
-use holdfast_packet::siphash_2_4;
+use holdfast_packet::{BURST, siphash_2_4};
 use std::collections::VecDeque;
 use std::mem::MaybeUninit;
 use std::net::IpAddr;
@@ -64,6 +65,13 @@ struct Slot<T> {
     next: Option<usize>,
 }
 
+/// Prefetches the slot that a long queue probably uses half a burst after this one.
+#[inline(always)]
+fn prefetch_later_slot<T>(slot: &Slot<T>) {
+    let distance = (BURST / 2 * size_of::<Slot<T>>()) as isize;
+    prefetch_to_write(slot, distance);
+}
+
 /// The first and the last slot of a list, unless it is empty.
 type Ends = Option<(usize, usize)>;
 
@@ -74,18 +82,19 @@ fn join<T>(slots: &mut [Slot<T>], front: Ends, back: Ends) -> Ends {
     Some((first, last))
 }
 
-/// Moves slots from the front of a list to the `free` list as long as `take` empties them, and
+/// Moves slots from the front of a list to the back of the `free` list as long as `take` empties them, and
 /// returns their number.
 #[inline]
 fn pop_while<T>(
     slots: &mut [Slot<T>],
     ends: &mut Ends,
-    free: &mut Option<usize>,
+    free: &mut Ends,
     mut take: impl FnMut(&mut Option<T>),
 ) -> usize {
     let Some((first, last)) = *ends else { return 0 };
     let (mut next, mut emptied, mut count) = (Some(first), None, 0);
     while let Some(slot) = next.and_then(|at| slots.get_mut(at)) {
+        prefetch_later_slot(slot);
         take(&mut slot.packet);
         if slot.packet.is_some() {
             break;
@@ -94,8 +103,9 @@ fn pop_while<T>(
         count += 1;
     }
     // The slots are reused in the same order, which keeps a long queue sequential in memory.
-    if let Some(slot) = emptied.and_then(|at| slots.get_mut(at)) {
-        slot.next = free.replace(first);
+    if let Some((at, slot)) = emptied.and_then(|at| Some((at, slots.get_mut(at)?))) {
+        slot.next = None;
+        *free = join(slots, *free, Some((first, at)));
     }
     *ends = next.map(|next| (next, last));
     count
@@ -120,7 +130,9 @@ struct Queue {
 #[derive(Debug)]
 pub(crate) struct Queues<T> {
     slots: Vec<Slot<T>>,
-    free: Option<usize>,
+    free: Ends,
+    /// The slots from here on are free too, but are not in the list.
+    unused_from: usize,
     /// The packets that are dropped but not freed yet. They count in `len`.
     discarded: Ends,
     len: usize,
@@ -142,6 +154,7 @@ impl<T> Queues<T> {
         Self {
             slots: Vec::with_capacity(packets),
             free: None,
+            unused_from: 0,
             discarded: None,
             len: 0,
             queues: SpiTable::new(sas, worker_bits),
@@ -195,14 +208,23 @@ impl<T> Queues<T> {
     #[inline]
     pub(crate) fn extend(&mut self, spi: Spi, packets: impl Iterator<Item = T>) -> usize {
         let Some(queue) = self.queues.get_mut(spi) else { return 0 };
+        if self.len == 0 {
+            // Earlier queues have shuffled the free slots.
+            (self.free, self.unused_from) = (None, 0);
+        }
         let mut count = 0;
         for packet in packets {
             let filled = Slot { packet: Some(packet), next: None };
-            let at = self.free.unwrap_or(self.slots.len());
+            let (at, last) = self.free.unwrap_or((self.unused_from, self.unused_from));
+            self.unused_from = self.unused_from.max(at + 1);
             match self.slots.get_mut(at) {
-                Some(slot) => self.free = std::mem::replace(slot, filled).next,
+                Some(slot) => {
+                    let next = std::mem::replace(slot, filled).next;
+                    self.free = next.filter(|_| at != last).zip(Some(last));
+                }
                 None => self.slots.push(filled),
             }
+            self.slots.get(at).into_iter().for_each(prefetch_later_slot);
             queue.ends = join(&mut self.slots, queue.ends, Some((at, at)));
             self.newest = Some(at);
             count += 1;

@@ -16,7 +16,7 @@
 
 use crate::control::aggregation::frame_packets;
 use crate::state::holding::{room, touch};
-use crate::state::parked::Parked;
+use crate::state::parked::{Parked, Parking};
 use crate::state::sad::Sad;
 use arrayvec::ArrayVec;
 use holdfast_crypto::prefetch_near;
@@ -169,11 +169,11 @@ impl<B> Kept<B> {
 
     /// Queues a frame without examining it. The caller must check [`Self::is_full`] first.
     #[inline]
-    pub(crate) fn push(&mut self, side: Side, since: Nanos, buf: B)
+    pub(crate) fn push(&mut self, side: Side, since: Nanos, buf: B, parking: &mut Parking<B>)
     where
         B: PacketBuf,
     {
-        let packet = Parked::new(buf, 0, self.arrived.len());
+        let packet = parking.park(buf, 0, self.arrived.len());
         self.arrived.push_back(Frame { side, since, packet });
     }
 
@@ -298,6 +298,7 @@ impl<B> Kept<B> {
     /// `alloc` supplies the buffers of copied frames, and counts a frame that gets none as dropped.
     pub(crate) fn next_bursts(
         &mut self,
+        parking: &mut Parking<B>,
         mut alloc: impl FnMut(Side, usize) -> Option<B>,
     ) -> [(Side, ArrayVec<B, BURST>); 2]
     where
@@ -305,11 +306,12 @@ impl<B> Kept<B> {
     {
         let (mut outside, mut inside) = (ArrayVec::new(), ArrayVec::new());
         for Frame { side, packet, .. } in self.arrived.drain(..self.arrived.len().min(BURST)) {
-            let Some(buf) = packet.into_buffer(|len| alloc(side, len)) else { continue };
+            let Some(buf) = parking.resume(packet, |len| alloc(side, len)) else { continue };
             if side == Side::Outside { outside.push(buf) } else { inside.push(buf) }
         }
         // The frames have left the caches. A buffer's metadata says where its frame lies, so it is
         // fetched a burst earlier.
+        self.arrived.iter().take(BURST).for_each(|frame| parking.prefetch(&frame.packet));
         let mut bufs = self.arrived.iter().map(|frame| frame.packet.buffer());
         let headers = bufs.by_ref().take(BURST).filter_map(|buf| buf?.bytes().first());
         headers.for_each(|first| prefetch_near(first, 2));

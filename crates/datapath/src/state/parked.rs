@@ -1,50 +1,46 @@
-//! The storage of one packet that waits in a worker's queue.
+//! The storage of packets that wait in a worker's queues.
 //!
 //! Packet buffers lie 2 KiB or more apart, so each packet of a long queue costs misses in the cache
 //! and the TLB: when its buffer is filled, and again when it is released. For a short packet that is
-//! more than its decryption costs, and the worker could not catch up. A long queue therefore copies
-//! short packets into its own sequential memory and frees their buffers, which stay in the cache.
+//! more than its decryption costs, and the worker could not catch up. Short packets of a long queue
+//! are therefore copied into adjacent cells, and their buffers are reused while they are in the
+//! cache.
 //!
 //! A copied packet still counts as one holding buffer, so that a buffer is free for its release.
 
-use holdfast_packet::PacketBuf;
+use crate::state::holding::touch;
+use holdfast_crypto::{prefetch_near, prefetch_to_write};
+use holdfast_packet::{BURST, HEADROOM, PacketBuf, TAILROOM};
 
 /// The queue length from which short packets are copied. A shorter queue fits into the cache.
-pub(crate) const COPIED_FROM_PACKETS: usize = 1_024;
+const COPIED_FROM_PACKETS: usize = 1_024;
 
 /// The longest frame that is copied. It covers a 64-byte packet in ESP over IPv6. Longer packets
 /// arrive at lower rates, and their cipher hides the misses.
-const COPIED_BYTES_MAX: usize = 160;
+const CELL_BYTES: usize = 160;
+
+/// The most packets that are copied, which take 160 MiB. Further packets keep their buffers.
+const CELLS_MAX: usize = 1 << 20;
+
+/// The emptied buffers that are kept for released packets: as many as one poll releases.
+const SPARE_BUFFERS_MAX: usize = 4 * BURST;
+
+/// The distance in bytes at which unused cells are prefetched.
+const PREFETCH_BYTES: isize = 16 * CELL_BYTES as isize;
 
 /// A waiting packet, in its buffer or as a copy.
 #[derive(Debug)]
 pub(crate) enum Parked<B> {
     Buffer(B),
-    /// The packet is the `len` bytes that follow `headers` bytes of outer headers.
+    /// The packet is the `len` bytes that follow `headers` bytes of outer headers in a cell.
     Copied {
-        bytes: [u8; COPIED_BYTES_MAX],
+        cell: u32,
         headers: u8,
         len: u8,
     },
 }
 
-impl<B: PacketBuf> Parked<B> {
-    /// Parks a packet behind `waiting` others. The `headers` bytes in front of it are kept too.
-    #[inline(always)]
-    pub(crate) fn new(mut buf: B, headers: usize, waiting: usize) -> Self {
-        let len = buf.packet_len();
-        if waiting < COPIED_FROM_PACKETS || headers + len > COPIED_BYTES_MAX {
-            return Self::Buffer(buf);
-        }
-        // A copy of constant length takes only a few instructions.
-        let start = buf.headroom().checked_sub(headers);
-        let whole = start.and_then(|start| buf.reframe(start, COPIED_BYTES_MAX).ok());
-        match whole.and_then(|whole| whole.first_chunk()) {
-            Some(bytes) => Self::Copied { bytes: *bytes, headers: headers as u8, len: len as u8 },
-            None => Self::Buffer(buf),
-        }
-    }
-
+impl<B> Parked<B> {
     /// Returns the packet's buffer, unless the packet was copied.
     #[inline]
     pub(crate) const fn buffer(&self) -> Option<&B> {
@@ -53,15 +49,104 @@ impl<B: PacketBuf> Parked<B> {
             Self::Copied { .. } => None,
         }
     }
+}
 
-    /// Returns the packet in a buffer, or `None` if it needs one and `alloc` has none.
+#[derive(Debug)]
+#[repr(align(32))]
+struct Cell([u8; CELL_BYTES]);
+
+/// The cells of all copied packets of a worker. The cell of a dropped packet stays in use until
+/// [`Self::reset`].
+#[derive(Debug)]
+pub(crate) struct Parking<B> {
+    cells: Vec<Cell>,
+    /// The cells whose packets were released, with the most recent one last.
+    free: Vec<u32>,
+    spare: Vec<B>,
+}
+
+impl<B: PacketBuf> Parking<B> {
+    /// Allocates the cells for a budget of holding buffers.
+    pub(crate) fn new(buffers: usize) -> Self {
+        let cells = buffers.min(CELLS_MAX);
+        Self {
+            cells: Vec::with_capacity(cells),
+            free: Vec::with_capacity(cells),
+            spare: Vec::with_capacity(SPARE_BUFFERS_MAX),
+        }
+    }
+
+    /// Pre-faults the memory of all cells; see [`touch`].
+    pub(crate) fn touch(&mut self) {
+        touch(&mut self.cells);
+        touch(&mut self.free);
+    }
+
+    /// Frees all cells and spare buffers. No packet may be waiting.
+    pub(crate) fn reset(&mut self) {
+        self.cells.clear();
+        self.free.clear();
+        self.spare.clear();
+    }
+
+    /// Parks a packet behind `waiting` others. The `headers` bytes in front of it are kept too.
     #[inline(always)]
-    pub(crate) fn into_buffer(self, alloc: impl FnOnce(usize) -> Option<B>) -> Option<B> {
-        match self {
-            Self::Buffer(buf) => Some(buf),
-            Self::Copied { bytes, headers, len } => {
-                let mut buf = alloc(COPIED_BYTES_MAX)?;
-                *buf.bytes_mut().first_chunk_mut()? = bytes;
+    pub(crate) fn park(&mut self, mut buf: B, headers: usize, waiting: usize) -> Parked<B> {
+        let len = buf.packet_len();
+        let is_full = self.free.is_empty() && self.cells.len() == self.cells.capacity();
+        if waiting < COPIED_FROM_PACKETS || headers + len > CELL_BYTES || is_full {
+            return Parked::Buffer(buf);
+        }
+        // A copy of constant length takes only a few instructions.
+        let start = buf.headroom().checked_sub(headers);
+        let whole = start.and_then(|start| buf.reframe(start, CELL_BYTES).ok());
+        let Some(bytes) = whole.and_then(|whole| whole.first_chunk()) else {
+            return Parked::Buffer(buf);
+        };
+        let cell = self.free.pop().unwrap_or(self.cells.len() as u32);
+        match self.cells.get_mut(cell as usize) {
+            Some(Cell(old)) => *old = *bytes,
+            None => self.append(bytes),
+        }
+        if self.spare.len() < SPARE_BUFFERS_MAX
+            && buf.reframe(HEADROOM, CELL_BYTES + TAILROOM).is_ok()
+        {
+            self.spare.push(buf);
+        }
+        Parked::Copied { cell, headers: headers as u8, len: len as u8 }
+    }
+
+    #[inline(always)]
+    fn append(&mut self, bytes: &[u8; CELL_BYTES]) {
+        if let Some(last) = self.cells.last() {
+            (0..3).for_each(|line| prefetch_to_write(last, PREFETCH_BYTES + 64 * line));
+        }
+        self.cells.extend(std::iter::once(bytes).map(|bytes| Cell(*bytes)));
+    }
+
+    /// Prefetches the copy of a packet that will be released soon.
+    #[inline(always)]
+    pub(crate) fn prefetch(&self, packet: &Parked<B>) {
+        if let Parked::Copied { cell, .. } = packet
+            && let Some(cell) = self.cells.get(*cell as usize)
+        {
+            prefetch_near(cell, 3);
+        }
+    }
+
+    /// Returns a packet in a buffer, or `None` if it needs one and `alloc` has none.
+    #[inline(always)]
+    pub(crate) fn resume(
+        &mut self,
+        packet: Parked<B>,
+        alloc: impl FnOnce(usize) -> Option<B>,
+    ) -> Option<B> {
+        match packet {
+            Parked::Buffer(buf) => Some(buf),
+            Parked::Copied { cell, headers, len } => {
+                self.free.push(cell);
+                let mut buf = self.spare.pop().or_else(|| alloc(CELL_BYTES))?;
+                *buf.bytes_mut().first_chunk_mut()? = self.cells.get(cell as usize)?.0;
                 buf.narrow(headers.into(), len.into());
                 Some(buf)
             }
@@ -74,33 +159,52 @@ mod tests {
     use super::*;
     use holdfast_packet::HeapBuf;
 
-    fn parked(frame: &[u8], headers: usize, waiting: usize) -> Parked<HeapBuf> {
-        let mut buf = HeapBuf::from_frame(frame);
-        buf.trim_front(headers);
-        Parked::new(buf, headers, waiting)
+    const HEADERS: usize = 34;
+
+    fn park(parking: &mut Parking<HeapBuf>, frame: &[u8], waiting: usize) -> Parked<HeapBuf> {
+        let mut buf = HeapBuf::with_room(frame, HEADROOM, 2_048);
+        buf.trim_front(HEADERS);
+        parking.park(buf, HEADERS, waiting)
     }
 
     #[test]
     fn only_a_short_packet_in_a_long_queue_gives_up_its_buffer() {
-        let is_copied = |len, waiting| parked(&vec![1; len], 34, waiting).buffer().is_none();
-        assert!(is_copied(COPIED_BYTES_MAX, COPIED_FROM_PACKETS));
-        assert!(!is_copied(COPIED_BYTES_MAX + 1, COPIED_FROM_PACKETS));
-        assert!(!is_copied(COPIED_BYTES_MAX, COPIED_FROM_PACKETS - 1));
+        let parking = &mut Parking::new(8);
+        let mut is_copied = |len, waiting| park(parking, &vec![1; len], waiting).buffer().is_none();
+        assert!(is_copied(CELL_BYTES, COPIED_FROM_PACKETS));
+        assert!(!is_copied(CELL_BYTES + 1, COPIED_FROM_PACKETS));
+        assert!(!is_copied(CELL_BYTES, COPIED_FROM_PACKETS - 1));
     }
 
     #[test]
-    fn a_copied_packet_comes_back_with_its_outer_headers() {
-        let frame: Vec<u8> = (0..100).collect();
-        let copied = parked(&frame, 34, COPIED_FROM_PACKETS);
-        let mut buf = copied.into_buffer(|len| Some(HeapBuf::zeroed(len))).unwrap();
-        assert_eq!(buf.bytes(), &frame[34..]);
-        buf.prepend(34).unwrap();
-        assert_eq!(buf.bytes(), frame);
+    fn copied_packets_come_back_with_their_outer_headers_in_spare_buffers() {
+        let parking = &mut Parking::new(8);
+        let frames = [(0..100).collect::<Vec<u8>>(), (100..250).collect()];
+        let parked = frames.each_ref().map(|frame| park(parking, frame, COPIED_FROM_PACKETS));
+        for (packet, frame) in parked.into_iter().zip(frames) {
+            let mut buf = parking.resume(packet, |_| None).unwrap();
+            assert_eq!(buf.bytes(), &frame[HEADERS..]);
+            buf.prepend(HEADERS).unwrap();
+            assert_eq!((buf.bytes(), buf.headroom()), (&frame[..], HEADROOM));
+        }
+    }
+
+    #[test]
+    fn cells_are_reused_after_a_release_or_a_reset() {
+        let parking = &mut Parking::new(1);
+        let next = |parking: &mut _| park(parking, &[1; 60], COPIED_FROM_PACKETS);
+        let first = next(parking);
+        assert!(first.buffer().is_none() && next(parking).buffer().is_some());
+        parking.resume(first, |_| None).unwrap();
+        assert!(next(parking).buffer().is_none() && next(parking).buffer().is_some());
+        parking.reset();
+        assert!(next(parking).buffer().is_none());
     }
 
     #[test]
     fn a_buffer_that_is_too_small_for_the_copy_is_kept_unchanged() {
-        let parked = Parked::new(HeapBuf::with_room(&[7; 60], 0, 0), 0, COPIED_FROM_PACKETS);
+        let small = HeapBuf::with_room(&[7; 60], 0, 0);
+        let parked = Parking::new(1).park(small, 0, COPIED_FROM_PACKETS);
         assert_eq!(parked.buffer().map(PacketBuf::bytes), Some(&[7; 60][..]));
     }
 }

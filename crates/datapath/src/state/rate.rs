@@ -95,6 +95,11 @@ impl Asking {
         now >= self.next
     }
 
+    /// Returns whether a request is outstanding and too young to be presumed lost.
+    pub(crate) fn is_recent(&self) -> bool {
+        (1..RESEND_LIMIT_MS / 2).contains(&self.wait_ms)
+    }
+
     /// Records that a request was sent, and schedules the retry.
     pub(crate) fn asked(&mut self, now: Nanos) {
         let longer_ms = self.wait_ms.saturating_mul(2).min(RESEND_LIMIT_MS);

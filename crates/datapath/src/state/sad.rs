@@ -202,6 +202,11 @@ impl Inbound {
 
     #[cold]
     fn ask(&mut self, now: Nanos, events: &mut EventSink, counters: &Counters) {
+        // An early repetition only serves to move the horizon past waiting packets. With many SAs
+        // and slow commits, needless ones would slow the controller and the commits further.
+        if self.asking.is_recent() && self.sa.highest_authenticated() < self.sa.horizon() {
+            return self.asking.asked(now);
+        }
         let event = WorkerEvent::HorizonLow {
             spi: self.sa.spi(),
             right_edge: self.sa.highest_authenticated(),
@@ -499,12 +504,15 @@ impl Sad {
         None
     }
 
-    /// Examines about `count` SA pairs from position `first`. Returns those that carried packets,
-    /// and the position to continue at (`None` at the end).
+    /// Skips empty positions from `first` and examines the next `count`. Returns the SA pairs that
+    /// carried packets, and the position to continue at (`None` at the end).
     pub(crate) fn stopped(&self, first: usize, count: usize) -> (Vec<StoppedSa>, Option<usize>) {
         let end = first.saturating_add(SCANNED_PLACES_MAX);
-        let mut occupied = (first..end).filter(|slot| self.pairs_at(*slot).next().is_some());
-        let next = occupied.nth(count).unwrap_or(end);
+        let occupied = [self.inbound.first_in(first..end), self.outbound.first_in(first..end)];
+        let (first, next) = match occupied.into_iter().flatten().min() {
+            Some(first) => (first, first.saturating_add(count)),
+            None => (end, end),
+        };
         let mut stopped = Vec::new();
         for (id, inbound, outbound) in (first..next).flat_map(|slot| self.pairs_at(slot)) {
             let used = inbound.is_some_and(|inbound| inbound.sa.packets() > 0)

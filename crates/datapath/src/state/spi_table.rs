@@ -2,6 +2,7 @@
 
 use holdfast_ipsec::Spi;
 use std::num::NonZeroU32;
+use std::ops::Range;
 
 /// The position of a value. It is stable until the value is removed, so a burst looks up each SPI
 /// only once.
@@ -155,6 +156,12 @@ impl<T> SpiTable<T> {
     /// Returns the capacity of the table.
     pub(crate) fn places(&self) -> usize {
         self.values.len()
+    }
+
+    /// Returns the first occupied position in a range.
+    pub(crate) fn first_in(&self, places: Range<usize>) -> Option<usize> {
+        let spis = self.spis.get(places.start..places.end.min(self.spis.len()))?;
+        spis.iter().position(Option::is_some).map(|offset| places.start + offset)
     }
 
     /// Returns the SPI and value at a position, if it is occupied.

@@ -246,3 +246,38 @@ fn the_end_of_a_burst_requests_its_horizon_without_a_further_packet() {
         |event: &_| matches!(event, WorkerEvent::HorizonLow { right_edge: 500, waiting: 436, .. });
     assert!(bench.events().iter().any(is_request));
 }
+
+#[test]
+fn held_packets_that_get_no_buffer_back_are_dropped_in_portions() {
+    let mut bench = Bench::with_holding_buffers(16_384);
+    bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 0);
+    let frames = requests(&mut bench, 0..3_000);
+    assert!(arrive(&mut bench, &frames).is_empty());
+    bench.worker.port_mut(Side::Outside).limit_alloc(0);
+    commit(&mut bench, 10_000);
+    let polls = (0..8).map(|_| {
+        let released = bench.inbound(&[]).len();
+        (released, bench.dropped(DropReason::NoBuffer))
+    });
+    let dropped = [256, 512, 768, 1_024].map(|packets| (0, packets));
+    assert_eq!(Vec::from_iter(polls), [[(256, 0); 4], dropped].concat());
+}
+
+#[test]
+fn a_request_is_repeated_early_only_when_the_horizon_is_reached() {
+    let requests_at_ms = |sent_before: u16| {
+        let mut bench = begun();
+        let first = requests(&mut bench, 0..sent_before);
+        arrive(&mut bench, &first);
+        bench.events();
+        let start = bench.now;
+        [2, 6, 14, 30, 62].map(|ms| {
+            bench.now = start.plus_ms(ms);
+            let next = requests(&mut bench, 0..1);
+            arrive(&mut bench, &next);
+            bench.events().iter().any(|event| matches!(event, WorkerEvent::HorizonLow { .. }))
+        })
+    };
+    assert_eq!(requests_at_ms(40), [false, false, false, false, true]);
+    assert_eq!(requests_at_ms(64), [true; 5]);
+}
