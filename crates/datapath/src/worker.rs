@@ -37,6 +37,13 @@ use std::sync::Arc;
 /// traffic.
 pub const COMMANDS_PER_POLL: usize = 64;
 
+/// The maximum number of commands handled before new tables are used. The tables may refer to an SA
+/// that one of these commands installs.
+const COMMANDS_BEFORE_TABLES: usize = 1_024;
+
+/// The times that one poll moves on to tables that were published while it executed commands.
+const LATE_TABLES_MAX: usize = 2;
+
 /// The ratio of IPv4 to IPv6 flow table entries. IPv6 keys are larger; the default is 2^16 IPv6
 /// flows, about 3 MiB.
 const FLOWS_PER_FLOW_V6: usize = 4;
@@ -250,24 +257,18 @@ impl<P: Port> Worker<P> {
     /// Runs one iteration: processes commands, one burst from each port (more while a backlog is
     /// released), and packets from other workers.
     ///
-    /// The tables are refreshed before the commands are read. So if an SA's install command was
-    /// pushed before a table that refers to the SA was published, the SA is present when the table
-    /// is. The lease is read after both and compared with `now`, which the caller must have read
+    /// The lease is read after the tables and the commands, and compared with `now`, which the caller must have read
     /// after the previous poll or taken from [`Self::sent_at`].
     pub fn poll(&mut self, now: Nanos) -> PollResult {
-        self.tables.refresh();
-        let Self { commands, lease, tables, counters, nodes } = self;
-        let tables = tables.current();
-        let judge = || {
-            let unheeded = mutated(Mutation::LeaseUnheeded);
-            let state = if unheeded { LeaseState::Valid } else { lease.state(now) };
-            Context { now, lease: state, voice: state, tables, counters }
-        };
-        nodes.begin(now);
-        let is_commanded =
-            !commands.is_empty() || nodes.sad.is_clearing() || nodes.postponed.is_some();
-        let mut packets = if is_commanded { nodes.take_commands(judge, commands) } else { 0 };
-        let mut context = judge();
+        let has_new_tables = self.tables.refresh();
+        self.nodes.begin(now);
+        let is_commanded = !self.commands.is_empty()
+            || self.nodes.sad.is_clearing()
+            || self.nodes.postponed.is_some();
+        let mut packets =
+            if is_commanded { self.follow_controller(now, has_new_tables) } else { 0 };
+        let Self { lease, tables, counters, nodes, .. } = self;
+        let mut context = context_at(now, lease, tables.current(), counters);
         packets += nodes.treat_ahead(&context);
         nodes.take_stance(&mut context);
         nodes.give_up_reassembly(&context);
@@ -295,6 +296,27 @@ impl<P: Port> Worker<P> {
         }
         let (events_pushed, punts_pushed) = (nodes.events.pushed(), nodes.events.punted());
         PollResult { packets, events_pushed, punts_pushed, is_on_duty }
+    }
+
+    /// Executes commands so that the SAs match the tables, and returns the number of commands.
+    ///
+    /// The controller installs an SA before it publishes tables that refer to the SA, and removes an
+    /// SA after it has published tables without it. New tables therefore need the commands before
+    /// them, and a removal needs the tables before it.
+    #[inline(never)]
+    fn follow_controller(&mut self, now: Nanos, mut has_new_tables: bool) -> usize {
+        let Self { commands, lease, tables, counters, nodes } = self;
+        let mut taken = 0;
+        for round in 0..=LATE_TABLES_MAX {
+            let most = if has_new_tables { COMMANDS_BEFORE_TABLES } else { COMMANDS_PER_POLL };
+            let judge = || context_at(now, lease, tables.current(), counters);
+            taken += nodes.take_commands(judge, commands, most);
+            has_new_tables = round < LATE_TABLES_MAX && tables.refresh();
+            if !has_new_tables {
+                break;
+            }
+        }
+        taken
     }
 
     /// Returns the time at which the last poll sent its last burst under the lease, if it sent any.
@@ -342,6 +364,19 @@ impl<P: Port> Worker<P> {
     }
 }
 
+/// Reads the lease, and returns the context for processing packets at `now`.
+#[inline]
+fn context_at<'a>(
+    now: Nanos,
+    lease: &LeaseCell,
+    tables: &'a Tables,
+    counters: &'a Counters,
+) -> Context<'a> {
+    let unheeded = mutated(Mutation::LeaseUnheeded);
+    let state = if unheeded { LeaseState::Valid } else { lease.state(now) };
+    Context { now, lease: state, voice: state, tables, counters }
+}
+
 impl<P: Port> fmt::Debug for Worker<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Worker")
@@ -378,9 +413,10 @@ impl<P: Port> Nodes<P> {
         &mut self,
         judge: impl Fn() -> Context<'a>,
         commands: &RingReceiver<WorkerCommand>,
+        most: usize,
     ) -> usize {
         let mut taken = 0;
-        while taken < COMMANDS_PER_POLL && self.events.can_answer() {
+        while taken < most && self.events.can_answer() {
             if self.sad.is_clearing() {
                 match self.sad.clear_step() {
                     Some(retired) => self.events.retire(retired),

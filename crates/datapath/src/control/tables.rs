@@ -563,12 +563,14 @@ pub struct TablesReader {
 
 impl TablesReader {
     /// Moves on to the newest generation. The one left behind is not freed here, because the
-    /// publisher holds it too.
+    /// publisher holds it too. Returns whether there was a newer generation.
     #[inline]
-    pub fn refresh(&mut self) {
-        if !self.ring.is_empty() {
+    pub fn refresh(&mut self) -> bool {
+        let is_outdated = !self.ring.is_empty();
+        if is_outdated {
             self.take_newest();
         }
+        is_outdated
     }
 
     #[cold]

@@ -166,3 +166,14 @@ fn packets_of_different_sas_have_different_ipv4_identifications() {
         assert_eq!(names.len(), 16, "packets with the number {round}");
     }
 }
+
+#[test]
+fn new_tables_find_an_sa_that_is_installed_behind_many_commands() {
+    let mut bench = Bench::bare(Handoff::mesh(1).remove(0), 256);
+    let pair = parameters(0, Encapsulation::Esp);
+    for horizon in 0..2 * crate::COMMANDS_PER_POLL as u64 {
+        bench.command(crate::WorkerCommand::Horizon { spi: pair.inbound_spi, horizon });
+    }
+    bench.install(&pair);
+    assert_eq!(bench.outbound(&[reply(1)]).len(), 1, "{:?}", bench.drops());
+}
