@@ -147,6 +147,9 @@ pub const GRANT_AVERAGE_MS: u64 = 100;
 /// A horizon moves further by the traffic of the time that commits take beyond this one.
 pub const GRANT_COMMIT_ORDINARY_MS: u64 = 4;
 
+/// The steps of a horizon grow with the commit time up to this one. Slower commits cost the lease.
+pub const GRANT_COMMIT_COVERED_MS_MAX: u64 = 50;
+
 /// The time after which an unanswered grant request is assumed lost and repeated.
 pub const GRANT_RETRY_MS: u64 = 100;
 

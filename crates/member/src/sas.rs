@@ -284,12 +284,16 @@ impl Member {
         let accepted = (right_edge.min(horizon), bytes);
         let carried = self.sas.volumes.carried(child, Direction::Inbound, accepted);
         let carried = carried.with_ahead(right_edge, waiting.into());
-        let doublings = match self.sas.grants.demand.doublings(now) {
-            1.. if self.policy(&child.parameters.connection) == TakeoverPolicy::Strict => 0,
-            doublings => doublings,
-        };
+        let usual_ms = self.horizon_ahead_ms();
+        let stretched = (
+            self.sas.grants.demand.doublings(now),
+            usual_ms.max(self.sas.grants.step_for_commits_ms()),
+        );
+        let is_strict = || self.policy(&child.parameters.connection) == TakeoverPolicy::Strict;
+        let (doublings, ahead_ms) =
+            if stretched != (0, usual_ms) && is_strict() { (0, usual_ms) } else { stretched };
         let step = Step { rate_pps, doublings, level: self.level() };
-        let ahead = step.inbound(self.horizon_ahead_ms());
+        let ahead = step.inbound(ahead_ms);
         let (committed, esn) = (child.horizon, child.parameters.esn);
         let planned = self.sas.grants.planned_horizon(now, spi);
         let base = planned.map_or(committed, |planned| planned.max(committed));

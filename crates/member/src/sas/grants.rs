@@ -174,6 +174,13 @@ impl Grants {
         (self.commit_us / 1_000).saturating_sub(limits::GRANT_COMMIT_ORDINARY_MS)
     }
 
+    /// Returns the time of traffic that a step needs so that no packet waits for the next one. A
+    /// steady SA requests it one step less one commit before its horizon.
+    pub(crate) fn step_for_commits_ms(&self) -> u64 {
+        let commit_ms = (self.commit_us / 1_000).min(limits::GRANT_COMMIT_COVERED_MS_MAX);
+        2 * (commit_ms + limits::GRANT_BATCH_MS) + commit_ms / 2
+    }
+
     /// Notes that an SA's request was granted or refused.
     pub(crate) fn answered(&mut self, spi: Spi, direction: Direction) {
         self.asked.remove(&(spi, direction));
@@ -247,6 +254,21 @@ mod tests {
         grants.postpone(now);
         grants.hurry();
         assert_eq!(grants.due(), Some(now.plus_ms(limits::PROPOSE_RETRY_MS)));
+    }
+
+    #[test]
+    fn a_step_outlasts_two_commits_up_to_a_limit() {
+        let after_commits_of = |ms: u64| {
+            let mut grants = Grants::default();
+            for now in (0..60).map(Nanos::from_secs) {
+                grants.want(now, spi(256), Direction::Inbound, 64);
+                let batch = grants.batch(now);
+                grants.proposed(now, &batch);
+                grants.horizon_moved(now.plus_us(ms * 1_000 + 10), spi(256), 64);
+            }
+            grants.step_for_commits_ms()
+        };
+        assert_eq!([2, 30, 90].map(after_commits_of), [9, 79, 129]);
     }
 
     #[test]

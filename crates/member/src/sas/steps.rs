@@ -24,9 +24,10 @@
 //! # Many busy SAs
 //!
 //! With steps of 64, 100 million packets a second would need 1.6 million grants a second. When the
-//! requests approach what the controller can handle, the smallest step grows. This lengthens the
-//! ambiguous zone of slow SAs, so it does not apply to horizons under the `strict` policy, which
-//! waits until the peer has passed the zone.
+//! requests approach what the controller can handle, the smallest step grows. A step also lasts for
+//! more than two commits. Otherwise packets would wait at every step, and their repeated requests
+//! would keep the commits slow. Both rules lengthen the ambiguous zone, so they do not apply to
+//! horizons under the `strict` policy, which waits until the peer has passed the zone.
 
 use crate::limits;
 use holdfast_cluster::{numbers, small};
