@@ -1,6 +1,6 @@
 //! The processes under test: three members, the peers and the bare worker, and the CPUs that they run on.
 
-use crate::case::Load;
+use crate::case::{Direction, Load};
 use crate::switch::{BARE_WORKER, Setting, Switch};
 use crate::traffic::Traffic;
 use crate::{Arguments, Result};
@@ -26,6 +26,8 @@ const AT_ONCE: usize = 24;
 /// Each trial moves a worker to another CPU, whose caches are then cold until every SA has had a packet.
 const WARM_UP_NS: u64 = 10_000_000;
 const WARM_UP_NS_PER_TUNNEL: u64 = 1_000;
+/// Inbound SAs also start from idle in each trial, which is measured as a case of its own.
+const INBOUND_WARM_UP_NS: u64 = 100_000_000;
 /// The time for which an idle worker sleeps. Wake-ups are costly in a virtual machine, so only events have short naps.
 pub(crate) const NAP_NS: u64 = 1_000_000;
 pub(crate) const EVENT_NAP_NS: u64 = 300_000;
@@ -138,8 +140,10 @@ impl Rig {
         }
         self.traffic().load(load)?;
         self.switch.set(Setting::Active, load.tunnels as u64)?;
+        let least_ns =
+            if load.direction == Direction::Decrypt { INBOUND_WARM_UP_NS } else { WARM_UP_NS };
         self.switch
-            .set(Setting::WarmUpNs, WARM_UP_NS.max(WARM_UP_NS_PER_TUNNEL * load.tunnels as u64))?;
+            .set(Setting::WarmUpNs, least_ns.max(WARM_UP_NS_PER_TUNNEL * load.tunnels as u64))?;
         self.switch.set(Setting::SyncNs, commit_us * 1_000)?;
         self.settle().map(drop)
     }
