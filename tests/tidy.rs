@@ -49,6 +49,11 @@ fn all_rust_files() -> Vec<PathBuf> {
     files
 }
 
+/// Returns whether `file` is the file `place`, or belongs to the module in the directory `place`.
+fn is_within(file: &Path, place: &Path) -> bool {
+    file.starts_with(place) || file == place.with_extension("rs")
+}
+
 /// Returns the production code of a file: the text before its first `cfg(test)` attribute.
 fn shipped(text: &str) -> &str {
     text.split("[cfg(test)]").next().unwrap_or(text)
@@ -103,7 +108,7 @@ const OF_THE_CONTROLLER: &[&str] = &[
     "appliance/server",
     "appliance/stats/write.rs",
     "appliance/transport",
-    "appliance/worker/mod.rs",
+    "appliance/worker.rs",
 ];
 
 /// Calls that could block the controller thread on a disk, a driver, a reader, another thread or
@@ -133,7 +138,7 @@ const AT_START_AND_END: &[(&str, &str)] = &[
     ("appliance/clock.rs", "fs::"),
     ("appliance/server/groups.rs", "fs::"),
     ("appliance/server/groups.rs", "Command::new"),
-    ("appliance/server/mod.rs", "fs::"),
+    ("appliance/server.rs", "fs::"),
     ("appliance/stats/write.rs", "fs::"),
     ("appliance/stats/write.rs", "File::"),
 ];
@@ -145,6 +150,7 @@ fn controller_thread_uses_no_blocking_calls() {
         assert!(place.exists(), "{} is gone: take it off the list", place.display());
         if place.is_dir() {
             rust_files(&place, &mut files);
+            files.push(place.with_extension("rs"));
         } else {
             files.push(place);
         }
@@ -174,7 +180,9 @@ fn each_invariant_is_enforced_in_one_module() {
     let member = root().join("crates/member/src");
     let mut files = Vec::new();
     rust_files(&member, &mut files);
-    let is_test = |file: &Path| file.iter().any(|part| part == "tests" || part == "testing");
+    let is_test = |file: &Path| {
+        file.with_extension("").iter().any(|part| part == "tests" || part == "testing")
+    };
     for (word, room) in LAWS {
         let named = files.iter().filter(|file| !is_test(file)).filter(|file| {
             let text = fs::read_to_string(file).expect("a source file is readable");
@@ -183,9 +191,8 @@ fn each_invariant_is_enforced_in_one_module() {
         let places: Vec<&PathBuf> = named.collect();
         assert!(!places.is_empty(), "nothing names {word} any more");
         for place in places {
-            let is_there = place.strip_prefix(&member).is_ok_and(|place| {
-                place.starts_with(room) || place == Path::new(room).with_extension("rs")
-            });
+            let is_there =
+                place.strip_prefix(&member).is_ok_and(|place| is_within(place, Path::new(room)));
             assert!(is_there, "{} names {word}, which belongs into {room}", place.display());
         }
     }
@@ -241,7 +248,7 @@ fn unsafe_lives_in_the_dpdk_crates_and_one_module_of_crypto_only() {
     let mut files = Vec::new();
     rust_files(&root().join("crates/crypto/src"), &mut files);
     let vectors = root().join("crates/crypto/src/simd");
-    for file in files.iter().filter(|file| !file.starts_with(&vectors)) {
+    for file in files.iter().filter(|file| !is_within(file, &vectors)) {
         let text = fs::read_to_string(file).expect("a source file is readable");
         let denies = text.contains("#![deny(unsafe_code)]");
         assert!(denies || !text.contains("unsafe"), "{} has unsafe code", file.display());
@@ -271,8 +278,18 @@ fn no_other_file_has_unsafe_code() {
     for file in all_rust_files() {
         let text = fs::read_to_string(&file).expect("a source file is readable");
         let has_any = forms.iter().any(|form| text.contains(form));
-        let may = places.iter().any(|place| file.starts_with(place));
+        let may = places.iter().any(|place| is_within(&file, place));
         assert!(may || !has_any, "{} has unsafe code", file.display());
+    }
+}
+
+#[test]
+fn modules_are_named_after_their_directory_and_not_mod_rs() {
+    // Directories that several test or benchmark programs include are no modules of one parent.
+    let is_shared =
+        |file: &Path| ["tests", "perf"].iter().any(|it| file.starts_with(root().join(it)));
+    for file in all_rust_files() {
+        assert!(!file.ends_with("mod.rs") || is_shared(&file), "rename {}", file.display());
     }
 }
 

@@ -76,8 +76,8 @@ impl Program {
 
     fn chapters(self) -> Vec<Chapter> {
         let data = match self {
-            Self::Daemon => include_str!("holdfastd.txt"),
-            Self::Agent => include_str!("holdfast-target.txt"),
+            Self::Daemon => include_str!("reference/holdfastd.txt"),
+            Self::Agent => include_str!("reference/holdfast-target.txt"),
         };
         let chapter = |paragraph: &'static str| {
             let mut lines = paragraph.lines();
