@@ -12,31 +12,32 @@ use holdfast_packet::Nanos;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 
-use crate::access::ConnectionIndex;
-use crate::addresses::Holdings;
-use crate::behind::Footing;
+use crate::addressing::claims::Holdings;
+use crate::addressing::pool::Leases;
 use crate::codec::{
     Chain, Contents, ExchangeType, HEADER_LEN, Header, Malformed, Notify, NotifyType, PayloadType,
 };
-use crate::config::{Connection, IkeConfig};
-use crate::cookie::CookieJar;
-use crate::credentials::Announcement;
-use crate::fair::{FairRate, FairTable};
-use crate::fragment::{Fragment, Reassembly};
-use crate::half_open::{HalfOpen, HalfOpenTable};
-use crate::init::plain_message;
-use crate::initiate::{Initiation, LATE_MS, Stage};
-use crate::initiate_jobs::InitResults;
-use crate::job::Work;
-use crate::lease::Leases;
-use crate::protect::DirectionKeys;
+use crate::diagnostics::refused::Remark;
+use crate::exchanges::init::plain_message;
+use crate::exchanges::initiate::{Initiation, LATE_MS, Stage};
+use crate::exchanges::initiate_jobs::InitResults;
+use crate::failover::counter_sync::SyncSupport;
+use crate::failover::stale_records::Footing;
+use crate::overload::cookie::CookieJar;
+use crate::overload::fairness::{FairRate, FairTable};
+use crate::overload::job::Work;
+use crate::persist::record;
+use crate::persist::record::{Record, RecordFormat};
+use crate::policy::access::ConnectionIndex;
+use crate::policy::config::{Connection, IkeConfig};
+use crate::policy::credentials::Announcement;
+use crate::policy::ike_suites::Suites;
 use crate::ready::Step;
-use crate::refused::Remark;
+use crate::sa::encryption::DirectionKeys;
+use crate::sa::half_open::{HalfOpen, HalfOpenTable};
+use crate::sa::reassembly::{Fragment, Reassembly};
 use crate::sa::{ChildPhase, IkeSa, Path, Pending, Phase, Task};
-use crate::state::{Record, RecordFormat};
-use crate::suites::Suites;
-use crate::sync::SyncSupport;
-use crate::{Change, Datagram, IkeCounters, IkeError, IkeSpi, Outcome, Ready, Refusal, state};
+use crate::{Change, Datagram, IkeCounters, IkeError, IkeSpi, Outcome, Ready, Refusal};
 
 /// The time, in milliseconds, for which a closed IKE SA still retransmits its last response.
 const DEPARTED_MS: u64 = 30_000;
@@ -123,7 +124,7 @@ pub struct Ike {
     pub(crate) places: BTreeSet<(IpAddr, IkeSpi)>,
     /// IKE SAs by connection name.
     pub(crate) by_connection: BTreeMap<String, BTreeSet<IkeSpi>>,
-    /// IKE SAs by the [hash](crate::dial::mark_of) of peer identity and connection name.
+    /// IKE SAs by the [hash](crate::policy::auto_start::mark_of) of peer identity and connection name.
     pub(crate) by_peer: BTreeSet<(u64, IkeSpi)>,
     ready: VecDeque<Ready>,
     pub(crate) outcomes: VecDeque<Outcome>,
@@ -186,8 +187,8 @@ impl Ike {
             departed: BTreeMap::new(),
             departed_until: VecDeque::new(),
             departed_sources: FairTable::new(DEPARTED_MAX),
-            requests: crate::budget::requests(),
-            login_writes: crate::eap::login_writes(),
+            requests: crate::overload::budget::requests(),
+            login_writes: crate::exchanges::eap::login_writes(),
             offloads_jobs: false,
             running_jobs: 0,
             initiator_jobs: VecDeque::new(),
@@ -329,7 +330,7 @@ impl Ike {
     #[must_use]
     pub fn is_closing_child(&self, spi: Spi) -> bool {
         let owner = self.child_owners.get(&spi).and_then(|owner| self.sas.get(owner));
-        owner.is_some_and(|sa| crate::rekey_child::is_closing(sa, spi))
+        owner.is_some_and(|sa| crate::exchanges::rekey_child::is_closing(sa, spi))
     }
 
     /// Closes a Child SA.
@@ -433,7 +434,7 @@ impl Ike {
     ) -> Vec<IkeError> {
         let mut errors = Vec::new();
         for (spi, bytes) in ike_sas {
-            match state::decode(now, spi, bytes) {
+            match record::decode(now, spi, bytes) {
                 Ok(Record::Begun(mut begun)) => {
                     if behind {
                         (begun.given_up, begun.at) = (true, now.plus_ms(LATE_MS));
@@ -847,17 +848,17 @@ impl Ike {
                     continue;
                 }
                 let connection = sa.authenticated.connection().to_owned();
-                let state = state::encode(now, sa, self.record_format);
+                let state = record::encode(now, sa, self.record_format);
                 changes.push(Change::PutIkeSa { spi, connection, state });
             } else if let Some(begun) = self.initiations.get(&spi)
-                && let Some(state) = state::encode_begun(begun)
+                && let Some(state) = record::encode_begun(begun)
             {
                 let connection = begun.dial.connection.clone();
                 changes.push(Change::PutIkeSa { spi, connection, state });
             } else if let Some(half_open) = self.half_open.get(spi)
                 && let common = self.config.address_towards(half_open.remote.ip())
                 && let Some((connection, state)) =
-                    state::encode_rounds(now, (half_open, common), self.record_format)
+                    record::encode_rounds(now, (half_open, common), self.record_format)
             {
                 changes.push(Change::PutIkeSa { spi, connection, state });
             }

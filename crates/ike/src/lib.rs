@@ -41,94 +41,48 @@
 //!   (section 2.11).
 #![forbid(unsafe_code)]
 
-mod access;
-mod account;
-mod addresses;
-mod algorithm;
-mod auth;
-mod behind;
-mod budget;
-mod child;
+mod addressing;
 mod codec;
-mod config;
-mod cookie;
-mod counters;
-mod create_child;
-mod credentials;
-mod dial;
-mod disown;
-mod eap;
+mod diagnostics;
 mod endpoint;
 mod error;
-mod exchange;
-mod failed_login;
-mod fair;
-mod follow;
-mod follow_up;
-mod follow_up_child;
-mod fragment;
-mod half_open;
-mod identity;
-mod informational;
-mod init;
-mod initiate;
-mod initiate_auth;
-mod initiate_jobs;
-mod intermediate;
-mod job;
-mod keys;
-mod lease;
-mod mobike;
-mod mutation;
-mod nat;
-mod offers;
-mod pairs;
-mod per_worker;
-mod probe;
-mod protect;
+mod exchanges;
+mod failover;
+mod overload;
+mod persist;
+mod policy;
 mod ready;
-mod refused;
-mod rekey_child;
-mod rekey_ike;
-mod rss;
 mod sa;
-mod state;
-mod state_eap;
-mod state_extras;
-mod state_initiation;
-mod suites;
-mod sync;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 #[cfg(test)]
 mod tests;
-mod transport;
-mod unwilling;
-mod ways;
 
-pub use access::{AccessPolicy, Reassignment, Verdict, changed_by_level, hidden_connections};
-pub use account::{SessionChange, SessionNews};
-pub use algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};
-pub use config::{
-    Connection, Identity, IkeConfig, OtherKey, RetransmitSchedule, TakeoverPolicy, Unique,
-};
-pub use counters::{IkeCounters, Refusal};
-pub use credentials::{LocalAuth, RemoteAuth};
-pub use dial::{ConnectionState, Double, Start};
+pub use addressing::pool::AddressPool;
+pub use addressing::rss::{EspKinds, RSS_KEY};
+pub use diagnostics::counters::{IkeCounters, Refusal};
+pub use diagnostics::refused::{RefusedPeer, Remark};
 pub use endpoint::{Ike, IkeSaSummary};
 pub use error::{IkeError, ProposalError};
-pub use fair::{FairQueue, FairTable, Source};
-pub use identity::Pattern;
-pub use initiate::Dial;
-pub use job::{Job, JobResult};
-pub use lease::AddressPool;
-pub use mutation::Mutation;
+pub use exchanges::initiate::Dial;
+pub use failover::counter_sync::SyncSupport;
+pub use overload::fairness::{FairQueue, FairTable, Source};
+pub use overload::job::{Job, JobResult};
+pub use persist::eap_login::{identity_of, user_of};
+pub use persist::mutation::Mutation;
 #[cfg(any(test, feature = "testing"))]
-pub use mutation::set_mutation;
+pub use persist::mutation::set_mutation;
+pub use persist::record::RecordFormat;
+pub use policy::access::{
+    AccessPolicy, Reassignment, Verdict, changed_by_level, hidden_connections,
+};
+pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};
+pub use policy::auto_start::{ConnectionState, Double, Start};
+pub use policy::config::{
+    Connection, Identity, IkeConfig, OtherKey, RetransmitSchedule, TakeoverPolicy, Unique,
+};
+pub use policy::credentials::{LocalAuth, RemoteAuth};
+pub use policy::identity::Pattern;
 pub use ready::{Change, Datagram, IkeSpi, Outcome, Ready};
-pub use refused::{RefusedPeer, Remark};
-pub use rss::{EspKinds, RSS_KEY};
-pub use state::RecordFormat;
-pub use state_eap::{identity_of, user_of};
-pub use sync::SyncSupport;
+pub use sa::accounting::{SessionChange, SessionNews};

@@ -1,5 +1,11 @@
 //! The state of an established IKE SA and its Child SAs.
 
+pub(crate) mod accounting;
+pub(crate) mod encryption;
+pub(crate) mod half_open;
+pub(crate) mod keys;
+pub(crate) mod reassembly;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,22 +13,22 @@ use holdfast_crypto::{Group, Kem, PrivateKey};
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Spi};
 use holdfast_packet::Nanos;
 
-use crate::account::Account;
-use crate::algorithm::{ChildSuite, IkeSuite};
-use crate::auth::Authenticated;
-use crate::behind::Footing;
+use crate::addressing::nat::Nat;
 use crate::codec::{ExchangeType, Header};
-use crate::config::{Connection, Identity};
-use crate::follow_up::{Awaited, FollowUp};
-use crate::follow_up_child::ChildFollowUp;
-use crate::fragment::Reassembly;
-use crate::keys::IkeKeys;
-use crate::nat::Nat;
-use crate::pairs::Opening;
-use crate::probe::Probe;
-use crate::protect::DirectionKeys;
+use crate::exchanges::auth::Authenticated;
+use crate::exchanges::fast_dpd::Probe;
+use crate::exchanges::follow_up::{Awaited, FollowUp};
+use crate::exchanges::follow_up_child::ChildFollowUp;
+use crate::failover::counter_sync::{MessageIdSync, SyncSupport};
+use crate::failover::stale_records::Footing;
+use crate::policy::algorithm::{ChildSuite, IkeSuite};
+use crate::policy::config::{Connection, Identity};
+use crate::policy::subnet_pairs::Opening;
 use crate::ready::KEEPALIVE;
-use crate::sync::{MessageIdSync, SyncSupport};
+use crate::sa::accounting::Account;
+use crate::sa::encryption::DirectionKeys;
+use crate::sa::keys::IkeKeys;
+use crate::sa::reassembly::Reassembly;
 use crate::{Datagram, IkeSpi};
 
 /// Milliseconds that the caller gets to report ESP traffic before a liveness check is sent.

@@ -1,6 +1,6 @@
 //! Parsing and building the payload chain of a message (RFC 7296 section 3.2).
 
-use crate::credentials::ENCODING_X509;
+use crate::policy::credentials::ENCODING_X509;
 
 use super::{
     ConfigurationRequest, Cursor, Delete, Malformed, Notify, NotifyType, Proposal, Writer,

@@ -16,23 +16,23 @@ use holdfast_packet::Nanos;
 use holdfast_packet::udp::{PORT_IKE, PORT_NAT_TRAVERSAL};
 use holdfast_pki::{Credential, Hashes, Trust};
 
-use crate::algorithm::{ChildSuite, IkeEncryption, IkeSuite};
-use crate::auth::{Authenticated, SignedOctets};
+use crate::addressing::mobike::addresses;
+use crate::addressing::nat::Nat;
+use crate::addressing::transport_mode::use_transport;
 use crate::codec::{
     Chain, Contents, ExchangeType, HEADER_LEN, Header, KeyExchange, Notify, NotifyType,
     PayloadType, Proposal, Transform, TransformType, emit_selectors,
 };
-use crate::config::{Connection, Identity, IkeConfig, RetransmitSchedule};
-use crate::credentials::{ENCODING_X509, LocalAuth, PeerProof, RemoteAuth};
-use crate::init::{InitExtras, plain_message};
-use crate::intermediate::{IntAuth, updated_keys};
-use crate::keys::{ChildKeys, IkeKeys, Nonces, skeyseed};
-use crate::mobike::addresses;
-use crate::nat::Nat;
-use crate::protect::{DirectionKeys, IvSource};
+use crate::exchanges::auth::{Authenticated, SignedOctets};
+use crate::exchanges::init::{InitExtras, plain_message};
+use crate::exchanges::intermediate::{IntAuth, updated_keys};
+use crate::policy::algorithm::{ChildSuite, IkeEncryption, IkeSuite};
+use crate::policy::config::{Connection, Identity, IkeConfig, RetransmitSchedule};
+use crate::policy::credentials::{ENCODING_X509, LocalAuth, PeerProof, RemoteAuth};
+use crate::policy::ike_suites::suites_of;
+use crate::sa::encryption::{DirectionKeys, IvSource};
+use crate::sa::keys::{ChildKeys, IkeKeys, Nonces, skeyseed};
 use crate::sa::{IkeSa, Path, Pending, Phase, Seed};
-use crate::suites::suites_of;
-use crate::transport::use_transport;
 use crate::{Datagram, Ike, IkeSpi, Outcome, Ready, SyncSupport};
 pub use farewell::Farewell;
 pub use stubborn::Stubborn;
@@ -216,7 +216,7 @@ struct Auth {
     fragmentation: bool,
     /// The signature hash algorithms that the gateway accepts.
     hashes: Hashes,
-    fragments: Option<crate::fragment::Reassembly>,
+    fragments: Option<crate::sa::reassembly::Reassembly>,
     sealed: u64,
     /// The number of IKE_AUTH requests before the current one.
     rounds: u32,
@@ -631,12 +631,12 @@ impl Client {
         if self.config.eap.is_none() {
             own.append_certificates(&mut chain);
             let auth = own.auth(&signed, None).unwrap_or_else(|work| match *work {
-                crate::job::Work::Sign { credential, hashes, signed } => {
+                crate::overload::job::Work::Sign { credential, hashes, signed } => {
                     credential.sign(hashes, &signed).ok()
                 }
                 _ => None,
             });
-            crate::credentials::push_auth(&auth?, &mut chain);
+            crate::policy::credentials::push_auth(&auth?, &mut chain);
         }
         self.config.sync.append(&mut chain);
         if self.config.transport {

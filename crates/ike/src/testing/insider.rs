@@ -1,7 +1,7 @@
 //! A misbehaving authenticated client, which encrypts arbitrary content with valid keys.
 
 use crate::codec::{Contents, ExchangeType, HEADER_LEN, Header, PayloadType};
-use crate::protect::{FragmentNumber, IvSource};
+use crate::sa::encryption::{FragmentNumber, IvSource};
 use crate::testing::Client;
 use crate::{Ike, IkeSpi};
 

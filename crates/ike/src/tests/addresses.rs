@@ -7,8 +7,8 @@ use holdfast_ipsec::{Selectors, Spi, TrafficSelector};
 
 use super::crowd::{Crowd, outer};
 use super::{client, config};
-use crate::algorithm::ChildSuite;
 use crate::codec::{Chain, Notify, NotifyType};
+use crate::policy::algorithm::ChildSuite;
 use crate::testing::ClientConfig;
 use crate::{Connection, Identity, RecordFormat, Refusal, Remark, Unique};
 

@@ -7,13 +7,13 @@
 use holdfast_crypto::{Group, PrivateKey};
 
 use super::{CLIENT, GATEWAY, assert_agreement, client, config, the_child, the_ike_sa};
-use crate::algorithm::{ChildRequest, choose_child, choose_ike};
 use crate::codec::{
     Chain, Contents, ExchangeType, HEADER_LEN, Header, KeyExchange, NotifyType, PayloadType,
     Proposal, Protocol, Transform, TransformType,
 };
-use crate::init::plain_message;
-use crate::refused::WORDS;
+use crate::diagnostics::refused::WORDS;
+use crate::exchanges::init::plain_message;
+use crate::policy::algorithm::{ChildRequest, choose_child, choose_ike};
 use crate::testing::{ClientConfig, Pair};
 use crate::{Connection, Datagram, EsnPolicy, Ike};
 
@@ -444,7 +444,7 @@ fn a_legacy_client_is_rekeyed_with_its_original_group_before_and_after_a_failove
         let suites = ours.connections[0].ike_proposals.clone();
         let theirs = ClientConfig {
             ke_group: suites[0].groups[0],
-            ike_suites: crate::suites::suites_of(&suites[0]),
+            ike_suites: crate::policy::ike_suites::suites_of(&suites[0]),
             ciphers: ours.connections[0].esp_proposals[0].ciphers.clone(),
             ..client()
         };

@@ -346,7 +346,8 @@ fn debug_output_contains_no_keys_of_an_eap_login() {
     let text = format!("{:?}", pair.gateway);
     let half_open =
         pair.gateway.half_open.get(*pair.committed.ike_sas.keys().next().unwrap()).unwrap();
-    let crate::eap::Stage::Proven(success) = &half_open.rounds.as_ref().unwrap().stage else {
+    let crate::exchanges::eap::Stage::Proven(success) = &half_open.rounds.as_ref().unwrap().stage
+    else {
         panic!("{half_open:?}");
     };
     for key in [&half_open.keys.er, &half_open.keys.pi, &success.msk] {

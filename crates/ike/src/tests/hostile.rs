@@ -110,7 +110,7 @@ fn target() -> (Pair, Vec<Chain>) {
     let pair = connected(42);
     let theirs = pair.client.children().next().unwrap().clone();
     let spi = theirs.inbound_spi.get();
-    let suite = crate::algorithm::ChildSuite {
+    let suite = crate::policy::algorithm::ChildSuite {
         cipher: theirs.inbound_key.algorithm(),
         esn: true,
         group: None,
@@ -163,8 +163,12 @@ fn an_illegal_public_value_ends_the_ike_sa_on_both_sides() {
     let group = holdfast_crypto::Group::Curve25519;
     let theirs = target().0.client.children().next().unwrap().clone();
     let cipher = theirs.inbound_key.algorithm();
-    let suite =
-        crate::algorithm::ChildSuite { cipher, esn: true, group: Some(group), additional: None };
+    let suite = crate::policy::algorithm::ChildSuite {
+        cipher,
+        esn: true,
+        group: Some(group),
+        additional: None,
+    };
     let mut zero = Chain::new();
     let offer = suite.proposal(1, vec![9, 9, 9, 9]);
     zero.push(PayloadType::SA, crate::codec::Proposal::emit_all(&[offer]));

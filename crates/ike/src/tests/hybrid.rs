@@ -7,7 +7,7 @@ use holdfast_crypto::{Group, Kem};
 
 use super::{assert_agreement, client, config, the_child, the_ike_sa};
 use crate::codec::{ExchangeType, Header};
-use crate::follow_up::is_under_way;
+use crate::exchanges::follow_up::is_under_way;
 use crate::testing::{ClientConfig, Network, Pair};
 use crate::{IkeConfig, Refusal};
 

@@ -7,7 +7,7 @@ use holdfast_crypto::Kem;
 
 use super::{assert_agreement, client, config, the_child};
 use crate::codec::{ExchangeType, Header};
-use crate::follow_up_child::is_child_under_way;
+use crate::exchanges::follow_up_child::is_child_under_way;
 use crate::testing::{Network, Pair};
 use crate::{IkeConfig, Refusal};
 

@@ -11,7 +11,7 @@ use holdfast_eap::{Authenticator, Offer, PasswordHash, Question, Reply, User};
 
 use super::{client, config};
 use crate::codec::{ExchangeType, Header};
-use crate::eap::Stage;
+use crate::exchanges::eap::Stage;
 use crate::testing::certificates::{AUTHORITY, GATEWAY, credential, trust};
 use crate::testing::{Client, ClientConfig, Farewell, Pair};
 use crate::{

@@ -6,13 +6,13 @@ use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_packet::udp::{PORT_IKE, PORT_NAT_TRAVERSAL};
 
 use super::{CLIENT, certificates, client, config, connected, the_child, the_ike_sa};
-use crate::algorithm::ChildSuite;
 use crate::codec::{
     Chain, Contents, Delete, Encrypted, ExchangeType, HEADER_LEN, Header, Notify, NotifyType,
     PayloadType, Proposal, emit_selectors,
 };
-use crate::init::plain_message;
-use crate::protect::DirectionKeys;
+use crate::exchanges::init::plain_message;
+use crate::policy::algorithm::ChildSuite;
+use crate::sa::encryption::DirectionKeys;
 use crate::testing::{ClientConfig, Pair};
 use crate::{AddressPool, Datagram, IkeConfig, IkeSpi, Refusal, RetransmitSchedule};
 

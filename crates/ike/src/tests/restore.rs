@@ -104,7 +104,10 @@ fn an_ike_sa_record_round_trips_through_restore() {
     assert_eq!(successor.restore(pair.now, records), vec![]);
     for (spi, state) in &before {
         let sa = &successor.sas[spi];
-        assert_eq!(crate::state::encode(pair.now, sa, crate::RecordFormat::Newest), *state);
+        assert_eq!(
+            crate::persist::record::encode(pair.now, sa, crate::RecordFormat::Newest),
+            *state
+        );
     }
 }
 

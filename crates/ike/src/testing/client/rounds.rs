@@ -7,8 +7,8 @@ use subtle::ConstantTimeEq;
 
 use super::{Auth, Client, Handshake, Repeat};
 use crate::Datagram;
-use crate::auth::{SignedOctets, auth_body};
 use crate::codec::{Chain, Contents, ExchangeType, PayloadType};
+use crate::exchanges::auth::{SignedOctets, auth_body};
 
 /// The code of an EAP request.
 const REQUEST: u8 = 1;

@@ -1,0 +1,9 @@
+//! The outer and inner addresses of peers: NAT, mobility, address pools and conflicts.
+
+pub(crate) mod claims;
+pub(crate) mod mobike;
+pub(crate) mod nat;
+pub(crate) mod nat_rebinding;
+pub(crate) mod pool;
+pub(crate) mod rss;
+pub(crate) mod transport_mode;

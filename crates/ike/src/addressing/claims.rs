@@ -1,0 +1,392 @@
+//! Decides which peer holds an inner address (RFC 4301 section 4.4.3.4; RFC 7296 section 2.9).
+//!
+//! ```text
+//!   between connections   the connection with the narrowest `remote_ts` that contains the address
+//!   within a connection   the peer that requested the address first, as long as it responds
+//!   all of `remote_ts`    is not a claim: the peer gets whatever other peers do not hold
+//! ```
+//!
+//! No peer gets an address that another peer holds. A peer that requests a superset of other peers'
+//! addresses keeps its selectors unchanged, because they could not be narrowed again when a further
+//! peer connects. Where selectors overlap, the narrowest policy decides for each packet, in both
+//! directions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use holdfast_ipsec::{AddressRange, Selectors, Spi, TrafficSelector};
+use holdfast_packet::Nanos;
+
+use crate::codec::Contents;
+use crate::exchanges::child_negotiation::narrowed;
+use crate::exchanges::fast_dpd::{Inquiry, Presence};
+use crate::policy::config::Connection;
+use crate::sa::IkeSa;
+use crate::{Ike, IkeSpi};
+
+/// An index of the inner addresses that each Child SA holds exclusively for its peer.
+#[derive(Debug, Default)]
+pub(crate) struct Holdings {
+    /// Single addresses. `None` sorts before every SPI and serves as the lower bound of a lookup.
+    hosts: BTreeSet<(IpAddr, Option<Spi>)>,
+    networks: BTreeMap<Width, BTreeMap<u128, BTreeSet<Spi>>>,
+}
+
+/// The size class of a range: whether it is IPv6, and the number of addresses after the first.
+/// Ranges of one size are sorted by their first address, so a few lookups find the holders of a
+/// requested range.
+type Width = (bool, u128);
+
+fn width_of(range: &AddressRange) -> Width {
+    (range.first().is_ipv6(), range.span())
+}
+
+impl Holdings {
+    fn put(&mut self, spi: Spi, ranges: Vec<AddressRange>) {
+        for range in ranges {
+            if range.span() == 0 {
+                self.hosts.insert((range.first(), Some(spi)));
+            } else {
+                let of_width = self.networks.entry(width_of(&range)).or_default();
+                of_width.entry(range.ends().0).or_default().insert(spi);
+            }
+        }
+    }
+
+    /// Removes the entries of a Child SA with these selectors.
+    pub(crate) fn remove(&mut self, spi: Spi, selectors: &Selectors) {
+        for range in selectors.remote.iter().map(|selector| &selector.addresses) {
+            let (width, (first, _)) = (width_of(range), range.ends());
+            if let Some(of_width) = self.networks.get_mut(&width)
+                && let Some(holders) = of_width.get_mut(&first)
+            {
+                holders.remove(&spi);
+                if holders.is_empty() {
+                    of_width.remove(&first);
+                }
+                if of_width.is_empty() {
+                    self.networks.remove(&width);
+                }
+            }
+        }
+        for host in selectors.remote.iter().map(|selector| selector.addresses.first()) {
+            self.hosts.remove(&(host, Some(spi)));
+        }
+    }
+
+    fn of_host(&self, host: IpAddr) -> Vec<Spi> {
+        let from_its_first = self.hosts.range((host, None)..);
+        let its_own = from_its_first.take_while(|(held, _)| *held == host);
+        its_own.filter_map(|(_, spi)| *spi).collect()
+    }
+
+    /// Returns the Child SAs with the narrowest ranges that conflict with `wanted`.
+    ///
+    /// A range conflicts if it contains all of `wanted`, or overlaps it and extends beyond it. No
+    /// peer gets a part of what others hold, so the holders of the narrowest ranges came first. A
+    /// range that is a proper subset of `wanted` does not conflict: its holder keeps it, and the
+    /// requester gets the rest.
+    fn against(&self, wanted: &AddressRange) -> Vec<Spi> {
+        if wanted.is_empty() {
+            return Vec::new();
+        }
+        let of_host = if wanted.span() == 0 { self.of_host(wanted.first()) } else { Vec::new() };
+        if !of_host.is_empty() {
+            return of_host;
+        }
+        let (is_v6, own_span) = width_of(wanted);
+        let (first, last) = wanted.ends();
+        for ((_, span), held) in self.networks.range((is_v6, 0)..=(is_v6, u128::MAX)) {
+            // Find ranges that start before `wanted` and overlap it, and ranges that start inside
+            // it and extend beyond it. An overlapping range that is at least as wide does one of
+            // the two, or equals `wanted`.
+            let before = first.saturating_sub(*span)..first;
+            let within = if *span < own_span { (last - span).saturating_add(1) } else { first };
+            let against = held.range(before).chain(held.range(within..=last));
+            let holders: BTreeSet<Spi> =
+                against.flat_map(|(_, holders)| holders).copied().collect();
+            if !holders.is_empty() {
+                return holders.into_iter().collect();
+            }
+        }
+        Vec::new()
+    }
+}
+
+/// A peer's Child SA that holds addresses which another peer requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Holder {
+    ike: IkeSpi,
+    child: Spi,
+    /// Whether the addresses now belong to the requester's connection, whose `remote_ts` is
+    /// narrower.
+    is_outranked: bool,
+}
+
+impl Ike {
+    /// Adds the addresses that a new Child SA claims to the index.
+    pub(crate) fn hold(&mut self, spi: Spi, connection: &Connection, selectors: &Selectors) {
+        self.holdings.put(spi, claims(connection, &selectors.remote));
+    }
+
+    /// Adds the addresses that all Child SAs of an IKE SA claim to the index.
+    pub(crate) fn hold_all(&mut self, sa: &IkeSa) {
+        let Some(connection) = self.connection_of(sa) else { return };
+        for (spi, child) in &sa.children {
+            self.hold(*spi, &connection, &child.parameters.selectors);
+        }
+    }
+
+    /// Returns those of the requested selectors that are available to the peer. `known` are the
+    /// selectors of the Child SA that is being rekeyed, which a rekey never takes away (RFC 7296
+    /// section 2.9.2).
+    pub(crate) fn left_for(
+        &self,
+        sa: &IkeSa,
+        connection: &Connection,
+        mut remote: Vec<TrafficSelector>,
+        known: &[TrafficSelector],
+    ) -> Vec<TrafficSelector> {
+        let claims = claims(connection, &remote);
+        remote.retain(|wanted| {
+            let range = &wanted.addresses;
+            !claims.contains(range)
+                || known.iter().any(|known| known.addresses == *range)
+                || self.narrower_connection(sa, connection, range).is_none()
+                    && self.holders(sa, connection, range).iter().all(|holder| holder.is_outranked)
+        });
+        remote
+    }
+
+    /// Returns, as an integer, the highest last address of the exclusively held ranges that contain
+    /// `address`.
+    pub(crate) fn held_up_to(&self, address: IpAddr) -> Option<u128> {
+        let (is_v6, (number, _)) = (address.is_ipv6(), AddressRange::only(address).ends());
+        let widths = self.holdings.networks.range((is_v6, 0)..=(is_v6, u128::MAX));
+        let ends = widths.filter_map(|((_, span), held)| {
+            let (first, _) = held.range(number.saturating_sub(*span)..=number).next_back()?;
+            Some(first.saturating_add(*span))
+        });
+        ends.max().or_else(|| (!self.holdings.of_host(address).is_empty()).then_some(number))
+    }
+
+    /// Returns the IKE SA of the peer that holds an address exclusively.
+    pub(crate) fn claimant_of(&self, address: IpAddr) -> Option<&IkeSa> {
+        let children = self.holdings.against(&AddressRange::only(address));
+        self.sas.get(self.child_owners.get(children.first()?)?).map(Box::as_ref)
+    }
+
+    /// Returns a log message that names the other connection or peer that the requested addresses
+    /// belong to, if there is one.
+    pub(crate) fn owner_of(
+        &self,
+        sa: &IkeSa,
+        connection: &Connection,
+        remote: &[TrafficSelector],
+    ) -> Option<String> {
+        claims(connection, remote).iter().find_map(|range| {
+            if let Some(other) = self.narrower_connection(sa, connection, range) {
+                return Some(format!("{range} is reserved for connection {}", other.name));
+            }
+            let holders = self.holders(sa, connection, range);
+            let holder = self.sas.get(&holders.first()?.ike)?;
+            let (identity, peer) = (holder.authenticated.identity(), holder.path.remote.ip());
+            Some(format!("{range} is held by {identity} at {peer}"))
+        })
+    }
+
+    /// Returns the remote selectors that the peer requests, narrowed to what the connection allows.
+    pub(crate) fn wanted(
+        &self,
+        sa: &IkeSa,
+        connection: &Connection,
+        contents: &Contents<'_>,
+    ) -> Vec<TrafficSelector> {
+        match self.agree_transport(sa, connection, contents) {
+            Ok(Some((_, selectors))) => selectors.remote,
+            _ => narrowed(connection, contents).map_or(Vec::new(), |selectors| selectors.remote),
+        }
+    }
+
+    /// Returns whether a request for addresses that other peers hold must wait until those peers
+    /// have been probed. `since` stores the start of the probing. A holder that does not respond
+    /// loses the conflicting Child SA.
+    pub(crate) fn waits_for_holders(
+        &mut self,
+        now: Nanos,
+        sa: &IkeSa,
+        connection: &Connection,
+        (wanted, since): (&[TrafficSelector], &mut Option<Nanos>),
+    ) -> bool {
+        // The pool decides about the addresses of such a peer, whatever its selectors ask for.
+        if connection.pool.is_some() && sa.lease.is_empty() {
+            return false;
+        }
+        let ranges = claims(connection, wanted).into_iter();
+        let mine = ranges.filter(|range| self.narrower_connection(sa, connection, range).is_none());
+        let holders: BTreeSet<Holder> =
+            mine.flat_map(|range| self.holders(sa, connection, &range)).collect();
+        let (mut inquiry, mut waits) = (Inquiry::patient(now, since.unwrap_or(now)), false);
+        for holder in holders {
+            *since = Some(inquiry.since);
+            let presence = match holder.is_outranked {
+                true => Presence::Gone,
+                false => self.probe(&mut inquiry, holder.ike),
+            };
+            waits |= presence == Presence::Pending;
+            if presence == Presence::Gone
+                && let Some(mut other) = self.sas.remove(&holder.ike)
+            {
+                self.withdraw_child(&mut other, holder.child);
+                self.start_next(now, &mut other);
+                self.keep(other);
+            }
+        }
+        waits
+    }
+
+    /// Returns the Child SAs that hold `range` for other peers, or nothing if this peer holds the
+    /// range itself.
+    fn holders(&self, sa: &IkeSa, connection: &Connection, range: &AddressRange) -> Vec<Holder> {
+        let own_width = width(connection, range);
+        let mut holders = Vec::new();
+        for child in self.holdings.against(range) {
+            let Some(ike) = self.child_owners.get(&child).copied() else { continue };
+            let other = self.sas.get(&ike);
+            if ike == sa.local_spi || other.is_some_and(|other| self.is_same_peer(other, sa)) {
+                return Vec::new();
+            }
+            // Hosts behind one NAT share its address, but each host has its own traffic.
+            if other.is_some_and(|other| other.is_host_beside(sa, child)) {
+                continue;
+            }
+            let theirs = other.and_then(|other| self.connection_of(other));
+            // Redundant tunnels to one network may each cover the whole network.
+            if theirs.as_ref().is_some_and(|theirs| theirs.is_beside(connection)) {
+                continue;
+            }
+            let their_width = theirs.and_then(|theirs| width(&theirs, range));
+            let is_outranked = their_width.is_some() && their_width > own_width;
+            holders.push(Holder { ike, child, is_outranked });
+        }
+        holders
+    }
+
+    /// Returns another connection that contains `range` in a narrower `remote_ts` and that this
+    /// peer cannot use.
+    fn narrower_connection(
+        &self,
+        sa: &IkeSa,
+        connection: &Connection,
+        range: &AddressRange,
+    ) -> Option<&Connection> {
+        let own_width = width(connection, range)?;
+        let identity = sa.authenticated.identity();
+        self.config.connections.iter().find(|other| {
+            width(other, range).is_some_and(|width| width < own_width)
+                && !(other.admits(identity, self.record_format)
+                    && other.shares_proof_with(connection))
+        })
+    }
+
+    /// Returns whether two IKE SAs have the same peer. An equal identity is sufficient only if no
+    /// other peer can authenticate with that identity.
+    fn is_same_peer(&self, one: &IkeSa, other: &IkeSa) -> bool {
+        let (a, b) = (&one.authenticated, &other.authenticated);
+        a.identity() == b.identity()
+            && a.connection() == b.connection()
+            && (one.path.remote.ip() == other.path.remote.ip()
+                || self.connection_of(one).is_some_and(|connection| self.proves(&connection)))
+    }
+
+    /// Returns whether authenticating on this connection proves the peer's identity. That is true
+    /// unless the connection uses a pre-shared key that several identities can share.
+    pub(crate) fn proves(&self, connection: &Connection) -> bool {
+        let shares = |other: &Connection| {
+            other.name != connection.name && other.shares_proof_with(connection)
+        };
+        let remote_id = connection.remote_id(self.record_format);
+        let is_for_one = remote_id.is_some_and(|it| !matches!(it, crate::Identity::Pattern(_)));
+        !connection.is_keyed() || is_for_one && !self.config.connections.iter().any(shares)
+    }
+}
+
+impl IkeSa {
+    /// Returns whether `child` is a transport mode Child SA of this IKE SA, and the peer of `other`
+    /// has the same outer address.
+    fn is_host_beside(&self, other: &Self, child: Spi) -> bool {
+        let child = self.children.get(&child);
+        child.is_some_and(|child| child.parameters.mode.is_transport())
+            && self.path.remote.ip() == other.path.remote.ip()
+    }
+}
+
+/// Returns the size (span) of the connection's narrowest remote selector that contains all of
+/// `range`.
+fn width(connection: &Connection, range: &AddressRange) -> Option<u128> {
+    let around = connection.remote_ts.iter().filter(|own| own.addresses.covers(range));
+    around.map(|own| own.addresses.span()).min()
+}
+
+/// Returns the ranges that a peer claims exclusively: everything that it requests except entire
+/// networks of `remote_ts`, even if it requests such a network in parts.
+fn claims(connection: &Connection, remote: &[TrafficSelector]) -> Vec<AddressRange> {
+    let asked: Vec<AddressRange> = remote.iter().map(|selector| selector.addresses).collect();
+    let networks = connection.remote_ts.iter().map(|own| own.addresses);
+    let whole: Vec<AddressRange> =
+        networks.filter(|network| network.span() > 0 && is_covered(network, &asked)).collect();
+    asked.into_iter().filter(|range| !whole.iter().any(|network| network.covers(range))).collect()
+}
+
+/// Returns whether `ranges` together cover every address of `network`.
+fn is_covered(network: &AddressRange, ranges: &[AddressRange]) -> bool {
+    let (first, last) = network.ends();
+    let within = ranges.iter().filter_map(|range| network.intersect(range));
+    let mut within: Vec<(u128, u128)> = within.map(|range| range.ends()).collect();
+    within.sort_unstable();
+    // The first address that the ranges so far do not cover.
+    let mut missing = first;
+    for (from, to) in within {
+        if from > missing || to >= last {
+            return from <= missing;
+        }
+        missing = missing.max(to.saturating_add(1));
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn by_definition(held: &[(Spi, AddressRange)], wanted: &AddressRange) -> Vec<Spi> {
+        let is_part = |held: &AddressRange| wanted.covers(held) && wanted != held;
+        let is_against = |held: &AddressRange| wanted.intersect(held).is_some() && !is_part(held);
+        let against = || held.iter().filter(|(_, range)| is_against(range));
+        let fewest = against().map(|(_, range)| range.span()).min();
+        against().filter(|(_, range)| Some(range.span()) == fewest).map(|(spi, _)| *spi).collect()
+    }
+
+    #[test]
+    fn address_index_finds_the_child_sas_that_conflict_with_a_range() {
+        let range =
+            |first, last| AddressRange::V4([10, 0, 0, first].into(), [10, 0, 0, last].into());
+        let ends = || (0..6_u8).flat_map(|first| (0..6_u8).map(move |last| (first, last)));
+        let networks = || ends().filter(|(first, last)| first < last).map(|(a, b)| range(a, b));
+        let [one, other] = [0x1000, 0x2000].map(|spi| Spi::new(spi).unwrap());
+        for held in networks().flat_map(|a| networks().map(move |b| [(one, a), (other, b)])) {
+            let mut holdings = Holdings::default();
+            held.iter().for_each(|(spi, range)| holdings.put(*spi, vec![*range]));
+            // This includes inverted ranges, which end before they start.
+            for wanted in ends().map(|(first, last)| range(first, last)) {
+                let expected = by_definition(&held, &wanted);
+                assert_eq!(holdings.against(&wanted), expected, "{wanted:?} beside {held:?}");
+            }
+            for (spi, range) in held {
+                let remote = vec![TrafficSelector::any_of(range)];
+                holdings.remove(spi, &Selectors { local: Vec::new(), remote });
+            }
+            assert!(holdings.networks.is_empty());
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! MOBIKE (RFC 4555), with which a peer announces that its address has changed. The peer chooses
+//! the path, and the gateway follows.
+//!
+//! ```text
+//!   IKE_AUTH with MOBIKE_SUPPORTED --> echoed; from now on the peer must announce its moves
+//!   UPDATE_SA_ADDRESSES            --> the IKE SA and its Child SAs move to the new address,
+//!                                      and a DPD check tests return routability (section 3.7)
+//! ```
+//!
+//! All common addresses (cluster VIPs) lead to the same gateway, so no additional addresses are
+//! announced.
+
+use std::net::SocketAddr;
+
+use holdfast_packet::Nanos;
+
+use crate::addressing::nat::{Nat, nat_hash, octets};
+use crate::codec::{Chain, Contents, Notify, NotifyType};
+use crate::sa::{IkeSa, Path, Task};
+use crate::{Datagram, Ike};
+
+/// The valid lengths, in bytes, of the COOKIE2 data that we echo (section 4.2.5).
+const COOKIE2_LEN: std::ops::RangeInclusive<usize> = 8..=64;
+
+/// Enables MOBIKE and announces it in the response if the peer supports it.
+pub(crate) fn agree(sa: &mut IkeSa, contents: &Contents<'_>, chain: &mut Chain) {
+    sa.mobike = contents.notify(NotifyType::MOBIKE_SUPPORTED).is_some();
+    if sa.mobike {
+        chain.notify(&Notify::new(NotifyType::MOBIKE_SUPPORTED, &[]));
+    }
+}
+
+impl Ike {
+    /// Returns whether a message carries NO_NATS_ALLOWED although there is a NAT on its path
+    /// (section 3.9).
+    pub(crate) fn has_forbidden_nat(&self, datagram: &Datagram, contents: &Contents<'_>) -> bool {
+        let own = self.config.local_end(Path::of(datagram));
+        let forbids = contents.notify(NotifyType::NO_NATS_ALLOWED);
+        forbids.is_some_and(|notify| notify.data != addresses(datagram.remote, own))
+    }
+
+    /// Handles the MOBIKE and NAT detection notifications of an INFORMATIONAL request, and appends
+    /// the response payloads.
+    pub(crate) fn update_addresses(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        datagram: &Datagram,
+        (contents, chain): (&Contents<'_>, &mut Chain),
+    ) {
+        let own = self.config.local_end(Path::of(datagram));
+        if self.has_forbidden_nat(datagram, contents) {
+            chain.notify(&Notify::new(NotifyType::UNEXPECTED_NAT_DETECTED, &[]));
+        } else {
+            let detects = contents.notify(NotifyType::NAT_DETECTION_SOURCE_IP).is_some();
+            if contents.notify(NotifyType::UPDATE_SA_ADDRESSES).is_some() {
+                let nat = Nat::detect(contents, sa.spi_i(), sa.spi_r(), own, datagram.remote);
+                sa.nat = if detects { nat } else { sa.nat };
+                self.relocate(now, sa, Path::of(datagram));
+                sa.tasks.insert(Task::Liveness);
+                sa.ask_again_at(now);
+            }
+            if detects {
+                let hash = |at: SocketAddr| nat_hash(sa.spi_i(), sa.spi_r(), at.ip(), at.port());
+                let (source, destination) = (hash(own), hash(datagram.remote));
+                chain.notify(&Notify::new(NotifyType::NAT_DETECTION_SOURCE_IP, &source));
+                chain.notify(&Notify::new(NotifyType::NAT_DETECTION_DESTINATION_IP, &destination));
+            }
+        }
+        let cookie = contents.notify(NotifyType::COOKIE2).map(|notify| notify.data);
+        if let Some(cookie) = cookie.filter(|cookie| COOKIE2_LEN.contains(&cookie.len())) {
+            chain.notify(&Notify::new(NotifyType::COOKIE2, cookie));
+        }
+    }
+}
+
+/// Returns the data of NO_NATS_ALLOWED (section 4.2.6): both addresses, then both ports.
+pub(crate) fn addresses(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
+    let mut data = [octets(source.ip()), octets(destination.ip())].concat();
+    data.extend(source.port().to_be_bytes());
+    data.extend(destination.port().to_be_bytes());
+    data
+}

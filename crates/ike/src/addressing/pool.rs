@@ -1,0 +1,336 @@
+//! Assigns inner addresses (virtual IPs) from a pool to peers that request them (RFC 7296 sections
+//! 2.19 and 3.15).
+//!
+//! ```text
+//!   CP(CFG_REQUEST) --> check the device limit --> choose an address per IP version
+//!                   --> close the IKE SAs of devices that are gone
+//!                   --> store the lease in the IKE SA's record, committed before the response
+//! ```
+//!
+//! An address lease ends with the last IKE SA that holds it. It therefore survives a rekey, and a
+//! reauthentication in which the peer closes its old IKE SA afterwards. An address moves to another
+//! device only if its holder does not answer a [probe](crate::exchanges::fast_dpd). The traffic selectors of a
+//! peer with a lease are exactly its leased addresses.
+
+mod choice;
+mod devices;
+mod ranges;
+mod table;
+
+use std::net::IpAddr;
+
+use holdfast_ipsec::{AddressRange, TrafficSelector};
+use holdfast_packet::Nanos;
+
+use crate::codec::{
+    Chain, ConfigurationReply, ConfigurationRequest, Contents, Notify, NotifyType, PayloadType,
+};
+use crate::diagnostics::refused::{RefusedPeer, Remark};
+use crate::exchanges::auth::{FAILED, Refused};
+use crate::exchanges::fast_dpd::{Inquiry, Presence};
+use crate::policy::config::Connection;
+use crate::sa::IkeSa;
+use crate::{Ike, Refusal};
+use choice::Choice;
+pub use ranges::AddressPool;
+pub(crate) use table::Leases;
+
+/// The origins of an assigned address, as `holdfast refusals` shows them.
+const BY_SERVER: &str = "assigned by the RADIUS server";
+const BY_POOL: &str = "the user's fixed address in the pool";
+
+/// The notification that tells a peer why it gets no lease, and therefore no Child SA.
+pub(crate) type NoLease = NotifyType;
+
+/// The outcome of a request for a lease.
+pub(crate) enum Leased {
+    /// The connection has no pool.
+    Unneeded,
+    /// The assigned addresses and the CFG_REPLY for the peer.
+    Given(Vec<IpAddr>, ConfigurationReply),
+    /// The request cannot be answered yet, and must be retried shortly.
+    Waits,
+}
+
+/// A peer that has authenticated for a connection with a pool. Its IKE SA is not in the table yet.
+#[derive(Clone, Copy)]
+struct Login<'a> {
+    sa: &'a IkeSa,
+    connection: &'a Connection,
+    pool: &'a AddressPool,
+}
+
+impl Connection {
+    /// Returns a copy of this connection whose `remote_ts` is exactly the leased addresses. Without
+    /// a pool, `remote_ts` is unchanged.
+    pub(crate) fn for_lease(&self, lease: &[IpAddr]) -> Self {
+        let hosts = lease.iter().copied().map(AddressRange::only).map(TrafficSelector::any_of);
+        // The fields are cloned one by one, because `remote_ts` has an entry for each of a pool's
+        // many ranges.
+        Self {
+            remote_ts: if self.pool.is_some() { hosts.collect() } else { self.remote_ts.clone() },
+            name: self.name.clone(),
+            remote_identity: self.remote_identity.clone(),
+            previous_remote_id: self.previous_remote_id.clone(),
+            remote_auth: self.remote_auth.clone(),
+            psk: self.psk.clone(),
+            other_keys: self.other_keys.clone(),
+            local_ts: self.local_ts.clone(),
+            pool: self.pool.clone(),
+            ike_proposals: self.ike_proposals.clone(),
+            esp_proposals: self.esp_proposals.clone(),
+            rekey_groups: self.rekey_groups.clone(),
+            remote_addresses: self.remote_addresses.clone(),
+            ..*self
+        }
+    }
+
+    /// Returns the pool addresses that appear as single hosts in a peer's selectors.
+    pub(crate) fn leased_among(&self, remote: &[TrafficSelector]) -> Vec<IpAddr> {
+        let Some(pool) = &self.pool else { return Vec::new() };
+        let hosts = remote.iter().map(|selector| selector.addresses);
+        let hosts = hosts.filter(|range| range.span() == 0).map(|range| range.first());
+        hosts.filter(|address| pool.contains(*address)).collect()
+    }
+}
+
+impl Ike {
+    /// Chooses the addresses for a peer that has authenticated. `since` is the time at which the
+    /// login began to wait for probes. The outer error refuses the whole login.
+    pub(crate) fn lease(
+        &mut self,
+        now: Nanos,
+        sa: &IkeSa,
+        connection: &Connection,
+        (contents, since): (&Contents<'_>, &mut Option<Nanos>),
+    ) -> Result<Result<Leased, NoLease>, Refused> {
+        // Any address, from a pool or not, may belong to an SA that a new owner has not loaded yet.
+        if self.is_partial {
+            return Ok(Ok(Leased::Waits));
+        }
+        let Some(pool) = &connection.pool else { return Ok(Ok(Leased::Unneeded)) };
+        let login = Login { sa, connection, pool };
+        let mut inquiry = Inquiry::brief(now, since.unwrap_or(now));
+        let (devices, mut gone) = self.check_device_limit(&mut inquiry, &login);
+        if devices == Presence::Present {
+            return Err((FAILED, Refusal::DeviceLimit));
+        }
+        let request = contents.configuration().map(Option::unwrap_or_default);
+        let wishes = request.iter().flat_map(|it| [it.v4.map(IpAddr::V4), it.v6.map(IpAddr::V6)]);
+        let choices: Vec<Choice> =
+            wishes.flatten().map(|wish| self.choose_address(&mut inquiry, &login, wish)).collect();
+        if devices == Presence::Pending || choices.contains(&Choice::Pending) {
+            *since = Some(inquiry.since);
+            return Ok(Ok(Leased::Waits));
+        }
+        let lease = match request {
+            Ok(request) if !request.wants_address() => {
+                self.counters.count(Refusal::AddressNotRequested);
+                self.refused_child(sa, Refusal::AddressNotRequested, contents);
+                Err(NotifyType::FAILED_CP_REQUIRED)
+            }
+            Ok(request) => self.combine_choices(&login, &choices, contents).map(|lease| {
+                gone.extend(lease.iter().flat_map(|address| self.rivals(sa, *address)));
+                let dns = sa.account.as_ref().map_or(&[][..], |account| account.dns());
+                let dns = if dns.is_empty() { &pool.dns } else { dns };
+                let reply = reply((pool, dns), connection, &lease, &request);
+                Leased::Given(lease, reply)
+            }),
+            Err(_) => {
+                self.counters.count(Refusal::InvalidSyntax);
+                Err(NotifyType::INVALID_SYNTAX)
+            }
+        };
+        gone.sort_unstable();
+        gone.dedup();
+        for spi in gone {
+            if let Some(other) = self.sas.remove(&spi) {
+                self.dismiss(now, other, sa.path);
+            }
+        }
+        Ok(lease)
+    }
+
+    /// Combines the choices for both IP versions into a lease, and reports why if there is none.
+    fn combine_choices(
+        &mut self,
+        login: &Login<'_>,
+        choices: &[Choice],
+        contents: &Contents<'_>,
+    ) -> Result<Vec<IpAddr>, NoLease> {
+        let Login { sa, pool, .. } = *login;
+        let mut lease = Vec::new();
+        for choice in choices {
+            match *choice {
+                Choice::Address(address) => lease.push(address),
+                Choice::AssignedTaken(address) => {
+                    let owner = self.describe_owner(pool, address);
+                    self.report_assignment(sa, Refusal::AddressTaken, (address, BY_SERVER), owner);
+                    return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
+                }
+                Choice::FixedTaken { substitute, .. } => lease.extend(substitute),
+                Choice::Pending | Choice::Exhausted => {}
+            }
+        }
+        let assigned = [false, true].into_iter().filter_map(|is_v6| sa.assigned(is_v6));
+        for address in assigned.filter(|address| !pool.contains(*address)) {
+            let substitute = lease.iter().find(|other| other.is_ipv6() == address.is_ipv6());
+            // A server may send addresses that are meant for another gateway. Only `reserved` says
+            // that this pool relies on them.
+            let allowed = substitute.filter(|_| !pool.reserves_for_users());
+            if substitute.is_none() && !lease.is_empty() {
+                continue;
+            }
+            let mut accepted = format!("an address in pool {}", pool.name);
+            accepted.extend(allowed.map(|other| format!("; the user got {other} instead")));
+            self.report_assignment(sa, Refusal::AddressOutsidePool, (address, BY_SERVER), accepted);
+            if allowed.is_none() {
+                return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
+            }
+        }
+        // Only now is it certain that the user gets the substitute.
+        for choice in choices {
+            if let Choice::FixedTaken { fixed, substitute } = *choice {
+                let mut owner = self.describe_owner(pool, fixed);
+                owner.extend(substitute.map(|other| format!("; the user got {other} instead")));
+                self.report_assignment(sa, Refusal::AddressTaken, (fixed, BY_POOL), owner);
+            }
+        }
+        if lease.is_empty() {
+            self.counters.count(Refusal::PoolExhausted);
+            self.refused_child(sa, Refusal::PoolExhausted, contents);
+            return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
+        }
+        Ok(lease)
+    }
+
+    /// Describes the peer or the fixed assignment that keeps a pool address from the user to whom
+    /// it is assigned.
+    fn describe_owner(&self, pool: &AddressPool, address: IpAddr) -> String {
+        let holder = self.holders_of(address).next().or_else(|| self.claimant_of(address));
+        match (holder, pool.fixed.iter().find(|(_, fixed)| *fixed == address)) {
+            (Some(holder), _) => {
+                let (identity, peer) = (holder.authenticated.identity(), holder.path.remote.ip());
+                format!("{address} is held by {identity} at {peer}")
+            }
+            (None, Some((identity, _))) => format!("{address} is fixed for {identity}"),
+            (None, None) => format!("{address} is in use"),
+        }
+    }
+
+    /// Reports that a user did not get the address that the RADIUS server or `fixed` assigns.
+    fn report_assignment(
+        &mut self,
+        sa: &IkeSa,
+        reason: Refusal,
+        (address, origin): (IpAddr, &str),
+        accepted: String,
+    ) {
+        self.counters.count(reason);
+        self.remark(Remark::Refused(RefusedPeer {
+            peer: sa.path.remote,
+            identity: Some(sa.authenticated.identity().clone()),
+            connection: sa.authenticated.connection().to_owned(),
+            reason,
+            offered: format!("{address}, {origin}"),
+            accepted,
+        }));
+    }
+
+    /// Gives the peer the chosen addresses, and adds the answer to `chain`. Returns `false` if the
+    /// peer lacks the address that it needs for a Child SA (section 3.15.4).
+    pub(crate) fn grant_lease(
+        &mut self,
+        sa: &mut IkeSa,
+        lease: Result<Leased, NoLease>,
+        chain: &mut Chain,
+    ) -> bool {
+        match lease {
+            Ok(Leased::Given(lease, reply)) => {
+                self.take_lease(sa, lease);
+                chain.push(PayloadType::CP, reply.into_body());
+                true
+            }
+            Ok(Leased::Unneeded | Leased::Waits) => true,
+            Err(kind) => {
+                chain.notify(&Notify::new(kind, &[]));
+                false
+            }
+        }
+    }
+
+    /// Records that an IKE SA has these addresses from now on.
+    pub(crate) fn take_lease(&mut self, sa: &mut IkeSa, lease: Vec<IpAddr>) {
+        for address in &lease {
+            self.leases.insert(*address, sa.local_spi);
+        }
+        sa.lease = lease;
+    }
+
+    /// Releases the addresses of an IKE SA.
+    pub(crate) fn end_lease(&mut self, sa: &mut IkeSa) {
+        for address in std::mem::take(&mut sa.lease) {
+            self.leases.remove(address, sa.local_spi);
+        }
+    }
+}
+
+fn reply(
+    (pool, dns): (&AddressPool, &[IpAddr]),
+    connection: &Connection,
+    lease: &[IpAddr],
+    request: &ConfigurationRequest,
+) -> ConfigurationReply {
+    let mut reply = ConfigurationReply::new();
+    let has = |is_v6: bool| lease.iter().any(|address| address.is_ipv6() == is_v6);
+    lease.iter().for_each(|address| reply.address(*address));
+    let servers = || dns.iter().filter(|server| has(server.is_ipv6()));
+    servers().for_each(|server| reply.dns(*server));
+    for selector in &connection.local_ts {
+        // A default route need not be announced as a subnet.
+        let (network, prefix_bits) =
+            (selector.addresses.first(), selector.addresses.prefix_length());
+        if let Some(bits) = prefix_bits.filter(|bits| *bits > 0 && has(network.is_ipv6())) {
+            reply.network(network, bits);
+        }
+    }
+    // Split DNS domains require a DNS server in the reply, and are meaningless in a full tunnel
+    // (RFC 8598, 3.2 and 5).
+    if request.domains && servers().next().is_some() && !takes_everything(connection, lease) {
+        pool.domains.iter().for_each(|domain| reply.domain(domain));
+    }
+    if request.version {
+        reply.no_version();
+    }
+    reply
+}
+
+/// Returns whether a peer with these addresses has a full tunnel, which carries all its traffic.
+fn takes_everything(connection: &Connection, lease: &[IpAddr]) -> bool {
+    let is_whole = |own: &IpAddr| {
+        let mut ranges = connection.local_ts.iter().map(|selector| selector.addresses);
+        ranges.any(|it| it.first().is_ipv6() == own.is_ipv6() && it.prefix_length() == Some(0))
+    };
+    lease.iter().all(is_whole)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn split_dns_domains_are_sent_only_with_a_dns_server_and_a_split_tunnel() {
+        let pool = AddressPool { domains: vec!["corp.example".to_owned()], ..Default::default() };
+        let tells = |prefix_bits: u8, server: IpAddr| {
+            let mut connection = Connection::new("phones", b"a key"[..].into());
+            connection.local_ts = vec![TrafficSelector::prefix([0, 0, 0, 0].into(), prefix_bits)];
+            let request = ConfigurationRequest { domains: true, ..Default::default() };
+            let lease = [[10, 9, 0, 7].into()];
+            let body = reply((&pool, &[server]), &connection, &lease, &request).into_body();
+            body.windows(12).any(|octets| octets == b"corp.example")
+        };
+        assert!(tells(8, [10, 0, 0, 53].into()));
+        assert!(!tells(0, [10, 0, 0, 53].into()), "all names are asked for inside");
+        assert!(!tells(8, "fd00::53".parse().unwrap()), "a server that it cannot reach");
+    }
+}

@@ -1,0 +1,200 @@
+//! Selection of a pool address for a login. Selection may start liveness probes, but does not lease
+//! addresses or close SAs.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use holdfast_eap::Offer;
+
+use super::Login;
+use super::ranges::{Ranges, address_of, usual_hash};
+use crate::exchanges::fast_dpd::{Inquiry, Presence};
+use crate::policy::config::Connection;
+use crate::sa::IkeSa;
+use crate::{Ike, IkeSpi};
+
+/// The number of obstacles after which the search for a free address gives up. An obstacle is a run
+/// of leases, a fixed address, or a range that a Child SA holds, whatever its size.
+const SEARCH_STEPS_MAX: usize = 16_384;
+/// The maximum number of address holders that one login checks when the pool is full.
+const HOLDERS_MAX: usize = 256;
+/// Milliseconds for which a full pool does not trigger another probe of a holder that has answered
+/// one.
+const REPROBE_MS: u64 = 10_000;
+
+/// The outcome for one IP version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Choice {
+    /// The login gets this address. Any other device that still holds it is gone.
+    Address(IpAddr),
+    /// The outcome depends on a probe.
+    Pending,
+    /// No address is left.
+    Exhausted,
+    /// The RADIUS server assigned this address, which belongs to somebody else.
+    AssignedTaken(IpAddr),
+    /// Another peer holds the login's `fixed` address. The login gets a dynamic `substitute` if one
+    /// is left.
+    FixedTaken { fixed: IpAddr, substitute: Option<IpAddr> },
+}
+
+/// The addresses of a pool that any peer may get.
+struct Dynamic {
+    ranges: Ranges,
+    fixed: BTreeSet<IpAddr>,
+}
+
+impl IkeSa {
+    /// Returns the address that the RADIUS server assigned to the user.
+    pub(super) fn assigned(&self, is_v6: bool) -> Option<IpAddr> {
+        self.account.as_ref()?.address(is_v6).filter(|address| !address.is_unspecified())
+    }
+}
+
+impl Ike {
+    /// Chooses an address of the IP version of `wish`, which is unspecified if the peer has no
+    /// preference.
+    pub(super) fn choose_address(
+        &mut self,
+        inquiry: &mut Inquiry,
+        login: &Login<'_>,
+        wish: IpAddr,
+    ) -> Choice {
+        let Login { sa, connection, pool } = *login;
+        let (identity, is_v6) = (sa.authenticated.identity(), wish.is_ipv6());
+        let mut candidates = pool.fixed_for(identity, connection.offer().is_some());
+        let fixed: BTreeSet<IpAddr> = pool.fixed.iter().map(|(_, address)| *address).collect();
+        if let Some(address) = sa.assigned(is_v6).filter(|address| pool.contains(*address)) {
+            if fixed.contains(&address) && !candidates.contains(&address) {
+                return Choice::AssignedTaken(address);
+            }
+            return match self.probe_holders(inquiry, sa, address) {
+                Presence::Gone => Choice::Address(address),
+                Presence::Pending => Choice::Pending,
+                Presence::Present => Choice::AssignedTaken(address),
+            };
+        }
+        candidates
+            .retain(|address| address.is_ipv6() == is_v6 && !sa.authenticated.is_name_unproven());
+        let own = candidates.clone();
+        let ranges = pool.unreserved(is_v6).starting_at(usual_hash(identity));
+        let dynamic = Dynamic { ranges, fixed };
+        candidates.extend(self.preferred(login, &dynamic, wish));
+        // Continue past a pending candidate, so that all relevant probes run in parallel.
+        let mut is_pending = false;
+        let mut found = None;
+        for address in candidates {
+            match self.probe_holders(inquiry, sa, address) {
+                Presence::Gone => {
+                    found = Some(address);
+                    break;
+                }
+                Presence::Pending => is_pending = true,
+                Presence::Present => {}
+            }
+        }
+        let choice = match found.or_else(|| self.first_free(&dynamic)) {
+            Some(address) => Choice::Address(address),
+            None => self.reclaim(inquiry, sa, &dynamic),
+        };
+        match (choice, own.first().copied()) {
+            _ if is_pending => Choice::Pending,
+            (Choice::Address(address), Some(fixed)) if !own.contains(&address) => {
+                Choice::FixedTaken { fixed, substitute: Some(address) }
+            }
+            (Choice::Exhausted, Some(fixed)) => Choice::FixedTaken { fixed, substitute: None },
+            _ => choice,
+        }
+    }
+
+    /// Returns the preferred dynamic addresses for a login, best first. No other user holds any of
+    /// them.
+    fn preferred(&self, login: &Login<'_>, dynamic: &Dynamic, wish: IpAddr) -> Vec<IpAddr> {
+        // While its user is offline, a RADIUS-assigned address looks like any free address.
+        let is_wish_safe = self.holders_of(wish).next().is_some() || !self.has_server(login);
+        let mut addresses = self.addresses_of_device(login);
+        addresses.extend(is_wish_safe.then_some(wish));
+        addresses.extend(self.addresses_of_user(login));
+        addresses.extend(dynamic.ranges.first());
+        addresses.retain(|address| {
+            self.is_dynamic(dynamic, *address)
+                && self.holders_of(*address).all(|holder| holder.is_same_user(login.sa))
+        });
+        addresses
+    }
+
+    /// Returns whether a RADIUS server can assign addresses of the login's pool.
+    fn has_server(&self, login: &Login<'_>) -> bool {
+        let asks_server = |connection: &Connection| {
+            matches!(connection.offer(), Some(Offer::Relay | Offer::PasswordsOrRelay))
+                && connection.pool.as_ref().is_some_and(|pool| pool.name == login.pool.name)
+        };
+        login.sa.account.is_some() || self.config.connections.iter().any(asks_server)
+    }
+
+    /// Returns whether an address is neither reserved nor fixed, nor known to have been assigned to
+    /// its holder.
+    fn is_dynamic(&self, dynamic: &Dynamic, address: IpAddr) -> bool {
+        let is_assigned = |holder: &IkeSa| holder.assigned(address.is_ipv6()) == Some(address);
+        dynamic.ranges.contains(address)
+            && !dynamic.fixed.contains(&address)
+            && !self.holders_of(address).any(is_assigned)
+    }
+
+    pub(super) fn holders_of(&self, address: IpAddr) -> impl Iterator<Item = &IkeSa> {
+        self.leases.holders(address).filter_map(|spi| self.sas.get(&spi).map(Box::as_ref))
+    }
+
+    /// Returns the IKE SAs of other devices that hold an address.
+    pub(super) fn rivals(&self, sa: &IkeSa, address: IpAddr) -> Vec<IkeSpi> {
+        let others = self.holders_of(address).filter(|holder| !holder.is_same_device(sa));
+        others.map(|holder| holder.local_spi).collect()
+    }
+
+    /// Probes the other holders of an address and returns their liveness. A free address counts as
+    /// [`Presence::Gone`].
+    fn probe_holders(&mut self, inquiry: &mut Inquiry, sa: &IkeSa, address: IpAddr) -> Presence {
+        // A peer of a connection without a pool has claimed the address.
+        if self.holders_of(address).next().is_none() && self.held_up_to(address).is_some() {
+            return Presence::Present;
+        }
+        let rivals = self.rivals(sa, address);
+        self.probe_all(inquiry, &rivals)
+    }
+
+    /// Returns the first free dynamic address.
+    fn first_free(&self, dynamic: &Dynamic) -> Option<IpAddr> {
+        let mut ranges = dynamic.ranges.ends.iter().copied();
+        let (mut next, mut last) = ranges.next()?;
+        for _ in 0..SEARCH_STEPS_MAX {
+            let address = address_of(dynamic.ranges.is_v6, next);
+            let leased = self.leases.run_around(address.is_ipv6(), next).map(|(_, end)| end);
+            let fixed = dynamic.fixed.contains(&address).then_some(next);
+            let Some(end) = leased.max(fixed).max(self.held_up_to(address)) else {
+                return Some(address);
+            };
+            (next, last) = if end < last { (end + 1, last) } else { ranges.next()? };
+        }
+        None
+    }
+
+    /// Probes the address holders in a full pool, and chooses the address of a dead peer.
+    fn reclaim(&mut self, inquiry: &mut Inquiry, sa: &IkeSa, dynamic: &Dynamic) -> Choice {
+        // The SPI is random, so in a large pool each attempt to log in looks at other holders.
+        let ranges = dynamic.ranges.starting_at(sa.local_spi.0.into());
+        let now = inquiry.now;
+        let leased = self.leases.within(&ranges).take(HOLDERS_MAX).filter(|address| {
+            self.is_dynamic(dynamic, *address)
+                && !self.holders_of(*address).any(|it| it.has_answered_probe(now, REPROBE_MS))
+        });
+        let mut choice = Choice::Exhausted;
+        for address in leased.collect::<Vec<_>>() {
+            match self.probe_holders(inquiry, sa, address) {
+                Presence::Gone => return Choice::Address(address),
+                Presence::Pending => choice = Choice::Pending,
+                Presence::Present => {}
+            }
+        }
+        choice
+    }
+}

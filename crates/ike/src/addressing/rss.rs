@@ -1,0 +1,105 @@
+//! Placement of a Child SA on the worker that receives its ESP packets through receive side scaling
+//! (RSS).
+//!
+//! Most NICs cannot choose a queue by the SPI, but the SPI can be chosen to fit the NIC. Every
+//! member programs its NIC with the key [`RSS_KEY`] and a redirection table that maps a hash to the
+//! queue `hash % queues`. The low bits of an inbound SPI select its worker in the same way. If they
+//! equal the low bits of the outer headers' hash, packets need no hand-off between workers.
+//!
+//! A wrong prediction costs only that hand-off, because the workers always check the SPI.
+
+use holdfast_ipsec::{Encapsulation, Spi};
+
+use crate::Ike;
+use crate::addressing::nat::{Nat, octets};
+use crate::sa::{ChildPhase, IkeSa, Path};
+
+/// The RSS key of all members. The first 40 bytes are the key of Microsoft's RSS specification,
+/// which vmxnet3 cannot change. The rest only fills longer key registers: no hashed header is long
+/// enough to reach it.
+pub const RSS_KEY: [u8; 52] = [
+    0x6d, 0x5a, 0x56, 0xda, 0x25, 0x5b, 0x0e, 0xc2, 0x41, 0x67, 0x25, 0x3d, 0x43, 0xa3, 0x8f, 0xb0,
+    0xd0, 0xca, 0x2b, 0xcb, 0xae, 0x7b, 0x30, 0xb4, 0x77, 0xcb, 0x2d, 0xa3, 0x80, 0x30, 0xf2, 0x0c,
+    0x6a, 0x42, 0xb7, 0x3b, 0xbe, 0xac, 0x01, 0xfa, 0x6d, 0x5a, 0x56, 0xda, 0x25, 0x5b, 0x0e, 0xc2,
+    0x41, 0x67, 0x25, 0x3d,
+];
+
+/// The mask of the hash bits that are copied into an SPI. It covers 32 workers, so that the
+/// placement stays correct after a failover to a member with more workers.
+const HASH_BITS: u32 = 31;
+
+/// A set of ESP packet types, by encapsulation and IP version. Arrays have IPv4 first and IPv6
+/// second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EspKinds {
+    /// ESP as IP protocol 50.
+    pub plain: [bool; 2],
+    /// ESP in UDP (RFC 3948).
+    pub in_udp: [bool; 2],
+}
+
+/// Returns the Toeplitz hash of `input` under [`RSS_KEY`].
+fn toeplitz(input: &[u8]) -> u32 {
+    let mut hash = 0;
+    for (byte, key) in input.iter().zip(RSS_KEY.windows(5)) {
+        let window = key.iter().fold(0, |window, byte| window << 8 | u64::from(*byte));
+        for bit in (0..8).filter(|bit| byte & (0x80 >> bit) != 0) {
+            hash ^= (window >> (8 - bit)) as u32;
+        }
+    }
+    hash
+}
+
+impl Ike {
+    /// Sets whether a rekeyed Child SA must stay on its worker, because that worker's flow table
+    /// has entries that no other worker could reconstruct.
+    pub const fn pin_children(&mut self, pinned: bool) {
+        self.are_children_pinned = pinned;
+    }
+
+    /// Returns the hash that the NIC computes for ESP on this path, if that hash chooses the queue.
+    pub(crate) fn rss_hash(&self, path: Path, nat: Nat) -> Option<u32> {
+        let (kinds, remote) = (self.config.hashed_esp, path.remote.ip());
+        let ([v4, v6], ports) = match path.encapsulation(nat, self.config.nat_traversal_port) {
+            Encapsulation::Esp => (kinds.plain, None),
+            Encapsulation::Udp { local_port, remote_port } => {
+                (kinds.in_udp, Some([remote_port, local_port]))
+            }
+        };
+        let is_hashed = if remote.is_ipv4() { v4 } else { v6 };
+        // Unless the worker count is a power of two, the low bits of a hash may not be a valid
+        // worker index.
+        (is_hashed && self.config.workers.is_power_of_two()).then(|| {
+            let mut input = [octets(remote), octets(self.config.local_end(path).ip())].concat();
+            input.extend(ports.into_iter().flatten().flat_map(u16::to_be_bytes));
+            toeplitz(&input)
+        })
+    }
+
+    /// Returns a fresh inbound SPI on the worker that packets with this hash reach.
+    pub(crate) fn draw_spi_for_hash(&mut self, hash: u32) -> Spi {
+        self.draw_spi_with(HASH_BITS | self.worker_mask(), hash)
+    }
+
+    /// Returns the RSS hash for placing a Child SA, if the IKE SA has no other Child SA except
+    /// `replaced`. Multiple Child SAs of one peer all reach the same queue, but are better spread
+    /// over the workers: a hand-off costs less than sharing one CPU.
+    pub(crate) fn hash_of_only_child(&self, sa: &IkeSa, replaced: Option<Spi>) -> Option<u32> {
+        let mut in_use = sa.children.iter().filter(|(_, it)| it.phase == ChildPhase::Installed);
+        self.rss_hash(sa.path, sa.nat).filter(|_| in_use.all(|(spi, _)| Some(*spi) == replaced))
+    }
+
+    /// Returns a fresh inbound SPI for the Child SA that replaces `old`. If the peer's packets now
+    /// reach another queue, the SA moves to that worker, unless it must stay with its flows.
+    pub(crate) fn draw_spi_replacing(&mut self, sa: &IkeSa, old: Spi) -> Spi {
+        let stays = |hash: u32| (hash ^ old.get()) & self.worker_mask() == 0;
+        let may_move = || {
+            !self.are_children_pinned
+                && self.connection_of(sa).is_some_and(|own| !self.has_other_ways(&own))
+        };
+        match self.hash_of_only_child(sa, Some(old)).filter(|hash| stays(*hash) || may_move()) {
+            Some(hash) => self.draw_spi_for_hash(hash),
+            None => self.draw_spi_beside(old),
+        }
+    }
+}

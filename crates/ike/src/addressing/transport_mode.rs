@@ -1,0 +1,198 @@
+//! Transport mode (RFC 7296 section 1.3.1), in which a Child SA protects the traffic between two
+//! hosts and its selectors are their two addresses.
+//!
+//! A NAT rewrites these addresses in IP headers, but not in Traffic Selector payloads. Each end
+//! therefore substitutes the addresses that it observes for the addresses in the payloads (section
+//! 2.23.1), and stores the resulting checksum correction for inbound packets.
+//!
+//! ```text
+//!   client IP1 --- NAT --- IPN1 ----------------- IP2 server
+//!
+//!   TSi = IP1, TSr = IP2       ------->           IPN1, IP2: looked up, recorded, and answered
+//!   IP1, IP2: recorded         <-------           TSi = IPN1, TSr = IP2
+//! ```
+
+use std::net::IpAddr;
+
+use holdfast_ipsec::{AddressRange, Mode, Selectors, TrafficSelector, narrow};
+
+use crate::codec::{Chain, Contents, Malformed, Notify, NotifyType};
+use crate::exchanges::child_negotiation::proposed;
+use crate::exchanges::rekey_child::{accepted_selectors, within};
+use crate::persist::record::{In, Out, Read};
+use crate::policy::config::Connection;
+use crate::sa::{IkeSa, Path};
+use crate::{Ike, IkeSpi};
+
+/// The mode and the traffic selectors of a Child SA.
+pub(crate) type Coverage = (Mode, Selectors);
+
+/// One side's selectors after NAT address substitution, and the original address that the peer sent
+/// for that side.
+struct Side {
+    selectors: Vec<TrafficSelector>,
+    meant: IpAddr,
+}
+
+impl Side {
+    /// Maps the peer's selectors to the observed address `seen`. Returns `None` if they do not
+    /// describe that host.
+    fn of(told: &[TrafficSelector], translated: bool, seen: IpAddr) -> Option<Self> {
+        if !translated {
+            let host = TrafficSelector::any_of(AddressRange::only(seen));
+            let selectors: Vec<_> = told.iter().filter_map(|own| own.intersect(&host)).collect();
+            return (!selectors.is_empty()).then_some(Self { selectors, meant: seen });
+        }
+        let meant = told.first()?.addresses.first();
+        // "It MUST use exactly one IP address in the TSi and TSr payloads."
+        let is_it = |selector: &TrafficSelector| selector.addresses == AddressRange::only(meant);
+        if meant.is_ipv4() != seen.is_ipv4() || !told.iter().all(is_it) {
+            return None;
+        }
+        let addresses = AddressRange::only(seen);
+        let here = |told: &TrafficSelector| TrafficSelector { addresses, ..*told };
+        Some(Self { selectors: told.iter().map(here).collect(), meant })
+    }
+}
+
+impl Ike {
+    /// Negotiates transport mode if the peer requests it, the connection allows it, and the
+    /// selectors match the two hosts. Returns `None` if tunnel mode must be used instead.
+    pub(crate) fn agree_transport(
+        &self,
+        sa: &IkeSa,
+        connection: &Connection,
+        contents: &Contents<'_>,
+    ) -> Result<Option<Coverage>, Malformed> {
+        if !connection.transport || !asks_for_transport(contents) {
+            return Ok(None);
+        }
+        let (ts_i, ts_r) = contents.selectors()?;
+        let sides = self.sides(sa, &proposed(ts_r)?, &proposed(ts_i)?);
+        let Some((mode, told)) = sides else { return Ok(None) };
+        let selectors = Selectors {
+            local: narrow(&told.local, &connection.local_ts),
+            remote: narrow(&told.remote, &connection.remote_ts),
+        };
+        let nothing = selectors.local.is_empty() || selectors.remote.is_empty();
+        let agreed = !nothing && !self.belongs_to_neighbour(sa, &selectors);
+        Ok(agreed.then_some((mode, selectors)))
+    }
+
+    /// Returns the mode and selectors that the peer accepted for a Child SA that we requested with
+    /// the remote selectors `asked`. A peer that declines transport mode creates the SA in tunnel
+    /// mode.
+    pub(crate) fn accepted_coverage(
+        &self,
+        sa: &IkeSa,
+        connection: &Connection,
+        contents: &Contents<'_>,
+        asked: &[TrafficSelector],
+    ) -> Result<Coverage, Malformed> {
+        let coverage = self.chosen_coverage(sa, connection, contents)?;
+        // A response with wider or different selectors must not claim another peer's addresses.
+        let remote = &coverage.1.remote;
+        let left = self.left_for(sa, connection, remote.clone(), asked);
+        if left == *remote { Ok(coverage) } else { Err(Malformed::Value) }
+    }
+
+    fn chosen_coverage(
+        &self,
+        sa: &IkeSa,
+        connection: &Connection,
+        contents: &Contents<'_>,
+    ) -> Result<Coverage, Malformed> {
+        if !asks_for_transport(contents) {
+            return Ok((Mode::Tunnel, accepted_selectors(connection, contents)?));
+        }
+        let (ts_i, ts_r) = contents.selectors()?;
+        let sides = self.sides(sa, &proposed(ts_i)?, &proposed(ts_r)?);
+        let (mode, told) = sides.ok_or(Malformed::Value)?;
+        let allowed = within(&told.local, &connection.local_ts)
+            && within(&told.remote, &connection.remote_ts);
+        if allowed { Ok((mode, told)) } else { Err(Malformed::Value) }
+    }
+
+    /// Returns the selectors of both sides with the observed addresses, or `None` if a side cannot
+    /// be mapped to a single host.
+    fn sides(
+        &self,
+        sa: &IkeSa,
+        local: &[TrafficSelector],
+        remote: &[TrafficSelector],
+    ) -> Option<Coverage> {
+        let peer = sa.path.remote.ip();
+        let seen = [peer, self.config.local_end(sa.path).ip()];
+        let remote = Side::of(remote, sa.nat.remote, seen[0])?;
+        let local = Side::of(local, sa.nat.local, seen[1])?;
+        let mode = Mode::transport([remote.meant, local.meant], seen);
+        Some((mode, Selectors { local: local.selectors, remote: remote.selectors }))
+    }
+
+    /// Returns whether another peer behind the same NAT has a transport mode Child SA that overlaps
+    /// `wanted`. One of the two peers would then receive the other's replies (RFC 3948 section
+    /// 5.2).
+    fn belongs_to_neighbour(&self, sa: &IkeSa, wanted: &Selectors) -> bool {
+        let overlap = |a: &[TrafficSelector], b: &[TrafficSelector]| {
+            a.iter().any(|a| b.iter().any(|b| a.intersect(b).is_some()))
+        };
+        let address = sa.path.remote.ip();
+        let there = self.places.range((address, IkeSpi(0))..=(address, IkeSpi(u64::MAX)));
+        sa.nat.remote
+            && there
+                .filter_map(|(_, spi)| self.sas.get(spi))
+                .filter(|other| other.authenticated.identity() != sa.authenticated.identity())
+                .flat_map(|other| other.children.values())
+                .filter(|child| child.parameters.mode.is_transport())
+                .map(|child| &child.parameters.selectors)
+                .any(|theirs| {
+                    overlap(&theirs.local, &wanted.local) && overlap(&theirs.remote, &wanted.remote)
+                })
+    }
+
+    /// Returns whether the selectors cover only the two endpoints of `path`, so that transport mode
+    /// can be used.
+    pub(crate) fn is_between_hosts(&self, selectors: &Selectors, path: Path) -> bool {
+        let all = |side: &[TrafficSelector], host| {
+            side.iter().all(|selector| selector.addresses == AddressRange::only(host))
+        };
+        all(&selectors.local, self.config.local_end(path).ip())
+            && all(&selectors.remote, path.remote.ip())
+    }
+}
+
+/// Returns whether a request asks for transport mode, or a response accepts it.
+pub(crate) fn asks_for_transport(contents: &Contents<'_>) -> bool {
+    contents.notify(NotifyType::USE_TRANSPORT_MODE).is_some()
+}
+
+/// Appends a USE_TRANSPORT_MODE notification, which requests or accepts transport mode.
+pub(crate) fn use_transport(chain: &mut Chain) {
+    chain.notify(&Notify::new(NotifyType::USE_TRANSPORT_MODE, &[]));
+}
+
+impl Out {
+    /// Writes the mode of each Child SA, in SPI order.
+    pub(crate) fn modes(&mut self, sa: &IkeSa) {
+        for child in sa.children.values() {
+            match child.parameters.mode {
+                Mode::Tunnel => self.writer.u8(0),
+                Mode::Transport { checksum_change } => self.writer.u8(1).u16(checksum_change),
+            };
+        }
+    }
+}
+
+impl In<'_> {
+    /// Reads the modes written by [`Out::modes`].
+    pub(crate) fn modes(&mut self, sa: &mut IkeSa) -> Read<()> {
+        for child in sa.children.values_mut() {
+            child.parameters.mode = if self.flag()? {
+                Mode::Transport { checksum_change: self.cursor.u16()? }
+            } else {
+                Mode::Tunnel
+            };
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,5 @@
+//! The counters and reports that tell an operator why a peer was refused.
+
+pub(crate) mod counters;
+pub(crate) mod failed_login;
+pub(crate) mod refused;

@@ -1,0 +1,297 @@
+//! The end of every half-open IKE SA that is not established, and its row for `holdfast refusals`.
+//!
+//! A half-open IKE SA leaves its table through [`Ike::admit`], [`Ike::end_auth`] or
+//! [`Ike::drop_half_open`]. The last two need an [`Ending`], so no failure goes unreported. A wrong
+//! password is not reported by itself: the user may still correct it, and it becomes the cause if
+//! the login ends in any other way.
+
+use std::net::SocketAddr;
+
+use holdfast_eap::{CertificateFault, Failure, Progress};
+use holdfast_packet::Nanos;
+
+use crate::codec::{Chain, Contents, Header};
+use crate::diagnostics::refused::{RefusedPeer, Remark, shortened};
+use crate::exchanges::eap::Stage;
+use crate::policy::config::Identity;
+use crate::sa::encryption::{DirectionKeys, IvSource};
+use crate::sa::half_open::HalfOpen;
+use crate::sa::{IkeSa, Path, Pending, Phase};
+use crate::{Ike, IkeSpi, Refusal};
+
+/// The event that ends a login.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Ending<'a> {
+    /// The gateway refuses a request, whose payloads are given if they could be parsed.
+    Refused(Refusal, Option<&'a Contents<'a>>),
+    /// EAP has failed.
+    Eap(Failure),
+    /// The client gives up with an INFORMATIONAL request, with or without AUTHENTICATION_FAILED.
+    Left {
+        rejects_us: bool,
+    },
+    Timeout,
+    Evicted,
+    OwnerChanged,
+}
+
+/// The columns of a `holdfast refusals` row: the reason, what the client offered, and what would be
+/// accepted.
+type Cause = (Refusal, &'static str, &'static str);
+
+const DISTRUST: Cause = (
+    Refusal::GatewayUntrusted,
+    "no further login step after the gateway authenticated itself",
+    "a client that trusts the gateway's CA or pre-shared key and expects the gateway's identity",
+);
+
+const SILENCE: Cause = (
+    Refusal::GatewayUntrusted,
+    "no IKE or ESP packet after its IKE_AUTH request, until DPD timed out",
+    "a client that trusts the gateway's CA or pre-shared key and expects the gateway's identity (the likely fault); \
+     the IKE_AUTH response may also have been lost, or the client went offline",
+);
+
+impl Ike {
+    /// Ends a login with a final response, which is kept for retransmissions.
+    pub(crate) fn end_auth(
+        &mut self,
+        now: Nanos,
+        (path, header): (Path, &Header),
+        chain: &Chain,
+        ending: Ending<'_>,
+    ) {
+        let spi = IkeSpi(header.spi_r);
+        self.report_failed_login(spi, Some(path.remote), ending);
+        let Some(half_open) = self.half_open.get_mut(spi) else { return };
+        if half_open.is_recorded() {
+            self.step.gone.insert(spi);
+        }
+        let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, false);
+        let mut iv = IvSource { counter: &mut half_open.sealed, random: &mut self.random };
+        let answer = keys.seal(&header.reply(), chain, None, &mut iv).unwrap_or_default();
+        self.step.datagrams.extend(path.carry(&answer));
+        self.half_open.answer(now, spi, answer);
+    }
+
+    /// Ends a half-open IKE SA without a response.
+    pub(crate) fn drop_half_open(&mut self, spi: IkeSpi, ending: Ending<'_>) {
+        self.report_failed_login(spi, None, ending);
+        if self.half_open.abandon(spi) {
+            self.step.gone.insert(spi);
+        }
+    }
+
+    /// Ends the half-open IKE SAs that have timed out.
+    pub(crate) fn expire_half_open(&mut self, now: Nanos) {
+        for spi in self.half_open.expire(now) {
+            self.counters.count(Refusal::HalfOpenTimeout);
+            // A client that waits for a server gets an EAP-Failure.
+            self.server_answered(now, spi, holdfast_eap::radius::Answer::Lost);
+            self.drop_half_open(spi, Ending::Timeout);
+        }
+        self.flush(now);
+    }
+
+    /// Reports the logins that no new owner can continue, before this member discards them.
+    pub(crate) fn report_unreplicated_logins(&mut self) {
+        let lost = self.half_open.iter().filter(|it| it.claimed.is_some() && !it.is_recorded());
+        for spi in lost.map(|half_open| half_open.spi_r).collect::<Vec<_>>() {
+            self.report_failed_login(spi, None, Ending::OwnerChanged);
+        }
+    }
+
+    /// Reports a replicated login that this member must not continue.
+    pub(crate) fn report_stale_login(&mut self, half_open: &HalfOpen) {
+        let row = self.row_of(half_open, half_open.remote, Ending::OwnerChanged);
+        self.count_and_remark(row);
+    }
+
+    /// Reports a client that rejects our AUTH after its IKE SA was established.
+    pub(crate) fn report_distrust(&mut self, sa: &IkeSa) {
+        self.report_established(sa, DISTRUST);
+    }
+
+    /// Reports a client that did not answer our DPD check, if it seems to have discarded our
+    /// IKE_AUTH response.
+    pub(crate) fn report_unconfirmed(&mut self, sa: &IkeSa) {
+        let is_dpd =
+            sa.outstanding.as_ref().is_some_and(|it| matches!(it.pending, Pending::Liveness));
+        // The workers were asked for the ESP counters before the last retransmission. A Child SA
+        // that has ended took its counters with it, so nothing is known about its packets.
+        let is_esp_known = sa.phase == Phase::Established && !sa.children.is_empty();
+        if sa.is_unconfirmed && is_dpd && is_esp_known {
+            self.report_established(sa, SILENCE);
+        }
+    }
+
+    fn report_established(&mut self, sa: &IkeSa, (reason, offered, accepted): Cause) {
+        self.count_and_remark(RefusedPeer {
+            peer: sa.path.remote,
+            identity: Some(sa.authenticated.identity().clone()),
+            connection: sa.authenticated.connection().to_owned(),
+            reason,
+            offered: offered.to_owned(),
+            accepted: accepted.to_owned(),
+        });
+    }
+
+    /// Reports a failed login, unless it has been reported already. `sender` is the source of its
+    /// last request.
+    pub(crate) fn report_failed_login(
+        &mut self,
+        spi: IkeSpi,
+        sender: Option<SocketAddr>,
+        ending: Ending<'_>,
+    ) {
+        let rounds = self.half_open.get_mut(spi).and_then(|half_open| half_open.rounds.as_mut());
+        if rounds.is_some_and(|rounds| std::mem::replace(&mut rounds.is_refused, true)) {
+            return;
+        }
+        let Some(half_open) = self.half_open.get(spi) else { return };
+        let peer = sender.map_or(half_open.remote, |sender| half_open.verified(sender));
+        let row = self.row_of(half_open, peer, ending);
+        self.count_and_remark(row);
+    }
+
+    fn count_and_remark(&mut self, row: RefusedPeer) {
+        // These two are counted where they happen, whatever the cause in the row is.
+        if !matches!(row.reason, Refusal::HalfOpenTimeout | Refusal::HalfOpenEvicted) {
+            self.counters.count(row.reason);
+        }
+        self.remark(Remark::Refused(row));
+    }
+
+    fn row_of(&self, half_open: &HalfOpen, peer: SocketAddr, ending: Ending<'_>) -> RefusedPeer {
+        let stage = half_open.rounds.as_ref().map(|rounds| &rounds.stage);
+        let user = match (stage, ending) {
+            (None, Ending::Refused(reason, contents)) => {
+                return self.refused_auth(peer, reason, contents);
+            }
+            (None, _) => "",
+            (Some(Stage::Talking(talk)), _) => talk.claimed(),
+            (Some(Stage::Proven(success)), _) => success.identity.as_str(),
+        };
+        let identity = match user {
+            "" => half_open.claimed.clone(),
+            user => Some(Identity::named(user)),
+        };
+        let tried = self.config.connections.iter().filter(|it| match (stage, &identity) {
+            (Some(_), _) => it.offer().is_some(),
+            (None, identity) => {
+                identity.as_ref().is_some_and(|identity| it.admits(identity, self.record_format))
+            }
+        });
+        let connection = shortened(tried.map(|it| &*it.name).collect::<Vec<_>>().join(", "));
+        let (reason, offered, accepted) = cause(half_open, ending);
+        let (offered, accepted) = (offered.to_owned(), accepted.to_owned());
+        RefusedPeer { peer, identity, connection, reason, offered, accepted }
+    }
+}
+
+fn cause(half_open: &HalfOpen, ending: Ending<'_>) -> Cause {
+    let progress = match half_open.rounds.as_ref().map(|rounds| &rounds.stage) {
+        Some(Stage::Talking(talk)) => talk.progress(),
+        _ => Progress::Underway,
+    };
+    match (ending, progress) {
+        (Ending::Refused(reason @ Refusal::AuthenticationFailed, _), _) => (
+            reason,
+            "credentials that were changed or removed during the login, or an AUTH payload that was not made with the EAP session key (MSK)",
+            "",
+        ),
+        (Ending::Refused(reason @ Refusal::UnknownIdentity, _), _) => (
+            reason,
+            "a valid login",
+            "a user who matches the auth and remote_id options of a connection",
+        ),
+        (Ending::Refused(reason @ Refusal::NameUnproven, _), _) => (
+            reason,
+            "a user name that the RADIUS server did not confirm",
+            "a confirmed user name, or any name if trust_user_name = true is set in [[radius]]",
+        ),
+        (Ending::Refused(reason, _), _) => (reason, "", reason.acceptable()),
+        (Ending::Eap(failure), _) => cause_of_failure(failure),
+        (Ending::Evicted, _) => (
+            Refusal::HalfOpenEvicted,
+            "",
+            "a new login when fewer logins are in progress; this login was dropped because the table of half-open IKE SAs was full",
+        ),
+        (Ending::OwnerChanged, _) => (
+            Refusal::LoginInterrupted,
+            "",
+            "a new login; a failover or switchover interrupted this login, so the client must connect again",
+        ),
+        _ if half_open.held.is_some() => (
+            Refusal::AddressContested,
+            "a valid login",
+            "a login for an inner address that is free; another IKE SA still held this client's address",
+        ),
+        (_, Progress::Failing(failure)) => cause_of_failure(failure),
+        (_, Progress::AwaitsIdentity) | (Ending::Left { rejects_us: true }, Progress::Tls) => {
+            DISTRUST
+        }
+        (Ending::Left { .. }, _) => (Refusal::LoginAbandoned, "an unfinished login", ""),
+        (Ending::Timeout, _) if half_open.claimed.is_none() => (
+            Refusal::HalfOpenTimeout,
+            "IKE_SA_INIT only",
+            "an IKE_AUTH request; check that firewalls pass UDP port 4500 and IP fragments",
+        ),
+        (Ending::Timeout, _) => (Refusal::HalfOpenTimeout, "an unfinished login", ""),
+    }
+}
+
+const fn cause_of_failure(failure: Failure) -> Cause {
+    const FAILED: Refusal = Refusal::AuthenticationFailed;
+    match failure {
+        Failure::Malformed | Failure::Unexpected => {
+            (Refusal::InvalidSyntax, "a malformed or unexpected EAP message", "")
+        }
+        Failure::Method => (
+            Refusal::AuthenticationMethod,
+            "an EAP method that the gateway does not offer",
+            "an EAP method that the auth option of the connection allows",
+        ),
+        Failure::Password => {
+            (FAILED, "a wrong user name or password", "the name and password of a configured user")
+        }
+        Failure::Rejected => (FAILED, "a login that the RADIUS server rejected", ""),
+        Failure::NoKey => (
+            FAILED,
+            "an EAP method that derives no session key",
+            "an EAP method that derives a session key (MSK)",
+        ),
+        Failure::Rounds => (FAILED, "too many EAP messages", ""),
+        Failure::Guesses => (
+            Refusal::PasswordsGuessed,
+            "another password after too many wrong passwords",
+            "the correct password, but only after a wait of one minute",
+        ),
+        Failure::NoAnswer => (
+            Refusal::NoServerAnswer,
+            "",
+            "a RADIUS response before the timeout; check that the server is reachable, lists this member as a client and has the same shared secret",
+        ),
+        Failure::InvalidAnswer => (
+            Refusal::ServerAnswerInvalid,
+            "",
+            "a RADIUS response that uses the configured shared secret and has a Message-Authenticator attribute",
+        ),
+        Failure::Certificate(fault) => {
+            let reason = match fault {
+                CertificateFault::Missing => Refusal::CertificateMissing,
+                CertificateFault::Untrusted => Refusal::CertificateUntrusted,
+                CertificateFault::Expired => Refusal::CertificateExpired,
+                CertificateFault::NotYetValid => Refusal::CertificateNotYetValid,
+                CertificateFault::Revoked => Refusal::CertificateRevoked,
+                CertificateFault::RevocationUnknown => Refusal::RevocationUnknown,
+                CertificateFault::Usage => Refusal::CertificateUsage,
+                CertificateFault::Unusable => Refusal::CertificateUnusable,
+                CertificateFault::Refused => Refusal::GatewayUntrusted,
+                CertificateFault::Tls => Refusal::TlsFailed,
+                CertificateFault::Interrupted => Refusal::LoginInterrupted,
+            };
+            (reason, "", reason.acceptable())
+        }
+    }
+}

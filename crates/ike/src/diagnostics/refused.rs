@@ -1,0 +1,340 @@
+//! Diagnostics that tell the operator which peers were refused and why. They never contain keys.
+
+use std::net::SocketAddr;
+
+use holdfast_pki::METHOD_SHARED_KEY;
+
+use crate::codec::{Contents, Proposal, Transform, TransformType, parse_selectors};
+use crate::policy::config::{Connection, Identity};
+use crate::sa::IkeSa;
+use crate::{Ike, IkeProposal, Refusal};
+
+/// The maximum number of queued remarks. It is large because all half-open IKE SAs can expire at
+/// once.
+const REMARKS_MAX: usize = 4_096;
+/// The maximum length in bytes of a diagnostic text, which is a few terminal lines.
+const TEXT_LEN_MAX: usize = 300;
+
+/// The details of a refused request from a peer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RefusedPeer {
+    /// The peer's address and port.
+    pub peer: SocketAddr,
+    /// The identity that the peer claimed, if it got that far.
+    pub identity: Option<Identity>,
+    /// The name of the connection that refused the peer. Several names are separated by commas, and
+    /// the string is empty if no connection matched.
+    pub connection: String,
+    /// The reason for the refusal.
+    pub reason: Refusal,
+    /// A description of the peer's offer.
+    pub offered: String,
+    /// A description of an offer that would be accepted.
+    pub accepted: String,
+}
+
+/// An event about a peer that should be reported to the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remark {
+    /// A peer was refused.
+    Refused(RefusedPeer),
+    /// Two peers at different addresses use the same identity.
+    TwoPlaces {
+        /// The identity of both peers.
+        identity: Identity,
+        /// The connection that both peers use.
+        connection: String,
+        /// The address of the existing peer.
+        known: SocketAddr,
+        /// The address of the new peer.
+        new: SocketAddr,
+        /// Whether the new peer replaces the existing peer.
+        replaces: bool,
+    },
+}
+
+impl Ike {
+    /// Returns the next event for the operator. Call this after every input.
+    pub fn poll_remark(&mut self) -> Option<Remark> {
+        self.remarks.pop_front()
+    }
+
+    pub(crate) fn remark(&mut self, remark: Remark) {
+        if self.remarks.len() < REMARKS_MAX {
+            self.remarks.push_back(remark);
+        }
+    }
+
+    /// Reports a refused IKE_SA_INIT request.
+    pub(crate) fn refused_init(&mut self, peer: SocketAddr, reason: Refusal, offers: &[Proposal]) {
+        let accepted = match reason {
+            Refusal::NoProposal => {
+                let mut proposals: Vec<&IkeProposal> = Vec::new();
+                for proposal in self.config.connections.iter().flat_map(|c| &c.ike_proposals) {
+                    if !proposals.contains(&proposal) {
+                        proposals.push(proposal);
+                    }
+                }
+                let words = proposals.iter().map(|all| words(&all.offer(1, vec![])));
+                words.collect::<Vec<_>>().join(", ")
+            }
+            _ => "a new IKE SA only when the gateway is below its limit on IKE SAs again; the peer must retry later".to_owned(),
+        };
+        let offered = offers.iter().map(words).collect::<Vec<_>>().join(", ");
+        self.remark(Remark::Refused(RefusedPeer {
+            peer,
+            identity: None,
+            connection: String::new(),
+            reason,
+            offered: shortened(offered),
+            accepted: shortened(accepted),
+        }));
+    }
+
+    /// Returns the report for a peer whose first IKE_AUTH request is refused.
+    pub(crate) fn refused_auth(
+        &self,
+        peer: SocketAddr,
+        reason: Refusal,
+        contents: Option<&Contents<'_>>,
+    ) -> RefusedPeer {
+        let identity = contents.and_then(Contents::claimed_identity);
+        let tried = |connection: &&Connection| {
+            !matches!(reason, Refusal::UnknownIdentity | Refusal::InvalidSyntax)
+                && identity
+                    .as_ref()
+                    .is_some_and(|identity| connection.admits(identity, self.record_format))
+        };
+        let tried = self.config.connections.iter().filter(tried);
+        let connection = tried.map(|c| &*c.name).collect::<Vec<_>>().join(", ");
+        let method = contents.and_then(|contents| contents.auth().ok().flatten());
+        let is_keyed = method.is_some_and(|(method, _)| method == METHOD_SHARED_KEY);
+        let (offered, accepted) = match (reason, method) {
+            (Refusal::AuthenticationFailed, _) if is_keyed => {
+                ("a wrong pre-shared key", "the pre-shared key of the connection")
+            }
+            (Refusal::AuthenticationFailed, _) => (
+                "a signature that does not match the peer's certificate",
+                "a signature made with the private key of that certificate",
+            ),
+            (Refusal::SuiteForbidden, _) => (
+                "IKE algorithms that only other connections allow",
+                "the algorithms in ike_proposals of the peer's connection",
+            ),
+            (Refusal::UnknownIdentity, _) => (
+                "",
+                "an identity that matches the remote_id of a connection at this gateway address",
+            ),
+            (Refusal::AuthenticationMethod, None) => ("EAP", self.ways()),
+            (Refusal::AuthenticationMethod, _) if is_keyed => ("a pre-shared key", "a certificate"),
+            (Refusal::AuthenticationMethod, _) => ("a certificate", self.ways()),
+            (Refusal::NatForbidden, _) => (
+                "a NO_NATS_ALLOWED notification (which forbids NAT), although there is a NAT on the path",
+                "a peer that allows NAT traversal",
+            ),
+            (Refusal::NoCredential, _) => (
+                "",
+                "this login only after you add a [[credential]] (gateway certificate) with a signature algorithm that the peer supports",
+            ),
+            _ => ("", reason.acceptable()),
+        };
+        RefusedPeer {
+            peer,
+            identity,
+            connection: shortened(connection),
+            reason,
+            offered: offered.to_owned(),
+            accepted: accepted.to_owned(),
+        }
+    }
+
+    /// Describes the authentication methods that the configured connections accept.
+    fn ways(&self) -> &'static str {
+        let mut keyed = self.config.connections.iter().map(Connection::is_keyed);
+        match (keyed.clone().any(|keyed| keyed), keyed.any(|keyed| !keyed)) {
+            (true, true) => {
+                "a pre-shared key or a certificate, as set by the auth option of the peer's connection"
+            }
+            (false, true) => "a certificate with a supported signature algorithm",
+            _ => "a pre-shared key",
+        }
+    }
+
+    /// Reports that a peer was refused a Child SA, or some of the addresses that it requested.
+    pub(crate) fn refused_child(&mut self, sa: &IkeSa, reason: Refusal, contents: &Contents<'_>) {
+        let connection = self.connection_of(sa);
+        let connection = connection.as_ref();
+        let (offered, accepted) = match reason {
+            Refusal::NoProposal => {
+                let offers = contents.proposals().unwrap_or_default();
+                let ciphers = connection.map(|connection| connection.esp_words());
+                (offers.iter().map(words).collect::<Vec<_>>().join(", "), ciphers)
+            }
+            Refusal::SelectorsUnacceptable => {
+                let own = connection.map(|connection| {
+                    let Connection { remote_ts, local_ts, .. } = connection;
+                    format!("{} to {}", ranges(remote_ts), ranges(local_ts))
+                });
+                (asked(contents), own)
+            }
+            Refusal::AddressTaken => {
+                let (ts_i, _) = contents.selectors().unwrap_or_default();
+                let remote = parse_selectors(ts_i).unwrap_or_default();
+                let owner = connection.and_then(|own| self.owner_of(sa, own, &remote));
+                (asked(contents), owner)
+            }
+            Refusal::AddressNotRequested => (
+                "no virtual IP address".to_owned(),
+                Some(
+                    "only clients that request a virtual IP address, because the connection assigns addresses from a pool".to_owned(),
+                ),
+            ),
+            Refusal::PoolExhausted => {
+                let pool = connection.and_then(|connection| connection.pool.as_ref());
+                let full =
+                    pool.map(|pool| format!("no more peers, because pool {} is full", pool.name));
+                ("a virtual IP address".to_owned(), full)
+            }
+            _ => return,
+        };
+        self.remark(Remark::Refused(RefusedPeer {
+            peer: sa.path.remote,
+            identity: Some(sa.authenticated.identity().clone()),
+            connection: sa.authenticated.connection().to_owned(),
+            reason,
+            offered: shortened(offered),
+            accepted: shortened(accepted.unwrap_or_default()),
+        }));
+    }
+}
+
+impl Refusal {
+    /// Returns what would be accepted instead, where the reason alone decides that.
+    pub(crate) const fn acceptable(self) -> &'static str {
+        match self {
+            Self::DeviceLimit => {
+                "this device only after another device of the same user has disconnected (see devices_per_user in the pool)"
+            }
+            Self::CertificateMissing => {
+                "a certificate, sent together with its intermediate certificates"
+            }
+            Self::CertificateUntrusted => {
+                "a certificate from one of the connection's CAs, sent together with its intermediate certificates"
+            }
+            Self::CertificateExpired | Self::CertificateNotYetValid => {
+                "a certificate that is valid now, according to this member's clock"
+            }
+            Self::CertificateRevoked => "a certificate that is not revoked",
+            Self::RevocationUnknown => {
+                "a certificate that is covered by a current CRL; update crl_file in its [[ca]]"
+            }
+            Self::CertificateUsage => {
+                "a certificate whose key usage allows signatures and whose extended key usage, if present, includes ipsecIKE, clientAuth, serverAuth or anyExtendedKeyUsage"
+            }
+            Self::CertificateIdentity => {
+                "a certificate that has the peer's identity as a subjectAltName or as its subject"
+            }
+            Self::GatewayUntrusted => "a client that trusts the CA of the gateway's [[credential]]",
+            Self::CertificateUnusable => {
+                "a certificate with an RSA key of 2048 to 8192 bits, an ECDSA key or an Ed25519 key, signed with SHA-2"
+            }
+            _ => "",
+        }
+    }
+}
+
+impl Connection {
+    /// Formats the connection's ESP proposals in configuration syntax.
+    fn esp_words(&self) -> String {
+        let Ok(spi) = holdfast_ipsec::Spi::new(u32::MAX) else { return String::new() };
+        self.esp_offers(spi).iter().map(words).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// Formats the traffic selectors that a peer requested.
+fn asked(contents: &Contents<'_>) -> String {
+    let (ts_i, ts_r) = contents.selectors().unwrap_or_default();
+    let side = |body| parse_selectors(body).map_or_else(|_| String::new(), |side| ranges(&side));
+    format!("{} to {}", side(ts_i), side(ts_r))
+}
+
+fn ranges(selectors: &[holdfast_ipsec::TrafficSelector]) -> String {
+    let ranges = selectors.iter().map(|selector| selector.addresses.to_string());
+    ranges.collect::<Vec<_>>().join(",")
+}
+
+/// Formats a proposal in configuration syntax.
+fn words(proposal: &Proposal) -> String {
+    proposal.transforms.iter().map(word).collect::<Vec<_>>().join("-")
+}
+
+/// The configuration keywords for IANA transform IDs. A `*` stands for the key length in bits.
+pub(crate) const WORDS: &[(TransformType, u16, &str)] = &[
+    (TransformType::ENCR, 2, "des"),
+    (TransformType::ENCR, 3, "3des"),
+    (TransformType::ENCR, 11, "null"),
+    (TransformType::ENCR, 12, "aes*"),
+    (TransformType::ENCR, 13, "aes*ctr"),
+    (TransformType::ENCR, 18, "aes*gcm8"),
+    (TransformType::ENCR, 19, "aes*gcm12"),
+    (TransformType::ENCR, 20, "aes*gcm16"),
+    (TransformType::ENCR, 21, "aes*gmac"),
+    (TransformType::ENCR, 28, "chacha20poly1305"),
+    (TransformType::PRF, 1, "prfmd5"),
+    (TransformType::PRF, 2, "prfsha1"),
+    (TransformType::PRF, 4, "prfaesxcbc"),
+    (TransformType::PRF, 5, "prfsha256"),
+    (TransformType::PRF, 6, "prfsha384"),
+    (TransformType::PRF, 7, "prfsha512"),
+    (TransformType::PRF, 8, "prfaescmac"),
+    (TransformType::INTEG, 0, "none"),
+    (TransformType::INTEG, 1, "md5"),
+    (TransformType::INTEG, 2, "sha1"),
+    (TransformType::INTEG, 5, "aesxcbc"),
+    (TransformType::INTEG, 8, "aescmac"),
+    (TransformType::INTEG, 12, "sha256"),
+    (TransformType::INTEG, 13, "sha384"),
+    (TransformType::INTEG, 14, "sha512"),
+    (TransformType::DH, 0, "none"),
+    (TransformType::DH, 1, "modp768"),
+    (TransformType::DH, 2, "modp1024"),
+    (TransformType::DH, 5, "modp1536"),
+    (TransformType::DH, 14, "modp2048"),
+    (TransformType::DH, 15, "modp3072"),
+    (TransformType::DH, 16, "modp4096"),
+    (TransformType::DH, 17, "modp6144"),
+    (TransformType::DH, 18, "modp8192"),
+    (TransformType::DH, 19, "ecp256"),
+    (TransformType::DH, 20, "ecp384"),
+    (TransformType::DH, 21, "ecp521"),
+    (TransformType::DH, 24, "modp2048s256"),
+    (TransformType::DH, 28, "ecp256bp"),
+    (TransformType::DH, 29, "ecp384bp"),
+    (TransformType::DH, 30, "ecp512bp"),
+    (TransformType::DH, 31, "curve25519"),
+    (TransformType::DH, 32, "curve448"),
+    (TransformType::ESN, 0, "noesn"),
+    (TransformType::ESN, 1, "esn"),
+];
+
+fn word(transform: &Transform) -> String {
+    let known = WORDS.iter().find(|(kind, id, _)| (*kind, *id) == (transform.kind, transform.id));
+    let bits = transform.key_bits.map_or_else(String::new, |bits| bits.to_string());
+    known.map_or_else(
+        || format!("transform{}.{}", transform.kind.0, transform.id),
+        |(.., name)| name.replace('*', &bits),
+    )
+}
+
+/// Truncates `text` to [`TEXT_LEN_MAX`] bytes, and appends an ellipsis if anything was cut off.
+pub(crate) fn shortened(mut text: String) -> String {
+    if text.len() > TEXT_LEN_MAX {
+        let mut end = TEXT_LEN_MAX;
+        while !text.is_char_boundary(end) {
+            end -= 1;
+        }
+        text.truncate(end);
+        text.push_str(" ...");
+    }
+    text
+}

@@ -1,0 +1,189 @@
+//! The responder side of CREATE_CHILD_SA, which creates or rekeys a Child SA (RFC 7296 sections 1.3
+//! and 2.8).
+
+use holdfast_ipsec::Spi;
+use holdfast_packet::Nanos;
+
+use crate::codec::{Chain, Contents, Header, Notify, NotifyType, Protocol};
+use crate::endpoint::Fate;
+use crate::exchanges::child_negotiation::ChildRefusal;
+use crate::policy::config::Connection;
+use crate::policy::per_worker::MAX_QUEUE;
+use crate::sa::keys::Nonces;
+use crate::sa::{ChildPhase, Collision, IkeSa, Outstanding, Pending, Phase, Task};
+use crate::{Datagram, Ike, Refusal};
+
+/// The time, in milliseconds, that a peer has to delete the old SA after a rekey before we delete
+/// it. This is longer than peers retransmit a request, because a peer does not know the new SA
+/// until it receives our response.
+pub(crate) const REPLACED_MS: u64 = 300_000;
+
+impl Ike {
+    pub(crate) fn create_child_sa(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        datagram: &Datagram,
+        (header, contents): (&Header, &Contents<'_>),
+    ) -> Fate {
+        let mut chain = Chain::new();
+        let before = self.step.datagrams.len();
+        let outcome = match contents.proposals() {
+            Err(malformed) => Err(malformed.into()),
+            Ok(offers) => {
+                let of_ike = offers.iter().any(|offer| offer.protocol == Some(Protocol::Ike));
+                self.charge_exchange(now, sa, contents, of_ike);
+                if of_ike {
+                    self.answer_ike_rekey(now, sa, contents, &offers, &mut chain)
+                } else {
+                    self.answer_child_request(now, sa, contents, &mut chain)
+                }
+            }
+        };
+        match outcome {
+            Ok(()) => {
+                let early = self.step.datagrams.split_off(before);
+                self.respond(sa, datagram, header, &chain);
+                // A new IKE SA may send a request at once. That request must follow the response
+                // from which the peer learns of the SA.
+                self.step.datagrams.extend(early);
+                Fate::Keep
+            }
+            Err(ChildRefusal::Syntax) => self.refuse_syntax(sa, datagram, header),
+            Err(ChildRefusal::Later) => Fate::Keep,
+            Err(ChildRefusal::Notify(kind, refusal, data)) => {
+                self.counters.count(refusal);
+                self.refused_child(sa, refusal, contents);
+                // The SPI the peer asked about goes back in the SPI field (section 2.25).
+                let notify = if kind == NotifyType::CHILD_SA_NOT_FOUND {
+                    Notify::about_esp(kind, &data)
+                } else {
+                    Notify::new(kind, &data)
+                };
+                self.respond_notify(sa, datagram, header, &notify)
+            }
+        }
+    }
+
+    fn answer_child_request(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        contents: &Contents<'_>,
+        chain: &mut Chain,
+    ) -> Result<(), ChildRefusal> {
+        let nonce_i = contents.nonce()?;
+        let ke = contents.key_exchange()?;
+        if sa.phase != Phase::Established || sa.rekeying_ike() {
+            return Err(TEMPORARY_FAILURE);
+        }
+        let rekeyed = rekeyed_child(sa, contents)?;
+        if rekeyed.is_none() && !sa.has_room() {
+            let of_processor = contents.notify(NotifyType::SA_RESOURCE_INFO).is_some();
+            let no_more = ChildRefusal::new(NotifyType::NO_ADDITIONAL_SAS, Refusal::SaLimit);
+            return Err(if of_processor { MAX_QUEUE } else { no_more });
+        }
+        let connection = self.connection_of(sa).ok_or_else(|| {
+            ChildRefusal::new(NotifyType::NO_PROPOSAL_CHOSEN, Refusal::NoProposal)
+        })?;
+        if rekeyed.is_some_and(|old| sa.is_completing(old)) {
+            return Err(TEMPORARY_FAILURE);
+        }
+        let is_early = self.is_partial && rekeyed.is_none();
+        if is_early || self.child_waits(now, sa, &connection, contents) {
+            return Err(ChildRefusal::Later);
+        }
+        let agreed = self.agree_child(sa, &connection, contents, (Some(ke), rekeyed))?;
+        match rekeyed {
+            Some(old) => self.withdraw_replacements(sa, old),
+            None => self.check_siblings(sa, &agreed.coverage.1, agreed.per_worker)?,
+        }
+        let nonce_r = self.draw_nonce();
+        let nonces = Nonces { i: nonce_i, r: &nonce_r };
+        if agreed.suite.additional.is_some() {
+            return self.await_child(now, sa, (&connection, agreed), (nonces, rekeyed), chain);
+        }
+        let answer = (Some(&*nonce_r), rekeyed, &mut *chain);
+        let made = self.answer_child(now, sa, (&connection, agreed), nonces, answer);
+        if let (Some(old), Some(made)) = (rekeyed, made) {
+            self.counters.child_rekeys += 1;
+            note_rekey(now, sa, old, Collision { made, lowest: nonces.lowest().to_vec() });
+        }
+        Ok(())
+    }
+
+    /// Returns whether a request must wait while the current holders of the requested addresses are
+    /// probed.
+    fn child_waits(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        connection: &Connection,
+        contents: &Contents<'_>,
+    ) -> bool {
+        let id = sa.expected_request;
+        let mut since = sa.contested.filter(|(of, _)| *of == id).map(|(_, since)| since);
+        let wanted = self.wanted(sa, connection, contents);
+        let waits = self.waits_for_holders(now, sa, connection, (&wanted, &mut since));
+        sa.contested = since.map(|since| (id, since));
+        waits
+    }
+
+    /// Deletes the earlier replacements of a Child SA that the peer is rekeying again. The peer has
+    /// abandoned its earlier request and does not know the SA that it created. No traffic was sent
+    /// on that SA yet.
+    fn withdraw_replacements(&mut self, sa: &mut IkeSa, old: Spi) {
+        let earlier = sa.children.iter().filter(|(_, child)| child.replaces == Some(old));
+        for spi in earlier.map(|(spi, _)| *spi).collect::<Vec<_>>() {
+            self.withdraw_child(sa, spi);
+        }
+    }
+}
+
+pub(crate) const TEMPORARY_FAILURE: ChildRefusal =
+    ChildRefusal::new(NotifyType::TEMPORARY_FAILURE, Refusal::TemporaryFailure);
+
+/// Returns the Child SA that the REKEY_SA notification refers to, or `None` without such a
+/// notification.
+fn rekeyed_child(sa: &IkeSa, contents: &Contents<'_>) -> Result<Option<Spi>, ChildRefusal> {
+    let Some(notify) = contents.notify(NotifyType::REKEY_SA) else { return Ok(None) };
+    let found = notify.esp_spi().and_then(|spi| sa.child_by_outbound(spi));
+    let Some((spi, child)) = found.and_then(|spi| Some((spi, sa.children.get(&spi)?))) else {
+        // Exactly four bytes are echoed, whatever length the peer sent.
+        let spi = notify.esp_spi().unwrap_or_default().to_be_bytes().to_vec();
+        let kind = NotifyType::CHILD_SA_NOT_FOUND;
+        return Err(ChildRefusal::Notify(kind, Refusal::ChildSaNotFound, spi));
+    };
+    if child.phase == ChildPhase::Closing {
+        return Err(TEMPORARY_FAILURE);
+    }
+    Ok(Some(spi))
+}
+
+/// Records that the peer has rekeyed a Child SA. The peer should delete the old SA, and we delete
+/// it otherwise. If we are rekeying it at the same time, the nonces decide later which new SA is
+/// kept (section 2.8.1).
+pub(crate) fn note_rekey(now: Nanos, sa: &mut IkeSa, old: Spi, made: Collision<Spi>) {
+    if let Some(Outstanding { pending: Pending::RekeyChild { old: ours, collision, .. }, .. }) =
+        sa.outstanding.as_deref_mut()
+        && *ours == old
+    {
+        *collision = Some(made);
+        return;
+    }
+    mark_replaced(now, sa, old);
+}
+
+/// Marks a Child SA as rekeyed by the peer, which is responsible for deleting it.
+///
+/// The SA must not be rekeyed again, or a new owner would create a second replacement. It is kept
+/// beyond its lifetime if necessary, because the peer knows no other SA until our response arrives.
+pub(crate) fn mark_replaced(now: Nanos, sa: &mut IkeSa, old: Spi) {
+    sa.tasks.remove(&Task::RekeyChild(old));
+    if let Some(child) = sa.children.get_mut(&old) {
+        child.phase = ChildPhase::Replaced;
+        child.rekey_at = None;
+        child.life_ends_at = child.life_ends_at.or(child.expire_at);
+        child.expire_at = Some(now.plus_ms(REPLACED_MS));
+    }
+}

@@ -1,0 +1,432 @@
+//! Multi-round IKE_AUTH for peers that authenticate with EAP (RFC 7296 section 2.16).
+//!
+//! ```text
+//!                  Request                            Response
+//!   Message ID 1   IDi, SA, TSi, TSr, ... (no AUTH)   IDr, AUTH, EAP request
+//!              2   EAP response                       EAP request, finally EAP-Success
+//!              n   AUTH keyed with the MSK            AUTH keyed with the MSK, SA, TSi, TSr
+//! ```
+//!
+//! The login's state is replicated with every response, so that a new owner can continue it. In the
+//! end, the record becomes the record of the IKE SA or is deleted. When the first record is
+//! written, the peer has proven only that it is reachable, so replication is limited. Logins beyond
+//! the limits are kept locally like any other half-open IKE SA, and do not survive a failover.
+
+use holdfast_eap::radius::{Answer, TIMEOUT_S_MAX};
+use holdfast_eap::{Authenticator, Failure, Offer, PasswordHash, Reply, Success, User, UserNames};
+use holdfast_packet::Nanos;
+use rand_core::Rng;
+
+use crate::codec::{Chain, Contents, Header, NotifyType, PayloadType};
+use crate::diagnostics::failed_login::Ending;
+use crate::exchanges::auth::{Refused, Stop, auth_body};
+use crate::overload::fairness::{FairRate, Source};
+use crate::persist::record::RecordFormat;
+use crate::policy::config::{Connection, Identity};
+use crate::policy::credentials::RemoteAuth;
+use crate::policy::eap_methods::Offers;
+use crate::sa::Path;
+use crate::sa::encryption::{DirectionKeys, IvSource};
+use crate::sa::half_open::{Fingerprint, HalfOpen};
+use crate::{Datagram, Ike, IkeSpi, Outcome, Refusal};
+
+/// The timeout for the peer's next request, in milliseconds. It restarts in each round.
+const ROUND_MS: u64 = 30_000;
+/// The timeout for the next request, in milliseconds, while the user retypes a password.
+const TYPING_MS: u64 = 180_000;
+/// The timeout for a query to an external server, in milliseconds, including its time in a queue.
+/// The caller answers every query sooner, so this limit applies only if an answer is lost.
+const QUESTION_MS: u64 = 45_000;
+/// The query timeout for a RADIUS server that may be waiting for a second factor.
+const SECOND_FACTOR_MS: u64 = QUESTION_MS + 1_000 * TIMEOUT_S_MAX as u64;
+/// The number of logins that are replicated at a time.
+pub(crate) const RECORDED_MAX: usize = 500;
+/// The share of one IPv4 address or IPv6 /48, which is enough for an office behind a NAT that
+/// connects in the morning.
+const RECORDED_OF_ONE_MAX: usize = 50;
+/// The maximum size, in bytes, of a first request that is replicated. The longest known request
+/// lists 40 CAs.
+const FIRST_LEN_MAX: usize = 4_096;
+
+pub(crate) const SYNTAX: Refused = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
+
+/// Returns an unspent budget for writing the records of logins: 1000 writes a second, and always
+/// two logins' worth for each source. The further logins of a source that has spent its share are
+/// served, but not replicated.
+pub(crate) const fn login_writes() -> FairRate {
+    FairRate::new(1_000, 10)
+}
+
+/// The state of the EAP login of one half-open IKE SA.
+#[derive(Debug)]
+pub(crate) struct Rounds {
+    pub(crate) stage: Stage,
+    /// The connection that the login is recorded under. The peer's final connection depends on the
+    /// name that it authenticates as.
+    pub(crate) connection: String,
+    /// The first payload type and the payloads of the first request, which say what the peer
+    /// requests once it is authenticated.
+    pub(crate) first: (PayloadType, Vec<u8>),
+    /// The body of our IDr.
+    pub(crate) id_r: Vec<u8>,
+    /// Message ID of the next request.
+    pub(crate) next: u32,
+    /// The fingerprint of the last answered request, for recognising its retransmissions.
+    pub(crate) asked_by: Option<Fingerprint>,
+    /// The last response.
+    pub(crate) answer: Vec<Vec<u8>>,
+    /// The destination of the response while the response is delayed. Not replicated: a new owner
+    /// responds at once.
+    pub(crate) withheld: Option<Path>,
+    /// The request that is waiting for a RADIUS server. Not replicated: the peer retransmits it.
+    pub(crate) waiting: Option<(Path, Header)>,
+    /// Whether the failure of this login was already reported. Not replicated: a new owner reports
+    /// it again.
+    pub(crate) is_refused: bool,
+    pub(crate) is_recorded: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Stage {
+    /// EAP is in progress.
+    Talking(Authenticator),
+    /// EAP has succeeded, and the peer must now prove that it has the MSK.
+    Proven(Box<Success>),
+}
+
+impl HalfOpen {
+    /// Returns the Message ID of the next IKE_AUTH request, or `None` until all key exchanges are
+    /// complete.
+    pub(crate) fn next_request(&self) -> Option<u32> {
+        self.rounds.as_ref().map_or_else(|| self.auth_id(), |rounds| Some(rounds.next))
+    }
+
+    /// Returns whether a request is still unanswered and is not waiting for an external server.
+    pub(crate) fn awaits(&self, header: &Header) -> bool {
+        let asks_elsewhere = self.rounds.as_ref().is_some_and(|rounds| rounds.waiting.is_some());
+        !asks_elsewhere && self.next_request() == Some(header.message_id)
+    }
+
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.rounds.as_ref().is_some_and(|rounds| rounds.is_recorded)
+    }
+}
+
+impl Rounds {
+    /// Returns the result of EAP, once it has succeeded.
+    pub(crate) fn success(&self) -> Option<&Success> {
+        match &self.stage {
+            Stage::Proven(success) => Some(success),
+            Stage::Talking(_) => None,
+        }
+    }
+
+    /// Returns our final AUTH payload, keyed with the MSK. The chain is empty until EAP has
+    /// succeeded.
+    pub(crate) fn last_proof(&self, half_open: &HalfOpen) -> Chain {
+        let mut chain = Chain::new();
+        if let Stage::Proven(success) = &self.stage {
+            let signed = half_open.signed_by_us(&self.id_r);
+            chain.push(PayloadType::AUTH, auth_body(&signed.mac(&success.msk)));
+        }
+        chain
+    }
+}
+
+impl Ike {
+    /// Replaces the users and their password hashes. Users who are already connected stay
+    /// connected.
+    pub fn set_users(&mut self, users: impl IntoIterator<Item = (String, PasswordHash)>) {
+        let previous = std::mem::replace(&mut self.config.users, users.into_iter().collect());
+        self.end_logins_with_old_passwords(&previous);
+        self.user_names = UserNames::new(self.config.users.keys());
+    }
+
+    /// Passes in the answer to an [`Outcome::AskServer`].
+    pub fn server_answered(&mut self, now: Nanos, ike: IkeSpi, answer: Answer) {
+        let rounds = self.half_open.get_mut(ike).and_then(|half_open| half_open.rounds.as_mut());
+        if let Some(rounds) = rounds
+            && let Stage::Talking(talk) = &mut rounds.stage
+            && let Some((path, header)) = rounds.waiting.take()
+        {
+            let reply = talk.answered(answer);
+            self.reply(now, (path, &header), reply);
+            self.flush(now);
+        }
+    }
+
+    /// Returns whether a request starts or continues an EAP login.
+    pub(crate) fn is_round(&self, spi: IkeSpi, contents: &Contents<'_>) -> bool {
+        let has_eap = || self.config.connections.iter().any(|it| it.offer().is_some());
+        let begun = self.half_open.get(spi).is_some_and(|half_open| half_open.rounds.is_some());
+        begun || (contents.auth() == Ok(None) && has_eap())
+    }
+
+    /// Answers one request of an EAP login.
+    pub(crate) fn round(
+        &mut self,
+        now: Nanos,
+        (datagram, header): (&Datagram, &Header),
+        (first, content, contents): (PayloadType, &[u8], &Contents<'_>),
+    ) -> Result<(), Stop> {
+        let mut random = [0; 16];
+        self.random.fill_bytes(&mut random);
+        let half_open = self.half_open.get_mut(IkeSpi(header.spi_r));
+        let Some(half_open) = half_open else { return Ok(()) };
+        let verified = half_open.remote.ip();
+        let Some(rounds) = &mut half_open.rounds else {
+            return self.first_round(now, (datagram, header), (first, content, contents));
+        };
+        // This is a retransmission that arrived while a server is being queried.
+        if rounds.waiting.is_some() {
+            return Ok(());
+        }
+        let Stage::Talking(talk) = &mut rounds.stage else {
+            return self.last_round(now, (datagram, header), contents);
+        };
+        let (users, names) = (&self.config.users, &self.user_names);
+        let has_normal_names = self.record_format == RecordFormat::Newest;
+        let known = |name: &str| {
+            let (spelling, password) = names.find(users, name)?;
+            let user = User { name: spelling.clone(), password: password.clone() };
+            (has_normal_names || spelling == name).then_some(user)
+        };
+        let (wrong, was_proven) = (talk.wrong_passwords(), talk.is_proven());
+        // This is made first, because it must carry the identifier of the response whatever the
+        // password is.
+        let unchecked = talk.fail(Failure::Guesses);
+        let mut reply = talk.handle(contents.eap().ok_or(SYNTAX)?, known, random);
+        if talk.wrong_passwords() > wrong || talk.is_proven() && !was_proven {
+            match (self.guesses.judge(now, verified, talk.claimed(), talk.is_proven()), &mut reply)
+            {
+                (None, _) => reply = unchecked,
+                (Some(ms), Reply::Request { wait_ms, .. }) => *wait_ms = ms.max(*wait_ms),
+                _ => {}
+            }
+        }
+        self.reply(now, (Path::of(datagram), header), reply);
+        Ok(())
+    }
+
+    /// Answers the first request: authenticates the gateway and starts EAP.
+    fn first_round(
+        &mut self,
+        now: Nanos,
+        (datagram, header): (&Datagram, &Header),
+        (first, content, contents): (PayloadType, &[u8], &Contents<'_>),
+    ) -> Result<(), Stop> {
+        let identity = contents.id_i().and_then(Identity::parse).map_err(|_| SYNTAX)?;
+        let spi = IkeSpi(header.spi_r);
+        let Some(source) = self.half_open.source_of(spi) else { return Ok(()) };
+        let is_recorded = content.len() <= FIRST_LEN_MAX && self.may_record(now, source);
+        let [identifier, ..] = self.random.next_u32().to_be_bytes();
+        let unix_s = self.unix_s(now);
+        let Some(half_open) = self.half_open.get_mut(spi) else { return Ok(()) };
+        let offers = Offers::to(&self.config.connections, half_open, &identity, self.record_format);
+        let Offers { connection, offer, other, routing, is_tls_only } =
+            offers.ok_or((NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden))?;
+        // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3
+        // lets us ignore it.
+        let is_eap_only = is_tls_only
+            && contents.notify(NotifyType::EAP_ONLY_AUTHENTICATION).is_some()
+            && !contents.asks_for_certificate;
+        let mut chain = if is_eap_only {
+            half_open.name_us(&self.config, connection, contents, unix_s)?
+        } else {
+            half_open.prove_us(&self.config, connection, contents, unix_s)?
+        };
+        let id_r = chain.body(PayloadType::ID_R).unwrap_or_default().to_vec();
+        let (talk, request) = Authenticator::begin(offer, &identity.plain(), identifier);
+        let talk = talk.or(other).routed(routing);
+        chain.push(PayloadType::EAP, request);
+        half_open.rounds = Some(Box::new(Rounds {
+            stage: Stage::Talking(talk),
+            connection: connection.name.clone(),
+            first: (first, content.to_vec()),
+            id_r,
+            next: header.message_id,
+            asked_by: None,
+            answer: Vec::new(),
+            withheld: None,
+            waiting: None,
+            is_refused: false,
+            is_recorded,
+        }));
+        self.half_open.grow(content.len());
+        if is_recorded && let Some(evicted) = self.half_open.records.insert(spi, source) {
+            self.stop_recording(evicted);
+        }
+        self.answer_round(now, (Path::of(datagram), header), &chain, 0);
+        Ok(())
+    }
+
+    /// Deletes the record of a login, which continues on this member alone. The deletion is
+    /// committed before the login's next answer is sent, so no successor can reuse an IV.
+    fn stop_recording(&mut self, spi: IkeSpi) {
+        if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.rounds.as_mut()) {
+            rounds.is_recorded = false;
+            self.step.gone.insert(spi);
+        }
+    }
+
+    /// Returns whether one more login of `source` may be replicated.
+    fn may_record(&self, now: Nanos, source: Source) -> bool {
+        let others = self.config.half_open_limit.saturating_add(RECORDED_MAX);
+        let is_known = self.record_format >= RecordFormat::Seventh;
+        if !is_known || self.sas.len().saturating_add(others) > self.config.ike_sas_max {
+            return false;
+        }
+        let records = &self.half_open.records;
+        records.held_by(source) < RECORDED_OF_ONE_MAX
+            && records.admits(source)
+            && self.login_writes.allows(now, source)
+    }
+
+    /// Carries out the next action of the EAP authenticator.
+    fn reply(&mut self, now: Nanos, way: (Path, &Header), reply: Reply) {
+        let (path, header) = way;
+        let spi = IkeSpi(header.spi_r);
+        match reply {
+            Reply::Request { packet, wait_ms } => {
+                self.answer_round(now, way, &carrying(packet), wait_ms);
+            }
+            Reply::Alert { packet, reason } => {
+                self.report_failed_login(spi, Some(path.remote), Ending::Eap(reason));
+                self.answer_round(now, way, &carrying(packet), 0);
+            }
+            Reply::Success(success) => {
+                let chain = carrying(success.packet.clone());
+                if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.rounds.as_mut())
+                {
+                    rounds.stage = Stage::Proven(success);
+                }
+                self.answer_round(now, way, &chain, 0);
+            }
+            Reply::Ask(question) => {
+                if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.rounds.as_mut())
+                {
+                    rounds.waiting = Some((path, *header));
+                }
+                let may_push = !question.is_for_tls && question.conversation.is_some();
+                self.half_open.extend(
+                    now,
+                    spi,
+                    if may_push { SECOND_FACTOR_MS } else { QUESTION_MS },
+                );
+                let peer =
+                    self.half_open.get(spi).map_or(path.remote, |it| it.verified(path.remote));
+                let question = Box::new(question);
+                self.outcomes.push_back(Outcome::AskServer { ike: spi, peer, question });
+            }
+            // EAP-Failure needs no error notification (section 2.21.2).
+            Reply::Failure { packet, reason } => {
+                self.end_auth(now, way, &carrying(packet), Ending::Eap(reason));
+            }
+        }
+    }
+
+    /// Sends a response after a delay of `wait_ms`, and restarts the timeout for the next request.
+    fn answer_round(
+        &mut self,
+        now: Nanos,
+        (path, header): (Path, &Header),
+        chain: &Chain,
+        wait_ms: u64,
+    ) {
+        let spi = IkeSpi(header.spi_r);
+        let room = self.room(path.local_port, path.remote.ip());
+        let Some(half_open) = self.half_open.get_mut(spi) else { return };
+        let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, false);
+        let mut iv = IvSource { counter: &mut half_open.sealed, random: &mut self.random };
+        let limit = half_open.fragmentation.then_some(room);
+        let Ok(answer) = keys.seal(&header.reply(), chain, limit, &mut iv) else { return };
+        let Some(rounds) = &mut half_open.rounds else { return };
+        rounds.next = header.message_id.saturating_add(1);
+        rounds.asked_by = half_open.asked_by.take();
+        if wait_ms == 0 {
+            self.step.datagrams.extend(path.carry(&answer));
+        } else {
+            rounds.withheld = Some(path);
+            self.withheld.insert((now.plus_ms(wait_ms), spi));
+        }
+        rounds.answer = answer;
+        let is_recorded = rounds.is_recorded;
+        if is_recorded {
+            self.step.dirty.insert(spi);
+            self.login_writes.charge(now, half_open.source(), 1);
+        }
+        let patient = wait_ms > 0 && is_recorded;
+        self.half_open.extend(now, spi, if patient { TYPING_MS } else { ROUND_MS });
+    }
+
+    /// Retransmits the response to the previous request of an EAP login. Returns `false` if the
+    /// message does not have that request's Message ID.
+    pub(crate) fn repeat_round(&mut self, datagram: &Datagram, header: &Header) -> bool {
+        let half_open = self.half_open.get(IkeSpi(header.spi_r));
+        let Some(rounds) = half_open.and_then(|half_open| half_open.rounds.as_ref()) else {
+            return false;
+        };
+        if header.message_id.checked_add(1) != Some(rounds.next) {
+            return false;
+        }
+        let is_same = rounds.asked_by == Some(Fingerprint::of(&datagram.payload));
+        if is_same && rounds.withheld.is_none() {
+            self.counters.repeated_responses += 1;
+            self.step.datagrams.extend(Path::of(datagram).carry(&rounds.answer));
+        }
+        true
+    }
+
+    /// Sends the delayed responses that are due.
+    pub(crate) fn rounds_timeout(&mut self, now: Nanos) {
+        while let Some((at, spi)) = self.withheld.first().copied()
+            && at <= now
+        {
+            self.withheld.pop_first();
+            let rounds =
+                self.half_open.get_mut(spi).and_then(|half_open| half_open.rounds.as_mut());
+            if let Some(rounds) = rounds
+                && let Some(path) = rounds.withheld.take()
+            {
+                self.step.datagrams.extend(path.carry(&rounds.answer));
+            }
+        }
+        self.flush(now);
+    }
+}
+
+impl Connection {
+    /// Returns whether the connection uses EAP and allows the algorithms and the local address of
+    /// this half-open IKE SA.
+    pub(crate) fn takes_eap(&self, half_open: &HalfOpen) -> bool {
+        self.offer().is_some()
+            && self.is_at(half_open.own)
+            && self.ike_proposals.iter().any(|it| it.allows(&half_open.suite))
+    }
+
+    /// Returns the EAP methods for the connection's peers, or `None` if they do not use EAP.
+    pub(crate) const fn offer(&self) -> Option<Offer> {
+        match self.remote_auth {
+            RemoteAuth::Eap(offer) => Some(offer),
+            RemoteAuth::EapTls(_) => Some(Offer::Certificates),
+            RemoteAuth::Psk | RemoteAuth::Certificate(_) => None,
+        }
+    }
+}
+
+impl Identity {
+    /// Returns the identity as a user would type it.
+    pub(crate) fn plain(&self) -> String {
+        match self {
+            Self::Fqdn(name) | Self::Email(name) => name.clone(),
+            Self::KeyId(id) => String::from_utf8_lossy(id).into_owned(),
+            other => other.to_string(),
+        }
+    }
+}
+
+fn carrying(packet: Vec<u8>) -> Chain {
+    let mut chain = Chain::new();
+    chain.push(PayloadType::EAP, packet);
+    chain
+}

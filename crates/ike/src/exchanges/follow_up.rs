@@ -1,0 +1,273 @@
+//! Rekeying an IKE SA with an additional key exchange (RFC 9370 section 2.2.4). The IKE SA that
+//! CREATE_CHILD_SA negotiated is created only after the IKE_FOLLOWUP_KE exchange.
+//!
+//! ```text
+//!   we initiate:     CREATE_CHILD_SA --> Pending::FollowUp --IKE_FOLLOWUP_KE--> IkeSa
+//!                                        replicated: a new owner continues
+//!   peer initiates:  CREATE_CHILD_SA --> Awaited --IKE_FOLLOWUP_KE--> IkeSa
+//!                                        not replicated: a new owner responds with
+//!                                        STATE_NOT_FOUND, and the peer starts over
+//! ```
+//!
+//! Two such rekeys never collide: while ours is in progress, the peer's is refused temporarily.
+
+use holdfast_crypto::{KemKey, PrivateKey, SecretBytes};
+use holdfast_packet::Nanos;
+use rand_core::Rng;
+
+use crate::codec::{
+    Chain, Contents, ExchangeType, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType,
+};
+use crate::endpoint::Fate;
+use crate::exchanges::child_negotiation::ChildRefusal;
+use crate::exchanges::create_child::TEMPORARY_FAILURE;
+use crate::exchanges::follow_up_child::HalfChild;
+use crate::exchanges::rekey_ike::{NewSpis, accepted_spi};
+use crate::persist::record::{In, Out, Read};
+use crate::policy::algorithm::IkeSuite;
+use crate::sa::keys::Nonces;
+use crate::sa::{IkeSa, Pending, Phase, Task};
+use crate::{Datagram, Ike, IkeSpi, Refusal};
+
+/// The timeout for the peer's IKE_FOLLOWUP_KE request, in milliseconds. RFC 9370 section 2.2.4
+/// suggests 5 to 20 seconds.
+pub(crate) const AWAITED_MS: u64 = 20_000;
+
+/// An SA that the peer's CREATE_CHILD_SA negotiated and that still needs its additional key
+/// exchange.
+#[derive(Debug)]
+pub(crate) enum Halfway {
+    Ike(HalfIke),
+    Child(Box<HalfChild>),
+}
+
+/// An IKE SA that CREATE_CHILD_SA negotiated and that still needs its additional key exchange.
+#[derive(Debug)]
+pub(crate) struct HalfIke {
+    pub(crate) local: IkeSpi,
+    pub(crate) remote: u64,
+    pub(crate) suite: IkeSuite,
+    pub(crate) nonce_i: Vec<u8>,
+    pub(crate) nonce_r: Vec<u8>,
+    /// The secret of the first key exchange.
+    pub(crate) shared: SecretBytes,
+}
+
+/// Our outstanding IKE_FOLLOWUP_KE request, with the private key for decapsulating the response.
+#[derive(Debug)]
+pub(crate) struct FollowUp {
+    halfway: HalfIke,
+    key: KemKey,
+}
+
+/// The state kept while we wait for the peer's IKE_FOLLOWUP_KE request.
+#[derive(Debug)]
+pub(crate) struct Awaited {
+    pub(crate) halfway: Halfway,
+    /// The ADDITIONAL_KEY_EXCHANGE data that the peer must echo to identify the exchange.
+    link: [u8; 8],
+    pub(crate) until: Nanos,
+}
+
+impl IkeSa {
+    /// Returns whether we are rekeying this IKE SA with an additional key exchange. The peer's
+    /// rekeys are refused meanwhile.
+    pub(crate) fn rekeying_in_two_steps(&self) -> bool {
+        match self.outstanding.as_ref().map(|outstanding| &outstanding.pending) {
+            Some(Pending::RekeyIke { suite, .. }) => suite.additional.is_some(),
+            Some(Pending::FollowUp(_)) => true,
+            _ => false,
+        }
+    }
+}
+
+impl Ike {
+    /// Stores what the peer's CREATE_CHILD_SA negotiated, and appends the ADDITIONAL_KEY_EXCHANGE
+    /// notification.
+    pub(crate) fn await_follow_up(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        halfway: Halfway,
+        chain: &mut Chain,
+    ) -> Result<(), ChildRefusal> {
+        if sa.rekeying_ike() {
+            return Err(TEMPORARY_FAILURE);
+        }
+        let link = self.random.next_u64().to_be_bytes();
+        chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, &link));
+        sa.awaited = Some(Box::new(Awaited { halfway, link, until: now.plus_ms(AWAITED_MS) }));
+        Ok(())
+    }
+
+    /// Answers IKE_FOLLOWUP_KE, and creates the IKE SA or Child SA that it completes.
+    pub(crate) fn answer_follow_up(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        datagram: &Datagram,
+        (header, contents): (&Header, &Contents<'_>),
+    ) -> Fate {
+        let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE).map(|notify| notify.data);
+        let awaited = sa.awaited.take();
+        let awaited = awaited.filter(|it| link == Some(it.link.as_slice()) && now <= it.until);
+        let Some(awaited) = awaited else {
+            self.counters.count(Refusal::UnexpectedExchange);
+            let notify = Notify::new(NotifyType::STATE_NOT_FOUND, &[]);
+            return self.respond_notify(sa, datagram, header, &notify);
+        };
+        let halfway = match awaited.halfway {
+            Halfway::Ike(halfway) => halfway,
+            Halfway::Child(half) => {
+                let message = (header, contents);
+                return self.answer_child_follow_up(now, sa, datagram, message, *half);
+            }
+        };
+        if sa.phase != Phase::Established || sa.changing_children() || sa.rekeying_ike() {
+            self.counters.count(Refusal::TemporaryFailure);
+            let notify = Notify::new(NotifyType::TEMPORARY_FAILURE, &[]);
+            return self.respond_notify(sa, datagram, header, &notify);
+        }
+        let Ok((mut new, public)) = self.complete_for_peer(now, sa, &halfway, contents) else {
+            return self.refuse_syntax(sa, datagram, header);
+        };
+        let mut chain = Chain::new();
+        chain.push(PayloadType::KE, public);
+        self.respond(sa, datagram, header, &chain);
+        self.counters.ike_rekeys += 1;
+        self.inherit(now, sa, &mut new);
+        self.keep(new);
+        Fate::Keep
+    }
+
+    fn complete_for_peer(
+        &mut self,
+        now: Nanos,
+        sa: &IkeSa,
+        halfway: &HalfIke,
+        contents: &Contents<'_>,
+    ) -> Result<(IkeSa, Vec<u8>), Malformed> {
+        let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
+        let kem = halfway.suite.additional.filter(|kem| kem.transform_id() == ke.group);
+        let kem = kem.ok_or(Malformed::Value)?;
+        let made = kem.encapsulate(ke.public, &mut self.random);
+        let (ciphertext, secret) = made.map_err(|_| Malformed::PublicValue)?;
+        let new = self.heir_of(now, sa, halfway, (false, &secret))?;
+        let ke = KeyExchange { group: kem.transform_id(), public: &ciphertext };
+        Ok((new, ke.emit()))
+    }
+
+    fn heir_of(
+        &mut self,
+        now: Nanos,
+        sa: &IkeSa,
+        halfway: &HalfIke,
+        (ours, additional): (bool, &SecretBytes),
+    ) -> Result<IkeSa, Malformed> {
+        let spis = NewSpis { local: halfway.local, remote: halfway.remote, ours };
+        let nonces = Nonces { i: &halfway.nonce_i, r: &halfway.nonce_r };
+        let secrets = (nonces, &halfway.shared, additional.as_bytes());
+        self.heir(now, sa, halfway.suite, spis, secrets).map_err(|_| Malformed::Value)
+    }
+
+    /// Handles the CREATE_CHILD_SA response to our rekey, and starts the additional key exchange.
+    pub(crate) fn follow_up(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        (local, nonce, suite, private): (IkeSpi, Vec<u8>, IkeSuite, &PrivateKey),
+        contents: &Contents<'_>,
+    ) {
+        let (halfway, link) = match halfway(local, nonce, suite, private, contents) {
+            Ok(agreed) => agreed,
+            Err(malformed) => {
+                sa.close_if_weak(malformed);
+                return self.ike_rekey_failed(now, sa, contents, None);
+            }
+        };
+        let Some(kem) = suite.additional else { return };
+        let key = KemKey::generate(&mut self.random);
+        let mut chain = Chain::new();
+        let ke = KeyExchange { group: kem.transform_id(), public: &key.public_bytes() };
+        chain.push(PayloadType::KE, ke.emit());
+        chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, link));
+        let pending = Pending::FollowUp(Box::new(FollowUp { halfway, key }));
+        self.request(now, sa, (ExchangeType::FollowUpKe, &chain), pending);
+    }
+
+    /// Handles the IKE_FOLLOWUP_KE response to our rekey, and creates the new IKE SA.
+    pub(crate) fn followed_up(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        under_way: &FollowUp,
+        contents: &Contents<'_>,
+    ) {
+        let FollowUp { halfway, key } = under_way;
+        let expected = halfway.suite.additional.map(|kem| kem.transform_id());
+        let ke = contents.key_exchange().ok().flatten();
+        let ke = ke.filter(|ke| Some(ke.group) == expected && contents.error().is_none());
+        let secret = ke.and_then(|ke| key.decapsulate(ke.public).ok());
+        let new = secret.and_then(|secret| self.heir_of(now, sa, halfway, (true, &secret)).ok());
+        let Some(mut new) = new else { return self.ike_rekey_failed(now, sa, contents, None) };
+        self.counters.ike_rekeys += 1;
+        self.inherit(now, sa, &mut new);
+        sa.rekey_at = None;
+        sa.tasks.insert(Task::CloseIke);
+        self.keep(new);
+    }
+}
+
+/// Validates the response to our CREATE_CHILD_SA request. Returns the negotiated IKE SA, and the
+/// ADDITIONAL_KEY_EXCHANGE data to echo in the next request.
+fn halfway<'a>(
+    local: IkeSpi,
+    nonce_i: Vec<u8>,
+    suite: IkeSuite,
+    private: &PrivateKey,
+    contents: &'a Contents<'_>,
+) -> Result<(HalfIke, &'a [u8]), Malformed> {
+    if contents.error().is_some() {
+        return Err(Malformed::Value);
+    }
+    let remote = accepted_spi(&suite, &contents.proposals()?)?;
+    let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
+    if ke.group != suite.group.transform_id() {
+        return Err(Malformed::Value);
+    }
+    let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE).ok_or(Malformed::Value)?;
+    let shared = private.agree(ke.public).map_err(|_| Malformed::PublicValue)?;
+    let nonce_r = contents.nonce()?.to_vec();
+    Ok((HalfIke { local, remote, suite, nonce_i, nonce_r, shared }, link.data))
+}
+
+impl Out {
+    pub(crate) fn follow_up(&mut self, under_way: &FollowUp) {
+        let FollowUp { halfway, key } = under_way;
+        self.writer.u64(halfway.local.0).u64(halfway.remote);
+        self.suite(&halfway.suite);
+        self.bytes(&halfway.nonce_i);
+        self.bytes(&halfway.nonce_r);
+        self.bytes(halfway.shared.as_bytes());
+        self.bytes(key.to_bytes().as_bytes());
+    }
+}
+
+impl In<'_> {
+    pub(crate) fn follow_up(&mut self) -> Read<Pending> {
+        let (local, remote) = (IkeSpi(self.cursor.u64()?), self.cursor.u64()?);
+        let suite = self.suite()?;
+        let (nonce_i, nonce_r) = (self.bytes()?.to_vec(), self.bytes()?.to_vec());
+        let shared = SecretBytes::from(self.bytes()?);
+        let key = KemKey::from_bytes(self.bytes()?).map_err(|_| Malformed::Value)?;
+        let halfway = HalfIke { local, remote, suite, nonce_i, nonce_r, shared };
+        Ok(Pending::FollowUp(Box::new(FollowUp { halfway, key })))
+    }
+}
+
+/// Returns whether an IKE SA waits for the IKE_FOLLOWUP_KE response of its own rekey. Tests use
+/// this to stop at that point.
+#[cfg(test)]
+pub(crate) fn is_under_way(sa: &IkeSa) -> bool {
+    matches!(sa.outstanding.as_ref().map(|it| &it.pending), Some(Pending::FollowUp(_)))
+}

@@ -1,0 +1,267 @@
+//! Child SAs with an additional key exchange (RFC 9370 section 2.2.4). The Child SA that
+//! CREATE_CHILD_SA negotiated is created only after the IKE_FOLLOWUP_KE exchange.
+//! [`follow_up`](crate::exchanges::follow_up) does the same for IKE SAs.
+//!
+//! ```text
+//!   we initiate:     Pending::RekeyChild --> Pending::FollowUpChild --IKE_FOLLOWUP_KE--> Child
+//!                                            replicated: a new owner continues
+//!   peer initiates:  CREATE_CHILD_SA --> Awaited --IKE_FOLLOWUP_KE--> Child
+//!                                        not replicated: a new owner responds with
+//!                                        STATE_NOT_FOUND, and the peer starts over
+//! ```
+//!
+//! If both sides rekey the same Child SA at once, the nonces of CREATE_CHILD_SA decide which side
+//! continues.
+
+use holdfast_crypto::{Kem, KemKey};
+use holdfast_ipsec::Spi;
+use holdfast_packet::Nanos;
+
+use crate::addressing::transport_mode::{asks_for_transport, use_transport};
+use crate::codec::{
+    Chain, Contents, ExchangeType, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType,
+    Proposal,
+};
+use crate::endpoint::Fate;
+use crate::exchanges::child_negotiation::{Agreed, ChildRefusal};
+use crate::exchanges::create_child::{mark_replaced, note_rekey};
+use crate::exchanges::follow_up::{AWAITED_MS, Halfway};
+use crate::exchanges::rekey_child::{Answered, accepted_spi};
+use crate::persist::record::{In, Out, Read};
+use crate::policy::config::Connection;
+use crate::sa::keys::Nonces;
+use crate::sa::{ChildPhase, Collision, IkeSa, Outstanding, Pending};
+use crate::{Datagram, Ike, Refusal};
+
+/// A Child SA that the peer's CREATE_CHILD_SA negotiated and that still needs its additional key
+/// exchange.
+#[derive(Debug)]
+pub(crate) struct HalfChild {
+    inbound: Spi,
+    agreed: Agreed,
+    nonce_i: Vec<u8>,
+    nonce_r: Vec<u8>,
+    /// The Child SA that is being rekeyed, if any.
+    replaces: Option<Spi>,
+}
+
+/// Our outstanding IKE_FOLLOWUP_KE request for a Child SA.
+#[derive(Debug)]
+pub(crate) struct ChildFollowUp {
+    /// The parameters of our CREATE_CHILD_SA request.
+    pub(crate) asked: Answered,
+    /// The relevant payloads of the CREATE_CHILD_SA response, with the type of the first one.
+    answer: (PayloadType, Vec<u8>),
+    /// The private key for decapsulating the IKE_FOLLOWUP_KE response.
+    key: KemKey,
+}
+
+impl IkeSa {
+    /// Returns whether our rekey of this Child SA is in its additional key exchange. The peer's
+    /// rekey is refused meanwhile.
+    pub(crate) fn is_completing(&self, child: Spi) -> bool {
+        let pending = self.outstanding.as_ref().map(|outstanding| &outstanding.pending);
+        matches!(pending, Some(Pending::FollowUpChild(under_way)) if under_way.asked.old == child)
+    }
+
+    /// Returns whether this inbound SPI was sent to the peer for a Child SA that still needs its
+    /// additional key exchange.
+    pub(crate) fn is_half_made(&self, inbound: Spi) -> bool {
+        let halfway = self.awaited.as_ref().map(|awaited| &awaited.halfway);
+        matches!(halfway, Some(Halfway::Child(half)) if half.inbound == inbound)
+    }
+
+    /// Returns the deadline for the peer's IKE_FOLLOWUP_KE request, if the peer is in the middle of
+    /// rekeying this Child SA.
+    pub(crate) fn is_being_replaced(&self, now: Nanos, child: Spi) -> Option<Nanos> {
+        let awaited = self.awaited.as_ref().filter(|awaited| now <= awaited.until)?;
+        let Halfway::Child(half) = &awaited.halfway else { return None };
+        (half.replaces == Some(child)).then_some(awaited.until)
+    }
+}
+
+impl Ike {
+    /// Answers a request for a Child SA that needs an additional key exchange.
+    pub(crate) fn await_child(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        (connection, agreed): (&Connection, Agreed),
+        (nonces, replaces): (Nonces<'_>, Option<Spi>),
+        chain: &mut Chain,
+    ) -> Result<(), ChildRefusal> {
+        let inbound = self.draw_spi_for(sa, connection, &agreed, replaces);
+        agreed.write(inbound, Some(nonces.r), chain);
+        if let Some(Outstanding { pending: Pending::RekeyChild { old, collision, .. }, .. }) =
+            sa.outstanding.as_deref_mut()
+            && Some(*old) == replaces
+        {
+            *collision = Some(Collision { made: inbound, lowest: nonces.lowest().to_vec() });
+        }
+        let (nonce_i, nonce_r) = (nonces.i.to_vec(), nonces.r.to_vec());
+        let half = HalfChild { inbound, agreed, nonce_i, nonce_r, replaces };
+        self.await_follow_up(now, sa, Halfway::Child(Box::new(half)), chain)
+    }
+
+    /// Answers IKE_FOLLOWUP_KE and installs the Child SA.
+    pub(crate) fn answer_child_follow_up(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        datagram: &Datagram,
+        (header, contents): (&Header, &Contents<'_>),
+        half: HalfChild,
+    ) -> Fate {
+        let connection = self.connection_of(sa).filter(|known| self.may_complete(sa, known, &half));
+        let Some(connection) = connection else {
+            self.counters.count(Refusal::TemporaryFailure);
+            let notify = Notify::new(NotifyType::TEMPORARY_FAILURE, &[]);
+            return self.respond_notify(sa, datagram, header, &notify);
+        };
+        let HalfChild { inbound, agreed, nonce_i, nonce_r, replaces } = half;
+        let made = agreed.suite.additional.ok_or(Malformed::Value).and_then(|kem| {
+            let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
+            let ke = (ke.group == kem.transform_id()).then_some(ke).ok_or(Malformed::Value)?;
+            let made = kem.encapsulate(ke.public, &mut self.random);
+            made.map_err(|_| Malformed::PublicValue).map(|made| (kem, made))
+        });
+        let Ok((kem, (ciphertext, secret))) = made else {
+            return self.refuse_syntax(sa, datagram, header);
+        };
+        let nonces = Nonces { i: &nonce_i, r: &nonce_r };
+        let Ok(keys) = agreed.keys(sa, nonces, secret.as_bytes()) else {
+            return self.refuse_syntax(sa, datagram, header);
+        };
+        let mut chain = Chain::new();
+        let ke = KeyExchange { group: kem.transform_id(), public: &ciphertext };
+        chain.push(PayloadType::KE, ke.emit());
+        self.respond(sa, datagram, header, &chain);
+        self.install_agreed(now, sa, (&connection, agreed), (inbound, keys, replaces));
+        if let Some(old) = replaces {
+            self.counters.child_rekeys += 1;
+            let lowest = nonces.lowest().to_vec();
+            note_rekey(now, sa, old, Collision { made: inbound, lowest });
+        }
+        Fate::Keep
+    }
+
+    /// Returns whether the negotiated Child SA can still be created. For example, another peer may
+    /// have taken its addresses in the meantime.
+    fn may_complete(&self, sa: &IkeSa, connection: &Connection, half: &HalfChild) -> bool {
+        let old = half.replaces.map(|old| sa.children.get(&old));
+        let has_place = match &old {
+            None => sa.has_room(),
+            Some(old) => old.is_some_and(|old| old.phase != ChildPhase::Closing),
+        };
+        let known = old.flatten().map_or(&[][..], |old| &old.parameters.selectors.remote);
+        let remote = &half.agreed.coverage.1.remote;
+        has_place
+            && !sa.rekeying_ike()
+            && !self.child_owners.contains_key(&half.inbound)
+            && self.left_for(sa, connection, remote.clone(), known) == *remote
+    }
+
+    /// Handles the response to our CREATE_CHILD_SA request, and starts the additional key exchange.
+    pub(crate) fn follow_up_child(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        (asked, kem): (Answered, Kem),
+        contents: &Contents<'_>,
+    ) {
+        if let (Some(rival), Ok(nonce)) = (&asked.collision, contents.nonce())
+            && (Nonces { i: &asked.nonce, r: nonce }).lowest() < rival.lowest.as_slice()
+        {
+            return leave_to_rival(now, sa, asked.old, rival.made);
+        }
+        let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE);
+        let is_ours = |offers: Vec<Proposal>| accepted_spi(&asked.suite, &offers).is_ok();
+        let link = link.filter(|_| contents.proposals().is_ok_and(is_ours));
+        let Some((link, answer)) = link.zip(choice(contents).ok()) else {
+            return self.conclude_child_rekey(now, sa, asked, (contents, Err(Malformed::Value)));
+        };
+        let key = KemKey::generate(&mut self.random);
+        let mut chain = Chain::new();
+        let ke = KeyExchange { group: kem.transform_id(), public: &key.public_bytes() };
+        chain.push(PayloadType::KE, ke.emit());
+        chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, link.data));
+        self.child_owners.insert(asked.inbound, sa.local_spi);
+        let answer = (answer.first(), answer.emit());
+        let pending = Pending::FollowUpChild(Box::new(ChildFollowUp { asked, answer, key }));
+        self.request(now, sa, (ExchangeType::FollowUpKe, &chain), pending);
+    }
+
+    /// Handles the IKE_FOLLOWUP_KE response to our rekey, and installs the new Child SA.
+    pub(crate) fn child_followed_up(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        under_way: ChildFollowUp,
+        contents: &Contents<'_>,
+    ) {
+        let ChildFollowUp { asked, answer: (first, answer), key } = under_way;
+        self.child_owners.remove(&asked.inbound);
+        if let Some(error) = contents.error() {
+            return self.child_rekey_refused(now, sa, &asked, error);
+        }
+        let expected = asked.suite.additional.map(Kem::transform_id);
+        let ke = contents.key_exchange().ok().flatten().filter(|ke| Some(ke.group) == expected);
+        let secret = ke.and_then(|ke| key.decapsulate(ke.public).ok()).ok_or(Malformed::Value);
+        let answer = Contents::parse(first, &answer, 0).unwrap_or_default();
+        self.conclude_child_rekey(now, sa, asked, (&answer, secret));
+    }
+}
+
+/// Yields to the peer's simultaneous rekey, which may already be complete. If the peer does not
+/// complete it in time, we rekey the Child SA again.
+pub(crate) fn leave_to_rival(now: Nanos, sa: &mut IkeSa, old: Spi, made: Spi) {
+    if sa.children.contains_key(&made) {
+        mark_replaced(now, sa, old);
+    } else if let Some(child) = sa.children.get_mut(&old) {
+        child.rekey_at = Some(now.plus_ms(AWAITED_MS));
+    }
+}
+
+/// Returns the payloads of a CREATE_CHILD_SA response that are still needed after the additional
+/// key exchange.
+fn choice(contents: &Contents<'_>) -> Result<Chain, Malformed> {
+    let mut chain = Chain::new();
+    if asks_for_transport(contents) {
+        use_transport(&mut chain);
+    }
+    chain.push(PayloadType::SA, Proposal::emit_all(&contents.proposals()?));
+    chain.push(PayloadType::NONCE, contents.nonce()?.to_vec());
+    if let Some(ke) = contents.key_exchange()? {
+        chain.push(PayloadType::KE, ke.emit());
+    }
+    let (ts_i, ts_r) = contents.selectors()?;
+    chain.push(PayloadType::TS_I, ts_i.to_vec());
+    chain.push(PayloadType::TS_R, ts_r.to_vec());
+    Ok(chain)
+}
+
+impl Out {
+    pub(crate) fn child_follow_up(&mut self, under_way: &ChildFollowUp) {
+        let Answered { old, inbound, nonce, suite, private, collision } = &under_way.asked;
+        self.child_rekey((*old, *inbound), nonce, suite, (private.as_ref(), collision.as_ref()));
+        self.writer.u8(under_way.answer.0.0);
+        self.bytes(&under_way.answer.1);
+        self.bytes(under_way.key.to_bytes().as_bytes());
+    }
+}
+
+impl In<'_> {
+    pub(crate) fn child_follow_up(&mut self) -> Read<Pending> {
+        let asked = Answered::of(self.child_rekey()?).ok_or(Malformed::Value)?;
+        let answer = (PayloadType(self.cursor.u8()?), self.bytes()?.to_vec());
+        let key = KemKey::from_bytes(self.bytes()?).map_err(|_| Malformed::Value)?;
+        Ok(Pending::FollowUpChild(Box::new(ChildFollowUp { asked, answer, key })))
+    }
+}
+
+/// Returns whether an IKE SA waits for the IKE_FOLLOWUP_KE response of a Child SA. Tests use this
+/// to stop at that point.
+#[cfg(test)]
+pub(crate) fn is_child_under_way(sa: &IkeSa) -> bool {
+    matches!(sa.outstanding.as_ref().map(|it| &it.pending), Some(Pending::FollowUpChild(_)))
+}

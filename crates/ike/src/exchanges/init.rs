@@ -1,0 +1,342 @@
+//! The responder side of IKE_SA_INIT (RFC 7296 sections 1.2 and 2.6).
+//!
+//! The request is not authenticated, so it is handled as cheaply as possible. Under load, no state
+//! is kept until the peer has shown with a cookie that it receives our responses.
+
+use std::net::SocketAddr;
+
+use holdfast_crypto::PrivateKey;
+use holdfast_packet::Nanos;
+use holdfast_pki::Hashes;
+use rand_core::Rng;
+
+use crate::addressing::nat::{Nat, nat_hash};
+use crate::codec::{
+    Chain, Contents, HEADER_LEN, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType,
+    Proposal,
+};
+use crate::diagnostics::failed_login::Ending;
+use crate::exchanges::intermediate::{Intermediate, accept, without_additional};
+use crate::overload::fairness::Source;
+use crate::overload::job::{Computed, Exchanged, Work};
+use crate::policy::algorithm::IkeSuite;
+use crate::policy::credentials::announce;
+use crate::sa::Path;
+use crate::sa::half_open::{Admission, HalfOpen, PendingInit, Seen};
+use crate::sa::keys::{IkeKeys, Nonces, skeyseed};
+use crate::{Datagram, Ike, IkeSpi, Refusal};
+
+/// The length of our nonces in bytes, which is half the longest PRF key (RFC 7296 section 2.10).
+pub(crate) const NONCE_LEN: usize = 32;
+
+/// A parsed IKE_SA_INIT request with its mandatory payloads.
+struct InitRequest<'a> {
+    contents: Contents<'a>,
+    proposals: Vec<Proposal>,
+    ke: KeyExchange<'a>,
+    nonce: &'a [u8],
+}
+
+impl<'a> InitRequest<'a> {
+    fn parse(first: PayloadType, message: &'a [u8]) -> Result<Self, Malformed> {
+        let contents = Contents::parse(first, message, HEADER_LEN)?;
+        if contents.encrypted.is_some() {
+            return Err(Malformed::Value);
+        }
+        let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
+        let (mut proposals, nonce) = (contents.proposals()?, contents.nonce()?);
+        if contents.notify(NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED).is_none() {
+            without_additional(&mut proposals);
+        }
+        Ok(Self { contents, proposals, ke, nonce })
+    }
+}
+
+impl Ike {
+    pub(crate) fn handle_init(
+        &mut self,
+        now: Nanos,
+        datagram: &Datagram,
+        header: &Header,
+        first: PayloadType,
+    ) {
+        if header.response || !header.from_initiator || header.spi_i == 0 {
+            return self.counters.count(Refusal::UnexpectedExchange);
+        }
+        if header.spi_r != 0 || header.message_id != 0 {
+            return self.counters.count(Refusal::UnexpectedExchange);
+        }
+        match self.half_open.seen(datagram.remote, header.spi_i, &datagram.payload) {
+            None => {}
+            Some(Seen::Answered | Seen::Pending) => return,
+            Some(Seen::Open(known)) => {
+                let response = std::slice::from_ref(&known.response);
+                self.counters.repeated_responses += 1;
+                return self.step.datagrams.extend(Path::of(datagram).carry(response));
+            }
+        }
+        let Ok(request) = InitRequest::parse(first, &datagram.payload) else {
+            return self.counters.count(Refusal::Malformed);
+        };
+        if let Some(kind) = request.contents.unknown_critical {
+            self.counters.count(Refusal::UnknownCritical);
+            let data = [kind.0];
+            let notify = Notify::new(NotifyType::UNSUPPORTED_CRITICAL_PAYLOAD, &data);
+            return self.refuse_init(datagram, header, &notify);
+        }
+        if let Some(source) = self.source_of_init(now, datagram, header, &request) {
+            self.choose(now, datagram, header, (&request, source));
+        }
+    }
+
+    /// Returns the source to charge for a request, or `None` if the request is refused. Under load
+    /// only a request with a valid cookie gets further.
+    fn source_of_init(
+        &mut self,
+        now: Nanos,
+        datagram: &Datagram,
+        header: &Header,
+        request: &InitRequest<'_>,
+    ) -> Option<Source> {
+        if self.sas.len() >= self.config.ike_sas_max {
+            self.counters.count(Refusal::SaLimit);
+            self.refused_init(datagram.remote, Refusal::SaLimit, &[]);
+            return None;
+        }
+        if self.half_open.open() < self.config.half_open_cookie_threshold {
+            return Some(Source::UNVERIFIED);
+        }
+        self.cookies.refresh(now, &mut self.random);
+        let (nonce, from, spi_i) = (request.nonce, datagram.remote, header.spi_i);
+        let cookie = request.contents.notify(NotifyType::COOKIE);
+        if cookie.is_some_and(|cookie| self.cookies.accepts(cookie.data, nonce, from, spi_i)) {
+            return Some(Source::verified(from.ip()));
+        }
+        self.counters.count(Refusal::CookieDemanded);
+        let cookie = self.cookies.demand(nonce, from, spi_i);
+        self.refuse_init(datagram, header, &Notify::new(NotifyType::COOKIE, &cookie));
+        None
+    }
+
+    /// Makes room for a half-open IKE SA by evicting entries of sources that have more. Returns
+    /// `false` if `source` has to wait.
+    fn make_room_for(&mut self, source: Source, datagram: &Datagram) -> bool {
+        loop {
+            match self.half_open.admission(source, datagram.payload.len()) {
+                Admission::Accept => return true,
+                Admission::Evict(spi) => {
+                    self.counters.count(Refusal::HalfOpenEvicted);
+                    self.drop_half_open(spi, Ending::Evicted);
+                }
+                Admission::Refuse => {
+                    self.counters.count(Refusal::HalfOpenLimit);
+                    self.refused_init(datagram.remote, Refusal::HalfOpenLimit, &[]);
+                    return false;
+                }
+            }
+        }
+    }
+
+    /// Chooses the algorithms and queues the key exchange, or refuses the request.
+    fn choose(
+        &mut self,
+        now: Nanos,
+        datagram: &Datagram,
+        header: &Header,
+        (request, source): (&InitRequest<'_>, Source),
+    ) {
+        let Some((suite, number)) = self.suites.choose(&request.proposals, request.ke.group) else {
+            self.counters.count(Refusal::NoProposal);
+            self.refused_init(datagram.remote, Refusal::NoProposal, &request.proposals);
+            let notify = Notify::new(NotifyType::NO_PROPOSAL_CHOSEN, &[]);
+            return self.refuse_init(datagram, header, &notify);
+        };
+        let group = suite.group.transform_id();
+        if group != request.ke.group {
+            self.counters.count(Refusal::InvalidKe);
+            let wanted = group.to_be_bytes();
+            let notify = Notify::new(NotifyType::INVALID_KE_PAYLOAD, &wanted);
+            return self.refuse_init(datagram, header, &notify);
+        }
+        if !self.make_room_for(source, datagram) {
+            return;
+        }
+        let private = PrivateKey::generate(suite.group, &mut self.random);
+        let work = Work::Agree { private: private.into(), public: request.ke.public.to_vec() };
+        let (datagram, spi_i) = (datagram.clone(), header.spi_i);
+        let init = PendingInit { datagram, spi_i, suite, number, source, until: now };
+        let spi_r = self.draw_ike_spi();
+        self.half_open.begin(now, spi_r, init, work);
+    }
+
+    /// Answers IKE_SA_INIT once the key exchange is done, and creates the half-open IKE SA.
+    pub(crate) fn finish_init(&mut self, now: Nanos, spi_r: IkeSpi, exchanged: Exchanged) {
+        let Some(init) = self.half_open.take_pending(spi_r) else { return };
+        let PendingInit { ref datagram, suite, number, source, .. } = init;
+        let Some((public, shared)) = exchanged else {
+            return self.counters.count(Refusal::PublicValue);
+        };
+        // The request was parsed successfully before the job started.
+        let Ok((header, first)) = Header::parse(&datagram.payload) else { return };
+        let Ok(request) = InitRequest::parse(PayloadType(first), &datagram.payload) else { return };
+        let nonce_r = self.draw_nonce();
+        let nonces = Nonces { i: request.nonce, r: &nonce_r };
+        let seed = skeyseed(suite.prf, nonces, &shared);
+        let Ok(keys) = IkeKeys::derive(&suite, &seed, nonces, header.spi_i, spi_r.0) else {
+            return self.counters.count(Refusal::PublicValue);
+        };
+        let local = self.config.local_end(Path::of(datagram));
+        let fragmentation = request.contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some();
+        let hashes = request.contents.hashes();
+        // Announce our hash algorithms only if the peer announced its own (RFC 7427 section 4).
+        let taken = if hashes == Hashes::NONE { hashes } else { self.announcement.hashes };
+        let response = init_response(
+            &Header { spi_r: spi_r.0, ..header.reply() },
+            &accept(&suite, &request.proposals, number, Vec::new()),
+            &KeyExchange { group: suite.group.transform_id(), public: &public },
+            &nonce_r,
+            self.announcement.request.as_ref(),
+            &InitExtras {
+                local,
+                remote: datagram.remote,
+                fragmentation,
+                intermediate: suite.additional.is_some(),
+                hashes: taken,
+            },
+        );
+        self.step.datagrams.extend(Path::of(datagram).carry(std::slice::from_ref(&response)));
+        let nat = Nat::detect(&request.contents, header.spi_i, 0, local, datagram.remote);
+        self.half_open.insert(
+            now,
+            HalfOpen {
+                spi_i: header.spi_i,
+                spi_r,
+                own: local.ip(),
+                remote: datagram.remote,
+                request: datagram.payload.clone(),
+                response,
+                nonce_i: request.nonce.to_vec(),
+                nonce_r,
+                suite,
+                keys,
+                nat,
+                fragmentation,
+                hashes,
+                fragments: None,
+                sealed: 0,
+                asked_by: None,
+                contested: None,
+                proof: None,
+                held: None,
+                intermediate: Intermediate::default(),
+                until: now,
+                claimed: None,
+                rounds: None,
+                computed: Computed::default(),
+            },
+            source,
+        );
+    }
+
+    /// Sends a stateless error response, in which the responder's SPI is zero (section 2.6).
+    fn refuse_init(&mut self, datagram: &Datagram, header: &Header, notify: &Notify<'_>) {
+        let mut chain = Chain::new();
+        chain.notify(notify);
+        let response = plain_message(&header.reply(), &chain);
+        self.step.datagrams.extend(Path::of(datagram).carry(&[response]));
+    }
+
+    /// Returns a random IKE SPI that is not zero and not in use.
+    pub(crate) fn draw_ike_spi(&mut self) -> IkeSpi {
+        loop {
+            let spi = IkeSpi(self.random.next_u64());
+            let taken = self.sas.contains_key(&spi)
+                || self.half_open.contains(spi)
+                || self.initiations.contains_key(&spi);
+            if spi.0 != 0 && !taken && !self.departed.contains_key(&spi) {
+                return spi;
+            }
+        }
+    }
+
+    /// Returns a random nonce.
+    pub(crate) fn draw_nonce(&mut self) -> Vec<u8> {
+        let mut nonce = vec![0; NONCE_LEN];
+        self.random.fill_bytes(&mut nonce);
+        nonce
+    }
+}
+
+/// The inputs for the notifications in an IKE_SA_INIT message.
+pub(crate) struct InitExtras {
+    /// The source address and port.
+    pub(crate) local: SocketAddr,
+    /// The destination address and port.
+    pub(crate) remote: SocketAddr,
+    /// Whether to announce IKE fragmentation.
+    pub(crate) fragmentation: bool,
+    /// Whether to announce IKE_INTERMEDIATE exchanges.
+    pub(crate) intermediate: bool,
+    /// The signature hash algorithms to announce.
+    pub(crate) hashes: Hashes,
+}
+
+fn init_response(
+    header: &Header,
+    proposal: &Proposal,
+    ke: &KeyExchange<'_>,
+    nonce: &[u8],
+    authorities: Option<&Vec<u8>>,
+    extras: &InitExtras,
+) -> Vec<u8> {
+    let mut chain = Chain::new();
+    chain.push(PayloadType::SA, Proposal::emit_all(std::slice::from_ref(proposal)));
+    chain.push(PayloadType::KE, ke.emit());
+    chain.push(PayloadType::NONCE, nonce.to_vec());
+    extras.append(header, &mut chain);
+    // CERTREQ follows the NAT detection payloads (section 2.23).
+    if let Some(authorities) = authorities {
+        chain.push(PayloadType::CERTREQ, authorities.clone());
+    }
+    plain_message(header, &chain)
+}
+
+impl InitExtras {
+    /// Appends the notifications for NAT detection and for the supported extensions (RFC 7296
+    /// section 2.23, RFC 7383 section 2.3).
+    pub(crate) fn append(&self, header: &Header, chain: &mut Chain) {
+        let (spi_i, spi_r) = (header.spi_i, header.spi_r);
+        let source = nat_hash(spi_i, spi_r, self.local.ip(), self.local.port());
+        let destination = nat_hash(spi_i, spi_r, self.remote.ip(), self.remote.port());
+        chain.notify(&Notify::new(NotifyType::NAT_DETECTION_SOURCE_IP, &source));
+        chain.notify(&Notify::new(NotifyType::NAT_DETECTION_DESTINATION_IP, &destination));
+        if self.fragmentation {
+            chain.notify(&Notify::new(NotifyType::FRAGMENTATION_SUPPORTED, &[]));
+        }
+        if self.intermediate {
+            chain.notify(&Notify::new(NotifyType::INTERMEDIATE_EXCHANGE_SUPPORTED, &[]));
+        }
+        announce(self.hashes, chain);
+    }
+}
+
+/// Builds an unencrypted message.
+pub(crate) fn plain_message(header: &Header, chain: &Chain) -> Vec<u8> {
+    let body = chain.emit();
+    let mut message = header.emit(chain.first().0, HEADER_LEN + body.len());
+    message.extend_from_slice(&body);
+    message
+}
+
+impl crate::IkeProposal {
+    /// Returns whether this proposal allows a suite, such as one that was chosen before the peer's
+    /// connection was known.
+    #[must_use]
+    pub fn allows(&self, suite: &IkeSuite) -> bool {
+        self.encryption.contains(&suite.encryption)
+            && self.prf.contains(&suite.prf)
+            && self.groups.contains(&suite.group)
+            && suite.integrity.is_none_or(|integrity| self.integrity.contains(&integrity))
+            && self.additional.contains(&suite.additional)
+    }
+}

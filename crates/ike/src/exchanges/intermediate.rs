@@ -1,0 +1,278 @@
+//! The additional key exchange during IKE SA setup (RFC 9370 sections 2.2.1 and 2.2.2). It runs in
+//! an IKE_INTERMEDIATE exchange (RFC 9242), which the AUTH payloads cover.
+//!
+//! ```text
+//!   IKE_SA_INIT --> HalfOpen --IKE_INTERMEDIATE--> HalfOpen with new keys --IKE_AUTH--> IkeSa
+//! ```
+//!
+//! This state is not replicated. After a failover the peer starts over, unless it has already
+//! reached the [`eap`](crate::exchanges::eap) login.
+
+use std::collections::BTreeSet;
+
+use holdfast_crypto::{Kem, PrfAlgorithm, SecretBytes};
+use holdfast_packet::Nanos;
+use rand_core::Rng;
+
+use crate::codec::{
+    Chain, Contents, HEADER_LEN, Header, KeyExchange, Malformed, NONE, Notify, NotifyType,
+    PAYLOAD_HEADER_LEN, PayloadType, Proposal, Transform, TransformType, payload_header,
+};
+use crate::diagnostics::failed_login::Ending;
+use crate::overload::job::{Exchanged, Work};
+use crate::policy::algorithm::IkeSuite;
+use crate::sa::Path;
+use crate::sa::encryption::{DirectionKeys, IvSource};
+use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
+use crate::sa::keys::{IkeKeys, Nonces, skeyseed_of_rekey};
+use crate::{Datagram, Ike, IkeSpi, Refusal};
+
+/// Returns the transforms that select `wanted` as the only additional key exchange of an offer, one
+/// for each offered type. Returns `None` if the offer does not allow that.
+pub(crate) fn answer_to(offer: &Proposal, wanted: Option<Kem>) -> Option<Vec<Transform>> {
+    let kinds = offer.transforms.iter().map(|transform| transform.kind);
+    let kinds: BTreeSet<_> = kinds.filter(|kind| kind.is_additional()).collect();
+    let has = |kind, id| offer.of(kind).any(|transform| transform.id == id);
+    let may_omit_but = |one| kinds.iter().all(|kind| Some(*kind) == one || has(*kind, NONE));
+    let place = match wanted {
+        None => None,
+        Some(kem) => {
+            let fits =
+                |kind: &TransformType| has(*kind, kem.transform_id()) && may_omit_but(Some(*kind));
+            Some(kinds.iter().copied().find(fits)?)
+        }
+    };
+    let id = |kind| if Some(kind) == place { wanted.map_or(NONE, Kem::transform_id) } else { NONE };
+    may_omit_but(place)
+        .then(|| kinds.iter().map(|kind| Transform::new(*kind, id(*kind), None)).collect())
+}
+
+/// Returns the response proposal that accepts `suite` from the offer with this number.
+pub(crate) fn accept(suite: &IkeSuite, offers: &[Proposal], number: u8, spi: Vec<u8>) -> Proposal {
+    accept_with(suite.proposal(number, spi), offers, suite.additional)
+}
+
+/// Adapts a chosen proposal for the response, so that its transform types match the offer with the
+/// same number.
+pub(crate) fn accept_with(
+    mut chosen: Proposal,
+    offers: &[Proposal],
+    additional: Option<Kem>,
+) -> Proposal {
+    chosen.transforms.retain(|transform| !transform.kind.is_additional());
+    let offer = offers.iter().find(|offer| offer.number == chosen.number);
+    chosen.transforms.extend(offer.and_then(|it| answer_to(it, additional)).unwrap_or_default());
+    chosen.answering(offer)
+}
+
+/// The IntAuth value, through which AUTH covers the IKE_INTERMEDIATE exchanges (RFC 9242 section
+/// 3.3.2).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct IntAuth {
+    requests: SecretBytes,
+    responses: SecretBytes,
+    exchanges: u32,
+    /// `requests`, `responses` and the Message ID of IKE_AUTH, concatenated. Empty if there was no
+    /// exchange.
+    octets: Vec<u8>,
+}
+
+impl IntAuth {
+    /// Adds the plaintext of a message. `keys` are the keys that protect the message.
+    pub(crate) fn add(
+        &mut self,
+        (prf, keys): (PrfAlgorithm, &IkeKeys),
+        header: &Header,
+        (first, content): (PayloadType, &[u8]),
+    ) {
+        let (so_far, key) = if header.response {
+            (&mut self.responses, &keys.pr)
+        } else {
+            (&mut self.requests, &keys.pi)
+        };
+        // Hash the message as if it were unfragmented and the Encrypted payload held only the
+        // plaintext.
+        let len = HEADER_LEN + PAYLOAD_HEADER_LEN + content.len();
+        let front = header.emit(PayloadType::SK.0, len);
+        let inner = payload_header(first, content.len());
+        *so_far = prf.prf(key.as_bytes(), &[so_far.as_bytes(), &front, &inner, content]);
+        if header.response {
+            self.exchanges += 1;
+            let id = self.auth_id().to_be_bytes();
+            self.octets = [self.requests.as_bytes(), self.responses.as_bytes(), &id].concat();
+        }
+    }
+
+    /// Returns the Message ID of the first IKE_AUTH message.
+    pub(crate) const fn auth_id(&self) -> u32 {
+        1 + self.exchanges
+    }
+
+    /// Restores the value that the previous owner had when IKE_AUTH started.
+    pub(crate) fn from_record(octets: &[u8]) -> Self {
+        Self { octets: octets.to_vec(), ..Self::default() }
+    }
+
+    /// Returns the bytes to append to the data that AUTH covers.
+    pub(crate) fn octets(&self) -> &[u8] {
+        &self.octets
+    }
+}
+
+/// Derives the keys after an additional key exchange, as for a rekeyed IKE SA but with the existing
+/// nonces and SPIs (RFC 9370 section 2.2.2).
+pub(crate) fn updated_keys(
+    suite: &IkeSuite,
+    keys: &IkeKeys,
+    nonces: Nonces<'_>,
+    (spi_i, spi_r): (u64, u64),
+    shared: &SecretBytes,
+) -> Option<IkeKeys> {
+    let seed = skeyseed_of_rekey(suite.prf, &keys.d, nonces, shared, &[]);
+    IkeKeys::derive(suite, &seed, nonces, spi_i, spi_r).ok()
+}
+
+/// The state of a half-open IKE SA's additional key exchange.
+#[derive(Debug, Default)]
+pub(crate) struct Intermediate {
+    pub(crate) covered: IntAuth,
+    /// The fingerprint of the request, for recognising its retransmissions.
+    asked_by: Option<Fingerprint>,
+    answer: Vec<Vec<u8>>,
+}
+
+impl Intermediate {
+    /// Restores the state of an exchange that the previous owner completed.
+    pub(crate) fn from_record(octets: &[u8]) -> Self {
+        Self { covered: IntAuth::from_record(octets), ..Self::default() }
+    }
+}
+
+impl HalfOpen {
+    /// Returns the Message ID of IKE_AUTH, or `None` until all key exchanges are complete.
+    pub(crate) fn auth_id(&self) -> Option<u32> {
+        let is_complete =
+            self.suite.additional.is_none() || self.intermediate.covered.exchanges > 0;
+        is_complete.then_some(self.intermediate.covered.auth_id())
+    }
+}
+
+impl Ike {
+    /// Answers IKE_INTERMEDIATE. The peer stays unauthenticated until IKE_AUTH.
+    pub(crate) fn handle_intermediate(
+        &mut self,
+        now: Nanos,
+        datagram: &Datagram,
+        (header, outer): (&Header, &Contents<'_>),
+    ) {
+        let spi = IkeSpi(header.spi_r);
+        let Some(half_open) = self.half_open.get_mut(spi) else {
+            return self.counters.count(Refusal::UnknownSpi);
+        };
+        let asked_by = Some(Fingerprint::of(&datagram.payload));
+        if half_open.intermediate.asked_by == asked_by && !half_open.intermediate.answer.is_empty()
+        {
+            self.counters.repeated_responses += 1;
+            let answer = Path::of(datagram).carry(&half_open.intermediate.answer);
+            return self.step.datagrams.extend(answer);
+        }
+        let expected = !header.response
+            && header.spi_i == half_open.spi_i
+            && header.message_id == half_open.intermediate.covered.auth_id()
+            && half_open.auth_id().is_none();
+        if !expected {
+            return self.counters.count(Refusal::UnexpectedExchange);
+        }
+        if outer.encrypted.as_ref().is_some_and(crate::codec::Encrypted::is_first) {
+            half_open.intermediate.asked_by = asked_by;
+        }
+        let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, true);
+        let opening = (keys, &mut half_open.fragments, false);
+        let message = (&*datagram.payload, header, outer);
+        let opened = Self::open_message(now, &mut self.counters, opening, message);
+        let Some((first, content)) = opened else { return };
+        if half_open.computed.waiting.is_some() {
+            return;
+        }
+        let offered = half_open.offered_key(first, &content);
+        self.half_open.note_progress(spi);
+        let request = Request { datagram: datagram.clone(), header: *header, first, content };
+        let Ok((kem, public)) = offered else { return self.refuse_intermediate(now, &request) };
+        let mut seed = vec![0; 32];
+        self.random.fill_bytes(&mut seed);
+        let work = Work::Encapsulate { kem, public, seed: SecretBytes::new(seed) };
+        self.start_job(request, Box::new(work));
+    }
+
+    /// Answers IKE_INTERMEDIATE once the key exchange is done.
+    pub(crate) fn finish_intermediate(
+        &mut self,
+        now: Nanos,
+        request: &Request,
+        exchanged: Exchanged,
+    ) {
+        let datagram = &request.datagram;
+        let room = self.room(datagram.local_port, datagram.remote.ip());
+        let Some(half_open) = self.half_open.get_mut(IkeSpi(request.header.spi_r)) else { return };
+        match half_open.exchange_keys(request, exchanged, room, &mut self.random) {
+            Ok(answer) => self.step.datagrams.extend(Path::of(datagram).carry(&answer)),
+            Err(_) => self.refuse_intermediate(now, request),
+        }
+    }
+
+    fn refuse_intermediate(&mut self, now: Nanos, Request { datagram, header, .. }: &Request) {
+        let notify = Notify::new(NotifyType::INVALID_SYNTAX, &[]);
+        let ending = Ending::Refused(Refusal::InvalidSyntax, None);
+        self.refuse_auth(now, (datagram, header), &notify, ending);
+    }
+}
+
+impl HalfOpen {
+    /// Returns the mechanism and the public key in a request, if the mechanism is the negotiated
+    /// one.
+    fn offered_key(&self, first: PayloadType, content: &[u8]) -> Result<(Kem, Vec<u8>), Malformed> {
+        let contents = Contents::parse(first, content, 0)?;
+        let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
+        let kem = self.suite.additional.filter(|kem| kem.transform_id() == ke.group);
+        let kem = kem.filter(|_| contents.unknown_critical.is_none()).ok_or(Malformed::Value)?;
+        Ok((kem, ke.public.to_vec()))
+    }
+
+    /// Completes the exchange: returns the answer, protected by the previous keys, and switches to
+    /// the new keys.
+    fn exchange_keys(
+        &mut self,
+        Request { header, first, content, .. }: &Request,
+        exchanged: Exchanged,
+        room: usize,
+        random: &mut rand_chacha::ChaCha20Rng,
+    ) -> Result<Vec<Vec<u8>>, Malformed> {
+        let kem = self.suite.additional.ok_or(Malformed::Value)?;
+        let (ciphertext, shared) = exchanged.ok_or(Malformed::PublicValue)?;
+        let mut chain = Chain::new();
+        let ke = KeyExchange { group: kem.transform_id(), public: &ciphertext };
+        chain.push(PayloadType::KE, ke.emit());
+        let limit = self.fragmentation.then_some(room);
+        let mut iv = IvSource { counter: &mut self.sealed, random };
+        let answer = DirectionKeys::new(&self.suite, &self.keys, false)
+            .seal(&header.reply(), &chain, limit, &mut iv)
+            .map_err(|_| Malformed::Length)?;
+        let covered = &mut self.intermediate.covered;
+        let by = (self.suite.prf, &self.keys);
+        covered.add(by, header, (*first, content));
+        covered.add(by, &header.reply(), (chain.first(), &chain.emit()));
+        let nonces = Nonces { i: &self.nonce_i, r: &self.nonce_r };
+        let spis = (self.spi_i, self.spi_r.0);
+        let keys = updated_keys(&self.suite, &self.keys, nonces, spis, &shared);
+        self.keys = keys.ok_or(Malformed::Length)?;
+        self.intermediate.answer.clone_from(&answer);
+        Ok(answer)
+    }
+}
+
+/// Drops the offers with additional key exchanges, for a peer that has not announced support for
+/// IKE_INTERMEDIATE (RFC 9370 section 2.2.1).
+pub(crate) fn without_additional(offers: &mut Vec<Proposal>) {
+    let has_none = |offer: &Proposal| offer.transforms.iter().all(|it| !it.kind.is_additional());
+    offers.retain(has_none);
+}

@@ -1,0 +1,489 @@
+//! Child SA rekeys that we initiate (RFC 7296 sections 1.3.3, 2.8 and 2.8.1).
+
+use holdfast_crypto::{AeadAlgorithm, Group, Kem, PrivateKey, SecretBytes};
+use holdfast_ipsec::{ChildSaParameters, Selectors, Spi, TrafficSelector};
+use holdfast_packet::Nanos;
+
+use crate::addressing::transport_mode::{Coverage, use_transport};
+use crate::codec::{
+    Chain, Contents, ExchangeType, KeyExchange, Malformed, Notify, NotifyType, PayloadType,
+    Proposal, emit_selectors, parse_selectors,
+};
+use crate::exchanges::create_child::mark_replaced;
+use crate::exchanges::follow_up_child::leave_to_rival;
+use crate::policy::algorithm::{ChildSuite, EspProposal};
+use crate::policy::config::Connection;
+use crate::sa::keys::{ChildKeys, Nonces};
+use crate::sa::{ChildPhase, Collision, IkeSa, Outstanding, Pending, Phase, Task};
+use crate::{Ike, Outcome, Refusal};
+
+/// Milliseconds before retrying a rekey after a temporary failure (RFC 7296 section 2.25).
+pub(crate) const RETRY_TEMPORARY_MS: u64 = 10_000;
+/// Milliseconds before retrying a rekey after any other failure.
+pub(crate) const RETRY_REFUSED_MS: u64 = 60_000;
+/// Milliseconds of repeated TEMPORARY_FAILURE responses after which the peer's IKE SA state is
+/// assumed to be out of sync with ours (RFC 7296 section 2.25: "several minutes").
+const PUT_OFF_MS: u64 = 300_000;
+/// The maximum number of consecutive retries of a rekey with another Diffie-Hellman group: the IKE
+/// SA's group, the group that the peer asks for, and one more.
+const DETOURS_MAX: u8 = 3;
+
+/// The Message ID at which an IKE SA is closed. Higher IDs are reserved for closing it.
+const LAST_MESSAGE_ID: u32 = u32::MAX - 1_000;
+
+/// The state of a Child SA request that the peer has answered. See [`Pending::RekeyChild`].
+#[derive(Debug)]
+pub(crate) struct Answered {
+    pub(crate) old: Spi,
+    pub(crate) inbound: Spi,
+    pub(crate) nonce: Vec<u8>,
+    pub(crate) suite: ChildSuite,
+    pub(crate) private: Option<PrivateKey>,
+    pub(crate) collision: Option<Collision<Spi>>,
+}
+
+impl Answered {
+    pub(crate) fn of(pending: Pending) -> Option<Self> {
+        let Pending::RekeyChild { old, inbound, nonce, suite, private, collision } = pending else {
+            return None;
+        };
+        Some(Self { old, inbound, nonce, suite, private, collision })
+    }
+}
+
+impl Ike {
+    pub(crate) fn start_child_rekey(&mut self, now: Nanos, sa: &mut IkeSa, old: Spi) {
+        let Some(child) = sa.children.get(&old).filter(|c| c.phase == ChildPhase::Installed) else {
+            return;
+        };
+        if let Some(until) = sa.is_being_replaced(now, old) {
+            return self.retry(sa, old, until);
+        }
+        let Some(connection) = self.connection_of(sa) else {
+            // Without a connection, there is no policy for the selectors of the new SA.
+            return self.retry(sa, old, now.plus_ms(RETRY_REFUSED_MS));
+        };
+        let wanted = connection.esp_proposals.first();
+        let additional = child.additional.or(wanted.and_then(EspProposal::demanded));
+        let group = child.group.or(wanted_group(&connection));
+        let suite = ChildSuite {
+            cipher: child.parameters.inbound_key.algorithm(),
+            esn: child.parameters.esn,
+            // An additional key exchange requires a primary key exchange.
+            group: group.or(additional.map(|_| sa.suite.group)),
+            additional,
+        };
+        let coverage = (child.parameters.mode, child.parameters.selectors.clone());
+        let mut chain = Chain::new();
+        if !child.unknown_to_peer {
+            chain.notify(&Notify::about_esp(NotifyType::REKEY_SA, &old.get().to_be_bytes()));
+        }
+        self.outlast_rekey(now, sa, Some(old));
+        self.ask_for_child(now, sa, old, (suite, coverage), chain);
+    }
+
+    /// Sends a request for a Child SA that replaces `old`. The payloads are appended to `chain`.
+    pub(crate) fn ask_for_child(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        old: Spi,
+        (suite, (mode, selectors)): (ChildSuite, Coverage),
+        mut chain: Chain,
+    ) {
+        let inbound = self.draw_spi_replacing(sa, old);
+        self.child_owners.insert(inbound, sa.local_spi);
+        let nonce = self.draw_nonce();
+        let private = suite.group.map(|group| PrivateKey::generate(group, &mut self.random));
+        // With PFS, also offer the other allowed groups, so that the peer can ask for one of them.
+        let others = suite.group.map(|_| self.groups_for(sa, suite.cipher)).unwrap_or_default();
+        let proposal = suite.offer(1, inbound.get().to_be_bytes().to_vec(), &others);
+        if mode.is_transport() {
+            use_transport(&mut chain);
+        }
+        chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
+        chain.push(PayloadType::NONCE, nonce.clone());
+        if let Some(private) = &private {
+            let group = private.group().transform_id();
+            let ke = KeyExchange { group, public: &private.public_bytes() };
+            chain.push(PayloadType::KE, ke.emit());
+        }
+        chain.push(PayloadType::TS_I, emit_selectors(&selectors.local));
+        chain.push(PayloadType::TS_R, emit_selectors(&selectors.remote));
+        let pending = Pending::RekeyChild { old, inbound, nonce, suite, private, collision: None };
+        self.request(now, sa, (ExchangeType::CreateChildSa, &chain), pending);
+    }
+
+    /// Handles the peer's response to our Child SA rekey request.
+    pub(crate) fn child_rekeyed(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        pending: Pending,
+        contents: &Contents<'_>,
+    ) {
+        if let Some(error) = contents.error() {
+            return self.child_not_rekeyed(now, sa, pending, error);
+        }
+        let Some(answered) = self.take_answered(pending) else { return };
+        match answered.suite.additional {
+            Some(kem) => self.follow_up_child(now, sa, (answered, kem), contents),
+            None => {
+                let nothing = Ok(SecretBytes::from(&[][..]));
+                self.conclude_child_rekey(now, sa, answered, (contents, nothing));
+            }
+        }
+    }
+
+    /// Finishes a Child SA request after its last key exchange has succeeded or failed.
+    pub(crate) fn conclude_child_rekey(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        answered: Answered,
+        (contents, additional): (&Contents<'_>, Result<SecretBytes, Malformed>),
+    ) {
+        let (old, inbound) = (answered.old, answered.inbound);
+        let connection = self.connection_of(sa);
+        let made = additional.and_then(|additional| {
+            let connection = connection.as_ref().ok_or(Malformed::Value)?;
+            let secrets = (contents, additional.as_bytes());
+            let made = self.finish_child_rekey(sa, connection, &answered, secrets)?;
+            Ok((connection, made))
+        });
+        match made {
+            Ok((connection, (parameters, lowest))) => {
+                let replaces_one = sa.children.contains_key(&old);
+                self.counters.child_rekeys += u64::from(replaces_one);
+                self.install(now, sa, connection, (parameters, answered.suite, None));
+                let rival = answered.collision.as_ref();
+                if sa.children.get(&old).is_some_and(|child| child.unknown_to_peer) {
+                    self.remove_child(sa, old);
+                } else if is_closing(sa, old) {
+                    close_with_heirs(sa, old, [Some(inbound), rival.map(|peers| peers.made)]);
+                } else if rival.is_some_and(|peers| lowest < peers.lowest) {
+                    mark_replaced(now, sa, old);
+                    close(sa, inbound);
+                } else {
+                    close(sa, old);
+                }
+            }
+            Err(malformed) => {
+                // The peer now has an SA that we cannot use, so delete it (RFC 7296 section 2.21).
+                self.counters.count(Refusal::BadResponse);
+                sa.close_if_weak(malformed);
+                sa.tasks.insert(Task::CloseChild(inbound));
+                self.retry(sa, old, now.plus_ms(RETRY_REFUSED_MS));
+            }
+        }
+    }
+
+    fn take_answered(&mut self, pending: Pending) -> Option<Answered> {
+        let answered = Answered::of(pending)?;
+        self.child_owners.remove(&answered.inbound);
+        Some(answered)
+    }
+
+    /// Handles the peer's refusal of a Child SA rekey or of an additional Child SA.
+    pub(crate) fn child_not_rekeyed(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        pending: Pending,
+        error: &Notify<'_>,
+    ) {
+        if let Some(answered) = self.take_answered(pending) {
+            self.child_rekey_refused(now, sa, &answered, error);
+        }
+    }
+
+    pub(crate) fn child_rekey_refused(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        answered: &Answered,
+        error: &Notify<'_>,
+    ) {
+        let Answered { old, suite, collision, .. } = answered;
+        if let Some(peers) = collision {
+            // The peer rekeyed the SA at the same time, so its new SA is kept (RFC 7296 section
+            // 2.8.1).
+            if is_closing(sa, *old) {
+                close_with_heirs(sa, *old, [Some(peers.made)]);
+            } else {
+                leave_to_rival(now, sa, *old, peers.made);
+            }
+            return;
+        }
+        if !sa.children.contains_key(old) {
+            return self.opening_refused(sa, *suite, error);
+        }
+        let tried = suite.group;
+        match error.kind {
+            // STATE_NOT_FOUND can mean that the peer failed over and lost a half-finished rekey.
+            NotifyType::TEMPORARY_FAILURE | NotifyType::STATE_NOT_FOUND => {
+                sa.put_off(now);
+                self.retry(sa, *old, now.plus_ms(RETRY_TEMPORARY_MS));
+            }
+            // The peer requested this SA but has not received our response yet. It will retransmit.
+            NotifyType::CHILD_SA_NOT_FOUND if is_news_to_peer(sa, *old) => {
+                self.retry(sa, *old, now.plus_ms(RETRY_TEMPORARY_MS));
+            }
+            NotifyType::CHILD_SA_NOT_FOUND => {
+                self.counters.count(Refusal::ChildSaNotFound);
+                match sa.children.get_mut(old) {
+                    // Request a new SA without REKEY_SA, and remove the old SA once the new one
+                    // exists.
+                    Some(child) if !child.unknown_to_peer => {
+                        child.unknown_to_peer = true;
+                        sa.tasks.insert(Task::RekeyChild(*old));
+                    }
+                    _ => self.retry(sa, *old, now.plus_ms(RETRY_REFUSED_MS)),
+                }
+            }
+            NotifyType::INVALID_KE_PAYLOAD => {
+                let wanted = error.data.try_into().map(u16::from_be_bytes).ok();
+                let group = wanted.and_then(Group::from_transform_id);
+                let allowed = self.groups_for(sa, suite.cipher);
+                let other = |group: &Group| tried != Some(*group) && allowed.contains(group);
+                self.again_with(now, sa, *old, (group.filter(other), suite.additional));
+            }
+            // Some peers insist on a Diffie-Hellman exchange when rekeying, often in another group
+            // than that of the IKE SA.
+            NotifyType::NO_PROPOSAL_CHOSEN if tried.is_none() => {
+                let allowed = self.groups_for(sa, suite.cipher);
+                let own = allowed.iter().find(|group| **group == sa.suite.group);
+                self.again_with(now, sa, *old, (own.or(allowed.first()).copied(), None));
+            }
+            // Other peers insist on an additional key exchange.
+            NotifyType::NO_PROPOSAL_CHOSEN
+                if suite.additional.is_none()
+                    && self.additional_for(sa, suite.cipher).is_some() =>
+            {
+                let additional = self.additional_for(sa, suite.cipher);
+                self.again_with(now, sa, *old, (tried, additional));
+            }
+            NotifyType::NO_PROPOSAL_CHOSEN => {
+                self.counters.count(Refusal::BadResponse);
+                // The remembered key exchanges no longer work, so the next attempt starts from
+                // scratch.
+                if let Some(child) = sa.children.get_mut(old) {
+                    (child.group, child.additional) = (None, None);
+                }
+                if !self.leave_child(now, sa, *old) {
+                    self.retry(sa, *old, now.plus_ms(RETRY_REFUSED_MS));
+                    self.outcomes.push_back(Outcome::NoCommonGroup(sa.local_spi));
+                }
+            }
+            _ => {
+                self.counters.count(Refusal::BadResponse);
+                if !self.leave_child(now, sa, *old) {
+                    self.retry(sa, *old, now.plus_ms(RETRY_REFUSED_MS));
+                }
+            }
+        }
+    }
+
+    /// Schedules another rekey attempt for a Child SA.
+    fn retry(&mut self, sa: &mut IkeSa, spi: Spi, at: Nanos) {
+        if let Some(child) = sa.children.get_mut(&spi) {
+            child.rekey_at = Some(at);
+            child.detours = 0;
+            self.outcomes.push_back(Outcome::ChildNotRekeyed(spi));
+        }
+    }
+
+    /// Retries a rekey with other key exchanges, or postpones it if there are none left to try.
+    fn again_with(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        spi: Spi,
+        (group, additional): (Option<Group>, Option<Kem>),
+    ) {
+        let Some(child) = sa.children.get_mut(&spi) else { return };
+        if group.is_none() || child.detours >= DETOURS_MAX {
+            if !self.leave_child(now, sa, spi) {
+                self.retry(sa, spi, now.plus_ms(RETRY_REFUSED_MS));
+            }
+            return;
+        }
+        (child.group, child.additional) = (group, additional);
+        child.detours = child.detours.saturating_add(1);
+        sa.tasks.insert(Task::RekeyChild(spi));
+    }
+
+    /// Returns the additional key exchange allowed for rekeying a Child SA with this cipher, if
+    /// any.
+    fn additional_for(&self, sa: &IkeSa, cipher: AeadAlgorithm) -> Option<Kem> {
+        let connection = self.connection_of(sa)?;
+        let mut proposals = connection.esp_proposals.iter();
+        let allowed = proposals.find(|proposal| proposal.ciphers.contains(&cipher))?;
+        allowed.additional.iter().copied().flatten().next()
+    }
+
+    /// Returns the Diffie-Hellman groups allowed for rekeying a Child SA with this cipher.
+    pub(crate) fn groups_for(&self, sa: &IkeSa, cipher: AeadAlgorithm) -> Vec<Group> {
+        let connection = self.connection_of(sa);
+        let proposals = connection.as_ref().map_or(&[][..], |own| own.esp_proposals.as_slice());
+        let mut named = proposals.iter().filter(|proposal| proposal.ciphers.contains(&cipher));
+        let named = named.find(|proposal| !proposal.groups.is_empty());
+        match (named, &connection) {
+            (Some(proposal), _) => proposal.groups.clone(),
+            (None, Some(connection)) => connection.groups_unnamed(sa.suite.group),
+            (None, None) => Vec::new(),
+        }
+    }
+
+    /// Validates the response against our request and derives the keys. Also returns the lower
+    /// nonce.
+    fn finish_child_rekey(
+        &self,
+        sa: &IkeSa,
+        connection: &Connection,
+        answered: &Answered,
+        (contents, additional): (&Contents<'_>, &[u8]),
+    ) -> Result<(ChildSaParameters, Vec<u8>), Malformed> {
+        let Answered { inbound, nonce, suite, private, .. } = answered;
+        let outbound_spi = accepted_spi(suite, &contents.proposals()?)?;
+        let nonce_r = contents.nonce()?;
+        let shared = match (private, contents.key_exchange()?) {
+            (None, _) => None,
+            (Some(private), Some(ke)) if ke.group == private.group().transform_id() => {
+                Some(private.agree(ke.public).map_err(|_| Malformed::PublicValue)?)
+            }
+            (Some(_), _) => return Err(Malformed::Missing(PayloadType::KE.0)),
+        };
+        let nonces = Nonces { i: nonce, r: nonce_r };
+        let (prf, d) = (sa.suite.prf, &sa.keys.d);
+        let secrets = (shared.as_ref(), additional);
+        let keys = ChildKeys::derive(prf, d, suite.cipher, secrets, nonces)
+            .map_err(|_| Malformed::Value)?;
+        let old = sa.children.get(&answered.old).map(|old| &*old.parameters.selectors.remote);
+        let coverage = self.accepted_coverage(sa, connection, contents, old.unwrap_or_default())?;
+        let terms = (suite.esn, coverage);
+        let (spis, keys) = ((*inbound, outbound_spi), (keys.from_responder, keys.from_initiator));
+        let parameters = self.parameters(sa, connection, spis, keys, terms);
+        Ok((parameters, nonces.lowest().to_vec()))
+    }
+}
+
+impl IkeSa {
+    /// Records a temporary failure of an IKE SA or Child SA rekey. If such failures persist, the
+    /// peer is out of sync with us, and the IKE SA is closed so that the peer can reconnect.
+    pub(crate) fn put_off(&mut self, now: Nanos) {
+        // A failure long ago does not count as part of the current series.
+        let goes_on = self.put_off.filter(|(_, last)| now.ms_since(*last) < RETRY_REFUSED_MS);
+        let since = goes_on.map_or(now, |(since, _)| since);
+        self.put_off = Some((since, now));
+        if now.ms_since(since) >= PUT_OFF_MS {
+            self.close();
+        }
+    }
+
+    /// Closes the IKE SA if the peer responded with an invalid Diffie-Hellman public value (RFC
+    /// 6989 section 2.5).
+    pub(crate) fn close_if_weak(&mut self, malformed: Malformed) {
+        if malformed == Malformed::PublicValue {
+            self.close();
+        }
+    }
+
+    /// Closes an IKE SA whose last Child SA expired and could not be replaced (RFC 7296 section
+    /// 2.8). Otherwise the peer would assume that it still has a tunnel.
+    pub(crate) fn close_if_bereft(&mut self) {
+        let hopes = matches!(
+            self.outstanding.as_deref(),
+            Some(Outstanding {
+                pending: Pending::RekeyChild { .. } | Pending::FollowUpChild(_),
+                ..
+            })
+        );
+        if self.bereft && self.children.is_empty() && !hopes {
+            self.close();
+        }
+    }
+
+    /// Closes an IKE SA whose Message IDs are nearly exhausted in either direction (RFC 7296
+    /// section 2.2).
+    pub(crate) fn close_if_used_up(&mut self) {
+        if self.next_request.max(self.expected_request) >= LAST_MESSAGE_ID {
+            self.close();
+        }
+    }
+
+    fn close(&mut self) {
+        if self.phase == Phase::Established {
+            self.phase = Phase::Closing;
+            self.tasks.insert(Task::CloseIke);
+        }
+    }
+}
+
+/// Returns the preferred PFS group in the connection's configuration.
+pub(crate) fn wanted_group(connection: &Connection) -> Option<Group> {
+    connection.esp_proposals.first()?.groups.first().copied()
+}
+
+/// Returns the peer's SPI after checking that it accepted our proposal unchanged (RFC 7296 section
+/// 3.3.6).
+pub(crate) fn accepted_spi(suite: &ChildSuite, chosen: &[Proposal]) -> Result<Spi, Malformed> {
+    let [chosen] = chosen else { return Err(Malformed::Value) };
+    let offered = suite.proposal(1, chosen.spi.clone());
+    let same = |a: &Proposal, b: &Proposal| a.transforms.iter().all(|t| b.transforms.contains(t));
+    let unchanged = chosen.protocol == offered.protocol
+        && chosen.number == offered.number
+        && same(chosen, &offered)
+        && same(&offered, chosen);
+    let spi = chosen.spi.as_slice().try_into().map(u32::from_be_bytes);
+    match spi.map(Spi::new) {
+        Ok(Ok(spi)) if unchanged => Ok(spi),
+        _ => Err(Malformed::Value),
+    }
+}
+
+/// Returns the selectors in the peer's response. They are checked against the current policy, not
+/// against the old SA: a peer should not narrow them in a rekey, but doing so is harmless.
+pub(crate) fn accepted_selectors(
+    connection: &Connection,
+    contents: &Contents<'_>,
+) -> Result<Selectors, Malformed> {
+    let (ts_i, ts_r) = contents.selectors()?;
+    let side = |body, allowed: &[TrafficSelector]| {
+        let chosen = parse_selectors(body)?;
+        if within(&chosen, allowed) { Ok(chosen) } else { Err(Malformed::Value) }
+    };
+    let local = side(ts_i, &connection.local_ts)?;
+    let remote = side(ts_r, &connection.remote_ts)?;
+    Ok(Selectors { local, remote })
+}
+
+/// Returns whether `chosen` is not empty and each of its selectors is covered by a selector in
+/// `allowed`.
+pub(crate) fn within(chosen: &[TrafficSelector], allowed: &[TrafficSelector]) -> bool {
+    !chosen.is_empty() && chosen.iter().all(|chosen| allowed.iter().any(|own| own.covers(chosen)))
+}
+
+/// Returns whether the peer created this Child SA by a rekey and has not deleted the old SA yet.
+fn is_news_to_peer(sa: &IkeSa, spi: Spi) -> bool {
+    let replaces = sa.children.get(&spi).and_then(|child| child.replaces);
+    replaces.is_some_and(|old| sa.children.contains_key(&old))
+}
+
+pub(crate) fn is_closing(sa: &IkeSa, spi: Spi) -> bool {
+    sa.children.get(&spi).is_some_and(|child| child.phase == ChildPhase::Closing)
+}
+
+/// Closes a Child SA that was marked for deletion during its rekey, together with its replacements.
+fn close_with_heirs(sa: &mut IkeSa, old: Spi, heirs: impl IntoIterator<Item = Option<Spi>>) {
+    heirs.into_iter().flatten().chain([old]).for_each(|spi| close(sa, spi));
+}
+
+/// Marks a Child SA as closing and queues its deletion.
+fn close(sa: &mut IkeSa, spi: Spi) {
+    if let Some(child) = sa.children.get_mut(&spi) {
+        child.phase = ChildPhase::Closing;
+        child.rekey_at = None;
+        sa.tasks.insert(Task::CloseChild(spi));
+    }
+}

@@ -1,0 +1,191 @@
+//! Recovery of IKE SAs whose records may be stale, because the whole cluster lost power or was
+//! restored to an earlier state. The two cases cannot be told apart.
+//!
+//! The keys of such an IKE SA are correct, but all other state is in doubt. There are three
+//! hazards:
+//!
+//! * *IV reuse* would break AES-GCM. The IV counter therefore restarts at a random 64-bit value.
+//! * *A response to an old request* that created an SA would create that SA again, with the same
+//!   keys and with sequence numbers starting at 1. Requests that create a Child SA are therefore
+//!   not retransmitted, and responses to them are not used. An IKE SA that was still being
+//!   initiated is abandoned. If the peer has established it or still does so, the peer is told to
+//!   delete it, because its traffic would be lost.
+//! * *Message IDs*: the peer accepts only the next request (RFC 7296 section 2.3), and may have
+//!   received more requests than the record shows. The Message ID that the peer expects is
+//!   therefore found by probing:
+//!
+//! ```text
+//!   Lost -- growing batches of empty INFORMATIONALs, until the last ID is answered --> Regained
+//!     |     '- a peer that is ahead ignores the IDs it has seen, and answers the rest in order
+//!     '- no answer: a new IKE SA is initiated as a replacement. The peer's requests on the
+//!        old IKE SA are not answered, so that the peer's own DPD closes it
+//! ```
+//!
+//! The peer may instead retransmit its response to an old request with the same ID. Such a response
+//! is used only to learn the Message ID. The bytes of a probe depend only on the IKE SA and the
+//! Message ID, so every member that sends it produces an exact retransmission.
+//!
+//! From then on, requests of the peer are accepted with any Message ID above the last known one.
+//! This is safe because the peer never reuses an ID and the messages are authenticated. The highest
+//! probed ID is recorded before the probes are sent. The next owner probes at least that far, so
+//! that none of its later requests shares an ID with a probe that is still in flight.
+
+use holdfast_packet::Nanos;
+use rand_chacha::ChaCha20Rng;
+use rand_core::{Rng, SeedableRng};
+
+use crate::codec::{Chain, ExchangeType, Header};
+use crate::sa::encryption::IvSource;
+use crate::sa::{IkeSa, Outstanding, Pending};
+use crate::{Ike, Outcome};
+
+/// The state of our knowledge of the Message ID that the peer expects next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Footing {
+    /// The record has the correct Message ID.
+    Firm,
+    /// The Message ID must be found by probing.
+    Lost,
+    /// The Message ID was found. The Message ID of the peer's own next request is still unknown.
+    Regained,
+}
+
+/// The number of Message IDs to probe in each round. Our requests are rare, mostly DPD checks of
+/// silent peers, and the last round covers an hour of them. An IKE SA that has advanced further has
+/// most likely been replaced.
+const ROUNDS: [u32; 4] = [1, 8, 32, 128];
+
+/// The number of Message IDs that the last synchronisation skipped, which the peer may not have
+/// received. Lower IDs may have been used for other requests.
+const PASSED_OVER: u32 = 1;
+
+/// The interval between rounds, in milliseconds. It is longer than any terrestrial round trip.
+const ROUND_MS: u64 = 500;
+
+/// The label that separates the derivation of probes from other uses of the same secret.
+const PROBE: &[u8] = b"holdfast: where are you?";
+
+impl Ike {
+    /// Prepares an IKE SA for use when its record may be stale.
+    pub(crate) fn unsettle(&mut self, sa: &mut IkeSa) {
+        sa.sealed = self.random.next_u64();
+        sa.footing = Footing::Lost;
+        let Some(outstanding) = sa.outstanding.take() else { return };
+        // The peer may not have received the outstanding request.
+        if matches!(outstanding.pending, Pending::Synchronise { .. }) {
+            sa.lead = sa.next_request.min(PASSED_OVER);
+            sa.next_request -= sa.lead;
+        } else {
+            sa.next_request = outstanding.message_id;
+        }
+        // The same bytes may be sent again, but different bytes with the same Message ID would be a
+        // different request.
+        if outstanding.pending.exchange() == ExchangeType::Informational
+            && !matches!(outstanding.pending, Pending::Synchronise { .. })
+        {
+            sa.first_probe.clone_from(&outstanding.messages);
+        }
+        sa.outstanding = Some(outstanding);
+        self.ask_anew(sa);
+    }
+
+    /// Starts probing for the Message ID that the peer expects, so that a request can be sent.
+    pub(crate) fn search(&mut self, now: Nanos, sa: &mut IkeSa) {
+        self.search_round(sa, 0);
+        let pending = Pending::Search;
+        let deadline = now.plus_ms(ROUND_MS);
+        let message_id = last_of_round(sa, 0);
+        let messages = Vec::new();
+        let search = Outstanding { message_id, messages, attempt: 0, deadline, pending };
+        sa.outstanding = Some(Box::new(search));
+    }
+
+    /// Starts probing, or moves the next round forward, after the peer has shown that it is
+    /// reachable.
+    pub(crate) fn search_soon(&mut self, now: Nanos, sa: &mut IkeSa) {
+        let soon = now.plus_ms(ROUND_MS);
+        match &mut sa.outstanding {
+            Some(outstanding) => outstanding.deadline = outstanding.deadline.min(soon),
+            None => self.search(now, sa),
+        }
+    }
+
+    /// Sends the next round of probes after a timeout: more Message IDs, or the same ones again
+    /// after the last round. Returns `None` when it is time to give up.
+    pub(crate) fn search_on(&mut self, now: Nanos, sa: &mut IkeSa) -> Option<()> {
+        let attempt = sa.outstanding.as_ref()?.attempt.saturating_add(1);
+        let rounds = u32::try_from(ROUNDS.len()).unwrap_or(u32::MAX);
+        let wait_ms = match attempt.checked_sub(rounds) {
+            None => ROUND_MS,
+            // The path may be down, so follow the normal retransmission schedule.
+            Some(further) => self.config.retransmit.wait_ms(further)?,
+        };
+        if attempt == rounds {
+            self.outcomes.push_back(Outcome::OutOfStep(sa.local_spi));
+        }
+        self.search_round(sa, attempt);
+        let message_id = last_of_round(sa, attempt);
+        if let Some(outstanding) = &mut sa.outstanding {
+            (outstanding.attempt, outstanding.message_id) = (attempt, message_id);
+            outstanding.deadline = now.plus_ms(wait_ms);
+        }
+        Some(())
+    }
+
+    fn search_round(&mut self, sa: &mut IkeSa, attempt: u32) {
+        let (first, last) = (sa.next_request, last_of_round(sa, attempt));
+        if sa.searched.replace(last) != Some(last) {
+            self.step.dirty.insert(sa.local_spi);
+        }
+        let path = sa.path;
+        let known = Some(&sa.first_probe).filter(|messages| !messages.is_empty());
+        if let Some(messages) = known {
+            self.step.datagrams.extend(path.carry(messages));
+        }
+        let rest = if known.is_some() { first.saturating_add(1) } else { first };
+        for message_id in rest..=last {
+            let messages: Vec<_> = probe(sa, message_id).into_iter().collect();
+            self.step.datagrams.extend(path.carry(&messages));
+        }
+    }
+
+    /// Ends probing after the peer has answered the last probe.
+    pub(crate) fn regain(&mut self, sa: &mut IkeSa, message_id: u32) {
+        sa.footing = Footing::Regained;
+        sa.next_request = message_id.saturating_add(1);
+        sa.end_search();
+    }
+}
+
+fn last_of_round(sa: &IkeSa, attempt: u32) -> u32 {
+    let round = usize::try_from(attempt).unwrap_or(usize::MAX).min(ROUNDS.len() - 1);
+    let ids = ROUNDS.get(round).copied().unwrap_or(1);
+    let last = sa.next_request.saturating_add(sa.lead).saturating_add(ids).saturating_sub(1);
+    sa.searched.map_or(last, |searched| searched.max(last))
+}
+
+impl IkeSa {
+    /// Clears the probing state, once the next request has a Message ID that was never used.
+    pub(crate) fn end_search(&mut self) {
+        self.lead = 0;
+        self.searched = None;
+        self.first_probe.clear();
+    }
+}
+
+/// Builds an empty INFORMATIONAL request with this Message ID. The bytes are the same every time.
+fn probe(sa: &IkeSa, message_id: u32) -> Option<Vec<u8>> {
+    let header = Header {
+        spi_i: sa.spi_i(),
+        spi_r: sa.spi_r(),
+        exchange: ExchangeType::Informational,
+        from_initiator: sa.original_initiator,
+        response: false,
+        message_id,
+    };
+    let drawn = sa.suite.prf.prf(sa.keys.d.as_bytes(), &[PROBE, &message_id.to_be_bytes()]);
+    let mut random = ChaCha20Rng::from_seed(*drawn.as_bytes().first_chunk()?);
+    let mut counter = random.next_u64();
+    let mut iv = IvSource { counter: &mut counter, random: &mut random };
+    sa.outbound_keys().seal(&header, &Chain::new(), None, &mut iv).ok()?.pop()
+}

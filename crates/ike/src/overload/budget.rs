@@ -1,0 +1,74 @@
+//! The per-second budget for the requests of authenticated peers, and the source that a datagram is
+//! charged to.
+
+use holdfast_crypto::Group;
+use holdfast_packet::Nanos;
+
+use crate::codec::{Contents, ExchangeType, Header};
+use crate::overload::fairness::{FairRate, Source};
+use crate::overload::job::cost_of;
+use crate::policy::auto_start::mark_of;
+use crate::sa::IkeSa;
+use crate::{Datagram, Ike};
+
+/// The budget per second for all peers' requests, in the unit of [`cost_of`]. One peer gets half: a
+/// fifth of a core.
+const COST_PER_SECOND: u32 = 4_000;
+/// The cost that each peer may cause in a second, whatever others do: a few rekeys in the largest
+/// group.
+const GUARANTEED_COST: u32 = 128;
+/// The extra cost of rekeying an IKE SA. The replaced SA may stay for five minutes, so this keeps
+/// one peer from filling the table of IKE SAs.
+const IKE_REKEY_COST: u32 = 50;
+
+/// Returns an unspent budget for requests on established IKE SAs.
+pub(crate) const fn requests() -> FairRate {
+    FairRate::new(COST_PER_SECOND, GUARANTEED_COST)
+}
+
+impl IkeSa {
+    /// Returns the source that is charged for this SA. All SAs of one identity share a site.
+    pub(crate) fn source(&self) -> Source {
+        let identity = mark_of(self.authenticated.identity(), self.authenticated.connection());
+        Source::peer(identity, self.path.remote.ip())
+    }
+}
+
+impl Ike {
+    /// Returns the source to charge for the steps that a datagram causes. The source follows from
+    /// the IKE SA and not from the datagram's address, which may be spoofed.
+    #[must_use]
+    pub fn source_of(&self, datagram: &Datagram) -> Source {
+        let header = Header::parse(&datagram.payload).ok().map(|(header, _)| header);
+        let spi = header.filter(|it| it.exchange != ExchangeType::IkeSaInit).map(|it| it.own_spi());
+        let source = spi.and_then(|spi| {
+            let sa = self.sas.get(&spi).or_else(|| self.departed.get(&spi));
+            sa.map(|sa| sa.source()).or_else(|| self.half_open.source_of(spi))
+        });
+        source.unwrap_or(Source::UNVERIFIED)
+    }
+
+    /// Charges a peer for the key exchange that its CREATE_CHILD_SA request asks for.
+    pub(crate) fn charge_exchange(
+        &mut self,
+        now: Nanos,
+        sa: &IkeSa,
+        contents: &Contents<'_>,
+        rekeys_ike: bool,
+    ) {
+        let ke = contents.key_exchange().ok().flatten();
+        let cost = ke.and_then(|ke| Group::from_transform_id(ke.group)).map_or(0, cost_of);
+        let extra = if rekeys_ike { IKE_REKEY_COST } else { 0 };
+        self.requests.charge(now, sa.source(), cost + extra);
+    }
+}
+
+impl Datagram {
+    /// Returns whether this is a response to IKE_SA_INIT. Such a response depends on no record, so
+    /// it need not wait for earlier steps to be committed.
+    #[must_use]
+    pub fn is_init_response(&self) -> bool {
+        Header::parse(&self.payload)
+            .is_ok_and(|(header, _)| header.response && header.exchange == ExchangeType::IkeSaInit)
+    }
+}

@@ -1,0 +1,257 @@
+//! Public-key operations for unauthenticated peers, packaged as jobs that another thread can run.
+//!
+//! ```text
+//!   request --> needs a result --> FairQueue --poll_job--> Job::run --job_done--> handled again
+//! ```
+//!
+//! A job is a pure function of its inputs. A half-open IKE SA has at most one job at a time, and
+//! ignores retransmissions until the result arrives. Nothing is sent or recorded before that, so a
+//! job can be lost without harm. IKE_AUTH is handled again from its start, under the configuration
+//! that is then in force: a result counts only for the same request and the same CAs or
+//! certificate.
+
+use std::sync::Arc;
+
+use holdfast_crypto::{Group, Kem, PrivateKey, SecretBytes};
+use holdfast_packet::Nanos;
+use holdfast_pki::{AuthData, CertificatePath, Credential, Hashes, Name, Presented, Trust};
+use rand_chacha::ChaCha20Rng;
+use rand_core::SeedableRng;
+
+use crate::codec::PayloadType;
+use crate::sa::half_open::Request;
+use crate::{Ike, IkeSpi, Refusal};
+
+/// The number of jobs that are handed out at a time. It is enough to keep a thread busy while
+/// results travel back, and small enough that a newcomer's job waits behind few others.
+const RUNNING_MAX: usize = 16;
+/// The estimated cost of a signature, and of checking one certificate, in the unit of [`cost_of`].
+const SIGNATURE_COST: u32 = 10;
+
+/// Returns the estimated cost of a key exchange. One unit is about 100 µs.
+pub(crate) const fn cost_of(group: Group) -> u32 {
+    match group {
+        Group::Curve25519 => 1,
+        Group::Ecp256 | Group::Modp1024 => 3,
+        Group::Ecp384 | Group::Modp2048 => 12,
+        Group::Ecp521 | Group::Modp3072 => 25,
+        Group::Modp4096 => 50,
+    }
+}
+
+/// A public-key operation with all its inputs. See [`Ike::offload_jobs`].
+#[derive(Debug)]
+pub struct Job {
+    ike: IkeSpi,
+    /// Set if we are the initiator; see [`crate::exchanges::initiate_jobs`].
+    ticket: Option<u64>,
+    work: Box<Work>,
+}
+
+/// The result of a [`Job`], for [`Ike::job_done`].
+#[derive(Debug)]
+pub struct JobResult {
+    ike: IkeSpi,
+    ticket: Option<u64>,
+    output: Box<Output>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Work {
+    /// The key exchange of IKE_SA_INIT.
+    Agree { private: Arc<PrivateKey>, public: Vec<u8> },
+    /// The key exchange of IKE_INTERMEDIATE.
+    Encapsulate { kem: Kem, public: Vec<u8>, seed: SecretBytes },
+    /// The check of the peer's certificate path, revocation status and signature.
+    Verify {
+        trust: Arc<Trust>,
+        unix_s: u64,
+        certificates: Vec<Vec<u8>>,
+        name: Option<Name>,
+        auth: AuthData,
+        signed: Vec<u8>,
+    },
+    /// Our own signature.
+    Sign { credential: Arc<Credential>, hashes: Hashes, signed: Vec<u8> },
+}
+
+/// Our KE payload's data and the shared secret; `None` if the peer's public value is invalid.
+pub(crate) type Exchanged = Option<(Vec<u8>, SecretBytes)>;
+
+#[derive(Debug)]
+pub(crate) enum Output {
+    Agreed(Exchanged),
+    Encapsulated(Exchanged),
+    Verified(Arc<Trust>, Result<CertificatePath, Refusal>),
+    Signed(Signature),
+}
+
+/// Our signature, and the inputs that it is valid for.
+#[derive(Debug)]
+pub(crate) struct Signature {
+    pub(crate) credential: Arc<Credential>,
+    pub(crate) signed: Vec<u8>,
+    pub(crate) auth: Option<AuthData>,
+}
+
+/// The job state of one half-open IKE SA.
+#[derive(Debug, Default)]
+pub(crate) struct Computed {
+    /// The request that waits for a job.
+    pub(crate) waiting: Option<Request>,
+    /// The plaintext of the request that the results below belong to.
+    request: Option<(PayloadType, Vec<u8>)>,
+    pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
+    pub(crate) signature: Option<Signature>,
+}
+
+impl Computed {
+    /// Discards the results unless they were computed for exactly this request.
+    pub(crate) fn retain_for(&mut self, request: &Request) {
+        let is_same = |(first, content): &(PayloadType, Vec<u8>)| {
+            *first == request.first && *content == request.content
+        };
+        if !self.request.as_ref().is_some_and(is_same) {
+            *self = Self::default();
+        }
+    }
+}
+
+impl Work {
+    pub(crate) fn cost(&self) -> u32 {
+        match self {
+            Self::Agree { private, .. } => cost_of(private.group()),
+            Self::Encapsulate { .. } => 1,
+            Self::Verify { certificates, .. } => {
+                let count = u8::try_from(certificates.len()).unwrap_or(u8::MAX);
+                SIGNATURE_COST * (1 + u32::from(count))
+            }
+            Self::Sign { .. } => SIGNATURE_COST,
+        }
+    }
+}
+
+impl Job {
+    /// Returns the estimated processor time that [`Self::run`] takes, in microseconds.
+    #[must_use]
+    pub fn cost_us(&self) -> u64 {
+        100 * u64::from(self.work.cost())
+    }
+
+    /// Performs the operation, which can take many milliseconds.
+    #[must_use]
+    pub fn run(self) -> JobResult {
+        let output = match *self.work {
+            Work::Agree { private, public } => {
+                let shared = private.agree(&public).ok();
+                Output::Agreed(shared.map(|shared| (private.public_bytes(), shared)))
+            }
+            Work::Encapsulate { kem, public, seed } => {
+                let random = seed.as_bytes().try_into().ok().map(ChaCha20Rng::from_seed);
+                let made = random.and_then(|mut it| kem.encapsulate(&public, &mut it).ok());
+                Output::Encapsulated(made)
+            }
+            Work::Verify { trust, unix_s, certificates, name, auth, signed } => {
+                let certificates: Vec<&[u8]> = certificates.iter().map(Vec::as_slice).collect();
+                let verdict = name.ok_or(Refusal::CertificateIdentity).and_then(|name| {
+                    let presented = Presented {
+                        certificates: &certificates,
+                        name: &name,
+                        method: auth.method,
+                        data: &auth.data,
+                        octets: &signed,
+                    };
+                    trust.verify_peer(unix_s, &presented).map_err(Refusal::from)
+                });
+                Output::Verified(trust, verdict)
+            }
+            Work::Sign { credential, hashes, signed } => {
+                let auth = credential.sign(hashes, &signed).ok();
+                Output::Signed(Signature { credential, signed, auth })
+            }
+        };
+        JobResult { ike: self.ike, ticket: self.ticket, output: Box::new(output) }
+    }
+}
+
+impl Ike {
+    /// Leaves the public-key operations for unauthenticated peers to the caller, who from now on
+    /// calls [`Self::poll_job`] after every input. By default they run within the call that needs
+    /// them.
+    pub const fn offload_jobs(&mut self) {
+        self.offloads_jobs = true;
+    }
+
+    /// Returns the next job to run. Sources take turns. The result of every job must be passed to
+    /// [`Self::job_done`] or [`Self::discard_result`], in any order.
+    pub fn poll_job(&mut self) -> Option<Job> {
+        if self.running_jobs >= RUNNING_MAX {
+            return None;
+        }
+        // Our own initiations are few, and a flood of clients must not delay them.
+        let own = self.initiator_jobs.pop_front().map(|(ike, it, work)| (ike, Some(it), work));
+        let (ike, ticket, work) =
+            own.or_else(|| self.half_open.next_job().map(|(ike, work)| (ike, None, work)))?;
+        self.running_jobs += 1;
+        Some(Job { ike, ticket, work })
+    }
+
+    /// Continues the exchange that waited for a job. Does nothing if its half-open IKE SA is gone.
+    pub fn job_done(&mut self, now: Nanos, result: JobResult) {
+        self.running_jobs = self.running_jobs.saturating_sub(1);
+        let spi = result.ike;
+        if let Some(ticket) = result.ticket {
+            self.resume_response(now, spi, ticket, *result.output);
+            return self.flush(now);
+        }
+        let computed = self.half_open.get_mut(spi).map(|half_open| &mut half_open.computed);
+        let waiting = computed.and_then(|it| it.waiting.take().map(|request| (it, request)));
+        match (*result.output, waiting) {
+            (Output::Agreed(exchanged), _) => self.finish_init(now, spi, exchanged),
+            (_, None) => {}
+            (Output::Encapsulated(exchanged), Some((_, request))) => {
+                self.finish_intermediate(now, &request, exchanged);
+            }
+            (Output::Verified(trust, verdict), Some((computed, request))) => {
+                computed.verdicts.push((trust, verdict));
+                self.answer_auth(now, request);
+            }
+            (Output::Signed(signature), Some((computed, request))) => {
+                computed.signature = Some(signature);
+                self.answer_auth(now, request);
+            }
+        }
+        self.flush(now);
+    }
+
+    /// Drops a result that cannot be used now, for example because this member lacks the ownership
+    /// lease. The peer's retransmission starts a new job.
+    pub fn discard_result(&mut self, result: &JobResult) {
+        self.running_jobs = self.running_jobs.saturating_sub(1);
+        if let Some(ticket) = result.ticket {
+            return drop(self.take_waiting(result.ike, ticket));
+        }
+        self.half_open.take_pending(result.ike);
+        if let Some(half_open) = self.half_open.get_mut(result.ike) {
+            half_open.computed.waiting = None;
+        }
+    }
+
+    /// Queues a job, and keeps the request until its result arrives.
+    pub(crate) fn start_job(&mut self, request: Request, work: Box<Work>) {
+        let spi = IkeSpi(request.header.spi_r);
+        let Some(half_open) = self.half_open.get_mut(spi) else { return };
+        half_open.computed.request = Some((request.first, request.content.clone()));
+        half_open.computed.waiting = Some(request);
+        self.half_open.queue_job(spi, work);
+    }
+
+    /// Runs all jobs here, unless the caller runs them.
+    pub(crate) fn run_jobs(&mut self, now: Nanos) {
+        while !self.offloads_jobs
+            && let Some(job) = self.poll_job()
+        {
+            self.job_done(now, job.run());
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! The records of IKE SAs in the replicated log, from which a new owner continues.
+
+pub(crate) mod eap_login;
+pub(crate) mod extensions;
+pub(crate) mod initiation;
+pub(crate) mod mutation;
+pub(crate) mod record;

@@ -1,0 +1,158 @@
+//! Serialization of a half-open IKE SA during EAP authentication, so that a new owner can continue
+//! the login after any response.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use holdfast_crypto::SecretBytes;
+use holdfast_eap::{Authenticator, Success, SuccessFormat};
+use holdfast_packet::Nanos;
+use holdfast_pki::Hashes;
+
+use crate::IkeSpi;
+use crate::addressing::nat::Nat;
+use crate::codec::{Contents, Cursor, Malformed, PayloadType, Writer};
+use crate::exchanges::eap::{Rounds, Stage};
+use crate::exchanges::intermediate::Intermediate;
+use crate::overload::job::Computed;
+use crate::persist::record::{In, KIND_EAP, KIND_SA, Out, Read, RecordFormat, VERSION, VERSION_1};
+use crate::policy::config::Identity;
+use crate::sa::half_open::{Fingerprint, HalfOpen};
+
+/// Serializes an EAP login with its remaining time, and returns the connection name and the record.
+/// Returns `None` if the login is not replicated. `common` is the first cluster VIP of the peer's
+/// IP version.
+pub(crate) fn encode_rounds(
+    now: Nanos,
+    (half_open, common): (&HalfOpen, IpAddr),
+    known: RecordFormat,
+) -> Option<(String, SecretBytes)> {
+    let rounds = half_open.rounds.as_ref().filter(|rounds| rounds.is_recorded)?;
+    // Reserve the full size, so that the buffer never reallocates and leaves copies of keys in
+    // freed memory.
+    let answer: usize = rounds.answer.iter().map(|message| message.len() + 8).sum();
+    let messages = half_open.request.len() + half_open.response.len() + rounds.first.1.len();
+    let path = rounds.success().map_or(0, |success| success.terms.certificate_path.len());
+    let mut out = Out { now, writer: Writer::with_capacity(8_192 + answer + messages + path) };
+    out.writer.u16(VERSION).u8(KIND_EAP).u64(half_open.until.ms_since(now));
+    out.writer.u64(half_open.spi_i);
+    out.endpoint(half_open.remote);
+    out.bytes(&half_open.request);
+    out.bytes(&half_open.response);
+    out.bytes(&half_open.nonce_i);
+    out.bytes(&half_open.nonce_r);
+    out.suite(&half_open.suite);
+    out.keys(&half_open.keys);
+    out.writer.u8(half_open.nat.local.into()).u8(half_open.nat.remote.into());
+    out.writer.u8(half_open.fragmentation.into()).u64(half_open.sealed);
+    out.bytes(half_open.intermediate.covered.octets());
+    out.bytes(rounds.connection.as_bytes());
+    out.writer.u8(rounds.first.0.0);
+    out.bytes(&rounds.first.1);
+    out.bytes(&rounds.id_r);
+    out.writer.u32(rounds.next);
+    out.bytes(rounds.asked_by.as_ref().map_or(&[][..], |asked_by| &asked_by.0));
+    out.messages(&rounds.answer);
+    match &rounds.stage {
+        Stage::Talking(talk) => {
+            out.writer.u8(0);
+            out.bytes(talk.save().as_bytes());
+        }
+        Stage::Proven(success) => {
+            out.writer.u8(1);
+            let format = match known {
+                _ if known >= RecordFormat::Newest => SuccessFormat::Evidence,
+                RecordFormat::Accounts => SuccessFormat::Accounts,
+                _ => SuccessFormat::Basic,
+            };
+            out.bytes(success.save(format).as_bytes());
+        }
+    }
+    // Optional last field. Additional VIPs are only used once every member can read it.
+    if half_open.own != common {
+        out.host(half_open.own);
+    }
+    Some((rounds.connection.clone(), SecretBytes::new(out.writer.into_bytes())))
+}
+
+/// Returns the authenticated peer identity in an IKE SA record, or `None` if the SA is not
+/// established yet.
+#[must_use]
+pub fn identity_of(record: &[u8]) -> Option<Identity> {
+    let mut input = In { now: Nanos::ZERO, cursor: Cursor::new(record) };
+    let is_sa = input.cursor.u16().ok()? == VERSION_1 || input.cursor.u8() == Ok(KIND_SA);
+    if is_sa { input.peer().ok().map(|(_, identity)| identity) } else { None }
+}
+
+/// Returns the authenticated peer identity in an IKE SA record if it can be a user name, that is,
+/// an FQDN or an email address.
+#[must_use]
+pub fn user_of(record: &[u8]) -> Option<String> {
+    // Format 1 predates user logins.
+    match identity_of(record).filter(|_| !record.starts_with(&VERSION_1.to_be_bytes()))? {
+        Identity::Fqdn(name) | Identity::Email(name) => Some(name),
+        _ => None,
+    }
+}
+
+impl In<'_> {
+    /// Reads an EAP login. The local address is left unspecified if it is the first cluster VIP.
+    pub(crate) fn rounds(&mut self, spi_r: IkeSpi) -> Read<HalfOpen> {
+        let until = self.now.plus_ms(self.cursor.u64()?);
+        let mut half_open = HalfOpen {
+            spi_r,
+            until,
+            spi_i: self.cursor.u64()?,
+            own: Ipv4Addr::UNSPECIFIED.into(),
+            remote: self.endpoint()?,
+            request: self.bytes()?.to_vec(),
+            response: self.bytes()?.to_vec(),
+            nonce_i: self.bytes()?.to_vec(),
+            nonce_r: self.bytes()?.to_vec(),
+            suite: self.suite()?,
+            keys: self.keys()?,
+            nat: Nat { local: self.flag()?, remote: self.flag()? },
+            fragmentation: self.flag()?,
+            sealed: self.cursor.u64()?,
+            intermediate: Intermediate::from_record(self.bytes()?),
+            // The peer already has our AUTH payload, so its signature hashes are no longer needed.
+            hashes: Hashes::NONE,
+            fragments: None,
+            asked_by: None,
+            contested: None,
+            proof: None,
+            held: None,
+            claimed: None,
+            rounds: None,
+            computed: Computed::default(),
+        };
+        let rounds = Rounds {
+            connection: self.text()?,
+            first: (PayloadType(self.cursor.u8()?), self.bytes()?.to_vec()),
+            id_r: self.bytes()?.to_vec(),
+            next: self.cursor.u32()?,
+            asked_by: self.bytes()?.try_into().ok().map(Fingerprint),
+            answer: self.messages()?,
+            stage: self.stage()?,
+            withheld: None,
+            waiting: None,
+            is_refused: false,
+            is_recorded: true,
+        };
+        let first = Contents::parse(rounds.first.0, &rounds.first.1, 0);
+        half_open.claimed = first.ok().and_then(|contents| contents.claimed_identity());
+        half_open.rounds = Some(Box::new(rounds));
+        if !self.cursor.is_empty() {
+            half_open.own = self.host()?;
+        }
+        Ok(half_open)
+    }
+
+    fn stage(&mut self) -> Read<Stage> {
+        let (is_proven, saved) = (self.flag()?, self.bytes()?);
+        let stage = match is_proven {
+            false => Authenticator::restore(saved).map(Stage::Talking),
+            true => Success::restore(saved).map(|success| Stage::Proven(Box::new(success))),
+        };
+        stage.map_err(|_| Malformed::Value)
+    }
+}

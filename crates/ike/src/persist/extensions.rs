@@ -1,0 +1,124 @@
+//! Optional fields at the end of an IKE SA record. Each field has its own tag, so that adding a
+//! field does not need a new format version. Tags are never reused.
+
+use holdfast_eap::radius::Traffic;
+
+use crate::IkeSpi;
+use crate::codec::Malformed;
+use crate::failover::stale_records::Footing;
+use crate::persist::record::{In, Out, Read, RecordFormat};
+use crate::sa::IkeSa;
+use crate::sa::accounting::Account;
+
+/// The tag for the progress of the Message ID search.
+const SEARCH: u16 = 1;
+/// The tag for the peer's pool addresses.
+const LEASE: u16 = 2;
+/// The tag that marks MOBIKE as negotiated. It has no data.
+const MOBIKE: u16 = 3;
+/// The tag for the session of a RADIUS-authenticated user. It is omitted unless every member can
+/// read it. Without it, a new owner enforces no session timeouts and sends no accounting messages.
+const ACCOUNT: u16 = 4;
+/// The tag for our address, if it is not the first cluster VIP. Such IKE SAs exist only once every
+/// member can read this tag.
+const OWN_ADDRESS: u16 = 5;
+/// The tag for the evidence of the peer's login. Only logins from cluster level 15 on have it.
+const LOGIN: u16 = 6;
+
+impl Out {
+    pub(crate) fn extras(&mut self, sa: &IkeSa, known: RecordFormat) {
+        self.writer.u8(match sa.footing {
+            Footing::Firm => 0,
+            Footing::Lost => 1,
+            Footing::Regained => 2,
+        });
+        if sa.footing == Footing::Lost {
+            self.writer.u16(SEARCH);
+            self.writer.u32(sa.lead);
+            match sa.searched {
+                None => self.writer.u8(0),
+                Some(last) => self.writer.u8(1).u32(last),
+            };
+            self.messages(&sa.first_probe);
+        }
+        if !sa.lease.is_empty() {
+            self.writer.u16(LEASE).u8(u8::try_from(sa.lease.len()).unwrap_or(u8::MAX));
+            sa.lease.iter().for_each(|address| self.host(*address));
+        }
+        if sa.mobike {
+            self.writer.u16(MOBIKE);
+        }
+        if let Some(account) = sa.account.as_ref().filter(|_| known >= RecordFormat::Accounts) {
+            self.writer.u16(ACCOUNT);
+            self.account(account);
+        }
+        if let Some(own) = sa.path.local {
+            self.writer.u16(OWN_ADDRESS);
+            self.host(own);
+        }
+        if let Some(login) =
+            sa.authenticated.login.as_ref().filter(|_| known == RecordFormat::Newest)
+        {
+            self.writer.u16(LOGIN);
+            self.login(login);
+        }
+        self.writer.u16(0);
+    }
+
+    fn account(&mut self, account: &Account) {
+        self.writer.u64(account.session.0).u64(account.began_unix_s);
+        self.writer.u32(account.interim_s).u32(account.idle_s);
+        self.writer.u64(account.ends_unix_s);
+        let Traffic { octets_in, octets_out, packets_in, packets_out } = account.recorded;
+        self.writer.u64(octets_in).u64(octets_out).u64(packets_in).u64(packets_out);
+        self.messages(&account.class);
+    }
+}
+
+impl In<'_> {
+    pub(crate) fn extras(&mut self, sa: &mut IkeSa) -> Read<()> {
+        sa.footing = match self.cursor.u8()? {
+            0 => Footing::Firm,
+            1 => Footing::Lost,
+            2 => Footing::Regained,
+            _ => return Err(Malformed::Value),
+        };
+        loop {
+            match self.cursor.u16()? {
+                0 => return Ok(()),
+                SEARCH => {
+                    sa.lead = self.cursor.u32()?;
+                    sa.searched = if self.flag()? { Some(self.cursor.u32()?) } else { None };
+                    sa.first_probe = self.messages()?;
+                }
+                LEASE => {
+                    let count = self.cursor.u8()?;
+                    sa.lease = (0..count).map(|_| self.host()).collect::<Read<_>>()?;
+                }
+                MOBIKE => sa.mobike = true,
+                OWN_ADDRESS => sa.path.local = Some(self.host()?),
+                LOGIN => sa.authenticated.login = Some(self.login()?.into()),
+                ACCOUNT => sa.account = Some(Box::new(self.account()?)),
+                _ => return Err(Malformed::Value),
+            }
+        }
+    }
+
+    fn account(&mut self) -> Read<Account> {
+        Ok(Account {
+            session: IkeSpi(self.cursor.u64()?),
+            began_unix_s: self.cursor.u64()?,
+            interim_s: self.cursor.u32()?,
+            idle_s: self.cursor.u32()?,
+            ends_unix_s: self.cursor.u64()?,
+            recorded: Traffic {
+                octets_in: self.cursor.u64()?,
+                octets_out: self.cursor.u64()?,
+                packets_in: self.cursor.u64()?,
+                packets_out: self.cursor.u64()?,
+            },
+            class: self.messages()?,
+            ..Account::default()
+        })
+    }
+}

@@ -1,0 +1,125 @@
+//! Serialization of an IKE SA that we are initiating. Once our IKE_AUTH request may have been sent,
+//! a new owner must be able to retransmit it and to process the response.
+
+use holdfast_crypto::SecretBytes;
+use holdfast_ipsec::Selectors;
+use holdfast_packet::Nanos;
+
+use crate::IkeSpi;
+use crate::addressing::nat::Nat;
+use crate::codec::Writer;
+use crate::exchanges::initiate::{Auth, Dial, Initiation, Stage};
+use crate::persist::record::{In, KIND_BEGUN, Out, Read, VERSION};
+use crate::policy::config::Identity;
+use crate::sa::Path;
+
+/// Serializes an initiation. Returns `None` before the IKE_AUTH stage, when there is nothing to
+/// replicate.
+pub(crate) fn encode_begun(begun: &Initiation) -> Option<SecretBytes> {
+    let Stage::Auth(auth) = &begun.stage else { return None };
+    // Reserve the full size, so that the buffer never reallocates and leaves copies of keys in
+    // freed memory.
+    let messages: usize = auth.messages.iter().map(|message| message.len() + 8).sum();
+    let selectors = begun.dial.selectors.local.len() + begun.dial.selectors.remote.len();
+    let room = 4_096 + messages + auth.response.len() + 16 * selectors;
+    let mut out = Out { now: Nanos::ZERO, writer: Writer::with_capacity(room) };
+    out.writer.u16(VERSION).u8(KIND_BEGUN);
+    out.dial(&begun.dial);
+    out.writer.u16(begun.path.local_port);
+    out.endpoint(begun.path.remote);
+    out.auth(auth);
+    // Optional last field. Additional VIPs are only used once every member can read it.
+    if let Some(own) = begun.path.local {
+        out.host(own);
+    }
+    Some(SecretBytes::new(out.writer.into_bytes()))
+}
+
+impl Out {
+    fn dial(&mut self, dial: &Dial) {
+        self.bytes(dial.connection.as_bytes());
+        self.writer.u16(dial.local_port);
+        self.endpoint(dial.peer);
+        match &dial.identity {
+            None => {
+                self.writer.u8(0);
+            }
+            Some(identity) => {
+                self.writer.u8(1);
+                self.bytes(&identity.emit());
+            }
+        }
+        self.selectors(&dial.selectors.local);
+        self.selectors(&dial.selectors.remote);
+        // No IKE SA has the SPI 0.
+        self.writer.u64(dial.replaces.map_or(0, |old| old.0));
+    }
+
+    fn auth(&mut self, auth: &Auth) {
+        self.writer.u64(auth.spi_r);
+        self.suite(&auth.suite);
+        self.keys(&auth.keys);
+        self.bytes(&auth.nonce_i);
+        self.bytes(&auth.nonce_r);
+        self.bytes(&auth.response);
+        self.writer.u32(auth.inbound.get());
+        self.writer.u8(auth.nat.local.into()).u8(auth.nat.remote.into());
+        self.writer.u8(auth.fragmentation.into()).u64(auth.sealed);
+        self.messages(&auth.messages);
+    }
+}
+
+impl In<'_> {
+    /// Reads an initiation. Its request is due for retransmission immediately.
+    pub(crate) fn begun(&mut self) -> Read<Initiation> {
+        let mut dial = self.dial()?;
+        let local_port = self.cursor.u16()?;
+        let remote = self.endpoint()?;
+        let stage = Stage::Auth(Box::new(self.auth()?));
+        let local = if self.cursor.is_empty() { None } else { Some(self.host()?) };
+        let path = Path { local, local_port, remote };
+        dial.local = local;
+        // The key index is not recorded, so all keys are tried if the peer refuses this request.
+        let (attempt, at, given_up) = (0, self.now, false);
+        Ok(Initiation {
+            dial,
+            asked_for: None,
+            key: 0,
+            path,
+            stage,
+            attempt,
+            at,
+            given_up,
+            waiting: None,
+        })
+    }
+
+    fn dial(&mut self) -> Read<Dial> {
+        let connection = self.text()?;
+        let local_port = self.cursor.u16()?;
+        let peer = self.endpoint()?;
+        let identity = if self.flag()? { Some(Identity::parse(self.bytes()?)?) } else { None };
+        let selectors =
+            Selectors { local: self.list(Self::selector)?, remote: self.list(Self::selector)? };
+        let replaces = Some(IkeSpi(self.cursor.u64()?)).filter(|old| old.0 != 0);
+        Ok(Dial { connection, local: None, local_port, peer, identity, selectors, replaces })
+    }
+
+    fn auth(&mut self) -> Read<Auth> {
+        Ok(Auth {
+            spi_r: self.cursor.u64()?,
+            suite: self.suite()?,
+            keys: self.keys()?,
+            nonce_i: self.bytes()?.to_vec(),
+            nonce_r: self.bytes()?.to_vec(),
+            response: self.bytes()?.to_vec(),
+            inbound: self.spi()?,
+            nat: Nat { local: self.flag()?, remote: self.flag()? },
+            fragmentation: self.flag()?,
+            sealed: self.cursor.u64()?,
+            messages: self.messages()?,
+            fragments: None,
+            has_initial_contact: false,
+        })
+    }
+}

@@ -1,0 +1,797 @@
+//! Serialization of an IKE SA for the replicated record. The record has everything a new owner
+//! needs to resume each exchange at the same point. Its first two bytes are the format version.
+//!
+//! Deadlines are stored as milliseconds from now, because each member has its own clock. A failover
+//! can therefore extend a lifetime by the time since the last change, but never shortens it.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use holdfast_crypto::{
+    AeadAlgorithm, BlockMode, Composition, Group, IntegrityAlgorithm, Kem, PrfAlgorithm,
+    PrivateKey, SecretBytes,
+};
+use holdfast_ipsec::{
+    AddressRange, ChildSaParameters, Encapsulation, Mode, SaKey, Selectors, Spi, TrafficSelector,
+};
+use holdfast_packet::Nanos;
+
+use crate::IkeSpi;
+use crate::addressing::nat::Nat;
+use crate::codec::{Cursor, Malformed, Writer};
+use crate::exchanges::auth::Authenticated;
+use crate::exchanges::initiate::Initiation;
+use crate::failover::counter_sync::{MessageIdSync, SyncSupport};
+use crate::failover::stale_records::Footing;
+pub(crate) use crate::persist::eap_login::encode_rounds;
+pub(crate) use crate::persist::initiation::encode_begun;
+use crate::persist::mutation::falsify;
+use crate::policy::algorithm::{ChildSuite, IkeEncryption, IkeSuite};
+use crate::policy::config::Identity;
+use crate::sa::half_open::HalfOpen;
+use crate::sa::keys::IkeKeys;
+use crate::sa::{
+    Child, ChildPhase, Collision, IkeSa, Outstanding, Path, Pending, Phase, Seed, Task,
+};
+
+/// Format 1, which lacks the fields written by [`Out::sa_end`].
+pub(crate) const VERSION_1: u16 = 1;
+/// Format 2, which adds a record kind after the version and the RFC 6311 state at the end.
+pub(crate) const VERSION: u16 = 2;
+/// Format 3, which adds an outstanding synchronization request. It is written only for IKE SAs that
+/// have one, so that older members can read all other records.
+const VERSION_3: u16 = 3;
+/// Format 4, which appends the mode of each Child SA. It is written only if a Child SA uses
+/// transport mode.
+const VERSION_4: u16 = 4;
+/// Format 5, which appends the Child SA modes and then the fingerprint of the peer's key. It is
+/// written only if every member can read it.
+const VERSION_5: u16 = 5;
+/// Format 6, which has the layout of format 5 and marks an IKE SA whose peer may be ahead in its
+/// own Message IDs. Such SAs exist only once every member can read this format.
+const VERSION_6: u16 = 6;
+/// Format 7, which appends optional fields to format 5. It is written only if every member can read
+/// it.
+const VERSION_7: u16 = 7;
+/// A marker in place of an IPv4 range, meaning that an IPv6 range follows. It is unambiguous
+/// because it is an empty range, and empty ranges are never written. Older members never see it,
+/// because IPv6 Child SAs require a higher cluster level.
+const IPV6_FOLLOWS: (Ipv4Addr, Ipv4Addr) = (Ipv4Addr::BROADCAST, Ipv4Addr::UNSPECIFIED);
+/// A marker in place of an IPv4 host address, meaning that an IPv6 address follows. No host has
+/// this address.
+const IPV6_HOST_FOLLOWS: Ipv4Addr = Ipv4Addr::BROADCAST;
+/// The maximum number of items in any list of a record, far more than a real IKE SA has.
+const ITEMS_MAX: u32 = 4096;
+
+pub(crate) type Read<T> = Result<T, Malformed>;
+
+/// The newest IKE SA record format that every cluster member can read. A member that cannot read a
+/// record would lose the SA in a failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RecordFormat {
+    /// Formats 1 to 4. When a peer changes its address, its Child SAs are moved by rekeying them.
+    Fourth,
+    /// Formats 1 to 6.
+    Sixth,
+    /// Formats 1 to 7, without RADIUS accounting state.
+    Seventh,
+    /// Formats 1 to 7 with RADIUS accounting state, but without login evidence. Connections are
+    /// selected by the rules from before cluster level 15.
+    Accounts,
+    /// Every format of this release.
+    Newest,
+}
+
+/// Serializes an IKE SA in a format that every member can read.
+pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes {
+    let mut out = Out { now, writer: Writer::with_capacity(size_estimate(sa)) };
+    let transport = sa.children.values().any(|child| child.parameters.mode.is_transport());
+    let version = match (transport, sa.synchronising()) {
+        _ if known >= RecordFormat::Seventh => VERSION_7,
+        _ if sa.footing != Footing::Firm => VERSION_6,
+        _ if known == RecordFormat::Sixth => VERSION_5,
+        (true, _) => VERSION_4,
+        (false, true) => VERSION_3,
+        (false, false) => VERSION,
+    };
+    out.writer.u16(version).u8(KIND_SA);
+    out.identity(sa);
+    out.suite(&sa.suite);
+    out.keys(&sa.keys);
+    out.writer.u64(sa.sealed).u32(sa.expected_request).u32(sa.next_request);
+    out.messages(&sa.last_response);
+    out.writer.u8(match sa.phase {
+        Phase::Established => 0,
+        Phase::Replaced => 1,
+        Phase::Closing => 2,
+    });
+    out.moment(sa.rekey_at);
+    out.moment(sa.expire_at);
+    out.writer.u32(u32::try_from(sa.children.len()).unwrap_or(u32::MAX));
+    for child in sa.children.values() {
+        out.child(child);
+    }
+    // A Message ID search is stored with the optional fields at the end.
+    out.outstanding(sa.outstanding.as_deref().filter(|_| sa.footing != Footing::Lost));
+    out.sa_end(sa);
+    if transport || version >= VERSION_5 {
+        out.modes(sa);
+    }
+    if version >= VERSION_5 {
+        out.bytes(sa.authenticated.key_mark.as_ref().map_or(&[][..], SecretBytes::as_bytes));
+    }
+    if version >= VERSION_7 {
+        out.extras(sa, known);
+    }
+    SecretBytes::new(out.writer.into_bytes())
+}
+
+/// Deserializes a record. Any outstanding request is due for retransmission immediately.
+///
+/// # Errors
+/// Returns a sentence fragment for the operator if the record is empty, damaged or in an unknown
+/// format.
+pub(crate) fn decode(now: Nanos, spi: IkeSpi, bytes: &[u8]) -> Result<Record, &'static str> {
+    let mut cursor = Cursor::new(bytes);
+    let version = match cursor.u16() {
+        Ok(version @ VERSION_1..=VERSION_7) => version,
+        Ok(_) => return Err("in the format of another Holdfast version"),
+        Err(_) => return Err("empty"),
+    };
+    let mut input = In { now, cursor };
+    let mut record = input.record(spi, version).map_err(|_| "damaged")?;
+    input.cursor.finish().map_err(|_| "damaged")?;
+    if let Record::Sa(sa) = &mut record {
+        falsify(sa);
+    }
+    Ok(record)
+}
+
+/// The content of a decoded record.
+#[derive(Debug)]
+pub(crate) enum Record {
+    /// An established IKE SA.
+    Sa(Box<IkeSa>),
+    /// An IKE SA that we are initiating.
+    Begun(Box<Initiation>),
+    /// A half-open IKE SA whose peer is authenticating with EAP.
+    Rounds(Box<HalfOpen>),
+}
+
+pub(crate) const KIND_SA: u8 = 0;
+pub(crate) const KIND_BEGUN: u8 = 1;
+pub(crate) const KIND_EAP: u8 = 2;
+
+/// Returns an upper bound for the record size, so that the buffer never reallocates and leaves
+/// copies of keys in freed memory.
+fn size_estimate(sa: &IkeSa) -> usize {
+    let messages = |messages: &[Vec<u8>]| messages.iter().map(|m| m.len() + 8).sum::<usize>();
+    let outstanding = sa.outstanding.as_ref().map_or(0, |o| messages(&o.messages));
+    let selectors = |child: &Child| {
+        let selectors = &child.parameters.selectors;
+        selectors.local.len() + selectors.remote.len()
+    };
+    let children: usize = sa.children.values().map(|child| 512 + 48 * selectors(child)).sum();
+    8192 + messages(&sa.last_response) + outstanding + children
+}
+
+pub(crate) struct Out {
+    pub(crate) now: Nanos,
+    pub(crate) writer: Writer,
+}
+
+impl Out {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
+        self.writer.u32(u32::try_from(bytes.len()).unwrap_or(u32::MAX)).bytes(bytes);
+    }
+
+    pub(crate) fn messages(&mut self, messages: &[Vec<u8>]) {
+        self.writer.u32(u32::try_from(messages.len()).unwrap_or(u32::MAX));
+        for message in messages {
+            self.bytes(message);
+        }
+    }
+
+    fn moment(&mut self, at: Option<Nanos>) {
+        match at {
+            None => self.writer.u8(0),
+            Some(at) => self.writer.u8(1).u64(at.ms_since(self.now)),
+        };
+    }
+
+    fn identity(&mut self, sa: &IkeSa) {
+        self.writer.u64(sa.remote_spi).u8(sa.original_initiator.into());
+        self.bytes(&sa.authenticated.identity().emit());
+        self.bytes(sa.authenticated.connection().as_bytes());
+        self.writer.u16(sa.path.local_port);
+        self.endpoint(sa.path.remote);
+        self.writer.u8(sa.nat.local.into()).u8(sa.nat.remote.into()).u8(sa.fragmentation.into());
+    }
+
+    pub(crate) fn host(&mut self, host: IpAddr) {
+        match host {
+            IpAddr::V4(address) => self.writer.bytes(&address.octets()),
+            IpAddr::V6(address) => {
+                self.writer.bytes(&IPV6_HOST_FOLLOWS.octets()).bytes(&address.octets())
+            }
+        };
+    }
+
+    pub(crate) fn endpoint(&mut self, endpoint: SocketAddr) {
+        self.host(endpoint.ip());
+        self.writer.u16(endpoint.port());
+    }
+
+    pub(crate) fn suite(&mut self, suite: &IkeSuite) {
+        self.writer.u8(match suite.encryption {
+            IkeEncryption::Gcm(algorithm) => cipher_number(algorithm),
+            IkeEncryption::Cbc128 => 3,
+            IkeEncryption::Cbc256 => 4,
+        });
+        self.writer.u8(match suite.integrity {
+            None => 0,
+            Some(IntegrityAlgorithm::HmacSha256_128) => 1,
+            Some(IntegrityAlgorithm::HmacSha384_192) => 2,
+            Some(IntegrityAlgorithm::HmacSha512_256) => 3,
+            Some(IntegrityAlgorithm::HmacSha1_96) => 4,
+        });
+        self.writer.u8(match suite.prf {
+            PrfAlgorithm::HmacSha256 => 1,
+            PrfAlgorithm::HmacSha384 => 2,
+            PrfAlgorithm::HmacSha512 => 3,
+            PrfAlgorithm::HmacSha1 => 4,
+        });
+        // The high byte holds the additional key exchange, because all group IDs fit into the low
+        // byte.
+        let additional = suite.additional.map_or(0, Kem::transform_id);
+        self.writer.u16(suite.group.transform_id() | additional << 8);
+    }
+
+    pub(crate) fn keys(&mut self, keys: &IkeKeys) {
+        for key in [&keys.d, &keys.ai, &keys.ar, &keys.ei, &keys.er, &keys.pi, &keys.pr] {
+            self.bytes(key.as_bytes());
+        }
+    }
+
+    /// Writes the group in the low byte and the additional key exchange in the high byte, as in
+    /// [`suite`](Self::suite).
+    fn exchanges(&mut self, group: Option<Group>, additional: Option<Kem>) {
+        let additional = additional.map_or(0, Kem::transform_id);
+        self.writer.u16(group.map_or(0, Group::transform_id) | additional << 8);
+    }
+
+    fn private(&mut self, private: &PrivateKey) {
+        self.bytes(private.to_bytes().as_bytes());
+    }
+
+    fn child(&mut self, child: &Child) {
+        let parameters = &child.parameters;
+        self.writer.u32(parameters.inbound_spi.get()).u32(parameters.outbound_spi.get());
+        self.writer.u8(cipher_number(parameters.inbound_key.algorithm()));
+        self.bytes(parameters.inbound_key.key_and_salt().as_bytes());
+        self.bytes(parameters.outbound_key.key_and_salt().as_bytes());
+        self.writer.u8(parameters.esn.into()).u32(parameters.window_packets);
+        self.host(parameters.local);
+        self.host(parameters.remote);
+        match parameters.encapsulation {
+            Encapsulation::Esp => self.writer.u8(0),
+            Encapsulation::Udp { local_port, remote_port } => {
+                self.writer.u8(1).u16(local_port).u16(remote_port)
+            }
+        };
+        self.selectors(&parameters.selectors.local);
+        self.selectors(&parameters.selectors.remote);
+        self.bytes(parameters.connection.as_bytes());
+        self.exchanges(child.group, child.additional);
+        self.writer.u8(match child.phase {
+            ChildPhase::Installed => 0,
+            ChildPhase::Closing => 1,
+            ChildPhase::Replaced => 2,
+        });
+        self.moment(child.rekey_at);
+        self.moment(child.expire_at);
+    }
+
+    pub(crate) fn selectors(&mut self, selectors: &[TrafficSelector]) {
+        self.writer.u32(u32::try_from(selectors.len()).unwrap_or(u32::MAX));
+        for selector in selectors {
+            self.writer.u8(selector.protocol).u16(selector.ports.0).u16(selector.ports.1);
+            let (first, last) = match selector.addresses {
+                AddressRange::V4(first, last) => (first, last),
+                AddressRange::V6(..) => IPV6_FOLLOWS,
+            };
+            self.writer.bytes(&first.octets()).bytes(&last.octets());
+            if let AddressRange::V6(first, last) = selector.addresses {
+                self.writer.bytes(&first.octets()).bytes(&last.octets());
+            }
+        }
+    }
+
+    fn outstanding(&mut self, outstanding: Option<&Outstanding>) {
+        let Some(outstanding) = outstanding else {
+            self.writer.u8(0);
+            return;
+        };
+        let number = match &outstanding.pending {
+            Pending::Synchronise { sync, .. } => {
+                self.writer.u8(7).bytes(&sync.emit());
+                return;
+            }
+            Pending::CounterSync => 6,
+            Pending::Liveness | Pending::Search => 1,
+            Pending::CloseIke => 2,
+            Pending::CloseChildren(_) => 3,
+            Pending::RekeyChild { .. } => 4,
+            Pending::RekeyIke { .. } => 5,
+            Pending::FollowUp(_) => 8,
+            Pending::FollowUpChild(_) => 9,
+        };
+        self.writer.u8(number).u32(outstanding.message_id);
+        self.messages(&outstanding.messages);
+        match &outstanding.pending {
+            Pending::Liveness
+            | Pending::Search
+            | Pending::CloseIke
+            | Pending::CounterSync
+            | Pending::Synchronise { .. } => {}
+            Pending::CloseChildren(spis) => {
+                self.writer.u32(u32::try_from(spis.len()).unwrap_or(u32::MAX));
+                for spi in spis {
+                    self.writer.u32(spi.get());
+                }
+            }
+            Pending::RekeyChild { old, inbound, nonce, suite, private, collision } => {
+                let exchange = (private.as_ref(), collision.as_ref());
+                self.child_rekey((*old, *inbound), nonce, suite, exchange);
+            }
+            Pending::RekeyIke { spi, nonce, suite, private, collision } => {
+                self.writer.u64(spi.0);
+                self.bytes(nonce);
+                self.suite(suite);
+                self.private(private);
+                self.collision(collision.as_ref().map(|c| (c.made.0, &c.lowest)));
+            }
+            Pending::FollowUp(under_way) => self.follow_up(under_way),
+            Pending::FollowUpChild(under_way) => self.child_follow_up(under_way),
+        }
+    }
+
+    /// Writes the state of our outstanding CREATE_CHILD_SA request for a Child SA.
+    pub(crate) fn child_rekey(
+        &mut self,
+        (old, inbound): (Spi, Spi),
+        nonce: &[u8],
+        suite: &ChildSuite,
+        (private, collision): (Option<&PrivateKey>, Option<&Collision<Spi>>),
+    ) {
+        self.writer.u32(old.get()).u32(inbound.get());
+        self.bytes(nonce);
+        self.writer.u8(cipher_number(suite.cipher)).u8(suite.esn.into());
+        self.exchanges(suite.group, suite.additional);
+        if let Some(private) = private {
+            self.private(private);
+        }
+        self.collision(collision.map(|it| (it.made.get().into(), &it.lowest)));
+    }
+
+    /// Writes the RFC 6311 state, which was added in format 2.
+    fn sa_end(&mut self, sa: &IkeSa) {
+        self.writer.u8(sa.sync.message_id.into()).u8(sa.sync.replay_counter.into());
+        match sa.sync_seen {
+            None => self.writer.u8(0),
+            Some(seen) => self.writer.u8(1).u32(seen),
+        };
+    }
+
+    fn collision(&mut self, collision: Option<(u64, &Vec<u8>)>) {
+        match collision {
+            None => {
+                self.writer.u8(0);
+            }
+            Some((made, lowest)) => {
+                self.writer.u8(1).u64(made);
+                self.bytes(lowest);
+            }
+        }
+    }
+}
+
+const fn cipher_number(algorithm: AeadAlgorithm) -> u8 {
+    match algorithm {
+        AeadAlgorithm::Aes128Gcm16 => 1,
+        AeadAlgorithm::Aes256Gcm16 => 2,
+        // 3 and 4 are the CBC ciphers of IKE SAs.
+        AeadAlgorithm::Aes192Gcm16 => 5,
+        AeadAlgorithm::ChaCha20Poly1305 => 6,
+        AeadAlgorithm::Aes128Gmac => 7,
+        AeadAlgorithm::Aes192Gmac => 8,
+        AeadAlgorithm::Aes256Gmac => 9,
+        AeadAlgorithm::Composed(Composition { mode, integrity }) => {
+            let mode = match mode {
+                BlockMode::Cbc128 => 0x10,
+                BlockMode::Cbc192 => 0x20,
+                BlockMode::Cbc256 => 0x30,
+                BlockMode::Ctr128 => 0x40,
+                BlockMode::Ctr192 => 0x50,
+                BlockMode::Ctr256 => 0x60,
+            };
+            mode + match integrity {
+                IntegrityAlgorithm::HmacSha256_128 => 1,
+                IntegrityAlgorithm::HmacSha384_192 => 2,
+                IntegrityAlgorithm::HmacSha512_256 => 3,
+                IntegrityAlgorithm::HmacSha1_96 => 4,
+            }
+        }
+    }
+}
+
+pub(crate) struct In<'a> {
+    pub(crate) now: Nanos,
+    pub(crate) cursor: Cursor<'a>,
+}
+
+impl<'a> In<'a> {
+    pub(crate) fn bytes(&mut self) -> Read<&'a [u8]> {
+        let len = self.cursor.u32()?;
+        self.cursor.take(usize::try_from(len).map_err(|_| Malformed::Length)?)
+    }
+
+    pub(crate) fn text(&mut self) -> Read<String> {
+        String::from_utf8(self.bytes()?.to_vec()).map_err(|_| Malformed::Value)
+    }
+
+    pub(crate) fn flag(&mut self) -> Read<bool> {
+        match self.cursor.u8()? {
+            0 => Ok(false),
+            1 => Ok(true),
+            _ => Err(Malformed::Value),
+        }
+    }
+
+    pub(crate) fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Read<T>) -> Read<Vec<T>> {
+        let count = self.cursor.u32()?;
+        if count > ITEMS_MAX {
+            return Err(Malformed::TooMany);
+        }
+        (0..count).map(|_| item(self)).collect()
+    }
+
+    pub(crate) fn messages(&mut self) -> Read<Vec<Vec<u8>>> {
+        self.list(|input| input.bytes().map(<[u8]>::to_vec))
+    }
+
+    fn moment(&mut self) -> Read<Option<Nanos>> {
+        let present = self.flag()?;
+        Ok(if present { Some(self.now.plus_ms(self.cursor.u64()?)) } else { None })
+    }
+
+    fn address(&mut self) -> Read<Ipv4Addr> {
+        self.cursor.u32().map(Ipv4Addr::from)
+    }
+
+    pub(crate) fn host(&mut self) -> Read<IpAddr> {
+        let address = self.address()?;
+        if address != IPV6_HOST_FOLLOWS {
+            return Ok(address.into());
+        }
+        Ok(Ipv6Addr::from(self.cursor.array::<16>()?).into())
+    }
+
+    pub(crate) fn endpoint(&mut self) -> Read<SocketAddr> {
+        Ok(SocketAddr::new(self.host()?, self.cursor.u16()?))
+    }
+
+    fn record(&mut self, spi: IkeSpi, version: u16) -> Read<Record> {
+        if version == VERSION_1 {
+            return Ok(Record::Sa(Box::new(self.sa(spi)?)));
+        }
+        match self.cursor.u8()? {
+            KIND_SA => {
+                let mut sa = self.sa(spi)?;
+                self.sa_end(&mut sa)?;
+                if version >= VERSION_4 {
+                    self.modes(&mut sa)?;
+                }
+                if version >= VERSION_5 {
+                    let mark = self.bytes()?;
+                    sa.authenticated.key_mark = (!mark.is_empty()).then(|| mark.into());
+                }
+                if version == VERSION_6 {
+                    sa.footing = Footing::Regained;
+                }
+                if version >= VERSION_7 {
+                    self.extras(&mut sa)?;
+                }
+                Ok(Record::Sa(Box::new(sa)))
+            }
+            KIND_BEGUN => Ok(Record::Begun(Box::new(self.begun()?))),
+            KIND_EAP => Ok(Record::Rounds(Box::new(self.rounds(spi)?))),
+            _ => Err(Malformed::Value),
+        }
+    }
+
+    fn sa_end(&mut self, sa: &mut IkeSa) -> Read<()> {
+        sa.sync = SyncSupport { message_id: self.flag()?, replay_counter: self.flag()? };
+        sa.sync_seen = if self.flag()? { Some(self.cursor.u32()?) } else { None };
+        Ok(())
+    }
+
+    /// Reads the peer's SPI, the original initiator flag and the peer's identity.
+    pub(crate) fn peer(&mut self) -> Read<((u64, bool), Identity)> {
+        Ok(((self.cursor.u64()?, self.flag()?), Identity::parse(self.bytes()?)?))
+    }
+
+    fn sa(&mut self, local_spi: IkeSpi) -> Read<IkeSa> {
+        let ((remote_spi, original_initiator), identity) = self.peer()?;
+        let authenticated = Authenticated::from_committed_record(identity, self.text()?);
+        let local_port = self.cursor.u16()?;
+        let remote = self.endpoint()?;
+        let path = Path { local: None, local_port, remote };
+        let nat = Nat { local: self.flag()?, remote: self.flag()? };
+        let fragmentation = self.flag()?;
+        let suite = self.suite()?;
+        let keys = self.keys()?;
+        let seed = Seed {
+            local_spi,
+            remote_spi,
+            original_initiator,
+            path,
+            nat,
+            fragmentation,
+            suite,
+            keys,
+        };
+        let mut sa = IkeSa::establish(authenticated, seed);
+        sa.sealed = self.cursor.u64()?;
+        sa.expected_request = self.cursor.u32()?;
+        sa.next_request = self.cursor.u32()?;
+        sa.last_response = self.messages()?;
+        sa.phase = match self.cursor.u8()? {
+            0 => Phase::Established,
+            1 => Phase::Replaced,
+            2 => Phase::Closing,
+            _ => return Err(Malformed::Value),
+        };
+        sa.rekey_at = self.moment()?;
+        sa.expire_at = self.moment()?;
+        let children = self.list(Self::child)?;
+        sa.children =
+            children.into_iter().map(|c| (c.parameters.inbound_spi, Box::new(c))).collect();
+        sa.outstanding = self.outstanding()?.map(Box::new);
+        resume_tasks(&mut sa);
+        Ok(sa)
+    }
+
+    pub(crate) fn suite(&mut self) -> Read<IkeSuite> {
+        let encryption = match self.cursor.u8()? {
+            1 => IkeEncryption::Gcm(AeadAlgorithm::Aes128Gcm16),
+            2 => IkeEncryption::Gcm(AeadAlgorithm::Aes256Gcm16),
+            3 => IkeEncryption::Cbc128,
+            4 => IkeEncryption::Cbc256,
+            _ => return Err(Malformed::Value),
+        };
+        let integrity = match self.cursor.u8()? {
+            0 => None,
+            1 => Some(IntegrityAlgorithm::HmacSha256_128),
+            2 => Some(IntegrityAlgorithm::HmacSha384_192),
+            3 => Some(IntegrityAlgorithm::HmacSha512_256),
+            4 => Some(IntegrityAlgorithm::HmacSha1_96),
+            _ => return Err(Malformed::Value),
+        };
+        let prf = match self.cursor.u8()? {
+            1 => PrfAlgorithm::HmacSha256,
+            2 => PrfAlgorithm::HmacSha384,
+            3 => PrfAlgorithm::HmacSha512,
+            4 => PrfAlgorithm::HmacSha1,
+            _ => return Err(Malformed::Value),
+        };
+        let numbers = self.cursor.u16()?;
+        let group = Group::from_transform_id(numbers & 0xff).ok_or(Malformed::Value)?;
+        let additional = additional_of(numbers)?;
+        Ok(IkeSuite { encryption, integrity, prf, group, additional })
+    }
+
+    pub(crate) fn keys(&mut self) -> Read<IkeKeys> {
+        let mut key = || self.bytes().map(SecretBytes::from);
+        Ok(IkeKeys {
+            d: key()?,
+            ai: key()?,
+            ar: key()?,
+            ei: key()?,
+            er: key()?,
+            pi: key()?,
+            pr: key()?,
+        })
+    }
+
+    fn exchanges(&mut self) -> Read<(Option<Group>, Option<Kem>)> {
+        let numbers = self.cursor.u16()?;
+        let group = match numbers & 0xff {
+            0 => None,
+            id => Some(Group::from_transform_id(id).ok_or(Malformed::Value)?),
+        };
+        Ok((group, additional_of(numbers)?))
+    }
+
+    fn private(&mut self, group: Group) -> Read<PrivateKey> {
+        PrivateKey::from_bytes(group, self.bytes()?).map_err(|_| Malformed::Value)
+    }
+
+    fn cipher(&mut self) -> Read<AeadAlgorithm> {
+        let number = self.cursor.u8()?;
+        AeadAlgorithm::every()
+            .find(|cipher| cipher_number(*cipher) == number)
+            .ok_or(Malformed::Value)
+    }
+
+    pub(crate) fn spi(&mut self) -> Read<Spi> {
+        Spi::new(self.cursor.u32()?).map_err(|_| Malformed::Value)
+    }
+
+    fn child(&mut self) -> Read<Child> {
+        let (inbound_spi, outbound_spi) = (self.spi()?, self.spi()?);
+        let cipher = self.cipher()?;
+        let mut key = || SaKey::new(cipher, self.bytes()?).map_err(|_| Malformed::Value);
+        let (inbound_key, outbound_key) = (key()?, key()?);
+        let (esn, window_packets) = (self.flag()?, self.cursor.u32()?);
+        let (local, remote) = (self.host()?, self.host()?);
+        let encapsulation = if self.flag()? {
+            let (local_port, remote_port) = (self.cursor.u16()?, self.cursor.u16()?);
+            Encapsulation::Udp { local_port, remote_port }
+        } else {
+            Encapsulation::Esp
+        };
+        let selectors =
+            Selectors { local: self.list(Self::selector)?, remote: self.list(Self::selector)? };
+        let parameters = ChildSaParameters {
+            inbound_spi,
+            outbound_spi,
+            inbound_key,
+            outbound_key,
+            esn,
+            window_packets,
+            local,
+            remote,
+            encapsulation,
+            mode: Mode::Tunnel,
+            selectors,
+            connection: self.text()?,
+        };
+        let exchanges = self.exchanges()?;
+        let phase = match self.cursor.u8()? {
+            0 => ChildPhase::Installed,
+            1 => ChildPhase::Closing,
+            2 => ChildPhase::Replaced,
+            _ => return Err(Malformed::Value),
+        };
+        let (rekey_at, expire_at) = (self.moment()?, self.moment()?);
+        Ok(Child { phase, ..Child::new(parameters, exchanges, (rekey_at, expire_at)) })
+    }
+
+    pub(crate) fn selector(&mut self) -> Read<TrafficSelector> {
+        Ok(TrafficSelector {
+            protocol: self.cursor.u8()?,
+            ports: (self.cursor.u16()?, self.cursor.u16()?),
+            addresses: self.addresses()?,
+        })
+    }
+
+    fn addresses(&mut self) -> Read<AddressRange> {
+        let (first, last) = (self.address()?, self.address()?);
+        if (first, last) != IPV6_FOLLOWS {
+            return Ok(AddressRange::V4(first, last));
+        }
+        let mut address = || self.cursor.array::<16>().map(Ipv6Addr::from);
+        Ok(AddressRange::V6(address()?, address()?))
+    }
+
+    fn outstanding(&mut self) -> Read<Option<Outstanding>> {
+        let number = self.cursor.u8()?;
+        if number == 0 {
+            return Ok(None);
+        }
+        if number == 7 {
+            return Ok(Some(self.synchronisation()?));
+        }
+        let message_id = self.cursor.u32()?;
+        let messages = self.messages()?;
+        let pending = match number {
+            1 => Pending::Liveness,
+            2 => Pending::CloseIke,
+            3 => Pending::CloseChildren(self.list(Self::spi)?),
+            4 => self.child_rekey()?,
+            5 => self.ike_rekey()?,
+            6 => Pending::CounterSync,
+            8 => self.follow_up()?,
+            9 => self.child_follow_up()?,
+            _ => return Err(Malformed::Value),
+        };
+        // The request may never have been sent, so send it now and restart the retransmission
+        // schedule.
+        Ok(Some(Outstanding { message_id, messages, attempt: 0, deadline: self.now, pending }))
+    }
+
+    /// Reads an outstanding synchronization request.
+    ///
+    /// Message IDs are out of sync until the peer answers, and the peer may process the request at
+    /// any later time. The new owner therefore sends a new request with a higher M1, and chooses
+    /// the sequence number delta itself.
+    fn synchronisation(&mut self) -> Read<Outstanding> {
+        let sync = MessageIdSync::parse(self.cursor.take(MessageIdSync::LEN)?)?;
+        let pending = Pending::Synchronise { sync, delta: None };
+        let messages = Vec::new();
+        Ok(Outstanding { message_id: 0, messages, attempt: 0, deadline: self.now, pending })
+    }
+
+    pub(crate) fn child_rekey(&mut self) -> Read<Pending> {
+        let (old, inbound) = (self.spi()?, self.spi()?);
+        let nonce = self.bytes()?.to_vec();
+        let (cipher, esn) = (self.cipher()?, self.flag()?);
+        let (group, additional) = self.exchanges()?;
+        let private = group.map(|group| self.private(group)).transpose()?;
+        let collision = match self.collision()? {
+            None => None,
+            Some((made, lowest)) => {
+                let made = u32::try_from(made).map_err(|_| Malformed::Value)?;
+                Some(Collision { made: Spi::new(made).map_err(|_| Malformed::Value)?, lowest })
+            }
+        };
+        let suite = ChildSuite { cipher, esn, group, additional };
+        Ok(Pending::RekeyChild { old, inbound, nonce, suite, private, collision })
+    }
+
+    fn ike_rekey(&mut self) -> Read<Pending> {
+        let spi = IkeSpi(self.cursor.u64()?);
+        let nonce = self.bytes()?.to_vec();
+        let suite = self.suite()?;
+        let private = self.private(suite.group)?;
+        let collision = self.collision()?;
+        let collision = collision.map(|(made, lowest)| Collision { made: IkeSpi(made), lowest });
+        Ok(Pending::RekeyIke { spi, nonce, suite, private, collision })
+    }
+
+    fn collision(&mut self) -> Read<Option<(u64, Vec<u8>)>> {
+        if !self.flag()? {
+            return Ok(None);
+        }
+        Ok(Some((self.cursor.u64()?, self.bytes()?.to_vec())))
+    }
+}
+
+/// Extracts the additional key exchange from the high byte of a stored group number.
+fn additional_of(numbers: u16) -> Read<Option<Kem>> {
+    match numbers >> 8 {
+        0 => Ok(None),
+        id => Kem::from_transform_id(id).map(Some).ok_or(Malformed::Value),
+    }
+}
+
+/// Rebuilds the previous owner's queued tasks from the lifecycle states of the SAs.
+fn resume_tasks(sa: &mut IkeSa) {
+    let under_way = match sa.outstanding.as_deref() {
+        Some(Outstanding { pending: Pending::CloseChildren(spis), .. }) => spis.clone(),
+        Some(Outstanding {
+            pending: Pending::RekeyChild { .. } | Pending::FollowUpChild(_),
+            ..
+        }) => {
+            // A rekey without any Child SA means that the old SA expired during the rekey.
+            sa.bereft = sa.children.is_empty();
+            Vec::new()
+        }
+        _ => Vec::new(),
+    };
+    let closing = sa.children.iter().filter(|(_, child)| child.phase == ChildPhase::Closing);
+    let closing = closing.map(|(spi, _)| *spi).filter(|spi| !under_way.contains(spi));
+    sa.tasks.extend(closing.map(Task::CloseChild));
+    let closing_ike =
+        matches!(sa.outstanding.as_deref(), Some(Outstanding { pending: Pending::CloseIke, .. }));
+    let wants_close = match sa.phase {
+        Phase::Established => false,
+        Phase::Closing => true,
+        // The side that initiated the rekey deletes the old SA. If no timer is set, that side is
+        // us.
+        Phase::Replaced => sa.rekey_at.is_none(),
+    };
+    if wants_close && !closing_ike {
+        sa.tasks.insert(Task::CloseIke);
+    }
+}

@@ -1,0 +1,142 @@
+//! Analysis for `config check`: finds connections that no peer can match, and peers whose
+//! connection changes after an upgrade.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_eap::{Offer, PasswordHash, normal_name};
+
+use super::rules::Breadth;
+use crate::policy::config::{Connection, Identity};
+use crate::policy::credentials::RemoteAuth;
+
+/// Peers that get another connection from cluster level 15 on. Both fields are indices into the
+/// list of connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Reassignment {
+    /// The connection that the peers get from level 15 on.
+    pub connection: usize,
+    /// The connection that they get below that level, where the first match in the file wins.
+    pub previous: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Key,
+    Certificate,
+    Password,
+    Radius,
+    Tls,
+}
+
+/// The precomputed properties of a connection that determine which peers it matches.
+struct Audience<'a> {
+    connection: &'a Connection,
+    kind: Kind,
+    breadth: Breadth,
+    /// `remote_id`, with a user's name in its normal form.
+    identity: Option<Identity>,
+    /// The keys, or the hashes of the CAs' keys.
+    anchors: BTreeSet<Anchor<'a>>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Anchor<'a> {
+    Key(&'a [u8]),
+    Ca([u8; 20]),
+    Users,
+}
+
+impl<'a> Audience<'a> {
+    fn of(connection: &'a Connection) -> Self {
+        let kind = match connection.remote_auth {
+            RemoteAuth::Psk => Kind::Key,
+            RemoteAuth::Certificate(_) => Kind::Certificate,
+            RemoteAuth::Eap(Offer::Relay) => Kind::Radius,
+            RemoteAuth::Eap(_) => Kind::Password,
+            RemoteAuth::EapTls(_) => Kind::Tls,
+        };
+        let anchors = match &connection.remote_auth {
+            RemoteAuth::Psk => {
+                connection.keys().map(|(it, _)| Anchor::Key(it.as_bytes())).collect()
+            }
+            RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) => {
+                trust.key_hashes().into_iter().map(Anchor::Ca).collect()
+            }
+            RemoteAuth::Eap(_) => [Anchor::Users].into(),
+        };
+        let identity = match (&connection.remote_identity, kind) {
+            (Some(Identity::Fqdn(name) | Identity::Email(name)), Kind::Password | Kind::Radius) => {
+                Some(Identity::named(&normal_name(name)))
+            }
+            (identity, _) => identity.clone(),
+        };
+        Self { connection, kind, breadth: Breadth::of(connection), identity, anchors }
+    }
+
+    /// Returns whether this connection shadows `later`, so that every peer of `later` gets this
+    /// connection instead. A broader connection never wins, so the two must be equally narrow.
+    fn hides(&self, later: &Self) -> bool {
+        let (own, other) = (self.connection, later.connection);
+        (self.kind, self.breadth, own.common) == (later.kind, later.breadth, other.common)
+            && self.identity == later.identity
+            && later.anchors.is_subset(&self.anchors)
+            && other.ike_proposals.iter().all(|it| own.ike_proposals.contains(it))
+    }
+
+    /// Returns whether one peer can have an identity, an address and a key or CA that both
+    /// connections admit.
+    fn overlaps(&self, other: &Self) -> bool {
+        let shares_identity = match (&self.identity, &other.identity) {
+            (Some(Identity::Pattern(a)), Some(Identity::Pattern(b))) => a.overlaps(b),
+            (Some(a), Some(b)) => a.matches(b) || b.matches(a),
+            _ => true,
+        };
+        shares_identity
+            && self.connection.common.is_none_or(|common| other.connection.is_at(common))
+            && (self.kind != other.kind || !self.anchors.is_disjoint(&other.anchors))
+    }
+
+    /// Returns whether the meaning of `remote_id` changes at cluster level 15.
+    const fn is_reinterpreted(&self) -> bool {
+        self.connection.previous_remote_id.is_some()
+    }
+}
+
+/// Returns the index of each shadowed connection, which no peer can match, with the index of the
+/// connection that wins instead. Connections that we can initiate are not reported.
+#[must_use]
+pub fn hidden_connections(connections: &[Connection]) -> Vec<(usize, usize)> {
+    let all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
+    let passive =
+        all.iter().enumerate().filter(|(_, it)| it.connection.remote_addresses.is_empty());
+    let hidden = passive.filter_map(|(place, later)| {
+        Some((place, all.iter().take(place).position(|earlier| earlier.hides(later))?))
+    });
+    hidden.collect()
+}
+
+/// Returns the connections that take peers from another one when the cluster reaches level 15.
+#[must_use]
+pub fn changed_by_level(
+    connections: &[Connection],
+    users: &BTreeMap<String, PasswordHash>,
+) -> Vec<Reassignment> {
+    let all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
+    let changes = all.iter().enumerate().filter_map(|(connection, new)| {
+        let loses = |place: usize, old: &Audience<'_>| match (old.kind, new.kind) {
+            (Kind::Password, Kind::Radius) | (Kind::Radius, Kind::Tls) => true,
+            (Kind::Radius, Kind::Password) => !users.is_empty(),
+            // Of two equally narrow connections, the first in the file wins.
+            _ => old.kind == new.kind && (new.breadth, connection) < (old.breadth, place),
+        };
+        // Below level 15 a wildcard or a prefix is part of a literal name, so its peers went on to
+        // later connections.
+        let searched = if new.is_reinterpreted() { all.len() } else { connection };
+        let mut before = all.iter().enumerate().take(searched);
+        let previous = before.position(|(place, old)| {
+            !old.is_reinterpreted() && loses(place, old) && old.overlaps(new)
+        })?;
+        Some(Reassignment { connection, previous })
+    });
+    changes.collect()
+}

@@ -1,0 +1,211 @@
+//! The evidence of a peer's authentication. It is recorded with the IKE SA, so that any member can
+//! later check the SA against the configuration.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use holdfast_crypto::{PrfAlgorithm, SecretBytes};
+use holdfast_pki::{CertificatePath, METHOD_SHARED_KEY};
+use subtle::ConstantTimeEq;
+
+use crate::Refusal;
+use crate::codec::Malformed;
+use crate::persist::record::{In, Out, Read};
+use crate::policy::config::{Connection, Identity};
+use crate::policy::credentials::{PeerProof, RemoteAuth};
+
+/// Proof that a peer has authenticated. An established IKE SA cannot be made without one. It comes
+/// from a verified AUTH payload, from the end of an EAP login, from the IKE SA that is being
+/// rekeyed, or from a committed record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Authenticated {
+    pub(crate) identity: Identity,
+    pub(crate) connection: String,
+    /// A fingerprint of the peer's key, or of the CAs of its connection. Records of the first
+    /// releases have none.
+    pub(crate) key_mark: Option<SecretBytes>,
+    /// `None` for a login below cluster level 15.
+    pub(crate) login: Option<Arc<Login>>,
+}
+
+/// The details of a login that determine which connections accept it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Login {
+    pub(crate) evidence: Evidence,
+    /// The address of ours that the peer connected to; `None` if we initiated, and so chose the
+    /// connection ourselves.
+    pub(crate) at: Option<IpAddr>,
+}
+
+/// The method by which a peer proved its identity, and the CA or server that vouched for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    /// The pre-shared key whose fingerprint is [`Authenticated::key_mark`].
+    Key,
+    /// A signature in IKE_AUTH.
+    Certificate(CertificatePath),
+    /// The password of a local user.
+    Password,
+    /// Acceptance by a RADIUS server.
+    Server {
+        /// The name in the server's spelling, which accounting messages repeat.
+        name: String,
+        is_name_proven: bool,
+    },
+    /// EAP-TLS. The path is missing if a member of an earlier release verified it.
+    Tls(Option<CertificatePath>),
+}
+
+impl Evidence {
+    /// Returns whether `connection` relies on a name that is only the peer's claim. Such a peer is
+    /// refused: a broader connection in its place would lift the restrictions that the operator
+    /// meant for this name.
+    pub(super) const fn lacks_name_for(&self, connection: &Connection) -> bool {
+        connection.remote_identity.is_some() && self.is_name_unproven()
+    }
+
+    const fn is_name_unproven(&self) -> bool {
+        matches!(self, Self::Server { is_name_proven: false, .. })
+    }
+}
+
+impl Authenticated {
+    pub(super) fn new(
+        identity: Identity,
+        connection: &Connection,
+        key_mark: Option<SecretBytes>,
+        evidence: Evidence,
+    ) -> Self {
+        let login = Some(Arc::new(Login { evidence, at: None }));
+        Self { identity, connection: connection.name.clone(), key_mark, login }
+    }
+
+    /// Verifies an AUTH payload as `connection` requires. Also returns the index of the matching
+    /// pre-shared key, or 0 for a certificate.
+    pub(crate) fn verify(
+        connection: &Connection,
+        peer: &mut PeerProof<'_>,
+    ) -> Result<(Self, usize), Refusal> {
+        let (key, key_mark, evidence) = match &connection.remote_auth {
+            RemoteAuth::Psk if peer.method == METHOD_SHARED_KEY => {
+                let fits = |psk: &SecretBytes| {
+                    !psk.is_empty() && bool::from(peer.signed.mac(psk).as_bytes().ct_eq(peer.data))
+                };
+                let found = connection.keys().enumerate().find(|(_, (psk, _))| fits(psk));
+                let (key, (psk, _)) = found.ok_or(Refusal::AuthenticationFailed)?;
+                (key, mark(psk, peer.identity), Evidence::Key)
+            }
+            RemoteAuth::Certificate(trust) if peer.method != METHOD_SHARED_KEY => {
+                let path = peer.convinces(trust)?;
+                (0, connection.key_mark(peer.identity), Evidence::Certificate(path))
+            }
+            _ => return Err(Refusal::AuthenticationMethod),
+        };
+        Ok((Self::new(peer.identity.clone(), connection, Some(key_mark), evidence), key))
+    }
+
+    /// Restores the result of an earlier [`verify`](Self::verify) from a committed record.
+    pub(crate) const fn from_committed_record(identity: Identity, connection: String) -> Self {
+        Self { identity, connection, key_mark: None, login: None }
+    }
+
+    pub(crate) const fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Returns the name of the peer's connection.
+    pub(crate) fn connection(&self) -> &str {
+        &self.connection
+    }
+
+    /// Returns whether the identity is only what the peer told a RADIUS server, so that other peers
+    /// can claim it too.
+    pub(crate) fn is_name_unproven(&self) -> bool {
+        self.login.as_ref().is_some_and(|login| login.evidence.is_name_unproven())
+    }
+
+    /// Returns the name under which a RADIUS server knows the user.
+    pub(crate) fn account_name(&self) -> String {
+        match self.login.as_deref() {
+            Some(Login { evidence: Evidence::Server { name, .. }, .. }) => name.clone(),
+            _ => self.identity.plain(),
+        }
+    }
+}
+
+/// The PRF label for the fingerprint of a pre-shared key.
+const PURPOSE: &[u8] = b"the key of a connection";
+/// The PRF label for the fingerprint of a set of CAs.
+const AUTHORITIES: &[u8] = b"the authorities of a connection";
+/// The PRF key for the fingerprint of an EAP user. It is a constant because all EAP connections
+/// share the same users.
+const USERS: &[u8] = b"the users of all connections";
+
+impl Connection {
+    /// Returns the fingerprint that identifies this connection's pre-shared key or CAs in the
+    /// record of an authenticated peer.
+    pub(super) fn key_mark(&self, identity: &Identity) -> SecretBytes {
+        match &self.remote_auth {
+            RemoteAuth::Psk => mark(&self.psk, identity),
+            RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) => {
+                let authorities = SecretBytes::new(trust.key_hashes().concat());
+                PrfAlgorithm::HmacSha256
+                    .prf(authorities.as_bytes(), &[AUTHORITIES, &identity.emit()])
+            }
+            RemoteAuth::Eap(_) => PrfAlgorithm::HmacSha256.prf(USERS, &[&identity.emit()]),
+        }
+    }
+
+    /// Returns whether `known` is the fingerprint of this connection's CAs or of any of its valid
+    /// keys.
+    pub(super) fn has_marked(&self, identity: &Identity, known: &SecretBytes) -> bool {
+        match &self.remote_auth {
+            RemoteAuth::Psk => self.keys().any(|(psk, _)| mark(psk, identity) == *known),
+            RemoteAuth::Certificate(_) | RemoteAuth::Eap(_) | RemoteAuth::EapTls(_) => {
+                self.key_mark(identity) == *known
+            }
+        }
+    }
+}
+
+fn mark(psk: &SecretBytes, identity: &Identity) -> SecretBytes {
+    PrfAlgorithm::HmacSha256.prf(psk.as_bytes(), &[PURPOSE, &identity.emit()])
+}
+
+impl Out {
+    pub(crate) fn login(&mut self, Login { evidence, at }: &Login) {
+        let (kind, data) = match evidence {
+            Evidence::Key => (0, Vec::new()),
+            Evidence::Certificate(path) => (1, path.to_bytes()),
+            Evidence::Password => (2, Vec::new()),
+            Evidence::Server { name, is_name_proven: true } => (3, name.clone().into_bytes()),
+            Evidence::Server { name, is_name_proven: false } => (4, name.clone().into_bytes()),
+            Evidence::Tls(Some(path)) => (5, path.to_bytes()),
+            Evidence::Tls(None) => (6, Vec::new()),
+        };
+        self.writer.u8(kind);
+        self.bytes(&data);
+        self.writer.u8(at.is_some().into());
+        if let Some(at) = at {
+            self.host(*at);
+        }
+    }
+}
+
+impl In<'_> {
+    pub(crate) fn login(&mut self) -> Read<Login> {
+        let (kind, data) = (self.cursor.u8()?, self.bytes()?);
+        let path = || CertificatePath::from_bytes(data).ok_or(Malformed::Value);
+        let name = || String::from_utf8(data.to_vec()).map_err(|_| Malformed::Value);
+        let evidence = match kind {
+            0 => Evidence::Key,
+            1 => Evidence::Certificate(path()?),
+            2 => Evidence::Password,
+            3 | 4 => Evidence::Server { name: name()?, is_name_proven: kind == 3 },
+            5 => Evidence::Tls(Some(path()?)),
+            6 => Evidence::Tls(None),
+            _ => return Err(Malformed::Value),
+        };
+        Ok(Login { evidence, at: if self.flag()? { Some(self.host()?) } else { None } })
+    }
+}

@@ -1,0 +1,216 @@
+//! The last step of a login: verifies the peer's AUTH payload and selects its connection.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+
+use holdfast_eap::{PasswordHash, Proof, Success, normal_name};
+use holdfast_packet::Nanos;
+use holdfast_pki::{CertificatePath, METHOD_SHARED_KEY};
+use subtle::ConstantTimeEq;
+
+use super::evidence::{Authenticated, Evidence};
+use super::rules::{Choice, Rules};
+use crate::codec::{Contents, Header, NotifyType};
+use crate::diagnostics::failed_login::Ending;
+use crate::exchanges::auth::{FAILED, Refused, Stop};
+use crate::exchanges::eap::{SYNTAX, Stage};
+use crate::policy::config::{Connection, Identity};
+use crate::policy::credentials::PeerProof;
+use crate::sa::half_open::HalfOpen;
+use crate::{Datagram, Ike, IkeSpi, Refusal};
+
+const SUITE_FORBIDDEN: Refused = (NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden);
+
+impl Ike {
+    /// Verifies the peer's AUTH payload and establishes the IKE SA. An EAP peer (RFC 7296 section
+    /// 2.16) sends no AUTH in its first request, which is instead passed to [`admit`](Self::admit)
+    /// after EAP has succeeded.
+    pub(crate) fn authenticate(
+        &mut self,
+        now: Nanos,
+        spi: IkeSpi,
+        datagram: &Datagram,
+        header: &Header,
+        contents: &Contents<'_>,
+    ) -> Result<(), Stop> {
+        let syntax = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
+        let unix_s = self.unix_s(now);
+        let Some(half_open) = self.half_open.get(spi) else { return Ok(()) };
+        let id_body = contents.id_i().map_err(|_| syntax)?;
+        let identity = Identity::parse(id_body).map_err(|_| syntax)?;
+        let signed = half_open.signed_by_peer(id_body);
+        // A request without AUTH asks for EAP, and only gets here if no connection offers EAP.
+        let mut peer = PeerProof::of(contents, &identity, signed, unix_s)
+            .map_err(|_| syntax)?
+            .ok_or((FAILED, Refusal::AuthenticationMethod))?;
+        peer.verdicts.clone_from(&half_open.computed.verdicts);
+        let rules = self.rules();
+        let (proof, connection, key) = by_auth_payload(&rules, half_open, &mut peer)?;
+        let (proof, connection) =
+            (rules.record(proof, Some(half_open.own)), connection.with_key(key));
+        self.admit(now, spi, (datagram, header, contents), (proof, connection, key))
+    }
+
+    /// Verifies that the peer's final AUTH payload was made with the EAP MSK, and then processes
+    /// its first IKE_AUTH request.
+    pub(crate) fn last_round(
+        &mut self,
+        now: Nanos,
+        (datagram, header): (&Datagram, &Header),
+        contents: &Contents<'_>,
+    ) -> Result<(), Stop> {
+        let spi = IkeSpi(header.spi_r);
+        let auth = contents.auth().map_err(|_| SYNTAX)?;
+        let (method, data) = auth.ok_or((FAILED, Refusal::AuthenticationMethod))?;
+        let Some(half_open) = self.half_open.get(spi) else { return Ok(()) };
+        let Some(rounds) = &half_open.rounds else { return Ok(()) };
+        let Stage::Proven(success) = &rounds.stage else { return Ok(()) };
+        let (first, content) = rounds.first.clone();
+        let request = Contents::parse(first, &content, 0).map_err(|_| SYNTAX)?;
+        // AUTH covers the IDi of the first request, not the EAP user name (RFC 7296 section 2.15).
+        let signed = half_open.signed_by_peer(request.id_i().map_err(|_| SYNTAX)?);
+        let is_right = bool::from(signed.mac(&success.msk).as_bytes().ct_eq(data));
+        if method != METHOD_SHARED_KEY || !is_right {
+            return Err((FAILED, Refusal::AuthenticationFailed).into());
+        }
+        let rules = self.rules();
+        let (proof, connection) = by_eap(&rules, half_open, success)?;
+        let (proof, connection) = (rules.record(proof, Some(half_open.own)), connection.clone());
+        self.admit(now, spi, (datagram, header, &request), (proof, connection, 0))
+    }
+
+    /// Aborts the unfinished logins of users whose password has changed. Even with the new
+    /// password, such a login would be disconnected, because its record has the configuration
+    /// revision under which it began.
+    pub(crate) fn end_logins_with_old_passwords(
+        &mut self,
+        previous: &BTreeMap<String, PasswordHash>,
+    ) {
+        let changed =
+            previous.iter().filter(|(name, old)| self.config.users.get(*name) != Some(*old));
+        let changed: BTreeSet<String> = changed.map(|(name, _)| normal_name(name)).collect();
+        let outdated = self.half_open.iter().filter_map(|half_open| {
+            let user = match &half_open.rounds.as_ref()?.stage {
+                Stage::Talking(talk) => talk.claimed(),
+                Stage::Proven(success) if success.proof == Proof::Password => &success.identity,
+                _ => return None,
+            };
+            changed.contains(&normal_name(user)).then_some(half_open.spi_r)
+        });
+        for spi in outdated.collect::<Vec<_>>() {
+            self.drop_half_open(spi, Ending::Refused(Refusal::AuthenticationFailed, None));
+        }
+    }
+}
+
+impl Connection {
+    fn allows_suite_of(&self, half_open: &HalfOpen) -> bool {
+        self.ike_proposals.iter().any(|it| it.allows(&half_open.suite))
+    }
+}
+
+/// Returns the connection of a peer that authenticates with a pre-shared key or a signature, and
+/// the index of the matching key.
+fn by_auth_payload<'a>(
+    rules: &Rules<'a>,
+    half_open: &HalfOpen,
+    peer: &mut PeerProof<'_>,
+) -> Result<(Authenticated, &'a Connection, usize), Stop> {
+    let mut refusal = Refusal::UnknownIdentity;
+    let candidates = rules.candidates(peer.identity, None, Some(half_open.own));
+    let opens = |connection: &Connection| {
+        if let Some(work) = peer.missing_work(connection) {
+            return Err(Stop::Needs(Box::new(work)));
+        }
+        match Authenticated::verify(connection, peer) {
+            Ok(proven) => Ok(Some(proven)),
+            // This connection's CA issued the certificate, so the peer must not fall back to a
+            // broader connection.
+            Err(fault @ (Refusal::CertificateRevoked | Refusal::RevocationUnknown))
+                if rules.is_current() =>
+            {
+                Err((FAILED, fault).into())
+            }
+            Err(fault) => {
+                if vagueness(fault) < vagueness(refusal) {
+                    refusal = fault;
+                }
+                Ok(None)
+            }
+        }
+    };
+    match rules.choose(candidates, opens, |it| it.allows_suite_of(half_open))? {
+        Choice::Connection(connection, (proof, _))
+            if rules.belongs_to_narrower(&proof, connection, half_open.own) =>
+        {
+            Err((FAILED, refusal).into())
+        }
+        Choice::Connection(connection, (proof, key)) => Ok((proof, connection, key)),
+        Choice::Unsuitable => Err(SUITE_FORBIDDEN.into()),
+        Choice::None => Err((FAILED, refusal).into()),
+    }
+}
+
+/// Orders the reasons that several connections give for refusing one peer. The lowest helps the
+/// operator most.
+const fn vagueness(refusal: Refusal) -> u8 {
+    match refusal {
+        Refusal::UnknownIdentity => 3,
+        Refusal::AuthenticationMethod => 2,
+        Refusal::CertificateUntrusted => 1,
+        _ => 0,
+    }
+}
+
+/// Returns the connection of a peer whose EAP conversation has succeeded.
+fn by_eap<'a>(
+    rules: &Rules<'a>,
+    half_open: &HalfOpen,
+    success: &Success,
+) -> Result<(Authenticated, &'a Connection), Refused> {
+    let name = &success.identity;
+    let (identity, evidence) = match success.proof {
+        // The user may have been removed since the password was checked.
+        Proof::Password if rules.is_current() && !rules.users.contains_key(name) => {
+            return Err((FAILED, Refusal::AuthenticationFailed));
+        }
+        Proof::Password => (Identity::named(name), Evidence::Password),
+        Proof::Server => {
+            let is_name_proven = !success.terms.is_name_unproven;
+            let compared = if rules.is_current() { normal_name(name) } else { name.clone() };
+            (Identity::named(&compared), Evidence::Server { name: name.clone(), is_name_proven })
+        }
+        Proof::Certificate => {
+            let path = CertificatePath::from_bytes(&success.terms.certificate_path);
+            let identity = match path.as_ref().map(CertificatePath::subject) {
+                Some(Some(subject)) => Identity::Distinguished(subject.clone()),
+                Some(None) => Identity::named(name),
+                // A member of an earlier release recorded this login, with the name as text only.
+                None => name.parse().unwrap_or_else(|never: Infallible| match never {}),
+            };
+            (identity, Evidence::Tls(path))
+        }
+    };
+    let at = Some(half_open.own);
+    let candidates = rules.candidates(&identity, Some(&evidence), at);
+    let opens = rules.opened_by(&identity, &evidence, None, at);
+    let opens = |connection: &Connection| Ok::<_, Infallible>(opens(connection).then_some(()));
+    let Ok(choice) = rules.choose(candidates, opens, |it| it.allows_suite_of(half_open));
+    match choice {
+        Choice::Connection(connection, ())
+            if rules.is_current() && evidence.lacks_name_for(connection) =>
+        {
+            Err((FAILED, Refusal::NameUnproven))
+        }
+        Choice::Connection(connection, ()) => {
+            let is_certificate = success.proof == Proof::Certificate;
+            let key_mark = is_certificate.then(|| connection.key_mark(&identity));
+            Ok((
+                Authenticated::new(identity.clone(), connection, key_mark, evidence.clone()),
+                connection,
+            ))
+        }
+        Choice::Unsuitable => Err(SUITE_FORBIDDEN),
+        Choice::None => Err((FAILED, Refusal::UnknownIdentity)),
+    }
+}

@@ -1,0 +1,251 @@
+//! Checks established SAs against the configuration after a configuration change or a failover, and
+//! enforces the result.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use holdfast_eap::{PasswordHash, UserNames};
+use holdfast_ipsec::{AddressRange, Selectors, Spi};
+use holdfast_packet::Nanos;
+
+use super::evidence::{Authenticated, Evidence, Login};
+use super::rules::{Choice, ConnectionIndex, Rules, admits};
+use crate::exchanges::rekey_child::within;
+use crate::persist::record::{self, Record};
+use crate::policy::config::Connection;
+use crate::sa::{Child, IkeSa, Phase, Task};
+use crate::{Ike, IkeSpi, RecordFormat};
+
+/// The effect of a configuration on one IKE SA.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The SA stays as it is.
+    Stays,
+    /// The SA moves to the named connection, which allows all of the peer's Child SAs and
+    /// addresses.
+    Moves(String),
+    /// These Child SAs end, because they are outside the connection's selectors.
+    Loses(Vec<Spi>),
+    /// The IKE SA and all its Child SAs end.
+    Ends,
+}
+
+/// A configuration that is not active, used to preview its effect on recorded SAs.
+#[derive(Debug)]
+pub struct AccessPolicy {
+    connections: Vec<Connection>,
+    index: ConnectionIndex,
+    users: BTreeMap<String, PasswordHash>,
+    user_names: UserNames,
+    format: RecordFormat,
+}
+
+impl AccessPolicy {
+    /// Prepares a configuration for a cluster whose members all read `format`.
+    #[must_use]
+    pub fn new(
+        connections: Vec<Connection>,
+        users: BTreeMap<String, PasswordHash>,
+        format: RecordFormat,
+    ) -> Self {
+        let (index, user_names) = (ConnectionIndex::of(&connections), UserNames::new(users.keys()));
+        Self { connections, index, users, user_names, format }
+    }
+
+    /// Returns the connections.
+    #[must_use]
+    pub fn connections(&self) -> &[Connection] {
+        &self.connections
+    }
+
+    /// Returns the verdict that [`Ike::review`] would give for a record, or `None` if the record is
+    /// not an established SA.
+    #[must_use]
+    pub fn judge(&self, spi: IkeSpi, record: &[u8], has_new_selectors: bool) -> Option<Verdict> {
+        let Self { connections, index, users, user_names, format } = self;
+        let rules = Rules { connections, index, users, user_names, format: *format };
+        match record::decode(Nanos::ZERO, spi, record) {
+            Ok(Record::Sa(sa)) => Some(rules.judge(&sa, has_new_selectors)),
+            _ => None,
+        }
+    }
+}
+
+impl Rules<'_> {
+    fn judge(&self, sa: &IkeSa, has_new_selectors: bool) -> Verdict {
+        // An SA that was rekeyed or disconnected no longer grants access.
+        if sa.phase != Phase::Established && sa.children.is_empty() {
+            return Verdict::Stays;
+        }
+        let proof = &sa.authenticated;
+        let connection = match proof.login.as_deref() {
+            Some(login) => self.connection_by_evidence(sa, login),
+            None => self.connection_without_evidence(sa),
+        };
+        let Some(connection) = connection else { return Verdict::Ends };
+        if connection.name != proof.connection {
+            return Verdict::Moves(connection.name.clone());
+        }
+        if proof.login.is_none() && !has_new_selectors {
+            return Verdict::Stays;
+        }
+        // With its pool address the peer could otherwise ask for a new Child SA.
+        if !connection.includes_lease_of(sa) {
+            return Verdict::Ends;
+        }
+        let outside = sa.children.iter().filter(|(_, child)| !connection.allows_child(child));
+        let outside: Vec<Spi> = outside.map(|(spi, _)| *spi).collect();
+        if outside.is_empty() { Verdict::Stays } else { Verdict::Loses(outside) }
+    }
+
+    /// Returns the connection that the peer would get if it logged in now with the same evidence.
+    /// Its current connection wins against equally narrow ones, and any other connection must allow
+    /// all of the peer's Child SAs and addresses.
+    fn connection_by_evidence<'s>(
+        &'s self,
+        sa: &'s IkeSa,
+        login: &'s Login,
+    ) -> Option<&'s Connection> {
+        let Authenticated { identity, connection, key_mark, .. } = &sa.authenticated;
+        let Login { evidence, at } = login;
+        let opens = self.opened_by(identity, evidence, key_mark.as_ref(), *at);
+        let present = self.named(connection).filter(|(_, it)| {
+            // A pre-shared key is only checked at login, so replacing it does not end a session.
+            let is_open = (*evidence == Evidence::Key && it.is_keyed()) || opens(it);
+            let is_admitted = admits(it, identity, Some(evidence)) && !evidence.lacks_name_for(it);
+            is_open && is_admitted && at.is_none_or(|at| it.is_at(at))
+        });
+        if let (Some((_, initiated)), None) = (present, at) {
+            return Some(initiated);
+        }
+        let limit = present.map(|(breadth, _)| breadth);
+        let candidates = self.narrower_than(limit, (identity, Some(evidence)), *at);
+        let opens = |it: &Connection| Ok::<_, Infallible>(opens(it).then_some(()));
+        let suits = |it: &Connection| {
+            let has_same_kind_of_address = it.pool.is_some() != sa.lease.is_empty();
+            has_same_kind_of_address && it.can_take_over(sa) && !evidence.lacks_name_for(it)
+        };
+        let Ok(choice) = self.choose(candidates, opens, suits);
+        match choice {
+            Choice::Connection(narrower, ()) => Some(narrower),
+            Choice::Unsuitable => None,
+            Choice::None => present.map(|(_, it)| it),
+        }
+    }
+
+    /// Returns the connection of an SA from below cluster level 15, whose record has only the
+    /// identity and a key fingerprint. Such an SA keeps its connection while that connection admits
+    /// the identity, even if the connection is renamed.
+    fn connection_without_evidence(&self, sa: &IkeSa) -> Option<&Connection> {
+        let Authenticated { identity, connection, key_mark, .. } = &sa.authenticated;
+        // The peer logged in under the previous meaning of `remote_id`, and the upgrade ends no
+        // session.
+        let was_named = |it: &Connection| it.previous_remote_id.as_ref() == Some(identity);
+        let admits = |it: &Connection| was_named(it) || it.admits(identity, self.format);
+        if let Some((_, present)) = self.named(connection) {
+            return (!self.is_current() || admits(present)).then_some(present);
+        }
+        self.connections.iter().find(|it| {
+            let is_same = match key_mark {
+                Some(mark) => admits(it) && it.has_marked(identity, mark),
+                None => was_named(it) || it.remote_id(self.format) == Some(identity),
+            };
+            is_same && it.can_take_over(sa)
+        })
+    }
+}
+
+impl Connection {
+    /// Returns whether all that a Child SA selects, including ports and protocols, lies within this
+    /// connection.
+    #[must_use]
+    pub fn covers(&self, selectors: &Selectors) -> bool {
+        within(&selectors.local, &self.local_ts) && within(&selectors.remote, &self.remote_ts)
+    }
+
+    fn allows_child(&self, child: &Child) -> bool {
+        // The selectors of transport mode name the two hosts themselves.
+        child.parameters.mode.is_transport() || self.covers(&child.parameters.selectors)
+    }
+
+    fn includes_lease_of(&self, sa: &IkeSa) -> bool {
+        let mut leased = sa.lease.iter().map(|address| AddressRange::only(*address));
+        leased.all(|address| self.remote_ts.iter().any(|it| it.addresses.covers(&address)))
+    }
+
+    fn can_take_over(&self, sa: &IkeSa) -> bool {
+        let mut children = sa.children.values();
+        self.includes_lease_of(sa) && children.all(|child| self.covers(&child.parameters.selectors))
+    }
+}
+
+impl IkeSa {
+    /// Returns whether the SA is being deleted and has no Child SA left.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.phase == Phase::Closing && self.children.is_empty()
+    }
+}
+
+impl Ike {
+    /// Checks an IKE SA against the active configuration. This does not check whether a local user
+    /// was removed, because `--keep-connected` is part of the replicated log.
+    ///
+    /// The selectors of an SA from below cluster level 15 are only compared if `has_new_selectors`.
+    #[must_use]
+    pub fn review(&self, spi: IkeSpi, has_new_selectors: bool) -> Verdict {
+        let sa = self.sas.get(&spi);
+        sa.map_or(Verdict::Stays, |sa| self.rules().judge(sa, has_new_selectors))
+    }
+
+    /// Applies a verdict. Child SAs that must end are removed immediately, without waiting for the
+    /// peer.
+    pub fn enforce(&mut self, now: Nanos, spi: IkeSpi, verdict: Verdict) {
+        // Each new record of a removed user's SA triggers the verdict again, so a repeated verdict
+        // must not write a record.
+        let is_cut_off = self.sas.get(&spi).is_some_and(|sa| sa.is_cut_off());
+        if verdict == Verdict::Stays || is_cut_off {
+            return;
+        }
+        let Some(mut sa) = self.sas.remove(&spi) else { return };
+        match verdict {
+            Verdict::Stays => {}
+            Verdict::Moves(connection) => self.move_to(&mut sa, connection),
+            Verdict::Loses(children) => {
+                children.into_iter().for_each(|child| self.withdraw_child(&mut sa, child));
+            }
+            Verdict::Ends => {
+                for child in sa.children.keys().copied().collect::<Vec<_>>() {
+                    self.remove_child(&mut sa, child);
+                }
+                self.call_off(now, spi);
+                if std::mem::replace(&mut sa.phase, Phase::Closing) != Phase::Closing {
+                    sa.tasks.insert(Task::CloseIke);
+                }
+            }
+        }
+        self.start_next(now, &mut sa);
+        self.keep(sa);
+        self.flush(now);
+    }
+
+    /// Moves a restored IKE SA to its connection's new name if the connection was renamed after the
+    /// record was written.
+    pub(crate) fn adopt(&mut self, sa: &mut IkeSa) {
+        let rules = self.rules();
+        if rules.named(sa.authenticated.connection()).is_none()
+            && let Verdict::Moves(connection) = rules.judge(sa, false)
+        {
+            self.move_to(sa, connection);
+            // Record the new name. Otherwise the next owner could only find the connection by its
+            // key, which may have changed by then.
+            if sa.authenticated.login.is_some() {
+                self.step.dirty.insert(sa.local_spi);
+            }
+        }
+    }
+
+    fn move_to(&mut self, sa: &mut IkeSa, connection: String) {
+        self.unfile(sa);
+        sa.authenticated.connection = connection;
+    }
+}

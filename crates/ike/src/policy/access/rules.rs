@@ -1,0 +1,293 @@
+//! The rules that decide which connections accept a peer's authentication, and which of them wins.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use holdfast_crypto::SecretBytes;
+use holdfast_eap::{Offer, PasswordHash, UserNames, normal_name};
+
+use super::evidence::{Authenticated, Evidence};
+use crate::policy::config::{Connection, Identity};
+use crate::policy::credentials::RemoteAuth;
+use crate::{Ike, RecordFormat};
+
+/// A measure of how many peers a connection matches. The narrowest connection that accepts a peer
+/// wins. The fields are in order of significance.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Breadth {
+    identities: Identities,
+    is_at_every_address: bool,
+    /// Whether a root CA is trusted rather than only intermediate CAs, and how many CAs are.
+    cas: (bool, usize),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Identities {
+    #[default]
+    One,
+    Pattern(usize),
+    All,
+}
+
+impl Breadth {
+    pub(super) fn of(connection: &Connection) -> Self {
+        Self {
+            identities: match &connection.remote_identity {
+                None => Identities::All,
+                Some(Identity::Pattern(pattern)) => Identities::Pattern(pattern.breadth()),
+                Some(_) => Identities::One,
+            },
+            is_at_every_address: connection.common.is_none(),
+            cas: match &connection.remote_auth {
+                RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust) => {
+                    (trust.has_root(), trust.subjects().count())
+                }
+                RemoteAuth::Psk | RemoteAuth::Eap(_) => (false, 0),
+            },
+        }
+    }
+}
+
+/// An index of a list of connections, so that a review of many SAs does not search the whole list
+/// for each.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ConnectionIndex {
+    breadths: Vec<Breadth>,
+    by_name: BTreeMap<String, usize>,
+    /// The connections with an exact `remote_id`, keyed by [`key_of`] that identity, narrowest
+    /// first.
+    exact: BTreeMap<u64, Vec<usize>>,
+    /// All other connections, narrowest first.
+    broad: Vec<usize>,
+    /// The values of `common` among the connections with `auth = "radius"`.
+    radius_at: Vec<Option<IpAddr>>,
+}
+
+impl ConnectionIndex {
+    pub(crate) fn of(connections: &[Connection]) -> Self {
+        let breadths = connections.iter().map(Breadth::of).collect();
+        let mut index = Self { breadths, ..Self::default() };
+        let mut sorted: Vec<_> = connections.iter().enumerate().collect();
+        sorted.sort_by_key(|(place, _)| index.breadths.get(*place).copied());
+        for (place, connection) in sorted {
+            index.by_name.insert(connection.name.clone(), place);
+            match &connection.remote_identity {
+                None | Some(Identity::Pattern(_)) => index.broad.push(place),
+                Some(identity) => index.exact.entry(key_of(identity)).or_default().push(place),
+            }
+            let is_radius = connection.remote_auth == RemoteAuth::Eap(Offer::Relay);
+            if is_radius && !index.radius_at.contains(&connection.common) {
+                index.radius_at.push(connection.common);
+            }
+        }
+        index
+    }
+}
+
+/// Returns a hash that is the same for identities that are equal, or that name the same user.
+fn key_of(identity: &Identity) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    match identity {
+        Identity::Fqdn(name) | Identity::Email(name) => normal_name(name).hash(&mut hasher),
+        other => other.hash(&mut hasher),
+    }
+    hasher.finish()
+}
+
+/// The result of [`Rules::choose`].
+pub(super) enum Choice<'a, T> {
+    /// The peer's connection, with the result of checking the proof against it.
+    Connection(&'a Connection, T),
+    /// The narrowest connection that accepts the peer is otherwise unsuitable. There is no fallback
+    /// to a broader connection.
+    Unsuitable,
+    /// No connection accepts the peer's proof.
+    None,
+}
+
+/// A connection with its breadth.
+pub(super) type Candidate<'a> = (Breadth, &'a Connection);
+
+/// The parts of the configuration that control access.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rules<'a> {
+    pub(super) connections: &'a [Connection],
+    pub(super) index: &'a ConnectionIndex,
+    pub(super) users: &'a BTreeMap<String, PasswordHash>,
+    pub(super) user_names: &'a UserNames,
+    pub(super) format: RecordFormat,
+}
+
+impl Ike {
+    pub(crate) fn rules(&self) -> Rules<'_> {
+        Rules {
+            connections: &self.config.connections,
+            index: &self.connection_index,
+            users: &self.config.users,
+            user_names: &self.user_names,
+            format: self.record_format,
+        }
+    }
+}
+
+impl<'a> Rules<'a> {
+    /// Returns whether every member supports the rules of cluster level 15. Until then, a peer gets
+    /// the first matching connection in the file, as in earlier releases.
+    pub(super) fn is_current(&self) -> bool {
+        self.format == RecordFormat::Newest
+    }
+
+    /// Completes the proof of a new IKE SA. `at` is the address that the peer connected to, if the
+    /// peer initiated.
+    pub(crate) fn record(&self, mut proof: Authenticated, at: Option<IpAddr>) -> Authenticated {
+        // A login under the previous rules must not be judged by the current ones later.
+        proof.login = proof.login.filter(|_| self.is_current());
+        if let Some(login) = &mut proof.login {
+            Arc::make_mut(login).at = at;
+        }
+        proof
+    }
+
+    /// Selects the narrowest of the `candidates` that accepts the peer's proof, as tested by
+    /// `opens`. Among equally narrow candidates, the first that passes `suits` wins.
+    pub(super) fn choose<T, E>(
+        &self,
+        candidates: impl IntoIterator<Item = Candidate<'a>>,
+        mut opens: impl FnMut(&Connection) -> Result<Option<T>, E>,
+        suits: impl Fn(&Connection) -> bool,
+    ) -> Result<Choice<'a, T>, E> {
+        let mut narrowest = None;
+        for (breadth, connection) in candidates {
+            if narrowest.is_some_and(|narrowest| narrowest < breadth) {
+                break;
+            }
+            match opens(connection)? {
+                Some(proof) if suits(connection) => {
+                    return Ok(Choice::Connection(connection, proof));
+                }
+                Some(_) => narrowest = Some(breadth),
+                None => {}
+            }
+        }
+        Ok(if narrowest.is_some() { Choice::Unsuitable } else { Choice::None })
+    }
+
+    /// Returns the connections that admit `identity` at our address `at`, narrowest first.
+    pub(super) fn candidates(
+        &self,
+        identity: &Identity,
+        evidence: Option<&Evidence>,
+        at: Option<IpAddr>,
+    ) -> Vec<Candidate<'a>> {
+        self.narrower_than(None, (identity, evidence), at)
+    }
+
+    /// Returns those of the [`candidates`](Self::candidates) that are narrower than `limit`.
+    pub(super) fn narrower_than(
+        &self,
+        limit: Option<Breadth>,
+        (identity, evidence): (&Identity, Option<&Evidence>),
+        at: Option<IpAddr>,
+    ) -> Vec<Candidate<'a>> {
+        let is_reached = |connection: &Connection| at.is_none_or(|at| connection.is_at(at));
+        if !self.is_current() {
+            let admits = |it: &&Connection| is_reached(it) && it.admits(identity, self.format);
+            let fitting = self.connections.iter().filter(admits);
+            return fitting.map(|it| (Breadth::default(), it)).collect();
+        }
+        let exact = self.index.exact.get(&key_of(identity)).into_iter().flatten();
+        let all = exact.chain(&self.index.broad).filter_map(|place| self.candidate(*place));
+        let narrow = all.take_while(|(breadth, _)| limit.is_none_or(|limit| *breadth < limit));
+        narrow.filter(|(_, it)| is_reached(it) && admits(it, identity, evidence)).collect()
+    }
+
+    /// Returns whether a review would assign a certificate to a narrower connection than `chosen`.
+    /// That happens if the narrower connection trusts a CA on the verified path but refused the
+    /// login, for example because the peer left out an intermediate certificate.
+    pub(super) fn belongs_to_narrower(
+        &self,
+        proof: &'a Authenticated,
+        chosen: &Connection,
+        at: IpAddr,
+    ) -> bool {
+        let evidence = proof.login.as_deref().map(|login| &login.evidence);
+        let Some(evidence @ Evidence::Certificate(_)) = evidence.filter(|_| self.is_current())
+        else {
+            return false;
+        };
+        let limit = self.named(&chosen.name).map(|(breadth, _)| breadth);
+        let opens = self.opened_by(&proof.identity, evidence, None, Some(at));
+        let narrower = self.narrower_than(limit, (&proof.identity, None), Some(at));
+        narrower.into_iter().any(|(_, connection)| opens(connection))
+    }
+
+    /// Returns the connection with this name.
+    pub(super) fn named(&self, name: &str) -> Option<Candidate<'a>> {
+        self.candidate(*self.index.by_name.get(name)?)
+    }
+
+    fn candidate(&self, place: usize) -> Option<Candidate<'a>> {
+        Some((*self.index.breadths.get(place)?, self.connections.get(place)?))
+    }
+
+    /// Returns a predicate for whether a connection accepts this evidence and the CA or server that
+    /// vouched for it.
+    pub(super) fn opened_by(
+        &self,
+        identity: &'a Identity,
+        evidence: &'a Evidence,
+        key_mark: Option<&'a SecretBytes>,
+        at: Option<IpAddr>,
+    ) -> impl Fn(&Connection) -> bool + use<'a> {
+        let rules = *self;
+        move |connection| match (evidence, &connection.remote_auth) {
+            (Evidence::Key, RemoteAuth::Psk) => {
+                key_mark.is_some_and(|mark| connection.has_marked(identity, mark))
+            }
+            (Evidence::Certificate(path), RemoteAuth::Certificate(trust)) => {
+                trust.vouches_for(path)
+            }
+            (Evidence::Tls(path), RemoteAuth::EapTls(trust)) => {
+                path.as_ref().is_none_or(|path| trust.vouches_for(path))
+            }
+            (Evidence::Password | Evidence::Server { .. }, RemoteAuth::Eap(offer)) => {
+                !rules.is_current() || rules.takes_user(*offer, evidence, at)
+            }
+            _ => false,
+        }
+    }
+
+    fn takes_user(&self, offer: Offer, evidence: &Evidence, at: Option<IpAddr>) -> bool {
+        match (evidence, offer) {
+            (Evidence::Password, Offer::Passwords | Offer::PasswordsOrRelay)
+            | (Evidence::Server { .. }, Offer::Relay) => true,
+            // `auth = "eap"` also accepts RADIUS users, unless a RADIUS connection exists at this
+            // address. A server cannot vouch for a local user.
+            (Evidence::Server { name, .. }, Offer::PasswordsOrRelay) => {
+                let is_reached = |common: &Option<IpAddr>| common.is_none() || *common == at;
+                let is_local = self.user_names.find(self.users, name).is_some();
+                !is_local && !self.index.radius_at.iter().any(is_reached)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Returns whether the `remote_id` of a connection admits a peer.
+pub(super) fn admits(
+    connection: &Connection,
+    identity: &Identity,
+    evidence: Option<&Evidence>,
+) -> bool {
+    let Some(wanted) = &connection.remote_identity else { return true };
+    match (evidence, wanted, identity) {
+        (
+            Some(Evidence::Password | Evidence::Server { .. }),
+            Identity::Fqdn(wanted) | Identity::Email(wanted),
+            Identity::Fqdn(name) | Identity::Email(name),
+        ) => normal_name(wanted) == normal_name(name),
+        _ => wanted.matches(identity),
+    }
+}

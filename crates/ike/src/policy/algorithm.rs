@@ -1,0 +1,787 @@
+//! The algorithms of IKE SAs and Child SAs, and the selection of a suite from a peer's proposals
+//! (RFC 7296 sections 2.7 and 3.3.6). RFC 8247 section 2 recommends which algorithms to offer.
+
+use std::str::FromStr;
+
+use holdfast_crypto::{
+    AeadAlgorithm, BlockMode, Composition, Group, IntegrityAlgorithm, Kem, PrfAlgorithm,
+};
+
+use crate::codec::{NONE, Proposal, Protocol, Transform, TransformType};
+use crate::error::ProposalError;
+use crate::exchanges::intermediate::answer_to;
+
+const ENCR_AES_CBC: u16 = 12;
+const ENCR_AES_CTR: u16 = 13;
+const ENCR_AES_GCM_16: u16 = 20;
+const ENCR_NULL_AUTH_AES_GMAC: u16 = 21;
+const ENCR_CHACHA20_POLY1305: u16 = 28;
+
+/// An encryption algorithm for IKE messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum IkeEncryption {
+    /// AES-GCM with a 16-byte ICV (RFC 5282).
+    Gcm(AeadAlgorithm),
+    /// AES-CBC with a 128-bit key; needs an integrity algorithm.
+    Cbc128,
+    /// AES-CBC with a 256-bit key; needs an integrity algorithm.
+    Cbc256,
+}
+
+impl IkeEncryption {
+    fn transform(self) -> Transform {
+        let bits = match self {
+            Self::Gcm(algorithm) => return aead_transform(algorithm),
+            Self::Cbc128 => 128,
+            Self::Cbc256 => 256,
+        };
+        Transform::new(TransformType::ENCR, ENCR_AES_CBC, Some(bits))
+    }
+
+    /// Returns the length of SK_ei or SK_er in bytes: the key, plus a 4-byte salt for GCM (RFC 5282
+    /// section 7.1).
+    pub(crate) const fn key_len(self) -> usize {
+        match self {
+            Self::Gcm(algorithm) => algorithm.key_len() + 4,
+            Self::Cbc128 => 16,
+            Self::Cbc256 => 32,
+        }
+    }
+
+    const fn is_aead(self) -> bool {
+        matches!(self, Self::Gcm(_))
+    }
+}
+
+/// Returns the encryption transform of an algorithm. It has a Key Length attribute only if the
+/// cipher supports several key lengths, which ChaCha20-Poly1305 does not (RFC 7634 section 4).
+fn aead_transform(algorithm: AeadAlgorithm) -> Transform {
+    use AeadAlgorithm as A;
+    let (id, bits) = match algorithm {
+        A::Aes128Gcm16 => (ENCR_AES_GCM_16, Some(128)),
+        A::Aes192Gcm16 => (ENCR_AES_GCM_16, Some(192)),
+        A::Aes256Gcm16 => (ENCR_AES_GCM_16, Some(256)),
+        A::ChaCha20Poly1305 => (ENCR_CHACHA20_POLY1305, None),
+        A::Aes128Gmac => (ENCR_NULL_AUTH_AES_GMAC, Some(128)),
+        A::Aes192Gmac => (ENCR_NULL_AUTH_AES_GMAC, Some(192)),
+        A::Aes256Gmac => (ENCR_NULL_AUTH_AES_GMAC, Some(256)),
+        A::Composed(Composition { mode, .. }) => {
+            let bits = mode.aes_key_len() as u16 * 8;
+            (if mode.is_ctr() { ENCR_AES_CTR } else { ENCR_AES_CBC }, Some(bits))
+        }
+    };
+    Transform::new(TransformType::ENCR, id, bits)
+}
+
+/// Returns the integrity transform of an encrypt-then-MAC algorithm. For an AEAD, a proposal has no
+/// integrity transform, or NONE (RFC 7296 section 3.3.3).
+fn integrity_transform(algorithm: AeadAlgorithm) -> Option<Transform> {
+    let AeadAlgorithm::Composed(Composition { integrity, .. }) = algorithm else { return None };
+    Some(Transform::new(TransformType::INTEG, integrity_id(integrity), None))
+}
+
+const fn prf_id(prf: PrfAlgorithm) -> u16 {
+    match prf {
+        PrfAlgorithm::HmacSha256 => 5,
+        PrfAlgorithm::HmacSha384 => 6,
+        PrfAlgorithm::HmacSha512 => 7,
+        PrfAlgorithm::HmacSha1 => 2,
+    }
+}
+
+const fn integrity_id(integrity: IntegrityAlgorithm) -> u16 {
+    match integrity {
+        IntegrityAlgorithm::HmacSha256_128 => 12,
+        IntegrityAlgorithm::HmacSha384_192 => 13,
+        IntegrityAlgorithm::HmacSha512_256 => 14,
+        IntegrityAlgorithm::HmacSha1_96 => 2,
+    }
+}
+
+/// The algorithms of one IKE SA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IkeSuite {
+    /// The encryption algorithm.
+    pub encryption: IkeEncryption,
+    /// The integrity algorithm, or `None` with an AEAD.
+    pub integrity: Option<IntegrityAlgorithm>,
+    /// The pseudorandom function (PRF) for key derivation.
+    pub prf: PrfAlgorithm,
+    /// The Diffie-Hellman group.
+    pub group: Group,
+    /// The additional key exchange that follows Diffie-Hellman, if there is one (RFC 9370).
+    pub additional: Option<Kem>,
+}
+
+impl IkeSuite {
+    /// Returns a proposal that offers or accepts exactly this suite.
+    pub(crate) fn proposal(&self, number: u8, spi: Vec<u8>) -> Proposal {
+        let mut transforms = vec![
+            self.encryption.transform(),
+            Transform::new(TransformType::PRF, prf_id(self.prf), None),
+        ];
+        if let Some(integrity) = self.integrity {
+            transforms.push(Transform::new(TransformType::INTEG, integrity_id(integrity), None));
+        }
+        transforms.push(Transform::new(TransformType::DH, self.group.transform_id(), None));
+        let additional = self.additional.map(Kem::transform_id);
+        transforms.extend(additional.map(|id| Transform::new(TransformType::ADDKE1, id, None)));
+        Proposal { number, protocol: Some(Protocol::Ike), spi, transforms }
+    }
+
+    /// Returns whether `offer` allows this suite.
+    pub(crate) fn is_in(&self, offer: &Proposal) -> bool {
+        let has = |kind, id| offer.transforms.contains(&Transform::new(kind, id, None));
+        offer.protocol == Some(Protocol::Ike)
+            && only_known_types(offer, IKE_TYPES)
+            && offer.transforms.contains(&self.encryption.transform())
+            && has(TransformType::PRF, prf_id(self.prf))
+            && self.integrity.is_none_or(|it| has(TransformType::INTEG, integrity_id(it)))
+            && has(TransformType::DH, self.group.transform_id())
+            && answer_to(offer, self.additional).is_some()
+    }
+}
+
+/// The algorithms that may be combined into a suite for an IKE SA. Each list is in order of
+/// preference.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IkeProposal {
+    /// Encryption algorithms. AEAD and non-AEAD algorithms cannot be mixed.
+    pub encryption: Vec<IkeEncryption>,
+    /// Integrity algorithms; empty with AEAD.
+    pub integrity: Vec<IntegrityAlgorithm>,
+    /// Pseudorandom functions.
+    pub prf: Vec<PrfAlgorithm>,
+    /// Diffie-Hellman groups.
+    pub groups: Vec<Group>,
+    /// Additional key exchanges (RFC 9370). A `None` entry makes the additional exchange optional.
+    pub additional: Vec<Option<Kem>>,
+}
+
+impl IkeProposal {
+    /// Returns the default proposals: AES-GCM first, then AES-CBC with HMAC-SHA2.
+    #[must_use]
+    pub fn defaults() -> Vec<Self> {
+        let prf =
+            vec![PrfAlgorithm::HmacSha256, PrfAlgorithm::HmacSha384, PrfAlgorithm::HmacSha512];
+        let groups = Group::STRONG.to_vec();
+        let gcm = Self {
+            encryption: vec![
+                IkeEncryption::Gcm(AeadAlgorithm::Aes256Gcm16),
+                IkeEncryption::Gcm(AeadAlgorithm::Aes128Gcm16),
+            ],
+            integrity: Vec::new(),
+            prf: prf.clone(),
+            groups: groups.clone(),
+            additional: vec![Some(Kem::MlKem768), None],
+        };
+        let cbc = Self {
+            encryption: vec![IkeEncryption::Cbc256, IkeEncryption::Cbc128],
+            integrity: vec![
+                IntegrityAlgorithm::HmacSha256_128,
+                IntegrityAlgorithm::HmacSha384_192,
+                IntegrityAlgorithm::HmacSha512_256,
+            ],
+            prf,
+            groups,
+            additional: vec![Some(Kem::MlKem768), None],
+        };
+        vec![gcm, cbc]
+    }
+
+    /// Returns whether some suite is allowed by both proposals.
+    #[must_use]
+    pub fn intersects(&self, other: &Self) -> bool {
+        fn share<T: PartialEq>(own: &[T], other: &[T]) -> bool {
+            own.iter().any(|it| other.contains(it))
+        }
+        share(&self.encryption, &other.encryption)
+            && (self.integrity.is_empty() || share(&self.integrity, &other.integrity))
+            && share(&self.prf, &other.prf)
+            && share(&self.groups, &other.groups)
+            && share(&self.additional, &other.additional)
+    }
+
+    /// Returns the configuration keywords of the weak algorithms in this proposal.
+    #[must_use]
+    pub fn weak(&self) -> Vec<&'static str> {
+        let integrity = self.integrity.iter().any(|integrity| integrity.is_weak());
+        let prf = self.prf.iter().any(|prf| prf.is_weak());
+        let group = self.groups.iter().any(|group| group.is_weak());
+        named(&[(integrity, "sha1"), (prf, "prfsha1"), (group, "modp1024")])
+    }
+
+    /// Returns whether the proposal allows an IKE SA without an additional key exchange, which is
+    /// the only kind that the gateway initiates.
+    pub(crate) fn may_be_dialled(&self) -> bool {
+        self.additional.contains(&None)
+    }
+
+    /// Returns an offer of everything that this proposal allows, except optional additional key
+    /// exchanges. A peer that does not support those would reject the whole offer.
+    pub(crate) fn offer(&self, number: u8, spi: Vec<u8>) -> Proposal {
+        let of = |kind, id| Transform::new(kind, id, None);
+        let mut transforms: Vec<_> = self.encryption.iter().map(|e| e.transform()).collect();
+        transforms.extend(self.prf.iter().map(|prf| of(TransformType::PRF, prf_id(*prf))));
+        let integrity = self.integrity.iter();
+        transforms.extend(integrity.map(|i| of(TransformType::INTEG, integrity_id(*i))));
+        let groups = self.groups.iter();
+        transforms.extend(groups.map(|group| of(TransformType::DH, group.transform_id())));
+        let additional = self.additional.iter().flatten().filter(|_| !self.may_be_dialled());
+        transforms.extend(additional.map(|kem| of(TransformType::ADDKE1, kem.transform_id())));
+        Proposal { number, protocol: Some(Protocol::Ike), spi, transforms }
+    }
+
+    /// Chooses an allowed suite from one offer. Prefers the group of the KE payload, because
+    /// another group would cost a round trip.
+    fn choose(&self, offer: &Proposal, ke_group: u16) -> Option<IkeSuite> {
+        if offer.protocol != Some(Protocol::Ike) || !only_known_types(offer, IKE_TYPES) {
+            return None;
+        }
+        let offers = |kind, id| offer.of(kind).any(|transform| transform.id == id);
+        let encryption = *self.encryption.iter().find(|encryption| {
+            offer.of(TransformType::ENCR).any(|transform| *transform == encryption.transform())
+        })?;
+        let prf = *self.prf.iter().find(|prf| offers(TransformType::PRF, prf_id(**prf)))?;
+        let integrity = if encryption.is_aead() {
+            None
+        } else {
+            let chosen = self.integrity.iter();
+            Some(*chosen.clone().find(|x| offers(TransformType::INTEG, integrity_id(**x)))?)
+        };
+        let group = choose_group(&self.groups, offer, ke_group)?;
+        let additional = self.additional.iter().find(|it| answer_to(offer, **it).is_some());
+        Some(IkeSuite { encryption, integrity, prf, group, additional: *additional? })
+    }
+}
+
+/// Returns the keywords whose flag is set.
+fn named(words: &[(bool, &'static str)]) -> Vec<&'static str> {
+    words.iter().filter(|(applies, _)| *applies).map(|(_, word)| *word).collect()
+}
+
+const IKE_TYPES: &[TransformType] =
+    &[TransformType::ENCR, TransformType::PRF, TransformType::INTEG, TransformType::DH];
+const ESP_TYPES: &[TransformType] =
+    &[TransformType::ENCR, TransformType::INTEG, TransformType::DH, TransformType::ESN];
+
+/// Returns whether all transform types of an offer are known. A proposal with an unknown type is
+/// unacceptable as a whole (section 3.3.6).
+fn only_known_types(offer: &Proposal, known: &[TransformType]) -> bool {
+    // `answer_to` handles additional key exchanges.
+    let mut kinds = offer.transforms.iter().map(|transform| transform.kind);
+    kinds.all(|kind| known.contains(&kind) || kind.is_additional())
+}
+
+fn choose_group(allowed: &[Group], offer: &Proposal, ke_group: u16) -> Option<Group> {
+    let offered = |group: &Group| {
+        offer.of(TransformType::DH).any(|transform| transform.id == group.transform_id())
+    };
+    let of_ke = Group::from_transform_id(ke_group).filter(|group| allowed.contains(group));
+    of_ke.filter(offered).or_else(|| allowed.iter().copied().find(offered))
+}
+
+/// Chooses the suite of an IKE SA, and returns it with the number and SPI of the chosen offer. Our
+/// order of preference decides, not the order of the peer's offers.
+pub(crate) fn choose_ike(
+    allowed: &[IkeProposal],
+    offers: &[Proposal],
+    ke_group: u16,
+) -> Option<(IkeSuite, u8, Vec<u8>)> {
+    allowed.iter().find_map(|proposal| {
+        offers.iter().find_map(|offer| {
+            let suite = proposal.choose(offer, ke_group)?;
+            Some((suite, offer.number, offer.spi.clone()))
+        })
+    })
+}
+
+/// Whether extended (64-bit) sequence numbers are negotiated (RFC 4303 section 2.2.1).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum EsnPolicy {
+    /// Use only 32-bit sequence numbers.
+    Never,
+    /// Use 64-bit sequence numbers if the peer offers them.
+    #[default]
+    Allow,
+    /// Refuse Child SAs without 64-bit sequence numbers.
+    Require,
+}
+
+/// The algorithms of one Child SA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ChildSuite {
+    pub(crate) cipher: AeadAlgorithm,
+    pub(crate) esn: bool,
+    /// The Diffie-Hellman group for PFS, if the exchange has one.
+    pub(crate) group: Option<Group>,
+    /// The additional key exchange that follows Diffie-Hellman, if there is one (RFC 9370).
+    pub(crate) additional: Option<Kem>,
+}
+
+impl ChildSuite {
+    /// Creates a suite without a key exchange, as used in IKE_AUTH.
+    pub(crate) const fn plain(cipher: AeadAlgorithm, esn: bool) -> Self {
+        Self { cipher, esn, group: None, additional: None }
+    }
+
+    /// Returns a proposal that offers or accepts exactly this suite.
+    pub(crate) fn proposal(&self, number: u8, spi: Vec<u8>) -> Proposal {
+        let mut transforms = vec![aead_transform(self.cipher)];
+        transforms.extend(integrity_transform(self.cipher));
+        if let Some(group) = self.group {
+            transforms.push(Transform::new(TransformType::DH, group.transform_id(), None));
+        }
+        let additional = self.additional.map(Kem::transform_id);
+        transforms.extend(additional.map(|id| Transform::new(TransformType::ADDKE1, id, None)));
+        transforms.push(Transform::new(TransformType::ESN, self.esn.into(), None));
+        Proposal { number, protocol: Some(Protocol::Esp), spi, transforms }
+    }
+
+    /// Returns a proposal that offers this suite, with `groups` as alternatives to its own group.
+    pub(crate) fn offer(&self, number: u8, spi: Vec<u8>, groups: &[Group]) -> Proposal {
+        let mut proposal = self.proposal(number, spi);
+        let others = groups.iter().filter(|group| self.group != Some(**group));
+        let others = others.map(|g| Transform::new(TransformType::DH, g.transform_id(), None));
+        // Insert the other groups just before the ESN transform.
+        let place = proposal.transforms.len().saturating_sub(1);
+        proposal.transforms.splice(place..place, others);
+        proposal
+    }
+}
+
+/// The algorithms that may be combined into a suite for a Child SA. Each list is in order of
+/// preference.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EspProposal {
+    /// Ciphers. AES-GMAC, which does not encrypt (RFC 4543), is used only if it is listed here
+    /// explicitly.
+    pub ciphers: Vec<AeadAlgorithm>,
+    /// The Diffie-Hellman groups for PFS when rekeying. An empty list does not require PFS, but
+    /// allows the groups in [`Connection::rekey_groups`](crate::Connection::rekey_groups).
+    pub groups: Vec<Group>,
+    /// Additional key exchanges (RFC 9370). A `None` entry makes the additional exchange optional.
+    pub additional: Vec<Option<Kem>>,
+}
+
+impl EspProposal {
+    /// Returns the default proposals: AES-GCM first, then AES-CBC with HMAC-SHA2-256, which every
+    /// implementation supports (RFC 8221 sections 5 and 6).
+    #[must_use]
+    pub fn defaults() -> Vec<Self> {
+        let integrity = IntegrityAlgorithm::HmacSha256_128;
+        let cbc = [BlockMode::Cbc256, BlockMode::Cbc128]
+            .map(|mode| AeadAlgorithm::Composed(Composition { mode, integrity }));
+        let gcm = vec![AeadAlgorithm::Aes256Gcm16, AeadAlgorithm::Aes128Gcm16];
+        let additional = vec![Some(Kem::MlKem768), None];
+        let of = |ciphers| Self { ciphers, groups: Vec::new(), additional: additional.clone() };
+        [gcm, cbc.to_vec()].map(of).into()
+    }
+
+    /// Returns the configuration keywords of the weak algorithms in this proposal.
+    #[must_use]
+    pub fn weak(&self) -> Vec<&'static str> {
+        let is_weak = |cipher: &AeadAlgorithm| matches!(cipher, AeadAlgorithm::Composed(both) if both.integrity.is_weak());
+        let group = self.groups.iter().any(|group| group.is_weak());
+        named(&[(self.ciphers.iter().any(is_weak), "sha1"), (group, "modp1024")])
+    }
+
+    fn choose(&self, offer: &Proposal, request: ChildRequest<'_>) -> Option<ChildSuite> {
+        if offer.protocol != Some(Protocol::Esp) || !only_known_types(offer, ESP_TYPES) {
+            return None;
+        }
+        let offers = |kind, id| offer.of(kind).any(|transform| transform.id == id);
+        let cipher = *self.ciphers.iter().find(|cipher| {
+            let wanted = aead_transform(**cipher);
+            offer.of(TransformType::ENCR).any(|transform| *transform == wanted)
+                // For an AEAD, ignore integrity transforms, which are meant for other ciphers or
+                // were included by mistake.
+                && integrity_transform(**cipher)
+                    .is_none_or(|wanted| offers(TransformType::INTEG, wanted.id))
+        })?;
+        let esn = choose_esn(offer, request.esn)?;
+        let group = self.choose_group(offer, request)?;
+        let additional = self.choose_additional(offer, request, group)?;
+        Some(ChildSuite { cipher, esn, group, additional })
+    }
+
+    /// Chooses the additional key exchange that follows the one in `group`. IKE_AUTH never has one,
+    /// even if the peer lists one there for later rekeys.
+    fn choose_additional(
+        &self,
+        offer: &Proposal,
+        request: ChildRequest<'_>,
+        group: Option<Group>,
+    ) -> Option<Option<Kem>> {
+        if request.ke_group.is_none() {
+            return Some(None);
+        }
+        let fits = |kem: &&Option<Kem>| group.is_some() || kem.is_none();
+        let mut allowed = self.additional.iter().filter(fits);
+        allowed.find(|kem| answer_to(offer, **kem).is_some()).copied()
+    }
+
+    /// Returns the preferred additional key exchange if the proposal makes one mandatory.
+    pub(crate) fn demanded(&self) -> Option<Kem> {
+        self.additional
+            .iter()
+            .copied()
+            .next()
+            .flatten()
+            .filter(|_| !self.additional.contains(&None))
+    }
+
+    /// Chooses the group for PFS. `Some(None)` means no key exchange, and `None` means no match.
+    fn choose_group(&self, offer: &Proposal, request: ChildRequest<'_>) -> Option<Option<Group>> {
+        let may_omit = !offer.mentions(TransformType::DH)
+            || offer.of(TransformType::DH).any(|transform| transform.id == NONE);
+        // IKE_AUTH has no KE payload, so no group can be chosen there. Some peers list the group
+        // for their later rekeys, although they must not (section 1.2).
+        let Some(ke_group) = request.ke_group else { return Some(None) };
+        let allowed = if self.groups.is_empty() { request.groups } else { &self.groups };
+        match choose_group(allowed, offer, ke_group) {
+            Some(group) => Some(Some(group)),
+            None if may_omit && self.groups.is_empty() => Some(None),
+            None => None,
+        }
+    }
+}
+
+/// The inputs, other than the proposals, for choosing a Child SA's suite.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChildRequest<'a> {
+    pub(crate) esn: EsnPolicy,
+    /// The group of the KE payload. It is `Some(0)` in a CREATE_CHILD_SA without a KE payload, and
+    /// `None` in IKE_AUTH.
+    pub(crate) ke_group: Option<u16>,
+    /// The groups that are allowed if our proposal names none.
+    pub(crate) groups: &'a [Group],
+}
+
+/// Chooses whether to use extended sequence numbers. The ESN transform is mandatory for ESP
+/// (section 3.3.3), but an offer that omits it is harmless and is taken to mean 32-bit numbers.
+fn choose_esn(offer: &Proposal, policy: EsnPolicy) -> Option<bool> {
+    let extended = offer.of(TransformType::ESN).any(|transform| transform.id == 1);
+    let plain = !offer.mentions(TransformType::ESN)
+        || offer.of(TransformType::ESN).any(|transform| transform.id == 0);
+    match policy {
+        EsnPolicy::Never => plain.then_some(false),
+        EsnPolicy::Allow if extended => Some(true),
+        EsnPolicy::Allow => plain.then_some(false),
+        EsnPolicy::Require => extended.then_some(true),
+    }
+}
+
+/// Chooses the suite of a Child SA; returns it with the chosen offer's number and SPI.
+pub(crate) fn choose_child(
+    allowed: &[EspProposal],
+    offers: &[Proposal],
+    request: ChildRequest<'_>,
+) -> Option<(ChildSuite, u8, u32)> {
+    allowed.iter().find_map(|proposal| {
+        proposal.ciphers.iter().find_map(|cipher| {
+            let single = EspProposal { ciphers: vec![*cipher], ..proposal.clone() };
+            offers.iter().find_map(|offer| {
+                let spi = offer.spi.as_slice().try_into().map(u32::from_be_bytes).ok()?;
+                Some((single.choose(offer, request)?, offer.number, spi))
+            })
+        })
+    })
+}
+
+enum Keyword {
+    Encryption(IkeEncryption),
+    /// A cipher for Child SAs only.
+    Esp(AeadAlgorithm),
+    /// A cipher for Child SAs only that needs an integrity algorithm.
+    Mode(BlockMode),
+    Integrity(IntegrityAlgorithm, PrfAlgorithm),
+    Prf(PrfAlgorithm),
+    Group(Group),
+    Additional(Option<Kem>),
+    Esn,
+}
+
+fn keyword(word: &str) -> Result<Keyword, ProposalError> {
+    use {Keyword as K, PrfAlgorithm as P};
+    Ok(match word {
+        "aes128gcm16" | "aes128gcm128" => {
+            K::Encryption(IkeEncryption::Gcm(AeadAlgorithm::Aes128Gcm16))
+        }
+        "aes192gcm16" | "aes192gcm128" => K::Esp(AeadAlgorithm::Aes192Gcm16),
+        "chacha20poly1305" => K::Esp(AeadAlgorithm::ChaCha20Poly1305),
+        "aes128gmac" => K::Esp(AeadAlgorithm::Aes128Gmac),
+        "aes192gmac" => K::Esp(AeadAlgorithm::Aes192Gmac),
+        "aes256gmac" => K::Esp(AeadAlgorithm::Aes256Gmac),
+        "aes192" => K::Mode(BlockMode::Cbc192),
+        "aes128ctr" => K::Mode(BlockMode::Ctr128),
+        "aes192ctr" => K::Mode(BlockMode::Ctr192),
+        "aes256ctr" => K::Mode(BlockMode::Ctr256),
+        "aes256gcm16" | "aes256gcm128" => {
+            K::Encryption(IkeEncryption::Gcm(AeadAlgorithm::Aes256Gcm16))
+        }
+        "aes128" => K::Encryption(IkeEncryption::Cbc128),
+        "aes256" => K::Encryption(IkeEncryption::Cbc256),
+        "sha256" => K::Integrity(IntegrityAlgorithm::HmacSha256_128, P::HmacSha256),
+        "sha384" => K::Integrity(IntegrityAlgorithm::HmacSha384_192, P::HmacSha384),
+        "sha512" => K::Integrity(IntegrityAlgorithm::HmacSha512_256, P::HmacSha512),
+        "sha1" => K::Integrity(IntegrityAlgorithm::HmacSha1_96, P::HmacSha1),
+        "prfsha1" => K::Prf(P::HmacSha1),
+        "prfsha256" => K::Prf(P::HmacSha256),
+        "prfsha384" => K::Prf(P::HmacSha384),
+        "prfsha512" => K::Prf(P::HmacSha512),
+        "curve25519" | "x25519" => K::Group(Group::Curve25519),
+        "ecp256" => K::Group(Group::Ecp256),
+        "ecp384" => K::Group(Group::Ecp384),
+        "ecp521" => K::Group(Group::Ecp521),
+        "modp1024" => K::Group(Group::Modp1024),
+        "modp2048" => K::Group(Group::Modp2048),
+        "modp3072" => K::Group(Group::Modp3072),
+        "modp4096" => K::Group(Group::Modp4096),
+        "ke1_mlkem768" => K::Additional(Some(Kem::MlKem768)),
+        "ke1_none" => K::Additional(None),
+        "esn" | "noesn" => K::Esn,
+        other => return Err(ProposalError::Unknown(other.to_owned())),
+    })
+}
+
+/// Parses a proposal string such as `aes256gcm16-prfsha384-ecp384` or `aes128-sha256-modp2048`.
+/// With AES-CBC, the integrity algorithm also selects the PRF, unless a PRF is given.
+impl FromStr for IkeProposal {
+    type Err = ProposalError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut proposal = Self {
+            encryption: vec![],
+            integrity: vec![],
+            prf: vec![],
+            groups: vec![],
+            additional: vec![],
+        };
+        let mut implied = Vec::new();
+        for word in text.split('-') {
+            match keyword(word)? {
+                Keyword::Encryption(encryption) => proposal.encryption.push(encryption),
+                Keyword::Integrity(integrity, prf) => {
+                    proposal.integrity.push(integrity);
+                    implied.push(prf);
+                }
+                Keyword::Prf(prf) => proposal.prf.push(prf),
+                Keyword::Group(group) => proposal.groups.push(group),
+                Keyword::Additional(kem) => proposal.additional.push(kem),
+                Keyword::Esn | Keyword::Esp(_) | Keyword::Mode(_) => {
+                    return Err(ProposalError::Misplaced(word.to_owned()));
+                }
+            }
+        }
+        if proposal.prf.is_empty() {
+            proposal.prf = implied;
+        }
+        let aead = proposal.encryption.iter().filter(|encryption| encryption.is_aead()).count();
+        if aead != 0 && aead != proposal.encryption.len() {
+            return Err(ProposalError::Mixed);
+        }
+        if proposal.encryption.is_empty() {
+            return Err(ProposalError::Without("encryption algorithm"));
+        }
+        if aead == 0 && proposal.integrity.is_empty() {
+            return Err(ProposalError::Without("integrity algorithm"));
+        }
+        if proposal.prf.is_empty() {
+            return Err(ProposalError::Without("pseudorandom function (PRF)"));
+        }
+        if proposal.groups.is_empty() {
+            return Err(ProposalError::Without("key exchange group"));
+        }
+        if aead != 0 {
+            proposal.integrity.clear();
+        }
+        if proposal.additional.is_empty() {
+            proposal.additional.push(None);
+        }
+        Ok(proposal)
+    }
+}
+
+/// Parses a proposal string such as `aes256gcm16`, `chacha20poly1305`, `aes128gcm16-ecp256` or
+/// `aes256-sha256`. Extended sequence numbers are set by the connection's [`EsnPolicy`], not in
+/// this string.
+impl FromStr for EspProposal {
+    type Err = ProposalError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut proposal = Self { ciphers: vec![], groups: vec![], additional: vec![] };
+        let (mut modes, mut integrity) = (Vec::new(), Vec::new());
+        for word in text.split('-') {
+            match keyword(word)? {
+                Keyword::Mode(mode) => modes.push(mode),
+                Keyword::Encryption(IkeEncryption::Cbc128) => modes.push(BlockMode::Cbc128),
+                Keyword::Encryption(IkeEncryption::Cbc256) => modes.push(BlockMode::Cbc256),
+                Keyword::Integrity(algorithm, _) => integrity.push((word, algorithm)),
+                Keyword::Encryption(IkeEncryption::Gcm(cipher)) | Keyword::Esp(cipher) => {
+                    proposal.ciphers.push(cipher);
+                }
+                Keyword::Group(group) => proposal.groups.push(group),
+                Keyword::Additional(kem) => proposal.additional.push(kem),
+                _ => return Err(ProposalError::Misplaced(word.to_owned())),
+            }
+        }
+        match (modes.is_empty(), integrity.first()) {
+            (false, None) => return Err(ProposalError::Without("integrity algorithm")),
+            (false, _) if !proposal.ciphers.is_empty() => return Err(ProposalError::Mixed),
+            (true, Some((word, _))) => return Err(ProposalError::Misplaced((*word).to_owned())),
+            _ => {}
+        }
+        proposal.ciphers.extend(modes.iter().flat_map(|&mode| {
+            let pair = move |integrity| AeadAlgorithm::Composed(Composition { mode, integrity });
+            integrity.iter().map(move |(_, integrity)| pair(*integrity))
+        }));
+        if proposal.additional.is_empty() {
+            proposal.additional.push(None);
+        }
+        if proposal.ciphers.is_empty() {
+            return Err(ProposalError::Without("encryption algorithm"));
+        }
+        Ok(proposal)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(ours: &str, theirs: &str) -> Option<AeadAlgorithm> {
+        let theirs: EspProposal = theirs.parse().unwrap();
+        let offers: Vec<Proposal> = (1..)
+            .zip(&theirs.ciphers)
+            .map(|(number, cipher)| ChildSuite::plain(*cipher, true).proposal(number, vec![1; 4]))
+            .collect();
+        let request = ChildRequest { esn: EsnPolicy::Allow, ke_group: None, groups: &[] };
+        let suite = choose_child(&[ours.parse().unwrap()], &offers, request);
+        suite.map(|(suite, ..)| suite.cipher)
+    }
+
+    #[test]
+    fn each_esp_aead_is_negotiated_only_by_its_own_transform() {
+        let words = [
+            "aes128gcm16",
+            "aes192gcm16",
+            "aes256gcm16",
+            "chacha20poly1305",
+            "aes128gmac",
+            "aes192gmac",
+            "aes256gmac",
+        ];
+        for (word, algorithm) in words.iter().zip(AeadAlgorithm::ALL) {
+            assert_eq!(chosen(word, word), Some(*algorithm));
+            for other in words.iter().filter(|other| *other != word) {
+                assert_eq!(chosen(word, other), None, "{word} {other}");
+            }
+        }
+        assert_eq!(
+            chosen("chacha20poly1305-aes192gcm16", "aes128gcm16-aes192gcm16"),
+            Some(AeadAlgorithm::Aes192Gcm16)
+        );
+    }
+
+    #[test]
+    fn esp_cipher_and_integrity_algorithm_are_negotiated_as_a_pair() {
+        let modes = ["aes128", "aes192", "aes256", "aes128ctr", "aes192ctr", "aes256ctr"];
+        let hashes = ["sha256", "sha384", "sha512", "sha1"];
+        let words: Vec<String> =
+            modes.iter().flat_map(|mode| hashes.map(|hash| format!("{mode}-{hash}"))).collect();
+        for (word, composition) in words.iter().zip(Composition::all()) {
+            assert_eq!(chosen(word, word), Some(AeadAlgorithm::Composed(composition)));
+            for other in words.iter().filter(|other| *other != word) {
+                assert_eq!(chosen(word, other), None, "{word} {other}");
+            }
+            assert_eq!(chosen(word, "aes256gcm16"), None);
+        }
+        for (text, why) in [
+            ("aes256", ProposalError::Without("integrity algorithm")),
+            ("aes256gcm16-sha256", ProposalError::Misplaced("sha256".to_owned())),
+            ("aes256-aes256gcm16-sha256", ProposalError::Mixed),
+        ] {
+            assert_eq!(text.parse::<EspProposal>(), Err(why));
+        }
+    }
+
+    fn chosen_by_default(transforms: &[(TransformType, u16, Option<u16>)]) -> Option<ChildSuite> {
+        let transforms =
+            transforms.iter().map(|(kind, id, bits)| Transform::new(*kind, *id, *bits));
+        let transforms = transforms.collect();
+        let offer =
+            Proposal { number: 1, protocol: Some(Protocol::Esp), spi: vec![1; 4], transforms };
+        let request = ChildRequest { esn: EsnPolicy::Allow, ke_group: None, groups: &[] };
+        choose_child(&EspProposal::defaults(), &[offer], request).map(|(suite, ..)| suite)
+    }
+
+    #[test]
+    fn superfluous_dh_and_integrity_transforms_in_ike_auth_are_ignored() {
+        use TransformType as T;
+        let gcm = (T::ENCR, ENCR_AES_GCM_16, Some(256));
+        let suite = ChildSuite::plain(AeadAlgorithm::Aes256Gcm16, false);
+        // Add the group for a later rekey, or an integrity algorithm next to an AEAD.
+        for also in [(T::DH, 14, None), (T::DH, 31, None), (T::DH, 2, None), (T::INTEG, 12, None)] {
+            assert_eq!(chosen_by_default(&[gcm, also]), Some(suite), "{also:?}");
+        }
+        assert_eq!(chosen_by_default(&[gcm, (T(99), 1, None)]), None);
+    }
+
+    /// RFC 7296 sections 2.18, 3.3.5 and 3.3.6.
+    #[test]
+    fn proposal_without_mandatory_key_length_or_dh_group_is_rejected() {
+        use TransformType as T;
+        let without_length = [(T::ENCR, ENCR_AES_CBC, None), (T::INTEG, 12, None)];
+        assert_eq!(chosen_by_default(&without_length), None);
+        for (group, is_taken) in [(Some(19), true), (Some(NONE), false), (None, false)] {
+            let mut offer = IkeProposal::defaults()[0].offer(1, vec![1; 8]);
+            offer.transforms.retain(|transform| transform.kind != T::DH);
+            offer.transforms.extend(group.map(|id| Transform::new(T::DH, id, None)));
+            let chosen = choose_ike(&IkeProposal::defaults(), &[offer], 19);
+            assert_eq!(chosen.is_some(), is_taken, "{group:?}");
+        }
+    }
+
+    #[test]
+    fn peers_without_an_aead_get_a_child_sa_by_default() {
+        use TransformType as T;
+        let integrity = IntegrityAlgorithm::HmacSha256_128;
+        for (bits, mode) in [(256, BlockMode::Cbc256), (128, BlockMode::Cbc128)] {
+            let cbc = [(T::ENCR, ENCR_AES_CBC, Some(bits)), (T::INTEG, 12, None)];
+            let cipher = AeadAlgorithm::Composed(Composition { mode, integrity });
+            let expected = ChildSuite::plain(cipher, false);
+            assert_eq!(chosen_by_default(&cbc), Some(expected));
+            let both = [cbc[0], cbc[1], (T::ENCR, ENCR_AES_GCM_16, Some(128))];
+            let preferred = chosen_by_default(&both).map(|suite| suite.cipher);
+            assert_eq!(preferred, Some(AeadAlgorithm::Aes128Gcm16));
+        }
+    }
+
+    #[test]
+    fn weak_algorithms_are_not_in_the_defaults_and_are_reported_when_configured() {
+        assert!(IkeProposal::defaults().iter().all(|proposal| proposal.weak().is_empty()));
+        assert!(EspProposal::defaults().iter().all(|proposal| proposal.weak().is_empty()));
+        let ike: IkeProposal = "aes256-aes128-sha1-sha256-modp1024-ecp256".parse().unwrap();
+        assert_eq!(ike.weak(), ["sha1", "prfsha1", "modp1024"]);
+        let gcm: IkeProposal = "aes256gcm16-prfsha1-modp2048".parse().unwrap();
+        assert_eq!(gcm.weak(), ["prfsha1"]);
+        let esp: EspProposal = "aes256-aes128-sha1-modp1024".parse().unwrap();
+        assert_eq!(esp.weak(), ["sha1", "modp1024"]);
+    }
+
+    #[test]
+    fn default_esp_ciphers_encrypt_and_esp_only_ciphers_are_rejected_for_ike() {
+        for proposal in EspProposal::defaults() {
+            assert!(proposal.ciphers.iter().all(|cipher| cipher.encrypts()));
+        }
+        for word in ["aes128gmac", "chacha20poly1305", "aes192gcm16"] {
+            let ike = format!("{word}-prfsha256-ecp256");
+            assert_eq!(
+                ike.parse::<IkeProposal>(),
+                Err(ProposalError::Misplaced(word.to_owned())),
+                "not for IKE's own messages"
+            );
+        }
+    }
+}

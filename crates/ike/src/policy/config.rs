@@ -1,0 +1,412 @@
+//! The configuration of the IKE endpoint and its connections.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+use holdfast_crypto::{AeadAlgorithm, Group, SecretBytes};
+use holdfast_eap::PasswordHash;
+use holdfast_ipsec::{Limits, Spi, TrafficSelector};
+use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
+use holdfast_pki::Credential;
+
+use crate::addressing::pool::AddressPool;
+use crate::codec::{Proposal, Transform, TransformType};
+use crate::failover::counter_sync::SyncSupport;
+use crate::persist::record::RecordFormat;
+use crate::policy::algorithm::{ChildSuite, EsnPolicy, EspProposal, IkeProposal};
+use crate::policy::auto_start::Start;
+use crate::policy::credentials::{LocalAuth, RemoteAuth};
+pub use crate::policy::identity::Identity;
+use crate::sa::Path;
+
+/// A connection: one entry of the Peer Authorization Database, which says who may connect, combined
+/// with the policy for its Child SAs.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    /// The name that the operator gave the connection.
+    pub name: String,
+    /// The identity, or the pattern of identities, that may use the connection; `None` admits every
+    /// identity.
+    pub remote_identity: Option<Identity>,
+    /// The meaning of `remote_id` in releases below feature level 15, if that is not
+    /// `remote_identity`. Below that level the connection admits exactly this identity.
+    pub previous_remote_id: Option<Identity>,
+    /// The gateway's authentication method.
+    pub local_auth: LocalAuth,
+    /// The peer's authentication method.
+    pub remote_auth: RemoteAuth,
+    /// The pre-shared key, for each side that authenticates with one. Empty if neither side does.
+    pub psk: SecretBytes,
+    /// Alternative keys that a peer may use, because the configured text can be interpreted in
+    /// several ways.
+    pub other_keys: Vec<OtherKey>,
+    /// The local traffic selectors: the networks that peers may reach.
+    pub local_ts: Vec<TrafficSelector>,
+    /// The remote traffic selectors: the inner addresses that peers may use.
+    pub remote_ts: Vec<TrafficSelector>,
+    /// The pool that assigns inner addresses to peers that have none of their own. If it is set,
+    /// `remote_ts` is the whole pool.
+    pub pool: Option<Arc<AddressPool>>,
+    /// Whether transport mode is granted to peers that request it. Other peers still get tunnel
+    /// mode.
+    pub transport: bool,
+    /// Whether a peer may have one Child SA per CPU for the same traffic, which are then
+    /// distributed over the workers (RFC 9611). Enable this only for peers that are trusted not to
+    /// request more SAs than they need (section 7 of that RFC).
+    pub per_worker: bool,
+    /// Algorithms of IKE SAs, in order of preference.
+    pub ike_proposals: Vec<IkeProposal>,
+    /// Algorithms of Child SAs, in order of preference.
+    pub esp_proposals: Vec<EspProposal>,
+    /// The groups allowed for rekeying a Child SA, in addition to the IKE SA's group, if
+    /// `esp_proposals` names no group for its cipher.
+    pub rekey_groups: Vec<Group>,
+    /// Whether Child SAs have 64-bit sequence numbers.
+    pub esn: EsnPolicy,
+    /// The lifetime of a Child SA in seconds, or 0 for unlimited. The gateway rekeys shortly before
+    /// the end.
+    pub child_lifetime_s: u32,
+    /// The lifetime of a Child SA in packets per direction, or 0 for as many as the sequence
+    /// numbers allow. The SA is rekeyed shortly before the end. Volume limits are enforced by the
+    /// code that counts the traffic, not by this crate.
+    pub child_lifetime_packets: u64,
+    /// The lifetime of a Child SA in bytes of inner packets. It works like
+    /// `child_lifetime_packets`.
+    pub child_lifetime_bytes: u64,
+    /// The lifetime of an IKE SA in seconds, or 0 for unlimited. The gateway rekeys shortly before
+    /// the end.
+    pub ike_lifetime_s: u32,
+    /// The DPD interval: the seconds of silence after which the peer is checked.
+    pub liveness_s: Option<u32>,
+    /// Size of the anti-replay window of Child SAs, in packets.
+    pub replay_window: u32,
+    /// The policy that a new owner applies to the SAs after a failover.
+    pub policy: TakeoverPolicy,
+    /// The handling of a peer's other IKE SAs when it sends INITIAL_CONTACT.
+    pub unique: Unique,
+    /// The only common address (cluster VIP) at which this connection accepts peers and from which
+    /// it is initiated. `None` allows all common addresses.
+    pub common: Option<IpAddr>,
+    /// The peer's addresses, which are tried in order when the gateway initiates.
+    pub remote_addresses: Vec<IpAddr>,
+    /// The condition under which the gateway initiates the connection.
+    pub start: Start,
+    /// The priority, like a route metric. Among connections with the same `remote_ts`, outbound
+    /// traffic uses the one with the lowest metric that is up.
+    pub metric: u8,
+    /// Whether the gateway requests one Child SA for each pair of a local and a remote selector, as
+    /// many site-to-site devices require, instead of one Child SA with all selectors.
+    pub per_subnet_pair: bool,
+    /// The limits for each Child SA in each direction, which the workers enforce.
+    pub limits: Limits,
+}
+
+/// The handling of an identity's other IKE SAs when a peer sends INITIAL_CONTACT (RFC 7296 section
+/// 2.4).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Unique {
+    /// The other IKE SAs are closed. An IKE SA with a peer at another address is closed only if the
+    /// identity cannot be shared, or if that peer no longer responds.
+    #[default]
+    Replace,
+    /// The other IKE SAs are kept.
+    Never,
+}
+
+/// An alternative interpretation of the configured pre-shared key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OtherKey {
+    /// The resulting key.
+    pub psk: SecretBytes,
+    /// A description of the interpretation for the log, such as "as hexadecimal".
+    pub reading: &'static str,
+}
+
+/// The policy that a new owner applies to inherited SAs after a failover.
+///
+/// Sequence numbers that the previous owner may have accepted (the ambiguous zone) are rejected
+/// under every policy. The policy decides only how the SA gets past them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TakeoverPolicy {
+    /// Rekey a Child SA as soon as a packet arrives in the ambiguous zone, and rekey idle Child SAs
+    /// later.
+    #[default]
+    Renew,
+    /// Ask the peer to skip its sequence numbers past the ambiguous zone (RFC 6311). Falls back to
+    /// `Renew` if the peer does not support that.
+    Sync,
+    /// Wait until the peer's sequence numbers pass the ambiguous zone by themselves.
+    Strict,
+    /// Initiate new IKE SAs to the peers in the records, and abandon the old SAs.
+    Reestablish,
+}
+
+impl TakeoverPolicy {
+    /// All policies.
+    pub const ALL: [Self; 4] = [Self::Renew, Self::Sync, Self::Strict, Self::Reestablish];
+
+    /// Returns the name used in the configuration and in API responses.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Renew => "renew",
+            Self::Sync => "sync",
+            Self::Strict => "strict",
+            Self::Reestablish => "reestablish",
+        }
+    }
+}
+
+/// The retransmission schedule for unanswered requests, with exponential backoff (RFC 7296 section
+/// 2.4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RetransmitSchedule {
+    /// The timeout before the first retransmission, in milliseconds. It doubles with each
+    /// retransmission.
+    pub first_ms: u32,
+    /// The maximum timeout, in milliseconds.
+    pub longest_ms: u32,
+    /// The number of retransmissions before the peer is considered dead and the IKE SA is closed.
+    pub attempts: u32,
+}
+
+impl Default for RetransmitSchedule {
+    /// Returns a schedule of 12 retransmissions over about four minutes, as RFC 7296 section 2.4
+    /// suggests.
+    fn default() -> Self {
+        Self { first_ms: 500, longest_ms: 30_000, attempts: 12 }
+    }
+}
+
+/// The maximum number of attempts that count towards the total timeout of a schedule.
+const ATTEMPTS_COUNTED: u32 = 64;
+
+impl RetransmitSchedule {
+    /// Returns the milliseconds to wait for a response after transmission number `attempt`, counted
+    /// from 0. Returns `None` when it is time to give up.
+    pub(crate) fn wait_ms(&self, attempt: u32) -> Option<u64> {
+        if attempt > self.attempts {
+            return None;
+        }
+        let wait = u64::from(self.first_ms).checked_shl(attempt.min(32)).unwrap_or(u64::MAX);
+        // Wait at least 1 ms, or a schedule of zeros would never let time advance.
+        Some(wait.min(self.longest_ms.into()).max(1))
+    }
+
+    /// Returns the total timeout in milliseconds, from the first transmission to the end of the
+    /// last wait.
+    pub(crate) fn patience_ms(&self) -> u64 {
+        (0..=self.attempts.min(ATTEMPTS_COUNTED)).filter_map(|attempt| self.wait_ms(attempt)).sum()
+    }
+}
+
+/// The configuration of an [`crate::Ike`] endpoint.
+#[derive(Clone, Debug)]
+pub struct IkeConfig {
+    /// The primary common address (cluster VIP) at which peers reach the gateway. Other common
+    /// addresses are passed in [`Datagram::local`](crate::Datagram::local).
+    pub local: Ipv4Addr,
+    /// The primary IPv6 common address, if there is one.
+    pub local_v6: Option<Ipv6Addr>,
+    /// The local UDP port for NAT traversal, which carries ESP and IKE with the non-ESP marker.
+    /// Peers switch to port 4500 when they detect a NAT (RFC 7296 section 2.23), so any other port
+    /// must be configured on the peers, or on a NAT in front of the gateway.
+    pub nat_traversal_port: u16,
+    /// The gateway's default IKE identity.
+    pub local_identity: Identity,
+    /// Additional identities of the gateway. A peer that requests one of them gets it instead of
+    /// `local_identity`.
+    pub other_identities: Vec<Identity>,
+    /// The gateway's certificates, for connections that authenticate with one. A certificate for
+    /// the identity that the peer requests is preferred. Otherwise the first suitable certificate
+    /// is used.
+    pub credentials: Vec<Arc<Credential>>,
+    /// The connections. A peer gets the most specific connection that it authenticates for, or the
+    /// first of several equally specific ones.
+    pub connections: Vec<Connection>,
+    /// The password hashes of EAP users, by user name.
+    pub users: BTreeMap<String, PasswordHash>,
+    /// The number of half-open IKE SAs at which initiators must start proving their reachability
+    /// with a COOKIE (RFC 7296 section 2.6).
+    pub half_open_cookie_threshold: usize,
+    /// The size of the table of half-open IKE SAs. One source can fill half of it; see
+    /// [`crate::FairTable`].
+    pub half_open_limit: usize,
+    /// The maximum number of IKE SAs, which is the capacity of the replicated records.
+    pub ike_sas_max: usize,
+    /// The size of the largest IP datagram to send, in bytes. Longer messages are fragmented if the
+    /// peer supports it (RFC 7383).
+    pub fragment_size: u16,
+    /// The number of datapath workers. The low bits of an inbound SPI select its worker: the SPI
+    /// modulo this number rounded up to a power of two.
+    pub workers: u32,
+    /// The kinds of ESP for which the outside NIC chooses a worker by its RSS hash under
+    /// [`crate::RSS_KEY`]. Child SAs of these kinds are placed on that worker, and all others are
+    /// spread evenly.
+    pub hashed_esp: crate::EspKinds,
+    /// The retransmission schedule for unanswered requests.
+    pub retransmit: RetransmitSchedule,
+}
+
+impl IkeConfig {
+    /// Creates a configuration with default settings and no connections.
+    #[must_use]
+    pub fn new(local: Ipv4Addr, local_identity: Identity) -> Self {
+        Self {
+            local,
+            local_v6: None,
+            nat_traversal_port: PORT_NAT_TRAVERSAL,
+            local_identity,
+            other_identities: Vec::new(),
+            credentials: Vec::new(),
+            connections: Vec::new(),
+            users: BTreeMap::new(),
+            half_open_cookie_threshold: 30,
+            half_open_limit: 2000,
+            ike_sas_max: usize::MAX,
+            fragment_size: 1280,
+            workers: 1,
+            hashed_esp: crate::EspKinds::default(),
+            retransmit: RetransmitSchedule::default(),
+        }
+    }
+
+    /// Returns the identity to present to a peer. `asked` is the body of the peer's IDr payload. If
+    /// the peer requests none of our identities, the address that it connected to is used if that
+    /// is one of them, and the default identity otherwise.
+    pub(crate) fn identity_for(&self, asked: Option<&[u8]>, reached: Option<IpAddr>) -> &Identity {
+        let asked = asked.and_then(|body| Identity::parse(body).ok());
+        let find = |wanted: Option<Identity>| {
+            let wanted = wanted?;
+            let mut names = std::iter::once(&self.local_identity).chain(&self.other_identities);
+            names.find(|own| **own == wanted)
+        };
+        let reached = || find(reached.map(Identity::from));
+        find(asked).or_else(reached).unwrap_or(&self.local_identity)
+    }
+
+    /// Returns the primary common address of the same IP version as `peer`.
+    pub(crate) fn address_towards(&self, peer: IpAddr) -> IpAddr {
+        match peer {
+            IpAddr::V4(_) => self.local.into(),
+            IpAddr::V6(_) => self.local_v6.unwrap_or(Ipv6Addr::UNSPECIFIED).into(),
+        }
+    }
+
+    /// Returns the local address and port of a path.
+    pub(crate) fn local_end(&self, path: Path) -> SocketAddr {
+        let common = || self.address_towards(path.remote.ip());
+        SocketAddr::new(path.local.unwrap_or_else(common), path.local_port)
+    }
+
+    /// Returns the source address for initiating a connection to `peer`, or `None` if it is the
+    /// primary common address.
+    pub(crate) fn own_for(&self, connection: &Connection, peer: IpAddr) -> Option<IpAddr> {
+        let first = self.address_towards(peer);
+        connection.common.filter(|own| *own != first && own.is_ipv4() == peer.is_ipv4())
+    }
+}
+
+impl Connection {
+    /// Returns every key that a peer may use, with a description of its interpretation. Keys are
+    /// numbered from 0 in this order.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = (&SecretBytes, &'static str)> {
+        let others = self.other_keys.iter().map(|other| (&other.psk, other.reading));
+        std::iter::once((&self.psk, "as it is written")).chain(others)
+    }
+
+    /// Returns a copy of this connection whose PSK, for both directions, is key number `key`.
+    pub(crate) fn with_key(&self, key: usize) -> Self {
+        let psk = self.keys().nth(key).map_or_else(|| self.psk.clone(), |(psk, _)| psk.clone());
+        Self { psk, ..self.clone() }
+    }
+
+    /// Returns whether the connection accepts peers at this local address.
+    pub(crate) fn is_at(&self, own: IpAddr) -> bool {
+        self.common.is_none_or(|common| common == own)
+    }
+
+    /// Returns the meaning of `remote_id` that all members agree on if they all read `format`.
+    pub(crate) fn remote_id(&self, format: RecordFormat) -> Option<&Identity> {
+        let previous = self.previous_remote_id.as_ref().filter(|_| format < RecordFormat::Newest);
+        previous.or(self.remote_identity.as_ref())
+    }
+
+    /// Returns whether a peer with this identity may use the connection, provided that it
+    /// authenticates.
+    pub(crate) fn admits(&self, identity: &Identity, format: RecordFormat) -> bool {
+        self.remote_id(format).is_none_or(|wanted| wanted.matches(identity))
+    }
+
+    /// Returns the groups allowed for rekeying a Child SA whose proposal names none. The IKE SA's
+    /// group is included even if it is weak, because refusing it here gains nothing once the
+    /// operator has allowed it for IKE.
+    pub(crate) fn groups_unnamed(&self, of_ike: Group) -> Vec<Group> {
+        let others = self.rekey_groups.iter().copied().filter(|group| *group != of_ike);
+        std::iter::once(of_ike).chain(others).collect()
+    }
+
+    /// Returns the RFC 6311 capabilities to announce.
+    pub(crate) fn sync_support(&self) -> SyncSupport {
+        if self.policy == TakeoverPolicy::Sync { SyncSupport::BOTH } else { SyncSupport::NONE }
+    }
+
+    /// Returns the proposals for the first Child SA of an IKE SA that we initiate: one for each
+    /// cipher, with `inbound` as the SPI.
+    pub(crate) fn esp_offers(&self, inbound: Spi) -> Vec<Proposal> {
+        let mut ciphers: Vec<AeadAlgorithm> = Vec::new();
+        for cipher in self.esp_proposals.iter().flat_map(|proposal| &proposal.ciphers) {
+            if !ciphers.contains(cipher) {
+                ciphers.push(*cipher);
+            }
+        }
+        let offer = |(number, cipher): (u8, &AeadAlgorithm)| {
+            let esn = self.esn != EsnPolicy::Never;
+            let suite = ChildSuite::plain(*cipher, esn);
+            let mut offer = suite.proposal(number, inbound.get().to_be_bytes().to_vec());
+            if self.esn == EsnPolicy::Allow {
+                offer.transforms.push(Transform::new(TransformType::ESN, 0, None));
+            }
+            offer
+        };
+        (1..).zip(&ciphers).map(offer).collect()
+    }
+
+    /// Creates a connection with default settings that any peer who knows `psk` may use.
+    #[must_use]
+    pub fn new(name: &str, psk: SecretBytes) -> Self {
+        Self {
+            name: name.to_owned(),
+            remote_identity: None,
+            previous_remote_id: None,
+            local_auth: LocalAuth::Psk,
+            remote_auth: RemoteAuth::Psk,
+            psk,
+            other_keys: Vec::new(),
+            local_ts: Vec::new(),
+            remote_ts: Vec::new(),
+            pool: None,
+            transport: false,
+            per_worker: false,
+            ike_proposals: IkeProposal::defaults(),
+            esp_proposals: EspProposal::defaults(),
+            rekey_groups: Group::STRONG.to_vec(),
+            esn: EsnPolicy::Allow,
+            child_lifetime_s: 3_600,
+            child_lifetime_packets: 0,
+            child_lifetime_bytes: 0,
+            ike_lifetime_s: 14_400,
+            liveness_s: Some(30),
+            replay_window: 1024,
+            policy: TakeoverPolicy::Renew,
+            unique: Unique::Replace,
+            common: None,
+            remote_addresses: Vec::new(),
+            start: Start::Never,
+            metric: 0,
+            limits: Limits::default(),
+            per_subnet_pair: false,
+        }
+    }
+}

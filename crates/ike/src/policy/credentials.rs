@@ -1,0 +1,403 @@
+//! Certificate authentication of the gateway and of peers (RFC 7296 sections 2.15, 3.6 and 3.7, RFC
+//! 7427, RFC 4945).
+//!
+//! ```text
+//!   IKE_SA_INIT   both sides announce their signature hash algorithms; we list our trusted CAs
+//!   IKE_AUTH      peer:     IDi, CERT..., AUTH --> PeerProof --Authenticated::verify--> Authenticated
+//!                 gateway:  the certificate for the requested identity --> IDr, CERT..., AUTH
+//! ```
+//!
+//! Each side of a connection has its own method: the gateway may present a certificate to peers
+//! that use a pre-shared key, or vice versa. Certificates are never fetched. Hash-and-URL is
+//! neither announced nor accepted, which deviates from section 3.6, because the sender of a URL
+//! could choose which hosts the gateway contacts.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use holdfast_crypto::SecretBytes;
+use holdfast_eap::Offer;
+use holdfast_packet::Nanos;
+use holdfast_pki::{
+    AuthData, CertificatePath, Credential, Hashes, METHOD_SHARED_KEY, Name, PkiError, Presented,
+    Trust,
+};
+
+use crate::codec::{Chain, Contents, Malformed, Notify, NotifyType, PayloadType};
+use crate::exchanges::auth::{FAILED, SignedOctets, Stop};
+use crate::overload::job::{Signature, Work};
+use crate::policy::config::{Connection, Identity, IkeConfig};
+use crate::{Ike, Refusal};
+
+/// "X.509 Certificate - Signature" (section 3.6), the only encoding that is sent and accepted.
+pub(crate) const ENCODING_X509: u8 = 4;
+/// The maximum number of CAs listed in IKE_SA_INIT, which cannot be fragmented. Clients treat the
+/// list as a hint.
+const AUTHORITIES_NAMED_MAX: usize = 20;
+
+/// The method by which the gateway authenticates itself to the peers of a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LocalAuth {
+    /// The connection's pre-shared key.
+    #[default]
+    Psk,
+    /// A certificate from [`IkeConfig::credentials`].
+    Certificate,
+}
+
+/// The method by which the peers of a connection authenticate.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum RemoteAuth {
+    /// The connection's pre-shared key.
+    #[default]
+    Psk,
+    /// A certificate that one of these CAs issued and that contains the peer's identity.
+    Certificate(Arc<Trust>),
+    /// EAP with these methods. The connection's identity is matched against the name that EAP
+    /// authenticates.
+    Eap(Offer),
+    /// EAP-TLS with a certificate that one of these CAs issued.
+    EapTls(Arc<Trust>),
+}
+
+impl Identity {
+    /// Returns the name that a certificate must contain, or `None` for identities that no
+    /// certificate can prove.
+    fn to_name(&self) -> Option<Name> {
+        Some(match self {
+            Self::Ipv4(address) => Name::Address((*address).into()),
+            Self::Ipv6(address) => Name::Address((*address).into()),
+            Self::Fqdn(name) => Name::Dns(name.clone()),
+            Self::Email(name) => Name::Email(name.clone()),
+            Self::Distinguished(name) => Name::Subject(name.clone()),
+            Self::KeyId(_) | Self::Other(..) | Self::Pattern(_) => return None,
+        })
+    }
+
+    fn is_borne_by(&self, credential: &Credential) -> bool {
+        self.to_name().is_some_and(|name| credential.names().contains(&name))
+    }
+}
+
+impl From<IpAddr> for Identity {
+    fn from(address: IpAddr) -> Self {
+        match address {
+            IpAddr::V4(address) => Self::Ipv4(address),
+            IpAddr::V6(address) => Self::Ipv6(address),
+        }
+    }
+}
+
+impl From<&Name> for Identity {
+    fn from(name: &Name) -> Self {
+        match name {
+            Name::Address(address) => Self::from(*address),
+            Name::Dns(name) => Self::Fqdn(name.clone()),
+            Name::Email(name) => Self::Email(name.clone()),
+            Name::Subject(name) => Self::Distinguished(name.clone()),
+        }
+    }
+}
+
+/// The certificate-related contents of IKE_SA_INIT. Empty if no connection uses certificates.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Announcement {
+    /// The hash algorithms that we accept in signatures.
+    pub(crate) hashes: Hashes,
+    /// The body of a Certificate Request payload.
+    pub(crate) request: Option<Vec<u8>>,
+}
+
+impl Announcement {
+    pub(crate) fn of(connections: &[Connection]) -> Self {
+        let mut keys = BTreeSet::new();
+        for connection in connections {
+            if let RemoteAuth::Certificate(trust) = &connection.remote_auth {
+                keys.extend(trust.key_hashes());
+            }
+        }
+        let is_used = !keys.is_empty()
+            || connections.iter().any(|it| it.local_auth == LocalAuth::Certificate);
+        let named = keys.iter().take(AUTHORITIES_NAMED_MAX).flatten().copied();
+        Self {
+            hashes: if is_used { Hashes::OURS } else { Hashes::NONE },
+            request: (!keys.is_empty()).then(|| [ENCODING_X509].into_iter().chain(named).collect()),
+        }
+    }
+}
+
+/// Appends the notification that lists the accepted signature hash algorithms, if there are any
+/// (RFC 7427 section 4).
+pub(crate) fn announce(hashes: Hashes, chain: &mut Chain) {
+    if hashes != Hashes::NONE {
+        let data = hashes.emit();
+        chain.notify(&Notify::new(NotifyType::SIGNATURE_HASH_ALGORITHMS, &data));
+    }
+}
+
+impl Contents<'_> {
+    /// Returns the hash algorithms that the sender accepts in signatures.
+    pub(crate) fn hashes(&self) -> Hashes {
+        let notify = self.notify(NotifyType::SIGNATURE_HASH_ALGORITHMS);
+        notify.map_or(Hashes::NONE, |notify| Hashes::parse(notify.data))
+    }
+}
+
+/// The identity, certificates and AUTH data that a peer presents.
+#[derive(Debug)]
+pub(crate) struct PeerProof<'a> {
+    pub(crate) identity: &'a Identity,
+    pub(crate) signed: SignedOctets<'a>,
+    pub(crate) method: u8,
+    pub(crate) data: &'a [u8],
+    certificates: &'a [&'a [u8]],
+    unix_s: u64,
+    /// The cached verification results, one for each set of trusted CAs.
+    pub(crate) verdicts: Vec<(Arc<Trust>, Result<CertificatePath, Refusal>)>,
+}
+
+impl<'a> PeerProof<'a> {
+    /// Extracts the proof from `contents`, to be verified at the time `unix_s`. Returns `None` if
+    /// there is no AUTH payload.
+    pub(crate) fn of(
+        contents: &'a Contents<'_>,
+        identity: &'a Identity,
+        signed: SignedOctets<'a>,
+        unix_s: u64,
+    ) -> Result<Option<Self>, Malformed> {
+        let auth = contents.auth()?;
+        Ok(auth.map(|(method, data)| Self {
+            identity,
+            signed,
+            method,
+            data,
+            certificates: &contents.certificates,
+            unix_s,
+            verdicts: Vec::new(),
+        }))
+    }
+
+    /// Verifies the certificate against these CAs, the name and the signature, and returns the
+    /// verified path.
+    pub(crate) fn convinces(&mut self, trust: &Arc<Trust>) -> Result<CertificatePath, Refusal> {
+        let known = self.verdicts.iter().find(|(known, _)| Arc::ptr_eq(known, trust));
+        if let Some((_, verdict)) = known {
+            return verdict.clone();
+        }
+        let verdict = self.authenticate(trust).map_err(Refusal::from);
+        self.verdicts.push((Arc::clone(trust), verdict.clone()));
+        verdict
+    }
+
+    /// Returns the job that must run first, if any, so that checking this proof for a connection
+    /// needs no public-key work.
+    pub(crate) fn missing_work(&self, connection: &Connection) -> Option<Work> {
+        let RemoteAuth::Certificate(trust) = &connection.remote_auth else { return None };
+        let is_known = self.verdicts.iter().any(|(known, _)| Arc::ptr_eq(known, trust));
+        (self.method != METHOD_SHARED_KEY && !is_known).then(|| Work::Verify {
+            trust: Arc::clone(trust),
+            unix_s: self.unix_s,
+            certificates: self.certificates.iter().map(|der| der.to_vec()).collect(),
+            name: self.identity.to_name(),
+            auth: AuthData { method: self.method, data: self.data.to_vec() },
+            signed: self.signed.whole(),
+        })
+    }
+
+    fn authenticate(&self, trust: &Trust) -> Result<CertificatePath, PkiError> {
+        let name = self.identity.to_name().ok_or(PkiError::Identity)?;
+        let presented = Presented {
+            certificates: self.certificates,
+            name: &name,
+            method: self.method,
+            data: self.data,
+            octets: &self.signed.whole(),
+        };
+        trust.verify_peer(self.unix_s, &presented)
+    }
+}
+
+impl From<PkiError> for Refusal {
+    fn from(error: PkiError) -> Self {
+        match error {
+            PkiError::Missing => Self::CertificateMissing,
+            PkiError::Untrusted => Self::CertificateUntrusted,
+            PkiError::Expired => Self::CertificateExpired,
+            PkiError::NotYetValid => Self::CertificateNotYetValid,
+            PkiError::Revoked => Self::CertificateRevoked,
+            PkiError::StaleCrl | PkiError::NotInCrl | PkiError::Crl => Self::RevocationUnknown,
+            PkiError::Usage => Self::CertificateUsage,
+            PkiError::Identity => Self::CertificateIdentity,
+            PkiError::Method => Self::AuthenticationMethod,
+            PkiError::Signature => Self::AuthenticationFailed,
+            _ => Self::CertificateUnusable,
+        }
+    }
+}
+
+/// The identity that the gateway presents to one peer, and the key or certificate that proves it.
+#[derive(Debug)]
+pub(crate) struct OwnProof {
+    pub(crate) identity: Identity,
+    by: Means,
+}
+
+#[derive(Debug)]
+enum Means {
+    Key(SecretBytes),
+    Certificate(Arc<Credential>, Hashes),
+}
+
+impl OwnProof {
+    /// Appends the CERT payloads and AUTH of a responder. Asks for a job unless `made` is the
+    /// signature that is needed.
+    pub(crate) fn append(
+        &self,
+        signed: &SignedOctets<'_>,
+        made: Option<&Signature>,
+        chain: &mut Chain,
+    ) -> Result<(), Stop> {
+        let auth = self.auth(signed, made).map_err(Stop::Needs)?;
+        self.append_certificates(chain);
+        push_auth(&auth.ok_or((FAILED, Refusal::NoCredential))?, chain);
+        Ok(())
+    }
+
+    /// Returns the data of AUTH, or `None` if signing failed. Asks for a job unless `made` is the
+    /// signature that is needed.
+    pub(crate) fn auth(
+        &self,
+        signed: &SignedOctets<'_>,
+        made: Option<&Signature>,
+    ) -> Result<Option<AuthData>, Box<Work>> {
+        match &self.by {
+            Means::Key(psk) => {
+                let data = signed.mac(psk).as_bytes().to_vec();
+                Ok(Some(AuthData { method: METHOD_SHARED_KEY, data }))
+            }
+            Means::Certificate(credential, hashes) => {
+                let (credential, hashes, signed) =
+                    (Arc::clone(credential), *hashes, signed.whole());
+                match made.filter(|it| it.credential == credential && it.signed == signed) {
+                    Some(made) => Ok(made.auth.clone()),
+                    None => Err(Box::new(Work::Sign { credential, hashes, signed })),
+                }
+            }
+        }
+    }
+
+    /// Appends the CERT payloads, starting with our own certificate. Appends nothing for a
+    /// pre-shared key.
+    pub(crate) fn append_certificates(&self, chain: &mut Chain) {
+        if let Means::Certificate(credential, _) = &self.by {
+            for certificate in credential.chain() {
+                let body = [&[ENCODING_X509], certificate.as_slice()].concat();
+                chain.push(PayloadType::CERT, body);
+            }
+        }
+    }
+}
+
+pub(crate) fn push_auth(auth: &AuthData, chain: &mut Chain) {
+    chain.push(PayloadType::AUTH, [&[auth.method, 0, 0, 0], auth.data.as_slice()].concat());
+}
+
+impl Ike {
+    /// Replaces the gateway's certificates. Existing SAs are not affected.
+    pub fn set_credentials(&mut self, credentials: Vec<Arc<Credential>>) {
+        self.config.credentials = credentials;
+    }
+
+    /// Sets the wall-clock time in Unix seconds. Certificates fail validation if the time is not
+    /// set or is wrong.
+    pub const fn set_clock(&mut self, now: Nanos, unix_s: u64) {
+        self.clock = (now, unix_s);
+    }
+
+    /// Returns whether a connection needs a gateway certificate and none is usable with the hash
+    /// algorithms that the peer announced.
+    pub(crate) fn lacks_credential(
+        &self,
+        now: Nanos,
+        connection: &str,
+        contents: &Contents<'_>,
+    ) -> bool {
+        let at = (contents.hashes(), self.unix_s(now));
+        let known = self.config.connections.iter().find(|known| known.name == connection);
+        known.is_some_and(|known| self.config.own_proof(known, (None, None), at).is_none())
+    }
+
+    /// Returns the Unix time in seconds, based on [`set_clock`](Self::set_clock).
+    #[must_use]
+    pub fn unix_s(&self, now: Nanos) -> u64 {
+        let (at, unix_s) = self.clock;
+        unix_s.saturating_add(now.ms_since(at) / 1_000)
+    }
+}
+
+impl IkeConfig {
+    /// Chooses the identity and the credential to present to a peer. Returns `None` if no
+    /// certificate is usable.
+    ///
+    /// `asked` is the body of the peer's IDr payload, and `hashes` are the signature hash
+    /// algorithms that the peer accepts. `reached` is the common address that the peer connected
+    /// to, unless that is the primary one.
+    pub(crate) fn own_proof(
+        &self,
+        connection: &Connection,
+        (asked, reached): (Option<&[u8]>, Option<IpAddr>),
+        (hashes, unix_s): (Hashes, u64),
+    ) -> Option<OwnProof> {
+        if connection.local_auth == LocalAuth::Psk {
+            let identity = self.identity_for(asked, reached).clone();
+            return Some(OwnProof { identity, by: Means::Key(connection.psk.clone()) });
+        }
+        let asked = asked.and_then(|body| Identity::parse(body).ok());
+        let usual = std::iter::once(&self.local_identity).chain(&self.other_identities);
+        let reached = reached.map(Identity::from);
+        let known: Vec<&Identity> = asked.iter().chain(&reached).chain(usual).collect();
+        // Prefer a certificate for the requested identity, then one that is currently valid, then
+        // RSA for legacy peers, some of which support nothing else. The first certificate wins a
+        // tie.
+        let rank = |credential: &&Arc<Credential>| {
+            let name = known.iter().position(|name| name.is_borne_by(credential));
+            let is_asked_for = asked.as_ref().is_some_and(|asked| asked.is_borne_by(credential));
+            let (since, until) = credential.validity();
+            (
+                !is_asked_for,
+                !(since..=until).contains(&unix_s),
+                hashes == Hashes::NONE && !credential.is_rsa(),
+                name.unwrap_or(known.len()),
+            )
+        };
+        let usable = self.credentials.iter().filter(|credential| credential.can_sign_for(hashes));
+        let credential = usable.min_by_key(rank)?;
+        let identity = known.into_iter().find(|name| name.is_borne_by(credential)).cloned();
+        let identity = identity.or_else(|| credential.names().first().map(Identity::from))?;
+        Some(OwnProof { identity, by: Means::Certificate(Arc::clone(credential), hashes) })
+    }
+}
+
+impl Connection {
+    /// Returns whether peers authenticate with the connection's pre-shared key.
+    pub(crate) const fn is_keyed(&self) -> bool {
+        matches!(self.remote_auth, RemoteAuth::Psk)
+    }
+
+    /// Returns whether one key or certificate can authenticate a peer on both connections, provided
+    /// that both accept its identity.
+    pub(crate) fn shares_proof_with(&self, other: &Self) -> bool {
+        match (&self.remote_auth, &other.remote_auth) {
+            (RemoteAuth::Psk, RemoteAuth::Psk) => {
+                self.keys().any(|(own, _)| other.keys().any(|(theirs, _)| own == theirs))
+            }
+            (RemoteAuth::Certificate(own), RemoteAuth::Certificate(theirs))
+            | (RemoteAuth::EapTls(own), RemoteAuth::EapTls(theirs)) => {
+                let theirs = theirs.key_hashes();
+                own.key_hashes().iter().any(|key| theirs.contains(key))
+            }
+            _ => false,
+        }
+    }
+}

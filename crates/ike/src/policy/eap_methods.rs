@@ -1,0 +1,71 @@
+//! Chooses the EAP methods and the gateway's authentication method for a client whose EAP identity
+//! is not known yet.
+
+use holdfast_eap::{Offer, Routing};
+
+use crate::persist::record::RecordFormat;
+use crate::policy::config::{Connection, Identity};
+use crate::policy::credentials::LocalAuth;
+use crate::sa::half_open::HalfOpen;
+
+/// The EAP methods that a client may authenticate with.
+pub(crate) struct Offers<'a> {
+    /// The connection whose `local_auth` authenticates the gateway.
+    pub(crate) connection: &'a Connection,
+    pub(crate) offer: Offer,
+    /// The offer for a client that declines the first.
+    pub(crate) other: Option<Offer>,
+    pub(crate) routing: Routing,
+    /// Whether TLS is the only method, and can therefore authenticate the gateway in place of AUTH
+    /// (RFC 5998).
+    pub(crate) is_tls_only: bool,
+}
+
+impl<'a> Offers<'a> {
+    /// Returns the offers for a client with the IKE identity `identity`, or `None` if no EAP
+    /// connection is at its address and allows its algorithms.
+    pub(crate) fn to(
+        connections: &'a [Connection],
+        half_open: &HalfOpen,
+        identity: &Identity,
+        format: RecordFormat,
+    ) -> Option<Self> {
+        let reachable: Vec<_> = connections.iter().filter(|it| it.takes_eap(half_open)).collect();
+        let offers = || reachable.iter().filter_map(|connection| connection.offer());
+        let find = |wanted: &[Offer]| offers().find(|offer| wanted.contains(offer));
+        let tls = find(&[Offer::Certificates]);
+        let passwords = find(&[Offer::Passwords, Offer::PasswordsOrRelay]);
+        let not_tls = offers().find(|offer| *offer != Offer::Certificates);
+        let is_tls_only = not_tls.is_none();
+        if format < RecordFormat::Newest {
+            // Older members can only continue conversations in which the first connection decides.
+            let connection = *reachable.first()?;
+            let offer = connection.offer()?;
+            let other = match offer {
+                Offer::Relay => None,
+                Offer::Certificates => not_tls,
+                Offer::Passwords | Offer::PasswordsOrRelay => tls,
+            };
+            let routing = Routing::ByMethod;
+            return Some(Self { connection, offer, other, routing, is_tls_only });
+        }
+        // Passwords come before TLS, because a client that accepts any method would begin TLS
+        // without a certificate.
+        let (offer, other, routing) = match (find(&[Offer::Relay]), passwords, tls) {
+            (Some(_), Some(_), _) => (Offer::Passwords, tls, Routing::ServerFirst),
+            (Some(_), None, Some(tls)) => (tls, None, Routing::ServerFirst),
+            (Some(relay), None, None) => (relay, None, Routing::LocalFirst),
+            (None, Some(passwords), _) => (passwords, tls, Routing::LocalFirst),
+            (None, None, _) => (tls?, None, Routing::LocalFirst),
+        };
+        // The IKE identity is the only hint at the client's connection. Without a hint the
+        // certificate wins, because most clients accept nothing else, and every user who has the
+        // pre-shared key could pose as the gateway.
+        let connection = reachable.iter().copied().min_by_key(|it| {
+            let admits = it.admits(identity, format);
+            let is_named = admits && it.remote_identity.is_some();
+            (!is_named, it.local_auth != LocalAuth::Certificate, !admits)
+        })?;
+        Some(Self { connection, offer, other, routing, is_tls_only })
+    }
+}

@@ -1,0 +1,546 @@
+//! Half-open IKE SAs, from IKE_SA_INIT to the end of IKE_AUTH, and the state that is kept
+//! afterwards for retransmissions of either request.
+//!
+//! Only SAs in the middle of an [`eap`](crate::exchanges::eap) login are replicated. For the others nothing is
+//! authenticated yet, and the peer starts over after a failover.
+//!
+//! ```text
+//!   IKE_SA_INIT --> PendingInit --key exchange done--> HalfOpen --IKE_AUTH answered--> Answered
+//! ```
+//!
+//! An answered entry is removed at the peer's next request, after 30 s, or when memory is short.
+//! All other entries are charged to a [`Source`], which is unverified until the peer returns a
+//! cookie or sends a message under the new keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use holdfast_packet::Nanos;
+use holdfast_pki::Hashes;
+use sha1::{Digest, Sha1};
+
+use crate::addressing::nat::Nat;
+use crate::codec::{Chain, Header, PayloadType};
+use crate::exchanges::eap::{RECORDED_MAX, Rounds};
+use crate::exchanges::intermediate::Intermediate;
+use crate::overload::fairness::{FairQueue, FairTable, Source};
+use crate::overload::job::{Computed, Work};
+use crate::policy::algorithm::IkeSuite;
+use crate::policy::config::Identity;
+use crate::sa::keys::IkeKeys;
+use crate::sa::reassembly::Reassembly;
+use crate::{Datagram, IkeSpi};
+
+/// The timeout for IKE_AUTH, in milliseconds. An answered entry is kept for the same time, for
+/// retransmissions.
+const COMPLETE_MS: u64 = 30_000;
+/// The interval, in milliseconds, at which a request that cannot be answered yet is retried.
+const HELD_MS: u64 = 50;
+/// The memory limit for all entries, in bytes. It is enough for 100,000 answered entries, or for a
+/// full table of half-open ones.
+const OCTETS_MAX: usize = 32 << 20;
+/// The approximate size of an entry without its messages, in bytes: keys, nonces and index entries.
+const OPEN_OCTETS: usize = 1_024;
+const ANSWERED_OCTETS: usize = 256;
+/// The extra bytes for the response to an additional key exchange.
+const INTERMEDIATE_OCTETS: usize = 1_400;
+
+/// One half-open IKE SA, in which we are the responder.
+#[derive(Debug)]
+pub(crate) struct HalfOpen {
+    pub(crate) spi_i: u64,
+    pub(crate) spi_r: IkeSpi,
+    /// The local address at which IKE_SA_INIT arrived.
+    pub(crate) own: IpAddr,
+    /// The source of IKE_SA_INIT.
+    pub(crate) remote: SocketAddr,
+    /// The IKE_SA_INIT request, which the initiator's AUTH covers.
+    pub(crate) request: Vec<u8>,
+    /// The IKE_SA_INIT response, which our AUTH covers.
+    pub(crate) response: Vec<u8>,
+    pub(crate) nonce_i: Vec<u8>,
+    pub(crate) nonce_r: Vec<u8>,
+    pub(crate) suite: IkeSuite,
+    pub(crate) keys: IkeKeys,
+    pub(crate) nat: Nat,
+    pub(crate) fragmentation: bool,
+    /// The hash algorithms that the peer accepts in signatures.
+    pub(crate) hashes: Hashes,
+    pub(crate) fragments: Option<Reassembly>,
+    /// The number of messages encrypted so far, which is the IV counter.
+    pub(crate) sealed: u64,
+    /// The fingerprint of the IKE_AUTH request or of its first fragment, for recognising
+    /// retransmissions (RFC 7383 section 2.6.1).
+    pub(crate) asked_by: Option<Fingerprint>,
+    /// The time at which IKE_AUTH started to wait for the peers that hold the requested addresses.
+    pub(crate) contested: Option<Nanos>,
+    /// The IKE_AUTH request that cannot be answered yet.
+    pub(crate) held: Option<Request>,
+    /// Our authentication payloads for the held request, which are cached because signing is slow.
+    pub(crate) proof: Option<(Option<Fingerprint>, Chain)>,
+    /// The state of the additional key exchange.
+    pub(crate) intermediate: Intermediate,
+    /// The time at which the entry expires, which the table sets.
+    pub(crate) until: Nanos,
+    /// The unverified identity in the peer's first IKE_AUTH request.
+    pub(crate) claimed: Option<Identity>,
+    /// The state of the EAP login, if the peer uses EAP.
+    pub(crate) rounds: Option<Box<Rounds>>,
+    /// The request that waits for a job, and the results of jobs.
+    pub(crate) computed: Computed,
+}
+
+/// An accepted IKE_SA_INIT request that waits for its key exchange.
+#[derive(Debug)]
+pub(crate) struct PendingInit {
+    pub(crate) datagram: Datagram,
+    pub(crate) spi_i: u64,
+    pub(crate) suite: IkeSuite,
+    /// The number of the chosen proposal.
+    pub(crate) number: u8,
+    pub(crate) source: Source,
+    /// The time at which it expires, which the table sets.
+    pub(crate) until: Nanos,
+}
+
+/// A decrypted and reassembled IKE_AUTH or IKE_INTERMEDIATE request.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) datagram: Datagram,
+    pub(crate) header: Header,
+    pub(crate) first: PayloadType,
+    pub(crate) content: Vec<u8>,
+}
+
+/// The hash of a message, for recognising an exact retransmission. Only the message's sender could
+/// craft a collision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fingerprint(pub(crate) [u8; 20]);
+
+impl Fingerprint {
+    pub(crate) fn of(message: &[u8]) -> Self {
+        Self(Sha1::digest(message).into())
+    }
+}
+
+/// The state that remains after IKE_AUTH was answered.
+#[derive(Debug)]
+struct Answered {
+    remote: SocketAddr,
+    spi_i: u64,
+    init: Fingerprint,
+    asked_by: Option<Fingerprint>,
+    /// The error response. Empty if the IKE SA was established, because that SA retransmits its own
+    /// response.
+    answer: Vec<Vec<u8>>,
+    until: Nanos,
+}
+
+/// The state of an IKE_SA_INIT request that was received before.
+pub(crate) enum Seen<'a> {
+    /// The peer did not receive the response, which must be retransmitted.
+    Open(&'a HalfOpen),
+    /// IKE_AUTH has been answered since, so the request is ignored (RFC 7296 section 2.1).
+    Answered,
+    /// The response will be sent when the key exchange is done.
+    Pending,
+}
+
+/// The table's verdict on a new IKE_SA_INIT request.
+pub(crate) enum Admission {
+    Accept,
+    /// The request is accepted once this entry has been evicted.
+    Evict(IkeSpi),
+    Refuse,
+}
+
+/// The table of all half-open IKE SAs, with their timeouts.
+#[derive(Debug)]
+pub(crate) struct HalfOpenTable {
+    pending: BTreeMap<IkeSpi, PendingInit>,
+    /// The sources of the pending and the open entries.
+    sources: FairTable<IkeSpi>,
+    /// The sources of the logins that are replicated.
+    pub(crate) records: FairTable<IkeSpi>,
+    /// The jobs that have not been handed out. Each entry has at most one, which bounds the queue.
+    jobs: FairQueue<IkeSpi, Box<Work>>,
+    open: BTreeMap<IkeSpi, HalfOpen>,
+    answered: BTreeMap<IkeSpi, Answered>,
+    by_request: BTreeMap<(SocketAddr, u64), IkeSpi>,
+    open_until: BTreeSet<(Nanos, IkeSpi)>,
+    answered_until: BTreeSet<(Nanos, IkeSpi)>,
+    /// Requests that cannot be answered yet.
+    held_until: BTreeSet<(Nanos, IkeSpi)>,
+    octets: usize,
+}
+
+impl HalfOpenTable {
+    /// Creates a table for `limit` half-open IKE SAs.
+    pub(crate) const fn new(limit: usize) -> Self {
+        Self {
+            pending: BTreeMap::new(),
+            sources: FairTable::new(limit),
+            records: FairTable::new(RECORDED_MAX),
+            jobs: FairQueue::new(usize::MAX),
+            open: BTreeMap::new(),
+            answered: BTreeMap::new(),
+            by_request: BTreeMap::new(),
+            open_until: BTreeSet::new(),
+            answered_until: BTreeSet::new(),
+            held_until: BTreeSet::new(),
+            octets: 0,
+        }
+    }
+
+    /// Returns the number of half-open IKE SAs, not counting answered entries.
+    pub(crate) fn open(&self) -> usize {
+        self.sources.len()
+    }
+
+    /// Decides whether `source` may add an entry for a request of `len` bytes.
+    pub(crate) fn admission(&mut self, source: Source, len: usize) -> Admission {
+        if self.sources.is_full() || !self.make_room(len) {
+            return self.sources.victim_for(source).map_or(Admission::Refuse, Admission::Evict);
+        }
+        if self.sources.has_room_for(source) { Admission::Accept } else { Admission::Refuse }
+    }
+
+    /// Adds an accepted request, and queues its key exchange.
+    pub(crate) fn begin(&mut self, now: Nanos, spi: IkeSpi, mut init: PendingInit, work: Work) {
+        init.until = now.plus_ms(COMPLETE_MS);
+        self.sources.force(spi, init.source);
+        self.open_until.insert((init.until, spi));
+        self.by_request.insert((init.datagram.remote, init.spi_i), spi);
+        self.octets = self.octets.saturating_add(OPEN_OCTETS + init.datagram.payload.len());
+        self.pending.insert(spi, init);
+        self.queue_job(spi, Box::new(work));
+    }
+
+    /// Removes and returns a request that waits for its key exchange.
+    pub(crate) fn take_pending(&mut self, spi: IkeSpi) -> Option<PendingInit> {
+        let init = self.pending.remove(&spi)?;
+        self.release(spi, init.until, OPEN_OCTETS + init.datagram.payload.len());
+        self.forget_request(init.datagram.remote, init.spi_i, spi);
+        Some(init)
+    }
+
+    /// Frees everything that a pending or open entry is charged for.
+    fn release(&mut self, spi: IkeSpi, until: Nanos, len: usize) {
+        self.open_until.remove(&(until, spi));
+        self.octets = self.octets.saturating_sub(len);
+        self.sources.remove(spi);
+        self.records.remove(spi);
+        self.jobs.remove(spi);
+    }
+
+    pub(crate) fn queue_job(&mut self, spi: IkeSpi, work: Box<Work>) {
+        if let Some(source) = self.sources.source_of(spi) {
+            self.jobs.push(spi, source, work.cost(), work);
+        }
+    }
+
+    pub(crate) fn next_job(&mut self) -> Option<(IkeSpi, Box<Work>)> {
+        self.jobs.pop()
+    }
+
+    /// Notes that the peer sent an authentic message. That verifies its address, and makes the
+    /// entry the last of its source to be evicted.
+    pub(crate) fn note_progress(&mut self, spi: IkeSpi) {
+        if let Some(open) = self.open.get(&spi) {
+            self.sources.force(spi, open.source());
+        }
+    }
+
+    /// Returns the source that is charged for an entry.
+    pub(crate) fn source_of(&self, spi: IkeSpi) -> Option<Source> {
+        // Only a peer that received the response to IKE_SA_INIT knows the SPI, so its address is
+        // verified.
+        let answered = || self.answered.get(&spi).map(|it| Source::verified(it.remote.ip()));
+        self.open.get(&spi).map(HalfOpen::source).or_else(answered)
+    }
+
+    /// Returns whether there is memory for an entry with `octets` bytes of messages. Evicts
+    /// answered entries if necessary, since they only save peers a round trip.
+    pub(crate) fn make_room(&mut self, octets: usize) -> bool {
+        let limit = OCTETS_MAX.saturating_sub(octets.saturating_add(OPEN_OCTETS));
+        while self.octets > limit
+            && let Some((_, spi)) = self.answered_until.first().copied()
+        {
+            self.forget(spi);
+        }
+        self.octets <= limit
+    }
+
+    pub(crate) fn insert(&mut self, now: Nanos, mut half_open: HalfOpen, source: Source) {
+        half_open.until = now.plus_ms(COMPLETE_MS);
+        self.add(half_open, source);
+    }
+
+    /// Inserts an entry that was restored from a record, keeping its expiry time.
+    pub(crate) fn restore(&mut self, half_open: HalfOpen) {
+        let source = half_open.source();
+        self.records.force(half_open.spi_r, source);
+        self.add(half_open, source);
+    }
+
+    fn add(&mut self, half_open: HalfOpen, source: Source) {
+        let spi = half_open.spi_r;
+        self.sources.force(spi, source);
+        self.open_until.insert((half_open.until, spi));
+        self.by_request.insert((half_open.remote, half_open.spi_i), spi);
+        self.octets = self.octets.saturating_add(half_open.octets());
+        self.open.insert(spi, half_open);
+    }
+
+    /// Returns the state of a byte-identical IKE_SA_INIT request, if one was received before.
+    pub(crate) fn seen(&self, remote: SocketAddr, spi_i: u64, request: &[u8]) -> Option<Seen<'_>> {
+        let spi = self.by_request.get(&(remote, spi_i))?;
+        if let Some(open) = self.open.get(spi) {
+            return (open.request == request).then_some(Seen::Open(open));
+        }
+        if let Some(init) = self.pending.get(spi) {
+            return (init.datagram.payload == request).then_some(Seen::Pending);
+        }
+        let answered = self.answered.get(spi)?;
+        (answered.init == Fingerprint::of(request)).then_some(Seen::Answered)
+    }
+
+    /// Returns whether a peer at this address has a half-open IKE SA.
+    pub(crate) fn is_opened_from(&self, peer: IpAddr) -> bool {
+        let (first, last) = (SocketAddr::new(peer, 0), SocketAddr::new(peer, u16::MAX));
+        let there = self.by_request.range((first, 0)..=(last, u64::MAX));
+        there.map(|(_, spi)| spi).any(|spi| self.sources.source_of(*spi).is_some())
+    }
+
+    pub(crate) fn get(&self, spi: IkeSpi) -> Option<&HalfOpen> {
+        self.open.get(&spi)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &HalfOpen> {
+        self.open.values()
+    }
+
+    pub(crate) fn get_mut(&mut self, spi: IkeSpi) -> Option<&mut HalfOpen> {
+        self.open.get_mut(&spi)
+    }
+
+    /// Sets an entry to expire `ms` milliseconds from now.
+    pub(crate) fn extend(&mut self, now: Nanos, spi: IkeSpi, ms: u64) {
+        let Some(open) = self.open.get_mut(&spi) else { return };
+        self.open_until.remove(&(open.until, spi));
+        open.until = now.plus_ms(ms);
+        self.open_until.insert((open.until, spi));
+    }
+
+    /// Adds `octets` bytes to the memory usage, for an entry that has grown.
+    pub(crate) fn grow(&mut self, octets: usize) {
+        self.octets = self.octets.saturating_add(octets);
+    }
+
+    /// Removes an entry without responding. Returns whether the entry was replicated.
+    pub(crate) fn abandon(&mut self, spi: IkeSpi) -> bool {
+        self.take_pending(spi);
+        let Some(open) = self.open.remove(&spi) else { return false };
+        self.release(spi, open.until, open.octets());
+        self.forget_request(open.remote, open.spi_i, spi);
+        open.is_recorded()
+    }
+
+    pub(crate) fn contains(&self, spi: IkeSpi) -> bool {
+        self.sources.source_of(spi).is_some() || self.answered.contains_key(&spi)
+    }
+
+    /// Returns the stored error response if `datagram` is a retransmission of the answered IKE_AUTH
+    /// request.
+    pub(crate) fn refusal(&self, spi: IkeSpi, datagram: &[u8]) -> Option<&[Vec<u8>]> {
+        let answered = self.answered.get(&spi)?;
+        let same = answered.asked_by == Some(Fingerprint::of(datagram));
+        same.then_some(answered.answer.as_slice())
+    }
+
+    /// Marks an entry as answered. See [`Answered::answer`] for the meaning of `answer`.
+    pub(crate) fn answer(&mut self, now: Nanos, spi: IkeSpi, answer: Vec<Vec<u8>>) {
+        let Some(open) = self.open.remove(&spi) else { return };
+        self.release(spi, open.until, open.octets());
+        let entry = Answered {
+            remote: open.remote,
+            spi_i: open.spi_i,
+            init: Fingerprint::of(&open.request),
+            asked_by: open.asked_by,
+            answer,
+            until: now.plus_ms(COMPLETE_MS),
+        };
+        self.octets = self.octets.saturating_add(entry.octets());
+        self.answered_until.insert((entry.until, spi));
+        self.answered.insert(spi, entry);
+    }
+
+    /// Removes an answered entry, for example because the peer has sent its next request.
+    pub(crate) fn forget(&mut self, spi: IkeSpi) {
+        let Some(entry) = self.answered.remove(&spi) else { return };
+        self.answered_until.remove(&(entry.until, spi));
+        self.octets = self.octets.saturating_sub(entry.octets());
+        self.forget_request(entry.remote, entry.spi_i, spi);
+    }
+
+    fn forget_request(&mut self, remote: SocketAddr, spi_i: u64, spi: IkeSpi) {
+        if self.by_request.get(&(remote, spi_i)) == Some(&spi) {
+            self.by_request.remove(&(remote, spi_i));
+        }
+    }
+
+    /// Holds a request that cannot be answered yet, to be retried shortly.
+    pub(crate) fn hold(&mut self, now: Nanos, request: Request) {
+        let spi = IkeSpi(request.header.spi_r);
+        if let Some(open) = self.open.get_mut(&spi)
+            && open.held.replace(request).is_none()
+        {
+            self.held_until.insert((now.plus_ms(HELD_MS), spi));
+        }
+    }
+
+    /// Returns the next held request that is due for a retry.
+    pub(crate) fn next_held(&mut self, now: Nanos) -> Option<Request> {
+        while let Some((at, spi)) = self.held_until.first().copied()
+            && at <= now
+        {
+            self.held_until.pop_first();
+            if let Some(request) = self.open.get_mut(&spi).and_then(|open| open.held.take()) {
+                return Some(request);
+            }
+        }
+        None
+    }
+
+    /// Returns the earliest expiry or retry time.
+    pub(crate) fn deadline(&self) -> Option<Nanos> {
+        let first = |entries: &BTreeSet<(Nanos, IkeSpi)>| entries.first().map(|(at, _)| *at);
+        let all = [&self.open_until, &self.answered_until, &self.held_until];
+        all.into_iter().filter_map(first).min()
+    }
+
+    /// Removes the answered entries that have expired. Returns the other expired entries, which the
+    /// caller must end.
+    pub(crate) fn expire(&mut self, now: Nanos) -> Vec<IkeSpi> {
+        while let Some((at, spi)) = self.answered_until.first().copied()
+            && at <= now
+        {
+            self.forget(spi);
+        }
+        self.open_until.iter().take_while(|(at, _)| *at <= now).map(|(_, spi)| *spi).collect()
+    }
+}
+
+impl HalfOpen {
+    /// Returns the source of a peer that has answered. The address of IKE_SA_INIT counts, because
+    /// the peer could spoof the address of any later message.
+    pub(crate) const fn source(&self) -> Source {
+        Source::verified(self.remote.ip())
+    }
+
+    /// Returns the sender of a later message if it has the verified address, and otherwise the
+    /// verified endpoint.
+    pub(crate) fn verified(&self, sender: SocketAddr) -> SocketAddr {
+        if sender.ip() == self.remote.ip() { sender } else { self.remote }
+    }
+
+    fn octets(&self) -> usize {
+        let first = self.rounds.as_ref().map_or(0, |rounds| rounds.first.1.len());
+        let intermediate = if self.suite.additional.is_some() { INTERMEDIATE_OCTETS } else { 0 };
+        OPEN_OCTETS + self.request.len() + self.response.len() + intermediate + first
+    }
+}
+
+impl Answered {
+    fn octets(&self) -> usize {
+        ANSWERED_OCTETS + self.answer.iter().map(Vec::len).sum::<usize>()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::IkeEncryption;
+    use holdfast_crypto::{AeadAlgorithm, Group, PrfAlgorithm, SecretBytes};
+
+    fn half_open(number: u64) -> HalfOpen {
+        let key = || SecretBytes::new(vec![0; 32]);
+        HalfOpen {
+            spi_i: number,
+            spi_r: IkeSpi(number),
+            own: [198, 51, 100, 100].into(),
+            remote: ([198, 51, 100, 10], 500).into(),
+            request: number.to_be_bytes().repeat(50),
+            response: vec![0; 400],
+            nonce_i: Vec::new(),
+            nonce_r: Vec::new(),
+            suite: IkeSuite {
+                encryption: IkeEncryption::Gcm(AeadAlgorithm::Aes256Gcm16),
+                integrity: None,
+                prf: PrfAlgorithm::HmacSha256,
+                group: Group::Curve25519,
+                additional: None,
+            },
+            keys: IkeKeys {
+                d: key(),
+                ai: key(),
+                ar: key(),
+                ei: key(),
+                er: key(),
+                pi: key(),
+                pr: key(),
+            },
+            nat: Nat::default(),
+            fragmentation: true,
+            hashes: Hashes::NONE,
+            fragments: None,
+            sealed: 0,
+            asked_by: Some(Fingerprint::of(b"IKE_AUTH")),
+            contested: None,
+            held: None,
+            proof: None,
+            intermediate: Intermediate::default(),
+            until: Nanos::ZERO,
+            claimed: None,
+            rounds: None,
+            computed: Computed::default(),
+        }
+    }
+
+    /// Simulates 10,000 logins per second by peers that send nothing after IKE_AUTH.
+    #[test]
+    fn answered_entries_never_block_new_half_open_sas() {
+        let mut table = HalfOpenTable::new(2_000);
+        for number in 1..=200_000 {
+            let now = Nanos::from_us(100 * number);
+            assert_eq!(table.expire(now), []);
+            assert!(table.make_room(400), "peer {number}");
+            table.insert(now, half_open(number), Source::UNVERIFIED);
+            table.answer(now, IkeSpi(number), Vec::new());
+        }
+        assert!(table.octets <= OCTETS_MAX);
+        assert!(table.answered.len() >= 100_000);
+        let request = half_open(200_000).request;
+        let again = table.seen(([198, 51, 100, 10], 500).into(), 200_000, &request);
+        assert!(matches!(again, Some(Seen::Answered)));
+        table.expire(Nanos::from_secs(60));
+        assert_eq!((table.octets, table.by_request.len(), table.deadline()), (0, 0, None));
+    }
+
+    #[test]
+    fn large_requests_reach_the_half_open_memory_limit_sooner() {
+        let mut table = HalfOpenTable::new(2_000);
+        let long = 60_000;
+        let mut number = 0;
+        while table.make_room(long) {
+            number += 1;
+            let entry = HalfOpen { request: vec![0; long], ..half_open(number) };
+            table.insert(Nanos::ZERO, entry, Source::UNVERIFIED);
+        }
+        assert!((500..=560).contains(&number), "{number}");
+        table.answer(Nanos::ZERO, IkeSpi(1), vec![vec![7; 80]]);
+        assert!(table.make_room(100));
+        assert_eq!(table.refusal(IkeSpi(1), b"IKE_AUTH"), Some(&[vec![7; 80]][..]));
+        assert_eq!(table.refusal(IkeSpi(1), b"something else"), None);
+    }
+}
