@@ -12,16 +12,16 @@ mod scapy;
 mod takeover;
 
 use common::{PATIENCE, Scene, log_keys, logged_key};
-use holdfast_bed::capture::{Capture, Direction, read_frames};
-use holdfast_bed::hostile::{
+use holdfast_testbed::capture::{Capture, Direction, read_frames};
+use holdfast_testbed::hostile::{
     Kind, Message, Overheard, PORT_IKE, PORT_NAT_TRAVERSAL, PROTOCOL_ESP, STRANGER, Stranger, ipv4,
     udp,
 };
-use holdfast_bed::peer::{CLIENT_IDENTITY, Connection, GATEWAY_IDENTITY, StrongSwan};
-use holdfast_bed::probe::Prober;
-use holdfast_bed::time::Wall;
-use holdfast_bed::topology::{CLIENT_INNER, CLIENT_OUTER, COMMON, ECHO_PORT};
-use holdfast_bed::wait::{let_pass, wait_until};
+use holdfast_testbed::peer::{CLIENT_IDENTITY, Connection, GATEWAY_IDENTITY, StrongSwan};
+use holdfast_testbed::probe::Prober;
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::topology::{CLIENT_INNER, CLIENT_OUTER, COMMON, ECHO_PORT};
+use holdfast_testbed::wait::{let_pass, wait_until};
 use scapy::{Scapy, hex, unhex};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,13 +10,13 @@
 mod common;
 
 use common::{PATIENCE, Scene, log_keys, logged_key, programs};
-use holdfast_bed::fetch::short_connections;
-use holdfast_bed::hostile::{PROTOCOL_ESP, STRANGER, Stranger, ipv4};
-use holdfast_bed::peer::Connection;
-use holdfast_bed::process::{Process, run};
-use holdfast_bed::time::Wall;
-use holdfast_bed::topology::{CLIENT_INNER, CLIENT_OUTER, COMMON};
-use holdfast_bed::wait::wait_until;
+use holdfast_testbed::fetch::short_connections;
+use holdfast_testbed::hostile::{PROTOCOL_ESP, STRANGER, Stranger, ipv4};
+use holdfast_testbed::peer::Connection;
+use holdfast_testbed::process::{Process, run};
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::topology::{CLIENT_INNER, CLIENT_OUTER, COMMON};
+use holdfast_testbed::wait::wait_until;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::fmt::Write;

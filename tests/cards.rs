@@ -19,12 +19,12 @@ mod table;
 mod common;
 
 use common::{Plan, Scene, allow_ipv6, programs};
-use holdfast_bed::error::BedError;
-use holdfast_bed::fetch::short_connections;
-use holdfast_bed::machine::{Card, Machine, Side};
-use holdfast_bed::namespace::Namespace;
-use holdfast_bed::topology::{COMMON, COMMON_V6, INSIDE, INSIDE_V6};
-use holdfast_bed::wait::wait_until;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::fetch::short_connections;
+use holdfast_testbed::machine::{Card, Machine, Side};
+use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::topology::{COMMON, COMMON_V6, INSIDE, INSIDE_V6};
+use holdfast_testbed::wait::wait_until;
 use serde_json::Value;
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -5,11 +5,11 @@
 
 #![allow(clippy::expect_used, clippy::print_stdout, reason = "a test fails with its expectations")]
 
-use holdfast_bed::chaos::fault::Fault;
-use holdfast_bed::chaos::report::SERVICE_IN_TIME;
-use holdfast_bed::chaos::{ChaosOptions, run};
-use holdfast_bed::member::{PROGRAMS_VARIABLE, Profile, Programs};
-use holdfast_bed::time::Wall;
+use holdfast_testbed::chaos::fault::Fault;
+use holdfast_testbed::chaos::report::SERVICE_IN_TIME;
+use holdfast_testbed::chaos::{ChaosOptions, run};
+use holdfast_testbed::member::{PROGRAMS_VARIABLE, Profile, Programs};
+use holdfast_testbed::time::Wall;
 use std::path::Path;
 use std::time::Duration;
 

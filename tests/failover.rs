@@ -6,17 +6,17 @@
 mod common;
 
 use common::{PATIENCE, Plan, Scene, programs};
-use holdfast_bed::chaos::disk::Disk;
-use holdfast_bed::chaos::inflict::Faults;
-use holdfast_bed::demo::{DemoOptions, run};
-use holdfast_bed::error::BedError;
-use holdfast_bed::impair::{Impairment, Link};
-use holdfast_bed::member::Profile;
-use holdfast_bed::peer::Connection;
-use holdfast_bed::probe::Outage;
-use holdfast_bed::time::Wall;
-use holdfast_bed::wait::{let_pass, wait_until};
-use holdfast_bed::wire::{OutsideWire, Sender};
+use holdfast_testbed::chaos::disk::Disk;
+use holdfast_testbed::chaos::inflict::Faults;
+use holdfast_testbed::demo::{DemoOptions, run};
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::impair::{Impairment, Link};
+use holdfast_testbed::member::Profile;
+use holdfast_testbed::peer::Connection;
+use holdfast_testbed::probe::Outage;
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::wait::{let_pass, wait_until};
+use holdfast_testbed::wire::{OutsideWire, Sender};
 use rustix::process::{Pid, Signal, kill_process};
 use std::thread;
 use std::time::Duration;

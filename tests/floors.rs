@@ -26,7 +26,7 @@ const FLOORS: &[(&str, u32)] = &[
     ("holdfast-member", 4),
     ("holdfast", 5),
     // Development only: namespaces, peers and captures for the tests of the root package.
-    ("holdfast-bed", 5),
+    ("holdfast-testbed", 5),
     // Development only: clusters in virtual time.
     ("holdfast-sim", 5),
     // Development only: fuzz targets.

@@ -9,12 +9,12 @@
 mod common;
 
 use common::{PATIENCE, programs};
-use holdfast_bed::bed::{Bed, BedOptions};
-use holdfast_bed::guest::{Guest, Place};
-use holdfast_bed::peer::Connection;
-use holdfast_bed::process::{Process, run};
-use holdfast_bed::topology::{COMMON, INSIDE, Size};
-use holdfast_bed::wait::wait_until;
+use holdfast_testbed::bed::{Bed, BedOptions};
+use holdfast_testbed::guest::{Guest, Place};
+use holdfast_testbed::peer::Connection;
+use holdfast_testbed::process::{Process, run};
+use holdfast_testbed::topology::{COMMON, INSIDE, Size};
+use holdfast_testbed::wait::wait_until;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;

@@ -18,14 +18,14 @@ mod profiles;
 mod users;
 
 use common::{PATIENCE, Plan, Scene, allow_ipv6, tell_names, who_answers};
-use holdfast_bed::bed::Bed;
-use holdfast_bed::member::Cluster;
-use holdfast_bed::peer::{Connection, Daemon};
-use holdfast_bed::peers::{Peer, inner};
-use holdfast_bed::topology::{
+use holdfast_testbed::bed::Bed;
+use holdfast_testbed::member::Cluster;
+use holdfast_testbed::peer::{Connection, Daemon};
+use holdfast_testbed::peers::{Peer, inner};
+use holdfast_testbed::topology::{
     CLIENT_INNER, CLIENT_INNER_V6, CLIENT_OUTER, CLIENT_OUTER_V6, COMMON, COMMON_V6, SERVICE_V6,
 };
-use holdfast_bed::wait::wait_until;
+use holdfast_testbed::wait::wait_until;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,7 +58,7 @@ fn wait_for_change<T: PartialEq>(what: &str, scene: &Scene, before: &T, look: fn
 #[test]
 fn default_settings_connect_and_connections_reach_every_target() {
     let scene = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
-    let made = holdfast_bed::fetch::short_connections(&scene.bed.topology.client, 100)
+    let made = holdfast_testbed::fetch::short_connections(&scene.bed.topology.client, 100)
         .expect("threads start");
     if !made.failures.is_empty() {
         scene.explain();

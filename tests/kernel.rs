@@ -9,11 +9,11 @@
 mod common;
 
 use common::{PATIENCE, Plan, Scene, serve_ipv6};
-use holdfast_bed::guest::{Guest, Place};
-use holdfast_bed::peer::{Connection, PRE_SHARED_KEY};
-use holdfast_bed::topology::{COMMON, COMMON_V6, INSIDE, SERVICE_V6};
-use holdfast_bed::wait::let_pass;
-use holdfast_bed::wire::OutsideWire;
+use holdfast_testbed::guest::{Guest, Place};
+use holdfast_testbed::peer::{Connection, PRE_SHARED_KEY};
+use holdfast_testbed::topology::{COMMON, COMMON_V6, INSIDE, SERVICE_V6};
+use holdfast_testbed::wait::let_pass;
+use holdfast_testbed::wire::OutsideWire;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;

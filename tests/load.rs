@@ -3,8 +3,8 @@
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test fails with its expectations")]
 
-use holdfast_bed::load::{Lab, Load, Way};
-use holdfast_bed::member::{PROGRAMS_VARIABLE, Profile, Programs};
+use holdfast_testbed::load::{Lab, Load, Way};
+use holdfast_testbed::member::{PROGRAMS_VARIABLE, Profile, Programs};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

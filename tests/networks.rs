@@ -14,18 +14,18 @@ mod routed;
 
 use common::{PATIENCE, Plan, Scene, expect_lawful};
 use frr::Frr;
-use holdfast_bed::bed::Bed;
-use holdfast_bed::error::BedError;
-use holdfast_bed::fetch::{Download, short_connections};
-use holdfast_bed::member::Cluster;
-use holdfast_bed::namespace::Namespace;
-use holdfast_bed::peer::Connection;
-use holdfast_bed::process::Process;
-use holdfast_bed::time::Wall;
-use holdfast_bed::topology::{
+use holdfast_testbed::bed::Bed;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::fetch::{Download, short_connections};
+use holdfast_testbed::member::Cluster;
+use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::peer::Connection;
+use holdfast_testbed::process::Process;
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::topology::{
     COMMON, HTTP_PORT, INSIDE, RAFT_PORT, management_address, member_outside_mac,
 };
-use holdfast_bed::wait::wait_until;
+use holdfast_testbed::wait::wait_until;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
@@ -589,6 +589,6 @@ fn aws_hook_moves_the_address_through_the_cloud_api() {
     let root = env!("CARGO_MANIFEST_DIR");
     let script = format!("{root}/tests/cloud/test_move_address.py");
     let hook = format!("{root}/appliance/package/examples/move-address-aws");
-    let told = holdfast_bed::process::run("/usr/bin/python3", &[&script, &hook]);
+    let told = holdfast_testbed::process::run("/usr/bin/python3", &[&script, &hook]);
     println!("{}", told.expect("every case is well"));
 }

@@ -8,11 +8,11 @@
 mod common;
 
 use common::{Plan, Scene};
-use holdfast_bed::bed::Bed;
-use holdfast_bed::member::Cluster;
-use holdfast_bed::namespace::Namespace;
-use holdfast_bed::peer::Connection;
-use holdfast_bed::topology::{
+use holdfast_testbed::bed::Bed;
+use holdfast_testbed::member::Cluster;
+use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::peer::Connection;
+use holdfast_testbed::topology::{
     CLIENT_INNER, CLIENT_INNER_V6, CLIENT_OUTER, COMMON, INSIDE, Topology,
 };
 use std::collections::BTreeSet;
@@ -40,7 +40,7 @@ const POOL: &str =
 const PORT: u16 = 53;
 
 /// Starts the members with the extra service addresses, an inside gateway and the address pool.
-fn start(cluster: &mut Cluster, bed: &Bed) -> Result<(), holdfast_bed::error::BedError> {
+fn start(cluster: &mut Cluster, bed: &Bed) -> Result<(), holdfast_testbed::error::BedError> {
     for number in 1..=3 {
         let path = bed.folder(&format!("m{number}")).join("holdfast.toml");
         let text = fs::read_to_string(&path).expect("its configuration");

@@ -12,10 +12,10 @@
 mod common;
 
 use common::{PATIENCE, Plan, Scene};
-use holdfast_bed::error::BedError;
-use holdfast_bed::peer::Connection;
-use holdfast_bed::time::Wall;
-use holdfast_bed::wait::{let_pass, wait_until};
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::peer::Connection;
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::wait::{let_pass, wait_until};
 use std::fs;
 use std::time::Duration;
 

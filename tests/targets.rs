@@ -14,18 +14,18 @@ use common::{
     PATIENCE, Plan, Scene, allow_ipv6, marked_by_nobody, pinned_to, programs, tell_names,
     who_answers,
 };
-use holdfast_bed::bed::Bed;
-use holdfast_bed::error::BedError;
-use holdfast_bed::fetch::short_connections;
-use holdfast_bed::follower::Delivery;
-use holdfast_bed::hostile::{InsideStranger, udp_between};
-use holdfast_bed::peer::Connection;
-use holdfast_bed::process::finish;
-use holdfast_bed::topology::{
+use holdfast_testbed::bed::Bed;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::fetch::short_connections;
+use holdfast_testbed::follower::Delivery;
+use holdfast_testbed::hostile::{InsideStranger, udp_between};
+use holdfast_testbed::peer::Connection;
+use holdfast_testbed::process::finish;
+use holdfast_testbed::topology::{
     CLIENT_INNER, CLIENT_INNER_V6, COMMON, ECHO_PORT, INSIDE, MEMBER_TARGET_DEVICE, SERVICE_V6,
     target_address,
 };
-use holdfast_bed::wait::wait_until;
+use holdfast_testbed::wait::wait_until;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;

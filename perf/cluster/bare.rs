@@ -6,8 +6,6 @@
 mod boot_time;
 
 use boot_time::now;
-use holdfast_bed::swarm::{SWARM, SWARM_MAC};
-use holdfast_bed::topology::{COMMON, INSIDE, target_address, target_mac};
 use holdfast_crypto::{AeadAlgorithm, Engine};
 use holdfast_datapath::{SaRef, Tables, Worker, WorkerCommand, WorkerLimits, WorkerParts};
 use holdfast_dpdk_wrap::{
@@ -19,6 +17,8 @@ use holdfast_ipsec::{
 };
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
 use holdfast_packet::{MacAddr, Nanos, Port as _};
+use holdfast_testbed::swarm::{SWARM, SWARM_MAC};
+use holdfast_testbed::topology::{COMMON, INSIDE, target_address, target_mac};
 use std::error::Error;
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use crate::case::{Case, Direction, Kind};
 use crate::clock::machine;
 use crate::measure::Finding;
 use crate::trial::Outcome;
-use holdfast_bed::failover::chart::{STYLE, escaped};
+use holdfast_testbed::failover::chart::{STYLE, escaped};
 use std::fmt::Write;
 
 const WIDTH: f64 = 960.0;
@@ -50,7 +50,7 @@ pub(crate) fn svg(findings: &[(Case, Finding)]) -> Option<String> {
          <text class=\"quiet\" x=\"{}\" y=\"{}\" text-anchor=\"end\">milliseconds after the event</text>\n",
         load.direction.name(),
         load.size.name(),
-        holdfast_bed::tool::counted(load.tunnels, "tunnel"),
+        holdfast_testbed::tool::counted(load.tunnels, "tunnel"),
         first.commit_us as f64 / 1e3,
         escaped(&machine()),
         LEFT - 8.0,
@@ -118,7 +118,7 @@ fn bins(trial: &Outcome, event_ms: i64) -> impl Iterator<Item = (i64, f64)> {
 }
 
 fn caption(kind: Kind, trial: &Outcome) -> (&'static str, String) {
-    let lost = holdfast_bed::tool::counted(trial.lost(), "packet") + " lost";
+    let lost = holdfast_testbed::tool::counted(trial.lost(), "packet") + " lost";
     match kind {
         Kind::Rate | Kind::Idle => ("Start from idle", lost),
         Kind::Rekey => ("Rekey", lost),

@@ -30,10 +30,10 @@ mod trial;
 
 use case::Case;
 use clap::Parser;
-use holdfast_bed::leftovers::clean_up_orphans;
-use holdfast_bed::member::Profile;
-use holdfast_bed::tool::{clean_up_on_panic, write_file};
-use holdfast_bed::wait::catch_signals;
+use holdfast_testbed::leftovers::clean_up_orphans;
+use holdfast_testbed::member::Profile;
+use holdfast_testbed::tool::{clean_up_on_panic, write_file};
+use holdfast_testbed::wait::catch_signals;
 use measure::{Bench, Finding};
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -6,8 +6,8 @@ use crate::rig::{EVENT_NAP_NS, Rig};
 use crate::switch::Setting;
 use crate::trial::{Outcome, System, Trial};
 use crate::{Arguments, Result};
-use holdfast_bed::member::Profile;
-use holdfast_bed::wait::let_pass;
+use holdfast_testbed::member::Profile;
+use holdfast_testbed::wait::let_pass;
 use std::time::Duration;
 
 /// The shares of the zero-loss rate at which the events happen.

@@ -4,7 +4,7 @@ use crate::case::{Case, Kind};
 use crate::measure::{EVENT_LOAD, Finding, KILL_LOAD};
 use crate::report::{Row, spread};
 use crate::trial::Outcome;
-use holdfast_bed::tool::counted;
+use holdfast_testbed::tool::counted;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 

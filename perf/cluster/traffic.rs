@@ -3,11 +3,11 @@
 use crate::Result;
 use crate::case::{Direction, Load};
 use crate::switch::{Place, SIZE_PATTERN, Setting, Switch};
-use holdfast_bed::swarm::{SWARM, SWARM_MAC, inner};
-use holdfast_bed::topology::{COMMON, member_inside_mac, member_outside_mac, target_mac};
 use holdfast_crypto::{AeadAlgorithm, AeadKey};
 use holdfast_ipsec::{ChildSaParameters, SaKey};
 use holdfast_packet::{MacAddr, ethernet, frame, ipv4, udp};
+use holdfast_testbed::swarm::{SWARM, SWARM_MAC, inner};
+use holdfast_testbed::topology::{COMMON, member_inside_mac, member_outside_mac, target_mac};
 use openssl::symm::{Cipher, decrypt_aead};
 use std::collections::HashMap;
 use std::fmt::Write;

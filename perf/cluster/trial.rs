@@ -3,8 +3,8 @@
 use crate::Result;
 use crate::rig::Rig;
 use crate::switch::{Counts, RX_DESCRIPTORS, Setting};
-use holdfast_bed::process::run;
-use holdfast_bed::wait::check_interrupt;
+use holdfast_testbed::process::run;
+use holdfast_testbed::wait::check_interrupt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

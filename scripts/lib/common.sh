@@ -77,7 +77,7 @@ debian_sources() {
 build_told() {
   local crates built=0 line name
   if [ -t 2 ]; then cargo build --locked "$@"; return; fi
-  crates=$(cargo tree --locked -p holdfast -p holdfast-bed -e normal,build --prefix none -f '{p}' | sort -u | grep -vc '(\*)')
+  crates=$(cargo tree --locked -p holdfast -p holdfast-testbed -e normal,build --prefix none -f '{p}' | sort -u | grep -vc '(\*)')
   # Not awk: Debian's reads a pipe in blocks, so the first line would come minutes late.
   cargo build --locked "$@" 2>&1 | while IFS= read -r line; do
     case $line in

@@ -2,9 +2,9 @@
 
 use crate::common::{Plan, expect_lawful};
 use crate::{Lab, MACHINE, PATIENCE, Tried, text};
-use holdfast_bed::machine::{Card, Side};
-use holdfast_bed::process::Process;
-use holdfast_bed::wait::wait_until;
+use holdfast_testbed::machine::{Card, Side};
+use holdfast_testbed::process::Process;
+use holdfast_testbed::wait::wait_until;
 use std::fs;
 use std::path::PathBuf;
 

@@ -3,8 +3,8 @@
 
 use crate::common::Plan;
 use crate::{Lab, Tried, text};
-use holdfast_bed::machine::Card;
-use holdfast_bed::topology::COMMON;
+use holdfast_testbed::machine::Card;
+use holdfast_testbed::topology::COMMON;
 use serde_json::Value;
 
 /// The number of datagrams in one trial. They go to a closed port, so that few replies enter the

@@ -1,6 +1,6 @@
 //! The table of test results for each NIC.
 
-use holdfast_bed::machine::Card;
+use holdfast_testbed::machine::Card;
 use std::fmt;
 
 /// The checks that are run with each NIC, which are also the column headings.

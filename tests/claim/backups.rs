@@ -3,12 +3,12 @@
 
 use super::{REESTABLISH, c1, expect_one_record_for_each_sa, expect_whole, names, plan};
 use crate::common::{Plan, Scene, expect_lawful};
-use holdfast_bed::cuts::{Way, cut, lift};
-use holdfast_bed::links::{Links, Wire};
-use holdfast_bed::peer::{CLIENT_IDENTITY, PRE_SHARED_KEY};
-use holdfast_bed::time::Wall;
-use holdfast_bed::topology::{RAFT_PORT, Size, management_address};
-use holdfast_bed::wire::Sender;
+use holdfast_testbed::cuts::{Way, cut, lift};
+use holdfast_testbed::links::{Links, Wire};
+use holdfast_testbed::peer::{CLIENT_IDENTITY, PRE_SHARED_KEY};
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::topology::{RAFT_PORT, Size, management_address};
+use holdfast_testbed::wire::Sender;
 use std::io::{Read, Write};
 use std::net::{SocketAddrV4, TcpStream};
 use std::time::Duration;

@@ -2,9 +2,9 @@
 
 use super::expect_whole;
 use crate::common::{PATIENCE, Plan, Scene, programs};
-use holdfast_bed::fetch::Download;
-use holdfast_bed::topology::Size;
-use holdfast_bed::wait::wait_until;
+use holdfast_testbed::fetch::Download;
+use holdfast_testbed::topology::Size;
+use holdfast_testbed::wait::wait_until;
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};

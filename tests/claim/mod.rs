@@ -14,8 +14,8 @@ mod store;
 mod targets;
 
 use crate::common::{Plan, Scene, Store};
-use holdfast_bed::fetch::{Download, DownloadLog};
-use holdfast_bed::topology::Size;
+use holdfast_testbed::fetch::{Download, DownloadLog};
+use holdfast_testbed::topology::Size;
 use std::collections::BTreeSet;
 
 /// Settings with which a new owner renegotiates from the stored records. DPD is off, so nothing

@@ -2,10 +2,10 @@
 
 use super::{c1, expect_whole, plan};
 use crate::common::{Plan, Scene, expect_lawful};
-use holdfast_bed::hostile::{Stranger, ipv4};
-use holdfast_bed::peer::{Connection, StrongSwan};
-use holdfast_bed::peers::{identity, inner, key, outer};
-use holdfast_bed::topology::CLIENT_INNER;
+use holdfast_testbed::hostile::{Stranger, ipv4};
+use holdfast_testbed::peer::{Connection, StrongSwan};
+use holdfast_testbed::peers::{identity, inner, key, outer};
+use holdfast_testbed::topology::CLIENT_INNER;
 use std::fs;
 
 /// IP protocol number of TCP.

@@ -2,18 +2,18 @@
 
 use super::{c1, expect_one_record_for_each_sa, expect_progress, expect_whole, names, plan};
 use crate::common::{Plan, Scene, Takeover, expect_lawful, programs};
-use holdfast_bed::cuts::{Way, cut, lift};
-use holdfast_bed::fetch::short_connections;
-use holdfast_bed::frame::Ike;
-use holdfast_bed::hostile::{Kind, Message, Overheard, PORT_NAT_TRAVERSAL, Stranger, udp};
-use holdfast_bed::links::{EveryLink, Links, Wire};
-use holdfast_bed::member::Programs;
-use holdfast_bed::namespace::Namespace;
-use holdfast_bed::peer::{Connection, Daemon, StrongSwan};
-use holdfast_bed::peers::{identity, inner, key, outer};
-use holdfast_bed::time::Wall;
-use holdfast_bed::topology::{CLIENT_OUTER, COMMON, management_address, target_address};
-use holdfast_bed::wire::Sender;
+use holdfast_testbed::cuts::{Way, cut, lift};
+use holdfast_testbed::fetch::short_connections;
+use holdfast_testbed::frame::Ike;
+use holdfast_testbed::hostile::{Kind, Message, Overheard, PORT_NAT_TRAVERSAL, Stranger, udp};
+use holdfast_testbed::links::{EveryLink, Links, Wire};
+use holdfast_testbed::member::Programs;
+use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::peer::{Connection, Daemon, StrongSwan};
+use holdfast_testbed::peers::{identity, inner, key, outer};
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::topology::{CLIENT_OUTER, COMMON, management_address, target_address};
+use holdfast_testbed::wire::Sender;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -182,7 +182,7 @@ fn nothing_is_restarted_from_an_empty_store(scene: &mut Scene) {
     println!("client 1 took {:.0} ms to find out", Wall::now().ms_since(from));
     let outside = links.finish().expect("captures").outside().expect("readable");
     assert!(outside.ownership().iter().any(|change| change.member == owner), "it owns");
-    let begun = |m: &&holdfast_bed::wire::IkeMessage| m.header.exchange == Ike::SA_INIT;
+    let begun = |m: &&holdfast_testbed::wire::IkeMessage| m.header.exchange == Ike::SA_INIT;
     let first = outside.ike.iter().find(begun).expect("a negotiation");
     assert_eq!(first.sender, Sender::Client, "the client's own");
     let requests = outside

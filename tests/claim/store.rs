@@ -2,18 +2,20 @@
 
 use super::{c1, expect_one_record_for_each_sa, expect_whole, names, plan};
 use crate::common::{Plan, Record, Scene, Store, expect_lawful, log_keys, logged_key};
-use holdfast_bed::cuts::{Way, cut};
-use holdfast_bed::links::Wire;
-use holdfast_bed::peer::{CLIENT_IDENTITY, Daemon, GATEWAY_IDENTITY, PRE_SHARED_KEY, StrongSwan};
-use holdfast_bed::time::Wall;
-use holdfast_bed::topology::{CLIENT_INNER, COMMON, ECHO_PORT, HTTP_PORT, management_address};
-use holdfast_bed::wait::let_pass;
-use holdfast_bed::wire::Sender;
 use holdfast_cluster::{
     Command, Effect, Epoch, IkeSpi, Incarnation, LaterFields, MemberId, Owner, RecordName, Refusal,
     State, StateChange,
 };
 use holdfast_crypto::SecretBytes;
+use holdfast_testbed::cuts::{Way, cut};
+use holdfast_testbed::links::Wire;
+use holdfast_testbed::peer::{
+    CLIENT_IDENTITY, Daemon, GATEWAY_IDENTITY, PRE_SHARED_KEY, StrongSwan,
+};
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::topology::{CLIENT_INNER, COMMON, ECHO_PORT, HTTP_PORT, management_address};
+use holdfast_testbed::wait::let_pass;
+use holdfast_testbed::wire::Sender;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -165,7 +167,7 @@ fn claim_06_the_store_is_cleared_of_what_the_backup_has_obtained() {
     scene.peers.first().expect("the second client").plug(true).expect("it is back");
     scene.wait_for("the second client to be served", |scene| {
         let host = &scene.peers.first().expect("the second client").host;
-        holdfast_bed::fetch::short_connections(host, 1).is_ok_and(|m| m.failures.is_empty())
+        holdfast_testbed::fetch::short_connections(host, 1).is_ok_and(|m| m.failures.is_empty())
     });
     for number in [1, 3] {
         scene.expect_traffic_of(number);

@@ -3,16 +3,16 @@
 
 use super::{c1, expect_whole, plan};
 use crate::common::{Plan, Scene, Takeover, expect_lawful, pinned_to};
-use holdfast_bed::capture::Direction;
-use holdfast_bed::cuts::{Way, cut, lift};
-use holdfast_bed::follower::Delivery;
-use holdfast_bed::hostile::{Stranger, udp_between};
-use holdfast_bed::links::{InnerPacket, Links, Wire};
-use holdfast_bed::topology::{
+use holdfast_testbed::capture::Direction;
+use holdfast_testbed::cuts::{Way, cut, lift};
+use holdfast_testbed::follower::Delivery;
+use holdfast_testbed::hostile::{Stranger, udp_between};
+use holdfast_testbed::links::{InnerPacket, Links, Wire};
+use holdfast_testbed::topology::{
     CLIENT_INNER, COMMON, ECHO_PORT, NOTICE_PORT, Size, member_target_address,
     target_management_address,
 };
-use holdfast_bed::wire::Sender;
+use holdfast_testbed::wire::Sender;
 use serde_json::Value;
 use std::net::SocketAddrV4;
 
@@ -134,7 +134,7 @@ fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
     };
     // Flow "c2" is served by the member's own host, and flow "c1" by a separate target.
     let host = &scene.peers.first().expect("a second client").host;
-    let c1 = holdfast_bed::fetch::Download::start_from(host, Some("target1".to_owned()));
+    let c1 = holdfast_testbed::fetch::Download::start_from(host, Some("target1".to_owned()));
     let c1 = c1.expect("a download");
     let c2 = scene.bed.start_download_from(&name).expect("a download");
     scene.wait_for("both to run", |_| c1.bytes() > 64 << 10 && c2.bytes() > 64 << 10);

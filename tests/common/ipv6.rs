@@ -1,7 +1,7 @@
 //! IPv6 setup for testbed hosts, which have IPv6 disabled by default to keep the captures quiet.
 
-use holdfast_bed::namespace::Namespace;
-use holdfast_bed::topology::{CLIENT_INNER_V6, ECHO_PORT, INSIDE_V6, SERVICE_V6};
+use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::topology::{CLIENT_INNER_V6, ECHO_PORT, INSIDE_V6, SERVICE_V6};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddrV6, UdpSocket};

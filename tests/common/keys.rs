@@ -1,6 +1,6 @@
 //! Extracts the keys of a client's Child SAs from charon's debug log.
 
-use holdfast_bed::peer::StrongSwan;
+use holdfast_testbed::peer::StrongSwan;
 use std::fs;
 
 /// Makes charon write the keys of Child SAs to its log.

@@ -20,16 +20,16 @@ pub(crate) use records::{Record, Store};
 pub(crate) use takeover::{Takeover, expect_lawful};
 pub(crate) use targets::{MARK_PORT, marked_by_nobody, pinned_to};
 
-use holdfast_bed::bed::{Bed, BedOptions};
-use holdfast_bed::error::BedError;
-use holdfast_bed::fetch::short_connections;
-use holdfast_bed::follower::{Delivery, Followers};
-use holdfast_bed::links::{EveryLink, Links};
-use holdfast_bed::member::{Cluster, ClusterOptions, PROGRAMS_VARIABLE, Profile, Programs};
-use holdfast_bed::peer::{Connection, Daemon, StrongSwan};
-use holdfast_bed::peers::{Peer, connection_tables};
-use holdfast_bed::topology::Size;
-use holdfast_bed::wait::wait_until;
+use holdfast_testbed::bed::{Bed, BedOptions};
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::fetch::short_connections;
+use holdfast_testbed::follower::{Delivery, Followers};
+use holdfast_testbed::links::{EveryLink, Links};
+use holdfast_testbed::member::{Cluster, ClusterOptions, PROGRAMS_VARIABLE, Profile, Programs};
+use holdfast_testbed::peer::{Connection, Daemon, StrongSwan};
+use holdfast_testbed::peers::{Peer, connection_tables};
+use holdfast_testbed::topology::Size;
+use holdfast_testbed::wait::wait_until;
 use std::path::Path;
 use std::time::Duration;
 

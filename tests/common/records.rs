@@ -1,7 +1,7 @@
 //! Parsed output of `holdfast store list` (the replicated store) and `holdfast sa list`.
 
 use super::Scene;
-use holdfast_bed::error::BedError;
+use holdfast_testbed::error::BedError;
 use serde_json::Value;
 use std::collections::BTreeSet;
 

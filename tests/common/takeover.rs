@@ -1,14 +1,14 @@
 //! Helpers that cause a failover, wait for the new owner and check the packet captures.
 
 use super::{PATIENCE, Scene};
-use holdfast_bed::fetch::short_connections;
-use holdfast_bed::frame::Ike;
-use holdfast_bed::links::{InnerPacket, Links, Wire};
-use holdfast_bed::peer::StrongSwan;
-use holdfast_bed::peers::{inner, outer};
-use holdfast_bed::time::Wall;
-use holdfast_bed::wait::wait_until;
-use holdfast_bed::wire::{IkeMessage, OutsideWire, Sender};
+use holdfast_testbed::fetch::short_connections;
+use holdfast_testbed::frame::Ike;
+use holdfast_testbed::links::{InnerPacket, Links, Wire};
+use holdfast_testbed::peer::StrongSwan;
+use holdfast_testbed::peers::{inner, outer};
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::wait::wait_until;
+use holdfast_testbed::wire::{IkeMessage, OutsideWire, Sender};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -4,18 +4,18 @@
 use super::{PATIENCE, Scene};
 use holdfast::notice::NoticeListener;
 use holdfast::pki::Credentials;
-use holdfast_bed::capture::{Capture, Direction, read_frames};
-use holdfast_bed::fetch::Download;
-use holdfast_bed::follower::Followers;
-use holdfast_bed::hostile::{InsideStranger, udp_between};
-use holdfast_bed::topology::{
-    CLIENT_INNER, COMMON, ECHO_PORT, INSIDE, NOTICE_PORT, management_address, member_inside_mac,
-    member_target_address,
-};
-use holdfast_bed::wait::wait_until;
 use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner, TargetId};
 use holdfast_member::{OwnerNotice, TargetEvent};
 use holdfast_packet::{MacAddr, gue};
+use holdfast_testbed::capture::{Capture, Direction, read_frames};
+use holdfast_testbed::fetch::Download;
+use holdfast_testbed::follower::Followers;
+use holdfast_testbed::hostile::{InsideStranger, udp_between};
+use holdfast_testbed::topology::{
+    CLIENT_INNER, COMMON, ECHO_PORT, INSIDE, NOTICE_PORT, management_address, member_inside_mac,
+    member_target_address,
+};
+use holdfast_testbed::wait::wait_until;
 use mio::{Events, Poll};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,7 +124,7 @@ impl Scene {
     /// Returns the targets' neighbor entries for the inside address, which decide where replies go.
     pub(crate) fn stations(&self) -> BTreeSet<String> {
         let targets = self.bed.topology.targets.iter();
-        let neighbour = |target: &holdfast_bed::namespace::Namespace| {
+        let neighbour = |target: &holdfast_testbed::namespace::Namespace| {
             target.run(&["ip", "neigh", "show", &INSIDE.to_string()]).expect("ip neigh")
         };
         targets.map(neighbour).map(|line| line.trim().to_owned()).collect()

@@ -9,10 +9,10 @@
 //! For these members, a release is the binaries in the appliance's release file, and a reboot is a
 //! process restart.
 
-use holdfast_bed::bed::Bed;
-use holdfast_bed::error::BedError;
-use holdfast_bed::machine::Machine;
-use holdfast_bed::member::{Cluster, Programs};
+use holdfast_testbed::bed::Bed;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::machine::Machine;
+use holdfast_testbed::member::{Cluster, Programs};
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};

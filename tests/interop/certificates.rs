@@ -2,8 +2,8 @@
 
 use super::{common, ike_spis};
 use common::{Plan, Scene};
-use holdfast_bed::peer::{CLIENT_IDENTITY, Daemon, GATEWAY_IDENTITY, StrongSwan};
-use holdfast_bed::topology::{CLIENT_INNER, COMMON};
+use holdfast_testbed::peer::{CLIENT_IDENTITY, Daemon, GATEWAY_IDENTITY, StrongSwan};
+use holdfast_testbed::topology::{CLIENT_INNER, COMMON};
 use openssl::pkey::PKey;
 use openssl::rsa::Rsa;
 use rcgen::{

@@ -2,9 +2,9 @@
 
 use crate::certificates::{Authority, REVOKED, dns, ecdsa, email, rsa};
 use crate::common::{PATIENCE, Scene};
-use holdfast_bed::cuts::{Way, cut, lift};
-use holdfast_bed::peer::{CLIENT_IDENTITY, Connection, Daemon, GATEWAY_IDENTITY, StrongSwan};
-use holdfast_bed::topology::{CLIENT_INNER, COMMON};
+use holdfast_testbed::cuts::{Way, cut, lift};
+use holdfast_testbed::peer::{CLIENT_IDENTITY, Connection, Daemon, GATEWAY_IDENTITY, StrongSwan};
+use holdfast_testbed::topology::{CLIENT_INNER, COMMON};
 use std::fs;
 use std::path::Path;
 

@@ -5,11 +5,11 @@
 //! imported.
 
 use holdfast::import::{Choices, Import, Outcome, import};
-use holdfast_bed::leftovers::{folder_in, unique_prefix};
-use holdfast_bed::namespace::Namespace;
-use holdfast_bed::process::{Process, run};
-use holdfast_bed::wait::wait_until;
 use holdfast_ike::testing::certificates::{AUTHORITY, CLIENT, GATEWAY};
+use holdfast_testbed::leftovers::{folder_in, unique_prefix};
+use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::process::{Process, run};
+use holdfast_testbed::wait::wait_until;
 use rustix::process::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

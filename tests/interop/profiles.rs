@@ -3,11 +3,11 @@
 
 use super::certificates::{Authority, dns, rsa};
 use super::common::{Plan, Scene};
-use holdfast_bed::bed::Bed;
-use holdfast_bed::error::BedError;
-use holdfast_bed::member::Cluster;
-use holdfast_bed::peer::{Daemon, GATEWAY_IDENTITY, StrongSwan};
-use holdfast_bed::topology::{CLIENT_INNER_V6, COMMON};
+use holdfast_testbed::bed::Bed;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::member::Cluster;
+use holdfast_testbed::peer::{Daemon, GATEWAY_IDENTITY, StrongSwan};
+use holdfast_testbed::topology::{CLIENT_INNER_V6, COMMON};
 use std::fs;
 
 const PASSWORD: &str = "secrets {\n  eap-ann {\n    id = ann\n    secret = wonderland\n  }\n}\n";

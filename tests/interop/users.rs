@@ -1,10 +1,10 @@
 //! User login with name and password, using strongSwan's EAP-MSCHAPv2.
 
 use crate::common::{PATIENCE, Scene};
-use holdfast_bed::cuts::{Way, cut, lift};
-use holdfast_bed::peer::{Connection, Daemon, GATEWAY_IDENTITY, PRE_SHARED_KEY, StrongSwan};
-use holdfast_bed::process::Process;
-use holdfast_bed::topology::{CLIENT_INNER, COMMON};
+use holdfast_testbed::cuts::{Way, cut, lift};
+use holdfast_testbed::peer::{Connection, Daemon, GATEWAY_IDENTITY, PRE_SHARED_KEY, StrongSwan};
+use holdfast_testbed::process::Process;
+use holdfast_testbed::topology::{CLIENT_INNER, COMMON};
 use std::fs;
 
 /// The identity that the testbed's connection accepts.

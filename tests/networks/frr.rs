@@ -1,10 +1,10 @@
 //! Runs FRR on testbed hosts, with one set of daemons per namespace.
 
 use crate::common::PATIENCE;
-use holdfast_bed::error::BedError;
-use holdfast_bed::namespace::Namespace;
-use holdfast_bed::process::{Process, run};
-use holdfast_bed::wait::wait_until;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::process::{Process, run};
+use holdfast_testbed::wait::wait_until;
 use serde_json::Value;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

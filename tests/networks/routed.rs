@@ -1,16 +1,16 @@
 //! Tests with a target that is behind a router instead of on the members' inside network.
 
 use crate::common::{PATIENCE, Plan, allow_ipv6, expect_lawful, tell_names, who_answers};
-use holdfast_bed::bed::Bed;
-use holdfast_bed::error::BedError;
-use holdfast_bed::follower::Delivery;
-use holdfast_bed::member::Cluster;
-use holdfast_bed::namespace::Namespace;
-use holdfast_bed::peer::Connection;
-use holdfast_bed::topology::{
+use holdfast_testbed::bed::Bed;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::follower::Delivery;
+use holdfast_testbed::member::Cluster;
+use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::peer::Connection;
+use holdfast_testbed::topology::{
     CLIENT_INNER, CLIENT_INNER_V6, COMMON, INSIDE, INSIDE_V6, SERVICE_V6, target_address,
 };
-use holdfast_bed::wait::let_pass;
+use holdfast_testbed::wait::let_pass;
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;

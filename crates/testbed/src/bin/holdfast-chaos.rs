@@ -2,17 +2,17 @@
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
-use holdfast_bed::chaos::calm::{self, CalmOptions};
-use holdfast_bed::chaos::fault::Fault;
-use holdfast_bed::chaos::report::Report;
-use holdfast_bed::chaos::{ChaosOptions, run};
-use holdfast_bed::error::BedError;
-use holdfast_bed::leftovers::clean_up_orphans;
-use holdfast_bed::member::{Profile, Programs};
-use holdfast_bed::report::Promise;
-use holdfast_bed::time::Wall;
-use holdfast_bed::tool::{clean_up_on_panic, counted, write_json};
-use holdfast_bed::wait::catch_signals;
+use holdfast_testbed::chaos::calm::{self, CalmOptions};
+use holdfast_testbed::chaos::fault::Fault;
+use holdfast_testbed::chaos::report::Report;
+use holdfast_testbed::chaos::{ChaosOptions, run};
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::leftovers::clean_up_orphans;
+use holdfast_testbed::member::{Profile, Programs};
+use holdfast_testbed::report::Promise;
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::tool::{clean_up_on_panic, counted, write_json};
+use holdfast_testbed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;

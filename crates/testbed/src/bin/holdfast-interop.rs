@@ -2,13 +2,13 @@
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
-use holdfast_bed::clients::profiles::{PROFILES, Profile};
-use holdfast_bed::clients::{Options, Row, run};
-use holdfast_bed::error::BedError;
-use holdfast_bed::leftovers::clean_up_orphans;
-use holdfast_bed::member::Programs;
-use holdfast_bed::tool::{clean_up_on_panic, write_json};
-use holdfast_bed::wait::catch_signals;
+use holdfast_testbed::clients::profiles::{PROFILES, Profile};
+use holdfast_testbed::clients::{Options, Row, run};
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::leftovers::clean_up_orphans;
+use holdfast_testbed::member::Programs;
+use holdfast_testbed::tool::{clean_up_on_panic, write_json};
+use holdfast_testbed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
 

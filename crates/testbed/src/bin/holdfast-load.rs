@@ -2,12 +2,12 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its rows")]
 
 use clap::Parser;
-use holdfast_bed::error::BedError;
-use holdfast_bed::load::{Lab, Load, Outcome, Way};
-use holdfast_bed::member::{Profile, Programs};
-use holdfast_bed::report::Machine;
-use holdfast_bed::tool::{clean_up_on_panic, write_json};
-use holdfast_bed::wait::catch_signals;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::load::{Lab, Load, Outcome, Way};
+use holdfast_testbed::member::{Profile, Programs};
+use holdfast_testbed::report::Machine;
+use holdfast_testbed::tool::{clean_up_on_panic, write_json};
+use holdfast_testbed::wait::catch_signals;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;

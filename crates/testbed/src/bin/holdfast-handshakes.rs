@@ -2,12 +2,12 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::Parser;
-use holdfast_bed::error::BedError;
-use holdfast_bed::handshakes::{Gateway, HandshakeOptions, csv, measure};
-use holdfast_bed::leftovers::clean_up_orphans;
-use holdfast_bed::member::Programs;
-use holdfast_bed::tool::{clean_up_on_panic, write_file, write_json};
-use holdfast_bed::wait::catch_signals;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::handshakes::{Gateway, HandshakeOptions, csv, measure};
+use holdfast_testbed::leftovers::clean_up_orphans;
+use holdfast_testbed::member::Programs;
+use holdfast_testbed::tool::{clean_up_on_panic, write_file, write_json};
+use holdfast_testbed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
