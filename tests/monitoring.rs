@@ -27,7 +27,7 @@ const VARIABLES: [(&str, &str); 3] =
     [("$__rate_interval", "10s"), ("$job", "holdfast"), ("$cluster", ".*")];
 
 fn monitoring(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("appliance/package/monitoring").join(file)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("appliance/dist/package/monitoring").join(file)
 }
 
 /// Returns the dashboard's queries, each with the title of its panel.

@@ -588,7 +588,7 @@ fn bgp_route_to_the_common_address_follows_the_owner() {
 fn aws_hook_moves_the_address_through_the_cloud_api() {
     let root = env!("CARGO_MANIFEST_DIR");
     let script = format!("{root}/tests/cloud/test_move_address.py");
-    let hook = format!("{root}/appliance/package/examples/move-address-aws");
+    let hook = format!("{root}/appliance/dist/package/examples/move-address-aws");
     let told = holdfast_testbed::process::run("/usr/bin/python3", &[&script, &hook]);
     println!("{}", told.expect("every case is well"));
 }

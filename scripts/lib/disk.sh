@@ -28,7 +28,7 @@ install_debian() {
   [ "$(cat "$root.made" 2>/dev/null)" != "$today" ] || return 0
   rm -rf "$root" "$root.made"
   mmdebstrap --quiet --variant=minbase --dpkgopt='force-unsafe-io' "${EXCLUDED[@]/#/--dpkgopt=path-exclude=}" \
-    --essential-hook='cp -r appliance/image/etc/initramfs-tools "$1/etc/"' \
+    --essential-hook='cp -r appliance/dist/image/etc/initramfs-tools "$1/etc/"' \
     --include="$packages" bookworm "$root" "$(debian_sources)"
   printf '%s' "$today" >"$root.made"
 }
@@ -36,7 +36,7 @@ install_debian() {
 # install_appliance ROOT PROGRAMS: what makes a Debian an appliance: the package that other machines install, too.
 install_appliance() {
   local root=$1 programs=$2 packages=$1.packages
-  cp -r appliance/image/. "$root/"
+  cp -r appliance/dist/image/. "$root/"
   make_packages "$programs" "$packages" >/dev/null
   cp "$packages"/holdfast_*.deb "$root/holdfast.deb"
   # The link of an earlier image leads nowhere here, and the package would take it for a folder to make.
@@ -45,7 +45,7 @@ install_appliance() {
     { cat "$packages/log" >&2; die "the package could not be installed"; }
   rm "$root/holdfast.deb"
   # Whatever cards a machine has, the image is to start on it.
-  install -D -m 644 appliance/package/examples/cards-without-iommu.conf \
+  install -D -m 644 appliance/dist/package/examples/cards-without-iommu.conf \
     "$root/etc/systemd/system/holdfastd.service.d/cards.conf"
   echo holdfast >"$root/etc/hostname"
   # A link to a folder would be made inside the one that the package made.
@@ -57,7 +57,7 @@ install_appliance() {
   ln -sfn ../var/holdfast-exporter "$root/etc/holdfast-exporter"
   ln -sfn ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
   # The package has it in /usr/share/doc, which the image leaves out.
-  install -D -m 755 -t "$root/usr/share/holdfast" appliance/package/examples/move-address-aws
+  install -D -m 755 -t "$root/usr/share/holdfast" appliance/dist/package/examples/move-address-aws
   # Each machine makes its own keys, and has its id from the disk it starts from.
   rm -f "$root"/etc/ssh/ssh_host_*
   : >"$root/etc/machine-id"

@@ -25,7 +25,7 @@ make_packages() {
   say "building packages of version $version"
   mkdir -p "$output"
   work=$(mktemp -d "$output/build.XXXXXX")
-  cp -r appliance/package "$work/holdfast"
+  cp -r appliance/dist/package "$work/holdfast"
   (
     cd "$work/holdfast"
     mkdir programs man
