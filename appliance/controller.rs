@@ -125,10 +125,6 @@ const FAREWELL_FORWARDING_MS: u64 = 250;
 /// The request ID of the switchover on shutdown. The control server numbers its requests from 1.
 const FAREWELL: u64 = 0;
 
-/// The controller's real-time priority: above normal threads, and below the kernel's real-time
-/// threads.
-pub(crate) const REAL_TIME_PRIORITY: i32 = 10;
-
 /// The components of the controller.
 #[derive(Debug)]
 pub struct Parts {
@@ -274,7 +270,7 @@ impl Controller {
     /// Returns a [`ControllerError`] if the controller cannot continue. In every case, the workers
     /// no longer hold the lease when this returns.
     pub fn run(mut self) -> Result<(), ControllerError> {
-        if let Err(error) = crate::os::schedule_first_in_first_out(REAL_TIME_PRIORITY) {
+        if let Err(error) = crate::os::schedule_first_in_first_out(crate::os::CONTROLLER_PRIORITY) {
             tracing::info!(%error, "cannot use real-time scheduling; high CPU load on this machine may delay a failover");
         }
         let (lease, wake) = (self.parts.lease.clone(), self.parts.foundation.wake());

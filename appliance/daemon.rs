@@ -2,7 +2,7 @@
 
 use crate::checks::Checker;
 use crate::config::shared::Document;
-use crate::config::{Config, ConfigError, Finalize, Role};
+use crate::config::{Config, ConfigError, Finalize, replica_config};
 use crate::controller::{Controller, ControllerError, Foundation, Parts};
 use crate::eap_tls::TlsServer;
 use crate::guardian::charge::{Proof, Ward};
@@ -16,8 +16,8 @@ use crate::settings::{Origin, SettingsReader};
 use crate::store::{Store, StoreError, promise};
 use crate::worker::{self, WorkerError, WorkerPlan, WorkerSet};
 use crate::{clock, config, stats};
+use holdfast_cluster::MemberId;
 use holdfast_cluster::SettingMap;
-use holdfast_cluster::{Incarnation, MemberId};
 use holdfast_crypto::{CryptoError, Level};
 use holdfast_datapath::{LeaseCell, MemberAddresses, Prefix, Stations, TablesPublisher};
 use holdfast_ike::IkeConfig;
@@ -346,24 +346,6 @@ fn start_workers(
         wake: Arc::new(foundation.wake()),
     };
     worker::start(&plan, tables)
-}
-
-/// Converts the operator's configuration to the replica's configuration.
-#[must_use]
-pub fn replica_config(config: &Config, incarnation: u64) -> holdfast_replica::Config {
-    let peers = &config.cluster.members;
-    let members = peers.iter().map(|peer| MemberId(peer.id)).collect();
-    let (id, incarnation) = (MemberId(config.member.id), Incarnation(incarnation));
-    let witnesses = peers.iter().filter(|peer| peer.role == Role::Witness);
-    let mut replica =
-        holdfast_replica::Config::new(id, members, config.cluster.timing.clockwork(), incarnation);
-    replica.witnesses = witnesses.map(|peer| MemberId(peer.id)).collect();
-    replica.addresses =
-        peers.iter().map(|peer| (MemberId(peer.id), peer.address.to_string())).collect();
-    replica.join = config.cluster.join;
-    replica.level_max = config.cluster.level_max.unwrap_or(u32::MAX);
-    replica.release = env!("HOLDFAST_VERSION").to_owned();
-    replica
 }
 
 /// Converts the operator's configuration to a [`MemberConfig`].

@@ -14,6 +14,10 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The controller's real-time priority: above normal threads, and below the kernel's real-time
+/// threads.
+pub(crate) const CONTROLLER_PRIORITY: i32 = 10;
+
 /// Maps a whole file for reading.
 ///
 /// # Errors

@@ -42,8 +42,7 @@ impl Rewound {
         let listen = move || {
             // This thread ends the lease, so it needs the controller's priority. The controller
             // logs it if that priority is refused.
-            let _refused =
-                crate::os::schedule_first_in_first_out(crate::controller::REAL_TIME_PRIORITY);
+            let _refused = crate::os::schedule_first_in_first_out(crate::os::CONTROLLER_PRIORITY);
             if wait_for_word(log).is_ok() {
                 told.store(true, Ordering::Release);
                 then();

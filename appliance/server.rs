@@ -36,6 +36,7 @@ pub use translate::{Context, Question, question, refusal, reply};
 use crate::clock;
 use crate::fair_queue::{FairQueue, Turn};
 use connection::{Connection, Progress, State};
+pub use groups::Access;
 use groups::{bind_for, find_group, make_folder, open_folder};
 use holdfast_api::{
     Failure, FailureKind, Request, RequestKind, Response, ResponseKind, encode_frame,
@@ -73,27 +74,6 @@ const ACCEPT_RETRY_MS: u64 = 100;
 
 /// The time after which a client that neither sends nor reads is disconnected.
 const SILENCE_MS: u64 = 60_000;
-
-/// The access level of a socket's clients.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
-    /// All requests are allowed.
-    Full,
-    /// Only queries are allowed, and they cannot reveal keys or captured packets.
-    Reading,
-}
-
-impl Access {
-    /// Returns the group that gets this access unless the configuration names another. The packages
-    /// create this group.
-    #[must_use]
-    pub const fn default_group(self) -> &'static str {
-        match self {
-            Self::Full => "holdfast",
-            Self::Reading => "holdfast-read",
-        }
-    }
-}
 
 /// The listening sockets and their clients.
 #[derive(Debug)]

@@ -19,6 +19,7 @@
 mod edited;
 mod translator;
 
+use crate::config::shared::needs_restart;
 use crate::config::shared::{Document, shown_name};
 use crate::config::{Config, ConfigError, Problem, Warning};
 use crate::daemon::{open_store, shared_config};
@@ -326,11 +327,6 @@ fn read(
         return Ok(SharedConfig { at_next_start: later, ..used.clone() });
     };
     Ok(shared_config(&cluster, &now, later))
-}
-
-/// Returns whether a change of a cluster-wide setting takes effect only when a member starts.
-pub(crate) fn needs_restart(setting: &str) -> bool {
-    setting.starts_with("addresses.") || setting.starts_with("ike.")
 }
 
 /// Returns the first problems in one line, without their positions, which refer to a generated

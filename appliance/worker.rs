@@ -45,6 +45,7 @@ pub(crate) use memory::{Allocation, Demand, Pages};
 
 pub use idle::IdlePolicy;
 pub use losses::{PORT_LOSSES_LEN, port_loss_names};
+pub use memory::TooLittleMemory;
 pub use steering::MovingAddresses;
 
 use crate::config;
@@ -121,16 +122,8 @@ pub enum WorkerError {
         source: io::Error,
     },
     /// The packet pool does not fit into the configured memory.
-    #[error(
-        "dpdk.memory_mb is {memory_mb}, but the configured queues need {needed_mb} MiB; raise dpdk.memory_mb, or use \
-         fewer queues or descriptors"
-    )]
-    TooLittleMemory {
-        /// The memory needed, in MiB.
-        needed_mb: u64,
-        /// The memory configured, in MiB.
-        memory_mb: u32,
-    },
+    #[error(transparent)]
+    TooLittleMemory(#[from] TooLittleMemory),
     /// A worker cannot be pinned to its CPU.
     #[error(
         "dpdk.cpus lists CPU {cpu}, which does not exist or is not available to this process; choose another CPU"

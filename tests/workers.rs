@@ -73,7 +73,10 @@ fn two_workers_share_the_ports() {
         };
         let mut publisher = TablesPublisher::new();
         let little = worker::start(&plan(2, 8), &mut publisher);
-        assert!(matches!(little, Err(WorkerError::TooLittleMemory { .. })), "{little:?}");
+        assert!(
+            matches!(little, Err(WorkerError::TooLittleMemory(worker::TooLittleMemory { .. }))),
+            "{little:?}"
+        );
 
         let mut set = worker::start(&plan(2, 64), &mut publisher).unwrap();
         assert_eq!(set.count(), 2);

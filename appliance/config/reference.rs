@@ -127,7 +127,7 @@ impl Chapter {
         let (mut before, after) = (document(1), document(2));
         let shared = after.settings().keys().next();
         match shared {
-            Some(name) => (true, crate::settings::needs_restart(name)),
+            Some(name) => (true, super::shared::needs_restart(name)),
             None => (false, !before.follow(&after).is_empty()),
         }
     }

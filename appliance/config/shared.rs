@@ -408,6 +408,11 @@ fn wipe(value: &mut Value) {
     }
 }
 
+/// Returns whether a change of a cluster-wide setting takes effect only when a member starts.
+pub(crate) fn needs_restart(setting: &str) -> bool {
+    setting.starts_with("addresses.") || setting.starts_with("ike.")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,6 @@
 //! setgid directory, from which the socket inherits its group. If there is no such directory, the
 //! daemon calls `chown` instead.
 
-use super::Access;
 use crate::config::Member;
 use mio::net::UnixListener;
 use std::fs::{self, DirBuilder, Permissions};
@@ -20,6 +19,27 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
+
+/// The access level of a socket's clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// All requests are allowed.
+    Full,
+    /// Only queries are allowed, and they cannot reveal keys or captured packets.
+    Reading,
+}
+
+impl Access {
+    /// Returns the group that gets this access unless the configuration names another. The packages
+    /// create this group.
+    #[must_use]
+    pub const fn default_group(self) -> &'static str {
+        match self {
+            Self::Full => "holdfast",
+            Self::Reading => "holdfast-read",
+        }
+    }
+}
 
 /// The longest time for which a directory service can delay the start, for each group.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);

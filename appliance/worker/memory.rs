@@ -13,12 +13,24 @@
 //! crosses between the nodes in any case, and a pool on each node would need the holding buffers
 //! twice.
 
-use super::WorkerError;
 use crate::{config, topology};
 use holdfast_datapath::{HANDOFF_RING, HELD_PACKETS_MAX, HELD_PACKETS_MIN};
 use holdfast_dpdk_wrap::{Device, DpdkError, EalConfig, MempoolOptions};
 use holdfast_packet::BURST;
 use std::path::Path;
+
+/// The error for packet pools that do not fit into the configured memory.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "dpdk.memory_mb is {memory_mb}, but the configured queues need {needed_mb} MiB; raise dpdk.memory_mb, or use \
+         fewer queues or descriptors"
+)]
+pub struct TooLittleMemory {
+    /// The memory needed, in MiB.
+    pub needed_mb: u64,
+    /// The memory configured, in MiB.
+    pub memory_mb: u32,
+}
 
 /// The MTU of Ethernet without jumbo frames. A reassembled packet of this size fits into an
 /// ordinary buffer.
@@ -129,12 +141,12 @@ impl<'a> Demand<'a> {
     /// Checks that the smallest pools fit into an explicit `dpdk.memory_mb`.
     ///
     /// # Errors
-    /// Returns [`WorkerError::TooLittleMemory`] with the amount that is needed.
-    pub(crate) fn check(&self) -> Result<(), WorkerError> {
+    /// Returns [`TooLittleMemory`] with the amount that is needed.
+    pub(crate) fn check(&self) -> Result<(), TooLittleMemory> {
         let needed_mb = self.needed_mb();
         match self.dpdk.memory_mb {
             Some(memory_mb) if memory_mb < needed_mb => {
-                Err(WorkerError::TooLittleMemory { needed_mb: needed_mb.into(), memory_mb })
+                Err(TooLittleMemory { needed_mb: needed_mb.into(), memory_mb })
             }
             _ => Ok(()),
         }

@@ -105,7 +105,7 @@ fn explicit_sizes_are_kept_or_rejected() {
     assert_eq!((allocation.memory_mb, one.rings(layout.halvings)), (64, [4_096, 512]));
     assert_eq!(with_free(&one, 62).0, Allocation { memory_mb: 64, pages: Pages::Small });
     let error = demand(NICS, 2, &dpdk).check();
-    assert!(matches!(error, Err(WorkerError::TooLittleMemory { memory_mb: 64, .. })), "{error:?}");
+    assert!(matches!(error, Err(TooLittleMemory { memory_mb: 64, .. })), "{error:?}");
 }
 
 #[test]
