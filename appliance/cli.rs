@@ -25,6 +25,7 @@
 mod answer;
 mod arguments;
 mod ask;
+pub mod bootstrap;
 mod capture;
 mod client;
 mod completion;
@@ -38,6 +39,7 @@ mod guardian;
 mod help;
 mod hooks;
 mod host;
+pub mod host_setup;
 mod import;
 mod key;
 mod leases;

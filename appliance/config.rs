@@ -20,6 +20,7 @@ mod habits;
 pub(crate) mod key;
 mod mapped;
 mod overlaps;
+pub(crate) mod packet_memory;
 mod peers;
 mod pool;
 mod ports;

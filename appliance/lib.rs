@@ -20,7 +20,7 @@
 //! ```
 //!
 //! Guarantees:
-//! * The controller, the workers and the lease use the same clock ([`clock::now`]).
+//! * The controller, the workers and the lease use the same clock ([`common::clock::now`]).
 //! * Received input is processed before timers, so an overdue tick never runs before the message
 //!   that makes it unnecessary.
 //! * The controller never waits for a worker. Commands that do not fit into a worker's ring stay in
@@ -28,45 +28,10 @@
 //! * This crate never prints or logs key material.
 #![deny(unsafe_code)]
 
-pub mod checks;
-mod child_output;
-pub mod chronicle;
+pub mod agent;
 pub mod cli;
-pub mod clock;
+pub mod common;
 pub mod config;
-pub mod controller;
+pub mod convert;
 pub mod daemon;
-mod deadline;
-mod durable;
-mod eap_tls;
-pub mod exporter;
-mod fair_queue;
-pub mod founding;
-pub mod guardian;
-pub mod host;
-pub mod host_watch;
-pub mod import;
-pub mod log;
-pub mod notice;
-pub mod os;
-pub mod pki;
-mod plural;
-pub mod profiles;
-pub mod programs;
-mod public_key;
-mod radius;
-#[cfg(test)]
-mod reference;
-mod rewound;
-mod route;
-pub mod server;
-mod service;
-pub mod settings;
-pub mod stats;
-pub mod store;
-mod swanctl;
-mod system;
-pub mod target;
-mod topology;
-pub mod transport;
-pub mod worker;
+pub mod services;

@@ -59,7 +59,7 @@ impl Cluster {
     /// addresses.
     fn new(network: u8) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        holdfast::pki::init(&folder.path().join("pki"), "test", &[1, 2, 3]).unwrap();
+        holdfast::common::pki::init(&folder.path().join("pki"), "test", &[1, 2, 3]).unwrap();
         let cluster = Self { folder, network, daemons: [None, None, None, None] };
         for member in 1..=3 {
             fs::write(cluster.config(member), cluster.configuration(member, "pki")).unwrap();
@@ -69,7 +69,7 @@ impl Cluster {
 
     /// Issues a certificate for member 4, configures it to join and starts it.
     fn start_fourth(&mut self) {
-        holdfast::pki::issue(&self.path("pki"), 4).unwrap();
+        holdfast::common::pki::issue(&self.path("pki"), 4).unwrap();
         let address = self.address(4);
         let mut text = self.configuration(4, "pki");
         text = text.replace("[cluster]\n", "[cluster]\njoin = true\n");
@@ -470,10 +470,12 @@ fn lines_reach_the_journal_with_their_priority() {
 fn statistics_segment_is_readable_even_after_the_daemon_dies() {
     let mut cluster = Cluster::started(79);
     cluster.wait_for_owner(&[1, 2, 3]);
-    let path = holdfast::stats::path_beside(&cluster.path("socket-1"));
-    assert!(!holdfast::stats::Segment::read(&path).unwrap().drop_reasons().reasons.is_empty());
+    let path = holdfast::common::stats::path_beside(&cluster.path("socket-1"));
+    assert!(
+        !holdfast::common::stats::Segment::read(&path).unwrap().drop_reasons().reasons.is_empty()
+    );
     cluster.kill(1);
-    assert!(holdfast::stats::Segment::read(&path).is_ok(), "not even a dead one's");
+    assert!(holdfast::common::stats::Segment::read(&path).is_ok(), "not even a dead one's");
 }
 
 #[test]
@@ -496,9 +498,9 @@ fn port_drop_appears_in_status_drop_reasons_and_the_statistics_segment() {
     let (_, sheet) = cluster.tool(1, &["status"]);
     assert!(sheet.contains(&format!("Drops           1 {LOST}")), "{sheet}");
 
-    let path = holdfast::stats::path_beside(&cluster.path("socket-1"));
+    let path = holdfast::common::stats::path_beside(&cluster.path("socket-1"));
     cluster.wait("the loss in the segment", || {
-        let reasons = holdfast::stats::Segment::read(&path).ok()?.drop_reasons().reasons;
+        let reasons = holdfast::common::stats::Segment::read(&path).ok()?.drop_reasons().reasons;
         reasons.iter().any(|reason| reason.name == LOST && reason.packets == 1).then_some(())
     });
 }
@@ -523,7 +525,7 @@ fn status_and_logs_do_not_contain_the_pre_shared_key() {
 #[test]
 fn member_with_a_certificate_of_another_cluster_is_refused_and_reported() {
     let mut cluster = Cluster::new(74);
-    holdfast::pki::init(&cluster.path("foreign"), "other", &[1, 2, 3]).unwrap();
+    holdfast::common::pki::init(&cluster.path("foreign"), "other", &[1, 2, 3]).unwrap();
     fs::write(cluster.config(3), cluster.configuration(3, "foreign")).unwrap();
     for member in 1..=3 {
         cluster.start(member);

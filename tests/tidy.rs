@@ -99,16 +99,19 @@ fn worker_code_uses_no_blocking_calls() {
 /// The code that the controller thread, which holds the ownership lease, runs in addition to the
 /// pure crates.
 const OF_THE_CONTROLLER: &[&str] = &[
-    "appliance/clock.rs",
-    "appliance/controller",
-    "appliance/eap_tls",
-    "appliance/fair_queue.rs",
-    "appliance/notice",
-    "appliance/radius.rs",
-    "appliance/server",
-    "appliance/stats/write.rs",
-    "appliance/transport",
-    "appliance/worker.rs",
+    "appliance/common/clock.rs",
+    "appliance/daemon/controller",
+    "appliance/daemon/auth/eap_tls",
+    "appliance/common/fair_queue.rs",
+    "appliance/common/agent_protocol",
+    "appliance/common/signals.rs",
+    "appliance/common/socket_access.rs",
+    "appliance/daemon/agent_listener",
+    "appliance/daemon/auth/radius.rs",
+    "appliance/daemon/api",
+    "appliance/common/stats/write.rs",
+    "appliance/common/transport",
+    "appliance/daemon/worker.rs",
 ];
 
 /// Calls that could block the controller thread on a disk, a driver, a reader, another thread or
@@ -135,12 +138,12 @@ const WORDS_THAT_HOLD_UP: &[&str] = &[
 /// Exceptions: the controller thread may create and remove its own files at startup and shutdown,
 /// when it holds no lease.
 const AT_START_AND_END: &[(&str, &str)] = &[
-    ("appliance/clock.rs", "fs::"),
-    ("appliance/server/groups.rs", "fs::"),
-    ("appliance/server/groups.rs", "Command::new"),
-    ("appliance/server.rs", "fs::"),
-    ("appliance/stats/write.rs", "fs::"),
-    ("appliance/stats/write.rs", "File::"),
+    ("appliance/common/clock.rs", "fs::"),
+    ("appliance/common/socket_access.rs", "fs::"),
+    ("appliance/common/socket_access.rs", "Command::new"),
+    ("appliance/daemon/api.rs", "fs::"),
+    ("appliance/common/stats/write.rs", "fs::"),
+    ("appliance/common/stats/write.rs", "File::"),
 ];
 
 #[test]
@@ -263,8 +266,8 @@ const UNSAFE_PLACES: &[&str] = &[
     "dpdk-wrap",
     "crates/dpdk-sys",
     "crates/crypto/src/simd",
-    "appliance/os.rs",
-    "appliance/guardian/locks.rs",
+    "appliance/common/os.rs",
+    "appliance/common/life_locks.rs",
 ];
 
 #[test]

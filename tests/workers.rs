@@ -15,9 +15,9 @@
     reason = "a test's helpers fail by panicking, and say aloud what they skip or measure"
 )]
 
-use holdfast::clock;
+use holdfast::common::clock;
 use holdfast::config;
-use holdfast::worker::{self, WorkerError, WorkerPlan, WorkerSet};
+use holdfast::daemon::worker::{self, WorkerError, WorkerPlan, WorkerSet};
 use holdfast_datapath::{
     LeaseCell, Metric, Prefix, PuntClass, Tables, TablesPublisher, WorkerCommand,
 };

@@ -1,14 +1,14 @@
-//! The agent that runs on a target (backend), implemented in [`holdfast::target`].
+//! The agent that runs on a target (backend), implemented in [`holdfast::agent`].
 
 use clap::Parser;
-use holdfast::config::{Checked, TargetProgram};
-use holdfast::log::Log;
-use holdfast::os::forbid_core_dumps;
-use holdfast::pki::ProofFiles;
-use holdfast::programs::{
+use holdfast::agent::{self, StateFile};
+use holdfast::common::log::Log;
+use holdfast::common::os::forbid_core_dumps;
+use holdfast::common::pki::ProofFiles;
+use holdfast::common::programs::{
     FAILURE, TargetArguments, TargetCommand, TargetRenewArguments, TargetStatusArguments, USAGE,
 };
-use holdfast::target::{self, StateFile};
+use holdfast::config::{Checked, TargetProgram};
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -31,12 +31,12 @@ fn main() -> ExitCode {
         }
         (Some(TargetCommand::Restore { config }), _) => with(&config, |config| {
             let _log = Log::start(&config.log);
-            target::restore(config);
+            agent::restore(config);
             ExitCode::SUCCESS
         }),
         (None, Some(config)) => with(&config, |config| {
             let _log = Log::start(&config.log);
-            match target::run(config) {
+            match agent::run(config) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => complain(&error, FAILURE),
             }

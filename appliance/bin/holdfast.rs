@@ -7,7 +7,7 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     // Some commands read or generate keys. A system that lacks this call does not write core dumps
     // either.
-    let _forbidden = holdfast::os::forbid_core_dumps();
+    let _forbidden = holdfast::common::os::forbid_core_dumps();
     // If the shell is requesting completions, this prints them and exits.
     clap_complete::CompleteEnv::with_factory(completed_command).complete();
     let words = std::env::args_os();

@@ -1,11 +1,11 @@
 //! The daemon: one member of a cluster.
 
 use clap::Parser;
-use holdfast::daemon;
-use holdfast::log::Log;
-use holdfast::os::forbid_core_dumps;
-use holdfast::programs::{DaemonArguments, FAILURE, USAGE};
-use holdfast::settings;
+use holdfast::common::log::Log;
+use holdfast::common::os::forbid_core_dumps;
+use holdfast::common::programs::{DaemonArguments, FAILURE, USAGE};
+use holdfast::daemon::settings;
+use holdfast::daemon::start;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
             warning.problem
         );
     }
-    match daemon::run(config, &arguments.config, log.control()) {
+    match start::run(config, &arguments.config, log.control()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}");

@@ -16,8 +16,8 @@ use super::settings::{ConnectionCommand, NewTarget, SharedCommand};
 use super::system::SystemCommand;
 use super::top::TopArguments;
 use super::users::UserCommand;
+use crate::common::programs::examples;
 use crate::config::SOCKET_DEFAULT;
-use crate::programs::examples;
 use clap::{Args, Parser, Subcommand};
 use holdfast_api::{
     ChangeMembers, FlowListRequest, Handover, NewMember, RequestKind, StoreListRequest,

@@ -13,8 +13,8 @@ mod sink;
 
 use super::answer::{Answer, Exit, Fault};
 use super::ask::Member;
-use crate::plural::counted;
-use crate::programs::examples;
+use crate::common::plural::counted;
+use crate::common::programs::examples;
 use clap::{ArgAction, Args, ValueEnum};
 use holdfast_api::{
     CaptureInterface, CaptureNextRequest, CapturePage, CaptureRequest, RequestKind, ResponseKind,

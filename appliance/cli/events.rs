@@ -5,7 +5,7 @@ use super::ask::{self, Member, misunderstood};
 use super::lists::Screen;
 use super::render::{Width, clean, rfc3339};
 use super::settings::seconds;
-use crate::programs::examples;
+use crate::common::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{Event, EventCursor, Events, RequestKind, ResponseKind, SetLogLevel};
 use serde_json::Value;
@@ -60,7 +60,7 @@ pub(super) fn run(
     screen: &mut Screen<'_>,
 ) -> Result<Answer, Fault> {
     let since_unix_ms = wanted.since.map_or(0, |seconds| {
-        crate::clock::unix_ms().saturating_sub(u64::from(seconds).saturating_mul(1_000))
+        crate::common::clock::unix_ms().saturating_sub(u64::from(seconds).saturating_mul(1_000))
     });
     let mut follower = Follower::since(socket, since_unix_ms)?;
     if !wanted.follow {

@@ -2,7 +2,7 @@
 //! page.
 
 use super::answer::{Answer, Fault};
-use crate::exporter::{Door, DoorError, run as serve};
+use crate::services::exporter::{Door, DoorError, run as serve};
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,9 @@
 //! `holdfast guardian`: the crash monitor that notifies the other members when the daemon has died.
 
 use super::answer::{Answer, Fault};
+use crate::common::log::Log;
 use crate::config::{Log as LogConfig, LogFormat};
-use crate::guardian::WithoutCloneDetection;
-use crate::log::Log;
+use crate::services::guardian::WithoutCloneDetection;
 use clap::Args;
 use std::path::Path;
 
@@ -18,7 +18,7 @@ pub(super) struct GuardianArguments {
 /// Monitors the daemon until this process is terminated.
 pub(super) fn run(socket: &Path, wanted: &GuardianArguments) -> Result<Answer, Fault> {
     let _last_lines = Log::start(&LogConfig { level: "info".to_owned(), format: LogFormat::Text });
-    crate::guardian::run(socket, wanted.without_clone_detection).map_err(|error| {
+    crate::services::guardian::run(socket, wanted.without_clone_detection).map_err(|error| {
         Fault::failure(format_args!("cannot monitor the daemon: {error}"), "restart the guardian")
     })?;
     Answer::new(String::new(), &serde_json::Value::Null)

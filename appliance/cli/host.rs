@@ -4,10 +4,10 @@ use super::answer::{Answer, Exit, Fault};
 use super::ask;
 use super::files::unsound;
 use super::render::clean_lines;
-use crate::clock;
+use crate::cli::host_setup::{self, Finding, HostError, Step, Verdict};
+use crate::common::clock;
+use crate::common::socket_access;
 use crate::config::Config;
-use crate::host::{self, Finding, HostError, Step, Verdict};
-use crate::server::groups;
 use holdfast_api::{Problem, ResponseKind};
 use serde_json::json;
 use std::io::ErrorKind;
@@ -17,7 +17,7 @@ use std::path::Path;
 pub(super) fn prepare(file: &Path, dry_run: bool) -> Result<Answer, Fault> {
     let config = Config::load_own(file).map_err(|error| unsound(&error))?;
     let root = Path::new("/");
-    let steps = host::plan(&config, root).map_err(|error| refused(&error))?;
+    let steps = host_setup::plan(&config, root).map_err(|error| refused(&error))?;
     if !dry_run {
         steps.iter().try_for_each(|step| step.take(root)).map_err(|error| refused(&error))?;
     }
@@ -29,9 +29,9 @@ pub(super) fn prepare(file: &Path, dry_run: bool) -> Result<Answer, Fault> {
     };
     let value = json!({ "file": file, "done": !dry_run, "steps": lines });
     let mut answer = Answer::new(text, &value)?;
-    answer.notes = host::shortcomings(&config, root);
+    answer.notes = host_setup::shortcomings(&config, root);
     if !dry_run {
-        answer.notes.extend(host::missing_hugepages(&config, root));
+        answer.notes.extend(host_setup::missing_hugepages(&config, root));
     }
     Ok(if answer.notes.is_empty() { answer } else { answer.ending(Exit::Degraded) })
 }
@@ -48,7 +48,7 @@ pub(super) fn doctor(socket: &Path, file: &Path) -> Result<Answer, Fault> {
         what: error.to_string(),
         remedy: format!("fix the file, then run: holdfast config check {}", file.display()),
     }));
-    findings.extend(host::examine(file, &config, Path::new("/"), clock::unix_ms()));
+    findings.extend(host_setup::examine(file, &config, Path::new("/"), clock::unix_ms()));
     findings.extend(of_member(socket));
     let line = |it: &Finding| {
         let remedy = if it.remedy.is_empty() {
@@ -128,7 +128,7 @@ fn refused(error: &HostError) -> Fault {
 /// Prepares the group ownership of the daemon's control sockets.
 pub(super) fn sockets(file: &Path) -> Result<Answer, Fault> {
     let config = Config::load_own(file).map_err(|error| unsound(&error))?;
-    groups::prepare(&config.member).map_err(|error| {
+    socket_access::prepare(&config.member).map_err(|error| {
         Fault::failure(error, "check member.socket_group and member.read_group; until this is fixed, only root can use the control socket")
     })?;
     Answer::new(String::new(), &json!({ "file": file }))
@@ -137,7 +137,7 @@ pub(super) fn sockets(file: &Path) -> Result<Answer, Fault> {
 /// Returns the kernel boot parameters recommended for the member configured in `file`.
 pub(super) fn kernel_arguments(file: &Path) -> Result<Answer, Fault> {
     let config = Config::load_own(file).map_err(|error| unsound(&error))?;
-    let arguments = host::kernel_arguments(&config, Path::new("/"));
+    let arguments = host_setup::kernel_arguments(&config, Path::new("/"));
     let value = json!({ "file": file, "kernel_arguments": &arguments });
     Answer::new(arguments, &value)
 }

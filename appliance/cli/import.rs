@@ -3,9 +3,9 @@
 
 use super::answer::{Answer, Exit, Fault};
 use super::render::clean;
-use crate::import::{self, Choices, Dialect, Import, ImportError};
-use crate::pki::write_private;
-use crate::plural::counted;
+use crate::common::pki::write_private;
+use crate::common::plural::counted;
+use crate::convert::import::{self, Choices, Dialect, Import, ImportError};
 use clap::Args;
 use serde_json::json;
 use std::path::{Path, PathBuf};

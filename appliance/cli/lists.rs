@@ -6,7 +6,7 @@
 use super::answer::{Answer, Fault};
 use super::ask;
 use super::render::{Width, shown_value};
-use crate::plural::counted;
+use crate::common::plural::counted;
 use clap::Args;
 use holdfast_api::{RequestKind, ResponseKind, SaList, StoreList};
 use serde::Serialize;

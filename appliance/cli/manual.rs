@@ -4,7 +4,7 @@
 use super::Arguments;
 use super::answer::{Answer, Fault};
 use super::help::sections;
-use crate::programs::{DaemonArguments, TargetArguments};
+use crate::common::programs::{DaemonArguments, TargetArguments};
 use clap::{Command, CommandFactory};
 use clap_mangen::Man;
 use serde_json::json;

@@ -4,9 +4,9 @@
 use super::answer::{Answer, Exit, Fault};
 use super::arguments::{ForceArguments, MemberCertificateArguments, RenewArguments};
 use super::ask::{self, misunderstood};
+use crate::common::pki::{self, PkiError, ProofFiles};
+use crate::common::store;
 use crate::config::Config;
-use crate::pki::{self, PkiError, ProofFiles};
-use crate::store;
 use holdfast_api::{ClusterStatusRequest, RequestKind, ResponseKind, TakeCertificates};
 use serde_json::json;
 use std::fmt::Write;

@@ -8,14 +8,14 @@
 
 use super::answer::{Answer, Exit, Fault};
 use super::render;
-use crate::config::shared::{Document, text_of};
-use crate::config::{MEMBERS_MAX, Prefix};
-use crate::founding::{
+use crate::cli::bootstrap::{
     self, Connection, FoundingError, Located, Member, Plan, RESERVED, Service, Shared, Target,
     draw_key,
 };
-use crate::pki::PkiError;
-use crate::programs::examples;
+use crate::common::pki::PkiError;
+use crate::common::programs::examples;
+use crate::config::shared::{Document, text_of};
+use crate::config::{MEMBERS_MAX, Prefix};
 use clap::Args;
 use holdfast_cluster::SettingMap;
 use holdfast_dpdk_wrap::Device;
@@ -106,7 +106,7 @@ pub(super) fn run(arguments: &NewArguments) -> Result<Answer, Fault> {
             "fix the arguments; see `holdfast cluster new --help` for an example".to_owned();
         return Err(Fault { exit: Exit::Usage, message, next_action });
     };
-    let doubts = founding::write(&plan, &arguments.folder).map_err(explain)?;
+    let doubts = bootstrap::write(&plan, &arguments.folder).map_err(explain)?;
     let folder = &arguments.folder;
     let mut answer = Answer::new(next_steps(&plan, folder), &summary(&plan, folder))?;
     answer.notes.extend(doubts.iter().map(|doubt| render::clean(doubt)));

@@ -24,7 +24,7 @@ pub(super) use table::{Column, Table};
 pub(super) use text::{clean, clean_lines, shell_word};
 pub(super) use time::{duration, rfc3339};
 
-use crate::plural::counted;
+use crate::common::plural::counted;
 use holdfast_api::MemberInfo;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;

@@ -5,8 +5,8 @@
 
 use super::answer::{Answer, Fault};
 use super::ask::{self, Member, STATUS};
-use crate::pki::write_private;
-use crate::plural::counted;
+use crate::common::pki::write_private;
+use crate::common::plural::counted;
 use clap::Args;
 use holdfast_api::{
     ClusterStatus, ClusterStatusRequest, DialsRequest, DropReasonsRequest, EventsRequest,

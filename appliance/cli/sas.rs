@@ -5,7 +5,7 @@ use super::answer::{Answer, Exit, Fault};
 use super::ask;
 use super::lists::{Screen, View, add_peers, nothing, relate};
 use super::render::Width;
-use crate::programs::examples;
+use crate::common::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{ChangeSas, IkeSa, RequestKind, ResponseKind, SaChange, SaList, SaListRequest};
 use std::net::SocketAddr;

@@ -7,11 +7,11 @@ use super::files::unsound;
 use super::key::{self, KeyArguments};
 use super::lists::{Screen, View};
 use super::render::{self, Width, clean};
+use crate::common::pki::write_private;
+use crate::common::plural::counted;
+use crate::common::programs::examples;
 use crate::config::files::{self, CONFIG_BYTES_MAX, SECRET_BYTES_MAX};
 use crate::config::shared::{self, Document};
-use crate::pki::write_private;
-use crate::plural::counted;
-use crate::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{
     ChangeSettings, ConfirmSettings, DialsRequest, Done, RefusalsRequest, RequestKind,

@@ -5,7 +5,7 @@
 //! reason, faults are recognized by their text.
 
 use super::answer::{Exit, Fault};
-use crate::plural::counted;
+use crate::common::plural::counted;
 use serde_json::Value;
 
 /// The faults in a member's `fitness` that keep it from storing or replicating log entries in time.

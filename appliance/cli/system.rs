@@ -4,9 +4,9 @@ use super::answer::{Answer, Fault};
 use super::ask;
 use super::lists::Screen;
 use super::stopping::may_stop;
+use crate::common::ab_update::{self, Boot, Entry, SystemError, Trial, Verdict, next};
+use crate::common::programs::examples;
 use crate::config::Config;
-use crate::programs::examples;
-use crate::system::{self, Boot, Entry, SystemError, Trial, Verdict, next};
 use clap::Subcommand;
 use holdfast_api::{Handover, RequestKind, ResponseKind, Role, Status};
 use holdfast_cluster::level;
@@ -76,7 +76,7 @@ pub(super) fn run(
                 let _closed = writeln!(screen.complaints, "holdfast: {what}");
             };
             let boot = Boot::of_this_machine().map_err(refused)?;
-            system::may_install(&boot).map_err(refused)?;
+            ab_update::may_install(&boot).map_err(refused)?;
             let status = member_status(socket);
             // This program may be newer than the running system, so the daemon's own level is
             // preferred.
@@ -85,7 +85,8 @@ pub(super) fn run(
                 tell("switching over to another member");
                 ask::call(socket, RequestKind::Handover(Handover::default()))?;
             }
-            let entry = system::install(&boot, file, running_level, &mut tell).map_err(refused)?;
+            let entry =
+                ab_update::install(&boot, file, running_level, &mut tell).map_err(refused)?;
             if !force {
                 may_still_stop(socket)?;
             }
@@ -96,7 +97,7 @@ pub(super) fn run(
         }
         SystemCommand::Rollback { force } => {
             let boot = Boot::of_this_machine().map_err(refused)?;
-            system::previous(&boot, None).map_err(refused)?;
+            ab_update::previous(&boot, None).map_err(refused)?;
             // A daemon that does not run is of no use to the cluster, and is the usual reason for a
             // rollback.
             let running = running_socket(socket, Path::new(CONFIGURATION)).filter(|_| !force);
@@ -104,7 +105,7 @@ pub(super) fn run(
                 running.as_deref().map(member_status).transpose().map_err(unless_forced)?;
             status.as_ref().map_or(Ok(()), may_roll_back)?;
             let cluster_level = status.and_then(|status| Some(status.cluster?.level));
-            let other = system::go_back(&boot, cluster_level).map_err(refused)?;
+            let other = ab_update::go_back(&boot, cluster_level).map_err(refused)?;
             restart()?;
             let text = format!("The machine is rebooting into {}.", release(&other));
             Answer::new(text, &json!({ "version": other.version, "release": other.release }))

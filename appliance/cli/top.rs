@@ -3,8 +3,8 @@
 use super::answer::{Answer, Fault};
 use super::lists::{Screen, repeat};
 use super::render::{Column, Table, Width, clean, duration, shown_value};
-use crate::exporter::{Connection, Sample, Source};
-use crate::plural::counted;
+use crate::common::plural::counted;
+use crate::services::exporter::{Connection, Sample, Source};
 use clap::Args;
 use holdfast_api::{DropReason, Health, Named, Role};
 use serde::Serialize;

@@ -356,8 +356,10 @@ fn warn_of_end(problems: &Problems<'_>, offset: usize, whose: &str, (until, now)
         problems.fault(offset, what, "install a renewed certificate");
     } else if until.saturating_sub(now) < ENDING_DAYS * DAY_S {
         let days = until.saturating_sub(now) / DAY_S;
-        let what =
-            format!("{whose}: the certificate expires in {}", crate::plural::counted(days, "day"));
+        let what = format!(
+            "{whose}: the certificate expires in {}",
+            crate::common::plural::counted(days, "day")
+        );
         problems.warn(offset, what, "install a renewed certificate before then");
     }
 }

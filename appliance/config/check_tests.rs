@@ -1,7 +1,7 @@
 //! Tests that `config check` finds what keeps a member from starting or a connection from working.
 
 use super::*;
-use crate::pki;
+use crate::common::pki;
 use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY_RSA};
 use std::fs;
 use tempfile::TempDir;
@@ -334,7 +334,7 @@ fn check_after(folder: &TempDir, from: &str, to: &str) -> (Vec<String>, Vec<Stri
     let file = folder.path().join("holdfast.toml");
     let text = format!("{MEMBER}{}", site("a", "10.7.0.0/24"));
     assert!(text.contains(from), "{from}");
-    crate::durable::replace(
+    crate::common::durable::replace(
         &file,
         &file.with_extension("new"),
         text.replace(from, to).as_bytes(),

@@ -192,7 +192,7 @@ pub(super) fn check(config: &Traffic, places: &Places, problems: &Problems<'_>) 
     if cpus != 0 && cpus < workers {
         let what = format!(
             "dpdk.cpus lists {} for {workers} workers",
-            crate::plural::counted(cpus, "CPU")
+            crate::common::plural::counted(cpus, "CPU")
         );
         problems.add(places.cpus, what, "list one CPU for each worker, or leave the list empty");
     }

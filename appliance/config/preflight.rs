@@ -8,9 +8,11 @@
 use super::read::Problems;
 use super::shared::Document;
 use super::{Config, ConfigError, TargetProgram, Traffic, Warning, aliases, text};
-use crate::pki::{self, Credentials, PkiError};
-use crate::server::groups::find_group;
-use crate::{os, store, worker};
+use crate::common::os;
+use crate::common::pki::{self, Credentials, PkiError};
+use crate::common::socket_access::find_group;
+use crate::common::store;
+use crate::config::packet_memory::Demand;
 use holdfast_dpdk_wrap::Device;
 use holdfast_pki::Wanted;
 use rustls::RootCertStore;
@@ -189,7 +191,7 @@ impl<'t> Preflight<'t> {
 
     fn ports(&self, traffic: &Traffic) {
         let Traffic { outside, inside, local, .. } = traffic;
-        if let Some(Err(error)) = worker::Demand::of(traffic).map(|demand| demand.check()) {
+        if let Some(Err(error)) = Demand::of(traffic).map(|demand| demand.check()) {
             let remedy = "raise memory_mb in [dpdk], or configure fewer NIC queues or descriptors in [outside] and \
                 [inside]";
             self.fault(["dpdk", "memory_mb"], error.to_string(), remedy);

@@ -16,7 +16,7 @@ mod tests;
 
 use super::aliases::{self, Alias};
 use super::shared::Document;
-use crate::reference::cell;
+use crate::common::reference_pages::cell;
 use std::fmt::Write;
 use std::path::Path;
 

@@ -12,7 +12,7 @@ use super::{
     MEMBERS_MAX, Member, Prefix, Problem, Role, Takeover, Timing, Traffic, check, habits, psk,
     target_id, users,
 };
-use crate::clock;
+use crate::common::clock;
 use holdfast_cluster::{MemberId, TargetId};
 use holdfast_crypto::Group;
 use holdfast_datapath::{AddressesV6, DontFragment, FlowLabel, OutsideV6, Spread, TunnelRules};

@@ -70,7 +70,7 @@ install_appliance() {
 }
 
 # pack_system SYSTEM FILE: the root folder with its kernel as one compressed file system, which an appliance can be
-# upgraded with. appliance/system/bundle.rs reads the last line.
+# upgraded with. appliance/common/ab_update/bundle.rs reads the last line.
 pack_system() {
   local root=$1/root file=$2 length digest
   ln -f "$root"/boot/vmlinuz-* "$root/boot/vmlinuz"

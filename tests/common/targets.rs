@@ -2,8 +2,8 @@
 //! path that flows take.
 
 use super::{PATIENCE, Scene};
-use holdfast::notice::NoticeListener;
-use holdfast::pki::Credentials;
+use holdfast::common::pki::Credentials;
+use holdfast::daemon::agent_listener::NoticeListener;
 use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner, TargetId};
 use holdfast_member::{OwnerNotice, TargetEvent};
 use holdfast_packet::{MacAddr, gue};
@@ -214,7 +214,7 @@ fn tell_stale(
     while refusals.len() < wanted && start.elapsed() < PATIENCE {
         poll.poll(&mut events, Some(Duration::from_millis(50))).expect("poll");
         for event in &events {
-            listener.handle_event(holdfast::clock::now(), event.token());
+            listener.handle_event(holdfast::common::clock::now(), event.token());
         }
         listener.handle_unread();
         while let Some((target, event)) = listener.poll_event() {

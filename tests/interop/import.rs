@@ -4,7 +4,7 @@
 //! A connection whose name begins with `refused-` must become a comment. All others must be
 //! imported.
 
-use holdfast::import::{Choices, Import, Outcome, import};
+use holdfast::convert::import::{Choices, Import, Outcome, import};
 use holdfast_ike::testing::certificates::{AUTHORITY, CLIENT, GATEWAY};
 use holdfast_testbed::leftovers::{folder_in, unique_prefix};
 use holdfast_testbed::namespace::Namespace;

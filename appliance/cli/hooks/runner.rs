@@ -3,8 +3,8 @@
 use super::queue::{Lane, Queue, ownership};
 use super::{log, programs, start, watch};
 use crate::cli::events::object;
-use crate::clock;
-use crate::plural::counted;
+use crate::common::clock;
+use crate::common::plural::counted;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use holdfast_api::{Event, Problem};
 use holdfast_packet::Nanos;

@@ -7,7 +7,7 @@ use super::runner::Message;
 use crate::cli::answer::Fault;
 use crate::cli::ask::{self, STATUS, misunderstood};
 use crate::cli::events::Follower;
-use crate::plural::counted;
+use crate::common::plural::counted;
 use crossbeam::channel::Sender;
 use holdfast_api::{
     Event, Named, Problem, RequestKind, ResponseKind, Role, Service, ServiceReport,
@@ -49,7 +49,7 @@ fn follow(
     problems: &Mutex<Vec<Problem>>,
     logged: &mut String,
 ) -> Result<(), Fault> {
-    let mut follower = Follower::since(socket, crate::clock::unix_ms())?;
+    let mut follower = Follower::since(socket, crate::common::clock::unix_ms())?;
     let mut events = vec![state(socket)?];
     logged.clear();
     let (mut seen, mut checked, mut reported) = (Seen::default(), Instant::now(), Vec::new());

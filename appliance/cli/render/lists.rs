@@ -5,7 +5,7 @@ use super::table::{Column, Table};
 use super::text::{clean, volume};
 use super::time::{duration, rfc3339};
 use super::{Width, shown_value, text};
-use crate::plural::counted;
+use crate::common::plural::counted;
 use holdfast_api::{
     ChangedSas, ClusterStatus, DropReasons, FlowList, MemberInfo, Named, Role, SaChange, SaList,
     Target, TargetList, Traffic,

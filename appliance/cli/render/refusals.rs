@@ -3,7 +3,7 @@
 use super::Width;
 use super::text::{clean, wrap};
 use super::time::rfc3339;
-use crate::plural::counted;
+use crate::common::plural::counted;
 use holdfast_api::{IkeSa, Refusals, RefusedPeer};
 
 /// The width of the labels, including their indent.

@@ -7,9 +7,9 @@ use super::time::{duration, rfc3339};
 use crate::cli::leases::LeaseRow;
 use crate::cli::settings::ConnectionRow;
 use crate::cli::users::UserRow;
-use crate::clock::unix_ms;
+use crate::common::clock::unix_ms;
+use crate::common::plural::counted;
 use crate::config::shared::shown_name;
-use crate::plural::counted;
 use holdfast_api::{Dial, Dials, Settings};
 use holdfast_cluster::Occasion;
 

@@ -8,7 +8,7 @@ use super::lists::role_name;
 use super::text::{clean, fit, some_of, wrap};
 use super::time::{duration, rfc3339};
 use super::{TERMINAL_COLUMNS, Width, shown_value};
-use crate::plural::counted;
+use crate::common::plural::counted;
 use holdfast_api::{ClusterStatus, Health, Named, Ownership, Role, Status};
 use std::collections::BTreeMap;
 

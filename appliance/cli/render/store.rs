@@ -4,7 +4,7 @@ use super::Width;
 use super::table::{Column, Table};
 use super::text::clean;
 use super::time::duration;
-use crate::plural::{counted, counted_irregular};
+use crate::common::plural::{counted, counted_irregular};
 use holdfast_api::{Named, RecordKind, RecordReadiness, StoreList, StoreRecord};
 
 /// Renders the replicated records of one common address (cluster VIP).

@@ -66,7 +66,8 @@ impl Remote<'_> {
 fn output_within(command: &mut Command, limit: Duration) -> io::Result<Output> {
     let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let (pid, (send, output)) = (Pid::from_child(&child), mpsc::channel());
-    thread::Builder::new().spawn(move || send.send(crate::child_output::collect(child)).is_ok())?;
+    thread::Builder::new()
+        .spawn(move || send.send(crate::common::child_output::collect(child)).is_ok())?;
     output.recv_timeout(limit).unwrap_or_else(|_| {
         let _gone = kill_process(pid, Signal::KILL);
         let what = format!(

@@ -3,7 +3,7 @@
 use super::*;
 use crate::cli::render::{Width, connections};
 use crate::cli::settings::ConnectionRow;
-use crate::clock::unix_ms;
+use crate::common::clock::unix_ms;
 use holdfast_api::{Dial, Dials, StartConnection};
 
 #[test]

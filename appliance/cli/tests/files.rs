@@ -1,10 +1,10 @@
 //! Tests of the commands that work on local files.
 
 use super::*;
+use crate::cli::host_setup::Verdict;
+use crate::common::port_losses::PORT_LOSSES_LEN;
+use crate::common::stats::{Writer, path_beside};
 use crate::config::Config;
-use crate::host::Verdict;
-use crate::stats::{Writer, path_beside};
-use crate::worker::PORT_LOSSES_LEN;
 use holdfast_datapath::{COUNTERS_LEN, Metric};
 use holdfast_ipsec::DropReason;
 use std::fs;

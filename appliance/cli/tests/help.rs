@@ -3,7 +3,7 @@
 use super::manual::typed;
 use super::*;
 use crate::cli::help::{GROUPS, sections};
-use crate::programs::{DaemonArguments, TargetArguments};
+use crate::common::programs::{DaemonArguments, TargetArguments};
 use clap::Command;
 
 /// The words that a command's help line may start with.

@@ -2,7 +2,7 @@
 
 use super::help::{full_name, programs, with_subcommands};
 use crate::cli::help::{GROUPS, sections};
-use crate::reference::{cell, check};
+use crate::common::reference_pages::{cell, check};
 use clap::{Arg, Command};
 
 const INTRODUCTION: &str = "\

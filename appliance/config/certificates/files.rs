@@ -107,7 +107,7 @@ fn remedy(error: PkiError, file: Option<&Path>) -> String {
     match error {
         PkiError::Passphrase => "set passphrase_file in the [[credential]]".to_owned(),
         PkiError::WrongPassphrase => "correct passphrase or passphrase_file".to_owned(),
-        _ => crate::pki::conversion_remedy(error, file.unwrap_or(Path::new("FILE"))),
+        _ => crate::common::pki::conversion_remedy(error, file.unwrap_or(Path::new("FILE"))),
     }
 }
 

@@ -129,7 +129,7 @@ fn known_names(problems: &[Problem]) -> BTreeSet<&str> {
 
 #[test]
 fn the_reference_page_of_options_is_current() {
-    crate::reference::check("options.md", &page());
+    crate::common::reference_pages::check("options.md", &page());
 }
 
 #[test]

@@ -5,10 +5,10 @@
 
 use super::spelling::{Spelling, respell};
 use super::{Document, shared_sections, wipe};
+use crate::common::durable;
 use crate::config::files::{self, CONFIG_BYTES_MAX};
 use crate::config::sections::{self, Home};
 use crate::config::{Config, ConfigError, text};
-use crate::durable;
 use holdfast_cluster::SettingMap;
 use std::collections::BTreeSet;
 use std::io;

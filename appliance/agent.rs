@@ -1,0 +1,425 @@
+//! The `holdfast-target` agent, which runs alongside the services on a target (backend server).
+//!
+//! A single event loop keeps a connection to every member, follows the current owner, reports the
+//! host's health, and receives authenticated GUE packets. The agent serves no traffic itself and
+//! has no say in which member is the owner.
+//!
+//! ```text
+//!   member 1 --mTLS--> links --notice--> OwnerBook --latest--> Host: neighbour, route, filter
+//!   member 2 --mTLS-->   |               (no I/O)              Marks: the GUE key of the epoch
+//!   member 3 --mTLS-->   |<-- acknowledged, refused, report --
+//!   inside network --GUE--> Marks --inner packets--> tun device --> the host's services
+//! ```
+//!
+//! Guarantees:
+//! * an owner announcement (notice) is acknowledged only after it has taken effect;
+//! * an announcement from an older epoch changes nothing, is counted, and is rejected to its
+//!   sender;
+//! * routes, neighbour entries and filters that the host loses, for example when a link goes down,
+//!   are restored; while that fails, the target reports itself as unhealthy;
+//! * all changes to the host are undone at exit; after a crash, `holdfast-target restore` undoes
+//!   them.
+
+mod health;
+mod kernel;
+mod links;
+mod marks;
+mod owner;
+mod state;
+mod system;
+
+pub(crate) use links::Links;
+pub use owner::{Notice, OwnerBook, Verdict};
+pub use state::{MarkState, OwnerState, StateFile};
+
+use crate::common::agent_protocol::{FromTargetBody, Report, StaleNotice, ToTarget};
+use crate::common::clock;
+use crate::common::pki::{Credentials, PkiError};
+use crate::common::signals::Signals;
+use crate::config::TargetProgram;
+use health::Health;
+use holdfast_cluster::MemberId;
+use holdfast_packet::Nanos;
+use marks::Marks;
+use mio::{Events, Poll, Token, Waker};
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use system::Host;
+
+const WAKE: Token = Token(0);
+const SIGNALS: Token = Token(1);
+const MARKS: Token = Token(2);
+const LINKS_FIRST: usize = 16;
+
+/// The maximum number of events per poll.
+const EVENTS_MAX: usize = 64;
+
+/// The interval at which the agent reports its health to the members and writes the state file.
+const REPORT_MS: u64 = 1_000;
+const EVENT_LOOP_FAILED: &str = "cannot set up the event loop";
+
+/// The reason why the agent failed to start or had to stop.
+#[derive(Debug, thiserror::Error)]
+pub enum TargetError {
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+    /// An operating system call failed.
+    #[error("{what}: {source}")]
+    Io {
+        /// The description of the operation that failed.
+        what: String,
+        /// The I/O error.
+        source: io::Error,
+    },
+}
+
+fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> TargetError {
+    let what = what.into();
+    move |source| TargetError::Io { what, source }
+}
+
+/// Runs the agent until it is asked to stop, then restores the host's network configuration.
+///
+/// # Errors
+/// Returns a [`TargetError`] if the certificates cannot be loaded, the host cannot be set up, or
+/// the event loop fails.
+pub fn run(config: &TargetProgram) -> Result<(), TargetError> {
+    let mut program = Program::start(config)?;
+    let outcome = program.turns();
+    program.host.restore();
+    outcome.map_err(io("cannot wait for network events"))
+}
+
+/// Undoes the changes to the host that a crashed agent left behind.
+pub fn restore(config: &TargetProgram) {
+    Host::new(config).restore();
+}
+
+struct Program<'a> {
+    config: &'a TargetProgram,
+    poll: Poll,
+    signals: Signals,
+    links: Links,
+    marks: Option<Marks>,
+    host: Host<'a>,
+    book: OwnerBook,
+    health: Arc<Mutex<Health>>,
+    /// The latest health check results, which are reported to the members.
+    told: Health,
+    state: StateFile,
+    /// The reason why the latest owner announcement could not be applied, if any.
+    unfollowed: Option<String>,
+    /// The reason why the return path or the filter could not be restored, if any.
+    lacking: Option<String>,
+    next_report: Nanos,
+    stop: bool,
+    more_marks: bool,
+}
+
+impl<'a> Program<'a> {
+    fn start(config: &'a TargetProgram) -> Result<Self, TargetError> {
+        let credentials = Credentials::load(&config.ca, &config.certificate, &config.key)?;
+        let poll = Poll::new().map_err(io(EVENT_LOOP_FAILED))?;
+        let registry = || poll.registry().try_clone().map_err(io(EVENT_LOOP_FAILED));
+        let what = format!("cannot create the directory for {}", config.state.display());
+        state::make_folder(&config.state).map_err(io(what))?;
+        let marks = match &config.marks {
+            Some(marks) => {
+                let served = &config.network.service;
+                let opened = Marks::open(marks.address, &marks.device, served, &registry()?, MARKS);
+                let what = format!(
+                    "cannot set up GUE reception on address {} with TUN device {}",
+                    marks.address, marks.device
+                );
+                Some(opened.map_err(io(what))?)
+            }
+            None => None,
+        };
+        let mut host = Host::new(config);
+        host.prepare().map_err(|error| {
+            host.restore();
+            io("cannot configure this host's routes, interfaces and nftables filter")(error)
+        })?;
+        let waker = Waker::new(poll.registry(), WAKE).map_err(io(EVENT_LOOP_FAILED))?;
+        let wake = move || drop(waker.wake());
+        let marked = config.marks.is_some();
+        let clear_dropped = move || if marked { system::clear_dropped() } else { Some(0) };
+        let health = health::watch(&config.health, clear_dropped, wake)
+            .map_err(io("cannot start the health checks"))?;
+        let signals = Signals::new(poll.registry(), SIGNALS)
+            .map_err(io("cannot install the signal handlers"))?;
+        let links =
+            Links::new(&config.name, &config.members, credentials, registry()?, LINKS_FIRST);
+        tracing::info!(
+            version = env!("HOLDFAST_VERSION"),
+            target = config.name,
+            marked = marks.is_some(),
+            "holdfast-target started"
+        );
+        let state = StateFile {
+            name: config.name.clone(),
+            process: std::process::id(),
+            healthy: true,
+            ..StateFile::default()
+        };
+        Ok(Self {
+            config,
+            poll,
+            signals,
+            links,
+            marks,
+            host,
+            book: OwnerBook::default(),
+            health,
+            told: Health::default(),
+            state,
+            unfollowed: None,
+            lacking: None,
+            next_report: Nanos::ZERO,
+            stop: false,
+            more_marks: false,
+        })
+    }
+
+    fn turns(&mut self) -> io::Result<()> {
+        let mut events = Events::with_capacity(EVENTS_MAX);
+        while !self.stop {
+            self.wait(&mut events)?;
+            for event in &events {
+                self.dispatch(event.token());
+            }
+            if self.more_marks {
+                self.take_marks();
+            }
+            self.take_notices();
+            self.let_time_pass();
+        }
+        Ok(())
+    }
+
+    fn wait(&mut self, events: &mut Events) -> io::Result<()> {
+        let deadline = self.links.poll_timeout().unwrap_or(Nanos::MAX).min(self.next_report);
+        let left_ms = deadline.ms_since(clock::now()).saturating_add(1);
+        let timeout = if self.more_marks { Duration::ZERO } else { Duration::from_millis(left_ms) };
+        match self.poll.poll(events, Some(timeout)) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    fn dispatch(&mut self, token: Token) {
+        match token {
+            WAKE => self.look_at_health(),
+            SIGNALS => {
+                if self.signals.take_hangup() {
+                    self.renew_certificates();
+                }
+                self.stop |= self.signals.take_stop();
+            }
+            MARKS => self.take_marks(),
+            link => self.links.handle_event(clock::now(), link),
+        }
+    }
+
+    /// Reloads the certificates from their files.
+    fn renew_certificates(&mut self) {
+        let config = self.config;
+        match Credentials::load(&config.ca, &config.certificate, &config.key) {
+            Ok(credentials) => {
+                tracing::info!("reloaded the certificates after SIGHUP");
+                self.links.renew(clock::now(), credentials);
+            }
+            Err(error) => {
+                tracing::error!(%error, "cannot reload the certificates; the previous certificates remain in use")
+            }
+        }
+    }
+
+    fn take_marks(&mut self) {
+        self.more_marks = self.marks.as_mut().is_some_and(Marks::receive);
+    }
+
+    fn take_notices(&mut self) {
+        while let Some((from, message)) = self.links.poll_received() {
+            self.take_notice(from, &message);
+        }
+        for member in self.links.take_joined() {
+            self.report_to(member);
+        }
+    }
+
+    fn take_notice(&mut self, from: u64, message: &ToTarget) {
+        let Some(notice) = Notice::read(from, message) else {
+            self.state.notices_malformed = self.state.notices_malformed.saturating_add(1);
+            tracing::warn!(
+                member = from,
+                "rejected a malformed owner announcement from member {from}"
+            );
+            return;
+        };
+        let epoch = notice.owner.epoch.0;
+        match self.book.hear(notice.clone(), clock::unix_ms()) {
+            Verdict::Stale { known } => {
+                tracing::warn!(
+                    member = from,
+                    epoch,
+                    known_epoch = known.0,
+                    "rejected a stale owner announcement from member {from}: a newer owner is already known"
+                );
+                let stale = StaleNotice { epoch, known_epoch: known.0 };
+                self.links.send(clock::now(), from, FromTargetBody::Stale(stale));
+            }
+            Verdict::New => {
+                self.follow(&notice);
+                if self.unfollowed.is_none() {
+                    self.acknowledge(from, epoch);
+                }
+            }
+            // A repeated announcement is a chance to retry what failed the first time.
+            Verdict::Known => {
+                if self.unfollowed.is_some() {
+                    self.follow(&notice);
+                }
+                if self.unfollowed.is_none() {
+                    self.acknowledge(from, epoch);
+                }
+            }
+        }
+        self.write_state();
+    }
+
+    fn acknowledge(&mut self, from: u64, epoch: u64) {
+        self.book.acknowledged();
+        self.links.send(clock::now(), from, FromTargetBody::Acknowledged(epoch));
+    }
+
+    fn follow(&mut self, notice: &Notice) {
+        // Switch the key first, because packets from the new owner are already in flight.
+        if let Some(marks) = &mut self.marks {
+            let own = self.config.local.as_ref().map(|local| MemberId(local.member));
+            marks.follow(notice, own);
+        }
+        let outcome = match &self.marks {
+            Some(_) if notice.key.is_none() => Err(io::Error::other(
+                "this agent requires GUE, but the cluster sends this target plain packets; set `delivery = \"gue\"` \
+                 for the target in the cluster's configuration",
+            )),
+            _ if notice.inside != self.config.network.inside => Err(io::Error::other(format!(
+                "the cluster's inside address is {}, but `network.inside` in the agent's configuration is {}; correct \
+                 `network.inside`",
+                notice.inside, self.config.network.inside
+            ))),
+            _ => self.host.follow(notice),
+        };
+        self.unfollowed = outcome.err().map(|error| error.to_string());
+        let owner = notice.owner;
+        match &self.unfollowed {
+            None => tracing::info!(
+                member = owner.member.0,
+                epoch = owner.epoch.0,
+                "member {} is the new owner",
+                owner.member.0
+            ),
+            Some(problem) => {
+                tracing::error!(
+                    member = owner.member.0,
+                    epoch = owner.epoch.0,
+                    problem,
+                    "member {} is the new owner, but this target cannot update its network configuration to exchange traffic with that member",
+                    owner.member.0
+                );
+            }
+        }
+    }
+
+    fn look_at_health(&mut self) {
+        let Ok(health) = self.health.lock().map(|health| health.clone()) else { return };
+        let changed = health.failed != self.told.failed;
+        if changed && !health.failed.is_empty() {
+            tracing::warn!(failed = ?health.failed, "health check failed: local services do not accept TCP \
+                connections");
+        } else if changed {
+            tracing::info!("health check passed: all local services accept TCP connections");
+        }
+        self.told = health;
+        if changed {
+            self.next_report = Nanos::ZERO;
+        }
+        self.keep_host();
+    }
+
+    /// Restores the return path and the filter if needed, and reports to the members at once when
+    /// that starts or stops failing.
+    fn keep_host(&mut self) {
+        let followed = self.book.latest().filter(|_| self.unfollowed.is_none());
+        let kept = self
+            .host
+            .keep(followed)
+            .and_then(|()| if self.told.unfiltered { self.host.install_filter() } else { Ok(()) });
+        let lacking = kept.err().map(|error| error.to_string());
+        if self.lacking == lacking {
+            return;
+        }
+        match &lacking {
+            Some(problem) => tracing::error!(
+                problem,
+                "cannot restore the return route, neighbour entry or nftables filter; reporting this target as \
+                 unhealthy"
+            ),
+            None => tracing::info!("the return path to the owner works again"),
+        }
+        self.lacking = lacking;
+        self.next_report = Nanos::ZERO;
+    }
+
+    /// Returns whether the services accept connections and replies can reach the owner.
+    fn is_well(&self) -> bool {
+        self.told.is_well() && self.lacking.is_none()
+    }
+
+    fn let_time_pass(&mut self) {
+        let now = clock::now();
+        self.links.handle_timeout(now);
+        if self.next_report <= now {
+            self.next_report = now.plus_ms(REPORT_MS);
+            for member in self.links.connected() {
+                self.report_to(member);
+            }
+            self.write_state();
+        }
+    }
+
+    fn report_to(&mut self, member: u64) {
+        if !self.told.known {
+            return;
+        }
+        let counts = self.marks.as_ref().map(Marks::counts);
+        let report = Report {
+            healthy: self.is_well(),
+            load_percent: self.told.load_percent,
+            connections: self.told.connections,
+            marks_refused: counts.map_or(0, marks::MarkCounts::refused_total),
+            clear_dropped: self.told.clear_dropped,
+            notices_refused: self.book.counts().1,
+        };
+        self.links.send(clock::now(), member, FromTargetBody::Report(report));
+    }
+
+    fn write_state(&mut self) {
+        self.state.updated_unix_ms = clock::unix_ms();
+        self.state.connected = self.links.connected();
+        self.state.set_owner(&self.book, self.config.local.as_ref().map(|local| local.member));
+        self.state.set_health(&self.told);
+        self.state.healthy = self.is_well();
+        self.state.problem = self.unfollowed.as_ref().or(self.lacking.as_ref()).cloned();
+        if let Some(marks) = &self.marks {
+            self.state.set_marks(marks.counts(), self.told.clear_dropped);
+        }
+        if let Err(error) = self.state.write(&self.config.state) {
+            tracing::warn!(path = %self.config.state.display(), %error, "cannot write the state file; \
+                `holdfast-target status` will be out of date");
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Maintains one TLS connection to each member, and reconnects with exponential backoff.
+
+use crate::common::agent_protocol::{
+    FromTarget, FromTargetBody, Hello, MESSAGE_BYTES_MAX, ToTarget, VERSION_MAJOR,
+};
+use crate::common::pki::{Credentials, expected_name};
+use crate::common::transport::{Channel, End, QueueLimits, is_connected, prepare};
+use holdfast_packet::Nanos;
+use mio::net::TcpStream;
+use mio::{Interest, Registry, Token};
+use prost::Message;
+use rustls::ClientConnection;
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use zeroize::Zeroizing;
+
+/// The initial and the maximum delay before reconnecting to a member. The maximum is short because
+/// a returning member may be the next owner, whose announcement is urgent.
+const REDIAL_MS: (u64, u64) = (50, 1_000);
+
+/// The timeout for connecting and completing the TLS handshake.
+const CONNECT_MS: u64 = 3_000;
+
+/// The limits of the send queue for one member, which holds a few reports and replies.
+const QUEUE: QueueLimits = QueueLimits { messages: 16, bytes: 16 * MESSAGE_BYTES_MAX };
+
+#[derive(Debug)]
+enum State {
+    Waiting {
+        until: Nanos,
+    },
+    Connecting {
+        channel: Box<Channel>,
+        deadline: Nanos,
+        greeted: bool,
+        /// The previous connection. It stays open until the new one is established, and is used
+        /// again if the new one fails.
+        former: Option<Box<Channel>>,
+    },
+    Up {
+        channel: Box<Channel>,
+    },
+}
+
+#[derive(Debug)]
+struct Link {
+    member: u64,
+    address: SocketAddr,
+    state: State,
+    pause_ms: u64,
+}
+
+/// The connections to all members.
+#[derive(Debug)]
+pub(crate) struct Links {
+    name: String,
+    credentials: Credentials,
+    registry: Registry,
+    first_token: usize,
+    links: Vec<Link>,
+    received: VecDeque<(u64, ToTarget)>,
+    /// The members whose connection was established since the last call of `take_joined`.
+    joined: Vec<u64>,
+}
+
+impl Links {
+    /// Prepares connections to `members` as the target `name`. Each member uses one poll token,
+    /// starting at `first_token`.
+    pub(crate) fn new(
+        name: &str,
+        members: &[(u64, SocketAddr)],
+        credentials: Credentials,
+        registry: Registry,
+        first_token: usize,
+    ) -> Self {
+        let link = |(member, address): &(u64, SocketAddr)| Link {
+            member: *member,
+            address: *address,
+            state: State::Waiting { until: Nanos::ZERO },
+            pause_ms: REDIAL_MS.0,
+        };
+        Self {
+            name: name.to_owned(),
+            credentials,
+            registry,
+            first_token,
+            links: members.iter().map(link).collect(),
+            received: VecDeque::new(),
+            joined: Vec::new(),
+        }
+    }
+
+    /// Switches to new credentials. Each established connection is replaced by a new one before it
+    /// is closed.
+    pub(crate) fn renew(&mut self, now: Nanos, credentials: Credentials) {
+        self.credentials = credentials;
+        for at in 0..self.links.len() {
+            let Some(link) = self.links.get_mut(at) else { continue };
+            let waiting = State::Waiting { until: now };
+            if let State::Up { channel } = std::mem::replace(&mut link.state, waiting)
+                && let Err(error) = self.dial(now, at, Some(channel))
+            {
+                self.end(now, at, &End::Lost(error));
+            }
+        }
+    }
+
+    /// Returns the IDs of the connected members.
+    pub(crate) fn connected(&self) -> Vec<u64> {
+        let up = self.links.iter().filter(|link| matches!(link.state, State::Up { .. }));
+        up.map(|link| link.member).collect()
+    }
+
+    /// Returns the next received message and the ID of the member that sent it.
+    pub(crate) fn poll_received(&mut self) -> Option<(u64, ToTarget)> {
+        self.received.pop_front()
+    }
+
+    /// Returns the members whose connection was established since the last call.
+    pub(crate) fn take_joined(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.joined)
+    }
+
+    /// Sends a message to a member. The message is dropped if the member is not connected.
+    pub(crate) fn send(&mut self, now: Nanos, member: u64, body: FromTargetBody) {
+        let found = self.links.iter().position(|link| link.member == member);
+        let Some(at) = found else { return };
+        let Some(Link { state: State::Up { channel }, .. }) = self.links.get_mut(at) else {
+            return;
+        };
+        channel.enqueue(FromTarget::from(body).encode_to_vec());
+        if let Err(end) = channel.flush_all() {
+            self.end(now, at, &end);
+        }
+    }
+
+    /// Handles a readiness event for one connection.
+    pub(crate) fn handle_event(&mut self, now: Nanos, token: Token) {
+        let at = token.0.saturating_sub(self.first_token);
+        if let Err(end) = self.progress(at) {
+            self.end(now, at, &end);
+        }
+    }
+
+    /// Returns the time at which [`Self::handle_timeout`] must be called next.
+    pub(crate) fn poll_timeout(&self) -> Option<Nanos> {
+        let due = self.links.iter().filter_map(|link| match link.state {
+            State::Waiting { until } => Some(until),
+            State::Connecting { deadline, .. } => Some(deadline),
+            State::Up { .. } => None,
+        });
+        due.min()
+    }
+
+    /// Starts the connection attempts that are due, and aborts the attempts that have timed out.
+    pub(crate) fn handle_timeout(&mut self, now: Nanos) {
+        for at in 0..self.links.len() {
+            let Some(link) = self.links.get(at) else { continue };
+            match link.state {
+                State::Waiting { until } if until <= now => {
+                    if let Err(error) = self.dial(now, at, None) {
+                        self.end(now, at, &End::Lost(error));
+                    }
+                }
+                State::Connecting { deadline, .. } if deadline <= now => {
+                    self.end(now, at, &End::Lost(io::ErrorKind::TimedOut.into()));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn dial(&mut self, now: Nanos, at: usize, former: Option<Box<Channel>>) -> io::Result<()> {
+        let Some(link) = self.links.get_mut(at) else { return Ok(()) };
+        let name = expected_name(link.member).ok_or(io::ErrorKind::InvalidInput)?;
+        let mut stream = TcpStream::connect(link.address)?;
+        prepare(&stream)?;
+        let token = Token(self.first_token.saturating_add(at));
+        self.registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
+        let tls =
+            ClientConnection::new(self.credentials.client(), name).map_err(io::Error::other)?;
+        let channel = Box::new(Channel::new(stream, tls.into(), QUEUE, MESSAGE_BYTES_MAX));
+        let deadline = now.plus_ms(CONNECT_MS);
+        link.state = State::Connecting { channel, deadline, greeted: false, former };
+        Ok(())
+    }
+
+    fn progress(&mut self, at: usize) -> Result<(), End> {
+        let Some(link) = self.links.get_mut(at) else { return Ok(()) };
+        if let State::Connecting { channel, greeted: greeted @ false, .. } = &mut link.state {
+            if !is_connected(channel.stream_mut())? {
+                return Ok(());
+            }
+            let name = self.name.clone();
+            let hello = Hello { version_major: VERSION_MAJOR, name, member: link.member };
+            let hello = FromTarget::from(FromTargetBody::Hello(hello));
+            channel.enqueue(hello.encode_to_vec());
+            *greeted = true;
+        }
+        let (State::Connecting { channel, .. } | State::Up { channel }) = &mut link.state else {
+            return Ok(());
+        };
+        let outcome = channel.read().and_then(|_| channel.flush_all());
+        let mut messages = Vec::new();
+        while let Some(bytes) = channel.next_message()?.map(Zeroizing::new) {
+            messages.push(ToTarget::decode(bytes.as_slice()));
+        }
+        let stands = outcome.is_ok() && !channel.handshaking();
+        self.received.extend(messages.into_iter().flatten().map(|m| (link.member, m)));
+        if stands && matches!(link.state, State::Connecting { .. }) {
+            let waiting = State::Waiting { until: Nanos::MAX };
+            if let State::Connecting { channel, .. } = std::mem::replace(&mut link.state, waiting) {
+                link.state = State::Up { channel };
+            }
+            link.pause_ms = REDIAL_MS.0;
+            self.joined.push(link.member);
+            tracing::info!(member = link.member, "connected to member {}", link.member);
+        }
+        outcome
+    }
+
+    fn end(&mut self, now: Nanos, at: usize, end: &End) {
+        let Some(link) = self.links.get_mut(at) else { return };
+        let was_up = matches!(link.state, State::Up { .. });
+        let waiting = State::Waiting { until: now.plus_ms(link.pause_ms) };
+        match std::mem::replace(&mut link.state, waiting) {
+            State::Connecting { former: Some(channel), .. } => link.state = State::Up { channel },
+            _ => link.pause_ms = link.pause_ms.saturating_mul(2).min(REDIAL_MS.1),
+        }
+        let member = link.member;
+        match end {
+            End::Refused(refusal) => {
+                tracing::warn!(
+                    member,
+                    reason = refusal.name(),
+                    "cannot use the TLS connection to member {member}: {}",
+                    refusal.description()
+                );
+            }
+            End::Lost(error) if was_up => {
+                tracing::warn!(member, %error, "lost the connection to member {member}; reconnecting")
+            }
+            End::Lost(error) => {
+                tracing::debug!(member, %error, "cannot connect to member {member}")
+            }
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Receives authenticated GUE ("marked") packets on a UDP socket, and writes the inner packets to a
+//! TUN device.
+//!
+//! ```text
+//!   inside network --UDP 6080--> socket -> open_mark -> tun device --> the host's own IP stack
+//!                                             '-- refused: dropped, counted
+//! ```
+
+use super::owner::Notice;
+use crate::common::os;
+use holdfast_cluster::MemberId;
+use holdfast_datapath::{MarkKey, MarkRefusal, open_mark};
+use holdfast_packet::{gue, ipv4, ipv6};
+use mio::net::UdpSocket;
+use mio::{Interest, Registry, Token};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind, Write};
+use std::net::IpAddr;
+
+/// The maximum number of datagrams that are processed before timers and connections are served.
+const DATAGRAMS_PER_TURN: usize = 512;
+
+/// The maximum size of a UDP datagram.
+const DATAGRAM_BYTES_MAX: usize = 65_535;
+
+/// The size of the socket's receive buffer, on the order of 100 ms of traffic at 1 Gbit/s.
+const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
+
+/// The ownership epoch whose packets are accepted, and its key.
+#[derive(Debug)]
+struct Accepted {
+    epoch: u64,
+    key: MarkKey,
+    /// The service addresses that the owner announced, in addition to those in this host's file.
+    services: Vec<IpAddr>,
+}
+
+/// The UDP socket, the TUN device and the packet counters.
+#[derive(Debug)]
+pub(super) struct Marks {
+    socket: UdpSocket,
+    tun: File,
+    accepted: Option<Accepted>,
+    /// The service addresses in this host's configuration.
+    service: Vec<IpAddr>,
+    /// Whether the member on this host is the owner. If so, any GUE packet comes from another
+    /// sender and is refused.
+    local: bool,
+    counts: MarkCounts,
+    buffer: Vec<u8>,
+}
+
+/// The counters of received GUE packets.
+#[derive(Debug, Clone, Default)]
+pub(super) struct MarkCounts {
+    /// Packets that were delivered to the host.
+    pub(super) accepted: u64,
+    /// Packets that were dropped, by reason.
+    pub(super) refused: BTreeMap<&'static str, u64>,
+    /// Authentic packets that the TUN device did not accept.
+    pub(super) undelivered: u64,
+}
+
+impl MarkCounts {
+    /// Returns the number of refused packets for all reasons together.
+    pub(super) fn refused_total(&self) -> u64 {
+        self.refused.values().sum()
+    }
+
+    fn refuse(&mut self, reason: &'static str) {
+        let count = self.refused.entry(reason).or_default();
+        *count = count.saturating_add(1);
+    }
+}
+
+/// The reason for refusing a packet while the member on this host is the owner.
+const LOCAL: &str = "local";
+/// The reason for refusing a packet before any owner is known.
+const NO_OWNER: &str = "no_owner";
+
+impl Marks {
+    /// Listens for GUE packets at `address` and opens the TUN device `device`. Inner packets are
+    /// accepted for the addresses in `service` and for those that the owner announces.
+    pub(super) fn open(
+        address: IpAddr,
+        device: &str,
+        service: &[IpAddr],
+        registry: &Registry,
+        token: Token,
+    ) -> io::Result<Self> {
+        let mut socket = UdpSocket::bind((address, gue::PORT).into())?;
+        if address.is_ipv6() {
+            os::take_without_checksum(&socket)?;
+        }
+        // The kernel may grant less, which only causes earlier drops during a burst.
+        let _granted = socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES);
+        registry.register(&mut socket, token, Interest::READABLE)?;
+        let tun = os::open_tun(device)?;
+        let counts = MarkCounts {
+            refused: MarkRefusal::ALL
+                .iter()
+                .map(|refusal| refusal.name())
+                .chain([LOCAL, NO_OWNER])
+                .map(|name| (name, 0))
+                .collect(),
+            ..MarkCounts::default()
+        };
+        let buffer = vec![0; DATAGRAM_BYTES_MAX];
+        let service = service.to_vec();
+        Ok(Self { socket, tun, accepted: None, service, local: false, counts, buffer })
+    }
+
+    /// Switches to the epoch and key of a new owner. `own` is the member on this host, if there is
+    /// one.
+    pub(super) fn follow(&mut self, notice: &Notice, own: Option<MemberId>) {
+        self.local = own == Some(notice.owner.member);
+        self.accepted = notice.key.clone().map(|key| Accepted {
+            epoch: notice.owner.epoch.0,
+            key,
+            services: notice.services.iter().copied().chain([notice.common.into()]).collect(),
+        });
+    }
+
+    /// Returns the packet counters.
+    pub(super) const fn counts(&self) -> &MarkCounts {
+        &self.counts
+    }
+
+    /// Processes a batch of received datagrams. Returns `true` if more may be waiting.
+    pub(super) fn receive(&mut self) -> bool {
+        for _ in 0..DATAGRAMS_PER_TURN {
+            match self.socket.recv_from(&mut self.buffer) {
+                Ok((length, _)) => self.take(length),
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                // Any error other than `WouldBlock` concerns an earlier datagram, not a waiting
+                // one.
+                Err(_) => return false,
+            }
+        }
+        true
+    }
+
+    fn take(&mut self, length: usize) {
+        let payload = self.buffer.get(..length).unwrap_or_default();
+        let opened = match &self.accepted {
+            _ if self.local => Err(LOCAL),
+            None => Err(NO_OWNER),
+            Some(accepted) => open(payload, accepted, &self.service),
+        };
+        match opened {
+            Ok(inner) => match self.tun.write(inner) {
+                Ok(_) => self.counts.accepted = self.counts.accepted.saturating_add(1),
+                Err(_) => self.counts.undelivered = self.counts.undelivered.saturating_add(1),
+            },
+            Err(reason) => self.counts.refuse(reason),
+        }
+    }
+}
+
+/// Returns the inner packet if it is authentic and is addressed to a service address.
+fn open<'a>(
+    payload: &'a [u8],
+    accepted: &Accepted,
+    service: &[IpAddr],
+) -> Result<&'a [u8], &'static str> {
+    let inner = open_mark(payload, accepted.epoch, &accepted.key).map_err(MarkRefusal::name)?;
+    let destination: Option<IpAddr> = match ipv4::View::parse(inner) {
+        Ok(packet) => Some(packet.destination().into()),
+        Err(_) => ipv6::View::parse(inner).ok().map(|packet| packet.destination().into()),
+    };
+    let is_served = |to: &IpAddr| accepted.services.contains(to) || service.contains(to);
+    if destination.is_some_and(|to| is_served(&to)) {
+        Ok(inner)
+    } else {
+        Err(MarkRefusal::Malformed.name())
+    }
+}

@@ -1,0 +1,225 @@
+//! Tracks the current owner for a target. This module does no I/O, and is the only place that
+//! accepts or rejects an owner announcement (notice).
+
+use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner};
+use holdfast_datapath::MarkKey;
+use holdfast_packet::MacAddr;
+use std::net::{IpAddr, Ipv4Addr};
+
+/// A well-formed owner announcement.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notice {
+    /// The owner with its epoch.
+    pub owner: Owner,
+    /// The common address (cluster VIP) that the owner holds.
+    pub common: Ipv4Addr,
+    /// All service addresses. The list is empty if the member runs an earlier release.
+    pub services: Vec<IpAddr>,
+    /// The inside address, which is the next hop for replies.
+    pub inside: Ipv4Addr,
+    /// The MAC address of the inside address.
+    pub inside_mac: MacAddr,
+    /// The key that authenticates GUE packets in this epoch.
+    pub key: Option<MarkKey>,
+}
+
+impl Notice {
+    /// Parses a message from the member `from`. Returns `None` if the message is malformed, has
+    /// another major version, or names another member: only the owner itself may announce an
+    /// ownership.
+    pub(crate) fn read(
+        from: u64,
+        message: &crate::common::agent_protocol::ToTarget,
+    ) -> Option<Self> {
+        let mac: [u8; 6] = message.inside_mac.as_slice().try_into().ok()?;
+        let key = match message.key.as_slice() {
+            [] => None,
+            key => Some(MarkKey::new(key)?),
+        };
+        let services: Option<Vec<IpAddr>> =
+            message.services.iter().map(|octets| address(octets)).collect();
+        let services = services?;
+        let right = message.version_major == crate::common::agent_protocol::VERSION_MAJOR
+            && message.member == from;
+        right.then_some(Self {
+            owner: Owner {
+                member: MemberId(message.member),
+                incarnation: Incarnation(message.incarnation),
+                epoch: Epoch(message.epoch),
+            },
+            common: Ipv4Addr::from_bits(message.common),
+            services,
+            inside: Ipv4Addr::from_bits(message.inside),
+            inside_mac: MacAddr(mac),
+            key,
+        })
+    }
+}
+
+/// Parses 4 or 16 bytes as an IP address.
+fn address(octets: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
+}
+
+/// The decision about an owner announcement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The announcement is new: apply it, then acknowledge it.
+    New,
+    /// The announcement is a repeat: acknowledge it again, because the first acknowledgement may
+    /// have been lost.
+    Known,
+    /// The announcement is outdated: reject it, and send the latest epoch to the sender.
+    Stale {
+        /// The latest epoch.
+        known: Epoch,
+    },
+}
+
+/// The latest owner announcement, with counters.
+#[derive(Debug, Default)]
+pub struct OwnerBook {
+    latest: Option<Notice>,
+    since_unix_ms: u64,
+    acknowledged: u64,
+    refused_stale: u64,
+}
+
+impl OwnerBook {
+    /// Evaluates an announcement, and stores it if it is the latest.
+    ///
+    /// An epoch never has more than one owner. A second owner with the same epoch comes from a
+    /// recreated cluster or from an impostor, and is rejected as stale.
+    pub fn hear(&mut self, notice: Notice, now_unix_ms: u64) -> Verdict {
+        let verdict = match &self.latest {
+            Some(latest) if notice.owner.epoch < latest.owner.epoch => {
+                Verdict::Stale { known: latest.owner.epoch }
+            }
+            Some(latest) if notice.owner.epoch == latest.owner.epoch => {
+                if notice == *latest {
+                    Verdict::Known
+                } else if notice.owner == latest.owner {
+                    Verdict::New
+                } else {
+                    Verdict::Stale { known: latest.owner.epoch }
+                }
+            }
+            _ => Verdict::New,
+        };
+        match verdict {
+            Verdict::New => {
+                let same = self.latest.as_ref().is_some_and(|latest| latest.owner == notice.owner);
+                if !same {
+                    self.since_unix_ms = now_unix_ms;
+                }
+                self.latest = Some(notice);
+            }
+            Verdict::Known => {}
+            Verdict::Stale { .. } => self.refused_stale = self.refused_stale.saturating_add(1),
+        }
+        verdict
+    }
+
+    /// Counts an acknowledgement that was sent.
+    pub const fn acknowledged(&mut self) {
+        self.acknowledged = self.acknowledged.saturating_add(1);
+    }
+
+    /// Returns the latest announcement.
+    #[must_use]
+    pub const fn latest(&self) -> Option<&Notice> {
+        self.latest.as_ref()
+    }
+
+    /// Returns the time at which the current owner was first announced, in Unix milliseconds.
+    #[must_use]
+    pub const fn since_unix_ms(&self) -> u64 {
+        self.since_unix_ms
+    }
+
+    /// Returns the number of acknowledgements sent and of stale announcements rejected.
+    #[must_use]
+    pub const fn counts(&self) -> (u64, u64) {
+        (self.acknowledged, self.refused_stale)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::agent_protocol::{ToTarget, VERSION_MAJOR};
+
+    fn notice(member: u64, epoch: u64) -> Notice {
+        Notice {
+            owner: Owner {
+                member: MemberId(member),
+                incarnation: Incarnation(1),
+                epoch: Epoch(epoch),
+            },
+            common: Ipv4Addr::new(198, 51, 100, 100),
+            services: Vec::new(),
+            inside: Ipv4Addr::new(192, 0, 2, 100),
+            inside_mac: MacAddr([2, 0, 0, 0, 0, member as u8]),
+            key: None,
+        }
+    }
+
+    #[test]
+    fn the_announcement_with_the_highest_epoch_wins_in_any_arrival_order() {
+        for order in [[2, 3], [3, 2]] {
+            let mut book = OwnerBook::default();
+            assert_eq!(book.hear(notice(1, 1), 10), Verdict::New);
+            for epoch in order {
+                book.hear(notice(epoch, epoch), 20);
+            }
+            assert_eq!(book.latest(), Some(&notice(3, 3)));
+            assert_eq!(book.counts().1, u64::from(order == [3, 2]));
+        }
+    }
+
+    #[test]
+    fn a_previous_owners_announcement_is_rejected_with_the_latest_epoch() {
+        let mut book = OwnerBook::default();
+        book.hear(notice(2, 7), 10);
+        assert_eq!(book.hear(notice(1, 6), 20), Verdict::Stale { known: Epoch(7) });
+        assert_eq!(book.hear(notice(1, 7), 20), Verdict::Stale { known: Epoch(7) });
+        assert_eq!(book.latest(), Some(&notice(2, 7)));
+        assert_eq!((book.counts(), book.since_unix_ms()), ((0, 2), 10));
+    }
+
+    #[test]
+    fn a_repeated_announcement_is_known_unless_it_adds_a_gue_key() {
+        let mut book = OwnerBook::default();
+        assert_eq!(book.hear(notice(2, 7), 10), Verdict::New);
+        assert_eq!(book.hear(notice(2, 7), 20), Verdict::Known);
+        let with_key = Notice { key: MarkKey::new(&[1; 16]), ..notice(2, 7) };
+        assert_eq!(book.hear(with_key.clone(), 30), Verdict::New);
+        assert_eq!((book.latest(), book.since_unix_ms()), (Some(&with_key), 10));
+    }
+
+    #[test]
+    fn malformed_announcements_and_those_for_another_member_are_rejected() {
+        let message = |member, version_major, mac: &[u8], key: &[u8]| ToTarget {
+            version_major,
+            member,
+            incarnation: 1,
+            epoch: 9,
+            common: 1,
+            inside: 2,
+            inside_mac: mac.to_vec(),
+            key: key.to_vec(),
+            services: vec![vec![0; 4], vec![0; 16]],
+        };
+        let read = |message: ToTarget| Notice::read(2, &message).is_some();
+        assert!(read(message(2, VERSION_MAJOR, &[0; 6], &[])));
+        assert!(read(message(2, VERSION_MAJOR, &[0; 6], &[1; 16])));
+        assert!(!read(message(3, VERSION_MAJOR, &[0; 6], &[])));
+        assert!(!read(message(2, VERSION_MAJOR + 1, &[0; 6], &[])));
+        assert!(!read(message(2, VERSION_MAJOR, &[0; 5], &[])));
+        assert!(!read(message(2, VERSION_MAJOR, &[0; 6], &[1; 15])));
+        let mut odd = message(2, VERSION_MAJOR, &[0; 6], &[]);
+        odd.services.push(vec![0; 5]);
+        assert!(!read(odd));
+    }
+}

@@ -1,0 +1,255 @@
+//! The agent's state file, which `holdfast-target status` displays.
+
+use super::health::Health;
+use super::marks::MarkCounts;
+use super::owner::OwnerBook;
+use crate::common::clock;
+use crate::common::plural::counted;
+use crate::config::files::{STATE_BYTES_MAX, read_plain};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
+
+/// The age at which a state file is assumed to belong to an agent that is no longer running.
+const STALE_MS: u64 = 5_000;
+
+/// The status that a running agent publishes. It never contains a secret.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateFile {
+    /// The target's name.
+    pub name: String,
+    /// The agent's process ID.
+    pub process: u32,
+    /// The time at which the file was written, in Unix milliseconds.
+    pub updated_unix_ms: u64,
+    /// The owner of the common address, once it is known.
+    pub owner: Option<OwnerState>,
+    /// The IDs of the connected members.
+    pub connected: Vec<u64>,
+    /// The number of owner announcements that were acknowledged.
+    pub notices_acknowledged: u64,
+    /// The number of owner announcements that were rejected as stale.
+    pub notices_refused_stale: u64,
+    /// The number of messages that were not a valid announcement by their sender.
+    pub notices_malformed: u64,
+    /// The reason why the latest announcement cannot be applied or replies cannot reach the owner,
+    /// if any.
+    pub problem: Option<String>,
+    /// Whether all services accept connections and replies can reach the owner.
+    pub healthy: bool,
+    /// The addresses of the services that failed their health check.
+    pub failed_checks: Vec<String>,
+    /// The load average, as a percentage of the number of CPUs.
+    pub load_percent: u32,
+    /// The number of TCP sockets in use.
+    pub connections: u64,
+    /// The GUE packet counters, if GUE is required.
+    pub marks: Option<MarkState>,
+}
+
+/// The owner as the target knows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnerState {
+    /// The owner's member ID.
+    pub member: u64,
+    /// The owner's boot counter.
+    pub incarnation: u64,
+    /// The ownership epoch.
+    pub epoch: u64,
+    /// The MAC address of the inside address.
+    pub inside_mac: String,
+    /// The time at which this owner was first announced, in Unix milliseconds.
+    pub since_unix_ms: u64,
+    /// Whether the owner is the member on this host, so that packets are delivered locally.
+    pub local: bool,
+}
+
+/// The counters of GUE packets, and of packets that should have arrived in GUE.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkState {
+    /// Packets that were delivered to the host.
+    pub accepted: u64,
+    /// GUE packets that were refused.
+    pub refused_total: u64,
+    /// GUE packets that were refused, by reason.
+    pub refused: BTreeMap<String, u64>,
+    /// Authentic packets that the kernel did not accept.
+    pub undelivered: u64,
+    /// Packets that were dropped because they arrived without GUE.
+    pub clear_dropped: u64,
+}
+
+impl StateFile {
+    pub(super) fn set_owner(&mut self, book: &OwnerBook, own_member: Option<u64>) {
+        (self.notices_acknowledged, self.notices_refused_stale) = book.counts();
+        self.owner = book.latest().map(|notice| OwnerState {
+            member: notice.owner.member.0,
+            incarnation: notice.owner.incarnation.0,
+            epoch: notice.owner.epoch.0,
+            inside_mac: notice.inside_mac.to_string(),
+            since_unix_ms: book.since_unix_ms(),
+            local: own_member == Some(notice.owner.member.0),
+        });
+    }
+
+    pub(super) fn set_health(&mut self, health: &Health) {
+        self.healthy = health.is_well();
+        self.failed_checks = health.failed.iter().map(ToString::to_string).collect();
+        self.load_percent = health.load_percent;
+        self.connections = health.connections;
+    }
+
+    pub(super) fn set_marks(&mut self, counts: &MarkCounts, clear_dropped: u64) {
+        self.marks = Some(MarkState {
+            accepted: counts.accepted,
+            refused_total: counts.refused_total(),
+            refused: counts.refused.iter().map(|(name, n)| ((*name).to_owned(), *n)).collect(),
+            undelivered: counts.undelivered,
+            clear_dropped,
+        });
+    }
+
+    /// Replaces the file at `path` atomically.
+    pub(super) fn write(&self, path: &Path) -> io::Result<()> {
+        let new = path.with_extension("new");
+        let text = serde_json::to_vec_pretty(self).map_err(io::Error::other)?;
+        let mut options = fs::OpenOptions::new();
+        options.write(true).create(true).truncate(true).mode(0o644);
+        options.open(&new)?.write_all(&text)?;
+        fs::rename(new, path)
+    }
+
+    /// Reads the state file of an agent.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or parsed, for example because another release wrote it.
+    pub fn read(path: &Path) -> io::Result<Self> {
+        serde_json::from_slice(&read_plain(path, STATE_BYTES_MAX)?).map_err(io::Error::other)
+    }
+
+    /// Returns whether the file is so old that its agent has most likely stopped.
+    #[must_use]
+    pub fn is_stale(&self) -> bool {
+        clock::unix_ms().saturating_sub(self.updated_unix_ms) > STALE_MS
+    }
+
+    /// Returns a message for each current problem.
+    #[must_use]
+    pub fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        if self.is_stale() {
+            problems.push(format!(
+                "the agent (process {}) has stopped updating its state file; check that \
+                holdfast-target is running",
+                self.process
+            ));
+        }
+        if self.owner.is_none() {
+            problems.push(
+                "no member has announced itself as the owner yet; run `holdfast status` on a \
+                member"
+                    .to_owned(),
+            );
+        }
+        if self.connected.is_empty() {
+            problems.push("the agent is not connected to any member; check the member addresses, the firewall and the \
+                certificates".to_owned());
+        }
+        problems.extend(
+            self.problem
+                .iter()
+                .map(|problem| format!("cannot exchange traffic with the owner: {problem}")),
+        );
+        problems.extend(
+            self.failed_checks
+                .iter()
+                .map(|at| format!("the service at {at} does not accept TCP connections")),
+        );
+        problems
+    }
+
+    /// Returns the state as JSON, with the additional field `problems`.
+    #[must_use]
+    pub fn json(&self) -> String {
+        let mut value = serde_json::to_value(self).unwrap_or_default();
+        if let Some(object) = value.as_object_mut() {
+            object.insert("problems".to_owned(), self.problems().into());
+        }
+        format!("{value:#}")
+    }
+
+    /// Returns the state as human-readable text.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let mut lines = vec![format!("Target    {}", self.name)];
+        let now = clock::unix_ms();
+        lines.push(match &self.owner {
+            Some(owner) => format!(
+                "Owner     member {}, epoch {}, MAC address {}, for {} s{}",
+                owner.member,
+                owner.epoch,
+                owner.inside_mac,
+                now.saturating_sub(owner.since_unix_ms) / 1_000,
+                if owner.local { "; the owner runs on this host" } else { "" }
+            ),
+            None => "Owner     unknown".to_owned(),
+        });
+        let members: Vec<String> = self.connected.iter().map(ToString::to_string).collect();
+        let members = if members.is_empty() { "none".to_owned() } else { members.join(", ") };
+        lines.push(format!("Members   connected: {members}"));
+        lines.push(format!(
+            "Notices   owner announcements: {} acknowledged, {} rejected as stale, {} malformed",
+            self.notices_acknowledged, self.notices_refused_stale, self.notices_malformed
+        ));
+        lines.push(format!(
+            "Health    {}; load {} %, {}",
+            if self.healthy { "healthy" } else { "unhealthy" },
+            self.load_percent,
+            counted(self.connections, "TCP socket")
+        ));
+        if let Some(marks) = &self.marks {
+            let reasons = marks.refused.iter().filter(|(_, count)| **count > 0);
+            let reasons: Vec<String> = reasons.map(|(name, n)| format!("{name} {n}")).collect();
+            let reasons = if reasons.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", reasons.join(", "))
+            };
+            lines.push(format!("GUE       packets: {} accepted, {} rejected{reasons}, {} valid but not taken by the kernel, {} dropped for \
+                arriving without GUE",
+marks.accepted, marks.refused_total, marks.undelivered, marks.clear_dropped
+            ));
+        }
+        lines.extend(self.problems().into_iter().map(|problem| format!("Problem   {problem}")));
+        lines.join("\n")
+    }
+}
+
+/// Creates the directory of the state file.
+pub(super) fn make_folder(path: &Path) -> io::Result<()> {
+    match path.parent() {
+        Some(folder) => fs::DirBuilder::new().recursive(true).mode(0o755).create(folder),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_file_round_trips_and_an_old_one_is_reported_as_stale() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("state.json");
+        let mut state = StateFile { name: "web1".into(), ..StateFile::default() };
+        state.updated_unix_ms = clock::unix_ms();
+        state.write(&path).unwrap();
+        assert_eq!(StateFile::read(&path).unwrap(), state);
+        assert!(!state.is_stale());
+        state.updated_unix_ms = state.updated_unix_ms.saturating_sub(STALE_MS + 1_000);
+        assert!(state.text().contains("has stopped updating its state file"));
+    }
+}

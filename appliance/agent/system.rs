@@ -1,0 +1,358 @@
+//! Applies and reverts the agent's changes to the host: neighbour entries, routes, devices and the
+//! nftables filter.
+//!
+//! The agent runs `ip` and `nft` with fixed arguments and without a shell. Both programs are on
+//! every host that has the kernel features they configure. A change happens once per change of
+//! owner and takes a few milliseconds, and an operator can read the actions in the log and repeat
+//! them by hand. The available netlink crates would add an asynchronous runtime for four messages.
+
+use super::kernel;
+use super::owner::Notice;
+use crate::config::{Network, TargetProgram};
+use std::fs;
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::process::{Command, Stdio};
+
+/// The name of the nftables table, which holds only the agent's rules.
+const TABLE: &str = "holdfast_target";
+
+/// The chain priority, which filters packets that must arrive in GUE before connection tracking
+/// sees them.
+const PRIORITY: &str = "raw";
+
+/// The `rp_filter` value for loose reverse path filtering, which only requires some route to the
+/// source.
+const LOOSE: &str = "2";
+
+/// The agent's changes to the host's network configuration.
+#[derive(Debug)]
+pub(super) struct Host<'a> {
+    config: &'a TargetProgram,
+    /// The routes that the agent added, and removes at exit.
+    own_routes: Vec<Network>,
+    /// The device on which the neighbour entry for the inside address was last pinned.
+    pinned: Option<String>,
+    /// The service addresses that the owner announced and that are not in the agent's
+    /// configuration.
+    told: Vec<IpAddr>,
+}
+
+impl<'a> Host<'a> {
+    pub(super) const fn new(config: &'a TargetProgram) -> Self {
+        Self { config, own_routes: Vec::new(), pinned: None, told: Vec::new() }
+    }
+
+    /// Adds the missing return routes, sets up the TUN device and installs the filter.
+    pub(super) fn prepare(&mut self) -> io::Result<()> {
+        self.complete_routes(None)?;
+        self.ready_devices()?;
+        self.install_filter()
+    }
+
+    /// Restores missing return routes and the owner's neighbour entry. The kernel removes both when
+    /// their link goes down and does not bring them back, and other software may remove them too.
+    ///
+    /// # Errors
+    /// Fails if an entry cannot be restored, in which case replies cannot reach the owner.
+    pub(super) fn keep(&mut self, notice: Option<&Notice>) -> io::Result<()> {
+        let device = notice.map(|notice| self.device_towards(notice).to_owned());
+        let mut is_mended = self.complete_routes(device.as_deref())?;
+        if let Some((notice, device)) = notice.zip(device)
+            && self.config.network.gateway.is_none()
+            && !kernel::is_pinned(notice.inside, notice.inside_mac, &device)?
+        {
+            // Whatever removes the IPv4 entry also removes the IPv6 entry, so both are pinned
+            // again.
+            self.pin(notice, &device)?;
+            is_mended = true;
+        }
+        if is_mended {
+            tracing::warn!("restored a missing return route or neighbour entry for the owner");
+            self.ready_devices()?;
+        }
+        Ok(())
+    }
+
+    /// Adds the missing return routes, and returns whether any were missing. The operator's own
+    /// routes may use any device, but on a member's host they must use `device`, which leads to the
+    /// owner.
+    fn complete_routes(&mut self, device: Option<&str>) -> io::Result<bool> {
+        let network = &self.config.network;
+        let routes = kernel::routes()?;
+        let wanted = device.filter(|_| self.config.local.is_some());
+        let mut is_incomplete = false;
+        for prefix in &network.protected {
+            let stands = |route: &kernel::Route| {
+                route.to == *prefix && wanted.is_none_or(|wanted| route.device == wanted)
+            };
+            if routes.iter().any(stands) {
+                continue;
+            }
+            is_incomplete = true;
+            self.route(prefix, wanted.unwrap_or(&network.interface))?;
+            if self.config.local.is_none() && !self.own_routes.contains(prefix) {
+                self.own_routes.push(*prefix);
+            }
+        }
+        Ok(is_incomplete)
+    }
+
+    /// Sets up the devices other than the network interface on which packets from protected
+    /// networks arrive.
+    fn ready_devices(&self) -> io::Result<()> {
+        if let Some(marks) = &self.config.marks {
+            ip(&["link", "set", &marks.device, "up"])?;
+            self.admit(&marks.device)?;
+        }
+        match &self.config.local {
+            Some(local) => self.admit(&local.device),
+            None => Ok(()),
+        }
+    }
+
+    /// Installs the filter that drops packets from protected networks unless they arrived in GUE,
+    /// if GUE is required.
+    pub(super) fn install_filter(&self) -> io::Result<()> {
+        match &self.config.marks {
+            Some(marks) => nft(&self.filter(&marks.device)).map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the device that leads to the owner: the local device if the owner is on this host,
+    /// and otherwise the network interface.
+    fn device_towards(&self, notice: &Notice) -> &str {
+        let local = self.config.local.as_ref().filter(|l| l.member == notice.owner.member.0);
+        local.map_or(&self.config.network.interface, |local| &local.device)
+    }
+
+    /// Lets packets from protected networks in through `device`, although replies leave through
+    /// another device. This needs loose reverse path filtering, which still rejects everything on a
+    /// device without an address. The device therefore gets the service addresses, which the host
+    /// already has.
+    fn admit(&self, device: &str) -> io::Result<()> {
+        for address in self.config.network.service.iter().filter(|address| address.is_ipv4()) {
+            ip(&["address", "replace", &format!("{address}/32"), "dev", device])?;
+        }
+        if self.config.network.inside_v6.is_some() {
+            // IPv6 has no `rp_filter`, but may be disabled by default on new devices.
+            fs::write(format!("/proc/sys/net/ipv6/conf/{device}/disable_ipv6"), "0")?;
+        }
+        fs::write(format!("/proc/sys/net/ipv4/conf/{device}/rp_filter"), LOOSE)
+    }
+
+    /// Sends replies to the announced owner from now on, regardless of ARP.
+    pub(super) fn follow(&mut self, notice: &Notice) -> io::Result<()> {
+        let device = self.device_towards(notice).to_owned();
+        self.pin(notice, &device)?;
+        self.protect(&notice.services)?;
+        if self.config.local.is_some() {
+            for prefix in &self.config.network.protected {
+                self.route(prefix, &device)?;
+            }
+        }
+        if let Some(earlier) = self.pinned.replace(device.clone())
+            && earlier != device
+        {
+            self.unpin(&earlier);
+        }
+        Ok(())
+    }
+
+    /// Extends the filter, if there is one, to the service addresses that the owner announced.
+    fn protect(&mut self, services: &[IpAddr]) -> io::Result<()> {
+        let own = &self.config.network.service;
+        let told: Vec<_> = services.iter().filter(|told| !own.contains(told)).copied().collect();
+        if told == self.told {
+            return Ok(());
+        }
+        tracing::warn!(services = ?told, "the cluster has service addresses that are missing from `network.service` in the \
+            agent's configuration");
+        self.told = told;
+        self.install_filter()
+    }
+
+    /// Returns the IPv4 and IPv6 inside addresses, which are the next hops for replies.
+    fn inside(&self) -> impl Iterator<Item = IpAddr> {
+        let network = &self.config.network;
+        [Some(IpAddr::from(network.inside)), network.inside_v6.map(IpAddr::from)]
+            .into_iter()
+            .flatten()
+    }
+
+    fn route(&self, prefix: &Network, device: &str) -> io::Result<()> {
+        let network = &self.config.network;
+        let router = if prefix.is_v6() {
+            network.gateway_v6.map(IpAddr::from)
+        } else {
+            network.gateway.map(IpAddr::from)
+        };
+        let via = router.or_else(|| self.inside().find(|it| it.is_ipv6() == prefix.is_v6()));
+        let via = via.map(|via| via.to_string()).unwrap_or_default();
+        if prefix.is_v6() {
+            self.place_next_hop(&via, device)?;
+        }
+        let to = prefix.to_string();
+        // `onlink` accepts the next hop even on a device without an address in the inside network.
+        ip(&["route", "replace", &to, "via", &via, "dev", device, "onlink"]).map(drop)
+    }
+
+    /// Routes the IPv6 next hop through the local device while the member on this host is the
+    /// owner, and through the network otherwise. Older kernels refuse a route whose device differs
+    /// from that of its next hop.
+    fn place_next_hop(&self, inside: &str, device: &str) -> io::Result<()> {
+        let Some(local) = &self.config.local else { return Ok(()) };
+        let host = format!("{inside}/128");
+        if device == local.device {
+            return ip(&["-6", "route", "replace", &host, "dev", device]).map(drop);
+        }
+        // The route exists only if the member on this host has been the owner.
+        let _ = ip(&["-6", "route", "del", &host, "dev", &local.device]);
+        Ok(())
+    }
+
+    /// Adds permanent neighbour entries that map the inside addresses to the owner's MAC address.
+    /// Does nothing for a target behind a router, because the router resolves these addresses.
+    fn pin(&self, notice: &Notice, device: &str) -> io::Result<()> {
+        if self.config.network.gateway.is_some() {
+            return Ok(());
+        }
+        let mac = notice.inside_mac.to_string();
+        self.inside().try_for_each(|inside| {
+            let inside = inside.to_string();
+            ip(&["neigh", "replace", &inside, "lladdr", &mac, "dev", device, "nud", "permanent"])
+                .map(drop)
+        })
+    }
+
+    fn unpin(&self, device: &str) {
+        if self.config.network.gateway.is_some() {
+            return;
+        }
+        for inside in self.inside() {
+            // Unlike `del`, `flush` succeeds if no entry exists, as after a clean exit.
+            let inside = inside.to_string();
+            best_effort(ip(&["neigh", "flush", "to", &inside, "dev", device, "nud", "permanent"]));
+        }
+    }
+
+    /// Reverts all changes, so that the host follows gratuitous ARP again.
+    pub(super) fn restore(&mut self) {
+        let network = &self.config.network;
+        if self.config.marks.is_some() {
+            best_effort(nft(&format!("table inet {TABLE}\ndelete table inet {TABLE}\n")));
+        }
+        let devices = [Some(&network.interface), self.config.local.as_ref().map(|l| &l.device)];
+        for device in devices.into_iter().flatten() {
+            self.unpin(device);
+        }
+        for prefix in std::mem::take(&mut self.own_routes) {
+            let version = if prefix.is_v6() { "-6" } else { "-4" };
+            best_effort(ip(&[version, "route", "del", &prefix.to_string()]));
+        }
+        if let Some(local) = &self.config.local {
+            for address in network.service.iter().filter(|address| address.is_ipv4()) {
+                best_effort(ip(&[
+                    "address",
+                    "del",
+                    &format!("{address}/32"),
+                    "dev",
+                    &local.device,
+                ]));
+            }
+            for prefix in &network.protected {
+                best_effort(self.route(prefix, &network.interface));
+            }
+        }
+    }
+
+    /// Returns the nftables script that lets protected networks reach the services only through the
+    /// TUN device, the local member's device and loopback.
+    fn filter(&self, tun: &str) -> String {
+        let network = &self.config.network;
+        let trusted = match &self.config.local {
+            Some(local) => format!("{{ \"lo\", \"{tun}\", \"{}\" }}", local.device),
+            None => format!("{{ \"lo\", \"{tun}\" }}"),
+        };
+        let services = || network.service.iter().chain(&self.told);
+        let rule = |family: &str, is_v6: bool| {
+            let sources = network.protected.iter().filter(|prefix| prefix.is_v6() == is_v6);
+            let services = services().filter(|address| address.is_ipv6() == is_v6);
+            let (sources, services) = (list(sources), list(services));
+            format!(
+                "iifname != {trusted} {family} saddr {{ {sources} }} {family} daddr {{ {services} }} \
+                 counter name clear_dropped drop\n"
+            )
+        };
+        // nftables rejects an empty set.
+        let has = |is_v6: bool| {
+            network.protected.iter().any(|prefix| prefix.is_v6() == is_v6)
+                && services().any(|address| address.is_ipv6() == is_v6)
+        };
+        let mut rules = String::new();
+        for (family, is_v6) in [("ip", false), ("ip6", true)] {
+            if has(is_v6) {
+                rules += &rule(family, is_v6);
+            }
+        }
+        format!(
+            "table inet {TABLE}\n\
+             delete table inet {TABLE}\n\
+             table inet {TABLE} {{\n\
+             counter clear_dropped {{ }}\n\
+             chain prerouting {{\n\
+             type filter hook prerouting priority {PRIORITY}; policy accept;\n\
+             {rules}\
+             }}\n\
+             }}\n"
+        )
+    }
+}
+
+fn list(items: impl Iterator<Item = impl ToString>) -> String {
+    items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the number of packets that the filter dropped for arriving without GUE, or `None` if
+/// there is no filter.
+pub(super) fn clear_dropped() -> Option<u64> {
+    let listed = run("nft", &["-j", "list", "counter", "inet", TABLE, "clear_dropped"], None);
+    let value: serde_json::Value = serde_json::from_str(&listed.ok()?).ok()?;
+    let counted = |object: &serde_json::Value| object.pointer("/counter/packets")?.as_u64();
+    value.pointer("/nftables")?.as_array()?.iter().find_map(counted)
+}
+
+fn best_effort<T>(outcome: io::Result<T>) {
+    if let Err(error) = outcome {
+        tracing::warn!(%error, "cannot undo a change to this host's network configuration");
+    }
+}
+
+fn ip(arguments: &[&str]) -> io::Result<String> {
+    run("ip", arguments, None)
+}
+
+fn nft(script: &str) -> io::Result<String> {
+    run("nft", &["-f", "-"], Some(script))
+}
+
+/// Runs a program to completion and returns its output. On failure, the error includes its standard
+/// error.
+fn run(program: &str, arguments: &[&str], input: Option<&str>) -> io::Result<String> {
+    let mut command = Command::new(program);
+    command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
+    let named =
+        |error: io::Error| io::Error::new(error.kind(), format!("cannot run {program}: {error}"));
+    let mut child = command.spawn().map_err(named)?;
+    if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
+        stdin.write_all(input.as_bytes()).map_err(named)?;
+    }
+    let output = crate::common::child_output::collect(child).map_err(named)?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let said = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!("`{program} {}` failed: {}", arguments.join(" "), said.trim())))
+}

@@ -1,0 +1,262 @@
+//! Cluster bootstrap: generates the files that a new cluster's members, targets and peers need.
+//!
+//! ```text
+//!   Plan --> lab/m1/ m2/ m3/    holdfast.toml, certificates and keys, for /etc/holdfast
+//!            lab/peers/road/    the peer's configuration for one connection
+//!            lab/targets.sh     the script that configures a host as a target
+//!            lab/authority/     the CA for adding members; keep it in a safe place
+//! ```
+//!
+//! When a lost cluster is replaced, only the members' files and the CA are generated, because peers
+//! and targets are already configured.
+//!
+//! This module does not validate the plan itself. Each member's file is loaded with [`Config`]
+//! before the directory is published.
+//!
+//! The directory is created completely or not at all, and nothing is overwritten. Only the owner
+//! can read the files. The CA key and each member's key are each in exactly one directory.
+
+mod member;
+mod peer;
+#[cfg(test)]
+mod tests;
+
+use crate::common::pki::{self, PkiError, write_private};
+use crate::config::{Config, ConfigError, Prefix, Problem};
+use holdfast_cluster::SettingMap;
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use zeroize::Zeroizing;
+
+/// The names of the entries beside the members' directories, which cannot be used as member names.
+pub const RESERVED: [&str; 3] = ["authority", "peers", "targets.sh"];
+
+/// The length of a generated pre-shared key. With 32 unambiguous characters that is 260 bits, more
+/// than any algorithm uses.
+const KEY_LETTERS: usize = 52;
+const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+
+/// The description of a cluster to create. Its names are also used for files and sections, so they
+/// may contain only letters, digits, `.`, `_` and `-`.
+#[derive(Debug)]
+pub struct Plan {
+    /// The cluster's name, used in its certificates and its peers' configuration.
+    pub name: String,
+    /// The members, in the order of their IDs.
+    pub members: Vec<Member>,
+    /// The cluster-wide configuration.
+    pub shared: Shared,
+}
+
+/// The source of a new cluster's cluster-wide configuration.
+#[derive(Debug)]
+pub enum Shared {
+    /// A first installation, for which the configuration of peers and targets is generated too.
+    First(Service),
+    /// The settings of a lost cluster, whose peers and targets are already configured.
+    Former(SettingMap),
+}
+
+/// The addresses, targets and connections of a first installation.
+#[derive(Debug)]
+pub struct Service {
+    /// The common address (cluster VIP) that peers connect to.
+    pub common: Located,
+    /// The next hop to peers outside the common address's subnet.
+    pub gateway: Option<Ipv4Addr>,
+    /// The inside address, which is the targets' next hop to the peers' inner addresses.
+    pub inside: Located,
+    /// The targets (backends).
+    pub targets: Vec<Target>,
+    /// The IKE connections.
+    pub connections: Vec<Connection>,
+}
+
+/// A member of the new cluster.
+#[derive(Debug)]
+pub struct Member {
+    /// The member ID, starting at 1.
+    pub id: u64,
+    /// The name of the member's directory.
+    pub name: String,
+    /// The address on which the member listens for the other members.
+    pub address: SocketAddr,
+    /// The devices of the outside and inside ports, or `None` for a witness.
+    pub ports: Option<[String; 2]>,
+}
+
+/// An IPv4 address with its subnet.
+#[derive(Debug, Clone, Copy)]
+pub struct Located {
+    /// The host address.
+    pub address: Ipv4Addr,
+    /// The directly connected subnet.
+    pub network: Prefix,
+}
+
+/// A target (backend) of the new cluster.
+#[derive(Debug)]
+pub struct Target {
+    /// The target's name.
+    pub name: String,
+    /// The target's address on the inside network.
+    pub address: Ipv4Addr,
+}
+
+/// An IKE connection of the new cluster.
+#[derive(Debug)]
+pub struct Connection {
+    /// The connection's name.
+    pub name: String,
+    /// The peer's inner addresses.
+    pub inner: Vec<Prefix>,
+    /// The pre-shared key: one line of printable ASCII.
+    pub key: Zeroizing<String>,
+}
+
+/// An error in creating a cluster's files.
+#[derive(Debug, thiserror::Error)]
+pub enum FoundingError {
+    /// A file or certificate could not be created. The operator or the system is at fault.
+    #[error(transparent)]
+    File(#[from] PkiError),
+    /// The resulting configuration is invalid. The operator is at fault.
+    #[error("{0}")]
+    Unsound(String),
+}
+
+/// Generates a random pre-shared key that is easy to type and to read aloud.
+///
+/// # Errors
+/// Fails if the system provides no random numbers.
+pub fn draw_key() -> Result<Zeroizing<String>, FoundingError> {
+    let mut octets = Zeroizing::new([0; KEY_LETTERS]);
+    getrandom::fill(&mut *octets)
+        .map_err(|error| file(Path::new("/dev/urandom"))(io::Error::other(error)))?;
+    let letter = |octet: &u8| char::from(LETTERS[usize::from(octet % 32)]);
+    Ok(Zeroizing::new(octets.iter().map(letter).collect()))
+}
+
+/// Creates `folder` with all files for `plan`, and returns any warnings about the configuration.
+///
+/// # Errors
+/// Fails if `folder` exists and is not empty, if the configuration is invalid, or if a file cannot
+/// be created.
+pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, FoundingError> {
+    let draft = Draft::beside(folder)?;
+    let authority = draft.path.join("authority");
+    let ids: Vec<u64> = plan.members.iter().map(|member| member.id).collect();
+    pki::init(&authority, &plan.name, &ids)?;
+    for member in &plan.members {
+        equip(plan, member, &draft.path, &authority)?;
+    }
+    if let Shared::First(service) = &plan.shared {
+        tell_others(&plan.name, service, &draft.path)?;
+    }
+    let doubts = read_again(plan, &draft.path)?;
+    // The rename replaces an existing directory only if it is empty.
+    fs::rename(&draft.path, folder).map_err(file(folder))?;
+    Ok(doubts)
+}
+
+/// Writes the files for peers and targets.
+fn tell_others(cluster: &str, service: &Service, draft: &Path) -> Result<(), FoundingError> {
+    let peers = new_folder(draft.join("peers"))?;
+    for connection in &service.connections {
+        let peer = new_folder(peers.join(&connection.name))?;
+        let text = peer::swanctl(cluster, service, connection);
+        write_private(&peer.join("swanctl.conf"), text.as_bytes())?;
+    }
+    let targets = peer::targets(cluster, service);
+    Ok(write_private(&draft.join("targets.sh"), targets.as_bytes())?)
+}
+
+/// Fills the directory of `member`. A copy of its certificate stays in the CA's directory, to
+/// record that the ID is taken.
+fn equip(
+    plan: &Plan,
+    member: &Member,
+    draft: &Path,
+    authority: &Path,
+) -> Result<(), FoundingError> {
+    let folder = new_folder(draft.join(&member.name))?;
+    let own = format!("member-{}", member.id);
+    for name in ["ca.pem".to_owned(), format!("{own}.pem")] {
+        let copy = folder.join(&name);
+        fs::copy(authority.join(&name), &copy).map_err(file(&copy))?;
+    }
+    let key = folder.join(format!("{own}.key"));
+    fs::rename(authority.join(format!("{own}.key")), &key).map_err(file(&key))?;
+    let text = member::configuration(plan, member);
+    write_private(&folder.join("holdfast.toml"), text.as_bytes())?;
+    let Shared::First(service) = &plan.shared else { return Ok(()) };
+    for connection in service.connections.iter().filter(|_| member.ports.is_some()) {
+        let line = Zeroizing::new(format!("{}\n", *connection.key));
+        write_private(&folder.join(format!("{}.psk", connection.name)), line.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Loads every member's file as the daemon will, and returns the warnings.
+fn read_again(plan: &Plan, draft: &Path) -> Result<Vec<String>, FoundingError> {
+    let mut doubts = Vec::new();
+    let said = |problem: &Problem| {
+        let Problem { what, remedy, .. } = problem;
+        // Remove the temporary directory from paths, because it no longer exists when the message
+        // is read.
+        let what = what.replace(&format!("{}/", draft.display()), "");
+        if remedy.is_empty() { what } else { format!("{what}; {remedy}") }
+    };
+    for member in &plan.members {
+        match Config::load(&draft.join(&member.name).join("holdfast.toml")) {
+            // All members have the same warnings, except witnesses.
+            Ok(config) if doubts.is_empty() => {
+                doubts = config.warnings.iter().map(|warning| said(&warning.problem)).collect();
+            }
+            Ok(_) => {}
+            Err(ConfigError::Invalid { problems, .. }) => {
+                let lines: Vec<_> = problems.iter().map(said).collect();
+                return Err(FoundingError::Unsound(lines.join("\n")));
+            }
+            Err(ConfigError::Unreadable { path, source }) => return Err(file(&path)(source)),
+        }
+    }
+    Ok(doubts)
+}
+
+/// The temporary directory in which the files are assembled. It is removed on drop, unless it has
+/// been renamed.
+struct Draft {
+    path: PathBuf,
+}
+
+impl Draft {
+    /// Creates the temporary directory next to `folder`, because a rename works only within one
+    /// file system.
+    fn beside(folder: &Path) -> Result<Self, FoundingError> {
+        let mut name = OsString::from(".");
+        name.push(folder.file_name().unwrap_or_default());
+        name.push(".new");
+        Ok(Self { path: new_folder(folder.with_file_name(name))? })
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        let _moved = fs::remove_dir_all(&self.path);
+    }
+}
+
+fn new_folder(path: PathBuf) -> Result<PathBuf, FoundingError> {
+    DirBuilder::new().mode(0o700).create(&path).map_err(file(&path))?;
+    Ok(path)
+}
+
+fn file(path: &Path) -> impl FnOnce(io::Error) -> FoundingError {
+    let path = path.to_owned();
+    |source| FoundingError::File(PkiError::File { path, source })
+}

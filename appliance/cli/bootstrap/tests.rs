@@ -1,0 +1,332 @@
+//! Tests of `holdfast cluster new`, run through the CLI.
+
+use crate::cli::{Exit, run};
+use crate::common::pki::Credentials;
+use crate::config::shared::{Document, render};
+use crate::config::{Config, Role};
+use holdfast_ike::Identity;
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+/// The arguments for a valid cluster, without the output directory.
+const WORDS: &str = "--member m1=10.99.0.1 --member m2=10.99.0.2:7100 --member m3=10.99.0.3 \
+    --common 198.51.100.100/24 --gateway 198.51.100.1 --inside 192.0.2.100/24 \
+    --ports 0000:41:00.0,0000:41:00.1 --target web1=192.0.2.11 --target web2=192.0.2.12 \
+    --connection road=10.77.0.0/16 --connection branch.7=10.78.0.0/24,10.79.0.0/24";
+
+/// The exit status, stdout and stderr of a command.
+struct Ran {
+    exit: Exit,
+    out: String,
+    complaints: String,
+}
+
+fn new_cluster(folder: &Path, words: &str) -> Ran {
+    let (mut out, mut complaints) = (Vec::new(), Vec::new());
+    let folder = folder.to_str().unwrap();
+    let words = ["holdfast", "cluster", "new", folder].into_iter().chain(words.split_whitespace());
+    let exit = run(words, &mut out, &mut complaints);
+    let text = |octets| String::from_utf8(octets).unwrap();
+    Ran { exit, out: text(out), complaints: text(complaints) }
+}
+
+/// Creates a cluster `lab` in a temporary directory, and returns both directories and the command's
+/// output.
+fn lab(words: &str) -> (tempfile::TempDir, PathBuf, Ran) {
+    let home = tempfile::tempdir().unwrap();
+    let lab = home.path().join("lab");
+    let ran = new_cluster(&lab, words);
+    assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+    (home, lab, ran)
+}
+
+/// Returns all files below `folder`.
+fn files(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+fn load(member: &Path) -> Config {
+    let config = Config::load(&member.join("holdfast.toml")).unwrap();
+    assert_eq!(config.warnings, []);
+    config
+}
+
+#[test]
+fn cluster_new_writes_member_directories_that_load_after_being_moved() {
+    let (home, lab, ran) = lab(WORDS);
+    assert_eq!(ran.complaints, "");
+    let moved = home.path().join("elsewhere");
+    fs::rename(&lab, &moved).unwrap();
+    for id in 1..=3 {
+        let folder = moved.join(format!("m{id}"));
+        let config = load(&folder);
+        assert_eq!(config.member.id, id);
+        assert_eq!(config.member.data_dir, Path::new("/var/lib/holdfast"));
+        assert_eq!(config.member.socket, Path::new(crate::config::SOCKET_DEFAULT));
+        assert_eq!(config.cluster.members[1].address.to_string(), "10.99.0.2:7100");
+        assert_eq!((config.carrying().connections.len(), config.carrying().targets.len()), (2, 2));
+        assert!(config.carrying().tunnel.fail_open);
+        let cluster = &config.cluster;
+        Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key).unwrap();
+    }
+}
+
+#[test]
+fn cluster_new_writes_each_secret_only_where_it_is_needed() {
+    let (_home, lab, ran) = lab(WORDS);
+    let all = files(&lab);
+    let with = |secret: &str| -> BTreeSet<_> {
+        let has = |path: &&PathBuf| fs::read_to_string(path).unwrap().contains(secret);
+        all.iter().filter(has).map(|path| path.strip_prefix(&lab).unwrap().to_owned()).collect()
+    };
+    let paths = |names: &[&str]| names.iter().map(PathBuf::from).collect::<BTreeSet<_>>();
+    for path in &all {
+        assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600, "{path:?}");
+    }
+    let private =
+        paths(&["authority/ca.key", "m1/member-1.key", "m2/member-2.key", "m3/member-3.key"]);
+    assert_eq!(with("PRIVATE KEY"), private);
+    let road = fs::read_to_string(lab.join("m1/road.psk")).unwrap();
+    let owners = ["m1/road.psk", "m2/road.psk", "m3/road.psk", "peers/road/swanctl.conf"];
+    assert_eq!(with(road.trim()), paths(&owners));
+    let branch = fs::read_to_string(lab.join("m1/branch.7.psk")).unwrap();
+    assert!(road.len() > 50 && road != branch && !ran.out.contains(road.trim()));
+}
+
+#[test]
+fn cluster_new_writes_a_peer_config_that_matches_the_members_config() {
+    let (_home, lab, _) = lab(WORDS);
+    let config = load(&lab.join("m2"));
+    let peer = fs::read_to_string(lab.join("peers/branch.7/swanctl.conf")).unwrap();
+    let connection = &config.carrying().connections[1];
+    assert_eq!(connection.remote_identity, Some(Identity::Email("branch.7@lab".to_owned())));
+    let key = std::str::from_utf8(connection.psk.as_bytes()).unwrap();
+    for line in [
+        "remote_addrs = 198.51.100.100",
+        "id = branch.7@lab",
+        "id = 198.51.100.100",
+        "local_ts = 10.78.0.0/24,10.79.0.0/24",
+        "remote_ts = 198.51.100.100/32",
+        &format!("secret = \"{key}\""),
+    ] {
+        assert!(peer.lines().any(|own| own.trim() == line), "{line}");
+    }
+    let targets = fs::read_to_string(lab.join("targets.sh")).unwrap();
+    assert!(targets.ends_with("ip route replace 10.79.0.0/24 via 192.0.2.100\n"), "{targets}");
+}
+
+#[test]
+fn cluster_new_supports_witnesses_and_per_member_ports() {
+    let words =
+        format!("{WORDS} --witness m2 --name home --ports m3=net_tap0,iface=a,net_tap1,iface=b");
+    let (_home, lab, ran) = lab(&format!("{words} --json"));
+    let said: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
+    assert_eq!((&said["cluster"], &said["members"][1]["witness"]), (&"home".into(), &true.into()));
+    assert!(load(&lab.join("m2")).is_witness() && !lab.join("m2/road.psk").exists());
+    let third = load(&lab.join("m3"));
+    assert_eq!(third.cluster.members[1].role, Role::Witness);
+    assert_eq!(
+        [&third.carrying().outside.device, &third.carrying().inside.device],
+        ["net_tap0,iface=a", "net_tap1,iface=b"]
+    );
+    assert_eq!(load(&lab.join("m1")).carrying().outside.device, "0000:41:00.0");
+}
+
+#[test]
+fn cluster_new_reports_all_argument_errors_at_once_and_writes_nothing() {
+    let home = tempfile::tempdir().unwrap();
+    let words = "--member m1=10.99.0 --member m2=10.99.0.2 --member m2=10.99.0.2 --member peers=10.99.0.4 \
+        --witness m9 --common 198.51.100.0/24 --gateway 192.0.2.1 --inside 192.0.2.100/24 \
+        --ports m1=0000:41:00.0 --target web1=192.0.3.1 --target web2=192.0.2.100 \
+        --connection road=10.77.0.1/16 --connection six=fd77::/64 --psk-file other=key";
+    let ran = new_cluster(&home.path().join("a lab"), words);
+    assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""));
+    for part in [
+        "\"a lab\" is not a valid cluster name; set --name",
+        "--member m1: \"10.99.0\" is not an IP address; write m1=10.99.0.1",
+        "--member m2 is given twice; ",
+        "--member m2: another member already uses 10.99.0.2:7000; ",
+        "--member peers: this name is reserved; ",
+        "--witness m9: no such member; ",
+        "--common 198.51.100.0/24: expected an IPv4 host address with a prefix length; ",
+        "--ports m1=0000:41:00.0: expected 2 devices, found 1; ",
+        "m2 has no ports; write --ports OUTSIDE,INSIDE for all members, or --ports m2=OUTSIDE,INSIDE",
+        "--target web1: 192.0.3.1 is not within 192.0.2.0/24; ",
+        "--target web2: 192.0.2.100 is already in use; ",
+        "did you mean 10.77.0.0/16?",
+        "--connection six: fd77::/64 is an IPv6 prefix, which this command does not support; ",
+        "--psk-file other: no such connection; ",
+        "NEXT ACTION: ",
+    ] {
+        assert!(ran.complaints.contains(part), "{part}\n{}", ran.complaints);
+    }
+    let empty = new_cluster(&home.path().join("lab"), "");
+    for option in ["--member", "--common", "--inside", "--target", "--connection"] {
+        assert!(
+            empty.complaints.contains(&format!("{option} is required; write ")),
+            "{}",
+            empty.complaints
+        );
+    }
+    let two = WORDS
+        .replace("--member m3=10.99.0.3", "")
+        .replace("--gateway 198.51.100.1", "--gateway 192.0.2.1");
+    let two = new_cluster(&home.path().join("lab"), &two).complaints;
+    assert!(
+        two.contains("a cluster of two members loses its quorum") && two.contains("not reachable"),
+        "{two}"
+    );
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn cluster_new_overwrites_nothing_and_leaves_no_partial_output() {
+    let (home, lab, _) = lab(WORDS);
+    let before: Vec<_> = files(&lab).iter().map(|path| fs::read(path).unwrap()).collect();
+    let again = new_cluster(&lab, WORDS);
+    assert_eq!(again.exit, Exit::Failure);
+    assert!(again.complaints.contains("never overwritten"), "{}", again.complaints);
+    let after: Vec<_> = files(&lab).iter().map(|path| fs::read(path).unwrap()).collect();
+    assert!(before == after);
+    assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
+
+    let nowhere = new_cluster(&home.path().join("none/lab"), WORDS);
+    assert!(nowhere.complaints.contains("create the parent directory"), "{}", nowhere.complaints);
+}
+
+#[test]
+fn cluster_new_reads_an_existing_psk_from_a_file() {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("key");
+    fs::write(&file, "a \"good\" \\ key\n").unwrap();
+    let words = format!("{WORDS} --psk-file road={}", file.display());
+    let lab = home.path().join("lab");
+    assert_eq!(new_cluster(&lab, &words).exit, Exit::Ok);
+    assert_eq!(
+        load(&lab.join("m1")).carrying().connections[0].psk.as_bytes(),
+        b"a \"good\" \\ key"
+    );
+    let peer = fs::read_to_string(lab.join("peers/road/swanctl.conf")).unwrap();
+    assert!(peer.contains(r#"secret = "a \"good\" \\ key""#), "{peer}");
+
+    fs::write(&file, "0x00ff\n").unwrap();
+    let doubtful = new_cluster(&home.path().join("other"), &words);
+    assert_eq!(doubtful.exit, Exit::Ok);
+    assert!(
+        doubtful.complaints.contains("m1/road.psk begins with 0x; the key is tried both as"),
+        "{}",
+        doubtful.complaints
+    );
+
+    fs::write(&file, "secret\nlines\n").unwrap();
+    let refused = new_cluster(&home.path().join("third"), &words);
+    assert_eq!(refused.exit, Exit::Usage);
+    assert!(
+        refused.complaints.contains("the key must be one line")
+            && !refused.complaints.contains("secret")
+    );
+}
+
+/// The member arguments for a cluster that replaces a lost cluster.
+const ANEW: &str = "--member n1=10.99.1.1 --member n2=10.99.1.2 --member n3=10.99.1.3 --witness n3 \
+    --ports 0000:41:00.0,0000:41:00.1";
+
+#[test]
+fn cluster_new_from_an_export_replaces_the_members_and_keeps_the_configuration() {
+    let (home, lab, _) = lab(WORDS);
+    let before = load(&lab.join("m1"));
+    let document = Document::load(&lab.join("m1/holdfast.toml")).unwrap();
+    let export = home.path().join("export.toml");
+    fs::write(&export, render(document.settings()).as_bytes()).unwrap();
+    let words = format!("--from {} {ANEW}", export.display());
+    let anew = home.path().join("anew");
+    let ran = new_cluster(&anew, &words);
+    assert_eq!((ran.exit, ran.complaints.as_str()), (Exit::Ok, ""));
+    assert!(ran.out.contains("--dir") && !ran.out.contains("targets.sh"), "{}", ran.out);
+    let after = load(&anew.join("n2"));
+    assert_eq!(
+        (&after.carrying().addresses, &after.carrying().targets),
+        (&before.carrying().addresses, &before.carrying().targets)
+    );
+    assert_eq!(
+        format!("{:?}", after.carrying().connections),
+        format!("{:?}", before.carrying().connections)
+    );
+    let keys = |config: &Config| {
+        config.carrying().connections.iter().map(|it| it.psk.clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(keys(&after), keys(&before));
+    assert_eq!((after.cluster.members.len(), after.carrying().notice_address), (3, None));
+    assert!(load(&anew.join("n3")).is_witness() && !anew.join("peers").exists());
+
+    let text = fs::read_to_string(&export).unwrap();
+    fs::write(&export, text.replace("name = \"web1\"", "name = \"web1\"\ndelivery = \"marked\""))
+        .unwrap();
+    let marked = home.path().join("marked");
+    assert_eq!(new_cluster(&marked, &words).exit, Exit::Ok);
+    let listening = load(&marked.join("n2")).carrying().notice_address;
+    assert_eq!(listening, Some("10.99.1.2:7001".parse().unwrap()));
+}
+
+#[test]
+fn cluster_new_from_an_export_rejects_missing_keys_and_conflicting_options() {
+    let (home, lab, _) = lab(WORDS);
+    let document = Document::load(&lab.join("m1/holdfast.toml")).unwrap();
+    let shown = home.path().join("shown.toml");
+    let text = render(document.settings()).replace("psk_hex", "psk_digest");
+    let hosted = "name = \"web1\"\ndelivery = \"marked\"\nmember = 1";
+    fs::write(&shown, text.replace("name = \"web1\"", hosted)).unwrap();
+    let words = format!("--from {} {ANEW}", shown.display());
+    let ran = new_cluster(&home.path().join("anew"), &words);
+    assert_eq!(ran.exit, Exit::Usage);
+    for part in [
+        "connection.road contains only a digest (hash) of its pre-shared key, not the key itself",
+        "target.web1 runs on a member of the old cluster (its option `member` is set), so it cannot be restored",
+    ] {
+        assert!(ran.complaints.contains(part), "{part}\n{}", ran.complaints);
+    }
+    let both = new_cluster(&home.path().join("anew"), &format!("{words} --common 10.0.0.1/8"));
+    assert!(both.complaints.contains("cannot be used with '--common"), "{}", both.complaints);
+    assert!(!home.path().join("anew").exists());
+}
+
+/// Returns the arguments after `cluster new lab` in a manual page, with continuation lines joined.
+fn example(page: &str) -> String {
+    let (_, words) = page.split_once("holdfast cluster new lab").unwrap();
+    words.replace("\\\n", " ").lines().next().unwrap().to_owned()
+}
+
+#[test]
+fn cluster_new_examples_in_the_manual_produce_the_documented_files() {
+    let page = include_str!("../../../docs/start.md");
+    let (_home, lab, ran) = lab(&example(page));
+    for printed in [&ran.out, &ran.complaints] {
+        let printed = printed.replace(lab.to_str().unwrap(), "lab");
+        assert!(page.contains(&format!("```\n{}\n```", printed.trim_end())), "{printed}");
+    }
+    let own = fs::read_to_string(lab.join("m1/holdfast.toml")).unwrap();
+    assert!(page.contains(&format!("```toml\n{own}```")), "{own}");
+    let targets = fs::read_to_string(lab.join("targets.sh")).unwrap();
+    assert!(page.contains(&format!("```\n{targets}```")), "{targets}");
+    let peer = fs::read_to_string(lab.join("peers/road/swanctl.conf")).unwrap();
+    let key = fs::read_to_string(lab.join("m1/road.psk")).unwrap();
+    let shown = peer.replace(key.trim(), "...");
+    assert!(page.contains(&format!("```\n{shown}```")), "{shown}");
+
+    let production =
+        page.split_once("## Production").unwrap().1.replace("new production", "new lab");
+    assert_eq!(self::lab(&example(&production)).2.complaints, "");
+
+    let help = run_help();
+    assert_eq!(example(&help).split_whitespace().count(), 18, "{help}");
+    self::lab(&example(&help));
+}
+
+fn run_help() -> String {
+    let mut out = Vec::new();
+    run(["holdfast", "cluster", "new", "--help"], &mut out, &mut Vec::new());
+    String::from_utf8(out).unwrap()
+}

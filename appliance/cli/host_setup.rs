@@ -1,0 +1,245 @@
+//! Prepares a machine for a member: reserves hugepages and binds the NICs to DPDK.
+//!
+//! ```text
+//!   Config + sysfs and procfs --plan--> steps --take--> kernel
+//! ```
+//!
+//! Planning changes nothing and works on any directory that is laid out like a machine's root.
+//! Steps can be repeated, and a prepared machine needs none. A NIC that the machine itself uses, or
+//! will use once its network is up, is never rebound.
+
+mod cards;
+mod doctor;
+mod own;
+mod tuning;
+
+pub use doctor::{Finding, Verdict, examine};
+
+use crate::common::topology;
+use crate::config::packet_memory::Demand;
+use crate::config::{Config, Traffic};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use thiserror::Error;
+
+/// The number of hugepages of the size that every x86-64 machine has, in the directory of a node or
+/// of the machine.
+const PAGE_COUNT: &str = "hugepages-2048kB/nr_hugepages";
+/// The size of those pages in MiB.
+const PAGE_MB: u32 = 2;
+
+/// An error that prevents a machine from being prepared.
+#[derive(Debug, Error)]
+pub enum HostError {
+    /// A configured NIC does not exist.
+    #[error("there is no PCI device {address}; {others}")]
+    NoSuchCard {
+        /// The configured PCI address.
+        address: String,
+        /// A description of the NICs that do exist.
+        others: String,
+    },
+    /// The machine itself uses the NIC.
+    #[error(
+        "the NIC {address} ({interface}) carries this machine's own traffic, so DPDK cannot use it"
+    )]
+    InUse {
+        /// The NIC's PCI address.
+        address: String,
+        /// The interface or network file through which the NIC is used.
+        interface: String,
+    },
+    /// The NIC's IOMMU group contains a device that cannot be bound to vfio.
+    #[error(
+        "the NIC {address} shares its IOMMU group with the device {neighbour}, which is bound to \
+         the kernel driver {driver}"
+    )]
+    Shared {
+        /// The NIC's PCI address.
+        address: String,
+        /// The PCI address of the other device.
+        neighbour: String,
+        /// The driver of the other device.
+        driver: String,
+    },
+    /// A step failed.
+    #[error("`{step}` failed: {source}")]
+    Refused {
+        /// The step, as a shell command.
+        step: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+}
+
+/// One change to the machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Loads a kernel module.
+    Load(&'static str),
+    /// Writes to a file in sysfs or procfs.
+    Write {
+        /// The path, relative to the machine's root.
+        file: PathBuf,
+        /// The text to write.
+        text: String,
+    },
+    /// Creates a configuration file for a service, which lasts until the next reboot.
+    Configure {
+        /// The path, relative to the machine's root.
+        file: PathBuf,
+        /// The lines of the file.
+        lines: Vec<String>,
+    },
+}
+
+impl Step {
+    fn write(file: impl Into<PathBuf>, text: impl fmt::Display) -> Self {
+        Self::Write { file: file.into(), text: text.to_string() }
+    }
+
+    /// Executes the step on the machine whose root directory is `root`.
+    ///
+    /// # Errors
+    /// Returns [`HostError::Refused`] if the step fails.
+    pub fn take(&self, root: &Path) -> Result<(), HostError> {
+        let outcome = match self {
+            Self::Load(module) => match Command::new("modprobe").arg(module).status() {
+                Ok(status) if !status.success() => Err(io::Error::other(status.to_string())),
+                other => other.map(drop),
+            },
+            Self::Write { file, text } => fs::write(root.join(file), text),
+            Self::Configure { file, lines } => {
+                let file = root.join(file);
+                let folder = file.parent().map_or(Ok(()), fs::create_dir_all);
+                folder.and_then(|()| fs::write(file, lines.join("\n") + "\n"))
+            }
+        };
+        match outcome {
+            Err(error) if self.is_the_hosts(&error) => Ok(()),
+            other => other.map_err(|source| HostError::Refused { step: self.to_string(), source }),
+        }
+    }
+
+    /// Returns whether the error comes from reserving hugepages in a container, where sysfs is
+    /// read-only. The member runs without them.
+    fn is_the_hosts(&self, error: &io::Error) -> bool {
+        let is_memory = matches!(self, Self::Write { file, .. } if file.ends_with(PAGE_COUNT));
+        is_memory && error.kind() == io::ErrorKind::ReadOnlyFilesystem
+    }
+}
+
+/// Formats the step as a shell command.
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Load(module) => write!(f, "modprobe {module}"),
+            Self::Write { file, text } => write!(f, "echo {text} > /{}", file.display()),
+            Self::Configure { file, lines } => {
+                write!(f, "printf '%s\\n' '{}' > /{}", lines.join("' '"), file.display())
+            }
+        }
+    }
+}
+
+/// Returns the steps that the machine whose root directory is `root` still needs.
+///
+/// # Errors
+/// Returns [`HostError::NoSuchCard`], [`HostError::InUse`] or [`HostError::Shared`] if a NIC cannot
+/// be used.
+pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
+    let Some(traffic) = &config.traffic else { return Ok(Vec::new()) };
+    let mut steps = more_pages(traffic, root);
+    let addresses: Vec<String> = cards_of(traffic).collect();
+    steps.extend(cards::hand_over(root, &addresses)?);
+    Ok(steps)
+}
+
+/// Describes what the configured NICs need and no step can provide, such as firmware.
+#[must_use]
+pub fn shortcomings(config: &Config, root: &Path) -> Vec<String> {
+    let cards = config.traffic.iter().flat_map(cards_of);
+    cards
+        .filter(|address| cards::lacks_firmware(root, address))
+        .map(|address| {
+            format!(
+                "the NIC {address} does not work without its firmware (the ice DDP package): apt \
+                 install firmware-misc-nonfree"
+            )
+        })
+        .collect()
+}
+
+/// Returns the PCI addresses of the NICs behind both ports. A shared port is counted once.
+fn cards_of(traffic: &Traffic) -> impl Iterator<Item = String> {
+    let outside = cards::addresses_of(&traffic.outside.device);
+    let is_shared = traffic.outside.shares_device_with(&traffic.inside);
+    let inside = (!is_shared).then(|| cards::addresses_of(&traffic.inside.device));
+    outside.into_iter().chain(inside.into_iter().flatten())
+}
+
+/// Returns the MiB of hugepages that the member wants on each NUMA node, or on the whole machine.
+fn reservations(traffic: &Traffic, root: &Path) -> Vec<(Option<u16>, u32)> {
+    Demand::of(traffic).map_or_else(Vec::new, |demand| demand.reservations(root))
+}
+
+/// Returns the steps that add the missing hugepages to those that are reserved already.
+fn more_pages(traffic: &Traffic, root: &Path) -> Vec<Step> {
+    let step = |(node, wanted_mb): (Option<u16>, u32)| {
+        let missing_mb = wanted_mb.saturating_sub(topology::free_mb(root, node));
+        let file = topology::hugepages_directory(node).join(PAGE_COUNT);
+        let there: u64 = fs::read_to_string(root.join(&file)).ok()?.trim().parse().ok()?;
+        (missing_mb > 0).then(|| Step::write(file, there + u64::from(missing_mb.div_ceil(PAGE_MB))))
+    };
+    reservations(traffic, root).into_iter().filter_map(step).collect()
+}
+
+/// Describes the hugepages that are still missing after the steps were taken. The kernel reserves
+/// only as many pages as it finds in one piece, and does not report an error.
+#[must_use]
+pub fn missing_hugepages(config: &Config, root: &Path) -> Vec<String> {
+    let note = |(node, wanted_mb): (Option<u16>, u32)| {
+        let free_mb = topology::free_mb(root, node);
+        let place = node.map_or_else(String::new, |node| format!(" on NUMA node {node}"));
+        (free_mb < wanted_mb).then(|| {
+            format!(
+                "only {free_mb} of {wanted_mb} MiB of hugepages could be reserved{place}; reserve them at boot with \
+                 the parameters that `holdfast host kernel-arguments` prints"
+            )
+        })
+    };
+    config.traffic.iter().flat_map(|traffic| reservations(traffic, root)).filter_map(note).collect()
+}
+
+/// Returns the recommended kernel command line. It reserves hugepages before memory is fragmented,
+/// isolates the workers' CPUs, and enables the IOMMU so that NICs can access only packet memory.
+#[must_use]
+pub fn kernel_arguments(config: &Config, root: &Path) -> String {
+    let mut arguments = vec!["intel_iommu=on iommu=pt".to_owned()];
+    let Some(traffic) = &config.traffic else { return String::new() };
+    // Linux 5.16 and later accept a list of NODE:COUNT. A plain count is divided evenly among all
+    // nodes.
+    let counts = reservations(traffic, root).into_iter().map(|(node, wanted_mb)| {
+        let node = node.map_or_else(String::new, |node| format!("{node}:"));
+        format!("{node}{}", wanted_mb.div_ceil(PAGE_MB))
+    });
+    let counts = counts.collect::<Vec<_>>().join(",");
+    if !counts.is_empty() {
+        arguments.push(format!("hugepagesz=2M hugepages={counts}"));
+    }
+    let cpus: BTreeSet<String> = traffic.dpdk.cpus.iter().map(usize::to_string).collect();
+    if !cpus.is_empty() {
+        let cpus = Vec::from_iter(cpus).join(",");
+        let isolated =
+            format!("isolcpus=managed_irq,domain,{cpus} nohz_full={cpus} rcu_nocbs={cpus}");
+        arguments.push(isolated);
+    }
+    arguments.join(" ")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,269 @@
+//! The checks of `holdfast doctor`, which find out whether a machine is ready for its member. They
+//! also work before the first start.
+//!
+//! The checks change nothing. If a command can fix a problem, the finding's remedy is that command,
+//! ready to run.
+
+use super::cards;
+use super::tuning::Tuning;
+use crate::common::pki::Credentials;
+use crate::common::plural::counted;
+use crate::common::topology::cpus_in;
+use crate::config::{Config, Dpdk, Traffic};
+use std::fs;
+use std::path::Path;
+
+/// A certificate that expires within this many days is reported.
+const ENDING_DAYS: i64 = 30;
+/// The share of each period that real-time threads need, in percent. Under a flood the controller
+/// keeps below it.
+const REAL_TIME_PERCENT_MIN: i64 = 90;
+/// The systemd drop-in for the daemon's unit that NICs without an IOMMU need.
+const UNIT_ADDITIONS: &str = "etc/systemd/system/holdfastd.service.d/cards.conf";
+const ENABLED: &str = "etc/systemd/system/multi-user.target.wants/holdfastd.service";
+/// Paths of which at least one exists while a time synchronization service is running.
+const CLOCKS_FOLLOWED: [&str; 3] =
+    ["run/systemd/timesync/synchronized", "run/chrony", "run/ntpd.pid"];
+/// The link that exists if systemd-timesyncd, Debian's default time service, is enabled.
+const CLOCK_SERVICE: &str = "etc/systemd/system/sysinit.target.wants/systemd-timesyncd.service";
+
+/// The severity of a finding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The check passed.
+    Well,
+    /// The member can run, but a change would improve it.
+    Advice,
+    /// The member cannot work.
+    Fault,
+}
+
+impl Verdict {
+    /// Returns the name used in `--json` output.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Well => "ok",
+            Self::Advice => "advice",
+            Self::Fault => "fault",
+        }
+    }
+}
+
+/// The result of one check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    /// The name of the check.
+    pub check: &'static str,
+    /// The severity.
+    pub verdict: Verdict,
+    /// A description of the result.
+    pub what: String,
+    /// The fix, or an empty string if the check passed.
+    pub remedy: String,
+}
+
+pub(super) fn well(check: &'static str, what: impl Into<String>) -> Finding {
+    Finding { check, verdict: Verdict::Well, what: what.into(), remedy: String::new() }
+}
+
+pub(super) fn finding(
+    check: &'static str,
+    verdict: Verdict,
+    what: impl Into<String>,
+    remedy: impl Into<String>,
+) -> Finding {
+    Finding { check, verdict, what: what.into(), remedy: remedy.into() }
+}
+
+/// Runs all checks on the machine whose root directory is `root`, for the member configured in
+/// `file`.
+#[must_use]
+pub fn examine(file: &Path, config: &Config, root: &Path, now_unix_ms: u64) -> Vec<Finding> {
+    let prepare = format!("holdfast host prepare --config {}", file.display());
+    let mut findings = vec![certificates(config, now_unix_ms)];
+    if let Some(traffic) = &config.traffic
+        && let Some(tuning) = Tuning::new(traffic, root, file)
+    {
+        findings.extend(modules(root));
+        findings.push(tuning.hugepages(&prepare));
+        findings.extend(cards_of(traffic, root, &prepare));
+        findings.push(processors(&traffic.dpdk, &tuning, root, file));
+        findings.extend(tuning.advice());
+    }
+    findings.extend(real_time(root));
+    findings.push(clock(root));
+    findings.push(start(root));
+    findings
+}
+
+fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
+    const CHECK: &str = "certificates";
+    let cluster = &config.cluster;
+    match Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key) {
+        Err(error) => {
+            let what = format!(
+                "{error}; copy this member's certificates and key again from the machine on which \
+                 you ran `holdfast cluster new` (in the command below, replace lab with the directory that `cluster new` wrote)"
+            );
+            finding(CHECK, Verdict::Fault, what, bring_again(config))
+        }
+        Ok(credentials) => match credentials.own_days_left(now_unix_ms) {
+            Some(days) if days < ENDING_DAYS => {
+                let verdict = if days < 0 { Verdict::Fault } else { Verdict::Advice };
+                let what = match days {
+                    ..0 => "this member's certificate has expired".to_owned(),
+                    _ => format!("this member's certificate expires in {}", counted(days, "day")),
+                };
+                let remedy =
+                    "renew the certificate with `holdfast cluster renew`; see docs/operate.md";
+                finding(CHECK, verdict, what, remedy)
+            }
+            days => {
+                let days = counted(days.unwrap_or_default(), "day");
+                well(CHECK, format!("this member's certificate is valid for another {days}"))
+            }
+        },
+    }
+}
+
+/// Returns the command that copies the certificates again, assuming that the cluster was created as
+/// in the manual.
+fn bring_again(config: &Config) -> String {
+    let (cluster, id) = (&config.cluster, config.member.id);
+    let own = cluster.members.iter().find(|member| member.id == id);
+    let host = own.map_or_else(String::new, |member| member.address.ip().to_string());
+    let folder = cluster.certificate.parent().unwrap_or(Path::new("/etc/holdfast"));
+    format!("scp lab/m{id}/*.pem lab/m{id}/*.key root@{host}:{}/", folder.display())
+}
+
+/// DPDK looks for the vfio module at every start, also with virtual ports, and gives up if the
+/// directory is missing.
+fn modules(root: &Path) -> Option<Finding> {
+    let what = "/sys/module is missing, so DPDK fails to start with `Cannot init VFIO`";
+    let remedy = "mount the host's /sys/module read-only into this container; with systemd-nspawn, add \
+        --bind-ro=/sys/module";
+    (!root.join("sys/module").is_dir()).then(|| finding("sysfs", Verdict::Fault, what, remedy))
+}
+
+fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
+    const CHECK: &str = "cards";
+    let addresses: Vec<String> = super::cards_of(traffic).collect();
+    if addresses.is_empty() {
+        return vec![well(
+            CHECK,
+            "the ports are virtual devices, so no NIC has to be bound to DPDK",
+        )];
+    }
+    let mut findings = vec![match cards::hand_over(root, &addresses) {
+        Err(error) => {
+            let remedy = "fix `device` in [outside] or [inside], then run `holdfast config check`";
+            finding(CHECK, Verdict::Fault, error.to_string(), remedy)
+        }
+        Ok(steps) if !steps.is_empty() => {
+            finding(CHECK, Verdict::Fault, "the NICs are not set up for DPDK yet", prepare)
+        }
+        Ok(_) => {
+            well(CHECK, format!("DPDK can use every configured NIC: {}", addresses.join(", ")))
+        }
+    }];
+    let lacks = |address: &&String| cards::lacks_firmware(root, address);
+    if let Some(address) = addresses.iter().find(lacks) {
+        let what =
+            format!("the NIC {address} does not work without its firmware (the ice DDP package)");
+        let remedy = "apt install -y firmware-misc-nonfree";
+        findings.push(finding("firmware", Verdict::Fault, what, remedy));
+    }
+    let has_iommu =
+        |address: &String| root.join(cards::DEVICES).join(address).join("iommu_group").exists();
+    if !addresses.iter().all(has_iommu) && !root.join(UNIT_ADDITIONS).exists() {
+        let remedy = format!(
+            "install -D -m 644 /usr/share/doc/holdfast/examples/cards-without-iommu.conf /{UNIT_ADDITIONS} && \
+             systemctl daemon-reload"
+        );
+        let what = "a NIC has no IOMMU, and the systemd unit of holdfastd does not grant the \
+            privileges that DPDK needs without one";
+        findings.push(finding("iommu", Verdict::Fault, what, remedy));
+    }
+    findings
+}
+
+fn processors(dpdk: &Dpdk, tuning: &Tuning<'_>, root: &Path, file: &Path) -> Finding {
+    const CHECK: &str = "processors";
+    let (online, isolated) = (cpus_in(root, "cpu/online"), cpus_in(root, "cpu/isolated"));
+    let missing: Vec<String> =
+        dpdk.cpus.iter().filter(|cpu| !online.contains(cpu)).map(usize::to_string).collect();
+    if !missing.is_empty() {
+        let what = format!(
+            "dpdk.cpus lists CPUs that are missing or offline on this machine: {}",
+            missing.join(", ")
+        );
+        return finding(CHECK, Verdict::Fault, what, tuning.move_workers());
+    }
+    if dpdk.cpus.is_empty() {
+        let what = "dpdk.cpus is empty, so the kernel chooses the CPUs for the workers";
+        return tuning.unpinned().unwrap_or_else(|| well(CHECK, what));
+    }
+    if dpdk.cpus.iter().all(|cpu| isolated.contains(cpu)) {
+        return well(CHECK, "the workers' CPUs are isolated from other tasks");
+    }
+    let remedy = format!(
+        "mkdir -p /etc/default/grub.d && echo \"GRUB_CMDLINE_LINUX=\\\"\\$GRUB_CMDLINE_LINUX \
+         $(holdfast host kernel-arguments --config {})\\\"\" > /etc/default/grub.d/holdfast.cfg && update-grub && reboot",
+        file.display()
+    );
+    finding(
+        CHECK,
+        Verdict::Advice,
+        "the workers' CPUs are not isolated, so the kernel also runs other tasks on them",
+        remedy,
+    )
+}
+
+/// Linux stops a real-time thread that has used up its share of a period, usually for longer than a
+/// lease lasts.
+fn real_time(root: &Path) -> Option<Finding> {
+    const CHECK: &str = "real time";
+    let read = |name: &str| -> Option<i64> {
+        fs::read_to_string(root.join("proc/sys/kernel").join(name)).ok()?.trim().parse().ok()
+    };
+    let (runtime, period) = (read("sched_rt_runtime_us")?, read("sched_rt_period_us")?);
+    // A negative value switches throttling off.
+    let percent =
+        if runtime < 0 { 100 } else { runtime.saturating_mul(100).checked_div(period)? };
+    let what = format!("real-time threads may use {percent}% of a CPU");
+    if percent >= REAL_TIME_PERCENT_MIN {
+        return Some(well(CHECK, what));
+    }
+    let file = "/etc/sysctl.d/99-holdfast-real-time.conf";
+    let wanted = period.saturating_mul(95) / 100;
+    let remedy = format!("echo kernel.sched_rt_runtime_us={wanted} > {file} && sysctl -p {file}");
+    let what = format!(
+        "{what}; under load the kernel may pause the controller thread of holdfastd and cause a failover"
+    );
+    Some(finding(CHECK, Verdict::Advice, what, remedy))
+}
+
+fn clock(root: &Path) -> Finding {
+    const CHECK: &str = "clock";
+    if CLOCKS_FOLLOWED.iter().any(|file| root.join(file).exists()) {
+        return well(CHECK, "a time synchronization service keeps the clock correct");
+    }
+    if root.join(CLOCK_SERVICE).exists() {
+        let what = "systemd-timesyncd is enabled, but no time server has answered yet";
+        return finding(CHECK, Verdict::Advice, what, "timedatectl timesync-status");
+    }
+    let remedy = "apt install -y systemd-timesyncd && systemctl enable --now systemd-timesyncd";
+    let what = "no time synchronization service is running; certificate checks and log timestamps \
+        need a correct clock";
+    finding(CHECK, Verdict::Advice, what, remedy)
+}
+
+fn start(root: &Path) -> Finding {
+    const CHECK: &str = "start";
+    if root.join(ENABLED).exists() {
+        return well(CHECK, "holdfastd starts at boot");
+    }
+    let what = "holdfastd is not enabled, so it does not start at boot";
+    finding(CHECK, Verdict::Advice, what, "systemctl enable --now holdfastd")
+}

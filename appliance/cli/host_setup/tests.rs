@@ -1,0 +1,348 @@
+use super::*;
+use std::os::unix::fs::symlink;
+
+mod tuning;
+
+const PAGES: &str = "sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages";
+const OUTSIDE: &str = "0000:41:00.0";
+const INSIDE: &str = "0000:41:00.1";
+
+/// A directory that imitates the sysfs and procfs of a machine with two NICs bound to a kernel
+/// driver.
+struct Machine(tempfile::TempDir);
+
+impl Machine {
+    fn new() -> Self {
+        let machine = Self(tempfile::tempdir().unwrap());
+        machine.put(PAGES, "0\n");
+        machine.put("sys/module/kernel/uevent", "");
+        machine.put("sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages", "0\n");
+        machine.put("proc/net/route", "Iface\tDestination\nmgmt0\t0063640A\n");
+        for (address, interface) in [(OUTSIDE, "ens1f0"), (INSIDE, "ens1f1")] {
+            machine.put(&format!("{}/class", card(address)), "0x020000\n");
+            machine.put(&format!("{}/net/{interface}/address", card(address)), "");
+            machine.put(&format!("{}/iommu_group/type", card(address)), "DMA-FQ\n");
+            machine.drive(address, "ice");
+        }
+        machine
+    }
+
+    fn put(&self, file: &str, text: &str) {
+        let file = self.0.path().join(file);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, text).unwrap();
+    }
+
+    fn drive(&self, address: &str, driver: &str) {
+        let link = self.0.path().join(card(address)).join("driver");
+        let _none = fs::remove_file(&link);
+        symlink(format!("../../../bus/pci/drivers/{driver}"), link).unwrap();
+    }
+
+    fn plan(&self, change: &str) -> Result<Vec<String>, String> {
+        let steps = plan(&config(change), self.0.path()).map_err(|error| error.to_string())?;
+        Ok(steps.iter().map(Step::to_string).collect())
+    }
+}
+
+fn card(address: &str) -> String {
+    format!("sys/bus/pci/devices/{address}")
+}
+
+/// Returns the example configuration with two PCI NICs, 512 MiB of memory and these lines in
+/// `[dpdk]`.
+fn config(dpdk: &str) -> Config {
+    let text = include_str!("../../config/example.toml")
+        .replace("psk_file = \"road.psk\"", "psk = \"of no value\"")
+        .replace("net_af_packet0,iface=out0", OUTSIDE)
+        .replace("net_af_packet1,iface=in0", INSIDE)
+        .replace("memory_mb = 64", "memory_mb = 512")
+        .replace("rx_descriptors = 512", "")
+        .replace("tx_descriptors = 512", "")
+        .replace("cpus = []", dpdk);
+    let text =
+        if dpdk.contains("hugepages") { text.replace("hugepages = \"auto\"", "") } else { text };
+    Config::parse(&text, Path::new(".")).unwrap()
+}
+
+#[test]
+fn a_read_only_sysfs_is_tolerated_only_for_hugepages() {
+    let read_only = io::Error::from(io::ErrorKind::ReadOnlyFilesystem);
+    assert!(Step::write(PAGES, 256).is_the_hosts(&read_only));
+    assert!(!Step::write(PAGES, 256).is_the_hosts(&io::ErrorKind::PermissionDenied.into()));
+    assert!(!Step::write("sys/bus/pci/drivers_probe", OUTSIDE).is_the_hosts(&read_only));
+}
+
+#[test]
+fn prepare_binds_nics_to_dpdk_and_reserves_hugepages() {
+    let steps = Machine::new().plan("").unwrap();
+    assert_eq!(steps[0], format!("echo 256 > /{PAGES}"));
+    assert_eq!(
+        steps[1..5],
+        [
+            "modprobe vfio-pci",
+            "echo vfio-pci > /sys/bus/pci/devices/0000:41:00.0/driver_override",
+            "echo 0000:41:00.0 > /sys/bus/pci/devices/0000:41:00.0/driver/unbind",
+            "echo 0000:41:00.0 > /sys/bus/pci/drivers_probe",
+        ]
+    );
+    assert_eq!(steps.len(), 9, "and the same for the inside: {steps:?}");
+}
+
+#[test]
+fn prepare_has_no_steps_for_a_prepared_machine() {
+    let machine = Machine::new();
+    machine.put("sys/kernel/mm/hugepages/hugepages-1048576kB/free_hugepages", "1\n");
+    machine.drive(OUTSIDE, "vfio-pci");
+    machine.drive(INSIDE, "mlx5_core");
+    assert_eq!(machine.plan(""), Ok(Vec::new()));
+}
+
+#[test]
+fn hugepages_are_added_to_those_already_in_use() {
+    let machine = Machine::new();
+    machine.put(PAGES, "100\n");
+    machine.put("sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages", "56\n");
+    assert_eq!(machine.plan("").unwrap()[0], format!("echo 300 > /{PAGES}"));
+}
+
+#[test]
+fn uio_pci_generic_is_used_without_an_iommu() {
+    let machine = Machine::new();
+    fs::remove_dir_all(machine.0.path().join(card(OUTSIDE)).join("iommu_group")).unwrap();
+    assert_eq!(machine.plan("").unwrap()[1], "modprobe uio_pci_generic");
+}
+
+#[test]
+fn prepare_refuses_a_nic_that_has_a_route() {
+    let machine = Machine::new();
+    machine.put("proc/net/route", "Iface\tDestination\nens1f1\t00000000\n");
+    let error = machine.plan("").unwrap_err();
+    assert_eq!(
+        error,
+        "the NIC 0000:41:00.1 (interface ens1f1) carries this machine's own traffic, so DPDK \
+         cannot use it"
+    );
+}
+
+/// Returns the planning error for a machine that uses the inside NIC itself.
+fn refusal(machine: &Machine) -> String {
+    machine.plan("").expect_err("the machine's own card was taken")
+}
+
+#[test]
+fn prepare_refuses_a_virtio_nic_that_has_a_route() {
+    let machine = Machine::new();
+    let card = machine.0.path().join(card(INSIDE));
+    fs::create_dir_all(card.join("virtio2")).unwrap();
+    fs::rename(card.join("net"), card.join("virtio2/net")).unwrap();
+    machine.put("proc/net/route", "Iface\tDestination\nens1f1\t00000000\n");
+    assert!(refusal(&machine).contains("0000:41:00.1 (interface ens1f1)"), "{}", refusal(&machine));
+}
+
+#[test]
+fn prepare_refuses_a_nic_under_a_routed_vlan_or_in_a_bridge() {
+    let machine = Machine::new();
+    let root = machine.0.path();
+    let port = root.join(card(INSIDE)).join("net/ens1f1");
+    fs::create_dir_all(root.join("sys/class/net/bond0")).unwrap();
+    symlink("../bond0", port.join("upper_bond0")).unwrap();
+    symlink("../bond0.100", root.join("sys/class/net/bond0/upper_bond0.100")).unwrap();
+    assert_eq!(machine.plan("").unwrap().len(), 9, "nobody sends through any of them");
+    machine.put("proc/net/route", "Iface\tDestination\nbond0.100\t00000000\n");
+    assert!(refusal(&machine).contains("ens1f1, part of bond0.100"), "{}", refusal(&machine));
+
+    machine.put("proc/net/route", "Iface\tDestination\nmgmt0\t00000000\n");
+    symlink("../br0", port.join("master")).unwrap();
+    assert!(refusal(&machine).contains("ens1f1, part of br0"), "guests send through a bridge");
+}
+
+#[test]
+fn prepare_refuses_a_nic_that_has_only_an_ipv6_route() {
+    const NONE: &str = "00000000000000000000000000000000";
+    let machine = Machine::new();
+    let route = |to: &str, flags: &str| {
+        format!("{to:0<32} 40 {NONE} 00 {NONE} 00000100 00000001 00000000 {flags}   ens1f1\n")
+    };
+    let by_itself = route("fe80", "00000001") + &route("ff", "00000001") + &route("fd", "80200001");
+    machine.put("proc/net/ipv6_route", &by_itself);
+    assert_eq!(machine.plan("").unwrap().len(), 9, "every interface that is up has these");
+    machine.put("proc/net/ipv6_route", &(by_itself + &route("0", "00000003")));
+    assert!(refusal(&machine).contains("(interface ens1f1)"));
+}
+
+#[test]
+fn prepare_refuses_an_mlx5_nic_if_it_or_its_virtual_function_has_a_route() {
+    let machine = Machine::new();
+    machine.drive(INSIDE, "mlx5_core");
+    machine.put("proc/net/route", "Iface\tDestination\nens1f1\t00000000\n");
+    assert!(refusal(&machine).contains("(interface ens1f1)"), "DPDK gets what comes to it");
+
+    machine.put("proc/net/route", "Iface\tDestination\nens1f1v0\t00000000\n");
+    machine.put("sys/bus/pci/devices/0000:41:02.0/net/ens1f1v0/address", "");
+    let function = machine.0.path().join(card(INSIDE)).join("virtfn0");
+    symlink("../0000:41:02.0", function).unwrap();
+    assert!(refusal(&machine).contains("(interface ens1f1v0)"));
+}
+
+#[test]
+fn prepare_refuses_the_configured_management_nic_before_it_has_routes() {
+    let machine = Machine::new();
+    machine.put("proc/net/route", "Iface\tDestination\n");
+    machine.put(&format!("{}/net/ens1f1/address", card(INSIDE)), "02:68:66:00:01:03\n");
+    let file = "etc/holdfast/management.network";
+    let network = "\n[Network]\nAddress=10.99.0.1/24\n";
+    for own in ["Path=pci-0000:41:00.1*", "Name=en?1f1 eth7", "MACAddress=02:68:66:00:01:03"] {
+        machine.put(file, &format!("[Match]\n{own}\n{network}"));
+        assert!(refusal(&machine).contains(file), "{own}");
+    }
+    for other in
+        ["Path=pci-0000:03:00.0*", "Name=mgmt0", "Type=ether", "Name=ens1f1\n[Link]\nUnmanaged=yes"]
+    {
+        machine.put(file, &format!("[Match]\n{other}\n{network}"));
+        assert_eq!(machine.plan("").unwrap().len(), 9, "{other}");
+    }
+}
+
+#[test]
+fn vfio_no_iommu_mode_is_used_if_the_kernel_supports_it() {
+    let machine = Machine::new();
+    fs::remove_dir_all(machine.0.path().join(card(OUTSIDE)).join("iommu_group")).unwrap();
+    let allows = "sys/module/vfio/parameters/enable_unsafe_noiommu_mode";
+    machine.put(allows, "N\n");
+    let steps = machine.plan("").unwrap();
+    assert_eq!(steps[1..3], ["modprobe vfio-pci".to_owned(), format!("echo 1 > /{allows}")]);
+}
+
+#[test]
+fn nics_of_an_iommu_group_are_bound_together_or_not_at_all() {
+    let machine = Machine::new();
+    let second = "0000:41:00.2";
+    machine.put(&format!("{}/class", card(second)), "0x020000\n");
+    machine.put(&format!("{}/iommu_group/type", card(second)), "DMA-FQ\n");
+    machine.drive(second, "ice");
+    for member in [OUTSIDE, second] {
+        machine.put(&format!("{}/iommu_group/devices/{member}/x", card(OUTSIDE)), "");
+    }
+    let steps = machine.plan("").unwrap();
+    assert_eq!(steps.len(), 13);
+    assert!(steps.contains(&format!("echo vfio-pci > /{}/driver_override", card(second))));
+
+    machine.put(&format!("{}/class", card(second)), "0x010601\n");
+    machine.drive(second, "ahci");
+    let error = machine.plan("").unwrap_err();
+    assert!(
+        error.contains("IOMMU group with the device 0000:41:00.2") && error.contains("ahci"),
+        "{error}"
+    );
+}
+
+#[test]
+fn prepare_disables_kernel_networking_on_an_mlx5_nic() {
+    let machine = Machine::new();
+    machine.drive(INSIDE, "mlx5_core");
+    machine.drive(OUTSIDE, "vfio-pci");
+    machine.put("proc/sys/net/ipv6/conf/ens1f1/disable_ipv6", "0\n");
+    machine.put("etc/systemd/network/zz-dhcp.network", "[Match]\nType=ether\n");
+    let steps = plan(&config("hugepages = \"off\""), machine.0.path()).unwrap();
+    assert_eq!(steps.len(), 2, "{steps:?}");
+    steps.iter().for_each(|step| step.take(machine.0.path()).unwrap());
+    let file = machine.0.path().join("run/systemd/network/00-holdfast-0000:41:00.1.network");
+    let text = fs::read_to_string(file).unwrap();
+    assert_eq!(text, "[Match]\nPath=pci-0000:41:00.1*\n[Link]\nUnmanaged=yes\n");
+    assert_eq!(machine.plan("hugepages = \"off\""), Ok(Vec::new()), "a ready machine");
+}
+
+#[test]
+fn missing_nic_firmware_is_reported() {
+    let machine = Machine::new();
+    machine.put(&format!("{}/vendor", card(INSIDE)), "0x8086\n");
+    machine.put(&format!("{}/device", card(INSIDE)), "0x159b\n");
+    let lacking = shortcomings(&config(""), machine.0.path());
+    assert!(
+        lacking.len() == 1 && lacking[0].starts_with(&format!("the NIC {INSIDE} ")),
+        "{lacking:?}"
+    );
+    machine.put("lib/firmware/intel/ice/ddp/ice.pkg", "");
+    assert!(shortcomings(&config(""), machine.0.path()).is_empty());
+}
+
+#[test]
+fn the_nics_of_a_bond_are_bound_to_dpdk() {
+    let machine = Machine::new();
+    let bond = format!("net_bonding0,mode=4,slave={OUTSIDE},slave={INSIDE}");
+    let mut config = config("");
+    let traffic = config.traffic.as_mut().unwrap();
+    traffic.outside.device = bond;
+    traffic.inside.device = "net_null1".to_owned();
+    assert_eq!(plan(&config, machine.0.path()).unwrap().len(), 9);
+}
+
+#[test]
+fn the_error_for_a_missing_nic_lists_the_available_nics() {
+    let machine = Machine::new();
+    fs::remove_dir_all(machine.0.path().join(card(OUTSIDE))).unwrap();
+    assert_eq!(
+        machine.plan("").unwrap_err(),
+        "there is no PCI device 0000:41:00.0; this machine's NICs are: 0000:41:00.1"
+    );
+}
+
+#[test]
+fn kernel_arguments_reserve_hugepages_and_isolate_worker_cpus() {
+    let arguments = kernel_arguments(&config("cpus = [3]"), Path::new("/nowhere"));
+    assert_eq!(
+        arguments,
+        "intel_iommu=on iommu=pt hugepagesz=2M hugepages=256 \
+         isolcpus=managed_irq,domain,3 nohz_full=3 rcu_nocbs=3"
+    );
+    assert!(!kernel_arguments(&config(""), Path::new("/nowhere")).contains("isolcpus"));
+}
+
+/// Returns the check name and the remedy of each finding that is not OK.
+fn ills(machine: &Machine, dpdk: &str) -> Vec<(&'static str, String)> {
+    let file = Path::new("/etc/holdfast/holdfast.toml");
+    let found = examine(file, &config(dpdk), machine.0.path(), 0).into_iter();
+    found.filter(|it| it.verdict != Verdict::Well).map(|it| (it.check, it.remedy)).collect()
+}
+
+#[test]
+fn the_doctor_reports_real_time_throttling_that_is_too_tight() {
+    let machine = Machine::new();
+    machine.put("proc/sys/kernel/sched_rt_period_us", "1000000\n");
+    let remedy = |runtime: &str| {
+        machine.put("proc/sys/kernel/sched_rt_runtime_us", runtime);
+        ills(&machine, "").into_iter().find(|(check, _)| *check == "real time").map(|it| it.1)
+    };
+    assert_eq!(["950000\n", "-1\n"].map(remedy), [None, None]);
+    assert!(remedy("500000\n").unwrap().contains("kernel.sched_rt_runtime_us=950000 "));
+}
+
+#[test]
+fn doctor_reports_each_problem_with_a_remedy() {
+    let machine = Machine::new();
+    let prepare = "holdfast host prepare --config /etc/holdfast/holdfast.toml";
+    let ill = ills(&machine, "cpus = [1]");
+    let of = |check: &str| ill.iter().find(|(name, _)| *name == check).map(|(_, it)| it.as_str());
+    assert_eq!((of("memory"), of("cards")), (Some(prepare), Some(prepare)));
+    let file = "/etc/holdfast/holdfast.toml";
+    let any = format!("sed -i 's/^cpus = .*/cpus = []/' {file}");
+    assert_eq!(of("processors"), Some(any.as_str()), "there is no processor at all");
+    assert!(of("clock").unwrap().contains("timesyncd") && of("certificates").is_some());
+
+    machine.put("sys/kernel/mm/hugepages/hugepages-1048576kB/free_hugepages", "1\n");
+    machine.put("sys/devices/system/cpu/online", "0-3\n");
+    machine.put("sys/devices/system/cpu/isolated", "1-2\n");
+    machine.put("run/systemd/timesync/synchronized", "");
+    machine.put("etc/systemd/system/multi-user.target.wants/holdfastd.service", "");
+    for address in [OUTSIDE, INSIDE] {
+        machine.drive(address, "vfio-pci");
+    }
+    let left: Vec<&str> = ills(&machine, "cpus = [1]").into_iter().map(|(name, _)| name).collect();
+    assert_eq!(left, ["certificates"], "there are none on a machine that is made up");
+
+    machine.put(&format!("{}/numa_node", card(OUTSIDE)), "1\n");
+    machine.put("sys/devices/system/node/node1/cpulist", "2-3\n");
+    assert!(ills(&machine, "cpus = [1]")[1].1.contains("/cpus = [3]/"), "a near one");
+    assert_eq!(ills(&machine, "cpus = [3]")[1].0, "processors", "it is not the worker's own");
+}

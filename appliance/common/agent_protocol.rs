@@ -1,0 +1,29 @@
+//! The protocol for owner announcements and reports between members and `holdfast-target` agents.
+//! Each target has one mutual TLS 1.3 connection to each member, with the same framing as between
+//! members.
+//!
+//! ```text
+//!   target                                     member
+//!     Hello, Report ... --------------------->  listener --TargetEvent--> Member
+//!     <------------------------ OwnerNotice     (from the owner only)
+//!     Acknowledged | Refused ---------------->
+//! ```
+//!
+//! This module contains the messages only. The member's side is in [`crate::daemon::agent_listener`],
+//! and the target's side is in [`crate::agent`]. The module makes no decisions: the member decides what to announce and
+//! when, and the target decides which owner to accept.
+//!
+//! Guarantees:
+//! * A [`TargetEvent`] comes from the target that its connection's certificate names.
+//! * A member's certificate is not accepted as a target's, or vice versa.
+//! * Nothing blocks. A target that does not read is disconnected.
+//! * Targets and unauthenticated connections each get a bounded part of a turn and of the
+//!   controller's time.
+//! * A target's key for an epoch is sent only to that target.
+
+pub(crate) mod message;
+
+pub(crate) use message::{
+    FromTarget, FromTargetBody, Hello, MESSAGE_BYTES_MAX, Report, StaleNotice, ToTarget,
+    VERSION_MAJOR,
+};

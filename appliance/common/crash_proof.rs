@@ -1,0 +1,177 @@
+//! The two files, next to the control socket, through which the daemon informs its guardian.
+//!
+//! ```text
+//!   daemon  --SOCKET.life---->  guardian   the threads' locks (`locks`); new for each start
+//!           --SOCKET.charge-->             JSON: process number, lock count, members to notify
+//! ```
+//!
+//! Files let a guardian that starts late or restarts find what it needs. A connection would not do:
+//! its end does not prove a crash, and both sides would have to reconnect.
+
+use crate::common::life_locks::LifeLocks;
+use crate::common::vm_rollback::KernelLog;
+use crate::config::files::{STATE_BYTES_MAX, read_plain};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+/// A daemon process to watch, and the members to notify if it dies. Fields may only be added.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Charge {
+    /// The member ID.
+    pub(crate) member: u64,
+    /// The process's random number, in hexadecimal because not every JSON parser supports 64-bit
+    /// integers.
+    pub(crate) process: String,
+    /// The number of threads that hold a lock.
+    pub(crate) locks: u32,
+    /// The files with which the guardian authenticates to the other members.
+    pub(crate) proof: Proof,
+    /// The addresses of the members that support crash reports, by member ID.
+    pub(crate) others: BTreeMap<u64, Vec<SocketAddr>>,
+    /// The sequence number of the first kernel log record after the process started, if the daemon
+    /// could read the log.
+    #[serde(default)]
+    pub(crate) kernel_log_from: Option<u64>,
+}
+
+/// The paths of a member's TLS credentials, all in PEM format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proof {
+    /// The cluster's CA certificate.
+    pub ca: PathBuf,
+    /// The member's certificate.
+    pub certificate: PathBuf,
+    /// The member's private key.
+    pub key: PathBuf,
+}
+
+impl Charge {
+    /// Reads the file that the daemon with this control socket has written.
+    pub(crate) fn read(socket: &Path) -> io::Result<Self> {
+        let text = read_plain(&beside(socket, "charge"), STATE_BYTES_MAX)?;
+        serde_json::from_slice(&text).map_err(io::Error::from)
+    }
+
+    /// Returns the process's random number.
+    pub(crate) fn number(&self) -> Option<u64> {
+        u64::from_str_radix(&self.process, 16).ok()
+    }
+}
+
+/// Returns the path of the lock file of the daemon with this control socket.
+pub(crate) fn locks_beside(socket: &Path) -> PathBuf {
+    beside(socket, "life")
+}
+
+fn beside(socket: &Path, kind: &str) -> PathBuf {
+    let mut path = OsString::from(socket);
+    path.push(".");
+    path.push(kind);
+    path.into()
+}
+
+/// The daemon's side of crash monitoring: its locks, and the information last written for the
+/// guardian.
+#[derive(Debug)]
+pub struct Ward {
+    locks: &'static LifeLocks,
+    socket: PathBuf,
+    /// The number of threads that must hold a lock before the guardian is informed.
+    threads: u32,
+    told: Charge,
+}
+
+impl Ward {
+    /// Creates the locks for the process with the random number `process`, and takes the calling
+    /// thread's lock.
+    ///
+    /// # Errors
+    /// Returns any I/O error. The daemon can run without a guardian; a crash is then detected by
+    /// missing heartbeats.
+    pub fn new(socket: &Path, member: u64, process: u64, proof: Proof) -> io::Result<Self> {
+        // An existing file belongs to an earlier process.
+        let _none = fs::remove_file(beside(socket, "charge"));
+        let locks = LifeLocks::create(&locks_beside(socket), process)?;
+        locks.hold()?;
+        let process = format!("{process:x}");
+        let kernel_log_from = KernelLog::end().ok();
+        let told = Charge { member, process, proof, kernel_log_from, ..Charge::default() };
+        Ok(Self { locks, socket: socket.to_owned(), threads: 1, told })
+    }
+
+    /// Returns the locks, for the other threads to take theirs.
+    #[must_use]
+    pub const fn locks(&self) -> &'static LifeLocks {
+        self.locks
+    }
+
+    /// Sets the number of threads, other than the first, that can send packets and so must hold a
+    /// lock.
+    pub const fn expect(&mut self, others: u32) {
+        self.threads = others.saturating_add(1);
+    }
+
+    /// Writes the members that the guardian must notify, if they have changed.
+    ///
+    /// # Errors
+    /// Returns any I/O error. Also fails if a thread holds no lock, because released locks would
+    /// then not prove that the process is dead.
+    pub fn tell(&mut self, others: BTreeMap<u64, Vec<SocketAddr>>) -> io::Result<()> {
+        if self.locks.held() != self.threads {
+            return Err(io::Error::other(
+                "not every thread of the daemon is registered with the guardian (crash monitor)",
+            ));
+        }
+        if self.told.others == others && self.told.locks == self.threads {
+            return Ok(());
+        }
+        let charge = Charge { locks: self.threads, others, ..self.told.clone() };
+        let (path, unfinished) =
+            (beside(&self.socket, "charge"), beside(&self.socket, "charge-new"));
+        fs::write(&unfinished, serde_json::to_vec(&charge)?)?;
+        fs::rename(&unfinished, &path)?;
+        self.told = charge;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guardian_file_is_written_once_all_threads_hold_locks_and_on_each_change() {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("m.socket");
+        let others = |ids: &[u64]| {
+            let at = vec!["127.0.0.1:7000".parse().unwrap()];
+            ids.iter().map(|id| (*id, at.clone())).collect::<BTreeMap<_, _>>()
+        };
+        let ward = std::thread::spawn({
+            let socket = socket.clone();
+            move || {
+                let mut ward = Ward::new(&socket, 3, u64::MAX, Proof::default()).unwrap();
+                ward.expect(1);
+                assert!(ward.tell(others(&[1])).is_err(), "a worker has none yet");
+                assert!(Charge::read(&socket).is_err());
+                ward.expect(0);
+                ward.tell(others(&[1])).unwrap();
+                ward.tell(others(&[1, 2])).unwrap();
+            }
+        });
+        ward.join().unwrap();
+        let charge = Charge::read(&socket).unwrap();
+        assert_eq!((charge.member, charge.number(), charge.locks), (3, Some(u64::MAX), 1));
+        assert_eq!(charge.others.len(), 2);
+        // Fields added by a later release are ignored.
+        let text = r#"{"member":1,"process":"a","locks":2,"others":{},"more":[1],
+            "proof":{"ca":"a","certificate":"b","key":"c"}}"#;
+        fs::write(beside(&socket, "charge"), text).unwrap();
+        assert_eq!(Charge::read(&socket).unwrap().number(), Some(10));
+    }
+}

@@ -1,0 +1,342 @@
+//! Non-blocking log output. The thread that renews the lease also logs, so a stalled journal must
+//! not block it and cause a failover.
+//!
+//! ```text
+//!   any thread --line--> queue --> writer thread --> standard error
+//!                  '---- full: the line is dropped; the count is logged once there is room
+//! ```
+//!
+//! Each line is either written completely or dropped. Lines for the journal carry a priority prefix
+//! (sd-daemon(3)). On exit and on panic, the process waits briefly for queued lines to be written.
+
+use crate::common::event_log::Recorder;
+use crate::config::{self, LogFormat};
+use crossbeam::queue::ArrayQueue;
+use rustix::fs::fstat;
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::env;
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::panic::{self, PanicHookInfo};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+use tracing::{Level, Metadata};
+use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::reload::{self, Handle};
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer, Registry};
+
+/// The maximum number of queued lines: a few seconds of output of a busy member.
+const LINES_MAX: usize = 8_192;
+/// The number of slots that stay free; it exceeds the number of threads that log. A push to a full
+/// queue may spin until the reader has finished taking an element. A real-time thread on the
+/// reader's CPU would spin forever.
+const SPARE: usize = 64;
+
+/// The maximum time to wait for queued lines on exit.
+const LAST_LINES: Duration = Duration::from_secs(1);
+/// The maximum time to wait for queued lines on panic. It is short because the other members must
+/// see the process exit.
+const LAST_LINES_OF_A_PANIC: Duration = Duration::from_millis(50);
+/// The polling interval while waiting for queued lines. After a panic it adds to the outage.
+const LOOK_PAUSE: Duration = Duration::from_micros(100);
+
+/// The log of the process. Dropping it waits briefly for queued lines to be written.
+#[derive(Debug)]
+#[must_use = "the last lines leave when it is dropped"]
+pub struct Log {
+    outlet: Outlet,
+    control: Control,
+}
+
+/// A handle for changing the log level at run time and for collecting events.
+#[derive(Debug, Clone)]
+pub struct Control {
+    filter: Handle<EnvFilter, Registry>,
+    configured: String,
+    /// The queue of events for `holdfast events`.
+    pub recorder: Recorder,
+}
+
+impl Control {
+    /// Sets the log filter. `None` restores the configured filter.
+    ///
+    /// # Errors
+    /// Returns a message if the filter is invalid or cannot be applied.
+    pub fn tell(&self, filter: Option<&str>) -> Result<(), String> {
+        let filter = EnvFilter::try_new(filter.unwrap_or(&self.configured));
+        let filter = filter.map_err(|error| error.to_string())?;
+        self.filter.reload(filter).map_err(|error| error.to_string())
+    }
+}
+
+impl Log {
+    /// Starts logging to standard error with the configured level and format.
+    pub fn start(log: &config::Log) -> Self {
+        let report = |lines| {
+            tracing::warn!(
+                event = "log_lines_left_out",
+                lines,
+                "the journal or other reader of holdfastd's log output did not keep up; lines dropped: {lines}"
+            )
+        };
+        let outlet = Outlet::new(errors_unlocked(), is_journal(), report);
+        let filter = EnvFilter::try_new(&log.level).unwrap_or_else(|_| EnvFilter::new("info"));
+        let (filter, handle) = reload::Layer::new(filter);
+        let recorder = Recorder::default();
+        let control =
+            Control { filter: handle, configured: log.level.clone(), recorder: recorder.clone() };
+        let lines = tracing_subscriber::fmt::layer()
+            .with_ansi(io::stderr().is_terminal())
+            .with_writer(outlet.clone());
+        let lines = match log.format {
+            LogFormat::Text => lines.with_target(false).boxed(),
+            LogFormat::Json => lines.json().flatten_event(true).boxed(),
+        };
+        tracing_subscriber::registry()
+            .with(lines.with_filter(filter))
+            .with(recorder.with_filter(LevelFilter::INFO))
+            .init();
+        let last_lines = outlet.clone();
+        panic::set_hook(Box::new(move |panic| {
+            last_lines.push(&Level::ERROR, last_words(panic).as_bytes());
+            last_lines.wait(LAST_LINES_OF_A_PANIC);
+        }));
+        Self { outlet, control }
+    }
+
+    /// Returns a handle for controlling the log at run time.
+    #[must_use]
+    pub fn control(&self) -> Control {
+        self.control.clone()
+    }
+
+    /// Queues an unformatted line after all log lines so far.
+    pub fn say(&self, line: &str) {
+        self.outlet.push(&Level::ERROR, format!("{line}\n").as_bytes());
+    }
+}
+
+impl Drop for Log {
+    fn drop(&mut self) {
+        self.outlet.wait(LAST_LINES);
+    }
+}
+
+/// Formats the panic message, with a backtrace if backtraces are enabled.
+fn last_words(panic: &PanicHookInfo<'_>) -> String {
+    let (thread, backtrace) = (thread::current(), Backtrace::capture());
+    let name = thread.name().unwrap_or("<unnamed>");
+    match backtrace.status() {
+        BacktraceStatus::Captured => format!("thread '{name}' {panic}\n{backtrace}\n"),
+        _ => format!("thread '{name}' {panic}\n"),
+    }
+}
+
+/// The sending side of the queue of log lines.
+#[derive(Debug, Clone)]
+struct Outlet {
+    shared: Arc<Shared>,
+    writer: Thread,
+    with_priority: bool,
+}
+
+#[derive(Debug)]
+struct Shared {
+    lines: ArrayQueue<Vec<u8>>,
+    /// The number of lines queued so far.
+    taken: AtomicU64,
+    /// The number of lines whose write has finished or failed.
+    written: AtomicU64,
+    left_out: AtomicU64,
+}
+
+impl Outlet {
+    /// Starts a thread that writes lines to `output`. After draining the queue, the thread calls
+    /// `report` with the number of dropped lines, if any.
+    fn new(
+        output: impl Write + Send + 'static,
+        with_priority: bool,
+        report: impl Fn(u64) + Send + 'static,
+    ) -> Self {
+        let shared = Arc::new(Shared {
+            lines: ArrayQueue::new(LINES_MAX + SPARE),
+            taken: AtomicU64::new(0),
+            written: AtomicU64::new(0),
+            left_out: AtomicU64::new(0),
+        });
+        let own = Arc::clone(&shared);
+        let thread = thread::Builder::new().name("holdfast-log".into());
+        let spawned = thread.spawn(move || own.write_lines(output, report));
+        // If the thread cannot start, lines are dropped. That is better than not starting the
+        // member.
+        let writer = spawned.map_or_else(|_| thread::current(), |handle| handle.thread().clone());
+        Self { shared, writer, with_priority }
+    }
+
+    /// Queues a line, or drops it if the queue is full. Never blocks.
+    fn push(&self, level: &Level, text: &[u8]) {
+        let shared = &*self.shared;
+        let priority = if self.with_priority { priority(level) } else { "" };
+        let line = [priority.as_bytes(), text].concat();
+        if shared.lines.len() >= LINES_MAX || shared.lines.push(line).is_err() {
+            shared.left_out.fetch_add(1, Ordering::Relaxed);
+        } else {
+            shared.taken.fetch_add(1, Ordering::Release);
+        }
+        self.writer.unpark();
+    }
+
+    /// Waits at most `patience` until all lines queued so far are written.
+    fn wait(&self, patience: Duration) {
+        let taken = self.shared.taken.load(Ordering::Acquire);
+        let begun = Instant::now();
+        while self.shared.written.load(Ordering::Acquire) < taken && begun.elapsed() < patience {
+            thread::sleep(LOOK_PAUSE);
+        }
+    }
+}
+
+impl Shared {
+    fn write_lines(&self, mut output: impl Write, report: impl Fn(u64)) {
+        loop {
+            while let Some(line) = self.lines.pop() {
+                // Ignore errors: the reader may have closed its end.
+                let _written = output.write_all(&line);
+                self.written.fetch_add(1, Ordering::Release);
+            }
+            match self.left_out.swap(0, Ordering::Relaxed) {
+                0 => thread::park(),
+                lines => report(lines),
+            }
+        }
+    }
+}
+
+impl<'a> MakeWriter<'a> for Outlet {
+    type Writer = Line<'a>;
+
+    fn make_writer(&'a self) -> Line<'a> {
+        Line { outlet: self, level: Level::INFO }
+    }
+
+    fn make_writer_for(&'a self, line: &Metadata<'_>) -> Line<'a> {
+        Line { outlet: self, level: *line.level() }
+    }
+}
+
+/// A writer for one log line, which arrives in a single write.
+struct Line<'a> {
+    outlet: &'a Outlet,
+    level: Level,
+}
+
+impl Write for Line<'_> {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        self.outlet.push(&self.level, text);
+        Ok(text.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the journal's priority prefix for a log level (sd-daemon(3)).
+const fn priority(level: &Level) -> &'static str {
+    match *level {
+        Level::ERROR => "<3>",
+        Level::WARN => "<4>",
+        Level::INFO => "<6>",
+        Level::DEBUG | Level::TRACE => "<7>",
+    }
+}
+
+/// Returns a duplicate descriptor of standard error, because a program may hold the standard
+/// library's lock for as long as it runs.
+fn errors_unlocked() -> Box<dyn Write + Send> {
+    match io::stderr().as_fd().try_clone_to_owned() {
+        Ok(own) => Box::new(File::from(own)),
+        Err(_) => Box::new(io::stderr()),
+    }
+}
+
+/// Returns whether standard error is connected to the journal (`JOURNAL_STREAM` in
+/// systemd.exec(5)).
+fn is_journal() -> bool {
+    let Ok(stream) = env::var("JOURNAL_STREAM") else { return false };
+    fstat(io::stderr()).is_ok_and(|own| stream == format!("{}:{}", own.st_dev, own.st_ino))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc::{Receiver, Sender, channel};
+
+    /// A writer that blocks until the test releases it.
+    struct Gate {
+        opened: Receiver<()>,
+        written: Sender<String>,
+    }
+
+    impl Write for Gate {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            // Once the sender is dropped, writes no longer block.
+            let _opened = self.opened.recv();
+            self.written.send(String::from_utf8(bytes.to_vec()).unwrap()).unwrap();
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn logging_never_blocks_and_dropped_lines_are_counted() {
+        let ((open, opened), (written, lines), (report, reports)) =
+            (channel(), channel(), channel());
+        let gate = Gate { opened, written };
+        let outlet = Outlet::new(gate, false, move |lines| report.send(lines).unwrap());
+        let most = u64::try_from(LINES_MAX).unwrap();
+        for number in 0..most + 1_000 {
+            outlet.push(&Level::INFO, format!("{number}\n").as_bytes());
+        }
+        outlet.wait(Duration::ZERO);
+        drop(open);
+        let left_out = reports.recv().unwrap();
+        outlet.wait(Duration::MAX);
+        let lines: Vec<String> = lines.try_iter().collect();
+        assert_eq!(u64::try_from(lines.len()).unwrap() + left_out, most + 1_000);
+        // The writer thread may already have taken one line.
+        assert!((999..=1_000).contains(&left_out), "{left_out}");
+        assert!((0..most).zip(&lines).all(|(number, line)| *line == format!("{number}\n")));
+    }
+
+    #[test]
+    fn the_journal_gets_each_line_with_its_priority() {
+        let ((_, opened), (written, lines)) = (channel(), channel());
+        let outlet = Outlet::new(Gate { opened, written }, true, |_| {});
+        let subscriber = tracing_subscriber::fmt()
+            .with_max_level(Level::TRACE)
+            .with_writer(outlet.clone())
+            .without_time()
+            .with_target(false)
+            .finish();
+        tracing::subscriber::with_default(subscriber, || {
+            tracing::error!("a");
+            tracing::warn!("b");
+            tracing::info!("c");
+            tracing::debug!("d");
+        });
+        outlet.wait(Duration::MAX);
+        let lines: String = lines.try_iter().collect();
+        let prefixes: Vec<&str> = lines.lines().filter_map(|line| line.get(..3)).collect();
+        assert_eq!(prefixes, ["<3>", "<4>", "<6>", "<7>"], "{lines}");
+    }
+}

@@ -1,0 +1,189 @@
+//! Gives system groups access to the control sockets.
+//!
+//! ```text
+//!   as root, before the daemon:  prepare --> FOLDER/group-998/   (its files belong to the group)
+//!   the daemon:                  bind_for --> FOLDER/group-998/new --renamed--> FOLDER/holdfast.sock
+//! ```
+//!
+//! The packaged daemon may not change the group of its files. It therefore creates each socket in a
+//! setgid directory, from which the socket inherits its group. If there is no such directory, the
+//! daemon calls `chown` instead.
+
+use crate::config::Member;
+use mio::net::UnixListener;
+use std::fs::{self, DirBuilder, Permissions};
+use std::io::{self, ErrorKind, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+/// The access level of a socket's clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// All requests are allowed.
+    Full,
+    /// Only queries are allowed, and they cannot reveal keys or captured packets.
+    Reading,
+}
+
+impl Access {
+    /// Returns the group that gets this access unless the configuration names another. The packages
+    /// create this group.
+    #[must_use]
+    pub const fn default_group(self) -> &'static str {
+        match self {
+            Self::Full => "holdfast",
+            Self::Reading => "holdfast-read",
+        }
+    }
+}
+
+/// The longest time for which a directory service can delay the start, for each group.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The bytes of a group's entry that are read. The number comes before the list of users, which can
+/// be long.
+const ENTRY_BYTES_MAX: u64 = 1_024;
+
+/// Returns the group that gets `access`, and whether it is configured rather than the default.
+pub(crate) fn group_of(member: &Member, access: Access) -> (&str, bool) {
+    let wished = match access {
+        Access::Full => &member.socket_group,
+        Access::Reading => &member.read_group,
+    };
+    (wished.as_deref().unwrap_or(access.default_group()), wished.is_some())
+}
+
+/// Creates the setgid directories from which an unprivileged daemon's sockets inherit their groups.
+/// Groups that do not exist are skipped.
+///
+/// # Errors
+/// Fails if the socket's directory cannot be created, or if a group cannot enter it and it contains
+/// other files.
+pub fn prepare(member: &Member) -> io::Result<()> {
+    let groups = [Access::Full, Access::Reading].map(|access| group_of(member, access).0);
+    // The daemon repeats the lookup and logs why it failed.
+    for group in groups.into_iter().filter_map(|name| find_group(name).ok()) {
+        let folder = member.socket.parent().unwrap_or(Path::new("/"));
+        make_folder(folder)?;
+        open_folder(folder, &member.socket, group)?;
+        let own = folder_of(folder, group);
+        make_folder(&own)?;
+        chown(&own, None, Some(group))?;
+        fs::set_permissions(&own, Permissions::from_mode(0o2700))?;
+    }
+    Ok(())
+}
+
+/// Creates a directory that only its owner can access, unless it exists.
+pub(crate) fn make_folder(folder: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)
+}
+
+/// Returns the path of the setgid directory for `group`.
+fn folder_of(folder: &Path, group: u32) -> PathBuf {
+    folder.join(format!("group-{group}"))
+}
+
+/// Listens on `path` with access for `group`, replacing any existing socket.
+///
+/// # Errors
+/// Fails if the socket cannot be created or its group cannot be changed.
+pub(crate) fn bind_for(path: &Path, group: u32) -> io::Result<UnixListener> {
+    let own = folder_of(path.parent().unwrap_or(Path::new("/")), group);
+    let made = if own.is_dir() { own.join("new") } else { path.with_added_extension("new") };
+    // Remove any leftover from an interrupted start.
+    let _none = fs::remove_file(&made);
+    let listener = UnixListener::bind(&made)?;
+    if fs::metadata(&made)?.gid() != group {
+        chown(&made, None, Some(group))?;
+    }
+    fs::set_permissions(&made, Permissions::from_mode(0o660))?;
+    fs::rename(&made, path)?;
+    Ok(listener)
+}
+
+/// Returns the number of a group from `/etc/group`, or else from the name service (LDAP, SSSD,
+/// systemd-userdb).
+///
+/// This can block, so it is for the start only. `getent` asks the name service, because a lookup in
+/// this process would load NSS modules into the daemon and could not be given a timeout.
+///
+/// # Errors
+/// [`ErrorKind::NotFound`] when the group does not exist; others when the name service does not
+/// answer.
+pub(crate) fn find_group(group: &str) -> io::Result<u32> {
+    match group_id(group, &fs::read_to_string("/etc/group").unwrap_or_default()) {
+        Some(id) => Ok(id),
+        None => ask_name_service(Command::new("getent"), group, LOOKUP_TIMEOUT),
+    }
+}
+
+/// Runs `getent` for a group and returns the group's number.
+pub(crate) fn ask_name_service(
+    mut getent: Command,
+    group: &str,
+    timeout: Duration,
+) -> io::Result<u32> {
+    // Unlike a pipe, a socket can be read with a timeout.
+    let (ours, theirs) = UnixStream::pair()?;
+    ours.set_read_timeout(Some(timeout))?;
+    getent.args(["--", "group", group]);
+    getent.stdin(Stdio::null()).stdout(OwnedFd::from(theirs));
+    let mut child = getent.spawn().map_err(|error| {
+        let what = format!("the group is not in /etc/group, and getent cannot be run: {error}");
+        io::Error::new(error.kind(), what)
+    })?;
+    // The command holds a copy of the child's end, which would keep the end of the output from
+    // arriving.
+    drop(getent);
+    let mut entry = Vec::new();
+    let read = ours.take(ENTRY_BYTES_MAX).read_to_end(&mut entry);
+    let _ended = child.kill().and_then(|()| child.wait());
+    read.map_err(|_| {
+        let what = format!("`getent group` did not answer within {timeout:?}");
+        io::Error::new(ErrorKind::TimedOut, what)
+    })?;
+    // The name is not compared: SSSD may change its case or add the domain.
+    let id = String::from_utf8_lossy(&entry).split(':').nth(2).and_then(|id| id.parse().ok());
+    id.ok_or_else(|| io::Error::new(ErrorKind::NotFound, "the group does not exist"))
+}
+
+/// Looks up a group in `known`, the text of `/etc/group`, or else parses its name as a number.
+pub(crate) fn group_id(group: &str, known: &str) -> Option<u32> {
+    let named = known.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        (fields.next() == Some(group)).then(|| fields.nth(1)?.parse().ok())?
+    });
+    named.or_else(|| group.parse().ok())
+}
+
+/// Allows `group` to enter the socket's directory. Fails if a closed directory contains unrelated
+/// files.
+pub(crate) fn open_folder(folder: &Path, socket: &Path, group: u32) -> io::Result<()> {
+    let found = fs::metadata(folder)?;
+    let passes = found.mode() & 0o001 != 0 || (found.gid() == group && found.mode() & 0o010 != 0);
+    if passes {
+        return Ok(());
+    }
+    if found.mode() & 0o010 != 0 {
+        // Another group already has access. Search permission for all does not allow listing, and
+        // each socket has its own group.
+        return fs::set_permissions(folder, Permissions::from_mode(0o711));
+    }
+    let own = socket.file_name().unwrap_or_default().as_encoded_bytes();
+    for entry in fs::read_dir(folder)? {
+        if !entry?.file_name().as_encoded_bytes().starts_with(own) {
+            let what = format!(
+                "the group cannot enter the directory {}, and holdfastd does not change the permissions of a directory that contains other files; put the control socket in a directory of its own",
+                folder.display()
+            );
+            return Err(io::Error::new(ErrorKind::PermissionDenied, what));
+        }
+    }
+    chown(folder, None, Some(group))?;
+    fs::set_permissions(folder, Permissions::from_mode(0o710))
+}

@@ -1,0 +1,157 @@
+//! Writes the statistics segment.
+
+use super::{
+    HEADER_WORDS, MAGIC, VERSION, WORD_BYTES, WORD_COUNTERS, WORD_CREATED, WORD_NAMES_BYTES,
+    WORD_PROCESS, WORD_UPDATED, WORD_WORKERS, WORKERS_MAX,
+};
+use crate::common::clock;
+use crate::common::os::MappedCounters;
+use crate::common::port_losses::{PORT_LOSSES_LEN, port_loss_names};
+use holdfast_datapath::{COUNTERS_LEN, Metric};
+use holdfast_ipsec::DropReason;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+/// The number of values in a worker's row. Only the first row holds the ports' losses.
+const ROW_LEN: usize = COUNTERS_LEN + PORT_LOSSES_LEN;
+
+/// The exporter and both operator groups read the segment. It holds counters only.
+const MODE: u32 = 0o644;
+
+/// The writer that copies the workers' counters into the segment.
+#[derive(Debug)]
+pub struct Writer {
+    mapping: MappedCounters,
+    workers: usize,
+    first_value: usize,
+}
+
+impl Writer {
+    /// Creates a segment at `path` with all counters at zero.
+    ///
+    /// # Errors
+    /// Returns any I/O error, or [`io::ErrorKind::InvalidInput`] for more workers than the format
+    /// allows.
+    pub fn create(path: &Path, workers: usize) -> io::Result<Self> {
+        if workers > WORKERS_MAX {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "there are more workers than the statistics file can hold",
+            ));
+        }
+        let mut words = header(workers);
+        let first_value = words.len();
+        let values = workers.saturating_mul(ROW_LEN);
+        words.resize(first_value.saturating_add(values), 0);
+        // Complete the file before renaming it, so that readers never see a partial file.
+        let unfinished = path.with_extension("stats-new");
+        let file = write_file(&unfinished, &words)?;
+        let mapping = MappedCounters::map(&file, 0)?;
+        fs::rename(&unfinished, path)?;
+        Ok(Self { mapping, workers, first_value })
+    }
+
+    /// Publishes what `worker` has counted so far. Cheap; a few times a second is enough.
+    pub fn update(&self, worker: usize, values: &[u64; COUNTERS_LEN]) {
+        if worker >= self.workers {
+            return;
+        }
+        self.store(worker.saturating_mul(ROW_LEN), values);
+    }
+
+    /// Publishes what the ports have lost so far.
+    pub fn update_ports(&self, losses: &[u64; PORT_LOSSES_LEN]) {
+        if self.workers > 0 {
+            self.store(COUNTERS_LEN, losses);
+        }
+    }
+
+    /// Stores `values` starting at the counter index `at`, and updates the timestamp.
+    fn store(&self, at: usize, values: &[u64]) {
+        let words = self.mapping.counters();
+        let places = words.get(self.first_value.saturating_add(at)..).unwrap_or_default();
+        for (place, value) in places.iter().zip(values) {
+            place.store(*value, Ordering::Relaxed);
+        }
+        if let Some(updated) = words.get(WORD_UPDATED) {
+            updated.store(clock::unix_ms(), Ordering::Relaxed);
+        }
+    }
+}
+
+/// Returns the words of the header and the names table.
+fn header(workers: usize) -> Vec<u64> {
+    let number = |length: usize| u64::try_from(length).unwrap_or(u64::MAX);
+    let names = names_table();
+    let mut words = vec![0; HEADER_WORDS];
+    let fields = [
+        (0, MAGIC),
+        (1, VERSION),
+        (WORD_WORKERS, number(workers)),
+        (WORD_COUNTERS, number(ROW_LEN)),
+        (WORD_NAMES_BYTES, number(names.len())),
+        (WORD_UPDATED, clock::unix_ms()),
+        (WORD_CREATED, clock::unix_ms()),
+        (WORD_PROCESS, u64::from(std::process::id())),
+    ];
+    for (at, value) in fields {
+        if let Some(word) = words.get_mut(at) {
+            *word = value;
+        }
+    }
+    words.extend(names.as_bytes().chunks(WORD_BYTES).map(|chunk| {
+        let mut word = [0; WORD_BYTES];
+        for (to, from) in word.iter_mut().zip(chunk) {
+            *to = *from;
+        }
+        u64::from_ne_bytes(word)
+    }));
+    words
+}
+
+fn names_table() -> String {
+    let metrics = Metric::ALL
+        .iter()
+        .map(|metric| format!("metric\t{}\t{}\n", metric.name(), metric.description()));
+    let drops = DropReason::ALL
+        .iter()
+        .map(|reason| format!("drop\t{}\t{}\n", reason.name(), reason.description()));
+    let losses =
+        port_loss_names().map(|(name, description)| format!("drop\t{name}\t{description}\n"));
+    metrics.chain(drops).chain(losses).collect()
+}
+
+fn write_file(path: &Path, words: &[u64]) -> io::Result<File> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut options = OpenOptions::new();
+    let mut file = options.read(true).write(true).create_new(true).mode(MODE).open(path)?;
+    // The umask applies to the mode above, and the packaged unit sets it to 0077.
+    file.set_permissions(Permissions::from_mode(MODE))?;
+    let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_ne_bytes()).collect();
+    file.write_all(&bytes)?;
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::fs::Mode;
+    use rustix::process::umask;
+
+    #[test]
+    fn the_segment_is_readable_by_others_whatever_the_umask() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("holdfast.sock.stats");
+        let previous = umask(Mode::from_raw_mode(0o077));
+        let created = Writer::create(&path, 1);
+        umask(previous);
+        created.unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o644);
+    }
+}

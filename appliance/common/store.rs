@@ -1,0 +1,453 @@
+//! A member's data directory: its incarnation, the key that encrypts its log, and the replicated
+//! log.
+//!
+//! ```text
+//!   data_dir/  lock          held while a daemon runs
+//!              incarnation   the boot counter, incremented and synced at startup
+//!              seal.key      256 random bits, 0600; needed to decrypt the log
+//!              promise       the duration of this member's vote promises, see `promise`
+//!              member        the member and cluster that own this directory
+//!              CACHEDIR.TAG  tells backup programs to skip this directory
+//!              log-*.hfl, snapshot-*.hfs       see holdfast_replica::wal
+//!
+//!   controller --WriteBatch--> storage thread --append, fdatasync (group commit)--> disk
+//!              <--Persisted--- (wakes the controller)
+//! ```
+//!
+//! Guarantees:
+//! * [`Store::open`] returns only after the new incarnation is on disk, so no earlier process
+//!   shares this process's grants.
+//! * A corrupt log is refused, with the file and offset, and left unchanged. Only a torn last write
+//!   is dropped, and that is reported.
+//! * A batch is reported as persisted after it and all earlier batches are synced. The exception is
+//!   a checkpoint whose snapshot is not encoded yet, because the log already holds its content.
+//! * A snapshot from the leader is decoded before it is stored, and is not stored if decoding
+//!   fails.
+//! * After a disk failure nothing more is reported. A follower acknowledges nothing and exits; an
+//!   owner switches over and exits. A member that forgets its promises must not vote.
+
+mod files;
+pub mod promise;
+mod thread;
+
+pub use thread::{DiskFigures, StorageThread, Stored};
+
+use crate::common::durable;
+use crate::config::files::{BULK_BYTES_MAX, STATE_BYTES_MAX, read_plain, read_text};
+use files::Files;
+use holdfast_cluster::State;
+use holdfast_replica::wal::{
+    NamedBytes, Recovery, TornTail, WalError, WalKey, WalWriter, is_wal_file, recover,
+};
+use holdfast_replica::{Config, Recovered, ReplicaError, WriteBatch};
+use rustix::fs::{FlockOperation, flock};
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use zeroize::Zeroizing;
+
+/// The fix for a damaged data directory. Emptying it and keeping the member ID is not an option:
+/// the member could vote twice and let sequence numbers be reused, so the others detect this and it
+/// exits.
+const REPLACE: &str = "replace this member with a new member that has a new ID (`holdfast cluster replace`); the \
+    other members keep running meanwhile";
+
+const LOCK: &str = "lock";
+const INCARNATION: &str = "incarnation";
+const SEAL_KEY: &str = "seal.key";
+const MEMBER: &str = "member";
+
+/// The name and content of the tag file whose signature tells backup programs to skip the
+/// directory. A copy of the log is outdated at once, and contains every key.
+const CACHE_TAG: (&str, &str) = (
+    "CACHEDIR.TAG",
+    "Signature: 8a477f597d28d172789f06886806bc55\n\
+     # Do not back up this directory. Holdfast replicates it to the other members, and it contains secret keys.\n",
+);
+
+/// An error that makes the data directory unusable. The operator or the disk is at fault.
+#[derive(Debug, thiserror::Error)]
+pub enum StoreError {
+    /// An I/O operation failed.
+    #[error("{path}: {source}")]
+    Io {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// Another daemon uses the directory.
+    #[error(
+        "the data directory {0} is in use by another process; stop the holdfastd that uses this directory first"
+    )]
+    Locked(PathBuf),
+    /// The directory belongs to another member.
+    #[error(
+        "the data directory {folder} belongs to {found}, but this daemon runs as {wanted}; set `data_dir` to this member's own \
+         directory, or, if you only replaced the cluster CA, delete {folder}/{MEMBER}"
+    )]
+    Foreign {
+        /// The data directory.
+        folder: String,
+        /// The member that owns the directory.
+        found: String,
+        /// The member that tried to use the directory.
+        wanted: String,
+    },
+    /// A required file is missing or corrupt.
+    #[error("{path}: {what}; {remedy}")]
+    Unusable {
+        /// The path of the file.
+        path: PathBuf,
+        /// A description of the problem.
+        what: &'static str,
+        /// The suggested fix.
+        remedy: &'static str,
+    },
+    /// A quorum cannot be forced with this log.
+    #[error(
+        "cannot force a quorum with the replicated log in {folder}: {source}; nothing was changed"
+    )]
+    Force {
+        /// The data directory.
+        folder: PathBuf,
+        /// The underlying error.
+        source: ReplicaError,
+    },
+    /// The log is corrupt or cannot be used.
+    #[error(
+        "cannot use the replicated log in {folder}: {source}; nothing was changed. To recover, {REPLACE}"
+    )]
+    Log {
+        /// The data directory.
+        folder: PathBuf,
+        /// The underlying error, with the file and offset.
+        source: WalError,
+    },
+}
+
+impl StoreError {
+    fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        let path = path.to_owned();
+        move |source| Self::Io { path, source }
+    }
+}
+
+/// An opened data directory.
+#[derive(Debug)]
+pub struct Store {
+    /// The boot counter of this process.
+    pub incarnation: u64,
+    /// The state recovered from the log.
+    pub recovered: Recovered,
+    /// The incomplete last write that was dropped from the log, if any.
+    pub torn_tail: Option<TornTail>,
+    writer: WalWriter,
+    files: Files,
+    lock: File,
+}
+
+impl Store {
+    /// Creates the directory if necessary, locks it for `member`, increments the incarnation and
+    /// reads the log.
+    ///
+    /// # Errors
+    /// Returns a [`StoreError`] if the directory is unusable. A refused log is left unchanged.
+    pub fn open(folder: &Path, member: &str) -> Result<Self, StoreError> {
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(folder)
+            .map_err(StoreError::io(folder))?;
+        let lock = lock(folder)?;
+        remove_unfinished(folder)?;
+        take_for(folder, member)?;
+        let logs = log_files(folder)?;
+        let incarnation = raise_incarnation(folder, !logs.is_empty())?;
+        let key = seal_key(folder, !logs.is_empty())?;
+        let recovery = read_log(folder, &WalKey::new(&key), &logs)?;
+        let mut files = Files::open(folder).map_err(StoreError::io(folder))?;
+        let (writer, begin) = WalWriter::start(WalKey::new(&key), *random()?, &recovery)
+            .map_err(|source| StoreError::Log { folder: folder.to_owned(), source })?;
+        files.carry_out(begin).map_err(StoreError::io(folder))?;
+        let Recovery { recovered, torn_tail, .. } = recovery;
+        Ok(Self { incarnation, recovered, torn_tail, writer, files, lock })
+    }
+
+    /// Hands the directory to a storage thread, which calls `wake` whenever it has a report.
+    ///
+    /// # Errors
+    /// Fails if a thread cannot be started.
+    pub fn start_thread(
+        self,
+        wake: impl Fn() + Send + 'static,
+    ) -> io::Result<(Recovered, StorageThread)> {
+        let thread = StorageThread::start(self.files, self.writer, self.lock, wake)?;
+        Ok((self.recovered, thread))
+    }
+}
+
+/// The result of [`check`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct Checked {
+    /// The boot counter of the last process.
+    pub incarnation: u64,
+    /// The number of log files.
+    pub files: usize,
+    /// The log index of the newest snapshot, or 0 if there is none.
+    pub snapshot_index: u64,
+    /// The number of entries after the snapshot.
+    pub entries: usize,
+    /// The last write, if it is torn: the next start drops it.
+    pub torn_tail: Option<TornTail>,
+}
+
+/// Reads and verifies the log of a stopped member, without changing it.
+///
+/// # Errors
+/// Returns a [`StoreError`] if the directory is in use, a file is missing or unreadable, or the log
+/// is corrupt.
+pub fn check(folder: &Path) -> Result<Checked, StoreError> {
+    let _lock = lock(folder)?;
+    let logs = log_files(folder)?;
+    let incarnation = read_incarnation(folder)?.unwrap_or(0);
+    if logs.is_empty() {
+        let (files, snapshot_index, entries) = (0, 0, 0);
+        return Ok(Checked { incarnation, files, snapshot_index, entries, torn_tail: None });
+    }
+    let key = seal_key(folder, true)?;
+    let recovery = read_log(folder, &WalKey::new(&key), &logs)?;
+    Ok(Checked {
+        incarnation,
+        files: logs.len(),
+        snapshot_index: recovery.recovered.snapshot.map_or(0, |snapshot| snapshot.index),
+        entries: recovery.recovered.entries.len(),
+        torn_tail: recovery.torn_tail,
+    })
+}
+
+/// The result of [`force_quorum`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct Forced {
+    /// The log index from which the survivor is the only member.
+    pub index: u64,
+    /// The number of times that a quorum has been forced, including this time.
+    pub generation: u64,
+    /// The member IDs that can never be used again.
+    pub retired: Vec<u64>,
+}
+
+/// Makes the member of `config`, which must be stopped, the only member of the cluster. See
+/// [`holdfast_replica::force_quorum`] for the effects and risks.
+///
+/// # Errors
+/// Returns a [`StoreError`] if the directory is in use, belongs to another member, has no log or
+/// cannot be written, or if the log is corrupt or cannot be read by this release.
+pub fn force_quorum(folder: &Path, config: &Config) -> Result<Forced, StoreError> {
+    let lock = lock(folder)?;
+    expect_member(folder, config.id.0)?;
+    let logs = log_files(folder)?;
+    if logs.is_empty() {
+        let (path, what) = (folder.to_owned(), "the directory contains no replicated log");
+        let remedy = "set `data_dir` to the data directory of the surviving member";
+        return Err(StoreError::Unusable { path, what, remedy });
+    }
+    let key = seal_key(folder, true)?;
+    let recovery = read_log(folder, &WalKey::new(&key), &logs)?;
+    let checkpoint = holdfast_replica::force_quorum(config, &recovery.recovered)
+        .map_err(|source| StoreError::Force { folder: folder.to_owned(), source })?;
+    let state = State::restore(&checkpoint.snapshot.data).map_err(|error| {
+        let index = checkpoint.snapshot.index;
+        let source = ReplicaError::Snapshot { index, error };
+        StoreError::Force { folder: folder.to_owned(), source }
+    })?;
+    let forced = Forced {
+        index: checkpoint.snapshot.index,
+        generation: state.membership().generation(),
+        retired: state.membership().retired().map(|id| id.0).collect(),
+    };
+    let refused = |source| StoreError::Log { folder: folder.to_owned(), source };
+    let (mut writer, mut steps) =
+        WalWriter::start(WalKey::new(&key), *random()?, &recovery).map_err(refused)?;
+    let batch = WriteBatch {
+        number: 1,
+        must_sync: true,
+        checkpoint: Some(checkpoint),
+        entries: Vec::new(),
+        hard_state: None,
+    };
+    steps.extend(writer.write(&batch).map_err(refused)?);
+    let mut files = Files::open(folder).map_err(StoreError::io(folder))?;
+    files.carry_out(steps).map_err(StoreError::io(folder))?;
+    drop(lock);
+    Ok(forced)
+}
+
+fn lock(folder: &Path) -> Result<File, StoreError> {
+    let path = folder.join(LOCK);
+    let mut options = OpenOptions::new();
+    let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
+    let file = file.map_err(StoreError::io(&path))?;
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(file),
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(StoreError::Locked(folder.to_owned())),
+        Err(error) => Err(StoreError::Io { path, source: error.into() }),
+    }
+}
+
+/// Removes temporary files left by a crash. They were never in use, and may contain keys.
+fn remove_unfinished(folder: &Path) -> Result<(), StoreError> {
+    for entry in fs::read_dir(folder).map_err(StoreError::io(folder))? {
+        let path = entry.map_err(StoreError::io(folder))?.path();
+        let unfinished = path.file_name().and_then(|name| name.to_str()).is_some_and(|name| {
+            let whole = name.strip_suffix(files::UNFINISHED);
+            whole.is_some_and(|whole| {
+                is_wal_file(whole) || [INCARNATION, SEAL_KEY, MEMBER, CACHE_TAG.0].contains(&whole)
+            })
+        });
+        if unfinished {
+            fs::remove_file(&path).map_err(StoreError::io(&path))?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses another member's directory, claims an unclaimed directory for `member`, and writes the
+/// cache tag.
+fn take_for(folder: &Path, member: &str) -> Result<(), StoreError> {
+    let path = folder.join(MEMBER);
+    match read_text(&path, STATE_BYTES_MAX) {
+        Ok(found) if found.trim_end() == member => {}
+        Ok(found) => {
+            let (folder, found) = (folder.display().to_string(), found.trim_end().to_owned());
+            return Err(StoreError::Foreign { folder, found, wanted: member.to_owned() });
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            write_durably(folder, MEMBER, format!("{member}\n").as_bytes())?;
+        }
+        Err(source) => return Err(StoreError::Io { path, source }),
+    }
+    let (tag, text) = CACHE_TAG;
+    if folder.join(tag).exists() { Ok(()) } else { write_durably(folder, tag, text.as_bytes()) }
+}
+
+/// Refuses a directory that belongs to another member ID. The cluster is not compared here.
+pub(crate) fn expect_member(folder: &Path, id: u64) -> Result<(), StoreError> {
+    let path = folder.join(MEMBER);
+    let wanted = format!("member {id}");
+    match read_text(&path, STATE_BYTES_MAX) {
+        Ok(found) if found.starts_with(&format!("{wanted} ")) => Ok(()),
+        Ok(found) => {
+            let (folder, found) = (folder.display().to_string(), found.trim_end().to_owned());
+            Err(StoreError::Foreign { folder, found, wanted })
+        }
+        // Earlier releases did not write this file.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(source) => Err(StoreError::Io { path, source }),
+    }
+}
+
+/// Returns the sorted names of the log's files.
+fn log_files(folder: &Path) -> Result<Vec<String>, StoreError> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(folder).map_err(StoreError::io(folder))? {
+        let entry = entry.map_err(StoreError::io(folder))?;
+        if let Ok(name) = entry.file_name().into_string()
+            && is_wal_file(&name)
+        {
+            names.push(name);
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
+fn read_log(folder: &Path, key: &WalKey, names: &[String]) -> Result<Recovery, StoreError> {
+    // Read instead of mapping, so that a disk error is reported with its path and does not raise a
+    // signal.
+    let mut read: Vec<(&str, Vec<u8>)> = Vec::with_capacity(names.len());
+    for name in names {
+        let path = folder.join(name);
+        read.push((name, read_plain(&path, BULK_BYTES_MAX).map_err(StoreError::io(&path))?));
+    }
+    let files: Vec<NamedBytes<'_>> =
+        read.iter().map(|(name, bytes)| NamedBytes { name, bytes }).collect();
+    recover(key, &files).map_err(|source| StoreError::Log { folder: folder.to_owned(), source })
+}
+
+fn read_incarnation(folder: &Path) -> Result<Option<u64>, StoreError> {
+    let path = folder.join(INCARNATION);
+    let text = match read_text(&path, STATE_BYTES_MAX) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(source) => return Err(StoreError::Io { path, source }),
+    };
+    let number = text.trim_end().parse().ok();
+    number.map(Some).ok_or(StoreError::Unusable {
+        path,
+        what: "the file is corrupt (expected a number)",
+        remedy: REPLACE,
+    })
+}
+
+/// Increments the boot counter, syncs it to disk and returns it.
+fn raise_incarnation(folder: &Path, log_exists: bool) -> Result<u64, StoreError> {
+    let path = folder.join(INCARNATION);
+    let earlier = read_incarnation(folder)?;
+    if earlier.is_none() && log_exists {
+        return Err(StoreError::Unusable {
+            path,
+            what: "the file is missing, although the directory contains a replicated log",
+            remedy: REPLACE,
+        });
+    }
+    let incarnation = earlier.unwrap_or(0).saturating_add(1);
+    write_durably(folder, INCARNATION, format!("{incarnation}\n").as_bytes())?;
+    Ok(incarnation)
+}
+
+fn seal_key(folder: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, StoreError> {
+    let path = folder.join(SEAL_KEY);
+    let bytes = match read_plain(&path, STATE_BYTES_MAX) {
+        Ok(bytes) => Zeroizing::new(bytes),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !log_exists => {
+            let key = random()?;
+            write_durably(folder, SEAL_KEY, &*key)?;
+            return Ok(key);
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Err(StoreError::Unusable {
+                path,
+                what: "the key that decrypts the replicated log is missing",
+                remedy: REPLACE,
+            });
+        }
+        Err(source) => return Err(StoreError::Io { path, source }),
+    };
+    let key = <[u8; 32]>::try_from(bytes.as_slice()).map_err(|_| StoreError::Unusable {
+        path,
+        what: "the key file is corrupt (expected 32 bytes)",
+        remedy: REPLACE,
+    })?;
+    Ok(Zeroizing::new(key))
+}
+
+/// Writes a file so that a crash leaves either the old content or the new.
+fn write_durably(folder: &Path, name: &str, content: &[u8]) -> Result<(), StoreError> {
+    let path = folder.join(name);
+    let written = folder.join(format!("{name}{}", files::UNFINISHED));
+    durable::replace(&path, &written, content, 0o600).map_err(StoreError::io(&path))
+}
+
+fn random() -> Result<Zeroizing<[u8; 32]>, StoreError> {
+    let mut bytes = Zeroizing::new([0; 32]);
+    getrandom::fill(&mut *bytes).map_err(|error| StoreError::Io {
+        path: "/dev/urandom".into(),
+        source: io::Error::other(error),
+    })?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests;

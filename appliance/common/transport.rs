@@ -1,0 +1,722 @@
+//! The transport between members: length-prefixed messages over mutual TLS 1.3. Each member opens
+//! three connections (lanes) to every other member.
+//!
+//! ```text
+//!   member A                                          member B
+//!     heartbeat  --- TLS: greeting, messages --------->
+//!     append     --- TLS: greeting, messages --------->   each side opens its own three
+//!     snapshot   --- TLS: greeting, messages --------->   connections and writes only to those
+//!                <------------------------ and B's three
+//! ```
+//!
+//! The sockets are non-blocking and driven by the controller's `mio::Poll`. The transport does not
+//! parse or retransmit messages; Raft does.
+//!
+//! Guarantees:
+//! * The `from` of a message is authenticated by its connection's certificate.
+//! * Each lane keeps its messages in order, but may lose any of them.
+//! * A member's guardian has its own connection, which produces only [`TransportEvent::Died`].
+//! * A heartbeat is also sent on the append lane, so that lost segments on one connection do not
+//!   cost the lease. The receiver may get it twice.
+//! * Nothing blocks. A member that does not read loses its oldest messages, and an unreachable
+//!   member is retried with increasing delays.
+//! * The TLS handshakes of incoming connections run on a separate thread.
+//! * Every refused connection is counted under a [`Refusal`].
+
+mod arrivals;
+mod channel;
+mod frame;
+mod greeting;
+mod handshakes;
+mod refusal;
+mod renewal;
+mod ways;
+
+pub(crate) use arrivals::{ArrivalLimits, Arrivals};
+pub(crate) use channel::{Channel, Drained, End, QueueLimits};
+pub use refusal::{Refusal, RefusalCounters};
+pub use ways::{Addresses, Ways};
+
+use crate::common::pki::{Credentials, belongs_to, days_left, expected_name};
+use greeting::{GREETING_BYTES, Greeting, Purpose};
+use holdfast_packet::Nanos;
+use holdfast_replica::{Lane, MessageBytes};
+use mio::net::TcpStream;
+use mio::{Interest, Registry, Token};
+use rustls::ClientConnection;
+use socket2::SockRef;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+/// The lanes, in the order of their urgency.
+const LANES: [Lane; 3] = [Lane::Heartbeat, Lane::Append, Lane::Snapshot];
+
+/// The number of poll tokens reserved for outgoing connections. Incoming connections get the tokens
+/// after these.
+const DIALLED_TOKENS: usize = 128;
+
+/// The limits for incoming connections, which are only read from.
+const ARRIVALS: ArrivalLimits = ArrivalLimits {
+    // Three lanes and the guardians of seven members, twice.
+    strangers: 56,
+    introduction_ms: GREETING_MS,
+    queue: QueueLimits { messages: 0, bytes: 0 },
+    message_bytes: GREETING_BYTES,
+};
+
+/// The initial and the maximum delay before reconnecting to a member.
+const REDIAL_MS: (u64, u64) = (5, 200);
+
+/// The delay before reconnecting after a refusal. It is longer because certificates do not change
+/// quickly.
+const REFUSED_REDIAL_MS: u64 = 1_000;
+
+/// The TCP connect timeout. It is shorter than the kernel's first SYN retransmission (1 s), because
+/// a new attempt finds a restarted member sooner.
+const CONNECT_MS: u64 = 300;
+
+/// The time for which a replaced connection stays open. The peer must see the replacement first, or
+/// it would take the close for a failure of this member.
+const REPLACED_MS: u64 = 1_000;
+
+/// The time allowed for the TLS handshake and the greeting after the TCP connection is established.
+const GREETING_MS: u64 = 3_000;
+
+/// The time for which sent data may stay unacknowledged before the connection is closed
+/// (`TCP_USER_TIMEOUT`).
+const USER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// An event on the connections between members.
+#[derive(Debug, PartialEq, Eq)]
+pub enum TransportEvent {
+    /// A message arrived.
+    Message {
+        /// The sender, as authenticated by its certificate.
+        from: u64,
+        /// The message.
+        bytes: Vec<u8>,
+    },
+    /// A member's guardian has proved that a daemon process of that member is dead.
+    Died {
+        /// The member, as authenticated by the guardian's certificate.
+        member: u64,
+        /// The random number that identifies the process.
+        process: u64,
+    },
+    /// All lanes to a member are connected.
+    Up(u64),
+    /// A connection with a member broke; messages may be lost.
+    Down(u64),
+    /// A message on the snapshot lane was sent completely, or was lost.
+    SnapshotSent {
+        /// The receiving member.
+        to: u64,
+        /// Whether the message was sent completely.
+        delivered: bool,
+    },
+}
+
+/// Connections to and from all other members.
+#[derive(Debug)]
+pub struct Transport {
+    own: u64,
+    registry: Registry,
+    credentials: Credentials,
+    first_token: usize,
+    members: BTreeMap<u64, SocketAddr>,
+    /// Ids that were removed from the cluster.
+    retired: BTreeSet<u64>,
+    dialled: BTreeMap<Token, Dialled>,
+    /// The connections with unsent data that no poll event will signal.
+    unsent: BTreeSet<Token>,
+    /// Connections to read from, by member and lane.
+    arrivals: Arrivals<(u64, Purpose)>,
+    events: VecDeque<TransportEvent>,
+    dropped_messages: u64,
+}
+
+/// An outgoing connection, which is only written to.
+#[derive(Debug)]
+struct Dialled {
+    member: u64,
+    lane: Lane,
+    state: DialState,
+    pause_ms: u64,
+    /// The number of snapshots that are queued and neither sent nor lost yet.
+    snapshots: u64,
+    /// The connection that this connection replaces once it is established.
+    replaces: Option<Token>,
+}
+
+impl Dialled {
+    const fn new(member: u64, lane: Lane, replaces: Option<Token>) -> Self {
+        let state = DialState::Waiting { until: Nanos::ZERO };
+        Self { member, lane, state, pause_ms: REDIAL_MS.0, snapshots: 0, replaces }
+    }
+
+    /// Returns whether this is its lane's current connection, established or not.
+    const fn serves(&self) -> bool {
+        self.replaces.is_none() && !matches!(self.state, DialState::Replaced { .. })
+    }
+}
+
+#[derive(Debug)]
+enum DialState {
+    Waiting {
+        until: Nanos,
+    },
+    Connecting {
+        channel: Box<Channel>,
+        deadline: Nanos,
+    },
+    Shaking {
+        channel: Box<Channel>,
+        deadline: Nanos,
+    },
+    Up {
+        channel: Box<Channel>,
+    },
+    /// Another connection has replaced this connection.
+    Replaced {
+        channel: Box<Channel>,
+        until: Nanos,
+    },
+}
+
+const fn queue_limits(lane: Lane) -> QueueLimits {
+    match lane {
+        // A heartbeat is useless once 64 newer heartbeats are queued.
+        Lane::Heartbeat => QueueLimits { messages: 64, bytes: 1024 * 1024 },
+        // Raft keeps at most a few hundred appends in flight.
+        Lane::Append => QueueLimits { messages: 1_024, bytes: 64 * 1024 * 1024 },
+        // Room for the snapshot being sent and one newer snapshot.
+        Lane::Snapshot => {
+            QueueLimits { messages: 2, bytes: 2 * holdfast_replica::ENVELOPE_BYTES_MAX }
+        }
+    }
+}
+
+const fn message_bytes_max(lane: Lane) -> usize {
+    match lane {
+        Lane::Heartbeat => 1024 * 1024,
+        Lane::Append => 64 * 1024 * 1024,
+        Lane::Snapshot => holdfast_replica::ENVELOPE_BYTES_MAX,
+    }
+}
+
+impl Transport {
+    /// Listens on `address` and connects to `members`, which must not include `own`. The transport
+    /// uses all poll tokens from `first_token` on.
+    ///
+    /// # Errors
+    /// Fails if the address cannot be bound.
+    pub fn new(
+        own: u64,
+        address: SocketAddr,
+        members: BTreeMap<u64, SocketAddr>,
+        credentials: Credentials,
+        registry: Registry,
+        first_token: usize,
+    ) -> io::Result<Self> {
+        let tokens = (Token(first_token), first_token.saturating_add(DIALLED_TOKENS));
+        let (doors, keys) = (registry.try_clone()?, credentials.clone());
+        let arrivals = Arrivals::bind("member", address, tokens, ARRIVALS, keys, doors)?;
+        arrivals.set_members(members.values().map(SocketAddr::ip).collect());
+        let lanes = members.keys().flat_map(|member| LANES.map(|lane| (*member, lane)));
+        let dialled = lanes.enumerate().map(|(number, (member, lane))| {
+            let token = Token(first_token.saturating_add(1).saturating_add(number));
+            (token, Dialled::new(member, lane, None))
+        });
+        let dialled = dialled.collect();
+        Ok(Self {
+            own,
+            registry,
+            credentials,
+            first_token,
+            members,
+            retired: BTreeSet::new(),
+            dialled,
+            unsent: BTreeSet::new(),
+            arrivals,
+            events: VecDeque::new(),
+            dropped_messages: 0,
+        })
+    }
+
+    /// Replaces the members to connect to. Members in `retired` are refused.
+    ///
+    /// A member that is in neither set may still connect with a certificate of this cluster,
+    /// because it may learn of a membership change before this member does.
+    pub fn set_members(&mut self, members: BTreeMap<u64, SocketAddr>, retired: BTreeSet<u64>) {
+        let moved = |id: &u64| self.members.get(id) != members.get(id);
+        let stale: BTreeSet<u64> = self.members.keys().copied().filter(moved).collect();
+        self.dialled.retain(|_, dialled| !stale.contains(&dialled.member));
+        self.arrivals.set_members(members.values().map(SocketAddr::ip).collect());
+        self.arrivals.retain(|(from, _)| !retired.contains(&from));
+        let known: BTreeSet<u64> = self.dialled.values().map(|dialled| dialled.member).collect();
+        for member in members.keys().copied().filter(|member| !known.contains(member)) {
+            for lane in LANES {
+                let Some(token) = self.free_token() else { return };
+                self.dialled.insert(token, Dialled::new(member, lane, None));
+            }
+        }
+        (self.members, self.retired) = (members, retired);
+    }
+
+    /// Returns the first unused token for an outgoing connection.
+    fn free_token(&self) -> Option<Token> {
+        let tokens = (1..DIALLED_TOKENS).map(|at| Token(self.first_token.saturating_add(at)));
+        tokens.into_iter().find(|token| !self.dialled.contains_key(token))
+    }
+
+    /// Returns the members to which all lanes are connected.
+    pub fn connected_members(&self) -> impl Iterator<Item = u64> {
+        self.members.keys().copied().filter(|member| self.connected(*member))
+    }
+
+    /// Returns the members whose guardian is connected to this member.
+    pub fn guardians(&self) -> impl Iterator<Item = u64> {
+        let known = self.arrivals.certificates().map(|(who, _)| who);
+        known.filter(|(_, purpose)| *purpose == Purpose::Guardian).map(|(member, _)| member)
+    }
+
+    /// Returns the listening address.
+    ///
+    /// # Errors
+    /// Returns the error of `getsockname`.
+    pub fn local_address(&self) -> io::Result<SocketAddr> {
+        self.arrivals.local_address()
+    }
+
+    /// Returns the days until the certificates of this member and the connected members expire.
+    #[must_use]
+    pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
+        let own = self.credentials.own_days_left(now_unix_ms).map(|days| (self.own, days));
+        let certificates = self.arrivals.certificates();
+        let of_lanes = certificates.filter(|((_, purpose), _)| *purpose != Purpose::Guardian);
+        let others = of_lanes.filter_map(|((member, _), certificate)| {
+            Some((member, days_left(certificate, now_unix_ms)?))
+        });
+        own.into_iter().chain(others).collect()
+    }
+
+    /// Returns the days until the first of the trusted CAs expires.
+    #[must_use]
+    pub fn authority_days(&self, now_unix_ms: u64) -> Option<i64> {
+        self.credentials.authority_days_left(now_unix_ms)
+    }
+
+    /// Returns the numbers of refused connections, by reason.
+    #[must_use]
+    pub fn refusals(&self) -> &RefusalCounters {
+        self.arrivals.refusals()
+    }
+
+    /// Returns the number of messages dropped because their lane was down or its queue was full.
+    #[must_use]
+    pub const fn dropped_messages(&self) -> u64 {
+        self.dropped_messages
+    }
+
+    /// Returns whether all lanes to `member` are connected.
+    #[must_use]
+    pub fn connected(&self, member: u64) -> bool {
+        let serves = |dialled: &&Dialled| dialled.member == member && dialled.serves();
+        let mut lanes = self.dialled.values().filter(serves).peekable();
+        lanes.peek().is_some() && lanes.all(|lane| matches!(lane.state, DialState::Up { .. }))
+    }
+
+    /// Sends a message, or drops it if the lane is down. A [`Lane::Heartbeat`] message is sent
+    /// twice; see [`Transport::send_beside`].
+    pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
+        let beside = (lane == Lane::Heartbeat).then(|| bytes.clone());
+        self.send_in(now, to, lane, bytes);
+        if let Some(bytes) = beside {
+            self.send_beside(now, to, bytes);
+        }
+    }
+
+    /// Sends a copy of a heartbeat on the append lane, if that lane is idle.
+    ///
+    /// A segment that is lost twice stalls its TCP connection for the minimum retransmission
+    /// timeout of 200 ms, which is several leases. The other connection is not affected. Raft
+    /// tolerates duplicate and late messages.
+    fn send_beside(&mut self, now: Nanos, to: u64, bytes: MessageBytes) {
+        let Some((token, dialled)) = self.serving(to, Lane::Append) else { return };
+        if let DialState::Up { channel } = &mut dialled.state
+            && channel.is_idle()
+        {
+            channel.enqueue(bytes);
+            let outcome = channel.flush();
+            self.after_write(now, token, outcome);
+        }
+    }
+
+    /// Returns the current connection of `lane` to a member.
+    fn serving(&mut self, to: u64, lane: Lane) -> Option<(Token, &mut Dialled)> {
+        let serves = |d: &Dialled| d.member == to && d.lane == lane && d.serves();
+        let found = self.dialled.iter_mut().find(|(_, dialled)| serves(dialled));
+        found.map(|(token, dialled)| (*token, dialled))
+    }
+
+    fn send_in(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
+        let Some((token, dialled)) = self.serving(to, lane) else { return };
+        if let DialState::Up { channel } = &mut dialled.state {
+            channel.enqueue(bytes);
+            if lane == Lane::Snapshot {
+                dialled.snapshots = dialled.snapshots.saturating_add(1);
+            }
+            let outcome = channel.flush();
+            self.after_write(now, token, outcome);
+        } else {
+            self.dropped_messages = self.dropped_messages.saturating_add(1);
+            if lane == Lane::Snapshot {
+                self.events.push_back(TransportEvent::SnapshotSent { to, delivered: false });
+            }
+        }
+    }
+
+    /// Returns the next event, if there is one.
+    pub fn poll_event(&mut self) -> Option<TransportEvent> {
+        self.events.pop_front()
+    }
+
+    /// Like [`Self::poll_event`], but drops a duplicate that directly follows a message, because
+    /// each copy would again be answered on two lanes.
+    fn poll_event_once(&mut self) -> Option<TransportEvent> {
+        let event = self.poll_event()?;
+        if matches!(event, TransportEvent::Message { .. }) && self.events.front() == Some(&event) {
+            self.events.pop_front();
+        }
+        Some(event)
+    }
+
+    /// Handles a poll event.
+    pub fn handle_event(&mut self, now: Nanos, token: Token) {
+        if token.0 == self.first_token {
+            while self.arrivals.accept_one(now) {}
+        } else if self.dialled.contains_key(&token) {
+            self.progress_dialled(now, token);
+        } else {
+            self.read_arrived(now, token);
+        }
+    }
+
+    /// Returns whether [`Transport::handle_unfinished`] has work that no poll event will signal.
+    #[must_use]
+    pub fn has_unfinished(&self) -> bool {
+        self.arrivals.has_unread() || !self.unsent.is_empty()
+    }
+
+    /// Continues the reads and writes that used up their budget.
+    pub fn handle_unfinished(&mut self, now: Nanos) {
+        for token in std::mem::take(&mut self.unsent) {
+            self.pump_dialled(now, token);
+        }
+        for token in self.arrivals.take_unread() {
+            self.read_arrived(now, token);
+        }
+    }
+
+    /// Returns the time at which [`Transport::handle_timeout`] must be called.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Nanos> {
+        let dialled = self.dialled.values().filter_map(|dialled| match dialled.state {
+            DialState::Waiting { until } | DialState::Replaced { until, .. } => Some(until),
+            DialState::Connecting { deadline, .. } | DialState::Shaking { deadline, .. } => {
+                Some(deadline)
+            }
+            DialState::Up { .. } => None,
+        });
+        dialled.chain(self.arrivals.poll_timeout()).min()
+    }
+
+    /// Starts the connection attempts that are due, and closes connections that have timed out.
+    pub fn handle_timeout(&mut self, now: Nanos) {
+        let due: Vec<Token> = self.dialled.keys().copied().collect();
+        for token in due {
+            let Some(dialled) = self.dialled.get(&token) else { continue };
+            match dialled.state {
+                DialState::Waiting { until } if until <= now => self.dial(now, token),
+                DialState::Replaced { until, .. } if until <= now => {
+                    self.dialled.remove(&token);
+                }
+                DialState::Connecting { deadline, .. } | DialState::Shaking { deadline, .. }
+                    if deadline <= now =>
+                {
+                    self.dialled_end(now, token, End::Lost(io::ErrorKind::TimedOut.into()));
+                }
+                _ => {}
+            }
+        }
+        self.arrivals.handle_timeout(now);
+    }
+
+    /// Sends a TLS `close_notify` on all established outgoing connections.
+    pub fn close(&mut self) {
+        for dialled in self.dialled.values_mut() {
+            if let DialState::Up { channel } = &mut dialled.state {
+                channel.close();
+            }
+        }
+    }
+
+    fn dial(&mut self, now: Nanos, token: Token) {
+        let Some(dialled) = self.dialled.get_mut(&token) else { return };
+        let Some(address) = self.members.get(&dialled.member) else { return };
+        let Some(name) = expected_name(dialled.member) else { return };
+        let connect = || -> io::Result<Box<Channel>> {
+            let mut stream = TcpStream::connect(*address)?;
+            prepare(&stream)?;
+            self.registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
+            let tls =
+                ClientConnection::new(self.credentials.client(), name).map_err(io::Error::other)?;
+            // No application data is expected on an outgoing connection.
+            Ok(Box::new(Channel::new(stream, tls.into(), queue_limits(dialled.lane), 0)))
+        };
+        match connect() {
+            Ok(channel) => {
+                let deadline = now.plus_ms(CONNECT_MS);
+                dialled.state = DialState::Connecting { channel, deadline };
+            }
+            Err(error) => self.dialled_end(now, token, End::Lost(error)),
+        }
+    }
+
+    /// Advances an outgoing connection after a poll event.
+    fn progress_dialled(&mut self, now: Nanos, token: Token) {
+        let Some(dialled) = self.dialled.get_mut(&token) else { return };
+        if let DialState::Replaced { channel, .. } = &mut dialled.state {
+            if channel.read().and_then(|_| channel.flush()).is_err() {
+                self.dialled.remove(&token);
+            }
+            return;
+        }
+        let waiting = DialState::Waiting { until: Nanos::MAX };
+        dialled.state = match std::mem::replace(&mut dialled.state, waiting) {
+            DialState::Connecting { mut channel, deadline } => {
+                match is_connected(channel.stream_mut()) {
+                    Ok(true) => {
+                        let greeting = Greeting::of_lane(self.own, dialled.member, dialled.lane);
+                        channel.enqueue(greeting.encode());
+                        let deadline = now.plus_ms(GREETING_MS);
+                        DialState::Shaking { channel, deadline }
+                    }
+                    Ok(false) => DialState::Connecting { channel, deadline },
+                    Err(error) => return self.dialled_end(now, token, End::Lost(error)),
+                }
+            }
+            other => other,
+        };
+        self.pump_dialled(now, token);
+    }
+
+    fn pump_dialled(&mut self, now: Nanos, token: Token) {
+        let Some(dialled) = self.dialled.get_mut(&token) else { return };
+        let (DialState::Shaking { channel, .. } | DialState::Up { channel }) = &mut dialled.state
+        else {
+            return;
+        };
+        let outcome = channel.read().and_then(|_| channel.flush());
+        let stands = outcome.is_ok() && !channel.handshaking();
+        let waiting = DialState::Waiting { until: Nanos::MAX };
+        if stands && matches!(dialled.state, DialState::Shaking { .. }) {
+            if let DialState::Shaking { mut channel, .. } =
+                std::mem::replace(&mut dialled.state, waiting)
+            {
+                // The greeting is not a message.
+                channel.take_completed();
+                dialled.state = DialState::Up { channel };
+            }
+            dialled.pause_ms = REDIAL_MS.0;
+            let member = dialled.member;
+            if let Some(former) = dialled.replaces.take() {
+                self.end_replaced(now, former);
+            } else if self.connected(member) {
+                self.events.push_back(TransportEvent::Up(member));
+            }
+        }
+        self.after_write(now, token, outcome);
+    }
+
+    fn after_write(&mut self, now: Nanos, token: Token, outcome: Result<Drained, End>) {
+        if let Some(dialled) = self.dialled.get_mut(&token)
+            && let DialState::Up { channel } = &mut dialled.state
+        {
+            let dropped = channel.take_dropped();
+            self.dropped_messages = self.dropped_messages.saturating_add(dropped);
+            let completed = channel.take_completed();
+            if dialled.lane == Lane::Snapshot {
+                let to = dialled.member;
+                dialled.snapshots = dialled.snapshots.saturating_sub(completed + dropped);
+                for (count, delivered) in [(completed, true), (dropped, false)] {
+                    for _ in 0..count {
+                        self.events.push_back(TransportEvent::SnapshotSent { to, delivered });
+                    }
+                }
+            }
+        }
+        match outcome {
+            Ok(Drained::Wholly) => {}
+            Ok(Drained::Partly) => drop(self.unsent.insert(token)),
+            Err(end) => self.dialled_end(now, token, end),
+        }
+    }
+
+    fn dialled_end(&mut self, now: Nanos, token: Token, end: End) {
+        let Some(dialled) = self.dialled.get_mut(&token) else { return };
+        let member = dialled.member;
+        let was_up = matches!(dialled.state, DialState::Up { .. });
+        for _ in 0..std::mem::replace(&mut dialled.snapshots, 0) {
+            self.events.push_back(TransportEvent::SnapshotSent { to: member, delivered: false });
+        }
+        let until = now.plus_ms(dialled.pause_ms);
+        dialled.state = DialState::Waiting { until };
+        dialled.pause_ms = dialled.pause_ms.saturating_mul(2).min(REDIAL_MS.1);
+        match end {
+            End::Refused(refusal) => {
+                dialled.state = DialState::Waiting { until: now.plus_ms(REFUSED_REDIAL_MS) };
+                if let Some(count) = self.refusals().add(refusal) {
+                    tracing::warn!(
+                        member,
+                        reason = refusal.name(),
+                        count,
+                        "cannot use the TLS connection to member {member}: {}",
+                        refusal.description()
+                    );
+                }
+            }
+            End::Lost(error) if was_up => {
+                tracing::info!(member, lane = ?dialled.lane, %error, "lost a cluster connection to member {member}; \
+                    reconnecting");
+            }
+            End::Lost(error) => {
+                tracing::trace!(member, %error, "cannot connect to member {member}");
+            }
+        }
+        if was_up {
+            self.events.push_back(TransportEvent::Down(member));
+        }
+    }
+
+    fn read_arrived(&mut self, now: Nanos, token: Token) {
+        let outcome = self.arrivals.pump(token);
+        // Process the messages that arrived before the connection ended.
+        match self.take_messages(now, token).and(outcome) {
+            Ok(Drained::Wholly) => {}
+            Ok(Drained::Partly) => self.arrivals.mark_unread(token),
+            Err(end) => self.arrived_end(token, &end),
+        }
+    }
+
+    fn take_messages(&mut self, now: Nanos, token: Token) -> Result<(), End> {
+        while let Some(bytes) = self.arrivals.next_message(token)? {
+            self.take_message(now, token, bytes).map_err(End::Refused)?;
+        }
+        Ok(())
+    }
+
+    fn take_message(&mut self, now: Nanos, token: Token, bytes: Vec<u8>) -> Result<(), Refusal> {
+        let Some(arrived) = self.arrivals.get_mut(token) else { return Ok(()) };
+        match arrived.who {
+            Some((from, Purpose::Lane(_))) => {
+                self.events.push_back(TransportEvent::Message { from, bytes });
+                return Ok(());
+            }
+            Some((member, Purpose::Guardian)) => {
+                // Ignore any bytes that a later release appends.
+                let process = bytes.first_chunk().map(|number| u64::from_be_bytes(*number));
+                let died = process.map(|process| TransportEvent::Died { member, process });
+                self.events.extend(died);
+                return Ok(());
+            }
+            None => {}
+        }
+        let greeting = Greeting::decode(&bytes).ok_or(Refusal::GreetingMalformed)?;
+        let certificate = arrived.channel.certificate().ok_or(Refusal::NoCertificate)?.clone();
+        let other = greeting.to == self.own && greeting.from != self.own;
+        if !other || !belongs_to(&certificate, greeting.from) {
+            return Err(Refusal::WrongMember);
+        }
+        if self.retired.contains(&greeting.from) {
+            if self.refusals().count(Refusal::RetiredMember) == 0 {
+                let member = greeting.from;
+                tracing::warn!(
+                    member,
+                    "refused member {member}, which was removed from the cluster; to use that machine again, empty \
+                     its data directory and add it with a new member ID"
+                );
+            }
+            return Err(Refusal::RetiredMember);
+        }
+        let who = (greeting.from, greeting.purpose);
+        let Purpose::Lane(lane) = greeting.purpose else {
+            // A guardian outlives its daemon, so its connection does not show that the member is
+            // up.
+            self.arrivals.introduce(token, who);
+            return Ok(());
+        };
+        arrived.channel.allow(message_bytes_max(lane));
+        // First process any messages left on the previous connection.
+        if let Some((former, _)) = self.arrivals.find_mut(who) {
+            self.read_arrived(now, former);
+        }
+        self.arrivals.introduce(token, who);
+        self.dial_soon(now, greeting.from);
+        if self.knows_another_certificate(greeting.from, &certificate) {
+            self.replace_lanes(greeting.from);
+        }
+        Ok(())
+    }
+
+    /// Reconnects without delay to a member that has just connected to us, and so must be up.
+    fn dial_soon(&mut self, now: Nanos, member: u64) {
+        for dialled in self.dialled.values_mut().filter(|dialled| dialled.member == member) {
+            dialled.pause_ms = REDIAL_MS.0;
+            if let DialState::Waiting { until } = &mut dialled.state {
+                *until = (*until).min(now);
+            }
+        }
+    }
+
+    fn arrived_end(&mut self, token: Token, end: &End) {
+        if let Some((member, Purpose::Lane(lane))) = self.arrivals.end(token, end) {
+            tracing::debug!(
+                member,
+                ?lane,
+                "an incoming cluster connection from member {member} was closed"
+            );
+            self.events.push_back(TransportEvent::Down(member));
+        }
+    }
+}
+
+/// Returns the first message of a guardian's connection. Each later message begins with the number
+/// of a dead process, as 8 big-endian bytes. Every message has a 4-byte big-endian length prefix.
+pub(crate) fn guardians_greeting(from: u64, to: u64) -> Vec<u8> {
+    Greeting { from, to, purpose: Purpose::Guardian }.encode()
+}
+
+/// Sets the socket options that all connections between members use.
+pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_user_timeout(Some(USER_TIMEOUT))
+}
+
+/// Returns whether a non-blocking connect has completed, or the error if it has failed.
+pub(crate) fn is_connected(stream: &TcpStream) -> io::Result<bool> {
+    if let Some(error) = stream.take_error()? {
+        return Err(error);
+    }
+    match stream.peer_addr() {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,241 @@
+//! Incoming connections after their TLS handshake, which [`Handshakes`] does on another thread.
+//!
+//! ```text
+//!   handshake --> unidentified (deadline) --[caller checks the first message]--> identified as W
+//!                     |                                                             |
+//!                     +--> late, refused or lost: closed; refusals are counted <----+
+//! ```
+
+use super::channel::{Channel, Drained, End, QueueLimits, READ_BUDGET_BYTES};
+use super::handshakes::{Handshakes, Incoming, victim};
+use super::refusal::{Refusal, RefusalCounters};
+use crate::common::pki::Credentials;
+use holdfast_packet::Nanos;
+use mio::{Interest, Registry, Token};
+use rustls::pki_types::CertificateDer;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+/// The limits for incoming connections.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ArrivalLimits {
+    /// The most unfinished TLS handshakes, and also the most authenticated connections without a
+    /// first message.
+    pub(crate) strangers: usize,
+    /// The time for the handshake, and again for the first message.
+    pub(crate) introduction_ms: u64,
+    /// The limits of each connection's send queue.
+    pub(crate) queue: QueueLimits,
+    /// The maximum message length before a client has identified itself.
+    pub(crate) message_bytes: usize,
+}
+
+/// An incoming connection.
+#[derive(Debug)]
+pub(crate) struct Arrived<W> {
+    pub(crate) channel: Box<Channel>,
+    pub(crate) from: SocketAddr,
+    /// The client's identity, once it has sent its first message.
+    pub(crate) who: Option<W>,
+    deadline: Nanos,
+}
+
+/// A listening socket and its incoming connections.
+#[derive(Debug)]
+pub(crate) struct Arrivals<W> {
+    /// The kind of client, for log messages.
+    kind: &'static str,
+    limits: ArrivalLimits,
+    registry: Registry,
+    handshakes: Handshakes,
+    tokens_from: usize,
+    next_token: usize,
+    connections: BTreeMap<Token, Arrived<W>>,
+    unread: BTreeSet<Token>,
+}
+
+impl<W: Copy + Eq> Arrivals<W> {
+    /// Listens on `address` with the poll token `token`. Connections get the tokens from
+    /// `tokens_from` on.
+    ///
+    /// # Errors
+    /// Fails if the address cannot be bound or the handshake thread cannot be started.
+    pub(crate) fn bind(
+        kind: &'static str,
+        address: SocketAddr,
+        (token, tokens_from): (Token, usize),
+        limits: ArrivalLimits,
+        credentials: Credentials,
+        registry: Registry,
+    ) -> io::Result<Self> {
+        let handshakes =
+            Handshakes::start(kind, address, limits, credentials.server(), (&registry, token))?;
+        Ok(Self {
+            kind,
+            limits,
+            registry,
+            handshakes,
+            tokens_from,
+            next_token: tokens_from,
+            connections: BTreeMap::new(),
+            unread: BTreeSet::new(),
+        })
+    }
+
+    /// Returns the listening address.
+    ///
+    /// # Errors
+    /// Returns the error of `getsockname`.
+    pub(crate) fn local_address(&self) -> io::Result<SocketAddr> {
+        self.handshakes.local_address()
+    }
+
+    /// Uses `credentials` for all new connections.
+    pub(crate) fn renew(&mut self, credentials: Credentials) {
+        self.handshakes.renew(credentials.server());
+    }
+
+    /// Sets the addresses whose handshakes come first.
+    pub(crate) fn set_members(&self, members: BTreeSet<IpAddr>) {
+        self.handshakes.set_members(members);
+    }
+
+    /// Returns the refused connections by reason.
+    pub(crate) fn refusals(&self) -> &RefusalCounters {
+        self.handshakes.refusals()
+    }
+
+    /// Takes over one authenticated connection, and returns whether there was one.
+    pub(crate) fn accept_one(&mut self, now: Nanos) -> bool {
+        let Some(Incoming { mut channel, from, .. }) = self.handshakes.pop() else {
+            return false;
+        };
+        let token = Token(self.next_token);
+        self.next_token = self.next_token.checked_add(1).unwrap_or(self.tokens_from);
+        // The socket is writable, so an event follows even if the channel already holds all that
+        // was sent.
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        if let Err(error) = self.registry.register(channel.stream_mut(), token, interest) {
+            tracing::warn!(kind = self.kind, %from, %error, "cannot register an incoming TLS connection with the \
+                event loop");
+            return true;
+        }
+        // The time starts again, because the connection may have waited for a controller that was
+        // still starting.
+        let deadline = now.plus_ms(self.limits.introduction_ms);
+        self.connections.insert(token, Arrived { channel, from, who: None, deadline });
+        let sources = self.strangers().map(|(token, arrived)| (*token, arrived.from.ip()));
+        let is_full = self.strangers().count() > self.limits.strangers;
+        if let Some(victim) = victim(sources, &BTreeSet::new()).filter(|_| is_full) {
+            self.end(victim, &End::Refused(Refusal::TooManyStrangers));
+        }
+        true
+    }
+
+    fn strangers(&self) -> impl Iterator<Item = (&Token, &Arrived<W>)> {
+        self.connections.iter().filter(|(_, arrived)| arrived.who.is_none())
+    }
+
+    pub(crate) fn contains(&self, token: Token) -> bool {
+        self.connections.contains_key(&token)
+    }
+
+    pub(crate) fn get_mut(&mut self, token: Token) -> Option<&mut Arrived<W>> {
+        self.connections.get_mut(&token)
+    }
+
+    /// Returns each identified client with its certificate.
+    pub(crate) fn certificates(&self) -> impl Iterator<Item = (W, &CertificateDer<'static>)> {
+        let known = self.connections.values();
+        known.filter_map(|arrived| Some((arrived.who?, arrived.channel.certificate()?)))
+    }
+
+    /// Returns the connection of `who`, if there is one.
+    pub(crate) fn find_mut(&mut self, who: W) -> Option<(Token, &mut Arrived<W>)> {
+        let found = self.connections.iter_mut().find(|(_, arrived)| arrived.who == Some(who));
+        found.map(|(token, arrived)| (*token, arrived))
+    }
+
+    /// Reads and writes pending data. Received messages are then available from
+    /// [`Self::next_message`].
+    pub(crate) fn pump(&mut self, token: Token) -> Result<Drained, End> {
+        self.pump_some(token, READ_BUDGET_BYTES)
+    }
+
+    /// Like [`Self::pump`], but stops reading after `bytes`.
+    pub(crate) fn pump_some(&mut self, token: Token, bytes: usize) -> Result<Drained, End> {
+        let Some(arrived) = self.connections.get_mut(&token) else { return Ok(Drained::Wholly) };
+        let read = arrived.channel.read_some(bytes)?;
+        let written = arrived.channel.flush()?;
+        Ok(if written == Drained::Partly { written } else { read })
+    }
+
+    /// Returns the next complete message of a connection.
+    pub(crate) fn next_message(&mut self, token: Token) -> Result<Option<Vec<u8>>, End> {
+        let Some(arrived) = self.connections.get_mut(&token) else { return Ok(None) };
+        arrived.channel.next_message()
+    }
+
+    /// Records that a connection has unread data that no poll event will signal.
+    pub(crate) fn mark_unread(&mut self, token: Token) {
+        self.unread.insert(token);
+    }
+
+    /// Returns whether any connection is marked as unread.
+    pub(crate) fn has_unread(&self) -> bool {
+        !self.unread.is_empty()
+    }
+
+    /// Returns the connections marked as unread, and clears the marks.
+    pub(crate) fn take_unread(&mut self) -> BTreeSet<Token> {
+        std::mem::take(&mut self.unread)
+    }
+
+    /// Identifies a connection as `who`, and closes any earlier connection of `who`.
+    pub(crate) fn introduce(&mut self, token: Token, who: W) {
+        self.retain(|known| known != who);
+        if let Some(arrived) = self.connections.get_mut(&token) {
+            arrived.who = Some(who);
+        }
+    }
+
+    /// Closes the identified connections for which `keep` returns false.
+    pub(crate) fn retain(&mut self, keep: impl Fn(W) -> bool) {
+        let unread = &mut self.unread;
+        self.connections.retain(|token, arrived| {
+            let kept = arrived.who.is_none_or(&keep);
+            if !kept {
+                unread.remove(token);
+            }
+            kept
+        });
+    }
+
+    /// Returns the earliest deadline of an unidentified connection.
+    pub(crate) fn poll_timeout(&self) -> Option<Nanos> {
+        self.strangers().map(|(_, arrived)| arrived.deadline).min()
+    }
+
+    /// Closes the connections that have not identified themselves in time.
+    pub(crate) fn handle_timeout(&mut self, now: Nanos) {
+        let late: Vec<Token> = self
+            .strangers()
+            .filter(|(_, arrived)| arrived.deadline <= now)
+            .map(|(token, _)| *token)
+            .collect();
+        for token in late {
+            self.end(token, &End::Refused(Refusal::GreetingLate));
+        }
+    }
+
+    /// Closes a connection, counts a refusal, and returns the client's identity if it is known.
+    pub(crate) fn end(&mut self, token: Token, end: &End) -> Option<W> {
+        self.unread.remove(&token);
+        let Arrived { from, who, .. } = self.connections.remove(&token)?;
+        if let End::Refused(refusal) = end {
+            self.refusals().report(self.kind, from, *refusal);
+        }
+        who
+    }
+}

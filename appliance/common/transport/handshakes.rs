@@ -1,0 +1,423 @@
+//! The thread that accepts the connections of one listener and does their TLS handshakes.
+//!
+//! The controller gets a connection only after the client has proved a certificate of the cluster,
+//! so unauthenticated clients cannot even wake it. The thread has normal priority. It serves the
+//! members' addresses first, and all other addresses in rotation within [`OTHERS_PERCENT`] of its
+//! time.
+
+use super::arrivals::ArrivalLimits;
+use super::channel::{Channel, Drained, End};
+use super::prepare;
+use super::refusal::{Refusal, RefusalCounters};
+use crate::common::clock;
+use crate::common::fair_queue::FairQueue;
+use crossbeam::queue::ArrayQueue;
+use holdfast_packet::Nanos;
+use mio::net::{TcpListener, TcpStream};
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Registry, Token};
+use rustix::event::{EventfdFlags, eventfd};
+use rustls::{ServerConfig, ServerConnection};
+use socket2::SockRef;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Shutdown, SocketAddr};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const LISTENER: Token = Token(0);
+
+/// The handshakes of a member's address that do not count when the table is full: three lanes and a
+/// guardian, twice.
+const MEMBER_HANDSHAKES: usize = 8;
+
+/// The share of the thread's time for handshakes from addresses that are not members'.
+const OTHERS_PERCENT: u64 = 50;
+
+/// The connections that the kernel keeps until they are accepted. Beyond that it drops SYNs, also
+/// those of members.
+const BACKLOG: i32 = 1_024;
+
+/// The most connections that are accepted between two steps of handshakes.
+const ACCEPTS_PER_TURN: usize = 16;
+
+/// The pause after `accept` has failed, for example for lack of file descriptors.
+const ACCEPT_RETRY_MS: u64 = 100;
+
+/// The most events that one turn takes from the poll.
+const EVENTS_MAX: usize = 256;
+
+/// A connection whose client has not introduced itself yet.
+#[derive(Debug)]
+pub(super) struct Incoming {
+    pub(super) channel: Box<Channel>,
+    pub(super) from: SocketAddr,
+    deadline: Nanos,
+}
+
+#[derive(Debug)]
+struct Shared {
+    listener: TcpListener,
+    refusals: RefusalCounters,
+    /// Connections whose handshake is complete, at most [`ArrivalLimits::strangers`].
+    authenticated: ArrayQueue<Incoming>,
+    /// An eventfd in the controller's poll. That poll is edge-triggered, so the counter need not be
+    /// read.
+    wake: OwnedFd,
+    /// The newest value of each setting, until the thread takes it.
+    tls: ArrayQueue<Arc<ServerConfig>>,
+    members: ArrayQueue<BTreeSet<IpAddr>>,
+    is_closed: AtomicBool,
+}
+
+/// The controller's end of the thread. Dropping it closes the listener and ends the thread.
+#[derive(Debug)]
+pub(super) struct Handshakes(Arc<Shared>);
+
+impl Handshakes {
+    /// Listens on `address`. `token` becomes ready in `registry` when [`Self::pop`] has a
+    /// connection.
+    pub(super) fn start(
+        kind: &'static str,
+        address: SocketAddr,
+        limits: ArrivalLimits,
+        tls: Arc<ServerConfig>,
+        (registry, token): (&Registry, Token),
+    ) -> io::Result<Self> {
+        let acceptor = Acceptor::new(kind, address, limits, tls)?;
+        let shared = Arc::clone(&acceptor.shared);
+        registry.register(&mut SourceFd(&shared.wake.as_raw_fd()), token, Interest::READABLE)?;
+        std::thread::Builder::new().name("holdfast-accept".into()).spawn(|| acceptor.run())?;
+        Ok(Self(shared))
+    }
+
+    pub(super) fn local_address(&self) -> io::Result<SocketAddr> {
+        self.0.listener.local_addr()
+    }
+
+    pub(super) fn refusals(&self) -> &RefusalCounters {
+        &self.0.refusals
+    }
+
+    /// Uses `tls` for the connections that are accepted from now on.
+    pub(super) fn renew(&self, tls: Arc<ServerConfig>) {
+        self.0.tls.force_push(tls);
+    }
+
+    /// Sets the addresses whose handshakes come first.
+    pub(super) fn set_members(&self, members: BTreeSet<IpAddr>) {
+        self.0.members.force_push(members);
+    }
+
+    /// Returns the next authenticated connection. Its channel may already hold messages.
+    pub(super) fn pop(&self) -> Option<Incoming> {
+        self.0.authenticated.pop()
+    }
+}
+
+impl Drop for Handshakes {
+    fn drop(&mut self) {
+        self.0.is_closed.store(true, Ordering::Release);
+        // This frees the port at once and wakes the thread.
+        let _closed = SockRef::from(&self.0.listener).shutdown(Shutdown::Both);
+    }
+}
+
+/// Returns the connection that a full table loses: the oldest one of the address that has the most.
+/// `table` lists the connections from the oldest to the newest.
+pub(super) fn victim(
+    table: impl Iterator<Item = (Token, IpAddr)>,
+    members: &BTreeSet<IpAddr>,
+) -> Option<Token> {
+    let mut sources = BTreeMap::new();
+    for (token, source) in table {
+        sources.entry(source).or_insert((0_usize, token)).0 += 1;
+    }
+    let ranks = sources.into_iter().map(|(source, (count, oldest))| {
+        let exempt = if members.contains(&source) { MEMBER_HANDSHAKES } else { 0 };
+        (count.saturating_sub(exempt), Reverse(oldest))
+    });
+    ranks.max().map(|(_, Reverse(oldest))| oldest)
+}
+
+/// The state of the thread.
+#[derive(Debug)]
+struct Acceptor {
+    kind: &'static str,
+    limits: ArrivalLimits,
+    shared: Arc<Shared>,
+    poll: Poll,
+    tls: Arc<ServerConfig>,
+    members: BTreeSet<IpAddr>,
+    /// The unfinished handshakes, at most [`ArrivalLimits::strangers`]. Tokens count up, so the
+    /// oldest comes first.
+    table: BTreeMap<Token, Incoming>,
+    last_token: usize,
+    member_queue: FairQueue<IpAddr>,
+    other_queue: FairQueue<IpAddr>,
+    /// The time of the next `accept`, while connections may be waiting.
+    accept_at: Option<Nanos>,
+    accept_failures: u64,
+}
+
+impl Acceptor {
+    fn new(
+        kind: &'static str,
+        address: SocketAddr,
+        limits: ArrivalLimits,
+        tls: Arc<ServerConfig>,
+    ) -> io::Result<Self> {
+        let (poll, mut listener) = (Poll::new()?, TcpListener::bind(address)?);
+        SockRef::from(&listener).listen(BACKLOG)?;
+        poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
+        let shared = Arc::new(Shared {
+            listener,
+            refusals: RefusalCounters::default(),
+            authenticated: ArrayQueue::new(limits.strangers),
+            wake: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
+            tls: ArrayQueue::new(1),
+            members: ArrayQueue::new(1),
+            is_closed: AtomicBool::new(false),
+        });
+        Ok(Self {
+            kind,
+            limits,
+            shared,
+            poll,
+            tls,
+            members: BTreeSet::new(),
+            table: BTreeMap::new(),
+            last_token: LISTENER.0,
+            member_queue: FairQueue::new(100),
+            other_queue: FairQueue::new(OTHERS_PERCENT),
+            accept_at: None,
+            accept_failures: 0,
+        })
+    }
+
+    fn run(mut self) {
+        let mut events = Events::with_capacity(EVENTS_MAX);
+        loop {
+            let timeout = self.due().map(|due| Duration::from_nanos(due.since(clock::now())));
+            // With valid arguments, only a signal can make this fail.
+            let _interrupted = self.poll.poll(&mut events, timeout);
+            if self.shared.is_closed.load(Ordering::Acquire) {
+                return;
+            }
+            events.iter().for_each(|event| self.enqueue(event.token()));
+            self.turn(clock::now);
+        }
+    }
+
+    /// Returns when [`Self::turn`] has work without a further event.
+    fn due(&self) -> Option<Nanos> {
+        let oldest = self.table.values().next().map(|incoming| incoming.deadline);
+        let times = [oldest, self.accept_at, self.member_queue.due(), self.other_queue.due()];
+        times.into_iter().flatten().min()
+    }
+
+    fn enqueue(&mut self, token: Token) {
+        match self.table.get(&token).map(|incoming| incoming.from.ip()) {
+            Some(source) if self.members.contains(&source) => self.member_queue.push(source, token),
+            Some(source) => self.other_queue.push(source, token),
+            None if token == LISTENER => self.accept_at = self.accept_at.or(Some(Nanos::ZERO)),
+            None => {}
+        }
+    }
+
+    /// Closes late connections, accepts new ones, and takes one step of one handshake.
+    fn turn(&mut self, clock: impl Fn() -> Nanos) {
+        let now = clock();
+        while let Some((&token, _)) = self.table.iter().next().filter(|(_, it)| it.deadline <= now)
+        {
+            self.refuse(token, Refusal::GreetingLate);
+        }
+        for _ in 0..ACCEPTS_PER_TURN {
+            if self.accept_at.is_some_and(|at| at <= now) {
+                self.accept(now);
+            }
+        }
+        let began = clock();
+        if let Some(token) = self.member_queue.pop(began) {
+            self.step(token);
+        } else if let Some(token) = self.other_queue.pop(began) {
+            self.step(token);
+            self.other_queue.charge(began, clock());
+        }
+    }
+
+    fn accept(&mut self, now: Nanos) {
+        match self.shared.listener.accept().and_then(|(stream, from)| self.add(now, stream, from)) {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => self.accept_at = None,
+            // A client must not be able to cause the pause below.
+            Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
+            Err(_) if self.shared.is_closed.load(Ordering::Acquire) => {}
+            Err(error) => {
+                self.accept_at = Some(now.plus_ms(ACCEPT_RETRY_MS));
+                self.accept_failures = self.accept_failures.saturating_add(1);
+                if self.accept_failures.is_power_of_two() {
+                    let count = self.accept_failures;
+                    tracing::warn!(kind = self.kind, %error, count, "cannot accept an incoming TCP connection");
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, now: Nanos, mut stream: TcpStream, from: SocketAddr) -> io::Result<()> {
+        if let Some(tls) = self.shared.tls.pop() {
+            self.tls = tls;
+        }
+        if let Some(members) = self.shared.members.pop() {
+            self.members = members;
+        }
+        self.last_token = self.last_token.saturating_add(1);
+        let token = Token(self.last_token);
+        prepare(&stream)?;
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        self.poll.registry().register(&mut stream, token, interest)?;
+        let tls = ServerConnection::new(Arc::clone(&self.tls)).map_err(io::Error::other)?;
+        let ArrivalLimits { strangers, introduction_ms, queue, message_bytes } = self.limits;
+        let channel = Box::new(Channel::new(stream, tls.into(), queue, message_bytes));
+        self.table
+            .insert(token, Incoming { channel, from, deadline: now.plus_ms(introduction_ms) });
+        let sources = self.table.iter().map(|(token, incoming)| (*token, incoming.from.ip()));
+        if self.table.len() > strangers
+            && let Some(victim) = victim(sources, &self.members)
+        {
+            self.refuse(victim, Refusal::TooManyStrangers);
+        }
+        Ok(())
+    }
+
+    fn step(&mut self, token: Token) {
+        let Some(Incoming { channel, .. }) = self.table.get_mut(&token) else { return };
+        // The smallest budget allows a single read.
+        let outcome = channel.read_some(1).and_then(|read| channel.flush_all().map(|()| read));
+        match outcome {
+            Err(End::Refused(refusal)) => self.refuse(token, refusal),
+            // Even a connection that has ended can hold messages, such as a guardian's report.
+            _ if !channel.handshaking() => self.hand_over(token),
+            Err(End::Lost(_)) => drop(self.remove(token)),
+            Ok(Drained::Partly) => self.enqueue(token),
+            Ok(Drained::Wholly) => {}
+        }
+    }
+
+    fn hand_over(&mut self, token: Token) {
+        let Some(mut incoming) = self.remove(token) else { return };
+        if self.poll.registry().deregister(incoming.channel.stream_mut()).is_err() {
+            return;
+        }
+        if let Err(Incoming { from, .. }) = self.shared.authenticated.push(incoming) {
+            self.shared.refusals.report(self.kind, from, Refusal::TooManyStrangers);
+        }
+        // This fails only when the counter of 64 bits is full.
+        let _woken = rustix::io::write(&self.shared.wake, &1_u64.to_ne_bytes());
+    }
+
+    fn refuse(&mut self, token: Token, refusal: Refusal) {
+        if let Some(incoming) = self.remove(token) {
+            self.shared.refusals.report(self.kind, incoming.from, refusal);
+        }
+    }
+
+    fn remove(&mut self, token: Token) -> Option<Incoming> {
+        for queue in [&mut self.member_queue, &mut self.other_queue] {
+            if queue.contains(token) {
+                queue.retain(|queued| queued != token);
+            }
+        }
+        self.table.remove(&token)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{authority, credentials, stranger};
+    use super::super::{ARRIVALS, GREETING_MS};
+    use super::*;
+    use std::cell::Cell;
+    use std::io::{Read, Write};
+
+    const START: Nanos = Nanos::from_secs(100);
+
+    /// Returns an acceptor without a thread, for which 127.0.1.1 is a member's address.
+    fn acceptor() -> Acceptor {
+        let tls = credentials(authority(&[1]).path(), 1).server();
+        let acceptor = Acceptor::new("member", ([127, 0, 0, 1], 0).into(), ARRIVALS, tls).unwrap();
+        acceptor.shared.members.force_push([[127, 0, 1, 1].into()].into());
+        acceptor
+    }
+
+    /// Connects from 127.0.1.`host` and has the acceptor take the connection.
+    fn arrive(acceptor: &mut Acceptor, host: u8) -> std::net::TcpStream {
+        let client = stranger(host, acceptor.shared.listener.local_addr().unwrap());
+        let before = acceptor.last_token;
+        while acceptor.last_token == before {
+            acceptor.accept(START);
+        }
+        client
+    }
+
+    fn hosts(acceptor: &Acceptor) -> Vec<u8> {
+        let host = |incoming: &Incoming| match incoming.from.ip() {
+            IpAddr::V4(address) => address.octets()[3],
+            IpAddr::V6(address) => panic!("{address}"),
+        };
+        acceptor.table.values().map(host).collect()
+    }
+
+    #[test]
+    fn a_silent_client_is_closed_at_its_deadline() {
+        let mut acceptor = acceptor();
+        let mut silent = arrive(&mut acceptor, 2);
+        let deadline = START.plus_ms(GREETING_MS);
+        assert_eq!(acceptor.due(), Some(deadline));
+        acceptor.turn(|| deadline);
+        assert_eq!(acceptor.shared.refusals.count(Refusal::GreetingLate), 1);
+        assert_eq!((silent.read(&mut [0]).unwrap(), acceptor.due()), (0, None));
+    }
+
+    #[test]
+    fn a_full_table_evicts_from_the_address_with_the_most_handshakes_and_spares_a_member() {
+        let mut acceptor = acceptor();
+        let sources = [1, 1, 1, 1, 2].into_iter().chain([3; 100]);
+        let mut clients: Vec<_> = sources.map(|host| arrive(&mut acceptor, host)).collect();
+        assert_eq!(hosts(&acceptor), [&[1, 1, 1, 1, 2][..], &[3; 51]].concat());
+        clients.extend((100..200).map(|host| arrive(&mut acceptor, host)));
+        assert_eq!(hosts(&acceptor), [1; 4].into_iter().chain(148..200).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn other_addresses_get_a_share_of_the_time_and_a_member_does_not_wait_for_them() {
+        let mut acceptor = acceptor();
+        // By this clock every step takes 400 ms, and a turn begins at the start.
+        let turn = |acceptor: &mut Acceptor| {
+            let times = Cell::new(0);
+            acceptor.turn(|| START.plus_ms(times.replace(times.get() + 1) / 2 * 400));
+        };
+        let mut clients = [2, 3, 4, 1].map(|host| arrive(&mut acceptor, host));
+        for (client, token) in clients.iter_mut().zip(1..) {
+            client.write_all(b"this is not TLS").unwrap();
+            while acceptor
+                .table
+                .get_mut(&Token(token))
+                .unwrap()
+                .channel
+                .stream_mut()
+                .peek(&mut [0])
+                .is_err()
+            {}
+            acceptor.enqueue(Token(token));
+        }
+        turn(&mut acceptor);
+        assert_eq!(hosts(&acceptor), [2, 3, 4]);
+        (0..10).for_each(|_| turn(&mut acceptor));
+        assert_eq!(hosts(&acceptor), [3, 4]);
+        assert!(acceptor.due() > Some(START));
+    }
+}

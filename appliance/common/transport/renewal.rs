@@ -1,0 +1,90 @@
+//! Certificate rotation for member connections: new connections are established before the old
+//! connections are closed.
+//!
+//! ```text
+//!   old lane  Up ------------------- Replaced (open for a while) -- gone
+//!   new lane  Waiting -> ... -> Up   serves
+//! ```
+
+use super::greeting::Purpose;
+use super::{DialState, Dialled, REPLACED_MS, Transport, TransportEvent};
+use crate::common::pki::Credentials;
+use holdfast_packet::Nanos;
+use holdfast_replica::Lane;
+use mio::Token;
+use rustls::pki_types::CertificateDer;
+use std::collections::BTreeSet;
+
+impl Transport {
+    /// Uses `credentials` from now on. Each outgoing connection stays in use until its replacement
+    /// is established.
+    pub fn renew(&mut self, credentials: Credentials) {
+        self.arrivals.renew(credentials.clone());
+        self.credentials = credentials;
+        for member in self.members.keys().copied().collect::<Vec<_>>() {
+            self.replace_lanes(member);
+        }
+    }
+
+    /// Returns this member's credentials.
+    #[must_use]
+    pub const fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// Returns the members whose certificate is from the CA that is being replaced.
+    pub fn of_former_authority(&self) -> impl Iterator<Item = u64> {
+        let certificates = self.arrivals.certificates();
+        // Ignore guardians, which switch to their member's new certificate later.
+        let of_lanes = certificates.filter(|((_, purpose), _)| *purpose != Purpose::Guardian);
+        let former = of_lanes.filter(|(_, it)| self.credentials.is_of_former_authority(it));
+        former.map(|((member, _), _)| member).collect::<BTreeSet<_>>().into_iter()
+    }
+
+    /// Opens a replacement for each established lane to `member`.
+    pub(super) fn replace_lanes(&mut self, member: u64) {
+        let replaced: BTreeSet<Token> = self.dialled.values().filter_map(|d| d.replaces).collect();
+        let standing = self.dialled.iter().filter(|(token, dialled)| {
+            dialled.member == member
+                && matches!(dialled.state, DialState::Up { .. })
+                && !replaced.contains(token)
+        });
+        let standing: Vec<(Token, Lane)> = standing.map(|(token, d)| (*token, d.lane)).collect();
+        for (former, lane) in standing {
+            let Some(token) = self.free_token() else { return };
+            self.dialled.insert(token, Dialled::new(member, lane, Some(former)));
+        }
+    }
+
+    /// Retires a connection whose replacement is established. Its unsent messages are lost.
+    pub(super) fn end_replaced(&mut self, now: Nanos, former: Token) {
+        self.unsent.remove(&former);
+        let Some(dialled) = self.dialled.get_mut(&former) else { return };
+        let to = dialled.member;
+        for _ in 0..std::mem::replace(&mut dialled.snapshots, 0) {
+            self.events.push_back(TransportEvent::SnapshotSent { to, delivered: false });
+        }
+        let waiting = DialState::Waiting { until: Nanos::MAX };
+        match std::mem::replace(&mut dialled.state, waiting) {
+            DialState::Up { channel } => {
+                dialled.state = DialState::Replaced { channel, until: now.plus_ms(REPLACED_MS) };
+            }
+            _ => drop(self.dialled.remove(&former)),
+        }
+    }
+
+    /// Returns whether `member` presented a different certificate on our outgoing connections. If
+    /// so, its trusted CAs may have changed too, and those connections must be replaced.
+    pub(super) fn knows_another_certificate(
+        &self,
+        member: u64,
+        certificate: &CertificateDer<'_>,
+    ) -> bool {
+        let of_member = self.dialled.values().filter(|dialled| dialled.member == member);
+        let mut shown = of_member.filter_map(|dialled| match &dialled.state {
+            DialState::Up { channel } => channel.certificate(),
+            _ => None,
+        });
+        shown.any(|shown| shown != certificate)
+    }
+}

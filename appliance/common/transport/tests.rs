@@ -1,0 +1,393 @@
+use super::*;
+use crate::common::clock;
+use crate::common::pki;
+use mio::{Events, Poll};
+use std::io::{Read, Write};
+use std::net::TcpStream as StdStream;
+use std::path::Path;
+
+const FIRST_TOKEN: usize = 100;
+/// A timeout that only a failing test reaches, even on a busy machine.
+const PATIENCE_MS: u64 = 20_000;
+
+/// One member's transport with a poll of its own.
+struct Member {
+    poll: Poll,
+    transport: Transport,
+    happened: Vec<TransportEvent>,
+}
+
+impl Member {
+    fn new(own: u64, address: SocketAddr, members: &[(u64, SocketAddr)], folder: &Path) -> Self {
+        let poll = Poll::new().unwrap();
+        let registry = poll.registry().try_clone().unwrap();
+        let members = members.iter().copied().collect();
+        let credentials = credentials(folder, own);
+        let transport =
+            Transport::new(own, address, members, credentials, registry, FIRST_TOKEN).unwrap();
+        Self { poll, transport, happened: Vec::new() }
+    }
+
+    fn turn(&mut self) {
+        let mut events = Events::with_capacity(64);
+        self.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
+        for event in &events {
+            self.transport.handle_event(clock::now(), event.token());
+        }
+        self.transport.handle_unfinished(clock::now());
+        self.transport.handle_timeout(clock::now());
+        while let Some(event) = self.transport.poll_event() {
+            self.happened.push(event);
+        }
+    }
+
+    fn send(&mut self, to: u64, lane: Lane, bytes: &[u8]) {
+        self.transport.send(clock::now(), to, lane, bytes.to_vec().into());
+    }
+
+    fn received(&self) -> Vec<&[u8]> {
+        let mut received = Vec::new();
+        for event in &self.happened {
+            if let TransportEvent::Message { bytes, .. } = event {
+                received.push(bytes.as_slice());
+            }
+        }
+        received
+    }
+}
+
+pub(super) fn credentials(folder: &Path, member: u64) -> Credentials {
+    let file = |name: String| folder.join(name);
+    Credentials::load(
+        &file("ca.pem".into()),
+        &file(format!("member-{member}.pem")),
+        &file(format!("member-{member}.key")),
+    )
+    .unwrap()
+}
+
+/// Returns an unused loopback address.
+fn free_address() -> SocketAddr {
+    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+}
+
+pub(super) fn authority(members: &[u64]) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    pki::init(folder.path(), "test", members).unwrap();
+    folder
+}
+
+/// Creates two members that have each other's address.
+fn pair(folder: &Path) -> (Member, Member) {
+    let (a, b) = (free_address(), free_address());
+    (Member::new(1, a, &[(2, b)], folder), Member::new(2, b, &[(1, a)], folder))
+}
+
+fn run_until(ends: &mut [&mut Member], mut done: impl FnMut(&[&mut Member]) -> bool) {
+    let start = clock::now();
+    while !done(ends) {
+        for end in &mut *ends {
+            end.turn();
+        }
+        assert!(clock::now().ms_since(start) < PATIENCE_MS, "nothing came of it");
+    }
+}
+
+fn connect(a: &mut Member, b: &mut Member) {
+    run_until(&mut [a, b], |ends| ends[0].transport.connected(2) && ends[1].transport.connected(1));
+}
+
+#[test]
+fn member_messages_arrive_in_order_with_the_authenticated_sender() {
+    let folder = authority(&[1, 2]);
+    let (mut a, mut b) = pair(folder.path());
+    connect(&mut a, &mut b);
+    assert!(a.happened.contains(&TransportEvent::Up(2)));
+
+    for number in 0..20u8 {
+        a.send(2, Lane::Append, &[number; 300]);
+    }
+    b.send(1, Lane::Heartbeat, b"alive");
+    run_until(&mut [&mut a, &mut b], |ends| {
+        ends[1].received().len() == 20 && !ends[0].received().is_empty()
+    });
+    let expected: Vec<Vec<u8>> = (0..20u8).map(|number| vec![number; 300]).collect();
+    assert_eq!(b.received(), expected);
+    assert!(a.happened.contains(&TransportEvent::Message { from: 2, bytes: b"alive".into() }));
+}
+
+#[test]
+fn large_messages_directly_after_the_greeting_are_accepted() {
+    let folder = authority(&[1, 2]);
+    let (mut a, mut b) = pair(folder.path());
+    // With this order, the sender writes as soon as it can, and the receiver reads the greeting and
+    // the messages together.
+    run_until(&mut [&mut b, &mut a], |ends| ends[1].transport.connected(2));
+    for (number, lane) in (7..).zip(LANES) {
+        a.send(2, lane, &vec![number; 100_000]);
+    }
+    run_until(&mut [&mut a, &mut b], |ends| {
+        let different: BTreeSet<&[u8]> = ends[1].received().into_iter().collect();
+        different.len() == LANES.len()
+    });
+    assert_eq!(b.transport.refusals().iter().count(), 0);
+}
+
+#[test]
+fn a_multi_frame_snapshot_arrives_intact_and_is_reported_as_delivered() {
+    let folder = authority(&[1, 2]);
+    let (mut a, mut b) = pair(folder.path());
+    connect(&mut a, &mut b);
+    let snapshot: Vec<u8> = (0..5_000_000u32).map(|i| (i % 251) as u8).collect();
+    a.send(2, Lane::Snapshot, &snapshot);
+    run_until(&mut [&mut a, &mut b], |ends| !ends[1].received().is_empty());
+    assert!(b.received()[0] == snapshot);
+    assert!(a.happened.contains(&TransportEvent::SnapshotSent { to: 2, delivered: true }));
+}
+
+#[test]
+fn a_stopped_member_is_reported_down_and_reconnected_after_its_restart() {
+    let folder = authority(&[1, 2]);
+    let (mut a, mut b) = pair(folder.path());
+    connect(&mut a, &mut b);
+    let (address_a, address_b) =
+        (a.transport.local_address().unwrap(), b.transport.local_address().unwrap());
+    drop(b);
+    run_until(&mut [&mut a], |ends| ends[0].happened.contains(&TransportEvent::Down(2)));
+    // The lanes close one after the other, and one that is still up would accept the snapshot.
+    run_until(&mut [&mut a], |ends| {
+        let mut lanes = ends[0].transport.dialled.values();
+        lanes.all(|lane| !matches!(lane.state, DialState::Up { .. }))
+    });
+
+    a.happened.clear();
+    a.send(2, Lane::Snapshot, b"into the void");
+    a.turn();
+    assert!(a.happened.contains(&TransportEvent::SnapshotSent { to: 2, delivered: false }));
+
+    let mut b = Member::new(2, address_b, &[(1, address_a)], folder.path());
+    connect(&mut a, &mut b);
+    a.send(2, Lane::Append, b"welcome back");
+    run_until(&mut [&mut a, &mut b], |ends| !ends[1].received().is_empty());
+    assert_eq!(b.received(), [b"welcome back"]);
+}
+
+#[test]
+fn a_member_with_a_foreign_certificate_is_refused_and_counted_on_both_sides() {
+    let (ours, theirs) = (authority(&[1, 2]), authority(&[1, 2]));
+    let (a, b) = (free_address(), free_address());
+    let mut honest = Member::new(1, a, &[(2, b)], ours.path());
+    let mut foreign = Member::new(2, b, &[(1, a)], theirs.path());
+    run_until(&mut [&mut honest, &mut foreign], |ends| {
+        let refusals = ends[0].transport.refusals();
+        // The accepting side learns that its own certificate was rejected. The connecting side
+        // finds the remote certificate foreign.
+        refusals.count(Refusal::ForeignCertificate) > 0
+            && ends[1].transport.refusals().count(Refusal::ForeignCertificate) > 0
+    });
+    assert!(!honest.transport.connected(2));
+    assert!(!foreign.transport.connected(1));
+    assert!(honest.received().is_empty() && foreign.received().is_empty());
+}
+
+#[test]
+fn a_member_that_claims_to_be_another_is_refused() {
+    let folder = authority(&[1, 2, 3]);
+    let (a, b) = (free_address(), free_address());
+    let mut one = Member::new(1, a, &[(2, b), (3, free_address())], folder.path());
+    // Member 3 listens at the address of member 2.
+    let mut three = Member::new(3, b, &[(1, a)], folder.path());
+    run_until(&mut [&mut one, &mut three], |ends| {
+        ends[0].transport.refusals().count(Refusal::WrongMember) > 0
+    });
+    assert!(!one.transport.connected(2));
+}
+
+#[test]
+fn a_non_tls_client_is_refused_and_members_still_connect() {
+    let folder = authority(&[1, 2]);
+    let (mut a, mut b) = pair(folder.path());
+    let address = a.transport.local_address().unwrap();
+    let mut stranger = StdStream::connect(address).unwrap();
+    stranger.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+    run_until(&mut [&mut a], |ends| ends[0].transport.refusals().count(Refusal::TlsMalformed) > 0);
+    stranger.read_to_end(&mut Vec::new()).ok();
+    connect(&mut a, &mut b);
+}
+
+#[test]
+fn an_authenticated_client_that_sends_no_greeting_is_closed_at_its_deadline() {
+    let folder = authority(&[1, 2]);
+    let (mut a, _) = pair(folder.path());
+    let mut silent = stranger(1, a.transport.local_address().unwrap());
+    let client = credentials(folder.path(), 2).client();
+    let mut tls = ClientConnection::new(client, expected_name(1).unwrap()).unwrap();
+    tls.complete_io(&mut silent).unwrap();
+    run_until(&mut [&mut a], |ends| ends[0].transport.arrivals.poll_timeout().is_some());
+    let later = clock::now().plus_ms(GREETING_MS + 1);
+    assert!(a.transport.poll_timeout().unwrap() <= later);
+    a.transport.handle_timeout(later);
+    assert_eq!(a.transport.refusals().count(Refusal::GreetingLate), 1);
+    assert_eq!(a.transport.arrivals.poll_timeout(), None);
+}
+
+#[test]
+fn a_heartbeat_is_duplicated_on_the_append_lane_unless_that_lane_is_busy() {
+    let folder = authority(&[1, 2]);
+    let (mut a, mut b) = pair(folder.path());
+    connect(&mut a, &mut b);
+    a.send(2, Lane::Heartbeat, b"first");
+    run_until(&mut [&mut a, &mut b], |ends| ends[1].received() == [b"first", b"first"]);
+
+    // Send appends that nobody reads, until they back up in the queue.
+    for _ in 0..64 {
+        a.send(2, Lane::Append, &vec![0; 512 * 1024]);
+    }
+    a.send(2, Lane::Heartbeat, b"alone");
+    a.send(2, Lane::Append, b"end");
+    run_until(&mut [&mut a, &mut b], |ends| ends[1].received().contains(&&b"end"[..]));
+    let copies = b.received().into_iter().filter(|message| *message == b"alone").count();
+    assert_eq!(copies, 1);
+}
+
+#[test]
+fn only_an_immediately_following_duplicate_message_is_dropped() {
+    let folder = authority(&[1, 2]);
+    let (mut a, _) = pair(folder.path());
+    let message = |(from, text): (u64, &str)| TransportEvent::Message { from, bytes: text.into() };
+    let came = [(2, "beat"), (2, "beat"), (3, "beat"), (2, "beat"), (2, "other")];
+    a.transport.events = came.map(message).into();
+    let taken: Vec<_> = std::iter::from_fn(|| a.transport.poll_event_once()).collect();
+    assert_eq!(taken, [(2, "beat"), (3, "beat"), (2, "beat"), (2, "other")].map(message));
+}
+
+#[test]
+fn a_full_queue_loses_its_oldest_messages() {
+    let folder = authority(&[1, 2]);
+    let (mut a, mut b) = pair(folder.path());
+    connect(&mut a, &mut b);
+    // Send more than the socket buffers and the queue can hold, while nobody reads.
+    let big = vec![0u8; 512 * 1024];
+    let mut sent = 0u32;
+    while a.transport.dropped_messages() == 0 {
+        a.send(2, Lane::Append, &[&sent.to_be_bytes()[..], &big].concat());
+        sent += 1;
+        assert!(sent < 10_000);
+    }
+    run_until(&mut [&mut a, &mut b], |ends| {
+        ends[1].received().last().is_some_and(|m| m[..4] == (sent - 1).to_be_bytes())
+    });
+    let numbers: Vec<[u8; 4]> =
+        b.received().iter().map(|message| message[..4].try_into().unwrap()).collect();
+    assert!(numbers.is_sorted());
+    assert_eq!(numbers.len() as u64 + a.transport.dropped_messages(), u64::from(sent));
+}
+
+#[test]
+fn an_added_member_is_connected_and_a_removed_member_is_refused_as_retired() {
+    let folder = authority(&[1, 2, 3]);
+    let (mut a, mut b) = pair(folder.path());
+    connect(&mut a, &mut b);
+    let (at_a, at_b) = (a.transport.local_address().unwrap(), b.transport.local_address().unwrap());
+    let at_c = free_address();
+    let mut c = Member::new(3, at_c, &[(1, at_a), (2, at_b)], folder.path());
+    // Member 1 does not know member 3 yet, but accepts its certificate.
+    run_until(&mut [&mut a, &mut b, &mut c], |ends| ends[2].transport.connected(1));
+    let both = |other: u64, address| [(other, address), (3, at_c)].into_iter().collect();
+    a.transport.set_members(both(2, at_b), BTreeSet::new());
+    b.transport.set_members(both(1, at_a), BTreeSet::new());
+    run_until(&mut [&mut a, &mut b, &mut c], |ends| {
+        ends[0].transport.connected(3) && ends[1].transport.connected(3)
+    });
+    assert!(a.transport.connected(2), "the connection before goes on");
+    a.transport.set_members([(2, at_b)].into_iter().collect(), [3].into_iter().collect());
+    run_until(&mut [&mut a, &mut b, &mut c], |ends| {
+        ends[0].transport.refusals().count(Refusal::RetiredMember) > 0
+    });
+    assert!(!a.transport.connected(3) && a.transport.connected(2));
+}
+
+#[test]
+fn ca_rotation_keeps_all_member_connections_up() {
+    let (old, new) = (authority(&[1, 2]), tempfile::tempdir().unwrap());
+    pki::init_after(new.path(), "test", &[1, 2], old.path()).unwrap();
+    let (mut a, mut b) = pair(old.path());
+    connect(&mut a, &mut b);
+    (a.happened, b.happened) = (Vec::new(), Vec::new());
+    let files = |member: u64| {
+        // Each member has files of its own.
+        let own = tempfile::tempdir().unwrap();
+        let names = [format!("member-{member}.pem"), format!("member-{member}.key")];
+        let [certificate, key] = names.map(|name| {
+            std::fs::copy(old.path().join(&name), own.path().join(&name)).unwrap();
+            own.path().join(name)
+        });
+        let ca = own.path().join("ca.pem");
+        std::fs::copy(old.path().join("ca.pem"), &ca).unwrap();
+        (pki::ProofFiles { ca, certificate, key }, own)
+    };
+    let load = |it: &pki::ProofFiles| Credentials::load(&it.ca, &it.certificate, &it.key).unwrap();
+    let ((of_a, _a), (of_b, _b)) = (files(1), files(2));
+    let former = |end: &Member| end.transport.of_former_authority().count();
+    let settled = |end: &Member| end.transport.dialled.len() == LANES.len();
+
+    of_a.take(new.path(), "member-1").unwrap();
+    a.transport.renew(load(&of_a));
+    run_until(&mut [&mut a, &mut b], |ends| settled(ends[0]));
+    assert_eq!((former(&a), former(&b)), (1, 0), "the other one has its certificate of before");
+
+    of_b.take(new.path(), "member-2").unwrap();
+    b.transport.renew(load(&of_b));
+    run_until(&mut [&mut a, &mut b], |ends| {
+        ends.iter().all(|end| settled(end) && former(end) == 0)
+    });
+
+    // The members stop trusting the old CA, one after the other.
+    for (end, files) in [(0, &of_a), (1, &of_b)] {
+        files.conclude().unwrap();
+        let ends = &mut [&mut a, &mut b];
+        ends[end].transport.renew(load(files));
+        run_until(ends, |ends| ends.iter().all(|end| settled(end)));
+    }
+    a.send(2, Lane::Append, b"after all");
+    run_until(&mut [&mut a, &mut b], |ends| ends[1].received() == [b"after all"]);
+    for end in [&a, &b] {
+        assert!(!end.happened.iter().any(|event| matches!(event, TransportEvent::Down(_))));
+        assert_eq!(end.transport.refusals().iter().count(), 0);
+    }
+    // A member without a certificate from the new CA is refused.
+    let mut left =
+        Member::new(1, free_address(), &[(2, b.transport.local_address().unwrap())], old.path());
+    run_until(&mut [&mut left, &mut b], |ends| {
+        ends[0].transport.refusals().count(Refusal::ForeignCertificate) > 0
+    });
+}
+
+/// Connects from the loopback address 127.0.1.`host`, which no member has.
+pub(super) fn stranger(host: u8, to: SocketAddr) -> StdStream {
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from(([127, 0, 1, host], 0)).into()).unwrap();
+    socket.connect(&to.into()).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(PATIENCE_MS))).unwrap();
+    socket.into()
+}
+
+#[test]
+fn tls_handshakes_need_no_turn_of_the_controller() {
+    let folder = authority(&[1, 2]);
+    let (a, mut b) = pair(folder.path());
+    run_until(&mut [&mut b], |ends| ends[0].transport.connected(1));
+    drop(a);
+}
+
+#[test]
+fn a_member_connects_while_many_addresses_fill_the_table_of_handshakes() {
+    let folder = authority(&[1, 2]);
+    let (mut a, mut b) = pair(folder.path());
+    let address = a.transport.local_address().unwrap();
+    let _silent: Vec<_> = (1..=100).map(|host| stranger(host, address)).collect();
+    connect(&mut a, &mut b);
+    // The member did not have to wait until the silent connections timed out.
+    assert_eq!(a.transport.refusals().count(Refusal::GreetingLate), 0);
+    assert!(a.transport.refusals().count(Refusal::TooManyStrangers) > 0);
+}

@@ -1,0 +1,256 @@
+//! One or two redundant links between members, over networks that fail independently.
+//!
+//! ```text
+//!   heartbeats, appends --> first link  --> the copy that arrives first counts
+//!                      '--> second link -->
+//!   snapshots ----------> the first link that is up
+//! ```
+//!
+//! Messages are duplicated because detecting a link failure first would be too slow for a lease of
+//! about 25 ms. Raft tolerates duplicates, as it must on any network. A member without a second
+//! link, or of an earlier release, is reached over the first link only.
+
+use super::{Transport, TransportEvent};
+use crate::common::pki::Credentials;
+use holdfast_packet::Nanos;
+use holdfast_replica::{Lane, MessageBytes};
+use mio::{Registry, Token};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+
+/// The first poll token of the second link, far above any token of the first link.
+const SECOND_TOKENS_FROM: usize = 1 << 39;
+
+/// The members' listening addresses on one link.
+#[derive(Debug, Clone, Default)]
+pub struct Addresses {
+    /// This member's address.
+    pub own: Option<SocketAddr>,
+    /// The other members' addresses, by member ID.
+    pub others: BTreeMap<u64, SocketAddr>,
+}
+
+/// The connections to and from all other members, over both links.
+#[derive(Debug)]
+pub struct Ways {
+    first: Transport,
+    second: Option<Second>,
+}
+
+#[derive(Debug)]
+struct Second {
+    transport: Transport,
+    /// The configured second addresses, including those of members that are not currently in the
+    /// cluster.
+    addresses: BTreeMap<u64, SocketAddr>,
+    /// The members that were last logged as connected on this link.
+    reached: BTreeSet<u64>,
+}
+
+impl Ways {
+    /// Listens and connects like [`Transport::new`], also on the second link if this member has
+    /// one.
+    ///
+    /// # Errors
+    /// Fails if the first address cannot be bound. A failure on the second link is only logged,
+    /// because its network may not be up yet, and the first link is then used alone.
+    pub fn new(
+        own: u64,
+        first: Addresses,
+        second: Addresses,
+        credentials: Credentials,
+        registry: Registry,
+        first_token: usize,
+    ) -> io::Result<Self> {
+        let no_address = || io::Error::other("this member has no cluster address to listen on");
+        let second = second.own.and_then(|address| {
+            let (others, keys) = (second.others, credentials.clone());
+            let doors = registry.try_clone().ok()?;
+            let made =
+                Transport::new(own, address, others.clone(), keys, doors, SECOND_TOKENS_FROM);
+            match made {
+                Ok(transport) => {
+                    Some(Second { transport, addresses: others, reached: BTreeSet::new() })
+                }
+                Err(error) => {
+                    tracing::error!(event = "second_way", %address, %error, "cannot listen on `second_address`; \
+                        cluster traffic uses only the first link");
+                    None
+                }
+            }
+        });
+        let address = first.own.ok_or_else(no_address)?;
+        let first = Transport::new(own, address, first.others, credentials, registry, first_token)?;
+        Ok(Self { first, second })
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Transport> {
+        std::iter::once(&self.first).chain(self.second.as_ref().map(|second| &second.transport))
+    }
+
+    fn all_mut(&mut self) -> impl Iterator<Item = &mut Transport> {
+        let second = self.second.as_mut().map(|second| &mut second.transport);
+        std::iter::once(&mut self.first).chain(second)
+    }
+
+    /// See [`Transport::set_members`]. `members` holds the addresses on the first link.
+    pub fn set_members(&mut self, members: BTreeMap<u64, SocketAddr>, retired: BTreeSet<u64>) {
+        if let Some(Second { transport, addresses, .. }) = &mut self.second {
+            let there = addresses.iter().filter(|(id, _)| members.contains_key(id));
+            transport.set_members(there.map(|(id, at)| (*id, *at)).collect(), retired.clone());
+        }
+        self.first.set_members(members, retired);
+    }
+
+    /// Returns the members that are connected on any link.
+    pub fn connected_members(&self) -> BTreeSet<u64> {
+        self.all().flat_map(Transport::connected_members).collect()
+    }
+
+    /// Returns the members whose guardian is connected on any link.
+    pub fn guardians(&self) -> BTreeSet<u64> {
+        self.all().flat_map(Transport::guardians).collect()
+    }
+
+    /// Returns the failed links, numbered from 1, to each member that has two links.
+    #[must_use]
+    pub fn missing(&self) -> BTreeMap<u64, Vec<u32>> {
+        let mut missing: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
+        let with_two = self.second.iter().flat_map(|second| second.transport.members.keys());
+        for member in with_two {
+            for (_, way) in self.all().zip(1..).filter(|(way, _)| !way.connected(*member)) {
+                missing.entry(*member).or_default().push(way);
+            }
+        }
+        missing
+    }
+
+    /// Returns the days until the certificates of this member and the connected members expire.
+    #[must_use]
+    pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
+        let mut days = BTreeMap::new();
+        for (member, left) in self.all().flat_map(|way| way.certificate_days(now_unix_ms)) {
+            days.entry(member)
+                .and_modify(|known: &mut i64| *known = left.min(*known))
+                .or_insert(left);
+        }
+        days
+    }
+
+    /// Returns the days until the first of the trusted CAs expires.
+    #[must_use]
+    pub fn authority_days(&self, now_unix_ms: u64) -> Option<i64> {
+        self.first.authority_days(now_unix_ms)
+    }
+
+    /// Returns the numbers of refused connections by reason, separately for each link.
+    pub fn refusals(&self) -> impl Iterator<Item = (super::Refusal, u64)> {
+        self.all().flat_map(|way| way.refusals().iter())
+    }
+
+    /// See [`Transport::renew`].
+    pub fn renew(&mut self, credentials: &Credentials) {
+        self.all_mut().for_each(|way| way.renew(credentials.clone()));
+    }
+
+    /// Returns this member's credentials.
+    #[must_use]
+    pub const fn credentials(&self) -> &Credentials {
+        self.first.credentials()
+    }
+
+    /// Returns the members whose certificate is from the CA that is being replaced.
+    pub fn of_former_authority(&self) -> BTreeSet<u64> {
+        self.all().flat_map(Transport::of_former_authority).collect()
+    }
+
+    /// Sends a message on both links. A snapshot is sent only on the first link that is up.
+    pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
+        let Some(Second { transport: second, .. }) = &mut self.second else {
+            return self.first.send(now, to, lane, bytes);
+        };
+        match (self.first.connected(to), second.connected(to)) {
+            (false, true) => second.send(now, to, lane, bytes),
+            (true, true) if lane != Lane::Snapshot => {
+                second.send(now, to, lane, bytes.clone());
+                self.first.send(now, to, lane, bytes);
+            }
+            _ => self.first.send(now, to, lane, bytes),
+        }
+    }
+
+    /// Returns the next event, if there is one. A member is reported as down only if no link to it
+    /// is left.
+    pub fn poll_event(&mut self) -> Option<TransportEvent> {
+        loop {
+            let event = self.all_mut().find_map(Transport::poll_event_once)?;
+            if !matches!(event, TransportEvent::Down(member) if self.is_connected(member)) {
+                return Some(event);
+            }
+        }
+    }
+
+    fn is_connected(&self, member: u64) -> bool {
+        self.second.is_some() && self.all().any(|way| way.connected(member))
+    }
+
+    /// Handles a poll event.
+    pub fn handle_event(&mut self, now: Nanos, token: Token) {
+        match &mut self.second {
+            Some(second) if token.0 >= SECOND_TOKENS_FROM => {
+                second.transport.handle_event(now, token);
+            }
+            _ => self.first.handle_event(now, token),
+        }
+        self.tell_changes();
+    }
+
+    /// Logs state changes of the second link, whose failure would otherwise go unnoticed.
+    fn tell_changes(&mut self) {
+        let Some(Second { transport, reached, .. }) = &mut self.second else { return };
+        let now: BTreeSet<u64> = transport.connected_members().collect();
+        for member in now.difference(reached) {
+            tracing::info!(
+                event = "second_way",
+                member,
+                "the second cluster link to member {member} is up"
+            );
+        }
+        for member in reached.difference(&now) {
+            tracing::warn!(
+                event = "second_way",
+                member,
+                "the second cluster link to member {member} is down"
+            );
+        }
+        *reached = now;
+    }
+
+    /// Returns whether [`Self::handle_unfinished`] has work that no poll event will signal.
+    #[must_use]
+    pub fn has_unfinished(&self) -> bool {
+        self.all().any(Transport::has_unfinished)
+    }
+
+    /// Continues the reads and writes that used up their budget.
+    pub fn handle_unfinished(&mut self, now: Nanos) {
+        self.all_mut().for_each(|way| way.handle_unfinished(now));
+    }
+
+    /// Returns the time at which [`Self::handle_timeout`] must be called.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Nanos> {
+        self.all().filter_map(Transport::poll_timeout).min()
+    }
+
+    /// Starts the connection attempts that are due, and closes connections that have timed out.
+    pub fn handle_timeout(&mut self, now: Nanos) {
+        self.all_mut().for_each(|way| way.handle_timeout(now));
+    }
+
+    /// Sends a TLS `close_notify` on all outgoing connections.
+    pub fn close(&mut self) {
+        self.all_mut().for_each(Transport::close);
+    }
+}

@@ -1,0 +1,207 @@
+//! Detects that this virtual machine was rolled back to a snapshot or cloned, including its memory.
+//!
+//! Such a machine keeps running as if nothing had happened, and would reuse sequence numbers. The
+//! hypervisor signals the event by changing the VM generation ID. Linux does not expose the ID, but
+//! it reseeds its random number generator and logs that, so this module reads the kernel log.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+/// The kernel log device, which returns one record per read (Documentation/ABI/testing/dev-kmsg).
+const KERNEL_LOG: &str = "/dev/kmsg";
+
+/// The message that `drivers/char/random.c` logs when the VM generation ID changes, since Linux
+/// 5.18.
+const RESEEDED: &[u8] = b"random: crng reseeded due to virtual machine fork";
+
+/// A buffer size that exceeds the length of any record.
+const RECORD_LEN_MAX: usize = 8_192;
+
+/// The lowest priority value of records written by user space.
+const PROGRAMS_PRIORITY_FIRST: u32 = 8;
+
+/// A flag that is set if the machine was rolled back or cloned since the daemon started.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Rewound(Arc<AtomicBool>);
+
+impl Rewound {
+    pub(crate) fn is_told(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+
+    /// Starts a thread that follows the kernel log and calls `then` when it reports a rollback or
+    /// clone.
+    pub(crate) fn listen(&self, then: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let mut log = File::open(KERNEL_LOG)?;
+        log.seek(SeekFrom::End(0))?;
+        let told = Arc::clone(&self.0);
+        let listen = move || {
+            // This thread ends the lease, so it needs the controller's priority. The controller
+            // logs it if that priority is refused.
+            let _refused = crate::common::os::schedule_first_in_first_out(
+                crate::common::os::CONTROLLER_PRIORITY,
+            );
+            if wait_for_word(log).is_ok() {
+                told.store(true, Ordering::Release);
+                then();
+            }
+        };
+        thread::Builder::new().name("kernel-log".to_owned()).spawn(listen).map(drop)
+    }
+}
+
+/// The number of records that one call reads: more than the largest kernel log holds.
+const RECORDS_MAX: usize = 1 << 21;
+
+/// A reader of the kernel log that never blocks.
+#[derive(Debug)]
+pub(crate) struct KernelLog {
+    file: File,
+    /// The sequence number of the next record. Earlier records are ignored.
+    next: u64,
+}
+
+impl KernelLog {
+    /// Opens the log at the record with the sequence number `first`, or else at its end.
+    pub(crate) fn open(first: Option<u64>) -> io::Result<Self> {
+        let mut file =
+            File::options().read(true).custom_flags(libc::O_NONBLOCK).open(KERNEL_LOG)?;
+        if first.is_none() {
+            file.seek(SeekFrom::End(0))?;
+        }
+        Ok(Self { file, next: first.unwrap_or(0) })
+    }
+
+    /// Returns the sequence number that the kernel will give its next record.
+    pub(crate) fn end() -> io::Result<u64> {
+        let mut log = Self::open(Some(0))?;
+        log.has_notice()?;
+        Ok(log.next)
+    }
+
+    /// Reads all new records, and returns whether one of them says that the machine was cloned or
+    /// restored.
+    ///
+    /// Fails if there was no such record but some were overwritten before they could be read.
+    pub(crate) fn has_notice(&mut self) -> io::Result<bool> {
+        let (mut buffer, mut outcome) = ([0; RECORD_LEN_MAX], Ok(false));
+        for _ in 0..RECORDS_MAX {
+            let record = match self.file.read(&mut buffer) {
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(len) => buffer.get(..len).unwrap_or_default(),
+                Err(error) => {
+                    match error.kind() {
+                        ErrorKind::WouldBlock => return outcome,
+                        ErrorKind::Interrupted => {}
+                        _ if matches!(outcome, Ok(true)) => {}
+                        ErrorKind::BrokenPipe => outcome = Err(error),
+                        _ => return Err(error),
+                    }
+                    continue;
+                }
+            };
+            let number = record.split(|byte| *byte == b',').nth(1);
+            let number =
+                number.and_then(|number| std::str::from_utf8(number).ok()?.parse::<u64>().ok());
+            if let Some(number) = number.filter(|number| *number >= self.next) {
+                self.next = number.saturating_add(1);
+                if tells(record) {
+                    outcome = Ok(true);
+                }
+            }
+        }
+        Err(ErrorKind::TimedOut.into())
+    }
+
+    /// Returns a log and the socket to which a test sends its records.
+    #[cfg(test)]
+    pub(crate) fn mock(first: u64) -> (Self, std::os::unix::net::UnixDatagram) {
+        let (log, kernel) = std::os::unix::net::UnixDatagram::pair().unwrap();
+        log.set_nonblocking(true).unwrap();
+        (Self { file: std::os::fd::OwnedFd::from(log).into(), next: first }, kernel)
+    }
+}
+
+/// Blocks until the log reports a rollback or clone.
+fn wait_for_word(mut log: impl Read) -> io::Result<()> {
+    let mut record = [0; RECORD_LEN_MAX];
+    loop {
+        match log.read(&mut record) {
+            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+            Ok(len) if tells(record.get(..len).unwrap_or_default()) => return Ok(()),
+            Ok(_) => {}
+            // The read was interrupted, records were overwritten, or a record is too long.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::Interrupted | ErrorKind::BrokenPipe | ErrorKind::InvalidInput
+                ) => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Returns whether a record is the kernel's reseed message. The format is
+/// `PRIORITY,NUMBER,MICROSECONDS,FLAGS;TEXT`.
+fn tells(record: &[u8]) -> bool {
+    let mut parts = record.splitn(2, |octet| *octet == b';');
+    let (head, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let priority = std::str::from_utf8(head).ok().and_then(|head| head.split(',').next());
+    let is_kernels = priority
+        .and_then(|priority| priority.parse().ok())
+        .is_some_and(|priority: u32| priority < PROGRAMS_PRIORITY_FIRST);
+    is_kernels && text.starts_with(RESEEDED)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WORD: &str = "5,812,93417000,-;random: crng reseeded due to virtual machine fork\n";
+
+    /// A reader that returns one record per read, as the kernel does.
+    struct Records(Vec<io::Result<&'static str>>);
+
+    impl Read for Records {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            if self.0.is_empty() {
+                return Ok(0);
+            }
+            let record = self.0.remove(0)?.as_bytes();
+            buffer[..record.len()].copy_from_slice(record);
+            Ok(record.len())
+        }
+    }
+
+    #[test]
+    fn vm_rollback_message_is_detected_among_other_and_lost_kernel_log_records() {
+        let lost = || Err(ErrorKind::BrokenPipe.into());
+        let records = vec![Ok("6,1,0,-;Linux version 6.1.0\n"), lost(), Ok(WORD)];
+        assert!(wait_for_word(Records(records)).is_ok());
+        assert!(wait_for_word(Records(vec![Ok("6,1,0,-;random: crng init done\n")])).is_err());
+    }
+
+    #[test]
+    fn only_a_clone_notice_since_the_daemons_start_counts() {
+        for (first, counts) in [(812, true), (813, false)] {
+            let (mut log, kernel) = KernelLog::mock(first);
+            assert!(!log.has_notice().unwrap());
+            kernel.send(WORD.as_bytes()).unwrap();
+            kernel.send(b"6,813,93418000,-;eth0: link up\n").unwrap();
+            assert_eq!((log.has_notice().unwrap(), log.next), (counts, 814));
+        }
+    }
+
+    #[test]
+    fn vm_rollback_message_written_by_user_space_is_ignored() {
+        assert!(tells(WORD.as_bytes()));
+        // Priority 13 is facility "user", level "notice".
+        assert!(!tells(WORD.replacen('5', "13", 1).as_bytes()));
+        assert!(!tells(b"5,812,93417000,-;app: random: crng reseeded due to virtual machine fork"));
+        assert!(!tells(b""));
+    }
+}

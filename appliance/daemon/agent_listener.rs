@@ -1,0 +1,298 @@
+//! The member's listener for target agents: authenticates them, receives their reports and sends
+//! owner announcements.
+
+use crate::common::agent_protocol::message::{
+    FromTarget, FromTargetBody, MESSAGE_BYTES_MAX, VERSION_MAJOR, notice_message,
+};
+use crate::common::clock;
+use crate::common::fair_queue::{FairQueue, Turn};
+use crate::common::pki::{Credentials, belongs_to_target};
+use crate::common::transport::{
+    ArrivalLimits, Arrivals, Drained, End, QueueLimits, Refusal, RefusalCounters,
+};
+use holdfast_cluster::{Epoch, TargetId};
+use holdfast_member::{OwnerNotice, TargetEvent};
+use holdfast_packet::Nanos;
+use mio::{Interest, Registry, Token};
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+/// The limits for connections from target agents.
+const ARRIVALS: ArrivalLimits = ArrivalLimits {
+    // Enough for all targets of a large cluster to connect at once.
+    strangers: 300,
+    introduction_ms: 3_000,
+    // A short queue is enough, because the newest announcement supersedes all earlier ones.
+    queue: QueueLimits { messages: 4, bytes: 4 * MESSAGE_BYTES_MAX },
+    message_bytes: MESSAGE_BYTES_MAX,
+};
+
+/// The most messages of one target that one step takes.
+pub(crate) const MESSAGES_PER_STEP: usize = 16;
+
+/// The most bytes that one step reads.
+const READ_BYTES_PER_STEP: usize = 4_096;
+
+/// The share of the controller's time for the targets, and again for connections that have not said
+/// hello yet.
+const SHARE_PERCENT: u64 = 10;
+
+/// The listening socket and the targets that are connected.
+#[derive(Debug)]
+pub struct NoticeListener {
+    own: u64,
+    first_token: usize,
+    /// The IDs of the configured targets, by name.
+    targets: BTreeMap<String, u64>,
+    arrivals: Arrivals<TargetId>,
+    events: VecDeque<(TargetId, TargetEvent)>,
+    /// The ready connections of authenticated targets, by address.
+    target_queue: FairQueue<Option<IpAddr>>,
+    /// The other ready connections, and the handshake thread, which has no address.
+    stranger_queue: FairQueue<Option<IpAddr>>,
+    /// Connections that are out of the poll until they have been drained, because they kept waking
+    /// the controller.
+    muted: BTreeSet<Token>,
+    registry: Registry,
+}
+
+impl NoticeListener {
+    /// Listens on `address` as member `own`. `targets` maps target names to IDs. The listener uses
+    /// all poll tokens from `first_token` on.
+    ///
+    /// # Errors
+    /// Fails if the address cannot be bound.
+    pub fn new(
+        own: u64,
+        address: SocketAddr,
+        targets: BTreeMap<String, u64>,
+        credentials: Credentials,
+        registry: Registry,
+        first_token: usize,
+    ) -> io::Result<Self> {
+        let tokens = (Token(first_token), first_token.saturating_add(1));
+        let shared = registry.try_clone()?;
+        let arrivals = Arrivals::bind("target", address, tokens, ARRIVALS, credentials, shared)?;
+        Ok(Self {
+            own,
+            first_token,
+            targets,
+            arrivals,
+            events: VecDeque::new(),
+            target_queue: FairQueue::new(SHARE_PERCENT),
+            stranger_queue: FairQueue::new(SHARE_PERCENT),
+            muted: BTreeSet::new(),
+            registry,
+        })
+    }
+
+    /// Replaces the configured targets. A removed target that is connected stays connected until it
+    /// disconnects.
+    pub fn set_targets(&mut self, targets: BTreeMap<String, u64>) {
+        self.targets = targets;
+    }
+
+    /// Uses `credentials` for all new connections.
+    pub fn renew(&mut self, credentials: Credentials) {
+        self.arrivals.renew(credentials);
+    }
+
+    /// Returns the connected targets whose certificates are from a CA that `credentials` is
+    /// replacing.
+    pub fn of_former_authority(&self, credentials: &Credentials) -> impl Iterator<Item = &str> {
+        let certificates = self.arrivals.certificates();
+        let former = certificates.filter(|(_, it)| credentials.is_of_former_authority(it));
+        former.filter_map(|(target, _)| {
+            let named = self.targets.iter().find(|(_, id)| **id == target.0);
+            named.map(|(name, _)| name.as_str())
+        })
+    }
+
+    /// Returns the listening address.
+    ///
+    /// # Errors
+    /// Returns the system's error if the address cannot be determined.
+    pub fn local_address(&self) -> io::Result<SocketAddr> {
+        self.arrivals.local_address()
+    }
+
+    /// Returns the numbers of refused connections, by reason.
+    #[must_use]
+    pub fn refusals(&self) -> &RefusalCounters {
+        self.arrivals.refusals()
+    }
+
+    /// Returns the next event from a target, if there is one.
+    pub fn poll_event(&mut self) -> Option<(TargetId, TargetEvent)> {
+        self.events.pop_front()
+    }
+
+    /// Sends an owner announcement to a target, if it is connected. The member repeats lost
+    /// announcements.
+    pub fn send(&mut self, target: TargetId, notice: &OwnerNotice) {
+        let Some((token, arrived)) = self.arrivals.find_mut(target) else { return };
+        arrived.channel.enqueue(notice_message(notice).encode_to_vec());
+        if let Err(end) = arrived.channel.flush_all() {
+            self.end(token, &end);
+        }
+    }
+
+    /// Notes that a socket is ready. [`Self::handle_unread`] does the work.
+    pub fn handle_event(&mut self, _now: Nanos, token: Token) {
+        let is_queued = self.target_queue.contains(token) || self.stranger_queue.contains(token);
+        match self.arrivals.get_mut(token) {
+            Some(arrived) if is_queued => {
+                if self.registry.deregister(arrived.channel.stream_mut()).is_ok() {
+                    self.muted.insert(token);
+                }
+            }
+            _ => self.enqueue(token),
+        }
+    }
+
+    /// Returns whether [`Self::handle_unread`] has work that the budget allows now.
+    #[must_use]
+    pub fn has_unread(&self) -> bool {
+        self.work_due().is_some_and(|due| due <= clock::now())
+    }
+
+    /// Serves the sockets that are ready, within the budget of one turn.
+    pub fn handle_unread(&mut self) {
+        let (mut turn, mut now) = (Turn::default(), clock::now());
+        while turn.allows_step(now) {
+            let of_target = self.target_queue.pop(now);
+            let Some(token) = of_target.or_else(|| self.stranger_queue.pop(now)) else { return };
+            if token.0 == self.first_token {
+                self.accept(now);
+            } else {
+                self.serve(token);
+            }
+            let began = std::mem::replace(&mut now, clock::now());
+            match of_target {
+                Some(_) => self.target_queue.charge(began, now),
+                None => self.stranger_queue.charge(began, now),
+            }
+        }
+    }
+
+    /// Returns when [`Self::handle_timeout`] or [`Self::handle_unread`] is due.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Nanos> {
+        self.arrivals.poll_timeout().into_iter().chain(self.work_due()).min()
+    }
+
+    /// Closes connections that have not sent their `Hello` in time.
+    pub fn handle_timeout(&mut self, now: Nanos) {
+        self.arrivals.handle_timeout(now);
+    }
+
+    fn work_due(&self) -> Option<Nanos> {
+        self.target_queue.due().into_iter().chain(self.stranger_queue.due()).min()
+    }
+
+    fn enqueue(&mut self, token: Token) {
+        match self.arrivals.get_mut(token) {
+            Some(it) if it.who.is_some() => self.target_queue.push(Some(it.from.ip()), token),
+            Some(it) => self.stranger_queue.push(Some(it.from.ip()), token),
+            None if token.0 == self.first_token => self.stranger_queue.push(None, token),
+            None => {}
+        }
+    }
+
+    fn accept(&mut self, now: Nanos) {
+        // Forgetting the closed connections before each new one keeps the queue as short as the
+        // table.
+        self.stranger_queue.retain(|token| self.arrivals.contains(token));
+        if self.arrivals.accept_one(now) {
+            self.enqueue(Token(self.first_token));
+        }
+        self.muted.retain(|token| self.arrivals.contains(*token));
+    }
+
+    fn serve(&mut self, token: Token) {
+        match self.step(token) {
+            Ok(Drained::Wholly) => {}
+            Ok(Drained::Partly) => self.enqueue(token),
+            Err(end) => self.end(token, &end),
+        }
+    }
+
+    fn step(&mut self, token: Token) -> Result<Drained, End> {
+        let mut budget = MESSAGES_PER_STEP;
+        // Nothing is read while whole messages wait, so the buffer stays small.
+        self.take_messages(token, &mut budget)?;
+        if budget == 0 {
+            return Ok(Drained::Partly);
+        }
+        let outcome = self.arrivals.pump_some(token, READ_BYTES_PER_STEP);
+        // Process the messages that arrived before the connection ended.
+        self.take_messages(token, &mut budget)?;
+        if outcome? == Drained::Partly || budget == 0 {
+            return Ok(Drained::Partly);
+        }
+        if self.muted.remove(&token)
+            && let Some(arrived) = self.arrivals.get_mut(token)
+        {
+            let interest = Interest::READABLE | Interest::WRITABLE;
+            self.registry.register(arrived.channel.stream_mut(), token, interest)?;
+        }
+        Ok(Drained::Wholly)
+    }
+
+    fn take_messages(&mut self, token: Token, budget: &mut usize) -> Result<(), End> {
+        while *budget > 0 {
+            let Some(bytes) = self.arrivals.next_message(token)? else { break };
+            self.take_message(token, &bytes).map_err(End::Refused)?;
+            *budget -= 1;
+        }
+        Ok(())
+    }
+
+    fn take_message(&mut self, token: Token, bytes: &[u8]) -> Result<(), Refusal> {
+        let message = FromTarget::decode(bytes).map_err(|_| Refusal::GreetingMalformed)?;
+        let Some(arrived) = self.arrivals.get_mut(token) else { return Ok(()) };
+        let event = match (arrived.who, message.body) {
+            (None, Some(FromTargetBody::Hello(hello))) => {
+                if hello.version_major != VERSION_MAJOR {
+                    return Err(Refusal::GreetingMalformed);
+                }
+                let certificate = arrived.channel.certificate().ok_or(Refusal::NoCertificate)?;
+                let id = self.targets.get(&hello.name).copied();
+                let id = id.filter(|_| hello.member == self.own).ok_or(Refusal::WrongTarget)?;
+                if !belongs_to_target(certificate, &hello.name) {
+                    return Err(Refusal::WrongTarget);
+                }
+                self.arrivals.introduce(token, TargetId(id));
+                self.events.push_back((TargetId(id), TargetEvent::Joined));
+                return Ok(());
+            }
+            (None, _) | (_, Some(FromTargetBody::Hello(_))) => {
+                return Err(Refusal::GreetingMalformed);
+            }
+            (_, Some(FromTargetBody::Acknowledged(epoch))) => {
+                TargetEvent::Acknowledged { epoch: Epoch(epoch) }
+            }
+            (_, Some(FromTargetBody::Stale(stale))) => {
+                TargetEvent::Refused { epoch: Epoch(stale.epoch), known: Epoch(stale.known_epoch) }
+            }
+            (_, Some(FromTargetBody::Report(report))) => TargetEvent::Report(report.into()),
+            // Ignore a message type from a newer release.
+            (_, None) => return Ok(()),
+        };
+        if let Some(target) = arrived.who {
+            self.events.push_back((target, event));
+        }
+        Ok(())
+    }
+
+    fn end(&mut self, token: Token, end: &End) {
+        if let Some(target) = self.arrivals.end(token, end) {
+            self.events.push_back((target, TargetEvent::Left));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

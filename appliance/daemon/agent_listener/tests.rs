@@ -1,0 +1,192 @@
+//! Tests of a member and a target agent over loopback sockets.
+
+use super::MESSAGES_PER_STEP;
+use super::NoticeListener;
+use crate::agent::Links;
+use crate::common::agent_protocol::{FromTargetBody, Report, StaleNotice};
+use crate::common::clock;
+use crate::common::fair_queue::TURN_STEPS_MAX;
+use crate::common::pki::{self, Credentials};
+use crate::common::transport::Refusal;
+use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner, TargetId};
+use holdfast_datapath::MarkKey;
+use holdfast_member::{OwnerNotice, TargetEvent};
+use holdfast_packet::MacAddr;
+use mio::{Events, Poll, Token};
+use socket2::{Domain, Socket, Type};
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const NAME: &str = "web 1";
+const TARGET: TargetId = TargetId(77);
+/// A timeout that only a failing test reaches.
+const PATIENCE: Duration = Duration::from_secs(30);
+const LINKS_FIRST: usize = 16;
+const LISTENER_FIRST: usize = 1 << 20;
+
+/// A testbed with member 1 and an agent that claims to be the target.
+struct Bench {
+    poll: Poll,
+    listener: NoticeListener,
+    links: Links,
+    heard: Vec<(TargetId, TargetEvent)>,
+}
+
+impl Bench {
+    /// Creates a testbed whose agent uses the certificate and key files named `stem`.
+    fn new(stem: &str) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        pki::init(folder.path(), "test", &[1]).unwrap();
+        pki::issue_target(folder.path(), "test", NAME).unwrap();
+        pki::issue_target(folder.path(), "test", "web 2").unwrap();
+        let poll = Poll::new().unwrap();
+        let registry = || poll.registry().try_clone().unwrap();
+        let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
+        let targets = BTreeMap::from([(NAME.to_owned(), TARGET.0)]);
+        let own = credentials(folder.path(), "member-1");
+        let listener =
+            NoticeListener::new(1, any, targets, own, registry(), LISTENER_FIRST).unwrap();
+        let members = [(1, listener.local_address().unwrap())];
+        let shown = credentials(folder.path(), stem);
+        let links = Links::new(NAME, &members, shown, registry(), LINKS_FIRST);
+        Self { poll, listener, links, heard: Vec::new() }
+    }
+
+    /// Runs both ends until `done`.
+    fn run_until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
+        let start = Instant::now();
+        let mut events = Events::with_capacity(16);
+        while !done(self) {
+            assert!(start.elapsed() < PATIENCE, "{what}: not within {PATIENCE:?}");
+            let now = clock::now();
+            self.links.handle_timeout(now);
+            self.listener.handle_timeout(now);
+            self.poll.poll(&mut events, Some(Duration::from_millis(10))).unwrap();
+            for event in &events {
+                match event.token() {
+                    token @ Token(LISTENER_FIRST..) => self.listener.handle_event(now, token),
+                    token => self.links.handle_event(now, token),
+                }
+            }
+            self.listener.handle_unread();
+            self.heard.extend(std::iter::from_fn(|| self.listener.poll_event()));
+        }
+    }
+}
+
+fn credentials(folder: &Path, stem: &str) -> Credentials {
+    let file = |name: String| folder.join(name);
+    let (certificate, key) = (file(format!("{stem}.pem")), file(format!("{stem}.key")));
+    Credentials::load(&folder.join("ca.pem"), &certificate, &key).unwrap()
+}
+
+fn notice() -> OwnerNotice {
+    OwnerNotice {
+        owner: Owner { member: MemberId(1), incarnation: Incarnation(2), epoch: Epoch(3) },
+        common: Ipv4Addr::new(198, 51, 100, 100),
+        services: vec![[198, 51, 100, 7].into(), Ipv6Addr::LOCALHOST.into()],
+        inside: Ipv4Addr::new(192, 0, 2, 100),
+        inside_mac: MacAddr([2, 0, 0, 0, 0, 1]),
+        key: MarkKey::new(&[5; 16]),
+    }
+}
+
+#[test]
+fn owner_announcement_reaches_the_target_and_its_replies_reach_the_member() {
+    let mut bench = Bench::new("target-web 1");
+    bench.run_until("joined", |bench| bench.heard.contains(&(TARGET, TargetEvent::Joined)));
+    bench.listener.send(TARGET, &notice());
+    let mut received = None;
+    bench.run_until("told", |bench| {
+        received = bench.links.poll_received();
+        received.is_some()
+    });
+    let (from, message) = received.unwrap();
+    let read = crate::agent::Notice::read(from, &message).unwrap();
+    assert_eq!(
+        (read.owner, read.inside, read.key, read.services),
+        (notice().owner, notice().inside, notice().key, notice().services)
+    );
+    assert!(!format!("{message:?}").contains("05"), "a key is not printed");
+
+    let report = Report { healthy: true, load_percent: 7, ..Report::default() };
+    let stale = StaleNotice { epoch: 3, known_epoch: 4 };
+    for body in [
+        FromTargetBody::Acknowledged(3),
+        FromTargetBody::Stale(stale),
+        FromTargetBody::Report(report),
+    ] {
+        bench.links.send(clock::now(), 1, body);
+    }
+    bench.run_until("heard", |bench| bench.heard.len() >= 4);
+    let events: Vec<TargetEvent> = bench.heard.iter().skip(1).map(|(_, event)| *event).collect();
+    assert_eq!(
+        events,
+        [
+            TargetEvent::Acknowledged { epoch: Epoch(3) },
+            TargetEvent::Refused { epoch: Epoch(3), known: Epoch(4) },
+            TargetEvent::Report(report.into()),
+        ]
+    );
+}
+
+#[test]
+fn an_agent_with_a_members_or_another_targets_certificate_is_refused() {
+    for stem in ["member-1", "target-web 2"] {
+        let mut bench = Bench::new(stem);
+        let refused = |bench: &Bench| bench.listener.refusals().count(Refusal::WrongTarget);
+        bench.run_until(stem, |bench| refused(bench) > 0);
+        assert_eq!(bench.heard, []);
+    }
+}
+
+impl Bench {
+    /// Connects from another loopback address than the target's.
+    fn stranger(&self) -> TcpStream {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
+        socket.connect(&self.listener.local_address().unwrap().into()).unwrap();
+        socket.into()
+    }
+}
+
+#[test]
+fn unauthenticated_connections_do_not_wake_the_controller() {
+    let mut bench = Bench::new("target-web 1");
+    for _ in 0..100 {
+        let mut stranger = bench.stranger();
+        stranger.set_read_timeout(Some(PATIENCE)).unwrap();
+        stranger.write_all(b"this is not TLS").unwrap();
+        stranger.read_to_end(&mut Vec::new()).unwrap();
+    }
+    assert_eq!(bench.listener.refusals().count(Refusal::TlsMalformed), 100);
+    let mut events = Events::with_capacity(1);
+    bench.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
+    assert!(events.is_empty());
+}
+
+#[test]
+fn one_address_that_fills_the_table_does_not_keep_a_target_out() {
+    let mut bench = Bench::new("target-web 1");
+    let _silent: Vec<_> = (0..320).map(|_| bench.stranger()).collect();
+    bench.run_until("joined", |bench| bench.heard.contains(&(TARGET, TargetEvent::Joined)));
+    assert!(bench.listener.refusals().count(Refusal::TooManyStrangers) > 0);
+}
+
+#[test]
+fn a_flood_of_messages_from_a_target_arrives_whole_and_a_few_in_each_turn() {
+    let mut bench = Bench::new("target-web 1");
+    bench.run_until("joined", |bench| bench.heard.contains(&(TARGET, TargetEvent::Joined)));
+    for epoch in 0..1_000 {
+        bench.links.send(clock::now(), 1, FromTargetBody::Acknowledged(epoch));
+    }
+    let mut before = 1;
+    bench.run_until("heard", |bench| {
+        let new = bench.heard.len() - std::mem::replace(&mut before, bench.heard.len());
+        assert!(new <= TURN_STEPS_MAX * MESSAGES_PER_STEP);
+        bench.heard.len() == 1_001
+    });
+}

@@ -1,0 +1,465 @@
+//! The control sockets. The first gives full access, to root and one system group. The second gives
+//! another group read-only access.
+//!
+//! ```text
+//!   client --frame--> Server::poll_request  (id, request) --> controller
+//!          <--frame-- Server::answer        (id, response) <--
+//! ```
+//!
+//! Guarantees:
+//! * The server never blocks on a client.
+//! * A client has one open request at a time, and its socket is not read until the response is
+//!   sent.
+//! * The work in one turn of the controller is bounded, and so is each socket's share of the
+//!   controller's time (`fair_queue`). The time that the controller takes to respond counts towards
+//!   both.
+//! * Each socket has its own client limit and its own share, which its users get in rotation.
+//! * A socket is registered with the poll only while the server waits for it, so a client that is
+//!   over its share cannot even wake the controller.
+//! * A few clients are served even when the process has no free file descriptor.
+//! * A client that is idle or does not read is disconnected.
+
+mod capture;
+mod connection;
+mod explain;
+mod list;
+mod reserve;
+mod settings;
+mod store;
+mod translate;
+
+pub use capture::CaptureWish;
+pub use settings::{DigestKeys, settings as shown_settings, wish as settings_wish};
+pub use translate::{Context, Question, question, refusal, reply};
+
+use crate::common::clock;
+use crate::common::fair_queue::{FairQueue, Turn};
+pub use crate::common::socket_access::Access;
+use crate::common::socket_access::{bind_for, find_group, make_folder, open_folder};
+use connection::{Connection, Progress, State};
+use holdfast_api::{
+    Failure, FailureKind, Request, RequestKind, Response, ResponseKind, encode_frame,
+    readers_socket,
+};
+use holdfast_packet::Nanos;
+use mio::net::{UnixListener, UnixStream};
+use mio::{Interest, Registry, Token};
+use prost::Message;
+use reserve::Reserve;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+/// The number of listening sockets: one for full access and one for read-only access.
+const SOCKETS: usize = 2;
+
+/// The maximum number of clients of each socket: enough for operators and a monitoring system.
+const CLIENTS_MAX: usize = 32;
+
+/// The share of the controller's time for clients that may make changes.
+const FULL_PERCENT: u64 = 20;
+
+/// The share of the controller's time for read-only clients.
+const READING_PERCENT: u64 = 10;
+
+/// The most connections that one step accepts.
+const ACCEPTS_PER_STEP: usize = 8;
+
+/// The pause after `accept` has failed, for example for lack of file descriptors.
+const ACCEPT_RETRY_MS: u64 = 100;
+
+/// The time after which a client that neither sends nor reads is disconnected.
+const SILENCE_MS: u64 = 60_000;
+
+/// The listening sockets and their clients.
+#[derive(Debug)]
+pub struct Server {
+    path: PathBuf,
+    listener: UnixListener,
+    /// The read-only socket, once a group has been given access to it.
+    readers: Option<UnixListener>,
+    registry: Registry,
+    first_token: usize,
+    clients: BTreeMap<Token, Connection>,
+    /// The sockets that are ready, by user. A listening socket has no user.
+    full_queue: FairQueue<Option<u32>>,
+    reading_queue: FairQueue<Option<u32>>,
+    turn: Turn,
+    /// The queue and the start of the step that is not charged yet. A step includes the
+    /// controller's work on its request.
+    step: Option<(Access, Nanos)>,
+    accept_again: Option<Nanos>,
+    reserve: Reserve,
+    /// Counts failures of `accept`, and clients that were closed to make room. They are logged at a
+    /// decreasing rate.
+    accept_failures: u64,
+    evictions: u64,
+    next_request: u64,
+    next_client: u64,
+    /// Measures the work. Tests replace it with virtual time.
+    clock: fn() -> Nanos,
+}
+
+impl Server {
+    /// Listens on `path`, which only its owner can read and write. The server uses
+    /// [`Server::TOKENS`] poll tokens, starting at `first_token`.
+    ///
+    /// # Errors
+    /// Fails if another daemon listens on `path` or the socket cannot be created.
+    pub fn new(path: &Path, registry: Registry, first_token: usize) -> io::Result<Self> {
+        if let Some(folder) = path.parent() {
+            make_folder(folder)?;
+        }
+        remove_stale(path)?;
+        let mut listener = UnixListener::bind(path)?;
+        fs::set_permissions(path, Permissions::from_mode(0o600))?;
+        registry.register(&mut listener, Token(first_token), Interest::READABLE)?;
+        Ok(Self {
+            path: path.to_owned(),
+            listener,
+            readers: None,
+            registry,
+            first_token,
+            clients: BTreeMap::new(),
+            full_queue: FairQueue::new(FULL_PERCENT),
+            reading_queue: FairQueue::new(READING_PERCENT),
+            turn: Turn::default(),
+            step: None,
+            accept_again: None,
+            reserve: Reserve::new(),
+            accept_failures: 0,
+            evictions: 0,
+            next_request: 0,
+            next_client: 0,
+            clock: clock::now,
+        })
+    }
+
+    /// Gives `access` to the users of a system group, specified by name or number.
+    ///
+    /// # Errors
+    /// Returns [`ErrorKind::NotFound`] if the group does not exist. Also fails if the group cannot
+    /// enter the socket's directory and that directory contains other files, or if the socket
+    /// cannot be created.
+    pub fn admit(&mut self, group: &str, access: Access) -> io::Result<()> {
+        let id = find_group(group)?;
+        if let Some(folder) = self.path.parent() {
+            open_folder(folder, &self.path, id)?;
+        }
+        let (path, token) = match access {
+            Access::Full => (self.path.clone(), Token(self.first_token)),
+            Access::Reading => {
+                (readers_socket(&self.path), Token(self.first_token.saturating_add(1)))
+            }
+        };
+        let mut listener = bind_for(&path, id)?;
+        self.registry.register(&mut listener, token, Interest::READABLE)?;
+        match access {
+            Access::Full => self.listener = listener,
+            Access::Reading => self.readers = Some(listener),
+        }
+        Ok(())
+    }
+
+    /// The number of poll tokens that the server uses: two for the sockets and one for each client.
+    pub const TOKENS: usize = SOCKETS + SOCKETS * CLIENTS_MAX;
+
+    /// Notes that a socket is ready. [`Server::poll_request`] does the work.
+    pub fn handle_event(&mut self, _now: Nanos, token: Token) {
+        // Deregistering fails only for a socket that is not registered, which is the aim.
+        if let Some(client) = self.clients.get_mut(&token) {
+            let _unregistered = self.registry.deregister(&mut client.stream);
+            self.proceed(token, Ok(Progress::More));
+        } else if let Some(access) = self.access_of_listener(token) {
+            // Connection attempts stop waking the controller when the backlog is full.
+            self.queue(access).push(None, token);
+        }
+    }
+
+    /// Serves the sockets that are ready until one has a request, and returns that request with its
+    /// id.
+    ///
+    /// Call this until it returns `None`, once in each turn. The time between two calls is charged
+    /// to the client whose request the first call returned. `None` also means that the budget is
+    /// spent: [`Server::poll_timeout`] then says when to go on.
+    pub fn poll_request(&mut self) -> Option<(u64, RequestKind)> {
+        loop {
+            let now = (self.clock)();
+            self.end_step(now);
+            let next = self.turn.allows_step(now).then(|| {
+                let full = self.full_queue.pop(now).map(|token| (Access::Full, token));
+                full.or_else(|| Some((Access::Reading, self.reading_queue.pop(now)?)))
+            });
+            let Some((access, token)) = next.flatten() else {
+                self.turn = Turn::default();
+                return None;
+            };
+            self.step = Some((access, now));
+            if self.access_of_listener(token).is_some() {
+                self.accept(now, access, token);
+            } else if let Some(request) = self.serve(now, token) {
+                return Some(request);
+            }
+        }
+    }
+
+    /// Returns the number of the client that waits for the response to `request`.
+    #[must_use]
+    pub fn asker(&self, request: u64) -> Option<u64> {
+        let asker = self.clients.values().find(|client| client.open_request() == Some(request));
+        asker.map(|client| client.number)
+    }
+
+    /// Returns the rights of the client that waits for the answer to a request, or `None` if that
+    /// client was closed.
+    #[must_use]
+    pub fn access_of_request(&self, request: u64) -> Option<Access> {
+        let asker = self.clients.values().find(|client| client.open_request() == Some(request));
+        asker.map(|client| client.access)
+    }
+
+    /// Returns whether a client is still connected.
+    #[must_use]
+    pub fn is_connected(&self, client: u64) -> bool {
+        self.clients.values().any(|known| known.number == client)
+    }
+
+    /// Answers a request, unless its client has gone. `now` is the time at which the controller
+    /// began to build the answer.
+    pub fn answer(&mut self, now: Nanos, request: u64, kind: ResponseKind) {
+        let asker = self.clients.iter().find(|(_, it)| it.open_request() == Some(request));
+        let Some((&token, &Connection { access, .. })) = asker else { return };
+        self.send(now, token, kind);
+        // An answer that had to wait for workers or other members is not part of a step.
+        if self.step.is_none() {
+            let ended = (self.clock)();
+            self.queue(access).charge(now, ended);
+        }
+    }
+
+    /// Returns when [`Server::poll_request`] or [`Server::handle_timeout`] has work without a
+    /// further event.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Nanos> {
+        let silent = self.clients.values().map(|client| client.last_active.plus_ms(SILENCE_MS));
+        let work = [self.full_queue.due(), self.reading_queue.due(), self.accept_again];
+        silent.chain(work.into_iter().flatten()).min()
+    }
+
+    /// Closes the clients that have been silent for too long, and retries a failed `accept`.
+    pub fn handle_timeout(&mut self, now: Nanos) {
+        // The rest of the controller's turn is no client's work, even if it stopped taking requests
+        // early.
+        self.end_step(now);
+        self.turn = Turn::default();
+        let is_silent = |client: &Connection| client.last_active.plus_ms(SILENCE_MS) <= now;
+        while let Some((&token, _)) = self.clients.iter().find(|(_, client)| is_silent(client)) {
+            self.close(token);
+        }
+        if self.accept_again.take_if(|at| *at <= now).is_some() {
+            for listener in 0..SOCKETS {
+                self.handle_event(now, Token(self.first_token.saturating_add(listener)));
+            }
+        }
+    }
+
+    const fn access_of_listener(&self, token: Token) -> Option<Access> {
+        match token.0.wrapping_sub(self.first_token) {
+            0 => Some(Access::Full),
+            1 => Some(Access::Reading),
+            _ => None,
+        }
+    }
+
+    const fn queue(&mut self, access: Access) -> &mut FairQueue<Option<u32>> {
+        match access {
+            Access::Full => &mut self.full_queue,
+            Access::Reading => &mut self.reading_queue,
+        }
+    }
+
+    fn end_step(&mut self, now: Nanos) {
+        if let Some((access, began)) = self.step.take() {
+            self.queue(access).charge(began, now);
+        }
+    }
+
+    fn accept(&mut self, now: Nanos, access: Access, token: Token) {
+        for _ in 0..ACCEPTS_PER_STEP {
+            let listener = match access {
+                Access::Full => Some(&self.listener),
+                Access::Reading => self.readers.as_ref(),
+            };
+            let Some(listener) = listener else { return };
+            match self.reserve.accept(listener, access) {
+                Ok(stream) => {
+                    let user = crate::common::os::peer_user(&stream).unwrap_or(u32::MAX);
+                    self.welcome(now, stream, access, user);
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Err(error) => {
+                    self.accept_again = Some(now.plus_ms(ACCEPT_RETRY_MS));
+                    self.accept_failures = self.accept_failures.saturating_add(1);
+                    if self.accept_failures.is_power_of_two() {
+                        let count = self.accept_failures;
+                        tracing::warn!(%error, count, "cannot accept a client on the control socket");
+                    }
+                    return;
+                }
+            }
+        }
+        self.queue(access).push(None, token);
+    }
+
+    fn welcome(&mut self, now: Nanos, stream: UnixStream, access: Access, user: u32) {
+        if !self.make_room(access, user) {
+            return;
+        }
+        let mut tokens = (SOCKETS..Self::TOKENS).map(|n| Token(self.first_token.saturating_add(n)));
+        let Some(token) = tokens.find(|token| !self.clients.contains_key(token)) else { return };
+        self.next_client = self.next_client.wrapping_add(1);
+        self.clients.insert(token, Connection::new(self.next_client, access, user, stream, now));
+        self.proceed(token, Ok(Progress::More));
+    }
+
+    /// Returns whether a socket has room for another client of `newcomer`. If the socket is full,
+    /// the user with the most clients loses the one that has been idle longest. A client that waits
+    /// for the result of a command is not closed.
+    fn make_room(&mut self, access: Access, newcomer: u32) -> bool {
+        let clients = || self.clients.iter().filter(|(_, client)| client.access == access);
+        if clients().count() < CLIENTS_MAX {
+            return true;
+        }
+        let mut places = BTreeMap::from([(newcomer, 1_usize)]);
+        clients().for_each(|(_, client)| *places.entry(client.user).or_default() += 1);
+        let victim = clients()
+            .filter(|(_, it)| access == Access::Reading || it.open_request().is_none())
+            .filter(|(_, it)| places.get(&it.user) >= places.get(&newcomer))
+            .min_by_key(|(_, it)| (Reverse(places.get(&it.user)), it.last_active, it.number))
+            .map(|(token, client)| (*token, client.user));
+        self.evictions = self.evictions.saturating_add(1);
+        if self.evictions.is_power_of_two() {
+            tracing::warn!(
+                limit = CLIENTS_MAX,
+                uid = victim.map_or(newcomer, |(_, user)| user),
+                count = self.evictions,
+                "a control socket has too many clients; disconnecting a client of the user who has the most (see uid)"
+            );
+        }
+        victim.map(|(token, _)| self.close(token)).is_some()
+    }
+
+    /// Takes one step for a client, and returns its request if that step completed one for the
+    /// controller.
+    fn serve(&mut self, now: Nanos, token: Token) -> Option<(u64, RequestKind)> {
+        let client = self.clients.get_mut(&token)?;
+        let refusal = match client.step(now) {
+            Ok(Progress::Request(bytes)) => {
+                match Request::decode(bytes.as_slice()).ok().and_then(|request| request.kind) {
+                    Some(kind) if client.access == Access::Full || kind.only_reads() => {
+                        self.next_request = self.next_request.wrapping_add(1);
+                        client.state = State::Asking(self.next_request);
+                        return Some((self.next_request, kind));
+                    }
+                    Some(_) => only_for_readers(),
+                    None => not_understood(),
+                }
+            }
+            Ok(Progress::TooLong) => only_for_readers(),
+            progress => {
+                self.proceed(token, progress);
+                return None;
+            }
+        };
+        self.send(now, token, refusal);
+        None
+    }
+
+    /// Writes the beginning of an answer at once. The rest of a long answer follows in later steps.
+    fn send(&mut self, now: Nanos, token: Token, kind: ResponseKind) {
+        let Some(client) = self.clients.get_mut(&token) else { return };
+        client.state = State::Sending { frame: frame(kind), sent: 0 };
+        client.last_active = now;
+        let progress = client.step(now);
+        self.proceed(token, progress);
+    }
+
+    /// Queues a client for its next step, waits for its socket, or closes it.
+    fn proceed(&mut self, token: Token, progress: io::Result<Progress>) {
+        let Some(client) = self.clients.get_mut(&token) else { return };
+        let (access, user) = (client.access, client.user);
+        match progress {
+            Ok(Progress::Blocked) => {
+                let is_sending = matches!(client.state, State::Sending { .. });
+                let interest = if is_sending { Interest::WRITABLE } else { Interest::READABLE };
+                if self.registry.register(&mut client.stream, token, interest).is_err() {
+                    self.close(token);
+                }
+            }
+            Ok(_) => self.queue(access).push(Some(user), token),
+            Err(_) => self.close(token),
+        }
+    }
+
+    fn close(&mut self, token: Token) {
+        if let Some(client) = self.clients.remove(&token) {
+            self.queue(client.access).retain(|queued| queued != token);
+            self.reserve.recycle(client.stream);
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // Best effort: the next start removes a stale socket.
+        let _removed = fs::remove_file(&self.path);
+        if self.readers.is_some() {
+            let _removed = fs::remove_file(readers_socket(&self.path));
+        }
+    }
+}
+
+fn remove_stale(path: &Path) -> io::Result<()> {
+    if std::os::unix::net::UnixStream::connect(path).is_ok() {
+        return Err(io::Error::new(
+            ErrorKind::AddrInUse,
+            "another holdfastd is already listening on this socket",
+        ));
+    }
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+fn frame(kind: ResponseKind) -> Vec<u8> {
+    encode_frame(&Response { kind: Some(kind) }).unwrap_or_else(|error| {
+        let message = error.to_string();
+        let failure = Failure { message, ..Failure::default() };
+        let response = Response { kind: Some(ResponseKind::Failure(failure)) };
+        encode_frame(&response).unwrap_or_default()
+    })
+}
+
+fn only_for_readers() -> ResponseKind {
+    ResponseKind::Failure(Failure {
+        kind: FailureKind::Usage.into(),
+        message: "this user has read-only access, which does not allow making changes, showing keys or capturing packets"
+            .into(),
+        next_action: "run the command as root, or as a user in the group `holdfast`".into(),
+    })
+}
+
+fn not_understood() -> ResponseKind {
+    ResponseKind::Failure(Failure {
+        kind: FailureKind::Usage.into(),
+        message: "holdfastd does not support this request".into(),
+        next_action: "use `holdfast` from the same release as holdfastd".into(),
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,275 @@
+//! Describes for an operator, step by step, how the packets of a flow are handled.
+
+use super::translate::{child_sa, protocol, selector};
+use crate::common::plural::counted;
+use holdfast_api::{ExplainRequest, Explanation, Journey, Step};
+use holdfast_ipsec::DropReason;
+use holdfast_member::{ChildSaReply, Delivery, ExplainReply, FlowName, TargetReply};
+use std::net::{IpAddr, SocketAddr};
+
+/// Parses the flow that a request names.
+pub(super) fn flow_name(request: &ExplainRequest) -> Result<FlowName, &'static str> {
+    let port = |port: Option<u32>| match port.map(u16::try_from) {
+        None => Ok(None),
+        Some(Ok(port)) => Ok(Some(port)),
+        Some(Err(_)) => Err("a port number must not exceed 65535"),
+    };
+    let address = |text: &str| {
+        text.parse::<IpAddr>().map_err(|_| "the source or destination is not an IP address")
+    };
+    let destination = match request.destination.as_str() {
+        "" => None,
+        text => Some((address(text)?, port(request.destination_port)?)),
+    };
+    Ok(FlowName {
+        protocol: u8::try_from(request.protocol)
+            .map_err(|_| "the IP protocol number must not exceed 255")?,
+        source: (address(&request.source)?, port(request.source_port)?),
+        destination,
+    })
+}
+
+pub(super) fn explanation(reply: ExplainReply) -> Explanation {
+    let (flow, worker) = (reply.flow, reply.worker);
+    let end = |address: IpAddr, port: u16| match port {
+        0 => address.to_string(),
+        port => SocketAddr::new(address, port).to_string(),
+    };
+    let (source, destination) = flow.addresses();
+    let (source_port, destination_port) = flow.ports();
+    let row = u64::try_from(reply.explanation.row.0).ok();
+    Explanation {
+        protocol: protocol(flow.protocol()),
+        source: end(source, source_port),
+        destination: end(destination, destination_port),
+        worker,
+        known: reply.explanation.known.is_some(),
+        idle_ms: reply.explanation.known.map(|flow| flow.idle_ms),
+        row: row.filter(|_| reply.ports_known),
+        target: reply.target.as_ref().map(|target| target.name.clone()).unwrap_or_default(),
+        to_target: Some(to_target(&reply)),
+        to_peer: Some(to_peer(&reply)),
+        child_sa: reply.child.map(child_sa),
+    }
+}
+
+fn step(what: &str, found: impl Into<String>) -> Step {
+    Step { what: what.to_owned(), found: found.into() }
+}
+
+fn to_target(reply: &ExplainReply) -> Journey {
+    let end = &reply.explanation.to_target;
+    let mut steps: Vec<Step> = reply.child.iter().flat_map(sa_steps).collect();
+    if let Some(pair) = reply.explanation.pair.as_ref() {
+        let found = format!(
+            "{} accepted, {} rejected; the highest sequence number so far is {}, and numbers up to {} (the horizon) can be accepted until the next commit",
+            counted(pair.inbound_packets, "packet"),
+            pair.inbound_refused.total(),
+            pair.right_edge,
+            pair.horizon
+        );
+        steps.push(step("numbers", found));
+    }
+    if is_before_the_target(end) {
+        return dropped(steps, end, reply);
+    }
+    if let Some(via) = reply.explanation.via {
+        let (_, destination) = reply.flow.addresses();
+        let found = if destination == via {
+            "not load-balanced: delivered directly to a host on the inside network".to_owned()
+        } else {
+            format!("not load-balanced: routed through the inside gateway {via}")
+        };
+        steps.push(step("way", found));
+        return finished(steps, end, reply, &via.to_string());
+    }
+    if !reply.ports_known {
+        steps.push(step(
+            "target",
+            "depends on the source and destination ports (for ping, the ICMP identifier); specify them to see the target",
+        ));
+        return Journey {
+            steps,
+            outcome: "Packets go to a target; which target depends on their source and destination ports.".to_owned(),
+            ..Journey::default()
+        };
+    }
+    steps.push(step("flow", known(reply)));
+    let (row, rows) = reply.explanation.row;
+    steps.push(step(
+        "row",
+        format!("the flow hashes to row {row} of {rows} in the load-balancing table"),
+    ));
+    if let Some(target) = &reply.target {
+        steps.push(step("target", format!("{}: {}", target.name, why(reply))));
+        steps.push(step("way", way(target, reply.local)));
+    }
+    let arrives = reply.target.as_ref().map_or("", |target| &target.name);
+    finished(steps, end, reply, arrives)
+}
+
+fn to_peer(reply: &ExplainReply) -> Journey {
+    let end = &reply.explanation.to_peer;
+    let mut steps = Vec::new();
+    if let Some(sa) = &reply.child {
+        let found = format!("outbound SPI {} to peer {}, {}", sa.outbound_spi, sa.peer, sa.suite);
+        steps.push(step("sa", found));
+    }
+    if let Some(pair) = reply.explanation.pair.as_ref() {
+        let found = format!(
+            "{} sent; {} left in the range that the cluster has granted to this SA",
+            counted(pair.outbound_packets, "packet"),
+            counted(pair.outbound_remaining, "sequence number")
+        );
+        steps.push(step("numbers", found));
+    }
+    let peer = reply.child.as_ref().map(|sa| format!("peer {}", sa.peer)).unwrap_or_default();
+    finished(steps, end, reply, &peer)
+}
+
+fn sa_steps(sa: &ChildSaReply) -> [Step; 2] {
+    let join = |selectors: &[_]| selectors.iter().map(selector).collect::<Vec<_>>().join(", ");
+    let readiness = if sa.takeover.ready { "ready for failover" } else { "not ready for failover" };
+    let continuity =
+        sa.continuity.map_or(String::new(), |c| format!(", sequence number state: {}", c.name()));
+    [
+        step("policy", format!("remote {} <> local {}", join(&sa.remote), join(&sa.local))),
+        step(
+            "sa",
+            format!(
+                "inbound SPI {} of connection {} from peer {}, {readiness}{continuity}",
+                sa.inbound_spi, sa.connection, sa.peer
+            ),
+        ),
+    ]
+}
+
+fn known(reply: &ExplainReply) -> String {
+    match reply.explanation.known {
+        Some(flow) => format!("in the flow table; its last packet arrived {} ms ago", flow.idle_ms),
+        None => "not in the flow table yet; the next packet creates the entry".to_owned(),
+    }
+}
+
+/// Returns the reason why the flow goes to its target.
+fn why(reply: &ExplainReply) -> String {
+    match (&reply.passed_over, reply.explanation.known) {
+        (None, Some(_)) => "the flow stays with its current target".to_owned(),
+        (None, None) => {
+            "the flow's row in the load-balancing table belongs to this target".to_owned()
+        }
+        (Some(other), Some(_)) => {
+            format!("the flow's previous target {} {}", other.name, fault(other))
+        }
+        (Some(other), None) => {
+            format!("the flow would go to {}, but that target {}", other.name, fault(other))
+        }
+    }
+}
+
+/// Returns the reason why a target gets no new flows.
+const fn fault(target: &TargetReply) -> &'static str {
+    match target {
+        TargetReply { up: false, .. } => "does not answer ARP",
+        TargetReply { draining: true, .. } => "is draining",
+        TargetReply { weight: 0, .. } => "has weight 0",
+        TargetReply { open: false, .. } => "is unhealthy or has not acknowledged the current owner",
+        _ => "now has a smaller share of the load-balancing table",
+    }
+}
+
+fn way(target: &TargetReply, local: bool) -> String {
+    let station = target.mac.map(|mac| format!(" to MAC address {mac}")).unwrap_or_default();
+    match target.delivery {
+        _ if local => "delivered locally on this host, without using the inside network".to_owned(),
+        Delivery::Clear => format!("sent over the inside network{station}, without encapsulation"),
+        Delivery::Marked => {
+            format!("sent over the inside network{station}, GUE-encapsulated and authenticated")
+        }
+    }
+}
+
+const fn is_before_the_target(end: &Result<usize, DropReason>) -> bool {
+    !matches!(end, Ok(_) | Err(DropReason::NeighbourUnresolved | DropReason::MarkKeyMissing))
+}
+
+fn finished(
+    mut steps: Vec<Step>,
+    end: &Result<usize, DropReason>,
+    reply: &ExplainReply,
+    arrives: &str,
+) -> Journey {
+    let Ok(whole_max) = end else { return dropped(steps, end, reply) };
+    steps.push(step("length", length(reply.length, *whole_max)));
+    Journey {
+        steps,
+        outcome: format!("Packets go to {arrives}."),
+        whole_max: u32::try_from(*whole_max).unwrap_or(u32::MAX),
+        ..Journey::default()
+    }
+}
+
+fn length(meant: usize, whole_max: usize) -> String {
+    let longer = "are fragmented if the sender allows it, and otherwise dropped with an ICMP error (too_big)";
+    match meant {
+        0 => {
+            format!("packets of up to {whole_max} bytes pass unfragmented; longer packets {longer}")
+        }
+        fits if fits <= whole_max => {
+            format!("{fits}-byte packets pass unfragmented; the limit is {whole_max} bytes")
+        }
+        long => format!("{long}-byte packets exceed the limit of {whole_max} bytes and {longer}"),
+    }
+}
+
+fn dropped(steps: Vec<Step>, end: &Result<usize, DropReason>, reply: &ExplainReply) -> Journey {
+    let reason = end.err();
+    let selectors = [DropReason::SelectorMismatch, DropReason::NoPolicy];
+    let next_action = match reason {
+        Some(reason) if selectors.contains(&reason) && !reply.ports_known => {
+            "specify the source and destination ports, because an SA's traffic selectors may cover only some ports"
+        }
+        Some(reason) => remedy(reason),
+        None => "",
+    };
+    Journey {
+        steps,
+        drop_reason: reason.map(|reason| reason.name().to_owned()).unwrap_or_default(),
+        outcome: reason.map(|reason| reason.description().to_owned()).unwrap_or_default(),
+        next_action: next_action.to_owned(),
+        whole_max: 0,
+    }
+}
+
+/// Returns the suggested fix for a drop reason.
+const fn remedy(reason: DropReason) -> &'static str {
+    match reason {
+        DropReason::NotOwner | DropReason::LeaseExpired => {
+            "run `holdfast status` and check that a majority of the members is connected"
+        }
+        DropReason::SelectorMismatch | DropReason::NoPolicy => {
+            "run `holdfast sa list --wide` and check that the peer is connected and that its traffic selectors cover this flow"
+        }
+        DropReason::UnknownSpi | DropReason::NoSa => {
+            "run `holdfast status` to see whether SAs are still being loaded after a failover; if not, reconnect the peer"
+        }
+        DropReason::NotForUs => {
+            "send to a service address, or set `addresses.inside_gateway` or `addresses.inside_hosts` to reach other addresses"
+        }
+        DropReason::NoRoute => "set `addresses.inside_gateway` to the router on the inside network",
+        DropReason::NoTarget => "run `holdfast target list`, then start or undrain a target",
+        DropReason::NeighbourUnresolved => {
+            "the first packet triggers an ARP or ND request; if the drops continue, check the next hop or the target"
+        }
+        DropReason::MarkKeyMissing => {
+            "wait a moment: the key that authenticates GUE packets does not exist until the owner has first written to the replicated log"
+        }
+        DropReason::RangeExhausted => {
+            "if the drops continue, run `holdfast cluster status` and check that a majority of the members is connected"
+        }
+        DropReason::SequenceEnd => {
+            "wait while the SA is rekeyed; if the drops continue, check the peer"
+        }
+        _ => "look up the drop reason in docs/drop-reasons.md",
+    }
+}

@@ -1,0 +1,736 @@
+//! Converts between the control API's messages and the member's types.
+
+use super::capture::{self, CaptureWish};
+use super::store::store_list;
+use super::{explain, list, settings};
+use crate::common::clock::{self, Calendar};
+use crate::common::plural::counted;
+use crate::common::port_losses::port_loss_names;
+use crate::common::store::DiskFigures;
+use crate::common::transport::Refusal;
+use crate::config::Config;
+use crate::daemon::worker::WorkerSet;
+use holdfast_api as api;
+use holdfast_api::{Health, RequestKind, ResponseKind, Role};
+use holdfast_cluster::{MemberId, MemberRecord, Owner, level};
+use holdfast_crypto::{CryptoError, Level};
+use holdfast_datapath::{CountersView, SaInfo};
+use holdfast_ike::IkeCounters;
+use holdfast_ipsec::{AddressRange, DropReason, TrafficSelector};
+use holdfast_member::{
+    ChildSaReply, ClusterStatusReply, Delivery, Fitness, FlowReply, IkeSaReply, MemberReply,
+    MemberRole, MemberStanding, NoticeState, OperatorReply, OperatorRequest, Problem, RefusedKind,
+    RefusedPeerReply, RefusedReply, StatusReply, TargetReply,
+};
+use holdfast_packet::{Nanos, Side};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::net::{Ipv4Addr, SocketAddr};
+
+/// The number of days before expiry from which a certificate is reported as a problem. It leaves a
+/// month to replace it.
+const ENDING_DAYS: i64 = 30;
+
+/// The daemon's state that responses include but the member's state machine does not know.
+#[derive(Debug)]
+pub struct Context<'a> {
+    /// The configuration.
+    pub config: &'a Config,
+    /// The time of the response.
+    pub now: Nanos,
+    /// The converter from monotonic time to Unix time.
+    pub calendar: Calendar,
+    /// The daemon's start time, in Unix milliseconds.
+    pub started_unix_ms: u64,
+    /// The numbers of refused connections from members and targets, by reason.
+    pub refusals: Vec<(Refusal, u64)>,
+    /// The days until the certificates expire: for each known member, and for the CA that expires
+    /// first.
+    pub certificate_days: (BTreeMap<u64, i64>, Option<i64>),
+    /// The members and targets that still present a certificate from the CA that is being replaced.
+    pub of_former_authority: Vec<String>,
+    /// The connected members.
+    pub connected: BTreeSet<u64>,
+    /// The failed links, numbered from 1, to each member that has two links.
+    pub missing_ways: BTreeMap<u64, Vec<u32>>,
+    /// The other members whose guardian is connected to this member.
+    pub guardians: BTreeSet<u64>,
+    /// The problems of this member's guardian; `None` when no guardian reports.
+    pub own_guardian: Option<&'a [api::Problem]>,
+    /// The ownership hooks that fail.
+    pub failing_hooks: &'a [api::Problem],
+    /// The sum of the workers' counters, in the layout of [`CountersView`].
+    pub counters: &'a [u64],
+    /// A description of the lack of disk space for the replicated log, if any.
+    pub shortage: Option<&'a str>,
+    /// The disk metrics of the replicated log.
+    pub disk: &'a DiskFigures,
+    /// The number of log entries whose commit latency was measured, and their total latency in
+    /// microseconds.
+    pub commits: (u64, u64),
+    /// The workers, which provide the ports' loss counters.
+    pub workers: &'a WorkerSet,
+    /// The IKE message counters.
+    pub ike: &'a IkeCounters,
+}
+
+/// An operator's request, classified by the component that handles it.
+#[derive(Debug)]
+pub enum Question {
+    /// A request for the member's state machine.
+    Member(OperatorRequest),
+    /// A request for the drop counters, handled by the daemon alone.
+    DropReasons,
+    /// A request to start a packet capture in the workers.
+    Capture(CaptureWish),
+    /// A request for the next page of captured packets.
+    CaptureNext,
+    /// A configuration change. The daemon replaces digests with keys before it passes the change to
+    /// the member.
+    ChangeSettings(api::ChangeSettings),
+    /// Handled by the daemon first, which rereads the member's file.
+    ReloadSettings,
+    /// A request to reload this member's cluster certificates.
+    TakeCertificates,
+    /// A request for recent events.
+    Events(api::EventsRequest),
+    /// A request to change the log level temporarily.
+    SetLogLevel(api::SetLogLevel),
+    /// Handled by the daemon alone, which stores the report for the status.
+    ServiceReport(api::ServiceReport),
+    /// An invalid request, with the reason.
+    Nonsense(&'static str),
+}
+
+/// Parses an operator's request and determines which component handles it.
+#[must_use]
+pub fn question(request: RequestKind) -> Question {
+    Question::Member(match request {
+        RequestKind::Status(_) => OperatorRequest::Status,
+        RequestKind::SaList(list) => OperatorRequest::SaList(list::sa_query(&list)),
+        RequestKind::ChangeSas(order) => match list::sa_order(order) {
+            Ok(request) => request,
+            Err(what) => return Question::Nonsense(what),
+        },
+        RequestKind::FlowList(list) => OperatorRequest::FlowList(list::flow_query(&list)),
+        RequestKind::Explain(request) => match explain::flow_name(&request) {
+            Ok(flow) => OperatorRequest::Explain { flow, length: request.length as usize },
+            Err(what) => return Question::Nonsense(what),
+        },
+        RequestKind::Capture(request) => {
+            return capture::wish(&request).map_or_else(Question::Nonsense, Question::Capture);
+        }
+        RequestKind::CaptureNext(_) => return Question::CaptureNext,
+        RequestKind::Events(wanted) => return Question::Events(wanted),
+        RequestKind::SetLogLevel(wish) => return Question::SetLogLevel(wish),
+        RequestKind::ServiceReport(report) => return Question::ServiceReport(report),
+        RequestKind::TargetList(_) => OperatorRequest::TargetList,
+        RequestKind::TargetSet(set) => {
+            OperatorRequest::TargetSet { name: set.name, draining: set.draining }
+        }
+        RequestKind::TargetDrain(drain) => {
+            OperatorRequest::TargetDrain { name: drain.name, deadline_s: drain.deadline_s }
+        }
+        RequestKind::StoreList(list) => OperatorRequest::StoreList {
+            query: list::store_query(&list),
+            // Map an unparsable address to 0.0.0.0, which matches no common address.
+            address: (!list.address.is_empty())
+                .then(|| list.address.parse().unwrap_or(Ipv4Addr::UNSPECIFIED)),
+        },
+        RequestKind::Refusals(_) => OperatorRequest::RefusedPeers,
+        RequestKind::Dials(_) => OperatorRequest::Dials,
+        RequestKind::StartConnection(start) => {
+            OperatorRequest::StartConnection { name: start.name }
+        }
+        RequestKind::ClusterStatus(_) => OperatorRequest::ClusterStatus,
+        RequestKind::Handover(handover) => {
+            OperatorRequest::Handover { to: handover.to.map(MemberId) }
+        }
+        RequestKind::ChangeMembers(change) => OperatorRequest::ChangeMembers {
+            add: change.add.map(|add| {
+                (MemberId(add.member), MemberRecord { address: add.address, witness: add.witness })
+            }),
+            remove: change.remove.map(MemberId),
+        },
+        RequestKind::CancelMemberChange(_) => OperatorRequest::CancelMemberChange,
+        RequestKind::Finalize(_) => OperatorRequest::Finalize,
+        RequestKind::DropReasons(_) => return Question::DropReasons,
+        RequestKind::Settings(request) => {
+            OperatorRequest::Settings { with_keys: request.with_keys }
+        }
+        RequestKind::ChangeSettings(change) => return Question::ChangeSettings(change),
+        RequestKind::ConfirmSettings(_) => OperatorRequest::ConfirmSettings,
+        RequestKind::ReloadSettings(_) => return Question::ReloadSettings,
+        RequestKind::TakeCertificates(_) => return Question::TakeCertificates,
+    })
+}
+
+/// Builds the response to a request that was refused or has failed.
+#[must_use]
+pub fn refusal(kind: api::FailureKind, message: &str, next_action: &str) -> ResponseKind {
+    ResponseKind::Failure(api::Failure {
+        kind: kind.into(),
+        message: message.to_owned(),
+        next_action: next_action.to_owned(),
+    })
+}
+
+/// Converts the member's reply to an API response.
+#[must_use]
+pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
+    match reply {
+        OperatorReply::Status(reply) => ResponseKind::Status(Box::new(status(*reply, context))),
+        OperatorReply::SaList(list) => ResponseKind::SaList(api::SaList {
+            ike_sas: list.ike_sas.into_iter().map(ike_sa).collect(),
+            child_sas: list.child_sas.into_iter().map(child_sa).collect(),
+            ike_sas_total: list.ike_sas_total as u64,
+            child_sas_total: list.child_sas_total as u64,
+            next: list.next.map(list::next_sas),
+        }),
+        OperatorReply::FlowList(list) => ResponseKind::FlowList(api::FlowList {
+            flows: list.flows.into_iter().map(flow).collect(),
+            truncated: list.truncated || !list.silent_workers.is_empty(),
+            silent_workers: list.silent_workers,
+            next: list.next.map(list::next_flows),
+            flows_total: list.total.map(|total| total as u64),
+        }),
+        OperatorReply::SasChanging { change, ike_sas, child_sas } => {
+            ResponseKind::ChangedSas(list::changed_sas(change, ike_sas, child_sas))
+        }
+        OperatorReply::Explain(reply) => {
+            ResponseKind::Explain(Box::new(explain::explanation(*reply)))
+        }
+        OperatorReply::TargetList(list) => {
+            ResponseKind::TargetList(api::TargetList { targets: targets(list.targets) })
+        }
+        OperatorReply::ClusterStatus(reply) => {
+            ResponseKind::ClusterStatus(Box::new(cluster(*reply, context)))
+        }
+        // The controller gives this answer to the thread that has the keys for digests, and never
+        // passes it here.
+        OperatorReply::Settings { .. } => refusal(
+            api::FailureKind::Failed,
+            "the configuration cannot be shown",
+            "report this as a bug",
+        ),
+        OperatorReply::SettingsPlan(plan) => ResponseKind::SettingsPlan(settings::plan(*plan)),
+        OperatorReply::Dials(dials) => ResponseKind::Dials(api::Dials {
+            dials: dials.into_iter().map(|dial| list::dial(dial, context.calendar)).collect(),
+        }),
+        OperatorReply::RefusedPeers(peers) => ResponseKind::Refusals(api::Refusals {
+            refusals: peers.into_iter().map(|peer| refused_peer(peer, context)).collect(),
+        }),
+        OperatorReply::StoreList(list) => {
+            ResponseKind::StoreList(Box::new(store_list(*list, context)))
+        }
+        OperatorReply::Done(done) => {
+            ResponseKind::Done(api::Done { operation: done.operation, text: done.text })
+        }
+        OperatorReply::Refused(refused) => ResponseKind::Failure(failure(refused)),
+    }
+}
+
+impl Context<'_> {
+    /// Returns every drop reason with its count: first losses at the ports, then packets dropped by
+    /// workers, then rejected IKE messages.
+    #[must_use]
+    pub fn drop_reasons(&self) -> ResponseKind {
+        let view = CountersView::new(self.counters);
+        let packets = DropReason::ALL.iter().map(|reason| drop_reason(*reason, view));
+        let messages = self.ike.refusals().map(|(refusal, count)| api::DropReason {
+            name: format!("ike_{}", refusal.name()),
+            packets: count,
+            description: format!("An IKE message was not accepted. {}", refusal.description()),
+        });
+        ResponseKind::DropReasons(api::DropReasons {
+            reasons: self.port_losses().chain(packets).chain(messages).collect(),
+        })
+    }
+
+    fn port_losses(&self) -> impl Iterator<Item = api::DropReason> {
+        let losses = port_loss_names().zip(self.workers.port_losses());
+        losses.map(|((name, description), packets)| api::DropReason {
+            name,
+            packets,
+            description: description.to_owned(),
+        })
+    }
+}
+
+fn drop_reason(reason: DropReason, view: CountersView<'_>) -> api::DropReason {
+    api::DropReason {
+        name: reason.name().to_owned(),
+        packets: view.dropped(reason),
+        description: reason.description().to_owned(),
+    }
+}
+
+fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
+    add_unconnected(&mut reply, context);
+    reply.problems.extend(broken_aead(Level::broken(), Level::chosen()));
+    reply.problems.extend(context.shortage.map(|what| Problem {
+        what: what.to_owned(),
+        next_action:
+            "free space on that disk, or move `member.data_dir` to a larger disk".to_owned(),
+    }));
+    reply.problems.extend(ending_certificates(context));
+    let hooks = context.failing_hooks.iter().cloned();
+    reply.problems.extend(hooks.map(|it| Problem { what: it.what, next_action: it.next_action }));
+    let health = match () {
+        () if reply.cluster.leader.is_none() || reply.cluster.owner.is_none() => Health::Failed,
+        () if !reply.problems.is_empty() => Health::Degraded,
+        () => Health::Ok,
+    };
+    let left = reply.lease_until.map_or(0, |until| until.since(context.now));
+    api::Status {
+        version: env!("HOLDFAST_VERSION").to_owned(),
+        health: health.into(),
+        problems: reply.problems.into_iter().map(problem).collect(),
+        common_address: reply.common.to_string(),
+        further_common_addresses: reply.further_commons.iter().map(ToString::to_string).collect(),
+        inside_address: reply.inside.to_string(),
+        role: role(reply.role).into(),
+        lease_left_us: left / 1_000,
+        cluster: Some(cluster(reply.cluster, context)),
+        ike_sas: u32::try_from(reply.ike_sas).unwrap_or(u32::MAX),
+        child_sas: reply.child_sas.into_iter().map(child_sa).collect(),
+        child_sas_total: reply.child_sas_total as u64,
+        child_sas_ready: reply.child_sas_ready as u64,
+        targets: targets(reply.targets),
+        drops: drops(context),
+        now_unix_ms: clock::unix_ms(),
+        started_unix_ms: context.started_unix_ms,
+        outside_up: reply.outside_up,
+        inside_up: reply.inside_up,
+        aead: Level::chosen().name().to_owned(),
+        disk_writes: context.disk.writes(),
+        disk_writes_us: context.disk.writes_us(),
+        disk_free_bytes: context.disk.free_bytes(),
+        commits: context.commits.0,
+        commits_us: context.commits.1,
+    }
+}
+
+/// Returns a problem if an AES-GCM implementation that this CPU supports gives wrong results. A
+/// slower implementation is then in use, and the machine is probably faulty.
+fn broken_aead(broken: &[(Level, CryptoError)], chosen: Level) -> Option<Problem> {
+    let (level, error) = broken.first()?;
+    let what = format!(
+        "AES-GCM uses the {chosen} implementation because the {level} implementation gives wrong results: {error}"
+    );
+    let next_action = "replace this machine, because its CPU appears to be faulty".to_owned();
+    Some(Problem { what, next_action })
+}
+
+/// Adds problems for unconnected members and failed links. Only the leader hears from all members,
+/// but every member knows its own connections, and a standby without them could not take over.
+fn add_unconnected(reply: &mut StatusReply, context: &Context<'_>) {
+    let refused = |reason| context.refusals.iter().any(|(refusal, _)| *refusal == reason);
+    let next_action = if refused(Refusal::CertificateNotValidNow) {
+        Refusal::CertificateNotValidNow.next_action()
+    } else if refused(Refusal::ForeignCertificate) || refused(Refusal::OurCertificateRefused) {
+        "start that member with a certificate issued by this cluster's CA"
+    } else {
+        "start holdfastd on that member, or check its management address"
+    };
+    let others = reply.cluster.members.iter().filter(|member| !member.this);
+    let absent: Vec<u64> =
+        others.map(|member| member.id.0).filter(|id| !context.connected.contains(id)).collect();
+    if !absent.is_empty() && refused(Refusal::CertificateNotValidNow) {
+        // List this first, because it causes the other problems.
+        let what = "members cannot connect to each other because a certificate has expired or is not yet valid".to_owned();
+        reply.problems.insert(0, Problem { what, next_action: next_action.to_owned() });
+    }
+    for (id, ways) in context.missing_ways.iter().filter(|(id, _)| !absent.contains(id)) {
+        let what = match ways[..] {
+            [1] => format!(
+                "the first management link to member {id} has failed; the second link is in use"
+            ),
+            _ => format!(
+                "the second management link to member {id} has failed; the first link is in use"
+            ),
+        };
+        let next_action = "check the network of the failed link between the two members".to_owned();
+        reply.problems.push(Problem { what, next_action });
+    }
+    for id in absent {
+        let what = format!("member {id} is not connected");
+        if !reply.problems.iter().any(|problem| problem.what == what) {
+            reply.problems.push(Problem { what, next_action: next_action.to_owned() });
+        }
+    }
+}
+
+/// Returns the drop reasons with a nonzero count. Losses at the ports come first, so that other
+/// drops cannot hide a lack of workers or memory.
+fn drops(context: &Context<'_>) -> Vec<api::DropReason> {
+    let view = CountersView::new(context.counters);
+    let by_workers = DropReason::ALL.iter().map(|reason| drop_reason(*reason, view));
+    let mut drops = most_frequent(context.port_losses());
+    drops.extend(most_frequent(by_workers));
+    drops
+}
+
+fn most_frequent(drops: impl Iterator<Item = api::DropReason>) -> Vec<api::DropReason> {
+    let mut drops: Vec<_> = drops.filter(|drop| drop.packets > 0).collect();
+    drops.sort_by_key(|drop| std::cmp::Reverse(drop.packets));
+    drops
+}
+
+pub(super) fn ownership(
+    owner: Owner,
+    since: Option<Nanos>,
+    context: &Context<'_>,
+) -> api::Ownership {
+    api::Ownership {
+        member: owner.member.0,
+        incarnation: owner.incarnation.0,
+        epoch: owner.epoch.0,
+        since_unix_ms: since.map_or(0, |since| context.calendar.unix_ms(since)),
+    }
+}
+
+/// Returns a problem for each certificate that expires soon. After the expiry, members would refuse
+/// each other.
+fn ending_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
+    let (members, authority) = &context.certificate_days;
+    let own =
+        members.iter().map(|(member, days)| (format!("the certificate of member {member}"), *days));
+    let authority = authority.map(|days| ("a CA certificate in ca.pem".to_owned(), days));
+    let ending = own.chain(authority).filter(|(_, days)| *days < ENDING_DAYS);
+    ending.map(|(whose, days)| Problem {
+        what: format!("{whose} is valid for only {}", counted(days.max(0), "more day")),
+        next_action: "issue a new certificate and install it with `holdfast cluster renew`; see docs/operate.md".to_owned(),
+    })
+}
+
+fn cluster(reply: ClusterStatusReply, context: &Context<'_>) -> api::ClusterStatus {
+    let owner = reply.owner.map(|owner| ownership(owner, reply.owner_since, context));
+    let owner_id = reply.owner.map(|owner| owner.member);
+    let refusal = |reason: &str, count, next_action: &str| api::Refusal {
+        reason: reason.to_owned(),
+        count,
+        next_action: next_action.to_owned(),
+    };
+    let of_connections = context.refusals.iter();
+    let of_connections =
+        of_connections.map(|(reason, count)| refusal(reason.name(), *count, reason.next_action()));
+    let of_messages = reply.refusals.iter().map(|(reason, count)| refusal(reason, *count, ""));
+    api::ClusterStatus {
+        member: reply.member.0,
+        incarnation: reply.incarnation.0,
+        term: reply.term,
+        leader: reply.leader.map(|leader| leader.0),
+        commit_index: reply.commit_index,
+        applied_index: reply.applied_index,
+        members: reply.members.iter().map(|m| member(m, owner_id, reply.level, context)).collect(),
+        owner,
+        level: reply.level,
+        generation: reply.generation,
+        change: reply.change.unwrap_or_default(),
+        retired: reply.retired.iter().map(|id| id.0).collect(),
+        state_hash: format!("{:016x}", reply.state_hash),
+        refusals: of_connections.chain(of_messages).collect(),
+        takeback: reply.succession.takeback.name().to_owned(),
+        hold_down_ms: reply.succession.hold_down_ms,
+        preference: reply.succession.preference.iter().map(|member| member.0).collect(),
+        successors_ready: reply.successors_ready.map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
+        authority_days: context.certificate_days.1,
+        of_former_authority: context.of_former_authority.clone(),
+        level_held_back: reply.level_held_back,
+        held_back: reply
+            .level_held_back
+            .map_or_else(Vec::new, |to| level::news(reply.level, to).map(str::to_owned).collect()),
+    }
+}
+
+fn member(
+    reply: &MemberReply,
+    owner: Option<MemberId>,
+    cluster_level: u32,
+    context: &Context<'_>,
+) -> api::MemberInfo {
+    let connected = reply.this || context.connected.contains(&reply.id.0);
+    let role = match () {
+        () if !reply.reachable && !connected => Role::Unreachable,
+        () if owner == Some(reply.id) => Role::Owner,
+        () if reply.witness => Role::Witness,
+        () if reply.leader => Role::Candidate,
+        () => Role::Standby,
+    };
+    let address = context.config.cluster.members.iter().find(|peer| peer.id == reply.id.0);
+    api::MemberInfo {
+        member: reply.id.0,
+        address: reply
+            .address
+            .clone()
+            .or_else(|| address.map(|peer| peer.address.to_string()))
+            .unwrap_or_default(),
+        standing: match reply.standing {
+            MemberStanding::Voter => "voter",
+            MemberStanding::Learner => "learner",
+            MemberStanding::Leaving => "leaving",
+        }
+        .to_owned(),
+        role: role.into(),
+        this: reply.this,
+        matched_index: reply.matched_index,
+        connected,
+        witness: reply.witness,
+        fitness: reply.fitness.map(|fitness| fitness.to_string()).unwrap_or_default(),
+        release: reply.told.as_ref().map(|(release, _)| release.clone()).unwrap_or_default(),
+        level: reply.told.as_ref().map_or(0, |(_, level)| *level),
+        round_trip_us: reply.round_trip_ns.map(|ns| ns / 1_000),
+        certificate_days: context.certificate_days.0.get(&reply.id.0).copied(),
+        missing_ways: context.missing_ways.get(&reply.id.0).cloned().unwrap_or_default(),
+        unready_sas: Some(reply.unready_sas).filter(|left| *left > 0),
+        unverified: reply.fitness.as_ref().map(unverified).unwrap_or_default(),
+        guardian_connected: if reply.this {
+            Some(context.own_guardian.is_some_and(<[_]>::is_empty))
+        } else {
+            // Below this level, a guardian connects only to members that its daemon has heard from.
+            let is_expected = reply.told.is_some() || cluster_level >= level::SAFE_OPERATIONS;
+            let is_connected = context.guardians.contains(&reply.id.0);
+            (is_expected || is_connected).then_some(is_connected)
+        },
+        guardian_problem: context
+            .own_guardian
+            .filter(|_| reply.this)
+            .and_then(<[_]>::first)
+            .cloned(),
+    }
+}
+
+/// Names the networks, or else the hosts on them, that have never answered a member's probes.
+fn unverified(fitness: &Fitness) -> Vec<String> {
+    let sides = Side::ALL.into_iter().zip(["gateway", "targets"]).zip(fitness.hosts_unverified);
+    let name = |((side, hosts), is_unverified): ((Side, &str), bool)| {
+        let name =
+            if fitness.is_verified(side) { is_unverified.then_some(hosts)? } else { side.name() };
+        Some(name.to_owned())
+    };
+    sides.filter_map(name).collect()
+}
+
+const fn role(role: MemberRole) -> Role {
+    match role {
+        MemberRole::Standby => Role::Standby,
+        MemberRole::Candidate => Role::Candidate,
+        MemberRole::Owner => Role::Owner,
+        MemberRole::Quarantined => Role::Quarantined,
+        MemberRole::Witness => Role::Witness,
+    }
+}
+
+fn problem(problem: Problem) -> api::Problem {
+    api::Problem { what: problem.what, next_action: problem.next_action }
+}
+
+fn ike_sa(sa: IkeSaReply) -> api::IkeSa {
+    api::IkeSa {
+        initiator_spi: sa.initiator_spi.unwrap_or(0),
+        responder_spi: sa.responder_spi.unwrap_or(sa.spi.0),
+        connection: sa.connection,
+        peer: sa.peer.map(|peer| peer.to_string()).unwrap_or_default(),
+        identity: sa.identity,
+        state: sa.state,
+        takeover_ready: sa.takeover.ready,
+        policy: sa.policy.name().to_owned(),
+        refused: sa.refused,
+        lease: sa.lease.iter().map(ToString::to_string).collect(),
+    }
+}
+
+fn refused_peer(peer: RefusedPeerReply, context: &Context<'_>) -> api::RefusedPeer {
+    api::RefusedPeer {
+        peer: peer.peer.to_string(),
+        identity: peer.identity,
+        connection: peer.connection,
+        reason: peer.reason.to_owned(),
+        offered: peer.offered,
+        accepted: peer.accepted,
+        count: peer.count,
+        first_unix_ms: context.calendar.unix_ms(peer.first),
+        last_unix_ms: context.calendar.unix_ms(peer.last),
+    }
+}
+
+pub(super) fn child_sa(sa: ChildSaReply) -> api::ChildSa {
+    api::ChildSa {
+        inbound_spi: sa.inbound_spi.get(),
+        outbound_spi: sa.outbound_spi.get(),
+        ike_spi: sa.ike_spi.0,
+        connection: sa.connection,
+        peer: sa.peer.to_string(),
+        suite: sa.suite,
+        local_ts: sa.local.iter().map(selector).collect(),
+        remote_ts: sa.remote.iter().map(selector).collect(),
+        outbound_granted_end: sa.outbound_granted_end,
+        inbound_floor: sa.inbound_floor,
+        inbound_horizon: sa.inbound_horizon,
+        takeover_ready: sa.takeover.ready,
+        takeover_reason: sa.takeover.reason,
+        policy: sa.policy.name().to_owned(),
+        continuity: sa.continuity.map(|c| c.name().to_owned()).unwrap_or_default(),
+        mode: sa.mode.name().to_owned(),
+        traffic: sa.traffic.map(traffic),
+    }
+}
+
+const fn traffic(info: SaInfo) -> api::Traffic {
+    api::Traffic {
+        packets_in: info.inbound_packets,
+        octets_in: info.inbound_bytes,
+        packets_out: info.outbound_packets,
+        octets_out: info.outbound_bytes,
+        missing: info.inbound_missing,
+        replayed: info.inbound_refused.replayed,
+        forged: info.inbound_refused.forged,
+        refused: info.inbound_refused.other,
+    }
+}
+
+pub(super) fn selector(selector: &TrafficSelector) -> String {
+    let length = selector.addresses.prefix_length();
+    let addresses = match selector.addresses {
+        AddressRange::V4(first, last) => range(&first, &last, length),
+        AddressRange::V6(first, last) => range(&first, &last, length),
+    };
+    let protocol = match selector.protocol {
+        0 => String::new(),
+        number => format!(" {}", protocol(number)),
+    };
+    let ports = match selector.ports {
+        TrafficSelector::ANY_PORT => String::new(),
+        (first, last) if first == last => format!(" port {first}"),
+        (first, last) => format!(" ports {first}-{last}"),
+    };
+    format!("{addresses}{protocol}{ports}")
+}
+
+/// Formats an address range as a single address, a prefix of `length` bits, or `first-last`.
+fn range<A: Display + PartialEq>(first: &A, last: &A, length: Option<u8>) -> String {
+    match length {
+        Some(_) if first == last => first.to_string(),
+        Some(length) => format!("{first}/{length}"),
+        None => format!("{first}-{last}"),
+    }
+}
+
+pub(super) fn protocol(number: u8) -> String {
+    match number {
+        1 => "icmp".to_owned(),
+        6 => "tcp".to_owned(),
+        17 => "udp".to_owned(),
+        58 => "icmpv6".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+fn flow(reply: FlowReply) -> api::Flow {
+    let key = reply.flow.key;
+    let ((source, destination), (source_port, destination_port)) = (key.addresses(), key.ports());
+    api::Flow {
+        protocol: protocol(key.protocol()),
+        source: SocketAddr::new(source, source_port).to_string(),
+        destination: SocketAddr::new(destination, destination_port).to_string(),
+        target: reply.target,
+        idle_ms: reply.flow.idle_ms,
+        worker: reply.worker,
+        way: if reply.local { "local" } else { "distributed" }.to_owned(),
+    }
+}
+
+fn targets(replies: Vec<TargetReply>) -> Vec<api::Target> {
+    replies.into_iter().map(target).collect()
+}
+
+fn target(reply: TargetReply) -> api::Target {
+    let (notice, epoch, pending) = match reply.notice {
+        NoticeState::Absent => ("absent", None, None),
+        NoticeState::Standby => ("standby", None, None),
+        NoticeState::Pending { attempts, waiting_ms } => {
+            ("pending", None, Some((attempts, waiting_ms)))
+        }
+        NoticeState::Acknowledged { epoch } => ("acknowledged", Some(epoch.0), None),
+        NoticeState::Refused { known } => ("refused", Some(known.0), None),
+    };
+    let report = reply.report;
+    api::Target {
+        name: reply.name,
+        address: reply.address.to_string(),
+        weight: reply.weight,
+        draining: reply.draining,
+        drain_deadline_s: reply.drain_deadline_s,
+        mac: reply.mac.filter(|_| reply.up).map(|mac| mac.to_string()).unwrap_or_default(),
+        delivery: match reply.delivery {
+            Delivery::Clear => "clear".to_owned(),
+            Delivery::Marked => "marked".to_owned(),
+        },
+        notice: notice.to_owned(),
+        epoch,
+        waiting_ms: pending.map(|(_, waiting_ms)| waiting_ms),
+        attempts: pending.map(|(attempts, _)| attempts),
+        healthy: match report {
+            Some(report) => Some(report.healthy && reply.serves != Some(false)),
+            None => reply.serves,
+        },
+        load_percent: report.map(|report| report.load_percent),
+        sockets: report.map(|report| report.connections),
+        connections: reply.connections,
+        marks_refused: report.map(|report| report.marks_refused),
+        clear_dropped: report.map(|report| report.clear_dropped),
+        notices_refused: report.map(|report| report.notices_refused),
+        open: reply.open,
+        member: reply.member.map(|member| member.0),
+    }
+}
+
+fn failure(refused: RefusedReply) -> api::Failure {
+    let kind = match refused.kind {
+        RefusedKind::Usage => api::FailureKind::Usage,
+        RefusedKind::NotOwner { .. } => api::FailureKind::NotOwner,
+        RefusedKind::Degraded => api::FailureKind::Degraded,
+        RefusedKind::Failed => api::FailureKind::Failed,
+    };
+    api::Failure { kind: kind.into(), message: refused.message, next_action: refused.next_action }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_faulty_aes_gcm_implementation_is_reported_as_a_problem() {
+        assert_eq!(broken_aead(&[], Level::chosen()), None);
+        let wrong = (Level::Vaes512, CryptoError::SelfTest("a tag"));
+        let problem = broken_aead(&[wrong], Level::Portable).expect("there is one");
+        let what = format!(
+            "AES-GCM uses the portable implementation because the vaes512 implementation gives wrong results: {}",
+            CryptoError::SelfTest("a tag")
+        );
+        assert_eq!(problem.what, what);
+    }
+
+    #[test]
+    fn traffic_selectors_are_formatted_as_addresses_prefixes_or_ranges() {
+        let any = |first: [u8; 4], last: [u8; 4]| TrafficSelector::range(first.into(), last.into());
+        assert_eq!(selector(&any([10, 0, 0, 1], [10, 0, 0, 1])), "10.0.0.1");
+        assert_eq!(selector(&any([10, 77, 0, 0], [10, 77, 255, 255])), "10.77.0.0/16");
+        assert_eq!(selector(&any([0, 0, 0, 0], [255; 4])), "0.0.0.0/0");
+        assert_eq!(selector(&any([10, 0, 0, 1], [10, 0, 0, 2])), "10.0.0.1-10.0.0.2");
+        assert_eq!(selector(&any([10, 0, 0, 2], [10, 0, 0, 5])), "10.0.0.2-10.0.0.5");
+        let v6 = |text: &str, length| {
+            let addresses = AddressRange::prefix_v6(text.parse().unwrap(), length);
+            selector(&TrafficSelector::any_of(addresses))
+        };
+        assert_eq!(
+            (v6("fd77::", 64), v6("fd77::10", 128)),
+            ("fd77::/64".into(), "fd77::10".into())
+        );
+        assert_eq!(v6("::", 0), "::/0");
+        let web =
+            TrafficSelector { protocol: 6, ports: (80, 80), ..any([10, 0, 0, 1], [10, 0, 0, 1]) };
+        assert_eq!(selector(&web), "10.0.0.1 tcp port 80");
+    }
+}

@@ -1,0 +1,5 @@
+//! The threads and sockets that authenticate peers outside of the controller thread.
+
+pub(crate) mod eap_tls;
+pub(crate) mod public_key;
+pub(crate) mod radius;

@@ -1,0 +1,328 @@
+//! The EAP-TLS server (RFC 5216, RFC 9190): runs rustls over the fragments that EAP carries.
+//!
+//! ```text
+//!   Output::AskServer --ask--> Pieces --> rustls --> Pieces --> Input::ServerAnswered
+//! ```
+//!
+//! TLS 1.2 and 1.3 are supported, without resumption. A login succeeds only with a certificate that
+//! the connections' CAs vouch for, and the user's name is taken from it. Handshake state is not
+//! replicated, so a handshake that began on a previous owner is refused.
+//!
+//! Sources are served in turn. If a source has used up its share of handshakes, its next handshake
+//! waits until another has ended. The work is done in [`TlsServer::poll_answer`], which must not
+//! run on the controller thread.
+
+mod parties;
+#[cfg(test)]
+mod tests;
+
+use holdfast_crypto::SecretBytes;
+use holdfast_eap::radius::{Answer, Conversation, Question, Terms};
+use holdfast_eap::{CertificateFault, Heard, Pieces};
+use holdfast_ike::{Connection, FairQueue, FairTable, Identity, IkeSpi, RemoteAuth, Source};
+use holdfast_packet::Nanos;
+use holdfast_pki::{Credential, Trust};
+use rustls::{
+    AlertDescription, CertificateError, Error, ProtocolVersion, ServerConfig, ServerConnection,
+};
+use std::collections::{BTreeMap, VecDeque};
+use std::io::Write;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// The number of handshakes at a time, of which one source gets half. Each takes some tens of
+/// kilobytes.
+const HANDSHAKES_MAX: usize = 1_000;
+/// The number of logins that may wait to start a handshake: more than IKE has half-open SAs.
+const WAITING_MAX: usize = 2_048;
+/// The idle timeout of a handshake in milliseconds, which equals the time that IKE waits for the
+/// peer.
+const PATIENCE_MS: u64 = 30_000;
+/// The length of the exported key material in bytes. Its first `MSK_LEN` bytes are the MSK (RFC
+/// 5216 section 2.3).
+const MATERIAL_LEN: usize = 128;
+const MSK_LEN: usize = 64;
+/// The protected success indication that follows a TLS 1.3 handshake (RFC 9190 section 2.5).
+const COMMITMENT: &[u8] = &[0];
+
+/// The EAP-TLS server, with all handshakes in progress.
+#[derive(Debug)]
+pub struct TlsServer {
+    terms: Option<(Arc<Trust>, Arc<ServerConfig>)>,
+    /// The values of `local_id`, by which our certificate is chosen.
+    identities: Vec<Identity>,
+    handshakes: BTreeMap<IkeSpi, Handshake>,
+    /// The sources of the handshakes, including handshakes whose first request is in `runnable`.
+    sources: FairTable<IkeSpi>,
+    /// The first requests of new handshakes, which wait for room in `sources`.
+    waiting: FairQueue<IkeSpi, Asked>,
+    /// Requests that wait only for their turn. Each has an entry in `sources`, which bounds the
+    /// queue.
+    runnable: FairQueue<IkeSpi, Asked>,
+    answers: VecDeque<(IkeSpi, Answer)>,
+    /// The latest time that the caller has given.
+    now: Nanos,
+}
+
+/// A request from IKE that has not been answered yet.
+#[derive(Debug)]
+struct Asked {
+    peer: SocketAddr,
+    question: Question,
+    /// The time at which IKE stops waiting for the answer.
+    until: Nanos,
+}
+
+impl TlsServer {
+    /// Creates a server that trusts the CAs of these connections and shows the best of these
+    /// certificates for our identities.
+    #[must_use]
+    pub fn new(
+        connections: &[Connection],
+        credentials: &[Arc<Credential>],
+        identities: Vec<Identity>,
+    ) -> Self {
+        let mut new = Self {
+            terms: None,
+            identities,
+            handshakes: BTreeMap::new(),
+            sources: FairTable::new(HANDSHAKES_MAX),
+            waiting: FairQueue::new(WAITING_MAX),
+            runnable: FairQueue::new(usize::MAX),
+            answers: VecDeque::new(),
+            now: Nanos::ZERO,
+        };
+        new.set_parties(connections, credentials);
+        new
+    }
+
+    /// Returns whether the peers of a connection log in with EAP-TLS.
+    #[must_use]
+    pub const fn serves(connection: &Connection) -> bool {
+        matches!(connection.remote_auth, RemoteAuth::EapTls(_))
+    }
+
+    /// Replaces the trusted CAs and the gateway's certificates. The new CAs also apply to
+    /// handshakes in progress.
+    pub fn set_parties(&mut self, connections: &[Connection], credentials: &[Arc<Credential>]) {
+        // Configuration validation ensures that all EAP-TLS connections trust the same CAs.
+        let trust = connections.iter().find_map(|connection| match &connection.remote_auth {
+            RemoteAuth::EapTls(trust) => Some(Arc::clone(trust)),
+            _ => None,
+        });
+        self.terms = trust.and_then(|trust| match parties::terms(&trust, credentials, &self.identities) {
+            Ok(terms) => Some((trust, Arc::new(terms))),
+            Err(error) => {
+                tracing::error!(event = "eap_tls", %error, "cannot set up TLS, so all EAP-TLS logins will fail");
+                None
+            }
+        });
+    }
+
+    /// Queues the next step of a peer's handshake; its answer comes from [`Self::poll_answer`].
+    pub fn ask(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, question: &Question) {
+        self.now = now;
+        let asked = Asked { peer, question: question.clone(), until: now.plus_ms(PATIENCE_MS) };
+        if question.conversation.is_none() {
+            self.expire(now);
+            let dropped = self.waiting.push(ike, Source::verified(peer.ip()), 1, asked);
+            self.answers.extend(dropped.map(|ike| (ike, Answer::Refuse(CertificateFault::Tls))));
+        } else if let Some(source) = self.sources.source_of(ike) {
+            self.schedule(ike, source, asked);
+        } else {
+            // The handshake was evicted, or an earlier owner had it.
+            self.answers.push_back((ike, Answer::Refuse(CertificateFault::Interrupted)));
+        }
+    }
+
+    /// Drops the handshakes whose peers have been silent for too long.
+    pub fn expire(&mut self, now: Nanos) {
+        self.now = now;
+        let expired = self.handshakes.iter().filter(|(_, handshake)| handshake.until <= now);
+        for ike in expired.map(|(ike, _)| *ike).collect::<Vec<_>>() {
+            self.interrupt(ike);
+        }
+    }
+
+    /// Returns whether [`Self::expire`] will have something to do.
+    #[must_use]
+    pub fn has_handshakes(&self) -> bool {
+        !self.handshakes.is_empty()
+    }
+
+    /// Runs the handshake step whose turn it is, which can take many milliseconds, and returns its
+    /// answer.
+    pub fn poll_answer(&mut self) -> Option<(IkeSpi, Answer)> {
+        while let Some((ike, source, asked)) = self.waiting.pop_if(|it| self.sources.admits(it)) {
+            if asked.until > self.now {
+                self.schedule(ike, source, asked);
+            }
+        }
+        if let Some(answer) = self.answers.pop_front() {
+            return Some(answer);
+        }
+        let (ike, asked) = self.runnable.pop()?;
+        let answer = self.answer(ike, &asked).unwrap_or_else(Answer::Refuse);
+        if !matches!(answer, Answer::Challenge { .. } | Answer::Alert { .. }) {
+            self.interrupt(ike);
+        }
+        Some((ike, answer))
+    }
+
+    fn schedule(&mut self, ike: IkeSpi, source: Source, asked: Asked) {
+        if let Some(evicted) = self.sources.insert(ike, source) {
+            self.interrupt(evicted);
+        }
+        self.runnable.push(ike, source, 1, asked);
+    }
+
+    /// Drops a handshake, and refuses its request if one is queued.
+    fn interrupt(&mut self, ike: IkeSpi) {
+        self.handshakes.remove(&ike);
+        self.sources.remove(ike);
+        if self.runnable.remove(ike).is_some() {
+            self.answers.push_back((ike, Answer::Refuse(CertificateFault::Tls)));
+        }
+    }
+
+    fn answer(&mut self, ike: IkeSpi, asked: &Asked) -> Result<Answer, CertificateFault> {
+        let (trust, terms) = self.terms.as_ref().ok_or(CertificateFault::Tls)?;
+        if asked.question.conversation.is_none() {
+            let tls =
+                ServerConnection::new(Arc::clone(terms)).map_err(|_| CertificateFault::Tls)?;
+            self.handshakes.insert(ike, Handshake::new(tls));
+        }
+        let handshake = self.handshakes.get_mut(&ike).ok_or(CertificateFault::Interrupted)?;
+        handshake.until = self.now.plus_ms(PATIENCE_MS);
+        handshake.go_on(asked.peer, &asked.question, trust)
+    }
+}
+
+/// The TLS handshake with one peer.
+#[derive(Debug)]
+struct Handshake {
+    tls: ServerConnection,
+    pieces: Pieces,
+    /// The reason for which the login is refused once the peer has received our alert.
+    fault: Option<CertificateFault>,
+    has_committed: bool,
+    until: Nanos,
+}
+
+impl Handshake {
+    fn new(tls: ServerConnection) -> Self {
+        let pieces = Pieces::default();
+        Self { tls, pieces, fault: None, has_committed: false, until: Nanos::ZERO }
+    }
+
+    fn go_on(
+        &mut self,
+        peer: SocketAddr,
+        question: &Question,
+        trust: &Trust,
+    ) -> Result<Answer, CertificateFault> {
+        match self.pieces.hear(&question.eap).map_err(|_| CertificateFault::Tls)? {
+            Heard::Nothing if !self.pieces.has_more() => return self.end(question, trust),
+            Heard::Nothing | Heard::Piece => {}
+            Heard::Whole(octets) => {
+                if let Some(fault) = self.fault {
+                    return Err(fault);
+                }
+                self.take(peer, &octets)?;
+            }
+        }
+        let eap = self.pieces.request(&question.eap);
+        Ok(match self.fault {
+            Some(fault) => Answer::Alert { eap, fault },
+            None => Answer::Challenge { eap, conversation: Conversation::default() },
+        })
+    }
+
+    /// Processes TLS data from the peer and queues the reply. Returns an error if there is no reply
+    /// to send.
+    fn take(&mut self, peer: SocketAddr, octets: &[u8]) -> Result<(), CertificateFault> {
+        let outcome = self.feed(octets);
+        if let Err(error) = &outcome {
+            tracing::info!(event = "eap_tls", %peer, %error, "an EAP-TLS login failed during the TLS handshake");
+            self.fault = Some(fault_of(error));
+        }
+        let mut said = Vec::new();
+        while self.tls.wants_write() {
+            // Writing to a vector cannot fail.
+            self.tls.write_tls(&mut said).map_err(|_| CertificateFault::Tls)?;
+        }
+        match self.fault {
+            Some(fault) if said.is_empty() => Err(fault),
+            _ => {
+                self.pieces.say(said);
+                Ok(())
+            }
+        }
+    }
+
+    fn feed(&mut self, mut octets: &[u8]) -> Result<(), Error> {
+        while !octets.is_empty() {
+            let read = self.tls.read_tls(&mut octets);
+            read.map_err(|error| Error::General(error.to_string()))?;
+            self.tls.process_new_packets()?;
+        }
+        let is_newest = self.tls.protocol_version() == Some(ProtocolVersion::TLSv1_3);
+        if is_newest && !self.tls.is_handshaking() && !self.has_committed {
+            self.has_committed = true;
+            let written = self.tls.writer().write_all(COMMITMENT);
+            written.map_err(|error| Error::General(error.to_string()))?;
+        }
+        Ok(())
+    }
+
+    /// Completes the login after the peer's final, empty response.
+    fn end(&self, question: &Question, trust: &Trust) -> Result<Answer, CertificateFault> {
+        if let Some(fault) = self.fault {
+            return Err(fault);
+        }
+        if self.tls.is_handshaking() {
+            return Err(CertificateFault::Tls);
+        }
+        let certificates = self.tls.peer_certificates().ok_or(CertificateFault::Missing)?;
+        let certificates: Vec<&[u8]> = certificates.iter().map(|it| it.as_ref()).collect();
+        let unix_s = crate::common::clock::unix_ms() / 1_000;
+        let user = trust.identify(unix_s, &certificates, &question.user_name);
+        let (user_name, path) = user.map_err(|error| fault_of(&parties::refusal(error)))?;
+        let msk = Some(self.msk().ok_or(CertificateFault::Tls)?);
+        let terms = Terms { certificate_path: path.to_bytes(), ..Terms::default() };
+        Ok(Answer::Accept { msk, user_name: Some(user_name), terms })
+    }
+
+    fn msk(&self) -> Option<SecretBytes> {
+        // RFC 9190 section 2.3, and RFC 5216 section 2.3.
+        let (label, context): (&[u8], Option<&[u8]>) = match self.tls.protocol_version()? {
+            ProtocolVersion::TLSv1_3 => (b"EXPORTER_EAP_TLS_Key_Material", Some(&[13])),
+            _ => (b"client EAP encryption", None),
+        };
+        let mut material = zeroize::Zeroizing::new([0; MATERIAL_LEN]);
+        self.tls.export_keying_material(&mut material[..], label, context).ok()?;
+        material.get(..MSK_LEN).map(SecretBytes::from)
+    }
+}
+
+/// Converts a TLS error to the fault that is reported to the operator.
+fn fault_of(error: &Error) -> CertificateFault {
+    use CertificateFault as Fault;
+    match error {
+        Error::NoCertificatesPresented => Fault::Missing,
+        Error::InvalidCertificate(error) => match error {
+            CertificateError::UnknownIssuer => Fault::Untrusted,
+            CertificateError::Expired => Fault::Expired,
+            CertificateError::NotValidYet => Fault::NotYetValid,
+            CertificateError::Revoked => Fault::Revoked,
+            CertificateError::UnknownRevocationStatus => Fault::RevocationUnknown,
+            CertificateError::InvalidPurpose => Fault::Usage,
+            _ => Fault::Unusable,
+        },
+        Error::AlertReceived(AlertDescription::CloseNotify | AlertDescription::UserCanceled) => {
+            Fault::Tls
+        }
+        Error::AlertReceived(_) => Fault::Refused,
+        _ => Fault::Tls,
+    }
+}

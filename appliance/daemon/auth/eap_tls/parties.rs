@@ -1,0 +1,182 @@
+//! The rustls configuration for EAP-TLS: the gateway's certificates and keys, and the verification
+//! of client certificates.
+
+use holdfast_ike::Identity;
+use holdfast_pki::{Credential, Name, PkiError, Trust};
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use rustls::sign::{CertifiedKey, Signer, SigningKey};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    SignatureAlgorithm, SignatureScheme,
+};
+use std::sync::Arc;
+
+/// Builds the TLS server configuration for EAP-TLS.
+pub(super) fn terms(
+    trust: &Arc<Trust>,
+    credentials: &[Arc<Credential>],
+    identities: &[Identity],
+) -> Result<ServerConfig, Error> {
+    let provider = Arc::new(ring::default_provider());
+    let subjects = trust.subjects().map(|subject| DistinguishedName::from(subject.to_vec()));
+    let peers = Arc::new(Peers {
+        trust: Arc::clone(trust),
+        subjects: subjects.collect(),
+        provider: Arc::clone(&provider),
+    });
+    let versions = &[&rustls::version::TLS13, &rustls::version::TLS12];
+    let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
+    let own = Own::new(credentials, identities);
+    let mut terms = builder.with_client_cert_verifier(peers).with_cert_resolver(Arc::new(own));
+    // Disable resumption, so that every login checks whether the certificate has been revoked.
+    terms.session_storage = Arc::new(NoServerSessionStorage {});
+    terms.send_tls13_tickets = 0;
+    Ok(terms)
+}
+
+/// Our certificates: first those for the earliest of our identities, and otherwise in the order of
+/// the configuration.
+#[derive(Debug)]
+struct Own(Vec<(Arc<Credential>, Arc<CertifiedKey>)>);
+
+impl Own {
+    fn new(credentials: &[Arc<Credential>], identities: &[Identity]) -> Self {
+        let mut all: Vec<_> =
+            credentials.iter().map(|it| (Arc::clone(it), certified(it))).collect();
+        all.sort_by_cached_key(|(credential, _)| {
+            let names: Vec<_> = credential.names().iter().map(Identity::from).collect();
+            identities.iter().position(|it| names.contains(it)).unwrap_or(identities.len())
+        });
+        Self(all)
+    }
+}
+
+impl ResolvesServerCert for Own {
+    /// Ranks as IKE does: the name that the client asks for comes first, then validity, then our
+    /// own identities.
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let asked = hello.server_name().map(|name| Name::Dns(name.to_owned()));
+        let unix_s = crate::common::clock::unix_ms() / 1_000;
+        let schemes = hello.signature_schemes();
+        let usable = self.0.iter().filter(|(_, it)| it.key.choose_scheme(schemes).is_some());
+        let best = usable.min_by_key(|(credential, _)| {
+            let is_asked_for = asked.as_ref().is_some_and(|it| credential.names().contains(it));
+            let (since, until) = credential.validity();
+            (!is_asked_for, !(since..=until).contains(&unix_s))
+        });
+        best.map(|(_, key)| Arc::clone(key))
+    }
+}
+
+fn certified(credential: &Arc<Credential>) -> Arc<CertifiedKey> {
+    let chain = credential.chain().iter().map(|der| CertificateDer::from(der.clone())).collect();
+    Arc::new(CertifiedKey::new(chain, Arc::new(Key(Arc::clone(credential)))))
+}
+
+/// A rustls signing key that delegates to the credential, so the private key is not copied.
+#[derive(Debug)]
+struct Key(Arc<Credential>);
+
+impl SigningKey for Key {
+    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        let own = self.0.tls_schemes().iter().map(|number| SignatureScheme::from(*number));
+        let scheme = own.into_iter().find(|scheme| offered.contains(scheme))?;
+        Some(Box::new(KeyInUse { credential: Arc::clone(&self.0), scheme }))
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        match self.0.tls_schemes().first().copied().map(SignatureScheme::from) {
+            Some(SignatureScheme::RSA_PSS_SHA256) => SignatureAlgorithm::RSA,
+            Some(SignatureScheme::ED25519) => SignatureAlgorithm::ED25519,
+            _ => SignatureAlgorithm::ECDSA,
+        }
+    }
+}
+
+/// A signing key with the negotiated signature scheme.
+#[derive(Debug)]
+struct KeyInUse {
+    credential: Arc<Credential>,
+    scheme: SignatureScheme,
+}
+
+impl Signer for KeyInUse {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
+        let signature = self.credential.sign_for_tls(self.scheme.into(), message);
+        signature.map_err(|error| Error::General(error.to_string()))
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        self.scheme
+    }
+}
+
+/// A verifier that applies the same rules to users' certificates as to the certificates of IKE
+/// peers.
+#[derive(Debug)]
+struct Peers {
+    trust: Arc<Trust>,
+    subjects: Vec<DistinguishedName>,
+    provider: Arc<CryptoProvider>,
+}
+
+impl ClientCertVerifier for Peers {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.subjects
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let chain = std::iter::once(own).chain(others).map(|it| it.as_ref());
+        let name = self.trust.identify(now.as_secs(), &chain.collect::<Vec<_>>(), "");
+        name.map(|_| ClientCertVerified::assertion()).map_err(refusal)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let known = &self.provider.signature_verification_algorithms;
+        verify_tls12_signature(message, certificate, signature, known)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let known = &self.provider.signature_verification_algorithms;
+        verify_tls13_signature(message, certificate, signature, known)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Converts a certificate error to the rustls error that determines the alert sent to the peer.
+pub(super) fn refusal(error: PkiError) -> Error {
+    Error::InvalidCertificate(match error {
+        PkiError::Missing => return Error::NoCertificatesPresented,
+        PkiError::Untrusted => CertificateError::UnknownIssuer,
+        PkiError::Expired => CertificateError::Expired,
+        PkiError::NotYetValid => CertificateError::NotValidYet,
+        PkiError::Revoked => CertificateError::Revoked,
+        PkiError::StaleCrl | PkiError::NotInCrl | PkiError::Crl => {
+            CertificateError::UnknownRevocationStatus
+        }
+        PkiError::Usage => CertificateError::InvalidPurpose,
+        _ => CertificateError::BadEncoding,
+    })
+}

@@ -1,0 +1,121 @@
+//! The two threads that do public-key work for unauthenticated peers, so that none of it delays the
+//! lease.
+//!
+//! ```text
+//!   Output::RunJob ------> holdfast-pubkey  (key exchanges, certificate paths, signatures) --> Input::JobDone
+//!   Output::AskServer ---> holdfast-tls     (the handshakes of EAP-TLS) ---------------------> Input::ServerAnswered
+//! ```
+//!
+//! Contract: no method waits. IKE hands out only a few jobs at a time and [`TlsServer`] has its own
+//! queues, so both threads serve sources in turn. The threads end when [`PublicKeyThreads`] is
+//! dropped.
+
+use crate::common::clock;
+use crate::daemon::auth::eap_tls::TlsServer;
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use holdfast_eap::radius::{Answer, Question};
+use holdfast_ike::{Connection, IkeSpi, Job};
+use holdfast_member::Input;
+use holdfast_pki::Credential;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread::Builder;
+use std::time::Duration;
+
+/// The number of messages that the TLS thread may leave unread. Each login has at most one, and the
+/// thread reads them all between two handshake steps, so the limit is reached only if the thread
+/// gets no processor time.
+const UNREAD_MAX: usize = 4_096;
+/// The interval at which the TLS thread looks for expired handshakes while it has any.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A message for the TLS thread.
+#[derive(Debug)]
+enum ForTls {
+    Ask(IkeSpi, SocketAddr, Box<Question>),
+    Configure(Vec<Connection>, Vec<Arc<Credential>>),
+}
+
+/// The controller's handle to both threads.
+#[derive(Debug)]
+pub struct PublicKeyThreads {
+    jobs: Sender<Job>,
+    tls: Sender<ForTls>,
+    /// At most one result for each job or question that was sent.
+    results: (Sender<Input>, Receiver<Input>),
+}
+
+impl PublicKeyThreads {
+    /// Starts both threads, which call `wake` after each result. A thread inherits its creator's
+    /// scheduling policy, so this must be called before the controller switches to real-time
+    /// scheduling.
+    ///
+    /// # Errors
+    /// Fails if the system cannot create a thread.
+    pub fn start(server: TlsServer, wake: impl Fn() + Send + Clone + 'static) -> io::Result<Self> {
+        let (jobs, job_inbox) = unbounded::<Job>();
+        let (tls, tls_inbox) = unbounded();
+        let results = unbounded();
+        let sender = results.0.clone();
+        let report = move |input: Input| {
+            if sender.send(input).is_ok() {
+                wake();
+            }
+        };
+        let report_job = report.clone();
+        let run_jobs = move || job_inbox.iter().for_each(|it| report_job(Input::JobDone(it.run())));
+        Builder::new().name("holdfast-pubkey".into()).spawn(run_jobs)?;
+        let run_tls = move || serve_tls(server, &tls_inbox, report);
+        Builder::new().name("holdfast-tls".into()).spawn(run_tls)?;
+        Ok(Self { jobs, tls, results })
+    }
+
+    /// Queues an IKE job for the public-key thread.
+    pub fn run(&self, job: Job) {
+        // A send fails only after the thread has panicked, which ends the process.
+        let _sent = self.jobs.send(job);
+    }
+
+    /// Queues the next step of a peer's TLS handshake.
+    pub fn ask_tls(&self, ike: IkeSpi, peer: SocketAddr, question: Box<Question>) {
+        if self.tls.len() >= UNREAD_MAX || self.tls.send(ForTls::Ask(ike, peer, question)).is_err()
+        {
+            let _sent = self.results.0.send(Input::ServerAnswered { ike, answer: Answer::Silent });
+        }
+    }
+
+    /// Makes TLS use the CAs of these connections, and these certificates, for all later requests.
+    pub fn set_parties(&self, connections: &[Connection], credentials: &[Arc<Credential>]) {
+        let for_tls = connections.iter().filter(|it| TlsServer::serves(it)).cloned().collect();
+        let _sent = self.tls.send(ForTls::Configure(for_tls, credentials.to_vec()));
+    }
+
+    /// Returns the next result, if there is one.
+    #[must_use]
+    pub fn poll(&self) -> Option<Input> {
+        self.results.1.try_recv().ok()
+    }
+}
+
+fn serve_tls(mut server: TlsServer, inbox: &Receiver<ForTls>, report: impl Fn(Input)) {
+    let mut first = None;
+    loop {
+        for message in first.take().into_iter().chain(inbox.try_iter().take(UNREAD_MAX)) {
+            match message {
+                ForTls::Ask(ike, peer, question) => server.ask(clock::now(), ike, peer, &question),
+                ForTls::Configure(connections, own) => server.set_parties(&connections, &own),
+            }
+        }
+        server.expire(clock::now());
+        if let Some((ike, answer)) = server.poll_answer() {
+            report(Input::ServerAnswered { ike, answer });
+            continue;
+        }
+        let timeout = if server.has_handshakes() { EXPIRY_INTERVAL } else { Duration::MAX };
+        first = match inbox.recv_timeout(timeout) {
+            Err(RecvTimeoutError::Disconnected) => return,
+            received => received.ok(),
+        };
+    }
+}

@@ -1,0 +1,895 @@
+//! The controller thread, which owns the [`Member`] and performs its I/O. One iteration of the
+//! event loop is called a turn.
+//!
+//! ```text
+//!   wait (epoll; the next deadline is a timerfd)
+//!     -> sockets:  transport, control socket, signals
+//!     -> inbox:    messages, persisted batches, worker events, requests --> Member::handle
+//!     -> timers:   Member::handle_timeout, reconnects, idle clients
+//!     -> outputs:  lease, batches, messages, worker commands, responses, log
+//! ```
+//!
+//! Guarantees:
+//! * The inbox is processed before timers, so an overdue tick does not start an election that an
+//!   already received message makes unnecessary.
+//! * Outputs are carried out after each input or timeout, in the order in which the member produced
+//!   them.
+//! * The clock is read after the input that it timestamps has arrived.
+
+mod backlog;
+mod capture;
+mod certificates;
+mod commits;
+mod error;
+mod events;
+mod foundation;
+mod intake;
+mod kernel_ports;
+mod reload;
+mod resources;
+mod services;
+mod settings;
+mod stopwatch;
+mod target_names;
+mod telling;
+mod timer;
+
+use crate::common::ab_update::TrialWatch;
+use crate::common::clock::{self, Calendar};
+use crate::common::crash_proof::Ward;
+use crate::common::event_log::Chronicle;
+use crate::common::log::Control;
+use crate::common::signals::Signals;
+use crate::common::store::{StorageThread, Stored};
+use crate::common::transport::{Refusal, TransportEvent, Ways};
+use crate::common::vm_rollback::Rewound;
+use crate::config::Config;
+use crate::daemon::agent_listener::NoticeListener;
+use crate::daemon::api::{Context, Question, Server, question, refusal, reply};
+use crate::daemon::auth::public_key::PublicKeyThreads;
+use crate::daemon::auth::radius::RadiusSockets;
+use crate::daemon::health_checks::Checker;
+use crate::daemon::platform::sd_notify::ServiceManager;
+use crate::daemon::settings::{SettingsReader, Task};
+use crate::daemon::worker::WorkerSet;
+use backlog::{Backlog, Order};
+use capture::Capture;
+use certificates::CertificateReader;
+use commits::Commits;
+pub use error::ControllerError;
+use events::EventLog;
+pub use foundation::Foundation;
+use holdfast_api::{FailureKind, ResponseKind, Service};
+use holdfast_cluster::MemberId;
+use holdfast_datapath::{COUNTERS_LEN, CountersView, LeaseCell, Metric, TablesPublisher};
+use holdfast_member::{
+    Input, Member, MemberEvent, OperatorReply, OperatorRequest, Output, TargetEvent,
+};
+use holdfast_packet::{Nanos, Side};
+use intake::Intake;
+pub use kernel_ports::KernelPorts;
+use mio::{Events, Token};
+use reload::{FILE_EDITS, FileEdits};
+use resources::ResourceWatch;
+use services::ServiceReports;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+use stopwatch::Stopwatch;
+use timer::Timer;
+
+const WAKE: Token = Token(0);
+const TIMER: Token = Token(1);
+const SIGNALS: Token = Token(2);
+const KERNEL_FIRST: usize = 8;
+const SERVER_FIRST: usize = 16;
+const TRANSPORT_FIRST: usize = 1_024;
+/// The first poll token for target agents, far above any token of the transport.
+const NOTICE_FIRST: usize = 1 << 40;
+/// The first poll token for RADIUS, far above any token for target agents.
+const RADIUS_FIRST: usize = 1 << 41;
+
+/// The maximum number of poll events per turn.
+const EVENTS_MAX: usize = 256;
+
+/// The number of results of the public-key threads that are handled in one turn. Each takes about
+/// 100 µs.
+const PUBLIC_KEY_RESULTS_MAX: usize = 8;
+
+/// The interval of periodic tasks, such as copying the statistics.
+const HOUSEKEEPING_MS: u64 = 100;
+
+/// The duration of a turn, in ticks, above which it is logged. Two more ticks may let the lease
+/// expire.
+const LONG_TURN_TICKS: u64 = 2;
+
+/// The maximum number of ticks between two checks of the workers. A longer gap would not count
+/// fully towards a stall.
+const WORKER_CHECK_TICKS_MAX: u64 = 2;
+
+/// The delay before retrying a worker's full command ring.
+const BACKLOG_RETRY_MS: u64 = 1;
+
+/// The time after which a member that knows no leader reports readiness to the service manager
+/// anyway. Otherwise the first member of a cluster would wait forever.
+const ALONE_MS: u64 = 30_000;
+
+/// The maximum time that a stopping member waits for another member to take over.
+const FAREWELL_MS: u64 = 1_000;
+
+/// The time for which a stopping member keeps forwarding frames to the new owner after a
+/// switchover. By then, the new owner's announcements have reached the neighbours.
+const FAREWELL_FORWARDING_MS: u64 = 250;
+
+/// The request ID of the switchover on shutdown. The control server numbers its requests from 1.
+const FAREWELL: u64 = 0;
+
+/// The components of the controller.
+#[derive(Debug)]
+pub struct Parts {
+    /// The configuration.
+    pub config: Config,
+    /// The poll instance with which the sockets are registered.
+    pub foundation: Foundation,
+    /// The member's state machine.
+    pub member: Member,
+    /// The connections to the other members.
+    pub transport: Ways,
+    /// The listener for target agents, if one is configured.
+    pub notices: Option<NoticeListener>,
+    /// The RADIUS client.
+    pub radius: RadiusSockets,
+    /// The threads for key exchanges, certificates and EAP-TLS.
+    pub public_key: PublicKeyThreads,
+    /// The control socket.
+    pub server: Server,
+    /// The storage thread.
+    pub storage: StorageThread,
+    /// The workers.
+    pub workers: WorkerSet,
+    /// The runner of the targets' health checks.
+    pub checker: Checker,
+    /// The monitor of file descriptors and BGP sessions.
+    pub host_watch: crate::daemon::platform::host_monitor::HostWatch,
+    /// The kernel interfaces of the data ports.
+    pub kernel_ports: KernelPorts,
+    /// The workers' tables.
+    pub tables: TablesPublisher,
+    /// The workers' lease.
+    pub lease: LeaseCell,
+    /// The statistics file to which the workers' counters are copied.
+    pub statistics: crate::common::stats::Writer,
+    /// The reader of the cluster-wide configuration and the member's file.
+    pub settings: SettingsReader,
+    /// A number derived from this cluster's CA certificates, used to refuse certificates of another
+    /// cluster.
+    pub settings_seed: u64,
+    /// The state shared with the guardian, or `None` if it could not be set up.
+    pub ward: Option<Ward>,
+    /// The log of the process.
+    pub log: Control,
+}
+
+/// The event loop that drives the [`Member`].
+#[derive(Debug)]
+pub struct Controller {
+    parts: Parts,
+    timer: Timer,
+    signals: Signals,
+    service: ServiceManager,
+    reports: ServiceReports,
+    trial: TrialWatch,
+    /// The other members, kept until the cluster level allows the guardian to connect to all of
+    /// them.
+    unguarded: Option<BTreeMap<u64, std::net::SocketAddr>>,
+    backlog: Backlog,
+    intake: Intake,
+    capture: Option<Capture>,
+    events: EventLog,
+    chronicle: Chronicle,
+    /// The time at which a temporary log level expires.
+    talkative_until: Option<Nanos>,
+    /// A description of the lack of disk space for the replicated log, if any.
+    shortage: Option<String>,
+    /// Whether writing the replicated log has failed. A restart may fix such a failure.
+    storage_failed: bool,
+    counters: Vec<u64>,
+    stuck: Vec<bool>,
+    ports_up: [Option<bool>; 2],
+    /// For a bonded port, one bit for each link that is up; otherwise 0.
+    links_up: [u32; 2],
+    next_housekeeping: Nanos,
+    workers_checked: Nanos,
+    calendar: Calendar,
+    started: Nanos,
+    started_unix_ms: u64,
+    /// The time at which the daemon exits, once shutdown has begun.
+    ends: Option<Nanos>,
+    /// Whether the daemon is exiting because a NIC was reset or removed.
+    port_lost: bool,
+    rewound: Rewound,
+    file_edits: FileEdits,
+    certificates: CertificateReader,
+    commits: Commits,
+    resources: ResourceWatch,
+    /// Whether work remains that no poll event will signal.
+    hurry: bool,
+}
+
+impl Controller {
+    /// Creates the controller from its components.
+    ///
+    /// # Errors
+    /// Fails if the timer, the signal handlers or the watch on the system's trial state cannot be
+    /// set up.
+    pub fn new(parts: Parts) -> io::Result<Self> {
+        let registry = parts.foundation.poll.registry();
+        let timer = Timer::new(registry, TIMER)?;
+        let signals = Signals::new(registry, SIGNALS)?;
+        let workers = usize::try_from(parts.workers.count()).unwrap_or(0);
+        Ok(Self {
+            timer,
+            signals,
+            service: ServiceManager::of_this_process(),
+            reports: ServiceReports::default(),
+            trial: TrialWatch::start()?,
+            unguarded: None,
+            backlog: Backlog::default(),
+            intake: Intake::new(),
+            capture: None,
+            events: EventLog::new(&parts.config),
+            chronicle: Chronicle::new(parts.log.recorder.clone()),
+            talkative_until: None,
+            shortage: None,
+            storage_failed: false,
+            counters: vec![0; COUNTERS_LEN],
+            stuck: vec![false; workers],
+            ports_up: [None; 2],
+            links_up: [0; 2],
+            next_housekeeping: Nanos::ZERO,
+            workers_checked: Nanos::ZERO,
+            calendar: Calendar::new(clock::now(), clock::unix_ms()),
+            started: clock::now(),
+            started_unix_ms: clock::unix_ms(),
+            ends: None,
+            port_lost: false,
+            rewound: Rewound::default(),
+            file_edits: FileEdits::default(),
+            certificates: CertificateReader::default(),
+            commits: Commits::default(),
+            resources: ResourceWatch::default(),
+            hurry: false,
+            parts,
+        })
+    }
+
+    /// Runs until the daemon is asked to stop.
+    ///
+    /// # Errors
+    /// Returns a [`ControllerError`] if the controller cannot continue. In every case, the workers
+    /// no longer hold the lease when this returns.
+    pub fn run(mut self) -> Result<(), ControllerError> {
+        if let Err(error) =
+            crate::common::os::schedule_first_in_first_out(crate::common::os::CONTROLLER_PRIORITY)
+        {
+            tracing::info!(%error, "cannot use real-time scheduling; high CPU load on this machine may delay a failover");
+        }
+        let (lease, wake) = (self.parts.lease.clone(), self.parts.foundation.wake());
+        let locks = self.parts.ward.as_ref().map(Ward::locks);
+        let silence = move || {
+            if let Some(locks) = locks {
+                locks.make_void();
+            }
+            lease.set(Nanos::ZERO);
+            wake();
+        };
+        if let Err(error) = self.rewound.listen(silence) {
+            tracing::info!(%error, "cannot read the kernel log, so a rollback of this virtual machine will not be detected while holdfastd runs");
+        }
+        let outcome = self.turns();
+        // Whatever the outcome, the workers must stop serving the common address.
+        self.parts.lease.set(Nanos::ZERO);
+        self.parts.transport.close();
+        outcome
+    }
+
+    fn turns(&mut self) -> Result<(), ControllerError> {
+        let mut events = Events::with_capacity(EVENTS_MAX);
+        let tick_ns = self.parts.config.cluster.timing.clockwork().tick_ns();
+        self.follow_level();
+        self.carry_out()?;
+        self.look_at_file();
+        loop {
+            self.wait(&mut events)?;
+            if self.rewound.is_told() {
+                return Err(ControllerError::Rewound);
+            }
+            self.hurry = false;
+            let stopwatch = Stopwatch::start();
+            for event in &events {
+                self.dispatch(event.token());
+            }
+            if self.parts.transport.has_unfinished() {
+                self.parts.transport.handle_unfinished(clock::now());
+            }
+            if let Some(notices) = self.parts.notices.as_mut().filter(|n| n.has_unread()) {
+                notices.handle_unread();
+            }
+            if self.parts.radius.has_unread() {
+                self.parts.radius.handle_unread();
+            }
+            // A received heartbeat replaces a standby's tick, but the member's other periodic work
+            // must still run.
+            let was_due = self.is_member_due(clock::now());
+            self.take_inbox()?;
+            self.let_time_pass(was_due)?;
+            stopwatch.stop(LONG_TURN_TICKS * tick_ns);
+            if self.has_ended() {
+                return if self.port_lost { Err(ControllerError::PortLost) } else { Ok(()) };
+            }
+        }
+    }
+
+    fn wait(&mut self, events: &mut Events) -> io::Result<()> {
+        let parts = &mut self.parts;
+        let retry = (!self.backlog.is_empty()).then(|| clock::now().plus_ms(BACKLOG_RETRY_MS));
+        let tick_ns = parts.config.cluster.timing.clockwork().tick_ns();
+        let deadline = [
+            parts.member.latest_deadline(),
+            parts.transport.poll_timeout(),
+            parts.notices.as_ref().and_then(NoticeListener::poll_timeout),
+            parts.server.poll_timeout(),
+            parts.radius.poll_timeout(),
+            Some(self.next_housekeeping),
+            // Workers are normally checked in the turn of a tick or heartbeat, because a wake-up
+            // costs more than the check.
+            Some(self.workers_checked.plus_ns(WORKER_CHECK_TICKS_MAX * tick_ns)),
+            retry,
+            self.intake.deadline(),
+            self.ends,
+        ];
+        let deadline = deadline.into_iter().flatten().min();
+        let due = deadline.is_some_and(|deadline| deadline <= clock::now());
+        let unread = parts.notices.as_ref().is_some_and(NoticeListener::has_unread);
+        let unread = unread || parts.radius.has_unread();
+        let at_once = due || self.hurry || unread || parts.transport.has_unfinished();
+        let timeout = at_once.then_some(Duration::ZERO);
+        if !at_once {
+            self.timer.set(deadline)?;
+        }
+        match parts.foundation.poll.poll(events, timeout) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
+            outcome => outcome,
+        }
+    }
+
+    fn dispatch(&mut self, token: Token) {
+        match token {
+            WAKE => {}
+            TIMER => self.timer.acknowledge(),
+            SIGNALS => self.take_signals(),
+            Token(number) if (KERNEL_FIRST..SERVER_FIRST).contains(&number) => {
+                self.parts.kernel_ports.handle_event(number.saturating_sub(KERNEL_FIRST));
+            }
+            Token(number) if number >= RADIUS_FIRST => self.parts.radius.handle_event(token),
+            Token(number) if number >= NOTICE_FIRST => {
+                if let Some(notices) = &mut self.parts.notices {
+                    notices.handle_event(clock::now(), token);
+                }
+            }
+            Token(number) if number >= TRANSPORT_FIRST => {
+                self.parts.transport.handle_event(clock::now(), token);
+            }
+            _ => self.parts.server.handle_event(clock::now(), token),
+        }
+    }
+
+    fn take_signals(&mut self) {
+        if self.signals.take_hangup() {
+            tracing::info!(
+                "received SIGHUP; reloading the configuration file and the certificates"
+            );
+            self.reload_file(None);
+            self.read_certificates(None);
+        }
+        if self.signals.take_stop() && self.ends.is_none() {
+            tracing::info!(
+                "received a stop signal; if this member is the owner, it switches over first"
+            );
+            self.service.stopping();
+            self.parts.member.handle(clock::now(), Input::Stopping);
+            self.say_farewell();
+        }
+    }
+
+    /// Starts a switchover if this member is the owner, and schedules the exit.
+    fn say_farewell(&mut self) {
+        let now = clock::now();
+        self.ends = Some(now.plus_ms(FAREWELL_MS));
+        let request = OperatorRequest::Handover { to: None };
+        self.parts.member.handle(now, Input::Operator { id: FAREWELL, request });
+    }
+
+    /// Passes all pending input to the member.
+    fn take_inbox(&mut self) -> Result<(), ControllerError> {
+        self.take_stored()?;
+        self.take_messages()?;
+        self.take_worker_events()?;
+        self.take_targets()?;
+        self.take_checks()?;
+        self.take_server_answers()?;
+        self.take_public_key_results()?;
+        self.take_settings_news()?;
+        self.take_certificates();
+        self.take_requests()
+    }
+
+    fn take_stored(&mut self) -> Result<(), ControllerError> {
+        while let Some(stored) = self.parts.storage.poll_news() {
+            match stored {
+                Stored::Persisted(number) => self.handle(Input::Persisted(number))?,
+                // The member switches over if it is the owner, and then ends the process.
+                Stored::Failed(error) => {
+                    self.storage_failed = true;
+                    self.handle(Input::StorageFailed(error))?;
+                }
+                Stored::Room(room) => self.take_room(room.err()),
+            }
+        }
+        Ok(())
+    }
+
+    fn take_room(&mut self, shortage: Option<String>) {
+        match (&self.shortage, &shortage) {
+            (None, Some(shortage)) => tracing::warn!(event = "disk_short", "{shortage}"),
+            (Some(_), None) => tracing::info!(
+                event = "disk_well",
+                "the data directory has enough free disk space again"
+            ),
+            _ => {}
+        }
+        self.shortage = shortage;
+    }
+
+    fn take_messages(&mut self) -> Result<(), ControllerError> {
+        while let Some(event) = self.parts.transport.poll_event() {
+            let input = match event {
+                TransportEvent::Message { from, bytes } => {
+                    Input::MemberMessage { from: MemberId(from), bytes }
+                }
+                TransportEvent::Died { member, process } => {
+                    Input::MemberDied { member: MemberId(member), process }
+                }
+                TransportEvent::Down(member) => Input::MemberDown(MemberId(member)),
+                TransportEvent::SnapshotSent { to, delivered } => {
+                    Input::SnapshotDelivered { to: MemberId(to), delivered }
+                }
+                TransportEvent::Up(member) => {
+                    tracing::info!(member, "connected to member {member}");
+                    continue;
+                }
+            };
+            self.handle(input)?;
+        }
+        Ok(())
+    }
+
+    fn take_targets(&mut self) -> Result<(), ControllerError> {
+        while let Some(said) = self.parts.notices.as_mut().and_then(NoticeListener::poll_event) {
+            let (target, event) = said;
+            self.handle(Input::Target { target, event })?;
+        }
+        Ok(())
+    }
+
+    fn take_checks(&mut self) -> Result<(), ControllerError> {
+        while let Some((target, serves)) = self.parts.checker.poll() {
+            self.handle(Input::Target { target, event: TargetEvent::Checked { serves } })?;
+        }
+        Ok(())
+    }
+
+    fn take_server_answers(&mut self) -> Result<(), ControllerError> {
+        while let Some((ike, answer)) = self.parts.radius.poll_answer(clock::now()) {
+            self.handle(Input::ServerAnswered { ike, answer })?;
+        }
+        Ok(())
+    }
+
+    fn take_public_key_results(&mut self) -> Result<(), ControllerError> {
+        for _ in 0..PUBLIC_KEY_RESULTS_MAX {
+            let Some(input) = self.parts.public_key.poll() else { return Ok(()) };
+            self.handle(input)?;
+        }
+        self.hurry = true;
+        Ok(())
+    }
+
+    fn take_requests(&mut self) -> Result<(), ControllerError> {
+        while let Some((id, request)) = self.parts.server.poll_request() {
+            match question(request) {
+                Question::Member(request) => self.handle(Input::Operator { id, request })?,
+                Question::Capture(wish) => {
+                    let answer = self.begin_capture(id, wish);
+                    self.parts.server.answer(clock::now(), id, answer);
+                }
+                Question::ChangeSettings(change) => self.change_settings(id, change),
+                Question::ReloadSettings => self.reload_file(Some(id)),
+                Question::TakeCertificates => self.read_certificates(Some(id)),
+                Question::CaptureNext => {
+                    let answer = self.next_captured(id);
+                    self.parts.server.answer(clock::now(), id, answer);
+                }
+                Question::Nonsense(message) => {
+                    let next_action = "check the arguments, and use `holdfast` from the same release as holdfastd";
+                    let answer = refusal(FailureKind::Usage, message, next_action);
+                    self.parts.server.answer(clock::now(), id, answer);
+                }
+                Question::Events(wanted) => {
+                    self.take_events();
+                    let page = self.chronicle.page(&wanted, self.started_unix_ms);
+                    self.parts.server.answer(clock::now(), id, ResponseKind::Events(page));
+                }
+                Question::ServiceReport(report) => {
+                    let answer = self.reports.take(clock::now(), report);
+                    self.parts.server.answer(clock::now(), id, answer);
+                }
+                Question::SetLogLevel(wish) => {
+                    let answer = self.set_log_level(&wish);
+                    self.parts.server.answer(clock::now(), id, answer);
+                }
+                Question::DropReasons => {
+                    let now = clock::now();
+                    self.count();
+                    let answer = self.context(now).drop_reasons();
+                    self.parts.server.answer(now, id, answer);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_member_due(&self, now: Nanos) -> bool {
+        self.parts.member.next_deadline().is_some_and(|due| due <= now)
+    }
+
+    fn let_time_pass(&mut self, member_was_due: bool) -> Result<(), ControllerError> {
+        let now = clock::now();
+        self.parts.transport.handle_timeout(now);
+        self.parts.server.handle_timeout(now);
+        self.parts.radius.handle_timeout(now);
+        self.take_server_answers()?;
+        if let Some(notices) = &mut self.parts.notices {
+            notices.handle_timeout(now);
+        }
+        self.look_after_ports()?;
+        let tick_ns = self.parts.config.cluster.timing.clockwork().tick_ns();
+        // A heartbeat may come a little early.
+        if now.since(self.workers_checked) >= tick_ns - tick_ns / 4 {
+            self.workers_checked = now;
+            self.look_after_workers(now)?;
+        }
+        if self.next_housekeeping <= now {
+            self.next_housekeeping = now.plus_ms(HOUSEKEEPING_MS);
+            let unix_ms = clock::unix_ms();
+            self.calendar.follow(now, unix_ms);
+            self.parts.member.set_clock(now, unix_ms / 1_000);
+            self.end_capture_without_reader();
+            self.events.let_time_pass(now);
+            self.take_events();
+            self.quieten_log(now);
+            self.look_at_file_when_due(now);
+            self.tell_service_manager(now);
+            self.follow_level();
+            self.tell_figures()?;
+            self.look_at_resources(now)?;
+        }
+        let now = clock::now();
+        if member_was_due || self.is_member_due(now) {
+            self.parts.member.handle_timeout(now);
+        }
+        self.carry_out()
+    }
+
+    fn tell_service_manager(&mut self, now: Nanos) {
+        self.service.sign(now);
+        if self.service.was_told_ready() {
+            return;
+        }
+        let member = &self.parts.member;
+        let is_alone = !member.knows_leader() && self.started.plus_ms(ALONE_MS) <= now;
+        if member.has_taken_its_place() || is_alone {
+            self.service.ready();
+        }
+    }
+
+    fn look_after_ports(&mut self) -> Result<(), ControllerError> {
+        if self.parts.workers.count() == 0 {
+            return Ok(());
+        }
+        self.parts.workers.look();
+        if self.parts.workers.any_port_lost() && !self.port_lost {
+            tracing::warn!(
+                event = "port_lost",
+                "a NIC was reset or removed; holdfastd will exit, after a switchover if this member is the owner"
+            );
+            self.port_lost = true;
+            if self.ends.is_none() {
+                self.say_farewell();
+            }
+        }
+        for (at, side) in [Side::Outside, Side::Inside].into_iter().enumerate() {
+            let up = self.parts.workers.link_up(side);
+            let links = self.parts.workers.links_below(side);
+            let (Some(known), Some(known_links)) =
+                (self.ports_up.get_mut(at), self.links_up.get_mut(at))
+            else {
+                continue;
+            };
+            let has_moved = std::mem::replace(known_links, links) != links;
+            if known.replace(up) != Some(up) {
+                let state = if up { "up" } else { "down" };
+                tracing::info!(side = side.name(), up, "the {} link is {state}", side.name());
+                self.handle(Input::PortState { side, up })?;
+            } else if has_moved {
+                tracing::warn!(
+                    event = "bond",
+                    side = side.name(),
+                    links = format!("{links:b}"),
+                    "the links of the {} bond changed state; links that are up: {}",
+                    side.name(),
+                    links.count_ones()
+                );
+                self.handle(Input::LinksMoved)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports stalled workers to the member. A stall stops traffic, so it must be detected as fast
+    /// as a crashed member.
+    fn look_after_workers(&mut self, now: Nanos) -> Result<(), ControllerError> {
+        for worker in 0..self.parts.workers.count() {
+            let stalled = self.parts.workers.is_stuck(worker, now);
+            let Some(known) = self.stuck.get_mut(worker as usize) else { continue };
+            if std::mem::replace(known, stalled) != stalled {
+                let state = if stalled { "has stalled" } else { "is processing packets again" };
+                tracing::warn!(worker, stalled, "worker thread {worker} {state}");
+                self.handle(Input::WorkerStalled { worker, stalled })?;
+            }
+        }
+        if self.parts.workers.any_is_late(now) {
+            // Probes that a starved worker handles late say nothing about the network.
+            Side::ALL.into_iter().try_for_each(|side| self.handle(Input::Overloaded(side)))?;
+        }
+        Ok(())
+    }
+
+    /// Publishes the worker and port counters, and reports the packet count to the member.
+    fn tell_figures(&mut self) -> Result<(), ControllerError> {
+        if self.parts.workers.count() == 0 {
+            return Ok(());
+        }
+        for (worker, counters) in self.parts.workers.counters().enumerate() {
+            self.parts.statistics.update(worker, &counters.snapshot());
+        }
+        self.parts.statistics.update_ports(&self.parts.workers.port_losses());
+        self.parts.tables.reclaim();
+        self.count();
+        let counters = CountersView::new(&self.counters);
+        let done = [Metric::Opened, Metric::Sealed].map(|metric| counters.metric(metric));
+        let packets = done.into_iter().fold(0, u64::wrapping_add);
+        self.handle(Input::Traffic { packets })
+    }
+
+    fn handle(&mut self, input: Input) -> Result<(), ControllerError> {
+        self.parts.member.handle(clock::now(), input);
+        self.carry_out()
+    }
+
+    /// Carries out all pending outputs of the member.
+    fn carry_out(&mut self) -> Result<(), ControllerError> {
+        self.commits.end(clock::now(), self.parts.member.state().applied());
+        while let Some(output) = self.parts.member.poll_output() {
+            match output {
+                Output::Lease(end) => self.set_lease(end),
+                Output::SendMember { to, lane, bytes } => {
+                    self.parts.transport.send(clock::now(), to.0, lane, bytes);
+                }
+                Output::Persist(batch) => {
+                    let now = clock::now();
+                    batch.entries.iter().for_each(|it| self.commits.begin(now, it.index));
+                    self.parts.storage.write(batch);
+                }
+                Output::Worker { worker, command } => {
+                    self.backlog.push(Order::Command(worker, command));
+                }
+                Output::NotifyTarget { target, notice } => {
+                    if let Some(notices) = &mut self.parts.notices {
+                        notices.send(target, &notice);
+                    }
+                }
+                Output::PublishTables(tables) => self.backlog.push(Order::Tables(tables)),
+                Output::Operator { id: FAREWELL, reply } => self.take_farewell(&reply),
+                Output::Operator { id: FILE_EDITS, reply } => self.take_file_reply(&reply),
+                Output::ReadSettings { purpose, settings } => {
+                    self.parts.settings.give(Task::Read(purpose, settings));
+                }
+                Output::Operator { id, reply: OperatorReply::Settings { reply, with_keys } } => {
+                    self.show_settings(id, reply, with_keys);
+                }
+                Output::Operator { id, reply: mut answer } => {
+                    if let OperatorReply::Status(status) = &mut answer {
+                        status.problems.extend(self.file_problems());
+                    }
+                    let now = clock::now();
+                    self.count();
+                    let answer = reply(answer, &self.context(now));
+                    self.parts.server.answer(now, id, answer);
+                }
+                Output::AskServer { ike, peer, question } => {
+                    let now = clock::now();
+                    match question.is_for_tls {
+                        true => self.parts.public_key.ask_tls(ike, peer, question),
+                        false => self.parts.radius.ask(now, ike, peer, *question),
+                    }
+                    // The request may already have been answered.
+                    self.hurry = true;
+                }
+                Output::RunJob(job) => self.parts.public_key.run(job),
+                Output::Account(accounting) => {
+                    self.parts.radius.account(clock::now(), *accounting);
+                    self.hurry = true;
+                }
+                Output::Others { others, retired } => self.connect_to(&others, &retired),
+                Output::Discard(discarded) => self.parts.storage.discard(discarded),
+                Output::Event(event) => {
+                    match &event {
+                        MemberEvent::OwnershipTaken { owner, .. } => {
+                            self.parts.kernel_ports.announce(Some(owner.epoch));
+                        }
+                        MemberEvent::OwnershipLost { .. } => self.parts.kernel_ports.announce(None),
+                        _ => {}
+                    }
+                    self.events.targets.follow(self.parts.member.state().settings());
+                    self.events.write(clock::now(), event);
+                }
+                Output::Halt { reason } if self.storage_failed => {
+                    return Err(ControllerError::Halted(reason));
+                }
+                Output::Halt { reason } => return Err(ControllerError::HaltedForGood(reason)),
+            }
+        }
+        self.give_orders()
+    }
+
+    /// Sets the workers' lease. A new lease is queued behind earlier commands, so that no worker
+    /// uses state from an earlier ownership under it. Extending or ending a lease takes effect at
+    /// once.
+    fn set_lease(&mut self, end: Nanos) {
+        // After a VM rollback, this member's sequence numbers may already have been used.
+        let end = if self.rewound.is_told() { Nanos::ZERO } else { end };
+        let begins = self.parts.lease.end() == Nanos::ZERO;
+        match end {
+            Nanos::ZERO => {
+                self.backlog.end_lease();
+                self.parts.lease.set(end);
+            }
+            end if begins => self.backlog.begin_lease(end),
+            end => self.parts.lease.set(end),
+        }
+    }
+
+    fn connect_to(&mut self, others: &BTreeMap<MemberId, String>, retired: &BTreeSet<MemberId>) {
+        let mut addresses = BTreeMap::new();
+        for (member, address) in others {
+            match address.parse() {
+                Ok(address) => drop(addresses.insert(member.0, address)),
+                Err(_) => {
+                    tracing::warn!(%member, address, "cannot connect to member {member}: its address is not of the form IP:PORT")
+                }
+            }
+        }
+        let retired = retired.iter().map(|member| member.0).collect();
+        self.tell_guardian(&addresses);
+        self.parts.transport.set_members(addresses, retired);
+    }
+
+    fn give_orders(&mut self) -> Result<(), ControllerError> {
+        let (parts, rewound) = (&mut self.parts, &self.rewound);
+        parts.tables.catch_up();
+        let give = |order| match order {
+            Order::Command(worker, command) => parts
+                .workers
+                .send(worker, command)
+                .map_err(|command| Order::Command(worker, command)),
+            Order::Tables(tables) => {
+                parts.tables.publish(tables);
+                Ok(())
+            }
+            Order::Lease(end) => {
+                if !rewound.is_told() {
+                    parts.lease.set(end);
+                    parts.workers.wake();
+                }
+                Ok(())
+            }
+        };
+        self.backlog.flush(|worker| parts.workers.untaken(worker), give);
+        parts.workers.set_unsent_frames(self.backlog.dropped_frames());
+        if self.backlog.is_hopeless() { Err(ControllerError::Backlog) } else { Ok(()) }
+    }
+
+    /// Handles the result of the switchover on shutdown. After a success, the daemon stays up
+    /// briefly to forward late frames.
+    fn take_farewell(&mut self, reply: &OperatorReply) {
+        let handed_over = matches!(reply, OperatorReply::Done(_));
+        let how = if handed_over { "after" } else { "without" };
+        tracing::info!(outcome = ?reply, "shutting down {how} a switchover");
+        let forwarding_ms = if handed_over { FAREWELL_FORWARDING_MS } else { 0 };
+        self.ends = Some(clock::now().plus_ms(forwarding_ms));
+    }
+
+    fn has_ended(&self) -> bool {
+        self.ends.is_some_and(|ends| ends <= clock::now())
+    }
+
+    /// Sums up the workers' counters.
+    fn count(&mut self) {
+        self.counters.fill(0);
+        for counters in self.parts.workers.counters() {
+            for (sum, count) in self.counters.iter_mut().zip(counters.snapshot()) {
+                *sum = sum.wrapping_add(count);
+            }
+        }
+    }
+
+    /// Returns the numbers of refused connections from members and targets, by reason.
+    fn refusals(&self) -> Vec<(Refusal, u64)> {
+        let of_targets = self.parts.notices.iter().flat_map(|n| n.refusals().iter());
+        let mut sums: BTreeMap<Refusal, u64> = BTreeMap::new();
+        for (refusal, count) in self.parts.transport.refusals().chain(of_targets) {
+            let sum = sums.entry(refusal).or_default();
+            *sum = sum.saturating_add(count);
+        }
+        sums.into_iter().collect()
+    }
+
+    /// Returns the members and targets that still present a certificate from the CA that is being
+    /// replaced.
+    fn of_former_authority(&self) -> Vec<String> {
+        let transport = &self.parts.transport;
+        let members = transport.of_former_authority().into_iter();
+        let members = members.map(|member| format!("member {member}"));
+        let targets = self.parts.notices.iter();
+        let targets = targets.flat_map(|it| it.of_former_authority(transport.credentials()));
+        members.chain(targets.map(|target| format!("target {target}"))).collect()
+    }
+
+    fn context(&self, now: Nanos) -> Context<'_> {
+        let transport = &self.parts.transport;
+        Context {
+            config: &self.parts.config,
+            now,
+            calendar: self.calendar,
+            started_unix_ms: self.started_unix_ms,
+            refusals: self.refusals(),
+            certificate_days: {
+                let now_unix_ms = clock::unix_ms();
+                (transport.certificate_days(now_unix_ms), transport.authority_days(now_unix_ms))
+            },
+            of_former_authority: self.of_former_authority(),
+            connected: transport.connected_members(),
+            missing_ways: transport.missing(),
+            guardians: transport.guardians(),
+            own_guardian: self.reports.problems(now, Service::Guardian),
+            failing_hooks: self.reports.problems(now, Service::Hooks).unwrap_or_default(),
+            counters: &self.counters,
+            shortage: self.shortage.as_deref(),
+            disk: &self.parts.storage.figures,
+            commits: self.commits.figures(),
+            workers: &self.parts.workers,
+            ike: self.parts.member.ike_counters(),
+        }
+    }
+}

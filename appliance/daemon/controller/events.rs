@@ -1,0 +1,373 @@
+//! Logs the member's events as structured log lines.
+//!
+//! A failover produces one event per SA on every member. The journal would drop a burst of
+//! thousands of lines, including the line about the failover itself. Therefore only the first few
+//! events of each kind are logged, and the rest are summarized.
+
+use super::target_names::TargetNames;
+use crate::common::plural::counted;
+use crate::config::Config;
+use holdfast_member::MemberEvent;
+use holdfast_packet::Nanos;
+use std::mem::{Discriminant, discriminant};
+
+/// The maximum number of lines per event kind in [`PERIOD_MS`]. The journal accepts 10000 lines per
+/// service in 30 seconds.
+const OF_A_KIND_MAX: u32 = 20;
+/// The length of one rate-limiting period.
+const PERIOD_MS: u64 = 1_000;
+
+/// An event logger with a rate limit for each kind of event.
+#[derive(Debug, Default)]
+pub(super) struct EventLog {
+    period_ends: Nanos,
+    kinds: Vec<Kind>,
+    pub(super) targets: TargetNames,
+}
+
+/// The counts for one kind of event in the current period.
+#[derive(Debug)]
+struct Kind {
+    of: Discriminant<MemberEvent>,
+    written: u32,
+    left_out: u32,
+    last: MemberEvent,
+}
+
+impl EventLog {
+    /// Creates a log that knows the targets with which the member starts.
+    pub(super) fn new(config: &Config) -> Self {
+        let mut log = Self::default();
+        let targets = config.traffic.iter().flat_map(|traffic| &traffic.targets);
+        log.targets.set(targets.map(|target| target.name.as_str()));
+        log
+    }
+
+    /// Logs an event, or only counts it if its kind has reached the rate limit.
+    pub(super) fn write(&mut self, now: Nanos, mut event: MemberEvent) {
+        self.targets.fill_in(&mut event);
+        self.let_time_pass(now);
+        if self.has_room_for(&event) {
+            log(&event);
+        }
+    }
+
+    /// Logs a summary of the omitted events once the period has ended.
+    pub(super) fn let_time_pass(&mut self, now: Nanos) {
+        if now < self.period_ends {
+            return;
+        }
+        self.period_ends = now.plus_ms(PERIOD_MS);
+        for Kind { left_out, last, .. } in self.kinds.drain(..).filter(|kind| kind.left_out > 0) {
+            tracing::info!(
+                event = "more_of_a_kind",
+                left_out,
+                "omitted {} from the log to limit its rate; the last was: {last}",
+                counted(left_out, "similar event")
+            );
+        }
+    }
+
+    fn has_room_for(&mut self, event: &MemberEvent) -> bool {
+        let of = discriminant(event);
+        let Some(kind) = self.kinds.iter_mut().find(|kind| kind.of == of) else {
+            self.kinds.push(Kind { of, written: 1, left_out: 0, last: event.clone() });
+            return true;
+        };
+        let has_room = kind.written < OF_A_KIND_MAX;
+        if has_room {
+            kind.written += 1;
+        } else {
+            kind.left_out = kind.left_out.saturating_add(1);
+            kind.last = event.clone();
+        }
+        has_room
+    }
+}
+
+/// Logs one event. Ownership changes and events that need an operator's attention are warnings.
+fn log(event: &MemberEvent) {
+    match event {
+        MemberEvent::OwnershipTaken { owner, previous, child_sas } => tracing::warn!(
+            event = "ownership_taken",
+            member = owner.member.0,
+            incarnation = owner.incarnation.0,
+            epoch = owner.epoch.0,
+            previous = previous.map(|owner| owner.member.0),
+            child_sas,
+            "{event}"
+        ),
+        MemberEvent::KeysSpent { child_sas } => {
+            tracing::warn!(event = "keys_spent", child_sas, "{event}");
+        }
+        MemberEvent::OwnershipLost { owner, .. } => tracing::warn!(
+            event = "ownership_lost",
+            member = owner.member.0,
+            epoch = owner.epoch.0,
+            "{event}"
+        ),
+        MemberEvent::OwnerChanged { owner } => tracing::info!(
+            event = "owner_changed",
+            member = owner.member.0,
+            epoch = owner.epoch.0,
+            "{event}"
+        ),
+        MemberEvent::OwnerFailed { owner, cause, detected_in_ms } => tracing::warn!(
+            event = "owner_failed",
+            member = owner.member.0,
+            epoch = owner.epoch.0,
+            cause = cause.name(),
+            detected_in_ms,
+            "{event}"
+        ),
+        MemberEvent::NoSuccessor { address, missing } => tracing::warn!(
+            event = "no_successor",
+            address = %address,
+            missing,
+            "{event}"
+        ),
+        MemberEvent::SuccessorReady { address, ready } => tracing::info!(
+            event = "successor_ready",
+            address = %address,
+            ready,
+            "{event}"
+        ),
+        MemberEvent::LeaderChanged { term, leader } => tracing::info!(
+            event = "leader_changed",
+            term,
+            leader = leader.map(|leader| leader.0),
+            "{event}"
+        ),
+        MemberEvent::SaEstablished { spi, ike, connection, peer } => tracing::info!(
+            event = "sa_established",
+            spi = %spi,
+            ike_spi = %ike,
+            connection,
+            peer = %peer,
+            "{event}"
+        ),
+        MemberEvent::SaRemoved { spi } => {
+            tracing::info!(event = "sa_removed", spi = %spi, "{event}");
+        }
+        MemberEvent::SaRenewing { spi, urgent } => {
+            tracing::info!(event = "sa_renewing", spi = %spi, urgent, "{event}");
+        }
+        MemberEvent::KeyRead { connection, reading } => {
+            tracing::info!(event = "key_read", connection, reading, "{event}");
+        }
+        MemberEvent::Dialled { connection, ike } => {
+            tracing::info!(event = "dialled", connection, ike_spi = %ike, "{event}");
+        }
+        MemberEvent::NotDialled { connection, address, reason } => {
+            tracing::warn!(event = "not_dialled", connection, peer = %address, reason, "{event}");
+        }
+        MemberEvent::SequenceEnd { spi } => {
+            tracing::warn!(event = "sequence_end", spi = %spi, "{event}");
+        }
+        MemberEvent::VolumeSpent { spi } => {
+            tracing::warn!(event = "volume_spent", spi = %spi, "{event}");
+        }
+        MemberEvent::TargetUp { target, name, mac } => {
+            tracing::info!(
+                event = "target_up",
+                target_id = target.0,
+                target_name = name,
+                mac = %mac,
+                "{event}"
+            );
+        }
+        MemberEvent::TargetDown { target, name } => {
+            tracing::warn!(
+                event = "target_down",
+                target_id = target.0,
+                target_name = name,
+                "{event}"
+            );
+        }
+        MemberEvent::TargetDraining { target, name, draining } => {
+            tracing::info!(
+                event = "target_draining",
+                target_id = target.0,
+                target_name = name,
+                draining,
+                "{event}"
+            );
+        }
+        MemberEvent::TargetVacated { target, .. } => {
+            tracing::warn!(event = "target_vacated", target, target_name = target, "{event}");
+        }
+        MemberEvent::FailOpen { active: true } => tracing::warn!(event = "fail_open", "{event}"),
+        MemberEvent::FailOpen { .. } => tracing::info!(event = "fail_open_ended", "{event}"),
+        MemberEvent::FlowTableFull { worker } => {
+            tracing::warn!(event = "flow_table_full", worker, "{event}");
+        }
+        MemberEvent::AddressConflict(conflict) => tracing::warn!(
+            event = "address_conflict",
+            address = %conflict.address,
+            mac = %conflict.used,
+            other_mac = %conflict.other,
+            "{event}"
+        ),
+        MemberEvent::TargetStanding { target, name, open, quarters } => tracing::info!(
+            event = "target_standing",
+            target_id = target.0,
+            target_name = name,
+            open,
+            quarters,
+            "{event}"
+        ),
+        MemberEvent::TargetAcknowledged { target, name, epoch } => tracing::info!(
+            event = "target_acknowledged",
+            target_id = target.0,
+            target_name = name,
+            epoch = epoch.0,
+            "{event}"
+        ),
+        MemberEvent::TargetRefused { target, name, epoch, known } => tracing::warn!(
+            event = "target_refused",
+            target_id = target.0,
+            target_name = name,
+            epoch = epoch.0,
+            known_epoch = known.0,
+            "{event}"
+        ),
+        MemberEvent::AddressClaimed { address, by, .. } => {
+            tracing::warn!(event = "address_claimed", address = %address, by = %by, "{event}");
+        }
+        MemberEvent::HealthChanged { fault, present: true } => {
+            tracing::warn!(event = "member_unhealthy", %fault, "{event}");
+        }
+        MemberEvent::HealthChanged { fault, present: false } => {
+            tracing::info!(event = "member_recovered", %fault, "{event}");
+        }
+        MemberEvent::SteppedDown { fault } => {
+            tracing::warn!(event = "stepped_down", %fault, "{event}");
+        }
+        MemberEvent::HandoverStarted { to, .. } => {
+            tracing::info!(event = "handover_started", to = to.0, "{event}");
+        }
+        MemberEvent::HandoverFailed { to, .. } => {
+            tracing::warn!(event = "handover_failed", to = to.0, "{event}");
+        }
+        MemberEvent::HandoverDone { owner, took_us, passed_on_us, frames } => {
+            tracing::info!(
+                event = "handover_done",
+                to = owner.member.0,
+                took_us,
+                passed_on_us,
+                frames,
+                "{event}"
+            );
+        }
+        MemberEvent::PeerRefused(refused) => tracing::warn!(
+            event = "peer_refused",
+            peer = %refused.peer,
+            identity = refused.identity,
+            connection = refused.connection,
+            reason = refused.reason,
+            count = refused.count,
+            "{event}"
+        ),
+        MemberEvent::MemberMessageRefused { from, .. } => {
+            tracing::warn!(event = "peer_message_refused", from = from.0, "{event}");
+        }
+        MemberEvent::SasOrdered { ike_sas, child_sas, left, .. } => {
+            tracing::info!(event = "sas_ordered", ike_sas, child_sas, left, "{event}");
+        }
+        MemberEvent::SettingsUsed { generation } => {
+            tracing::info!(event = "configuration", revision = generation, "{event}");
+        }
+        MemberEvent::SettingsUnusable { generation, .. } => {
+            tracing::error!(event = "configuration", revision = generation, "{event}");
+        }
+        MemberEvent::SettingsRefused { .. } => {
+            tracing::warn!(event = "configuration", "{event}");
+        }
+        MemberEvent::LeaseRegained => tracing::info!(event = "lease_regained", "{event}"),
+        other => tracing::warn!(event = "member", "{other}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::event_log::{Chronicle, Recorder};
+    use crate::config::target_id;
+    use holdfast_api::{Event, EventsRequest};
+    use holdfast_cluster::{Epoch, TargetId};
+    use holdfast_ipsec::Spi;
+    use holdfast_packet::MacAddr;
+    use tracing_subscriber::layer::SubscriberExt;
+
+    /// Returns a name such as the member gives to a target that is not in its configuration.
+    fn unknown() -> String {
+        "(unknown)".to_owned()
+    }
+
+    /// Returns what is logged for `events`, including the summary of omitted events.
+    fn logged(log: &mut EventLog, events: Vec<MemberEvent>) -> Vec<Event> {
+        let recorder = Recorder::default();
+        let mut chronicle = Chronicle::new(recorder.clone());
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(recorder), || {
+            let now = log.period_ends;
+            events.into_iter().for_each(|event| log.write(now, event));
+            log.let_time_pass(now.plus_ms(PERIOD_MS));
+        });
+        chronicle.take(0);
+        chronicle.page(&EventsRequest::default(), 0).events
+    }
+
+    #[test]
+    fn events_name_a_target_even_after_it_was_removed_from_the_configuration() {
+        let (target, epoch) = (TargetId(target_id("web1")), Epoch(7));
+        let events = vec![
+            MemberEvent::TargetUp { target, name: unknown(), mac: MacAddr([2, 0, 0, 0, 0, 1]) },
+            MemberEvent::TargetDown { target, name: unknown() },
+            MemberEvent::TargetStanding { target, name: unknown(), open: true, quarters: 4 },
+            MemberEvent::TargetAcknowledged { target, name: unknown(), epoch },
+            MemberEvent::TargetRefused { target, name: unknown(), epoch, known: Epoch(8) },
+            MemberEvent::TargetDraining { target, name: unknown(), draining: true },
+        ];
+        let mut log = EventLog::default();
+        for configured in [["web1", "web2"], ["web2", "web3"]] {
+            log.targets.set(configured);
+            let lines = logged(&mut log, events.clone());
+            assert_eq!(lines.len(), events.len());
+            for Event { message, fields, .. } in lines {
+                assert!(message.contains("target web1"), "{message}");
+                assert!(!message.contains(&target.to_string()), "{message}");
+                assert_eq!(fields["target_name"], "web1");
+                assert_eq!(fields["target_id"], target.to_string());
+            }
+        }
+    }
+
+    #[test]
+    fn the_summary_of_omitted_events_names_the_target() {
+        let mut log = EventLog::default();
+        log.targets.set(["web1"]);
+        let down = MemberEvent::TargetDown { target: TargetId(target_id("web1")), name: unknown() };
+        let summary = logged(&mut log, vec![down; 21]).pop().unwrap().message;
+        let start =
+            "omitted 1 similar event from the log to limit its rate; the last was: target web1 ";
+        assert!(summary.starts_with(start), "{summary}");
+    }
+
+    #[test]
+    fn event_logging_is_rate_limited_separately_for_each_kind() {
+        let mut log = EventLog::default();
+        let now = Nanos::from_secs(1);
+        log.let_time_pass(now);
+        let removed = |spi| MemberEvent::SaRemoved { spi: Spi::new(spi).unwrap() };
+        let written = (1_000..6_000).filter(|&spi| log.has_room_for(&removed(spi))).count();
+        assert_eq!(written, 20);
+        assert!(log.has_room_for(&MemberEvent::LeaseLost));
+        let left_out: Vec<_> = log.kinds.iter().map(|kind| kind.left_out).collect();
+        assert_eq!((left_out, &log.kinds[0].last), (vec![4_980, 0], &removed(5_999)));
+
+        log.let_time_pass(now.plus_ms(999));
+        assert!(!log.has_room_for(&removed(999)), "the same second");
+        log.let_time_pass(now.plus_ms(1_000));
+        assert!(log.has_room_for(&removed(999)), "the next one");
+    }
+}

@@ -1,0 +1,130 @@
+//! The controller's poll instance, and constructors for the components that register with it.
+
+use super::{
+    KERNEL_FIRST, KernelPorts, NOTICE_FIRST, RADIUS_FIRST, SERVER_FIRST, TRANSPORT_FIRST, WAKE,
+};
+use crate::common::socket_access::group_of;
+use crate::common::transport::{Addresses, Ways};
+use crate::config::{ClusterMember, Config};
+use crate::daemon::agent_listener::NoticeListener;
+use crate::daemon::api::{Access, Server};
+use crate::daemon::auth::radius::RadiusSockets;
+use holdfast_datapath::Stations;
+use mio::{Poll, Waker};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// The poll instance and its waker, which are created before the controller.
+#[derive(Debug)]
+pub struct Foundation {
+    pub(super) poll: Poll,
+    waker: Arc<Waker>,
+}
+
+impl Foundation {
+    /// Creates the poll instance and its waker.
+    ///
+    /// # Errors
+    /// Fails if the system cannot create either.
+    pub fn new() -> io::Result<Self> {
+        let poll = Poll::new()?;
+        let waker = Arc::new(Waker::new(poll.registry(), WAKE)?);
+        Ok(Self { poll, waker })
+    }
+
+    /// Returns a function that wakes the controller from any thread.
+    pub fn wake(&self) -> impl Fn() + Send + Sync + Clone + use<> {
+        let waker = Arc::clone(&self.waker);
+        move || {
+            // Fails only when the counter is full, and then the controller is awake.
+            let _woken = waker.wake();
+        }
+    }
+
+    /// Creates the control socket.
+    ///
+    /// # Errors
+    /// See [`Server::new`].
+    pub fn server(&self, config: &Config) -> io::Result<Server> {
+        let socket = &config.member.socket;
+        let mut server = Server::new(socket, self.poll.registry().try_clone()?, SERVER_FIRST)?;
+        for access in [Access::Full, Access::Reading] {
+            let (group, is_wished) = group_of(&config.member, access);
+            match server.admit(group, access) {
+                // The default groups exist only if a package has created them.
+                Err(error) if !is_wished && error.kind() == io::ErrorKind::NotFound => {}
+                // Root still has access, and running the member matters more than monitoring it.
+                Err(error) => {
+                    tracing::warn!(event = "socket_group", group, %error, "cannot give group {group} access to the control socket, so its users cannot run `holdfast` commands");
+                }
+                Ok(()) => {}
+            }
+        }
+        Ok(server)
+    }
+
+    /// Creates the listener for `holdfast-target` agents, if one is configured.
+    ///
+    /// # Errors
+    /// See [`NoticeListener::new`].
+    pub fn notices(
+        &self,
+        config: &Config,
+        credentials: crate::common::pki::Credentials,
+    ) -> io::Result<Option<NoticeListener>> {
+        let Some(traffic) = &config.traffic else { return Ok(None) };
+        let Some(address) = traffic.notice_address else { return Ok(None) };
+        let own = config.member.id;
+        let targets = traffic.targets.iter().map(|t| (t.name.clone(), t.id.0)).collect();
+        let registry = self.poll.registry().try_clone()?;
+        NoticeListener::new(own, address, targets, credentials, registry, NOTICE_FIRST).map(Some)
+    }
+
+    /// Creates the configured kernel interfaces on the outside and inside networks.
+    ///
+    /// # Errors
+    /// See [`KernelPorts::open`].
+    pub fn kernel_ports(&self, config: &Config, stations: Stations) -> io::Result<KernelPorts> {
+        let Some(traffic) = &config.traffic else { return Ok(KernelPorts::default()) };
+        KernelPorts::open(traffic, stations, self.poll.registry(), KERNEL_FIRST)
+    }
+
+    /// Creates the RADIUS client. It identifies itself by the cluster's IKE identity, which is the
+    /// same for every owner.
+    ///
+    /// # Errors
+    /// Fails if the poll registry cannot be cloned.
+    pub fn radius(&self, config: &Config) -> io::Result<RadiusSockets> {
+        let registry = self.poll.registry().try_clone()?;
+        let (name, servers) = config.traffic.as_ref().map_or_else(Default::default, |traffic| {
+            (traffic.ike.local_id.to_string(), traffic.radius.clone())
+        });
+        Ok(RadiusSockets::new(name, servers, registry, RADIUS_FIRST))
+    }
+
+    /// Creates the transport for connections to the other members.
+    ///
+    /// # Errors
+    /// See [`Ways::new`].
+    pub fn transport(
+        &self,
+        config: &Config,
+        credentials: crate::common::pki::Credentials,
+    ) -> io::Result<Ways> {
+        let own = config.member.id;
+        let way = |address: fn(&ClusterMember) -> Option<SocketAddr>| {
+            let mut others: BTreeMap<u64, SocketAddr> = config
+                .cluster
+                .members
+                .iter()
+                .filter_map(|member| Some((member.id, address(member)?)))
+                .collect();
+            Addresses { own: others.remove(&own), others }
+        };
+        let (first, second) = (way(|member| Some(member.address)), way(|it| it.second_address));
+        let registry = self.poll.registry().try_clone()?;
+        Ways::new(own, first, second, credentials, registry, TRANSPORT_FIRST)
+    }
+}

@@ -1,0 +1,97 @@
+//! Connects the intake to the workers, the kernel ports and the member.
+
+use super::Work;
+use crate::common::clock;
+use crate::daemon::controller::stopwatch::processor_time;
+use crate::daemon::controller::{Controller, ControllerError};
+use holdfast_datapath::{PuntClass, Retired, WorkerEvent};
+use holdfast_member::{Discarded, Input};
+use holdfast_packet::Nanos;
+
+struct Shell<'a> {
+    controller: &'a mut Controller,
+    /// SAs that the storage thread frees, because wiping their keys takes time.
+    retired: Vec<Retired>,
+}
+
+impl Controller {
+    /// Handles one turn's share of the workers' events, their punted frames and the kernel's
+    /// frames.
+    pub(in crate::daemon::controller) fn take_worker_events(
+        &mut self,
+    ) -> Result<(), ControllerError> {
+        let mut intake = self.intake;
+        let mut shell = Shell { controller: self, retired: Vec::new() };
+        intake.turn(&mut shell)?;
+        let retired = shell.retired;
+        self.intake = intake;
+        if !retired.is_empty() {
+            self.parts.storage.discard(Discarded::new("SAs of a worker", retired));
+        }
+        Ok(())
+    }
+}
+
+impl Work for Shell<'_> {
+    type Error = ControllerError;
+
+    fn now(&self) -> Nanos {
+        clock::now()
+    }
+
+    fn cpu_time(&self) -> Nanos {
+        processor_time()
+    }
+
+    fn workers(&self) -> u32 {
+        self.controller.parts.workers.count()
+    }
+
+    fn event(&mut self, worker: u32) -> Result<bool, ControllerError> {
+        match self.controller.parts.workers.receive(worker) {
+            None => return Ok(false),
+            Some(WorkerEvent::Retired(sa @ (Retired::Inbound(_) | Retired::Outbound(_)))) => {
+                self.retired.push(sa);
+            }
+            Some(WorkerEvent::Retired(Retired::Frame(_))) => {}
+            Some(event) => self.controller.handle(Input::Worker { worker, event })?,
+        }
+        Ok(true)
+    }
+
+    fn listen_for_events(&mut self) -> bool {
+        self.controller.parts.workers.listen_for_events()
+    }
+
+    fn listen_for_punts(&mut self) -> bool {
+        let parts = &self.controller.parts;
+        parts.workers.listen_for_punts() || parts.kernel_ports.has_unread()
+    }
+
+    fn punt(&mut self, worker: u32, class: PuntClass) -> Result<bool, ControllerError> {
+        let controller = &mut *self.controller;
+        // More replies to unauthenticated senders would displace the replies to established peers.
+        let is_unauthenticated = matches!(class, PuntClass::IkeInit | PuntClass::IkeOther);
+        if is_unauthenticated && controller.backlog.is_ike_congested() {
+            return Ok(false);
+        }
+        let Some(frame) = controller.parts.workers.receive_punt(worker, class) else {
+            return Ok(false);
+        };
+        let side = class.side();
+        if !controller.parts.kernel_ports.take(side, &frame) {
+            controller
+                .handle(Input::Worker { worker, event: WorkerEvent::Punt { side, frame } })?;
+        }
+        Ok(true)
+    }
+
+    fn kernel_frames(&mut self) -> bool {
+        let Controller { parts, backlog, .. } = &mut *self.controller;
+        let has_unread = parts.kernel_ports.has_unread();
+        for (side, frame) in parts.kernel_ports.frames() {
+            backlog.push_from_kernel(side, frame);
+        }
+        has_unread
+    }
+}

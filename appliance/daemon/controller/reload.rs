@@ -1,0 +1,337 @@
+//! Submits edits of the member's configuration file to the cluster, and reports problems with the
+//! file in `status`.
+//!
+//! ```text
+//!   start, reload --> Reading --edits--> Offered --refused--> a problem in `status`; read again later
+//!                        |                  |
+//!                        +--- no edits -----+--in force--> operators who wait are answered
+//! ```
+
+use super::{Controller, ControllerError};
+use crate::common::clock;
+use crate::common::plural::counted;
+use crate::daemon::api::refusal;
+use crate::daemon::settings::{Findings, Names, Removals, Task, Version, in_one_line};
+use holdfast_api::{Done, FailureKind, ResponseKind};
+use holdfast_member::{
+    Input, OperatorReply, OperatorRequest, Problem, RefusedKind, RefusedReply, SettingsWish,
+    WishedSettings,
+};
+use holdfast_packet::Nanos;
+
+/// The request ID with which the daemon submits edits of its file. The control server numbers its
+/// requests from 1.
+pub(super) const FILE_EDITS: u64 = u64::MAX;
+
+/// The initial delay before edits that the cluster could not accept are submitted again. It doubles
+/// with each retry.
+const AGAIN_MS: u64 = 2_000;
+/// The maximum delay between retries.
+const AGAIN_MS_MAX: u64 = 600_000;
+
+/// The time limit for the result of a reload: longer than a change takes, and shorter than the
+/// CLI's timeout.
+const VERDICT_MS: u64 = 20_000;
+
+/// The number of faults of the configuration that `status` lists.
+const FAULTS_SHOWN: usize = 5;
+
+/// The reason for reading the file. Each variant includes the work of the variants before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Purpose {
+    /// Find out whether a new revision has resolved a problem, and change nothing.
+    Review,
+    /// Apply edits without new removals: at the start, and after a refusal.
+    Offer,
+    /// Apply all edits.
+    Reload,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    /// The settings thread is reading the file.
+    Reading(Purpose),
+    /// The edits of this version have been submitted to the cluster.
+    Offered(Version),
+}
+
+/// An operator who waits for the result of a reload.
+#[derive(Debug)]
+struct Waiter {
+    question: u64,
+    until: Nanos,
+    /// Whether the member began to read the file after this request arrived.
+    is_served: bool,
+}
+
+/// The state of applying the edits in this member's configuration file.
+#[derive(Debug, Default)]
+pub(super) struct FileEdits {
+    stage: Stage,
+    /// The purpose of the next read, which starts once the stage is idle.
+    next: Option<Purpose>,
+    /// The time at which refused edits are submitted again.
+    look_at: Option<Nanos>,
+    /// The most recent retry delay.
+    pause_ms: u64,
+    /// The removals that the last reload found, until they are in force. `None` if no reload is
+    /// unfinished.
+    reloaded: Option<Names>,
+    /// At most one entry for each client of the operator's socket. Each entry waits for at most
+    /// [`VERDICT_MS`].
+    waiters: Vec<Waiter>,
+    /// The reason why the file, or its edits, were refused.
+    refusal: Option<Problem>,
+    /// The removals that wait for an operator.
+    held: Names,
+    at_next_start: Vec<String>,
+    /// The faults of the configuration in force.
+    faults: Vec<Problem>,
+}
+
+impl FileEdits {
+    /// Returns the member-specific sections whose edits need a restart.
+    pub(super) fn at_next_start(&self) -> &[String] {
+        &self.at_next_start
+    }
+
+    /// Keeps the first faults of the configuration in force for `status`, and counts the others.
+    pub(super) fn set_faults(&mut self, faults: Vec<crate::config::Problem>) {
+        let omitted = faults.len().saturating_sub(FAULTS_SHOWN);
+        let shown = faults.into_iter().take(FAULTS_SHOWN).map(|fault| Problem {
+            what: format!("the configuration has an error: {}", fault.what),
+            next_action: fault.remedy,
+        });
+        let others = (omitted > 0).then(|| Problem {
+            what: format!("the configuration has {}", counted(omitted, "more error")),
+            next_action: "run `holdfast config check FILE` to list all errors".to_owned(),
+        });
+        self.faults = shown.chain(others).collect();
+    }
+
+    fn look_later(&mut self) {
+        self.pause_ms = self.pause_ms.saturating_mul(2).clamp(AGAIN_MS, AGAIN_MS_MAX);
+        self.look_at = Some(clock::now().plus_ms(self.pause_ms));
+    }
+}
+
+impl Controller {
+    /// Rereads the member's file, for the operator's request `question` or, if that is `None`, for
+    /// SIGHUP.
+    pub(super) fn reload_file(&mut self, question: Option<u64>) {
+        let until = clock::now().plus_ms(VERDICT_MS);
+        let waiter = question.map(|question| Waiter { question, until, is_served: false });
+        self.file_edits.waiters.extend(waiter);
+        self.file_edits.pause_ms = 0;
+        self.read_file(Some(Purpose::Reload));
+    }
+
+    /// Applies what was edited in the member's file, except removals that no reload has asked for.
+    pub(super) fn look_at_file(&mut self) {
+        self.file_edits.look_at = None;
+        self.read_file(Some(Purpose::Offer));
+    }
+
+    /// Checks whether a problem with the file is left after a new revision.
+    pub(super) fn review_file(&mut self) {
+        let FileEdits { stage, refusal, held, .. } = &self.file_edits;
+        if refusal.is_some() || !held.is_empty() || matches!(stage, Stage::Reading(_)) {
+            self.read_file(Some(Purpose::Review));
+        }
+    }
+
+    pub(super) fn look_at_file_when_due(&mut self, now: Nanos) {
+        let FileEdits { waiters, refusal: problem, look_at, .. } = &mut self.file_edits;
+        for waiter in waiters.extract_if(.., |waiter| waiter.until <= now) {
+            let why = problem
+                .as_ref()
+                .map_or("the configuration reload has not finished in time", |it| &it.what);
+            let next_action = "this member keeps retrying; check the result with `holdfast status`";
+            self.parts.server.answer(
+                now,
+                waiter.question,
+                refusal(FailureKind::Failed, why, next_action),
+            );
+        }
+        if look_at.is_some_and(|due| due <= now) {
+            self.look_at_file();
+        }
+    }
+
+    /// Adds a reason to read the file, and begins the next reading unless one is under way.
+    fn read_file(&mut self, purpose: Option<Purpose>) {
+        let edits = &mut self.file_edits;
+        edits.next = edits.next.max(purpose);
+        let is_idle = matches!(edits.stage, Stage::Idle);
+        let Some(purpose) = edits.next.take_if(|_| is_idle) else { return };
+        edits.stage = Stage::Reading(purpose);
+        let removals = if purpose == Purpose::Reload {
+            edits.waiters.iter_mut().for_each(|waiter| waiter.is_served = true);
+            Removals::All
+        } else {
+            Removals::Only(edits.reloaded.clone().unwrap_or_default())
+        };
+        self.parts.settings.give(Task::LookAtFile(removals));
+    }
+
+    /// Handles the result of the settings thread's read of the file.
+    pub(super) fn take_findings(
+        &mut self,
+        findings: Result<Findings, String>,
+    ) -> Result<(), ControllerError> {
+        let Stage::Reading(purpose) = self.file_edits.stage else { return Ok(()) };
+        self.file_edits.stage = Stage::Idle;
+        match findings {
+            Ok(findings) => self.offer(purpose, findings)?,
+            Err(problem) => {
+                let what = format!(
+                    "this member's configuration file was rejected, and nothing was changed: {problem}"
+                );
+                if purpose != Purpose::Review {
+                    tracing::error!(event = "configuration", "{what}");
+                }
+                let next_action = "correct the file, then run `holdfast config reload`".to_owned();
+                self.file_edits.held.clear();
+                self.conclude(Err(Problem { what, next_action }));
+            }
+        }
+        self.read_file(None);
+        Ok(())
+    }
+
+    fn offer(&mut self, purpose: Purpose, findings: Findings) -> Result<(), ControllerError> {
+        let Findings { edits, removals, version, at_next_start } = findings;
+        let file = &mut self.file_edits;
+        if !version.held.is_empty() && version.held != file.held {
+            tracing::warn!(event = "configuration", "{}", held_removals(&version.held).what);
+        }
+        (file.held, file.at_next_start) = (version.held.clone(), at_next_start);
+        if purpose == Purpose::Reload {
+            file.reloaded = Some(removals);
+        }
+        if edits.is_empty() {
+            let operation = self.parts.member.state().settings().generation();
+            let text = "the configuration file has no changes to the cluster-wide configuration"
+                .to_owned();
+            self.conclude(Ok(Done { operation, text }));
+            return Ok(());
+        }
+        if purpose == Purpose::Review {
+            return Ok(());
+        }
+        file.stage = Stage::Offered(version);
+        tracing::info!(
+            event = "configuration",
+            edits = edits.len(),
+            "this member's configuration file was edited; submitting the changes to the cluster"
+        );
+        let wish = SettingsWish {
+            change: WishedSettings::Some(edits),
+            note: format!("edited in the file of member {}", self.parts.config.member.id),
+            confirm_within_s: 0,
+            spares_users: false,
+            is_plan: false,
+        };
+        let request = OperatorRequest::ChangeSettings(Box::new(wish));
+        self.handle(Input::Operator { id: FILE_EDITS, request })
+    }
+
+    /// Handles the cluster's response to the submitted edits.
+    pub(super) fn take_file_reply(&mut self, reply: &OperatorReply) {
+        let Stage::Offered(version) = std::mem::take(&mut self.file_edits.stage) else { return };
+        match reply {
+            OperatorReply::Done(done) => {
+                tracing::info!(event = "configuration", "{}", done.text);
+                self.parts.settings.give(Task::FileTaken(version));
+                self.conclude(Ok(Done { operation: done.operation, text: done.text.clone() }));
+            }
+            OperatorReply::Refused(refused) => self.take_refusal(refused),
+            _ => {}
+        }
+        self.read_file(None);
+    }
+
+    fn take_refusal(&mut self, refused: &RefusedReply) {
+        let what = format!(
+            "the changes in this member's configuration file have not been applied: {}",
+            refused.message
+        );
+        let problem = Problem { what, next_action: refused.next_action.clone() };
+        if refused.kind == RefusedKind::Usage {
+            tracing::error!(event = "configuration", "{}; {}", problem.what, problem.next_action);
+            return self.conclude(Err(problem));
+        }
+        tracing::info!(event = "configuration", "{}", problem.what);
+        self.file_edits.look_later();
+        // A member that has just started often finds no owner or no revision yet. `status` already
+        // reports that.
+        let is_early = refused.is_temporary() || refused.kind == RefusedKind::Degraded;
+        if self.file_edits.reloaded.is_none() && is_early {
+            return;
+        }
+        if !refused.is_temporary() {
+            self.answer_waiters(&refusal(FailureKind::Failed, &problem.what, &problem.next_action));
+        }
+        self.file_edits.refusal = Some(problem);
+    }
+
+    /// Records the final result for the file, and answers the operators who wait for it.
+    fn conclude(&mut self, verdict: Result<Done, Problem>) {
+        let file = &mut self.file_edits;
+        (file.look_at, file.pause_ms, file.reloaded) = (None, 0, None);
+        file.refusal = verdict.as_ref().err().cloned();
+        let answer = match verdict {
+            Ok(mut done) => {
+                done.text
+                    .extend(restart_needed(&file.at_next_start).map(|it| format!("; {}", it.what)));
+                ResponseKind::Done(done)
+            }
+            Err(problem) => refusal(FailureKind::Failed, &problem.what, &problem.next_action),
+        };
+        self.answer_waiters(&answer);
+    }
+
+    fn answer_waiters(&mut self, answer: &ResponseKind) {
+        for waiter in self.file_edits.waiters.extract_if(.., |waiter| waiter.is_served) {
+            self.parts.server.answer(clock::now(), waiter.question, answer.clone());
+        }
+    }
+
+    /// Returns the problems with this member's file and certificates, for `status`.
+    pub(super) fn file_problems(&self) -> impl Iterator<Item = Problem> {
+        let FileEdits { refusal, held, at_next_start, faults, .. } = &self.file_edits;
+        let is_shared = self.parts.member.state().settings().generation() > 0;
+        let held = (is_shared && !held.is_empty()).then(|| held_removals(held));
+        let certificates = self.certificates.problem.as_ref().map(|problem| Problem {
+            what: format!("this member's certificate files were rejected, and the previous certificates stay in use: {problem}"),
+            next_action: "correct the certificate and key files named in [cluster], then run `holdfast config reload`".to_owned(),
+        });
+        let of_file = [refusal.clone(), held, restart_needed(at_next_start), certificates];
+        of_file.into_iter().flatten().chain(faults.iter().cloned())
+    }
+}
+
+fn held_removals(held: &Names) -> Problem {
+    Problem {
+        what: format!(
+            "this member's configuration file lacks all or part of these settings, which remain in effect: {}",
+            in_one_line(held.iter().map(String::as_str))
+        ),
+        next_action: "if the file is incomplete, restore it first; then run `holdfast config reload` (or \
+                      `holdfast config apply FILE`), which deletes the settings that are still missing from the file on all members"
+            .to_owned(),
+    }
+}
+
+fn restart_needed(sections: &[String]) -> Option<Problem> {
+    (!sections.is_empty()).then(|| Problem {
+        what: format!(
+            "the changes to {} in this member's configuration file take effect after a restart",
+            sections.join(" and ")
+        ),
+        next_action: "restart this member; if it is the owner, run `holdfast switchover` first"
+            .to_owned(),
+    })
+}

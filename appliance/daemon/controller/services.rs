@@ -1,0 +1,57 @@
+//! The latest reports of the hook runner and the guardian, for `holdfast status` and
+//! `holdfast cluster status`.
+
+use crate::daemon::api::refusal;
+use holdfast_api::{Done, FailureKind, Problem, ResponseKind, Service, ServiceReport};
+use holdfast_packet::Nanos;
+use std::collections::BTreeMap;
+
+/// A report expires after this time. Services repeat theirs every two seconds.
+const REPORT_VALID_MS: u64 = 7_000;
+/// The number of problems that are kept of one report.
+const PROBLEMS_MAX: usize = 16;
+
+/// The latest report of each service, with the time at which it expires.
+#[derive(Debug, Default)]
+pub(super) struct ServiceReports(BTreeMap<Service, (Nanos, Vec<Problem>)>);
+
+impl ServiceReports {
+    /// Stores a report and returns the answer to it.
+    pub(super) fn take(&mut self, now: Nanos, mut report: ServiceReport) -> ResponseKind {
+        let Ok(service) = Service::try_from(report.service) else {
+            let next_action =
+                "restart holdfastd, so that it runs the same release as the helper service";
+            return refusal(
+                FailureKind::Usage,
+                "holdfastd received a status report from a Holdfast helper service that this release does not know",
+                next_action,
+            );
+        };
+        report.problems.truncate(PROBLEMS_MAX);
+        self.0.insert(service, (now.plus_ms(REPORT_VALID_MS), report.problems));
+        ResponseKind::Done(Done::default())
+    }
+
+    /// Returns the problems of a service, or `None` if it has not reported recently.
+    pub(super) fn problems(&self, now: Nanos, service: Service) -> Option<&[Problem]> {
+        let (expires, problems) = self.0.get(&service)?;
+        (now < *expires).then_some(problems)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_report_is_bounded_and_expires() {
+        let (mut reports, now) = (ServiceReports::default(), Nanos::from_secs(1));
+        let problems = vec![Problem::default(); 100];
+        reports.take(now, ServiceReport { service: Service::Hooks.into(), problems });
+        assert_eq!(reports.problems(now, Service::Hooks).map(<[_]>::len), Some(PROBLEMS_MAX));
+        assert_eq!(reports.problems(now, Service::Guardian), None);
+        assert_eq!(reports.problems(now.plus_ms(REPORT_VALID_MS), Service::Hooks), None);
+        let unknown = reports.take(now, ServiceReport { service: 99, problems: Vec::new() });
+        assert!(matches!(unknown, ResponseKind::Failure(_)));
+    }
+}

@@ -1,0 +1,87 @@
+//! Passes the shared configuration between the member, operators and the threads that parse it.
+
+use super::{Controller, ControllerError};
+use crate::common::clock;
+use crate::daemon::api::refusal;
+use crate::daemon::settings::{Job, News, Translated};
+use holdfast_api::{ChangeSettings, FailureKind, ResponseKind};
+use holdfast_member::{Input, OperatorRequest, ReadingPurpose, SettingsReply};
+use std::sync::Arc;
+
+impl Controller {
+    /// Takes one result of the threads that read settings. Each may be large, so the next one waits
+    /// for the next turn.
+    pub(super) fn take_settings_news(&mut self) -> Result<(), ControllerError> {
+        if let Some(news) = self.parts.settings.poll_news() {
+            self.hurry = true;
+            return self.take_reading(news);
+        }
+        let Some((id, translated)) = self.parts.settings.translator.poll() else { return Ok(()) };
+        self.hurry = true;
+        let answer = match translated {
+            Translated::Change(Ok(wish)) => {
+                let request = OperatorRequest::ChangeSettings(Box::new(wish));
+                return self.handle(Input::Operator { id, request });
+            }
+            Translated::Change(Err(why)) => refusal(
+                FailureKind::Usage,
+                &why,
+                "correct the configuration and try again; nothing was changed",
+            ),
+            Translated::Shown(settings) => ResponseKind::Settings(settings),
+        };
+        self.parts.server.answer(clock::now(), id, answer);
+        Ok(())
+    }
+
+    fn take_reading(&mut self, news: News) -> Result<(), ControllerError> {
+        let (purpose, outcome) = match news {
+            News::Read(purpose, outcome) => (purpose, outcome),
+            News::File(findings) => return self.take_findings(findings),
+            News::Faults(faults) => {
+                self.file_edits.set_faults(faults);
+                return Ok(());
+            }
+        };
+        if let ReadingPurpose::InForce(_) = purpose {
+            self.review_file();
+        }
+        if let (ReadingPurpose::InForce(_), Ok(shared)) = (purpose, &outcome) {
+            if let Some(notices) = &mut self.parts.notices {
+                let targets = shared.targets.iter().map(|it| (it.name.clone(), it.id.0));
+                notices.set_targets(targets.collect());
+            }
+            self.parts.radius.set_servers(shared.radius.clone());
+            self.parts.checker.set_targets(&shared.targets);
+            self.parts.public_key.set_parties(&shared.connections, &shared.credentials);
+        }
+        self.handle(Input::SettingsRead { purpose, outcome })
+    }
+
+    /// Starts an operator's change of the cluster-wide configuration.
+    pub(super) fn change_settings(&mut self, id: u64, change: ChangeSettings) {
+        let settings = Arc::clone(self.parts.member.state().settings());
+        self.translate(id, Job::Change(change, settings));
+    }
+
+    /// Passes the member's answer about the shared configuration on to the operator.
+    pub(super) fn show_settings(
+        &mut self,
+        id: u64,
+        mut reply: Box<SettingsReply>,
+        with_keys: bool,
+    ) {
+        reply.at_next_start.extend_from_slice(self.file_edits.at_next_start());
+        self.translate(id, Job::Show { reply, with_keys });
+    }
+
+    fn translate(&mut self, id: u64, job: Job) {
+        let secret = self.parts.member.state().mark_secret();
+        let access_of = |request| self.parts.server.access_of_request(request);
+        if !self.parts.settings.translator.give(id, job, secret, access_of) {
+            let why = "too many requests to show or change the configuration are waiting";
+            let answer = refusal(FailureKind::Degraded, why, "try again in a moment");
+            self.parts.server.answer(clock::now(), id, answer);
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Measures the elapsed time and the CPU time of one iteration of the controller's event loop.
+//!
+//! An iteration that lasts as long as the lease causes a failover. The two times show whether the
+//! thread was busy, or was waiting for a CPU or for a paused machine.
+
+use crate::common::clock;
+use holdfast_packet::Nanos;
+use rustix::time::{ClockId, clock_gettime};
+
+/// The start times of the current iteration.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Stopwatch {
+    begun: Nanos,
+    worked: Nanos,
+}
+
+impl Stopwatch {
+    pub(super) fn start() -> Self {
+        Self { begun: clock::now(), worked: processor_time() }
+    }
+
+    /// Logs an event if the iteration took longer than `most_ns`.
+    pub(super) fn stop(self, most_ns: u64) {
+        let took_ns = clock::now().since(self.begun);
+        if took_ns > most_ns {
+            let worked_us = processor_time().since(self.worked) / 1_000;
+            let took_us = took_ns / 1_000;
+            tracing::info!(
+                event = "long_turn",
+                took_us,
+                worked_us,
+                "one iteration of the controller thread's event loop took {took_us} us, of which {worked_us} us were CPU time; longer delays can cause a failover"
+            );
+        }
+    }
+}
+
+/// Returns the CPU time of the calling thread.
+pub(super) fn processor_time() -> Nanos {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
+    Nanos(
+        seconds
+            .saturating_mul(1_000_000_000)
+            .saturating_add(u64::try_from(time.tv_nsec).unwrap_or(0)),
+    )
+}

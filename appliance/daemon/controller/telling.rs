@@ -1,0 +1,83 @@
+//! The controller's event log, temporary log levels and updates to the guardian.
+
+use super::Controller;
+use crate::common::clock;
+use crate::daemon::api::refusal;
+use holdfast_api::{Done, FailureKind, ResponseKind, SetLogLevel};
+use holdfast_cluster::{MemberId, level};
+use holdfast_packet::Nanos;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// The maximum duration of a temporary log level: long enough to catch a fault that occurs once a
+/// day.
+const TALKATIVE_S_MAX: u32 = 24 * 3_600;
+
+impl Controller {
+    /// Moves newly queued events into the event log.
+    pub(super) fn take_events(&mut self) {
+        let owner = self.parts.member.state().owner();
+        self.chronicle.take(owner.map_or(0, |owner| owner.epoch.0));
+    }
+
+    /// Holds the cluster level while the appliance's system is on trial, and updates the guardian
+    /// once the level has risen.
+    pub(super) fn follow_level(&mut self) {
+        self.parts.member.set_release_on_trial(self.trial.is_on_trial());
+        if self.all_accept_guardians()
+            && let Some(others) = self.unguarded.take()
+        {
+            self.tell_guardian(&others);
+        }
+    }
+
+    /// Returns whether the cluster level guarantees that all members accept guardians. Below that
+    /// level, a guardian connects only to members that have announced support, and standbys do not
+    /// announce it to each other.
+    fn all_accept_guardians(&self) -> bool {
+        self.parts.member.state().membership().level() >= level::SAFE_OPERATIONS
+    }
+
+    /// Gives the guardian the members to notify of a crash: all members that support crash reports.
+    pub(super) fn tell_guardian(&mut self, others: &BTreeMap<u64, SocketAddr>) {
+        let all_accept = self.all_accept_guardians();
+        self.unguarded = (!all_accept).then(|| others.clone());
+        let Some(ward) = &mut self.parts.ward else { return };
+        let member = &self.parts.member;
+        let configured = &self.parts.config.cluster.members;
+        let ways = |id: u64, first: SocketAddr| {
+            let second =
+                configured.iter().find(|peer| peer.id == id).and_then(|it| it.second_address);
+            [first].into_iter().chain(second).collect()
+        };
+        let know =
+            others.iter().filter(|(id, _)| all_accept || member.is_told_of_deaths(MemberId(**id)));
+        let others = know.map(|(id, first)| (*id, ways(*id, *first))).collect();
+        if let Err(error) = ward.tell(others) {
+            tracing::warn!(%error, "cannot pass the list of members to the guardian (crash monitor); a crash of this daemon may be detected later");
+        }
+    }
+
+    /// Changes the log level temporarily.
+    pub(super) fn set_log_level(&mut self, wish: &SetLogLevel) -> ResponseKind {
+        if let Err(error) = self.parts.log.tell(Some(&wish.filter)) {
+            let next_action = "specify one of these log levels: error, warn, info, debug or trace";
+            let message = format!("cannot set the log level to `{}`: {error}", wish.filter);
+            return refusal(FailureKind::Usage, &message, next_action);
+        }
+        let seconds = wish.seconds.min(TALKATIVE_S_MAX);
+        self.talkative_until = Some(clock::now().plus_secs(seconds.into()));
+        let text = format!("the log level is {} for the next {seconds} s", wish.filter);
+        tracing::info!(event = "log_level", filter = wish.filter, seconds, "{text}");
+        ResponseKind::Done(Done { operation: 0, text })
+    }
+
+    pub(super) fn quieten_log(&mut self, now: Nanos) {
+        if self.talkative_until.is_some_and(|until| until <= now) {
+            self.talkative_until = None;
+            if let Err(error) = self.parts.log.tell(None) {
+                tracing::warn!(error, "cannot restore the configured log level");
+            }
+        }
+    }
+}

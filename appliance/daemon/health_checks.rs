@@ -1,0 +1,688 @@
+//! Active health checks of targets (backends), in addition to the health that `holdfast-target`
+//! reports.
+//!
+//! ```text
+//!   thread for each target: connect from this member's inside address --> Judge --> changed? --> channel, wake
+//! ```
+//!
+//! Checks are sent through the kernel interface of the inside port, which has this member's inside
+//! address. Every member runs the checks, so a standby knows the results before it takes over.
+//!
+//! A check that cannot be run on this member says nothing about its target. The target keeps its
+//! last result, and [`Checker::local_fault`] returns the reason.
+
+use crate::common::deadline::DeadlineStream;
+use crate::config::Traffic;
+use holdfast_cluster::TargetId;
+use holdfast_member::{Check, TargetConfig};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::{Errno, retry_on_intr};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme};
+use socket2::{Domain, Socket, Type};
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// The pause between two checks. `LIMIT` is the timeout for connecting and for each read or write.
+const PAUSE: Duration = Duration::from_secs(1);
+const LIMIT: Duration = Duration::from_secs(1);
+/// The time for the whole exchange after connecting, so that a target cannot keep its check open by
+/// answering slowly.
+const EXCHANGE_LIMIT: Duration = Duration::from_secs(2);
+/// The maximum number of threads that the controller restarts in one turn.
+const RESTARTS_PER_TURN: usize = 4;
+/// The number of consecutive results that change a target's health, so that one lost segment is not
+/// an outage.
+const FAILURES: u8 = 3;
+const SUCCESSES: u8 = 2;
+/// The number of bytes of an HTTP response up to the end of its status code.
+const STATUS_LEN: usize = 12;
+/// The maximum number of bytes that are read to find the final status behind interim responses.
+const RESPONSE_BYTES_MAX: u64 = 64 * 1_024;
+
+/// A target, and whether its health check passes.
+type Finding = (TargetId, bool);
+
+/// A callback that wakes the thread that calls [`Checker::poll`].
+type Wake = Arc<dyn Fn() + Send + Sync>;
+
+/// A function that starts a thread. Tests replace it.
+type Spawn = fn(Box<dyn FnOnce() + Send>) -> io::Result<()>;
+
+/// The runner of health checks, with one thread per target.
+pub struct Checker {
+    own: Option<Ipv4Addr>,
+    /// The targets that have a check. A thread ends when its token is dropped.
+    asked: BTreeMap<TargetId, (TargetConfig, Arc<()>)>,
+    /// The reason for each check that cannot be run at present.
+    faults: BTreeMap<TargetId, String>,
+    /// The targets whose thread has ended or did not start, with the time of the next attempt.
+    restarts: VecDeque<(Instant, TargetId)>,
+    news: (Sender<Message>, Receiver<Message>),
+    wake: Wake,
+    spawn: Spawn,
+}
+
+/// A thread's report, with its target and its token.
+type Message = (TargetId, Weak<()>, News);
+
+#[derive(Debug, PartialEq, Eq)]
+enum News {
+    Serves(bool),
+    /// The reason why the check cannot be run, or `None` if it can be run.
+    LocalFault(Option<String>),
+    Ended,
+}
+
+/// The reason why a check failed.
+#[derive(Debug)]
+enum Failure {
+    /// This member could not run the check.
+    Local(io::Error),
+    /// The target did not answer, or answered wrongly.
+    Target(io::Error),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        match Errno::from_io_error(&error) {
+            Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS) => Self::Local(error),
+            _ => Self::Target(error),
+        }
+    }
+}
+
+impl fmt::Debug for Checker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Checker").field("asked", &self.asked.keys()).finish_non_exhaustive()
+    }
+}
+
+impl Checker {
+    /// Creates a checker that connects from this member's inside address, if a kernel interface has
+    /// that address. `wake` is called whenever there is something to poll.
+    pub fn new(traffic: Option<&Traffic>, wake: Wake) -> Self {
+        let inside = traffic.map(|traffic| &traffic.inside);
+        let own = inside.and_then(|inside| inside.address.filter(|_| inside.kernel.is_some()));
+        let mut new = Self {
+            own,
+            asked: BTreeMap::new(),
+            faults: BTreeMap::new(),
+            restarts: VecDeque::new(),
+            news: channel(),
+            wake,
+            spawn: |body| {
+                thread::Builder::new().name("holdfast-check".into()).spawn(body).map(drop)
+            },
+        };
+        new.set_targets(traffic.map_or(&[], |traffic| &traffic.targets));
+        new
+    }
+
+    /// Replaces the set of targets to check.
+    pub fn set_targets(&mut self, targets: &[TargetConfig]) {
+        self.asked.retain(|_, (known, _)| targets.contains(known));
+        self.faults.retain(|id, _| self.asked.contains_key(id));
+        self.restarts.retain(|(_, id)| self.asked.contains_key(id));
+        for target in targets.iter().filter(|target| target.check.is_some()) {
+            if !self.asked.contains_key(&target.id) {
+                self.start(target.clone());
+            }
+        }
+    }
+
+    /// Returns the next change in a target's health. Call this in every iteration of the event
+    /// loop: it also updates [`Self::local_fault`] and restarts threads.
+    pub fn poll(&mut self) -> Option<Finding> {
+        while let Ok((id, token, news)) = self.news.1.try_recv() {
+            // A report from a check that has been changed or removed is out of date.
+            if token.strong_count() == 0 {
+                continue;
+            }
+            match news {
+                News::Serves(serves) => return Some((id, serves)),
+                News::LocalFault(reason) => self.set_fault(id, reason),
+                News::Ended => {
+                    if !self.faults.contains_key(&id) {
+                        self.set_fault(id, Some("the health check thread has exited".into()));
+                    }
+                    self.restarts.push_back((Instant::now() + PAUSE, id));
+                }
+            }
+        }
+        for _ in 0..RESTARTS_PER_TURN {
+            let due = self.restarts.pop_front_if(|(at, _)| *at <= Instant::now());
+            let (target, _) = self.asked.remove(&due?.1)?;
+            self.start(target);
+        }
+        None
+    }
+
+    /// Returns the reason while a health check cannot be run on this member, as of the last
+    /// [`Self::poll`].
+    #[must_use]
+    pub fn local_fault(&self) -> Option<String> {
+        let (id, reason) = self.faults.first_key_value()?;
+        let name = &self.asked.get(id)?.0.name;
+        Some(format!("this member cannot run the health check of target {name}: {reason}"))
+    }
+
+    fn start(&mut self, target: TargetConfig) {
+        // The configuration allows no check of an IPv6 target: the kernel's interface has no IPv6
+        // address.
+        let (Some(check), IpAddr::V4(address)) = (target.check.clone(), target.address) else {
+            return;
+        };
+        let (id, name, token) = (target.id, target.name.clone(), Arc::new(()));
+        let weak = Arc::downgrade(&token);
+        self.asked.insert(id, (target, token));
+        let Some(own) = self.own else {
+            let reason = "the daemon was started without inside.address and inside.kernel; set both and restart \
+                holdfastd";
+            return self.set_fault(id, Some(reason.into()));
+        };
+        let reporter =
+            Reporter { id, token: weak, news: self.news.0.clone(), wake: Arc::clone(&self.wake) };
+        let body = move || {
+            let mut watch = Watch::default();
+            while reporter.token.strong_count() > 0 {
+                watch.hear(&name, ask(own, address, &check), |news| reporter.send(news));
+                thread::sleep(PAUSE);
+            }
+        };
+        if let Err(error) = (self.spawn)(Box::new(body)) {
+            self.set_fault(id, Some(format!("cannot start a thread: {error}")));
+        }
+    }
+
+    fn set_fault(&mut self, id: TargetId, reason: Option<String>) {
+        let had_fault = !self.faults.is_empty();
+        match reason {
+            Some(reason) => self.faults.insert(id, reason),
+            None => self.faults.remove(&id),
+        };
+        // A shortage hits the checks of all targets at once, and is logged once.
+        match self.local_fault() {
+            Some(fault) if !had_fault => tracing::warn!(event = "check", "{fault}"),
+            None if had_fault => {
+                tracing::info!(event = "check", "this member can run health checks again")
+            }
+            _ => {}
+        }
+    }
+}
+
+/// A thread's link to the [`Checker`]. Dropping it reports the thread's end, also after a panic or
+/// a failed start.
+struct Reporter {
+    id: TargetId,
+    token: Weak<()>,
+    news: Sender<Message>,
+    wake: Wake,
+}
+
+impl Reporter {
+    fn send(&self, news: News) {
+        // If the checker is gone, the thread ends in its next iteration.
+        let _sent = self.news.send((self.id, self.token.clone(), news));
+        (self.wake)();
+    }
+}
+
+impl Drop for Reporter {
+    fn drop(&mut self) {
+        self.send(News::Ended);
+    }
+}
+
+/// The state of one target's thread.
+#[derive(Debug, Default)]
+struct Watch {
+    judge: Judge,
+    /// Whether the previous check could be run; `None` before the first one.
+    could_run: Option<bool>,
+}
+
+impl Watch {
+    /// Takes the outcome of a check and reports what has changed.
+    fn hear(&mut self, name: &str, outcome: Result<(), Failure>, mut report: impl FnMut(News)) {
+        let (fault, answer) = match outcome {
+            Ok(()) => (None, Some(Ok(()))),
+            Err(Failure::Target(error)) => (None, Some(Err(error))),
+            Err(Failure::Local(error)) => (Some(error.to_string()), None),
+        };
+        if self.could_run.replace(fault.is_none()) != Some(fault.is_none()) {
+            report(News::LocalFault(fault));
+        }
+        let Some(answer) = answer else { return };
+        let Some(serves) = self.judge.hear(answer.is_ok()) else { return };
+        match answer {
+            Err(error) => {
+                tracing::warn!(event = "check", target = name, %error, "target {name} failed its health check");
+            }
+            Ok(()) => tracing::info!(
+                event = "check",
+                target = name,
+                "target {name} passed its health check"
+            ),
+        }
+        report(News::Serves(serves));
+    }
+}
+
+/// A target's current health, and the number of consecutive results that contradict it.
+#[derive(Debug, Default)]
+struct Judge {
+    serves: Option<bool>,
+    others: u8,
+}
+
+impl Judge {
+    /// Records the result of a check, and returns the target's health if it has changed.
+    fn hear(&mut self, served: bool) -> Option<bool> {
+        if self.serves == Some(served) {
+            self.others = 0;
+            return None;
+        }
+        self.others = self.others.saturating_add(1);
+        let needed = if served { SUCCESSES } else { FAILURES };
+        // The first result is reported at once if it is a success; failures must reach the
+        // threshold.
+        let is_new = self.others >= needed || served && self.serves.is_none();
+        if !is_new {
+            return None;
+        }
+        self.others = 0;
+        self.serves.replace(served);
+        Some(served)
+    }
+}
+
+fn ask(own: Ipv4Addr, target: Ipv4Addr, check: &Check) -> Result<(), Failure> {
+    let (Check::Tcp { port } | Check::Http { port, .. } | Check::Tls { port, .. }) = check;
+    let socket = begin_connecting(own, (target, *port).into())?;
+    let connected = finish_connecting(socket)?;
+    let stream = DeadlineStream::new(&connected, EXCHANGE_LIMIT, LIMIT);
+    match check {
+        Check::Tcp { .. } => Ok(()),
+        Check::Http { path, .. } => Ok(ask_for_page(stream, target, path)?),
+        Check::Tls { name, .. } => Ok(ask_for_certificate(stream, name)?),
+    }
+}
+
+/// Sends the SYN. Whatever fails before that is local: no descriptor, no source address or port, no
+/// route.
+fn begin_connecting(own: Ipv4Addr, target: SocketAddr) -> Result<Socket, Failure> {
+    let local = |what: String, error: io::Error| {
+        Failure::Local(io::Error::new(error.kind(), format!("cannot {what}: {error}")))
+    };
+    let socket = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)
+        .map_err(|error| local("open a socket".into(), error))?;
+    let source = SocketAddr::from((own, 0));
+    socket.bind(&source.into()).map_err(|error| local(format!("bind to {own}"), error))?;
+    let Err(error) = socket.connect(&target.into()) else { return Ok(socket) };
+    match Errno::from_io_error(&error) {
+        Some(Errno::INPROGRESS) => Ok(socket),
+        // A target on this host can refuse at once.
+        Some(Errno::CONNREFUSED) => Err(Failure::Target(error)),
+        _ => Err(local(format!("send to {target}"), error)),
+    }
+}
+
+fn finish_connecting(socket: Socket) -> io::Result<TcpStream> {
+    let limit = Timespec::try_from(LIMIT).map_err(io::Error::other)?;
+    if retry_on_intr(|| poll(&mut [PollFd::new(&socket, PollFlags::OUT)], Some(&limit)))? == 0 {
+        return Err(io::ErrorKind::TimedOut.into());
+    }
+    if let Some(error) = socket.take_error()? {
+        return Err(error);
+    }
+    socket.set_nonblocking(false)?;
+    socket.set_linger(Some(Duration::ZERO))?;
+    Ok(socket.into())
+}
+
+fn ask_for_page(mut stream: DeadlineStream<'_>, host: Ipv4Addr, path: &str) -> io::Result<()> {
+    // Send the request in one write: a server may answer the first segment and close, and further
+    // segments would then reset the connection.
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: holdfast\r\nConnection: close\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes())?;
+    match final_status(stream)? {
+        200..400 => Ok(()),
+        status => Err(io::Error::other(format!("the target returned HTTP status {status}"))),
+    }
+}
+
+/// Reads the status of the final response. Interim responses such as 103 may precede it (RFC 9110
+/// section 15.2).
+fn final_status(stream: impl Read) -> io::Result<u16> {
+    let mut reader = BufReader::new(stream.take(RESPONSE_BYTES_MAX));
+    loop {
+        let mut answer = [0; STATUS_LEN];
+        reader.read_exact(&mut answer)?;
+        let status = str::from_utf8(&answer).ok().and_then(|line| line.strip_prefix("HTTP/1."));
+        // The last digit of the HTTP version and a space precede the status code.
+        let status = status.and_then(|rest| rest.get(2..)?.parse::<u16>().ok());
+        match status {
+            // After 101 the connection no longer speaks HTTP.
+            Some(100 | 102..200) => skip_headers(&mut reader)?,
+            Some(status) => return Ok(status),
+            None => return Err(io::Error::other("the target's response is not HTTP/1.x")),
+        }
+    }
+}
+
+/// Skips the rest of a status line and the headers after it.
+fn skip_headers(reader: &mut impl BufRead) -> io::Result<()> {
+    reader.skip_until(b'\n')?;
+    let mut line = Vec::new();
+    while reader.read_until(b'\n', &mut line)? > 0 {
+        if line.trim_ascii().is_empty() {
+            return Ok(());
+        }
+        line.clear();
+    }
+    Err(io::Error::other("the target's interim (1xx) HTTP response is incomplete or too long"))
+}
+
+/// Completes a TLS handshake and checks that the server's certificate is for `name`. Verifying the
+/// issuer is left to the target's clients.
+fn ask_for_certificate(mut stream: DeadlineStream<'_>, name: &str) -> io::Result<()> {
+    let provider = Arc::new(ring::default_provider());
+    let verifier = Arc::new(NameAlone { provider: Arc::clone(&provider) });
+    let config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth();
+    let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+    let mut tls = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
+    while tls.is_handshaking() {
+        tls.complete_io(&mut stream)?;
+    }
+    Ok(())
+}
+
+/// A verifier that accepts any certificate with the expected name, regardless of its issuer.
+#[derive(Debug)]
+struct NameAlone {
+    provider: Arc<CryptoProvider>,
+}
+
+impl ServerCertVerifier for NameAlone {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        _others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let parsed = rustls::server::ParsedCertificate::try_from(certificate)?;
+        rustls::client::verify_server_name(&parsed, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls12_signature(message, certificate, signature, algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls13_signature(message, certificate, signature, algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    const HERE: Ipv4Addr = Ipv4Addr::LOCALHOST;
+
+    #[test]
+    fn target_health_changes_only_after_consecutive_results_or_a_first_success() {
+        let mut judge = Judge::default();
+        let answers = [true, false, false, true, false, false, false, true, false, true, true];
+        let told: Vec<_> =
+            answers.map(|served| judge.hear(served)).into_iter().enumerate().collect();
+        let told: Vec<_> = told.into_iter().filter_map(|(at, news)| Some((at, news?))).collect();
+        assert_eq!(told, [(0, true), (6, false), (10, true)]);
+        let mut judge = Judge::default();
+        assert_eq!(
+            [false, false, false].map(|served| judge.hear(served)),
+            [None, None, Some(false)]
+        );
+    }
+
+    /// Answers one connection with `answer`, and returns the listening port.
+    fn serve(answer: &'static str) -> u16 {
+        let listener = TcpListener::bind((HERE, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let _asked = stream.read(&mut [0; 1_024]);
+            let _answered = stream.write_all(answer.as_bytes());
+        });
+        port
+    }
+
+    /// Serves one TLS handshake of `version` with a certificate for `names`, and returns the
+    /// listening port.
+    fn serve_tls(names: &[&str], version: &'static rustls::SupportedProtocolVersion) -> u16 {
+        let names: Vec<_> = names.iter().map(ToString::to_string).collect();
+        let made = rcgen::generate_simple_self_signed(names).unwrap();
+        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let config =
+            rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .with_no_client_auth()
+                .with_single_cert(vec![made.cert.der().clone()], key)
+                .unwrap();
+        let listener = TcpListener::bind((HERE, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let mut tls = rustls::ServerConnection::new(Arc::new(config)).unwrap();
+            while tls.is_handshaking() && tls.complete_io(&mut stream).is_ok() {}
+        });
+        port
+    }
+
+    #[test]
+    fn tls_check_passes_only_if_the_certificate_matches_the_name() {
+        for version in rustls::ALL_VERSIONS {
+            for (name, is_well) in [
+                ("www.example.org", true),
+                ("a.apps.example.org", true),
+                ("example.org", false),
+                ("www.example.com", false),
+            ] {
+                let port = serve_tls(&["www.example.org", "*.apps.example.org"], version);
+                let answer = ask(HERE, HERE, &Check::Tls { port, name: name.into() });
+                assert_eq!(answer.is_ok(), is_well, "{version:?}, {name}: {answer:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn http_check_passes_only_on_a_final_2xx_or_3xx_status() {
+        for (answer, is_well) in [
+            ("HTTP/1.1 200 OK\r\n\r\n", true),
+            ("HTTP/1.0 302 Found\r\n\r\n", true),
+            ("HTTP/1.1 503 Service Unavailable\r\n\r\n", false),
+            ("HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", true),
+            ("HTTP/1.1 100\r\n\r\nHTTP/1.1 102\nA: b\n\nHTTP/1.1 200 OK\r\n\r\n", true),
+            ("HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 503 No\r\n\r\n", false),
+            ("HTTP/1.1 103 Early Hints\r\n\r\n", false),
+            ("HTTP/1.1 101 Switching Protocols\r\n\r\nHTTP/1.1 200 OK\r\n\r\n", false),
+            ("SSH-2.0-OpenSSH_9.2p1\r\n", false),
+            ("", false),
+        ] {
+            let check = Check::Http { port: serve(answer), path: "/health".into() };
+            assert_eq!(ask(HERE, HERE, &check).is_ok(), is_well, "{answer:?}");
+        }
+        // Keep the port bound, or the check could get it as its source port and connect to itself.
+        let closed = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        closed.bind(&SocketAddr::from((HERE, 0)).into()).unwrap();
+        let port = closed.local_addr().unwrap().as_socket().unwrap().port();
+        assert!(matches!(ask(HERE, HERE, &Check::Tcp { port }), Err(Failure::Target(_))));
+        assert!(
+            ask(HERE, HERE, &Check::Tls { port: serve("no TLS"), name: "a.example".into() })
+                .is_err()
+        );
+    }
+
+    #[test]
+    fn interim_responses_are_skipped_only_up_to_a_limit() {
+        for (count, status) in [(10, Some(200)), (10_000, None)] {
+            let answer = "HTTP/1.1 103 Early Hints\r\n\r\n".repeat(count) + "HTTP/1.1 200 OK";
+            assert_eq!(final_status(answer.as_bytes()).ok(), status);
+        }
+    }
+
+    #[test]
+    fn a_local_failure_is_reported_and_does_not_mark_the_target_down() {
+        for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS] {
+            let (mut watch, mut news) = (Watch::default(), Vec::new());
+            let mut hear = |errno: Option<Errno>| {
+                let outcome = errno.map_or(Ok(()), |it| Err(io::Error::from(it).into()));
+                watch.hear("web1", outcome, |it| news.push(it));
+            };
+            hear(None);
+            (0..2 * FAILURES).for_each(|_| hear(Some(errno)));
+            hear(None);
+            (0..FAILURES).for_each(|_| hear(Some(Errno::CONNREFUSED)));
+            let fault = News::LocalFault(Some(io::Error::from(errno).to_string()));
+            let well = || News::LocalFault(None);
+            assert_eq!(news, [well(), News::Serves(true), fault, well(), News::Serves(false)]);
+        }
+    }
+
+    fn target(id: u64, check: Check) -> TargetConfig {
+        TargetConfig {
+            id: TargetId(id),
+            name: format!("web{id}"),
+            address: HERE.into(),
+            behind: None,
+            weight: 1,
+            delivery: holdfast_member::Delivery::Clear,
+            follows_load: false,
+            patience_ms: 0,
+            member: None,
+            check: Some(check),
+            slow_start_ms: 0,
+        }
+    }
+
+    /// Returns a checker with this source address, and a function that waits until its threads have
+    /// news.
+    fn checker(own: Option<Ipv4Addr>) -> (Checker, impl Fn()) {
+        let (wake, woken) = channel();
+        let mut checker = Checker::new(None, Arc::new(move || wake.send(()).unwrap_or(())));
+        checker.own = own;
+        (checker, move || woken.recv_timeout(Duration::from_secs(20)).unwrap())
+    }
+
+    fn next_finding(checker: &mut Checker, wait: impl Fn()) -> Finding {
+        loop {
+            match checker.poll() {
+                Some(finding) => return finding,
+                None => wait(),
+            }
+        }
+    }
+
+    #[test]
+    fn a_missing_source_address_is_a_local_fault_until_the_check_is_removed() {
+        let absent = Ipv4Addr::new(192, 0, 2, 77);
+        for (own, reason) in [(Some(absent), "bind to 192.0.2.77"), (None, "inside.address")] {
+            let (mut checker, wait) = checker(own);
+            checker.set_targets(&[target(1, Check::Tcp { port: serve("") })]);
+            while checker.local_fault().is_none() {
+                wait();
+                assert_eq!(checker.poll(), None);
+            }
+            let fault = checker.local_fault().unwrap();
+            assert!(fault.contains("web1") && fault.contains(reason), "{fault}");
+            checker.set_targets(&[]);
+            assert_eq!(checker.local_fault(), None);
+        }
+    }
+
+    #[test]
+    fn a_thread_that_does_not_start_or_dies_is_a_local_fault_and_is_started_again() {
+        let failures: [(Spawn, &str); 2] = [
+            (|_| Err(Errno::AGAIN.into()), "cannot start a thread"),
+            (|_| Ok(()), "the health check thread has exited"),
+        ];
+        for (failing, reason) in failures {
+            let (mut checker, wait) = checker(Some(HERE));
+            let working = std::mem::replace(&mut checker.spawn, failing);
+            checker.set_targets(&[target(1, Check::Tcp { port: serve("") })]);
+            assert_eq!(checker.poll(), None);
+            assert!(checker.local_fault().unwrap().contains(reason));
+            checker.spawn = working;
+            checker.restarts[0].0 = Instant::now();
+            assert_eq!(next_finding(&mut checker, wait), (TargetId(1), true));
+            assert_eq!(checker.local_fault(), None);
+        }
+    }
+
+    #[test]
+    fn a_hung_check_does_not_hold_up_another_target() {
+        let silent = TcpListener::bind((HERE, 0)).unwrap();
+        let page = |port| Check::Http { port, path: "/".into() };
+        let (mut checker, wait) = checker(Some(HERE));
+        checker.set_targets(&[
+            target(1, page(silent.local_addr().unwrap().port())),
+            target(2, page(serve("HTTP/1.1 200 OK\r\n\r\n"))),
+        ]);
+        assert_eq!(next_finding(&mut checker, wait), (TargetId(2), true));
+        assert_eq!(checker.local_fault(), None);
+    }
+
+    #[test]
+    fn a_target_that_answers_byte_by_byte_fails_at_the_deadline() {
+        let listener = TcpListener::bind((HERE, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            for byte in *b"HTTP/1.1 200 OK" {
+                let _closed = stream.write_all(&[byte]);
+                // Each pause is within the limit of one read, and the whole answer is not.
+                thread::sleep(LIMIT / 4);
+            }
+        });
+        let answer = ask(HERE, HERE, &Check::Http { port, path: "/".into() });
+        let Err(Failure::Target(error)) = answer else { panic!("{answer:?}") };
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
+}

@@ -1,0 +1,346 @@
+//! The settings thread, which parses the cluster-wide configuration without blocking the
+//! controller, and detects edits in this member's own file.
+//!
+//! ```text
+//!   controller --Task--> thread: the file's own sections + the log's settings --> Config
+//!              <--News-- the settings that the member uses, or the reason why it cannot
+//! ```
+//!
+//! Guarantees:
+//! * Settings are validated together with the member's own sections as they were when this process
+//!   started.
+//! * Those sections, `[addresses]` and `[ike]` keep their values from startup, and edits to them
+//!   are reported.
+//! * Edits since the file was last applied are detected by digests in the data directory, so an old
+//!   file undoes nothing.
+//! * Only a reload removes settings that the file lacks. At startup, an edit looks the same as a
+//!   truncated file.
+
+mod edited;
+mod translator;
+
+use crate::common::pki::Credentials;
+use crate::config::shared::needs_restart;
+use crate::config::shared::{Document, shown_name};
+use crate::config::{Config, ConfigError, Problem, Warning};
+use crate::daemon::start::{open_store, shared_config};
+use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
+use edited::Taken;
+use holdfast_cluster::SettingMap;
+use holdfast_crypto::SecretBytes;
+use holdfast_member::{ReadingPurpose, SharedConfig, connection_digests};
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::Builder;
+pub use translator::{Job, Translated, Translator};
+
+/// The number of tasks that may wait for the thread: one for each possible plan, and as many for
+/// changes and the file.
+const TASKS_MAX: usize = 2 * holdfast_member::limits::PLANS_MAX;
+
+/// The maximum number of problems listed in one error message.
+const PROBLEMS_SHOWN: usize = 5;
+
+/// Edited settings, each with its name and new text. `None` removes the setting.
+pub type Edits = Vec<(String, Option<SecretBytes>)>;
+
+/// Names of settings.
+pub type Names = BTreeSet<String>;
+
+/// A task for the settings thread.
+#[derive(Debug)]
+pub enum Task {
+    /// Parse and validate these settings.
+    Read(ReadingPurpose, SettingMap),
+    /// Find the edits in the file since it was last applied.
+    LookAtFile(Removals),
+    /// The edits that were found in this version of the file are in force.
+    FileTaken(Version),
+}
+
+/// The settings that may be removed, or lose options, because the file lacks them.
+#[derive(Debug, Clone)]
+pub enum Removals {
+    /// All of them: an operator has asked for a reload.
+    All,
+    /// Only these, which an earlier reload has found.
+    Only(Names),
+}
+
+/// A result from the settings thread.
+#[derive(Debug)]
+pub enum News {
+    /// The parsed settings, or the reason why this member cannot use them.
+    Read(ReadingPurpose, Result<Box<SharedConfig>, String>),
+    /// The edits in the file, or the reason why the file cannot be used.
+    File(Result<Findings, String>),
+    /// The faults of the configuration that is now in force, for `status`.
+    Faults(Vec<Problem>),
+}
+
+/// The edits in a valid file.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// The edits of shared sections that are to be applied.
+    pub edits: Edits,
+    /// The settings among `edits` that are removed or lose options.
+    pub removals: Names,
+    /// The file that has these edits.
+    pub version: Version,
+    /// Own sections whose edits need a restart.
+    pub at_next_start: Vec<String>,
+}
+
+/// The shared sections of the file at one moment.
+#[derive(Debug, Default)]
+pub struct Version {
+    settings: SettingMap,
+    /// The settings that the file lacks, wholly or in part, and whose removal waits for an
+    /// operator.
+    pub held: Names,
+}
+
+/// The controller's end of the thread.
+#[derive(Debug)]
+pub struct SettingsReader {
+    tasks: Sender<Task>,
+    news: Receiver<News>,
+    /// The error results of tasks that did not fit into the queue.
+    overruns: VecDeque<News>,
+    /// The thread that handles operators' messages about the shared configuration.
+    pub translator: Translator,
+}
+
+/// The initial state of the settings thread.
+#[derive(Debug)]
+pub struct Origin {
+    /// The member's file.
+    pub path: PathBuf,
+    /// The file's content when this process started.
+    pub document: Document,
+    /// The configuration with which this process started.
+    pub started: Config,
+    /// The cluster-wide settings in `started`.
+    pub started_settings: SettingMap,
+    /// The settings in force; `None` while the log has none.
+    pub in_force: Option<SettingMap>,
+    /// The key of the digests in the data directory, and of those that earlier releases showed.
+    pub seed: u64,
+    /// The seeds for [`connection_digests`].
+    pub connection_seeds: [u64; 2],
+}
+
+/// Returns the configuration that the member of a file starts with. If the file is truncated or
+/// only its shared sections have a fault, the log's revision takes their place. The running member
+/// reports the fault in its status.
+///
+/// # Errors
+/// The problems of the file, if its own sections have a fault or the log has no revision that fits
+/// them.
+pub fn config_at_start(path: &Path) -> Result<Config, ConfigError> {
+    let with_logged_settings = || {
+        let document = Document::load_own(path)?;
+        let own = document.config_with_placeholders()?;
+        // Opening a new data directory would claim it for a member ID that has not been checked
+        // yet.
+        Taken::exists(&own.member.data_dir).then_some(())?;
+        let cluster = &own.cluster;
+        let credentials =
+            Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key).ok()?;
+        let logged = open_store(&own, &credentials).ok()?.recovered.settings().ok()?;
+        document.config(logged.in_force()).ok()
+    };
+    Config::load(path).or_else(|error| with_logged_settings().ok_or(error))
+}
+
+impl SettingsReader {
+    /// Starts the threads, which call `wake` whenever they have a result.
+    ///
+    /// # Errors
+    /// Fails if a thread cannot be started or the system provides no random numbers.
+    pub fn start(origin: Origin, wake: impl Fn() + Send + Sync + 'static) -> io::Result<Self> {
+        let wake = Arc::new(wake);
+        let translator = Translator::start(origin.seed, wake.clone())?;
+        let (tasks, received) = bounded(TASKS_MAX);
+        // The channel holds at most two results per task.
+        let (report, news) = unbounded();
+        let thread = Builder::new().name("holdfast-settings".into());
+        thread.spawn(move || work(origin, &received, &report, &*wake))?;
+        Ok(Self { tasks, news, overruns: VecDeque::new(), translator })
+    }
+
+    /// Queues a task for the thread. Never blocks.
+    pub fn give(&mut self, task: Task) {
+        let Err(TrySendError::Full(task)) = self.tasks.try_send(task) else { return };
+        let why = "too many configuration changes are waiting; try again in a moment".to_owned();
+        self.overruns.extend(match task {
+            Task::Read(purpose, _) => Some(News::Read(purpose, Err(why))),
+            Task::LookAtFile(_) => Some(News::File(Err(why))),
+            // The next read of the file finds that its edits are in force, and records that then.
+            Task::FileTaken(_) => None,
+        });
+    }
+
+    /// Returns the thread's next result, if there is one.
+    pub fn poll_news(&mut self) -> Option<News> {
+        self.overruns.pop_front().or_else(|| self.news.try_recv().ok())
+    }
+}
+
+fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake: &impl Fn()) {
+    let mut taken = Taken::load(&origin.started.member.data_dir, origin.seed);
+    let Config { cluster, traffic, .. } = &origin.started;
+    let mut used = traffic.as_ref().map(|traffic| shared_config(cluster, traffic, Vec::new()));
+    // The send fails only if the daemon is shutting down.
+    let send = |news| {
+        let _ended = report.send(news);
+        wake();
+    };
+    let unshared = origin.document.excess().filter(|_| origin.in_force.is_none());
+    send(News::Faults(unshared.into_iter().chain(faults(&origin.started.warnings)).collect()));
+    while let Ok(task) = tasks.recv() {
+        let news = match task {
+            Task::Read(purpose, settings) => {
+                let config = origin.document.config(&settings);
+                let found = config.as_ref().map(|it| faults(&it.warnings)).unwrap_or_default();
+                let config = config.map_err(|problems| named(&problems));
+                let mut outcome = read(&origin, used.as_ref(), &settings, config);
+                if let ReadingPurpose::InForce(_) = purpose {
+                    send(News::Faults(found));
+                    if let Ok(shared) = &mut outcome {
+                        let digests =
+                            connection_digests(origin.connection_seeds, &shared.connections);
+                        shared.connection_digests = Some(digests);
+                        used = Some(shared.clone());
+                    }
+                    follow(&mut origin, &mut taken, settings);
+                }
+                Some(News::Read(purpose, outcome.map(Box::new)))
+            }
+            Task::LookAtFile(allowed) => {
+                Some(News::File(look_at_file(&mut origin, &mut taken, &allowed)))
+            }
+            Task::FileTaken(Version { settings, held }) => {
+                note(taken.take(&settings, origin.in_force.as_ref(), &held));
+                None
+            }
+        };
+        if let Some(news) = news {
+            send(news);
+        }
+    }
+}
+
+/// Returns the findings that `status` reports.
+fn faults(findings: &[Warning]) -> Vec<Problem> {
+    findings.iter().filter(|it| it.is_in_status).map(|it| it.problem.clone()).collect()
+}
+
+/// Records that `settings` are now in force.
+fn follow(origin: &mut Origin, taken: &mut Taken, settings: SettingMap) {
+    // Reread the file, so that changes that `config apply` took from it do not count as new edits.
+    if let Ok(file) = Document::load(&origin.path) {
+        note(taken.follow(file.settings(), &settings));
+    }
+    origin.in_force = Some(settings);
+}
+
+fn look_at_file(
+    origin: &mut Origin,
+    taken: &mut Taken,
+    allowed: &Removals,
+) -> Result<Findings, String> {
+    let load =
+        Config::load(&origin.path).and_then(|config| Ok((config, Document::load(&origin.path)?)));
+    let (config, document) = load.map_err(|error| in_one_line(error.to_string().lines()))?;
+    note(Document::keep_own(&origin.path, &origin.started.member.data_dir));
+    let at_next_start = origin.document.follow(&document);
+    // The file of a witness has no shared sections, which is not a request to remove them.
+    if origin.started.is_witness() || config.is_witness() {
+        return Ok(Findings { at_next_start, ..Findings::default() });
+    }
+    let (file, in_force) = (document.settings(), origin.in_force.as_ref());
+    let (removals, held) =
+        taken.removals(file, in_force).into_iter().partition(|name| match allowed {
+            Removals::All => true,
+            Removals::Only(names) => names.contains(name),
+        });
+    let edits = taken.edits_of(file, in_force, &held).map_err(|names| {
+        let names: Vec<String> = names.iter().map(|name| shown_name(name)).collect();
+        format!(
+            "this member's configuration file changes settings that were also changed cluster-wide since the daemon \
+             last read the file ({}); copy their current values from `holdfast config show` into the file, or make the change with `holdfast config apply`",
+            in_one_line(names.iter().map(String::as_str))
+        )
+    })?;
+    if edits.is_empty() {
+        note(taken.take(file, in_force, &held));
+    }
+    let version = Version { settings: file.clone(), held };
+    Ok(Findings { edits, removals, version, at_next_start })
+}
+
+fn note(outcome: io::Result<()>) {
+    if let Err(error) = outcome {
+        tracing::warn!(event = "configuration", %error, "cannot record in the data directory which edits of the \
+            configuration file have been applied; check the directory's free space and permissions");
+    }
+}
+
+/// Returns what this member uses of `config`, which was parsed from `settings`. `used` is what it
+/// has used so far.
+fn read(
+    origin: &Origin,
+    used: Option<&SharedConfig>,
+    settings: &SettingMap,
+    config: Result<Config, String>,
+) -> Result<SharedConfig, String> {
+    const WITNESS: &str =
+        "this member is a witness, which does not use the cluster-wide configuration";
+    let (started, used) = origin.started.traffic.as_ref().zip(used).ok_or(WITNESS)?;
+    let Config { cluster, traffic, .. } = config?;
+    let config = traffic.ok_or(WITNESS)?;
+    let sections = [
+        ("[addresses]", config.addresses != started.addresses),
+        ("[ike]", config.ike != started.ike),
+    ];
+    let mut later: Vec<String> =
+        sections.iter().filter(|(_, is_new)| *is_new).map(|(name, _)| (*name).to_owned()).collect();
+    if later.is_empty() {
+        return Ok(shared_config(&cluster, &config, later));
+    }
+    // Until the next start, the other settings must fit the addresses and identities that this
+    // process uses.
+    let mut present: SettingMap = settings
+        .iter()
+        .filter(|(name, _)| !needs_restart(name))
+        .map(|(n, s)| (n.clone(), s.clone()))
+        .collect();
+    let before = origin.started_settings.iter().filter(|(name, _)| needs_restart(name));
+    present.extend(before.map(|(name, setting)| (name.clone(), setting.clone())));
+    let now = origin.document.config(&present).ok().and_then(|config| config.traffic);
+    let Some(now) = now else {
+        // The other settings fit only the new addresses, so they also wait for the restart.
+        later.extend(["[connection]", "[target]", "[tunnel]", "[takeover]"].map(str::to_owned));
+        return Ok(SharedConfig { at_next_start: later, ..used.clone() });
+    };
+    Ok(shared_config(&cluster, &now, later))
+}
+
+/// Returns the first problems in one line, without their positions, which refer to a generated
+/// text.
+fn named(problems: &[Problem]) -> String {
+    in_one_line(problems.iter().map(|problem| problem.what.as_str()))
+}
+
+/// Returns the first few items of a list in one line, with the number of the others.
+pub(crate) fn in_one_line<'a>(mut items: impl Iterator<Item = &'a str>) -> String {
+    let mut shown: Vec<String> = items.by_ref().take(PROBLEMS_SHOWN).map(str::to_owned).collect();
+    let more = items.count();
+    if more > 0 {
+        shown.push(format!("and {more} more"));
+    }
+    shown.join("; ")
+}

@@ -1,0 +1,296 @@
+//! Records which version of the member's file was last applied, to distinguish new edits from old
+//! content.
+//!
+//! ```text
+//!   Does a setting in the file differ from the version last applied?
+//!     no:  ignore it, whatever the cluster uses by now
+//!     yes: does the cluster still have the value that it had then?
+//!            yes: an edit; apply it to all members
+//!            no:  a conflict; an operator must resolve it
+//! ```
+
+use super::{Edits, Names};
+use crate::common::durable;
+use crate::config::files::{CONFIG_BYTES_MAX, read_text};
+use crate::config::shared::{text_of, to_hex};
+use holdfast_cluster::{Setting, SettingMap};
+use holdfast_crypto::PrfAlgorithm;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The name of the record in the data directory. It is a TOML file with a digest for each setting.
+const FILE: &str = "configuration-taken";
+/// The number of bytes of a digest that are kept: enough that no edit goes unnoticed.
+const DIGEST_BYTES: usize = 16;
+
+/// The digests of settings, by name.
+type Digests = BTreeMap<String, String>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    /// The file's settings when the file was last applied.
+    file: Digests,
+    /// The cluster's value of each setting when it was last applied from the file. `None` before
+    /// the first revision.
+    in_force: Option<Digests>,
+}
+
+/// The record of the file's settings as they were last applied.
+#[derive(Debug)]
+pub(super) struct Taken {
+    path: PathBuf,
+    seed: u64,
+    /// The record, or `None` if the file has never been applied.
+    record: Option<Record>,
+}
+
+impl Taken {
+    pub(super) fn load(data_dir: &Path, seed: u64) -> Self {
+        let path = data_dir.join(FILE);
+        let record =
+            read_text(&path, CONFIG_BYTES_MAX).ok().and_then(|text| toml::from_str(&text).ok());
+        Self { path, seed, record }
+    }
+
+    /// Returns whether a member has ever read its file with this data directory.
+    pub(super) fn exists(data_dir: &Path) -> bool {
+        data_dir.join(FILE).exists()
+    }
+
+    /// Returns the edits since the file was last applied that are not in force yet. There are none
+    /// if it was never applied.
+    fn all_edits(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Edits {
+        let Some(taken) = &self.record else { return Edits::new() };
+        let of_file =
+            file.iter().filter(|(name, it)| taken.file.get(*name) != Some(&self.digest(it)));
+        let of_file = of_file.map(|(name, it)| (name.clone(), Some(it.text().clone())));
+        let gone = taken.file.keys().filter(|name| !file.contains_key(*name));
+        let all = of_file.chain(gone.map(|name| (name.clone(), None)));
+        let Some(in_force) = in_force else { return all.collect() };
+        all.filter(|(name, to)| in_force.get(name).map(Setting::text) != to.as_ref()).collect()
+    }
+
+    /// Returns the edits that a truncated file would show too: settings that are gone, and entries
+    /// that have lost options and gained none.
+    pub(super) fn removals(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Names {
+        let is_removal = |name: &String| {
+            let Some(after) = file.get(name).map(options) else { return true };
+            let before = in_force.and_then(|all| all.get(name)).map(options);
+            before.is_some_and(|before| after.len() < before.len() && after.is_subset(&before))
+        };
+        self.all_edits(file, in_force)
+            .into_iter()
+            .map(|(name, _)| name)
+            .filter(is_removal)
+            .collect()
+    }
+
+    /// Returns the edits that are not in force yet, except those of the `held` settings.
+    ///
+    /// # Errors
+    /// Returns the names of edited settings that were also changed cluster-wide, because neither
+    /// change may undo the other.
+    pub(super) fn edits_of(
+        &self,
+        file: &SettingMap,
+        in_force: Option<&SettingMap>,
+        held: &Names,
+    ) -> Result<Edits, Vec<String>> {
+        let mut all = self.all_edits(file, in_force);
+        all.retain(|(name, _)| !held.contains(name));
+        let Some((taken, in_force)) = self.record.as_ref().zip(in_force) else { return Ok(all) };
+        let then = taken.in_force.as_ref();
+        let is_overtaken = |name: &&String| {
+            let now = in_force.get(*name).map(|it| self.digest(it));
+            then.is_some_and(|then| then.get(*name) != now.as_ref())
+        };
+        let names = all.iter().map(|(name, _)| name);
+        let overtaken: Vec<String> = names.filter(is_overtaken).cloned().collect();
+        if overtaken.is_empty() { Ok(all) } else { Err(overtaken) }
+    }
+
+    /// Records that the file's edits are now in force, except those of the `held` settings.
+    ///
+    /// The first call records the whole file, but only those settings in force that match the file.
+    pub(super) fn take(
+        &mut self,
+        file: &SettingMap,
+        in_force: Option<&SettingMap>,
+        held: &Names,
+    ) -> io::Result<()> {
+        let mut digests: Digests =
+            file.iter().map(|(name, setting)| (name.clone(), self.digest(setting))).collect();
+        let Some(mut record) = self.record.clone() else {
+            let says = |(name, it): &(&String, &Setting)| file.get(*name) == Some(*it);
+            let in_force = in_force.map(|all| {
+                let alike = all.iter().filter(says);
+                alike.map(|(name, it)| (name.clone(), self.digest(it))).collect()
+            });
+            return self.save(Record { file: digests, in_force });
+        };
+        digests.retain(|name, _| !held.contains(name));
+        let waiting = record.file.iter().filter(|(name, _)| held.contains(*name));
+        digests.extend(waiting.map(|(name, digest)| (name.clone(), digest.clone())));
+        if let Some(in_force) = &mut record.in_force {
+            let is_new =
+                |(name, digest): &(&String, &String)| record.file.get(*name) != Some(*digest);
+            let new = digests.iter().filter(is_new);
+            in_force.extend(new.map(|(name, digest)| (name.clone(), digest.clone())));
+            in_force
+                .retain(|name, _| digests.contains_key(name) || !record.file.contains_key(name));
+        }
+        record.file = digests;
+        self.save(record)
+    }
+
+    /// Updates the record for a new revision. Settings on which the file and the revision agree
+    /// count as applied, so they are not mistaken for edits when the cluster changes them later.
+    pub(super) fn follow(&mut self, file: &SettingMap, in_force: &SettingMap) -> io::Result<()> {
+        let Some(mut record) = self.record.clone() else { return Ok(()) };
+        let all = || in_force.iter().map(|(name, it)| (name.clone(), self.digest(it)));
+        let known = record.in_force.get_or_insert_with(|| all().collect());
+        let is_alike = |name: &String| {
+            file.get(name)
+                .zip(in_force.get(name))
+                .is_some_and(|(file, it)| file.text() == it.text())
+        };
+        for (name, digest) in all().filter(|(name, _)| is_alike(name)) {
+            record.file.insert(name.clone(), digest.clone());
+            known.insert(name, digest);
+        }
+        record.file.retain(|name, _| file.contains_key(name) || in_force.contains_key(name));
+        self.save(record)
+    }
+
+    fn save(&mut self, record: Record) -> io::Result<()> {
+        if self.record.as_ref() == Some(&record) {
+            return Ok(());
+        }
+        let text = toml::to_string(&record).map_err(io::Error::other)?;
+        let new = self.path.with_extension("new");
+        durable::replace(&self.path, &new, text.as_bytes(), 0o600)?;
+        self.record = Some(record);
+        Ok(())
+    }
+
+    /// Returns the digest of a setting's text. Name and rank are excluded, so inserting an earlier
+    /// entry does not count as an edit.
+    fn digest(&self, setting: &Setting) -> String {
+        let key = self.seed.to_be_bytes();
+        let digest = PrfAlgorithm::HmacSha256.prf(&key, &[setting.text().as_bytes()]);
+        to_hex(digest.as_bytes().get(..DIGEST_BYTES).unwrap_or_default())
+    }
+}
+
+/// Returns the names of the options in a setting, which has one line for each.
+fn options(setting: &Setting) -> BTreeSet<&str> {
+    text_of(setting).lines().filter_map(|line| Some(line.split_once(" = ")?.0)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    const NONE: &Names = &Names::new();
+
+    fn file(settings: &[(&str, &str)]) -> SettingMap {
+        let setting = |text: &str| Setting::new(1, text.as_bytes().into());
+        settings.iter().map(|(name, text)| ((*name).to_owned(), setting(text))).collect()
+    }
+
+    fn names(edits: &Edits) -> Vec<(&str, bool)> {
+        edits.iter().map(|(name, to)| (name.as_str(), to.is_some())).collect()
+    }
+
+    #[test]
+    fn file_edits_are_the_differences_from_the_last_applied_version() {
+        let folder = tempfile::tempdir().unwrap();
+        let first = file(&[("connection.a \"b\"\n", "psk = \"hush\""), ("takeover.idle_s", "1")]);
+        let mut taken = Taken::load(folder.path(), 7);
+        assert_eq!(taken.edits_of(&first, None, NONE), Ok(vec![]), "nothing is known yet");
+        taken.take(&first, None, NONE).unwrap();
+        taken.follow(&first, &first).unwrap();
+
+        let taken = Taken::load(folder.path(), 7);
+        assert_eq!(taken.edits_of(&first, Some(&first), NONE), Ok(vec![]));
+        let second = file(&[("takeover.idle_s", "2"), ("target.new", "x")]);
+        let edits = taken.edits_of(&second, Some(&first), NONE).unwrap();
+        let gone = ("connection.a \"b\"\n", false);
+        assert_eq!(names(&edits), [("takeover.idle_s", true), ("target.new", true), gone]);
+        let text = fs::read_to_string(folder.path().join(FILE)).unwrap();
+        assert!(!text.contains("hush"));
+    }
+
+    #[test]
+    fn a_stale_file_does_not_undo_cluster_wide_changes() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut taken = Taken::load(folder.path(), 7);
+        let first = file(&[("connection.a", "old key"), ("target.x", "1")]);
+        taken.take(&first, None, NONE).unwrap();
+        taken.follow(&first, &first).unwrap();
+        // An entry is added to the file and applied by a command. Another command then removes it.
+        let written =
+            file(&[("connection.a", "old key"), ("connection.b", "b"), ("target.x", "1")]);
+        taken.follow(&written, &written).unwrap();
+        taken.follow(&written, &first).unwrap();
+        assert_eq!(taken.edits_of(&written, Some(&first), NONE), Ok(vec![]));
+
+        // A key is replaced by a command, then another line of the same entry is edited in the old
+        // file.
+        let replaced = file(&[("connection.a", "new key"), ("target.x", "1")]);
+        taken.follow(&first, &replaced).unwrap();
+        assert_eq!(taken.edits_of(&first, Some(&replaced), NONE), Ok(vec![]));
+        let edited = file(&[("connection.a", "old key, esn"), ("target.x", "2")]);
+        assert_eq!(
+            taken.edits_of(&edited, Some(&replaced), NONE),
+            Err(vec!["connection.a".to_owned()])
+        );
+        let edited = file(&[("connection.a", "old key"), ("target.x", "2")]);
+        assert_eq!(
+            names(&taken.edits_of(&edited, Some(&replaced), NONE).unwrap()),
+            [("target.x", true)]
+        );
+        taken.take(&edited, None, NONE).unwrap();
+        let edited = file(&[("connection.a", "old key, esn"), ("target.x", "2")]);
+        assert!(
+            taken.edits_of(&edited, Some(&replaced), NONE).is_err(),
+            "the file is as old as before"
+        );
+    }
+
+    #[test]
+    fn editing_a_setting_that_was_already_stale_at_first_start_is_a_conflict() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut taken = Taken::load(folder.path(), 7);
+        let (old, present) = (file(&[("a", "1"), ("b", "1")]), file(&[("a", "2"), ("b", "1")]));
+        taken.take(&old, Some(&present), NONE).unwrap();
+        assert!(taken.edits_of(&file(&[("a", "3"), ("b", "1")]), Some(&present), NONE).is_err());
+        let edits = taken.edits_of(&file(&[("a", "1"), ("b", "3")]), Some(&present), NONE).unwrap();
+        assert_eq!(names(&edits), [("b", true)]);
+    }
+
+    #[test]
+    fn removals_in_a_truncated_file_are_held_while_other_edits_are_applied() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut taken = Taken::load(folder.path(), 7);
+        let whole = file(&[("a", "psk = 1"), ("b", "name = 1\nremote_id = 1"), ("c", "name = 1")]);
+        taken.take(&whole, Some(&whole), NONE).unwrap();
+        let cut = file(&[("a", "psk_octets = 2"), ("b", "name = 1")]);
+        let held = taken.removals(&cut, Some(&whole));
+        assert_eq!(held, ["b", "c"].map(str::to_owned).into());
+        assert_eq!(names(&taken.edits_of(&cut, Some(&whole), &held).unwrap()), [("a", true)]);
+
+        let mut in_force = whole;
+        in_force.insert("a".to_owned(), cut["a"].clone());
+        taken.follow(&cut, &in_force).unwrap();
+        taken.take(&cut, Some(&in_force), &held).unwrap();
+        let taken = Taken::load(folder.path(), 7);
+        assert_eq!(taken.removals(&cut, Some(&in_force)), held, "the next start holds them too");
+        let reloaded = taken.edits_of(&cut, Some(&in_force), NONE).unwrap();
+        assert_eq!(names(&reloaded), [("b", true), ("c", false)]);
+        assert_eq!(taken.edits_of(&in_force, Some(&in_force), NONE), Ok(vec![]), "restored");
+    }
+}

@@ -1,0 +1,192 @@
+//! The thread that hides keys in the configuration that operators see, and restores them in the
+//! changes they send.
+//!
+//! Both take an HMAC for every key, which is too long for the controller at thousands of users. The
+//! thread pauses after each job, which also limits how much work clients that never stop asking can
+//! give the controller.
+//!
+//! Each socket has its own queue, and the thread gets one job at a time. Read-only clients
+//! therefore cannot fill the queue that changes use, and delay a change by one job at most.
+
+use crate::config::shared::release_request;
+use crate::daemon::api::{Access, DigestKeys, settings_wish, shown_settings};
+use crossbeam::channel::{Receiver, Sender, bounded};
+use holdfast_api as api;
+use holdfast_cluster::Settings;
+use holdfast_crypto::SecretBytes;
+use holdfast_member::{SettingsReply, SettingsWish};
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The number of jobs that may wait for each socket. Each of its clients has at most one open
+/// request.
+const JOBS_MAX: usize = 64;
+/// The pause after a job is one millisecond, plus one millisecond for each group of this many
+/// settings.
+const SETTINGS_PER_MS: usize = 256;
+
+/// One operator's message about the shared configuration.
+#[derive(Debug)]
+pub enum Job {
+    /// Show the configuration.
+    Show {
+        /// The member's answer.
+        reply: Box<SettingsReply>,
+        /// Whether keys are shown as they are.
+        with_keys: bool,
+    },
+    /// Read a change, whose digests stand for keys in these settings.
+    Change(api::ChangeSettings, Arc<Settings>),
+}
+
+/// The result of a [`Job`].
+#[derive(Debug)]
+pub enum Translated {
+    /// The answer to the operator.
+    Shown(Box<api::Settings>),
+    /// The change for the member, or the reason why the request is invalid.
+    Change(Result<SettingsWish, String>),
+}
+
+/// A job with the ID of its request and the cluster's secret.
+type Queued = (u64, Job, Option<SecretBytes>);
+
+/// The controller's end of the thread.
+#[derive(Debug)]
+pub struct Translator {
+    full_queue: VecDeque<Queued>,
+    reading_queue: VecDeque<Queued>,
+    /// Whether the thread has a job whose result has not been polled yet.
+    is_busy: bool,
+    jobs: Sender<Queued>,
+    results: Receiver<(u64, Translated)>,
+}
+
+impl Translator {
+    /// Starts the thread. `former_seed` is the key of the digests that earlier releases showed.
+    pub(super) fn start(former_seed: u64, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
+        let mut own = vec![0; 32];
+        getrandom::fill(&mut own).map_err(io::Error::other)?;
+        let own = SecretBytes::new(own);
+        let (jobs, received) = bounded(1);
+        let (report, results) = bounded(1);
+        let work = move || {
+            for (question, job, cluster) in received {
+                let keys = DigestKeys { cluster, own: own.clone(), former_seed };
+                let (result, size) = translate(job, &keys);
+                if report.send((question, result)).is_err() {
+                    return;
+                }
+                wake();
+                std::thread::sleep(Duration::from_millis(1 + (size / SETTINGS_PER_MS) as u64));
+            }
+        };
+        std::thread::Builder::new().name("holdfast-digests".into()).spawn(work)?;
+        let (full_queue, reading_queue) = (VecDeque::new(), VecDeque::new());
+        Ok(Self { full_queue, reading_queue, is_busy: false, jobs, results })
+    }
+
+    /// Queues a job with the cluster's secret, if the log has one. Returns false if there is no
+    /// room.
+    ///
+    /// `access_of` returns the rights of a request's client, or `None` if the client was closed.
+    /// The jobs of closed clients are dropped.
+    #[must_use]
+    pub fn give(
+        &mut self,
+        question: u64,
+        job: Job,
+        secret: Option<&SecretBytes>,
+        access_of: impl Fn(u64) -> Option<Access>,
+    ) -> bool {
+        let queue = match access_of(question) {
+            Some(Access::Full) => &mut self.full_queue,
+            Some(Access::Reading) => &mut self.reading_queue,
+            None => return true,
+        };
+        queue.retain(|(id, ..)| access_of(*id).is_some());
+        if queue.len() >= JOBS_MAX {
+            return false;
+        }
+        queue.push_back((question, job, secret.cloned()));
+        if !self.is_busy {
+            self.start_next();
+        }
+        true
+    }
+
+    /// Returns the next result with the ID of the request that it answers.
+    #[must_use]
+    pub fn poll(&mut self) -> Option<(u64, Translated)> {
+        let result = self.results.try_recv().ok()?;
+        self.start_next();
+        Some(result)
+    }
+
+    fn start_next(&mut self) {
+        let next = self.full_queue.pop_front().or_else(|| self.reading_queue.pop_front());
+        self.is_busy = next.is_some_and(|job| self.jobs.try_send(job).is_ok());
+    }
+}
+
+/// Returns the result of a job, and the number of settings that it was about.
+fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
+    match job {
+        Job::Show { reply, with_keys } => {
+            let shown = shown_settings(*reply, with_keys, keys);
+            let size = shown.settings.len();
+            (Translated::Shown(Box::new(shown)), size)
+        }
+        Job::Change(mut change, settings) => {
+            let size = change.settings.len().max(settings.in_force().len());
+            let released = release_request(&mut change.settings);
+            let wish = released.and_then(|()| settings_wish(change, &settings, keys));
+            (Translated::Change(wish), size)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crossbeam::channel::unbounded;
+
+    /// The ID of the only request on the operator socket. All other requests are on the read-only
+    /// socket.
+    const ROOT: u64 = u64::MAX;
+
+    /// Queues requests in order, and returns the IDs of the refused requests and of the first
+    /// `count` results.
+    fn run(
+        requests: impl Iterator<Item = u64>,
+        is_open: impl Fn(u64, u64) -> bool,
+        count: usize,
+    ) -> (Vec<u64>, Vec<u64>) {
+        let (wake, woken) = unbounded();
+        let wake = move || wake.send(()).unwrap_or_default();
+        let mut translator = Translator::start(0, Arc::new(wake)).unwrap();
+        let refused = requests.filter(|&newest| {
+            let access = |id| if id == ROOT { Access::Full } else { Access::Reading };
+            let job = Job::Change(api::ChangeSettings::default(), Arc::default());
+            !translator.give(newest, job, None, |id| is_open(id, newest).then(|| access(id)))
+        });
+        let refused = refused.collect();
+        let results = woken.iter().take(count).map(|()| translator.poll().unwrap().0);
+        (refused, results.collect())
+    }
+
+    #[test]
+    fn a_change_goes_before_a_full_queue_of_read_only_requests() {
+        let last = JOBS_MAX as u64 + 1;
+        let (refused, results) = run((0..=last).chain([ROOT]), |_, _| true, 3);
+        assert_eq!((refused, results), (vec![last], vec![0, ROOT, 1]));
+    }
+
+    #[test]
+    fn the_jobs_of_closed_clients_are_dropped() {
+        let (refused, results) = run(0..=1_000, |id, newest| id == newest, 2);
+        assert_eq!((refused, results), (vec![], vec![0, 1_000]));
+    }
+}

@@ -1,0 +1,474 @@
+//! Startup of the daemon. Each step runs only if the previous step succeeded.
+
+use crate::common::clock;
+use crate::common::crash_proof::{Proof, Ward};
+use crate::common::life_locks::LifeLocks;
+use crate::common::log::Control;
+use crate::common::os::stay_in_memory;
+use crate::common::pki::{Credentials, PkiError};
+use crate::common::stats;
+use crate::common::store::{Store, StoreError, promise};
+use crate::config;
+use crate::config::shared::Document;
+use crate::config::{Config, ConfigError, Finalize, replica_config};
+use crate::daemon::auth::eap_tls::TlsServer;
+use crate::daemon::auth::public_key::PublicKeyThreads;
+use crate::daemon::controller::{Controller, ControllerError, Foundation, Parts};
+use crate::daemon::health_checks::Checker;
+use crate::daemon::platform::host_monitor::HostWatch;
+use crate::daemon::settings::{Origin, SettingsReader};
+use crate::daemon::worker::{self, WorkerError, WorkerPlan, WorkerSet};
+use holdfast_cluster::MemberId;
+use holdfast_cluster::SettingMap;
+use holdfast_crypto::{CryptoError, Level};
+use holdfast_datapath::{LeaseCell, MemberAddresses, Prefix, Stations, TablesPublisher};
+use holdfast_ike::IkeConfig;
+use holdfast_member::{
+    Addresses, Member, MemberConfig, MemberError, SharedConfig, SuccessionPolicy, Traffic,
+};
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use zeroize::Zeroizing;
+
+/// An error that prevented the daemon from starting, or that ended it unexpectedly.
+#[derive(Debug, thiserror::Error)]
+pub enum DaemonError {
+    /// The cryptographic self-test failed.
+    #[error("the cryptographic self-test failed: {0}")]
+    SelfTest(CryptoError),
+    /// The member's configuration file could not be read again during startup.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+    /// DPDK, its ports or its threads did not start.
+    #[error(transparent)]
+    Workers(#[from] WorkerError),
+    /// The member cannot start with this configuration or replicated log.
+    #[error(transparent)]
+    Member(#[from] MemberError),
+    /// A socket, thread or other system resource could not be created.
+    #[error("{what}: {source}")]
+    Io {
+        /// A description of the operation that failed.
+        what: String,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// The controller failed after startup.
+    #[error(transparent)]
+    Controller(#[from] ControllerError),
+}
+
+impl DaemonError {
+    /// Returns whether the error is permanent: a restart would fail in the same way until an
+    /// operator fixes the cause.
+    #[must_use]
+    pub const fn is_for_good(&self) -> bool {
+        matches!(self, Self::Member(_) | Self::Controller(ControllerError::HaltedForGood(_)))
+    }
+}
+
+fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> DaemonError {
+    let what = what.into();
+    move |source| DaemonError::Io { what, source }
+}
+
+/// Runs the member until it is asked to stop. `config` is the content of the file at `path`. The
+/// cluster-wide configuration comes from the replicated log, once the log contains one.
+///
+/// # Errors
+/// Returns a [`DaemonError`] if startup fails or the daemon cannot continue.
+pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError> {
+    choose_aead(config.traffic.as_ref().and_then(|traffic| traffic.dpdk.aead))
+        .map_err(DaemonError::SelfTest)?;
+    if let Err(error) = stay_in_memory() {
+        tracing::info!(%error, "cannot lock memory; keys may be written to swap, and swapping may delay heartbeats");
+    }
+    if let Some(demand) = config.traffic.as_ref().and_then(config::packet_memory::Demand::of) {
+        vacate_worker_cpus(demand.cpus());
+    }
+    // Opening the store starts a new incarnation, which must happen before this member contacts any
+    // other.
+    let cluster = &config.cluster;
+    let credentials = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key)?;
+    let store = open_store(&config, &credentials)?;
+    if clock::stops_with_the_machine() {
+        tracing::warn!(
+            "the clock of this virtual machine (kvm-clock) stops while the machine is paused: if this member is \
+             the owner, run `holdfast switchover` before you pause, migrate or snapshot the machine"
+        );
+    }
+    let shared = Shared::of(config, path, &store)?;
+    let parts = assemble(shared, store, credentials, log)?;
+    Controller::new(parts).map_err(io("cannot start the controller thread"))?.run()?;
+    tracing::info!("holdfastd stopped");
+    Ok(())
+}
+
+/// Moves the threads that exist so far, and thereby all later ones except the workers, off the
+/// workers' CPUs.
+fn vacate_worker_cpus(cpus: &[usize]) {
+    if cpus.is_empty() {
+        return;
+    }
+    match worker::vacate(cpus) {
+        Ok(true) => {}
+        Ok(false) => tracing::warn!(
+            "dpdk.cpus lists every available CPU, so the controller thread interrupts workers; leave one CPU free"
+        ),
+        Err(error) => {
+            tracing::warn!(%error, "cannot keep the other threads off the CPUs in dpdk.cpus")
+        }
+    }
+}
+
+/// Selects the AES-GCM implementation. This must run before the first key is expanded.
+fn choose_aead(configured: Option<Level>) -> Result<(), CryptoError> {
+    let (fastest, _) = Level::fastest();
+    for (level, error) in Level::broken() {
+        tracing::warn!(%level, %error, "the {level} implementation of AES-GCM failed its self-test on this CPU and is not used");
+    }
+    let level = configured.unwrap_or(fastest);
+    level.choose()?;
+    tracing::info!(%level, "using the {level} implementation of AES-GCM, which passed its self-test");
+    holdfast_crypto::self_test()
+}
+
+pub(crate) fn open_store(config: &Config, credentials: &Credentials) -> Result<Store, StoreError> {
+    let cluster = credentials.cluster_seed("data directory");
+    let member = format!("member {} of cluster {cluster:016x}", config.member.id);
+    let store = Store::open(&config.member.data_dir, &member)?;
+    promise::outlast(
+        &config.member.data_dir,
+        &config.cluster.timing.clockwork(),
+        store.incarnation,
+    )?;
+    if let Some(torn) = &store.torn_tail {
+        tracing::warn!(
+            segment = torn.segment,
+            offset = torn.offset,
+            bytes = torn.bytes,
+            "discarded an incomplete last write to the replicated log; no acknowledged data was lost"
+        );
+    }
+    Ok(store)
+}
+
+/// The configuration that a member starts with, and its source.
+struct Shared {
+    path: std::path::PathBuf,
+    config: Config,
+    document: Document,
+    /// The revision of the configuration in the replicated log, or 0 if it comes from the file.
+    generation: u64,
+    settings: SettingMap,
+}
+
+impl Shared {
+    fn of(config: Config, path: &Path, store: &Store) -> Result<Self, DaemonError> {
+        let whole = Config::load(path).and_then(|_| Document::load(path));
+        let document = whole.or_else(|error| Document::load_own(path).ok_or(error))?;
+        // An unreadable log stops the member later, with a more detailed error.
+        let logged = store.recovered.settings().unwrap_or_default();
+        let generation = logged.generation();
+        let path = path.to_owned();
+        let of_file = |config, document: Document| {
+            let settings = document.settings().clone();
+            Self { path: path.clone(), config, generation: 0, settings, document }
+        };
+        if generation == 0 || config.is_witness() {
+            return Ok(of_file(config, document));
+        }
+        match document.config(logged.in_force()) {
+            Ok(config) => {
+                tracing::info!(
+                    revision = generation,
+                    "starting with revision {generation} of the cluster-wide configuration"
+                );
+                let settings = logged.in_force().clone();
+                Ok(Self { path, config, document, generation, settings })
+            }
+            // With the file's configuration the member can still vote, and reports why it cannot
+            // take over.
+            Err(_) => Ok(of_file(config, document)),
+        }
+    }
+}
+
+fn assemble(
+    shared: Shared,
+    store: Store,
+    credentials: Credentials,
+    log: Control,
+) -> Result<Parts, DaemonError> {
+    let config = shared.config.clone();
+    let incarnation = store.incarnation;
+    let foundation = Foundation::new().map_err(io("cannot create the event loop"))?;
+    let lease = LeaseCell::new();
+    let mut tables = TablesPublisher::new();
+    let seed = fresh_seed()?;
+    let mut ward = ward(&config, Member::process_of(&seed));
+    let locks = ward.as_ref().map(Ward::locks);
+    let workers = start_workers(&config, &foundation, (&lease, locks), &mut tables)?;
+    if let Some(ward) = &mut ward {
+        ward.expect(workers.count());
+    }
+    let stations = Stations { outside: workers.outside_mac(), inside: workers.inside_mac() };
+    let kernel_ports = foundation
+        .kernel_ports(&config, stations)
+        .map_err(io("cannot create a kernel interface"))?;
+    let checker = Checker::new(config.traffic.as_ref(), Arc::new(foundation.wake()));
+    let (recovered, storage) =
+        store.start_thread(foundation.wake()).map_err(io("cannot start the storage thread"))?;
+    let mut member_config = member_config(&config, incarnation, &workers, &credentials);
+    member_config.settings_generation = shared.generation;
+    member_config.file_settings = shared.document.settings().clone();
+    let settings_seed = credentials.cluster_seed("configuration");
+    let seeds = [member_config.maglev_seed, member_config.flow_seed];
+    let mut member = Member::new(member_config, recovered, *seed, clock::now())?;
+    member.offload_jobs();
+    let listening =
+        config.own_address().map(|address| format!("cannot listen for other members on {address}"));
+    let heard = config.traffic.as_ref().and_then(|traffic| traffic.notice_address);
+    let heard = heard.map(|address| format!("cannot listen for target agents on {address}"));
+    let radius = foundation.radius(&config).map_err(io("cannot set up the RADIUS client"))?;
+    let of_traffic = config.traffic.as_ref();
+    let tls = of_traffic.map(|it| {
+        let identities = std::iter::once(&it.ike.local_id).chain(&it.ike.other_local_ids);
+        TlsServer::new(&it.connections, &it.credentials, identities.cloned().collect())
+    });
+    let tls = tls.unwrap_or_else(|| TlsServer::new(&[], &[], Vec::new()));
+    let public_key = PublicKeyThreads::start(tls, foundation.wake())
+        .map_err(io("cannot start the threads for public-key operations"))?;
+    let notices =
+        foundation.notices(&config, credentials.clone()).map_err(io(heard.unwrap_or_default()))?;
+    let transport =
+        foundation.transport(&config, credentials).map_err(io(listening.unwrap_or_default()))?;
+    let socket = &config.member.socket;
+    let server = foundation
+        .server(&config)
+        .map_err(io(format!("cannot create the control socket {}", socket.display())))?;
+    let statistics = statistics(&config, &workers)?;
+    let origin = Origin {
+        path: shared.path,
+        document: shared.document,
+        started: shared.config,
+        in_force: (shared.generation > 0).then(|| shared.settings.clone()),
+        started_settings: shared.settings,
+        seed: settings_seed,
+        connection_seeds: seeds,
+    };
+    let settings = SettingsReader::start(origin, foundation.wake())
+        .map_err(io("cannot start the configuration thread"))?;
+    // A routing daemon can reach the outside network only through that port's kernel interface.
+    let outside = config.traffic.as_ref().map(|traffic| &traffic.outside);
+    let speaker = outside.filter(|port| port.kernel.is_some()).and_then(|port| port.address);
+    let host_watch =
+        HostWatch::start(speaker).map_err(io("cannot start the host monitoring thread"))?;
+    tracing::info!(
+        version = env!("HOLDFAST_VERSION"),
+        member = config.member.id,
+        incarnation,
+        workers = workers.count(),
+        common = config.traffic.as_ref().map(|traffic| traffic.addresses.common.to_string()),
+        "holdfastd started"
+    );
+    Ok(Parts {
+        config,
+        foundation,
+        member,
+        transport,
+        notices,
+        radius,
+        public_key,
+        server,
+        storage,
+        workers,
+        checker,
+        host_watch,
+        kernel_ports,
+        tables,
+        lease,
+        statistics,
+        settings,
+        settings_seed,
+        ward,
+        log,
+    })
+}
+
+/// Sets up the state that the guardian (crash monitor) needs. Without it, a crash is detected only
+/// when the lease expires.
+fn ward(config: &Config, process: u64) -> Option<Ward> {
+    let config::Cluster { ca, certificate, key, .. } = config.cluster.clone();
+    let ward =
+        Ward::new(&config.member.socket, config.member.id, process, Proof { ca, certificate, key });
+    ward.inspect_err(|error| tracing::warn!(%error, "the guardian (crash monitor) cannot watch this daemon; the other members will take longer to detect a crash")).ok()
+}
+
+fn fresh_seed() -> Result<Zeroizing<[u8; 32]>, DaemonError> {
+    let mut seed = Zeroizing::new([0; 32]);
+    getrandom::fill(&mut *seed).map_err(|error| {
+        io("cannot get random numbers from the kernel")(io::Error::other(error))
+    })?;
+    Ok(seed)
+}
+
+fn statistics(config: &Config, workers: &WorkerSet) -> Result<stats::Writer, DaemonError> {
+    let path = stats::path_beside(&config.member.socket);
+    let workers = usize::try_from(workers.count()).unwrap_or(0);
+    stats::Writer::create(&path, workers)
+        .map_err(io(format!("cannot create the statistics file {}", path.display())))
+}
+
+fn start_workers(
+    config: &Config,
+    foundation: &Foundation,
+    (lease, locks): (&LeaseCell, Option<&'static LifeLocks>),
+    tables: &mut TablesPublisher,
+) -> Result<WorkerSet, WorkerError> {
+    let Some(traffic) = &config.traffic else { return Ok(WorkerSet::none()) };
+    let plan = WorkerPlan {
+        outside: traffic.outside.clone(),
+        inside: traffic.inside.clone(),
+        local: traffic.local.clone(),
+        nat_traversal_port: traffic.ike.nat_traversal_port,
+        moving: worker::MovingAddresses::of(traffic),
+        dpdk: traffic.dpdk.clone(),
+        lease: lease.clone(),
+        locks,
+        timing: config.cluster.timing.clockwork(),
+        wake: Arc::new(foundation.wake()),
+    };
+    worker::start(&plan, tables)
+}
+
+/// Converts the operator's configuration to a [`MemberConfig`].
+fn member_config(
+    config: &Config,
+    incarnation: u64,
+    workers: &WorkerSet,
+    credentials: &Credentials,
+) -> MemberConfig {
+    let replica = replica_config(config, incarnation);
+    let holdfast_replica::Config { id, members, witnesses, addresses, join, .. } = replica;
+    let (release, timing, incarnation) = (replica.release, replica.timing, replica.incarnation);
+    let (member_addresses, level_max) = (addresses, replica.level_max);
+    MemberConfig {
+        id,
+        incarnation,
+        members,
+        witnesses,
+        member_addresses,
+        join,
+        release,
+        level_max,
+        level_by_hand: config.cluster.finalize == Finalize::ByHand,
+        epoch_floor: clock::unix_ms() / 1_000,
+        timing,
+        traffic: config.traffic.as_ref().map(|traffic| Traffic {
+            addresses: addresses_of(traffic),
+            stations: Stations { outside: workers.outside_mac(), inside: workers.inside_mac() },
+            virtual_router: traffic.addresses.virtual_router,
+            own: MemberAddresses {
+                v4: [traffic.outside.address, traffic.inside.address],
+                v6: [traffic.outside.address_ipv6, traffic.inside.address_ipv6],
+                to_kernel: [&traffic.outside, &traffic.inside].map(|port| port.kernel.is_some()),
+            },
+            ike: IkeConfig {
+                hashed_esp: workers.hashed_esp(),
+                ..ike_config(traffic, workers.count())
+            },
+            targets: traffic.targets.clone(),
+            workers: workers.count(),
+            tunnel: traffic.tunnel,
+        }),
+        maglev_seed: credentials.cluster_seed("maglev"),
+        flow_seed: credentials.cluster_seed("flow"),
+        succession: config.traffic.as_ref().map_or_else(SuccessionPolicy::default, |traffic| {
+            succession(&config.cluster, &traffic.takeover)
+        }),
+        settings_generation: 0,
+        file_settings: SettingMap::new(),
+    }
+}
+
+/// Returns the settings that a running member can apply without a restart.
+pub(crate) fn shared_config(
+    cluster: &config::Cluster,
+    config: &config::Traffic,
+    at_next_start: Vec<String>,
+) -> SharedConfig {
+    SharedConfig {
+        credentials: config.credentials.clone(),
+        connections: config.connections.clone(),
+        connection_digests: None,
+        users: config.users.clone(),
+        radius: config.radius.clone(),
+        targets: config.targets.clone(),
+        tunnel: config.tunnel,
+        succession: succession(cluster, &config.takeover),
+        at_next_start,
+    }
+}
+
+fn succession(cluster: &config::Cluster, takeover: &config::Takeover) -> SuccessionPolicy {
+    let mut members: Vec<_> = cluster.members.iter().collect();
+    members.sort_by_key(|peer| (std::cmp::Reverse(peer.preference), peer.id));
+    SuccessionPolicy {
+        takeback: takeover.takeback,
+        preference: members.into_iter().map(|peer| MemberId(peer.id)).collect(),
+        hold_down_ms: u64::from(takeover.hold_down_s).saturating_mul(1_000),
+        idle_ms: u64::from(takeover.idle_s).saturating_mul(1_000),
+    }
+}
+
+fn addresses_of(traffic: &config::Traffic) -> Addresses {
+    let (addresses, own) = (&traffic.addresses, &traffic.outside);
+    let network = |prefix: config::Prefix| Prefix {
+        address: prefix.address().into(),
+        length: prefix.length(),
+    };
+    // The port's own network and gateway take precedence, because each member may be in a different
+    // subnet.
+    let outside_prefix = network(own.network.unwrap_or(addresses.outside_prefix));
+    let gateway = own.gateway.or(addresses.outside_gateway);
+    let way_v6 = addresses.outside_ipv6.map(|own| (own.prefix, own.gateway.map(IpAddr::from)));
+    let further = addresses.further.iter().filter_map(|further| match further.address {
+        IpAddr::V4(_) => Some(further.resolve((outside_prefix, gateway.map(IpAddr::from)))),
+        IpAddr::V6(_) => Some(further.resolve(way_v6?)),
+    });
+    Addresses {
+        common: addresses.common,
+        inside: addresses.inside,
+        service: addresses.service.first().copied().unwrap_or(addresses.common),
+        v6: addresses.ipv6,
+        more_services: addresses.more_services().collect(),
+        inside_hosts: addresses.inside_hosts.then(|| network(addresses.inside_prefix)),
+        inside_gateway: addresses.inside_gateway,
+        outside_prefix,
+        gateway,
+        outside_v6: addresses.outside_ipv6,
+        further_commons: further.collect(),
+        mapped_ports: addresses.mapped_ports.clone().into(),
+    }
+}
+
+fn ike_config(config: &config::Traffic, workers: u32) -> IkeConfig {
+    let mut ike = IkeConfig::new(config.addresses.common, config.ike.local_id.clone());
+    ike.local_v6 = config.addresses.outside_ipv6.map(|own| own.common);
+    ike.other_identities.clone_from(&config.ike.other_local_ids);
+    ike.nat_traversal_port = config.ike.nat_traversal_port;
+    ike.workers = workers;
+    ike.credentials.clone_from(&config.credentials);
+    ike.connections.clone_from(&config.connections);
+    ike.users.clone_from(&config.users);
+    ike
+}

@@ -1,0 +1,459 @@
+//! Runs [`holdfast_datapath::Worker`]s on DPDK ports.
+//!
+//! This module starts DPDK, opens the two ports, gives each worker one queue of each port, runs the
+//! workers in their own threads, and passes commands and events. It never inspects packets.
+//!
+//! ```text
+//!   controller thread                                     worker thread N
+//!   WorkerSet::send     ── command ring ──────────────>  ┌─> clock::now
+//!   WorkerSet::receive  <─ event ring ─────────────────  │   Worker::poll(now)
+//!   ..::receive_punt    <─ punt rings, one per class ──  │
+//!   wake()              <─ Bell, when events are new ──  │   idle? sleep
+//!   TablesPublisher, LeaseCell, Counters  ── shared ──>  └── stop?
+//!   WorkerSet::look     <─ ring ── port monitor thread: reads link state and statistics
+//!
+//!   outside port ══ queue N ══╗
+//!                             ╠═ Worker N     one memory pool for both ports
+//!   inside port  ══ queue N ══╝
+//! ```
+//!
+//! Guarantees:
+//! * A worker is built in its own thread, on its CPU, so its tables, rings and counters are on that
+//!   CPU's NUMA node. SAs and keys are allocated by the controller, on the controller's node.
+//! * [`start`] returns once every worker is polling. Call it only once, because DPDK starts only
+//!   once per process.
+//! * If the controller is stuck, a worker stops sending when the lease ends. If a worker is stuck,
+//!   its poll counter stops, which [`WorkerSet::is_stuck`] detects within about one lease of when
+//!   the worker should have woken.
+//! * Dropping the [`WorkerSet`] joins the threads, then stops and closes the ports.
+
+mod affinity;
+mod idle;
+mod lookout;
+mod pools;
+mod ports;
+mod queues;
+mod sleep;
+mod steering;
+mod supplies;
+mod thread;
+
+pub(crate) use affinity::vacate;
+
+use crate::common::port_losses::PORT_LOSSES_LEN;
+pub use crate::config::packet_memory::TooLittleMemory;
+pub use idle::IdlePolicy;
+pub use steering::MovingAddresses;
+
+use crate::common::life_locks::LifeLocks;
+use crate::config;
+use holdfast_datapath::{
+    Counters, DropReason, Handoff, LeaseCell, Metric, PuntClass, TablesPublisher, WorkerCommand,
+    WorkerEvent,
+};
+use holdfast_dpdk_wrap::{DpdkError, Eal, Mbuf, Mempool, PortStatistics};
+use holdfast_ike::EspKinds;
+use holdfast_member::WorkerWatch;
+use holdfast_packet::{BURST, MacAddr, Nanos, Side};
+use holdfast_replica::Timing;
+use lookout::Lookout;
+use ports::Ports;
+use queues::{QueueCounts, QueueWatch, Sample};
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+use supplies::{Ends, Supplies};
+use thread::{Bells, ThreadOptions, WorkerThread};
+
+/// The configuration for starting the workers.
+pub struct WorkerPlan {
+    /// The port towards the peers.
+    pub outside: config::Port,
+    /// The port towards the targets.
+    pub inside: config::Port,
+    /// The link to the target on this host, if there is one.
+    pub local: Option<config::Local>,
+    /// The local UDP port for UDP-encapsulated ESP (NAT-T).
+    pub nat_traversal_port: u16,
+    /// The addresses that the ports must receive frames for.
+    pub moving: MovingAddresses,
+    /// The DPDK options and the workers' idle policy.
+    pub dpdk: config::Dpdk,
+    /// The ownership lease, which shows whether this member is the owner.
+    pub lease: LeaseCell,
+    /// The locks that prove to the crash monitor that the workers are dead, or `None` without a
+    /// crash monitor.
+    pub locks: Option<&'static LifeLocks>,
+    /// The cluster's timers, so that a stuck worker is detected as quickly as a dead member.
+    pub timing: Timing,
+    /// The callback that wakes the controller. A worker thread calls it for the first event after
+    /// the controller last found none. It must return quickly.
+    pub wake: Arc<dyn Fn() + Send + Sync>,
+}
+
+/// An error in the configuration or the system that prevents the workers from starting.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum WorkerError {
+    /// DPDK reported an error, or a configured device is invalid.
+    #[error(transparent)]
+    Dpdk(#[from] DpdkError),
+    /// The ports have no queues or different numbers of them. Each worker needs a queue on both
+    /// sides.
+    #[error(
+        "outside.queues is {outside} and inside.queues is {inside}; set both to the same number, at least 1"
+    )]
+    QueuesDiffer {
+        /// Queues of the outside port.
+        outside: u16,
+        /// Queues of the inside port.
+        inside: u16,
+    },
+    /// The MAC address of the kernel interface that leads to the target on this host cannot be
+    /// read.
+    #[error("cannot read the MAC address of {interface} (local.interface): {source}")]
+    LocalInterface {
+        /// The interface.
+        interface: String,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The packet pool does not fit into the configured memory.
+    #[error(transparent)]
+    TooLittleMemory(#[from] TooLittleMemory),
+    /// A worker cannot be pinned to its CPU.
+    #[error(
+        "dpdk.cpus lists CPU {cpu}, which does not exist or is not available to this process; choose another CPU"
+    )]
+    NoSuchCpu {
+        /// The CPU.
+        cpu: usize,
+    },
+    /// A thread cannot be started.
+    #[error("cannot start a worker thread: {0}")]
+    Thread(io::Error),
+    /// A worker thread ended before it polled.
+    #[error("worker thread {worker} exited during startup")]
+    Died {
+        /// The worker.
+        worker: u32,
+    },
+}
+
+/// The controller's handle to the running workers.
+#[derive(Debug)]
+pub struct WorkerSet {
+    /// Declared before `lookout`, which owns the ports, so that the threads end before their ports
+    /// stop.
+    threads: Vec<WorkerThread>,
+    workers: Vec<Controls>,
+    /// The MAC addresses of the outside and inside ports.
+    stations: [MacAddr; 2],
+    /// The index of the inside port among the monitored ports. It is 0 if both sides share a port.
+    inside_port: usize,
+    hashed_esp: EspKinds,
+    /// `None` for a witness.
+    lookout: Option<Lookout>,
+    /// `None` for a witness.
+    dpdk: Option<(Eal, Mempool)>,
+    /// The dead-queue detectors of the outside and inside ports.
+    queue_watches: [QueueWatch; 2],
+    unsent_frames: u64,
+}
+
+/// The controller's state for one worker.
+#[derive(Debug)]
+struct Controls {
+    ends: Ends,
+    bells: Arc<Bells>,
+    watch: WorkerWatch,
+}
+
+/// Starts DPDK, the ports and one thread for each queue pair. The workers poll at once; without a
+/// lease and with the empty tables of a new publisher they forward nothing.
+///
+/// # Errors
+/// See [`WorkerError`]. DPDK cannot be started a second time in the same process.
+pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSet, WorkerError> {
+    let Ports { eal, pool, held, outside, inside, local, local_queues, queues } =
+        ports::open(plan)?;
+    let station = local.as_ref().map(|(_, station)| *station);
+    let mut local_queues = local_queues.into_iter();
+    let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
+    let stations = [outside.mac, inside.as_ref().map_or(outside.mac, |inside| inside.mac)];
+    let inside_port = usize::from(inside.is_some());
+    let hashed_esp = outside.steer(u16::try_from(count).unwrap_or(0), plan.nat_traversal_port);
+    let ports = [Some(outside), inside, local.map(|(port, _)| port)];
+    // With several workers, packets also arrive from other workers, which no port signals.
+    let mut sockets = if count == 1 { ports::sockets(&ports) } else { Vec::new() };
+    let lookout = Lookout::start(ports, Arc::clone(&plan.wake)).map_err(WorkerError::Thread)?;
+    let mut set = WorkerSet {
+        stations,
+        inside_port,
+        hashed_esp,
+        lookout: Some(lookout),
+        dpdk: Some((eal, pool)),
+        ..WorkerSet::none()
+    };
+    let vlans = [plan.outside.vlan, plan.inside.vlan];
+    let is_plain =
+        vlans == [None; 2] && ![&plan.outside, &plan.inside].into_iter().any(config::Port::is_bond);
+    for (number, (queues, handoff)) in
+        (0..count).zip(queues.into_iter().zip(Handoff::<Mbuf>::mesh(count)))
+    {
+        let bells = Arc::new(Bells::new(&plan.wake));
+        let supplies = Supplies {
+            local: local_queues.next().zip(station),
+            handoff,
+            tables: tables.reader(),
+            lease: plan.lease.clone(),
+            flows: plan.dpdk.flows,
+            held,
+        };
+        let options = ThreadOptions {
+            worker: number,
+            cpu: plan.dpdk.cpus.get(number as usize).copied(),
+            idle: idle_policy(plan.dpdk.idle),
+            locks: plan.locks,
+            ports: std::mem::take(&mut sockets),
+        };
+        let (thread, ends) = match queues {
+            (outside, Some(inside)) if is_plain => {
+                let build = move || supplies.on_ports(outside, inside);
+                WorkerThread::start(eal, options, Arc::clone(&bells), build)
+            }
+            (outside, inside) => {
+                let build = move || supplies.on_trunks(outside, inside, vlans);
+                WorkerThread::start(eal, options, Arc::clone(&bells), build)
+            }
+        }?;
+        set.threads.push(thread);
+        set.workers.push(Controls { ends, bells, watch: WorkerWatch::new(plan.timing) });
+    }
+    Ok(set)
+}
+
+const fn idle_policy(idle: config::Idle) -> IdlePolicy {
+    match idle {
+        config::Idle::Busy => IdlePolicy::BusyPoll,
+        config::Idle::Adaptive => IdlePolicy::Adaptive { sleep_us: IdlePolicy::SLEEP_US_DEFAULT },
+    }
+}
+
+impl WorkerSet {
+    /// Returns an empty set without ports or DPDK, for a witness.
+    pub const fn none() -> Self {
+        let stations = [MacAddr::ZERO; 2];
+        Self {
+            threads: Vec::new(),
+            workers: Vec::new(),
+            stations,
+            inside_port: 1,
+            hashed_esp: EspKinds { plain: [false; 2], in_udp: [false; 2] },
+            lookout: None,
+            dpdk: None,
+            queue_watches: [QueueWatch::new(), QueueWatch::new()],
+            unsent_frames: 0,
+        }
+    }
+
+    /// Returns the number of workers. They are numbered from 0.
+    pub fn count(&self) -> u32 {
+        u32::try_from(self.workers.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the kinds of ESP for which the outside NIC chooses a worker by a hash that IKE can
+    /// predict.
+    pub const fn hashed_esp(&self) -> EspKinds {
+        self.hashed_esp
+    }
+
+    /// Returns the outside port's MAC address.
+    pub const fn outside_mac(&self) -> MacAddr {
+        let [outside, _] = self.stations;
+        outside
+    }
+
+    /// Returns the inside port's MAC address.
+    pub const fn inside_mac(&self) -> MacAddr {
+        let [_, inside] = self.stations;
+        inside
+    }
+
+    /// Wakes all workers, so that they notice a new lease immediately.
+    pub fn wake(&self) {
+        self.threads.iter().for_each(WorkerThread::wake);
+    }
+
+    /// Sends a command to a worker and wakes the worker.
+    ///
+    /// # Errors
+    /// Returns the command if the ring is full or the worker does not exist.
+    pub fn send(&self, worker: u32, command: WorkerCommand) -> Result<(), WorkerCommand> {
+        match self.workers.get(worker as usize) {
+            Some(controls) => controls.ends.commands.push(command)?,
+            None => return Err(command),
+        }
+        if let Some(thread) = self.threads.get(worker as usize) {
+            thread.wake();
+        }
+        Ok(())
+    }
+
+    /// Returns the number of commands that wait in a worker's ring.
+    pub fn untaken(&self, worker: u32) -> usize {
+        self.workers.get(worker as usize).map_or(0, |controls| controls.ends.commands.len())
+    }
+
+    /// Takes a worker's oldest event, excluding punted frames.
+    pub fn receive(&self, worker: u32) -> Option<WorkerEvent> {
+        self.workers.get(worker as usize)?.ends.events.pop_event()
+    }
+
+    /// Lets the next event wake the controller, and returns whether any waits already.
+    pub fn listen_for_events(&self) -> bool {
+        self.workers.iter().for_each(|controls| controls.bells.events.rearm());
+        self.workers.iter().any(|controls| controls.ends.events.has_events())
+    }
+
+    /// Lets the next punted frame wake the controller, and returns whether any waits already.
+    pub fn listen_for_punts(&self) -> bool {
+        self.workers.iter().for_each(|controls| controls.bells.punts.rearm());
+        self.workers.iter().any(|controls| controls.ends.events.has_punts())
+    }
+
+    /// Takes the oldest frame of a class that a worker has punted.
+    pub fn receive_punt(&self, worker: u32, class: PuntClass) -> Option<Box<[u8]>> {
+        self.workers.get(worker as usize)?.ends.events.pop_punt(class)
+    }
+
+    /// Returns the counters of each worker, in worker order.
+    pub fn counters(&self) -> impl Iterator<Item = &Arc<Counters>> {
+        self.workers.iter().map(|controls| &controls.ends.counters)
+    }
+
+    /// Returns whether a worker had waited long for its CPU at the last call of [`Self::is_stuck`].
+    pub fn any_is_late(&self, now: Nanos) -> bool {
+        let mut workers = self.workers.iter().zip(&self.threads);
+        workers.any(|(controls, thread)| controls.watch.is_late() && !thread.is_resting(now))
+    }
+
+    /// Returns whether a worker has stopped polling and will not resume by itself. Call this on
+    /// every tick.
+    pub fn is_stuck(&mut self, worker: u32, now: Nanos) -> bool {
+        let thread = self.threads.get(worker as usize);
+        if thread.is_some_and(|thread| thread.is_resting(now)) {
+            return false;
+        }
+        self.workers.get_mut(worker as usize).is_some_and(|controls| {
+            let polls = controls.ends.counters.metric(Metric::Polls);
+            controls.watch.is_stuck(now, polls, || thread.and_then(WorkerThread::sight))
+        })
+    }
+
+    /// Returns a worker whose queue on `side` is dead although the link is up, or worker 0 if the
+    /// buffer pool stays empty. Call this about every 100 ms, after [`Self::look`]. The verdict
+    /// ends when the queue works again, or after ten seconds in which nothing has tested the queue.
+    pub fn queue_fault(&mut self, side: Side, now: Nanos) -> Option<u32> {
+        let (_, pool) = self.dpdk?;
+        let port = self.port_of(side);
+        // Two VLANs on one port share its queues.
+        let sides = || Side::ALL.into_iter().filter(|side| self.port_of(*side) == port);
+        let counts = |counters: &Arc<Counters>| {
+            let sum = |metric: fn(Side) -> Metric| -> u64 {
+                sides().map(|side| counters.metric(metric(side))).sum()
+            };
+            // A trunk discards these frames before the worker counts them as received, or counts
+            // their burst.
+            let of_other_vlans = counters.dropped(DropReason::OtherVlan);
+            QueueCounts {
+                polls: counters.metric(Metric::Polls),
+                received: sum(|side| Metric::rx(side).0) + of_other_vlans,
+                busy: counters.metric(Metric::LongBursts) + of_other_vlans / BURST as u64,
+                sent: sum(|side| Metric::tx(side).0),
+                refused: sum(Metric::tx_refused),
+            }
+        };
+        let sample = Sample {
+            is_link_up: self.link_up(side),
+            // Drivers refill their receive rings in bursts.
+            is_pool_empty: (pool.available() as usize) < BURST,
+            port: *self.lookout.as_ref()?.last().statistics.get(port)?,
+            workers: self.counters().map(counts).collect(),
+        };
+        self.queue_watches.get_mut(side.index())?.fault(now, sample)
+    }
+
+    /// Collects the port observations since the last call, and runs the drivers' timers. Call this
+    /// from the thread that called [`start`], which owns those timers. Like every method here that
+    /// reports on the ports, it never waits for a driver.
+    pub fn look(&mut self) {
+        if let Some((eal, _)) = self.dpdk {
+            eal.run_timers();
+        }
+        if let Some(lookout) = &mut self.lookout {
+            lookout.update();
+        }
+    }
+
+    /// Returns a bit mask of the member links that are up, if the side's port is a bond.
+    pub fn links_below(&self, side: Side) -> u32 {
+        let seen = self.lookout.as_ref().map(Lookout::last);
+        seen.and_then(|seen| seen.below.get(self.port_of(side)).copied()).unwrap_or(0)
+    }
+
+    /// Returns the index of a side's port among the monitored ports.
+    const fn port_of(&self, side: Side) -> usize {
+        match side {
+            Side::Outside => 0,
+            Side::Inside => self.inside_port,
+        }
+    }
+
+    /// Returns whether the link of a side's port is up.
+    pub fn link_up(&self, side: Side) -> bool {
+        let seen = self.lookout.as_ref().map(Lookout::last);
+        seen.is_some_and(|seen| seen.up.get(self.port_of(side)) == Some(&true))
+    }
+
+    /// Returns whether a port was removed, or reset by the host that provides it. Only a new
+    /// process can use such a port again.
+    pub fn any_port_lost(&self) -> bool {
+        self.lookout.as_ref().is_some_and(|lookout| lookout.last().any_lost)
+    }
+
+    /// Returns the counters of a side's port, which are up to 100 ms old. They are zero if the
+    /// device is gone.
+    pub fn port_statistics(&self, side: Side) -> PortStatistics {
+        let seen = self.lookout.as_ref().map(Lookout::last);
+        seen.and_then(|seen| seen.statistics.get(side.index())).copied().unwrap_or_default()
+    }
+
+    /// Returns the frames lost at the ports since the start, in the order of [`port_loss_names`].
+    /// The counts are up to 100 ms old.
+    pub fn port_losses(&self) -> [u64; PORT_LOSSES_LEN] {
+        let seen = self.lookout.as_ref().map(Lookout::last);
+        seen.map_or([0; PORT_LOSSES_LEN], |seen| {
+            crate::common::port_losses::port_losses(&seen.statistics, self.unsent_frames)
+        })
+    }
+
+    /// Sets the number of frames that the controller has dropped on their way to the ports, for
+    /// [`Self::port_losses`].
+    pub const fn set_unsent_frames(&mut self, frames: u64) {
+        self.unsent_frames = frames;
+    }
+
+    /// Stops the workers and closes the ports.
+    pub fn stop(self) {}
+}
+
+impl fmt::Debug for WorkerPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WorkerPlan")
+            .field("outside", &self.outside)
+            .field("inside", &self.inside)
+            .field("dpdk", &self.dpdk)
+            .finish_non_exhaustive()
+    }
+}

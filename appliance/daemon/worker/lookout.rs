@@ -1,0 +1,204 @@
+//! Monitors the ports' link state and statistics in a separate thread.
+//!
+//! Some drivers answer immediately. Others query their firmware, the hypervisor's driver or the
+//! kernel, which can take longer than a lease. The controller therefore never queries a driver and
+//! uses the latest snapshot instead.
+//!
+//! ```text
+//!   monitor thread:  query --> changed? --snapshot--> ring; wake on a link change
+//!   controller:      Lookout::last  (never blocks)
+//! ```
+
+use crate::common::clock;
+use holdfast_datapath::{RingReceiver, RingSender, ring};
+use holdfast_dpdk_wrap::PortStatistics;
+use holdfast_packet::Nanos;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+/// The interval between link state queries. An owner that loses its link hands over, so this
+/// interval adds to the outage.
+const LINK_PAUSE: Duration = Duration::from_millis(10);
+
+/// The interval between two reads of the port statistics. Drivers take longer for statistics than
+/// for the link state, but only the statistics reveal a dead receive queue.
+const STATISTICS_MS: u64 = 100;
+
+/// The number of snapshots that can wait for a busy controller. If the ring is full, the latest
+/// snapshot is sent later.
+const WAITING_SIGHTS_MAX: usize = 16;
+
+/// The number of ports: outside, inside, and the port to the target on this host.
+pub(super) const PORTS: usize = 3;
+
+/// A snapshot of the ports' state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Sight {
+    /// Whether each port's link is up.
+    pub(super) up: [bool; PORTS],
+    /// For each bond, a bit mask of its member links that are up.
+    pub(super) below: [u32; PORTS],
+    /// Whether any port has become unusable for this process.
+    pub(super) any_lost: bool,
+    /// The counters of each port.
+    pub(super) statistics: [PortStatistics; PORTS],
+}
+
+/// The queries that a port answers. They may block for a long time.
+pub(super) trait Ask {
+    /// Returns whether the port has become unusable for this process. Never blocks.
+    fn is_lost(&self) -> bool;
+    /// Returns whether the link is up.
+    fn link_up(&self) -> bool;
+    /// Returns a bit mask of a bond's member links that are up.
+    fn links_below(&self) -> u32 {
+        0
+    }
+    /// Returns the port's counters.
+    fn statistics(&self) -> PortStatistics;
+}
+
+/// The controller's handle to the monitor thread. Dropping it closes the ports.
+#[derive(Debug)]
+pub(super) struct Lookout {
+    sights: RingReceiver<Sight>,
+    last: Sight,
+    stop: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Lookout {
+    /// Queries every port once, then starts a thread that keeps querying them and calls `wake` when
+    /// a link changes.
+    pub(super) fn start<P: Ask + Send + 'static>(
+        ports: [Option<P>; PORTS],
+        wake: Arc<dyn Fn() + Send + Sync>,
+    ) -> io::Result<Self> {
+        let (news, sights) = ring(WAITING_SIGHTS_MAX);
+        let mut watch = Watch { ports, seen: Sight::default(), statistics_due: Nanos::ZERO };
+        watch.look(clock::now());
+        let last = watch.seen;
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::clone(&stop);
+        let thread = thread::Builder::new().name("holdfast-ports".into());
+        let thread = thread.spawn(move || watch.run(&stopped, &news, &*wake))?;
+        Ok(Self { sights, last, stop, thread: Some(thread) })
+    }
+
+    /// Takes the snapshots that arrived since the last call. Never blocks.
+    pub(super) fn update(&mut self) {
+        while let Some(sight) = self.sights.pop() {
+            self.last = sight;
+        }
+    }
+
+    /// Returns the latest snapshot.
+    pub(super) const fn last(&self) -> &Sight {
+        &self.last
+    }
+}
+
+impl Drop for Lookout {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        if let Some(thread) = self.thread.take() {
+            thread.thread().unpark();
+            // A thread that panicked has already closed its ports.
+            let _ended = thread.join();
+        }
+    }
+}
+
+/// The state of the monitor thread.
+struct Watch<P> {
+    ports: [Option<P>; PORTS],
+    seen: Sight,
+    statistics_due: Nanos,
+}
+
+impl<P: Ask> Watch<P> {
+    fn run(mut self, stop: &AtomicBool, news: &RingSender<Sight>, wake: &dyn Fn()) {
+        let mut told = self.seen;
+        while !stop.load(Ordering::Relaxed) {
+            thread::park_timeout(LINK_PAUSE);
+            self.look(clock::now());
+            // If the ring is full, the push is retried after the next query.
+            if self.seen == told || news.push(self.seen).is_err() {
+                continue;
+            }
+            let news = |sight: &Sight| (sight.up, sight.below, sight.any_lost);
+            if news(&self.seen) != news(&told) {
+                wake();
+            }
+            told = self.seen;
+        }
+    }
+
+    fn look(&mut self, now: Nanos) {
+        let Self { ports, seen, statistics_due } = self;
+        for (port, (up, below)) in ports.iter().zip(seen.up.iter_mut().zip(&mut seen.below)) {
+            *up = port.as_ref().is_some_and(|port| !port.is_lost() && port.link_up());
+            *below = port.as_ref().map_or(0, Ask::links_below);
+        }
+        seen.any_lost = ports.iter().flatten().any(Ask::is_lost);
+        if *statistics_due > now {
+            return;
+        }
+        *statistics_due = now.plus_ms(STATISTICS_MS);
+        for (port, statistics) in ports.iter().zip(&mut seen.statistics) {
+            *statistics = port.as_ref().map(Ask::statistics).unwrap_or_default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Mutex;
+    use std::sync::mpsc::{Receiver, Sender, channel};
+
+    /// A port whose driver blocks until the test supplies an answer.
+    struct Slow(Mutex<Receiver<bool>>);
+
+    impl Ask for Slow {
+        fn is_lost(&self) -> bool {
+            false
+        }
+
+        fn link_up(&self) -> bool {
+            // The link is down once the sender is dropped.
+            self.0.lock().unwrap().recv().unwrap_or(false)
+        }
+
+        fn statistics(&self) -> PortStatistics {
+            PortStatistics { rx_missed: 7, ..PortStatistics::default() }
+        }
+    }
+
+    fn slow() -> (Sender<bool>, Slow) {
+        let (answer, answers) = channel();
+        (answer, Slow(Mutex::new(answers)))
+    }
+
+    #[test]
+    fn the_controller_reads_the_last_link_state_while_a_driver_blocks() {
+        let (answer, outside) = slow();
+        let (woken, wakes) = channel();
+        answer.send(true).unwrap();
+        let wake = Arc::new(move || woken.send(()).unwrap());
+        let mut lookout = Lookout::start([Some(outside), None, None], wake).unwrap();
+        // The monitor thread is blocked in the driver, but the controller is not.
+        lookout.update();
+        assert_eq!(lookout.last().up, [true, false, false]);
+        assert_eq!(lookout.last().statistics[0].rx_missed, 7);
+
+        answer.send(false).unwrap();
+        wakes.recv().unwrap();
+        lookout.update();
+        assert_eq!(lookout.last().up, [false; PORTS], "a change wakes the controller");
+        drop(answer);
+    }
+}

@@ -1,0 +1,267 @@
+//! Opens and starts the ports.
+
+use super::lookout::Ask;
+use super::pools::Pools;
+use super::{WorkerError, WorkerPlan};
+use crate::common::os::interface_mtu;
+use crate::config::packet_memory::{Demand, MTU_USUAL};
+use holdfast_dpdk_wrap::{
+    Device, DpdkError, Eal, Mempool, Port, PortOptions, PortStatistics, QueuePair, SocketDrops,
+    Started, Stopped, packet_sockets,
+};
+use holdfast_packet::{MacAddr, Port as _};
+use rustix::net::netdevice::name_to_index;
+use std::fs;
+use std::io;
+use std::iter;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixDatagram;
+
+/// The started ports and their queues.
+#[derive(Debug)]
+pub(super) struct Ports {
+    pub(super) eal: Eal,
+    /// The packet buffers of all ports.
+    pub(super) pool: Mempool,
+    /// The number of buffers that each worker may hold while it waits for a commit or a change of
+    /// owner.
+    pub(super) held: usize,
+    pub(super) outside: OpenPort,
+    /// The inside port, or `None` if the inside network is on the outside port.
+    pub(super) inside: Option<OpenPort>,
+    /// The port to the target on this host, with the MAC address of the host's end.
+    pub(super) local: Option<(OpenPort, MacAddr)>,
+    /// The queues of the local port, one per worker.
+    pub(super) local_queues: Vec<QueuePair>,
+    /// Each worker's outside and inside queues. The inside queues are `None` if both sides share a
+    /// port.
+    pub(super) queues: Vec<(QueuePair, Option<QueuePair>)>,
+}
+
+/// A started port. Any query to its driver may block for a long time.
+#[derive(Debug)]
+pub(super) struct OpenPort {
+    handle: Port<Started>,
+    pub(super) mac: MacAddr,
+    /// The name of the underlying kernel interface.
+    interface: Option<String>,
+    /// The interface that had that name when the port was started.
+    identity: Option<InterfaceIdentity>,
+    /// The member ports, if this port is a bond.
+    links: Vec<String>,
+    socket_drops: SocketDrops,
+}
+
+/// The index of a kernel interface. A driver stays bound to it, so it cannot use a new interface of
+/// the same name.
+#[derive(Debug)]
+struct InterfaceIdentity {
+    name: String,
+    index: u32,
+    /// A socket sees this process's network namespace, whereas sysfs may show another one.
+    socket: UnixDatagram,
+}
+
+impl InterfaceIdentity {
+    fn of(name: &str) -> Option<Self> {
+        let socket = UnixDatagram::unbound().ok()?;
+        let index = name_to_index(&socket, name).ok()?;
+        Some(Self { name: name.to_owned(), index, socket })
+    }
+
+    /// Returns whether another interface has the name now. While none has it, a restart would not
+    /// help.
+    fn is_replaced(&self) -> bool {
+        name_to_index(&self.socket, &self.name).is_ok_and(|index| index != self.index)
+    }
+}
+
+impl OpenPort {
+    /// See [`super::steering::steer_esp`].
+    pub(super) fn steer(&self, workers: u16, udp_port: u16) -> holdfast_ike::EspKinds {
+        super::steering::steer_esp(&self.handle, workers, udp_port)
+    }
+}
+
+impl Ask for OpenPort {
+    fn is_lost(&self) -> bool {
+        self.handle.is_lost() || self.identity.as_ref().is_some_and(InterfaceIdentity::is_replaced)
+    }
+
+    /// Also asks the kernel, because drivers on top of a kernel interface always report the link as
+    /// up.
+    fn link_up(&self) -> bool {
+        let driver_says = self.handle.link().is_ok_and(|link| link.up);
+        driver_says && self.interface.as_deref().is_none_or(kernel_link_up)
+    }
+
+    fn links_below(&self) -> u32 {
+        let up = self.links.iter().map(|link| u32::from(self.handle.link_below(link)));
+        up.fold(0, |seen, up| seen << 1 | up)
+    }
+
+    fn statistics(&self) -> PortStatistics {
+        let mut statistics = self.handle.statistics().unwrap_or_default();
+        self.socket_drops.add_to(&mut statistics);
+        statistics
+    }
+}
+
+/// Returns descriptors that are readable while a frame waits at one of these single-queue ports.
+/// Returns none unless every port has one.
+pub(super) fn sockets(ports: &[Option<OpenPort>]) -> Vec<OwnedFd> {
+    let handles: Vec<_> = ports.iter().flatten().map(|port| &port.handle).collect();
+    packet_sockets(&handles).unwrap_or_default()
+}
+
+/// Returns an interface's carrier state from sysfs, which changes immediately, whereas the
+/// operational state lags by up to a second.
+///
+/// The carrier is unreadable while the interface is administratively down. A missing interface
+/// counts as up, because sysfs may show another network namespace.
+fn kernel_link_up(interface: &str) -> bool {
+    match fs::read_to_string(format!("/sys/class/net/{interface}/carrier")) {
+        Ok(carrier) => carrier.trim() == "1",
+        // The kernel answers EINVAL for an interface that is down. Other errors, such as a lack of
+        // file descriptors, say nothing about the link.
+        Err(error) => error.kind() != io::ErrorKind::InvalidInput,
+    }
+}
+
+/// Starts DPDK, opens the ports and creates their queues.
+pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
+    let workers = plan.outside.queues;
+    if workers == 0 || plan.inside.queues != workers {
+        return Err(WorkerError::QueuesDiffer { outside: workers, inside: plan.inside.queues });
+    }
+    let outside = device(&plan.outside.device)?;
+    let is_shared = plan.outside.shares_device_with(&plan.inside);
+    let inside = (!is_shared).then(|| device(&plan.inside.device)).transpose()?;
+    let local = plan.local.as_ref().map(|local| device(&local.device)).transpose()?;
+    let devices = [Some(&outside), inside.as_ref(), local.as_ref()];
+    let demand = Demand::new([&plan.outside, &plan.inside], plan.local.as_ref(), &plan.dpdk)?;
+    demand.check()?;
+    // The devices that other devices are built from must come first.
+    let below = plan.dpdk.devices.iter().map(|text| text.parse());
+    let mut all: Vec<Device> = below.collect::<Result<_, _>>()?;
+    all.extend(devices.into_iter().flatten().cloned());
+    let pools = Pools::start(&demand, &plan.dpdk, all)?;
+    let Pools { eal, packets: pool, long, layout, .. } = pools;
+    let options_of = |mtu: Option<u16>, device: &Device| {
+        let [rx_descriptors, tx_descriptors] = demand.rings_of(device, layout.halvings);
+        let mtu = mtu.or_else(|| narrow_mtu(device));
+        // All ports share one pool, so only a rare frame in a long buffer must be copied for fast
+        // free.
+        let shared = PortOptions { queues: workers, fast_free: true, ..PortOptions::default() };
+        PortOptions { rx_descriptors, tx_descriptors, mtu, ..shared }
+    };
+    let mut outside_port = open_port(eal, &outside)?;
+    let mut inside_port = inside.as_ref().map(|device| open_port(eal, device)).transpose()?;
+    super::steering::set_filters(plan, &mut outside_port, inside_port.as_mut())?;
+    let outside_options = options_of(plan.outside.mtu, &outside);
+    let (outside, outside_queues) = start(outside_port, &outside, &outside_options, pool)?;
+    let (mut inside_open, mut inside_queues) = (None, Vec::new());
+    if let (Some(device), Some(port)) = (&inside, inside_port) {
+        let (port, queues) = start(port, device, &options_of(plan.inside.mtu, device), pool)?;
+        (inside_open, inside_queues) = (Some(port), queues);
+    }
+    let (mut way, mut local_queues) = (None, Vec::new());
+    if let (Some(device), Some(config)) = (&local, &plan.local) {
+        let station = station_of(&config.interface)?;
+        let port = open_port(eal, device)?;
+        let (port, queues) = start(port, device, &options_of(None, device), pool)?;
+        (way, local_queues) = (Some((port, station)), queues);
+    }
+    let held = pools.holding_buffers(&demand, plan.dpdk.commit_time_ms);
+    // Fragments are reassembled in buffers of the outside port.
+    let outside_queues = outside_queues.into_iter().map(|queue| queue.with_long_buffers(long));
+    let inside_queues = inside_queues.into_iter().map(Some).chain(iter::repeat_with(|| None));
+    let queues = outside_queues.zip(inside_queues).collect();
+    Ok(Ports { eal, pool, held, outside, inside: inside_open, local: way, local_queues, queues })
+}
+
+/// Returns the MTU of a device's kernel interface if it is below 1500, as on most virtual networks.
+///
+/// Drivers on such an interface assume 1500, and the kernel silently drops longer packets. An MTU
+/// above 1500 also needs larger buffers, so it must be set with the `mtu` option.
+fn narrow_mtu(device: &Device) -> Option<u16> {
+    let mtu = interface_mtu(device.interface()?).ok()?;
+    (mtu < MTU_USUAL).then_some(mtu)
+}
+
+/// Parses a device from the configuration. Frames must not wait for a link to come up, because this
+/// member may no longer be the owner when they leave.
+fn device(text: &str) -> Result<Device, DpdkError> {
+    text.parse().map(Device::queued).map(Device::with_long_rings)
+}
+
+fn open_port(eal: Eal, device: &Device) -> Result<Port<Stopped>, DpdkError> {
+    match device.port_number() {
+        0 => Port::open(eal, device.port_name()),
+        number => Port::open_of_device(eal, device.port_name(), number),
+    }
+}
+
+fn start(
+    port: Port<Stopped>,
+    device: &Device,
+    options: &PortOptions,
+    pool: Mempool,
+) -> Result<(OpenPort, Vec<QueuePair>), WorkerError> {
+    let (handle, queues) = port.start(options, pool)?;
+    for refusal in handle.refusals() {
+        let without = "the NIC refused promiscuous mode, all-multicast mode or a MAC filter; if it refused a filter, \
+            IPv6 or the virtual MAC address may not work until the virtual function is trusted";
+        tracing::warn!(port = handle.name(), %refusal, "{without}");
+    }
+    let mac = queues.first().map_or(MacAddr::ZERO, |queue| queue.mac());
+    let interface = device.interface().map(str::to_owned);
+    let identity = device.interface().and_then(InterfaceIdentity::of);
+    let links: Vec<String> = device.links().collect();
+    let queues = if links.is_empty() {
+        queues
+    } else {
+        queues.into_iter().map(QueuePair::of_bond).collect()
+    };
+    let socket_drops = SocketDrops::of(&handle, &links);
+    Ok((OpenPort { handle, mac, interface, identity, links, socket_drops }, queues))
+}
+
+/// Returns the MAC address of a kernel interface.
+fn station_of(interface: &str) -> Result<MacAddr, WorkerError> {
+    let fault = |source| WorkerError::LocalInterface { interface: interface.to_owned(), source };
+    let text = fs::read_to_string(format!("/sys/class/net/{interface}/address")).map_err(fault)?;
+    parse_station(text.trim()).ok_or_else(|| fault(io::ErrorKind::InvalidData.into()))
+}
+
+fn parse_station(text: &str) -> Option<MacAddr> {
+    let mut octets = text.split(':').map(|octet| u8::from_str_radix(octet, 16));
+    let mut station = [0; 6];
+    for octet in &mut station {
+        *octet = octets.next()?.ok()?;
+    }
+    octets.next().is_none().then_some(MacAddr(station))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interface_is_replaced_when_its_name_has_another_index() {
+        let mut identity = InterfaceIdentity::of("lo").unwrap();
+        assert!(!identity.is_replaced());
+        identity.index += 1;
+        assert!(identity.is_replaced());
+        identity.name = "hf-missing".to_owned();
+        assert!(!identity.is_replaced());
+    }
+
+    #[test]
+    fn mac_addresses_are_parsed_in_sysfs_format() {
+        assert_eq!(parse_station("02:00:00:00:aa:01"), Some(MacAddr([2, 0, 0, 0, 0xaa, 1])));
+        for text in ["", "02:00:00:00:aa", "02:00:00:00:aa:01:02", "02:00:00:00:aa:zz"] {
+            assert_eq!(parse_station(text), None, "{text:?}");
+        }
+    }
+}

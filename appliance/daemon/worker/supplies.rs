@@ -1,0 +1,113 @@
+//! Builds a worker in its own thread, because memory is placed on the NUMA node of the CPU that
+//! first writes to it.
+
+use super::thread::Polled;
+use holdfast_crypto::Engine;
+use holdfast_datapath::{
+    COMMAND_RING, Counters, EVENT_RING, EventReceiver, Handoff, LeaseCell, PollResult, RingSender,
+    TablesReader, TrunkPort, Worker, WorkerCommand, WorkerLimits, WorkerParts, event_rings, ring,
+};
+use holdfast_dpdk_wrap::{Mbuf, QueuePair};
+use holdfast_packet::{MacAddr, Nanos, Port, VlanId};
+use std::sync::Arc;
+
+/// The controller's ends of a worker's rings, and the worker's counters.
+#[derive(Debug)]
+pub(super) struct Ends {
+    pub(super) commands: RingSender<WorkerCommand>,
+    pub(super) events: EventReceiver,
+    pub(super) counters: Arc<Counters>,
+}
+
+/// The parts of a worker, except the queues of its outside and inside ports.
+pub(super) struct Supplies {
+    /// The queues to the target on this host, with the MAC address of the host's end.
+    pub(super) local: Option<(QueuePair, MacAddr)>,
+    pub(super) handoff: Handoff<Mbuf>,
+    pub(super) tables: TablesReader,
+    pub(super) lease: LeaseCell,
+    /// The capacity of the worker's flow table.
+    pub(super) flows: usize,
+    /// The number of the worker's holding buffers.
+    pub(super) held: usize,
+}
+
+impl<P: Port> Polled for Worker<P> {
+    #[inline]
+    fn poll(&mut self, now: Nanos) -> PollResult {
+        Self::poll(self, now)
+    }
+
+    #[inline]
+    fn sent_at(&self) -> Option<Nanos> {
+        Self::sent_at(self)
+    }
+
+    fn watched_until(&mut self, time: Nanos) {
+        Self::watched_until(self, time);
+    }
+}
+
+impl Supplies {
+    /// Builds a worker for two untagged networks.
+    pub(super) fn on_ports(
+        mut self,
+        outside: QueuePair,
+        inside: QueuePair,
+    ) -> (Worker<QueuePair>, Ends) {
+        let local = self.local.take();
+        self.assemble(outside, inside, local, Arc::new(Counters::new()))
+    }
+
+    /// Builds a worker for networks that may have VLAN tags. If `inside` is `None`, both networks
+    /// use the outside port.
+    pub(super) fn on_trunks(
+        mut self,
+        outside: QueuePair,
+        inside: Option<QueuePair>,
+        vlans: [Option<VlanId>; 2],
+    ) -> (Worker<TrunkPort<QueuePair>>, Ends) {
+        let counters = Arc::new(Counters::new());
+        let local = self.local.take();
+        let local = local.map(|(queue, host)| (TrunkPort::alone(queue, None, &counters), host));
+        let (outside, inside) = match inside {
+            Some(inside) => {
+                let [of_outside, of_inside] = vlans;
+                let outside = TrunkPort::alone(outside, of_outside, &counters);
+                (outside, TrunkPort::alone(inside, of_inside, &counters))
+            }
+            None => TrunkPort::both(outside, vlans, &counters),
+        };
+        self.assemble(outside, inside, local, counters)
+    }
+
+    fn assemble<P: Port<Buf = Mbuf>>(
+        self,
+        outside: P,
+        inside: P,
+        local: Option<(P, MacAddr)>,
+        counters: Arc<Counters>,
+    ) -> (Worker<P>, Ends) {
+        let (command_sender, commands) = ring(COMMAND_RING);
+        let (events, event_receiver) = event_rings(EVENT_RING, self.handoff.workers());
+        let mut worker = Worker::new(WorkerParts {
+            outside,
+            inside,
+            commands,
+            events,
+            lease: self.lease,
+            clock: crate::common::clock::now,
+            tables: self.tables,
+            counters: Arc::clone(&counters),
+            handoff: self.handoff,
+            aead: Box::new(Engine),
+            limits: WorkerLimits { flows: self.flows, held: self.held, ..WorkerLimits::default() },
+        });
+        worker.touch_holding_memory();
+        let worker = match local {
+            Some((queue, station)) => worker.with_local(queue, station),
+            None => worker,
+        };
+        (worker, Ends { commands: command_sender, events: event_receiver, counters })
+    }
+}

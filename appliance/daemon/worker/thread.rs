@@ -1,0 +1,345 @@
+//! A worker thread and its polling loop.
+
+use super::WorkerError;
+use super::idle::{Idle, IdlePolicy, Pause, Ports};
+use super::sleep::Sleep;
+use crate::common::clock;
+use crate::common::life_locks::LifeLocks;
+use holdfast_datapath::PollResult;
+use holdfast_dpdk_wrap::{Eal, RegisteredThread};
+use holdfast_member::ThreadSight;
+use holdfast_packet::Nanos;
+use rustix::thread::{CpuSet, Pid, gettid, sched_setaffinity, set_current_timer_slack};
+use std::fmt;
+use std::fs;
+use std::mem::replace;
+use std::num::NonZeroU64;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc;
+use std::thread::{self, JoinHandle};
+
+/// The settings of a worker thread.
+#[derive(Debug)]
+pub(super) struct ThreadOptions {
+    /// The worker's number.
+    pub(super) worker: u32,
+    /// The CPU that the thread is pinned to. `None` lets the kernel choose.
+    pub(super) cpu: Option<usize>,
+    pub(super) idle: IdlePolicy,
+    pub(super) locks: Option<&'static LifeLocks>,
+    /// One descriptor per port that is readable while a frame waits. Empty if the ports must be
+    /// polled.
+    pub(super) ports: Vec<OwnedFd>,
+}
+
+/// A worker that a thread polls.
+pub(super) trait Polled {
+    fn poll(&mut self, now: Nanos) -> PollResult;
+    /// See [`holdfast_datapath::Worker::sent_at`].
+    fn sent_at(&self) -> Option<Nanos>;
+    /// Notes that a frame arriving between the last poll and `time` would have been handled
+    /// immediately.
+    fn watched_until(&mut self, time: Nanos);
+}
+
+/// A running worker thread. Stopped and joined when dropped.
+#[derive(Debug)]
+pub(super) struct WorkerThread {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+    id: Pid,
+}
+
+/// The state that a worker thread shares with the controller.
+#[derive(Debug)]
+struct Shared {
+    stop: AtomicBool,
+    /// The end of the thread's sleep, in nanoseconds. Until then, the thread does not count as
+    /// stuck.
+    wakes_at: AtomicU64,
+    sleep: Sleep,
+}
+
+impl Shared {
+    fn new(ports: Vec<OwnedFd>) -> std::io::Result<Self> {
+        let sleep = Sleep::new(ports)?;
+        Ok(Self { stop: AtomicBool::new(false), wakes_at: AtomicU64::new(0), sleep })
+    }
+}
+
+/// A signal that wakes the controller at most once until it is rearmed.
+///
+/// The worker pushes events and calls [`Bell::ring`]. The controller finds the ring empty, calls
+/// [`Bell::rearm`] and checks the ring again. Both swap the same flag. If the worker finds the flag
+/// set, its swap is ordered before the controller's, whose second check then sees the events. So no
+/// wake-up is lost, and a worker makes at most one system call per rearm.
+pub(super) struct Bell {
+    rung: AtomicBool,
+    wake: Arc<dyn Fn() + Send + Sync>,
+}
+
+/// The wake-up signals from one worker. Punts have their own, which is not armed while the
+/// controller has no time for them.
+#[derive(Debug)]
+pub(super) struct Bells {
+    pub(super) events: Bell,
+    pub(super) punts: Bell,
+}
+
+impl Bells {
+    pub(super) fn new(wake: &Arc<dyn Fn() + Send + Sync>) -> Self {
+        Self { events: Bell::new(Arc::clone(wake)), punts: Bell::new(Arc::clone(wake)) }
+    }
+}
+
+impl WorkerThread {
+    /// Starts a thread that pins itself to its CPU, calls `build`, and polls the result until it is
+    /// stopped. Waits for `build` and returns its second value, which is for the controller.
+    ///
+    /// # Errors
+    /// See [`WorkerError`]. The thread has ended in that case.
+    pub(super) fn start<P, C>(
+        eal: Eal,
+        mut options: ThreadOptions,
+        bells: Arc<Bells>,
+        build: impl FnOnce() -> (P, C) + Send + 'static,
+    ) -> Result<(Self, C), WorkerError>
+    where
+        P: Polled,
+        C: Send + 'static,
+    {
+        let shared = Shared::new(std::mem::take(&mut options.ports));
+        let shared = Arc::new(shared.map_err(WorkerError::Thread)?);
+        let (report, set_up) = mpsc::channel();
+        let of_thread = Arc::clone(&shared);
+        let worker = options.worker;
+        let body = move || {
+            let identity = match set_up_this_thread(eal, &options) {
+                Ok(identity) => identity,
+                Err(error) => {
+                    let _ = report.send(Err(error));
+                    return;
+                }
+            };
+            let (mut polled, for_controller) = build();
+            let _ = report.send(Ok((gettid(), for_controller)));
+            run(&mut polled, options.idle, &of_thread, &bells);
+            // Return the buffers while the thread still has its mempool cache.
+            drop(polled);
+            drop(identity);
+        };
+        let thread = thread::Builder::new()
+            .name(format!("worker-{worker}"))
+            .spawn(body)
+            .map_err(WorkerError::Thread)?;
+        match set_up.recv() {
+            Ok(Ok((id, made))) => Ok((Self { shared, thread: Some(thread), id }, made)),
+            Ok(Err(error)) => Err(error),
+            Err(_) => Err(WorkerError::Died { worker }),
+        }
+    }
+
+    /// Wakes the worker if it is sleeping.
+    pub(super) fn wake(&self) {
+        self.shared.wakes_at.store(0, Ordering::Relaxed);
+        self.shared.sleep.end();
+    }
+
+    /// Returns whether the worker is in an intended sleep and has not been woken.
+    pub(super) fn is_resting(&self, now: Nanos) -> bool {
+        now.0 < self.shared.wakes_at.load(Ordering::Relaxed)
+    }
+
+    /// Returns the thread's scheduler state and CPU time, if available. Reading them from procfs
+    /// takes a few microseconds.
+    pub(super) fn sight(&self) -> Option<ThreadSight> {
+        let path = format!("/proc/self/task/{}/stat", self.id.as_raw_nonzero());
+        parse_sight(&fs::read_to_string(path).ok()?)
+    }
+}
+
+/// Parses a thread's `stat` file (proc(5)). After the name in parentheses, the first field is the
+/// state. The twelfth and thirteenth are the user and system time, in hundredths of a second.
+fn parse_sight(stat: &str) -> Option<ThreadSight> {
+    const NS_PER_TICK: u64 = 10_000_000;
+    let (_, behind_name) = stat.rsplit_once(") ")?;
+    let mut fields = behind_name.split(' ');
+    let runnable = fields.next()? == "R";
+    let mut times = fields.skip(10).map_while(|field| field.parse::<u64>().ok());
+    let ticks = times.next()?.saturating_add(times.next()?);
+    Some(ThreadSight { runnable, cpu_ns: ticks.saturating_mul(NS_PER_TICK) })
+}
+
+impl Drop for WorkerThread {
+    fn drop(&mut self) {
+        self.shared.stop.store(true, Ordering::Relaxed);
+        self.wake();
+        if let Some(thread) = self.thread.take() {
+            // A panic has already been printed to standard error.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Bell {
+    pub(super) fn new(wake: Arc<dyn Fn() + Send + Sync>) -> Self {
+        Self { rung: AtomicBool::new(false), wake }
+    }
+
+    /// Wakes the controller, unless it was already woken since the last rearm.
+    pub(super) fn ring(&self) {
+        if !self.rung.swap(true, Ordering::AcqRel) {
+            (self.wake)();
+        }
+    }
+
+    /// Lets the next [`Bell::ring`] wake the controller.
+    pub(super) fn rearm(&self) {
+        self.rung.swap(false, Ordering::AcqRel);
+    }
+}
+
+impl fmt::Debug for Bell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Bell").field("rung", &self.rung).finish_non_exhaustive()
+    }
+}
+
+fn set_up_this_thread(eal: Eal, options: &ThreadOptions) -> Result<RegisteredThread, WorkerError> {
+    // This must happen before the thread can send. If it fails, the crash monitor cannot report a
+    // crash, but everything else works.
+    if let Some(Err(error)) = options.locks.map(LifeLocks::hold) {
+        tracing::warn!(worker = options.worker, %error, "cannot register this worker thread with the guardian, so the \
+            guardian will not report a crash of this daemon");
+    }
+    if let Some(cpu) = options.cpu {
+        let mut cpus = CpuSet::new();
+        if cpu >= CpuSet::MAX_CPU {
+            return Err(WorkerError::NoSuchCpu { cpu });
+        }
+        cpus.set(cpu);
+        sched_setaffinity(None, &cpus).map_err(|_| WorkerError::NoSuchCpu { cpu })?;
+    }
+    // The kernel otherwise adds 50 microseconds to every sleep. Failing only costs latency.
+    let _ = set_current_timer_slack(NonZeroU64::new(1));
+    Ok(RegisteredThread::register(eal)?)
+}
+
+fn run(
+    worker: &mut impl Polled,
+    policy: IdlePolicy,
+    Shared { stop, wakes_at, sleep }: &Shared,
+    bells: &Bells,
+) {
+    let mut idle = Idle::new(policy, clock::now());
+    let usual = if sleep.has_ports() { Ports::Waking } else { Ports::Mute };
+    let mut ports = usual;
+    let mut recent = None;
+    while !stop.load(Ordering::Relaxed) {
+        let now = recent.take().unwrap_or_else(clock::now);
+        let result = worker.poll(now);
+        if result.events_pushed {
+            bells.events.ring();
+        }
+        if result.punts_pushed {
+            bells.punts.ring();
+        }
+        let (time, watching) = match idle.after_poll(now, result, replace(&mut ports, usual)) {
+            Pause::None => {
+                recent = worker.sent_at();
+                continue;
+            }
+            Pause::Relax => {
+                std::hint::spin_loop();
+                continue;
+            }
+            Pause::Sleep(time) => (time, false),
+            Pause::Watch(time) => (time, true),
+        };
+        let end = now.plus_ns(u64::try_from(time.as_nanos()).unwrap_or(0));
+        wakes_at.store(end.0, Ordering::Relaxed);
+        if sleep.last(time, watching) {
+            wakes_at.store(0, Ordering::Relaxed);
+            ports = Ports::Woke;
+        }
+        if watching {
+            worker.watched_until(clock::now().min(end));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::AtomicU32;
+
+    impl<F: FnMut(Nanos) -> PollResult> Polled for F {
+        fn poll(&mut self, now: Nanos) -> PollResult {
+            self(now)
+        }
+
+        fn sent_at(&self) -> Option<Nanos> {
+            None
+        }
+
+        fn watched_until(&mut self, _: Nanos) {}
+    }
+
+    #[test]
+    fn the_controller_is_woken_once_until_the_bell_is_rearmed() {
+        let wakes = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&wakes);
+        let bell = Bell::new(Arc::new(move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+        }));
+        bell.ring();
+        bell.ring();
+        assert_eq!(wakes.load(Ordering::Relaxed), 1);
+        bell.rearm();
+        bell.ring();
+        assert_eq!(wakes.load(Ordering::Relaxed), 2);
+    }
+
+    #[test]
+    fn thread_state_and_cpu_time_are_parsed_from_proc_stat() {
+        let stat = "7 (worker) R) S 1 2 3 0 -1 4194368 90 0 0 0 12 30 0 0 20 0 9 0 100 0 0";
+        let seen = parse_sight(stat);
+        assert_eq!(seen, Some(ThreadSight { runnable: false, cpu_ns: 420_000_000 }));
+        for cut in ["", "7 (worker", "7 (worker) S 1 2 3"] {
+            assert_eq!(parse_sight(cut), None, "{cut:?}");
+        }
+        let own = fs::read_to_string("/proc/thread-self/stat").unwrap();
+        assert!(parse_sight(&own).is_some_and(|own| own.runnable));
+    }
+
+    #[test]
+    fn the_worker_loop_polls_wakes_the_controller_and_stops() {
+        let shared = Shared::new(Vec::new()).unwrap();
+        let wakes = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&wakes);
+        let wake: Arc<dyn Fn() + Send + Sync> = Arc::new(move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+        });
+        let mut polls = 0;
+        let mut poll = |_| {
+            polls += 1;
+            shared.stop.store(polls == 500, Ordering::Relaxed);
+            PollResult {
+                packets: 0,
+                events_pushed: polls == 7,
+                punts_pushed: polls > 9,
+                is_on_duty: true,
+            }
+        };
+        let before = clock::now();
+        run(&mut poll, IdlePolicy::Adaptive { sleep_us: 1 }, &shared, &Bells::new(&wake));
+        let wakes_at = Nanos(shared.wakes_at.load(Ordering::Relaxed));
+        assert!(
+            before < wakes_at && wakes_at <= clock::now(),
+            "its last sleep was told, and is over"
+        );
+        assert_eq!((polls, wakes.load(Ordering::Relaxed)), (500, 2), "each bell rings once");
+    }
+}

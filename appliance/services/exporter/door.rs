@@ -1,0 +1,237 @@
+//! The exporter's listening sockets: TLS, one thread and one deadline for each connection.
+
+use super::http::{Answer, Policy, Request, read_head};
+use super::places::{Places, Stage};
+use crate::common::deadline::DeadlineStream;
+use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+/// The time for a whole connection, from the TLS handshake to the end of the answer. Prometheus
+/// waits as long by default.
+const CONNECTION_TIME: Duration = Duration::from_secs(10);
+/// The time for one read or write.
+const SILENCE: Duration = Duration::from_secs(5);
+/// The pause after `accept` has failed.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// The most bytes that are read and discarded after the answer.
+const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
+/// The minimum token length. Shorter tokens can be guessed.
+const TOKEN_LEN_MIN: usize = 16;
+
+/// A listening socket of the exporter, with its access policy.
+#[derive(Debug)]
+pub struct Door {
+    listener: TcpListener,
+    tls: Option<Arc<ServerConfig>>,
+    policy: Policy,
+    pub(super) connection_time: Duration,
+    places: Mutex<Places<Arc<TcpStream>>>,
+}
+
+/// An error in setting up a listener of the exporter.
+#[derive(Debug, thiserror::Error)]
+pub enum DoorError {
+    /// The address is not a loopback address, and TLS or the token is missing. Anyone could read
+    /// connection names and traffic counters.
+    #[error(
+        "{0} is not a loopback address, so the exporter requires TLS and a token: specify --certificate, --key and --token-file"
+    )]
+    Open(SocketAddr),
+    /// A file cannot be used.
+    #[error("{path}: {what}")]
+    File {
+        /// The path of the file.
+        path: PathBuf,
+        /// A description of the problem.
+        what: String,
+    },
+    /// Binding the listening socket failed.
+    #[error("cannot listen on {address}: {source}")]
+    Listen {
+        /// The listening address.
+        address: SocketAddr,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+}
+
+impl Door {
+    /// Listens on `address`. A non-loopback address requires a TLS certificate and key, and a file
+    /// whose first line is the token. With neither TLS nor a token, only requests for `localhost`,
+    /// IP addresses and the names in `hosts` are served.
+    ///
+    /// # Errors
+    /// Returns a [`DoorError`] if these requirements are not met, a file is unusable or binding
+    /// fails.
+    pub fn new(
+        address: SocketAddr,
+        certificate: Option<(&Path, &Path)>,
+        token: Option<&Path>,
+        hosts: &[String],
+    ) -> Result<Self, DoorError> {
+        if !address.ip().is_loopback() && (certificate.is_none() || token.is_none()) {
+            return Err(DoorError::Open(address));
+        }
+        let tls = certificate.map(|(chain, key)| config(chain, key)).transpose()?.map(Arc::new);
+        let policy = match token {
+            Some(path) => Policy::Token(read_token(path)?),
+            None if tls.is_some() => Policy::Anyone,
+            None => Policy::Hosts(hosts.to_vec()),
+        };
+        Self::bind(address, tls, policy)
+    }
+
+    /// Listens for the probes of load balancers: plain HTTP, with status codes only.
+    ///
+    /// # Errors
+    /// [`DoorError::Listen`].
+    pub fn for_probes(address: SocketAddr) -> Result<Self, DoorError> {
+        Self::bind(address, None, Policy::ProbesOnly)
+    }
+
+    fn bind(
+        address: SocketAddr,
+        tls: Option<Arc<ServerConfig>>,
+        policy: Policy,
+    ) -> Result<Self, DoorError> {
+        let listener = TcpListener::bind(address);
+        let listener = listener.map_err(|source| DoorError::Listen { address, source })?;
+        let places = Mutex::new(Places::new());
+        Ok(Self { listener, tls, policy, connection_time: CONNECTION_TIME, places })
+    }
+
+    /// Returns the listening address.
+    ///
+    /// # Errors
+    /// Returns the error of `getsockname`.
+    pub fn address(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+
+    /// Answers requests until the process is ended.
+    pub(super) fn serve(&self, answer: &(impl Fn(&Request) -> Answer + Sync)) -> ! {
+        thread::scope(|scope| {
+            loop {
+                // Errors such as a lack of file descriptors are temporary, so `accept` is retried.
+                let Ok((stream, from)) = self.listener.accept() else {
+                    thread::sleep(ACCEPT_RETRY);
+                    continue;
+                };
+                let stream = Arc::new(stream);
+                let admitted = super::lock(&self.places).admit(from.ip(), Arc::clone(&stream));
+                let Some((number, evicted)) = admitted else { continue };
+                // This ends the read or write in which the evicted connection's thread waits.
+                let _closed = evicted.map(|stream| stream.shutdown(Shutdown::Both));
+                let place = Place { door: self, number };
+                // If no thread can be started, only this connection is lost. A client that
+                // disconnects gets no answer.
+                let _started = thread::Builder::new()
+                    .name("request".into())
+                    .spawn_scoped(scope, move || drop(place.serve(&stream, answer)));
+            }
+        })
+    }
+}
+
+/// A connection's entry in the table, which it holds until it is dropped.
+struct Place<'a> {
+    door: &'a Door,
+    number: u64,
+}
+
+impl Place<'_> {
+    fn serve(&self, socket: &TcpStream, answer: &impl Fn(&Request) -> Answer) -> io::Result<()> {
+        let mut stream = DeadlineStream::new(socket, self.door.connection_time, SILENCE);
+        match &self.door.tls {
+            None => self.converse(&mut stream, answer)?,
+            Some(config) => {
+                let session =
+                    ServerConnection::new(Arc::clone(config)).map_err(io::Error::other)?;
+                let mut tls = StreamOwned::new(session, &mut stream);
+                self.converse(&mut tls, answer)?;
+                tls.conn.send_close_notify();
+                tls.flush()?;
+            }
+        }
+        // Closing with unread bytes would send a reset, which can destroy the answer (RFC 9112,
+        // section 9.6).
+        self.advance(Stage::Closing)?;
+        socket.shutdown(Shutdown::Write)?;
+        io::copy(&mut stream.take(DISCARDED_BYTES_MAX), &mut io::sink()).map(drop)
+    }
+
+    fn converse(
+        &self,
+        stream: &mut (impl Read + Write),
+        answer: &impl Fn(&Request) -> Answer,
+    ) -> io::Result<()> {
+        let head = read_head(stream)?;
+        self.advance(Stage::Answering)?;
+        let response = self.door.policy.respond(&head, answer);
+        self.advance(Stage::Writing)?;
+        stream.write_all(&response)?;
+        stream.flush()
+    }
+
+    fn advance(&self, stage: Stage) -> io::Result<()> {
+        let has_place = super::lock(&self.door.places).advance(self.number, stage);
+        has_place.then_some(()).ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        super::lock(&self.door.places).leave(self.number);
+    }
+}
+
+fn config(chain: &Path, key: &Path) -> Result<ServerConfig, DoorError> {
+    let bad = |path: &Path, what: String| DoorError::File { path: path.to_owned(), what };
+    let read =
+        |path: &Path, limit| files::read(path, limit).map_err(|error| bad(path, error.to_string()));
+    let certificates = CertificateDer::pem_slice_iter(&read(chain, CERTIFICATE_BYTES_MAX)?)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| bad(chain, error.to_string()))?;
+    let private = PrivateKeyDer::from_pem_slice(&read(key, SECRET_BYTES_MAX)?)
+        .map_err(|error| bad(key, error.to_string()))?;
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(certificates, private))
+        .map_err(|error| bad(chain, error.to_string()))
+}
+
+fn read_token(path: &Path) -> Result<String, DoorError> {
+    let bad = |what: String| DoorError::File { path: path.to_owned(), what };
+    let text = files::read_text(path, SECRET_BYTES_MAX).map_err(|error| bad(error.to_string()))?;
+    let token = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim();
+    if token.len() < TOKEN_LEN_MIN {
+        return Err(bad(format!("the token must be at least {TOKEN_LEN_MIN} characters long")));
+    }
+    Ok(token.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn non_loopback_exporter_requires_tls_and_short_tokens_are_rejected() {
+        let address = "192.0.2.1:9179".parse().unwrap();
+        assert!(matches!(Door::new(address, None, None, &[]), Err(DoorError::Open(_))));
+        let folder = tempfile::tempdir().unwrap();
+        let short = folder.path().join("token");
+        std::fs::write(&short, "abc\n").unwrap();
+        let here = "127.0.0.1:0".parse().unwrap();
+        let error = Door::new(here, None, Some(&short), &[]).unwrap_err().to_string();
+        assert!(error.contains("at least 16"), "{error}");
+    }
+}

@@ -1,0 +1,206 @@
+//! The last hour of samples, for the graphs on the status page.
+
+use super::sample::Sample;
+use holdfast_packet::Side;
+use serde::Serialize;
+use std::collections::{BTreeMap, VecDeque};
+
+/// The number of points kept: one hour at one point every ten seconds.
+const POINTS_MAX: usize = 360;
+/// The number of connections or targets that get their own curve, chosen by traffic. The rest are
+/// summed into one curve.
+pub(super) const CURVES_MAX: usize = 4;
+
+/// The counter values at one point in time.
+#[derive(Debug, Clone, Default)]
+struct Point {
+    unix_ms: u64,
+    octets: BTreeMap<&'static str, u64>,
+    connections: BTreeMap<String, u64>,
+    targets: BTreeMap<String, u64>,
+    drops: BTreeMap<String, u64>,
+}
+
+/// The recent points, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    points: VecDeque<Point>,
+}
+
+/// A named time series.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub(super) struct Curve {
+    pub(super) name: String,
+    pub(super) values: Vec<f64>,
+}
+
+/// The time series on the status page. Each has one value per interval between two points.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Curves {
+    /// The end of each interval, in Unix milliseconds.
+    pub(super) unix_ms: Vec<u64>,
+    /// Bits per second on the outside and inside ports.
+    pub(super) sides: Vec<Curve>,
+    /// Bits per second in the tunnels, in both directions, by connection.
+    pub(super) connections: Vec<Curve>,
+    /// New flows per second, by target.
+    pub(super) targets: Vec<Curve>,
+}
+
+impl History {
+    /// Adds a point, and drops the oldest point if the history is full.
+    pub(super) fn add(&mut self, sample: &Sample) {
+        let octets_of = |side: Side| {
+            let name = side.name();
+            let wanted = [format!("{name}_rx_bytes"), format!("{name}_tx_bytes")];
+            let counters = sample.counters.iter().filter(|it| wanted.contains(&it.name));
+            (name, counters.map(|it| it.value).sum())
+        };
+        let both = |it: &super::sample::Connection| it.octets_in.saturating_add(it.octets_out);
+        if self.points.len() >= POINTS_MAX {
+            self.points.pop_front();
+        }
+        self.points.push_back(Point {
+            unix_ms: sample.status.now_unix_ms,
+            octets: Side::ALL.into_iter().map(octets_of).collect(),
+            connections: sample.connections.iter().map(|(n, it)| (n.clone(), both(it))).collect(),
+            targets: sample
+                .status
+                .targets
+                .iter()
+                .map(|it| (it.name.clone(), it.connections))
+                .collect(),
+            drops: sample.drops.iter().map(|it| (it.name.clone(), it.packets)).collect(),
+        });
+    }
+
+    /// Returns the rates between consecutive points.
+    pub(super) fn curves(&self) -> Curves {
+        let sides = |point: &Point| {
+            point.octets.iter().map(|(name, octets)| ((*name).to_owned(), *octets)).collect()
+        };
+        Curves {
+            unix_ms: self.points.iter().skip(1).map(|point| point.unix_ms).collect(),
+            sides: self.rates(8.0, sides),
+            connections: self.rates(8.0, |point| point.connections.clone()),
+            targets: by_name(self.rates(1.0, |point| point.targets.clone())),
+        }
+    }
+
+    /// Returns the number of packets dropped since the first point, by reason.
+    pub(super) fn dropped(&self) -> BTreeMap<&str, u64> {
+        let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
+        for (before, now) in self.points.iter().zip(self.points.iter().skip(1)) {
+            for (name, count) in &now.drops {
+                let earlier = before.drops.get(name).copied().unwrap_or_default();
+                // A lower value means that the daemon has restarted and reset its counters.
+                let more = count.checked_sub(earlier).unwrap_or(*count);
+                let sum = sums.entry(name).or_default();
+                *sum = sum.saturating_add(more);
+            }
+        }
+        sums
+    }
+
+    /// Returns the per-second rates of the counters that `of` extracts, multiplied by `factor`. The
+    /// largest get their own curves, and the rest are summed.
+    fn rates(&self, factor: f64, of: impl Fn(&Point) -> BTreeMap<String, u64>) -> Vec<Curve> {
+        let mut curves: BTreeMap<String, Vec<f64>> = BTreeMap::new();
+        let pairs = self.points.iter().zip(self.points.iter().skip(1));
+        for (at, (before, now)) in pairs.enumerate() {
+            let seconds = now.unix_ms.saturating_sub(before.unix_ms).max(1) as f64 / 1_000.0;
+            let earlier = of(before);
+            for (name, count) in of(now) {
+                // A counter that was reset or is new has no rate for this interval.
+                let more = earlier.get(&name).and_then(|earlier| count.checked_sub(*earlier));
+                let values = curves.entry(name).or_default();
+                values.resize(at, 0.0);
+                values.push(more.unwrap_or(0) as f64 * factor / seconds);
+            }
+        }
+        let moments = self.points.len().saturating_sub(1);
+        let mut curves: Vec<Curve> = curves
+            .into_iter()
+            .map(|(name, mut values)| {
+                values.resize(moments, 0.0);
+                Curve { name, values }
+            })
+            .collect();
+        let weight = |curve: &Curve| curve.values.iter().sum::<f64>();
+        curves.sort_by(|a, b| weight(b).total_cmp(&weight(a)).then_with(|| a.name.cmp(&b.name)));
+        if curves.len() > CURVES_MAX + 1 {
+            let rest = curves.split_off(CURVES_MAX);
+            let sum = |at: usize| rest.iter().filter_map(|it| it.values.get(at)).sum();
+            let name = format!("{} others", rest.len());
+            curves.push(Curve { name, values: (0..moments).map(sum).collect() });
+        }
+        curves
+    }
+}
+
+/// Sorts a small number of curves by name, so that their order does not change with their values.
+fn by_name(mut curves: Vec<Curve>) -> Vec<Curve> {
+    if curves.len() <= CURVES_MAX {
+        curves.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+    curves
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::exporter::sample::Connection;
+    use holdfast_api::DropReason;
+
+    fn sample(second: u64, octets: &[(&str, u64)]) -> Sample {
+        let of = |(name, octets_in): &(&str, u64)| {
+            ((*name).to_owned(), Connection { octets_in: *octets_in, ..Connection::default() })
+        };
+        let mut sample =
+            Sample { connections: octets.iter().map(of).collect(), ..Sample::default() };
+        sample.status.now_unix_ms = second * 1_000;
+        sample
+    }
+
+    #[test]
+    fn history_rates_are_the_counter_differences_between_points() {
+        let mut history = History::default();
+        history.add(&sample(0, &[("a", 100)]));
+        history.add(&sample(10, &[("a", 1_100), ("b", 5_000)]));
+        history.add(&sample(20, &[("a", 50), ("b", 15_000)]));
+        let curves = history.curves();
+        assert_eq!(curves.unix_ms, [10_000, 20_000]);
+        let of = |name: &str| curves.connections.iter().find(|it| it.name == name).unwrap();
+        assert_eq!(of("a").values, [800.0, 0.0], "it began anew");
+        assert_eq!(of("b").values, [0.0, 8_000.0], "what it had before is not of this interval");
+    }
+
+    #[test]
+    fn drops_are_counted_from_the_first_point_and_over_a_restart() {
+        let mut history = History::default();
+        for packets in [1_000, 1_007, 2, 5] {
+            let mut sample = sample(packets, &[]);
+            let name = "replayed".to_owned();
+            sample.drops.push(DropReason { name, packets, ..DropReason::default() });
+            history.add(&sample);
+        }
+        assert_eq!(history.dropped(), [("replayed", 12)].into());
+    }
+
+    #[test]
+    fn busiest_connections_get_their_own_curves_and_the_rest_are_summed() {
+        let names: Vec<String> = (0..1_000).map(|n| format!("c{n:03}")).collect();
+        let with = |factor: u64| -> Vec<(&str, u64)> {
+            names.iter().zip(1..).map(|(name, n)| (name.as_str(), n * factor)).collect()
+        };
+        let mut history = History::default();
+        for second in 0..=POINTS_MAX as u64 + 9 {
+            history.add(&sample(second, &with(second)));
+        }
+        let curves = history.curves();
+        let shown: Vec<&str> = curves.connections.iter().map(|it| it.name.as_str()).collect();
+        assert_eq!(shown, ["c999", "c998", "c997", "c996", "996 others"]);
+        assert_eq!(curves.connections[4].values.len(), POINTS_MAX - 1);
+        assert_eq!(curves.connections[4].values[0], (1..=996).sum::<u64>() as f64 * 8.0);
+    }
+}

@@ -1,0 +1,129 @@
+//! Encodes a sample in the OpenMetrics format for Prometheus.
+
+mod families;
+#[cfg(test)]
+mod reference;
+
+use super::sample::Sample;
+use families::{FAMILIES, Family, Series, Type, UP};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+use std::fmt;
+
+/// Returns all metrics as text, or only `holdfast_up` with the value 0 if the daemon did not
+/// answer.
+pub(super) fn text(sample: Result<&Sample, &str>) -> String {
+    let mut registry = Registry::with_prefix("holdfast");
+    registry.register_collector(Box::new(Figures(sample.ok().cloned())));
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    let _written = encode(&mut text, &registry);
+    text
+}
+
+#[derive(Debug)]
+struct Figures(Option<Sample>);
+
+impl Collector for Figures {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let Some(sample) = &self.0 else {
+            return write(&mut encoder, &UP, vec![(Vec::new(), 0.0)], ConstGauge::new);
+        };
+        FAMILIES.iter().try_for_each(|family| {
+            let series = (family.series)(sample);
+            match family.kind {
+                Type::Gauge => write(&mut encoder, family, series, ConstGauge::new),
+                Type::Counter => write(&mut encoder, family, series, ConstCounter::new),
+            }
+        })
+    }
+}
+
+/// Writes one metric family, or nothing if it has no series.
+fn write<M: EncodeMetric>(
+    encoder: &mut DescriptorEncoder<'_>,
+    family: &Family,
+    series: Series,
+    metric: fn(f64) -> M,
+) -> fmt::Result {
+    if series.is_empty() {
+        return Ok(());
+    }
+    let kind = metric(0.0).metric_type();
+    let mut encoder = encoder.encode_descriptor(family.name, family.help, family.unit, kind)?;
+    for (label_values, value) in series {
+        if family.labels.is_empty() {
+            return metric(value).encode(encoder);
+        }
+        let labels: Vec<_> = family.labels.iter().copied().zip(label_values).collect();
+        metric(value).encode(encoder.encode_family(&labels)?)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::exporter::sample::Connection;
+    use holdfast_api::{ClusterStatus, DropReason, MemberInfo, Ownership, Role, Status, Target};
+
+    #[test]
+    fn a_scrape_includes_connections_that_are_down_and_escapes_names() {
+        let mut sample = Sample { status: Status::default(), ..Sample::default() };
+        sample.status.role = Role::Owner.into();
+        sample.connections.insert("a \"b\"\\\n".into(), Connection::default());
+        let up = Connection { peers: 2, octets_in: 7, ..Connection::default() };
+        sample.connections.insert("road".into(), up);
+        sample.drops.push(DropReason {
+            name: "replayed".into(),
+            packets: 3,
+            ..DropReason::default()
+        });
+        sample.status.targets.push(Target {
+            name: "web1".into(),
+            mac: "x".into(),
+            ..Target::default()
+        });
+        let text = text(Ok(&sample));
+        for line in [
+            "holdfast_up 1.0",
+            "holdfast_owner 1.0",
+            "holdfast_connection_peers{connection=\"a \\\"b\\\"\\\\\\n\"} 0.0",
+            "holdfast_connection_peers{connection=\"road\"} 2.0",
+            "holdfast_connection_bytes_total{connection=\"road\",direction=\"in\"} 7.0",
+            "holdfast_dropped_packets_total{reason=\"replayed\"} 3.0",
+            "holdfast_target_up{target=\"web1\"} 1.0",
+            "# UNIT holdfast_connection_bytes bytes",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
+        }
+        assert!(text.ends_with("# EOF\n"));
+    }
+
+    #[test]
+    fn owner_seen_metric_is_1_only_while_the_owner_leads_and_is_connected() {
+        for (leader, connected, seen) in
+            [(Some(2), true, 1), (Some(2), false, 0), (Some(3), true, 0), (None, true, 0)]
+        {
+            let mut sample = Sample::default();
+            sample.status.cluster = Some(ClusterStatus {
+                owner: Some(Ownership { member: 2, ..Ownership::default() }),
+                members: vec![MemberInfo { member: 2, connected, ..MemberInfo::default() }],
+                leader,
+                ..ClusterStatus::default()
+            });
+            let text = text(Ok(&sample));
+            assert!(text.contains(&format!("\nholdfast_owner_seen {seen}.0\n")), "{text}");
+        }
+    }
+
+    #[test]
+    fn up_metric_is_0_when_the_daemon_does_not_answer() {
+        let text = text(Err("no socket"));
+        assert!(text.contains("holdfast_up 0.0") && !text.contains("owner"), "{text}");
+    }
+}

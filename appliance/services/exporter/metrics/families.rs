@@ -1,0 +1,374 @@
+//! The table of all metrics, from which both `/metrics` and `docs/metrics.md` are made.
+
+use crate::common::stats::Kind;
+use crate::services::exporter::sample::{CHILD_SAS_MAX, Connection, Sample};
+use holdfast_api::{ClusterStatus, Health, MemberInfo, Target};
+use prometheus_client::registry::Unit;
+
+/// The series of one family: the values of the family's labels, in their order, and the value of
+/// the metric.
+pub(super) type Series = Vec<(Vec<String>, f64)>;
+
+/// The OpenMetrics type of a family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Type {
+    Gauge,
+    Counter,
+}
+
+/// A metric family.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Family {
+    /// The name without the prefix `holdfast_` and without the suffixes for the unit and for
+    /// counters.
+    pub(super) name: &'static str,
+    pub(super) kind: Type,
+    pub(super) unit: Option<&'static Unit>,
+    pub(super) labels: &'static [&'static str],
+    /// The description. It is written unescaped, so it must not contain quotes, backslashes or line
+    /// breaks.
+    pub(super) help: &'static str,
+    pub(super) series: fn(&Sample) -> Series,
+}
+
+const fn gauge(name: &'static str, help: &'static str, series: fn(&Sample) -> Series) -> Family {
+    Family { name, kind: Type::Gauge, unit: None, labels: &[], help, series }
+}
+
+const fn counter(name: &'static str, help: &'static str, series: fn(&Sample) -> Series) -> Family {
+    Family { kind: Type::Counter, ..gauge(name, help, series) }
+}
+
+impl Family {
+    const fn unit(self, unit: &'static Unit) -> Self {
+        Self { unit: Some(unit), ..self }
+    }
+
+    const fn labels(self, labels: &'static [&'static str]) -> Self {
+        Self { labels, ..self }
+    }
+}
+
+const SECONDS: &Unit = &Unit::Seconds;
+const BYTES: &Unit = &Unit::Bytes;
+
+/// The only family that is exported while the daemon does not respond.
+pub(super) const UP: Family = gauge(
+    "up",
+    "1 if holdfastd responds to the exporter, otherwise 0. While it is 0, all other metrics \
+         are absent.",
+    |_| flag(true),
+);
+
+/// Every family, in the order of the output.
+pub(super) const FAMILIES: &[Family] = &[
+    UP,
+    gauge(
+        "release",
+        "Always 1. The label contains the Holdfast release that this member runs.",
+        |it| vec![(vec![it.status.version.clone()], 1.0)],
+    )
+    .labels(&["version"]),
+    gauge(
+        "healthy",
+        "1 if `holdfast status` on this member reports no problem, otherwise 0.",
+        |it| flag(it.status.health == i32::from(Health::Ok)),
+    ),
+    gauge("problems", "Number of problems that `holdfast status` reports on this member.", |it| {
+        single(it.status.problems.len() as f64)
+    }),
+    gauge(
+        "owner",
+        "1 if this member is the owner (the active member, which serves the common address), \
+         otherwise 0.",
+        |it| flag(it.is_owner()),
+    ),
+    gauge(
+        "ready",
+        "1 if this member is the owner or could take over immediately, otherwise 0.",
+        |it| flag(it.is_ready()),
+    ),
+    gauge(
+        "lease_left",
+        "Time until this member's ownership lease expires unless it is extended. 0 if this \
+         member has no ownership lease.",
+        |it| single(it.status.lease_left_us as f64 / 1e6),
+    )
+    .unit(SECONDS),
+    gauge(
+        "start_time",
+        "Time at which holdfastd started, in seconds since the Unix epoch.",
+        |it| single(it.status.started_unix_ms as f64 / 1e3),
+    )
+    .unit(SECONDS),
+    gauge("ike_sas", "Number of IKE SAs.", |it| single(f64::from(it.status.ike_sas))),
+    gauge(
+        "child_sas",
+        "Number of Child SAs. An inbound and an outbound ESP SA count as one Child SA.",
+        |it| single(it.status.child_sas_total as f64),
+    ),
+    gauge(
+        "child_sas_ready",
+        "Number of Child SAs that a new owner could continue immediately after a failover.",
+        |it| single(it.status.child_sas_ready as f64),
+    ),
+    gauge("port_up", "1 if the link of the outside or inside port is up, otherwise 0.", |it| {
+        let ports = [("outside", it.status.outside_up), ("inside", it.status.inside_up)];
+        ports.map(|(side, up)| (vec![side.to_owned()], truth(up))).into()
+    })
+    .labels(&["side"]),
+    counter(
+        "log_writes",
+        "Number of times that the replicated log was written and synced to disk.",
+        |it| single(it.status.disk_writes as f64),
+    ),
+    counter(
+        "log_write",
+        "Total time spent writing and syncing the replicated log to disk.",
+        |it| single(it.status.disk_writes_us as f64 / 1e6),
+    )
+    .unit(SECONDS),
+    counter(
+        "commits",
+        "Number of committed entries of the replicated log whose commit latency was measured.",
+        |it| single(it.status.commits as f64),
+    ),
+    counter(
+        "commit",
+        "Total commit latency of entries of the replicated log, measured from when this member \
+         received an entry or, as the leader, proposed it.",
+        |it| single(it.status.commits_us as f64 / 1e6),
+    )
+    .unit(SECONDS),
+    gauge(
+        "log_disk_free",
+        "Free space on the disk of the data directory, which holds the replicated log.",
+        |it| single(it.status.disk_free_bytes as f64),
+    )
+    .unit(BYTES),
+    gauge(
+        "epoch",
+        "Epoch of the current owner, which increases with every failover or switchover. 0 if \
+         there is no owner.",
+        |it| {
+            of_cluster(it, |cluster| {
+                Some(cluster.owner.as_ref().map_or(0, |owner| owner.epoch) as f64)
+            })
+        },
+    ),
+    gauge(
+        "owner_seen",
+        "1 if the cluster has an owner that is also the Raft leader, and this member is that \
+         owner or is connected to it, otherwise 0.",
+        |it| of_cluster(it, |cluster| Some(truth(is_owner_seen(cluster)))),
+    ),
+    gauge("members", "Number of members in the cluster, including witnesses.", |it| {
+        of_cluster(it, |cluster| Some(cluster.members.len() as f64))
+    }),
+    gauge(
+        "members_connected",
+        "Number of members that this member is connected to, including itself.",
+        |it| {
+            of_cluster(it, |cluster| {
+                Some(cluster.members.iter().filter(|it| it.this || it.connected).count() as f64)
+            })
+        },
+    ),
+    gauge(
+        "successors_ready",
+        "Number of standbys that could take over immediately. Only the owner exports this \
+         metric.",
+        |it| of_cluster(it, |cluster| cluster.successors_ready.map(f64::from)),
+    ),
+    counter(
+        "log_applied",
+        "Number of entries of the replicated log that this member has applied.",
+        |it| of_cluster(it, |cluster| Some(cluster.applied_index as f64)),
+    ),
+    gauge(
+        "member_fit",
+        "1 if the labelled member reports that it is healthy and could serve traffic, otherwise \
+         0. Witnesses are omitted.",
+        |it| by_member(it, |member| (!member.witness).then(|| truth(member.fitness == "fit"))),
+    )
+    .labels(&["member"]),
+    gauge(
+        "member_round_trip",
+        "Typical round-trip time from this member to the labelled member.",
+        |it| by_member(it, |member| member.round_trip_us.map(|us| us as f64 / 1e6)),
+    )
+    .unit(SECONDS)
+    .labels(&["member"]),
+    gauge(
+        "certificate_days",
+        "Days until the cluster certificate of the labelled member expires.",
+        |it| by_member(it, |member| member.certificate_days.map(|days| days as f64)),
+    )
+    .labels(&["member"]),
+    gauge("authority_days", "Days until the cluster's CA certificate expires.", |it| {
+        of_cluster(it, |cluster| cluster.authority_days.map(|days| days as f64))
+    }),
+    counter(
+        "member_refusals",
+        "Number of rejected management connections and messages between this member and other \
+         members or target agents.",
+        |it| {
+            let refusals = it.cluster().into_iter().flat_map(|cluster| &cluster.refusals);
+            refusals.map(|refusal| (vec![refusal.reason.clone()], refusal.count as f64)).collect()
+        },
+    )
+    .labels(&["reason"]),
+    gauge(
+        "connections_left_out",
+        "1 if the per-connection metrics are omitted because there are too many Child SAs, \
+         otherwise 0.",
+        |it| flag(it.status.child_sas_total > CHILD_SAS_MAX),
+    ),
+    gauge(
+        "connection_peers",
+        "Number of IKE SAs of a connection. 0 means that the connection is configured but down. \
+         Only the owner exports this metric.",
+        |it| {
+            connections(it)
+                .map(|(name, connection)| (vec![name.clone()], connection.peers as f64))
+                .collect()
+        },
+    )
+    .labels(&["connection"]),
+    counter(
+        "connection",
+        "Bytes that the tunnels of a connection carried while this member was the owner. Only \
+         the owner exports this metric.",
+        |it| by_direction(it, |connection| [connection.octets_in, connection.octets_out]),
+    )
+    .unit(BYTES)
+    .labels(&["connection", "direction"]),
+    counter(
+        "connection_packets",
+        "Packets that the tunnels of a connection carried while this member was the owner. Only \
+         the owner exports this metric.",
+        |it| by_direction(it, |connection| [connection.packets_in, connection.packets_out]),
+    )
+    .labels(&["connection", "direction"]),
+    gauge(
+        "target_up",
+        "1 if a target (backend server) is reachable, otherwise 0. A target on the inside \
+         network is reachable if it answers ARP or neighbour discovery.",
+        |it| by_target(it, |target| truth(!target.mac.is_empty())),
+    )
+    .labels(&["target"]),
+    gauge(
+        "target_open",
+        "1 if a target accepts new flows and is not draining, otherwise 0.",
+        |it| by_target(it, |target| truth(target.open && !target.draining)),
+    )
+    .labels(&["target"]),
+    gauge(
+        "target_weight",
+        "Load-balancing weight of a target, which sets its share of new flows.",
+        |it| by_target(it, |target| f64::from(target.weight)),
+    )
+    .labels(&["target"]),
+    counter(
+        "target_connections",
+        "Number of flows that this member has assigned to a target as the owner.",
+        |it| by_target(it, |target| target.connections as f64),
+    )
+    .labels(&["target"]),
+    counter(
+        "dropped_packets",
+        "Packets that this member dropped or that were lost at one of its ports, by drop \
+         reason.",
+        |it| it.drops.iter().map(|drop| (vec![drop.name.clone()], drop.packets as f64)).collect(),
+    )
+    .labels(&["reason"]),
+    counter(
+        "port",
+        "Bytes received (rx) or sent (tx) on the outside or inside port, including Ethernet \
+         headers.",
+        |it| by_port(it, "bytes"),
+    )
+    .unit(BYTES)
+    .labels(&["side", "direction"]),
+    counter(
+        "port_packets",
+        "Packets received (rx) or sent (tx) on the outside or inside port.",
+        |it| by_port(it, "packets"),
+    )
+    .labels(&["side", "direction"]),
+    counter(
+        "worker_events",
+        "Other counters of the worker threads, under the names that `holdfast counters` shows.",
+        |it| {
+            let others =
+                it.counters.iter().filter(|it| it.kind != Kind::Drop && !is_of_port(&it.name));
+            others.map(|it| (vec![it.name.clone()], it.value as f64)).collect()
+        },
+    )
+    .labels(&["counter"]),
+];
+
+fn truth(value: bool) -> f64 {
+    f64::from(u8::from(value))
+}
+
+fn single(value: f64) -> Series {
+    vec![(Vec::new(), value)]
+}
+
+fn flag(value: bool) -> Series {
+    single(truth(value))
+}
+
+fn of_cluster(sample: &Sample, value: fn(&ClusterStatus) -> Option<f64>) -> Series {
+    sample.cluster().and_then(value).map(single).unwrap_or_default()
+}
+
+fn is_owner_seen(cluster: &ClusterStatus) -> bool {
+    // The log still names an owner after its death, until another member has taken over.
+    let is_owner = |it: &&MemberInfo| cluster.owner.as_ref().is_some_and(|o| o.member == it.member);
+    let owner = cluster.members.iter().find(is_owner);
+    owner.is_some_and(|it| cluster.leader == Some(it.member) && (it.this || it.connected))
+}
+
+fn by_member(sample: &Sample, value: fn(&MemberInfo) -> Option<f64>) -> Series {
+    let members = sample.cluster().into_iter().flat_map(|cluster| &cluster.members);
+    members.filter_map(|it| Some((vec![it.member.to_string()], value(it)?))).collect()
+}
+
+/// Returns the connections on the owner, and nothing on other members.
+fn connections(sample: &Sample) -> impl Iterator<Item = (&String, &Connection)> {
+    sample.connections.iter().filter(move |_| sample.is_owner())
+}
+
+fn by_direction(sample: &Sample, counts: fn(&Connection) -> [u64; 2]) -> Series {
+    let series = connections(sample).flat_map(|(name, connection)| {
+        let counts = ["in", "out"].into_iter().zip(counts(connection));
+        counts
+            .map(move |(direction, count)| (vec![name.clone(), direction.to_owned()], count as f64))
+    });
+    series.collect()
+}
+
+fn by_target(sample: &Sample, value: fn(&Target) -> f64) -> Series {
+    sample.status.targets.iter().map(|it| (vec![it.name.clone()], value(it))).collect()
+}
+
+fn by_port(sample: &Sample, what: &str) -> Series {
+    let counters = sample.counters.iter();
+    counters.filter_map(|it| Some((at_port(&it.name, what)?, it.value as f64))).collect()
+}
+
+/// Returns whether a worker counter is exported in one of the families for ports.
+pub(super) fn is_of_port(name: &str) -> bool {
+    ["bytes", "packets"].iter().any(|what| at_port(name, what).is_some())
+}
+
+/// Returns the side and the direction of a counter that is named like `outside_rx_bytes` and ends
+/// with `what`.
+fn at_port(name: &str, what: &str) -> Option<Vec<String>> {
+    let (side, rest) = name.split_once('_')?;
+    let direction = rest.strip_suffix(what)?.strip_suffix('_')?;
+    let is_port = matches!((side, direction), ("outside" | "inside", "rx" | "tx"));
+    is_port.then(|| vec![side.to_owned(), direction.to_owned()])
+}

@@ -1,0 +1,116 @@
+//! Generates `docs/metrics.md`.
+
+use super::families::{FAMILIES, Family, Type, is_of_port};
+use crate::common::reference_pages::{cell, check};
+use crate::common::stats::{Counter, Kind};
+use crate::services::exporter::sample::{CHILD_SAS_MAX, Connection, Sample};
+use holdfast_api::{ClusterStatus, DropReason, MemberInfo, Refusal, Role, Target};
+use holdfast_datapath::Metric;
+
+/// Returns the name of a family's series, as it is written in a query.
+fn series_name(family: &Family) -> String {
+    let unit = family.unit.map(|unit| format!("_{}", unit.as_str())).unwrap_or_default();
+    let total = if family.kind == Type::Counter { "_total" } else { "" };
+    format!("holdfast_{}{unit}{total}", family.name)
+}
+
+fn row(family: &Family) -> String {
+    let kind = if family.kind == Type::Counter { "counter" } else { "gauge" };
+    let labels: Vec<_> = family.labels.iter().map(|label| format!("`{label}`")).collect();
+    format!(
+        "| `{}` | {kind} | {} | {} |\n",
+        series_name(family),
+        labels.join(", "),
+        cell(family.help)
+    )
+}
+
+#[test]
+fn the_metrics_reference_page_is_current() {
+    let families: String = FAMILIES.iter().map(row).collect();
+    let counters = Metric::ALL.iter().filter(|metric| !is_of_port(metric.name()));
+    let counters = counters.map(|it| format!("| `{}` | {} |\n", it.name(), cell(it.description())));
+    let counters: String = counters.collect();
+    let page = format!(
+        "# Prometheus metrics
+
+`holdfast exporter` serves these metrics at `/metrics` in the OpenMetrics format. Each exporter reports on its own
+member, so scrape every member. [Monitoring](monitor.md) explains how to set up the exporter, the alert rules and the
+Grafana dashboard.
+
+Each member counts only the traffic that it handled itself. Sum the rates of all members to get a graph that continues
+across a failover, for example `sum by (connection) (rate(holdfast_connection_bytes_total[1m]))`.
+
+With more than {CHILD_SAS_MAX} Child SAs, the exporter omits the metrics that have a `connection` label. If it cannot read the
+statistics file next to the daemon's socket, it omits the byte and packet counters of the ports and the worker counters.
+
+## Metrics
+
+| Metric | Type | Labels | Description |
+|---|---|---|---|
+{families}
+## Labels
+
+| Label | Values |
+|---|---|
+| `connection` | The name of an IKE connection in the configuration. |
+| `counter` | The name of a worker counter from the table below. |
+| `direction` | For a connection, `in` (from the peer) or `out` (to the peer). For a port, `rx` or `tx`. |
+| `member` | The ID of a member. |
+| `reason` | For dropped packets, a [drop reason](drop-reasons.md). For rejected management connections and messages, a reason that `holdfast cluster status` shows. |
+| `side` | `outside` (towards the peers) or `inside` (towards the targets). |
+| `target` | The name of a target in the configuration. |
+| `version` | The Holdfast release. |
+
+## Worker counters
+
+These are the values of the `counter` label of `holdfast_worker_events_total`. Each is summed over the member's worker
+threads.
+
+| Counter | Description |
+|---|---|
+{counters}"
+    );
+    for label in FAMILIES.iter().flat_map(|family| family.labels) {
+        assert!(page.contains(&format!("\n| `{label}` | ")), "the label {label} is not described");
+    }
+    check("metrics.md", &page);
+}
+
+#[test]
+fn a_scrape_has_the_documented_names_and_labels() {
+    let mut sample = Sample::default();
+    sample.status.role = Role::Owner.into();
+    sample.status.cluster = Some(ClusterStatus {
+        members: vec![MemberInfo {
+            round_trip_us: Some(1),
+            certificate_days: Some(1),
+            ..MemberInfo::default()
+        }],
+        successors_ready: Some(1),
+        authority_days: Some(1),
+        refusals: vec![Refusal::default()],
+        ..ClusterStatus::default()
+    });
+    sample.status.targets.push(Target::default());
+    sample.connections.insert("road".into(), Connection::default());
+    sample.drops.push(DropReason::default());
+    sample.counters.extend(Metric::ALL.iter().map(|metric| Counter {
+        kind: Kind::Metric,
+        name: metric.name().to_owned(),
+        description: String::new(),
+        value: 1,
+    }));
+    let text = super::text(Ok(&sample));
+    for family in FAMILIES {
+        let name = series_name(family);
+        let line = text.lines().find(|line| line.split([' ', '{']).next() == Some(name.as_str()));
+        let line = line.unwrap_or_else(|| panic!("{name} is not in\n{text}"));
+        assert!(family.labels.iter().all(|label| line.contains(&format!("{label}=\""))), "{line}");
+        assert!(
+            (family.series)(&sample).iter().all(|(values, _)| values.len() == family.labels.len()),
+            "{name}"
+        );
+        assert!(!family.help.contains(['"', '\\', '\n']), "{name}");
+    }
+}

@@ -1,0 +1,216 @@
+//! The exporter's status page, a self-contained HTML file, and the data that it displays.
+
+use super::history::History;
+use super::sample::Sample;
+use holdfast_api::{DropReason, Event, Health, Named, Role, Target};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+const PAGE: &str = include_str!("page.html");
+/// The placeholder in the page that is replaced with the initial data.
+const DATA: &str = "{\"placeholder\":true}";
+/// The maximum number of ownership changes shown.
+const TAKEOVERS_MAX: usize = 8;
+/// The maximum time between an owner's failure and a new owner for the two to count as one
+/// failover.
+const ONE_TAKEOVER_MS: u64 = 10_000;
+/// The maximum number of down connections that are listed by name. The others are only counted.
+const DOWN_MAX: usize = 50;
+
+/// Returns the page with its initial data embedded, so that it has content before its first
+/// refresh.
+pub(super) fn html(data: &Value) -> String {
+    // Escape `<` so that user-supplied text cannot close the script element.
+    PAGE.replacen(DATA, &data.to_string().replace('<', "\\u003c"), 1)
+}
+
+/// Returns the data that the page displays.
+pub(super) fn data(sample: &Result<Arc<Sample>, String>, history: &History) -> Value {
+    let sample = match sample {
+        Ok(sample) => sample,
+        Err(error) => return json!({ "error": error, "curves": history.curves() }),
+    };
+    let status = &sample.status;
+    let cluster = sample.cluster();
+    let members = cluster.map(|it| it.members.as_slice()).unwrap_or_default().iter();
+    let members = members.map(|it| {
+        json!({
+            "member": it.member,
+            "role": Role::try_from(it.role).map_or("unknown", Role::name),
+            "this": it.this,
+            "fitness": it.fitness,
+            "release": it.release,
+            "round_trip_us": it.round_trip_us,
+        })
+    });
+    let down = sample.connections.iter().filter(|(_, it)| it.peers == 0).map(|(name, _)| name);
+    json!({
+        "now_unix_ms": status.now_unix_ms,
+        "health": Health::try_from(status.health).map_or("unknown", Health::name),
+        "problems": status.problems,
+        "common_address": status.common_address,
+        "is_owner": sample.is_owner(),
+        "owner": cluster.and_then(|it| it.owner.as_ref()),
+        "successors_ready": cluster.and_then(|it| it.successors_ready),
+        "members": members.collect::<Vec<_>>(),
+        "ike_sas": status.ike_sas,
+        "child_sas": status.child_sas_total,
+        "child_sas_ready": status.child_sas_ready,
+        "connections": sample.connections.len(),
+        "down": down.clone().take(DOWN_MAX).collect::<Vec<_>>(),
+        "down_total": down.count(),
+        "takeovers": takeovers(&sample.events),
+        "targets": status.targets.iter().map(target).collect::<Vec<_>>(),
+        "drops": drops(&sample.drops, history),
+        "curves": history.curves(),
+    })
+}
+
+/// Returns the drop reasons with a nonzero count, sorted by their drops in the last hour.
+fn drops(drops: &[DropReason], history: &History) -> Vec<Value> {
+    let lately = history.dropped();
+    let lately = |it: &DropReason| lately.get(it.name.as_str()).copied().unwrap_or_default();
+    let mut drops: Vec<_> = drops.iter().filter(|it| it.packets > 0).collect();
+    drops.sort_by_key(|it| std::cmp::Reverse((lately(it), it.packets)));
+    let drop = |it: &DropReason| json!({ "name": it.name, "packets": it.packets, "lately": lately(it), "description": it.description });
+    drops.into_iter().map(drop).collect()
+}
+
+/// Returns a target's row for the page.
+fn target(it: &Target) -> Value {
+    let state = match it {
+        it if it.mac.is_empty() => "down",
+        it if it.draining => "draining",
+        it if !it.open => "closed",
+        _ => "up",
+    };
+    json!({ "name": it.name, "state": state, "weight": it.weight, "connections": it.connections })
+}
+
+/// Returns the latest ownership changes known to this member, newest first, with the duration of
+/// each phase.
+fn takeovers(events: &[Event]) -> Vec<Value> {
+    let row = |(at, event): (usize, &Event)| {
+        let member = owner_after(event)?;
+        let (cause, parts) = match event.event.as_str() {
+            "handover_done" => ("handover".to_owned(), handover(event)),
+            _ => takeover(event, events.get(..at).unwrap_or_default())?,
+        };
+        let parts = parts.into_iter().map(|(part, ms)| json!({ "part": part, "ms": ms }));
+        let parts: Vec<Value> = parts.collect();
+        Some(json!({ "unix_ms": event.unix_ms, "member": member, "cause": cause, "parts": parts }))
+    };
+    events.iter().enumerate().rev().filter_map(row).take(TAKEOVERS_MAX).collect()
+}
+
+/// Returns the new owner if `event` is an ownership change.
+fn owner_after(event: &Event) -> Option<u64> {
+    match event.event.as_str() {
+        "handover_done" => number(event, "to"),
+        "ownership_taken" | "owner_changed" => number(event, "member"),
+        _ => None,
+    }
+}
+
+/// Returns the cause and the phases of an ownership change, or `None` if the same member became the
+/// owner again without a failure.
+fn takeover(event: &Event, earlier: &[Event]) -> Option<(String, Vec<(&'static str, f64)>)> {
+    // Ignore failures from before the previous ownership change.
+    let mut since = earlier.iter().rev().take_while(|it| owner_after(it).is_none());
+    let failed = since.find(|it| it.event == "owner_failed");
+    if let Some(failed) = failed.filter(|it| ms_between(it, event) < ONE_TAKEOVER_MS) {
+        let cause = format!("failure ({})", text(failed, "cause"));
+        return Some((cause, parts(failed, earlier, event)));
+    }
+    if earlier.iter().rev().find_map(owner_after) == owner_after(event) {
+        return None;
+    }
+    let cause = match event.event.as_str() {
+        _ if event.fields.contains_key("previous") => "handover",
+        "owner_changed" => "owner changed",
+        _ => "first owner",
+    };
+    Some((cause.to_owned(), Vec::new()))
+}
+
+/// Returns the phases of a failover in milliseconds: failure detection, leader election and taking
+/// ownership.
+fn parts(failed: &Event, earlier: &[Event], owned: &Event) -> Vec<(&'static str, f64)> {
+    let noticed = number(failed, "detected_in_ms").map(|ms| ("noticed", ms as f64));
+    let elected = earlier.iter().rev().find(|it| {
+        it.event == "leader_changed"
+            && it.unix_ms >= failed.unix_ms
+            && it.fields.get("leader") == owned.fields.get("member")
+    });
+    let rest = match elected {
+        Some(elected) => vec![
+            ("agreed", ms_between(failed, elected) as f64),
+            ("taken", ms_between(elected, owned) as f64),
+        ],
+        None => vec![("taken", ms_between(failed, owned) as f64)],
+    };
+    noticed.into_iter().chain(rest).collect()
+}
+
+fn handover(done: &Event) -> Vec<(&'static str, f64)> {
+    number(done, "took_us").map(|us| ("handed over", us as f64 / 1e3)).into_iter().collect()
+}
+
+fn ms_between(earlier: &Event, later: &Event) -> u64 {
+    later.unix_ms.saturating_sub(earlier.unix_ms)
+}
+
+fn text<'a>(event: &'a Event, name: &str) -> &'a str {
+    event.fields.get(name).map_or("unknown", String::as_str)
+}
+
+fn number(event: &Event, name: &str) -> Option<u64> {
+    event.fields.get(name)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::exporter::sample::Connection;
+
+    fn event(unix_ms: u64, name: &str, fields: &[(&str, &str)]) -> Event {
+        let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Event { unix_ms, event: name.to_owned(), fields: fields.collect(), ..Event::default() }
+    }
+
+    #[test]
+    fn status_page_escapes_names_and_has_no_external_links() {
+        let mut sample = Sample::default();
+        sample.connections.insert("</script><b>x".to_owned(), Connection::default());
+        let page = html(&data(&Ok(Arc::new(sample)), &History::default()));
+        assert!(!page.contains("</script><b>") && page.contains("\\u003c/script>\\u003cb>x"));
+        assert!(!page.contains(DATA) && !page.contains("http://") && !page.contains("https://"));
+    }
+
+    #[test]
+    fn status_page_shows_the_cause_and_phase_durations_of_each_failover() {
+        let events = [
+            event(1_000, "ownership_taken", &[("member", "1")]),
+            event(5_000, "owner_failed", &[("detected_in_ms", "31"), ("cause", "silent")]),
+            event(5_003, "leader_changed", &[("term", "9")]),
+            event(5_009, "leader_changed", &[("term", "10"), ("leader", "2")]),
+            event(5_011, "ownership_taken", &[("member", "2"), ("previous", "1")]),
+            event(5_900, "owner_changed", &[("member", "3")]),
+            event(5_950, "owner_changed", &[("member", "3")]),
+            event(90_000, "handover_done", &[("to", "3"), ("took_us", "11500")]),
+            event(190_000, "owner_changed", &[("member", "1")]),
+        ];
+        let shown = takeovers(&events);
+        let causes: Vec<_> = shown.iter().map(|it| it["cause"].as_str().unwrap()).collect();
+        assert_eq!(
+            causes,
+            ["owner changed", "handover", "owner changed", "failure (silent)", "first owner"]
+        );
+        assert_eq!(shown[1]["parts"], json!([{ "part": "handed over", "ms": 11.5 }]));
+        let failure = json!([
+            { "part": "noticed", "ms": 31.0 }, { "part": "agreed", "ms": 9.0 }, { "part": "taken", "ms": 2.0 }
+        ]);
+        assert_eq!((&shown[3]["parts"], &shown[3]["member"]), (&failure, &json!(2)));
+        assert_eq!(shown[4]["parts"], json!([]), "nobody failed");
+    }
+}

@@ -1,0 +1,235 @@
+//! Samples of a member's status and counters.
+
+use crate::common::stats::{Counter, Segment, path_beside};
+use holdfast_api::{
+    Client, ClientError, ClusterStatus, DropReason, DropReasonsRequest, Event, EventCursor,
+    RequestKind, ResponseKind, Role, SaListRequest, SettingsRequest, Status, StatusRequest,
+    Traffic,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The timeout for requests to the daemon.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The timeout for the status behind a probe result, which a load balancer should get before its
+/// own timeout.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of Child SAs above which per-connection counters are omitted, because listing the SAs
+/// would take longer than a scrape may.
+pub(crate) const CHILD_SAS_MAX: u64 = 20_000;
+/// The number of ownership events kept: several for each failover that the status page shows.
+const EVENTS_KEPT: usize = 64;
+/// The maximum number of pages read from the SA list, which is more than [`CHILD_SAS_MAX`] SAs
+/// need.
+const PAGES_MAX: usize = 1_000;
+
+/// The state of a member at one point in time.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Sample {
+    pub(crate) status: Status,
+    /// All drop reasons, including reasons with a count of zero.
+    pub(crate) drops: Vec<DropReason>,
+    /// The worker counters from the statistics segment. Empty if the segment cannot be read.
+    pub(crate) counters: Vec<Counter>,
+    /// The reason why the statistics segment could not be read.
+    pub(crate) counters_problem: Option<String>,
+    /// Every connection that is configured or has SAs, by name. Empty if there are more than
+    /// [`CHILD_SAS_MAX`] Child SAs.
+    pub(crate) connections: BTreeMap<String, Connection>,
+    /// The recent events about ownership changes.
+    pub(crate) events: Vec<Event>,
+}
+
+/// The number of peers and the traffic counters of one connection.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Connection {
+    pub(crate) peers: u64,
+    pub(crate) packets_in: u64,
+    pub(crate) octets_in: u64,
+    pub(crate) packets_out: u64,
+    pub(crate) octets_out: u64,
+}
+
+impl Connection {
+    fn add(&mut self, before: &Traffic, now: &Traffic) {
+        // A lower value means that the SA's counter restarted after a failover.
+        let more = |before: u64, now: u64| if now < before { now } else { now - before };
+        for (sum, before, now) in [
+            (&mut self.packets_in, before.packets_in, now.packets_in),
+            (&mut self.octets_in, before.octets_in, now.octets_in),
+            (&mut self.packets_out, before.packets_out, now.packets_out),
+            (&mut self.octets_out, before.octets_out, now.octets_out),
+        ] {
+            *sum = sum.saturating_add(more(before, now));
+        }
+    }
+}
+
+impl Sample {
+    /// Asks a member for its status and nothing else.
+    pub(super) fn of_status(socket: &Path) -> Result<Self, ClientError> {
+        let status = status(&mut Client::connect(socket, VERDICT_TIMEOUT)?)?;
+        Ok(Self { status, ..Self::default() })
+    }
+
+    pub(crate) fn cluster(&self) -> Option<&ClusterStatus> {
+        self.status.cluster.as_ref()
+    }
+
+    pub(crate) fn is_owner(&self) -> bool {
+        self.status.role == i32::from(Role::Owner)
+    }
+
+    /// Returns whether this member is the owner or could take over immediately.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.status.is_ready()
+    }
+}
+
+/// A client that samples the daemon and accumulates the traffic counters of its SAs.
+#[derive(Debug)]
+pub(crate) struct Source {
+    socket: PathBuf,
+    /// The last traffic counters of each Child SA, by inbound SPI.
+    seen: BTreeMap<u32, Traffic>,
+    sums: BTreeMap<String, Connection>,
+    cursor: EventCursor,
+    /// The names of the configured connections, cached until the configuration changes. With a
+    /// thousand connections, this request takes the controller longer than all the others.
+    configured: Option<BTreeSet<String>>,
+    /// The start time of the daemon from which `configured` was read.
+    started_unix_ms: u64,
+    /// The last [`EVENTS_KEPT`] events about ownership changes.
+    events: Vec<Event>,
+}
+
+impl Source {
+    pub(crate) fn new(socket: &Path) -> Self {
+        Self {
+            socket: socket.to_owned(),
+            seen: BTreeMap::new(),
+            sums: BTreeMap::new(),
+            cursor: EventCursor::default(),
+            configured: None,
+            started_unix_ms: 0,
+            events: Vec::new(),
+        }
+    }
+
+    /// Returns a new sample of the member.
+    ///
+    /// # Errors
+    /// Fails if the daemon does not answer.
+    pub(crate) fn sample(&mut self) -> Result<Sample, ClientError> {
+        let mut client = Client::connect(&self.socket, PATIENCE)?;
+        let status = status(&mut client)?;
+        let drops = match client.call(RequestKind::DropReasons(DropReasonsRequest {}))? {
+            ResponseKind::DropReasons(drops) => drops.reasons,
+            _ => Vec::new(),
+        };
+        let new = match client.events(&mut self.cursor) {
+            // A daemon of an earlier release does not support events.
+            Err(ClientError::NotUnderstood) => {
+                self.configured = None;
+                Vec::new()
+            }
+            new => new?,
+        };
+        let is_another = self.started_unix_ms != status.started_unix_ms;
+        if is_another || new.iter().any(|event| event.event == "configuration") {
+            self.configured = None;
+        }
+        self.started_unix_ms = status.started_unix_ms;
+        self.events.extend(new.into_iter().filter(|event| is_about_owners(&event.event)));
+        let too_many = self.events.len().saturating_sub(EVENTS_KEPT);
+        self.events.drain(..too_many);
+        let connections = self.connections(&mut client, status.child_sas_total)?;
+        let (counters, counters_problem) = match Segment::read(&path_beside(&self.socket)) {
+            Ok(segment) => (segment.counters, None),
+            Err(error) => (Vec::new(), Some(error.to_string())),
+        };
+        let events = self.events.clone();
+        Ok(Sample { status, drops, counters, counters_problem, connections, events })
+    }
+
+    fn connections(
+        &mut self,
+        client: &mut Client,
+        child_sas: u64,
+    ) -> Result<BTreeMap<String, Connection>, ClientError> {
+        if child_sas > CHILD_SAS_MAX {
+            return Ok(BTreeMap::new());
+        }
+        let configured = match self.configured.take() {
+            Some(configured) => configured,
+            None => configured(client)?,
+        };
+        let mut peers: BTreeMap<String, u64> =
+            configured.iter().map(|name| (name.clone(), 0)).collect();
+        self.configured = Some(configured);
+        let mut present = BTreeMap::new();
+        let mut next = Some(SaListRequest::default());
+        for _ in 0..PAGES_MAX {
+            let Some(page) = next.take() else { break };
+            let ResponseKind::SaList(list) = client.call(RequestKind::SaList(page))? else { break };
+            for ike in list.ike_sas {
+                let count = peers.entry(ike.connection).or_default();
+                *count = count.saturating_add(1);
+            }
+            for child in list.child_sas {
+                let Some(now) = child.traffic else { continue };
+                let before = self.seen.get(&child.inbound_spi).copied().unwrap_or_default();
+                self.sums.entry(child.connection).or_default().add(&before, &now);
+                present.insert(child.inbound_spi, now);
+            }
+            next = list.next;
+        }
+        self.seen = present;
+        self.sums.retain(|name, _| peers.contains_key(name));
+        let of = |(name, peers): (String, u64)| {
+            let sum = self.sums.get(&name).copied().unwrap_or_default();
+            (name, Connection { peers, ..sum })
+        };
+        Ok(peers.into_iter().map(of).collect())
+    }
+}
+
+fn status(client: &mut Client) -> Result<Status, ClientError> {
+    match client.call(RequestKind::Status(StatusRequest {}))? {
+        ResponseKind::Status(status) => Ok(*status),
+        _ => Err(ClientError::NotUnderstood),
+    }
+}
+
+/// Returns the names of the configured connections.
+fn configured(client: &mut Client) -> Result<BTreeSet<String>, ClientError> {
+    let question = RequestKind::Settings(SettingsRequest { with_keys: false });
+    let ResponseKind::Settings(settings) = client.call(question)? else {
+        return Ok(BTreeSet::new());
+    };
+    let names = settings.settings.iter().filter_map(|it| it.name.strip_prefix("connection."));
+    Ok(names.map(str::to_owned).collect())
+}
+
+/// Returns whether an event is part of a failover or a switchover.
+fn is_about_owners(event: &str) -> bool {
+    ["owner_failed", "leader_changed", "ownership_taken", "owner_changed", "handover_done"]
+        .contains(&event)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connection_traffic_counters_continue_across_rekeys_and_failovers() {
+        let carried = |octets_in| Traffic { octets_in, ..Traffic::default() };
+        let mut sum = Connection::default();
+        sum.add(&carried(0), &carried(100));
+        sum.add(&carried(100), &carried(130));
+        // After a failover, the SA's counter restarts.
+        sum.add(&carried(130), &carried(7));
+        assert_eq!(sum.octets_in, 137);
+    }
+}

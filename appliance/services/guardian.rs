@@ -1,0 +1,308 @@
+//! `holdfast guardian`, the crash monitor: proves that the local daemon is dead, and notifies the
+//! other members.
+//!
+//! ```text
+//!   daemon: every thread that can send holds a lock ---- killed ----> the kernel releases them
+//!                                                                        |  0.2 ms
+//!   guardian, a separate process:  waits for the last lock  <------------'
+//!                                  "process 7 of member 1 is dead"  ---> other members, mutual TLS
+//! ```
+//!
+//! The guardian never guesses. Silence, a closed connection or an unreadable lock prove nothing, so
+//! it reports nothing in those cases. A daemon that is stopped, traced or writing a core dump still
+//! holds its locks. If the guardian is missing or late, a dead owner is replaced once its lease has
+//! expired.
+//!
+//! A report stays true forever, because it names the process by the random number that the process
+//! chose at startup. If a machine is cloned with its memory, two processes share that number. A
+//! daemon that detects this invalidates its locks before it exits, and the guardian also checks in
+//! case the daemon was killed first (`clones`).
+
+mod clones;
+mod link;
+
+pub use clones::WithoutCloneDetection;
+
+use crate::common::crash_proof::{Charge, locks_beside};
+use crate::common::life_locks::Watched;
+use crate::common::vm_rollback::KernelLog;
+use clones::CloneCheck;
+use holdfast_api::{Client, RequestKind, Service, ServiceReport};
+use link::Way;
+use rustix::event::{EventfdFlags, eventfd};
+use std::collections::BTreeSet;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread;
+use std::time::Duration;
+
+/// The interval between checks for a new daemon process or a changed member list. Both take longer
+/// than this to appear.
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+
+/// The time for which a crash report is retried. After that, the other members have detected the
+/// crash themselves.
+const TELL: Duration = Duration::from_secs(2);
+
+/// The guardian reports its state to the daemon this often, for `holdfast cluster status`.
+const REPORT_AGAIN: Duration = Duration::from_secs(2);
+
+/// The guardian's real-time priority. It equals the controller's, so that a crash report does not
+/// wait for a CPU.
+const REAL_TIME_PRIORITY: i32 = 10;
+
+/// The state of watching one daemon process for its death.
+#[derive(Debug)]
+pub(crate) struct Death {
+    process: u64,
+    /// An eventfd that becomes readable when the death is to be reported.
+    signal: OwnedFd,
+    /// The members to notify, with their addresses.
+    ways: Mutex<BTreeSet<Way>>,
+    /// Whether watching has ended: the process has been dead for a while, or its death cannot be
+    /// proved.
+    over: AtomicBool,
+    clones: Mutex<CloneCheck>,
+}
+
+impl Death {
+    fn of(process: u64, clones: CloneCheck) -> io::Result<Self> {
+        let signal = eventfd(0, EventfdFlags::CLOEXEC)?;
+        let (ways, over) = (Mutex::default(), AtomicBool::new(false));
+        Ok(Self { process, signal, ways, over, clones: Mutex::new(clones) })
+    }
+
+    fn clones(&self) -> MutexGuard<'_, CloneCheck> {
+        self.clones.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    const fn process(&self) -> u64 {
+        self.process
+    }
+
+    const fn signal(&self) -> &OwnedFd {
+        &self.signal
+    }
+
+    fn is_awaited(&self, way: Way) -> bool {
+        let ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+        !self.over.load(Ordering::Relaxed) && ways.contains(&way)
+    }
+
+    /// Waits for the process to die, and signals the threads that notify the members.
+    fn await_it(&self, watched: Watched) {
+        let _ordinary = crate::common::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
+        // The order matters: a clone that is made after the check has a daemon that is dead in both
+        // machines.
+        if watched.wait_for_death() && self.clones().allows_report() {
+            let _told = rustix::io::write(&self.signal, &1u64.to_ne_bytes());
+            tracing::info!(
+                event = "died",
+                process = format!("{:x}", self.process),
+                "holdfastd has exited; notifying the other members"
+            );
+            thread::sleep(TELL);
+        }
+        self.over.store(true, Ordering::Relaxed);
+    }
+
+    /// Replaces the members to notify, and returns the entries that are new.
+    fn set_ways(&self, ways: BTreeSet<Way>) -> Vec<Way> {
+        let mut known = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = ways.difference(&known).copied().collect();
+        *known = ways;
+        new
+    }
+}
+
+/// Watches the daemon with this control socket, and every daemon that later replaces it, until this
+/// process is stopped.
+///
+/// # Errors
+/// Fails if a thread or file descriptor cannot be created.
+pub fn run(socket: &Path, policy: WithoutCloneDetection) -> io::Result<()> {
+    let _ordinary = crate::common::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
+    let mut awaited: Option<Arc<Death>> = None;
+    loop {
+        if let Ok(charge) = Charge::read(socket) {
+            let log = || KernelLog::open(charge.kernel_log_from);
+            look_at(&charge, socket, &mut awaited, || {
+                CloneCheck::new(Path::new("/"), log(), policy)
+            })?;
+        }
+        thread::sleep(LOOK_AGAIN);
+    }
+}
+
+/// Starts watching the process in `charge` if it is new, and updates the connections to the members
+/// listed there.
+fn look_at(
+    charge: &Charge,
+    socket: &Path,
+    awaited: &mut Option<Arc<Death>>,
+    clones: impl FnOnce() -> CloneCheck,
+) -> io::Result<()> {
+    let Some(process) = charge.number() else { return Ok(()) };
+    let known = awaited.as_ref().filter(|death| death.process == process);
+    let death = if let Some(death) = known {
+        Arc::clone(death)
+    } else {
+        // If the daemon has restarted in the meantime, it will soon write a new file.
+        let Ok(watched) = Watched::open(&locks_beside(socket), process, charge.locks) else {
+            return Ok(());
+        };
+        let mut clones = clones();
+        // This reads the records that the log already has, before there is any hurry.
+        clones.allows_report();
+        if let Some(problem) = clones.problem() {
+            tracing::warn!(event = "silent", "{}; {}", problem.what, problem.next_action);
+        }
+        let death = Arc::new(Death::of(process, clones)?);
+        let (watched_death, path) = (Arc::downgrade(&death), socket.to_owned());
+        start("report", move || report(&path, &watched_death))?;
+        let of_thread = Arc::clone(&death);
+        start("locks", move || of_thread.await_it(watched))?;
+        tracing::info!(
+            event = "watching",
+            process = charge.process,
+            locks = charge.locks,
+            "monitoring a new holdfastd process for crashes"
+        );
+        *awaited = Some(Arc::clone(&death));
+        death
+    };
+    if death.clones().problem().is_some() {
+        // Without connections, the other members see that this guardian would not report a crash.
+        death.set_ways(BTreeSet::new());
+        return Ok(());
+    }
+    let from = charge.member;
+    let ways = charge.others.iter().flat_map(|(to, addresses)| {
+        addresses.iter().map(move |address| Way { from, to: *to, address: *address })
+    });
+    for way in death.set_ways(ways.collect()) {
+        let (death, proof) = (Arc::clone(&death), charge.proof.clone());
+        start("member", move || {
+            let _ordinary = crate::common::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
+            link::keep(way, &proof, &death);
+        })?;
+    }
+    Ok(())
+}
+
+/// Reports the guardian's state to the daemon for as long as that process is watched.
+fn report(socket: &Path, death: &Weak<Death>) {
+    while let Some(death) = death.upgrade().filter(|death| !death.over.load(Ordering::Relaxed)) {
+        let problems = death.clones().problem().into_iter().collect();
+        let report = ServiceReport { service: Service::Guardian.into(), problems };
+        // An older daemon refuses the report, and is watched all the same.
+        let answer = Client::connect(socket, REPORT_AGAIN)
+            .and_then(|mut daemon| daemon.call(RequestKind::ServiceReport(report)));
+        if answer.is_ok() {
+            // The daemon is alive and reads the kernel log itself. Catching up now leaves little to
+            // read after a crash.
+            death.clones().allows_report();
+        }
+        thread::sleep(REPORT_AGAIN);
+    }
+}
+
+fn start(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    thread::Builder::new().name(name.to_owned()).spawn(body).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::clock;
+    use crate::common::crash_proof::{Proof, Ward};
+    use crate::common::pki::{self, Credentials};
+    use crate::common::transport::{Transport, TransportEvent};
+    use mio::{Events, Poll};
+    use rustix::event::{PollFd, PollFlags, Timespec};
+    use std::collections::BTreeMap;
+    use std::net::{SocketAddr, TcpListener};
+    use std::sync::mpsc;
+
+    const PROCESS: u64 = 0xfeed_0123_4567_89ab;
+
+    fn proof(folder: &Path, member: u64) -> Proof {
+        let file = |name: String| folder.join(name);
+        Proof {
+            ca: file("ca.pem".to_owned()),
+            certificate: file(format!("member-{member}.pem")),
+            key: file(format!("member-{member}.key")),
+        }
+    }
+
+    /// Drives the transport until it returns an event.
+    fn next_event(poll: &mut Poll, transport: &mut Transport) -> TransportEvent {
+        let mut events = Events::with_capacity(16);
+        loop {
+            if let Some(event) = transport.poll_event() {
+                return event;
+            }
+            poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
+            for event in &events {
+                transport.handle_event(clock::now(), event.token());
+            }
+            transport.handle_unfinished(clock::now());
+            transport.handle_timeout(clock::now());
+        }
+    }
+
+    #[test]
+    fn guardian_reports_a_crash_with_the_member_id_and_process_number() {
+        let folder = tempfile::tempdir().unwrap();
+        pki::init(folder.path(), "test", &[1, 2]).unwrap();
+        let socket = folder.path().join("m1.socket");
+        // Find an unused port.
+        let address: SocketAddr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+
+        let (end, ends) = mpsc::channel::<()>();
+        let (ready, is_ready) = mpsc::channel();
+        let (path, own) = (socket.clone(), proof(folder.path(), 1));
+        let daemon = thread::spawn(move || {
+            let mut ward = Ward::new(&path, 1, PROCESS, own).unwrap();
+            ward.tell(BTreeMap::from([(2, vec![address])])).unwrap();
+            ready.send(()).unwrap();
+            let _told = ends.recv();
+        });
+        is_ready.recv().unwrap();
+
+        let Proof { ca, certificate, key } = proof(folder.path(), 2);
+        let credentials = Credentials::load(&ca, &certificate, &key).unwrap();
+        let mut poll = Poll::new().unwrap();
+        let registry = poll.registry().try_clone().unwrap();
+        let mut transport =
+            Transport::new(2, address, BTreeMap::new(), credentials, registry, 100).unwrap();
+
+        let mut awaited = None;
+        let charge = Charge::read(&socket).unwrap();
+        look_at(&charge, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
+        look_at(&charge, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
+        drop(end);
+        daemon.join().unwrap();
+        let event = next_event(&mut poll, &mut transport);
+        assert_eq!(event, TransportEvent::Died { member: 1, process: PROCESS });
+    }
+
+    #[test]
+    fn the_guardian_of_a_clone_does_not_report_a_daemon_that_was_killed_before_it_noticed() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("m.life");
+        let locks = crate::common::life_locks::LifeLocks::create(&path, PROCESS).unwrap();
+        let (log, kernel) = KernelLog::mock(0);
+        let death = Death::of(PROCESS, CloneCheck::Log(log)).unwrap();
+        assert!(death.clones().allows_report());
+        kernel.send(b"5,9,1,-;random: crng reseeded due to virtual machine fork\n").unwrap();
+        thread::spawn(move || locks.hold().unwrap()).join().unwrap();
+        death.await_it(Watched::open(&path, PROCESS, 1).unwrap());
+        let mut signal = [PollFd::new(death.signal(), PollFlags::IN)];
+        assert_eq!(rustix::event::poll(&mut signal, Some(&Timespec::default())), Ok(0));
+        assert!(death.clones().problem().unwrap().what.contains("was cloned"));
+    }
+}

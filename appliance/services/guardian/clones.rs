@@ -1,0 +1,137 @@
+//! Keeps the guardian of a cloned virtual machine from reporting the original's daemon as dead.
+//!
+//! A clone that includes the memory has a second daemon with the original's process number. The
+//! death of that daemon says nothing about the original. The kernel logs a notice when the
+//! hypervisor changes the VM generation ID, and the guardian reads the log for that notice
+//! immediately before it reports a death.
+
+use crate::common::vm_rollback::KernelLog;
+use holdfast_api::Problem;
+use std::fs;
+use std::io;
+use std::path::Path;
+
+/// The guardian's behaviour on a virtual machine where it could not detect a clone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum WithoutCloneDetection {
+    /// Report crashes. Use this only if the machine is never cloned with its memory.
+    Report,
+    /// Do not report crashes. After a crash, failover waits until the ownership lease expires.
+    Silent,
+}
+
+/// The check that is made before a death is reported.
+#[derive(Debug)]
+pub(super) enum CloneCheck {
+    /// The kernel log has had no notice so far.
+    Log(KernelLog),
+    /// The kernel log cannot be read, and this machine is physical or the operator has accepted the
+    /// risk.
+    Unchecked,
+    /// No death may be reported, for this reason.
+    Silent(Problem),
+}
+
+impl CloneCheck {
+    /// Chooses the check for the machine whose `/proc` and `/sys` are below `root`.
+    pub(super) fn new(
+        root: &Path,
+        log: io::Result<KernelLog>,
+        policy: WithoutCloneDetection,
+    ) -> Self {
+        let obstacle = match &log {
+            _ if policy == WithoutCloneDetection::Report || is_physical(root) => None,
+            _ if !has_generation_id(root) => Some("has no generation ID device".to_owned()),
+            Err(error) => Some(format!("does not let the guardian read /dev/kmsg ({error})")),
+            Ok(_) => None,
+        };
+        let Some(obstacle) = obstacle else { return log.map_or(Self::Unchecked, Self::Log) };
+        Self::Silent(Problem {
+            what: format!(
+                "the guardian does not report crashes: this virtual machine {obstacle}, so the guardian cannot detect \
+                 whether the machine was cloned"
+            ),
+            next_action: "give the virtual machine a generation ID device and let the guardian read /dev/kmsg; or, if \
+                the \
+                machine is never cloned with its memory, set WITHOUT_CLONE_DETECTION=report in \
+                /etc/default/holdfast-guardian and restart holdfast-guardian"
+                .to_owned(),
+        })
+    }
+
+    /// Reads the new records of the kernel log. Returns whether a death that happened before the
+    /// call may be reported.
+    pub(super) fn allows_report(&mut self) -> bool {
+        let Self::Log(log) = self else { return matches!(self, Self::Unchecked) };
+        match log.has_notice() {
+            Ok(false) => return true,
+            Ok(true) => {
+                *self = Self::Silent(Problem {
+                    what: "the guardian does not report crashes: this virtual machine was cloned or restored from a \
+                        snapshot"
+                        .to_owned(),
+                    next_action: "restart holdfastd".to_owned(),
+                });
+            }
+            // The notice may have been among records that were overwritten. That matters only if
+            // the daemon has just died: a daemon that is still alive has read the notice itself,
+            // and has invalidated its locks.
+            Err(_) => {}
+        }
+        false
+    }
+
+    /// Returns the reason why no death is reported, if there is one.
+    pub(super) fn problem(&self) -> Option<Problem> {
+        if let Self::Silent(problem) = self { Some(problem.clone()) } else { None }
+    }
+}
+
+/// Returns whether the machine is known to be physical. Only x86 processors say so.
+fn is_physical(root: &Path) -> bool {
+    let cpuinfo = fs::read_to_string(root.join("proc/cpuinfo")).unwrap_or_default();
+    let flags = cpuinfo.lines().find(|line| line.starts_with("flags"));
+    flags.is_some_and(|flags| flags.split_whitespace().all(|flag| flag != "hypervisor"))
+        && !root.join("sys/hypervisor/type").exists()
+}
+
+/// Returns whether the `vmgenid` driver has a device. It is an ACPI or a platform driver, depending
+/// on the kernel.
+fn has_generation_id(root: &Path) -> bool {
+    let drivers =
+        ["acpi", "platform"].map(|bus| root.join(format!("sys/bus/{bus}/drivers/vmgenid")));
+    let mut entries = drivers.iter().flat_map(fs::read_dir).flatten().flatten();
+    entries.any(|entry| entry.path().is_symlink() && entry.file_name() != "module")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::WithoutCloneDetection::{Report, Silent};
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn the_default_guardian_is_silent_only_where_a_clone_would_go_unnoticed() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path();
+        let driver = root.join("sys/bus/acpi/drivers/vmgenid");
+        fs::create_dir_all(&driver).unwrap();
+        fs::create_dir(root.join("proc")).unwrap();
+        symlink("elsewhere", driver.join("module")).unwrap();
+        let reason = |is_readable: bool, policy| {
+            let (log, _kernel) = KernelLog::mock(0);
+            let log = if is_readable { Ok(log) } else { Err(io::ErrorKind::NotFound.into()) };
+            let mut check = CloneCheck::new(root, log, policy);
+            assert_eq!(check.allows_report(), check.problem().is_none());
+            check.problem().map(|problem| problem.what)
+        };
+        fs::write(root.join("proc/cpuinfo"), "flags\t: fpu aes\n").unwrap();
+        assert_eq!(reason(false, Silent), None, "a physical machine");
+        fs::write(root.join("proc/cpuinfo"), "flags\t: fpu hypervisor aes\n").unwrap();
+        assert!(reason(true, Silent).unwrap().contains("no generation ID device"));
+        assert_eq!(reason(false, Report), None, "the operator has opted in");
+        symlink("elsewhere", driver.join("QEMUVGID:00")).unwrap();
+        assert_eq!(reason(true, Silent), None);
+        assert!(reason(false, Silent).unwrap().contains("/dev/kmsg"));
+    }
+}

@@ -1,0 +1,138 @@
+//! The guardian's connection to one member. It is opened in advance, because connecting after a
+//! crash would take too long.
+
+use super::Death;
+use crate::common::crash_proof::Proof;
+use crate::common::pki::{Credentials, expected_name};
+use crate::common::transport::guardians_greeting;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustls::ClientConnection;
+use std::io::{self, ErrorKind, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+/// The timeout for connecting, and for each read or write.
+const CONNECT: Duration = Duration::from_secs(1);
+
+/// The initial and the maximum delay before reconnecting.
+const REDIAL_MS: (u64, u64) = (50, 2_000);
+
+/// The interval at which an open connection checks whether it is still needed.
+const LOOK: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+
+/// The number of checks after which the guardian reconnects. Each new connection rereads the
+/// certificates, so this picks up a renewed certificate.
+const LOOKS_MAX: u32 = 3_600;
+
+/// The local member, and a member to notify at one of its addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Way {
+    pub(super) from: u64,
+    pub(super) to: u64,
+    pub(super) address: SocketAddr,
+}
+
+/// Keeps a connection to a member until the crash has been reported or the connection is no longer
+/// needed.
+pub(super) fn keep(way: Way, proof: &Proof, death: &Death) {
+    let mut pause_ms = REDIAL_MS.0;
+    while death.is_awaited(way) {
+        match connect(way, proof) {
+            Ok(mut connection) => {
+                pause_ms = REDIAL_MS.0;
+                tracing::info!(
+                    event = "connected",
+                    member = way.to,
+                    "connected to member {}; ready to report a crash of the local daemon",
+                    way.to
+                );
+                // A connection that ends for any other reason proves nothing, so reconnect.
+                if let Ok(true) = connection.attend(way, death) {
+                    return;
+                }
+            }
+            Err(error) => {
+                tracing::debug!(member = way.to, %error, "cannot connect to the member");
+                pause_ms = pause_ms.saturating_mul(2).min(REDIAL_MS.1);
+            }
+        }
+        std::thread::sleep(Duration::from_millis(pause_ms));
+    }
+}
+
+struct Connection {
+    stream: TcpStream,
+    tls: ClientConnection,
+}
+
+fn connect(way: Way, proof: &Proof) -> io::Result<Connection> {
+    let credentials = Credentials::load(&proof.ca, &proof.certificate, &proof.key);
+    let credentials = credentials.map_err(io::Error::other)?;
+    let name = expected_name(way.to).ok_or(ErrorKind::InvalidInput)?;
+    let tls = ClientConnection::new(credentials.client(), name).map_err(io::Error::other)?;
+    let stream = TcpStream::connect_timeout(&way.address, CONNECT)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(CONNECT))?;
+    stream.set_write_timeout(Some(CONNECT))?;
+    let mut connection = Connection { stream, tls };
+    while connection.tls.is_handshaking() {
+        connection.tls.complete_io(&mut connection.stream)?;
+    }
+    connection.write(&guardians_greeting(way.from, way.to))?;
+    Ok(connection)
+}
+
+impl Connection {
+    fn write(&mut self, message: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(message.len()).map_err(io::Error::other)?;
+        self.tls.writer().write_all(&[&length.to_be_bytes(), message].concat())?;
+        while self.tls.wants_write() {
+            self.tls.write_tls(&mut self.stream)?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the process to die and reports it. Returns whether a report was sent.
+    fn attend(&mut self, way: Way, death: &Death) -> io::Result<bool> {
+        for _ in 0..LOOKS_MAX {
+            let (is_dead, has_news) = {
+                let mut ends = [
+                    PollFd::new(death.signal(), PollFlags::IN),
+                    PollFd::from_borrowed_fd(self.stream.as_fd(), PollFlags::IN),
+                ];
+                poll(&mut ends, Some(&LOOK))?;
+                (!ends[0].revents().is_empty(), !ends[1].revents().is_empty())
+            };
+            if is_dead {
+                return self.tell(death.process()).map(|()| true);
+            }
+            if has_news {
+                self.read()?;
+            }
+            if !death.is_awaited(way) {
+                return Ok(false);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Sends the report and waits for the member to close the connection. Closing first could
+    /// discard the report.
+    fn tell(&mut self, process: u64) -> io::Result<()> {
+        self.write(&process.to_be_bytes())?;
+        self.tls.send_close_notify();
+        self.tls.write_tls(&mut self.stream)?;
+        self.stream.shutdown(std::net::Shutdown::Write)?;
+        while self.read().is_ok() {}
+        Ok(())
+    }
+
+    /// Processes incoming TLS records. No application data is expected.
+    fn read(&mut self) -> io::Result<()> {
+        if self.tls.read_tls(&mut self.stream)? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        self.tls.process_new_packets().map(drop).map_err(io::Error::other)
+    }
+}
