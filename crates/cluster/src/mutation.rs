@@ -2,7 +2,7 @@
 //!
 //! A hook in production code is a single expression, `mutated(Mutation::...)`. Without the
 //! `testing` feature it is the constant `false`, so no mutation is in the shipped binary
-//! (`tests/floors.rs` checks that the product is built without the feature). With the feature, a
+//! (`tests/layers.rs` checks that the product is built without the feature). With the feature, a
 //! simulated cluster enables a mutation for its own thread.
 
 /// A deliberate violation of an invariant, or of a rule on which an invariant depends.

@@ -1,0 +1,324 @@
+//! Tests of DPDK's NIC drivers on emulated NICs. Needs root.
+//!
+//! One emulated machine runs member 3 and has a pair of NICs of each model. The member serves
+//! traffic through each pair in turn.
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::print_stdout,
+    reason = "a test's helper fails its test and tells what was there"
+)]
+
+mod bonds;
+mod queues;
+mod table;
+
+#[path = "../../support/common/mod.rs"]
+mod common;
+
+use common::{Plan, Scene, allow_ipv6, programs};
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::fetch::short_connections;
+use holdfast_testbed::machine::{Card, Machine, Side};
+use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::topology::{COMMON, COMMON_V6, INSIDE, INSIDE_V6};
+use holdfast_testbed::wait::wait_until;
+use serde_json::Value;
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::Duration;
+use table::{Finding, Row, Table};
+
+/// The environment variable that lists the NIC models to test, separated by spaces. The default is
+/// all models.
+const CARDS_VARIABLE: &str = "HOLDFAST_CARDS";
+/// The member that runs in the emulated machine.
+const MACHINE: u8 = 3;
+/// The timeout for each step. With half a core, the emulated machine takes half a minute to restart
+/// its member.
+const PATIENCE: Duration = Duration::from_secs(240);
+/// The jumbo MTU, and the size of a ping that nearly fills it.
+const JUMBO_MTU: u16 = 9_000;
+const JUMBO_PING: &str = "8900";
+/// Hosts without a tunnel: `FAR` on the outside network and `NEAR` on the inside network.
+const FAR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 77);
+const NEAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
+
+#[test]
+fn a_member_serves_through_every_kind_of_card() {
+    let cards = wanted();
+    let lab = Lab::build(&cards, Plan::default());
+    let rows: Vec<Row> = cards.iter().map(|&card| lab.look_at(card)).collect();
+    println!("\n{}\n", Table(&rows));
+    assert!(rows.iter().all(Row::is_well), "a card does not do what it should");
+}
+
+fn wanted() -> Vec<Card> {
+    let named = std::env::var(CARDS_VARIABLE).unwrap_or_default();
+    let of_name = |name: &str| {
+        let card = Card::ALL.into_iter().find(|card| card.name() == name);
+        card.unwrap_or_else(|| panic!("no card {name}: {:?}", Card::ALL.map(Card::name)))
+    };
+    let cards: Vec<Card> = named.split_whitespace().map(of_name).collect();
+    if cards.is_empty() { Card::ALL.to_vec() } else { cards }
+}
+
+type Tried = Result<(), String>;
+
+struct Lab {
+    // Fields drop in order, so processes end before their namespaces are removed.
+    machine: Machine,
+    far: Namespace,
+    near: Namespace,
+    scene: Scene,
+}
+
+impl Lab {
+    fn build(cards: &[Card], plan: Plan) -> Self {
+        let plan = Plan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..plan };
+        let scene = plan
+            .build_with(|cluster, bed| [1, 2].into_iter().try_for_each(|n| cluster.start(bed, n)))
+            .expect("two members serve");
+        scene.connect_all().expect("the tunnel comes up");
+        let far = scene.bed.topology.join_outside("far", FAR, [2, 0x68, 0x66, 2, 0x77, 1]);
+        let near = scene.bed.topology.join_inside("near", NEAR, [2, 0x68, 0x66, 2, 0x77, 2]);
+        let (far, near) = (far.expect("a host outside"), near.expect("a host inside"));
+        for (host, address) in
+            [(&far, "2001:db8:1::77/64 dev outside"), (&near, "fd00::77/64 dev inside")]
+        {
+            allow_ipv6(host);
+            host.links(&format!("addr add {address} nodad\n")).expect("an address");
+        }
+        let programs = programs().holdfastd;
+        let source = (Path::new(env!("CARGO_MANIFEST_DIR")), programs.parent().expect("a folder"));
+        println!("the machine starts");
+        let mut machine = Machine::start(&scene.bed, &scene.cluster, MACHINE, cards, source)
+            .expect("it is switched on");
+        machine
+            .wait_until_up(&scene.bed)
+            .inspect_err(|_| println!("{}", machine.last_words(40)))
+            .expect("it starts");
+        let topology = &scene.bed.topology;
+        let member = topology.member(MACHINE).expect("its namespace");
+        for host in [&topology.wires, member, &far, &near] {
+            widen(host).expect("wires for jumbo frames");
+        }
+        Self { machine, far, near, scene }
+    }
+
+    fn look_at(&self, card: Card) -> Row {
+        let tell = |question: &str, tried: Tried| {
+            println!("{}: {question}: {tried:?}", card.name());
+            Finding::from(tried)
+        };
+        let started = tell("started", self.serve_through(card, None));
+        if started != Finding::Yes {
+            self.explain();
+            let missing = || Finding::NotTried("it did not start");
+            return Row(
+                card,
+                std::array::from_fn(|n| if n == 0 { started.clone() } else { missing() }),
+            );
+        }
+        let (served, handed_over) = self.serve_and_hand_over();
+        let served = tell("both directions", served);
+        let handed_over = tell("handed over", handed_over);
+        let ipv6 = tell("IPv6", self.answer_ipv6());
+        let vlan = tell("VLAN id 0", self.answer_tagged());
+        let link = tell("link loss seen", self.lose_links(card));
+        let reset = self.survive_reset(card);
+        println!("{}: reset survived: {reset:?}", card.name());
+        let jumbo = tell("jumbo", self.answer_jumbo(card));
+        Row(card, [started, served, ipv6, vlan, jumbo, link, reset, handed_over])
+    }
+
+    fn serve_through(&self, card: Card, mtu: Option<u16>) -> Tried {
+        let Scene { bed, cluster, .. } = &self.scene;
+        self.insist(|| self.machine.serve_through(bed, cluster, card, mtu))?;
+        self.wait_until_fit()
+    }
+
+    /// Waits until the machine's service is active and its member is eligible to take over.
+    fn wait_until_fit(&self) -> Tried {
+        self.wait_for("the machine to be fit", || {
+            let active = self.machine.run(&self.scene.bed, "systemctl is-active holdfastd");
+            active.is_ok() && self.fitness().as_deref() == Some("fit")
+        })
+    }
+
+    /// Returns the machine's `fitness` as member 1 reports it.
+    fn fitness(&self) -> Option<String> {
+        let status = self.scene.cluster.status(1).ok()?.0;
+        let mut members = status.pointer("/cluster/members")?.as_array()?.iter();
+        let machine = members
+            .find(|member| member.get("member").and_then(Value::as_u64) == Some(MACHINE.into()))?;
+        machine.get("fitness")?.as_str().map(str::to_owned)
+    }
+
+    fn owner(&self) -> Option<u8> {
+        self.scene.cluster.status(1).ok()?.owner()
+    }
+
+    fn own(&self) -> Tried {
+        self.hand_over_to(MACHINE)
+    }
+
+    /// Hands ownership to `member`. Retries, because the handover is refused until every SA is
+    /// ready there, and while the owner is too busy.
+    fn hand_over_to(&self, member: u8) -> Tried {
+        let Scene { bed, cluster, .. } = &self.scene;
+        let to = member.to_string();
+        self.wait_for(&format!("member {member} to own"), || {
+            let owner = self.owner();
+            let _order = match owner {
+                Some(owner) if owner == member => return true,
+                Some(MACHINE) => {
+                    self.machine.run(bed, &format!("holdfast handover --to {to}")).map(drop)
+                }
+                Some(owner) => cluster.ask(owner, &["handover", "--to", &to]).map(drop),
+                None => Ok(()),
+            };
+            false
+        })
+    }
+
+    /// Starts a download while the machine is the owner, and finishes it after a switchover.
+    /// Returns the results of serving and of the switchover.
+    fn serve_and_hand_over(&self) -> (Tried, Tried) {
+        let Scene { bed, .. } = &self.scene;
+        let begun = self.own().and_then(|()| self.expect_connections());
+        let download = match begun.and_then(|()| bed.start_download().map_err(text)) {
+            Ok(download) => download,
+            Err(fault) => return (Err(fault.clone()), Err(fault)),
+        };
+        let served = self.wait_for("some of a download", || download.bytes() > 4 << 20);
+        let gone = self.hand_over_to(1);
+        let ended = self.wait_for("the end of the download", || download.is_done());
+        let whole = download.finish().map_err(text).and_then(|download| {
+            let is_whole = download.sha256 == bed.content.sha256;
+            download.failure.map_or(Ok(()), Err)?;
+            if is_whole { Ok(()) } else { Err("the download is damaged".to_owned()) }
+        });
+        (served, gone.and(ended).and(whole))
+    }
+    fn expect_connections(&self) -> Tried {
+        let made = short_connections(&self.scene.bed.topology.client, 10).map_err(text)?;
+        if made.failures.is_empty() { Ok(()) } else { Err(made.failures.join("; ")) }
+    }
+
+    /// Checks IPv6. Neighbor solicitations are multicast, which a NIC delivers only if it is
+    /// configured to.
+    fn answer_ipv6(&self) -> Tried {
+        self.own()?;
+        self.ping(&self.far, &[&COMMON_V6.to_string()])?;
+        self.ping(&self.near, &[&INSIDE_V6.to_string()])
+    }
+
+    fn answer_tagged(&self) -> Tried {
+        self.own()?;
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/hardware/cards/tagged_ping.py");
+        let ask = |host: &Namespace, side: Side, own: Ipv4Addr, other: Ipv4Addr| {
+            let (own, other) = (own.to_string(), other.to_string());
+            let words = ["/usr/bin/python3", script, side.name(), &own, &other];
+            host.run(&words).map(drop).map_err(text)
+        };
+        ask(&self.far, Side::Outside, FAR, COMMON)?;
+        ask(&self.near, Side::Inside, NEAR, INSIDE)
+    }
+
+    /// Checks that the machine hands over when either link goes down, and is eligible again when
+    /// the link returns.
+    fn lose_links(&self, card: Card) -> Tried {
+        for side in [Side::Outside, Side::Inside] {
+            self.own()?;
+            self.machine.plug(card, side, false).map_err(text)?;
+            let loss = format!("{} port down", side.name());
+            let seen = self.wait_for(&loss, || {
+                self.fitness().is_some_and(|fitness| fitness.contains(&loss))
+                    && matches!(self.owner(), Some(1 | 2))
+            });
+            let served = seen.and_then(|()| self.expect_connections());
+            self.machine.plug(card, side, true).map_err(text)?;
+            served.and_then(|()| self.wait_until_fit())?;
+        }
+        Ok(())
+    }
+
+    fn survive_reset(&self, card: Card) -> Finding {
+        if !card.is_lent() {
+            return Finding::NotTried("it is no virtual function");
+        }
+        if let Err(fault) = self.reset(card) {
+            return Finding::No(fault);
+        }
+        let mut told = false;
+        let asked = self.insist(|| {
+            told = self.machine.was_told(&self.scene.bed, card)?;
+            Ok(())
+        });
+        match asked.map(|()| told) {
+            Ok(true) => self.wait_until_fit().and_then(|()| self.own()).into(),
+            Ok(false) => Finding::NotTried(
+                "the emulator did not tell the function: another member took over, and this one waits for a restart",
+            ),
+            Err(fault) => Finding::No(fault),
+        }
+    }
+
+    /// Resets the NIC while the machine is the owner, and checks that another member takes over.
+    fn reset(&self, card: Card) -> Tried {
+        self.own()?;
+        self.insist(|| self.machine.reset(&self.scene.bed, card))?;
+        self.wait_for("another owner", || matches!(self.owner(), Some(1 | 2)))?;
+        self.expect_connections()
+    }
+
+    fn answer_jumbo(&self, card: Card) -> Tried {
+        self.serve_through(card, Some(JUMBO_MTU))?;
+        self.own()?;
+        let whole = ["-M", "do", "-s", JUMBO_PING];
+        for (host, address) in [(&self.far, COMMON), (&self.near, INSIDE)] {
+            self.ping(host, &[&whole[..], &[&address.to_string()]].concat())?;
+        }
+        Ok(())
+    }
+
+    fn ping(&self, host: &Namespace, words: &[&str]) -> Tried {
+        let command = [&["ping", "-c", "2", "-W", "2"], words].concat();
+        self.wait_for(&command.join(" "), || host.run(&command).is_ok())
+    }
+
+    /// Retries a command until it succeeds, because the machine may be too busy to accept a login.
+    fn insist(&self, mut order: impl FnMut() -> Result<(), BedError>) -> Tried {
+        let mut last = Ok(());
+        let obeyed = self.wait_for("the machine to obey", || {
+            last = order();
+            last.is_ok()
+        });
+        obeyed.map_err(|fault| last.map_err(text).err().unwrap_or(fault))
+    }
+
+    fn wait_for(&self, what: &str, mut condition: impl FnMut() -> bool) -> Tried {
+        wait_until(what, PATIENCE, || Ok(condition().then_some(()))).map_err(text)
+    }
+
+    /// Prints the logs of the machine and of the other members.
+    fn explain(&self) {
+        let journal =
+            "journalctl --no-pager -u holdfastd -u holdfast-host | tail -40; dmesg | tail";
+        let journal = self.machine.run(&self.scene.bed, journal);
+        println!("{}\n{}", journal.unwrap_or_else(text), self.scene.cluster.last_words(10));
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is what `map_err` gives")]
+fn text(error: BedError) -> String {
+    error.to_string()
+}
+
+/// Enables jumbo frames on every interface of a host.
+fn widen(host: &Namespace) -> Result<(), BedError> {
+    let script =
+        format!("for link in /sys/class/net/*; do ip link set ${{link##*/}} mtu {JUMBO_MTU}; done");
+    host.run(&["sh", "-c", &script]).map(drop)
+}

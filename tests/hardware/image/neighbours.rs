@@ -1,0 +1,60 @@
+//! Ordinary member processes that `holdfast cluster upgrade` can reach and upgrade as if they were
+//! appliances.
+//!
+//! ```text
+//!   visit.sh --member 3--> ssh --> the appliance
+//!            --others----> folder N: holdfast.sh, release/, tmp/ <-- keeper.sh --> holdfastd
+//! ```
+//!
+//! For these members, a release is the binaries in the appliance's release file, and a reboot is a
+//! process restart.
+
+use holdfast_testbed::bed::Bed;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::machine::Machine;
+use holdfast_testbed::member::{Cluster, Programs};
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+/// The directory that contains these members' directories.
+const FOLDER: &str = "neighbours";
+
+/// Starts member `number` as a simulated appliance.
+pub(crate) fn start(
+    cluster: &mut Cluster,
+    bed: &Bed,
+    number: u8,
+    programs: &Programs,
+) -> Result<(), BedError> {
+    let own = bed.folder(FOLDER).join(number.to_string());
+    furnish(&own, &cluster.socket(number), programs)
+        .map_err(|error| BedError::file("prepare", &own, error))?;
+    let keeper = own.join("keeper").display().to_string();
+    cluster.start_under(bed, number, &["sh", &keeper])
+}
+
+fn furnish(own: &Path, socket: &Path, programs: &Programs) -> std::io::Result<()> {
+    fs::create_dir_all(own.join("tmp"))?;
+    fs::create_dir_all(own.join("release/usr"))?;
+    let folder = programs.holdfastd.parent().unwrap_or(Path::new("/"));
+    symlink(folder, own.join("release/usr/bin"))?;
+    symlink(socket, own.join("socket"))?;
+    fs::copy(source("keeper.sh"), own.join("keeper"))?;
+    fs::copy(source("holdfast.sh"), own.join("holdfast")).map(drop)
+}
+
+/// Returns the path of a script that replaces the SSH client and reaches these members and
+/// `machine`.
+pub(crate) fn visit(bed: &Bed, machine: &Machine) -> Result<String, BedError> {
+    let folder = bed.folder(FOLDER);
+    let visit = folder.join("visit");
+    let written = fs::write(folder.join("ssh"), machine.ssh())
+        .and_then(|()| fs::copy(source("visit.sh"), &visit));
+    written.map_err(|error| BedError::file("prepare", &folder, error))?;
+    Ok(visit.display().to_string())
+}
+
+fn source(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/hardware/image").join(name)
+}

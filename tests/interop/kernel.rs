@@ -1,0 +1,305 @@
+//! Tests against Linux's ESP in tunnel and transport mode. The peer is strongSwan on its own Linux
+//! kernel. Needs root.
+#![allow(
+    clippy::expect_used,
+    clippy::print_stdout,
+    reason = "a test's helper fails its test and tells what was there"
+)]
+
+#[path = "../support/common/mod.rs"]
+mod common;
+
+use common::{PATIENCE, Plan, Scene, serve_ipv6};
+use holdfast_testbed::guest::{Guest, Place};
+use holdfast_testbed::peer::{Connection, PRE_SHARED_KEY};
+use holdfast_testbed::topology::{COMMON, COMMON_V6, INSIDE, SERVICE_V6};
+use holdfast_testbed::wait::let_pass;
+use holdfast_testbed::wire::OutsideWire;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, iter};
+
+/// The IPv4 address of the peer host, which connects directly to the common address (the cluster
+/// VIP).
+const HOST: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 77);
+/// The IPv6 address of the peer host.
+const HOST_V6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 1, 0, 0, 0, 0, 0x77);
+/// The peer host's IPv6 address inside a tunnel.
+const INNER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x77);
+const IDENTITY: &str = "host@holdfast.example";
+
+/// Returns a plan whose members accept the host with the traffic selectors `host_ts`.
+fn plan_for(host_ts: &str, large_file_bytes: u64, limit_bytes_per_s: u64) -> Plan {
+    let settings = format!(
+        "\n[[connection]]\nname = \"host\"\nremote_id = \"{IDENTITY}\"\npsk = \"{PRE_SHARED_KEY}\"\n\
+         remote_ts = [{host_ts}]\nmode = \"transport\"\n"
+    );
+    Plan { large_file_bytes, limit_bytes_per_s, settings, ..Plan::default() }
+}
+
+/// Boots the host and gives the targets a return route to it.
+fn boot(scene: &Scene, place: Place, connection: &Connection) -> Guest {
+    for target in &scene.bed.topology.targets {
+        target.links(&format!("route add {HOST}/32 via {INSIDE}\n")).expect("a way back");
+    }
+    Guest::start(&scene.bed, "host", place, connection).expect("the host boots")
+}
+
+fn initiate(scene: &Scene, host: &Guest) {
+    let up = host.control("--initiate --child home --timeout 20");
+    up.inspect_err(|_| explain(scene, host)).expect("the SA comes up");
+}
+
+/// Builds a cluster that allows transport mode, and connects the host in that mode.
+fn connected(place: Place) -> (Scene, Guest) {
+    let bytes = 8 << 20;
+    let plan = plan_for(&format!("\"{HOST}/32\""), bytes, bytes / 12);
+    let scene = plan.build().expect("the bed stands");
+    let connection = Connection {
+        child_settings: "mode = transport".to_owned(),
+        identity: IDENTITY.to_owned(),
+        inner: place.own_address(),
+        ..Connection::default()
+    };
+    let host = boot(&scene, place, &connection);
+    initiate(&scene, &host);
+    (scene, host)
+}
+
+fn explain(scene: &Scene, host: &Guest) {
+    println!("host:\n{}", host.last_words(40));
+    scene.explain();
+}
+
+/// Returns a shell script that downloads the large file from a service address and prints its
+/// SHA-256. The request also spans several packets.
+fn download(from: IpAddr) -> String {
+    format!(
+        "exec 3<>/dev/tcp/{from}/80\nprintf 'GET /large HTTP/1.0\\r\\nFiller: %05000d\\r\\n\\r\\n' 0 >&3\n\
+         while IFS= read -r line <&3 && [ \"$line\" != $'\\r' ]; do :; done\nsha256sum <&3\n"
+    )
+}
+
+/// Returns the SPIs of the host's SAs, and asserts that all are in transport mode.
+fn transport_spis(host: &Guest) -> Vec<String> {
+    let states = host.run("ip xfrm state\n").expect("the kernel lists");
+    assert_eq!(states.matches("mode transport").count(), states.matches("proto esp").count());
+    let words: Vec<&str> = states.split_whitespace().collect();
+    words.windows(2).filter(|pair| pair[0] == "spi").map(|pair| pair[1].to_owned()).collect()
+}
+
+#[test]
+fn a_download_in_transport_mode_survives_the_kill_of_its_owner() {
+    for place in [Place::Outside(HOST), Place::BehindNat(HOST)] {
+        let (mut scene, host) = connected(place);
+        let captures = scene.bed.start_member_captures().expect("captures start");
+        let spis = transport_spis(&host);
+        let job = host.begin(&download(COMMON.into())).expect("the download starts");
+        let_pass(Duration::from_secs(4)).expect("it runs");
+        let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        scene.cluster.kill(before).expect("the owner runs");
+        scene.cluster.bury(before).expect("it is gone");
+        let loaded = host.finish(job, PATIENCE).inspect_err(|_| explain(&scene, &host));
+        let loaded = loaded.expect("the download ends");
+        assert!(loaded.contains(&scene.bed.content.sha256), "{loaded}");
+
+        let sas = host.control("--list-sas").expect("swanctl lists");
+        assert!(sas.contains("home: #1, ESTABLISHED"), "the first IKE SA still stands: {sas}");
+        assert!(sas.contains("INSTALLED, TRANSPORT"), "{sas}");
+        let common = transport_spis(&host).iter().filter(|spi| spis.contains(spi)).count();
+        println!("{common} of {} SAs go on", spis.len());
+        let owner = scene.cluster.wait_for_owner(PATIENCE).expect("somebody owns");
+        let list = scene.cluster.ask(owner, &["sa", "list"]).expect("the owner lists");
+        assert_eq!(list.pointer("/child_sas/0/mode"), Some(&"transport".into()), "{list}");
+
+        let wires = captures.finish().expect("captures end");
+        let outside = OutsideWire::read(&wires.outside).expect("captures are readable");
+        assert_eq!((outside.clear_packets, outside.target_packets), (0, 0));
+        let repeats = &outside.repeats;
+        assert_eq!((repeats.duplicate_numbers, repeats.duplicate_ivs), (0, 0));
+    }
+}
+
+#[test]
+fn transport_mode_sas_carry_traffic_after_child_and_ike_rekeys() {
+    let (scene, host) = connected(Place::Outside(HOST));
+    for renewed in ["--rekey --child home", "--rekey --ike home", "--rekey --child home"] {
+        let before = transport_spis(&host);
+        host.control(renewed).expect("a rekey starts");
+        if renewed.contains("child") {
+            scene.wait_for("other SPIs", |_| {
+                transport_spis(&host).iter().all(|spi| !before.contains(spi))
+            });
+        }
+        assert_answered(&scene, &host);
+    }
+}
+
+/// Asserts that an HTTP request through the SA gets a response.
+fn assert_answered(scene: &Scene, host: &Guest) {
+    let who = format!(
+        "exec 3<>/dev/tcp/{COMMON}/80\nprintf 'GET /who HTTP/1.0\\r\\n\\r\\n' >&3\ncat <&3\n"
+    );
+    let answer = host.run(&who).inspect_err(|_| explain(scene, host)).expect("an answer");
+    assert!(answer.contains("200 OK"), "{answer}");
+}
+
+/// An algorithm's name in strongSwan and Holdfast proposals, and its name in Linux.
+#[derive(Debug, Clone, Copy)]
+struct Algorithm {
+    proposal: &'static str,
+    in_kernel: &'static str,
+}
+
+/// The algorithm that every mode and IP version is tested with.
+const USUAL: Algorithm = Algorithm { proposal: "aes256gcm16", in_kernel: "rfc4106(gcm(aes))" };
+/// One algorithm of each other family. Each is tested with one connection.
+const OTHERS: [Algorithm; 4] = [
+    Algorithm { proposal: "aes256-sha256", in_kernel: "enc cbc(aes)" },
+    Algorithm { proposal: "aes256ctr-sha256", in_kernel: "enc rfc3686(ctr(aes))" },
+    Algorithm { proposal: "aes256gmac", in_kernel: "rfc4543(gcm(aes))" },
+    Algorithm { proposal: "chacha20poly1305", in_kernel: "rfc7539esp(chacha20,poly1305)" },
+];
+
+/// The parameters of an SA between the host and the common address.
+#[derive(Debug, Clone, Copy)]
+struct Case {
+    algorithm: Algorithm,
+    /// Whether the outer header is IPv6.
+    over_v6: bool,
+    /// Whether the inner packets are IPv6. In transport mode, this equals `over_v6`.
+    inner_v6: bool,
+    transport: bool,
+    /// Whether extended (64-bit) sequence numbers are used.
+    esn: bool,
+    /// Whether ESP is encapsulated in UDP, as behind a NAT.
+    in_udp: bool,
+}
+
+impl Case {
+    /// Returns every combination under `scripts/test long`. Otherwise returns a subset that has
+    /// each value of each parameter with each outer IP version.
+    fn chosen() -> Vec<Self> {
+        let is_long = std::env::var_os("HOLDFAST_LONG").is_some();
+        let mut cases = Vec::new();
+        for over_v6 in [false, true] {
+            let shapes = [(false, false), (true, false), (over_v6, true)];
+            for (shape, (inner_v6, transport)) in shapes.into_iter().enumerate() {
+                let numbers = [(false, false), (true, false), (true, true)];
+                for (number, (esn, in_udp)) in numbers.into_iter().enumerate() {
+                    let algorithm = USUAL;
+                    if is_long || (shape + usize::from(over_v6)) % 3 == number {
+                        cases.push(Self { algorithm, over_v6, inner_v6, transport, esn, in_udp });
+                    }
+                }
+            }
+        }
+        // Each algorithm family authenticates the high half of the sequence number differently.
+        let plain = Self { esn: true, ..cases[0] };
+        cases.extend(OTHERS.map(|algorithm| Self { algorithm, ..plain }));
+        cases
+    }
+
+    const fn service(self) -> IpAddr {
+        if self.inner_v6 { IpAddr::V6(COMMON_V6) } else { IpAddr::V4(COMMON) }
+    }
+
+    fn connection(self) -> Connection {
+        let Self { algorithm, over_v6, inner_v6, transport, esn, in_udp } = self;
+        let outer = if over_v6 { IpAddr::V6(COMMON_V6) } else { IpAddr::V4(COMMON) };
+        let own = match (inner_v6, transport) {
+            (false, _) => IpAddr::V4(HOST),
+            (true, true) => IpAddr::V6(HOST_V6),
+            (true, false) => IpAddr::V6(INNER_V6),
+        };
+        let mode = if transport { "transport" } else { "tunnel" };
+        let width = if esn { "esn" } else { "noesn" };
+        let encap = if in_udp { "yes" } else { "no" };
+        // These override the defaults, because strongSwan uses the last of two equal settings.
+        Connection {
+            connection_settings: format!("remote_addrs = {outer}\n    encap = {encap}"),
+            child_settings: format!(
+                "local_ts = {own}\n        remote_ts = {}\n        mode = {mode}\n        \
+                 esp_proposals = {}-{width}",
+                self.service(),
+                algorithm.proposal
+            ),
+            identity: IDENTITY.to_owned(),
+            ..Connection::default()
+        }
+    }
+
+    /// Asserts that the kernel's SAs match this case.
+    fn expect_in(self, host: &Guest) {
+        let states = host.run("ip xfrm state\n").expect("the kernel lists");
+        let count = |words: &str| states.matches(words).count();
+        let mode = if self.transport { "mode transport" } else { "mode tunnel" };
+        let outer = if self.over_v6 { HOST_V6.to_string() } else { HOST.to_string() };
+        assert_eq!((count(mode), count("proto esp")), (2, 2), "{self:?}: {states}");
+        assert_eq!(count(self.algorithm.in_kernel), 2, "{self:?}: {states}");
+        assert_eq!(count(&format!("src {outer} ")), 1, "{self:?}: {states}");
+        assert_eq!(count("encap type espinudp"), if self.in_udp { 2 } else { 0 }, "{self:?}");
+        let flagged = states.lines().filter(|line| line.contains("flag") && line.contains("esn"));
+        assert_eq!(flagged.count(), if self.esn { 2 } else { 0 }, "{self:?}: {states}");
+    }
+}
+
+#[test]
+fn linux_esp_interoperates_in_every_mode_ip_version_and_cipher_family() {
+    let host_ts = format!("\"{HOST}/32\", \"{HOST_V6}/128\", \"{INNER_V6}/128\"");
+    let mut plan = plan_for(&host_ts, 300_000, 10 << 20);
+    let proposals = iter::once(USUAL).chain(OTHERS).map(|algorithm| algorithm.proposal);
+    plan.settings += &format!("esp_proposals = {:?}\n", proposals.collect::<Vec<_>>());
+    let scene = plan.build_with(|cluster, bed| {
+        for member in cluster.numbers() {
+            serve_common_v6(&bed.folder(&format!("m{member}")).join("holdfast.toml"));
+        }
+        cluster.start_all(bed)
+    });
+    let mut scene = scene.expect("the bed stands");
+    for (number, target) in (1..).zip(&scene.bed.topology.targets) {
+        let peers = [format!("{HOST_V6}/128"), format!("{INNER_V6}/128")];
+        serve_ipv6(target, number, COMMON_V6, &peers.each_ref().map(String::as_str));
+    }
+    let cases = Case::chosen();
+    let host = boot(&scene, Place::Outside(HOST), &cases[0].connection());
+    host.add_ipv6(&[HOST_V6, INNER_V6]).expect("it has IPv6");
+    for case in cases {
+        host.configure(&case.connection()).expect("charon reads it");
+        initiate(&scene, &host);
+        case.expect_in(&host);
+        let loaded = host.run(&download(case.service()));
+        let loaded = loaded.inspect_err(|_| explain(&scene, &host)).expect("a download");
+        assert!(loaded.contains(&scene.bed.content.sha256), "{case:?}: {loaded}");
+        host.control("--terminate --ike home").expect("a DELETE is answered");
+    }
+    // Check the drop counters, because TCP retransmissions would hide any loss.
+    let (owner, _) = scene.owner();
+    for reason in NEVER {
+        assert_eq!(scene.dropped(owner, reason), 0, "{reason}");
+    }
+}
+
+/// Drop reasons that traffic from a well-behaved peer must never cause.
+const NEVER: [&str; 11] = [
+    "esp_malformed",
+    "icv_mismatch",
+    "replayed",
+    "too_old",
+    "ambiguous",
+    "bad_padding",
+    "next_header",
+    "dummy_packet",
+    "inner_malformed",
+    "selector_mismatch",
+    "bad_checksum",
+];
+
+/// Makes a member load-balance traffic to the IPv6 common address, which transport mode requires.
+fn serve_common_v6(configuration: &Path) {
+    let text = fs::read_to_string(configuration).expect("a configuration");
+    let changed = text.replace(&format!("\"{SERVICE_V6}\""), &format!("\"{COMMON_V6}\""));
+    assert_ne!(text, changed);
+    fs::write(configuration, changed).expect("a configuration");
+}

@@ -1,0 +1,31 @@
+//! One end-to-end test for each numbered claim. The tests use real processes: members on separate
+//! hosts, targets, a member that is also a target, and strongSwan peers. They capture every link,
+//! kill processes and cut links. Needs root; `./scripts/test claims` runs only these tests.
+//!
+//! Each test checks its claim from outside (captures, `swanctl`, the hosts' tables), or with
+//! Holdfast's own tools where only Holdfast has the information. Each test also has negative
+//! controls, such as a removed record, an empty store, a stale owner announcement or a one-way
+//! partition.
+//!
+//! Claim 1 names five steps. Claim 20 names the same steps as means of a system, and claim 22 as
+//! code on a medium:
+//!
+//! | step | component of the system | code |
+//! |---|---|---|
+//! | (a) provide information | the owner's IKE state, committed before it responds | `ike`, `cluster`, `replica` |
+//! | (b) detect the failure | the standbys' heartbeats, votes and leases | `replica`, `member::suspicion` |
+//! | (c) restart, with the information | the new owner loads and rekeys the SAs | `member::{ownership, loading, renewal}` |
+//! | (d) route both ways through the backup | announcements to neighbors and targets, the flow table | `member::{announce, notices}`, `datapath` |
+//! | (e) process both ways at the backup | ESP on the new owner's workers | `ipsec`, `crypto`, `datapath` |
+//!
+//! In the claims, "restart" means a new negotiation based on the stored records, which is the
+//! policy `reestablish`. Claims about continuing an SA are tested with the default policy, `renew`.
+//!
+//! Holdfast differs from the claims' wording in one respect. The "common storage" is the replicated
+//! log, of which every member has a copy, and a witness is a member that has only that copy.
+//! Without a majority of copies, no member owns the address (invariant 1), so "the store is down"
+//! means here that one copy is down.
+
+mod claim;
+#[path = "../../support/common/mod.rs"]
+mod common;

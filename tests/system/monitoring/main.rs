@@ -1,0 +1,131 @@
+//! Runs Debian's Prometheus against a live cluster and checks that every dashboard and alert query
+//! returns data. Needs root, `prometheus` and `promtool`; `./scripts/test monitoring` fetches both
+//! programs.
+#![allow(
+    clippy::expect_used,
+    clippy::print_stdout,
+    reason = "a test's helper fails its test and tells what was there"
+)]
+
+#[path = "../../support/common/mod.rs"]
+mod common;
+
+use common::{PATIENCE, programs};
+use holdfast_testbed::member::Profile;
+use holdfast_testbed::process::{Process, run};
+use holdfast_testbed::wait::wait_until;
+use holdfast_testbed::watched::{Watched, WatchedOptions};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The address of Prometheus, which runs in the same namespace as the exporters.
+const PROMETHEUS: &str = "127.0.0.1:9090";
+/// Values for the Grafana variables in the dashboard's queries. Members are scraped every second.
+const VARIABLES: [(&str, &str); 3] =
+    [("$__rate_interval", "10s"), ("$job", "holdfast"), ("$cluster", ".*")];
+
+fn monitoring(file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("appliance/dist/package/monitoring").join(file)
+}
+
+/// Returns the dashboard's queries, each with the title of its panel.
+fn queries_of_dashboard() -> Vec<(String, String)> {
+    let text = fs::read_to_string(monitoring("dashboard.json")).expect("the dashboard");
+    let dashboard: Value = serde_json::from_str(&text).expect("JSON");
+    let panels = dashboard["panels"].as_array().expect("panels");
+    let of = |panel: &Value| {
+        let title = panel["title"].as_str().expect("a title").to_owned();
+        let targets = panel["targets"].as_array().expect("queries").clone();
+        targets.into_iter().map(move |it| {
+            let query = it["expr"].as_str().expect("a query").to_owned();
+            let fill = |query: String, (name, value): &(&str, &str)| query.replace(name, value);
+            (title.clone(), VARIABLES.iter().fold(query, fill))
+        })
+    };
+    panels.iter().flat_map(of).collect()
+}
+
+/// Returns each alert's name and expression. Comparisons get the `bool` modifier, so that they
+/// return 0 or 1 instead of no data while the cluster is healthy.
+fn queries_of_alerts() -> Vec<(String, String)> {
+    let text = fs::read_to_string(monitoring("alerts.yml")).expect("the rules");
+    let value_of = |line: &str, key: &str| line.trim().strip_prefix(key).map(str::to_owned);
+    let names = text.lines().filter_map(|line| value_of(line, "- alert: "));
+    let expressions = text.lines().filter_map(|line| value_of(line, "expr: ")).map(|expression| {
+        [" == ", " > ", " < "]
+            .into_iter()
+            .fold(expression, |text, sign| text.replace(sign, &format!("{sign}bool ")))
+    });
+    // A multi-line rule combines sets and has no `bool` form, so each series that any rule reads is
+    // queried too.
+    let series: BTreeSet<&str> = text
+        .split([' ', '('])
+        .filter_map(|word| word.split_once("{job=").map(|(name, _)| name))
+        .collect();
+    let series = series.into_iter().map(|name| (name.to_owned(), name.to_owned()));
+    names.zip(expressions).filter(|(_, expression)| expression != "|").chain(series).collect()
+}
+
+/// Starts Prometheus with the rules, for the exporters of all members.
+fn start_prometheus(watched: &Watched) -> Process {
+    let folder = watched.bed.folder("prometheus");
+    fs::create_dir_all(&folder).expect("a folder");
+    let members = watched.cluster.numbers().into_iter().map(|it| watched.address(it));
+    let members: Vec<String> = members.collect();
+    let rules = monitoring("alerts.yml");
+    let settings = format!(
+        "global: {{ scrape_interval: 1s, evaluation_interval: 1s }}\nrule_files: [{}]\n\
+         scrape_configs: [{{ job_name: holdfast, static_configs: [{{ targets: {members:?} }}] }}]\n",
+        rules.display()
+    );
+    let file = folder.join("prometheus.yml");
+    fs::write(&file, settings).expect("its settings");
+    let words = [
+        "prometheus".to_owned(),
+        format!("--config.file={}", file.display()),
+        format!("--storage.tsdb.path={}", folder.join("data").display()),
+        format!("--web.listen-address={PROMETHEUS}"),
+    ];
+    let place = watched.place().expect("a place");
+    Process::start(place, "prometheus", &folder.join("log"), &[], &words).expect("it starts")
+}
+
+#[test]
+fn alerts_fire_for_outages_and_not_for_a_lost_exporter() {
+    let cases = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/monitoring/alerts.yml");
+    run("promtool", &["test", "rules", cases]).expect("the rules pass their cases");
+}
+
+#[test]
+fn every_dashboard_and_alert_query_returns_data_from_a_real_scrape() {
+    let rules = monitoring("alerts.yml").display().to_string();
+    println!(
+        "{}",
+        run("promtool", &["check", "rules", "--lint-fatal", &rules]).expect("sound rules")
+    );
+
+    let options = WatchedOptions { programs: programs(), profile: Profile::Relaxed, tunnels: 20 };
+    let mut watched = Watched::build(&options).expect("a cluster with traffic");
+    let mut prometheus = start_prometheus(&watched);
+    watched.be_busy(Duration::from_secs(5)).expect("there is traffic");
+    let owner = watched.fail_owner().expect("somebody takes over");
+    println!("member {owner} owns");
+
+    let (dashboard, alerts) = (queries_of_dashboard(), queries_of_alerts());
+    assert!(dashboard.len() > 10 && alerts.len() > 9, "{dashboard:?} {alerts:?}");
+    let url = format!("http://{PROMETHEUS}");
+    for (name, query) in dashboard.into_iter().chain(alerts) {
+        wait_until(&format!("data for {name}: {query}"), PATIENCE, || {
+            prometheus.expect_running()?;
+            watched.be_busy(Duration::from_millis(1))?;
+            let found = watched.place()?.run(&["promtool", "query", "instant", &url, &query])?;
+            let has_data = found.lines().any(|it| it.contains("=> ") && !it.contains("=> NaN"));
+            Ok(has_data.then(|| println!("{name}: {}", found.trim())))
+        })
+        .inspect_err(|_| println!("{}\n{}", prometheus.last_words(20), watched.last_words()))
+        .expect("every query has data");
+    }
+}

@@ -1,0 +1,593 @@
+//! Failover tests with real clients in topologies other than two flat networks, such as VLAN
+//! trunks, bonds and BGP. Needs root.
+#![allow(
+    clippy::expect_used,
+    clippy::print_stdout,
+    reason = "a test's helper fails its test and tells times"
+)]
+
+#[path = "../../support/common/mod.rs"]
+mod common;
+mod frr;
+mod routed;
+
+use common::{PATIENCE, Plan, Scene, expect_lawful};
+use frr::Frr;
+use holdfast_testbed::bed::Bed;
+use holdfast_testbed::error::BedError;
+use holdfast_testbed::fetch::{Download, short_connections};
+use holdfast_testbed::member::Cluster;
+use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::peer::Connection;
+use holdfast_testbed::process::Process;
+use holdfast_testbed::time::Wall;
+use holdfast_testbed::topology::{
+    COMMON, HTTP_PORT, INSIDE, RAFT_PORT, management_address, member_outside_mac,
+};
+use holdfast_testbed::wait::wait_until;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::{Path, PathBuf};
+
+/// The interface name of a member's trunk port.
+const TRUNK: &str = "trunk";
+/// The default port settings in the members' configuration.
+const PORTS: [&str; 2] = ["net_af_packet0,iface=outside\"", "net_af_packet1,iface=inside\""];
+
+/// A VLAN trunk to a member.
+struct Trunk {
+    log: PathBuf,
+    _switch: Process,
+}
+
+impl Trunk {
+    /// Connects a member to a switch that carries the networks in `vlans`, each given as
+    /// `ID=DEVICE`, on one port.
+    fn plug_in(bed: &Bed, member: u8, vlans: &[&str]) -> Result<Self, BedError> {
+        let log = bed.folder(&format!("trunk{member}.log"));
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/networks/trunk.py");
+        let mac = member_outside_mac(member).map(|octet| format!("{octet:02x}")).join(":");
+        let words = [&["/usr/bin/python3", script, TRUNK, &mac], vlans].concat();
+        let host = bed.topology.member(member)?;
+        let switch = start_ready(host, "switch", &log, &words)?;
+        Ok(Self { log, _switch: switch })
+    }
+
+    /// Returns the switch's log lines about frames that the member sent outside its VLANs.
+    fn strays(&self) -> String {
+        let said = fs::read_to_string(&self.log).expect("a log");
+        said.lines().filter(|line| line.contains("stray")).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Starts a program and waits until it prints "ready".
+fn start_ready(
+    host: &Namespace,
+    name: &str,
+    log: &Path,
+    words: &[&str],
+) -> Result<Process, BedError> {
+    let process = Process::start(host, name, log, &[], words)?;
+    wait_until(name, PATIENCE, || {
+        let said = fs::read_to_string(log).unwrap_or_default();
+        Ok(said.contains("ready").then_some(()))
+    })?;
+    Ok(process)
+}
+
+/// Applies each pair of old and new text in `changes` to a member's configuration.
+fn change_settings(
+    cluster: &Cluster,
+    member: u8,
+    changes: &[(&str, &str)],
+) -> Result<(), BedError> {
+    let path = cluster.settings(member).expect("a member");
+    let text = fs::read_to_string(path).map_err(|e| BedError::file("read", path, e))?;
+    let changed = changes.iter().fold(text, |text, (old, new)| text.replace(old, new));
+    fs::write(path, changed).map_err(|e| BedError::file("write", path, e))
+}
+
+/// Replaces the two default `PORTS` in a member's configuration with `ports`.
+fn change_ports(cluster: &Cluster, member: u8, ports: [&str; 2]) -> Result<(), BedError> {
+    change_settings(cluster, member, &[(PORTS[0], ports[0]), (PORTS[1], ports[1])])
+}
+
+#[test]
+fn members_on_vlan_trunks_serve_and_fail_over() {
+    let mut trunks = Vec::new();
+    let plan = Plan {
+        captured: true,
+        large_file_bytes: 6 << 20,
+        limit_bytes_per_s: 1 << 20,
+        ..Plan::default()
+    };
+    let scene = plan.build_with(|cluster, bed| {
+        // Member 1 has both networks on one trunk, member 2 has a trunk on the outside only, and
+        // member 3 has no trunk.
+        trunks.push(Trunk::plug_in(bed, 1, &["100=outside", "200=inside"])?);
+        let both = "net_af_packet0,iface=trunk\"\nvlan = ";
+        change_ports(cluster, 1, [&format!("{both}100"), &format!("{both}200")])?;
+        trunks.push(Trunk::plug_in(bed, 2, &["100=outside"])?);
+        change_ports(cluster, 2, [&format!("{both}100"), PORTS[1]])?;
+        cluster.start_all(bed)
+    });
+    let mut scene = scene.expect("the members start");
+    scene.connect_all().expect("the tunnel comes up");
+    let download = scene.bed.start_download().expect("the download starts");
+    let mut owners = Vec::new();
+    for _ in 0..3 {
+        let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        scene.expect_traffic();
+        owners.push(owner);
+        scene.cluster.kill(owner).expect("it runs");
+        scene.wait_for_another(owner);
+        scene.cluster.bury(owner).expect("it is gone");
+        scene.cluster.start(&scene.bed, owner).expect("it starts again");
+    }
+    scene.wait_for("the end of the download", |_| download.is_done());
+    let log = download.finish().expect("the download is known");
+    assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
+    println!("owned one after the other: {owners:?}");
+    for (trunk, member) in trunks.iter().zip([1, 2]) {
+        assert_eq!(trunk.strays(), "", "member {member}");
+        assert!(scene.dropped(member, "other_vlan") > 0, "frames of others are counted");
+    }
+    expect_lawful(&scene.captured().outside().expect("captures are readable"));
+}
+
+/// The interface to the second management network.
+const SECOND: &str = "mgmt2";
+
+/// Connects all members with a second management network and configures them to use it.
+fn connect_twice(cluster: &Cluster, bed: &Bed) -> Result<(), BedError> {
+    let wires = &bed.topology.wires;
+    wires.links("link add second type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set second up\n")?;
+    for (host, number) in bed.topology.members.iter().zip(1..) {
+        let end = format!("m{number}-second");
+        host.links(&format!(
+            "link add {SECOND} type veth peer name {end} netns {}\nlink set {SECOND} up\n\
+             addr add 10.98.0.{number}/24 dev {SECOND}\n",
+            wires.name()
+        ))?;
+        wires.links(&format!("link set {end} master second\nlink set {end} up\n"))?;
+    }
+    cluster.change_settings(|text| {
+        let line = |number: u8| {
+            let first = format!("address = \"{}:{RAFT_PORT}\"\n", management_address(number));
+            let second = format!("{first}second_address = \"10.98.0.{number}:{RAFT_PORT}\"\n");
+            (first, second)
+        };
+        (1..=3).map(line).fold(text.to_owned(), |text, (old, new)| text.replace(&old, &new))
+    })
+}
+
+/// Returns the problems in a member's status.
+fn problems(scene: &Scene, member: u8) -> String {
+    let status = scene.cluster.status(member).expect("a status");
+    status.0["problems"].to_string()
+}
+
+#[test]
+fn loss_of_either_management_network_causes_no_failover() {
+    let plan = Plan { captured: true, ..Plan::default() };
+    let scene = plan.build_with(|cluster, bed| {
+        connect_twice(cluster, bed)?;
+        cluster.start_all(bed)
+    });
+    let mut scene = scene.expect("the members start");
+    scene.connect_all().expect("the tunnel comes up");
+    for (bridge, failed) in
+        [("management", "the first management link"), ("second", "the second management link")]
+    {
+        let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        scene.wait_for("both ways", |scene| {
+            !problems(scene, before).contains("management link to member")
+        });
+        let epoch = scene.owner().1;
+        let wires = &scene.bed.topology.wires;
+        wires.links(&format!("link set {bridge} down\n")).expect("the switch fails");
+        // By the time the failure is reported, no connection over that network is left.
+        scene.wait_for("the failure to be told", |scene| problems(scene, before).contains(failed));
+        scene.expect_traffic();
+        assert_eq!(scene.owner(), (before, epoch), "{bridge}: the lease went on");
+        scene.cluster.kill(before).expect("it runs");
+        let next = scene.wait_for_another(before);
+        println!("{bridge} down: member {next} follows member {before}");
+        scene.expect_traffic();
+        let wires = &scene.bed.topology.wires;
+        wires.links(&format!("link set {bridge} up\n")).expect("the switch is back");
+        scene.cluster.bury(before).expect("it is gone");
+        scene.cluster.start(&scene.bed, before).expect("it starts again");
+    }
+    expect_lawful(&scene.captured().outside().expect("captures are readable"));
+}
+
+#[test]
+fn each_member_answers_pings_to_its_own_address_across_a_switchover() {
+    let scene = Plan::default().build_with(|cluster, bed| {
+        for member in 1..=3 {
+            let ports = [("198.51.100", PORTS[0]), ("192.0.2", PORTS[1])];
+            let ports =
+                ports.map(|(net, port)| format!("{port}\naddress = \"{net}.{}\"", 200 + member));
+            change_ports(cluster, member, [&ports[0], &ports[1]])?;
+        }
+        cluster.start_all(bed)
+    });
+    let mut scene = scene.expect("the members start");
+    scene.connect_all().expect("the tunnel comes up");
+    let ping = |scene: &Scene| {
+        let target = scene.bed.topology.target(1).expect("a target");
+        for member in 1..=3 {
+            for (host, net) in [(&scene.bed.topology.client, "198.51.100"), (target, "192.0.2")] {
+                let address = format!("{net}.{}", 200 + member);
+                let answered = host.run(&["ping", "-c", "2", "-i", "0.2", "-w", "5", &address]);
+                answered.inspect_err(|_| scene.explain()).expect("it answers");
+            }
+        }
+    };
+    ping(&scene);
+    let before = scene.cluster.wait_until_warm(PATIENCE).expect("every member is fit");
+    scene.cluster.ask(before, &["handover"]).expect("it hands over");
+    ping(&scene);
+    scene.expect_traffic();
+}
+
+#[test]
+fn cluster_forms_and_fails_over_on_an_ipv6_management_network() {
+    let scene = Plan::default().build_with(|cluster, bed| {
+        for (host, number) in bed.topology.members.iter().zip(1..) {
+            host.run(&["sysctl", "-qw", "net.ipv6.conf.mgmt.disable_ipv6=0"])?;
+            host.links(&format!("addr add fd99::{number}/64 dev mgmt nodad\n"))?;
+        }
+        cluster.change_settings(|text| {
+            (1..=3).fold(text.to_owned(), |text, number| {
+                let before = format!("\"{}:{RAFT_PORT}\"", management_address(number));
+                text.replace(&before, &format!("\"[fd99::{number}]:{RAFT_PORT}\""))
+            })
+        })?;
+        cluster.start_all(bed)
+    });
+    let mut scene = scene.expect("the members start");
+    scene.connect_all().expect("the tunnel comes up");
+    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let told = scene.cluster.ask(owner, &["cluster", "status"]).expect("a status").to_string();
+    assert!(told.contains("[fd99::2]") && !told.contains("10.99.0."), "{told}");
+    scene.lose(owner);
+    scene.expect_traffic();
+}
+
+/// The neighbors have static entries for the MAC address of virtual router 51, so they ignore
+/// gratuitous ARP.
+#[test]
+fn virtual_mac_keeps_static_neighbors_working_after_a_failover() {
+    let scene = Plan { captured: true, ..Plan::default() }.build_with(|cluster, bed| {
+        let named = "[addresses]\nvirtual_router_id = 51\n";
+        for member in 1..=3 {
+            change_settings(cluster, member, &[("[addresses]\n", named)])?;
+        }
+        let keep = |host: &Namespace, address: Ipv4Addr, device: &str| {
+            let (address, station) = (address.to_string(), "00:00:5e:00:01:33");
+            let words = ["ip", "neigh", "replace", &address, "lladdr", station, "dev", device];
+            host.run(&[&words[..], &["nud", "permanent"]].concat()).map(drop)
+        };
+        keep(&bed.topology.client, COMMON, "outside")?;
+        for target in 1..=3 {
+            keep(bed.topology.target(target)?, INSIDE, "inside")?;
+        }
+        cluster.start_all(bed)
+    });
+    let mut scene = scene.expect("the members start");
+    scene.connect_all().expect("the tunnel comes up");
+    scene.expect_traffic();
+    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    scene.lose(owner);
+    scene.expect_traffic();
+    expect_lawful(&scene.captured().outside().expect("captures are readable"));
+}
+
+/// Starts an HTTP server for the members' health checks on a target.
+fn serve_health(bed: &Bed, target: u8) -> Result<Process, BedError> {
+    let log = bed.folder(&format!("health{target}.log"));
+    let words =
+        ["/usr/bin/python3", "-u", "-m", "http.server", "8099", "--directory", "/proc/self/ns"];
+    let server = Process::start(bed.topology.target(target)?, "health", &log, &[], &words)?;
+    // A server that is slow to start would fail its checks like the one that the test stops.
+    wait_until("the health server", PATIENCE, || {
+        Ok(server.last_words(usize::MAX).contains("Serving HTTP").then_some(()))
+    })?;
+    Ok(server)
+}
+
+#[test]
+fn target_that_fails_its_health_check_gets_no_new_flows_until_it_recovers() {
+    let mut health = Vec::new();
+    let scene = Plan::default().build_with(|cluster, bed| {
+        health = (1..=3).map(|target| serve_health(bed, target)).collect::<Result<_, _>>()?;
+        for member in 1..=3 {
+            let own = format!("\naddress = \"192.0.2.{}\"\nkernel = \"hfinside\"", 200 + member);
+            change_ports(cluster, member, [PORTS[0], &format!("{}{own}", PORTS[1])])?;
+            let checked = "[[target]]\ncheck = \"http:8099/\"\n";
+            change_settings(cluster, member, &[("[[target]]\n", checked)])?;
+        }
+        cluster.start_all(bed)
+    });
+    let mut scene = scene.expect("the members start");
+    scene.connect_all().expect("the tunnel comes up");
+    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let healthy = |scene: &Scene, member: u8| {
+        let list = scene.cluster.ask(member, &["target", "list"]).expect("a list");
+        list["targets"][0]["healthy"].clone()
+    };
+    scene.wait_for("the first target to be well", |scene| healthy(scene, owner) == true);
+    health.remove(0);
+    for member in 1..=3 {
+        scene.wait_for("every member to see it", |scene| healthy(scene, member) == false);
+    }
+    let told = problems(&scene, owner);
+    assert!(told.contains("target target1 fails its health check"), "{told}");
+    let made = short_connections(&scene.bed.topology.client, 60).expect("threads start");
+    assert_eq!(made.failures, Vec::<String>::new());
+    assert_eq!(made.per_target.keys().collect::<Vec<_>>(), ["target2", "target3"]);
+    health.push(serve_health(&scene.bed, 1).expect("it starts"));
+    scene.wait_for("the first target to be well again", |scene| healthy(scene, owner) == true);
+    let made = short_connections(&scene.bed.topology.client, 60).expect("threads start");
+    assert_eq!(made.per_target.len(), 3, "{:?}", made.per_target);
+}
+
+#[test]
+fn flow_to_a_mapped_port_survives_a_failover() {
+    let plan = Plan { large_file_bytes: 8 << 20, limit_bytes_per_s: 1 << 20, ..Plan::default() };
+    let scene = plan.build_with(|cluster, bed| {
+        let mapped = format!("\nmapped_ports = [\"8443 -> {HTTP_PORT}\"]\ninside_prefix");
+        cluster.change_settings(|text| text.replace("\ninside_prefix", &mapped))?;
+        cluster.start_all(bed)
+    });
+    let mut scene = scene.expect("the members start");
+    scene.connect_all().expect("the tunnel comes up");
+    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let mapped = SocketAddrV4::new(COMMON, 8443);
+    let download = Download::start_at(&scene.bed.topology.client, mapped).expect("it starts");
+    scene.wait_for("its first octets", |_| download.bytes() > 0);
+    scene.lose(owner);
+    scene.wait_for("its end", |_| download.is_done());
+    let log = download.finish().expect("the download is known");
+    assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
+}
+
+/// Adds eight more common addresses (cluster VIPs), each in its own network behind one router.
+fn add_uplinks(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
+    let mac = [2, 0x68, 0x66, 0x0c, 0, 3];
+    let router = bed.topology.join_outside("uplinks", Ipv4Addr::new(198, 51, 100, 1), mac)?;
+    let networks = (1..=8).map(|third| format!("addr add 203.0.{third}.1/24 dev outside\n"));
+    router.links(&networks.collect::<String>())?;
+    for setting in ["ip_forward=1", "conf.all.rp_filter=0", "conf.outside.rp_filter=0"] {
+        router.run(&["sysctl", "-qw", &format!("net.ipv4.{setting}")])?;
+    }
+    // After an ICMP redirect, the client would bypass the router.
+    for scope in ["all", "outside"] {
+        router.run(&["sysctl", "-qw", &format!("net.ipv4.conf.{scope}.send_redirects=0")])?;
+    }
+    let further: Vec<String> =
+        (1..=8).map(|third| format!("\"203.0.{third}.100/24 via 203.0.{third}.1\"")).collect();
+    let further = format!("\nfurther_common = [{}]\ninside_prefix", further.join(", "));
+    cluster.change_settings(|text| text.replace("\ninside_prefix", &further))?;
+    Ok(router)
+}
+
+#[test]
+fn additional_common_address_uses_its_own_gateway_and_survives_a_failover() {
+    let mut router = None;
+    let further = |third| Ipv4Addr::new(203, 0, third, 100);
+    let plan = Plan {
+        connection: Connection { gateway: further(1), ..Connection::default() },
+        settings: format!("common = \"{}\"", further(1)),
+        captured: true,
+        large_file_bytes: 8 << 20,
+        limit_bytes_per_s: 1 << 20,
+        ..Plan::default()
+    };
+    let scene = plan.build_with(|cluster, bed| {
+        router = Some(add_uplinks(cluster, bed)?);
+        bed.topology.client.links("route add 203.0.0.0/16 via 198.51.100.1\n")?;
+        cluster.start_all(bed)
+    });
+    let mut scene = scene.expect("the members start");
+    scene.connect_all().expect("the tunnel comes up");
+    let download = scene.bed.start_download().expect("the download starts");
+    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    scene.cluster.kill(owner).expect("it runs");
+    scene.wait_for_another(owner);
+    scene.cluster.bury(owner).expect("it is gone");
+    scene.wait_for("the end of the download", |_| download.is_done());
+    let log = download.finish().expect("the download is known");
+    assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
+    scene.client.rekey_child().expect("a rekey starts");
+    scene.expect_traffic();
+    expect_lawful(&scene.captured().outside().expect("captures are readable"));
+    drop(router);
+}
+
+/// The two links of a member's bond.
+const CABLES: [&str; 2] = ["cable0", "cable1"];
+
+/// Starts the members with a bond of two links as the first member's outside port. The links are
+/// connected after the member has created them.
+fn start_with_bond(cluster: &mut Cluster, bed: &Bed) -> Result<Process, BedError> {
+    let bond = "net_bonding0,mode=1,slave=net_tap0,slave=net_tap1\"";
+    change_ports(cluster, 1, [bond, PORTS[1]])?;
+    let [first, second] = CABLES;
+    let devices =
+        format!("[dpdk]\ndevices = [\"net_tap0,iface={first}\", \"net_tap1,iface={second}\"]\n");
+    change_settings(cluster, 1, &[("[dpdk]\n", &devices)])?;
+    cluster.start_all(bed)?;
+    let host = bed.topology.member(1)?;
+    wait_until("the links of the bond", PATIENCE, || {
+        Ok(CABLES
+            .iter()
+            .all(|cable| host.run(&["ip", "link", "show", cable]).is_ok())
+            .then_some(()))
+    })?;
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/networks/hub.py");
+    let log = bed.folder("hub.log");
+    let words = [&["/usr/bin/python3", script, "outside"][..], &CABLES].concat();
+    start_ready(host, "hub", &log, &words)
+}
+
+#[test]
+fn a_member_serves_through_a_bond() {
+    let mut hub = None;
+    let scene = Plan::default().build_with(|cluster, bed| {
+        hub = Some(start_with_bond(cluster, bed)?);
+        Ok(())
+    });
+    let mut scene = scene.expect("the members start");
+    scene.connect_all().expect("the tunnel comes up");
+    let owner = scene.cluster.wait_until_warm(PATIENCE).expect("every member is fit");
+    if owner != 1 {
+        scene.cluster.ask(owner, &["handover", "--to", "1"]).expect("it hands over");
+    }
+    scene.expect_traffic();
+    assert_eq!(scene.owner().0, 1);
+    drop(hub);
+}
+
+/// Puts each member in its own outside network, behind a router that provides the only route to the
+/// clients.
+fn separate(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
+    let wires = &bed.topology.wires;
+    let mac = [2, 0x68, 0x66, 0x0c, 0, 2];
+    let router = bed.topology.join_outside("spine", Ipv4Addr::new(198, 51, 100, 1), mac)?;
+    // Clients send ARP requests for the common address on their own network, so the router needs
+    // proxy ARP.
+    for setting in [
+        "ip_forward=1",
+        "conf.outside.proxy_arp=1",
+        "conf.all.rp_filter=0",
+        "conf.default.rp_filter=0",
+    ] {
+        router.run(&["sysctl", "-qw", &format!("net.ipv4.{setting}")])?;
+    }
+    for member in 1..=3 {
+        let (leaf, end) = (format!("leaf{member}"), format!("spine{member}"));
+        wires.links(&format!(
+            "link add {leaf} type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set {leaf} up\n\
+             link set m{member}-out master {leaf}\n"
+        ))?;
+        router.links(&format!(
+            "link add {leaf} type veth peer name {end} netns {}\nlink set {leaf} up\n\
+             addr add 10.1.{member}.1/24 dev {leaf}\n",
+            wires.name()
+        ))?;
+        wires.links(&format!("link set {end} master {leaf}\nlink set {end} up\n"))?;
+        let outside = format!(
+            "{}\naddress = \"10.1.{member}.2\"\nkernel = \"hfoutside\"\n\
+             network = \"10.1.{member}.0/24\"\ngateway = \"10.1.{member}.1\"",
+            PORTS[0]
+        );
+        change_ports(cluster, member, [&outside, PORTS[1]])?;
+    }
+    Ok(router)
+}
+
+/// Starts BGP between the router and every member, as described in docs/networks.md.
+fn route(bed: &Bed, router: &Namespace) -> Result<Vec<Frr>, BedError> {
+    let common = format!("{COMMON}/32");
+    let filter = format!(
+        "ip prefix-list C permit {common}\nroute-map C permit 1\n match ip address prefix-list C\n!\n"
+    );
+    let neighbour = |address: &str, number: u32| {
+        format!(
+            " neighbor {address} remote-as {number}\n neighbor {address} bfd profile fast\n \
+             neighbor {address} timers connect 1\n neighbor {address} graceful-restart-disable\n"
+        )
+    };
+    let members = (1..=3).map(|member| format!("10.1.{member}.2"));
+    let (mut sessions, mut filters) = (String::new(), String::new());
+    for member in members {
+        sessions += &neighbour(&member, 65010);
+        filters += &format!("  neighbor {member} route-map C in\n");
+    }
+    let spine = format!(
+        "{filter}router bgp 65000\n bgp router-id 10.1.0.1\n{sessions} address-family ipv4 unicast\n  \
+         maximum-paths 1\n{filters} exit-address-family\n!"
+    );
+    let mut all = vec![Frr::start(router, &spine)?];
+    for member in 1..=3 {
+        let spine = format!("10.1.{member}.1");
+        let text = format!(
+            "{filter}router bgp 65010\n bgp router-id 10.1.{member}.2\n{} address-family ipv4 unicast\n  \
+             redistribute kernel\n  neighbor {spine} route-map C out\n exit-address-family\n!",
+            neighbour(&spine, 65000)
+        );
+        let host = bed.topology.member(member)?;
+        all.push(Frr::start(host, &text)?);
+    }
+    Ok(all)
+}
+
+#[test]
+fn bgp_route_to_the_common_address_follows_the_owner() {
+    let mut routers = None;
+    let plan = Plan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..Plan::default() };
+    let scene = plan.build_with(|cluster, bed| {
+        let router = separate(cluster, bed)?;
+        cluster.start_all(bed)?;
+        let daemons = route(bed, &router)?;
+        routers = Some((daemons, router));
+        Ok(())
+    });
+    let mut scene = scene.expect("the members start");
+    let (daemons, router) = routers.expect("there is a router");
+    let leads_to = |member: u8| {
+        let routes = router.run(&["ip", "route", "show", &COMMON.to_string()]).unwrap_or_default();
+        routes.contains(&format!("via 10.1.{member}.2"))
+    };
+    let wait_for_frr = |what: &str, condition: &dyn Fn() -> bool| {
+        let met = wait_until(what, PATIENCE, || Ok(condition().then_some(())));
+        let describe = |frr: &Frr| println!("{}", frr.describe());
+        met.inspect_err(|_| daemons.iter().for_each(describe)).expect("in time");
+    };
+    let first = scene.owner().0;
+    // FRR only sometimes misses the address of a new interface, so check directly that the member
+    // repeats it.
+    let notifications = scene.bed.folder("addresses.log");
+    let host = scene.bed.topology.member(first).expect("a member");
+    let monitor = Process::start(host, "ip", &notifications, &[], &["ip", "monitor", "address"]);
+    let monitor = monitor.expect("the monitor starts");
+    wait_for_frr("a route to the owner", &|| leads_to(first));
+    scene.connect_all().expect("the tunnel comes up");
+    scene.wait_for("a repeated address notification", |_| {
+        monitor.last_words(10).contains(&format!("inet 10.1.{first}.2/24"))
+    });
+    drop(monitor);
+    let download = scene.bed.start_download().expect("the download starts");
+    for _ in 0..2 {
+        let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        // Ask the members' daemons, because the router takes a moment to notice that a member was
+        // killed.
+        wait_for_frr("every member's BGP session", &|| daemons[1..].iter().all(Frr::is_settled));
+        let at = scene.cluster.kill(before).expect("it runs");
+        let next = scene.wait_for_another(before);
+        wait_for_frr("a route to the next owner", &|| leads_to(next));
+        println!(
+            "{next} after {before}: its route stands {:.0} ms after the kill",
+            Wall::now().ms_since(at)
+        );
+        scene.cluster.bury(before).expect("it is gone");
+        scene.cluster.start(&scene.bed, before).expect("it starts again");
+    }
+    scene.wait_for("the end of the download", |_| download.is_done());
+    let log = download.finish().expect("the download is known");
+    assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
+    scene.expect_traffic();
+    drop((daemons, router));
+}
+
+#[test]
+fn aws_hook_moves_the_address_through_the_cloud_api() {
+    let root = env!("CARGO_MANIFEST_DIR");
+    let script = format!("{root}/tests/system/networks/cloud/test_move_address.py");
+    let hook = format!("{root}/appliance/dist/package/examples/move-address-aws");
+    let told = holdfast_testbed::process::run("/usr/bin/python3", &[&script, &hook]);
+    println!("{}", told.expect("every case is well"));
+}
