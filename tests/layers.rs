@@ -7,6 +7,8 @@
 
 use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
 
 /// The layer of each package in the workspace.
 const FLOORS: &[(&str, u32)] = &[
@@ -132,4 +134,47 @@ fn features_in_tests(packages: &[&str]) -> BTreeSet<String> {
     assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
     let tree = String::from_utf8_lossy(&tree.stdout);
     tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+/// The top-level modules of `appliance/`, each with the others that it may import. The CLI starts
+/// the services, which are commands of `holdfast`.
+const APPLIANCE_IMPORTS: &[(&str, &[&str])] = &[
+    ("daemon", &["common", "config"]),
+    ("cli", &["common", "config", "convert", "services"]),
+    ("agent", &["common", "config"]),
+    ("services", &["common", "config"]),
+    ("convert", &["common", "config"]),
+    ("config", &["common"]),
+    ("common", &["config"]),
+];
+
+/// Returns the code of a module and its submodules, without tests and comments.
+fn product_code(module: &Path) -> String {
+    let text = fs::read_to_string(module.with_extension("rs")).unwrap_or_default();
+    let lines = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default().lines();
+    let mut code: String = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+    for entry in fs::read_dir(module).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if let Some(name) = name.strip_suffix(".rs").filter(|name| !name.ends_with("tests")) {
+            code += &product_code(&module.join(name));
+        }
+    }
+    code
+}
+
+#[test]
+fn parts_of_the_appliance_import_only_shared_parts() {
+    let appliance = Path::new(env!("CARGO_MANIFEST_DIR")).join("appliance");
+    let lib = fs::read_to_string(appliance.join("lib.rs")).expect("lib.rs is readable");
+    let declared: BTreeSet<&str> =
+        lib.lines().filter_map(|line| line.split_once("mod ")?.1.strip_suffix(';')).collect();
+    assert_eq!(declared, APPLIANCE_IMPORTS.iter().map(|(part, _)| *part).collect());
+    for (part, allowed) in APPLIANCE_IMPORTS {
+        let code = product_code(&appliance.join(part));
+        assert!(code.contains("crate::"), "no code of {part} was found");
+        assert!(!code.contains("crate::{"), "{part}: write one `use` for each top-level module");
+        for other in declared.iter().filter(|other| *other != part && !allowed.contains(other)) {
+            assert!(!code.contains(&format!("crate::{other}")), "{part} imports {other}");
+        }
+    }
 }
