@@ -24,7 +24,6 @@
 
 mod answer;
 mod arguments;
-mod ask;
 pub mod bootstrap;
 mod capture;
 mod client;
@@ -51,6 +50,7 @@ mod pages;
 mod reload;
 mod render;
 mod report;
+mod request;
 mod rolling;
 mod sas;
 mod settings;
@@ -185,10 +185,10 @@ fn carry_out(
         }
         Command::Cluster(ClusterCommand::Cancel) => {
             let kind = RequestKind::CancelMemberChange(CancelMemberChange {});
-            ask::member(&socket, kind, width)
+            request::member(&socket, kind, width)
         }
         Command::Cluster(ClusterCommand::Finalize) => {
-            ask::member(&socket, RequestKind::Finalize(Finalize {}), width)
+            request::member(&socket, RequestKind::Finalize(Finalize {}), width)
         }
         Command::Cluster(ClusterCommand::Upgrade(wanted)) => rolling::run(&wanted, screen),
         Command::Cluster(ClusterCommand::ForceQuorum(force)) => members::force_quorum(&force),
@@ -196,7 +196,7 @@ fn carry_out(
             let kind = RequestKind::ClusterStatus(ClusterStatusRequest {});
             lists::show((&socket, &kind), (&view, width), screen)
         }
-        Command::Status => ask::member(&socket, ask::STATUS, width),
+        Command::Status => request::member(&socket, request::STATUS, width),
         Command::Refusals(view) => {
             let kind = RequestKind::Refusals(RefusalsRequest {});
             lists::show((&socket, &kind), (&view, width), screen)
@@ -210,7 +210,7 @@ fn carry_out(
         Command::Hooks(wanted) => hooks::run(&socket, &wanted),
         Command::Guardian(wanted) => guardian::run(&socket, &wanted),
         Command::Sa(command) => sas::run(&socket, command, width, screen),
-        Command::Explain(flow) => ask::member(&socket, flow.request()?, width),
+        Command::Explain(flow) => request::member(&socket, flow.request()?, width),
         Command::Lease(LeaseCommand::List(view)) => {
             view.show(screen, || leases::list(&socket, &view, width))
         }
@@ -222,13 +222,13 @@ fn carry_out(
                 let kind = RequestKind::TargetList(TargetListRequest {});
                 lists::show((&socket, &kind), (&view, width), screen)
             }
-            TargetWork::Ask(request) => ask::member(&socket, request, width),
+            TargetWork::Ask(request) => request::member(&socket, request, width),
             TargetWork::Certify(arguments) => files::certify_target(&arguments),
             TargetWork::Add(target) => settings::add_target(&socket, &target),
             TargetWork::Remove(name) => settings::remove_target(&socket, &name),
             TargetWork::Weigh(name, weight) => settings::weigh_target(&socket, &name, weight),
         },
-        Command::Handover(handover) => ask::member(&socket, handover.into(), width),
+        Command::Handover(handover) => request::member(&socket, handover.into(), width),
         Command::Host(HostCommand::Prepare { config, dry_run }) => host::prepare(&config, dry_run),
         Command::Host(HostCommand::Sockets { config }) => host::sockets(&config),
         Command::Host(HostCommand::KernelArguments { config }) => host::kernel_arguments(&config),

@@ -12,7 +12,7 @@ mod pcapng;
 mod sink;
 
 use super::answer::{Answer, Exit, Fault};
-use super::ask::Member;
+use super::request::Member;
 use crate::common::plural::counted;
 use crate::common::programs::examples;
 use clap::{ArgAction, Args, ValueEnum};
@@ -158,7 +158,7 @@ pub(super) fn run(
 fn expect_page(answer: ResponseKind) -> Result<CapturePage, Fault> {
     match answer {
         ResponseKind::Capture(page) => Ok(page),
-        _ => Err(super::ask::misunderstood()),
+        _ => Err(super::request::misunderstood()),
     }
 }
 

@@ -6,9 +6,9 @@
 //! with physical access could also unplug the machine.
 
 use super::answer::{Answer, Fault};
-use super::ask;
 use super::lists::Screen;
 use super::render::{self, Width, clean_lines};
+use super::request;
 use holdfast_api::ResponseKind;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fs;
@@ -126,7 +126,7 @@ fn outline(text: &str) -> String {
 
 /// Returns the first lines of `holdfast status`. The rest requires a login.
 fn member(socket: &Path) -> String {
-    match ask::call(socket, ask::STATUS) {
+    match request::call(socket, request::STATUS) {
         Ok(ResponseKind::Status(status)) => {
             let sheet = render::status(&status, Width::Terminal(render::TERMINAL_COLUMNS));
             sheet.lines().take(STATUS_LINES).collect::<Vec<_>>().join("\n")

@@ -1,9 +1,9 @@
 //! `holdfast events` and `holdfast log level`: show a member's events and change its log level.
 
 use super::answer::{Answer, Fault};
-use super::ask::{self, Member, misunderstood};
 use super::lists::Screen;
 use super::render::{Width, clean, rfc3339};
+use super::request::{self, Member, misunderstood};
 use super::settings::seconds;
 use crate::common::programs::examples;
 use clap::{Args, Subcommand};
@@ -50,7 +50,7 @@ pub(super) fn set_level(
     width: Width,
 ) -> Result<Answer, Fault> {
     let wish = SetLogLevel { filter: wish.filter, seconds: wish.duration_s };
-    ask::member(socket, RequestKind::SetLogLevel(wish), width)
+    request::member(socket, RequestKind::SetLogLevel(wish), width)
 }
 
 /// Prints past events and, with `--follow`, new events as they occur.

@@ -2,8 +2,8 @@
 
 use super::answer::{Answer, Exit, Fault};
 use super::arguments::{CertificateArguments, DropReasonsArguments, InitArguments};
-use super::ask;
 use super::render::{self, Width};
+use super::request;
 use crate::common::clock;
 use crate::common::pki::{self, PkiError};
 use crate::common::plural::{counted, counted_irregular};
@@ -89,7 +89,7 @@ pub(super) fn counters(
 type Counts = (DropReasons, Option<String>);
 
 fn from_member(socket: &Path) -> Result<Counts, Fault> {
-    let fault = match ask::drop_reasons(socket) {
+    let fault = match request::drop_reasons(socket) {
         Ok(reasons) => return Ok((reasons, None)),
         Err(fault) => fault,
     };

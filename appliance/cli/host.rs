@@ -1,9 +1,9 @@
 //! `holdfast host` and `holdfast doctor`: prepare and check the local machine.
 
 use super::answer::{Answer, Exit, Fault};
-use super::ask;
 use super::files::unsound;
 use super::render::clean_lines;
+use super::request;
 use crate::cli::host_setup::{self, Finding, HostError, Step, Verdict};
 use crate::common::clock;
 use crate::common::socket_access;
@@ -86,7 +86,7 @@ fn of_member(socket: &Path) -> Vec<Finding> {
         what: problem.what.clone(),
         remedy: problem.next_action.clone(),
     };
-    match ask::call(socket, ask::STATUS) {
+    match request::call(socket, request::STATUS) {
         Ok(ResponseKind::Status(status)) if !status.problems.is_empty() => {
             status.problems.iter().map(of).collect()
         }

@@ -8,9 +8,9 @@
 //! Steps can be repeated, and a prepared machine needs none. A NIC that the machine itself uses, or
 //! will use once its network is up, is never rebound.
 
-mod cards;
 mod doctor;
-mod own;
+mod in_use;
+mod nics;
 mod tuning;
 
 pub use doctor::{Finding, Verdict, examine};
@@ -155,7 +155,7 @@ pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
     let Some(traffic) = &config.traffic else { return Ok(Vec::new()) };
     let mut steps = more_pages(traffic, root);
     let addresses: Vec<String> = cards_of(traffic).collect();
-    steps.extend(cards::hand_over(root, &addresses)?);
+    steps.extend(nics::hand_over(root, &addresses)?);
     Ok(steps)
 }
 
@@ -164,7 +164,7 @@ pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
 pub fn shortcomings(config: &Config, root: &Path) -> Vec<String> {
     let cards = config.traffic.iter().flat_map(cards_of);
     cards
-        .filter(|address| cards::lacks_firmware(root, address))
+        .filter(|address| nics::lacks_firmware(root, address))
         .map(|address| {
             format!(
                 "the NIC {address} does not work without its firmware (the ice DDP package): apt \
@@ -176,9 +176,9 @@ pub fn shortcomings(config: &Config, root: &Path) -> Vec<String> {
 
 /// Returns the PCI addresses of the NICs behind both ports. A shared port is counted once.
 fn cards_of(traffic: &Traffic) -> impl Iterator<Item = String> {
-    let outside = cards::addresses_of(&traffic.outside.device);
+    let outside = nics::addresses_of(&traffic.outside.device);
     let is_shared = traffic.outside.shares_device_with(&traffic.inside);
-    let inside = (!is_shared).then(|| cards::addresses_of(&traffic.inside.device));
+    let inside = (!is_shared).then(|| nics::addresses_of(&traffic.inside.device));
     outside.into_iter().chain(inside.into_iter().flatten())
 }
 

@@ -8,8 +8,8 @@
 //! digests.
 
 use super::answer::{Answer, Exit, Fault};
-use super::ask::misunderstood;
 use super::render::shell_word;
+use super::request::misunderstood;
 use super::settings::{Trial, entry_of, fetch, is_in_force, put, read_key};
 use crate::config::shared::to_hex;
 use clap::Args;

@@ -1,9 +1,9 @@
 //! `holdfast lease list`: lists the leased pool addresses and their peers.
 
 use super::answer::{Answer, Fault};
-use super::ask::{call, misunderstood};
 use super::lists::View;
 use super::render::{self, Width};
+use super::request::{call, misunderstood};
 use holdfast_api::{RequestKind, ResponseKind, SaList, SaListRequest};
 use serde_json::json;
 use std::collections::BTreeMap;

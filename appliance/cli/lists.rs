@@ -4,8 +4,8 @@
 //! list. Columns are named as in the `--json` output.
 
 use super::answer::{Answer, Fault};
-use super::ask;
 use super::render::{Width, shown_value};
+use super::request;
 use crate::common::plural::counted;
 use clap::Args;
 use holdfast_api::{RequestKind, ResponseKind, SaList, StoreList};
@@ -254,7 +254,7 @@ pub(super) fn show(
     (view, width): (&View, Width),
     screen: &mut Screen<'_>,
 ) -> Result<Answer, Fault> {
-    view.show(screen, || ask::list(socket, kind.clone(), width, |answer| view.pick(answer)))
+    view.show(screen, || request::list(socket, kind.clone(), width, |answer| view.pick(answer)))
 }
 
 /// The output streams of commands that print more than once.

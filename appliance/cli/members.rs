@@ -3,7 +3,7 @@
 
 use super::answer::{Answer, Exit, Fault};
 use super::arguments::{ForceArguments, MemberCertificateArguments, RenewArguments};
-use super::ask::{self, misunderstood};
+use super::request::{self, misunderstood};
 use crate::common::pki::{self, PkiError, ProofFiles};
 use crate::common::store;
 use crate::config::Config;
@@ -71,7 +71,7 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
     };
     let is_new = outcome.map_err(|error| Fault::failure(error, next_action))?;
     let ResponseKind::Done(done) =
-        ask::call(socket, RequestKind::TakeCertificates(TakeCertificates {}))?
+        request::call(socket, RequestKind::TakeCertificates(TakeCertificates {}))?
     else {
         return Err(misunderstood());
     };
@@ -82,7 +82,7 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
 /// Checks that all members are connected and that no member or target still uses the previous CA.
 /// Removing that CA would lock them out.
 fn everybody_has_new_ones(socket: &Path) -> Result<(), Fault> {
-    let answer = ask::call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?;
+    let answer = request::call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?;
     let ResponseKind::ClusterStatus(status) = answer else { return Err(misunderstood()) };
     let away = status.members.iter().filter(|member| !member.this && !member.connected);
     let away = away.map(|member| format!("member {} (not connected)", member.member));

@@ -4,7 +4,7 @@
 //! Keys are replaced by digests. The addresses and identities of peers are not redacted.
 
 use super::answer::{Answer, Fault};
-use super::ask::{self, Member, STATUS};
+use super::request::{self, Member, STATUS};
 use crate::common::pki::write_private;
 use crate::common::plural::counted;
 use clap::Args;
@@ -90,7 +90,7 @@ fn ask_all(socket: &Path) -> (Option<ClusterStatus>, Value) {
     let mut parts = Map::new();
     parts.insert("socket".to_owned(), json!(socket));
     for (name, question) in questions {
-        let answer = match ask::call(socket, question) {
+        let answer = match request::call(socket, question) {
             Ok(answer) => {
                 let value = serde_json::to_value(&answer).unwrap_or(Value::Null);
                 if let ResponseKind::ClusterStatus(status) = answer {

@@ -2,9 +2,9 @@
 //! in the same way.
 
 use super::answer::{Answer, Exit, Fault};
-use super::ask;
 use super::lists::{Screen, View, add_peers, nothing, relate};
 use super::render::Width;
+use super::request;
 use crate::common::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{ChangeSas, IkeSa, RequestKind, ResponseKind, SaChange, SaList, SaListRequest};
@@ -147,10 +147,10 @@ pub(super) fn run(
 ) -> Result<Answer, Fault> {
     match command {
         SaCommand::Close(selection) => {
-            ask::member(socket, selection.order(SaChange::Close)?, width)
+            request::member(socket, selection.order(SaChange::Close)?, width)
         }
         SaCommand::Rekey(selection) => {
-            ask::member(socket, selection.order(SaChange::Rekey)?, width)
+            request::member(socket, selection.order(SaChange::Rekey)?, width)
         }
         SaCommand::List { selection, view } => {
             let limit = if selection.is_empty() { view.limit_of_member() } else { 0 };
@@ -165,7 +165,7 @@ pub(super) fn run(
                 picked
             };
             let kind = RequestKind::SaList(request);
-            view.show(screen, || ask::list(socket, kind.clone(), width, pick))
+            view.show(screen, || request::list(socket, kind.clone(), width, pick))
         }
     }
 }

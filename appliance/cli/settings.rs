@@ -1,12 +1,12 @@
 //! Commands that show, compare and change the cluster-wide configuration.
 
 use super::answer::{Answer, Exit, Fault};
-use super::ask::{Member, misunderstood};
 use super::crls;
 use super::files::unsound;
 use super::key::{self, KeyArguments};
 use super::lists::{Screen, View};
 use super::render::{self, Width, clean};
+use super::request::{Member, misunderstood};
 use crate::common::pki::write_private;
 use crate::common::plural::counted;
 use crate::common::programs::examples;
@@ -258,7 +258,7 @@ pub(super) fn connection(
         ConnectionCommand::List(view) => view.show(screen, || connections(socket, &view, width)),
         ConnectionCommand::Start { name } => {
             let start = RequestKind::StartConnection(StartConnection { name });
-            super::ask::member(socket, start, width)
+            super::request::member(socket, start, width)
         }
         ConnectionCommand::Remove { name, trial } => remove(socket, ("connection", &name), &trial),
         ConnectionCommand::Add(arguments) => {
@@ -664,7 +664,7 @@ fn connections(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault
     let mut row_of = |name: &str, change: &dyn Fn(&mut ConnectionRow)| {
         rows.values_mut().filter(|row| row.name == name).for_each(change);
     };
-    let sas = super::ask::call(socket, RequestKind::SaList(SaListRequest::default()))?;
+    let sas = super::request::call(socket, RequestKind::SaList(SaListRequest::default()))?;
     let ResponseKind::SaList(sas) = sas else { return Err(misunderstood()) };
     for sa in &sas.ike_sas {
         row_of(&sa.connection, &|row| (row.up, row.peers) = (true, row.peers + 1));

@@ -1,8 +1,8 @@
 //! `holdfast system`: shows, upgrades and rolls back the system images on an appliance's disk.
 
 use super::answer::{Answer, Fault};
-use super::ask;
 use super::lists::Screen;
+use super::request;
 use super::stopping::may_stop;
 use crate::common::ab_update::{self, Boot, Entry, SystemError, Trial, Verdict, next};
 use crate::common::programs::examples;
@@ -83,7 +83,7 @@ pub(super) fn run(
             let running_level = status.as_ref().ok().and_then(own_level).unwrap_or(level::LEVEL);
             if !force && may_restart(&status?)? {
                 tell("switching over to another member");
-                ask::call(socket, RequestKind::Handover(Handover::default()))?;
+                request::call(socket, RequestKind::Handover(Handover::default()))?;
             }
             let entry =
                 ab_update::install(&boot, file, running_level, &mut tell).map_err(refused)?;
@@ -130,9 +130,9 @@ fn restart() -> Result<(), Fault> {
 }
 
 fn member_status(socket: &Path) -> Result<Status, Fault> {
-    match ask::call(socket, ask::STATUS)? {
+    match request::call(socket, request::STATUS)? {
         ResponseKind::Status(status) => Ok(*status),
-        _ => Err(ask::misunderstood()),
+        _ => Err(request::misunderstood()),
     }
 }
 
@@ -215,7 +215,7 @@ fn trial(socket: &Path, within: Duration) -> Result<Answer, Fault> {
     let (start, mut trial) = (Instant::now(), Trial::new(within));
     loop {
         let is_ready = !Path::new(CONFIGURATION).exists()
-            || matches!(ask::call(socket, ask::STATUS), Ok(ResponseKind::Status(status)) if serves(&status));
+            || matches!(request::call(socket, request::STATUS), Ok(ResponseKind::Status(status)) if serves(&status));
         match trial.observe(start.elapsed(), is_ready) {
             Verdict::Wait => thread::sleep(PAUSE),
             Verdict::Keep => {

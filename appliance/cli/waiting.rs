@@ -1,9 +1,9 @@
 //! `--wait`: reports the progress of a membership change until the change is complete.
 
 use super::answer::{Answer, Fault};
-use super::ask::{self, misunderstood};
 use super::lists::Screen;
 use super::render::{Width, clean, fitness};
+use super::request::{self, misunderstood};
 use holdfast_api::{ClusterStatus, ClusterStatusRequest, RequestKind, ResponseKind};
 use std::path::Path;
 use std::thread;
@@ -22,14 +22,14 @@ pub(super) fn change(
 ) -> Result<Answer, Fault> {
     let RequestKind::ChangeMembers(wanted) = &request else { return Err(misunderstood()) };
     let (new, leaving) = (wanted.add.as_ref().map(|it| it.member), wanted.remove);
-    let answer = ask::member(socket, request, width)?;
+    let answer = request::member(socket, request, width)?;
     if !waits {
         return Ok(answer);
     }
     let (mut told, mut own) = (String::new(), None);
     loop {
         let question = RequestKind::ClusterStatus(ClusterStatusRequest {});
-        let cluster = match ask::call(socket, question) {
+        let cluster = match request::call(socket, question) {
             Ok(ResponseKind::ClusterStatus(cluster)) => cluster,
             Ok(_) => return Err(misunderstood()),
             // The daemon of a removed member exits.

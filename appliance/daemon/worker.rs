@@ -28,14 +28,14 @@
 //! * Dropping the [`WorkerSet`] joins the threads, then stops and closes the ports.
 
 mod affinity;
+mod builder;
 mod idle;
-mod lookout;
 mod pools;
+mod port_monitor;
 mod ports;
 mod queues;
 mod sleep;
 mod steering;
-mod supplies;
 mod thread;
 
 pub(crate) use affinity::vacate;
@@ -47,6 +47,7 @@ pub use steering::MovingAddresses;
 
 use crate::common::life_locks::LifeLocks;
 use crate::config;
+use builder::{Ends, Supplies};
 use holdfast_datapath::{
     Counters, DropReason, Handoff, LeaseCell, Metric, PuntClass, TablesPublisher, WorkerCommand,
     WorkerEvent,
@@ -56,13 +57,12 @@ use holdfast_ike::EspKinds;
 use holdfast_member::WorkerWatch;
 use holdfast_packet::{BURST, MacAddr, Nanos, Side};
 use holdfast_replica::Timing;
-use lookout::Lookout;
+use port_monitor::Lookout;
 use ports::Ports;
 use queues::{QueueCounts, QueueWatch, Sample};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
-use supplies::{Ends, Supplies};
 use thread::{Bells, ThreadOptions, WorkerThread};
 
 /// The configuration for starting the workers.

@@ -5,8 +5,8 @@ use super::log;
 use super::queue::ownership;
 use super::runner::Message;
 use crate::cli::answer::Fault;
-use crate::cli::ask::{self, STATUS, misunderstood};
 use crate::cli::events::Follower;
+use crate::cli::request::{self, STATUS, misunderstood};
 use crate::common::plural::counted;
 use crossbeam::channel::Sender;
 use holdfast_api::{
@@ -78,7 +78,7 @@ fn follow(
                 ServiceReport { service: Service::Hooks.into(), problems: current.clone() };
             // An older daemon refuses the report, and so does the read-only socket. Hooks run
             // without it.
-            let _refused = ask::call(socket, RequestKind::ServiceReport(report));
+            let _refused = request::call(socket, RequestKind::ServiceReport(report));
             reported = current;
         }
         if is_check_due {
@@ -118,7 +118,7 @@ impl Seen {
 
 /// Returns the current role as an event, for hooks that have missed the events that led to it.
 fn state(socket: &Path) -> Result<Event, Fault> {
-    let ResponseKind::Status(status) = ask::call(socket, STATUS)? else {
+    let ResponseKind::Status(status) = request::call(socket, STATUS)? else {
         return Err(misunderstood());
     };
     let owner = status.cluster.as_ref().and_then(|cluster| cluster.owner.clone());

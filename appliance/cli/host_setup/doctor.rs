@@ -4,7 +4,7 @@
 //! The checks change nothing. If a command can fix a problem, the finding's remedy is that command,
 //! ready to run.
 
-use super::cards;
+use super::nics;
 use super::tuning::Tuning;
 use crate::common::pki::Credentials;
 use crate::common::plural::counted;
@@ -155,7 +155,7 @@ fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
             "the ports are virtual devices, so no NIC has to be bound to DPDK",
         )];
     }
-    let mut findings = vec![match cards::hand_over(root, &addresses) {
+    let mut findings = vec![match nics::hand_over(root, &addresses) {
         Err(error) => {
             let remedy = "fix `device` in [outside] or [inside], then run `holdfast config check`";
             finding(CHECK, Verdict::Fault, error.to_string(), remedy)
@@ -167,7 +167,7 @@ fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
             well(CHECK, format!("DPDK can use every configured NIC: {}", addresses.join(", ")))
         }
     }];
-    let lacks = |address: &&String| cards::lacks_firmware(root, address);
+    let lacks = |address: &&String| nics::lacks_firmware(root, address);
     if let Some(address) = addresses.iter().find(lacks) {
         let what =
             format!("the NIC {address} does not work without its firmware (the ice DDP package)");
@@ -175,7 +175,7 @@ fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
         findings.push(finding("firmware", Verdict::Fault, what, remedy));
     }
     let has_iommu =
-        |address: &String| root.join(cards::DEVICES).join(address).join("iommu_group").exists();
+        |address: &String| root.join(nics::DEVICES).join(address).join("iommu_group").exists();
     if !addresses.iter().all(has_iommu) && !root.join(UNIT_ADDITIONS).exists() {
         let remedy = format!(
             "install -D -m 644 /usr/share/doc/holdfast/examples/cards-without-iommu.conf /{UNIT_ADDITIONS} && \

@@ -1,9 +1,9 @@
 //! The `doctor` checks for throughput: hugepages, rings, holding buffers, and the placement of the
 //! workers.
 
-use super::cards::DEVICES;
 use super::doctor::{Finding, Verdict, finding, well};
-use super::own::link_name;
+use super::in_use::link_name;
+use super::nics::DEVICES;
 use crate::common::topology::{self, core_of, cpus_in, cpus_of_node, l3_cache_of};
 use crate::config::packet_memory::{Allocation, Demand, Pages};
 use crate::config::{Hugepages, Traffic};

@@ -1,7 +1,7 @@
 //! Opens and starts the ports.
 
-use super::lookout::Ask;
 use super::pools::Pools;
+use super::port_monitor::Ask;
 use super::{WorkerError, WorkerPlan};
 use crate::common::os::interface_mtu;
 use crate::config::packet_memory::{Demand, MTU_USUAL};

@@ -1,6 +1,6 @@
 //! A worker's sleep, which ends on a timeout, a wake-up from the controller or an incoming frame.
 
-use super::lookout::PORTS;
+use super::port_monitor::PORTS;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

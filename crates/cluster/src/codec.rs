@@ -4,10 +4,10 @@ mod parameters;
 
 use crate::command::{Command, Direction, GrantItem, StateChange};
 use crate::digest::sha256_words;
-use crate::later::{Kept, LaterFields};
 use crate::records::{ChildRecord, Hold, HoldKind, IkeRecord, RecordName, Standing, fixed_digest};
 use crate::settlement::{SettleItem, Settled, Settlement};
 use crate::state::{Frozen, State};
+use crate::unknown_fields::{Kept, LaterFields};
 use crate::{
     Epoch, IkeSpi, Incarnation, MemberCommand, MemberId, Membership, Owner, Settings,
     SettingsCommand, TargetId, limits, numbers, wire,

@@ -36,14 +36,13 @@
 //! * **Secret**: keys and exported IKE SAs are zeroized on drop and omitted from `Debug` output.
 #![forbid(unsafe_code)]
 
-mod carry;
+mod adoption;
 mod codec;
 mod command;
 mod configuration;
 mod digest;
 mod effect;
 mod identity;
-mod later;
 pub mod level;
 pub mod limits;
 mod membership;
@@ -56,6 +55,7 @@ pub mod settlement;
 mod state;
 #[cfg(test)]
 mod tests;
+mod unknown_fields;
 mod wire;
 
 pub use codec::CodecError;
@@ -63,7 +63,6 @@ pub use command::{Command, Direction, GrantItem, StateChange};
 pub use configuration::Configuration;
 pub use effect::{Effect, Refusal};
 pub use identity::{Epoch, IkeSpi, Incarnation, MemberId, Owner, TargetId};
-pub use later::LaterFields;
 pub use membership::{MemberChange, MemberCommand, MemberRecord, Membership, Start};
 #[cfg(any(test, feature = "testing"))]
 pub use mutation::set_mutation;
@@ -72,3 +71,4 @@ pub use records::{ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName,
 pub use settings::{Occasion, Setting, SettingEdit, SettingMap, Settings, SettingsCommand};
 pub use settlement::{SettleItem, Settlement};
 pub use state::{Frozen, State};
+pub use unknown_fields::LaterFields;

@@ -15,8 +15,8 @@
 use crate::command::{Direction, GrantItem};
 use crate::digest::{Digest, Mixer, sha256_words};
 use crate::effect::{Effect, Refusal};
-use crate::later::LaterFields;
 use crate::settlement::Settled;
+use crate::unknown_fields::LaterFields;
 use crate::{IkeSpi, Mutation, Owner, codec, limits, mutated, numbers};
 use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::{ChildSaParameters, ReplayEdge, SequenceRange, Spi};

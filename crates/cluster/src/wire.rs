@@ -5,7 +5,7 @@
 //! newer releases. [`PutChildSa`] and [`ChildSa`] use the same number for the same field, so that
 //! an unknown field from a command is also valid in a snapshot.
 
-use crate::later::Kept;
+use crate::unknown_fields::Kept;
 use prost::{Message, Oneof};
 use zeroize::Zeroize;
 

@@ -13,7 +13,7 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroize;
 
 use crate::algorithm::{AeadAlgorithm, DATA_LEN_MAX, NONCE_LEN, TAG_LEN};
-use crate::composed::ComposedKey;
+use crate::encrypt_then_mac::ComposedKey;
 use crate::gmac::Gmac;
 #[cfg(target_arch = "x86_64")]
 use crate::simd;

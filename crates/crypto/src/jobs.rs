@@ -9,7 +9,7 @@ use zeroize::Zeroize;
 
 use crate::aead::AeadKey;
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
-use crate::composed::{self, ComposedPacket};
+use crate::encrypt_then_mac::{self, ComposedPacket};
 #[cfg(target_arch = "x86_64")]
 use crate::simd;
 
@@ -77,12 +77,12 @@ pub trait AeadBurst: Send {
     /// Encrypts and authenticates encrypt-then-MAC packets in place. Sets `ok` for each packet of
     /// valid length, and wipes the other packets.
     fn seal_composed(&self, packets: &mut [ComposedPacket<'_>]) {
-        composed::seal(packets);
+        encrypt_then_mac::seal(packets);
     }
     /// Verifies and decrypts encrypt-then-MAC packets in place. Sets `ok` for each authentic
     /// packet, and wipes the other packets.
     fn open_composed(&self, packets: &mut [ComposedPacket<'_>]) {
-        composed::open(packets);
+        encrypt_then_mac::open(packets);
     }
     /// Returns the implementation's name for logs and benchmarks.
     fn name(&self) -> &'static str;

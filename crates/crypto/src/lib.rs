@@ -46,9 +46,8 @@ pub mod aead;
 mod algorithm;
 mod block;
 pub mod cbc;
-mod chosen;
-mod composed;
 mod composition;
+mod encrypt_then_mac;
 mod error;
 pub mod exchange;
 mod gmac;
@@ -59,7 +58,10 @@ mod level;
 mod modp;
 mod nist;
 pub mod prf;
+#[cfg(test)]
+mod reference_gcm;
 mod secret;
+mod selection;
 mod self_test;
 #[cfg(target_arch = "x86_64")]
 mod simd;
@@ -67,9 +69,8 @@ mod simd;
 pub use aead::AeadKey;
 pub use algorithm::{AeadAlgorithm, DATA_LEN_MAX, NONCE_LEN, TAG_LEN};
 pub use cbc::CbcKey;
-pub use chosen::{Engine, self_test};
-pub use composed::{ComposedKey, ComposedPacket};
 pub use composition::{BlockMode, Composition};
+pub use encrypt_then_mac::{ComposedKey, ComposedPacket};
 pub use error::CryptoError;
 pub use exchange::{Group, PrivateKey, SharedSecret};
 pub use integrity::IntegrityAlgorithm;
@@ -78,6 +79,7 @@ pub use kem::{Kem, KemKey};
 pub use level::Level;
 pub use prf::PrfAlgorithm;
 pub use secret::SecretBytes;
+pub use selection::{Engine, self_test};
 
 /// Prefetches the first `lines` cache lines of `value` into the L2 cache, without waiting for them.
 ///
@@ -119,7 +121,5 @@ mod known_answers;
 mod oracle;
 #[cfg(test)]
 mod properties;
-#[cfg(test)]
-mod software;
 #[cfg(test)]
 mod wycheproof;

@@ -13,8 +13,8 @@
 //! * Inline assembly on registers and round keys, prefetching, and loads and stores whose bounds
 //!   come from a slice or an array (`abreast`, `assembly`, `blocks`, `schedule`, `words`, and the
 //!   `rounds` and `vector` modules).
-//! * Raw pointers to the blocks of packets that were moved out of their jobs (`composed::encrypt`
-//!   and `composed::wide_cbc`).
+//! * Raw pointers to the blocks of packets that were moved out of their jobs (`encrypt_then_mac::encrypt`
+//!   and `encrypt_then_mac::wide_cbc`).
 //! * Calls into functions with target features. An [`OwnKey`] cannot be created on a CPU that lacks
 //!   an instruction of its vector width.
 //! * The test-only `emulation` module, which runs the VAES kernels on any CPU with wide enough
@@ -24,19 +24,19 @@
 //! and on which packets share a key. Values left in registers and on the stack are not wiped.
 #![allow(unsafe_code, reason = "vector instructions; each block says why it is sound")]
 
-mod abreast;
 mod alike;
 mod assembly;
 mod blocks;
 mod burst;
 mod chacha;
-mod composed;
 mod counters;
 #[cfg(test)]
 mod emulation;
+mod encrypt_then_mac;
 mod header;
 mod job;
 mod keys;
+mod multi_buffer;
 mod narrow;
 mod own_key;
 mod schedule;
@@ -48,7 +48,7 @@ mod words;
 
 pub(crate) use blocks::{ask_for, ask_for_later, ask_to_write};
 pub(crate) use chacha::ChaChaKey;
-pub(crate) use composed::{CbcHmac, Vectors, run as run_composed};
+pub(crate) use encrypt_then_mac::{CbcHmac, Vectors, run as run_composed};
 pub(crate) use job::{Expanded, Job, Keyed};
 pub(crate) use own_key::OwnKey;
 pub(crate) use width::{HalfKey, Key, Narrow, Single, Wide, Width};

@@ -89,7 +89,7 @@ pub use control::tables::{
     VirtualRouter, Way, next_hop,
 };
 pub use holdfast_ipsec::DropReason;
-pub use nodes::others::Nested;
+pub use nodes::source_check::Nested;
 pub use state::flows::{FLOWS, FLOWS_LISTED_MAX, FlowInfo, OTHER_IDLE_S, TCP_IDLE_S, WAYS};
 pub use state::holding::{HELD_PACKETS_MAX, HELD_PACKETS_MIN};
 pub use state::mark::{

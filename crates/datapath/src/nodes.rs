@@ -8,19 +8,19 @@
 //!      '---- classify, answer: answered here, or for the controller
 //! ```
 
-pub(crate) mod ahead;
+pub(crate) mod acquire;
 pub(crate) mod answer;
-pub(crate) mod awaited;
 pub(crate) mod backlog;
 pub(crate) mod classify;
-pub(crate) mod composed;
-pub(crate) mod cut;
 pub(crate) mod distribute;
-pub(crate) mod elsewhere;
+pub(crate) mod encrypt_then_mac;
+pub(crate) mod fragmentation;
 pub(crate) mod fragments;
 pub(crate) mod general;
-pub(crate) mod handing;
+pub(crate) mod handoff;
 pub(crate) mod hops;
+pub(crate) mod horizon_queue;
+pub(crate) mod icmp_errors;
 pub(crate) mod inbound;
 pub(crate) mod inbound_v6;
 pub(crate) mod inner;
@@ -28,8 +28,7 @@ pub(crate) mod inside;
 pub(crate) mod inside_v6;
 pub(crate) mod io;
 pub(crate) mod member;
-pub(crate) mod moved;
-pub(crate) mod others;
+pub(crate) mod nat_rebinding;
 pub(crate) mod outbound;
 pub(crate) mod outer;
 pub(crate) mod outside;
@@ -37,7 +36,8 @@ pub(crate) mod outside_v6;
 pub(crate) mod probes;
 mod punt;
 pub(crate) mod reassembly;
-pub(crate) mod report;
+pub(crate) mod routing;
+pub(crate) mod source_check;
 pub(crate) mod too_big;
 pub(crate) mod transport;
-pub(crate) mod transport_usual;
+pub(crate) mod transport_fast_path;

@@ -3,7 +3,6 @@
 pub(crate) mod fair_share;
 pub(crate) mod flows;
 pub(crate) mod holding;
-pub(crate) mod kept;
 pub(crate) mod key;
 pub(crate) mod load;
 pub(crate) mod mark;
@@ -14,3 +13,4 @@ pub(crate) mod rate;
 pub(crate) mod runs;
 pub(crate) mod sad;
 pub(crate) mod spi_table;
+pub(crate) mod switchover_queue;

@@ -29,12 +29,12 @@
 #![forbid(unsafe_code)]
 
 mod authenticator;
-mod guesses;
+mod codec;
 mod mschapv2;
 mod name;
-mod octets;
 mod packet;
 pub mod radius;
+mod rate_limit;
 mod relay;
 mod state;
 #[cfg(any(test, feature = "testing"))]
@@ -47,9 +47,9 @@ pub use authenticator::{
     Authenticator, CertificateFault, Failure, Offer, Progress, Proof, Question, Reply, Routing,
     Success, User,
 };
-pub use guesses::Guesses;
 pub use mschapv2::PasswordHash;
 pub use name::{UserNames, normal_name};
+pub use rate_limit::Guesses;
 pub use state::SuccessFormat;
 pub use tls::{Heard, Pieces};
 

@@ -8,7 +8,7 @@ use sha1::{Digest, Sha1};
 
 use crate::EapError;
 use crate::authenticator::NAME_MAX;
-use crate::octets::Reader;
+use crate::codec::Reader;
 
 /// The opcodes of EAP-MSCHAPv2.
 pub(crate) const CHALLENGE: u8 = 1;

@@ -1,7 +1,7 @@
 //! The EAP packet (RFC 3748 section 4).
 
 use crate::EapError;
-use crate::octets::Reader;
+use crate::codec::Reader;
 
 pub(crate) const REQUEST: u8 = 1;
 pub(crate) const RESPONSE: u8 = 2;

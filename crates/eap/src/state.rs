@@ -7,7 +7,7 @@ use holdfast_crypto::SecretBytes;
 
 use crate::EapError;
 use crate::authenticator::{Authenticator, Failure, Offer, Proof, Routing, Stage, Success};
-use crate::octets::{Reader, put};
+use crate::codec::{Reader, put};
 use crate::radius::{Conversation, Terms};
 use crate::relay::Relay;
 

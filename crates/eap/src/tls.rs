@@ -2,7 +2,7 @@
 //! fragment with an empty message. The caller runs TLS itself.
 
 use crate::EapError;
-use crate::octets::Reader;
+use crate::codec::Reader;
 use crate::packet::{self, Packet};
 
 /// The flags in the first data byte: L (the total length is included) and M (more fragments

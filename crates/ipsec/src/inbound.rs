@@ -14,15 +14,15 @@ use std::ops::Range;
 use holdfast_crypto::{AeadBurst, AeadKey, Engine, OpenJob};
 use holdfast_packet::{Flow, FlowKey, IpFlow};
 
-use crate::care::Care;
 use crate::esp::{self, Aad, ESP_HEADER_LEN, Fields, NEXT_HEADER_NONE, TRAILER_LEN};
 use crate::parameters::SALT_LEN;
+use crate::processing_path::Care;
 use crate::selector::{PairOfPrefixes, PairOfSelectors};
 use crate::{
     ChildSaParameters, DropReason, Encapsulation, Limiter, Limits, Mode, Replay, ReplayEdge,
     ReplayWindow, Selectors, Spi, Width,
 };
-pub use usual::{AeadShape, ComposedShape, OpenedUsual, Shape, TransportShape, UsualRun};
+pub use fast_path::{AeadShape, ComposedShape, OpenedUsual, Shape, TransportShape, UsualRun};
 
 /// An inbound SA, owned by one worker.
 ///
@@ -612,9 +612,9 @@ pub struct Opened<F = FlowKey> {
     pub sequence: u64,
 }
 
+mod fast_path;
 mod ipv6;
 mod separate_integrity;
 #[cfg(test)]
 mod tests;
 mod transport;
-mod usual;

@@ -42,7 +42,6 @@
 //! * No function panics, whatever bytes it is given.
 #![forbid(unsafe_code)]
 
-mod care;
 mod drop_reason;
 mod error;
 mod esp;
@@ -50,6 +49,7 @@ mod inbound;
 mod limit;
 mod outbound;
 mod parameters;
+mod processing_path;
 mod replay;
 mod selector;
 mod sequence;

@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use holdfast_crypto::{AeadBurst, AeadKey, Engine, SealJob};
 use holdfast_packet::{FlowKey, IpFlow, PacketBuf};
 
-use crate::care::Care;
 use crate::esp::{
     self, ALIGNMENT, Aad, ESP_HEADER_LEN, ICV_LEN, NEXT_HEADER_IPV4, NEXT_HEADER_IPV6, TRAILER_LEN,
     padding_len,
 };
 use crate::parameters::SALT_LEN;
+use crate::processing_path::Care;
 use crate::{
     ChildSaParameters, DropReason, Encapsulation, Limiter, Limits, Mode, SequenceRange, Spi, Width,
 };

@@ -5,20 +5,20 @@
 //! Other connections are initiated only after all replicated IKE SAs are loaded, so that no
 //! established connection is duplicated.
 
-mod double;
-mod line;
+mod connection;
+mod duplicates;
 
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::member::Member;
 use crate::operator::{OperatorReply, RefusedKind};
 use crate::sas::renewals::mix;
-use double::Action;
+pub use connection::DialState;
+use connection::Line;
+use duplicates::Action;
 use holdfast_ike::{Connection, Refusal, Start};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use holdfast_packet::Nanos;
-pub use line::DialState;
-use line::Line;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 

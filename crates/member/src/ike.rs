@@ -3,19 +3,19 @@
 //! This module enforces invariant 3 ("commit before send"): a datagram is sent only after the IKE
 //! step that produced it, and all earlier steps, have been applied.
 
+pub(crate) mod compat;
 pub(crate) mod outbox;
-pub(crate) mod readable;
 pub(crate) mod refused_peers;
 
 use crate::event::MemberEvent;
+use crate::ike::compat::{readable, record_format};
 use crate::ike::outbox::Outbox;
-use crate::ike::readable::{readable, record_format};
 use crate::ike::refused_peers::{RefusedPeerReply, RefusedPeers};
 use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::member::Member;
 use crate::networks::frames;
-use crate::sas::carrying::records_of;
+use crate::sas::adoption::records_of;
 use holdfast_cluster::{Command, Owner, level};
 use holdfast_eap::radius::Answer;
 use holdfast_ike::{Datagram, JobResult, Source};

@@ -95,8 +95,8 @@ pub use member::Member;
 pub use networks::conflicts::AddressConflict;
 pub use operator::explain::{ExplainReply, FlowName};
 pub use operator::flow_list::FlowQuery;
+pub use operator::sa_change::{SaChange, SaSelection};
 pub use operator::sa_list::SaQuery;
-pub use operator::sa_order::{SaChange, SaSelection};
 pub use operator::store_list::{RecordReadiness, RecordReply, StoreListReply};
 pub use operator::{
     ChildSaReply, ClusterStatusReply, DoneReply, FlowListReply, FlowReply, IkeSaReply, MemberReply,
@@ -105,11 +105,11 @@ pub use operator::{
 };
 pub use ownership::watch::{ThreadSight, WorkerWatch};
 pub use sas::renewals::Continuity;
-pub use settings::order::{SettingsWish, WishedSettings};
 pub use settings::plan::{EditKind, SettingsPlan};
+pub use settings::request::{SettingsWish, WishedSettings};
 pub use settings::{ReadingPurpose, SettingsReply};
-pub use succession::alike::connection_digests;
-pub use succession::bulletin::Fitness;
+pub use succession::config_digests::connection_digests;
 pub use succession::health::Resources;
 pub use succession::health::fault::{Fault, Faults};
-pub use targets::notices::{NoticeState, OwnerNotice, TargetEvent, TargetReport};
+pub use succession::messages::Fitness;
+pub use targets::announcements::{NoticeState, OwnerNotice, TargetEvent, TargetReport};

@@ -1,15 +1,15 @@
 //! Takes and gives up ownership of the common address. This module enforces invariant 1: only the
 //! owner with a valid lease may send.
 
+pub(crate) mod failure_cause;
 pub(crate) mod readiness;
-pub(crate) mod suspicion;
 pub(crate) mod watch;
 
 use crate::event::{LossCause, MemberEvent};
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
-use crate::ownership::suspicion::Suspicion;
+use crate::ownership::failure_cause::Suspicion;
 use crate::sas::renewals::mix;
 use holdfast_cluster::{Command, MemberId, Owner};
 use holdfast_packet::Nanos;

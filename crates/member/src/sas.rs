@@ -10,35 +10,35 @@
 //!   ambiguous, old or retired SAs --> renewals --> IKE
 //! ```
 
-pub(crate) mod accounts;
+pub(crate) mod accounting;
 pub(crate) mod activity;
+pub(crate) mod adoption;
 mod busy;
-pub(crate) mod carrying;
+pub(crate) mod dpd;
 pub(crate) mod grants;
-pub(crate) mod hearing;
 pub(crate) mod loading;
-pub(crate) mod renewal;
+pub(crate) mod renewal_exchanges;
 pub(crate) mod renewals;
 mod reservation;
 pub(crate) mod slices;
 pub(crate) mod steps;
-pub(crate) mod strays;
 pub(crate) mod takeover;
+pub(crate) mod unknown_spi;
 pub(crate) mod volume;
 pub(crate) mod warming;
 
 use crate::event::MemberEvent;
 use crate::member::Member;
-use crate::sas::accounts::Accounts;
+use crate::sas::accounting::Accounts;
 use crate::sas::activity::Activity;
+use crate::sas::adoption::Carrying;
 use crate::sas::busy::Report;
-use crate::sas::carrying::Carrying;
+use crate::sas::dpd::Hearing;
 use crate::sas::grants::Grants;
-use crate::sas::hearing::Hearing;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Census, Continuity, Renewals};
 use crate::sas::steps::{Step, horizon_packets, narrow, top_up_packets};
-use crate::sas::strays::Strays;
+use crate::sas::unknown_spi::Strays;
 use crate::sas::volume::{Volumes, numbers_worn};
 use crate::sas::warming::Warming;
 use holdfast_cluster::{

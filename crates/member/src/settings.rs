@@ -18,10 +18,10 @@
 //! revision. SAs that a change forbids are closed: Child SAs outside their connection's selectors,
 //! and IKE SAs of removed connections. Other SAs stay up.
 
-pub(crate) mod order;
+mod apply;
 pub(crate) mod plan;
+pub(crate) mod request;
 mod rules;
-mod usage;
 
 use crate::config::SharedConfig;
 use crate::event::MemberEvent;
@@ -29,13 +29,13 @@ use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
 use crate::operator::{DoneReply, OperatorReply, RefusedKind, RefusedReply};
+use apply::Sweep;
 use holdfast_cluster::{
     Command, MemberId, Mutation, Occasion, Refusal, SettingEdit, SettingMap, Settings,
     SettingsCommand, level, mutated,
 };
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
-use usage::Sweep;
 
 /// The reason for parsing a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,7 +104,7 @@ pub(crate) struct Keeper {
     trial: Option<(u64, Nanos)>,
     /// Revisions that this member saw as a proposal or as the end of a trial, and does not use yet.
     watched: BTreeSet<u64>,
-    orders: order::Orders,
+    orders: request::Orders,
     plans: plan::Plans,
     sweep: Sweep,
     /// The earliest time at which the local files may be proposed again.

@@ -11,26 +11,26 @@
 //! `[addresses]` match the owner's. A successor must also be connected, have all but the last few
 //! log entries, and have a low enough latency to keep a lease.
 
-pub(crate) mod alike;
-pub(crate) mod bulletin;
-pub(crate) mod distance;
-pub(crate) mod fellows;
-mod giving_way;
+pub(crate) mod config_digests;
 pub(crate) mod handover;
 pub(crate) mod health;
+pub(crate) mod latency;
 pub(crate) mod membership;
+pub(crate) mod messages;
+pub(crate) mod other_members;
+mod unhealthy_owner;
 
 use crate::config::{MemberConfig, Takeback};
 use crate::event::{HandoverCause, MemberEvent};
 use crate::limits;
 use crate::member::Member;
-use crate::succession::alike::Agreement;
-use crate::succession::bulletin::{Bulletin, Fitness, MemberMessage, Particulars};
-use crate::succession::fellows::Fellows;
+use crate::succession::config_digests::Agreement;
 use crate::succession::handover::Handover;
 use crate::succession::health::Health;
 use crate::succession::health::fault::Fault;
 use crate::succession::membership::StorageFailure;
+use crate::succession::messages::{Bulletin, Fitness, MemberMessage, Particulars};
+use crate::succession::other_members::Fellows;
 use holdfast_cluster::MemberId;
 use holdfast_datapath::Stations;
 use holdfast_packet::{Nanos, Side};
@@ -108,7 +108,11 @@ impl Succession {
     }
 
     /// Updates the configuration digests after a configuration change.
-    pub(crate) fn follow(&mut self, config: &MemberConfig, connections: Option<alike::Entries>) {
+    pub(crate) fn follow(
+        &mut self,
+        config: &MemberConfig,
+        connections: Option<config_digests::Entries>,
+    ) {
         self.agreement.follow(config, connections);
     }
 

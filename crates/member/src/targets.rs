@@ -1,12 +1,12 @@
 //! The targets (backends): owner announcements, health reports and the placement of flows.
 
-pub(crate) mod notices;
+pub(crate) mod announcements;
 mod overflow;
 pub(crate) mod placement;
 pub(crate) mod retention;
 
 use crate::config::TargetConfig;
-use crate::targets::notices::{MarkSecret, Notices, Standing, TargetNews};
+use crate::targets::announcements::{MarkSecret, Notices, Standing, TargetNews};
 use crate::targets::overflow::Overflows;
 use crate::targets::placement::Placements;
 use holdfast_cluster::{Epoch, TargetId};

@@ -2,7 +2,8 @@
 
 use crate::event::MemberEvent;
 use crate::member::Member;
-use crate::sas::{accounts, hearing};
+use crate::sas::accounting;
+use crate::sas::dpd;
 use holdfast_datapath::WorkerEvent;
 use holdfast_packet::Nanos;
 
@@ -47,8 +48,8 @@ impl Member {
             WorkerEvent::UnknownSpi { spi, source } => self.on_unknown_spi(now, spi, source),
             // Retired memory is freed by being dropped here.
             WorkerEvent::Retired(_) => {}
-            WorkerEvent::Counted { question: hearing::QUESTION, sas } => self.on_heard(now, &sas),
-            WorkerEvent::Counted { question, sas } if accounts::is_question(question) => {
+            WorkerEvent::Counted { question: dpd::QUESTION, sas } => self.on_heard(now, &sas),
+            WorkerEvent::Counted { question, sas } if accounting::is_question(question) => {
                 self.on_session_counted(now, question, &sas);
             }
             WorkerEvent::Counted { question, sas } => self.on_counted(question, &sas),

@@ -23,31 +23,31 @@
 #![forbid(unsafe_code)]
 
 mod certificate;
+mod certificate_info;
 mod credential;
 mod crl;
 mod crl_change;
 mod distinguished;
 mod error;
-mod forms;
+mod formats;
 mod key;
 mod name;
 mod path;
 mod record;
-mod shown;
 mod signature;
 mod store;
 #[cfg(test)]
 mod tests;
 mod trust;
 
+pub use certificate_info::Shown;
 pub use credential::{ChainProblem, Credential};
 pub use crl_change::{CrlLoss, NewCrls};
 pub use distinguished::DistinguishedName;
 pub use error::PkiError;
-pub use forms::{Wanted, plain_pem};
+pub use formats::{Wanted, plain_pem};
 pub use name::Name;
 pub use record::CertificatePath;
-pub use shown::Shown;
 pub use signature::{AuthData, Hashes, METHOD_SHARED_KEY};
 pub use store::{CaEntry, CaStore, CrlProblem};
 pub use trust::{Presented, Trust, to_pem};

@@ -1,9 +1,9 @@
 //! Tests with generated certificates and with published test vectors.
 
+mod credential;
 mod forms;
 mod hostile;
 mod names;
-mod own;
 mod paths;
 mod record;
 mod revocation;

@@ -393,7 +393,7 @@ impl ExtendedKeyUsageValidator for ForIke {
 #[must_use]
 pub fn to_pem(der: &[u8]) -> String {
     let mut pem = String::new();
-    crate::forms::write_pem(&mut pem, "CERTIFICATE", "", der);
+    crate::formats::write_pem(&mut pem, "CERTIFICATE", "", der);
     pem
 }
 

@@ -18,7 +18,7 @@
 //! messages are still validated.
 
 use crate::MessageBytes;
-use crate::deaths::Death;
+use crate::crash_reports::Death;
 use crate::output::Lane;
 use bytes::Bytes;
 use holdfast_cluster::{Incarnation, MemberId, Start};

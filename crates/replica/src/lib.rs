@@ -55,11 +55,11 @@
 //!   copies in messages.
 #![forbid(unsafe_code)]
 
-mod astray;
-mod candidacy;
 mod config;
 mod continuity;
-mod deaths;
+mod crash_reports;
+mod divergence;
+mod election_order;
 mod envelope;
 mod force;
 pub mod lease;

@@ -4,7 +4,7 @@ use crate::config::{
     Config, ProposeError, ReplicaError, TransferError, check_members, raft_config,
 };
 use crate::continuity::Electors;
-use crate::deaths::Deaths;
+use crate::crash_reports::Deaths;
 use crate::envelope::{Envelope, MessageError, Note, lane_of};
 use crate::lease::{Lease, Process, Promise};
 use crate::output::{EntryKind, LogEntry, Output, Recovered, Role};
@@ -111,7 +111,7 @@ pub struct Replica {
     /// Whether an election of this member has timed out since it last knew a leader.
     pub(crate) election_timed_out: bool,
     /// Whether this member has committed entries that its leader lacks; see
-    /// [`astray`](crate::astray).
+    /// [`astray`](crate::divergence).
     pub(crate) astray: bool,
     /// Whether this process was registered in the log at the last check.
     pub(crate) was_told: bool,

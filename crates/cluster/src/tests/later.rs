@@ -1,7 +1,7 @@
 //! Tests that unknown fields from newer releases are preserved.
 
 use super::*;
-use crate::later::{Fields, Kept};
+use crate::unknown_fields::{Fields, Kept};
 use crate::wire;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType};

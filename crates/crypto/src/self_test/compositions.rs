@@ -1,8 +1,8 @@
 //! Self-test of AES-CBC with HMAC bursts against the portable crates.
 
 use super::check;
-use crate::composed::{self, ComposedKey, ComposedPacket};
 use crate::composition::Composition;
+use crate::encrypt_then_mac::{self, ComposedKey, ComposedPacket};
 use crate::{CryptoError, Level};
 
 /// The burst size, which is greater than any kernel's lane count and not a multiple of it.
@@ -22,14 +22,14 @@ pub(super) fn compositions_work(level: Level) -> Result<(), CryptoError> {
         let plain: Vec<Vec<u8>> =
             lens.map(|len| (len as u8..=u8::MAX).cycle().take(around + len).collect()).collect();
         let (mut sealed, mut by_crates) = (plain.clone(), plain.clone());
-        let is_sealed = run(&a, &mut sealed, composed::seal);
-        run(&b, &mut by_crates, composed::seal);
+        let is_sealed = run(&a, &mut sealed, encrypt_then_mac::seal);
+        run(&b, &mut by_crates, encrypt_then_mac::seal);
         let same = is_sealed == [true; BURST] && sealed == by_crates;
         check(same, "batched AES-CBC with HMAC matches single-packet encryption")?;
 
         let forged = 7;
         sealed.iter_mut().skip(forged).take(1).flatten().take(1).for_each(|octet| *octet ^= 1);
-        let is_authentic = run(&a, &mut sealed, composed::open);
+        let is_authentic = run(&a, &mut sealed, encrypt_then_mac::open);
         check(
             is_authentic.iter().enumerate().all(|(at, ok)| *ok == (at != forged)),
             "AES-CBC with HMAC rejects only the forged packet",

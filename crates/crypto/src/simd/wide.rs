@@ -3,15 +3,15 @@
 mod counters;
 mod keys;
 mod lockstep;
+mod single_packet;
 pub(super) mod vector;
-mod whole;
 
 use std::arch::x86_64::*;
 
 use keys::Keys;
 use lockstep::Four;
+use single_packet::Header;
 use vector::VECTOR;
-use whole::Header;
 
 use super::alike::Alike;
 use super::blocks::store_block;
@@ -222,9 +222,9 @@ fn dispatch<const SEALS: bool>(
         upcoming,
     };
     match key.size {
-        Size::Aes128 => whole::run::<10, SEALS>(key.schedule, &header, data),
-        Size::Aes192 => whole::run::<12, SEALS>(key.schedule, &header, data),
-        Size::Aes256 => whole::run::<14, SEALS>(key.schedule, &header, data),
+        Size::Aes128 => single_packet::run::<10, SEALS>(key.schedule, &header, data),
+        Size::Aes192 => single_packet::run::<12, SEALS>(key.schedule, &header, data),
+        Size::Aes256 => single_packet::run::<14, SEALS>(key.schedule, &header, data),
     }
 }
 

@@ -34,7 +34,7 @@
 //! The `Filling` state preserves the invariants too. Packets are processed only under the lease,
 //! and an SA is used only after it is installed with the sequence numbers, window and horizon that
 //! its record grants. A packet whose SA is missing is queued unchanged or dropped, and never leaves
-//! in clear. The frames of an SA stay in order ([`crate::state::kept`]). Without a lease, queued
+//! in clear. The frames of an SA stay in order ([`crate::state::switchover_queue`]). Without a lease, queued
 //! frames expire unprocessed.
 
 use crate::control::command::WorkerEvent;
@@ -42,7 +42,7 @@ use crate::control::counters::Metric;
 use crate::control::events::EventSink;
 use crate::control::lease::LeaseState;
 use crate::control::tables::Stations;
-use crate::state::kept::{Kept, Missing};
+use crate::state::switchover_queue::{Kept, Missing};
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, Spi};

@@ -3,7 +3,7 @@
 use crate::control::lease::LeaseState;
 use crate::control::tables::Tables;
 use crate::worker::Context;
-use holdfast_packet::ports::{End, change_port};
+use holdfast_packet::port_translation::{End, change_port};
 use holdfast_packet::{PacketBuf, ethernet};
 use std::net::IpAddr;
 

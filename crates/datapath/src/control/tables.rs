@@ -8,7 +8,7 @@ use crate::control::ring::{RingReceiver, RingSender, ring};
 use crate::control::routes::InsideRoutes;
 use crate::control::siblings::Siblings;
 use crate::control::spread::{Behind, Spread};
-use crate::nodes::others::Nested;
+use crate::nodes::source_check::Nested;
 use crate::state::mark::{MARK_OVERHEAD, Marker};
 use crate::state::placement::{Arrival, Placement};
 use holdfast_ipsec::{Spd, Spi};

@@ -15,7 +15,7 @@ use crate::control::lease::LeaseState;
 use crate::control::tables::{AddressesV6, Tables};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ethernet::{self, TYPE_ARP, TYPE_IPV4, TYPE_IPV6, TYPE_TAGGED};
-use holdfast_packet::path::TooNarrow;
+use holdfast_packet::pmtu::TooNarrow;
 use holdfast_packet::udp::{NatTraversal, PORT_IKE};
 use holdfast_packet::{
     FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6, Side, Station, UsualHeader, UsualHeaderV6,

@@ -2,8 +2,8 @@
 
 use crate::control::tables::Way;
 use crate::nodes::distribute::Passed;
+use crate::nodes::icmp_errors::Obstacle;
 use crate::nodes::outer::combine_ecn;
-use crate::nodes::report::Obstacle;
 use crate::state::mark::mark_overhead;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::{DropReason, Opened};

@@ -4,7 +4,7 @@
 use crate::control::events::EventSink;
 use crate::control::tables::{Pace, SaRef, Tables};
 use crate::nodes::classify::InnerPacket;
-use crate::nodes::cut::Ahead;
+use crate::nodes::fragmentation::Ahead;
 use crate::nodes::fragments::FragmentTable;
 use crate::nodes::hops::Hops;
 use crate::nodes::io::Io;

@@ -18,7 +18,7 @@ use crate::nodes::inbound::Arriving;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ipv6::{self, PROTOCOL_ICMPV6};
-use holdfast_packet::path::TooNarrow;
+use holdfast_packet::pmtu::TooNarrow;
 use holdfast_packet::{PacketBuf, Port, Side, ethernet, icmpv6, ipv4, ndp, udp};
 
 /// The classification of an IPv6 frame from outside.

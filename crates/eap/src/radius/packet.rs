@@ -7,7 +7,7 @@ use md5::{Digest, Md5};
 use subtle::ConstantTimeEq;
 
 use crate::EapError;
-use crate::octets::Reader;
+use crate::codec::Reader;
 
 pub(super) const ACCESS_REQUEST: u8 = 1;
 pub(super) const ACCESS_ACCEPT: u8 = 2;

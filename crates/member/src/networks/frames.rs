@@ -3,7 +3,7 @@
 
 use crate::config::Addresses;
 use holdfast_ike::Datagram;
-use holdfast_packet::path::TooNarrow;
+use holdfast_packet::pmtu::TooNarrow;
 use holdfast_packet::{
     MacAddr, WireError, arp, ethernet, fragment, fragment_v6, frame, ipv4, ipv6, ndp, probe, udp,
 };

@@ -8,7 +8,7 @@ use crate::networks::announce::{self, Announcer};
 use crate::networks::conflicts::Evidence;
 use crate::networks::frames::Punted;
 use crate::networks::neighbours::{Asking, Heard, Interest};
-use crate::succession::bulletin::Neighbour;
+use crate::succession::messages::Neighbour;
 use holdfast_cluster::{MemberId, Mutation, TargetId, mutated};
 use holdfast_datapath::WorkerCommand;
 use holdfast_ike::Datagram;

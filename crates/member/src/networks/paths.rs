@@ -15,7 +15,7 @@ use crate::limits;
 use crate::member::Member;
 use holdfast_ike::IkeSpi;
 use holdfast_packet::Nanos;
-use holdfast_packet::path::TooNarrow;
+use holdfast_packet::pmtu::TooNarrow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 

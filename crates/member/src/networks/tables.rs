@@ -8,7 +8,7 @@ use crate::networks::identities::Identities;
 use crate::networks::neighbours::Neighbours;
 use crate::succession::Succession;
 use crate::targets::Targets;
-use crate::targets::notices::{QUARTERS, mark_key};
+use crate::targets::announcements::{QUARTERS, mark_key};
 use crate::targets::retention::{Condition, Retention};
 use holdfast_cluster::{ChildRecord, IkeSpi, Owner, State, TargetId};
 use holdfast_datapath::{

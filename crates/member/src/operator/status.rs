@@ -8,8 +8,8 @@ use crate::operator::{
     StatusReply, TakeoverReadiness, TargetReply,
 };
 use crate::plural::counted;
-use crate::succession::distance::NEARER;
-use crate::targets::notices::NoticeState;
+use crate::succession::latency::NEARER;
+use crate::targets::announcements::NoticeState;
 use holdfast_cluster::{ChildRecord, MemberId, Occasion};
 use holdfast_crypto::{AeadAlgorithm, Composition};
 use holdfast_ipsec::Encapsulation;

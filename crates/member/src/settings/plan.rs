@@ -7,7 +7,7 @@
 use super::not_now;
 use super::rules::{Budget, Index, Withdrawn, verdict};
 use crate::config::SharedConfig;
-use crate::ike::readable::record_format;
+use crate::ike::compat::record_format;
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;

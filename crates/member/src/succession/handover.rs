@@ -36,7 +36,7 @@ use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
 use crate::plural::counted;
-use crate::succession::bulletin::MemberMessage;
+use crate::succession::messages::MemberMessage;
 use holdfast_cluster::limits::SETTLE_ITEMS_MAX;
 use holdfast_cluster::{
     Command, MemberId, Mutation, Owner, SettleItem, Settlement, level, mutated,

@@ -26,7 +26,7 @@ use crate::event::MemberEvent;
 use crate::limits;
 use crate::member::Member;
 use crate::networks::tables::TablesKeeper;
-use crate::succession::bulletin::MemberMessage;
+use crate::succession::messages::MemberMessage;
 use holdfast_cluster::{Epoch, MemberId, TargetId};
 use holdfast_datapath::{FlowInfo, Placement, TCP_IDLE_S, WorkerCommand};
 use holdfast_maglev::Table;

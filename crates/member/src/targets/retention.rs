@@ -14,7 +14,7 @@
 use crate::config::TargetConfig;
 use crate::event::{MemberEvent, VacateCause};
 use crate::limits;
-use crate::targets::notices::Standing;
+use crate::targets::announcements::Standing;
 use holdfast_cluster::TargetId;
 use holdfast_datapath::Keeps;
 use holdfast_packet::Nanos;

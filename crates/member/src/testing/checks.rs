@@ -1,7 +1,7 @@
 //! The invariant checker, which runs after every simulation event.
 
+use super::dual_stack::v4_of;
 use super::peer::MARKER;
-use super::versions::v4_of;
 use holdfast_cluster::MemberId;
 use holdfast_ipsec::Spi;
 use holdfast_packet::{MacAddr, Nanos, Side, arp, ethernet, ipv4, ipv6, mld, ndp, udp};

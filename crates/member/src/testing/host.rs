@@ -1,6 +1,6 @@
 //! A simulated target: a host that answers ARP and echoes UDP.
 
-use super::versions::{v4_of, v6_of};
+use super::dual_stack::{v4_of, v6_of};
 use holdfast_packet::{MacAddr, arp, ethernet, frame, ipv4, ipv6, ndp, udp};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -5,10 +5,10 @@ use super::checks::member_mac;
 use super::clock::Clock;
 use super::controller::{ControllerTime, ControllerWork};
 use super::crowd::CrowdCipher;
-use super::directory::Directory;
 use super::disk::Disk;
-use super::hazards::DiskHealth;
+use super::faults::DiskHealth;
 use super::nic::{Driver, Nic};
+use super::radius::Directory;
 use super::random::Random;
 use super::world::Setup;
 use crate::{

@@ -4,8 +4,8 @@
 mod observed;
 mod receiving;
 
+use super::dual_stack::{select_v6, v6_of};
 use super::login::Login;
-use super::versions::{select_v6, v6_of};
 use super::world::PASSWORD;
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::testing::Peer as User;

@@ -1,9 +1,9 @@
 //! The simulation's event queue and main loop.
 
-mod crowding;
+mod actions;
+mod bulk_traffic;
+mod livelock;
 mod setup;
-mod spin;
-mod verbs;
 
 pub(super) use setup::PASSWORD;
 pub use setup::{BEYOND, GATEWAY, HOST, PEERS_MAX, SERVICE, Setup};
@@ -14,17 +14,17 @@ use super::disk::Disk;
 use super::host::Target;
 use super::impairment::{Crossing, Impairment};
 use super::lan::{Attachment, Lan};
+use super::netem::{Fate, Network, Weather};
 use super::node::{Life, Node, Wishes};
 use super::peer::Peer;
 use super::random::{Random, Trace};
-use super::weather::{Fate, Network, Weather};
 use crate::{Input, MemberConfig, MemberError, MemberEvent};
 use holdfast_cluster::{MemberId, SettingMap};
 use holdfast_ike::TakeoverPolicy;
 use holdfast_packet::{Nanos, Side, ethernet};
 use holdfast_replica::{Lane, Recovered};
+use livelock::Spin;
 use setup::{COMMON, INSIDE, address_of, break_rules, member_config, peer_setup, targets};
-use spin::Spin;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of steps between two runs of the expensive checks.

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::event::HandoverCause;
-use crate::succession::bulletin::{Bulletin, Fitness, MemberMessage};
+use crate::succession::messages::{Bulletin, Fitness, MemberMessage};
 use crate::{Addresses, Input, Member, MemberConfig, Output, Traffic, limits};
 use holdfast_cluster::{
     Command, Epoch, IkeSpi, Incarnation, LaterFields, Mutation, Owner, State, StateChange, level,

@@ -2,7 +2,7 @@
 
 use super::revocation::{crl, root_and_issuing};
 use super::*;
-use crate::forms::write_pem;
+use crate::formats::write_pem;
 use crate::trust::read_certificates;
 use crate::{Wanted, plain_pem};
 use openssl::nid::Nid;

@@ -1,13 +1,13 @@
-//! ChaCha20-Poly1305 (RFC 8439) on sixteen packets [in parallel](crate::simd::abreast).
+//! ChaCha20-Poly1305 (RFC 8439) on sixteen packets [in parallel](crate::simd::multi_buffer).
 
 use std::arch::x86_64::*;
 
 use super::blocks::{BLOCK_LEN, CONSTANTS};
 use super::wide_poly1305::tags;
 use super::{PART, place, settle};
-use crate::simd::abreast::{keep_lanes_busy, put_row, row, transpose_sixteen};
-use crate::simd::composed::unrolled;
+use crate::simd::encrypt_then_mac::unrolled;
 use crate::simd::job::{Expanded, Job};
+use crate::simd::multi_buffer::{keep_lanes_busy, put_row, row, transpose_sixteen};
 use crate::simd::wide::vector::{load, load_nonce, load_part, store};
 
 /// The number of packets processed in parallel.

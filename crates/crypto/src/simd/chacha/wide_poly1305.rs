@@ -1,4 +1,4 @@
-//! Poly1305 (RFC 8439, section 2.5) on sixteen messages [in parallel](crate::simd::abreast), using
+//! Poly1305 (RFC 8439, section 2.5) on sixteen messages [in parallel](crate::simd::multi_buffer), using
 //! 52-bit multiplication (IFMA).
 //!
 //! A number has three limbs of 44, 44 and 42 bits, and a vector holds one limb of eight numbers.
@@ -8,7 +8,7 @@ use std::arch::x86_64::*;
 
 use super::wide::LANES;
 use crate::algorithm::TAG_LEN;
-use crate::simd::abreast::{load_eight, row, transpose_eight};
+use crate::simd::multi_buffer::{load_eight, row, transpose_eight};
 use crate::simd::wide::vector::{VECTOR, load, store};
 
 /// The number of messages per vector.
@@ -272,8 +272,8 @@ pub(super) fn tags(
 mod tests {
     use super::*;
     use crate::Level;
-    use crate::simd::abreast::transpose_sixteen;
     use crate::simd::chacha::{poly1305, wide};
+    use crate::simd::multi_buffer::transpose_sixteen;
 
     /// Covers sums at and around the modulus, and every carry. Packet tests cannot reach these
     /// cases, because their keys are cipher output.

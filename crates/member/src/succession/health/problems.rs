@@ -4,7 +4,7 @@ use super::fault::Fault;
 use super::reach::Scope;
 use crate::limits;
 use crate::member::Member;
-use crate::succession::bulletin::Fitness;
+use crate::succession::messages::Fitness;
 use holdfast_cluster::MemberId;
 use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};

@@ -155,7 +155,7 @@ impl PlacedWire {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::succession::bulletin::MemberMessage;
+    use crate::succession::messages::MemberMessage;
     use std::net::{Ipv4Addr, Ipv6Addr};
 
     fn part() -> Part {

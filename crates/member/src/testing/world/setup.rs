@@ -1,12 +1,12 @@
 //! The parameters of a simulation, and the members, peers and targets that are built from them.
 
+use crate::testing::dual_stack::{select_v6, v6_of};
 use crate::testing::host::{Target, TargetAddresses};
 use crate::testing::login::{Login, admit};
 use crate::testing::nic::{Driver, Nic};
 use crate::testing::peer::PeerSetup;
 use crate::testing::random::Random;
 use crate::testing::settings::settings_of;
-use crate::testing::versions::{select_v6, v6_of};
 use crate::{Addresses, Delivery, MemberConfig, SuccessionPolicy, TargetConfig, Traffic};
 use holdfast_cluster::{Incarnation, MemberId, Mutation, SettingMap, TargetId, set_mutation};
 use holdfast_crypto::SecretBytes;

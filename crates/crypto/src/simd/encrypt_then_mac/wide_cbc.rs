@@ -1,5 +1,5 @@
 //! AES-CBC (RFC 3602) in 512-bit vectors. Encryption processes sixteen packets [in
-//! parallel](crate::simd::abreast), and each vector holds one block of four packets. In decryption,
+//! parallel](crate::simd::multi_buffer), and each vector holds one block of four packets. In decryption,
 //! each vector holds four blocks of one packet.
 
 use std::arch::x86_64::*;
@@ -8,8 +8,8 @@ use zeroize::Zeroize;
 
 use super::decrypt::Decrypt;
 use super::{Packets, Schedule, Vectors, load as load_block, store as store_block, unrolled};
-use crate::simd::abreast::{row, transpose_blocks};
 use crate::simd::blocks::read_anew;
+use crate::simd::multi_buffer::{row, transpose_blocks};
 use crate::simd::schedule::RoundKeys;
 use crate::simd::wide::vector::{VECTOR, broadcast, load, load_part, store, store_part};
 

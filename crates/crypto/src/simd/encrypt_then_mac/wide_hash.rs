@@ -1,4 +1,4 @@
-//! HMAC (RFC 2104) of packets [in parallel](crate::simd::abreast): sixteen with SHA-1 and SHA-256,
+//! HMAC (RFC 2104) of packets [in parallel](crate::simd::multi_buffer): sixteen with SHA-1 and SHA-256,
 //! and eight with SHA-384 and SHA-512.
 //!
 //! No data is copied and the state stays in vectors. Padding is inserted into the last 64-byte rows
@@ -13,8 +13,10 @@ use super::{PART, Packets, Vectors, unrolled};
 use crate::IntegrityAlgorithm::{
     self, HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256,
 };
-use crate::simd::abreast::{keep_lanes_busy, load_eight, row, transpose_eight, transpose_sixteen};
 use crate::simd::blocks::read_anew;
+use crate::simd::multi_buffer::{
+    keep_lanes_busy, load_eight, row, transpose_eight, transpose_sixteen,
+};
 use crate::simd::wide::vector::{VECTOR, load, store};
 
 sha1_rounds! {

@@ -5,7 +5,7 @@ use super::{Requester, SettingsReply, in_parts, not_now, too_large};
 use crate::limits;
 use crate::member::Member;
 use crate::operator::{DoneReply, OperatorReply, RefusedKind, RefusedReply};
-use crate::succession::bulletin::MemberMessage;
+use crate::succession::messages::MemberMessage;
 use holdfast_cluster::{
     Command, MemberId, Occasion, SettingEdit, SettingMap, Settings, SettingsCommand, level,
 };

@@ -9,7 +9,7 @@
 //!      '--- lost: retry at once, or back off if the IKE SA was short-lived -----------------'
 //! ```
 
-use super::double::Doubles;
+use super::duplicates::Doubles;
 use crate::limits;
 use crate::sas::renewals::mix;
 use holdfast_ike::{Connection, ConnectionState, Refusal, Start};

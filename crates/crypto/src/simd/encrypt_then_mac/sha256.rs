@@ -1,5 +1,5 @@
 //! SHA-256 (FIPS 180-4) with SHA-NI. Messages are interleaved, because each instruction depends on
-//! the previous one. CPUs without SHA-NI use the [eight-lane AVX2 kernel](super::short_lanes).
+//! the previous one. CPUs without SHA-NI use the [eight-lane AVX2 kernel](super::sha_avx2).
 
 use std::arch::x86_64::*;
 

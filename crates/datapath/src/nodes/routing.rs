@@ -11,10 +11,10 @@
 
 use crate::control::counters::Metric;
 use crate::control::tables::Pace;
-use crate::nodes::cut::TooLong;
 use crate::nodes::distribute::put_link;
+use crate::nodes::fragmentation::TooLong;
+use crate::nodes::icmp_errors::Obstacle;
 use crate::nodes::inner::Inner;
-use crate::nodes::report::Obstacle;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::{MacAddr, Nanos, PacketBuf, Port, Side, ipv4};

@@ -7,7 +7,7 @@
 //!   before routes exist: in use if an appliance network file configures the NIC
 //! ```
 
-use super::cards::DEVICES;
+use super::nics::DEVICES;
 use crate::config::files::{STATE_BYTES_MAX, read_text};
 use std::fs;
 use std::path::{Path, PathBuf};

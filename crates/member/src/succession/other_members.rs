@@ -1,11 +1,11 @@
 //! The latest status that each of the other members has reported.
 
 use crate::limits;
-use crate::succession::bulletin::{Bulletin, Fitness, Particulars};
-use crate::succession::distance::RoundTrips;
 use crate::succession::health::fault::Fault;
 use crate::succession::health::reach::Answers;
 use crate::succession::health::report::HealthReport;
+use crate::succession::latency::RoundTrips;
+use crate::succession::messages::{Bulletin, Fitness, Particulars};
 use holdfast_cluster::MemberId;
 use holdfast_datapath::Stations;
 use holdfast_packet::{MacAddr, Nanos, Side};

@@ -4,7 +4,7 @@ use super::Keeper;
 use super::rules::{Budget, Index, Withdrawn, is_withdrawn_user, takes_passwords, verdict};
 use crate::config::SharedConfig;
 use crate::event::MemberEvent;
-use crate::ike::readable::readable;
+use crate::ike::compat::readable;
 use crate::limits;
 use crate::member::Member;
 use holdfast_cluster::{IkeSpi, Mutation, StateChange, level, mutated};

@@ -17,7 +17,7 @@
 //! which shows that their release knows those types.
 
 use crate::settings::Verdict;
-use crate::succession::alike::{Digests, Entries};
+use crate::succession::config_digests::{Digests, Entries};
 use crate::succession::health::fault::{Fault, Faults};
 use crate::succession::health::report::{HealthReport, HealthWire};
 use crate::targets::placement::{ListRequest, Part, PartWire, RequestWire};

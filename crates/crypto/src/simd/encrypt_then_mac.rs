@@ -21,7 +21,7 @@ mod rounds;
 mod sha1;
 mod sha256;
 mod sha512;
-mod short_lanes;
+mod sha_avx2;
 mod wide_cbc;
 mod wide_hash;
 
@@ -38,10 +38,10 @@ use crate::{IntegrityAlgorithm, Level};
 use decrypt::decrypt;
 use encrypt::{Pairs, Singles, encrypt};
 use hash::states;
+use sha_avx2::{Sha1Lanes, Sha256Lanes};
 use sha1::Sha1Ni;
 use sha256::Sha256Ni;
 use sha512::{Sha384Lanes, Sha512Lanes};
-use short_lanes::{Sha1Lanes, Sha256Lanes};
 use wide_cbc::Fours;
 
 /// Repeats `$body` once for each value of the constant `$name`. The compiler does not always unroll

@@ -5,8 +5,8 @@
 //! the replication link would keep a switchover from finishing, so the leader steps down and the
 //! other members hold an election.
 
-use super::bulletin::Fitness;
 use super::health::fault::Fault;
+use super::messages::Fitness;
 use crate::event::{HandoverCause, MemberEvent};
 use crate::limits;
 use crate::member::Member;

@@ -1,6 +1,6 @@
 //! Plans how to rebind NICs from their kernel drivers to a driver that DPDK can use.
 
-use super::own::{find_interfaces, interface_in_use, link_name};
+use super::in_use::{find_interfaces, interface_in_use, link_name};
 use super::{HostError, Step};
 use holdfast_dpdk_wrap::Device;
 use std::fs;

@@ -1,11 +1,11 @@
 //! Fast-path parsing of IPv6 headers that are directly followed by TCP or UDP. This is the IPv6
 //! counterpart of the `usual` module.
 
+use crate::fast_path::{Station, packet_for};
 use crate::field::u16_at;
 use crate::flow_v6::LOOK_LEN;
 use crate::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::ipv6::HEADER_LEN;
-use crate::usual::{Station, packet_for};
 use crate::{PackedFlowV6, ethernet};
 
 /// The fields of an unfragmented IPv6 TCP or UDP packet with a valid length and no extension

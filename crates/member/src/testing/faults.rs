@@ -3,8 +3,8 @@
 
 use super::impairment::Impairment;
 use super::lan::Attachment;
+use super::netem::{Network, Weather};
 use super::node::Life;
-use super::weather::{Network, Weather};
 use super::world::{Event, World};
 use crate::{Input, Resources};
 use holdfast_cluster::MemberId;
