@@ -8,7 +8,7 @@ use std::env;
 use std::process::Command;
 
 /// The directories that the dynamic linker searches by default.
-const SYSTEM_FOLDERS: &[&str] = &["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
+const SYSTEM_DIRS: &[&str] = &["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -16,7 +16,7 @@ fn main() {
     println!("cargo::rustc-check-cfg=cfg(dpdk)");
     if let Some(folder) = output(&["pkg-config", "--variable=libdir", "libdpdk"]) {
         println!("cargo::rustc-cfg=dpdk");
-        if !is_system_folder(&folder) {
+        if !is_system_dir(&folder) {
             println!("cargo::rustc-link-arg=-Wl,-rpath,{folder}");
         }
     }
@@ -25,10 +25,10 @@ fn main() {
 
 /// Returns whether the dynamic linker searches `folder` by default, which includes Debian's
 /// multiarch directories such as /usr/lib/x86_64-linux-gnu.
-fn is_system_folder(folder: &str) -> bool {
+fn is_system_dir(folder: &str) -> bool {
     let parent = folder.rsplit_once('/').map_or("", |(parent, _)| parent);
-    let multiarch = folder.ends_with("-linux-gnu") && SYSTEM_FOLDERS.contains(&parent);
-    multiarch || SYSTEM_FOLDERS.contains(&folder)
+    let multiarch = folder.ends_with("-linux-gnu") && SYSTEM_DIRS.contains(&parent);
+    multiarch || SYSTEM_DIRS.contains(&folder)
 }
 
 /// Returns a version such as `0.1.0 (1a2b3c4d5e6f)`. Debug builds omit the commit, because every

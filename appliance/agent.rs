@@ -29,18 +29,18 @@ mod state;
 mod system;
 
 pub(crate) use links::Links;
-pub use owner::{Notice, OwnerBook, Verdict};
+pub use owner::{Notice, OwnerTracker, Verdict};
 pub use state::{MarkState, OwnerState, StateFile};
 
 use crate::common::agent_protocol::{FromTargetBody, Report, StaleNotice, ToTarget};
 use crate::common::clock;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::signals::Signals;
-use crate::config::TargetProgram;
+use crate::config::AgentConfig;
 use health::Health;
 use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
-use marks::Marks;
+use marks::GueReceiver;
 use mio::{Events, Poll, Token, Waker};
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -85,7 +85,7 @@ fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> TargetError {
 /// # Errors
 /// Returns a [`TargetError`] if the certificates cannot be loaded, the host cannot be set up, or
 /// the event loop fails.
-pub fn run(config: &TargetProgram) -> Result<(), TargetError> {
+pub fn run(config: &AgentConfig) -> Result<(), TargetError> {
     let mut program = Program::start(config)?;
     let outcome = program.turns();
     program.host.restore();
@@ -93,18 +93,18 @@ pub fn run(config: &TargetProgram) -> Result<(), TargetError> {
 }
 
 /// Undoes the changes to the host that a crashed agent left behind.
-pub fn restore(config: &TargetProgram) {
+pub fn restore(config: &AgentConfig) {
     Host::new(config).restore();
 }
 
 struct Program<'a> {
-    config: &'a TargetProgram,
+    config: &'a AgentConfig,
     poll: Poll,
     signals: Signals,
     links: Links,
-    marks: Option<Marks>,
+    marks: Option<GueReceiver>,
     host: Host<'a>,
-    book: OwnerBook,
+    book: OwnerTracker,
     health: Arc<Mutex<Health>>,
     /// The latest health check results, which are reported to the members.
     told: Health,
@@ -119,7 +119,7 @@ struct Program<'a> {
 }
 
 impl<'a> Program<'a> {
-    fn start(config: &'a TargetProgram) -> Result<Self, TargetError> {
+    fn start(config: &'a AgentConfig) -> Result<Self, TargetError> {
         let credentials = Credentials::load(&config.ca, &config.certificate, &config.key)?;
         let poll = Poll::new().map_err(io(EVENT_LOOP_FAILED))?;
         let registry = || poll.registry().try_clone().map_err(io(EVENT_LOOP_FAILED));
@@ -128,7 +128,8 @@ impl<'a> Program<'a> {
         let marks = match &config.marks {
             Some(marks) => {
                 let served = &config.network.service;
-                let opened = Marks::open(marks.address, &marks.device, served, &registry()?, MARKS);
+                let opened =
+                    GueReceiver::open(marks.address, &marks.device, served, &registry()?, MARKS);
                 let what = format!(
                     "cannot set up GUE reception on address {} with TUN device {}",
                     marks.address, marks.device
@@ -171,7 +172,7 @@ impl<'a> Program<'a> {
             links,
             marks,
             host,
-            book: OwnerBook::default(),
+            book: OwnerTracker::default(),
             health,
             told: Health::default(),
             state,
@@ -238,7 +239,7 @@ impl<'a> Program<'a> {
     }
 
     fn take_marks(&mut self) {
-        self.more_marks = self.marks.as_mut().is_some_and(Marks::receive);
+        self.more_marks = self.marks.as_mut().is_some_and(GueReceiver::receive);
     }
 
     fn take_notices(&mut self) {
@@ -395,7 +396,7 @@ impl<'a> Program<'a> {
         if !self.told.known {
             return;
         }
-        let counts = self.marks.as_ref().map(Marks::counts);
+        let counts = self.marks.as_ref().map(GueReceiver::counts);
         let report = Report {
             healthy: self.is_well(),
             load_percent: self.told.load_percent,

@@ -68,7 +68,7 @@ pub use render::Width;
 use answer::{Answer, Fault};
 use arguments::{
     ClusterCommand, Command, ConfigCommand, FlowCommand, HostCommand, LeaseCommand, StoreCommand,
-    TargetWork, flows_wanted,
+    TargetAction, flow_list_request,
 };
 use clap::Parser;
 use events::LogCommand;
@@ -215,18 +215,18 @@ fn carry_out(
             view.show(screen, || leases::list(&socket, &view, width))
         }
         Command::Flow(FlowCommand::List(view)) => {
-            lists::show((&socket, &flows_wanted(&view)), (&view, width), screen)
+            lists::show((&socket, &flow_list_request(&view)), (&view, width), screen)
         }
         Command::Target(command) => match command.into() {
-            TargetWork::List(view) => {
+            TargetAction::List(view) => {
                 let kind = RequestKind::TargetList(TargetListRequest {});
                 lists::show((&socket, &kind), (&view, width), screen)
             }
-            TargetWork::Ask(request) => request::member(&socket, request, width),
-            TargetWork::Certify(arguments) => files::certify_target(&arguments),
-            TargetWork::Add(target) => settings::add_target(&socket, &target),
-            TargetWork::Remove(name) => settings::remove_target(&socket, &name),
-            TargetWork::Weigh(name, weight) => settings::weigh_target(&socket, &name, weight),
+            TargetAction::Ask(request) => request::member(&socket, request, width),
+            TargetAction::Certify(arguments) => files::certify_target(&arguments),
+            TargetAction::Add(target) => settings::add_target(&socket, &target),
+            TargetAction::Remove(name) => settings::remove_target(&socket, &name),
+            TargetAction::Weigh(name, weight) => settings::weigh_target(&socket, &name, weight),
         },
         Command::Handover(handover) => request::member(&socket, handover.into(), width),
         Command::Host(HostCommand::Prepare { config, dry_run }) => host::prepare(&config, dry_run),

@@ -36,18 +36,17 @@ mod target;
 mod text;
 mod users;
 
-pub use commons::Further;
+pub use commons::AdditionalVip;
 pub use prefix::Prefix;
 pub(crate) use prefix::length_v4;
 pub use preflight::Checked;
 pub use problem::{ConfigError, Problem, Warning};
 pub use replica::replica_config;
-use sections::Home;
+use sections::Origin;
 pub use sections::SOCKET_DEFAULT;
 pub(crate) use sections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
 pub use target::{
-    HealthChecks, LocalDelivery, MarkReception, Network, STATE_DEFAULT, TargetNetwork,
-    TargetProgram,
+    AgentConfig, GueConfig, HealthChecks, LocalDelivery, Network, STATE_DEFAULT, TargetNetwork,
 };
 pub(crate) use users::line_of;
 
@@ -210,7 +209,7 @@ pub enum Timing {
 impl Timing {
     /// Returns the election timers of this preset.
     #[must_use]
-    pub const fn clockwork(self) -> holdfast_replica::Timing {
+    pub const fn election_timing(self) -> holdfast_replica::Timing {
         match self {
             Self::Brisk => holdfast_replica::Timing::BRISK,
             Self::Default => holdfast_replica::Timing::DEFAULT,
@@ -271,7 +270,7 @@ pub struct Addresses {
     /// The IPv6 common address with its network and gateway, if peers can connect over IPv6.
     pub outside_ipv6: Option<OutsideV6>,
     /// The additional common addresses.
-    pub further: Vec<Further>,
+    pub further: Vec<AdditionalVip>,
     /// The service ports that are translated to other ports on the targets.
     pub mapped_ports: Vec<MappedPort>,
     /// The directly connected inside network.
@@ -484,7 +483,7 @@ impl Config {
     fn of_file(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let folder = path.parent().unwrap_or(Path::new("."));
         let is_open = std::fs::metadata(path).is_ok_and(|file| sections::is_open(&file));
-        sections::parse(text, Home { folder, is_open, is_wish: false })
+        sections::parse(text, Origin { folder, is_open, is_wish: false })
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
@@ -493,7 +492,7 @@ impl Config {
     /// # Errors
     /// Returns every problem in the text, in file order.
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Problem>> {
-        sections::parse(text, Home { folder, is_open: false, is_wish: false })
+        sections::parse(text, Origin { folder, is_open: false, is_wish: false })
     }
 
     /// Returns whether this member is a witness, which votes but never becomes the owner.

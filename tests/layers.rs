@@ -11,7 +11,7 @@ use std::fs;
 use std::path::Path;
 
 /// The layer of each package in the workspace.
-const FLOORS: &[(&str, u32)] = &[
+const LAYERS: &[(&str, u32)] = &[
     ("holdfast-api", 0),
     ("holdfast-crypto", 0),
     ("holdfast-dpdk-sys", 0),
@@ -53,7 +53,7 @@ fn workspace_packages() -> Vec<Package> {
 
 #[test]
 fn crates_depend_only_on_lower_layers() {
-    let floors: BTreeMap<&str, u32> = FLOORS.iter().copied().collect();
+    let floors: BTreeMap<&str, u32> = LAYERS.iter().copied().collect();
     let mut upward = Vec::new();
     for package in workspace_packages() {
         let Some(own) = floors.get(package.name.as_str()) else {
@@ -113,7 +113,7 @@ fn shipped_binaries_are_built_without_the_testing_feature() {
 #[test]
 fn single_crate_test_builds_use_the_same_features_as_the_workspace() {
     let all = features_in_tests(&["--workspace"]);
-    for (name, _) in FLOORS.iter().filter(|(name, _)| *name != "holdfast-features") {
+    for (name, _) in LAYERS.iter().filter(|(name, _)| *name != "holdfast-features") {
         let alone = features_in_tests(&["--package", name, "--package", "holdfast-features"]);
         let differ: Vec<&String> = alone.difference(&all).collect();
         assert!(

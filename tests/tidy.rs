@@ -98,7 +98,7 @@ fn worker_code_uses_no_blocking_calls() {
 
 /// The code that the controller thread, which holds the ownership lease, runs in addition to the
 /// pure crates.
-const OF_THE_CONTROLLER: &[&str] = &[
+const CONTROLLER_SOURCES: &[&str] = &[
     "appliance/common/clock.rs",
     "appliance/daemon/controller",
     "appliance/daemon/auth/eap_tls",
@@ -116,7 +116,7 @@ const OF_THE_CONTROLLER: &[&str] = &[
 
 /// Calls that could block the controller thread on a disk, a driver, a reader, another thread or
 /// another machine.
-const WORDS_THAT_HOLD_UP: &[&str] = &[
+const BLOCKING_CALLS: &[&str] = &[
     "fs::",
     "File::",
     "Command::new",
@@ -149,7 +149,7 @@ const AT_START_AND_END: &[(&str, &str)] = &[
 #[test]
 fn controller_thread_uses_no_blocking_calls() {
     let mut files = Vec::new();
-    for place in OF_THE_CONTROLLER.iter().map(|place| root().join(place)) {
+    for place in CONTROLLER_SOURCES.iter().map(|place| root().join(place)) {
         assert!(place.exists(), "{} is gone: take it off the list", place.display());
         if place.is_dir() {
             rust_files(&place, &mut files);
@@ -162,7 +162,7 @@ fn controller_thread_uses_no_blocking_calls() {
         let text = fs::read_to_string(file).expect("a source file is readable");
         let may =
             |word| AT_START_AND_END.iter().any(|(at, may)| file.ends_with(at) && *may == word);
-        for word in WORDS_THAT_HOLD_UP.iter().filter(|word| !may(**word)) {
+        for word in BLOCKING_CALLS.iter().filter(|word| !may(**word)) {
             assert!(!shipped(&text).contains(word), "{}: {word}", file.display());
         }
     }
@@ -170,7 +170,7 @@ fn controller_thread_uses_no_blocking_calls() {
 
 /// The calls that enforce an invariant, each with the only module of the `member` crate that may
 /// use it.
-const LAWS: &[(&str, &str)] = &[
+const INVARIANTS: &[(&str, &str)] = &[
     ("Output::Lease(", "ownership"),
     ("WorkerCommand::Grant", "sas"),
     ("WorkerCommand::Horizon", "sas"),
@@ -186,7 +186,7 @@ fn each_invariant_is_enforced_in_one_module() {
     let is_test = |file: &Path| {
         file.with_extension("").iter().any(|part| part == "tests" || part == "testing")
     };
-    for (word, room) in LAWS {
+    for (word, room) in INVARIANTS {
         let named = files.iter().filter(|file| !is_test(file)).filter(|file| {
             let text = fs::read_to_string(file).expect("a source file is readable");
             shipped(&text).contains(word)
@@ -206,7 +206,7 @@ const CORE: &[&str] = &["config", "replica", "ike", "tables", "propose_retry"];
 
 /// The components of `Member`: the field, its struct, and the only module that may access the
 /// struct's fields.
-const ORGANS: &[(&str, &str, &str)] = &[
+const COMPONENTS: &[(&str, &str, &str)] = &[
     ("ownership", "Ownership", "ownership"),
     ("sas", "Sas", "sas"),
     ("exchanges", "Exchanges", "ike"),
@@ -231,11 +231,11 @@ fn open_fields(file: &str, name: &str) -> Vec<String> {
 
 #[test]
 fn fields_of_member_components_are_private_to_their_modules() {
-    for (_, organ, folder) in ORGANS {
+    for (_, organ, folder) in COMPONENTS {
         let open = open_fields(&format!("{folder}.rs"), organ);
         assert!(open.is_empty(), "{organ} shows {open:?}: give it a method that says what for");
     }
-    let organs = ORGANS.iter().map(|(field, ..)| field);
+    let organs = COMPONENTS.iter().map(|(field, ..)| field);
     let known: Vec<&str> = CORE.iter().chain(organs).copied().collect();
     let open = open_fields("member.rs", "Member");
     assert_eq!(open, known, "a field of `Member` belongs into one of its organs");

@@ -38,7 +38,7 @@ struct Accepted {
 
 /// The UDP socket, the TUN device and the packet counters.
 #[derive(Debug)]
-pub(super) struct Marks {
+pub(super) struct GueReceiver {
     socket: UdpSocket,
     tun: File,
     accepted: Option<Accepted>,
@@ -79,7 +79,7 @@ const LOCAL: &str = "local";
 /// The reason for refusing a packet before any owner is known.
 const NO_OWNER: &str = "no_owner";
 
-impl Marks {
+impl GueReceiver {
     /// Listens for GUE packets at `address` and opens the TUN device `device`. Inner packets are
     /// accepted for the addresses in `service` and for those that the owner announces.
     pub(super) fn open(
@@ -91,7 +91,7 @@ impl Marks {
     ) -> io::Result<Self> {
         let mut socket = UdpSocket::bind((address, gue::PORT).into())?;
         if address.is_ipv6() {
-            os::take_without_checksum(&socket)?;
+            os::allow_zero_udp6_checksum(&socket)?;
         }
         // The kernel may grant less, which only causes earlier drops during a burst.
         let _granted = socket2::SockRef::from(&socket).set_recv_buffer_size(SOCKET_BUFFER_BYTES);

@@ -79,14 +79,14 @@ pub enum Verdict {
 
 /// The latest owner announcement, with counters.
 #[derive(Debug, Default)]
-pub struct OwnerBook {
+pub struct OwnerTracker {
     latest: Option<Notice>,
     since_unix_ms: u64,
     acknowledged: u64,
     refused_stale: u64,
 }
 
-impl OwnerBook {
+impl OwnerTracker {
     /// Evaluates an announcement, and stores it if it is the latest.
     ///
     /// An epoch never has more than one owner. A second owner with the same epoch comes from a
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn the_announcement_with_the_highest_epoch_wins_in_any_arrival_order() {
         for order in [[2, 3], [3, 2]] {
-            let mut book = OwnerBook::default();
+            let mut book = OwnerTracker::default();
             assert_eq!(book.hear(notice(1, 1), 10), Verdict::New);
             for epoch in order {
                 book.hear(notice(epoch, epoch), 20);
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_previous_owners_announcement_is_rejected_with_the_latest_epoch() {
-        let mut book = OwnerBook::default();
+        let mut book = OwnerTracker::default();
         book.hear(notice(2, 7), 10);
         assert_eq!(book.hear(notice(1, 6), 20), Verdict::Stale { known: Epoch(7) });
         assert_eq!(book.hear(notice(1, 7), 20), Verdict::Stale { known: Epoch(7) });
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_repeated_announcement_is_known_unless_it_adds_a_gue_key() {
-        let mut book = OwnerBook::default();
+        let mut book = OwnerTracker::default();
         assert_eq!(book.hear(notice(2, 7), 10), Verdict::New);
         assert_eq!(book.hear(notice(2, 7), 20), Verdict::Known);
         let with_key = Notice { key: MarkKey::new(&[1; 16]), ..notice(2, 7) };

@@ -2,7 +2,7 @@
 
 use super::health::Health;
 use super::marks::MarkCounts;
-use super::owner::OwnerBook;
+use super::owner::OwnerTracker;
 use crate::common::clock;
 use crate::common::plural::counted;
 use crate::config::files::{STATE_BYTES_MAX, read_plain};
@@ -83,7 +83,7 @@ pub struct MarkState {
 }
 
 impl StateFile {
-    pub(super) fn set_owner(&mut self, book: &OwnerBook, own_member: Option<u64>) {
+    pub(super) fn set_owner(&mut self, book: &OwnerTracker, own_member: Option<u64>) {
         (self.notices_acknowledged, self.notices_refused_stale) = book.counts();
         self.owner = book.latest().map(|notice| OwnerState {
             member: notice.owner.member.0,

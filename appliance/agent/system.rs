@@ -8,7 +8,7 @@
 
 use super::kernel;
 use super::owner::Notice;
-use crate::config::{Network, TargetProgram};
+use crate::config::{AgentConfig, Network};
 use std::fs;
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -28,7 +28,7 @@ const LOOSE: &str = "2";
 /// The agent's changes to the host's network configuration.
 #[derive(Debug)]
 pub(super) struct Host<'a> {
-    config: &'a TargetProgram,
+    config: &'a AgentConfig,
     /// The routes that the agent added, and removes at exit.
     own_routes: Vec<Network>,
     /// The device on which the neighbour entry for the inside address was last pinned.
@@ -39,7 +39,7 @@ pub(super) struct Host<'a> {
 }
 
 impl<'a> Host<'a> {
-    pub(super) const fn new(config: &'a TargetProgram) -> Self {
+    pub(super) const fn new(config: &'a AgentConfig) -> Self {
         Self { config, own_routes: Vec::new(), pinned: None, told: Vec::new() }
     }
 

@@ -4,11 +4,11 @@ use clap::Parser;
 use holdfast::agent::{self, StateFile};
 use holdfast::common::log::Log;
 use holdfast::common::os::forbid_core_dumps;
-use holdfast::common::pki::ProofFiles;
+use holdfast::common::pki::CredentialFiles;
 use holdfast::common::programs::{
     FAILURE, TargetArguments, TargetCommand, TargetRenewArguments, TargetStatusArguments, USAGE,
 };
-use holdfast::config::{Checked, TargetProgram};
+use holdfast::config::{AgentConfig, Checked};
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -45,16 +45,16 @@ fn main() -> ExitCode {
     }
 }
 
-fn with(file: &Path, then: impl FnOnce(&TargetProgram) -> ExitCode) -> ExitCode {
-    match TargetProgram::load(file) {
+fn with(file: &Path, then: impl FnOnce(&AgentConfig) -> ExitCode) -> ExitCode {
+    match AgentConfig::load(file) {
         Ok(config) => then(&config),
         Err(error) => complain(&error, USAGE),
     }
 }
 
 /// Updates the certificate files. The running agent reloads them on SIGHUP.
-fn renew(arguments: &TargetRenewArguments, config: &TargetProgram) -> ExitCode {
-    let files = ProofFiles {
+fn renew(arguments: &TargetRenewArguments, config: &AgentConfig) -> ExitCode {
+    let files = CredentialFiles {
         ca: config.ca.clone(),
         certificate: config.certificate.clone(),
         key: config.key.clone(),
@@ -78,7 +78,7 @@ fn renew(arguments: &TargetRenewArguments, config: &TargetProgram) -> ExitCode {
 
 /// Reports faults, warnings and what could not be checked on this machine. A fault is a failure.
 fn check(file: &Path) -> ExitCode {
-    let Checked { findings, unchecked, .. } = match TargetProgram::check(file) {
+    let Checked { findings, unchecked, .. } = match AgentConfig::check(file) {
         Ok(checked) => checked,
         Err(error) => return complain(&error, USAGE),
     };

@@ -35,7 +35,7 @@ fn main() -> ExitCode {
         Err(error) => {
             tracing::error!("{error}");
             log.say(&format!("holdfastd: {error}"));
-            ExitCode::from(if error.is_for_good() { arguments.final_code } else { FAILURE })
+            ExitCode::from(if error.is_permanent() { arguments.final_code } else { FAILURE })
         }
     }
 }

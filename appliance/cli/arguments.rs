@@ -221,8 +221,8 @@ pub(super) enum FlowCommand {
 }
 
 /// Builds the request for the flow list, with the row limit if the daemon can apply it.
-pub(super) fn flows_wanted(view: &View) -> RequestKind {
-    let limit = view.limit_of_member();
+pub(super) fn flow_list_request(view: &View) -> RequestKind {
+    let limit = view.daemon_limit();
     RequestKind::FlowList(FlowListRequest { limit, ..FlowListRequest::default() })
 }
 
@@ -300,7 +300,7 @@ pub(super) struct CertificateArguments {
 }
 
 /// The action of a `target` subcommand: a request to the daemon, or an operation on local files.
-pub(super) enum TargetWork {
+pub(super) enum TargetAction {
     List(View),
     Ask(RequestKind),
     Certify(CertificateArguments),
@@ -309,7 +309,7 @@ pub(super) enum TargetWork {
     Weigh(String, u32),
 }
 
-impl From<TargetCommand> for TargetWork {
+impl From<TargetCommand> for TargetAction {
     fn from(command: TargetCommand) -> Self {
         let set = |name, draining| RequestKind::TargetSet(TargetSet { name, draining });
         Self::Ask(match command {
@@ -643,7 +643,7 @@ impl StoreListArguments {
     /// The question for records, as far as the member chooses them.
     pub(super) fn request(&self) -> RequestKind {
         let address = self.address.map(|address| address.to_string()).unwrap_or_default();
-        let limit = self.view.limit_of_member();
+        let limit = self.view.daemon_limit();
         RequestKind::StoreList(StoreListRequest { address, limit, ..StoreListRequest::default() })
     }
 }

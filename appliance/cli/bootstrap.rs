@@ -65,11 +65,11 @@ pub enum Shared {
 #[derive(Debug)]
 pub struct Service {
     /// The common address (cluster VIP) that peers connect to.
-    pub common: Located,
+    pub common: InterfaceAddress,
     /// The next hop to peers outside the common address's subnet.
     pub gateway: Option<Ipv4Addr>,
     /// The inside address, which is the targets' next hop to the peers' inner addresses.
-    pub inside: Located,
+    pub inside: InterfaceAddress,
     /// The targets (backends).
     pub targets: Vec<Target>,
     /// The IKE connections.
@@ -91,7 +91,7 @@ pub struct Member {
 
 /// An IPv4 address with its subnet.
 #[derive(Debug, Clone, Copy)]
-pub struct Located {
+pub struct InterfaceAddress {
     /// The host address.
     pub address: Ipv4Addr,
     /// The directly connected subnet.
@@ -120,7 +120,7 @@ pub struct Connection {
 
 /// An error in creating a cluster's files.
 #[derive(Debug, thiserror::Error)]
-pub enum FoundingError {
+pub enum BootstrapError {
     /// A file or certificate could not be created. The operator or the system is at fault.
     #[error(transparent)]
     File(#[from] PkiError),
@@ -133,7 +133,7 @@ pub enum FoundingError {
 ///
 /// # Errors
 /// Fails if the system provides no random numbers.
-pub fn draw_key() -> Result<Zeroizing<String>, FoundingError> {
+pub fn generate_psk() -> Result<Zeroizing<String>, BootstrapError> {
     let mut octets = Zeroizing::new([0; KEY_LETTERS]);
     getrandom::fill(&mut *octets)
         .map_err(|error| file(Path::new("/dev/urandom"))(io::Error::other(error)))?;
@@ -146,7 +146,7 @@ pub fn draw_key() -> Result<Zeroizing<String>, FoundingError> {
 /// # Errors
 /// Fails if `folder` exists and is not empty, if the configuration is invalid, or if a file cannot
 /// be created.
-pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, FoundingError> {
+pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, BootstrapError> {
     let draft = Draft::beside(folder)?;
     let authority = draft.path.join("authority");
     let ids: Vec<u64> = plan.members.iter().map(|member| member.id).collect();
@@ -155,7 +155,7 @@ pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, FoundingError> {
         equip(plan, member, &draft.path, &authority)?;
     }
     if let Shared::First(service) = &plan.shared {
-        tell_others(&plan.name, service, &draft.path)?;
+        write_peer_and_target_files(&plan.name, service, &draft.path)?;
     }
     let doubts = read_again(plan, &draft.path)?;
     // The rename replaces an existing directory only if it is empty.
@@ -164,7 +164,11 @@ pub fn write(plan: &Plan, folder: &Path) -> Result<Vec<String>, FoundingError> {
 }
 
 /// Writes the files for peers and targets.
-fn tell_others(cluster: &str, service: &Service, draft: &Path) -> Result<(), FoundingError> {
+fn write_peer_and_target_files(
+    cluster: &str,
+    service: &Service,
+    draft: &Path,
+) -> Result<(), BootstrapError> {
     let peers = new_folder(draft.join("peers"))?;
     for connection in &service.connections {
         let peer = new_folder(peers.join(&connection.name))?;
@@ -182,7 +186,7 @@ fn equip(
     member: &Member,
     draft: &Path,
     authority: &Path,
-) -> Result<(), FoundingError> {
+) -> Result<(), BootstrapError> {
     let folder = new_folder(draft.join(&member.name))?;
     let own = format!("member-{}", member.id);
     for name in ["ca.pem".to_owned(), format!("{own}.pem")] {
@@ -202,7 +206,7 @@ fn equip(
 }
 
 /// Loads every member's file as the daemon will, and returns the warnings.
-fn read_again(plan: &Plan, draft: &Path) -> Result<Vec<String>, FoundingError> {
+fn read_again(plan: &Plan, draft: &Path) -> Result<Vec<String>, BootstrapError> {
     let mut doubts = Vec::new();
     let said = |problem: &Problem| {
         let Problem { what, remedy, .. } = problem;
@@ -220,7 +224,7 @@ fn read_again(plan: &Plan, draft: &Path) -> Result<Vec<String>, FoundingError> {
             Ok(_) => {}
             Err(ConfigError::Invalid { problems, .. }) => {
                 let lines: Vec<_> = problems.iter().map(said).collect();
-                return Err(FoundingError::Unsound(lines.join("\n")));
+                return Err(BootstrapError::Unsound(lines.join("\n")));
             }
             Err(ConfigError::Unreadable { path, source }) => return Err(file(&path)(source)),
         }
@@ -237,7 +241,7 @@ struct Draft {
 impl Draft {
     /// Creates the temporary directory next to `folder`, because a rename works only within one
     /// file system.
-    fn beside(folder: &Path) -> Result<Self, FoundingError> {
+    fn beside(folder: &Path) -> Result<Self, BootstrapError> {
         let mut name = OsString::from(".");
         name.push(folder.file_name().unwrap_or_default());
         name.push(".new");
@@ -251,12 +255,12 @@ impl Drop for Draft {
     }
 }
 
-fn new_folder(path: PathBuf) -> Result<PathBuf, FoundingError> {
+fn new_folder(path: PathBuf) -> Result<PathBuf, BootstrapError> {
     DirBuilder::new().mode(0o700).create(&path).map_err(file(&path))?;
     Ok(path)
 }
 
-fn file(path: &Path) -> impl FnOnce(io::Error) -> FoundingError {
+fn file(path: &Path) -> impl FnOnce(io::Error) -> BootstrapError {
     let path = path.to_owned();
-    |source| FoundingError::File(PkiError::File { path, source })
+    |source| BootstrapError::File(PkiError::File { path, source })
 }

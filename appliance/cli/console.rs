@@ -154,7 +154,7 @@ fn carry_out(wish: &Wish) -> Result<String, String> {
         Wish::Set { network, interface } => {
             let interface = match interface {
                 Some(name) => name.clone(),
-                None => only_card(Path::new("/sys/class/net"))?,
+                None => only_nic(Path::new("/sys/class/net"))?,
             };
             let text = format!("[Match]\nName={interface}\n\n[Network]\n{network}");
             fs::write(FILE, text).map_err(|error| format!("Cannot write {FILE}: {error}"))?;
@@ -171,7 +171,7 @@ fn carry_out(wish: &Wish) -> Result<String, String> {
 
 /// Returns the name of the kernel's only NIC, or an error if there is none or several. NICs bound
 /// to DPDK are not listed.
-fn only_card(folder: &Path) -> Result<String, String> {
+fn only_nic(folder: &Path) -> Result<String, String> {
     let cards = fs::read_dir(folder)
         .map_err(|error| format!("Cannot read {}: {error}", folder.display()))?;
     let cards = cards.flatten().filter(|card| card.path().join("device").exists());
@@ -225,11 +225,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let add = |name: &str| fs::create_dir_all(folder.path().join(name)).unwrap();
         add("lo");
-        assert!(only_card(folder.path()).unwrap_err().contains("no NIC"));
+        assert!(only_nic(folder.path()).unwrap_err().contains("no NIC"));
         add("eth0/device");
-        assert_eq!(only_card(folder.path()), Ok("eth0".to_owned()));
+        assert_eq!(only_nic(folder.path()), Ok("eth0".to_owned()));
         add("eth1/device");
-        assert!(only_card(folder.path()).unwrap_err().contains("eth0, eth1"));
+        assert!(only_nic(folder.path()).unwrap_err().contains("eth0, eth1"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! page.
 
 use super::answer::{Answer, Fault};
-use crate::services::exporter::{Door, DoorError, run as serve};
+use crate::services::exporter::{Listener, ListenerError, run as serve};
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -36,18 +36,18 @@ pub(super) struct ExporterArguments {
 /// Runs the exporter until the process is terminated.
 pub(super) fn run(socket: &Path, wanted: &ExporterArguments) -> Result<Answer, Fault> {
     let pair = wanted.certificate.as_deref().zip(wanted.key.as_deref());
-    let door = Door::new(wanted.listen, pair, wanted.token_file.as_deref(), &wanted.allow_host);
+    let door = Listener::new(wanted.listen, pair, wanted.token_file.as_deref(), &wanted.allow_host);
     let door = door.map_err(|error| {
         let remedy = match &error {
-            DoorError::Open(_) => {
+            ListenerError::Open(_) => {
                 "alternatively, listen on 127.0.0.1 and connect through `ssh -L 9179:localhost:9179`"
             }
-            DoorError::File { .. } => "check the file's path, permissions and contents",
-            DoorError::Listen { .. } => "choose another address with --listen",
+            ListenerError::File { .. } => "check the file's path, permissions and contents",
+            ListenerError::Listen { .. } => "choose another address with --listen",
         };
         Fault::failure(&error, remedy)
     })?;
-    let probes = wanted.probe_listen.map(Door::for_probes).transpose();
+    let probes = wanted.probe_listen.map(Listener::for_probes).transpose();
     let probes = probes
         .map_err(|error| Fault::failure(&error, "choose another address with --probe-listen"))?;
     serve(socket, &door, probes).map_err(|error| {

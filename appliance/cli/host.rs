@@ -29,7 +29,7 @@ pub(super) fn prepare(file: &Path, dry_run: bool) -> Result<Answer, Fault> {
     };
     let value = json!({ "file": file, "done": !dry_run, "steps": lines });
     let mut answer = Answer::new(text, &value)?;
-    answer.notes = host_setup::shortcomings(&config, root);
+    answer.notes = host_setup::missing_firmware(&config, root);
     if !dry_run {
         answer.notes.extend(host_setup::missing_hugepages(&config, root));
     }

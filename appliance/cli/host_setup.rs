@@ -120,14 +120,14 @@ impl Step {
             }
         };
         match outcome {
-            Err(error) if self.is_the_hosts(&error) => Ok(()),
+            Err(error) if self.is_read_only_hugepages(&error) => Ok(()),
             other => other.map_err(|source| HostError::Refused { step: self.to_string(), source }),
         }
     }
 
     /// Returns whether the error comes from reserving hugepages in a container, where sysfs is
     /// read-only. The member runs without them.
-    fn is_the_hosts(&self, error: &io::Error) -> bool {
+    fn is_read_only_hugepages(&self, error: &io::Error) -> bool {
         let is_memory = matches!(self, Self::Write { file, .. } if file.ends_with(PAGE_COUNT));
         is_memory && error.kind() == io::ErrorKind::ReadOnlyFilesystem
     }
@@ -161,7 +161,7 @@ pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
 
 /// Describes what the configured NICs need and no step can provide, such as firmware.
 #[must_use]
-pub fn shortcomings(config: &Config, root: &Path) -> Vec<String> {
+pub fn missing_firmware(config: &Config, root: &Path) -> Vec<String> {
     let cards = config.traffic.iter().flat_map(cards_of);
     cards
         .filter(|address| nics::lacks_firmware(root, address))

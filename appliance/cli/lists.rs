@@ -76,14 +76,14 @@ impl Condition {
 
 /// The messages that result from filtering a list.
 #[derive(Debug, Default)]
-pub(super) struct Picked {
+pub(super) struct FilterResult {
     /// The text to show instead of the list if the filter matched no row.
     pub(super) nothing: Option<String>,
     /// Remarks for standard error.
     notes: Vec<String>,
 }
 
-impl Picked {
+impl FilterResult {
     /// Adds these messages to the rendered list.
     pub(super) fn complete(self, mut answer: Answer) -> Answer {
         if let Some(nothing) = self.nothing {
@@ -97,7 +97,7 @@ impl Picked {
 impl View {
     /// Returns the row limit to send to the daemon, or 0 for no limit. Filtering and sorting need
     /// all rows.
-    pub(super) fn limit_of_member(&self) -> u64 {
+    pub(super) fn daemon_limit(&self) -> u64 {
         self.limit.filter(|_| self.is_plain()).unwrap_or(0)
     }
 
@@ -110,7 +110,7 @@ impl View {
     }
 
     /// Filters, sorts and limits the list in a response.
-    pub(super) fn pick(&self, answer: &mut ResponseKind) -> Picked {
+    pub(super) fn pick(&self, answer: &mut ResponseKind) -> FilterResult {
         match answer {
             ResponseKind::SaList(list) => self.pick_sas(list),
             ResponseKind::FlowList(list) => {
@@ -135,34 +135,34 @@ impl View {
             ResponseKind::ClusterStatus(cluster) => {
                 // `cluster status` shows more than the member table, so keep its text even if no
                 // row matches.
-                Picked { nothing: None, ..self.pick_rows(&mut cluster.members, "member") }
+                FilterResult { nothing: None, ..self.pick_rows(&mut cluster.members, "member") }
             }
-            _ => Picked::default(),
+            _ => FilterResult::default(),
         }
     }
 
     /// Filters, sorts and limits `rows`, with a note if the limit removed rows.
-    pub(super) fn pick_rows<T: Serialize>(&self, rows: &mut Vec<T>, noun: &str) -> Picked {
+    pub(super) fn pick_rows<T: Serialize>(&self, rows: &mut Vec<T>, noun: &str) -> FilterResult {
         let (fitting, mut picked) = self.choose(rows, noun);
         picked.notes.extend(cut(rows.len(), fitting as u64, noun));
         picked
     }
 
     /// Filters, sorts and limits `rows`. Also returns the number of matching rows before the limit.
-    fn choose<T: Serialize>(&self, rows: &mut Vec<T>, noun: &str) -> (usize, Picked) {
+    fn choose<T: Serialize>(&self, rows: &mut Vec<T>, noun: &str) -> (usize, FilterResult) {
         let (all, listed) = (rows.len(), &rows[..]);
         let notes = self.unknown_columns(&columns(listed), |column| has(listed, column));
         keep(rows, &self.conditions.iter().collect::<Vec<_>>());
         self.order(rows);
         let fitting = rows.len();
         rows.truncate(self.rows_max());
-        (fitting, Picked { nothing: nothing(all, fitting, noun), notes })
+        (fitting, FilterResult { nothing: nothing(all, fitting, noun), notes })
     }
 
     /// Filters IKE SAs and their Child SAs together. Each condition applies to the SA types that
     /// have its column, and an SA is shown only if its parent or child also matches.
-    fn pick_sas(&self, list: &mut SaList) -> Picked {
-        let mut picked = Picked::default();
+    fn pick_sas(&self, list: &mut SaList) -> FilterResult {
+        let mut picked = FilterResult::default();
         if !self.is_plain() {
             let all = list.ike_sas.len();
             add_peers(list);
@@ -188,10 +188,10 @@ impl View {
         picked
     }
 
-    fn pick_records(&self, list: &mut StoreList) -> Picked {
+    fn pick_records(&self, list: &mut StoreList) -> FilterResult {
         // Each Child SA has a second record, for its relation to the IKE SA.
         let mut total = list.ike_sas.saturating_add(list.child_sas.saturating_mul(2));
-        let mut picked = Picked::default();
+        let mut picked = FilterResult::default();
         if !self.is_plain() {
             let unlimited = Self { limit: None, ..self.clone() };
             let (fitting, chosen) = unlimited.choose(&mut list.records, "record");

@@ -4,7 +4,7 @@
 use super::answer::{Answer, Exit, Fault};
 use super::arguments::{ForceArguments, MemberCertificateArguments, RenewArguments};
 use super::request::{self, misunderstood};
-use crate::common::pki::{self, PkiError, ProofFiles};
+use crate::common::pki::{self, CredentialFiles, PkiError};
 use crate::common::store;
 use crate::config::Config;
 use holdfast_api::{ClusterStatusRequest, RequestKind, ResponseKind, TakeCertificates};
@@ -54,7 +54,7 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
         Fault::failure(error, "give this member's configuration file with --config")
     })?;
     let cluster = &config.cluster;
-    let files = ProofFiles {
+    let files = CredentialFiles {
         ca: cluster.ca.clone(),
         certificate: cluster.certificate.clone(),
         key: cluster.key.clone(),
@@ -65,7 +65,7 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
             "give the directory that contains ca.pem and this member's new certificate and key",
         ),
         None => {
-            everybody_has_new_ones(socket)?;
+            check_all_use_new_ca(socket)?;
             (files.conclude(), "check the files named by ca, certificate and key in [cluster]")
         }
     };
@@ -81,7 +81,7 @@ pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer,
 
 /// Checks that all members are connected and that no member or target still uses the previous CA.
 /// Removing that CA would lock them out.
-fn everybody_has_new_ones(socket: &Path) -> Result<(), Fault> {
+fn check_all_use_new_ca(socket: &Path) -> Result<(), Fault> {
     let answer = request::call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?;
     let ResponseKind::ClusterStatus(status) = answer else { return Err(misunderstood()) };
     let away = status.members.iter().filter(|member| !member.this && !member.connected);

@@ -9,8 +9,8 @@
 use super::answer::{Answer, Exit, Fault};
 use super::render;
 use crate::cli::bootstrap::{
-    self, Connection, FoundingError, Located, Member, Plan, RESERVED, Service, Shared, Target,
-    draw_key,
+    self, BootstrapError, Connection, InterfaceAddress, Member, Plan, RESERVED, Service, Shared,
+    Target, generate_psk,
 };
 use crate::common::pki::PkiError;
 use crate::common::programs::examples;
@@ -117,9 +117,9 @@ pub(super) fn run(arguments: &NewArguments) -> Result<Answer, Fault> {
     Ok(answer)
 }
 
-fn explain(error: FoundingError) -> Fault {
+fn explain(error: BootstrapError) -> Fault {
     let kind = match &error {
-        FoundingError::File(PkiError::File { source, .. }) => Some(source.kind()),
+        BootstrapError::File(PkiError::File { source, .. }) => Some(source.kind()),
         _ => None,
     };
     let next_action = match kind {
@@ -223,7 +223,7 @@ impl<'a> Reading<'a> {
 
     /// Loads the settings of a lost cluster from the export given with `--from`.
     fn former(&mut self, file: &Path) -> Option<SettingMap> {
-        let settings = match Document::load_wish(file) {
+        let settings = match Document::load_proposed(file) {
             Ok(settings) => settings,
             Err(error) => {
                 self.problem(error, "use a file written by `holdfast config export`");
@@ -437,7 +437,12 @@ impl<'a> Reading<'a> {
         found.map(|(_, devices)| devices.clone())
     }
 
-    fn located(&mut self, option: &str, word: &Option<String>, example: &str) -> Option<Located> {
+    fn located(
+        &mut self,
+        option: &str,
+        word: &Option<String>,
+        example: &str,
+    ) -> Option<InterfaceAddress> {
         let Some(word) = word else {
             self.problem(
                 format_args!("{option} is required"),
@@ -454,7 +459,7 @@ impl<'a> Reading<'a> {
         found
     }
 
-    fn gateway(&mut self, common: Option<Located>) -> Option<Ipv4Addr> {
+    fn gateway(&mut self, common: Option<InterfaceAddress>) -> Option<Ipv4Addr> {
         let word = self.words.gateway.as_ref()?;
         let Ok(gateway) = word.parse() else {
             self.problem(
@@ -463,7 +468,7 @@ impl<'a> Reading<'a> {
             );
             return None;
         };
-        if let Some(Located { address, network }) = common
+        if let Some(InterfaceAddress { address, network }) = common
             && (gateway == address || !network.contains(gateway))
         {
             let remedy = format!("use an address in {network} other than the common address");
@@ -475,7 +480,7 @@ impl<'a> Reading<'a> {
         Some(gateway)
     }
 
-    fn targets(&mut self, inside: Option<Located>) -> Vec<Target> {
+    fn targets(&mut self, inside: Option<InterfaceAddress>) -> Vec<Target> {
         let mut addresses: BTreeSet<_> = inside.iter().map(|inside| inside.address).collect();
         let mut targets = Vec::new();
         for (name, value) in self.named("--target", &self.words.targets, "web1=192.0.2.11") {
@@ -488,7 +493,7 @@ impl<'a> Reading<'a> {
                 let what = format!("--target {name}: {address} is already in use");
                 self.problem(what, "give each target its own address, different from --inside");
             }
-            if let Some(Located { network, .. }) = inside
+            if let Some(InterfaceAddress { network, .. }) = inside
                 && !network.contains(address)
             {
                 let what = format!("--target {name}: {address} is not within {network}");
@@ -545,7 +550,7 @@ impl<'a> Reading<'a> {
     /// the key.
     fn key(&mut self, name: &str, file: Option<&str>) -> Option<Zeroizing<String>> {
         let key = match file {
-            None => draw_key().map_err(|error| error.to_string()),
+            None => generate_psk().map_err(|error| error.to_string()),
             Some(file) => {
                 read_key(file).map_err(|what| format!("--psk-file {name}={file}: {what}"))
             }
@@ -567,13 +572,13 @@ fn is_name(text: &str) -> bool {
 
 /// Parses a host address such as `192.0.2.100/24`. The network and broadcast addresses are
 /// rejected.
-fn located(word: &str) -> Option<Located> {
+fn located(word: &str) -> Option<InterfaceAddress> {
     let (address, length) = word.split_once('/')?;
     let address: Ipv4Addr = address.parse().ok()?;
     let length: u32 = length.parse().ok().filter(|length| (1..=30).contains(length))?;
     let first = Ipv4Addr::from_bits(address.to_bits() & (u32::MAX << (32 - length)));
     let network: Prefix = format!("{first}/{length}").parse().ok()?;
-    (address != first && address != network.last()).then_some(Located { address, network })
+    (address != first && address != network.last()).then_some(InterfaceAddress { address, network })
 }
 
 /// Parses two comma-separated devices. A virtual device may have its own comma-separated

@@ -1,7 +1,7 @@
 //! Requests to a member's daemon over its control socket.
 
 use super::answer::{Answer, Exit, Fault};
-use super::lists::Picked;
+use super::lists::FilterResult;
 use super::pages;
 use super::render::{self, Width};
 use holdfast_api::{
@@ -16,10 +16,10 @@ pub(super) const STATUS: RequestKind = RequestKind::Status(StatusRequest {});
 
 /// The timeout for queries. A daemon normally responds within milliseconds, so a slower daemon is
 /// stuck.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for requests that change state. They wait for a quorum, and a switchover also waits
 /// for an election.
-const ORDER_MAX: Duration = Duration::from_secs(30);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends a request to the daemon on `socket` and renders the response.
 pub(super) fn member(socket: &Path, kind: RequestKind, width: Width) -> Result<Answer, Fault> {
@@ -34,7 +34,7 @@ pub(super) fn list(
     socket: &Path,
     kind: RequestKind,
     width: Width,
-    pick: impl Fn(&mut ResponseKind) -> Picked,
+    pick: impl Fn(&mut ResponseKind) -> FilterResult,
 ) -> Result<Answer, Fault> {
     let mut answer = call(socket, kind)?;
     let end = end(&answer);
@@ -117,15 +117,15 @@ pub(super) struct Member<'a> {
 impl<'a> Member<'a> {
     /// Connects with the short timeout for queries.
     pub(super) fn connect(socket: &'a Path) -> Result<Self, Fault> {
-        Self::with_patience(socket, ANSWER_MAX)
+        Self::with_timeout(socket, QUERY_TIMEOUT)
     }
 
     /// Connects with the long timeout for requests that need a quorum.
-    pub(super) fn for_order(socket: &'a Path) -> Result<Self, Fault> {
-        Self::with_patience(socket, ORDER_MAX)
+    pub(super) fn connect_for_change(socket: &'a Path) -> Result<Self, Fault> {
+        Self::with_timeout(socket, CHANGE_TIMEOUT)
     }
 
-    fn with_patience(socket: &'a Path, patience: Duration) -> Result<Self, Fault> {
+    fn with_timeout(socket: &'a Path, patience: Duration) -> Result<Self, Fault> {
         let client = Client::connect(socket, patience);
         Ok(Self { client: client.map_err(|error| unreachable(error, socket))?, socket })
     }
@@ -152,8 +152,8 @@ pub(super) fn call(socket: &Path, kind: RequestKind) -> Result<ResponseKind, Fau
             | RequestKind::ChangeSas(_)
             | RequestKind::StartConnection(_)
     );
-    let patience = if order { ORDER_MAX } else { ANSWER_MAX };
-    let mut member = Member::with_patience(socket, patience)?;
+    let patience = if order { CHANGE_TIMEOUT } else { QUERY_TIMEOUT };
+    let mut member = Member::with_timeout(socket, patience)?;
     let mut answer = member.ask(kind)?;
     for _ in 0..pages::PAGES_MAX {
         let Some(next) = pages::next(&mut answer) else {

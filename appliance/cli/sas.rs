@@ -153,7 +153,7 @@ pub(super) fn run(
             request::member(socket, selection.order(SaChange::Rekey)?, width)
         }
         SaCommand::List { selection, view } => {
-            let limit = if selection.is_empty() { view.limit_of_member() } else { 0 };
+            let limit = if selection.is_empty() { view.daemon_limit() } else { 0 };
             let request = SaListRequest { limit, ..SaListRequest::default() };
             let pick = |answer: &mut ResponseKind| {
                 let nothing = match answer {

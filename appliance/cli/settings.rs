@@ -220,14 +220,14 @@ pub(super) fn run(socket: &Path, command: SharedCommand, width: Width) -> Result
         SharedCommand::Log => log(socket, width),
         SharedCommand::Export { file, new_names } => export(socket, &file, new_names),
         SharedCommand::Diff { file } => {
-            let wished = read_wish(&file)?;
+            let wished = read_desired_config(&file)?;
             let plan = planned(socket, whole(&wished))?;
             let notes = crls::warnings_for(socket, &wished);
             let exit = if plan.changes.is_empty() { Exit::Ok } else { Exit::Different };
             Ok(Answer { notes, exit, ..Answer::new(told(&plan), &plan)? })
         }
         SharedCommand::Apply(ApplyArguments { file, trial }) => {
-            let wished = read_wish(&file)?;
+            let wished = read_desired_config(&file)?;
             let notes = crls::warnings_for(socket, &wished);
             Ok(Answer { notes, ..change(socket, whole(&wished), &trial, "apply")? })
         }
@@ -451,14 +451,14 @@ pub(super) fn read_key(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
 
 /// Reads the desired configuration from a file or standard input, and runs the checks that need no
 /// daemon.
-fn read_wish(file: &Path) -> Result<SettingMap, Fault> {
+fn read_desired_config(file: &Path) -> Result<SettingMap, Fault> {
     if file != Path::new("-") {
-        return Document::load_wish(file).map_err(|error| unsound(&error));
+        return Document::load_proposed(file).map_err(|error| unsound(&error));
     }
     let octets = read_input(file, CONFIG_BYTES_MAX)?;
     let text = std::str::from_utf8(&octets)
         .map_err(|_| Fault::failure("standard input is not UTF-8", "save the text as UTF-8"))?;
-    Document::parse_wish(text, Path::new(".")).map_err(|problems| {
+    Document::parse_proposed(text, Path::new(".")).map_err(|problems| {
         let lines: Vec<_> = problems.iter().map(|problem| format!("-:{problem}")).collect();
         Fault::failure(lines.join("\n"), "fix these errors and try again; nothing was changed")
     })
@@ -483,7 +483,7 @@ pub(super) fn fetch(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {
 }
 
 pub(super) fn order(socket: &Path, kind: RequestKind) -> Result<Done, Fault> {
-    match Member::for_order(socket)?.ask(kind)? {
+    match Member::connect_for_change(socket)?.ask(kind)? {
         ResponseKind::Done(done) => Ok(done),
         _ => Err(misunderstood()),
     }
@@ -491,7 +491,7 @@ pub(super) fn order(socket: &Path, kind: RequestKind) -> Result<Done, Fault> {
 
 fn planned(socket: &Path, wish: ChangeSettings) -> Result<SettingsPlan, Fault> {
     let wish = RequestKind::ChangeSettings(ChangeSettings { plan: true, ..wish });
-    match Member::for_order(socket)?.ask(wish)? {
+    match Member::connect_for_change(socket)?.ask(wish)? {
         ResponseKind::SettingsPlan(plan) => Ok(plan),
         _ => Err(misunderstood()),
     }

@@ -105,7 +105,7 @@ pub(super) fn run(
                 running.as_deref().map(member_status).transpose().map_err(unless_forced)?;
             status.as_ref().map_or(Ok(()), may_roll_back)?;
             let cluster_level = status.and_then(|status| Some(status.cluster?.level));
-            let other = ab_update::go_back(&boot, cluster_level).map_err(refused)?;
+            let other = ab_update::roll_back(&boot, cluster_level).map_err(refused)?;
             restart()?;
             let text = format!("The machine is rebooting into {}.", release(&other));
             Answer::new(text, &json!({ "version": other.version, "release": other.release }))

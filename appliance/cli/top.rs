@@ -79,7 +79,7 @@ fn short(value: f64) -> String {
 
 /// The traffic rates of one connection.
 #[derive(Serialize)]
-struct Flowing<'a> {
+struct ConnectionRate<'a> {
     connection: &'a str,
     peers: u64,
     bits_in_per_s: f64,
@@ -90,7 +90,7 @@ struct Flowing<'a> {
 
 /// The drop rate and total for one drop reason.
 #[derive(Serialize)]
-struct Dropping<'a> {
+struct DropRate<'a> {
     name: &'a str,
     packets_per_s: f64,
     packets: u64,
@@ -164,11 +164,11 @@ fn members(sample: &Sample, width: Width) -> Table {
 }
 
 /// Returns the rates of all connections, the busiest first.
-fn flowing<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<Flowing<'a>> {
+fn flowing<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<ConnectionRate<'a>> {
     let of = |(name, it): (&'a String, &Connection)| {
         // A new connection has no previous sample, so its rate is zero.
         let was = before.connections.get(name).copied().unwrap_or(*it);
-        Flowing {
+        ConnectionRate {
             connection: name,
             peers: it.peers,
             bits_in_per_s: rate(was.octets_in, it.octets_in, seconds) * 8.0,
@@ -177,12 +177,12 @@ fn flowing<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<Flowing<'a
         }
     };
     let mut all: Vec<_> = now.connections.iter().map(of).collect();
-    let bits = |it: &Flowing<'_>| it.bits_in_per_s + it.bits_out_per_s;
+    let bits = |it: &ConnectionRate<'_>| it.bits_in_per_s + it.bits_out_per_s;
     all.sort_by(|a, b| bits(b).total_cmp(&bits(a)).then_with(|| b.octets.cmp(&a.octets)));
     all
 }
 
-fn busiest(connections: &[Flowing<'_>], width: Width) -> Table {
+fn busiest(connections: &[ConnectionRate<'_>], width: Width) -> Table {
     let columns = [
         Column::Text("CONNECTION"),
         Column::Number("PEERS"),
@@ -198,12 +198,12 @@ fn busiest(connections: &[Flowing<'_>], width: Width) -> Table {
 }
 
 /// Returns the drop reasons with a nonzero count, the highest current rate first.
-fn dropping<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<Dropping<'a>> {
+fn dropping<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<DropRate<'a>> {
     let earlier = |name: &str| before.drops.iter().find(|was| was.name == name);
     let of = |it: &'a DropReason| {
         let was = earlier(&it.name).map_or(it.packets, |was| was.packets);
         let packets_per_s = rate(was, it.packets, seconds);
-        Dropping { name: &it.name, packets_per_s, packets: it.packets }
+        DropRate { name: &it.name, packets_per_s, packets: it.packets }
     };
     let mut all: Vec<_> = now.drops.iter().filter(|it| it.packets > 0).map(of).collect();
     all.sort_by(|a, b| {
@@ -212,7 +212,7 @@ fn dropping<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<Dropping<
     all
 }
 
-fn most_dropped(drops: &[Dropping<'_>], width: Width) -> Table {
+fn most_dropped(drops: &[DropRate<'_>], width: Width) -> Table {
     let columns =
         [Column::Text("DROP REASON"), Column::Number("PACKETS/S"), Column::Number("TOTAL")];
     let mut table = Table::new(width, &columns);

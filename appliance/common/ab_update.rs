@@ -33,7 +33,7 @@ pub(crate) use trial::{Trial, Verdict};
 pub(crate) use watch::TrialWatch;
 
 use crate::config::files::{BULK_BYTES_MAX, read_plain};
-use bundle::{LABEL_BYTES_MAX, Label, SUPERBLOCK_BYTES, squashfs_length};
+use bundle::{LABEL_BYTES_MAX, SUPERBLOCK_BYTES, Trailer, squashfs_length};
 use entries::Slot;
 use holdfast_cluster::level;
 use std::fs::{self, File};
@@ -195,7 +195,7 @@ pub(crate) fn previous(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry,
 }
 
 /// Makes the other system the one that boots from now on. Does not reboot the machine.
-pub(crate) fn go_back(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry, SystemError> {
+pub(crate) fn roll_back(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry, SystemError> {
     let other = previous(boot, cluster_level)?;
     boot.set_tries(Some((0, 0)))?;
     Ok(other)
@@ -206,7 +206,7 @@ fn partition(slot: Slot) -> PathBuf {
 }
 
 /// Verifies that a file is a complete and intact system image, and returns its trailer.
-fn check(path: &Path) -> Result<Label, SystemError> {
+fn check(path: &Path) -> Result<Trailer, SystemError> {
     let read = || {
         let mut file = File::open(path)?;
         let total = file.metadata()?.len();
@@ -216,7 +216,8 @@ fn check(path: &Path) -> Result<Label, SystemError> {
         Ok((tail, total))
     };
     let (tail, total) = read().map_err(|error| SystemError::file(path, error))?;
-    let label = Label::parse(&tail, total).map_err(|detail| SystemError::unsound(path, detail))?;
+    let label =
+        Trailer::parse(&tail, total).map_err(|detail| SystemError::unsound(path, detail))?;
     if system_bytes(path)? > label.length {
         return Err(SystemError::unsound(path, "the system image is incomplete"));
     }

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// Returns the nanoseconds since boot, including time spent suspended.
 ///
 /// This uses `CLOCK_BOOTTIME`, so that the ownership lease expires during a suspend. A hypervisor
-/// that pauses the machine may also pause this clock (see [`stops_with_the_machine`]). The
+/// that pauses the machine may also pause this clock (see [`stops_during_vm_pause`]). The
 /// controller and the workers compare only times of this clock. Reading it needs no system call.
 #[must_use]
 pub fn now() -> Nanos {
@@ -23,7 +23,7 @@ const SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current_clock
 /// Returns whether [`now`] stops while the hypervisor pauses this machine. If so, a resumed owner
 /// considers its lease valid even though another member has taken over.
 #[must_use]
-pub fn stops_with_the_machine() -> bool {
+pub fn stops_during_vm_pause() -> bool {
     std::fs::read_to_string(SOURCE).is_ok_and(|source| is_set_back(&source))
 }
 
@@ -48,12 +48,12 @@ const WALL_CLOCK_SET_MS: u64 = 500;
 /// A converter from times of [`now`] to Unix milliseconds. The same time always gives the same
 /// result, until the wall clock is stepped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Calendar {
+pub struct UnixTimeConverter {
     anchor: Nanos,
     anchor_unix_ms: u64,
 }
 
-impl Calendar {
+impl UnixTimeConverter {
     /// Creates a converter in which `anchor` corresponds to `unix_ms`.
     #[must_use]
     pub const fn new(anchor: Nanos, unix_ms: u64) -> Self {
@@ -78,11 +78,11 @@ impl Calendar {
 
 #[cfg(test)]
 mod tests {
-    use super::{Calendar, Nanos};
+    use super::{Nanos, UnixTimeConverter};
 
     #[test]
     fn unix_time_conversion_is_stable_until_the_wall_clock_is_stepped() {
-        let mut calendar = Calendar::new(Nanos::from_ms(1_000), 50_000);
+        let mut calendar = UnixTimeConverter::new(Nanos::from_ms(1_000), 50_000);
         let moment = Nanos::from_ms(400);
         assert_eq!(calendar.unix_ms(moment), 49_400);
         // The two clocks are never read at exactly the same time.

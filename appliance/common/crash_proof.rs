@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 /// A daemon process to watch, and the members to notify if it dies. Fields may only be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Charge {
+pub(crate) struct WatchInfo {
     /// The member ID.
     pub(crate) member: u64,
     /// The process's random number, in hexadecimal because not every JSON parser supports 64-bit
@@ -50,7 +50,7 @@ pub struct Proof {
     pub key: PathBuf,
 }
 
-impl Charge {
+impl WatchInfo {
     /// Reads the file that the daemon with this control socket has written.
     pub(crate) fn read(socket: &Path) -> io::Result<Self> {
         let text = read_plain(&beside(socket, "charge"), STATE_BYTES_MAX)?;
@@ -78,15 +78,15 @@ fn beside(socket: &Path, kind: &str) -> PathBuf {
 /// The daemon's side of crash monitoring: its locks, and the information last written for the
 /// guardian.
 #[derive(Debug)]
-pub struct Ward {
+pub struct GuardianHandle {
     locks: &'static LifeLocks,
     socket: PathBuf,
     /// The number of threads that must hold a lock before the guardian is informed.
     threads: u32,
-    told: Charge,
+    told: WatchInfo,
 }
 
-impl Ward {
+impl GuardianHandle {
     /// Creates the locks for the process with the random number `process`, and takes the calling
     /// thread's lock.
     ///
@@ -100,7 +100,7 @@ impl Ward {
         locks.hold()?;
         let process = format!("{process:x}");
         let kernel_log_from = KernelLog::end().ok();
-        let told = Charge { member, process, proof, kernel_log_from, ..Charge::default() };
+        let told = WatchInfo { member, process, proof, kernel_log_from, ..WatchInfo::default() };
         Ok(Self { locks, socket: socket.to_owned(), threads: 1, told })
     }
 
@@ -130,7 +130,7 @@ impl Ward {
         if self.told.others == others && self.told.locks == self.threads {
             return Ok(());
         }
-        let charge = Charge { locks: self.threads, others, ..self.told.clone() };
+        let charge = WatchInfo { locks: self.threads, others, ..self.told.clone() };
         let (path, unfinished) =
             (beside(&self.socket, "charge"), beside(&self.socket, "charge-new"));
         fs::write(&unfinished, serde_json::to_vec(&charge)?)?;
@@ -155,23 +155,23 @@ mod tests {
         let ward = std::thread::spawn({
             let socket = socket.clone();
             move || {
-                let mut ward = Ward::new(&socket, 3, u64::MAX, Proof::default()).unwrap();
+                let mut ward = GuardianHandle::new(&socket, 3, u64::MAX, Proof::default()).unwrap();
                 ward.expect(1);
                 assert!(ward.tell(others(&[1])).is_err(), "a worker has none yet");
-                assert!(Charge::read(&socket).is_err());
+                assert!(WatchInfo::read(&socket).is_err());
                 ward.expect(0);
                 ward.tell(others(&[1])).unwrap();
                 ward.tell(others(&[1, 2])).unwrap();
             }
         });
         ward.join().unwrap();
-        let charge = Charge::read(&socket).unwrap();
+        let charge = WatchInfo::read(&socket).unwrap();
         assert_eq!((charge.member, charge.number(), charge.locks), (3, Some(u64::MAX), 1));
         assert_eq!(charge.others.len(), 2);
         // Fields added by a later release are ignored.
         let text = r#"{"member":1,"process":"a","locks":2,"others":{},"more":[1],
             "proof":{"ca":"a","certificate":"b","key":"c"}}"#;
         fs::write(beside(&socket, "charge"), text).unwrap();
-        assert_eq!(Charge::read(&socket).unwrap().number(), Some(10));
+        assert_eq!(WatchInfo::read(&socket).unwrap().number(), Some(10));
     }
 }

@@ -96,13 +96,13 @@ impl Visit for Reader {
 
 /// The most recent events, numbered from the start of the daemon.
 #[derive(Debug)]
-pub struct Chronicle {
+pub struct EventHistory {
     recorder: Recorder,
     kept: VecDeque<Event>,
     last: u64,
 }
 
-impl Chronicle {
+impl EventHistory {
     /// Creates an event log that stores the events queued by `recorder`.
     #[must_use]
     pub const fn new(recorder: Recorder) -> Self {
@@ -142,9 +142,9 @@ mod tests {
     use super::*;
     use tracing_subscriber::layer::SubscriberExt;
 
-    fn happened(count: u64) -> Chronicle {
+    fn happened(count: u64) -> EventHistory {
         let recorder = Recorder::default();
-        let mut chronicle = Chronicle::new(recorder.clone());
+        let mut chronicle = EventHistory::new(recorder.clone());
         let subscriber = tracing_subscriber::registry().with(recorder);
         tracing::subscriber::with_default(subscriber, || {
             for number in 0..count {

@@ -127,7 +127,7 @@ impl LifeLocks {
 
     /// Invalidates the locks, so that their release no longer proves a crash. Used when a clone of
     /// this process may be running elsewhere.
-    pub fn make_void(&self) {
+    pub fn invalidate(&self) {
         self.mapped.void().store(1, Ordering::SeqCst);
     }
 }
@@ -246,7 +246,7 @@ mod tests {
         end_all(holders(locks, 1));
         assert!(!Watched::open(&path, PROCESS, 2).unwrap().wait_for_death(), "one was never taken");
         assert!(Watched::open(&path, PROCESS, 1).unwrap().wait_for_death());
-        locks.make_void();
+        locks.invalidate();
         assert!(!Watched::open(&path, PROCESS, 1).unwrap().wait_for_death());
     }
 

@@ -50,7 +50,7 @@ const LOOK_PAUSE: Duration = Duration::from_micros(100);
 #[derive(Debug)]
 #[must_use = "the last lines leave when it is dropped"]
 pub struct Log {
-    outlet: Outlet,
+    outlet: LineQueue,
     control: Control,
 }
 
@@ -85,7 +85,7 @@ impl Log {
                 "the journal or other reader of holdfastd's log output did not keep up; lines dropped: {lines}"
             )
         };
-        let outlet = Outlet::new(errors_unlocked(), is_journal(), report);
+        let outlet = LineQueue::new(errors_unlocked(), is_journal(), report);
         let filter = EnvFilter::try_new(&log.level).unwrap_or_else(|_| EnvFilter::new("info"));
         let (filter, handle) = reload::Layer::new(filter);
         let recorder = Recorder::default();
@@ -140,7 +140,7 @@ fn last_words(panic: &PanicHookInfo<'_>) -> String {
 
 /// The sending side of the queue of log lines.
 #[derive(Debug, Clone)]
-struct Outlet {
+struct LineQueue {
     shared: Arc<Shared>,
     writer: Thread,
     with_priority: bool,
@@ -156,7 +156,7 @@ struct Shared {
     left_out: AtomicU64,
 }
 
-impl Outlet {
+impl LineQueue {
     /// Starts a thread that writes lines to `output`. After draining the queue, the thread calls
     /// `report` with the number of dropped lines, if any.
     fn new(
@@ -218,7 +218,7 @@ impl Shared {
     }
 }
 
-impl<'a> MakeWriter<'a> for Outlet {
+impl<'a> MakeWriter<'a> for LineQueue {
     type Writer = Line<'a>;
 
     fn make_writer(&'a self) -> Line<'a> {
@@ -232,7 +232,7 @@ impl<'a> MakeWriter<'a> for Outlet {
 
 /// A writer for one log line, which arrives in a single write.
 struct Line<'a> {
-    outlet: &'a Outlet,
+    outlet: &'a LineQueue,
     level: Level,
 }
 
@@ -302,7 +302,7 @@ mod tests {
         let ((open, opened), (written, lines), (report, reports)) =
             (channel(), channel(), channel());
         let gate = Gate { opened, written };
-        let outlet = Outlet::new(gate, false, move |lines| report.send(lines).unwrap());
+        let outlet = LineQueue::new(gate, false, move |lines| report.send(lines).unwrap());
         let most = u64::try_from(LINES_MAX).unwrap();
         for number in 0..most + 1_000 {
             outlet.push(&Level::INFO, format!("{number}\n").as_bytes());
@@ -321,7 +321,7 @@ mod tests {
     #[test]
     fn the_journal_gets_each_line_with_its_priority() {
         let ((_, opened), (written, lines)) = (channel(), channel());
-        let outlet = Outlet::new(Gate { opened, written }, true, |_| {});
+        let outlet = LineQueue::new(Gate { opened, written }, true, |_| {});
         let subscriber = tracing_subscriber::fmt()
             .with_max_level(Level::TRACE)
             .with_writer(outlet.clone())

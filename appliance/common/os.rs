@@ -103,7 +103,7 @@ pub fn open_tun(name: &str) -> io::Result<File> {
 ///
 /// # Errors
 /// Returns the error of `setsockopt`.
-pub fn take_without_checksum(socket: &impl AsRawFd) -> io::Result<()> {
+pub fn allow_zero_udp6_checksum(socket: &impl AsRawFd) -> io::Result<()> {
     /// `UDP_NO_CHECK6_RX` of `linux/udp.h`.
     const NO_CHECKSUM_NEEDED: libc::c_int = 102;
     let (yes, length) = (1 as libc::c_int, size_of::<libc::c_int>() as libc::socklen_t);
@@ -172,9 +172,10 @@ pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<Tap> {
         change(libc::SIOCSIFMTU, libc::__c_anonymous_ifr_ifru { ifru_mtu: mtu.into() })?;
     }
     let mask = u32::MAX.checked_shl(32 - u32::from(address.length.min(32))).unwrap_or(0);
-    let own = libc::__c_anonymous_ifr_ifru { ifru_addr: internet(address.address) };
+    let own = libc::__c_anonymous_ifr_ifru { ifru_addr: sockaddr_v4(address.address) };
     change(libc::SIOCSIFADDR, own)?;
-    let mask = libc::__c_anonymous_ifr_ifru { ifru_netmask: internet(Ipv4Addr::from_bits(mask)) };
+    let mask =
+        libc::__c_anonymous_ifr_ifru { ifru_netmask: sockaddr_v4(Ipv4Addr::from_bits(mask)) };
     change(libc::SIOCSIFNETMASK, mask)?;
     let flags = (libc::IFF_UP | libc::IFF_RUNNING) as libc::c_short;
     change(libc::SIOCSIFFLAGS, libc::__c_anonymous_ifr_ifru { ifru_flags: flags })?;
@@ -182,7 +183,7 @@ pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<Tap> {
 }
 
 /// Converts an IPv4 address to a `sockaddr`, in which it follows the two bytes of the port.
-fn internet(address: Ipv4Addr) -> libc::sockaddr {
+fn sockaddr_v4(address: Ipv4Addr) -> libc::sockaddr {
     let mut all =
         libc::sockaddr { sa_family: libc::AF_INET as libc::sa_family_t, sa_data: [0; 14] };
     for (to, from) in all.sa_data.iter_mut().skip(2).zip(address.octets()) {
@@ -238,7 +239,7 @@ pub fn forbid_core_dumps() -> io::Result<()> {
 ///
 /// # Errors
 /// Usually fails because the process lacks `CAP_IPC_LOCK` or cannot raise its locked-memory limit.
-pub fn stay_in_memory() -> io::Result<()> {
+pub fn lock_memory() -> io::Result<()> {
     // Remove the limit first, or allocations would fail once it is reached.
     setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None })?;
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)

@@ -8,7 +8,7 @@
 //!
 //! Certificates are valid until 2120, because an expiry would stop the cluster at an unplanned
 //! time. If a key is compromised, the CA is replaced while the cluster keeps running: see
-//! [`ProofFiles`].
+//! [`CredentialFiles`].
 //!
 //! Values that all members must derive identically, such as the seeds of the load-balancing hashes,
 //! come from the first certificate in `ca.pem`, or from a previous CA's certificate that is kept
@@ -20,7 +20,7 @@ mod renewal;
 
 pub use credentials::{Credentials, days_left};
 pub(crate) use files::conversion_remedy;
-pub use renewal::ProofFiles;
+pub use renewal::CredentialFiles;
 
 use files::read;
 use holdfast_pki::Wanted;
@@ -115,12 +115,16 @@ fn found(
 pub fn issue_target(folder: &Path, cluster: &str, name: &str) -> Result<Vec<PathBuf>, PkiError> {
     let issuer = issuer_in(folder)?;
     let stem = format!("target-{name}");
-    admit_target(cluster, &issuer, name)?.save(folder, &stem)
+    issue_target_pair(cluster, &issuer, name)?.save(folder, &stem)
 }
 
-fn admit_target(cluster: &str, issuer: &Issuer<'_, KeyPair>, name: &str) -> Result<Pair, PkiError> {
+fn issue_target_pair(
+    cluster: &str,
+    issuer: &Issuer<'_, KeyPair>,
+    name: &str,
+) -> Result<Pair, PkiError> {
     let key = KeyPair::generate()?;
-    let mut parameters = lasting(&format!("Holdfast target {name}"));
+    let mut parameters = long_lived_params(&format!("Holdfast target {name}"));
     let dns = name_of_target(name);
     let uri = format!("holdfast://{cluster}/{}", dns.trim_end_matches(".holdfast"));
     parameters.subject_alt_names =
@@ -160,7 +164,7 @@ struct Pair {
 impl Authority {
     fn new(cluster: &str) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
-        let mut parameters = lasting(&format!("Holdfast cluster {cluster}"));
+        let mut parameters = long_lived_params(&format!("Holdfast cluster {cluster}"));
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let own = Pair { certificate: parameters.self_signed(&key)?, key_pem: key.serialize_pem() };
@@ -183,7 +187,7 @@ fn admit(
     member: u64,
 ) -> Result<Pair, PkiError> {
     let key = KeyPair::generate()?;
-    let mut parameters = lasting(&format!("Holdfast member {member}"));
+    let mut parameters = long_lived_params(&format!("Holdfast member {member}"));
     parameters.subject_alt_names = vec![SanType::DnsName(name_of(member).try_into()?)];
     if let Some(cluster) = cluster {
         let uri = format!("holdfast://{cluster}/member/{member}");
@@ -212,7 +216,7 @@ impl Pair {
     }
 }
 
-fn lasting(common_name: &str) -> CertificateParams {
+fn long_lived_params(common_name: &str) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name.push(DnType::CommonName, common_name);
     parameters.not_before = date_time_ymd(2020, 1, 1);

@@ -30,7 +30,7 @@ mod files;
 pub mod promise;
 mod thread;
 
-pub use thread::{DiskFigures, StorageThread, Stored};
+pub use thread::{DiskMetrics, StorageThread, Stored};
 
 use crate::common::durable;
 use crate::config::files::{BULK_BYTES_MAX, STATE_BYTES_MAX, read_plain, read_text};

@@ -32,7 +32,7 @@ mod refusal;
 mod renewal;
 mod ways;
 
-pub(crate) use arrivals::{ArrivalLimits, Arrivals};
+pub(crate) use arrivals::{ArrivalLimits, IncomingConnections};
 pub(crate) use channel::{Channel, Drained, End, QueueLimits};
 pub use refusal::{Refusal, RefusalCounters};
 pub use ways::{Addresses, Ways};
@@ -132,7 +132,7 @@ pub struct Transport {
     /// The connections with unsent data that no poll event will signal.
     unsent: BTreeSet<Token>,
     /// Connections to read from, by member and lane.
-    arrivals: Arrivals<(u64, Purpose)>,
+    arrivals: IncomingConnections<(u64, Purpose)>,
     events: VecDeque<TransportEvent>,
     dropped_messages: u64,
 }
@@ -222,7 +222,7 @@ impl Transport {
     ) -> io::Result<Self> {
         let tokens = (Token(first_token), first_token.saturating_add(DIALLED_TOKENS));
         let (doors, keys) = (registry.try_clone()?, credentials.clone());
-        let arrivals = Arrivals::bind("member", address, tokens, ARRIVALS, keys, doors)?;
+        let arrivals = IncomingConnections::bind("member", address, tokens, ARRIVALS, keys, doors)?;
         arrivals.set_members(members.values().map(SocketAddr::ip).collect());
         let lanes = members.keys().flat_map(|member| LANES.map(|lane| (*member, lane)));
         let dialled = lanes.enumerate().map(|(number, (member, lane))| {
@@ -329,12 +329,12 @@ impl Transport {
     }
 
     /// Sends a message, or drops it if the lane is down. A [`Lane::Heartbeat`] message is sent
-    /// twice; see [`Transport::send_beside`].
+    /// twice; see [`Transport::send_heartbeat_copy`].
     pub fn send(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
         let beside = (lane == Lane::Heartbeat).then(|| bytes.clone());
         self.send_in(now, to, lane, bytes);
         if let Some(bytes) = beside {
-            self.send_beside(now, to, bytes);
+            self.send_heartbeat_copy(now, to, bytes);
         }
     }
 
@@ -343,7 +343,7 @@ impl Transport {
     /// A segment that is lost twice stalls its TCP connection for the minimum retransmission
     /// timeout of 200 ms, which is several leases. The other connection is not affected. Raft
     /// tolerates duplicate and late messages.
-    fn send_beside(&mut self, now: Nanos, to: u64, bytes: MessageBytes) {
+    fn send_heartbeat_copy(&mut self, now: Nanos, to: u64, bytes: MessageBytes) {
         let Some((token, dialled)) = self.serving(to, Lane::Append) else { return };
         if let DialState::Up { channel } = &mut dialled.state
             && channel.is_idle()

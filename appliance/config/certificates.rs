@@ -7,10 +7,10 @@
 pub(super) mod acceptance;
 mod files;
 
-pub(super) use files::take_files_in;
+pub(super) use files::embed_files;
 
 use super::read::{At, Problems, Section, flag, list, text, word};
-use super::sections::{Home, is_open};
+use super::sections::{Origin, is_open};
 use super::{AUTHORITIES_MAX, CREDENTIALS_MAX};
 use files::Content;
 use holdfast_eap::Offer;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The number of days before a certificate expires at which warnings start.
-const ENDING_DAYS: u64 = 30;
+const EXPIRY_WARNING_DAYS: u64 = 30;
 const DAY_S: u64 = 24 * 3_600;
 
 /// The option that replaces a private key with its digest in the output of `holdfast config show`.
@@ -63,7 +63,7 @@ struct Authority {
 }
 
 impl Certificates {
-    pub(super) fn read(file: &Section<'_, '_>, home: Home<'_>, now_unix_s: u64) -> Self {
+    pub(super) fn read(file: &Section<'_, '_>, home: Origin<'_>, now_unix_s: u64) -> Self {
         let mut all = Self::default();
         let mut names = BTreeSet::new();
         for section in file.tables("credential", CREDENTIALS_MAX) {
@@ -219,7 +219,7 @@ fn new_name(
 /// given.
 fn credential(
     s: Section<'_, '_>,
-    home: Home<'_>,
+    home: Origin<'_>,
     now_unix_s: u64,
     names: &mut BTreeSet<String>,
 ) -> Option<Option<Arc<Credential>>> {
@@ -263,13 +263,13 @@ fn credential(
         let what = format!("{whose}: the certificate is not valid yet");
         problems.warn(certificate.offset, what, "peers reject the certificate until its validity period begins; check this machine's clock");
     }
-    warn_of_end(problems, certificate.offset, &whose, (until, now_unix_s));
+    warn_of_expiry(problems, certificate.offset, &whose, (until, now_unix_s));
     Some(Some(Arc::new(credential)))
 }
 
 fn authority(
     s: Section<'_, '_>,
-    home: Home<'_>,
+    home: Origin<'_>,
     names: &mut BTreeSet<String>,
 ) -> Option<(Authority, CaEntry)> {
     let name = s.required("name", text);
@@ -311,7 +311,7 @@ impl Authority {
     fn check(&self, (store, index): (&CaStore, usize), now_unix_s: u64, problems: &Problems<'_>) {
         let whose = format!("certificate authority {:?}", self.name);
         let (end, next_crl) = store.ends(index);
-        warn_of_end(problems, self.certificate, &whose, (end, now_unix_s));
+        warn_of_expiry(problems, self.certificate, &whose, (end, now_unix_s));
         if next_crl.is_some_and(|next| next < now_unix_s) {
             let what = format!("{whose}: its revocation list (CRL) is out of date");
             problems.fault(self.crl, what, "install a current CRL; until then, peers with certificates from this CA cannot log in");
@@ -329,7 +329,7 @@ impl Authority {
 
 /// Warns if every user can read the private key, because anyone with the key can impersonate the
 /// cluster.
-fn warn_of_readers(key: &Content, home: Home<'_>, problems: &Problems<'_>) {
+fn warn_of_readers(key: &Content, home: Origin<'_>, problems: &Problems<'_>) {
     let (is_readable, remedy) = match &key.file {
         Some(path) => (
             std::fs::metadata(path).is_ok_and(|file| is_open(&file)),
@@ -350,11 +350,11 @@ fn warn_of_readers(key: &Content, home: Home<'_>, problems: &Problems<'_>) {
     }
 }
 
-fn warn_of_end(problems: &Problems<'_>, offset: usize, whose: &str, (until, now): (u64, u64)) {
+fn warn_of_expiry(problems: &Problems<'_>, offset: usize, whose: &str, (until, now): (u64, u64)) {
     if until < now {
         let what = format!("{whose}: the certificate has expired");
         problems.fault(offset, what, "install a renewed certificate");
-    } else if until.saturating_sub(now) < ENDING_DAYS * DAY_S {
+    } else if until.saturating_sub(now) < EXPIRY_WARNING_DAYS * DAY_S {
         let days = until.saturating_sub(now) / DAY_S;
         let what = format!(
             "{whose}: the certificate expires in {}",

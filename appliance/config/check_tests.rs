@@ -310,7 +310,7 @@ fn a_list_above_its_limit_is_refused_before_its_entries_are_read() {
         (MEMBER.replace("\"10.8.0.1\"", &addresses(32)), "addresses.service has 33 addresses"),
         ("[".repeat(200_001), "more than 200000 tables and lists"),
     ] {
-        let wish = shared::Document::parse_wish(&text, Path::new("/")).unwrap_err();
+        let wish = shared::Document::parse_proposed(&text, Path::new("/")).unwrap_err();
         for problems in [Config::parse(&text, Path::new("/")).unwrap_err(), wish] {
             assert!(
                 matches!(&problems[..], [only] if only.what.contains(expected)),
@@ -399,7 +399,7 @@ fn the_check_of_a_target_loads_its_certificate_files() {
              protected = [\"10.7.0.0/16\"]\n"
         );
         fs::write(&file, text).unwrap();
-        described(&TargetProgram::check(&file).unwrap().findings)
+        described(&AgentConfig::check(&file).unwrap().findings)
     };
     assert_eq!(check("web1", "target-web1"), [""; 0]);
     assert_found(&check("web1", "forgotten"), "fault", "forgotten.pem");

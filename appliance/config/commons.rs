@@ -13,7 +13,7 @@ pub(crate) const FURTHER_COMMONS_MAX: usize = 32;
 
 /// An additional common address as written in the file: `203.0.113.100/24 via 203.0.113.1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Further {
+pub struct AdditionalVip {
     /// The address that peers connect to.
     pub address: IpAddr,
     /// The prefix length of the address's network. `None` selects the network of the first common
@@ -29,30 +29,33 @@ pub(super) const FURTHER: &str = "an IP address such as \"203.0.113.100\" or, wi
 
 /// The error for a string that is not a valid entry of `further_common`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NoFurther;
+pub struct ParseAdditionalVipError;
 
-impl FromStr for Further {
-    type Err = NoFurther;
+impl FromStr for AdditionalVip {
+    type Err = ParseAdditionalVipError;
 
-    fn from_str(text: &str) -> Result<Self, NoFurther> {
+    fn from_str(text: &str) -> Result<Self, ParseAdditionalVipError> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let (own, gateway) = match words[..] {
             [own] => (own, None),
-            [own, "via", gateway] => (own, Some(gateway.parse().map_err(|_| NoFurther)?)),
-            _ => return Err(NoFurther),
+            [own, "via", gateway] => {
+                (own, Some(gateway.parse().map_err(|_| ParseAdditionalVipError)?))
+            }
+            _ => return Err(ParseAdditionalVipError),
         };
         let (address, length) = own.split_once('/').map_or((own, None), |(a, l)| (a, Some(l)));
-        let address: IpAddr = address.parse().map_err(|_| NoFurther)?;
+        let address: IpAddr = address.parse().map_err(|_| ParseAdditionalVipError)?;
         let read = |length: &str| match address {
             IpAddr::V4(_) => length_v4(length),
             IpAddr::V6(_) => length.parse().ok().filter(|length| *length <= 128),
         };
-        let length = length.map(|length| read(length).ok_or(NoFurther)).transpose()?;
+        let length =
+            length.map(|length| read(length).ok_or(ParseAdditionalVipError)).transpose()?;
         Ok(Self { address, length, gateway })
     }
 }
 
-impl Further {
+impl AdditionalVip {
     /// Returns the address with its network and next hop. Omitted parts are taken from `first`, the
     /// network and next hop of the first common address of the same IP version.
     #[must_use]
@@ -67,7 +70,7 @@ impl Further {
 
 impl Addresses {
     /// Returns the cluster-wide outside network of an IP version, and its next hop.
-    fn first_way(&self, is_ipv6: bool) -> Option<(Prefix, Option<IpAddr>)> {
+    fn primary_network(&self, is_ipv6: bool) -> Option<(Prefix, Option<IpAddr>)> {
         if is_ipv6 {
             return self.outside_ipv6.map(|own| (own.prefix, own.gateway.map(IpAddr::from)));
         }
@@ -81,10 +84,10 @@ impl Addresses {
     /// Returns every outside network that all members share, with the next hop beyond it.
     pub(super) fn outside_networks(&self) -> impl Iterator<Item = (Prefix, Option<IpAddr>)> {
         let further = self.further.iter().filter_map(|further| {
-            let resolved = further.resolve(self.first_way(further.address.is_ipv6())?);
+            let resolved = further.resolve(self.primary_network(further.address.is_ipv6())?);
             Some((resolved.prefix, resolved.gateway))
         });
-        [false, true].into_iter().filter_map(|is_ipv6| self.first_way(is_ipv6)).chain(further)
+        [false, true].into_iter().filter_map(|is_ipv6| self.primary_network(is_ipv6)).chain(further)
     }
 
     /// Returns all common addresses, at which peers reach the cluster.
@@ -112,7 +115,7 @@ pub(super) fn check(config: &Traffic, (at, connections): (usize, &[usize]), to: 
                 "remove the duplicate from further_common",
             );
         }
-        let Some(first) = addresses.first_way(own.is_ipv6()) else {
+        let Some(first) = addresses.primary_network(own.is_ipv6()) else {
             let what =
                 format!("{own} in further_common is an IPv6 address, but common_ipv6 is not set");
             to.add(
@@ -175,7 +178,7 @@ mod tests {
             ),
             ("2001:db8::9/64 via fe80::1", network("2001:db8::9", 64), gateway("fe80::1")),
         ] {
-            let read = text.parse::<Further>().unwrap().resolve(first);
+            let read = text.parse::<AdditionalVip>().unwrap().resolve(first);
             assert_eq!((read.prefix, read.gateway), (prefix, next), "{text}");
         }
         for text in [
@@ -186,7 +189,7 @@ mod tests {
             "1.2.3.4 via",
             "::1/129",
         ] {
-            assert!(text.parse::<Further>().is_err(), "{text}");
+            assert!(text.parse::<AdditionalVip>().is_err(), "{text}");
         }
     }
 }

@@ -23,7 +23,7 @@ pub(super) const READINGS_MAX: usize = 8;
 
 /// A warning about a key, which `holdfast config check` reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Doubt {
+pub(super) struct PskWarning {
     /// The observation, phrased to follow the key's name: "begins with a byte order mark".
     pub(super) what: &'static str,
     /// The suggested fix.
@@ -37,7 +37,7 @@ pub(super) struct Readings {
     pub(super) psk: SecretBytes,
     /// The alternative keys, in the order in which they are tried.
     pub(super) others: Vec<OtherKey>,
-    pub(super) doubts: Vec<Doubt>,
+    pub(super) doubts: Vec<PskWarning>,
 }
 
 const SEVERAL_LINES: &str = "contains a line break or another control character";
@@ -109,7 +109,7 @@ impl Readings {
     }
 
     fn doubt(&mut self, what: &'static str, remedy: &'static str) {
-        self.doubts.push(Doubt { what, remedy });
+        self.doubts.push(PskWarning { what, remedy });
     }
 
     /// Adds a reading. Its description must never change, because members of different releases
@@ -220,7 +220,7 @@ pub(crate) fn wide(octets: &[u8]) -> Option<Zeroizing<String>> {
 }
 
 /// Converts a file saved by a Windows editor, in UTF-16 or with a byte order mark, to plain UTF-8.
-pub(crate) fn as_saved_elsewhere(octets: Zeroizing<Vec<u8>>) -> Zeroizing<Vec<u8>> {
+pub(crate) fn normalize_encoding(octets: Zeroizing<Vec<u8>>) -> Zeroizing<Vec<u8>> {
     if let Some(text) = wide(&octets) {
         return Zeroizing::new(text.as_bytes().to_vec());
     }
@@ -299,7 +299,7 @@ fn from_base64(text: &str) -> Option<Zeroizing<Vec<u8>>> {
 
 /// Decodes a key with the prefix `0x` or `0s` as other IKE daemons do: they drop an incomplete last
 /// group of base64. Returns `None` if there is no such prefix or the encoding is invalid.
-pub(crate) fn encoded_elsewhere(word: &str) -> Option<Zeroizing<Vec<u8>>> {
+pub(crate) fn decode_prefixed_psk(word: &str) -> Option<Zeroizing<Vec<u8>>> {
     let (prefix, rest) = word.split_at_checked(2)?;
     match prefix {
         "0x" | "0X" => from_hex(rest),

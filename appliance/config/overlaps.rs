@@ -10,16 +10,16 @@ use std::net::IpAddr;
 pub(super) type Owned = (AddressRange, usize);
 
 /// For each owner that is affected, one of its ranges and the other owner's range that it meets.
-pub(super) type Meetings = BTreeMap<usize, (AddressRange, Owned)>;
+pub(super) type Overlaps = BTreeMap<usize, (AddressRange, Owned)>;
 
 /// Finds the ranges that lie within a strictly wider range of another owner.
-pub(super) fn nested(ranges: Vec<Owned>) -> Meetings {
+pub(super) fn nested(ranges: Vec<Owned>) -> Overlaps {
     sweep(ranges, |a, b| a.0 == b.0, |earlier, range| earlier.covers(range))
 }
 
 /// Finds the ranges that share addresses with a range of another owner. Each overlap is reported
 /// for one of the two.
-pub(super) fn overlapping(ranges: Vec<Owned>) -> Meetings {
+pub(super) fn overlapping(ranges: Vec<Owned>) -> Overlaps {
     sweep(ranges, |_, _| false, |earlier, range| earlier.intersect(range).is_some())
 }
 
@@ -66,9 +66,9 @@ fn sweep(
     mut ranges: Vec<Owned>,
     are_peers: fn(&Owned, &Owned) -> bool,
     meets: fn(&AddressRange, &AddressRange) -> bool,
-) -> Meetings {
+) -> Overlaps {
     ranges.sort_by_cached_key(|(range, owner)| (range.first(), Reverse(end(range)), *owner));
-    let mut meetings = Meetings::new();
+    let mut meetings = Overlaps::new();
     // The two ranges with different owners that reach furthest, of which at least one is not the
     // current owner's.
     let mut furthest: Vec<Owned> = Vec::new();

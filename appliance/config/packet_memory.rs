@@ -35,7 +35,7 @@ pub struct TooLittleMemory {
 
 /// The MTU of Ethernet without jumbo frames. A reassembled packet of this size fits into an
 /// ordinary buffer.
-pub(crate) const MTU_USUAL: u16 = 1_500;
+pub(crate) const MTU_STANDARD: u16 = 1_500;
 
 /// The automatic receive and transmit ring sizes of a PCI NIC. The receive ring lasts 1.2 ms at 3.4
 /// Mpps.
@@ -52,11 +52,11 @@ const MEMBER_PPS_DEFAULT: u32 = 16_000_000;
 
 /// The buffers that a worker has in the bursts that it is processing, and in its cache, which DPDK
 /// overfills by half.
-const IN_HAND: u64 = 4 * BURST as u64 + MempoolOptions::THREAD_CACHE_DEFAULT as u64 / 2 * 3;
+const IN_PROCESSING: u64 = 4 * BURST as u64 + MempoolOptions::THREAD_CACHE_DEFAULT as u64 / 2 * 3;
 /// The buffers that a worker may keep for fragments that wait for reassembly and for packets that
 /// wait to be fragmented.
 const IN_FRAGMENTS: u64 = 256 + 2 * BURST as u64;
-/// The buffers of each worker that the smallest pool has beside the rings and [`IN_HAND`]. Raising
+/// The buffers of each worker that the smallest pool has beside the rings and [`IN_PROCESSING`]. Raising
 /// this number would reject configurations that earlier releases accept.
 const MARGIN_MIN: u64 = 1_024;
 
@@ -384,13 +384,14 @@ impl<'a> Demand<'a> {
     /// buffers.
     fn in_use(&self, halvings: u32) -> u64 {
         let handoff = HANDOFF_RING as u64;
-        (self.in_both_rings(halvings) + IN_HAND + IN_FRAGMENTS + handoff) * self.workers
+        (self.in_both_rings(halvings) + IN_PROCESSING + IN_FRAGMENTS + handoff) * self.workers
     }
 
     /// Returns the size of the smallest pool, with which a worker's other users of buffers share
     /// [`MARGIN_MIN`].
     fn buffers_min(&self) -> u64 {
-        let buffers = (self.in_both_rings(HALVINGS_MAX) + IN_HAND + MARGIN_MIN) * self.workers;
+        let buffers =
+            (self.in_both_rings(HALVINGS_MAX) + IN_PROCESSING + MARGIN_MIN) * self.workers;
         // One less than a power of two fills the pool's ring. With net_af_xdp, that would exceed
         // the default memory.
         if self.has_af_xdp() { buffers } else { buffers.next_power_of_two() - 1 }
@@ -419,7 +420,7 @@ impl<'a> Demand<'a> {
     /// stay in a transmit ring until it is full.
     fn long_pool(&self, halvings: u32) -> MempoolOptions {
         let [_, transmit] = self.rings(halvings);
-        let in_ring = if self.mtu.is_some_and(|mtu| mtu > MTU_USUAL) { transmit } else { 0 };
+        let in_ring = if self.mtu.is_some_and(|mtu| mtu > MTU_STANDARD) { transmit } else { 0 };
         MempoolOptions::long((2 * BURST as u32 + u32::from(in_ring)) * self.workers as u32)
     }
 }

@@ -5,7 +5,8 @@ use super::overlaps::nested;
 use super::read::{At, Problems, Section, text};
 use holdfast_eap::normal_name;
 use holdfast_ike::{
-    Connection, Identity, LocalAuth, Reassignment, RemoteAuth, changed_by_level, hidden_connections,
+    Connection, Identity, LocalAuth, Reassignment, RemoteAuth, changed_by_level,
+    shadowed_connections,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -53,7 +54,7 @@ pub(super) fn remote_id(s: &Section<'_, '_>) -> (Option<Identity>, Option<Identi
 /// Reports peers that could be mistaken for each other, or that cannot get the intended connection.
 pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     reachability(config, places, problems);
-    gateway_proofs(&config.connections, places, problems);
+    check_eap_gateway_auth(&config.connections, places, problems);
     shared_keys(&config.connections, places, problems);
     nested_networks(&config.connections, places, problems);
     let users: BTreeSet<String> = config.users.keys().map(|name| normal_name(name)).collect();
@@ -96,8 +97,10 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
             warn(what, "use a certificate: add a [[credential]] and remove local_auth");
         }
         let is_certified = !is_keyed && !is_for_users;
-        if let Some(id) =
-            connection.remote_identity.as_ref().filter(|id| is_certified && is_mute(id))
+        if let Some(id) = connection
+            .remote_identity
+            .as_ref()
+            .filter(|id| is_certified && is_impossible_in_certificate(id))
         {
             let what = format!(
                 "connection {name:?}: remote_id {id} is a type of identity that certificates cannot contain"
@@ -120,7 +123,7 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
     let pair = |own: usize, other: usize| {
         Some((&connections.get(own)?.name, &connections.get(other)?.name, *places.get(own)?))
     };
-    let hidden = hidden_connections(connections).into_iter();
+    let hidden = shadowed_connections(connections).into_iter();
     for (name, winner, offset) in hidden.filter_map(|(own, winner)| pair(own, winner)) {
         let what = format!(
             "connection {name:?} is never used: all its peers are assigned to connection {winner:?}, which matches \
@@ -149,7 +152,7 @@ fn reachability(config: &Traffic, places: &[usize], problems: &Problems<'_>) {
 /// The gateway authenticates itself before EAP names the user. Unless a `remote_id` matches the
 /// client's IKE identity, it uses its certificate if any EAP connection at that address does, and
 /// otherwise the key of the first such connection.
-fn gateway_proofs(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
+fn check_eap_gateway_auth(connections: &[Connection], places: &[usize], problems: &Problems<'_>) {
     let has_key = |it: &Connection| it.local_auth == LocalAuth::Psk;
     let candidates = connections.iter().zip(places).filter(|(it, _)| {
         matches!(it.remote_auth, RemoteAuth::Eap(_) | RemoteAuth::EapTls(_))
@@ -261,7 +264,7 @@ fn keys(connection: &Connection) -> impl Iterator<Item = &holdfast_crypto::Secre
 }
 
 /// Returns whether the identity is of a type that certificates cannot contain.
-const fn is_mute(identity: &Identity) -> bool {
+const fn is_impossible_in_certificate(identity: &Identity) -> bool {
     matches!(identity, Identity::KeyId(_) | Identity::Other(..))
 }
 

@@ -149,7 +149,7 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dp
 
 /// Returns whether the port receives its frames from a kernel interface, where checksum offload may
 /// leave checksums incomplete.
-pub(super) fn sits_on_the_kernel(port: &Port) -> bool {
+pub(super) fn is_kernel_interface(port: &Port) -> bool {
     port.device.parse::<Device>().is_ok_and(|device| device.interface().is_some())
 }
 

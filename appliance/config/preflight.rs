@@ -7,7 +7,7 @@
 
 use super::read::Problems;
 use super::shared::Document;
-use super::{Config, ConfigError, TargetProgram, Traffic, Warning, aliases, text};
+use super::{AgentConfig, Config, ConfigError, Traffic, Warning, aliases, text};
 use crate::common::os;
 use crate::common::pki::{self, Credentials, PkiError};
 use crate::common::socket_access::find_group;
@@ -67,7 +67,7 @@ impl Config {
     }
 }
 
-impl TargetProgram {
+impl AgentConfig {
     /// Reads a file and loads everything that a start loads, without changing anything.
     ///
     /// # Errors

@@ -4,7 +4,7 @@
 use super::files::{SECRET_BYTES_MAX, read_secret};
 use super::key::{self, Readings};
 use super::read::{At, Section, text};
-use super::sections::{Home, path_in};
+use super::sections::{Origin, path_in};
 use std::path::Path;
 use zeroize::Zeroizing;
 
@@ -16,7 +16,7 @@ pub(crate) const FORMER: [&str; 3] = ["former_psk", "former_psk_file", "former_p
 
 /// Returns every pre-shared key that the connection accepts, the current key first. `is_needed` is
 /// false if neither side authenticates with a pre-shared key.
-pub(super) fn keys(s: &Section<'_, '_>, home: Home<'_>, is_needed: bool) -> Option<Readings> {
+pub(super) fn keys(s: &Section<'_, '_>, home: Origin<'_>, is_needed: bool) -> Option<Readings> {
     let present = one(s, home, PRESENT, "the pre-shared key");
     let former = one(s, home, FORMER, "the previous pre-shared key");
     let is_given = PRESENT.into_iter().any(|form| s.has(form));
@@ -49,7 +49,7 @@ pub(super) fn keys(s: &Section<'_, '_>, home: Home<'_>, is_needed: bool) -> Opti
 /// `name`.
 fn one(
     s: &Section<'_, '_>,
-    home: Home<'_>,
+    home: Origin<'_>,
     forms: [&'static str; 3],
     name: &str,
 ) -> Option<Readings> {

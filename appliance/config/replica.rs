@@ -10,8 +10,12 @@ pub fn replica_config(config: &Config, incarnation: u64) -> holdfast_replica::Co
     let members = peers.iter().map(|peer| MemberId(peer.id)).collect();
     let (id, incarnation) = (MemberId(config.member.id), Incarnation(incarnation));
     let witnesses = peers.iter().filter(|peer| peer.role == Role::Witness);
-    let mut replica =
-        holdfast_replica::Config::new(id, members, config.cluster.timing.clockwork(), incarnation);
+    let mut replica = holdfast_replica::Config::new(
+        id,
+        members,
+        config.cluster.timing.election_timing(),
+        incarnation,
+    );
     replica.witnesses = witnesses.map(|peer| MemberId(peer.id)).collect();
     replica.addresses =
         peers.iter().map(|peer| (MemberId(peer.id), peer.address.to_string())).collect();

@@ -1,11 +1,11 @@
 //! Parses each section of a member's configuration file into its type.
 
 use super::certificates::Certificates;
-use super::commons::{FURTHER, Further};
+use super::commons::{AdditionalVip, FURTHER};
 use super::key::Readings;
 use super::mapped::mapped_port;
 use super::pool::{POOLS_MAX, pool};
-use super::ports::{self, dpdk, dpdk_defaults, local, sits_on_the_kernel};
+use super::ports::{self, dpdk, dpdk_defaults, is_kernel_interface, local};
 use super::read::{At, Problems, Section, flag, list, number, parsed, text, word};
 use super::{
     Addresses, CONNECTIONS_MAX, Cluster, ClusterMember, Config, Finalize, Ike, Log, LogFormat,
@@ -51,7 +51,7 @@ pub(crate) const LIFETIME_S_MAX: u64 = 30 * 24 * 3_600;
 const TAKEBACK_S_MAX: u64 = 24 * 3_600;
 /// The default time for which flows wait for an unresponsive target. It is longer than a VM
 /// migration, a switch restart or a spanning tree change, and shorter than users will wait.
-const PATIENCE_S: u32 = 30;
+const GRACE_PERIOD_S: u32 = 30;
 /// The maximum grace period. TCP itself gives up after about 15 minutes.
 const PATIENCE_S_MAX: u64 = 3_600;
 /// The maximum length of a Unix socket path.
@@ -87,7 +87,7 @@ pub(super) struct Places {
 
 /// The origin of a configuration text.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Home<'a> {
+pub(super) struct Origin<'a> {
     /// The directory that relative paths are resolved against.
     pub(super) folder: &'a Path,
     /// Whether every user of the machine can read or write the file.
@@ -97,7 +97,7 @@ pub(super) struct Home<'a> {
 }
 
 /// Reads the whole text.
-pub(super) fn parse(text: &str, home: Home<'_>) -> Result<Config, Vec<Problem>> {
+pub(super) fn parse(text: &str, home: Origin<'_>) -> Result<Config, Vec<Problem>> {
     parse_with(text, home, check::across_sections)
 }
 
@@ -105,7 +105,7 @@ pub(super) fn parse(text: &str, home: Home<'_>) -> Result<Config, Vec<Problem>> 
 /// with each other.
 pub(super) fn parse_with(
     text: &str,
-    home: Home<'_>,
+    home: Origin<'_>,
     across_sections: fn(&Config, &Places, &Problems<'_>),
 ) -> Result<Config, Vec<Problem>> {
     let problems = Problems::of(text);
@@ -152,7 +152,7 @@ fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
     }
 }
 
-fn whole(file: Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Option<Config> {
+fn whole(file: Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Option<Config> {
     let folder = home.folder;
     let member = file.required_table("member").and_then(|s| member(s, folder, places));
     let cluster = file.required_table("cluster").and_then(|s| cluster(s, folder, places));
@@ -170,7 +170,7 @@ fn whole(file: Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Option<C
 }
 
 /// Reads the sections of a member that can become the owner.
-fn traffic(file: &Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Option<Traffic> {
+fn traffic(file: &Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Option<Traffic> {
     let addresses = file.required_table("addresses").and_then(|s| addresses(s, places));
     let outside = file.required_table("outside").and_then(ports::outside);
     let inside =
@@ -189,7 +189,7 @@ fn traffic(file: &Section<'_, '_>, home: Home<'_>, places: &mut Places) -> Optio
         None => default,
     };
     let on_kernel =
-        local.is_some() || [&outside, &inside].into_iter().flatten().any(sits_on_the_kernel);
+        local.is_some() || [&outside, &inside].into_iter().flatten().any(is_kernel_interface);
     let rules = TunnelRules { finish_checksums: on_kernel, ..TunnelRules::default() };
     let tunnel = file.table("tunnel").map_or(rules, |s| tunnel(s, rules));
     let (local_ids, nat_traversal_port) =
@@ -412,7 +412,7 @@ fn addresses(s: Section<'_, '_>, places: &mut Places) -> Option<Addresses> {
     let outside_prefix = s.required("outside_prefix", prefix);
     let outside_gateway = s.optional("outside_gateway", parsed::<Ipv4Addr>(ADDRESS));
     let outside_ipv6 = outside_v6(&s);
-    let further = s.or("further_common", Vec::new(), list(parsed::<Further>(FURTHER))).value;
+    let further = s.or("further_common", Vec::new(), list(parsed::<AdditionalVip>(FURTHER))).value;
     let mapped_ports = s.or("mapped_ports", Vec::new(), list(|it| mapped_port(&text(it)?))).value;
     let inside_prefix = s.required("inside_prefix", prefix);
     let inside_prefix_v6 = s.optional("inside_prefix_ipv6", super::prefix::network_v6);
@@ -596,7 +596,7 @@ fn esp_port(value: &DeValue<'_>) -> Result<u16, String> {
 
 fn connection(
     s: Section<'_, '_>,
-    home: Home<'_>,
+    home: Origin<'_>,
     (service, pools): (&[TrafficSelector], Option<&[KnownPool]>),
     (certificates, has_radius): (&mut Certificates, bool),
 ) -> Option<Connection> {
@@ -743,7 +743,7 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     let weight = s.or("weight", 1, number(1, 100)).value;
     let delivery = s.or("delivery", Delivery::Clear, word(DELIVERIES)).value;
     let follows_load = s.or("weight_by_load", false, flag).value;
-    let patience_s = s.or("grace_period_s", PATIENCE_S, number(0, PATIENCE_S_MAX)).value;
+    let patience_s = s.or("grace_period_s", GRACE_PERIOD_S, number(0, PATIENCE_S_MAX)).value;
     let member = s.optional("member", number(1, u64::from(u32::MAX))).map(|at| at.value);
     let check = s.optional("check", health_check).map(|at| at.value);
     let slow_start_s: u32 = s.or("slow_start_s", 0, number(0, 3_600)).value;

@@ -18,12 +18,12 @@
 mod own;
 mod spelling;
 
-pub(crate) use spelling::release_request;
+pub(crate) use spelling::to_released_spelling;
 pub use spelling::{set_options, shown_name};
 
 use super::files::{SECRET_BYTES_MAX, read_bounded};
 use super::problem::ConfigError;
-use super::sections::{self, Home};
+use super::sections::{self, Origin};
 use super::{Config, Problem, aliases, psk, text, users};
 use holdfast_cluster::limits::{
     SETTING_BYTES_MAX, SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX, SETTINGS_MAX,
@@ -116,7 +116,7 @@ impl Document {
                 release(list, &mut entry)?;
                 let name = entry.get("name").and_then(Value::as_str).unwrap_or_default();
                 let name = format!("{list}.{name}");
-                take_files_in(&mut entry, folder).map_err(|what| problem(text, 0, &what))?;
+                embed_files(&mut entry, folder).map_err(|what| problem(text, 0, &what))?;
                 shared.insert(name, setting(RANK_STEP.saturating_mul(place), entry));
             }
         }
@@ -129,32 +129,32 @@ impl Document {
     ///
     /// # Errors
     /// Returns every problem in the file, or the reason why it cannot be read.
-    pub fn load_wish(path: &Path) -> Result<SettingMap, ConfigError> {
+    pub fn load_proposed(path: &Path) -> Result<SettingMap, ConfigError> {
         let text = Zeroizing::new(text::read(path)?);
         let folder = path.parent().unwrap_or(Path::new("."));
-        Self::parse_wish(&text, folder)
+        Self::parse_proposed(&text, folder)
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
-    /// Parses a text like [`Self::load_wish`] does. Paths are relative to `folder`.
+    /// Parses a text like [`Self::load_proposed`] does. Paths are relative to `folder`.
     ///
     /// # Errors
     /// Returns every problem in the text.
-    pub fn parse_wish(text: &str, folder: &Path) -> Result<SettingMap, Vec<Problem>> {
+    pub fn parse_proposed(text: &str, folder: &Path) -> Result<SettingMap, Vec<Problem>> {
         // The count limits come first, because splitting the text reads the files of every entry.
         sections::check_counts(text)?;
         let document = Self::parse(text, folder);
         let rest = match &document {
-            Ok(document) if document.own.is_empty() => anybody(&document.shared),
+            Ok(document) if document.own.is_empty() => placeholder_local_sections(&document.shared),
             // Otherwise the missing local sections would be reported before the real problem.
             Err(_) if !text.lines().any(|line| line.trim_start().starts_with("[member]")) => {
-                anybody(&SettingMap::new())
+                placeholder_local_sections(&SettingMap::new())
             }
             _ => String::new(),
         };
         // Placeholders are appended, so that line numbers in the text stay correct.
         let whole = keys_for_digests(&[text, "\n", &rest].concat());
-        sections::parse(&whole, Home { folder, is_open: false, is_wish: true })?;
+        sections::parse(&whole, Origin { folder, is_open: false, is_wish: true })?;
         let mut document = document.map_err(|problem| vec![problem])?;
         Ok(std::mem::take(&mut document.shared))
     }
@@ -211,7 +211,7 @@ impl Document {
             let shared = render_in(settings, spelling);
             // Each list or section is in only one of the two parts, so they can be concatenated.
             let text = Zeroizing::new([own.as_str(), "\n", shared.as_str()].concat());
-            sections::parse(&text, Home { folder: &self.folder, is_open: false, is_wish: false })
+            sections::parse(&text, Origin { folder: &self.folder, is_open: false, is_wish: false })
         };
         // The stored text decides. The second pass only gives the messages the documented names.
         parse(Spelling::Released)
@@ -225,8 +225,10 @@ impl Document {
 /// # Errors
 /// Returns every problem. The positions refer to a generated text that the operator never sees.
 pub fn config_of(settings: &SettingMap) -> Result<Config, Vec<Problem>> {
-    let text = Zeroizing::new([render(settings).as_str(), "\n", &anybody(settings)].concat());
-    let home = Home { folder: Path::new("."), is_open: false, is_wish: true };
+    let text = Zeroizing::new(
+        [render(settings).as_str(), "\n", &placeholder_local_sections(settings)].concat(),
+    );
+    let home = Origin { folder: Path::new("."), is_open: false, is_wish: true };
     sections::parse(&keys_for_digests(&text), home)
 }
 
@@ -239,7 +241,7 @@ fn keys_for_digests(text: &str) -> Zeroizing<String> {
 }
 
 /// Returns placeholder local sections that are compatible with these settings.
-fn anybody(settings: &SettingMap) -> String {
+fn placeholder_local_sections(settings: &SettingMap) -> String {
     let hosts = settings.iter().filter(|(name, _)| name.starts_with("target."));
     let hosts = hosts.filter_map(|(_, setting)| {
         let table: Table = toml::from_str(text_of(setting)).ok()?;
@@ -355,7 +357,7 @@ fn line(key: String, value: Value) -> Zeroizing<String> {
 
 /// Embeds the files that an entry names: pre-shared keys byte for byte, passwords as text, and
 /// certificates as PEM.
-fn take_files_in(entry: &mut Table, folder: &Path) -> Result<(), String> {
+fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
     for (as_text, in_file) in users::FILES {
         let Some(Value::String(file)) = entry.remove(in_file) else { continue };
         let path = folder.join(file);
@@ -373,7 +375,7 @@ fn take_files_in(entry: &mut Table, folder: &Path) -> Result<(), String> {
     for [_, in_file, as_octets] in [psk::PRESENT, psk::FORMER] {
         take(in_file, as_octets, to_hex)?;
     }
-    super::certificates::take_files_in(entry, folder)
+    super::certificates::embed_files(entry, folder)
 }
 
 /// Encodes bytes as lowercase hexadecimal.
@@ -468,11 +470,11 @@ mod tests {
             .replace("delivery = \"clear\"", "delivery = \"gue\"");
         let document = Document::parse(&text, folder.path()).unwrap();
         let shown = render(document.settings()).replace("psk_hex", "psk_digest");
-        let wish = Document::parse_wish(&shown, folder.path()).unwrap();
+        let wish = Document::parse_proposed(&shown, folder.path()).unwrap();
         assert_eq!(wish.keys().collect::<Vec<_>>(), document.settings().keys().collect::<Vec<_>>());
         assert_eq!(text_of(&wish["target.web1"]), text_of(&document.settings()["target.web1"]));
         let broken = shown.replace("weight = 1", "weight = 0");
-        let problems = Document::parse_wish(&broken, folder.path()).unwrap_err();
+        let problems = Document::parse_proposed(&broken, folder.path()).unwrap_err();
         let line = broken.lines().position(|line| line == "weight = 0").unwrap() + 1;
         assert_eq!(problems.iter().map(|problem| problem.line).collect::<Vec<_>>(), [line]);
     }
@@ -494,11 +496,11 @@ mod tests {
             outside_prefix = '198.51.100.0/24'\ninside_prefix = '192.0.2.0/24'\n\
             [[connection]]\nname = 'a'\npsk = 'a key of some length'\nremote_ts = ['10.77.0.0/16']\n\
             [[target]]\nname = 'web1'\naddress = '192.0.2.11'\ncheck = 'tcp:80'\n";
-        let settings = Document::parse_wish(text, Path::new("/")).unwrap();
+        let settings = Document::parse_proposed(text, Path::new("/")).unwrap();
         assert!(config_of(&settings).is_ok());
 
         let both = text.replace("name = 'a'", "name = 'a'\nliveness_s = 3\ndpd_interval_s = 4");
-        let problems = Document::parse_wish(&both, Path::new("/")).unwrap_err();
+        let problems = Document::parse_proposed(&both, Path::new("/")).unwrap_err();
         assert!(
             matches!(&problems[..], [only] if only.what.contains("liveness_s")),
             "{problems:?}"

@@ -20,7 +20,7 @@ const CHECKS_MAX: usize = 16;
 
 /// The validated configuration of the `holdfast-target` agent.
 #[derive(Debug, Clone)]
-pub struct TargetProgram {
+pub struct AgentConfig {
     /// This target's name, as in the members' configuration.
     pub name: String,
     /// The path of the file in which the agent publishes its state.
@@ -37,7 +37,7 @@ pub struct TargetProgram {
     pub network: TargetNetwork,
     /// The options for receiving authenticated GUE packets, or `None` if packets arrive
     /// unencapsulated.
-    pub marks: Option<MarkReception>,
+    pub marks: Option<GueConfig>,
     /// The health checks whose results the agent reports to the owner.
     pub health: HealthChecks,
     /// The member on this host, if there is one.
@@ -94,7 +94,7 @@ impl fmt::Display for Network {
 /// The `[gue]` section (alias `[marks]`), which configures the reception of authenticated GUE
 /// packets.
 #[derive(Debug, Clone)]
-pub struct MarkReception {
+pub struct GueConfig {
     /// This host's own address on the inside network, at which GUE packets arrive.
     pub address: IpAddr,
     /// The TUN device that delivers decapsulated packets to the host. The agent creates the device.
@@ -119,7 +119,7 @@ pub struct LocalDelivery {
     pub device: String,
 }
 
-impl TargetProgram {
+impl AgentConfig {
     /// Reads and validates a file. Paths in the file are relative to its directory.
     ///
     /// # Errors
@@ -150,7 +150,7 @@ impl TargetProgram {
     }
 }
 
-fn whole(file: Section<'_, '_>, folder: &Path) -> Option<TargetProgram> {
+fn whole(file: Section<'_, '_>, folder: &Path) -> Option<AgentConfig> {
     let target = file.required_table("target").and_then(|s| {
         let name = s.required("name", text);
         let state = s.or("state", PathBuf::from(STATE_DEFAULT), path_in(folder)).value;
@@ -167,7 +167,7 @@ fn whole(file: Section<'_, '_>, folder: &Path) -> Option<TargetProgram> {
     let (name, state) = target?;
     let (ca, certificate, key, members) = cluster?;
     let network = network?;
-    Some(TargetProgram {
+    Some(AgentConfig {
         name,
         state,
         ca,
@@ -279,13 +279,13 @@ fn network_of(value: &DeValue<'_>) -> Result<Network, String> {
 }
 
 /// Reads `[gue]`. Returns `Some(None)` if the section has `require = false`.
-fn marks(s: Section<'_, '_>) -> Option<Option<MarkReception>> {
+fn marks(s: Section<'_, '_>) -> Option<Option<GueConfig>> {
     let require = s.required("require", flag);
     let address = s.required("address", parsed::<IpAddr>(ANY_ADDRESS));
     let device = s.or("device", "holdfast0".to_owned(), device).value;
     s.finish();
     let address = address?.value;
-    Some(require?.value.then_some(MarkReception { address, device }))
+    Some(require?.value.then_some(GueConfig { address, device }))
 }
 
 impl Default for HealthChecks {
@@ -338,7 +338,7 @@ mod tests {
     fn problems_after(from: &str, to: &str) -> Vec<String> {
         assert!(EXAMPLE.contains(from), "the example does not contain {from:?}");
         let text = EXAMPLE.replacen(from, to, 1);
-        match TargetProgram::parse(&text, Path::new("/etc/holdfast")) {
+        match AgentConfig::parse(&text, Path::new("/etc/holdfast")) {
             Ok(_) => Vec::new(),
             Err(problems) => problems.iter().map(ToString::to_string).collect(),
         }
@@ -346,7 +346,7 @@ mod tests {
 
     #[test]
     fn the_example_agent_configuration_is_valid() {
-        let config = TargetProgram::parse(EXAMPLE, Path::new("/etc/holdfast")).unwrap();
+        let config = AgentConfig::parse(EXAMPLE, Path::new("/etc/holdfast")).unwrap();
         assert_eq!((config.name.as_str(), config.members.len()), ("web1", 3));
         assert_eq!(config.certificate, Path::new("/etc/holdfast/target-web1.pem"));
         assert_eq!(config.marks.unwrap().device, "holdfast0");
@@ -356,7 +356,7 @@ mod tests {
     #[test]
     fn omitted_agent_options_get_their_defaults() {
         let text: Vec<&str> = EXAMPLE.lines().filter(|line| !line.contains("# default")).collect();
-        let config = TargetProgram::parse(&text.join("\n"), Path::new("/")).unwrap();
+        let config = AgentConfig::parse(&text.join("\n"), Path::new("/")).unwrap();
         assert_eq!(config.state, Path::new(STATE_DEFAULT));
         assert_eq!(config.health.interval_ms, 1_000);
     }
@@ -367,7 +367,7 @@ mod tests {
             .replacen("# inside_ipv6", "inside_ipv6", 1)
             .replacen("\"198.51.100.100\"]", "\"198.51.100.100\", \"2001:db8::100\"]", 1)
             .replacen("\"10.77.0.0/16\"]", "\"10.77.0.0/16\", \"fd77::/64\"]", 1);
-        let network = TargetProgram::parse(&text, Path::new("/")).unwrap().network;
+        let network = AgentConfig::parse(&text, Path::new("/")).unwrap().network;
         assert_eq!(network.inside_v6, Some("fd00::100".parse().unwrap()));
         assert_eq!(network.service[1].to_string(), "2001:db8::100");
         assert_eq!(network.protected[1].to_string(), "fd77::/64");

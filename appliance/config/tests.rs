@@ -81,7 +81,7 @@ fn problems_of_member(text: &str) -> Vec<Problem> {
 }
 
 fn problems_of_target(text: &str) -> Vec<Problem> {
-    TargetProgram::parse(text, Path::new("/")).unwrap_err()
+    AgentConfig::parse(text, Path::new("/")).unwrap_err()
 }
 
 #[test]

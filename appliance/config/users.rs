@@ -2,9 +2,9 @@
 //! authenticate other users.
 
 use super::files::{SECRET_BYTES_MAX, read_secret};
-use super::key::as_saved_elsewhere;
+use super::key::normalize_encoding;
 use super::read::{At, Section, flag, number, text};
-use super::sections::{Home, path_in};
+use super::sections::{Origin, path_in};
 use super::{RADIUS_MAX, USERS_MAX, Users};
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::radius::{Server, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
@@ -28,7 +28,7 @@ const PASSWORD_CHARS_MAX: usize = 256;
 const PORT_ACCESS: u16 = 1_812;
 
 /// Reads all users and hashes their passwords.
-pub(super) fn users(file: &Section<'_, '_>, home: Home<'_>) -> Option<Users> {
+pub(super) fn users(file: &Section<'_, '_>, home: Origin<'_>) -> Option<Users> {
     let mut users = Users::new();
     let mut spellings = BTreeMap::new();
     let mut is_whole = true;
@@ -54,7 +54,7 @@ pub(super) fn users(file: &Section<'_, '_>, home: Home<'_>) -> Option<Users> {
     is_whole.then_some(users)
 }
 
-fn user(s: Section<'_, '_>, home: Home<'_>) -> Option<(String, PasswordHash)> {
+fn user(s: Section<'_, '_>, home: Origin<'_>) -> Option<(String, PasswordHash)> {
     let name = s.required("name", |value| match text(value)? {
         name if name.contains('\\') => {
             Err("must not contain a Windows domain; write only the user name, because the \
@@ -80,12 +80,12 @@ fn user(s: Section<'_, '_>, home: Home<'_>) -> Option<(String, PasswordHash)> {
 }
 
 /// Reads the RADIUS servers, in the order in which they are tried.
-pub(super) fn radius(file: &Section<'_, '_>, home: Home<'_>) -> Option<Vec<Server>> {
+pub(super) fn radius(file: &Section<'_, '_>, home: Origin<'_>) -> Option<Vec<Server>> {
     let sections = file.tables("radius", RADIUS_MAX).into_iter();
     sections.map(|section| server(section, home)).collect()
 }
 
-fn server(s: Section<'_, '_>, home: Home<'_>) -> Option<Server> {
+fn server(s: Section<'_, '_>, home: Origin<'_>) -> Option<Server> {
     let name = s.required("name", text);
     let address = s.required("address", with_port);
     let secret = line(&s, home, SECRET);
@@ -110,7 +110,7 @@ fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
 /// Reads a one-line secret that is given inline or in a file.
 fn line(
     s: &Section<'_, '_>,
-    home: Home<'_>,
+    home: Origin<'_>,
     (as_text, in_file): (&'static str, &'static str),
 ) -> Option<At<Zeroizing<String>>> {
     let direct = s.optional(as_text, |value| text(value).map(Zeroizing::new));
@@ -155,7 +155,7 @@ fn of_file(path: &Path) -> Result<Zeroizing<String>, String> {
 /// Returns a message, meant to follow the file name, if the file is empty, is not UTF-8 or has
 /// several lines.
 pub(crate) fn line_of(octets: &[u8]) -> Result<Zeroizing<String>, &'static str> {
-    let octets = as_saved_elsewhere(Zeroizing::new(octets.to_vec()));
+    let octets = normalize_encoding(Zeroizing::new(octets.to_vec()));
     let text = std::str::from_utf8(&octets).map_err(|_| "the file is not valid UTF-8")?;
     let mut lines = text.lines();
     let line = lines.next().unwrap_or_default();

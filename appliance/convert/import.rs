@@ -47,7 +47,7 @@ pub use source::{Obstacle, Reason};
 use crate::common::plural::counted;
 use certificates::{Certificates, Folders};
 use daemon::Daemon;
-use estate::Estate;
+use estate::Resources;
 use files::Files;
 use keys::Keys;
 use proposals::unique;
@@ -181,7 +181,7 @@ impl Import {
     pub fn summary(&self) -> String {
         let obstacles = self.obstacles().into_iter();
         let obstacles: Vec<String> =
-            obstacles.map(|(kind, count)| format!("{count} {}", kind.of_many())).collect();
+            obstacles.map(|(kind, count)| format!("{count} {}", kind.summary_phrase())).collect();
         let (usable, all) = (self.usable(), self.connections.len());
         let mut summary = format!("{usable} of {} imported", counted(all, "connection"));
         if !obstacles.is_empty() {
@@ -206,7 +206,7 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
         .ok()
         .and_then(|it| it.parent().map(Path::to_owned))
         .unwrap_or_default();
-    let (estate, all) = (Estate::default(), Source::new(""));
+    let (estate, all) = (Resources::default(), Source::new(""));
     let mut reading = Reading { path, folder, files, estate, all, guessed_dialect: None };
     let sources = match is_ipsec(&text, path) {
         true => reading.ipsec_conf(&text, choices),
@@ -263,7 +263,7 @@ fn now_unix_s() -> u64 {
 fn result(
     sources: &[Source],
     sections: &[plan::Section],
-    estate: &Estate,
+    estate: &Resources,
     (path, guessed_dialect): (&Path, Option<Dialect>),
     [mut notes, mut left_out]: [Vec<String>; 2],
 ) -> Import {
@@ -343,7 +343,7 @@ struct Reading<'a> {
     path: &'a Path,
     folder: PathBuf,
     files: Files,
-    estate: Estate,
+    estate: Resources,
     /// A pseudo-connection that collects the global options.
     all: Source,
     guessed_dialect: Option<Dialect>,

@@ -69,12 +69,12 @@ impl Client {
     }
 
     /// Returns whether the client can verify only RSA and ECDSA signatures.
-    const fn knows_old_signatures(self) -> bool {
+    const fn lacks_ed25519(self) -> bool {
         matches!(self, Self::Apple | Self::Windows | Self::Android)
     }
 
     /// Returns whether the client supports pre-shared keys.
-    const fn knows_keys(self) -> bool {
+    const fn supports_psk(self) -> bool {
         !matches!(self, Self::Windows | Self::StrongswanApp)
     }
 }
@@ -138,7 +138,7 @@ fn check(client: Client, access: &Access) -> Result<(), Unusable> {
     let (name, connection) = (client.name(), &access.connection);
     let unusable = |what: &str, remedy: &str| Err(Unusable::new(format!("{name} {what}"), remedy));
     match access.way {
-        Way::Key if !client.knows_keys() => unusable(
+        Way::Key if !client.supports_psk() => unusable(
             "does not support pre-shared keys with IKEv2",
             "give these users a connection with auth = \"eap\" or \"certificate\"",
         ),
@@ -161,7 +161,7 @@ fn check(client: Client, access: &Access) -> Result<(), Unusable> {
             "set esn = \"allow\" in the connection",
         ),
         _ if access.is_shown()
-            && client.knows_old_signatures()
+            && client.lacks_ed25519()
             && access.shown_to_old_clients().is_none() =>
         {
             unusable(

@@ -8,10 +8,10 @@ use crate::common::clock;
 use crate::common::fair_queue::{FairQueue, Turn};
 use crate::common::pki::{Credentials, belongs_to_target};
 use crate::common::transport::{
-    ArrivalLimits, Arrivals, Drained, End, QueueLimits, Refusal, RefusalCounters,
+    ArrivalLimits, Drained, End, IncomingConnections, QueueLimits, Refusal, RefusalCounters,
 };
 use holdfast_cluster::{Epoch, TargetId};
-use holdfast_member::{OwnerNotice, TargetEvent};
+use holdfast_member::{OwnerAnnouncement, TargetEvent};
 use holdfast_packet::Nanos;
 use mio::{Interest, Registry, Token};
 use prost::Message;
@@ -41,12 +41,12 @@ const SHARE_PERCENT: u64 = 10;
 
 /// The listening socket and the targets that are connected.
 #[derive(Debug)]
-pub struct NoticeListener {
+pub struct AgentListener {
     own: u64,
     first_token: usize,
     /// The IDs of the configured targets, by name.
     targets: BTreeMap<String, u64>,
-    arrivals: Arrivals<TargetId>,
+    arrivals: IncomingConnections<TargetId>,
     events: VecDeque<(TargetId, TargetEvent)>,
     /// The ready connections of authenticated targets, by address.
     target_queue: FairQueue<Option<IpAddr>>,
@@ -58,7 +58,7 @@ pub struct NoticeListener {
     registry: Registry,
 }
 
-impl NoticeListener {
+impl AgentListener {
     /// Listens on `address` as member `own`. `targets` maps target names to IDs. The listener uses
     /// all poll tokens from `first_token` on.
     ///
@@ -74,7 +74,8 @@ impl NoticeListener {
     ) -> io::Result<Self> {
         let tokens = (Token(first_token), first_token.saturating_add(1));
         let shared = registry.try_clone()?;
-        let arrivals = Arrivals::bind("target", address, tokens, ARRIVALS, credentials, shared)?;
+        let arrivals =
+            IncomingConnections::bind("target", address, tokens, ARRIVALS, credentials, shared)?;
         Ok(Self {
             own,
             first_token,
@@ -103,7 +104,7 @@ impl NoticeListener {
     /// replacing.
     pub fn of_former_authority(&self, credentials: &Credentials) -> impl Iterator<Item = &str> {
         let certificates = self.arrivals.certificates();
-        let former = certificates.filter(|(_, it)| credentials.is_of_former_authority(it));
+        let former = certificates.filter(|(_, it)| credentials.is_from_previous_ca(it));
         former.filter_map(|(target, _)| {
             let named = self.targets.iter().find(|(_, id)| **id == target.0);
             named.map(|(name, _)| name.as_str())
@@ -131,7 +132,7 @@ impl NoticeListener {
 
     /// Sends an owner announcement to a target, if it is connected. The member repeats lost
     /// announcements.
-    pub fn send(&mut self, target: TargetId, notice: &OwnerNotice) {
+    pub fn send(&mut self, target: TargetId, notice: &OwnerAnnouncement) {
         let Some((token, arrived)) = self.arrivals.find_mut(target) else { return };
         arrived.channel.enqueue(notice_message(notice).encode_to_vec());
         if let Err(end) = arrived.channel.flush_all() {

@@ -28,7 +28,7 @@ mod settings;
 mod store;
 mod translate;
 
-pub use capture::CaptureWish;
+pub use capture::CaptureParams;
 pub use settings::{DigestKeys, settings as shown_settings, wish as settings_wish};
 pub use translate::{Context, Question, question, refusal, reply};
 
@@ -297,7 +297,7 @@ impl Server {
             match self.reserve.accept(listener, access) {
                 Ok(stream) => {
                     let user = crate::common::os::peer_user(&stream).unwrap_or(u32::MAX);
-                    self.welcome(now, stream, access, user);
+                    self.add_client(now, stream, access, user);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) => {
@@ -314,7 +314,7 @@ impl Server {
         self.queue(access).push(None, token);
     }
 
-    fn welcome(&mut self, now: Nanos, stream: UnixStream, access: Access, user: u32) {
+    fn add_client(&mut self, now: Nanos, stream: UnixStream, access: Access, user: u32) {
         if !self.make_room(access, user) {
             return;
         }

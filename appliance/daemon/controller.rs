@@ -35,16 +35,16 @@ mod telling;
 mod timer;
 
 use crate::common::ab_update::TrialWatch;
-use crate::common::clock::{self, Calendar};
-use crate::common::crash_proof::Ward;
-use crate::common::event_log::Chronicle;
+use crate::common::clock::{self, UnixTimeConverter};
+use crate::common::crash_proof::GuardianHandle;
+use crate::common::event_log::EventHistory;
 use crate::common::log::Control;
 use crate::common::signals::Signals;
 use crate::common::store::{StorageThread, Stored};
 use crate::common::transport::{Refusal, TransportEvent, Ways};
 use crate::common::vm_rollback::Rewound;
 use crate::config::Config;
-use crate::daemon::agent_listener::NoticeListener;
+use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::{Context, Question, Server, question, refusal, reply};
 use crate::daemon::auth::public_key::PublicKeyThreads;
 use crate::daemon::auth::radius::RadiusSockets;
@@ -58,7 +58,7 @@ use certificates::CertificateReader;
 use commits::Commits;
 pub use error::ControllerError;
 use events::EventLog;
-pub use foundation::Foundation;
+pub use foundation::EventLoop;
 use holdfast_api::{FailureKind, ResponseKind, Service};
 use holdfast_cluster::MemberId;
 use holdfast_datapath::{COUNTERS_LEN, CountersView, LeaseCell, Metric, TablesPublisher};
@@ -122,7 +122,7 @@ const FAREWELL_MS: u64 = 1_000;
 const FAREWELL_FORWARDING_MS: u64 = 250;
 
 /// The request ID of the switchover on shutdown. The control server numbers its requests from 1.
-const FAREWELL: u64 = 0;
+const SHUTDOWN_REQUEST: u64 = 0;
 
 /// The components of the controller.
 #[derive(Debug)]
@@ -130,13 +130,13 @@ pub struct Parts {
     /// The configuration.
     pub config: Config,
     /// The poll instance with which the sockets are registered.
-    pub foundation: Foundation,
+    pub foundation: EventLoop,
     /// The member's state machine.
     pub member: Member,
     /// The connections to the other members.
     pub transport: Ways,
     /// The listener for target agents, if one is configured.
-    pub notices: Option<NoticeListener>,
+    pub notices: Option<AgentListener>,
     /// The RADIUS client.
     pub radius: RadiusSockets,
     /// The threads for key exchanges, certificates and EAP-TLS.
@@ -165,7 +165,7 @@ pub struct Parts {
     /// cluster.
     pub settings_seed: u64,
     /// The state shared with the guardian, or `None` if it could not be set up.
-    pub ward: Option<Ward>,
+    pub ward: Option<GuardianHandle>,
     /// The log of the process.
     pub log: Control,
 }
@@ -186,7 +186,7 @@ pub struct Controller {
     intake: Intake,
     capture: Option<Capture>,
     events: EventLog,
-    chronicle: Chronicle,
+    chronicle: EventHistory,
     /// The time at which a temporary log level expires.
     talkative_until: Option<Nanos>,
     /// A description of the lack of disk space for the replicated log, if any.
@@ -200,7 +200,7 @@ pub struct Controller {
     links_up: [u32; 2],
     next_housekeeping: Nanos,
     workers_checked: Nanos,
-    calendar: Calendar,
+    calendar: UnixTimeConverter,
     started: Nanos,
     started_unix_ms: u64,
     /// The time at which the daemon exits, once shutdown has begun.
@@ -238,7 +238,7 @@ impl Controller {
             intake: Intake::new(),
             capture: None,
             events: EventLog::new(&parts.config),
-            chronicle: Chronicle::new(parts.log.recorder.clone()),
+            chronicle: EventHistory::new(parts.log.recorder.clone()),
             talkative_until: None,
             shortage: None,
             storage_failed: false,
@@ -248,7 +248,7 @@ impl Controller {
             links_up: [0; 2],
             next_housekeeping: Nanos::ZERO,
             workers_checked: Nanos::ZERO,
-            calendar: Calendar::new(clock::now(), clock::unix_ms()),
+            calendar: UnixTimeConverter::new(clock::now(), clock::unix_ms()),
             started: clock::now(),
             started_unix_ms: clock::unix_ms(),
             ends: None,
@@ -275,10 +275,10 @@ impl Controller {
             tracing::info!(%error, "cannot use real-time scheduling; high CPU load on this machine may delay a failover");
         }
         let (lease, wake) = (self.parts.lease.clone(), self.parts.foundation.wake());
-        let locks = self.parts.ward.as_ref().map(Ward::locks);
+        let locks = self.parts.ward.as_ref().map(GuardianHandle::locks);
         let silence = move || {
             if let Some(locks) = locks {
-                locks.make_void();
+                locks.invalidate();
             }
             lease.set(Nanos::ZERO);
             wake();
@@ -295,7 +295,7 @@ impl Controller {
 
     fn turns(&mut self) -> Result<(), ControllerError> {
         let mut events = Events::with_capacity(EVENTS_MAX);
-        let tick_ns = self.parts.config.cluster.timing.clockwork().tick_ns();
+        let tick_ns = self.parts.config.cluster.timing.election_timing().tick_ns();
         self.follow_level();
         self.carry_out()?;
         self.look_at_file();
@@ -333,11 +333,11 @@ impl Controller {
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
         let parts = &mut self.parts;
         let retry = (!self.backlog.is_empty()).then(|| clock::now().plus_ms(BACKLOG_RETRY_MS));
-        let tick_ns = parts.config.cluster.timing.clockwork().tick_ns();
+        let tick_ns = parts.config.cluster.timing.election_timing().tick_ns();
         let deadline = [
             parts.member.latest_deadline(),
             parts.transport.poll_timeout(),
-            parts.notices.as_ref().and_then(NoticeListener::poll_timeout),
+            parts.notices.as_ref().and_then(AgentListener::poll_timeout),
             parts.server.poll_timeout(),
             parts.radius.poll_timeout(),
             Some(self.next_housekeeping),
@@ -350,7 +350,7 @@ impl Controller {
         ];
         let deadline = deadline.into_iter().flatten().min();
         let due = deadline.is_some_and(|deadline| deadline <= clock::now());
-        let unread = parts.notices.as_ref().is_some_and(NoticeListener::has_unread);
+        let unread = parts.notices.as_ref().is_some_and(AgentListener::has_unread);
         let unread = unread || parts.radius.has_unread();
         let at_once = due || self.hurry || unread || parts.transport.has_unfinished();
         let timeout = at_once.then_some(Duration::ZERO);
@@ -398,16 +398,16 @@ impl Controller {
             );
             self.service.stopping();
             self.parts.member.handle(clock::now(), Input::Stopping);
-            self.say_farewell();
+            self.begin_shutdown();
         }
     }
 
     /// Starts a switchover if this member is the owner, and schedules the exit.
-    fn say_farewell(&mut self) {
+    fn begin_shutdown(&mut self) {
         let now = clock::now();
         self.ends = Some(now.plus_ms(FAREWELL_MS));
         let request = OperatorRequest::Handover { to: None };
-        self.parts.member.handle(now, Input::Operator { id: FAREWELL, request });
+        self.parts.member.handle(now, Input::Operator { id: SHUTDOWN_REQUEST, request });
     }
 
     /// Passes all pending input to the member.
@@ -425,7 +425,7 @@ impl Controller {
     }
 
     fn take_stored(&mut self) -> Result<(), ControllerError> {
-        while let Some(stored) = self.parts.storage.poll_news() {
+        while let Some(stored) = self.parts.storage.poll_report() {
             match stored {
                 Stored::Persisted(number) => self.handle(Input::Persisted(number))?,
                 // The member switches over if it is the owner, and then ends the process.
@@ -475,7 +475,7 @@ impl Controller {
     }
 
     fn take_targets(&mut self) -> Result<(), ControllerError> {
-        while let Some(said) = self.parts.notices.as_mut().and_then(NoticeListener::poll_event) {
+        while let Some(said) = self.parts.notices.as_mut().and_then(AgentListener::poll_event) {
             let (target, event) = said;
             self.handle(Input::Target { target, event })?;
         }
@@ -563,7 +563,7 @@ impl Controller {
             notices.handle_timeout(now);
         }
         self.look_after_ports()?;
-        let tick_ns = self.parts.config.cluster.timing.clockwork().tick_ns();
+        let tick_ns = self.parts.config.cluster.timing.election_timing().tick_ns();
         // A heartbeat may come a little early.
         if now.since(self.workers_checked) >= tick_ns - tick_ns / 4 {
             self.workers_checked = now;
@@ -577,11 +577,11 @@ impl Controller {
             self.end_capture_without_reader();
             self.events.let_time_pass(now);
             self.take_events();
-            self.quieten_log(now);
+            self.restore_log_level(now);
             self.look_at_file_when_due(now);
             self.tell_service_manager(now);
             self.follow_level();
-            self.tell_figures()?;
+            self.publish_counters()?;
             self.look_at_resources(now)?;
         }
         let now = clock::now();
@@ -615,12 +615,12 @@ impl Controller {
             );
             self.port_lost = true;
             if self.ends.is_none() {
-                self.say_farewell();
+                self.begin_shutdown();
             }
         }
         for (at, side) in [Side::Outside, Side::Inside].into_iter().enumerate() {
             let up = self.parts.workers.link_up(side);
-            let links = self.parts.workers.links_below(side);
+            let links = self.parts.workers.bond_links_up(side);
             let (Some(known), Some(known_links)) =
                 (self.ports_up.get_mut(at), self.links_up.get_mut(at))
             else {
@@ -666,7 +666,7 @@ impl Controller {
     }
 
     /// Publishes the worker and port counters, and reports the packet count to the member.
-    fn tell_figures(&mut self) -> Result<(), ControllerError> {
+    fn publish_counters(&mut self) -> Result<(), ControllerError> {
         if self.parts.workers.count() == 0 {
             return Ok(());
         }
@@ -710,7 +710,9 @@ impl Controller {
                     }
                 }
                 Output::PublishTables(tables) => self.backlog.push(Order::Tables(tables)),
-                Output::Operator { id: FAREWELL, reply } => self.take_farewell(&reply),
+                Output::Operator { id: SHUTDOWN_REQUEST, reply } => {
+                    self.handle_shutdown_reply(&reply)
+                }
                 Output::Operator { id: FILE_EDITS, reply } => self.take_file_reply(&reply),
                 Output::ReadSettings { purpose, settings } => {
                     self.parts.settings.give(Task::Read(purpose, settings));
@@ -760,7 +762,7 @@ impl Controller {
                 Output::Halt { reason } => return Err(ControllerError::HaltedForGood(reason)),
             }
         }
-        self.give_orders()
+        self.flush_backlog()
     }
 
     /// Sets the workers' lease. A new lease is queued behind earlier commands, so that no worker
@@ -795,7 +797,7 @@ impl Controller {
         self.parts.transport.set_members(addresses, retired);
     }
 
-    fn give_orders(&mut self) -> Result<(), ControllerError> {
+    fn flush_backlog(&mut self) -> Result<(), ControllerError> {
         let (parts, rewound) = (&mut self.parts, &self.rewound);
         parts.tables.catch_up();
         let give = |order| match order {
@@ -822,7 +824,7 @@ impl Controller {
 
     /// Handles the result of the switchover on shutdown. After a success, the daemon stays up
     /// briefly to forward late frames.
-    fn take_farewell(&mut self, reply: &OperatorReply) {
+    fn handle_shutdown_reply(&mut self, reply: &OperatorReply) {
         let handed_over = matches!(reply, OperatorReply::Done(_));
         let how = if handed_over { "after" } else { "without" };
         tracing::info!(outcome = ?reply, "shutting down {how} a switchover");

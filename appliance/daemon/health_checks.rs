@@ -313,8 +313,8 @@ fn ask(own: Ipv4Addr, target: Ipv4Addr, check: &Check) -> Result<(), Failure> {
     let stream = DeadlineStream::new(&connected, EXCHANGE_LIMIT, LIMIT);
     match check {
         Check::Tcp { .. } => Ok(()),
-        Check::Http { path, .. } => Ok(ask_for_page(stream, target, path)?),
-        Check::Tls { name, .. } => Ok(ask_for_certificate(stream, name)?),
+        Check::Http { path, .. } => Ok(check_http(stream, target, path)?),
+        Check::Tls { name, .. } => Ok(check_tls(stream, name)?),
     }
 }
 
@@ -350,7 +350,7 @@ fn finish_connecting(socket: Socket) -> io::Result<TcpStream> {
     Ok(socket.into())
 }
 
-fn ask_for_page(mut stream: DeadlineStream<'_>, host: Ipv4Addr, path: &str) -> io::Result<()> {
+fn check_http(mut stream: DeadlineStream<'_>, host: Ipv4Addr, path: &str) -> io::Result<()> {
     // Send the request in one write: a server may answer the first segment and close, and further
     // segments would then reset the connection.
     let request = format!(
@@ -397,9 +397,9 @@ fn skip_headers(reader: &mut impl BufRead) -> io::Result<()> {
 
 /// Completes a TLS handshake and checks that the server's certificate is for `name`. Verifying the
 /// issuer is left to the target's clients.
-fn ask_for_certificate(mut stream: DeadlineStream<'_>, name: &str) -> io::Result<()> {
+fn check_tls(mut stream: DeadlineStream<'_>, name: &str) -> io::Result<()> {
     let provider = Arc::new(ring::default_provider());
-    let verifier = Arc::new(NameAlone { provider: Arc::clone(&provider) });
+    let verifier = Arc::new(NameOnlyVerifier { provider: Arc::clone(&provider) });
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
@@ -416,11 +416,11 @@ fn ask_for_certificate(mut stream: DeadlineStream<'_>, name: &str) -> io::Result
 
 /// A verifier that accepts any certificate with the expected name, regardless of its issuer.
 #[derive(Debug)]
-struct NameAlone {
+struct NameOnlyVerifier {
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for NameAlone {
+impl ServerCertVerifier for NameOnlyVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

@@ -34,7 +34,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::Builder;
-pub use translator::{Job, Translated, Translator};
+pub use translator::{Job, SecretRedactor, Translated};
 
 /// The number of tasks that may wait for the thread: one for each possible plan, and as many for
 /// changes and the file.
@@ -110,7 +110,7 @@ pub struct SettingsReader {
     /// The error results of tasks that did not fit into the queue.
     overruns: VecDeque<News>,
     /// The thread that handles operators' messages about the shared configuration.
-    pub translator: Translator,
+    pub translator: SecretRedactor,
 }
 
 /// The initial state of the settings thread.
@@ -162,7 +162,7 @@ impl SettingsReader {
     /// Fails if a thread cannot be started or the system provides no random numbers.
     pub fn start(origin: Origin, wake: impl Fn() + Send + Sync + 'static) -> io::Result<Self> {
         let wake = Arc::new(wake);
-        let translator = Translator::start(origin.seed, wake.clone())?;
+        let translator = SecretRedactor::start(origin.seed, wake.clone())?;
         let (tasks, received) = bounded(TASKS_MAX);
         // The channel holds at most two results per task.
         let (report, news) = unbounded();
@@ -184,7 +184,7 @@ impl SettingsReader {
     }
 
     /// Returns the thread's next result, if there is one.
-    pub fn poll_news(&mut self) -> Option<News> {
+    pub fn poll_report(&mut self) -> Option<News> {
         self.overruns.pop_front().or_else(|| self.news.try_recv().ok())
     }
 }

@@ -1,10 +1,10 @@
 //! Startup of the daemon. Each step runs only if the previous step succeeded.
 
 use crate::common::clock;
-use crate::common::crash_proof::{Proof, Ward};
+use crate::common::crash_proof::{GuardianHandle, Proof};
 use crate::common::life_locks::LifeLocks;
 use crate::common::log::Control;
-use crate::common::os::stay_in_memory;
+use crate::common::os::lock_memory;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::stats;
 use crate::common::store::{Store, StoreError, promise};
@@ -13,7 +13,7 @@ use crate::config::shared::Document;
 use crate::config::{Config, ConfigError, Finalize, replica_config};
 use crate::daemon::auth::eap_tls::TlsServer;
 use crate::daemon::auth::public_key::PublicKeyThreads;
-use crate::daemon::controller::{Controller, ControllerError, Foundation, Parts};
+use crate::daemon::controller::{Controller, ControllerError, EventLoop, Parts};
 use crate::daemon::health_checks::Checker;
 use crate::daemon::platform::host_monitor::HostWatch;
 use crate::daemon::settings::{Origin, SettingsReader};
@@ -21,7 +21,7 @@ use crate::daemon::worker::{self, WorkerError, WorkerPlan, WorkerSet};
 use holdfast_cluster::MemberId;
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::{CryptoError, Level};
-use holdfast_datapath::{LeaseCell, MemberAddresses, Prefix, Stations, TablesPublisher};
+use holdfast_datapath::{LeaseCell, MemberAddresses, PortMacs, Prefix, TablesPublisher};
 use holdfast_ike::IkeConfig;
 use holdfast_member::{
     Addresses, Member, MemberConfig, MemberError, SharedConfig, SuccessionPolicy, Traffic,
@@ -70,7 +70,7 @@ impl DaemonError {
     /// Returns whether the error is permanent: a restart would fail in the same way until an
     /// operator fixes the cause.
     #[must_use]
-    pub const fn is_for_good(&self) -> bool {
+    pub const fn is_permanent(&self) -> bool {
         matches!(self, Self::Member(_) | Self::Controller(ControllerError::HaltedForGood(_)))
     }
 }
@@ -88,7 +88,7 @@ fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> DaemonError {
 pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError> {
     choose_aead(config.traffic.as_ref().and_then(|traffic| traffic.dpdk.aead))
         .map_err(DaemonError::SelfTest)?;
-    if let Err(error) = stay_in_memory() {
+    if let Err(error) = lock_memory() {
         tracing::info!(%error, "cannot lock memory; keys may be written to swap, and swapping may delay heartbeats");
     }
     if let Some(demand) = config.traffic.as_ref().and_then(config::packet_memory::Demand::of) {
@@ -99,7 +99,7 @@ pub fn run(config: Config, path: &Path, log: Control) -> Result<(), DaemonError>
     let cluster = &config.cluster;
     let credentials = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key)?;
     let store = open_store(&config, &credentials)?;
-    if clock::stops_with_the_machine() {
+    if clock::stops_during_vm_pause() {
         tracing::warn!(
             "the clock of this virtual machine (kvm-clock) stops while the machine is paused: if this member is \
              the owner, run `holdfast switchover` before you pause, migrate or snapshot the machine"
@@ -145,9 +145,9 @@ pub(crate) fn open_store(config: &Config, credentials: &Credentials) -> Result<S
     let cluster = credentials.cluster_seed("data directory");
     let member = format!("member {} of cluster {cluster:016x}", config.member.id);
     let store = Store::open(&config.member.data_dir, &member)?;
-    promise::outlast(
+    promise::wait_for_previous_promise(
         &config.member.data_dir,
-        &config.cluster.timing.clockwork(),
+        &config.cluster.timing.election_timing(),
         store.incarnation,
     )?;
     if let Some(torn) = &store.torn_tail {
@@ -210,17 +210,17 @@ fn assemble(
 ) -> Result<Parts, DaemonError> {
     let config = shared.config.clone();
     let incarnation = store.incarnation;
-    let foundation = Foundation::new().map_err(io("cannot create the event loop"))?;
+    let foundation = EventLoop::new().map_err(io("cannot create the event loop"))?;
     let lease = LeaseCell::new();
     let mut tables = TablesPublisher::new();
     let seed = fresh_seed()?;
     let mut ward = ward(&config, Member::process_of(&seed));
-    let locks = ward.as_ref().map(Ward::locks);
+    let locks = ward.as_ref().map(GuardianHandle::locks);
     let workers = start_workers(&config, &foundation, (&lease, locks), &mut tables)?;
     if let Some(ward) = &mut ward {
         ward.expect(workers.count());
     }
-    let stations = Stations { outside: workers.outside_mac(), inside: workers.inside_mac() };
+    let stations = PortMacs { outside: workers.outside_mac(), inside: workers.inside_mac() };
     let kernel_ports = foundation
         .kernel_ports(&config, stations)
         .map_err(io("cannot create a kernel interface"))?;
@@ -306,10 +306,14 @@ fn assemble(
 
 /// Sets up the state that the guardian (crash monitor) needs. Without it, a crash is detected only
 /// when the lease expires.
-fn ward(config: &Config, process: u64) -> Option<Ward> {
+fn ward(config: &Config, process: u64) -> Option<GuardianHandle> {
     let config::Cluster { ca, certificate, key, .. } = config.cluster.clone();
-    let ward =
-        Ward::new(&config.member.socket, config.member.id, process, Proof { ca, certificate, key });
+    let ward = GuardianHandle::new(
+        &config.member.socket,
+        config.member.id,
+        process,
+        Proof { ca, certificate, key },
+    );
     ward.inspect_err(|error| tracing::warn!(%error, "the guardian (crash monitor) cannot watch this daemon; the other members will take longer to detect a crash")).ok()
 }
 
@@ -330,7 +334,7 @@ fn statistics(config: &Config, workers: &WorkerSet) -> Result<stats::Writer, Dae
 
 fn start_workers(
     config: &Config,
-    foundation: &Foundation,
+    foundation: &EventLoop,
     (lease, locks): (&LeaseCell, Option<&'static LifeLocks>),
     tables: &mut TablesPublisher,
 ) -> Result<WorkerSet, WorkerError> {
@@ -344,7 +348,7 @@ fn start_workers(
         dpdk: traffic.dpdk.clone(),
         lease: lease.clone(),
         locks,
-        timing: config.cluster.timing.clockwork(),
+        timing: config.cluster.timing.election_timing(),
         wake: Arc::new(foundation.wake()),
     };
     worker::start(&plan, tables)
@@ -375,7 +379,7 @@ fn member_config(
         timing,
         traffic: config.traffic.as_ref().map(|traffic| Traffic {
             addresses: addresses_of(traffic),
-            stations: Stations { outside: workers.outside_mac(), inside: workers.inside_mac() },
+            stations: PortMacs { outside: workers.outside_mac(), inside: workers.inside_mac() },
             virtual_router: traffic.addresses.virtual_router,
             own: MemberAddresses {
                 v4: [traffic.outside.address, traffic.inside.address],

@@ -47,23 +47,23 @@ pub use steering::MovingAddresses;
 
 use crate::common::life_locks::LifeLocks;
 use crate::config;
-use builder::{Ends, Supplies};
+use builder::{Ends, WorkerBuilder};
 use holdfast_datapath::{
     Counters, DropReason, Handoff, LeaseCell, Metric, PuntClass, TablesPublisher, WorkerCommand,
     WorkerEvent,
 };
 use holdfast_dpdk_wrap::{DpdkError, Eal, Mbuf, Mempool, PortStatistics};
 use holdfast_ike::EspKinds;
-use holdfast_member::WorkerWatch;
+use holdfast_member::WorkerWatchdog;
 use holdfast_packet::{BURST, MacAddr, Nanos, Side};
 use holdfast_replica::Timing;
-use port_monitor::Lookout;
+use port_monitor::PortMonitor;
 use ports::Ports;
 use queues::{QueueCounts, QueueWatch, Sample};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
-use thread::{Bells, ThreadOptions, WorkerThread};
+use thread::{ThreadOptions, WakeSignals, WorkerThread};
 
 /// The configuration for starting the workers.
 pub struct WorkerPlan {
@@ -153,7 +153,7 @@ pub struct WorkerSet {
     inside_port: usize,
     hashed_esp: EspKinds,
     /// `None` for a witness.
-    lookout: Option<Lookout>,
+    lookout: Option<PortMonitor>,
     /// `None` for a witness.
     dpdk: Option<(Eal, Mempool)>,
     /// The dead-queue detectors of the outside and inside ports.
@@ -165,8 +165,8 @@ pub struct WorkerSet {
 #[derive(Debug)]
 struct Controls {
     ends: Ends,
-    bells: Arc<Bells>,
-    watch: WorkerWatch,
+    bells: Arc<WakeSignals>,
+    watch: WorkerWatchdog,
 }
 
 /// Starts DPDK, the ports and one thread for each queue pair. The workers poll at once; without a
@@ -186,7 +186,7 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
     let ports = [Some(outside), inside, local.map(|(port, _)| port)];
     // With several workers, packets also arrive from other workers, which no port signals.
     let mut sockets = if count == 1 { ports::sockets(&ports) } else { Vec::new() };
-    let lookout = Lookout::start(ports, Arc::clone(&plan.wake)).map_err(WorkerError::Thread)?;
+    let lookout = PortMonitor::start(ports, Arc::clone(&plan.wake)).map_err(WorkerError::Thread)?;
     let mut set = WorkerSet {
         stations,
         inside_port,
@@ -201,8 +201,8 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
     for (number, (queues, handoff)) in
         (0..count).zip(queues.into_iter().zip(Handoff::<Mbuf>::mesh(count)))
     {
-        let bells = Arc::new(Bells::new(&plan.wake));
-        let supplies = Supplies {
+        let bells = Arc::new(WakeSignals::new(&plan.wake));
+        let supplies = WorkerBuilder {
             local: local_queues.next().zip(station),
             handoff,
             tables: tables.reader(),
@@ -228,7 +228,7 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
             }
         }?;
         set.threads.push(thread);
-        set.workers.push(Controls { ends, bells, watch: WorkerWatch::new(plan.timing) });
+        set.workers.push(Controls { ends, bells, watch: WorkerWatchdog::new(plan.timing) });
     }
     Ok(set)
 }
@@ -397,8 +397,8 @@ impl WorkerSet {
     }
 
     /// Returns a bit mask of the member links that are up, if the side's port is a bond.
-    pub fn links_below(&self, side: Side) -> u32 {
-        let seen = self.lookout.as_ref().map(Lookout::last);
+    pub fn bond_links_up(&self, side: Side) -> u32 {
+        let seen = self.lookout.as_ref().map(PortMonitor::last);
         seen.and_then(|seen| seen.below.get(self.port_of(side)).copied()).unwrap_or(0)
     }
 
@@ -412,7 +412,7 @@ impl WorkerSet {
 
     /// Returns whether the link of a side's port is up.
     pub fn link_up(&self, side: Side) -> bool {
-        let seen = self.lookout.as_ref().map(Lookout::last);
+        let seen = self.lookout.as_ref().map(PortMonitor::last);
         seen.is_some_and(|seen| seen.up.get(self.port_of(side)) == Some(&true))
     }
 
@@ -425,14 +425,14 @@ impl WorkerSet {
     /// Returns the counters of a side's port, which are up to 100 ms old. They are zero if the
     /// device is gone.
     pub fn port_statistics(&self, side: Side) -> PortStatistics {
-        let seen = self.lookout.as_ref().map(Lookout::last);
+        let seen = self.lookout.as_ref().map(PortMonitor::last);
         seen.and_then(|seen| seen.statistics.get(side.index())).copied().unwrap_or_default()
     }
 
     /// Returns the frames lost at the ports since the start, in the order of [`port_loss_names`].
     /// The counts are up to 100 ms old.
     pub fn port_losses(&self) -> [u64; PORT_LOSSES_LEN] {
-        let seen = self.lookout.as_ref().map(Lookout::last);
+        let seen = self.lookout.as_ref().map(PortMonitor::last);
         seen.map_or([0; PORT_LOSSES_LEN], |seen| {
             crate::common::port_losses::port_losses(&seen.statistics, self.unsent_frames)
         })

@@ -27,7 +27,7 @@ mod page;
 mod places;
 mod sample;
 
-pub use door::{Door, DoorError};
+pub use door::{Listener, ListenerError};
 pub(crate) use sample::{Connection, Sample, Source};
 
 use history::History;
@@ -75,7 +75,7 @@ struct Cache(Option<(Instant, Result<Arc<Sample>, String>)>);
 ///
 /// # Errors
 /// When a thread cannot be started.
-pub fn run(socket: &Path, door: &Door, probes: Option<Door>) -> io::Result<()> {
+pub fn run(socket: &Path, door: &Listener, probes: Option<Listener>) -> io::Result<()> {
     let exporter = Arc::new(Exporter::new(socket));
     let observer = Arc::clone(&exporter);
     thread::Builder::new().name("observer".into()).spawn(move || {

@@ -23,7 +23,7 @@ mod link;
 
 pub use clones::WithoutCloneDetection;
 
-use crate::common::crash_proof::{Charge, locks_beside};
+use crate::common::crash_proof::{WatchInfo, locks_beside};
 use crate::common::life_locks::Watched;
 use crate::common::vm_rollback::KernelLog;
 use clones::CloneCheck;
@@ -127,7 +127,7 @@ pub fn run(socket: &Path, policy: WithoutCloneDetection) -> io::Result<()> {
     let _ordinary = crate::common::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
     let mut awaited: Option<Arc<Death>> = None;
     loop {
-        if let Ok(charge) = Charge::read(socket) {
+        if let Ok(charge) = WatchInfo::read(socket) {
             let log = || KernelLog::open(charge.kernel_log_from);
             look_at(&charge, socket, &mut awaited, || {
                 CloneCheck::new(Path::new("/"), log(), policy)
@@ -140,7 +140,7 @@ pub fn run(socket: &Path, policy: WithoutCloneDetection) -> io::Result<()> {
 /// Starts watching the process in `charge` if it is new, and updates the connections to the members
 /// listed there.
 fn look_at(
-    charge: &Charge,
+    charge: &WatchInfo,
     socket: &Path,
     awaited: &mut Option<Arc<Death>>,
     clones: impl FnOnce() -> CloneCheck,
@@ -218,7 +218,7 @@ fn start(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::common::clock;
-    use crate::common::crash_proof::{Proof, Ward};
+    use crate::common::crash_proof::{GuardianHandle, Proof};
     use crate::common::pki::{self, Credentials};
     use crate::common::transport::{Transport, TransportEvent};
     use mio::{Events, Poll};
@@ -266,7 +266,7 @@ mod tests {
         let (ready, is_ready) = mpsc::channel();
         let (path, own) = (socket.clone(), proof(folder.path(), 1));
         let daemon = thread::spawn(move || {
-            let mut ward = Ward::new(&path, 1, PROCESS, own).unwrap();
+            let mut ward = GuardianHandle::new(&path, 1, PROCESS, own).unwrap();
             ward.tell(BTreeMap::from([(2, vec![address])])).unwrap();
             ready.send(()).unwrap();
             let _told = ends.recv();
@@ -281,7 +281,7 @@ mod tests {
             Transport::new(2, address, BTreeMap::new(), credentials, registry, 100).unwrap();
 
         let mut awaited = None;
-        let charge = Charge::read(&socket).unwrap();
+        let charge = WatchInfo::read(&socket).unwrap();
         look_at(&charge, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
         look_at(&charge, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
         drop(end);

@@ -157,7 +157,7 @@ impl HugepageTurn {
     /// Waits until no other process has its turn, for a limited time.
     #[must_use]
     pub fn wait() -> Self {
-        Self { _lock: wait_for_turn(Path::new(HUGEPAGES_LOCK)) }
+        Self { _lock: lock_hugepages(Path::new(HUGEPAGES_LOCK)) }
     }
 }
 
@@ -266,7 +266,7 @@ impl Drop for RegisteredThread {
 
 /// Returns the locked file, or `None` if the lock cannot be taken. The process then starts without
 /// waiting for others.
-fn wait_for_turn(path: &Path) -> Option<fs::File> {
+fn lock_hugepages(path: &Path) -> Option<fs::File> {
     let file = fs::File::open(path)
         .or_else(|_| fs::File::create_new(path))
         .or_else(|_| fs::File::open(path))
@@ -380,10 +380,10 @@ mod tests {
     #[test]
     fn hugepages_lock_is_exclusive() {
         let path = std::env::temp_dir().join(format!("holdfast-hugepages-{}", std::process::id()));
-        let turn = wait_for_turn(&path).expect("nobody else has it");
+        let turn = lock_hugepages(&path).expect("nobody else has it");
         assert!(fs::File::open(&path).unwrap().try_lock().is_err());
         drop(turn);
-        assert!(wait_for_turn(&path).is_some());
+        assert!(lock_hugepages(&path).is_some());
         fs::remove_file(path).unwrap();
     }
 

@@ -266,7 +266,7 @@ impl Port<Started> {
 
     /// Simulates the driver's reset event. Returns `false` if the event cannot be simulated.
     #[cfg(feature = "testing")]
-    pub fn pretend_reset(&self) -> bool {
+    pub fn simulate_reset(&self) -> bool {
         use std::ffi::c_char;
         unsafe extern "C" {
             fn dlsym(handle: *mut c_void, name: *const c_char) -> *mut c_void;
@@ -313,7 +313,7 @@ impl Port<Started> {
 
     /// Returns whether the link of the port `name`, such as a member of this bond, is up. Returns
     /// `false` if there is no such port.
-    pub fn link_below(&self, name: &str) -> bool {
+    pub fn member_link_is_up(&self, name: &str) -> bool {
         let Ok(name) = c_string(name) else { return false };
         let (mut id, mut up, mut speed_mbps) = (0, 0, 0);
         // SAFETY: a C string and a place for the answer; the environment is up.
@@ -426,10 +426,10 @@ impl OpenDevice {
     fn watch(&self) -> Result<(), DpdkError> {
         for event in [sys::RTE_ETH_EVENT_INTR_RESET, sys::RTE_ETH_EVENT_INTR_RMV] {
             let lost = ptr::from_ref(self.lost).cast_mut().cast();
-            // SAFETY: an open port; `note_loss` expects a pointer to this flag, which is never
+            // SAFETY: an open port; `on_device_lost` expects a pointer to this flag, which is never
             // freed.
             let code = unsafe {
-                sys::rte_eth_dev_callback_register(self.id, event, Some(note_loss), lost)
+                sys::rte_eth_dev_callback_register(self.id, event, Some(on_device_lost), lost)
             };
             check(code, "rte_eth_dev_callback_register", &self.name)?;
         }
@@ -484,7 +484,7 @@ impl Running {
 }
 
 /// Sets the flag that [`OpenDevice::watch`] registered. A DPDK thread calls this function.
-unsafe extern "C" fn note_loss(
+unsafe extern "C" fn on_device_lost(
     _port: u16,
     _event: sys::rte_eth_event_type,
     lost: *mut c_void,

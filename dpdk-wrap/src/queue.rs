@@ -199,7 +199,7 @@ impl QueuePair {
     /// Makes [`keep_up`](PacketPort::keep_up) call the driver, so that the bonding driver can send
     /// its own frames.
     #[must_use]
-    pub fn of_bond(self) -> Self {
+    pub fn for_bond(self) -> Self {
         Self { is_bond: true, ..self }
     }
 

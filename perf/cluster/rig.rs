@@ -4,8 +4,8 @@ use crate::case::{Direction, Load};
 use crate::switch::{BARE_WORKER, Setting, Switch};
 use crate::traffic::Traffic;
 use crate::{Arguments, Result};
-use holdfast_testbed::bed::{Bed, BedOptions};
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::bed::{Testbed, TestbedOptions};
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::{Cluster, ClusterOptions, Profile, Programs};
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::process::{Process, run};
@@ -54,7 +54,7 @@ pub(crate) struct Rig {
     memory_mb: u32,
     cpus: usize,
     bare_namespace: Namespace,
-    bed: Bed,
+    bed: Testbed,
 }
 
 impl Rig {
@@ -72,7 +72,7 @@ impl Rig {
             return Err(format!("four workers need {memory_mb} MiB of hugepages each, but only {free_mb} MiB are free; lower --memory-mb").into());
         }
         let size = Size { members: 3, targets: 1 };
-        let bed = Bed::build(&BedOptions {
+        let bed = Testbed::build(&TestbedOptions {
             size,
             large_file_bytes: 1 << 10,
             limit_bytes_per_s: 1 << 20,
@@ -225,7 +225,7 @@ impl Rig {
 
     /// Copies the members' logs to a directory.
     pub(crate) fn keep_logs(&self, directory: &std::path::Path) -> Result {
-        Ok(self.bed.keep_files(directory).map(drop)?)
+        Ok(self.bed.save_files(directory).map(drop)?)
     }
 }
 
@@ -234,7 +234,7 @@ fn lock(traffic: &Mutex<Traffic>) -> MutexGuard<'_, Traffic> {
 }
 
 /// Creates two ports like a member's, which lead nowhere.
-fn bare_namespace(bed: &Bed) -> std::result::Result<Namespace, BedError> {
+fn bare_namespace(bed: &Testbed) -> std::result::Result<Namespace, TestbedError> {
     let namespace = Namespace::create(&format!("{}-bare", bed.topology.wires.name()))?;
     let [outside, inside] = [member_outside_mac(BARE_WORKER), member_inside_mac(BARE_WORKER)]
         .map(holdfast_packet::MacAddr);

@@ -7,7 +7,7 @@ use crate::support::report::Row;
 use crate::{cpu_ms, figure};
 use allocation_counter::measure as count;
 use holdfast_cluster::MemberId;
-use holdfast_datapath::{Stations, Tables, WorkerCommand, WorkerEvent};
+use holdfast_datapath::{PortMacs, Tables, WorkerCommand, WorkerEvent};
 use holdfast_ike::Datagram;
 use holdfast_ipsec::{InboundSa, OutboundSa, Spi};
 use holdfast_member::{Input, Member, MemberConfig, Output, Traffic};
@@ -84,7 +84,7 @@ impl Cluster {
     fn new() -> Self {
         let now = Nanos::from_secs(1);
         let node = |id: MemberId| {
-            let stations = Stations {
+            let stations = PortMacs {
                 outside: MacAddr([2, 0, 0, 0, 0, id.0 as u8]),
                 inside: MacAddr([2, 0, 0, 1, 0, id.0 as u8]),
             };
@@ -130,7 +130,7 @@ impl Cluster {
                     peer.hears(self.now, &datagram);
                 }
             }
-            self.pass_to(self.now.plus_us(GROUP_US / 10));
+            self.advance_to(self.now.plus_us(GROUP_US / 10));
             assert!(self.now < end.plus_ms(1_000), "every peer connects");
         }
         self.run_until(end.max(self.now));
@@ -139,12 +139,12 @@ impl Cluster {
     fn run_until(&mut self, end: Nanos) {
         while self.now < end {
             let due = self.nodes.iter().filter_map(|node| node.member.next_deadline()).min();
-            self.pass_to(due.unwrap_or(end).clamp(self.now, end));
+            self.advance_to(due.unwrap_or(end).clamp(self.now, end));
         }
     }
 
     /// Advances the simulated time to `now` and runs every member's expired timers.
-    fn pass_to(&mut self, now: Nanos) {
+    fn advance_to(&mut self, now: Nanos) {
         self.now = now;
         for id in MEMBERS {
             let node = self.nodes.iter().find(|node| node.id == id);

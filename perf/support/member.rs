@@ -1,7 +1,7 @@
 //! The member configuration used by the controller benchmarks.
 
 use holdfast_cluster::{Incarnation, MemberId, SettingMap};
-use holdfast_datapath::{Prefix, Stations};
+use holdfast_datapath::{PortMacs, Prefix};
 use holdfast_ike::{Identity, IkeConfig};
 use holdfast_member::{Addresses, MemberConfig, SuccessionPolicy, Traffic};
 use holdfast_packet::MacAddr;
@@ -40,7 +40,7 @@ pub(crate) fn config() -> MemberConfig {
                 further_commons: std::sync::Arc::default(),
                 mapped_ports: std::sync::Arc::default(),
             },
-            stations: Stations {
+            stations: PortMacs {
                 outside: MacAddr([2, 0, 0, 0, 0, 1]),
                 inside: MacAddr([2, 0, 0, 1, 0, 1]),
             },

@@ -360,7 +360,7 @@ fn a_port_that_its_driver_says_was_reset_is_lost() {
         let (port, _queue) = started(eal, "net_null0", pool);
         let (other, _other_queue) = started(eal, "net_null1", pool);
         assert!(!port.is_lost());
-        assert!(port.pretend_reset());
+        assert!(port.simulate_reset());
         assert!(port.is_lost() && port.link().unwrap().up, "its link says nothing of it");
         assert!(!other.is_lost());
         assert_eq!(port.refusals(), []);

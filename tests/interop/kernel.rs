@@ -14,7 +14,7 @@ use holdfast_testbed::guest::{Guest, Place};
 use holdfast_testbed::peer::{Connection, PRE_SHARED_KEY};
 use holdfast_testbed::topology::{COMMON, COMMON_V6, INSIDE, SERVICE_V6};
 use holdfast_testbed::wait::let_pass;
-use holdfast_testbed::wire::OutsideWire;
+use holdfast_testbed::wire::OutsideAnalysis;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
@@ -114,7 +114,7 @@ fn a_download_in_transport_mode_survives_the_kill_of_its_owner() {
         assert_eq!(list.pointer("/child_sas/0/mode"), Some(&"transport".into()), "{list}");
 
         let wires = captures.finish().expect("captures end");
-        let outside = OutsideWire::read(&wires.outside).expect("captures are readable");
+        let outside = OutsideAnalysis::read(&wires.outside).expect("captures are readable");
         assert_eq!((outside.clear_packets, outside.target_packets), (0, 0));
         let repeats = &outside.repeats;
         assert_eq!((repeats.duplicate_numbers, repeats.duplicate_ivs), (0, 0));

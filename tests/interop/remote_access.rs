@@ -9,7 +9,7 @@
 mod common;
 
 use common::{Plan, Scene};
-use holdfast_testbed::bed::Bed;
+use holdfast_testbed::bed::Testbed;
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::peer::Connection;
@@ -41,7 +41,10 @@ const POOL: &str =
 const PORT: u16 = 53;
 
 /// Starts the members with the extra service addresses, an inside gateway and the address pool.
-fn start(cluster: &mut Cluster, bed: &Bed) -> Result<(), holdfast_testbed::error::BedError> {
+fn start(
+    cluster: &mut Cluster,
+    bed: &Testbed,
+) -> Result<(), holdfast_testbed::error::TestbedError> {
     for number in 1..=3 {
         let path = bed.folder(&format!("m{number}")).join("holdfast.toml");
         let text = fs::read_to_string(&path).expect("its configuration");
@@ -154,7 +157,7 @@ fn full_tunnel_client_reaches_services_dns_and_internet_across_a_failover() {
     );
 
     scene.cluster.kill(owner).expect("it runs");
-    let next = scene.wait_for_another(owner);
+    let next = scene.wait_for_new_owner(owner);
     scene.wait_for("answers from everybody through another owner", reaches_all);
     assert_eq!(leased(&scene, next), own, "it is still the client's");
 

@@ -10,7 +10,7 @@
 mod common;
 
 use common::{PATIENCE, programs};
-use holdfast_testbed::bed::{Bed, BedOptions};
+use holdfast_testbed::bed::{Testbed, TestbedOptions};
 use holdfast_testbed::guest::{Guest, Place};
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::process::{Process, run};
@@ -30,7 +30,7 @@ const WORDS: &str = "--member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.
 
 /// Starts a member from its generated directory. Changes only the settings that three members on
 /// one machine cannot share.
-fn start(bed: &Bed, lab: &Path, number: u8) -> Process {
+fn start(bed: &Testbed, lab: &Path, number: u8) -> Process {
     let folder = lab.join(format!("m{number}"));
     let file = folder.join("holdfast.toml");
     let text = fs::read_to_string(&file).expect("it was written");
@@ -46,7 +46,7 @@ fn start(bed: &Bed, lab: &Path, number: u8) -> Process {
 }
 
 /// Removes the testbed's own setup from a target and runs the generated setup script instead.
-fn make_target(bed: &Bed, lab: &Path, number: u8) {
+fn make_target(bed: &Testbed, lab: &Path, number: u8) {
     let target = bed.topology.target(number).expect("a target");
     let forget = format!("addr del {COMMON}/32 dev lo\nroute del 10.77.0.0/16 via {INSIDE}\n");
     target.links(&forget).expect("it knew them");
@@ -57,8 +57,8 @@ fn make_target(bed: &Bed, lab: &Path, number: u8) {
 #[test]
 fn files_generated_by_cluster_new_give_a_working_tunnel() {
     let (size, bytes) = (Size { members: 3, targets: 2 }, 1 << 20);
-    let options = BedOptions { size, large_file_bytes: bytes, limit_bytes_per_s: bytes };
-    let bed = Bed::build(&options).expect("the bed stands");
+    let options = TestbedOptions { size, large_file_bytes: bytes, limit_bytes_per_s: bytes };
+    let bed = Testbed::build(&options).expect("the bed stands");
     let lab = bed.folder("lab");
     let holdfast = programs().holdfast.display().to_string();
     let folder = lab.display().to_string();

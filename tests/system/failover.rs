@@ -10,14 +10,14 @@ use common::{PATIENCE, Plan, Scene, programs};
 use holdfast_testbed::chaos::disk::Disk;
 use holdfast_testbed::chaos::inflict::Faults;
 use holdfast_testbed::demo::{DemoOptions, run};
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::impair::{Impairment, Link};
 use holdfast_testbed::member::Profile;
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::probe::Outage;
 use holdfast_testbed::time::Wall;
 use holdfast_testbed::wait::{let_pass, wait_until};
-use holdfast_testbed::wire::{OutsideWire, Sender};
+use holdfast_testbed::wire::{OutsideAnalysis, Sender};
 use rustix::process::{Pid, Signal, kill_process};
 use std::thread;
 use std::time::Duration;
@@ -55,14 +55,14 @@ fn a_handover_loses_no_probe_and_keeps_the_security_association() {
     let answered = || Ok((prober.answered() > 500).then_some(()));
     wait_until("answers to the prober", PATIENCE, answered).expect("the service answers");
     let began = Wall::now();
-    let handovers: Result<Vec<(Wall, String)>, BedError> =
+    let handovers: Result<Vec<(Wall, String)>, TestbedError> =
         (0..HANDOVERS).map(|_| hand_over(&mut scene)).collect();
     let handovers = handovers.expect("each handover moves the address");
     let_pass(AFTER_HANDOVER).expect("nothing interrupts");
     let ended = Wall::now();
     let probes = prober.finish().expect("the prober worked");
     let wires = captures.finish().expect("captures end");
-    let outside = OutsideWire::read(&wires.outside).expect("captures are readable");
+    let outside = OutsideAnalysis::read(&wires.outside).expect("captures are readable");
 
     let outages: Vec<Outage> = handovers
         .iter()
@@ -93,7 +93,7 @@ fn a_handover_loses_no_probe_and_keeps_the_security_association() {
 }
 
 /// Asserts that no ESP sequence number and no IV was used twice.
-fn expect_no_repeat(outside: &OutsideWire) {
+fn expect_no_repeat(outside: &OutsideAnalysis) {
     let repeats = &outside.repeats;
     let told = repeats.told(Wall::default());
     assert_eq!((repeats.duplicate_numbers, repeats.duplicate_ivs), (0, 0), "{told:#?}");
@@ -104,7 +104,7 @@ const AFTER_HANDOVER: Duration = Duration::from_secs(1);
 
 /// Makes the owner hand over to a member of its choice. Returns the time of the request and the
 /// response.
-fn hand_over(scene: &mut Scene) -> Result<(Wall, String), BedError> {
+fn hand_over(scene: &mut Scene) -> Result<(Wall, String), TestbedError> {
     let before = scene.cluster.wait_until_ready(PATIENCE)?;
     let_pass(AFTER_HANDOVER)?;
     let (mut asked, mut answer) = (Wall::now(), String::new());
@@ -122,7 +122,7 @@ fn hand_over(scene: &mut Scene) -> Result<(Wall, String), BedError> {
 /// The witness, which only votes. Members 1 and 2 can be the owner.
 const WITNESS: u8 = 3;
 
-fn pair_with_witness() -> Result<Scene, BedError> {
+fn pair_with_witness() -> Result<Scene, TestbedError> {
     Plan { witnesses: vec![WITNESS], ..Plan::default() }.connected()
 }
 
@@ -163,7 +163,7 @@ fn an_owner_whose_link_goes_down_on_either_side_hands_over() {
         };
         let cut = Wall::now();
         link("down").expect("the link goes down");
-        let next = scene.wait_for_another(before);
+        let next = scene.wait_for_new_owner(before);
         println!("{port} down: member {next} owns {:.0} ms later", Wall::now().ms_since(cut));
         scene.expect_traffic();
         link("up").expect("the link comes up");
@@ -190,7 +190,7 @@ fn silent_port_or_stalled_disk_causes_a_failover_and_is_shown_in_status() {
     scene.expect_traffic();
     let first = scene.cluster.wait_until_warm(PATIENCE).expect("every member is ready");
     let expect_failover_from = |sick: u8| {
-        let next = scene.wait_for_another(sick);
+        let next = scene.wait_for_new_owner(sick);
         scene.wait_for(&format!("a status that names member {sick}"), |scene| {
             scene.cluster.status(next).is_ok_and(|status| status.blames(sick))
         });
@@ -219,14 +219,14 @@ fn a_frozen_owner_that_wakes_up_sends_nothing_as_the_owner() {
     let prober = scene.bed.start_prober().expect("the prober starts");
     let_pass(AFTER_HANDOVER).expect("nothing interrupts");
     scene.cluster.freeze(before, true).expect("it stops");
-    let next = scene.wait_for_another(before);
+    let next = scene.wait_for_new_owner(before);
     let_pass(AFTER_HANDOVER).expect("nothing interrupts");
     let woken = scene.cluster.freeze(before, false).expect("it goes on");
     let_pass(AFTER_HANDOVER).expect("nothing interrupts");
     assert_eq!(scene.cluster.status(next).expect("a status").owner(), Some(next));
     prober.finish().expect("the prober worked");
     let wires = captures.finish().expect("captures end");
-    let outside = OutsideWire::read(&wires.outside).expect("captures are readable");
+    let outside = OutsideAnalysis::read(&wires.outside).expect("captures are readable");
 
     let sealed = outside.first_esp_after(before, woken);
     let announced = outside.announcements.iter().any(|a| a.member == before && a.at > woken);
@@ -278,7 +278,7 @@ fn guardian_reports_a_crashed_owner_but_not_a_frozen_one() {
         })
         .expect("the signal ends it");
         scene.cluster.bury(before).expect("it is gone");
-        let next = scene.wait_for_another(before);
+        let next = scene.wait_for_new_owner(before);
         println!("{signal:?}: member {next} owns {:.1} ms later", Wall::now().ms_since(at));
         assert_eq!(cause_of_takeover(&scene, next).as_deref(), Some("died"), "{signal:?}");
         scene.expect_traffic();
@@ -290,7 +290,7 @@ fn guardian_reports_a_crashed_owner_but_not_a_frozen_one() {
     // must expire.
     let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
     scene.cluster.freeze(before, true).expect("it stops");
-    let next = scene.wait_for_another(before);
+    let next = scene.wait_for_new_owner(before);
     assert_ne!(cause_of_takeover(&scene, next).as_deref(), Some("died"));
     scene.cluster.freeze(before, false).expect("it goes on");
     // Killing the guardians causes no failover.
@@ -305,7 +305,7 @@ fn guardian_reports_a_crashed_owner_but_not_a_frozen_one() {
     assert!(members.iter().all(|it| it["this"] == true || it["guardian_connected"] == false));
     scene.cluster.kill(owner).expect("the owner runs");
     scene.cluster.bury(owner).expect("it is gone");
-    let next = scene.wait_for_another(owner);
+    let next = scene.wait_for_new_owner(owner);
     assert_ne!(cause_of_takeover(&scene, next).as_deref(), Some("died"));
     scene.expect_traffic();
 }
@@ -321,18 +321,18 @@ fn hand_over_to_one_that_stops(
     before: u8,
     to: u8,
     after_ms: u64,
-) -> Result<String, BedError> {
+) -> Result<String, TestbedError> {
     let id = scene.cluster.process_id(to).and_then(|id| i32::try_from(id).ok());
-    let process = id.and_then(Pid::from_raw).ok_or(BedError::Interrupted)?;
+    let process = id.and_then(Pid::from_raw).ok_or(TestbedError::Interrupted)?;
     let stop = move || {
         let_pass(Duration::from_millis(after_ms))?;
         kill_process(process, Signal::STOP)
-            .map_err(|e| BedError::io("stop the successor", e.into()))
+            .map_err(|e| TestbedError::io("stop the successor", e.into()))
     };
     let (answer, stopped) = thread::scope(|scope| {
         let stopping = scope.spawn(stop);
         let answer = scene.cluster.ask(before, &["handover", "--to", &to.to_string()]);
-        (answer, stopping.join().unwrap_or(Err(BedError::Interrupted)))
+        (answer, stopping.join().unwrap_or(Err(TestbedError::Interrupted)))
     });
     stopped?;
     Ok(answer.map_or_else(|refused| refused.to_string(), |done| done.to_string()))
@@ -366,7 +366,7 @@ fn successor_frozen_during_switchover_leaves_one_owner_and_reuses_no_iv() {
     }
     prober.finish().expect("the prober worked");
     let wires = captures.finish().expect("captures end");
-    expect_no_repeat(&OutsideWire::read(&wires.outside).expect("captures are readable"));
+    expect_no_repeat(&OutsideAnalysis::read(&wires.outside).expect("captures are readable"));
     assert!(carried_on > 0, "one that stops before its answer is not handed to");
     let sas = scene.client.list().expect("swanctl lists");
     assert!(sas.contains("home: #1, ESTABLISHED"), "the first IKE SA still stands: {sas}");

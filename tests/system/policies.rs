@@ -13,7 +13,7 @@
 mod common;
 
 use common::{PATIENCE, Plan, Scene};
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::time::Wall;
 use holdfast_testbed::wait::{let_pass, wait_until};
@@ -21,7 +21,7 @@ use std::fs;
 use std::time::Duration;
 
 /// Builds a connected scene in which a download takes about `download_s` seconds.
-fn scene_with_download(settings: &str, download_s: u64) -> Result<Scene, BedError> {
+fn scene_with_download(settings: &str, download_s: u64) -> Result<Scene, TestbedError> {
     let bytes = 8 << 20;
     Plan {
         large_file_bytes: bytes,

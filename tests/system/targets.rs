@@ -12,14 +12,14 @@
 mod common;
 
 use common::{
-    PATIENCE, Plan, Scene, allow_ipv6, marked_by_nobody, pinned_to, programs, tell_names,
-    who_answers,
+    PATIENCE, Plan, Scene, allow_ipv6, forged_marked_packet, pinned_to, programs,
+    responding_targets, serve_target_number,
 };
-use holdfast_testbed::bed::Bed;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::bed::Testbed;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::fetch::short_connections;
 use holdfast_testbed::follower::Delivery;
-use holdfast_testbed::hostile::{InsideStranger, udp_between};
+use holdfast_testbed::hostile::{InsideUnauthenticatedHost, udp_between};
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::process::finish;
 use holdfast_testbed::topology::{
@@ -40,7 +40,7 @@ const LARGE_BYTES: u64 = 24 << 20;
 const LIMIT_BYTES_PER_S: u64 = 3 << 20;
 
 /// Builds a scene with the given delivery mode and connects the client.
-fn connected(delivery: Delivery) -> Result<Scene, BedError> {
+fn connected(delivery: Delivery) -> Result<Scene, TestbedError> {
     Plan {
         large_file_bytes: LARGE_BYTES,
         limit_bytes_per_s: LIMIT_BYTES_PER_S,
@@ -113,7 +113,7 @@ fn serving_ipv6(serving: Option<u8>, over: &Arc<AtomicBool>) -> Scene {
         hosts.push((topology.member(member).expect("a member"), MEMBER_TARGET_DEVICE));
     }
     for (number, (host, device)) in (1..).zip(hosts) {
-        tell_names(host, device, number, over);
+        serve_target_number(host, device, number, over);
         followers.serve_ipv6(&scene.bed, number).expect("it starts anew");
     }
     allow_ipv6(&scene.bed.topology.client);
@@ -133,7 +133,7 @@ fn ipv6_reaches_a_target_on_a_member_host_under_every_owner() {
         let (present, _) = scene.owner();
         scene.ask_to_hand_over(present, owner);
         scene.wait_for("answers of every target over IPv6", |scene| {
-            who_answers(&scene.bed.topology.client, 60) == every_target
+            responding_targets(&scene.bed.topology.client, 60) == every_target
         });
     }
     over.store(true, Ordering::Relaxed);
@@ -143,8 +143,9 @@ fn ipv6_reaches_a_target_on_a_member_host_under_every_owner() {
 fn ipv6_is_delivered_marked_and_replies_follow_a_failover() {
     let over = Arc::new(AtomicBool::new(false));
     let mut scene = serving_ipv6(None, &over);
-    let answers =
-        |scene: &Scene| who_answers(&scene.bed.topology.client, 40) == BTreeSet::from([1, 2, 3]);
+    let answers = |scene: &Scene| {
+        responding_targets(&scene.bed.topology.client, 40) == BTreeSet::from([1, 2, 3])
+    };
     scene.wait_for("answers over IPv6", answers);
     wait_for("marks to be counted", || scene.followers().count(1, "/marks/accepted") > 0);
     let (owner, _) = scene.owner();
@@ -156,14 +157,15 @@ fn ipv6_is_delivered_marked_and_replies_follow_a_failover() {
 /// The third target's IPv6 address, which is the only address at which it accepts marked packets.
 const THIRD_V6: &str = "fd00::13";
 
-fn mark_third_over_ipv6(bed: &Bed) -> Result<(), BedError> {
+fn mark_third_over_ipv6(bed: &Testbed) -> Result<(), TestbedError> {
     let target = bed.topology.target(3)?;
     allow_ipv6(target);
     target.links(&format!("addr add {THIRD_V6}/64 dev inside nodad\n"))?;
     let before = target_address(3).to_string();
     let path = bed.folder("cluster").join("target3.toml");
-    let text = fs::read_to_string(&path).map_err(|e| BedError::file("read", &path, e))?;
-    fs::write(&path, text.replace(&before, THIRD_V6)).map_err(|e| BedError::file("write", &path, e))
+    let text = fs::read_to_string(&path).map_err(|e| TestbedError::file("read", &path, e))?;
+    fs::write(&path, text.replace(&before, THIRD_V6))
+        .map_err(|e| TestbedError::file("write", &path, e))
 }
 
 #[test]
@@ -339,7 +341,7 @@ fn tell_how_long_it_took(scene: &Scene, owner: u8) {
 /// Asserts that a target drops tunnel traffic that is sent in cleartext directly from the inside
 /// network.
 fn a_clear_packet_is_dropped(scene: &Scene) {
-    let stranger = InsideStranger::join(&scene.bed.topology).expect("a stranger");
+    let stranger = InsideUnauthenticatedHost::join(&scene.bed.topology).expect("a stranger");
     let before = scene.followers().count(1, "/marks/clear_dropped");
     let from = SocketAddrV4::new(CLIENT_INNER, 5555);
     let to = SocketAddrV4::new(COMMON, ECHO_PORT);
@@ -351,8 +353,8 @@ fn a_clear_packet_is_dropped(scene: &Scene) {
 }
 
 fn a_forged_or_stale_mark_is_dropped(scene: &Scene, epoch: u64) {
-    let stranger = InsideStranger::join(&scene.bed.topology).expect("a stranger");
-    let mark = |epoch: u64| marked_by_nobody(epoch, target_address(2));
+    let stranger = InsideUnauthenticatedHost::join(&scene.bed.topology).expect("a stranger");
+    let mark = |epoch: u64| forged_marked_packet(epoch, target_address(2));
     let accepted = scene.followers().count(2, "/marks/accepted");
     let refused = |reason: &str| scene.followers().count(2, &format!("/marks/refused/{reason}"));
     let before = ["forged", "stale", "unknown_epoch"].map(refused);

@@ -14,7 +14,7 @@ use std::fs;
 use std::path::Path;
 
 /// A certificate that expires within this many days is reported.
-const ENDING_DAYS: i64 = 30;
+const EXPIRY_WARNING_DAYS: i64 = 30;
 /// The share of each period that real-time threads need, in percent. Under a flood the controller
 /// keeps below it.
 const REAL_TIME_PERCENT_MIN: i64 = 90;
@@ -106,10 +106,10 @@ fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
                 "{error}; copy this member's certificates and key again from the machine on which \
                  you ran `holdfast cluster new` (in the command below, replace lab with the directory that `cluster new` wrote)"
             );
-            finding(CHECK, Verdict::Fault, what, bring_again(config))
+            finding(CHECK, Verdict::Fault, what, copy_certificates_command(config))
         }
         Ok(credentials) => match credentials.own_days_left(now_unix_ms) {
-            Some(days) if days < ENDING_DAYS => {
+            Some(days) if days < EXPIRY_WARNING_DAYS => {
                 let verdict = if days < 0 { Verdict::Fault } else { Verdict::Advice };
                 let what = match days {
                     ..0 => "this member's certificate has expired".to_owned(),
@@ -129,7 +129,7 @@ fn certificates(config: &Config, now_unix_ms: u64) -> Finding {
 
 /// Returns the command that copies the certificates again, assuming that the cluster was created as
 /// in the manual.
-fn bring_again(config: &Config) -> String {
+fn copy_certificates_command(config: &Config) -> String {
     let (cluster, id) = (&config.cluster, config.member.id);
     let own = cluster.members.iter().find(|member| member.id == id);
     let host = own.map_or_else(String::new, |member| member.address.ip().to_string());

@@ -61,7 +61,7 @@ fn hand_one_over(root: &Path, address: &str) -> Result<Vec<Step>, HostError> {
         return Err(HostError::InUse { address: address.to_owned(), interface });
     }
     if is_with(&SHARED) {
-        return Ok(keep_quiet(root, address));
+        return Ok(disable_kernel_networking(root, address));
     }
     let has_iommu = card.join("iommu_group").exists();
     let with_vfio = has_iommu || can_do_without_iommu(root);
@@ -117,7 +117,7 @@ fn neighbours(root: &Path, address: &str) -> Result<Vec<String>, HostError> {
 
 /// Returns the steps that stop the kernel from configuring a NIC with a bifurcated driver, whose
 /// traffic goes to DPDK.
-fn keep_quiet(root: &Path, address: &str) -> Vec<Step> {
+fn disable_kernel_networking(root: &Path, address: &str) -> Vec<Step> {
     let mut interfaces = Vec::new();
     find_interfaces(&root.join(DEVICES).join(address), 0, &mut interfaces);
     let names = interfaces.iter().filter_map(|folder| folder.file_name()?.to_str());

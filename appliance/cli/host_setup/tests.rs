@@ -68,9 +68,11 @@ fn config(dpdk: &str) -> Config {
 #[test]
 fn a_read_only_sysfs_is_tolerated_only_for_hugepages() {
     let read_only = io::Error::from(io::ErrorKind::ReadOnlyFilesystem);
-    assert!(Step::write(PAGES, 256).is_the_hosts(&read_only));
-    assert!(!Step::write(PAGES, 256).is_the_hosts(&io::ErrorKind::PermissionDenied.into()));
-    assert!(!Step::write("sys/bus/pci/drivers_probe", OUTSIDE).is_the_hosts(&read_only));
+    assert!(Step::write(PAGES, 256).is_read_only_hugepages(&read_only));
+    assert!(
+        !Step::write(PAGES, 256).is_read_only_hugepages(&io::ErrorKind::PermissionDenied.into())
+    );
+    assert!(!Step::write("sys/bus/pci/drivers_probe", OUTSIDE).is_read_only_hugepages(&read_only));
 }
 
 #[test]
@@ -258,13 +260,13 @@ fn missing_nic_firmware_is_reported() {
     let machine = Machine::new();
     machine.put(&format!("{}/vendor", card(INSIDE)), "0x8086\n");
     machine.put(&format!("{}/device", card(INSIDE)), "0x159b\n");
-    let lacking = shortcomings(&config(""), machine.0.path());
+    let lacking = missing_firmware(&config(""), machine.0.path());
     assert!(
         lacking.len() == 1 && lacking[0].starts_with(&format!("the NIC {INSIDE} ")),
         "{lacking:?}"
     );
     machine.put("lib/firmware/intel/ice/ddp/ice.pkg", "");
-    assert!(shortcomings(&config(""), machine.0.path()).is_empty());
+    assert!(missing_firmware(&config(""), machine.0.path()).is_empty());
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn upgraded(broken: &str, owner: &str, handover: &str) -> (Result<Answer, Fault>
 
 /// Returns the mocks' directory. Member 3 is down once the log matches the pattern in the file
 /// `fails-after`.
-fn stand_ins(files: &[(&str, &str)]) -> tempfile::TempDir {
+fn mock_members(files: &[(&str, &str)]) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name);
     let mut cluster = samples::cluster();
@@ -91,7 +91,7 @@ fn stand_ins(files: &[(&str, &str)]) -> tempfile::TempDir {
 
 /// Upgrades the mock members with a file of this name, and also returns their log.
 fn upgraded_with(name: &str, files: &[(&str, &str)]) -> (Result<Answer, Fault>, String) {
-    let folder = stand_ins(files);
+    let folder = mock_members(files);
     let path = |name: &str| folder.path().join(name);
     fs::write(path(name), "a release").unwrap();
     let wanted = UpgradeArguments {
@@ -158,7 +158,7 @@ fn an_appliance_on_trial_is_not_upgraded() {
 
 #[test]
 fn a_remote_command_has_a_deadline() {
-    let folder = stand_ins(&[]);
+    let folder = mock_members(&[]);
     let ssh = folder.path().join("ssh").display().to_string();
     let fault =
         Remote { ssh: &ssh, login: "root@m1".into() }.run("hang", Duration::from_millis(50));

@@ -18,7 +18,7 @@ pub(crate) const SUPERBLOCK_BYTES: usize = 96;
 
 /// The content of the trailer line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Label {
+pub(crate) struct Trailer {
     /// The Holdfast release in the image.
     pub(crate) release: String,
     /// The number of bytes before the trailer.
@@ -27,7 +27,7 @@ pub(crate) struct Label {
     pub(crate) digest: String,
 }
 
-impl Label {
+impl Trailer {
     /// Parses the trailer from `tail`, the end of a file of `total` bytes.
     pub(crate) fn parse(tail: &[u8], total: u64) -> Result<Self, &'static str> {
         const FOREIGN: &str = "the file is not a Holdfast system image, or is truncated";

@@ -1,9 +1,9 @@
-use super::bundle::{Label, squashfs_length};
+use super::bundle::{Trailer, squashfs_length};
 use super::disk::Disk;
 use super::entries::{Entry, Slot, next};
 use super::table::cut;
 use super::trial::{Trial, Verdict};
-use super::{Boot, SystemError, check, go_back, install};
+use super::{Boot, SystemError, check, install, roll_back};
 use sha2::{Digest, Sha256};
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -146,8 +146,8 @@ fn the_image_trailer_identifies_the_release_and_detects_truncation() {
     assert_eq!(squashfs_length(&squashfs), Some(96));
     assert_eq!(squashfs_length(&squashfs[1..]), None);
     let file = [&squashfs, b"\nholdfast-system 1 0.2.0+5.abc 96 00ff\n".as_slice()].concat();
-    let read = |file: &[u8]| Label::parse(file, file.len() as u64);
-    let label = Label { release: "0.2.0+5.abc".into(), length: 96, digest: "00ff".into() };
+    let read = |file: &[u8]| Trailer::parse(file, file.len() as u64);
+    let label = Trailer { release: "0.2.0+5.abc".into(), length: 96, digest: "00ff".into() };
     assert_eq!(read(&file), Ok(label));
     assert_eq!(read(&file[1..]), Err("the system image is incomplete"));
     for foreign in [&file[..file.len() - 1], &squashfs, b"", b"\n", b"a text\nwith a line\n"] {
@@ -190,15 +190,15 @@ fn machine() -> (tempfile::TempDir, Boot) {
 #[test]
 fn rollback_requires_a_system_that_passed_its_trial() {
     let (folder, boot) = machine();
-    assert!(matches!(go_back(&boot, None), Err(SystemError::NoOther)));
+    assert!(matches!(roll_back(&boot, None), Err(SystemError::NoOther)));
     let new = boot.current().unwrap().successor("0.2.0", &boot.entries().unwrap());
     boot.put(&new).unwrap();
-    assert!(matches!(go_back(&boot, None), Err(SystemError::Unproven(_))));
+    assert!(matches!(roll_back(&boot, None), Err(SystemError::Unproven(_))));
 
     let after = Boot::new(folder.path(), Slot::Second);
     after.set_tries(None).unwrap();
     assert_eq!(after.current().unwrap().tries, None);
-    assert_eq!(go_back(&after, None).unwrap(), earliest());
+    assert_eq!(roll_back(&after, None).unwrap(), earliest());
     assert_eq!(next(&after.entries().unwrap()), Some(&earliest()));
     after.forget(Slot::Second).unwrap();
     assert_eq!(after.entries().unwrap(), [earliest()]);
@@ -217,7 +217,7 @@ fn an_upgrade_does_not_overwrite_the_only_good_system() {
     let (folder, _, boot) = machine_on_trial();
     let upgrade = || install(&boot, &folder.path().join("missing"), 14, &mut |_| {});
     assert!(matches!(upgrade(), Err(SystemError::OnTrial)));
-    go_back(&boot, None).unwrap();
+    roll_back(&boot, None).unwrap();
     assert!(matches!(upgrade(), Err(SystemError::OnTrial)), "it has not restarted yet");
     boot.set_tries(None).unwrap();
     assert!(matches!(upgrade(), Err(SystemError::File { .. })), "it goes on to read the file");
@@ -227,13 +227,13 @@ fn an_upgrade_does_not_overwrite_the_only_good_system() {
 fn a_rollback_below_the_cluster_level_is_refused() {
     let (_folder, before, boot) = machine_on_trial();
     boot.set_tries(None).unwrap();
-    let refusal = go_back(&boot, Some(14));
+    let refusal = roll_back(&boot, Some(14));
     assert!(matches!(refusal, Err(SystemError::LevelTooLow { cluster: 14, system: 13 })));
     before.record_level(14).unwrap();
-    assert!(go_back(&boot, Some(15)).is_err());
+    assert!(roll_back(&boot, Some(15)).is_err());
     assert_eq!(boot.current().unwrap().tries, None, "a refusal changes nothing");
     assert_eq!(boot.level_of(&Entry { version: 7, ..earliest() }), None);
-    assert_eq!(go_back(&boot, Some(14)).unwrap(), earliest());
+    assert_eq!(roll_back(&boot, Some(14)).unwrap(), earliest());
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The protobuf messages between members and target agents, defined without a `.proto` file. Fields
 //! may only be added.
 
-use holdfast_member::{OwnerNotice, TargetReport};
+use holdfast_member::{OwnerAnnouncement, TargetReport};
 use prost::{Message, Oneof};
 use std::net::IpAddr;
 use zeroize::Zeroize;
@@ -54,7 +54,7 @@ impl std::fmt::Debug for ToTarget {
 }
 
 /// Converts an owner announcement to its wire message.
-pub(crate) fn notice_message(notice: &OwnerNotice) -> ToTarget {
+pub(crate) fn notice_message(notice: &OwnerAnnouncement) -> ToTarget {
     ToTarget {
         version_major: VERSION_MAJOR,
         member: notice.owner.member.0,

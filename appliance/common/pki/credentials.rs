@@ -95,9 +95,9 @@ struct Proof {
 
 /// Our certificates with their keys, newest first; at least one.
 #[derive(Debug)]
-struct Proofs(Vec<Proof>);
+struct OwnCertificates(Vec<Proof>);
 
-impl Proofs {
+impl OwnCertificates {
     /// Pairs each certificate with its key among `keys`, and skips certificates without a key.
     fn new(
         certificates: Vec<CertificateDer<'static>>,
@@ -137,7 +137,7 @@ impl Proofs {
     }
 }
 
-impl ResolvesClientCert for Proofs {
+impl ResolvesClientCert for OwnCertificates {
     fn resolve(&self, hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         self.choose(hints)
     }
@@ -147,7 +147,7 @@ impl ResolvesClientCert for Proofs {
     }
 }
 
-impl ResolvesServerCert for Proofs {
+impl ResolvesServerCert for OwnCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let hints = hello.certificate_authorities().unwrap_or_default();
         self.choose(&hints.iter().map(AsRef::as_ref).collect::<Vec<_>>())
@@ -270,7 +270,7 @@ pub fn days_left(certificate: &CertificateDer<'_>, now_unix_ms: u64) -> Option<i
 #[derive(Debug, Clone)]
 pub struct Credentials {
     authorities: Authorities,
-    proofs: Arc<Proofs>,
+    proofs: Arc<OwnCertificates>,
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
 }
@@ -315,7 +315,7 @@ impl Credentials {
         keys: &[PrivateKeyDer<'static>],
     ) -> Result<Self, PkiError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let proofs = Arc::new(Proofs::new(own, keys, &authorities, &provider)?);
+        let proofs = Arc::new(OwnCertificates::new(own, keys, &authorities, &provider)?);
         let mut roots = RootCertStore::empty();
         for authority in &authorities.trusted {
             roots.add(authority.clone()).map_err(tls)?;
@@ -374,7 +374,7 @@ impl Credentials {
     /// Returns whether `certificate` is from a trusted CA other than that of our newest
     /// certificate. Its holder will be locked out when the rotation is finished.
     #[must_use]
-    pub fn is_of_former_authority(&self, certificate: &CertificateDer<'_>) -> bool {
+    pub fn is_from_previous_ca(&self, certificate: &CertificateDer<'_>) -> bool {
         let mut others = self.authorities.trusted.iter().filter(|one| self.is_former(one));
         others.any(|authority| is_signed_by(certificate, authority))
     }

@@ -3,7 +3,7 @@
 
 use super::PkiError;
 use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
-use crate::config::key::as_saved_elsewhere;
+use crate::config::key::normalize_encoding;
 use holdfast_pki::{PkiError as FormError, Wanted, plain_pem};
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -13,7 +13,7 @@ pub(crate) fn read(path: &Path, wanted: Wanted) -> Result<Zeroizing<String>, Pki
     let max_bytes = if wanted == Wanted::Keys { SECRET_BYTES_MAX } else { CERTIFICATE_BYTES_MAX };
     let bytes = files::read(path, max_bytes);
     let bytes = bytes.map_err(|source| PkiError::File { path: path.to_owned(), source })?;
-    plain_pem(&as_saved_elsewhere(bytes), wanted, None).map_err(|error| PkiError::Content {
+    plain_pem(&normalize_encoding(bytes), wanted, None).map_err(|error| PkiError::Content {
         path: path.to_owned(),
         what: format!("{error}; {}", conversion_remedy(error, path)),
     })

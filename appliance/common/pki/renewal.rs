@@ -23,7 +23,7 @@ const CERTIFICATE: &str = "CERTIFICATE";
 
 /// The paths of the TLS credentials of a member or a target.
 #[derive(Debug, Clone)]
-pub struct ProofFiles {
+pub struct CredentialFiles {
     /// The file with the CA certificates.
     pub ca: PathBuf,
     /// The file with the member's or target's own certificate.
@@ -32,7 +32,7 @@ pub struct ProofFiles {
     pub key: PathBuf,
 }
 
-impl ProofFiles {
+impl CredentialFiles {
     fn read(&self) -> Result<[Zeroizing<String>; 3], PkiError> {
         // Each file is rewritten with its own kind of item only.
         if self.certificate == self.key || self.certificate == self.ca || self.key == self.ca {
@@ -205,16 +205,16 @@ mod tests {
     use super::*;
     use tempfile::TempDir;
 
-    fn files(folder: &TempDir) -> ProofFiles {
+    fn files(folder: &TempDir) -> CredentialFiles {
         let file = |name: &str| folder.path().join(name);
-        ProofFiles {
+        CredentialFiles {
             ca: file("ca.pem"),
             certificate: file("member-1.pem"),
             key: file("member-1.key"),
         }
     }
 
-    fn load(files: &ProofFiles) -> Credentials {
+    fn load(files: &CredentialFiles) -> Credentials {
         Credentials::load(&files.ca, &files.certificate, &files.key).unwrap()
     }
 
@@ -235,14 +235,14 @@ mod tests {
             assert!(!files.take(folder.path(), "member-1").unwrap(), "it is taken already");
             let both = load(&files);
             assert_eq!(both.cluster_seed("flow"), seed);
-            assert!(both.is_of_former_authority(&last));
+            assert!(both.is_from_previous_ca(&last));
             assert_eq!(sections(&read(&files.key, Wanted::Keys).unwrap()).len(), 2);
 
             assert!(files.conclude().unwrap());
             assert!(!files.conclude().unwrap());
             let alone = load(&files);
             assert_eq!(alone.cluster_seed("flow"), seed);
-            assert!(!alone.is_same(&both) && !alone.is_of_former_authority(&last));
+            assert!(!alone.is_same(&both) && !alone.is_from_previous_ca(&last));
             last = CertificateDer::from_pem_file(&files.certificate).unwrap();
             assert_eq!(sections(&read(&files.key, Wanted::Keys).unwrap()).len(), 1);
             // A member added later derives the same seed from the new CA's directory.

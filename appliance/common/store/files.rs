@@ -144,7 +144,7 @@ impl Folder {
         let mut file =
             options.write(true).create(true).truncate(true).mode(0o600).open(&written)?;
         let stored = reserve(&file, bytes.len())
-            .and_then(|()| write_gently(&mut file, bytes))
+            .and_then(|()| write_throttled(&mut file, bytes))
             .and_then(|()| file.sync_all())
             .and_then(|()| fs::rename(&written, self.path.join(name)));
         if let Err(error) = stored {
@@ -175,7 +175,7 @@ const GENTLE_OCTETS: usize = 256 << 10;
 ///
 /// The log shares the disk. Writing a 40 MB snapshot at once delays a commit by 70 ms, which is
 /// longer than the rest of a failover. The pauses leave half of the disk's time to the log.
-fn write_gently(file: &mut File, bytes: &[u8]) -> io::Result<()> {
+fn write_throttled(file: &mut File, bytes: &[u8]) -> io::Result<()> {
     for piece in bytes.chunks(GENTLE_OCTETS) {
         let begun = Instant::now();
         file.write_all(piece)?;

@@ -20,7 +20,11 @@ const PROMISE: &str = "promise";
 ///
 /// # Errors
 /// Returns a [`StoreError`] if the file cannot be read or written.
-pub fn outlast(folder: &Path, timing: &Timing, incarnation: u64) -> Result<(), StoreError> {
+pub fn wait_for_previous_promise(
+    folder: &Path,
+    timing: &Timing,
+    incarnation: u64,
+) -> Result<(), StoreError> {
     let noted = noted_ns(folder)?;
     std::thread::sleep(Duration::from_nanos(left_ns(noted, incarnation, timing)));
     if noted == Some(timing.promise_ns()) {
@@ -69,7 +73,7 @@ mod tests {
     fn each_start_records_the_duration_of_its_vote_promises() {
         let folder = tempfile::tempdir().unwrap();
         for (incarnation, timing) in (1..).zip([Timing::RELAXED, Timing::DEFAULT, Timing::BRISK]) {
-            outlast(folder.path(), &timing, incarnation).unwrap();
+            wait_for_previous_promise(folder.path(), &timing, incarnation).unwrap();
             assert_eq!(noted_ns(folder.path()).unwrap(), Some(timing.promise_ns()));
         }
     }

@@ -38,7 +38,7 @@ fn store(folder: &Path, batches: Vec<WriteBatch>) -> u64 {
     let mut persisted = None;
     while persisted != last {
         rings.recv_timeout(PATIENCE).unwrap();
-        while let Some(news) = thread.poll_news() {
+        while let Some(news) = thread.poll_report() {
             match news {
                 Stored::Persisted(number) => persisted = Some(number),
                 Stored::Failed(error) => panic!("{error}"),
@@ -205,10 +205,10 @@ fn a_disk_failure_is_reported_once_and_nothing_is_acknowledged_after_it() {
     thread.write(WriteBatch { checkpoint, ..batch(1, "one") });
     thread.write(batch(2, "two"));
     rings.recv_timeout(PATIENCE).unwrap();
-    assert!(matches!(thread.poll_news(), Some(Stored::Failed(_))));
+    assert!(matches!(thread.poll_report(), Some(Stored::Failed(_))));
     thread.write(batch(3, "three"));
     assert!(rings.recv_timeout(PATIENCE).is_err(), "the thread is gone, and says nothing more");
-    assert!(thread.poll_news().is_none());
+    assert!(thread.poll_report().is_none());
 }
 
 #[test]
@@ -220,10 +220,12 @@ fn a_stalled_disk_never_blocks_the_writer_and_is_reported_as_failed() {
     let (_, thread) = store.start_thread(move || _ = stopped.recv()).unwrap();
     let most = u64::try_from(thread::WAITING_BATCHES_MAX).unwrap();
     (1..=2 * most).for_each(|number| thread.write(batch(number, "one of many")));
-    assert!(matches!(thread.poll_news(), Some(Stored::Failed(reason)) if reason.contains("4096")));
+    assert!(
+        matches!(thread.poll_report(), Some(Stored::Failed(reason)) if reason.contains("4096"))
+    );
     thread.write(batch(2 * most + 1, "too late"));
     drop(go_on);
-    assert!(thread.poll_news().is_none(), "nothing is acknowledged after that");
+    assert!(thread.poll_report().is_none(), "nothing is acknowledged after that");
     drop(thread);
     let entries = Store::open(folder.path(), ONE).unwrap().recovered.entries;
     let stored = u64::try_from(entries.len()).unwrap();
@@ -370,7 +372,7 @@ fn a_snapshot_is_postponed_on_a_full_disk_while_appends_continue() {
     let wake = move || bell.send(()).unwrap();
     let thread = StorageThread::start_with(files, writer, lock, wake, full).unwrap();
     let wait_for = |wanted: fn(&Stored) -> bool| loop {
-        match thread.poll_news() {
+        match thread.poll_report() {
             Some(Stored::Failed(reason)) => panic!("{reason}"),
             Some(news) if wanted(&news) => break,
             Some(_) => {}
@@ -408,7 +410,7 @@ fn a_snapshot_encoder_panic_is_reported_and_loses_no_acknowledged_entry() {
     }
     let mut persisted = 0;
     let reason = loop {
-        match thread.poll_news() {
+        match thread.poll_report() {
             Some(Stored::Persisted(number)) => persisted = number,
             Some(Stored::Failed(reason)) => break reason,
             Some(Stored::Room(_)) => {}
@@ -462,13 +464,13 @@ fn entries_after_a_received_snapshot_are_acknowledged_only_once_it_is_stored() {
     let data = batches[1].checkpoint.as_ref().unwrap().snapshot.data.clone();
     batches.into_iter().for_each(|batch| thread.write(batch));
     rings.recv_timeout(PATIENCE).unwrap();
-    assert!(matches!(thread.poll_news(), Some(Stored::Persisted(1))));
-    assert!(data.is_unread() && thread.poll_news().is_none(), "the log behind it is not stored");
+    assert!(matches!(thread.poll_report(), Some(Stored::Persisted(1))));
+    assert!(data.is_unread() && thread.poll_report().is_none(), "the log behind it is not stored");
     go.send(()).unwrap();
     let mut persisted = 1;
     while persisted < 4 {
         rings.recv_timeout(PATIENCE).unwrap();
-        while let Some(Stored::Persisted(number)) = thread.poll_news() {
+        while let Some(Stored::Persisted(number)) = thread.poll_report() {
             assert!(number >= 2 && !data.is_unread());
             persisted = number;
         }
@@ -492,7 +494,7 @@ fn an_unreadable_received_snapshot_and_later_entries_are_not_stored() {
     let batches = one_entry_and_a_received_checkpoint(newer.into());
     batches.into_iter().for_each(|batch| thread.write(batch));
     let reason = loop {
-        match thread.poll_news() {
+        match thread.poll_report() {
             Some(Stored::Persisted(number)) => assert_eq!(number, 1),
             Some(Stored::Failed(reason)) => break reason,
             Some(Stored::Room(_)) => {}

@@ -75,7 +75,7 @@ pub enum Stored {
 
 /// The disk metrics of the replicated log.
 #[derive(Debug, Default)]
-pub struct DiskFigures {
+pub struct DiskMetrics {
     writes: AtomicU64,
     writes_us: AtomicU64,
     free_bytes: AtomicU64,
@@ -83,7 +83,7 @@ pub struct DiskFigures {
     idle_sync_since: AtomicU64,
 }
 
-impl DiskFigures {
+impl DiskMetrics {
     /// Returns the number of batch groups that were written and synced.
     #[must_use]
     pub fn writes(&self) -> u64 {
@@ -125,7 +125,7 @@ pub struct StorageThread {
     news: RingReceiver<Stored>,
     overrun: Cell<Overrun>,
     /// The disk metrics.
-    pub figures: Arc<DiskFigures>,
+    pub figures: Arc<DiskMetrics>,
     handle: Option<JoinHandle<()>>,
 }
 
@@ -203,7 +203,7 @@ impl StorageThread {
     }
 
     /// Returns the next report, if there is one.
-    pub fn poll_news(&self) -> Option<Stored> {
+    pub fn poll_report(&self) -> Option<Stored> {
         match self.overrun.get() {
             Overrun::No => self.news.pop(),
             Overrun::Told => None,
@@ -324,7 +324,7 @@ struct Storage<W> {
     tries_again: bool,
     /// The last reported state of the disk space.
     room: Result<(), String>,
-    figures: Arc<DiskFigures>,
+    figures: Arc<DiskMetrics>,
     /// The number of writes at the last check of the disk.
     writes_seen: u64,
     lock: File,
@@ -500,7 +500,10 @@ impl<W: Fn()> Storage<W> {
         let waits = |checkpoint: &mut Checkpoint| checkpoint.snapshot.index == index;
         match self.checkpoint.take_if(waits) {
             Some(checkpoint) => {
-                let steps = self.writer.write_behind(&checkpoint).map_err(io::Error::other)?;
+                let steps = self
+                    .writer
+                    .write_checkpoint_after_snapshot(&checkpoint)
+                    .map_err(io::Error::other)?;
                 self.files.carry_out(steps)?;
                 if let Some(number) = self.waiting.take() {
                     self.tell(Stored::Persisted(number));

@@ -43,7 +43,7 @@ pub(crate) struct Arrived<W> {
 
 /// A listening socket and its incoming connections.
 #[derive(Debug)]
-pub(crate) struct Arrivals<W> {
+pub(crate) struct IncomingConnections<W> {
     /// The kind of client, for log messages.
     kind: &'static str,
     limits: ArrivalLimits,
@@ -55,7 +55,7 @@ pub(crate) struct Arrivals<W> {
     unread: BTreeSet<Token>,
 }
 
-impl<W: Copy + Eq> Arrivals<W> {
+impl<W: Copy + Eq> IncomingConnections<W> {
     /// Listens on `address` with the poll token `token`. Connections get the tokens from
     /// `tokens_from` on.
     ///

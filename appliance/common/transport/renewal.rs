@@ -37,7 +37,7 @@ impl Transport {
         let certificates = self.arrivals.certificates();
         // Ignore guardians, which switch to their member's new certificate later.
         let of_lanes = certificates.filter(|((_, purpose), _)| *purpose != Purpose::Guardian);
-        let former = of_lanes.filter(|(_, it)| self.credentials.is_of_former_authority(it));
+        let former = of_lanes.filter(|(_, it)| self.credentials.is_from_previous_ca(it));
         former.map(|((member, _), _)| member).collect::<BTreeSet<_>>().into_iter()
     }
 

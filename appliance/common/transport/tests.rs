@@ -324,9 +324,10 @@ fn ca_rotation_keeps_all_member_connections_up() {
         });
         let ca = own.path().join("ca.pem");
         std::fs::copy(old.path().join("ca.pem"), &ca).unwrap();
-        (pki::ProofFiles { ca, certificate, key }, own)
+        (pki::CredentialFiles { ca, certificate, key }, own)
     };
-    let load = |it: &pki::ProofFiles| Credentials::load(&it.ca, &it.certificate, &it.key).unwrap();
+    let load =
+        |it: &pki::CredentialFiles| Credentials::load(&it.ca, &it.certificate, &it.key).unwrap();
     let ((of_a, _a), (of_b, _b)) = (files(1), files(2));
     let former = |end: &Member| end.transport.of_former_authority().count();
     let settled = |end: &Member| end.transport.dialled.len() == LANES.len();

@@ -2,8 +2,10 @@
 //! replicated.
 
 use super::{ALIASES, Alias};
-use crate::config::shared::{Document, release_request, render, set_options, shown_name, text_of};
-use crate::config::{Config, Problem, TargetProgram};
+use crate::config::shared::{
+    Document, render, set_options, shown_name, text_of, to_released_spelling,
+};
+use crate::config::{AgentConfig, Config, Problem};
 use holdfast_api::Setting;
 use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY_RSA, OTHER_AUTHORITY};
 use std::fs;
@@ -102,7 +104,11 @@ fn every_alias_gives_the_same_configuration_and_the_same_replicated_settings() {
         assert_eq!(meaning(&new, folder), expected, "{alias:?}");
         let respelled = Document::parse(&new, folder).unwrap();
         assert_eq!(respelled.settings(), document.settings(), "{alias:?}");
-        assert_eq!(&Document::parse_wish(&new, folder).unwrap(), document.settings(), "{alias:?}");
+        assert_eq!(
+            &Document::parse_proposed(&new, folder).unwrap(),
+            document.settings(),
+            "{alias:?}"
+        );
         assert_eq!(document.follow(&respelled), [""; 0], "{alias:?} needs no restart");
     }
     let settings = document.settings();
@@ -113,7 +119,7 @@ fn every_alias_gives_the_same_configuration_and_the_same_replicated_settings() {
 
 #[test]
 fn the_agent_reads_gue_and_marks_alike_but_not_both() {
-    let parse = |text: &str| TargetProgram::parse(text, Path::new("/"));
+    let parse = |text: &str| AgentConfig::parse(text, Path::new("/"));
     let released = parse(RELEASED_TARGET).unwrap();
     assert!(released.marks.is_some());
     let new = parse(&RELEASED_TARGET.replace("[marks]", "[gue]")).unwrap();
@@ -134,7 +140,7 @@ fn both_names_of_an_option_are_an_error_at_the_line_of_the_alias() {
         assert!(problem.what.starts_with(&expected), "{problem}");
         let other = if alias.documented == alias.new { alias.released } else { alias.new };
         assert!(both.lines().nth(problem.line - 1).unwrap().starts_with(other), "{problem}");
-        assert_eq!(Document::parse_wish(&both, files.path()).unwrap_err(), problems);
+        assert_eq!(Document::parse_proposed(&both, files.path()).unwrap_err(), problems);
         assert!(Document::parse(&both, files.path()).unwrap_err().what.starts_with(&expected));
     }
 }
@@ -184,9 +190,9 @@ fn an_export_has_the_documented_spelling_and_reads_back_identically() {
         assert!(is_synonym || with_new(&export, alias, false) == *export, "{alias:?}");
     }
     assert!(export.contains("\ncommon = ") && !export.contains("\nvip"));
-    assert_eq!(&Document::parse_wish(&export, files.path()).unwrap(), document.settings());
+    assert_eq!(&Document::parse_proposed(&export, files.path()).unwrap(), document.settings());
     let shown = export.replace("psk_hex", "psk_digest");
-    let wish = Document::parse_wish(&shown, files.path()).unwrap();
+    let wish = Document::parse_proposed(&shown, files.path()).unwrap();
     assert!(text_of(&wish["connection.c"]).starts_with("former_psk_digest = \"6363\"\n"));
     assert!(render(&wish).contains("\nprevious_psk_digest = \"6363\"\n"));
 }
@@ -228,7 +234,7 @@ fn requests_on_the_socket_get_the_released_spelling() {
         setting("connection.a", "psk_hex = '61'\nprevious_psk = 'b'\n"),
         setting("connection.b", "psk='b'\nliveness_s=1\n"),
     ];
-    release_request(&mut request).unwrap();
+    to_released_spelling(&mut request).unwrap();
     let expected = [
         setting("authority.a", "name = 'a'\n"),
         setting("tunnel.spread_by", "spread_by = \"connection\"\n"),
@@ -236,7 +242,7 @@ fn requests_on_the_socket_get_the_released_spelling() {
         setting("connection.b", "psk='b'\nliveness_s=1\n"),
     ];
     assert_eq!(request, expected);
-    let error = release_request(&mut [setting("ca.a", ""), setting("authority.a", "")]);
+    let error = to_released_spelling(&mut [setting("ca.a", ""), setting("authority.a", "")]);
     assert!(error.unwrap_err().contains("both ca.a and authority.a"));
 }
 

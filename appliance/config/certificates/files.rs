@@ -7,9 +7,9 @@
 use crate::config::files::{
     CERTIFICATE_BYTES_MAX, CRL_BYTES_MAX, SECRET_BYTES_MAX, read_bounded, read_secret,
 };
-use crate::config::key::as_saved_elsewhere;
+use crate::config::key::normalize_encoding;
 use crate::config::read::{At, Section, text};
-use crate::config::sections::{Home, path_in};
+use crate::config::sections::{Origin, path_in};
 use holdfast_pki::{PkiError, Wanted, plain_pem};
 use std::path::{Path, PathBuf};
 use toml::{Table, Value};
@@ -48,14 +48,14 @@ impl Item {
     fn read_file(self, path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
         // A key that everybody can read is only a warning, because members have started with such
         // files.
-        read_bounded(path, self.max_bytes).map(as_saved_elsewhere)
+        read_bounded(path, self.max_bytes).map(normalize_encoding)
     }
 
     /// Reads the item from its section, and reports what is wrong with it.
     pub(super) fn read(
         self,
         s: &Section<'_, '_>,
-        home: Home<'_>,
+        home: Origin<'_>,
         passphrase: Option<&str>,
         is_needed: bool,
     ) -> Option<Content> {
@@ -112,7 +112,7 @@ fn remedy(error: PkiError, file: Option<&Path>) -> String {
 }
 
 /// Reads the passphrase of a `[[credential]]`, if it has one.
-pub(super) fn passphrase(s: &Section<'_, '_>, home: Home<'_>) -> Option<Zeroizing<String>> {
+pub(super) fn passphrase(s: &Section<'_, '_>, home: Origin<'_>) -> Option<Zeroizing<String>> {
     let direct = s.optional(PASSPHRASE, |value| text(value).map(Zeroizing::new));
     let from_file =
         s.optional(PASSPHRASE_FILE, |value| read_passphrase(&path_in(home.folder)(value)?));
@@ -126,7 +126,7 @@ pub(super) fn passphrase(s: &Section<'_, '_>, home: Home<'_>) -> Option<Zeroizin
 
 /// Returns the first line of a file, as OpenSSL's `-passin file:` does.
 fn read_passphrase(path: &Path) -> Result<Zeroizing<String>, String> {
-    let bytes = as_saved_elsewhere(read_secret(path, SECRET_BYTES_MAX)?);
+    let bytes = normalize_encoding(read_secret(path, SECRET_BYTES_MAX)?);
     let text =
         str::from_utf8(&bytes).map_err(|_| format!("{} is not valid UTF-8", path.display()))?;
     Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
@@ -137,7 +137,7 @@ fn read_passphrase(path: &Path) -> Result<Zeroizing<String>, String> {
 /// # Errors
 /// A file cannot be read. Content that cannot be converted is kept, and parsing the entry reports
 /// it with its place.
-pub(in crate::config) fn take_files_in(entry: &mut Table, folder: &Path) -> Result<(), String> {
+pub(in crate::config) fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
     let mut take = |option: &str| match entry.remove(option) {
         Some(Value::String(text)) => Some(Zeroizing::new(text)),
         _ => None,

@@ -134,20 +134,20 @@ fn certificate_files_are_embedded_in_the_cluster_wide_configuration() {
         hidden.push_str(line);
         hidden.push('\n');
     }
-    let wish = Document::parse_wish(&hidden, folder.path()).unwrap();
+    let wish = Document::parse_proposed(&hidden, folder.path()).unwrap();
     assert!(text_of(&wish["credential.gateway"]).contains("key_digest = \"0a\""));
 }
 
 #[test]
 fn an_expiring_certificate_is_a_warning_and_an_expired_one_is_a_fault() {
     use crate::config::read::{Problems, Section};
-    use crate::config::sections::Home;
+    use crate::config::sections::Origin;
     let folder = folder();
     let text = example();
     let said_at = |unix_s: u64| {
         let problems = Problems::of(&text);
         let table = toml::de::DeTable::parse(&text).unwrap();
-        let home = Home { folder: folder.path(), is_open: false, is_wish: false };
+        let home = Origin { folder: folder.path(), is_open: false, is_wish: false };
         let file = Section::whole(table.get_ref(), &problems);
         assert_eq!(super::Certificates::read(&file, home, unix_s).credentials.len(), 1);
         let warnings = problems.into_sorted().unwrap();

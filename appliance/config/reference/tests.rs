@@ -2,8 +2,8 @@
 
 use super::{Chapter, Program, Row, page};
 use crate::config::aliases::Alias;
-use crate::config::sections::{self, Home};
-use crate::config::{Config, Problem, TargetProgram};
+use crate::config::sections::{self, Origin};
+use crate::config::{AgentConfig, Config, Problem};
 use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY};
 use std::collections::BTreeSet;
 use std::fs;
@@ -50,7 +50,7 @@ log = {}
 impl Program {
     /// Returns the debug form of the parsed configuration, without the checks across sections.
     fn parse(self, text: &str) -> Result<String, Vec<Problem>> {
-        let home = Home { folder: Path::new("/nowhere"), is_open: false, is_wish: false };
+        let home = Origin { folder: Path::new("/nowhere"), is_open: false, is_wish: false };
         let warnings = Vec::new();
         Ok(match self {
             Self::Daemon => {
@@ -58,8 +58,8 @@ impl Program {
                 format!("{:?}", Config { warnings, ..config })
             }
             Self::Agent => {
-                let config = TargetProgram::parse(text, home.folder)?;
-                format!("{:?}", TargetProgram { warnings, ..config })
+                let config = AgentConfig::parse(text, home.folder)?;
+                format!("{:?}", AgentConfig { warnings, ..config })
             }
         })
     }

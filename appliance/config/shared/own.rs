@@ -7,7 +7,7 @@ use super::spelling::{Spelling, respell};
 use super::{Document, shared_sections, wipe};
 use crate::common::durable;
 use crate::config::files::{self, CONFIG_BYTES_MAX};
-use crate::config::sections::{self, Home};
+use crate::config::sections::{self, Origin};
 use crate::config::{Config, ConfigError, text};
 use holdfast_cluster::SettingMap;
 use std::collections::BTreeSet;
@@ -82,7 +82,7 @@ impl Document {
     #[must_use]
     pub fn config_with_placeholders(&self) -> Option<Config> {
         let text = [&toml::to_string(&self.own).ok()?, "\n", ANY_ADDRESSES].concat();
-        let home = Home { folder: &self.folder, is_open: false, is_wish: false };
+        let home = Origin { folder: &self.folder, is_open: false, is_wish: false };
         sections::parse_with(&text, home, |_, _, _| {}).ok()
     }
 

@@ -127,7 +127,7 @@ pub fn set_options(
 ///
 /// # Errors
 /// Returns a message if the request has both names of a setting or of an option.
-pub(crate) fn release_request(settings: &mut [Setting]) -> Result<(), String> {
+pub(crate) fn to_released_spelling(settings: &mut [Setting]) -> Result<(), String> {
     let mut written = BTreeMap::new();
     for Setting { name, text, .. } in settings {
         let released = respelled_name(name, aliases::released);

@@ -53,7 +53,7 @@ impl Folders {
 
 /// The names in a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Facts {
+pub(super) struct CertificateNames {
     pub(super) subject: DistinguishedName,
     pub(super) issuer: DistinguishedName,
     /// The subject and the alternative names.
@@ -66,7 +66,7 @@ pub(super) struct Own {
     pub(super) name: String,
     pub(super) certificate: PathBuf,
     pub(super) key: PathBuf,
-    pub(super) facts: Facts,
+    pub(super) facts: CertificateNames,
 }
 
 /// A trusted CA.
@@ -75,7 +75,7 @@ pub(super) struct Authority {
     pub(super) name: String,
     pub(super) certificate: PathBuf,
     pub(super) crl: Option<PathBuf>,
-    pub(super) facts: Facts,
+    pub(super) facts: CertificateNames,
 }
 
 /// The certificates, keys and CRLs that were found.
@@ -89,7 +89,7 @@ pub(super) struct Certificates {
     /// The gateway certificates that connections use.
     pub(super) own: Vec<Own>,
     /// Results by certificate file, so that each file is examined once.
-    facts: BTreeMap<PathBuf, Option<Facts>>,
+    facts: BTreeMap<PathBuf, Option<CertificateNames>>,
     key_of: BTreeMap<PathBuf, Result<PathBuf, String>>,
     key_trials: usize,
 }
@@ -176,12 +176,12 @@ impl Certificates {
     }
 
     /// Returns the names in the certificate that a connection names.
-    pub(super) fn facts(&mut self, name: &str, files: &mut Files) -> Option<Facts> {
+    pub(super) fn facts(&mut self, name: &str, files: &mut Files) -> Option<CertificateNames> {
         let path = self.place_of(name)?;
         self.facts_at(&path, files).cloned()
     }
 
-    fn facts_at(&mut self, path: &Path, files: &mut Files) -> Option<&Facts> {
+    fn facts_at(&mut self, path: &Path, files: &mut Files) -> Option<&CertificateNames> {
         self.facts.entry(path.to_owned()).or_insert_with(|| facts_of(&files.octets(path)?)).as_ref()
     }
 
@@ -193,8 +193,9 @@ impl Certificates {
         identity: Option<&Identity>,
         files: &mut Files,
     ) -> Result<Own, String> {
-        let fits =
-            |facts: &Facts| !named.is_empty() || identity.is_none_or(|it| facts.names.contains(it));
+        let fits = |facts: &CertificateNames| {
+            !named.is_empty() || identity.is_none_or(|it| facts.names.contains(it))
+        };
         if let Some(own) = self.own.iter().find(|own| named.is_empty() && fits(&own.facts)) {
             return Ok(own.clone());
         }
@@ -346,7 +347,7 @@ fn new_name<'a>(path: &Path, known: impl Iterator<Item = &'a str> + Clone) -> St
 }
 
 /// Returns the names in the first certificate of a file.
-fn facts_of(octets: &[u8]) -> Option<Facts> {
+fn facts_of(octets: &[u8]) -> Option<CertificateNames> {
     let pem = CertificateDer::from_pem_slice(octets).ok();
     let der = pem.as_ref().map_or(octets, AsRef::as_ref);
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
@@ -366,7 +367,7 @@ fn facts_of(octets: &[u8]) -> Option<Facts> {
             _ => None,
         });
     let names = std::iter::once(Identity::Distinguished(subject.clone())).chain(others).collect();
-    Some(Facts { subject, issuer, names })
+    Some(CertificateNames { subject, issuer, names })
 }
 
 /// Returns when a CRL was issued, and its issuer in a form that does not depend on the encoding.

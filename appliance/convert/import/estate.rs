@@ -52,7 +52,7 @@ pub(super) struct Server {
 
 /// Everything in the source configuration except the connections.
 #[derive(Default)]
-pub(super) struct Estate {
+pub(super) struct Resources {
     pub(super) keys: Vec<Key>,
     pub(super) users: Vec<User>,
     /// The index in `users` at which each name, in its normal form, was added.
@@ -89,7 +89,7 @@ fn nss_export(nickname: &str) -> String {
     )
 }
 
-impl Estate {
+impl Resources {
     /// Adds a user for each owner of a secret, or returns which of them are left out and why.
     pub(super) fn add_users(&mut self, owners: &[Who], secret: &[u8]) -> Result<(), String> {
         let password =

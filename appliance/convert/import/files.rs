@@ -107,7 +107,7 @@ impl Files {
 
     /// Reads a certificate, CRL or key, which may be binary.
     pub(super) fn octets(&mut self, path: &Path) -> Option<Zeroizing<Vec<u8>>> {
-        self.other(path, |bytes| Ok(key::as_saved_elsewhere(bytes)))
+        self.other(path, |bytes| Ok(key::normalize_encoding(bytes)))
     }
 
     /// Reads a text file that may be missing.

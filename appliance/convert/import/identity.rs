@@ -20,7 +20,7 @@ pub(super) enum Who {
 
 const CERTIFICATE: &str = "this value refers to a certificate instead of naming an identity, which cannot be imported here; replace it \
      with the name or subject in that certificate";
-const WORDLESS: &str = "Holdfast does not support this type of identity";
+const UNSUPPORTED_TYPE: &str = "Holdfast does not support this type of identity";
 
 impl Who {
     /// Parses an identity in the notation of strongSwan or libreswan.
@@ -41,7 +41,7 @@ impl Who {
             // A distinguished name, separated by commas or by slashes.
             _ if text.contains('=') => subject(text),
             // Such as `%any%`, which scripts write after a user's name and which matches nobody.
-            _ if text.starts_with('%') => Self::Unusable(WORDLESS),
+            _ if text.starts_with('%') => Self::Unusable(UNSUPPORTED_TYPE),
             _ => untyped(text),
         }
     }
@@ -79,7 +79,7 @@ fn subject(text: &str) -> Who {
         return Who::Like(text.to_owned());
     }
     let name = text.parse().map(Identity::Distinguished);
-    name.map_or(Who::Unusable(WORDLESS), exactly)
+    name.map_or(Who::Unusable(UNSUPPORTED_TYPE), exactly)
 }
 
 /// Returns whether `remote_id` understands a pattern: `*` before a suffix, or as a value in a
@@ -120,11 +120,15 @@ fn typed(kind: &str, name: &str) -> Option<Who> {
         ("ipv4" | "ipv6", Some(text)) if text.parse::<IpAddr>().is_ok() => untyped(&text),
         ("asn1dn", Some(text)) if text.contains('=') => subject(&text),
         ("ipv4", _) => <[u8; 4]>::try_from(octets)
-            .map_or(Who::Unusable(WORDLESS), |octets| exactly(Identity::Ipv4(octets.into()))),
+            .map_or(Who::Unusable(UNSUPPORTED_TYPE), |octets| {
+                exactly(Identity::Ipv4(octets.into()))
+            }),
         ("ipv6", _) => <[u8; 16]>::try_from(octets)
-            .map_or(Who::Unusable(WORDLESS), |octets| exactly(Identity::Ipv6(octets.into()))),
+            .map_or(Who::Unusable(UNSUPPORTED_TYPE), |octets| {
+                exactly(Identity::Ipv6(octets.into()))
+            }),
         ("asn1dn" | "asn1gn", _) => Who::Unusable(CERTIFICATE),
-        _ => Who::Unusable(WORDLESS),
+        _ => Who::Unusable(UNSUPPORTED_TYPE),
     })
 }
 
@@ -139,7 +143,7 @@ fn untyped(text: &str) -> Who {
         if let Some(id) = name.strip_prefix('#') {
             let octets = super::keys::from_hex(id);
             let exactly = |id: SecretBytes| exactly(Identity::KeyId(id.as_bytes().to_vec()));
-            return octets.map_or(Who::Unusable(WORDLESS), exactly);
+            return octets.map_or(Who::Unusable(UNSUPPORTED_TYPE), exactly);
         }
         if let Some(id) = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
             return exactly(Identity::KeyId(id.as_bytes().to_vec()));
@@ -166,7 +170,11 @@ fn untyped(text: &str) -> Who {
 /// Returns `Who::Exactly` if Holdfast's configuration can express the identity, and `Who::Unusable`
 /// otherwise.
 fn exactly(identity: Identity) -> Who {
-    if written(&identity).is_some() { Who::Exactly(identity) } else { Who::Unusable(WORDLESS) }
+    if written(&identity).is_some() {
+        Who::Exactly(identity)
+    } else {
+        Who::Unusable(UNSUPPORTED_TYPE)
+    }
 }
 
 /// Returns the IP address identity for `address`.

@@ -1,6 +1,6 @@
 //! Interprets the sections of an `ipsec.conf` as strongSwan or libreswan does.
 
-use super::estate::{Estate, Pool};
+use super::estate::{Pool, Resources};
 use super::files::Files;
 use super::identity::{self, Who};
 use super::options::{self, Place, Setting};
@@ -37,7 +37,12 @@ pub(super) fn is_loaded(settings: &Settings) -> bool {
 }
 
 /// Reads `config setup` into `all`, which collects the settings that apply to every connection.
-pub(super) fn setup(settings: &Settings, dialect: Dialect, all: &mut Source, estate: &mut Estate) {
+pub(super) fn setup(
+    settings: &Settings,
+    dialect: Dialect,
+    all: &mut Source,
+    estate: &mut Resources,
+) {
     all.uniqueness = match settings.get("uniqueids") {
         None => Some(Uniqueness::Implied),
         Some(value) if is_off(value) => None,
@@ -70,7 +75,7 @@ pub(super) fn setup(settings: &Settings, dialect: Dialect, all: &mut Source, est
 pub(super) fn authorities(
     sections: &[Resolved],
     all: &mut Source,
-    estate: &mut Estate,
+    estate: &mut Resources,
 ) -> Vec<String> {
     let loaded = || sections.iter().filter(|it| is_loaded(&it.settings));
     for Resolved { name, settings, .. } in loaded() {
@@ -91,7 +96,7 @@ pub(super) struct Reader<'a> {
     /// The values of `--local`.
     pub(super) local: &'a [String],
     pub(super) listen: Option<&'a str>,
-    pub(super) estate: &'a mut Estate,
+    pub(super) estate: &'a mut Resources,
     pub(super) files: &'a mut Files,
     /// A pseudo-connection that collects the settings and findings for all connections.
     pub(super) all: &'a mut Source,
@@ -164,7 +169,7 @@ impl Conn<'_> {
         self.dialect == Dialect::Libreswan
     }
 
-    fn read(&self, source: &mut Source, estate: &mut Estate) {
+    fn read(&self, source: &mut Source, estate: &mut Resources) {
         for (key, value) in self.settings {
             let (place, name) = options::of_conn(key);
             if self.dialect.lacks(place, name) {
@@ -418,7 +423,7 @@ impl Conn<'_> {
     }
 
     /// Reads the addresses that the gateway gives to its peers. Each pool is named by its own text.
-    fn pools(&self, source: &mut Source, estate: &mut Estate) {
+    fn pools(&self, source: &mut Source, estate: &mut Resources) {
         let Sides { local, remote } = self.sides;
         // To libreswan, `sourceip` is only the address from which the host itself sends.
         let pool = if self.is_libreswan() { "addresspool" } else { "sourceip" };

@@ -3,7 +3,7 @@
 
 use super::identity::{self, Who};
 use super::text;
-use crate::config::key::encoded_elsewhere;
+use crate::config::key::decode_prefixed_psk;
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::Identity;
 use std::collections::HashMap;
@@ -42,7 +42,7 @@ pub(super) const PATTERNS_MAX: usize = 256;
 pub(super) fn of_word(word: &str) -> Option<SecretBytes> {
     let prefix = word.get(..2).unwrap_or_default();
     let octets = match prefix {
-        "0x" | "0X" | "0s" | "0S" => encoded_elsewhere(word)?,
+        "0x" | "0X" | "0s" | "0S" => decode_prefixed_psk(word)?,
         _ => text::octets(word),
     };
     (!octets.is_empty()).then(|| octets.as_slice().into())

@@ -1,6 +1,6 @@
 //! Reports routing that involves more than one tunnel: backup tunnels, and traffic between peers.
 
-use super::estate::Estate;
+use super::estate::Resources;
 use super::plan::Section;
 use super::ranges;
 use holdfast_ipsec::AddressRange;
@@ -12,7 +12,7 @@ const CATCH_ALL_LENGTH_MAX: u8 = 3;
 const NETWORKS_COMPARED: usize = 64;
 
 /// Adds the remarks to the usable sections.
-pub(super) fn report(sections: &mut [Section], estate: &Estate) {
+pub(super) fn report(sections: &mut [Section], estate: &Resources) {
     let usable: Vec<&Section> = sections.iter().filter(|it| it.is_usable()).collect();
     let networks = peer_networks(&usable, estate);
     let mut primaries = Primaries::new();
@@ -47,7 +47,7 @@ fn backup<'a>(section: &'a Section, primaries: &mut Primaries<'a>) -> Option<Str
 }
 
 /// Returns the networks and pools behind all tunnels, each with its description.
-fn peer_networks(usable: &[&Section], estate: &Estate) -> BTreeMap<AddressRange, String> {
+fn peer_networks(usable: &[&Section], estate: &Resources) -> BTreeMap<AddressRange, String> {
     let mut networks = BTreeMap::new();
     for pool in estate.needed_by(usable).pools {
         for range in specific(&pool.addresses) {

@@ -4,7 +4,7 @@
 //! starts in the first column and may continue on indented lines.
 
 use super::ImportError;
-use super::estate::Estate;
+use super::estate::Resources;
 use super::files::Files;
 use super::identity::Who;
 use super::keys::{self, Key};
@@ -68,7 +68,7 @@ pub(super) fn read(
     path: &Path,
     depth: usize,
     files: &mut Files,
-    estate: &mut Estate,
+    estate: &mut Resources,
 ) -> Result<(), ImportError> {
     for Entry { line, words, .. } in entries(text, path, files)? {
         let mut words = words.into_iter();
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     fn read_all(text: &str) -> (Vec<(usize, String)>, Vec<String>) {
-        let (mut files, mut estate) = (Files::default(), Estate::default());
+        let (mut files, mut estate) = (Files::default(), Resources::default());
         read(text, Path::new("/nowhere/ipsec.secrets"), 0, &mut files, &mut estate).unwrap();
         for user in &estate.users {
             assert_eq!((user.name.as_str(), user.password.as_str()), ("carol", "password"));

@@ -62,7 +62,7 @@ impl Obstacle {
     /// Returns the phrase that follows a count of connections in the summary, as in "12 using
     /// IKEv1".
     #[must_use]
-    pub const fn of_many(self) -> &'static str {
+    pub const fn summary_phrase(self) -> &'static str {
         match self {
             Self::Ikev1 => "using IKEv1",
             Self::Kind => "using an unsupported feature",

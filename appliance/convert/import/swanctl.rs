@@ -1,6 +1,6 @@
 //! Interprets the sections of a `swanctl.conf`.
 
-use super::estate::{Estate, Pool};
+use super::estate::{Pool, Resources};
 use super::identity::{self, Who};
 use super::keys::{self, Key};
 use super::options::{Place, Setting};
@@ -32,7 +32,7 @@ fn within<'a>(
 /// `left_out` collects the items that cannot be imported.
 pub(super) fn read(
     root: &Section,
-    estate: &mut Estate,
+    estate: &mut Resources,
     all: &mut Source,
     left_out: &mut Vec<String>,
 ) -> Vec<Source> {

@@ -1,6 +1,6 @@
 //! Runs the checks of `holdfast config check` on the result, inside an otherwise valid member file.
 
-use super::estate::Estate;
+use super::estate::Resources;
 use super::plan::{Section, local_ids};
 use super::source::{Obstacle, Way};
 use super::write;
@@ -61,7 +61,7 @@ struct Finding {
 /// Findings that belong to no connection are returned.
 pub(super) fn verify(
     sections: &mut [Section],
-    estate: &mut Estate,
+    estate: &mut Resources,
     left_out: &mut Vec<String>,
 ) -> Vec<String> {
     for _ in 0..ROUNDS_MAX {
@@ -127,7 +127,7 @@ pub(super) fn verify(
     ]
 }
 
-fn findings(usable: &[&Section], estate: &Estate) -> Vec<Finding> {
+fn findings(usable: &[&Section], estate: &Resources) -> Vec<Finding> {
     let mut text = Zeroizing::new(MEMBER.to_owned());
     let ids = local_ids(usable);
     if !ids.is_empty() {

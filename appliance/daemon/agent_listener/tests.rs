@@ -1,7 +1,7 @@
 //! Tests of a member and a target agent over loopback sockets.
 
+use super::AgentListener;
 use super::MESSAGES_PER_STEP;
-use super::NoticeListener;
 use crate::agent::Links;
 use crate::common::agent_protocol::{FromTargetBody, Report, StaleNotice};
 use crate::common::clock;
@@ -10,7 +10,7 @@ use crate::common::pki::{self, Credentials};
 use crate::common::transport::Refusal;
 use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner, TargetId};
 use holdfast_datapath::MarkKey;
-use holdfast_member::{OwnerNotice, TargetEvent};
+use holdfast_member::{OwnerAnnouncement, TargetEvent};
 use holdfast_packet::MacAddr;
 use mio::{Events, Poll, Token};
 use socket2::{Domain, Socket, Type};
@@ -30,7 +30,7 @@ const LISTENER_FIRST: usize = 1 << 20;
 /// A testbed with member 1 and an agent that claims to be the target.
 struct Bench {
     poll: Poll,
-    listener: NoticeListener,
+    listener: AgentListener,
     links: Links,
     heard: Vec<(TargetId, TargetEvent)>,
 }
@@ -48,7 +48,7 @@ impl Bench {
         let targets = BTreeMap::from([(NAME.to_owned(), TARGET.0)]);
         let own = credentials(folder.path(), "member-1");
         let listener =
-            NoticeListener::new(1, any, targets, own, registry(), LISTENER_FIRST).unwrap();
+            AgentListener::new(1, any, targets, own, registry(), LISTENER_FIRST).unwrap();
         let members = [(1, listener.local_address().unwrap())];
         let shown = credentials(folder.path(), stem);
         let links = Links::new(NAME, &members, shown, registry(), LINKS_FIRST);
@@ -83,8 +83,8 @@ fn credentials(folder: &Path, stem: &str) -> Credentials {
     Credentials::load(&folder.join("ca.pem"), &certificate, &key).unwrap()
 }
 
-fn notice() -> OwnerNotice {
-    OwnerNotice {
+fn notice() -> OwnerAnnouncement {
+    OwnerAnnouncement {
         owner: Owner { member: MemberId(1), incarnation: Incarnation(2), epoch: Epoch(3) },
         common: Ipv4Addr::new(198, 51, 100, 100),
         services: vec![[198, 51, 100, 7].into(), Ipv6Addr::LOCALHOST.into()],

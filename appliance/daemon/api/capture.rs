@@ -12,14 +12,14 @@ const SNAP_LEN: usize = 1_600;
 
 /// The parameters of a requested capture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CaptureWish {
+pub struct CaptureParams {
     /// The filter that selects the packets.
     pub filter: CaptureFilter,
     /// The maximum number of bytes copied from each packet.
     pub snap_len: usize,
 }
 
-pub(super) fn wish(request: &CaptureRequest) -> Result<CaptureWish, &'static str> {
+pub(super) fn wish(request: &CaptureRequest) -> Result<CaptureParams, &'static str> {
     let side = match request.side.as_str() {
         "" => None,
         "outside" => Some(Side::Outside),
@@ -60,7 +60,7 @@ pub(super) fn wish(request: &CaptureRequest) -> Result<CaptureWish, &'static str
         0 => SNAP_LEN,
         wanted => wanted.min(SNAP_LEN_MAX),
     };
-    Ok(CaptureWish { filter, snap_len })
+    Ok(CaptureParams { filter, snap_len })
 }
 
 fn network(text: &str) -> Result<Option<Prefix>, &'static str> {

@@ -1,7 +1,7 @@
 //! Converts paged list requests, in which each response contains the request for the next page, and
 //! commands that select SAs.
 
-use crate::common::clock::Calendar;
+use crate::common::clock::UnixTimeConverter;
 use holdfast_api as api;
 use holdfast_api::{ChangeSas, FlowListRequest, SaListRequest, StoreListRequest};
 use holdfast_cluster::IkeSpi;
@@ -89,7 +89,7 @@ pub(super) fn changed_sas(change: SaChange, ike_sas: usize, child_sas: usize) ->
 }
 
 /// Converts the state of a connection that the cluster can initiate to its API form.
-pub(super) fn dial(dial: DialReply, calendar: Calendar) -> api::Dial {
+pub(super) fn dial(dial: DialReply, calendar: UnixTimeConverter) -> api::Dial {
     let (state, since, next) = match dial.state {
         DialState::Up { since } => ("up", Some(since), None),
         DialState::Dialling { since } => ("dialling", Some(since), None),

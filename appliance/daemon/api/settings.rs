@@ -8,7 +8,7 @@ use crate::config::shared::{text_of, to_hex};
 use holdfast_api as api;
 use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
-use holdfast_member::{EditKind, SettingsPlan, SettingsReply, SettingsWish, WishedSettings};
+use holdfast_member::{EditKind, RequestedSettings, SettingsPlan, SettingsReply, SettingsRequest};
 use std::collections::BTreeMap;
 
 /// The line prefixes of secret options, each with the prefix of the line that shows its digest
@@ -70,7 +70,7 @@ pub fn wish(
     change: api::ChangeSettings,
     settings: &Settings,
     digests: &DigestKeys,
-) -> Result<SettingsWish, String> {
+) -> Result<SettingsRequest, String> {
     let mut texts = change.settings.iter().filter_map(|setting| setting.text.as_ref());
     let mut keys = BTreeMap::new();
     if texts.any(|text| text.lines().any(is_hidden)) {
@@ -85,18 +85,18 @@ pub fn wish(
         texts.push((name, rank, text));
     }
     let wished = match change.back_to {
-        Some(revision) => WishedSettings::BackTo(revision),
+        Some(revision) => RequestedSettings::BackTo(revision),
         None if change.whole => {
             let setting = |(name, rank, text): (String, u64, Option<SecretBytes>)| {
                 Some((name, Setting::new(rank, text?)))
             };
-            WishedSettings::Whole(texts.into_iter().filter_map(setting).collect::<SettingMap>())
+            RequestedSettings::Whole(texts.into_iter().filter_map(setting).collect::<SettingMap>())
         }
         None => {
-            WishedSettings::Some(texts.into_iter().map(|(name, _, text)| (name, text)).collect())
+            RequestedSettings::Some(texts.into_iter().map(|(name, _, text)| (name, text)).collect())
         }
     };
-    Ok(SettingsWish {
+    Ok(SettingsRequest {
         change: wished,
         note: change.note,
         confirm_within_s: change.confirm_within_s,

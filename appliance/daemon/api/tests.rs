@@ -302,7 +302,7 @@ impl Daemon {
     /// Connects a client of any user, which has sent `bytes`.
     fn client(&mut self, access: Access, user: u32, bytes: &[u8]) -> BlockingStream {
         let (ours, theirs) = UnixStream::pair().unwrap();
-        self.server.welcome(virtual_now(), theirs, access, user);
+        self.server.add_client(virtual_now(), theirs, access, user);
         let mut stream = BlockingStream::from(std::os::fd::OwnedFd::from(ours));
         stream.write_all(bytes).unwrap();
         stream

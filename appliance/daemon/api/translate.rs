@@ -1,12 +1,12 @@
 //! Converts between the control API's messages and the member's types.
 
-use super::capture::{self, CaptureWish};
+use super::capture::{self, CaptureParams};
 use super::store::store_list;
 use super::{explain, list, settings};
-use crate::common::clock::{self, Calendar};
+use crate::common::clock::{self, UnixTimeConverter};
 use crate::common::plural::counted;
 use crate::common::port_losses::port_loss_names;
-use crate::common::store::DiskFigures;
+use crate::common::store::DiskMetrics;
 use crate::common::transport::Refusal;
 use crate::config::Config;
 use crate::daemon::worker::WorkerSet;
@@ -29,7 +29,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 /// The number of days before expiry from which a certificate is reported as a problem. It leaves a
 /// month to replace it.
-const ENDING_DAYS: i64 = 30;
+const EXPIRY_WARNING_DAYS: i64 = 30;
 
 /// The daemon's state that responses include but the member's state machine does not know.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub struct Context<'a> {
     /// The time of the response.
     pub now: Nanos,
     /// The converter from monotonic time to Unix time.
-    pub calendar: Calendar,
+    pub calendar: UnixTimeConverter,
     /// The daemon's start time, in Unix milliseconds.
     pub started_unix_ms: u64,
     /// The numbers of refused connections from members and targets, by reason.
@@ -64,7 +64,7 @@ pub struct Context<'a> {
     /// A description of the lack of disk space for the replicated log, if any.
     pub shortage: Option<&'a str>,
     /// The disk metrics of the replicated log.
-    pub disk: &'a DiskFigures,
+    pub disk: &'a DiskMetrics,
     /// The number of log entries whose commit latency was measured, and their total latency in
     /// microseconds.
     pub commits: (u64, u64),
@@ -82,7 +82,7 @@ pub enum Question {
     /// A request for the drop counters, handled by the daemon alone.
     DropReasons,
     /// A request to start a packet capture in the workers.
-    Capture(CaptureWish),
+    Capture(CaptureParams),
     /// A request for the next page of captured packets.
     CaptureNext,
     /// A configuration change. The daemon replaces digests with keys before it passes the change to
@@ -397,7 +397,7 @@ fn ending_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
     let own =
         members.iter().map(|(member, days)| (format!("the certificate of member {member}"), *days));
     let authority = authority.map(|days| ("a CA certificate in ca.pem".to_owned(), days));
-    let ending = own.chain(authority).filter(|(_, days)| *days < ENDING_DAYS);
+    let ending = own.chain(authority).filter(|(_, days)| *days < EXPIRY_WARNING_DAYS);
     ending.map(|(whose, days)| Problem {
         what: format!("{whose} is valid for only {}", counted(days.max(0), "more day")),
         next_action: "issue a new certificate and install it with `holdfast cluster renew`; see docs/operate.md".to_owned(),

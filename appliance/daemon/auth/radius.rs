@@ -17,7 +17,7 @@ use holdfast_eap::radius::{
 };
 use holdfast_ike::{FairQueue, FairTable, IkeSpi, Source};
 use holdfast_packet::Nanos;
-use ledger::Ledger;
+use ledger::AccountingQueue;
 use mio::net::UdpSocket;
 use mio::{Interest, Registry, Token};
 use std::collections::{BTreeMap, VecDeque};
@@ -60,7 +60,7 @@ pub struct RadiusSockets {
     asking: FairTable<IkeSpi>,
     /// Requests that wait for room in `asking`, each with its deadline.
     waiting: FairQueue<IkeSpi, (Nanos, SocketAddr, Question)>,
-    ledger: Ledger,
+    ledger: AccountingQueue,
     unread: bool,
 }
 
@@ -79,7 +79,7 @@ impl RadiusSockets {
             unanswerable: VecDeque::new(),
             asking: FairTable::new(ASKING_MAX),
             waiting: FairQueue::new(WAITING_MAX),
-            ledger: Ledger::default(),
+            ledger: AccountingQueue::default(),
             unread: false,
         }
     }
@@ -91,7 +91,7 @@ impl RadiusSockets {
             self.unanswerable.extend(self.client.tickets());
             self.client = Client::new(&self.name, servers.clone());
             if servers.iter().all(|server| server.accounting.is_none()) {
-                self.ledger = Ledger::default();
+                self.ledger = AccountingQueue::default();
             }
             self.servers = servers;
         }

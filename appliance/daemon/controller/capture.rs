@@ -3,7 +3,7 @@
 use super::Controller;
 use super::backlog::Order;
 use crate::common::clock;
-use crate::daemon::api::{CaptureWish, refusal};
+use crate::daemon::api::{CaptureParams, refusal};
 use holdfast_api::{CaptureInterface, CapturePage, CapturedPacket, FailureKind, ResponseKind};
 use holdfast_datapath::{CaptureReader, Captured, WorkerCommand, tap};
 use holdfast_packet::{Nanos, Side};
@@ -32,7 +32,7 @@ pub(super) struct Capture {
 
 impl Controller {
     /// Starts a capture in all workers and returns its first page.
-    pub(super) fn begin_capture(&mut self, request: u64, wish: CaptureWish) -> ResponseKind {
+    pub(super) fn begin_capture(&mut self, request: u64, wish: CaptureParams) -> ResponseKind {
         self.end_capture_without_reader();
         let workers = self.parts.workers.count();
         let Some(client) = self.parts.server.asker(request) else {

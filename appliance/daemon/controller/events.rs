@@ -291,7 +291,7 @@ fn log(event: &MemberEvent) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::common::event_log::{Chronicle, Recorder};
+    use crate::common::event_log::{EventHistory, Recorder};
     use crate::config::target_id;
     use holdfast_api::{Event, EventsRequest};
     use holdfast_cluster::{Epoch, TargetId};
@@ -307,7 +307,7 @@ mod tests {
     /// Returns what is logged for `events`, including the summary of omitted events.
     fn logged(log: &mut EventLog, events: Vec<MemberEvent>) -> Vec<Event> {
         let recorder = Recorder::default();
-        let mut chronicle = Chronicle::new(recorder.clone());
+        let mut chronicle = EventHistory::new(recorder.clone());
         tracing::subscriber::with_default(tracing_subscriber::registry().with(recorder), || {
             let now = log.period_ends;
             events.into_iter().for_each(|event| log.write(now, event));

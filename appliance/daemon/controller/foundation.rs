@@ -6,10 +6,10 @@ use super::{
 use crate::common::socket_access::group_of;
 use crate::common::transport::{Addresses, Ways};
 use crate::config::{ClusterMember, Config};
-use crate::daemon::agent_listener::NoticeListener;
+use crate::daemon::agent_listener::AgentListener;
 use crate::daemon::api::{Access, Server};
 use crate::daemon::auth::radius::RadiusSockets;
-use holdfast_datapath::Stations;
+use holdfast_datapath::PortMacs;
 use mio::{Poll, Waker};
 use std::collections::BTreeMap;
 use std::io;
@@ -18,12 +18,12 @@ use std::sync::Arc;
 
 /// The poll instance and its waker, which are created before the controller.
 #[derive(Debug)]
-pub struct Foundation {
+pub struct EventLoop {
     pub(super) poll: Poll,
     waker: Arc<Waker>,
 }
 
-impl Foundation {
+impl EventLoop {
     /// Creates the poll instance and its waker.
     ///
     /// # Errors
@@ -68,25 +68,25 @@ impl Foundation {
     /// Creates the listener for `holdfast-target` agents, if one is configured.
     ///
     /// # Errors
-    /// See [`NoticeListener::new`].
+    /// See [`AgentListener::new`].
     pub fn notices(
         &self,
         config: &Config,
         credentials: crate::common::pki::Credentials,
-    ) -> io::Result<Option<NoticeListener>> {
+    ) -> io::Result<Option<AgentListener>> {
         let Some(traffic) = &config.traffic else { return Ok(None) };
         let Some(address) = traffic.notice_address else { return Ok(None) };
         let own = config.member.id;
         let targets = traffic.targets.iter().map(|t| (t.name.clone(), t.id.0)).collect();
         let registry = self.poll.registry().try_clone()?;
-        NoticeListener::new(own, address, targets, credentials, registry, NOTICE_FIRST).map(Some)
+        AgentListener::new(own, address, targets, credentials, registry, NOTICE_FIRST).map(Some)
     }
 
     /// Creates the configured kernel interfaces on the outside and inside networks.
     ///
     /// # Errors
     /// See [`KernelPorts::open`].
-    pub fn kernel_ports(&self, config: &Config, stations: Stations) -> io::Result<KernelPorts> {
+    pub fn kernel_ports(&self, config: &Config, stations: PortMacs) -> io::Result<KernelPorts> {
         let Some(traffic) = &config.traffic else { return Ok(KernelPorts::default()) };
         KernelPorts::open(traffic, stations, self.poll.registry(), KERNEL_FIRST)
     }

@@ -14,7 +14,7 @@ use crate::common::os::{Tap, TapAddress, open_tap};
 use crate::config::Traffic;
 use crate::daemon::platform::route::RouteKeeper;
 use holdfast_cluster::Epoch;
-use holdfast_datapath::Stations;
+use holdfast_datapath::PortMacs;
 use holdfast_packet::{MacAddr, Side, arp, ethernet, ipv4};
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
@@ -52,7 +52,7 @@ impl KernelPorts {
     /// Returns the system's error, usually because an interface name is in use.
     pub fn open(
         traffic: &Traffic,
-        stations: Stations,
+        stations: PortMacs,
         registry: &Registry,
         first: usize,
     ) -> io::Result<Self> {

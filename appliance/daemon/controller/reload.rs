@@ -14,8 +14,8 @@ use crate::daemon::api::refusal;
 use crate::daemon::settings::{Findings, Names, Removals, Task, Version, in_one_line};
 use holdfast_api::{Done, FailureKind, ResponseKind};
 use holdfast_member::{
-    Input, OperatorReply, OperatorRequest, Problem, RefusedKind, RefusedReply, SettingsWish,
-    WishedSettings,
+    Input, OperatorReply, OperatorRequest, Problem, RefusedKind, RefusedReply, RequestedSettings,
+    SettingsRequest,
 };
 use holdfast_packet::Nanos;
 
@@ -227,8 +227,8 @@ impl Controller {
             edits = edits.len(),
             "this member's configuration file was edited; submitting the changes to the cluster"
         );
-        let wish = SettingsWish {
-            change: WishedSettings::Some(edits),
+        let wish = SettingsRequest {
+            change: RequestedSettings::Some(edits),
             note: format!("edited in the file of member {}", self.parts.config.member.id),
             confirm_within_s: 0,
             spares_users: false,

@@ -12,7 +12,7 @@ impl Controller {
     /// Takes one result of the threads that read settings. Each may be large, so the next one waits
     /// for the next turn.
     pub(super) fn take_settings_news(&mut self) -> Result<(), ControllerError> {
-        if let Some(news) = self.parts.settings.poll_news() {
+        if let Some(news) = self.parts.settings.poll_report() {
             self.hurry = true;
             return self.take_reading(news);
         }

@@ -50,8 +50,9 @@ impl Controller {
                 configured.iter().find(|peer| peer.id == id).and_then(|it| it.second_address);
             [first].into_iter().chain(second).collect()
         };
-        let know =
-            others.iter().filter(|(id, _)| all_accept || member.is_told_of_deaths(MemberId(**id)));
+        let know = others
+            .iter()
+            .filter(|(id, _)| all_accept || member.supports_crash_reports(MemberId(**id)));
         let others = know.map(|(id, first)| (*id, ways(*id, *first))).collect();
         if let Err(error) = ward.tell(others) {
             tracing::warn!(%error, "cannot pass the list of members to the guardian (crash monitor); a crash of this daemon may be detected later");
@@ -72,7 +73,7 @@ impl Controller {
         ResponseKind::Done(Done { operation: 0, text })
     }
 
-    pub(super) fn quieten_log(&mut self, now: Nanos) {
+    pub(super) fn restore_log_level(&mut self, now: Nanos) {
         if self.talkative_until.is_some_and(|until| until <= now) {
             self.talkative_until = None;
             if let Err(error) = self.parts.log.tell(None) {

@@ -8,13 +8,13 @@
 //! Each socket has its own queue, and the thread gets one job at a time. Read-only clients
 //! therefore cannot fill the queue that changes use, and delay a change by one job at most.
 
-use crate::config::shared::release_request;
+use crate::config::shared::to_released_spelling;
 use crate::daemon::api::{Access, DigestKeys, settings_wish, shown_settings};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use holdfast_api as api;
 use holdfast_cluster::Settings;
 use holdfast_crypto::SecretBytes;
-use holdfast_member::{SettingsReply, SettingsWish};
+use holdfast_member::{SettingsReply, SettingsRequest};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub enum Translated {
     /// The answer to the operator.
     Shown(Box<api::Settings>),
     /// The change for the member, or the reason why the request is invalid.
-    Change(Result<SettingsWish, String>),
+    Change(Result<SettingsRequest, String>),
 }
 
 /// A job with the ID of its request and the cluster's secret.
@@ -55,7 +55,7 @@ type Queued = (u64, Job, Option<SecretBytes>);
 
 /// The controller's end of the thread.
 #[derive(Debug)]
-pub struct Translator {
+pub struct SecretRedactor {
     full_queue: VecDeque<Queued>,
     reading_queue: VecDeque<Queued>,
     /// Whether the thread has a job whose result has not been polled yet.
@@ -64,7 +64,7 @@ pub struct Translator {
     results: Receiver<(u64, Translated)>,
 }
 
-impl Translator {
+impl SecretRedactor {
     /// Starts the thread. `former_seed` is the key of the digests that earlier releases showed.
     pub(super) fn start(former_seed: u64, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
         let mut own = vec![0; 32];
@@ -141,7 +141,7 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
         }
         Job::Change(mut change, settings) => {
             let size = change.settings.len().max(settings.in_force().len());
-            let released = release_request(&mut change.settings);
+            let released = to_released_spelling(&mut change.settings);
             let wish = released.and_then(|()| settings_wish(change, &settings, keys));
             (Translated::Change(wish), size)
         }
@@ -166,7 +166,7 @@ mod tests {
     ) -> (Vec<u64>, Vec<u64>) {
         let (wake, woken) = unbounded();
         let wake = move || wake.send(()).unwrap_or_default();
-        let mut translator = Translator::start(0, Arc::new(wake)).unwrap();
+        let mut translator = SecretRedactor::start(0, Arc::new(wake)).unwrap();
         let refused = requests.filter(|&newest| {
             let access = |id| if id == ROOT { Access::Full } else { Access::Reading };
             let job = Job::Change(api::ChangeSettings::default(), Arc::default());

@@ -20,7 +20,7 @@ pub(super) struct Ends {
 }
 
 /// The parts of a worker, except the queues of its outside and inside ports.
-pub(super) struct Supplies {
+pub(super) struct WorkerBuilder {
     /// The queues to the target on this host, with the MAC address of the host's end.
     pub(super) local: Option<(QueuePair, MacAddr)>,
     pub(super) handoff: Handoff<Mbuf>,
@@ -48,7 +48,7 @@ impl<P: Port> Polled for Worker<P> {
     }
 }
 
-impl Supplies {
+impl WorkerBuilder {
     /// Builds a worker for two untagged networks.
     pub(super) fn on_ports(
         mut self,
@@ -103,7 +103,7 @@ impl Supplies {
             aead: Box::new(Engine),
             limits: WorkerLimits { flows: self.flows, held: self.held, ..WorkerLimits::default() },
         });
-        worker.touch_holding_memory();
+        worker.prefault_holding_memory();
         let worker = match local {
             Some((queue, station)) => worker.with_local(queue, station),
             None => worker,

@@ -36,7 +36,7 @@ pub(super) const PORTS: usize = 3;
 
 /// A snapshot of the ports' state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Sight {
+pub(super) struct PortSnapshot {
     /// Whether each port's link is up.
     pub(super) up: [bool; PORTS],
     /// For each bond, a bit mask of its member links that are up.
@@ -54,7 +54,7 @@ pub(super) trait Ask {
     /// Returns whether the link is up.
     fn link_up(&self) -> bool;
     /// Returns a bit mask of a bond's member links that are up.
-    fn links_below(&self) -> u32 {
+    fn bond_links_up(&self) -> u32 {
         0
     }
     /// Returns the port's counters.
@@ -63,14 +63,14 @@ pub(super) trait Ask {
 
 /// The controller's handle to the monitor thread. Dropping it closes the ports.
 #[derive(Debug)]
-pub(super) struct Lookout {
-    sights: RingReceiver<Sight>,
-    last: Sight,
+pub(super) struct PortMonitor {
+    sights: RingReceiver<PortSnapshot>,
+    last: PortSnapshot,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Lookout {
+impl PortMonitor {
     /// Queries every port once, then starts a thread that keeps querying them and calls `wake` when
     /// a link changes.
     pub(super) fn start<P: Ask + Send + 'static>(
@@ -78,7 +78,7 @@ impl Lookout {
         wake: Arc<dyn Fn() + Send + Sync>,
     ) -> io::Result<Self> {
         let (news, sights) = ring(WAITING_SIGHTS_MAX);
-        let mut watch = Watch { ports, seen: Sight::default(), statistics_due: Nanos::ZERO };
+        let mut watch = Watch { ports, seen: PortSnapshot::default(), statistics_due: Nanos::ZERO };
         watch.look(clock::now());
         let last = watch.seen;
         let stop = Arc::new(AtomicBool::new(false));
@@ -96,12 +96,12 @@ impl Lookout {
     }
 
     /// Returns the latest snapshot.
-    pub(super) const fn last(&self) -> &Sight {
+    pub(super) const fn last(&self) -> &PortSnapshot {
         &self.last
     }
 }
 
-impl Drop for Lookout {
+impl Drop for PortMonitor {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -115,12 +115,12 @@ impl Drop for Lookout {
 /// The state of the monitor thread.
 struct Watch<P> {
     ports: [Option<P>; PORTS],
-    seen: Sight,
+    seen: PortSnapshot,
     statistics_due: Nanos,
 }
 
 impl<P: Ask> Watch<P> {
-    fn run(mut self, stop: &AtomicBool, news: &RingSender<Sight>, wake: &dyn Fn()) {
+    fn run(mut self, stop: &AtomicBool, news: &RingSender<PortSnapshot>, wake: &dyn Fn()) {
         let mut told = self.seen;
         while !stop.load(Ordering::Relaxed) {
             thread::park_timeout(LINK_PAUSE);
@@ -129,7 +129,7 @@ impl<P: Ask> Watch<P> {
             if self.seen == told || news.push(self.seen).is_err() {
                 continue;
             }
-            let news = |sight: &Sight| (sight.up, sight.below, sight.any_lost);
+            let news = |sight: &PortSnapshot| (sight.up, sight.below, sight.any_lost);
             if news(&self.seen) != news(&told) {
                 wake();
             }
@@ -141,7 +141,7 @@ impl<P: Ask> Watch<P> {
         let Self { ports, seen, statistics_due } = self;
         for (port, (up, below)) in ports.iter().zip(seen.up.iter_mut().zip(&mut seen.below)) {
             *up = port.as_ref().is_some_and(|port| !port.is_lost() && port.link_up());
-            *below = port.as_ref().map_or(0, Ask::links_below);
+            *below = port.as_ref().map_or(0, Ask::bond_links_up);
         }
         seen.any_lost = ports.iter().flatten().any(Ask::is_lost);
         if *statistics_due > now {
@@ -189,7 +189,7 @@ mod tests {
         let (woken, wakes) = channel();
         answer.send(true).unwrap();
         let wake = Arc::new(move || woken.send(()).unwrap());
-        let mut lookout = Lookout::start([Some(outside), None, None], wake).unwrap();
+        let mut lookout = PortMonitor::start([Some(outside), None, None], wake).unwrap();
         // The monitor thread is blocked in the driver, but the controller is not.
         lookout.update();
         assert_eq!(lookout.last().up, [true, false, false]);

@@ -4,7 +4,7 @@ use super::pools::Pools;
 use super::port_monitor::Ask;
 use super::{WorkerError, WorkerPlan};
 use crate::common::os::interface_mtu;
-use crate::config::packet_memory::{Demand, MTU_USUAL};
+use crate::config::packet_memory::{Demand, MTU_STANDARD};
 use holdfast_dpdk_wrap::{
     Device, DpdkError, Eal, Mempool, Port, PortOptions, PortStatistics, QueuePair, SocketDrops,
     Started, Stopped, packet_sockets,
@@ -95,8 +95,8 @@ impl Ask for OpenPort {
         driver_says && self.interface.as_deref().is_none_or(kernel_link_up)
     }
 
-    fn links_below(&self) -> u32 {
-        let up = self.links.iter().map(|link| u32::from(self.handle.link_below(link)));
+    fn bond_links_up(&self) -> u32 {
+        let up = self.links.iter().map(|link| u32::from(self.handle.member_link_is_up(link)));
         up.fold(0, |seen, up| seen << 1 | up)
     }
 
@@ -186,7 +186,7 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
 /// above 1500 also needs larger buffers, so it must be set with the `mtu` option.
 fn narrow_mtu(device: &Device) -> Option<u16> {
     let mtu = interface_mtu(device.interface()?).ok()?;
-    (mtu < MTU_USUAL).then_some(mtu)
+    (mtu < MTU_STANDARD).then_some(mtu)
 }
 
 /// Parses a device from the configuration. Frames must not wait for a link to come up, because this
@@ -221,7 +221,7 @@ fn start(
     let queues = if links.is_empty() {
         queues
     } else {
-        queues.into_iter().map(QueuePair::of_bond).collect()
+        queues.into_iter().map(QueuePair::for_bond).collect()
     };
     let socket_drops = SocketDrops::of(&handle, &links);
     Ok((OpenPort { handle, mac, interface, identity, links, socket_drops }, queues))
@@ -231,10 +231,10 @@ fn start(
 fn station_of(interface: &str) -> Result<MacAddr, WorkerError> {
     let fault = |source| WorkerError::LocalInterface { interface: interface.to_owned(), source };
     let text = fs::read_to_string(format!("/sys/class/net/{interface}/address")).map_err(fault)?;
-    parse_station(text.trim()).ok_or_else(|| fault(io::ErrorKind::InvalidData.into()))
+    parse_mac(text.trim()).ok_or_else(|| fault(io::ErrorKind::InvalidData.into()))
 }
 
-fn parse_station(text: &str) -> Option<MacAddr> {
+fn parse_mac(text: &str) -> Option<MacAddr> {
     let mut octets = text.split(':').map(|octet| u8::from_str_radix(octet, 16));
     let mut station = [0; 6];
     for octet in &mut station {
@@ -259,9 +259,9 @@ mod tests {
 
     #[test]
     fn mac_addresses_are_parsed_in_sysfs_format() {
-        assert_eq!(parse_station("02:00:00:00:aa:01"), Some(MacAddr([2, 0, 0, 0, 0xaa, 1])));
+        assert_eq!(parse_mac("02:00:00:00:aa:01"), Some(MacAddr([2, 0, 0, 0, 0xaa, 1])));
         for text in ["", "02:00:00:00:aa", "02:00:00:00:aa:01:02", "02:00:00:00:aa:zz"] {
-            assert_eq!(parse_station(text), None, "{text:?}");
+            assert_eq!(parse_mac(text), None, "{text:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::common::clock;
 use crate::common::life_locks::LifeLocks;
 use holdfast_datapath::PollResult;
 use holdfast_dpdk_wrap::{Eal, RegisteredThread};
-use holdfast_member::ThreadSight;
+use holdfast_member::ThreadState;
 use holdfast_packet::Nanos;
 use rustix::thread::{CpuSet, Pid, gettid, sched_setaffinity, set_current_timer_slack};
 use std::fmt;
@@ -83,12 +83,12 @@ pub(super) struct Bell {
 /// The wake-up signals from one worker. Punts have their own, which is not armed while the
 /// controller has no time for them.
 #[derive(Debug)]
-pub(super) struct Bells {
+pub(super) struct WakeSignals {
     pub(super) events: Bell,
     pub(super) punts: Bell,
 }
 
-impl Bells {
+impl WakeSignals {
     pub(super) fn new(wake: &Arc<dyn Fn() + Send + Sync>) -> Self {
         Self { events: Bell::new(Arc::clone(wake)), punts: Bell::new(Arc::clone(wake)) }
     }
@@ -103,7 +103,7 @@ impl WorkerThread {
     pub(super) fn start<P, C>(
         eal: Eal,
         mut options: ThreadOptions,
-        bells: Arc<Bells>,
+        bells: Arc<WakeSignals>,
         build: impl FnOnce() -> (P, C) + Send + 'static,
     ) -> Result<(Self, C), WorkerError>
     where
@@ -154,22 +154,22 @@ impl WorkerThread {
 
     /// Returns the thread's scheduler state and CPU time, if available. Reading them from procfs
     /// takes a few microseconds.
-    pub(super) fn sight(&self) -> Option<ThreadSight> {
+    pub(super) fn sight(&self) -> Option<ThreadState> {
         let path = format!("/proc/self/task/{}/stat", self.id.as_raw_nonzero());
-        parse_sight(&fs::read_to_string(path).ok()?)
+        parse_stat(&fs::read_to_string(path).ok()?)
     }
 }
 
 /// Parses a thread's `stat` file (proc(5)). After the name in parentheses, the first field is the
 /// state. The twelfth and thirteenth are the user and system time, in hundredths of a second.
-fn parse_sight(stat: &str) -> Option<ThreadSight> {
+fn parse_stat(stat: &str) -> Option<ThreadState> {
     const NS_PER_TICK: u64 = 10_000_000;
     let (_, behind_name) = stat.rsplit_once(") ")?;
     let mut fields = behind_name.split(' ');
     let runnable = fields.next()? == "R";
     let mut times = fields.skip(10).map_while(|field| field.parse::<u64>().ok());
     let ticks = times.next()?.saturating_add(times.next()?);
-    Some(ThreadSight { runnable, cpu_ns: ticks.saturating_mul(NS_PER_TICK) })
+    Some(ThreadState { runnable, cpu_ns: ticks.saturating_mul(NS_PER_TICK) })
 }
 
 impl Drop for WorkerThread {
@@ -231,7 +231,7 @@ fn run(
     worker: &mut impl Polled,
     policy: IdlePolicy,
     Shared { stop, wakes_at, sleep }: &Shared,
-    bells: &Bells,
+    bells: &WakeSignals,
 ) {
     let mut idle = Idle::new(policy, clock::now());
     let usual = if sleep.has_ports() { Ports::Waking } else { Ports::Mute };
@@ -305,13 +305,13 @@ mod tests {
     #[test]
     fn thread_state_and_cpu_time_are_parsed_from_proc_stat() {
         let stat = "7 (worker) R) S 1 2 3 0 -1 4194368 90 0 0 0 12 30 0 0 20 0 9 0 100 0 0";
-        let seen = parse_sight(stat);
-        assert_eq!(seen, Some(ThreadSight { runnable: false, cpu_ns: 420_000_000 }));
+        let seen = parse_stat(stat);
+        assert_eq!(seen, Some(ThreadState { runnable: false, cpu_ns: 420_000_000 }));
         for cut in ["", "7 (worker", "7 (worker) S 1 2 3"] {
-            assert_eq!(parse_sight(cut), None, "{cut:?}");
+            assert_eq!(parse_stat(cut), None, "{cut:?}");
         }
         let own = fs::read_to_string("/proc/thread-self/stat").unwrap();
-        assert!(parse_sight(&own).is_some_and(|own| own.runnable));
+        assert!(parse_stat(&own).is_some_and(|own| own.runnable));
     }
 
     #[test]
@@ -334,7 +334,7 @@ mod tests {
             }
         };
         let before = clock::now();
-        run(&mut poll, IdlePolicy::Adaptive { sleep_us: 1 }, &shared, &Bells::new(&wake));
+        run(&mut poll, IdlePolicy::Adaptive { sleep_us: 1 }, &shared, &WakeSignals::new(&wake));
         let wakes_at = Nanos(shared.wakes_at.load(Ordering::Relaxed));
         assert!(
             before < wakes_at && wakes_at <= clock::now(),

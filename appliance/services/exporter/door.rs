@@ -28,7 +28,7 @@ const TOKEN_LEN_MIN: usize = 16;
 
 /// A listening socket of the exporter, with its access policy.
 #[derive(Debug)]
-pub struct Door {
+pub struct Listener {
     listener: TcpListener,
     tls: Option<Arc<ServerConfig>>,
     policy: Policy,
@@ -38,7 +38,7 @@ pub struct Door {
 
 /// An error in setting up a listener of the exporter.
 #[derive(Debug, thiserror::Error)]
-pub enum DoorError {
+pub enum ListenerError {
     /// The address is not a loopback address, and TLS or the token is missing. Anyone could read
     /// connection names and traffic counters.
     #[error(
@@ -63,22 +63,22 @@ pub enum DoorError {
     },
 }
 
-impl Door {
+impl Listener {
     /// Listens on `address`. A non-loopback address requires a TLS certificate and key, and a file
     /// whose first line is the token. With neither TLS nor a token, only requests for `localhost`,
     /// IP addresses and the names in `hosts` are served.
     ///
     /// # Errors
-    /// Returns a [`DoorError`] if these requirements are not met, a file is unusable or binding
+    /// Returns a [`ListenerError`] if these requirements are not met, a file is unusable or binding
     /// fails.
     pub fn new(
         address: SocketAddr,
         certificate: Option<(&Path, &Path)>,
         token: Option<&Path>,
         hosts: &[String],
-    ) -> Result<Self, DoorError> {
+    ) -> Result<Self, ListenerError> {
         if !address.ip().is_loopback() && (certificate.is_none() || token.is_none()) {
-            return Err(DoorError::Open(address));
+            return Err(ListenerError::Open(address));
         }
         let tls = certificate.map(|(chain, key)| config(chain, key)).transpose()?.map(Arc::new);
         let policy = match token {
@@ -92,8 +92,8 @@ impl Door {
     /// Listens for the probes of load balancers: plain HTTP, with status codes only.
     ///
     /// # Errors
-    /// [`DoorError::Listen`].
-    pub fn for_probes(address: SocketAddr) -> Result<Self, DoorError> {
+    /// [`ListenerError::Listen`].
+    pub fn for_probes(address: SocketAddr) -> Result<Self, ListenerError> {
         Self::bind(address, None, Policy::ProbesOnly)
     }
 
@@ -101,9 +101,9 @@ impl Door {
         address: SocketAddr,
         tls: Option<Arc<ServerConfig>>,
         policy: Policy,
-    ) -> Result<Self, DoorError> {
+    ) -> Result<Self, ListenerError> {
         let listener = TcpListener::bind(address);
-        let listener = listener.map_err(|source| DoorError::Listen { address, source })?;
+        let listener = listener.map_err(|source| ListenerError::Listen { address, source })?;
         let places = Mutex::new(Places::new());
         Ok(Self { listener, tls, policy, connection_time: CONNECTION_TIME, places })
     }
@@ -143,7 +143,7 @@ impl Door {
 
 /// A connection's entry in the table, which it holds until it is dropped.
 struct Place<'a> {
-    door: &'a Door,
+    door: &'a Listener,
     number: u64,
 }
 
@@ -193,8 +193,8 @@ impl Drop for Place<'_> {
     }
 }
 
-fn config(chain: &Path, key: &Path) -> Result<ServerConfig, DoorError> {
-    let bad = |path: &Path, what: String| DoorError::File { path: path.to_owned(), what };
+fn config(chain: &Path, key: &Path) -> Result<ServerConfig, ListenerError> {
+    let bad = |path: &Path, what: String| ListenerError::File { path: path.to_owned(), what };
     let read =
         |path: &Path, limit| files::read(path, limit).map_err(|error| bad(path, error.to_string()));
     let certificates = CertificateDer::pem_slice_iter(&read(chain, CERTIFICATE_BYTES_MAX)?)
@@ -209,8 +209,8 @@ fn config(chain: &Path, key: &Path) -> Result<ServerConfig, DoorError> {
         .map_err(|error| bad(chain, error.to_string()))
 }
 
-fn read_token(path: &Path) -> Result<String, DoorError> {
-    let bad = |what: String| DoorError::File { path: path.to_owned(), what };
+fn read_token(path: &Path) -> Result<String, ListenerError> {
+    let bad = |what: String| ListenerError::File { path: path.to_owned(), what };
     let text = files::read_text(path, SECRET_BYTES_MAX).map_err(|error| bad(error.to_string()))?;
     let token = text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim();
     if token.len() < TOKEN_LEN_MIN {
@@ -226,12 +226,12 @@ mod tests {
     #[test]
     fn non_loopback_exporter_requires_tls_and_short_tokens_are_rejected() {
         let address = "192.0.2.1:9179".parse().unwrap();
-        assert!(matches!(Door::new(address, None, None, &[]), Err(DoorError::Open(_))));
+        assert!(matches!(Listener::new(address, None, None, &[]), Err(ListenerError::Open(_))));
         let folder = tempfile::tempdir().unwrap();
         let short = folder.path().join("token");
         std::fs::write(&short, "abc\n").unwrap();
         let here = "127.0.0.1:0".parse().unwrap();
-        let error = Door::new(here, None, Some(&short), &[]).unwrap_err().to_string();
+        let error = Listener::new(here, None, Some(&short), &[]).unwrap_err().to_string();
         assert!(error.contains("at least 16"), "{error}");
     }
 }

@@ -18,7 +18,7 @@ use std::fmt;
 /// answer.
 pub(super) fn text(sample: Result<&Sample, &str>) -> String {
     let mut registry = Registry::with_prefix("holdfast");
-    registry.register_collector(Box::new(Figures(sample.ok().cloned())));
+    registry.register_collector(Box::new(SampleCollector(sample.ok().cloned())));
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _written = encode(&mut text, &registry);
@@ -26,9 +26,9 @@ pub(super) fn text(sample: Result<&Sample, &str>) -> String {
 }
 
 #[derive(Debug)]
-struct Figures(Option<Sample>);
+struct SampleCollector(Option<Sample>);
 
-impl Collector for Figures {
+impl Collector for SampleCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let Some(sample) = &self.0 else {
             return write(&mut encoder, &UP, vec![(Vec::new(), 0.0)], ConstGauge::new);

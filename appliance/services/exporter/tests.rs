@@ -48,7 +48,7 @@ impl Daemon {
     }
 
     /// Serves `door` in a thread, and returns its address and its exporter.
-    fn export(&self, door: Door) -> (SocketAddr, Arc<Exporter>) {
+    fn export(&self, door: Listener) -> (SocketAddr, Arc<Exporter>) {
         let (address, exporter) =
             (door.address().unwrap(), Arc::new(Exporter::new(&self.socket())));
         let shared = Arc::clone(&exporter);
@@ -78,8 +78,8 @@ fn get(address: SocketAddr, path: &str) -> (u16, String) {
 #[test]
 fn the_probe_port_is_served_beside_the_main_one() {
     let daemon = Daemon::start();
-    let door = Door::new(any_port(), None, None, &[]).unwrap();
-    let probes = Door::for_probes(any_port()).unwrap();
+    let door = Listener::new(any_port(), None, None, &[]).unwrap();
+    let probes = Listener::for_probes(any_port()).unwrap();
     let (main, plain) = (door.address().unwrap(), probes.address().unwrap());
     let socket = daemon.socket();
     thread::spawn(move || run(&socket, &door, Some(probes)));
@@ -93,7 +93,7 @@ fn the_probe_port_is_served_beside_the_main_one() {
 #[test]
 fn probes_cost_the_daemon_one_status_request_per_interval_and_follow_its_role() {
     let daemon = Daemon::start();
-    let (address, exporter) = daemon.export(Door::for_probes(any_port()).unwrap());
+    let (address, exporter) = daemon.export(Listener::for_probes(any_port()).unwrap());
     let _a_slow_scrape = lock(&exporter.state);
     let began = Instant::now();
     for path in ["/owner", "/ready", "/live", "/metrics"].repeat(25) {
@@ -112,7 +112,7 @@ fn probes_cost_the_daemon_one_status_request_per_interval_and_follow_its_role() 
 #[test]
 fn slow_clients_do_not_keep_a_scrape_out_even_from_its_own_address() {
     let daemon = Daemon::start();
-    let (address, _) = daemon.export(Door::new(any_port(), None, None, &[]).unwrap());
+    let (address, _) = daemon.export(Listener::new(any_port(), None, None, &[]).unwrap());
     let mut slow: Vec<_> = (0..2 * PER_SOURCE_MAX).map(|_| connect(address)).collect();
     assert_eq!(get(address, "/metrics").0, 200);
     slow[0].set_nonblocking(true).unwrap();
@@ -125,7 +125,7 @@ fn a_tls_record_that_arrives_byte_by_byte_is_cut_off_at_the_deadline() {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let pem = daemon.folder.path().join("both.pem");
     fs::write(&pem, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
-    let mut door = Door::new(any_port(), Some((&pem, &pem)), None, &[]).unwrap();
+    let mut door = Listener::new(any_port(), Some((&pem, &pem)), None, &[]).unwrap();
     door.connection_time = Duration::from_millis(100);
     let mut stream = connect(daemon.export(door).0);
     // The header of a handshake record of 16000 bytes, of which at most 400 follow.

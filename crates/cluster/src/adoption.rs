@@ -29,7 +29,7 @@ impl State {
             let Some(standing) = self.standing(name) else { continue };
             if standing.owner == from {
                 let hold = standing.hold.clone();
-                self.restand(name, Standing { owner, hold });
+                self.set_ownership(name, Standing { owner, hold });
                 carried += 1;
             } else if standing.owner != owner {
                 effects.push(Effect::Refused(stale(name, from, standing.owner)));
@@ -57,7 +57,7 @@ impl State {
             });
         }
         self.check_standing(record, Some(under))?;
-        self.restand(record, Standing { owner, hold: hold.cloned().map(Box::new) });
+        self.set_ownership(record, Standing { owner, hold: hold.cloned().map(Box::new) });
         Ok(vec![Effect::Held { record, hold: hold.cloned() }])
     }
 

@@ -7,7 +7,7 @@ use crate::digest::sha256_words;
 use crate::records::{ChildRecord, Hold, HoldKind, IkeRecord, RecordName, Standing, fixed_digest};
 use crate::settlement::{SettleItem, Settled, Settlement};
 use crate::state::{Frozen, State};
-use crate::unknown_fields::{Kept, LaterFields};
+use crate::unknown_fields::{Kept, UnknownFields};
 use crate::{
     Epoch, IkeSpi, Incarnation, MemberCommand, MemberId, Membership, Owner, Settings,
     SettingsCommand, TargetId, limits, numbers, wire,
@@ -421,7 +421,7 @@ fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError
             connection: ike.connection,
             state: secret_from_wire(ike.state, "the IKE SA")?,
             login_revision: ike.login_revision,
-            later: LaterFields::new(later, wire::Secret::default()),
+            later: UnknownFields::new(later, wire::Secret::default()),
         },
         wire::Change::DeleteIke(spi) => StateChange::DeleteIkeSa { spi: IkeSpi(spi), under },
         wire::Change::PutChild(Kept { message: put, later }) => {
@@ -431,7 +431,7 @@ fn change_from_wire(change: wire::StateChange) -> Result<StateChange, CodecError
                 ike: IkeSpi(put.ike),
                 parameters: Box::new(parameters_from_wire(parameters.message)?),
                 replaces: put.replaces.map(spi_from_wire).transpose()?,
-                later: LaterFields::new(later, parameters.later),
+                later: UnknownFields::new(later, parameters.later),
             }
         }
         wire::Change::Reserve(reserve) => StateChange::ReserveNumbers {
@@ -483,7 +483,7 @@ fn ike_from_wire(
 ) -> Result<(IkeSpi, IkeRecord), CodecError> {
     let state = secret_from_wire(ike.state, "the IKE SA")?;
     let standing = standing_from_wire(ike.standing, unsaid)?;
-    let later = LaterFields::new(later, wire::Secret::default());
+    let later = UnknownFields::new(later, wire::Secret::default());
     let mut record = IkeRecord::new(&ike.connection, state, later, standing);
     record.behind = ike.behind;
     record.login_revision = ike.login_revision;
@@ -582,7 +582,7 @@ fn child_from_wire(
 ) -> Result<ChildRecord, CodecError> {
     let parameters =
         child.parameters.ok_or(CodecError::Invalid("the parameter set of a Child SA"))?;
-    let later = LaterFields::new(later, parameters.later);
+    let later = UnknownFields::new(later, parameters.later);
     let parameters = parameters_from_wire(parameters.message)?;
     let last = numbers::last_number(parameters.esn);
     let ordered = child.outbound_start <= child.outbound_high && child.floor <= child.horizon;

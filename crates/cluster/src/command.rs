@@ -1,6 +1,6 @@
 //! The commands that make up the entries of the replicated log.
 
-use crate::{Hold, IkeSpi, LaterFields, Owner, RecordName, TargetId};
+use crate::{Hold, IkeSpi, Owner, RecordName, TargetId, UnknownFields};
 use crate::{MemberCommand, SettingsCommand, settlement::SettleItem};
 use holdfast_crypto::{AeadAlgorithm, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Spi};
@@ -129,7 +129,7 @@ pub enum StateChange {
         /// See [`crate::IkeRecord::login_revision`]. An existing record keeps its revision.
         login_revision: u64,
         /// The fields that a newer release added to the record.
-        later: LaterFields,
+        later: UnknownFields,
     },
     /// Removes an IKE SA together with the Child SAs that still belong to it
     /// (RFC 7296 section 1.4.1).
@@ -151,7 +151,7 @@ pub enum StateChange {
         /// rekey and may not have installed the new SA yet (RFC 7296 section 2.8).
         replaces: Option<Spi>,
         /// The fields that a newer release added to the record.
-        later: LaterFields,
+        later: UnknownFields,
     },
     /// Adds sequence numbers to those that a new Child SA starts with, so that it can carry a fast
     /// flow at once. It has no effect unless it directly follows the [`Self::PutChildSa`] that
@@ -251,7 +251,7 @@ impl Command {
             | Self::Settle { .. }
             | Self::SetTarget { .. } => crate::level::FIRST,
             Self::Grant { grants, .. } if grants.iter().any(|item| item.bytes > 0) => {
-                crate::level::VOLUME
+                crate::level::BYTE_LIFETIMES
             }
             Self::Grant { .. } => crate::level::FIRST,
             Self::TakeAnew { .. } | Self::Members(MemberCommand::Started(_)) => {

@@ -1,7 +1,7 @@
 //! Feature levels, which let members of different releases share one log during a rolling upgrade.
 //!
 //! Every member applies every log entry, and all must reach the same state. A member preserves
-//! record fields that it does not know ([`crate::LaterFields`]), but cannot act on them. Anything
+//! record fields that it does not know ([`crate::UnknownFields`]), but cannot act on them. Anything
 //! that members must act on is therefore written only once all of them support it.
 //!
 //! Each release has a [`LEVEL`], which members advertise in their heartbeats. Once every member has
@@ -24,13 +24,13 @@ pub fn news(from: u32, to: u32) -> impl Iterator<Item = &'static str> {
         (ALGORITHMS, "more ESP algorithms"),
         (TRANSPORT, "transport mode, IPv6 in tunnels"),
         (IPV6_OUTSIDE, "peers over IPv6"),
-        (VOLUME, "SA lifetimes in bytes"),
+        (BYTE_LIFETIMES, "SA lifetimes in bytes"),
         (REDIRECTION, "peers that change their address"),
         (CONTINUITY, "safe restore of members from a backup"),
         (SETTINGS, "cluster-wide configuration"),
         (ACCESS, "address pools"),
         (CLIENTS, "more key exchange groups, ML-KEM, HMAC-SHA1"),
-        (ACCOUNTS, "RADIUS accounting, ML-KEM for Child SAs"),
+        (RADIUS_ACCOUNTING, "RADIUS accounting, ML-KEM for Child SAs"),
         (COMMON_ADDRESSES, "several common addresses"),
         (SAFE_OPERATIONS, "drain deadlines, safer configuration changes"),
         (
@@ -65,7 +65,7 @@ pub const IPV6: u32 = 4;
 pub const IPV6_OUTSIDE: u32 = 5;
 
 /// Grants that report how many bytes a Child SA has carried.
-pub const VOLUME: u32 = 6;
+pub const BYTE_LIFETIMES: u32 = 6;
 
 /// Child SAs that follow their peer to a new address or port.
 pub const REDIRECTION: u32 = 7;
@@ -85,7 +85,7 @@ pub const ACCESS: u32 = 10;
 pub const CLIENTS: u32 = 11;
 
 /// IKE SA records store the user attributes that a RADIUS server returned.
-pub const ACCOUNTS: u32 = 12;
+pub const RADIUS_ACCOUNTING: u32 = 12;
 
 /// Child SAs with their own additional ML-KEM key exchange.
 pub const HYBRID_CHILDREN: u32 = 12;

@@ -71,4 +71,4 @@ pub use records::{ChildRecord, Hold, HoldKind, IkeRecord, Readiness, RecordName,
 pub use settings::{Occasion, Setting, SettingEdit, SettingMap, Settings, SettingsCommand};
 pub use settlement::{SettleItem, Settlement};
 pub use state::{Frozen, State};
-pub use unknown_fields::LaterFields;
+pub use unknown_fields::UnknownFields;

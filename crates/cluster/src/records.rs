@@ -16,7 +16,7 @@ use crate::command::{Direction, GrantItem};
 use crate::digest::{Digest, Mixer, sha256_words};
 use crate::effect::{Effect, Refusal};
 use crate::settlement::Settled;
-use crate::unknown_fields::LaterFields;
+use crate::unknown_fields::UnknownFields;
 use crate::{IkeSpi, Mutation, Owner, codec, limits, mutated, numbers};
 use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::{ChildSaParameters, ReplayEdge, SequenceRange, Spi};
@@ -32,7 +32,7 @@ pub struct IkeRecord {
     /// last copy of the record is dropped.
     pub state: Arc<SecretBytes>,
     /// The fields that a newer release wrote and this release does not know.
-    pub later: LaterFields,
+    pub later: UnknownFields,
     /// The record's owner and hold.
     pub standing: Standing,
     /// Whether the record may lag behind the peer, because later log entries may have been lost.
@@ -49,7 +49,7 @@ impl IkeRecord {
     pub(crate) fn new(
         connection: &str,
         state: SecretBytes,
-        later: LaterFields,
+        later: UnknownFields,
         standing: Standing,
     ) -> Self {
         let fixed = sha256_words(&[connection.as_bytes(), state.as_bytes(), later.record()]);
@@ -119,7 +119,7 @@ pub struct ChildRecord {
     /// digest.
     pub order: u64,
     /// The fields that a newer release wrote and this release does not know.
-    pub later: LaterFields,
+    pub later: UnknownFields,
     /// The record's owner and hold. The sequence numbers do not depend on this field: they belong
     /// to the current owner from its takeover entry on.
     pub standing: Standing,
@@ -176,7 +176,7 @@ impl ChildRecord {
         ike: IkeSpi,
         parameters: Arc<ChildSaParameters>,
         replaces: Option<Spi>,
-        later: LaterFields,
+        later: UnknownFields,
         standing: Standing,
     ) -> Self {
         let esn = parameters.esn;

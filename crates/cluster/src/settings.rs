@@ -239,7 +239,7 @@ impl Settings {
 
     /// Returns whether a login that `user` made under revision `login` has since been revoked.
     #[must_use]
-    pub fn has_withdrawn(&self, user: &str, login: u64) -> bool {
+    pub fn is_login_revoked(&self, user: &str, login: u64) -> bool {
         self.withdrawals.get(user).is_some_and(|withdrawn| login < *withdrawn)
     }
 

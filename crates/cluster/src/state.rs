@@ -8,7 +8,7 @@ use crate::records::{
 };
 use crate::settlement::Settlement;
 use crate::{
-    IkeSpi, LaterFields, Membership, Mutation, Owner, Settings, TargetId, limits, mutated,
+    IkeSpi, Membership, Mutation, Owner, Settings, TargetId, UnknownFields, limits, mutated,
 };
 use holdfast_crypto::SecretBytes;
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Spi};
@@ -116,7 +116,7 @@ impl State {
             Command::TakeOwnership { owner } => self.take_ownership(*owner, false),
             Command::TakeAnew { owner } => self.take_ownership(*owner, true),
             Command::Ike { owner, changes } => {
-                self.served_by(*owner).and_then(|()| self.change_all(*owner, changes))
+                self.check_active_owner(*owner).and_then(|()| self.change_all(*owner, changes))
             }
             Command::CarryOn { owner, from, ike_sas, children } => {
                 self.owned_by(*owner).and_then(|()| self.carry_on(*owner, *from, ike_sas, children))
@@ -125,7 +125,7 @@ impl State {
                 .owned_by(*owner)
                 .and_then(|()| self.hold(*owner, *record, *under, hold.as_ref())),
             Command::Grant { owner, grants } => {
-                self.served_by(*owner).and_then(|()| self.grant_all(grants))
+                self.check_active_owner(*owner).and_then(|()| self.grant_all(grants))
             }
             Command::Settle { owner, items, last } => {
                 self.owned_by(*owner).and_then(|()| self.settle(*owner, items, *last))
@@ -169,7 +169,7 @@ impl State {
     }
 
     /// Checks that `claimed` is the current owner and has not stopped for a switchover.
-    fn served_by(&self, claimed: Owner) -> Result<(), Refusal> {
+    fn check_active_owner(&self, claimed: Owner) -> Result<(), Refusal> {
         self.owned_by(claimed)?;
         match self.settlement {
             Settlement::Open => Ok(()),
@@ -300,7 +300,7 @@ impl State {
         &mut self,
         owner: Owner,
         ike: IkeSpi,
-        (parameters, replaces, later): (&ChildSaParameters, Option<Spi>, &LaterFields),
+        (parameters, replaces, later): (&ChildSaParameters, Option<Spi>, &UnknownFields),
         undo: &mut Vec<Undo>,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
@@ -454,7 +454,7 @@ impl State {
     }
 
     /// Replaces the owner and hold of an existing record.
-    pub(crate) fn restand(&mut self, name: RecordName, standing: Standing) {
+    pub(crate) fn set_ownership(&mut self, name: RecordName, standing: Standing) {
         self.note_standing(name, Some(&standing));
         let _present = match name {
             RecordName::Ike(spi) => self.ike_sas.update(spi, |ike| ike.standing = standing),

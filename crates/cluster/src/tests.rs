@@ -61,7 +61,7 @@ fn put_ike(spi: IkeSpi) -> StateChange {
         connection: "branch".to_owned(),
         state,
         login_revision: 0,
-        later: LaterFields::NONE,
+        later: UnknownFields::NONE,
     }
 }
 
@@ -70,7 +70,7 @@ fn put_child(ike: IkeSpi, parameters: ChildSaParameters) -> StateChange {
         ike,
         parameters: Box::new(parameters),
         replaces: None,
-        later: LaterFields::NONE,
+        later: UnknownFields::NONE,
     }
 }
 
@@ -452,14 +452,14 @@ fn oversized_sa_changes_are_rejected() {
         connection: long,
         state: SecretBytes::default(),
         login_revision: 0,
-        later: LaterFields::NONE,
+        later: UnknownFields::NONE,
     };
     let big = StateChange::PutIkeSa {
         spi: IKE,
         connection: String::new(),
         state,
         login_revision: 0,
-        later: LaterFields::NONE,
+        later: UnknownFields::NONE,
     };
     let mut many = parameters(0x5000, true);
     many.selectors.remote =
@@ -509,7 +509,7 @@ fn an_oversized_command_is_not_encoded() {
         connection: String::new(),
         state,
         login_revision: 0,
-        later: LaterFields::NONE,
+        later: UnknownFields::NONE,
     };
     let command = Command::Ike { owner: owner(1, 1, 1), changes: vec![put; 5] };
     assert!(matches!(command.encode(), Err(CodecError::TooLarge(_))));
@@ -767,7 +767,7 @@ fn child_sa_rekeyed_by_the_peer_counts_as_known_once_the_old_sa_is_deleted() {
             ike: IKE,
             parameters: rekeyed,
             replaces,
-            later: LaterFields::NONE,
+            later: UnknownFields::NONE,
         }],
     );
     let known = |state: &State| {

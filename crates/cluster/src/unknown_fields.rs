@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// They may be secret, so they are zeroized when the last copy is dropped and omitted from `Debug`
 /// output.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LaterFields(Option<Arc<Parts>>);
+pub struct UnknownFields(Option<Arc<Parts>>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct Parts {
@@ -25,7 +25,7 @@ struct Parts {
     parameters: SecretBytes,
 }
 
-impl LaterFields {
+impl UnknownFields {
     /// No unknown fields, as in every record that this release creates.
     pub const NONE: Self = Self(None);
 

@@ -28,7 +28,7 @@ pub struct AeadKey(Cipher);
 
 enum Cipher {
     #[cfg(target_arch = "x86_64")]
-    Vectors(simd::OwnKey),
+    Vectors(simd::GcmKey),
     #[cfg(target_arch = "x86_64")]
     Lanes(Box<simd::ChaChaKey>),
     Aes128(Box<Aes128Gcm>),
@@ -66,13 +66,13 @@ impl AeadKey {
                 return Cipher::portable(level, algorithm, key).map(Self).ok_or(error);
             }
             #[cfg(target_arch = "x86_64")]
-            Level::Vaes512 => simd::OwnKey::new::<simd::Wide>(algorithm, key).map(Cipher::Vectors),
+            Level::Vaes512 => simd::GcmKey::new::<simd::Wide>(algorithm, key).map(Cipher::Vectors),
             #[cfg(target_arch = "x86_64")]
             Level::Vaes256 => {
-                simd::OwnKey::new::<simd::Narrow>(algorithm, key).map(Cipher::Vectors)
+                simd::GcmKey::new::<simd::Narrow>(algorithm, key).map(Cipher::Vectors)
             }
             #[cfg(target_arch = "x86_64")]
-            Level::Aesni => simd::OwnKey::new::<simd::Single>(algorithm, key).map(Cipher::Vectors),
+            Level::Aesni => simd::GcmKey::new::<simd::Single>(algorithm, key).map(Cipher::Vectors),
             #[cfg(not(target_arch = "x86_64"))]
             Level::Vaes512 | Level::Vaes256 | Level::Aesni => None,
             Level::Portable => {

@@ -211,13 +211,13 @@ impl PrivateKey {
         match &self.0 {
             Secret::Modp(modp, exponent) => modp.public_value(exponent),
             Secret::Ecp256(secret) => {
-                without_form(secret.public_key().to_sec1_point(false).as_bytes())
+                strip_sec1_prefix(secret.public_key().to_sec1_point(false).as_bytes())
             }
             Secret::Ecp384(secret) => {
-                without_form(secret.public_key().to_sec1_point(false).as_bytes())
+                strip_sec1_prefix(secret.public_key().to_sec1_point(false).as_bytes())
             }
             Secret::Ecp521(secret) => {
-                without_form(secret.public_key().to_sec1_point(false).as_bytes())
+                strip_sec1_prefix(secret.public_key().to_sec1_point(false).as_bytes())
             }
             Secret::Curve25519(secret) => x25519_dalek::PublicKey::from(secret).to_bytes().to_vec(),
         }
@@ -280,6 +280,6 @@ fn uncompressed(coordinates: &[u8]) -> Vec<u8> {
     point
 }
 
-fn without_form(point: &[u8]) -> Vec<u8> {
+fn strip_sec1_prefix(point: &[u8]) -> Vec<u8> {
     point.get(1..).unwrap_or_default().to_vec()
 }

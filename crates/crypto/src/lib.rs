@@ -89,7 +89,7 @@ pub use selection::{Engine, self_test};
 #[inline(always)]
 pub fn prefetch<T>(value: &T, lines: usize) {
     #[cfg(target_arch = "x86_64")]
-    simd::ask_for_later(value, lines);
+    simd::prefetch_l2(value, lines);
     #[cfg(not(target_arch = "x86_64"))]
     let _ = (value, lines);
 }
@@ -110,7 +110,7 @@ pub fn prefetch_near<T>(value: &T, lines: usize) {
 #[inline(always)]
 pub fn prefetch_to_write<T>(value: &T, offset: isize) {
     #[cfg(target_arch = "x86_64")]
-    simd::ask_to_write(std::ptr::from_ref(value).wrapping_byte_offset(offset).cast());
+    simd::prefetch_for_write(std::ptr::from_ref(value).wrapping_byte_offset(offset).cast());
     #[cfg(not(target_arch = "x86_64"))]
     let _ = (value, offset);
 }

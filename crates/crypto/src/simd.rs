@@ -15,7 +15,7 @@
 //!   `rounds` and `vector` modules).
 //! * Raw pointers to the blocks of packets that were moved out of their jobs (`encrypt_then_mac::encrypt`
 //!   and `encrypt_then_mac::wide_cbc`).
-//! * Calls into functions with target features. An [`OwnKey`] cannot be created on a CPU that lacks
+//! * Calls into functions with target features. An [`GcmKey`] cannot be created on a CPU that lacks
 //!   an instruction of its vector width.
 //! * The test-only `emulation` module, which runs the VAES kernels on any CPU with wide enough
 //!   vectors.
@@ -46,11 +46,11 @@ mod wide;
 mod width;
 mod words;
 
-pub(crate) use blocks::{ask_for, ask_for_later, ask_to_write};
+pub(crate) use blocks::{ask_for, prefetch_for_write, prefetch_l2};
 pub(crate) use chacha::ChaChaKey;
 pub(crate) use encrypt_then_mac::{CbcHmac, Vectors, run as run_composed};
 pub(crate) use job::{Expanded, Job, Keyed};
-pub(crate) use own_key::OwnKey;
+pub(crate) use own_key::GcmKey;
 pub(crate) use width::{HalfKey, Key, Narrow, Single, Wide, Width};
 
 use crate::Level;

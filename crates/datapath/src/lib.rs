@@ -82,11 +82,11 @@ pub use control::punts::PuntClass;
 pub use control::ring::{COMMAND_RING, EVENT_RING, RingReceiver, RingSender, ring};
 pub use control::routes::InsideRoutes;
 pub use control::siblings::Siblings;
-pub use control::spread::{Behind, Spread};
+pub use control::spread::{PeerIdentity, Spread};
 pub use control::tables::{
-    AddressesV6, ConnectionCount, DontFragment, FlowLabel, FurtherCommon, Keeps, OutsideV6, Prefix,
-    SaRef, Stations, Tables, TablesPublisher, TablesReader, TargetEntry, TargetTable, TunnelRules,
-    VirtualRouter, Way, next_hop,
+    AddressesV6, ConnectionCount, DontFragment, FlowLabel, FurtherCommon, Keeps, OutsideV6,
+    PortMacs, Prefix, SaRef, Tables, TablesPublisher, TablesReader, TargetEntry, TargetTable,
+    TunnelRules, VirtualRouter, Way, next_hop,
 };
 pub use holdfast_ipsec::DropReason;
 pub use nodes::source_check::Nested;

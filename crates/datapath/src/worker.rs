@@ -248,7 +248,7 @@ impl<P: Port> Worker<P> {
 
     /// Writes to the memory in which packets wait, so that a burst that has to wait causes no page
     /// faults.
-    pub fn touch_holding_memory(&mut self) {
+    pub fn prefault_holding_memory(&mut self) {
         self.nodes.ahead.touch();
         self.nodes.parking.touch();
         self.nodes.handover.kept.touch();
@@ -270,7 +270,7 @@ impl<P: Port> Worker<P> {
         let Self { lease, tables, counters, nodes, .. } = self;
         let mut context = context_at(now, lease, tables.current(), counters);
         packets += nodes.treat_ahead(&context);
-        nodes.take_stance(&mut context);
+        nodes.apply_handover_state(&mut context);
         nodes.give_up_reassembly(&context);
         nodes.give_up_fragments(&context);
         let outside = nodes.receive(&context, Side::Outside);
@@ -395,7 +395,7 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Advances a handover in progress, and adjusts the lease states in `context` for this poll.
-    fn take_stance(&mut self, context: &mut Context<'_>) {
+    fn apply_handover_state(&mut self, context: &mut Context<'_>) {
         if self.handover.stance != Stance::Serving {
             self.attend(context);
             (context.lease, context.voice) = self.handover.judge(context.lease);
@@ -453,12 +453,12 @@ impl<P: Port> Nodes<P> {
                 self.sad.install_outbound(id, sa)
             }
             WorkerCommand::RemoveInbound(spi) => {
-                self.handover.report_anew();
+                self.handover.restart_report();
                 self.forget_ahead(context, spi);
                 self.sad.remove_inbound(spi)
             }
             WorkerCommand::RemoveOutbound(id) => {
-                self.handover.report_anew();
+                self.handover.restart_report();
                 self.sad.remove_outbound(id)
             }
             WorkerCommand::Grant { id, range } => {

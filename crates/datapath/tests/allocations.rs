@@ -33,7 +33,7 @@ const REPORT_STEP: u64 = 10 * STEP;
 
 /// The number of polls in the tests of rare paths: commands, queries, fragments, capture, and
 /// handoff between workers.
-const SELDOM_POLLS: u64 = 900;
+const RARE_PATH_POLLS: u64 = 900;
 
 /// The length in bytes of the longest frame that a buffer holds without growing.
 const ROOM: usize = 1600;
@@ -86,8 +86,8 @@ fn commands_fragments_capture_and_handoff_allocate_and_free_nothing() {
     let mut bench = Bench::new(mesh.remove(0));
     bench.install();
     let mut memory = Memory::default();
-    for n in 1..=SELDOM_POLLS {
-        bench.order_much(n);
+    for n in 1..=RARE_PATH_POLLS {
+        bench.queue_all_commands(n);
         bench.provide_fragments();
         let arriving = bench.seal(&frame::udp_packet(CLIENT, 4000, COMMON, 80, b"hello"));
         other.worker.port_mut(Side::Outside).deliver(&arriving);
@@ -100,13 +100,13 @@ fn commands_fragments_capture_and_handoff_allocate_and_free_nothing() {
         bench.listen();
         other.listen();
     }
-    assert_eq!(memory, Memory::default(), "in {SELDOM_POLLS} polls");
+    assert_eq!(memory, Memory::default(), "in {RARE_PATH_POLLS} polls");
     let counters = bench.worker.counters();
-    assert_eq!(counters.metric(Metric::HandoffsReceived), 2 * SELDOM_POLLS);
-    assert_eq!(counters.metric(Metric::Opened), 4 * SELDOM_POLLS, "one was whole");
-    assert_eq!(counters.metric(Metric::Reassembled), SELDOM_POLLS);
-    assert_eq!(counters.metric(Metric::Fragmented), SELDOM_POLLS);
-    assert!(bench.heard >= 6 * SELDOM_POLLS, "it did answer: {}", bench.heard);
+    assert_eq!(counters.metric(Metric::HandoffsReceived), 2 * RARE_PATH_POLLS);
+    assert_eq!(counters.metric(Metric::Opened), 4 * RARE_PATH_POLLS, "one was whole");
+    assert_eq!(counters.metric(Metric::Reassembled), RARE_PATH_POLLS);
+    assert_eq!(counters.metric(Metric::Fragmented), RARE_PATH_POLLS);
+    assert!(bench.heard >= 6 * RARE_PATH_POLLS, "it did answer: {}", bench.heard);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn packets_waiting_for_a_horizon_allocate_and_free_nothing() {
     bench.order(WorkerCommand::InstallInbound(Box::new(InboundSa::new(&parameters(SPI), 0, 0))));
     let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, b"hello");
     let mut memory = Memory::default();
-    for n in 1..=SELDOM_POLLS {
+    for n in 1..=RARE_PATH_POLLS {
         // Each pair of packets arrives in reverse order.
         for arriving in [bench.seal(&packet), bench.seal(&packet)].iter().rev() {
             bench.worker.port_mut(Side::Outside).deliver(arriving);
@@ -126,10 +126,10 @@ fn packets_waiting_for_a_horizon_allocate_and_free_nothing() {
         memory.watch(|| bench.poll(n));
         bench.listen();
     }
-    assert_eq!(memory, Memory::default(), "in {SELDOM_POLLS} polls");
+    assert_eq!(memory, Memory::default(), "in {RARE_PATH_POLLS} polls");
     let counters = bench.worker.counters();
-    assert_eq!(counters.metric(Metric::Ahead), 2 * SELDOM_POLLS);
-    assert_eq!(counters.metric(Metric::Opened), 2 * SELDOM_POLLS - 5);
+    assert_eq!(counters.metric(Metric::Ahead), 2 * RARE_PATH_POLLS);
+    assert_eq!(counters.metric(Metric::Opened), 2 * RARE_PATH_POLLS - 5);
 }
 
 /// The number of allocations and deallocations.
@@ -247,7 +247,7 @@ impl Bench {
 
     /// Queues every command that carries heap memory, and the commands that make the worker return
     /// memory to the controller.
-    fn order_much(&mut self, n: u64) {
+    fn queue_all_commands(&mut self, n: u64) {
         let packet = frame::udp_packet(CLIENT, 4000, COMMON, 80, b"");
         let flow = Flow::V4(FlowKey::parse(&packet).expect("a datagram"));
         let sas = Box::new([SaInfo::of(spi(SPI))]);

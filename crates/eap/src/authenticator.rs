@@ -590,13 +590,13 @@ impl Authenticator {
         }
         // An unknown user causes the same work, but no password matches.
         let exists = u8::from(user.is_some());
-        let nobody = || User { name: String::new(), password: PasswordHash::of_nobody() };
+        let nobody = || User { name: String::new(), password: PasswordHash::dummy() };
         let user = user.unwrap_or_else(nobody);
         let wanted = user.password.nt_response(challenge);
         // Success and Failure repeat the MS-CHAPv2-ID of the response, not their own EAP identifier
         // (RFC 1994 section 4.2).
         if bool::from(wanted.as_bytes().ct_eq(response.nt_response) & exists.ct_eq(&1)) {
-            let proof = user.password.proof_of_ours(response.nt_response, challenge);
+            let proof = user.password.authenticator_response(response.nt_response, challenge);
             let msk = user.password.msk(response.nt_response);
             self.stage = Stage::Proven { user: user.name, msk };
             return self.mschapv2((SUCCESS, response.id), format!("{proof} M=OK").as_bytes(), 0);

@@ -81,7 +81,7 @@ impl PasswordHash {
     }
 
     /// Returns the dummy hash that is used for an unknown user.
-    pub(crate) fn of_nobody() -> Self {
+    pub(crate) fn dummy() -> Self {
         Self(SecretBytes::new(vec![0; 16]))
     }
 
@@ -103,7 +103,7 @@ impl PasswordHash {
 
     /// Returns the authenticator response, which proves that the gateway knows the password too
     /// (RFC 2759 section 8.7).
-    pub(crate) fn proof_of_ours(&self, nt_response: &[u8], challenge: [u8; 8]) -> String {
+    pub(crate) fn authenticator_response(&self, nt_response: &[u8], challenge: [u8; 8]) -> String {
         let digest = Sha1::new()
             .chain_update(Self::digest(&self.0).0.as_bytes())
             .chain_update(nt_response)
@@ -179,7 +179,7 @@ mod tests {
         let wanted = octets("82309ECD8D708B5EA08FAA3981CD83544233114A3D85D6DF");
         assert_eq!(response.as_bytes(), wanted);
         assert_eq!(
-            password.proof_of_ours(&wanted, challenge),
+            password.authenticator_response(&wanted, challenge),
             "S=407A5589115FD0D6209F510FE9C04566932CDA56"
         );
         let msk = octets(

@@ -156,7 +156,7 @@ impl Peer {
         let hashed = self.name.split_once('\\').map_or(&self.name[..], |(_, name)| name);
         let challenge = challenge_hash(&self.challenge, ours, hashed.as_bytes());
         let response = password.nt_response(challenge);
-        let proof = password.proof_of_ours(response.as_bytes(), challenge);
+        let proof = password.authenticator_response(response.as_bytes(), challenge);
         self.progress.step = Step::Responded(id, proof);
         self.msk = Some(password.msk(response.as_bytes()));
         let value = [&self.challenge[..], &[0; 8], response.as_bytes(), &[0]].concat();

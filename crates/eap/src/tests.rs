@@ -69,7 +69,7 @@ fn unknown_user_gets_the_same_replies_as_a_wrong_password() {
     let unknown = talk(Offer::Passwords, &mut Peer::new("Nobody", &["a", "b", "c"]));
     assert_eq!(known, unknown);
     // Knowing the dummy hash for unknown users does not help either.
-    let passwords = vec![PasswordHash::of_nobody(); 3];
+    let passwords = vec![PasswordHash::dummy(); 3];
     let guess = &mut Peer { passwords, ..Peer::new("Nobody", &[]) };
     assert_eq!(Some(&end(Offer::Passwords, guess)), known.last());
 }

@@ -13,7 +13,7 @@ const MORE: u8 = 0x40;
 /// ClientHello.
 pub(crate) const START: u8 = 0x20;
 /// The size of an EAP-TLS fragment in bytes, chosen so that IKE fragmentation is not needed.
-const PIECE_LEN: usize = 1_000;
+const FRAGMENT_LEN: usize = 1_000;
 /// The maximum size of a reassembled TLS flight in bytes, which is enough for the longest
 /// certificate chains.
 const MESSAGE_LEN_MAX: usize = 64 << 10;
@@ -95,7 +95,7 @@ impl Pieces {
     #[must_use]
     pub fn request(&mut self, response: &[u8]) -> Vec<u8> {
         let rest = self.outgoing.get(self.sent..).unwrap_or_default();
-        let piece = rest.get(..PIECE_LEN).unwrap_or(rest);
+        let piece = rest.get(..FRAGMENT_LEN).unwrap_or(rest);
         let (is_first, is_last) = (self.sent == 0, piece.len() == rest.len());
         let mut data = vec![if is_last { 0 } else { MORE }];
         // The first of several fragments carries the total length (RFC 9190 section 2.1.9).
@@ -117,7 +117,7 @@ impl Pieces {
     ///
     /// # Errors
     /// [`EapError::Malformed`]
-    pub fn hear_request(&mut self, request: &[u8]) -> Result<Heard, EapError> {
+    pub fn receive_request(&mut self, request: &[u8]) -> Result<Heard, EapError> {
         let mut turned = request.to_vec();
         if let Some(code) = turned.first_mut() {
             *code = packet::RESPONSE;
@@ -150,7 +150,7 @@ mod tests {
             let request = ours.request(&response);
             assert_eq!(request[1], response[1].wrapping_add(1));
             assert!(request.len() <= 1_020, "{}", request.len());
-            match theirs.hear_request(&request).unwrap() {
+            match theirs.receive_request(&request).unwrap() {
                 Heard::Whole(heard) => return (heard, count),
                 Heard::Piece => response = theirs.response(&request),
                 Heard::Nothing => panic!("nothing came"),

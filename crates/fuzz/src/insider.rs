@@ -28,7 +28,7 @@ struct Start {
 }
 
 static START: LazyLock<Start> = LazyLock::new(|| {
-    let mut talk = Talk::new(Ike::new(gateway(), [7; 32]), Client::new(client(), [8; 32]));
+    let mut talk = Session::new(Ike::new(gateway(), [7; 32]), Client::new(client(), [8; 32]));
     talk.client.connect(talk.now);
     let mut ours = Committed::default();
     while !talk.client.established() {
@@ -72,13 +72,13 @@ fn client() -> ClientConfig {
 /// the protocol, modifies its messages before encryption, or forges messages. Meanwhile time
 /// passes, and the gateway fails over to new instances.
 pub fn insider(octets: &[u8]) {
-    let mut talk = Talk::begun();
+    let mut talk = Session::begun();
     let mut input = Input::new(octets);
     while !input.has_ended() {
         let [what, how] = input.array();
         match what % 8 {
-            0 => talk.client_wishes(how),
-            1 => talk.gateway_wishes(how),
+            0 => talk.client_initiates(how),
+            1 => talk.gateway_initiates(how),
             2 | 3 => talk.forge(how, &mut input),
             4 => talk.pass(how),
             5 => talk.take_over(),
@@ -87,13 +87,13 @@ pub fn insider(octets: &[u8]) {
             _ => {}
         }
         talk.exchange(what / 8, &mut input);
-        talk.expect_order();
+        talk.assert_committed_matches();
     }
     talk.take_over();
-    talk.expect_order();
+    talk.assert_committed_matches();
 }
 
-struct Talk {
+struct Session {
     gateway: Ike,
     client: Client,
     committed: Committed,
@@ -103,7 +103,7 @@ struct Talk {
     instances: u8,
 }
 
-impl Talk {
+impl Session {
     fn new(gateway: Ike, client: Client) -> Self {
         let committed = Committed::default();
         let now = Nanos::from_secs(1);
@@ -132,7 +132,7 @@ impl Talk {
         }
     }
 
-    fn client_wishes(&mut self, how: u8) {
+    fn client_initiates(&mut self, how: u8) {
         let children: Vec<Spi> = self.client.children().map(|child| child.inbound_spi).collect();
         if how & 7 == 7 {
             return self.client.add_child(self.now);
@@ -140,7 +140,7 @@ impl Talk {
         wish(self.client.ike(), self.now, how, &children);
     }
 
-    fn gateway_wishes(&mut self, how: u8) {
+    fn gateway_initiates(&mut self, how: u8) {
         let children: Vec<Spi> = self.committed.children.keys().copied().collect();
         wish(&mut self.gateway, self.now, how, &children);
     }
@@ -233,7 +233,7 @@ impl Talk {
         }
         while self.gateway.poll_outcome().is_some() {}
         for datagram in &mut all {
-            self.expect_fresh(&datagram.payload);
+            self.assert_unique_iv(&datagram.payload);
             datagram.remote.set_ip(COMMON.into());
         }
         all
@@ -257,7 +257,7 @@ impl Talk {
 
     /// Asserts that no IV is used for two different messages under one key, even by different
     /// gateway instances.
-    fn expect_fresh(&mut self, message: &[u8]) {
+    fn assert_unique_iv(&mut self, message: &[u8]) {
         let behind = match message.get(FIRST_PAYLOAD) {
             Some(&ENCRYPTED) => 32,
             Some(&ENCRYPTED_FRAGMENT) => 36,
@@ -271,7 +271,7 @@ impl Talk {
     }
 
     /// Asserts that the committed SAs match the gateway's SAs.
-    fn expect_order(&mut self) {
+    fn assert_committed_matches(&mut self) {
         self.of_gateway();
         let mut children = 0;
         for sa in self.gateway.sas() {

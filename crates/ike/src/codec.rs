@@ -1,6 +1,6 @@
 //! The wire format of IKE messages (RFC 7296 section 3): bounds-checked parsing and serialization.
 //!
-//! This module knows nothing about states or keys. A [`Contents`] holds the payloads of a message
+//! This module knows nothing about states or keys. A [`Payloads`] holds the payloads of a message
 //! by type. Each exchange takes the payloads that it needs from there, and gets an error for any
 //! that are missing.
 
@@ -17,7 +17,7 @@ pub(crate) use cursor::{Cursor, Writer};
 pub(crate) use header::{ExchangeType, HEADER_LEN, Header};
 pub(crate) use notify::{Delete, Notify, NotifyType};
 pub(crate) use payload::{
-    Chain, Contents, Encrypted, KeyExchange, PAYLOAD_HEADER_LEN, PayloadType, payload_header,
+    Chain, Encrypted, KeyExchange, PAYLOAD_HEADER_LEN, PayloadType, Payloads, payload_header,
 };
 pub(crate) use proposal::{NONE, Proposal, Protocol, Transform, TransformType};
 pub(crate) use selector::{emit_selectors, parse_selectors};

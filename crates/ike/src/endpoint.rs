@@ -12,10 +12,10 @@ use holdfast_packet::Nanos;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 
-use crate::addressing::claims::Holdings;
+use crate::addressing::claims::AddressClaims;
 use crate::addressing::pool::Leases;
 use crate::codec::{
-    Chain, Contents, ExchangeType, HEADER_LEN, Header, Malformed, Notify, NotifyType, PayloadType,
+    Chain, ExchangeType, HEADER_LEN, Header, Malformed, Notify, NotifyType, PayloadType, Payloads,
 };
 use crate::diagnostics::refused::Remark;
 use crate::exchanges::init::plain_message;
@@ -45,12 +45,12 @@ const DEPARTED_MS: u64 = 30_000;
 const DEPARTED_MAX: usize = 1024;
 /// The size, in bytes, up to which an IKE_AUTH response is kept until the peer's next request. A
 /// longer response contains certificates and is dropped as soon as ESP arrives.
-const ANSWER_KEPT: usize = 512;
+const AUTH_RESPONSE_KEPT_BYTES: usize = 512;
 /// The highest supported major version of IKE.
 const MAJOR_VERSION: u8 = 2;
 /// The minimum interval between two INVALID_MAJOR_VERSION notifications, in milliseconds (section
 /// 2.21.4).
-const COMPLAINT_MS: u64 = 1000;
+const VERSION_NOTIFY_INTERVAL_MS: u64 = 1000;
 
 /// Whether an IKE SA is kept after an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ pub struct Ike {
     /// The IKE SA of each Child SA, including SPIs that are reserved for exchanges in progress.
     pub(crate) child_owners: BTreeMap<Spi, IkeSpi>,
     /// The inner addresses that peers hold exclusively.
-    pub(crate) holdings: Holdings,
+    pub(crate) holdings: AddressClaims,
     /// The assignments of pool addresses.
     pub(crate) leases: Leases,
     /// Whether more IKE SAs remain to be restored, so that not all held addresses are known yet.
@@ -124,7 +124,7 @@ pub struct Ike {
     pub(crate) places: BTreeSet<(IpAddr, IkeSpi)>,
     /// IKE SAs by connection name.
     pub(crate) by_connection: BTreeMap<String, BTreeSet<IkeSpi>>,
-    /// IKE SAs by the [hash](crate::policy::auto_start::mark_of) of peer identity and connection name.
+    /// IKE SAs by the [hash](crate::policy::auto_start::peer_hash) of peer identity and connection name.
     pub(crate) by_peer: BTreeSet<(u64, IkeSpi)>,
     ready: VecDeque<Ready>,
     pub(crate) outcomes: VecDeque<Outcome>,
@@ -194,7 +194,7 @@ impl Ike {
             initiator_jobs: VecDeque::new(),
             last_ticket: 0,
             child_owners: BTreeMap::new(),
-            holdings: Holdings::default(),
+            holdings: AddressClaims::default(),
             leases: Leases::default(),
             is_partial: false,
             cookies,
@@ -390,7 +390,7 @@ impl Ike {
             }
             // ESP proves that the peer received the IKE_AUTH response, so a long response with
             // certificates can be dropped.
-            let is_long = |answer: &Vec<u8>| answer.len() > ANSWER_KEPT;
+            let is_long = |answer: &Vec<u8>| answer.len() > AUTH_RESPONSE_KEPT_BYTES;
             if sa.answered_last(ExchangeType::IkeAuth) && sa.last_response.iter().any(is_long) {
                 sa.last_response.clear();
                 self.step.dirty.insert(sa.local_spi);
@@ -408,7 +408,7 @@ impl Ike {
         now: Nanos,
         ike_sas: impl Iterator<Item = (IkeSpi, &'a [u8])>,
     ) -> Vec<IkeError> {
-        self.take_up(now, ike_sas, false)
+        self.restore_records(now, ike_sas, false)
     }
 
     /// Restores exported IKE SAs from records that may be stale, for example after a restore from
@@ -423,10 +423,10 @@ impl Ike {
         now: Nanos,
         ike_sas: impl Iterator<Item = (IkeSpi, &'a [u8])>,
     ) -> Vec<IkeError> {
-        self.take_up(now, ike_sas, true)
+        self.restore_records(now, ike_sas, true)
     }
 
-    fn take_up<'a>(
+    fn restore_records<'a>(
         &mut self,
         now: Nanos,
         ike_sas: impl Iterator<Item = (IkeSpi, &'a [u8])>,
@@ -466,7 +466,7 @@ impl Ike {
                     self.adopt(&mut sa);
                     self.hold_all(&sa);
                     if behind {
-                        self.unsettle(&mut sa);
+                        self.mark_stale(&mut sa);
                     }
                     self.child_owners.extend(sa.children.keys().map(|child| (*child, spi)));
                     self.child_owners.extend(sa.reserved_spi().map(|child| (child, spi)));
@@ -474,7 +474,7 @@ impl Ike {
                     // Add jitter, or all inherited peers would get a DPD check at the same time.
                     if let Some(at) = sa.liveness_at {
                         let wait_ms = self.random.next_u64() % at.ms_since(now).max(1);
-                        sa.expect_within(now, Some(wait_ms.saturating_add(1)));
+                        sa.schedule_liveness_check(now, Some(wait_ms.saturating_add(1)));
                     }
                     self.start_next(now, &mut sa);
                     self.put_back(sa);
@@ -643,7 +643,7 @@ impl Ike {
             return self.handle_init(now, datagram, &header, first);
         }
         let own = header.own_spi();
-        let Ok(outer) = Contents::parse(first, &datagram.payload, HEADER_LEN) else {
+        let Ok(outer) = Payloads::parse(first, &datagram.payload, HEADER_LEN) else {
             return self.counters.count(Refusal::Malformed);
         };
         if header.exchange == ExchangeType::IkeSaInit {
@@ -697,7 +697,8 @@ impl Ike {
     /// rate limit (sections 2.5 and 2.21.4).
     fn other_version(&mut self, now: Nanos, version: u8, datagram: &Datagram) {
         self.counters.count(Refusal::Version);
-        let recently = self.complained.is_some_and(|at| now.ms_since(at) < COMPLAINT_MS);
+        let recently =
+            self.complained.is_some_and(|at| now.ms_since(at) < VERSION_NOTIFY_INTERVAL_MS);
         if version <= MAJOR_VERSION || recently {
             return;
         }
@@ -725,7 +726,7 @@ impl Ike {
         now: Nanos,
         counters: &mut IkeCounters,
         (keys, slot, repeated): (DirectionKeys<'_>, &mut Option<Reassembly>, bool),
-        (message, header, outer): (&[u8], &Header, &Contents<'_>),
+        (message, header, outer): (&[u8], &Header, &Payloads<'_>),
     ) -> Option<(PayloadType, Vec<u8>)> {
         let Some(encrypted) = &outer.encrypted else {
             counters.count(Refusal::Malformed);
@@ -799,7 +800,7 @@ impl Ike {
         self.unplace(&mut sa);
         self.end_session(now, &mut sa);
         self.end_lease(&mut sa);
-        self.unfile(&mut sa);
+        self.remove_from_indexes(&mut sa);
         self.step.gone.insert(spi);
         for (spi, child) in take(&mut sa.children) {
             self.child_owners.remove(&spi);
@@ -851,14 +852,14 @@ impl Ike {
                 let state = record::encode(now, sa, self.record_format);
                 changes.push(Change::PutIkeSa { spi, connection, state });
             } else if let Some(begun) = self.initiations.get(&spi)
-                && let Some(state) = record::encode_begun(begun)
+                && let Some(state) = record::encode_initiation(begun)
             {
                 let connection = begun.dial.connection.clone();
                 changes.push(Change::PutIkeSa { spi, connection, state });
             } else if let Some(half_open) = self.half_open.get(spi)
                 && let common = self.config.address_towards(half_open.remote.ip())
                 && let Some((connection, state)) =
-                    record::encode_rounds(now, (half_open, common), self.record_format)
+                    record::encode_eap_login(now, (half_open, common), self.record_format)
             {
                 changes.push(Change::PutIkeSa { spi, connection, state });
             }

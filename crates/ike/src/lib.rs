@@ -75,14 +75,14 @@ pub use persist::mutation::Mutation;
 pub use persist::mutation::set_mutation;
 pub use persist::record::RecordFormat;
 pub use policy::access::{
-    AccessPolicy, Reassignment, Verdict, changed_by_level, hidden_connections,
+    AccessPolicy, Reassignment, Verdict, changed_by_level, shadowed_connections,
 };
 pub use policy::algorithm::{EsnPolicy, EspProposal, IkeEncryption, IkeProposal, IkeSuite};
-pub use policy::auto_start::{ConnectionState, Double, Start};
+pub use policy::auto_start::{ConnectionState, DuplicateSas, Start};
 pub use policy::config::{
     Connection, Identity, IkeConfig, OtherKey, RetransmitSchedule, TakeoverPolicy, Unique,
 };
 pub use policy::credentials::{LocalAuth, RemoteAuth};
 pub use policy::identity::Pattern;
 pub use ready::{Change, Datagram, IkeSpi, Outcome, Ready};
-pub use sa::accounting::{SessionChange, SessionNews};
+pub use sa::accounting::{SessionChange, SessionEvent};

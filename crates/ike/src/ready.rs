@@ -8,7 +8,7 @@ use holdfast_crypto::SecretBytes;
 use holdfast_eap::Question;
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Selectors, Spi};
 
-use crate::{Refusal, SessionNews};
+use crate::{Refusal, SessionEvent};
 
 /// The local SPI of an IKE SA, which also serves as its identifier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -123,7 +123,7 @@ pub enum Outcome {
         question: Box<Question>,
     },
     /// An accounting event for the session of a RADIUS-authenticated user.
-    Session(Box<SessionNews>),
+    Session(Box<SessionEvent>),
     /// No IKE message has arrived from this peer recently, and a liveness check (DPD) is about to
     /// be sent. If its Child SAs have received new packets, report that with
     /// [`Ike::alive`](crate::Ike::alive).

@@ -170,13 +170,13 @@ pub(crate) enum Task {
     RekeyIke,
     /// An additional Child SA, identified by its index in [`Connection::coverages`].
     OpenChild(u16),
-    Disown(Stray),
+    Disown(StaleSpi),
     Liveness,
 }
 
 /// An SPI that the peer still sends to, but for which we have no Child SA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stray {
+pub(crate) enum StaleSpi {
     /// The SPI of a deleted Child SA.
     Deleted(Spi),
     /// An SPI that we know nothing about.
@@ -484,7 +484,7 @@ impl IkeSa {
     }
 
     /// Schedules a liveness check in `ms` milliseconds, or cancels it if `ms` is `None`.
-    pub(crate) fn expect_within(&mut self, now: Nanos, ms: Option<u64>) {
+    pub(crate) fn schedule_liveness_check(&mut self, now: Nanos, ms: Option<u64>) {
         self.liveness_at = ms.map(|ms| now.plus_ms(ms));
         self.look_at = ms.map(|ms| now.plus_ms(ms.saturating_sub(LOOK_MS)));
     }

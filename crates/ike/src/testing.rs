@@ -9,6 +9,6 @@ mod client;
 mod insider;
 mod pair;
 
-pub use client::{Client, ClientConfig, Farewell, Stubborn};
+pub use client::{AbortMethod, Client, ClientConfig, Stubborn};
 pub use insider::Inside;
 pub use pair::{Committed, Network, Pair};

@@ -48,7 +48,7 @@ pub(crate) struct Layout {
 }
 
 /// The length of the SPI and the transmitted low half of the sequence number, in bytes.
-pub(crate) const NUMBERS_LEN: usize = 8;
+pub(crate) const SPI_AND_SEQUENCE_LEN: usize = 8;
 
 impl Layout {
     /// The layout for AEAD algorithms.
@@ -57,7 +57,7 @@ impl Layout {
 
     pub(crate) const fn of(composition: Composition) -> Self {
         Self {
-            header_len: NUMBERS_LEN + composition.iv_len(),
+            header_len: SPI_AND_SEQUENCE_LEN + composition.iv_len(),
             icv_len: composition.icv_len(),
             alignment: composition.alignment(),
         }
@@ -72,7 +72,7 @@ impl Layout {
             return None;
         }
         let (numbers, rest) = esp.split_first_chunk_mut()?;
-        let from = self.header_len - NUMBERS_LEN;
+        let from = self.header_len - SPI_AND_SEQUENCE_LEN;
         Some(Parts { numbers, data: rest.get_mut(from..from + encrypted)? })
     }
 }
@@ -101,13 +101,13 @@ pub(crate) static LONG_TRAILERS: [(u128, u128); 15] = {
 /// The SPI and sequence number of an ESP packet, and its encrypted part.
 #[derive(Debug)]
 pub(crate) struct Parts<'a> {
-    pub(crate) numbers: &'a mut [u8; NUMBERS_LEN],
+    pub(crate) numbers: &'a mut [u8; SPI_AND_SEQUENCE_LEN],
     pub(crate) data: &'a mut [u8],
 }
 
 /// Returns the high half of an extended sequence number, which is authenticated but not transmitted
 /// (RFC 4303 section 2.2.1). Returns `None` without ESN.
-pub(crate) fn implicit_half(sequence: u64, width: Width) -> Option<[u8; 4]> {
+pub(crate) fn esn_high_bits(sequence: u64, width: Width) -> Option<[u8; 4]> {
     (width == Width::Esn).then(|| ((sequence >> 32) as u32).to_be_bytes())
 }
 
@@ -185,7 +185,7 @@ pub(crate) type Split<'a> = (&'a [u8; 8], &'a mut [u8], &'a mut [u8; ICV_LEN]);
 /// Splits a packet so that the encrypted part can be modified in place.
 #[inline]
 pub(crate) fn split_mut(esp: &mut [u8]) -> Option<Split<'_>> {
-    let (iv, rest) = esp.get_mut(NUMBERS_LEN..)?.split_first_chunk_mut()?;
+    let (iv, rest) = esp.get_mut(SPI_AND_SEQUENCE_LEN..)?.split_first_chunk_mut()?;
     let (data, icv) = rest.split_last_chunk_mut()?;
     Some((iv, data, icv))
 }

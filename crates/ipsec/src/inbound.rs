@@ -16,13 +16,13 @@ use holdfast_packet::{Flow, FlowKey, IpFlow};
 
 use crate::esp::{self, Aad, ESP_HEADER_LEN, Fields, NEXT_HEADER_NONE, TRAILER_LEN};
 use crate::parameters::SALT_LEN;
-use crate::processing_path::Care;
+use crate::processing_path::ProcessingPath;
 use crate::selector::{PairOfPrefixes, PairOfSelectors};
 use crate::{
     ChildSaParameters, DropReason, Encapsulation, Limiter, Limits, Mode, Replay, ReplayEdge,
     ReplayWindow, Selectors, Spi, Width,
 };
-pub use fast_path::{AeadShape, ComposedShape, OpenedUsual, Shape, TransportShape, UsualRun};
+pub use fast_path::{AeadLayout, EtmLayout, FastPathBatch, OpenedUsual, Shape, TransportLayout};
 
 /// An inbound SA, owned by one worker.
 ///
@@ -45,7 +45,7 @@ pub struct InboundSa {
     window: ReplayWindow,
     width: Width,
     mode: Mode,
-    care: Care,
+    care: ProcessingPath,
     /// Whether `pair_v6` is valid.
     v6: PairV6,
     packets: u64,
@@ -113,7 +113,7 @@ impl InboundSa {
             if shares { (Selectors::default(), Some(selectors.into())) } else { (selectors, None) };
         let (pair, pair_v6) = (PairOfSelectors::of(&selectors), PairOfPrefixes::of(&selectors));
         Self {
-            care: Care::of(&key, parameters.mode, false),
+            care: ProcessingPath::of(&key, parameters.mode, false),
             v6: match (&pair, &pair_v6) {
                 (_, None) => PairV6::Missing,
                 (None, Some(_)) => PairV6::Alone,
@@ -154,31 +154,31 @@ impl InboundSa {
     #[must_use]
     #[inline]
     pub const fn is_usual(&self) -> bool {
-        matches!(self.care, Care::Usual)
+        matches!(self.care, ProcessingPath::Usual)
     }
 
     /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in having
     /// a separate integrity algorithm.
     #[must_use]
     #[inline]
-    pub fn is_only_composed(&self) -> bool {
-        self.care == Care::Composed
+    pub fn is_etm_fast_path(&self) -> bool {
+        self.care == ProcessingPath::Composed
     }
 
     /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in using
     /// transport mode, with no NAT on the path.
     #[must_use]
     #[inline]
-    pub fn is_only_transport(&self) -> bool {
-        self.care == Care::Transport
+    pub fn is_transport_fast_path(&self) -> bool {
+        self.care == ProcessingPath::Transport
             && self.mode == Mode::Transport { checksum_change: 0 }
             && self.encapsulation == Encapsulation::Esp
     }
 
     /// Sets the limits for traffic from the peer and resets the recorded usage.
     pub fn limit(&mut self, limits: Limits) {
-        self.limiter = (!limits.are_none()).then(|| Box::new(Limiter::new(limits)));
-        self.care = Care::of(&self.key, self.mode, self.limiter.is_some());
+        self.limiter = (!limits.is_unlimited()).then(|| Box::new(Limiter::new(limits)));
+        self.care = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
     }
 
     /// Returns the limiter for traffic from the peer, if limits are set.
@@ -228,7 +228,7 @@ impl InboundSa {
         if sequence > self.begun_at || sequence == 0 {
             self.window.check(sequence).map_err(refusal)?;
         } else {
-            self.judge_late(sequence)?;
+            self.check_late_sequence(sequence)?;
         }
         Ok(sequence)
     }
@@ -236,11 +236,11 @@ impl InboundSa {
     /// Checks a sequence number that may have been used before this SA was installed here. An
     /// ambiguous number passes, and is rejected after authentication.
     #[cold]
-    fn judge_late(&self, sequence: u64) -> Result<(), DropReason> {
+    fn check_late_sequence(&self, sequence: u64) -> Result<(), DropReason> {
         if sequence > self.floor {
             return self.window.check(sequence).map_err(refusal);
         }
-        if self.has_left_the_floor(sequence) { Err(DropReason::TooOld) } else { Ok(()) }
+        if self.is_too_old_below_floor(sequence) { Err(DropReason::TooOld) } else { Ok(()) }
     }
 
     /// Completes the processing of a packet after its job has run. `authentic` is the job's `ok`
@@ -313,7 +313,7 @@ impl InboundSa {
     /// Prepares and decrypts a single packet. Also returns whether the packet is authentic.
     fn open_first(&self, esp: &mut [u8]) -> Result<(Opening, bool), DropReason> {
         if self.has_separate_integrity() {
-            let opening = self.prepare_separate(ComposedShape::of(self), esp)?;
+            let opening = self.prepare_separate(EtmLayout::of(self), esp)?;
             let mut one = [opening.composed(self, esp).ok_or(DropReason::EspMalformed)?];
             Engine.open_composed(&mut one);
             let authentic = one.iter().all(|packet| packet.ok);
@@ -332,7 +332,7 @@ impl InboundSa {
 
     /// Records the sequence number of an authentic packet above the horizon, for
     /// [`highest_authenticated`](Self::highest_authenticated).
-    pub fn note_ahead(&mut self, sequence: u64) {
+    pub fn record_above_horizon(&mut self, sequence: u64) {
         self.above_horizon = self.above_horizon.max(sequence);
     }
 
@@ -387,7 +387,7 @@ impl InboundSa {
     /// Prefetches the replay window. Call this after [`prefetch`](Self::prefetch) has loaded the SA
     /// itself.
     #[inline]
-    pub fn prefetch_behind(&self) {
+    pub fn prefetch_window(&self) {
         if self.v6 == PairV6::Alone {
             holdfast_crypto::prefetch(&self.pair_v6, 1);
         }
@@ -396,7 +396,7 @@ impl InboundSa {
 
     /// Prefetches the part of the key that a short packet needs. See [`AeadKey::approach`].
     #[inline]
-    pub fn approach_key(&self) {
+    pub fn prefetch_key(&self) {
         self.key.approach();
     }
 
@@ -477,7 +477,7 @@ impl InboundSa {
     /// Returns whether a sequence number at or below the floor can be dropped as too old without
     /// decryption: the right edge has passed the floor, and the number is outside the window.
     #[inline]
-    fn has_left_the_floor(&self, sequence: u64) -> bool {
+    fn is_too_old_below_floor(&self, sequence: u64) -> bool {
         let edge = self.window.right_edge();
         edge > self.floor && edge - sequence >= self.window.packets()
     }
@@ -488,7 +488,7 @@ impl InboundSa {
             return Err(DropReason::IcvMismatch);
         }
         if opening.sequence() > self.horizon {
-            self.note_ahead(opening.sequence());
+            self.record_above_horizon(opening.sequence());
             return Err(DropReason::HorizonExceeded);
         }
         if opening.sequence() <= self.floor {

@@ -60,11 +60,11 @@ pub use drop_reason::DropReason;
 pub use error::IpsecError;
 pub use esp::{ESP_HEADER_LEN, ESP_OVERHEAD_MAX, ICV_LEN};
 pub use inbound::{
-    AeadShape, ComposedShape, InboundSa, Opened, OpenedUsual, Opening, Shape, TransportShape,
-    UsualRun,
+    AeadLayout, EtmLayout, FastPathBatch, InboundSa, Opened, OpenedUsual, Opening, Shape,
+    TransportLayout,
 };
 pub use limit::{Limiter, Limits};
-pub use outbound::{Composer, OutboundSa, Sealing};
+pub use outbound::{EtmEncapsulator, OutboundSa, Sealing};
 pub use parameters::{ChildSaParameters, Encapsulation, Mode, SaKey, WHOLE_KEY_PAIRS};
 pub use replay::{
     Replay, ReplayEdge, ReplayWindow, UNSEEN_RUNS_MAX, WINDOW_PACKETS_MAX, WINDOW_PACKETS_MIN,

@@ -21,7 +21,7 @@ pub struct Limits {
 impl Limits {
     /// Returns true if no limit is set.
     #[must_use]
-    pub const fn are_none(&self) -> bool {
+    pub const fn is_unlimited(&self) -> bool {
         self.bytes_per_s == 0 && self.share_percent == 0
     }
 }

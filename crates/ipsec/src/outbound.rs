@@ -11,12 +11,12 @@ use crate::esp::{
     padding_len,
 };
 use crate::parameters::SALT_LEN;
-use crate::processing_path::Care;
+use crate::processing_path::ProcessingPath;
 use crate::{
     ChildSaParameters, DropReason, Encapsulation, Limiter, Limits, Mode, SequenceRange, Spi, Width,
 };
 
-pub use separate_integrity::Composer;
+pub use separate_integrity::EtmEncapsulator;
 
 /// An outbound SA, owned by one worker.
 ///
@@ -36,7 +36,7 @@ pub struct OutboundSa {
     salt: [u8; SALT_LEN],
     width: Width,
     mode: Mode,
-    care: Care,
+    care: ProcessingPath,
     key: AeadKey,
     // Rarely used fields.
     encapsulation: Encapsulation,
@@ -66,7 +66,7 @@ impl OutboundSa {
         let width = Width::from_esn(parameters.esn);
         range.limit(width);
         Self {
-            care: Care::of(&key, parameters.mode, false),
+            care: ProcessingPath::of(&key, parameters.mode, false),
             limiter: None,
             reserve: 0,
             range,
@@ -94,29 +94,29 @@ impl OutboundSa {
     #[must_use]
     #[inline]
     pub const fn is_usual(&self) -> bool {
-        matches!(self.care, Care::Usual)
+        matches!(self.care, ProcessingPath::Usual)
     }
 
     /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in having
     /// a separate integrity algorithm.
     #[must_use]
     #[inline]
-    pub fn is_only_composed(&self) -> bool {
-        self.care == Care::Composed
+    pub fn is_etm_fast_path(&self) -> bool {
+        self.care == ProcessingPath::Composed
     }
 
     /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in using
     /// transport mode.
     #[must_use]
     #[inline]
-    pub fn is_only_transport(&self) -> bool {
-        self.care == Care::Transport
+    pub fn is_transport_fast_path(&self) -> bool {
+        self.care == ProcessingPath::Transport
     }
 
     /// Sets the limits for traffic to the peer and resets the recorded usage.
     pub fn limit(&mut self, limits: Limits) {
-        self.limiter = (!limits.are_none()).then(|| Box::new(Limiter::new(limits)));
-        self.care = Care::of(&self.key, self.mode, self.limiter.is_some());
+        self.limiter = (!limits.is_unlimited()).then(|| Box::new(Limiter::new(limits)));
+        self.care = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
     }
 
     /// Sets how many sequence numbers at the end of the range are a reserve. More numbers are
@@ -164,7 +164,7 @@ impl OutboundSa {
     #[inline]
     pub fn begin_seal<B: PacketBuf>(&mut self, buf: &mut B) -> Result<Sealing, DropReason> {
         if self.range.is_empty() {
-            return Err(self.why_empty());
+            return Err(self.exhaustion_reason());
         }
         let inner_len = buf.bytes().len();
         let esp = grow(buf, ESP_HEADER_LEN, padding_len(inner_len) + TRAILER_LEN + ICV_LEN)?;
@@ -224,7 +224,7 @@ impl OutboundSa {
         let sequence = numbers.take()?;
         self.write_around(esp, inner_len, sequence);
         if F::PROTOCOL != NEXT_HEADER_IPV4 {
-            name_payload(esp, F::PROTOCOL);
+            set_next_header(esp, F::PROTOCOL);
         }
         Some(Sealing(Aad::new(self.spi, sequence, self.width)))
     }
@@ -232,7 +232,7 @@ impl OutboundSa {
     /// Works like [`enclose`](Self::enclose) for a payload of protocol `next_header`, as needed in
     /// transport mode.
     #[inline]
-    pub fn enclose_payload(
+    pub fn encapsulate_payload(
         &self,
         numbers: &mut SequenceRange,
         esp: &mut [u8],
@@ -240,7 +240,7 @@ impl OutboundSa {
         next_header: u8,
     ) -> Option<Sealing> {
         let sealing = self.enclose::<FlowKey>(numbers, esp, payload_len)?;
-        name_payload(esp, next_header);
+        set_next_header(esp, next_header);
         Some(sealing)
     }
 
@@ -282,7 +282,7 @@ impl OutboundSa {
         }
         let sealing = self.begin_seal(buf)?;
         if next_header != NEXT_HEADER_IPV4 {
-            name_payload(buf.bytes_mut(), next_header);
+            set_next_header(buf.bytes_mut(), next_header);
         }
         Ok(sealing)
     }
@@ -411,7 +411,7 @@ impl OutboundSa {
     /// Returns the drop reason to use when [`range`](Self::range) is empty:
     /// [`DropReason::SequenceEnd`] or [`DropReason::RangeExhausted`].
     #[must_use]
-    pub const fn why_empty(&self) -> DropReason {
+    pub const fn exhaustion_reason(&self) -> DropReason {
         if self.range.end() > self.width.last() {
             DropReason::SequenceEnd
         } else {
@@ -448,7 +448,7 @@ fn grow<B: PacketBuf>(
 
 /// Sets the Next Header field in the trailer of an ESP packet that is not yet encrypted.
 #[inline]
-fn name_payload(esp: &mut [u8], next_header: u8) {
+fn set_next_header(esp: &mut [u8], next_header: u8) {
     let at = esp.len().saturating_sub(ICV_LEN + 1);
     if let Some(place) = esp.get_mut(at) {
         *place = next_header;

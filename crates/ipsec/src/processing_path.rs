@@ -7,7 +7,7 @@ use crate::Mode;
 
 /// The processing path that an SA requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Care {
+pub(crate) enum ProcessingPath {
     /// Tunnel mode with an AEAD and no limits.
     Usual,
     /// Tunnel mode with a separate integrity algorithm and no limits.
@@ -18,7 +18,7 @@ pub(crate) enum Care {
     General,
 }
 
-impl Care {
+impl ProcessingPath {
     pub(crate) const fn of(key: &AeadKey, mode: Mode, is_limited: bool) -> Self {
         match (key.composed().is_some(), mode.is_transport(), is_limited) {
             (false, false, false) => Self::Usual,

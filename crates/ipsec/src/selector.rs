@@ -202,7 +202,7 @@ impl TrafficSelector {
 
     /// Returns whether the selector can match any packet. Only TCP and UDP ports are supported, so
     /// selectors for a specific ICMP type, an SCTP port or OPAQUE ports match nothing.
-    fn takes_any(&self) -> bool {
+    fn can_match(&self) -> bool {
         let (first, last) = self.ports;
         self.ports == Self::ANY_PORT || matches!(self.protocol, 0 | TCP | UDP) && first <= last
     }
@@ -257,7 +257,7 @@ pub fn narrow(
     let mut narrowed: Vec<TrafficSelector> = Vec::new();
     for proposal in proposed {
         let common = configured.iter().filter_map(|own| proposal.intersect(own));
-        for common in common.filter(TrafficSelector::takes_any) {
+        for common in common.filter(TrafficSelector::can_match) {
             if narrowed.iter().any(|kept| kept.covers(&common)) {
                 continue;
             }
@@ -288,7 +288,7 @@ impl Selectors {
         // IPv4 is nearly always handled by a `PairOfSelectors`, so this fallback is not inlined
         // into callers.
         match flow.as_v4() {
-            Some(flow) => self.takes_v4(flow),
+            Some(flow) => self.matches_v4(flow),
             None => self.takes(flow),
         }
     }
@@ -309,13 +309,13 @@ impl Selectors {
         any(&self.local, flow.source()) && any(&self.remote, flow.destination())
     }
 
-    fn takes_v4(&self, flow: &FlowKey) -> bool {
+    fn matches_v4(&self, flow: &FlowKey) -> bool {
         self.takes(flow)
     }
 
     /// Returns the narrowest remote address range that contains `address`.
     #[must_use]
-    pub fn remote_around(&self, address: IpAddr) -> Option<AddressRange> {
+    pub fn narrowest_remote_range(&self, address: IpAddr) -> Option<AddressRange> {
         let ranges = self.remote.iter().map(|selector| selector.addresses);
         ranges.filter(|range| range.contains(address)).min_by_key(AddressRange::span)
     }
@@ -323,7 +323,7 @@ impl Selectors {
     /// Returns the [span](AddressRange::span) of the narrowest remote range that contains
     /// `address`.
     pub(crate) fn remote_span(&self, address: IpAddr) -> Option<u128> {
-        self.remote_around(address).map(|range| range.span())
+        self.narrowest_remote_range(address).map(|range| range.span())
     }
 
     /// Returns whether any remote selector has more than one address. If so, some of those
@@ -342,7 +342,7 @@ impl Selectors {
     /// Returns whether the local and remote selectors have an IP version in common, without which
     /// no packet can match.
     #[must_use]
-    pub fn pair_up(&self) -> bool {
+    pub fn share_ip_version(&self) -> bool {
         let local = |is_v6| self.local.iter().any(|selector| selector.is_v6() == is_v6);
         self.remote.iter().any(|selector| local(selector.is_v6()))
     }
@@ -409,7 +409,7 @@ impl PairOfSelectors {
     /// and port, which is the common case. A result of `false` is inconclusive: the flow may still
     /// match.
     #[inline]
-    pub(crate) const fn takes_all(&self, flow: PackedFlow) -> bool {
+    pub(crate) const fn matches_by_address(&self, flow: PackedFlow) -> bool {
         let [addresses, _] = flow.words();
         let ends = u64::from_be_bytes(addresses.to_le_bytes());
         let (source, destination) = ((ends >> 32) as u32, ends as u32);

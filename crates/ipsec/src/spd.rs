@@ -128,12 +128,17 @@ impl<T> Spd<T> {
 impl<T: Clone> Spd<T> {
     /// Adds a policy as the newest one.
     pub fn insert(&mut self, selectors: impl Into<Arc<Selectors>>, protects: T) {
-        self.insert_aged(self.newest.saturating_add(1), selectors, protects);
+        self.insert_with_priority(self.newest.saturating_add(1), selectors, protects);
     }
 
     /// Adds a policy at position `age` in the order of all policies. `age` must be unique; higher
     /// is newer.
-    pub fn insert_aged(&mut self, age: u64, selectors: impl Into<Arc<Selectors>>, protects: T) {
+    pub fn insert_with_priority(
+        &mut self,
+        age: u64,
+        selectors: impl Into<Arc<Selectors>>,
+        protects: T,
+    ) {
         let selectors = selectors.into();
         self.newest = self.newest.max(age);
         self.len = self.len.saturating_add(1);

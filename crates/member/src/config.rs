@@ -2,8 +2,8 @@
 
 use holdfast_cluster::{Incarnation, MemberId, SettingMap, TargetId};
 use holdfast_datapath::{
-    AddressesV6, FurtherCommon, MappedPort, MarkEnds, MemberAddresses, OutsideV6, Prefix, Spread,
-    Stations, TunnelRules, VirtualRouter, next_hop,
+    AddressesV6, FurtherCommon, MappedPort, MarkEnds, MemberAddresses, OutsideV6, PortMacs, Prefix,
+    Spread, TunnelRules, VirtualRouter, next_hop,
 };
 use holdfast_eap::PasswordHash;
 use holdfast_eap::radius::Server;
@@ -67,7 +67,7 @@ pub struct Traffic {
     /// The cluster's addresses and networks.
     pub addresses: Addresses,
     /// The MAC addresses of this member's ports.
-    pub stations: Stations,
+    pub stations: PortMacs,
     /// This member's own addresses, which it answers for and sends queries from regardless of who
     /// the owner is.
     pub own: MemberAddresses,
@@ -272,7 +272,7 @@ impl Addresses {
     /// Returns the common address in the subnet of an outside neighbour. The neighbour might ignore
     /// a query from any other address.
     #[must_use]
-    pub fn common_beside(&self, neighbour: IpAddr) -> Option<IpAddr> {
+    pub fn common_in_subnet_of(&self, neighbour: IpAddr) -> Option<IpAddr> {
         let further = self.further_commons.iter().find(|it| it.prefix.contains(neighbour));
         let further = further.filter(|_| !self.outside_prefix.contains(neighbour));
         further.map(|it| it.address).or_else(|| self.common_towards(neighbour))

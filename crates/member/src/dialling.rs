@@ -157,7 +157,7 @@ impl Member {
                     // If the IKE SA is being rekeyed, the next review finds its replacement.
                     drop(self.ike.complete(now, ike));
                 }
-                if line.is_bare_for_long(now, seen) {
+                if line.should_close_childless(now, seen) {
                     // Only a new IKE SA can repeat the full offer to the peer.
                     drop(self.ike.delete_ike(now, ike));
                 }
@@ -214,7 +214,7 @@ impl Member {
     }
 
     /// Triggers the on-demand connections that match a packet from a target for which no SA exists.
-    pub(crate) fn on_awaited(&mut self, now: Nanos, source: IpAddr, destination: IpAddr) {
+    pub(crate) fn on_trigger_traffic(&mut self, now: Nanos, source: IpAddr, destination: IpAddr) {
         let names = |side: &[TrafficSelector], address: IpAddr| {
             side.iter().any(|one| one.addresses.covers(&AddressRange::only(address)))
         };

@@ -94,7 +94,7 @@ impl Member {
                 self.send_datagram(now, &datagram);
             }
         }
-        if self.sas.are_removed() && self.tables.names_all_in_use() && self.speaks(now) {
+        if self.sas.are_removed() && self.tables.published_all_active_sas() && self.speaks(now) {
             for datagram in self.exchanges.outbox.release() {
                 self.send_datagram(now, &datagram);
             }
@@ -179,7 +179,7 @@ impl Member {
         let owner_since = self.ownership.since().unwrap_or(now);
         let is_early = now.ms_since(owner_since) < limits::LEVEL_PATIENCE_MS;
         let level = self.level();
-        is_early && self.replica.level_to_come().is_none_or(|to_come| level < to_come)
+        is_early && self.replica.pending_level().is_none_or(|to_come| level < to_come)
     }
 
     /// Follows a Child SA's peer to a new source address or port. If that is not possible now, the
@@ -233,7 +233,7 @@ impl Member {
     /// Proposes IKE's pending state changes. Returns false if the log accepts no entries now.
     pub(crate) fn propose_steps(&mut self, now: Nanos, owner: Owner) -> bool {
         while let Some((mut changes, steps)) = self.exchanges.outbox.next_proposal() {
-            self.sas.name_meant(&mut changes, owner, self.replica.state());
+            self.sas.set_expected_owners(&mut changes, owner, self.replica.state());
             self.note_logins(&mut changes);
             let records = records_of(&changes);
             let changes = self.with_reservations(now, changes);

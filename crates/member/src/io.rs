@@ -1,7 +1,7 @@
 //! The inputs and outputs of a member.
 
 use crate::{
-    MemberEvent, OperatorReply, OperatorRequest, OwnerNotice, ReadingPurpose, Resources,
+    MemberEvent, OperatorReply, OperatorRequest, OwnerAnnouncement, ReadingPurpose, Resources,
     SharedConfig, TargetEvent,
 };
 use holdfast_cluster::{MemberId, SettingMap, TargetId};
@@ -143,7 +143,7 @@ pub enum Output {
         /// The target's ID.
         target: TargetId,
         /// The owner announcement. It contains a key meant only for this target.
-        notice: Box<OwnerNotice>,
+        notice: Box<OwnerAnnouncement>,
     },
     /// Publish to all workers.
     PublishTables(Arc<Tables>),

@@ -103,13 +103,13 @@ pub use operator::{
     MemberRole, MemberStanding, OperatorReply, OperatorRequest, Problem, RefusedKind, RefusedReply,
     SaListReply, StatusReply, TakeoverReadiness, TargetListReply, TargetReply,
 };
-pub use ownership::watch::{ThreadSight, WorkerWatch};
+pub use ownership::watch::{ThreadState, WorkerWatchdog};
 pub use sas::renewals::Continuity;
 pub use settings::plan::{EditKind, SettingsPlan};
-pub use settings::request::{SettingsWish, WishedSettings};
+pub use settings::request::{RequestedSettings, SettingsRequest};
 pub use settings::{ReadingPurpose, SettingsReply};
 pub use succession::config_digests::connection_digests;
 pub use succession::health::Resources;
 pub use succession::health::fault::{Fault, Faults};
 pub use succession::messages::Fitness;
-pub use targets::announcements::{NoticeState, OwnerNotice, TargetEvent, TargetReport};
+pub use targets::announcements::{NoticeState, OwnerAnnouncement, TargetEvent, TargetReport};

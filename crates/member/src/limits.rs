@@ -79,13 +79,13 @@ pub const NEXT_HOP_CHECK_MS: u64 = 5_000;
 
 /// The interval between multicast listener reports. Switches forget a listener after about four
 /// minutes (RFC 3810, 9.4).
-pub const GROUPS_TOLD_MS: u64 = 60_000;
+pub const MLD_REPORT_MS: u64 = 60_000;
 
 /// The interval at which the next hops of departed peers are removed.
 pub const NEXT_HOP_REVIEW_MS: u64 = 60_000;
 
 /// The minimum interval between reports that another host uses one of this member's own addresses.
-pub const DOUBLE_TOLD_MS: u64 = 60_000;
+pub const DUPLICATE_ADDRESS_REPORT_MS: u64 = 60_000;
 
 /// The minimum interval between defences of an address that another host claims. RFC 5227 section
 /// 2.4 warns of two hosts defending against each other forever.
@@ -266,11 +266,11 @@ pub const LOAD_IKE_SAS_PER_ROUND: usize = 128;
 /// The number of records adopted per log entry after a takeover. Such an entry has a few kilobytes
 /// and takes 1 to 2 ms to apply, so it does not delay a grant. Only one is in the log at a time, so
 /// a slow disk slows adoption before anything else.
-pub const CARRIED_PER_BATCH: usize = 1_024;
+pub const ADOPTED_PER_BATCH: usize = 1_024;
 
 /// The shortest pause between log entries that adopt records, which leaves most of the time to
 /// exchanges, grants and heartbeats. Adopting 100,000 Child SAs and as many IKE SAs takes a second.
-pub const CARRY_PAUSE_MS: u64 = 5;
+pub const ADOPT_PAUSE_MS: u64 = 5;
 
 /// The number of records that are put on hold or expired per round. Each needs its own log entry.
 pub const HOLDS_PER_ROUND: usize = 64;
@@ -343,7 +343,7 @@ pub const ROUND_TRIPS_KEPT: usize = 9;
 
 /// The time for which an owner with a failed disk tries to hand over before it exits. It allows
 /// several elections.
-pub const STORAGE_FAREWELL_MS: u64 = 1_000;
+pub const DISK_FAILURE_HANDOVER_MS: u64 = 1_000;
 
 /// The delay before an unhealthy owner retries a failed handover.
 pub const UNFIT_RETRY_MS: u64 = 1_000;
@@ -363,11 +363,11 @@ pub const PLACEMENTS_PER_PART: usize = 128;
 
 /// The delay between a change of the target table and the owner's scan for flows that differ from
 /// it. By then the workers have the table, and changes that come together share one scan.
-pub const LOOK_PAUSE_MS: u64 = 20;
+pub const FLOW_SCAN_DELAY_MS: u64 = 20;
 
 /// The delay before the first flow scan after a takeover, by which time the workers have seen the
 /// busy flows. The previous owner's placements apply until then.
-pub const FIRST_LOOK_MS: u64 = 2_000;
+pub const FIRST_FLOW_SCAN_MS: u64 = 2_000;
 
 /// The interval between flow scans when nothing changes, which removes flows that have ended.
 pub const LOOK_MS: u64 = 60_000;
@@ -546,7 +546,7 @@ pub const DIAL_STEADY_MS: u64 = 10_000;
 
 /// The time for which two IKE SAs with one peer may coexist. A peer that reauthenticates closes the
 /// old one itself.
-pub const DOUBLE_MS: u64 = 5_000;
+pub const DUPLICATE_IKE_SA_MS: u64 = 5_000;
 
 /// The number of times that a peer may replace a duplicate IKE SA that was closed here, before both
 /// IKE SAs are kept.

@@ -86,7 +86,7 @@ impl Member {
         replica_config.join = config.join;
         replica_config.level_max = config.level_max;
         replica_config.level_by_hand = config.level_by_hand;
-        replica_config.process = draw_process(&seed);
+        replica_config.process = derive_process_id(&seed);
         replica_config.term_floor = config.epoch_floor;
         let replica = Replica::new(replica_config, recovered, now)?;
         let [a, b, c, d, e, f, g, h, ..] = seed;
@@ -103,7 +103,7 @@ impl Member {
             networks: Networks::new(now, &config),
             tables: TablesKeeper::new(&config),
             targets: Targets::new(config.targets(), &seed),
-            succession: Succession::new(now, &config, draw_process(&seed)),
+            succession: Succession::new(now, &config, derive_process_id(&seed)),
             operations: Operations::default(),
             settings: SettingsKeeper::new(now, config.settings_generation),
             propose_retry: Nanos::ZERO,
@@ -276,12 +276,12 @@ impl Member {
     /// Returns the process ID of a member started with `seed`.
     #[must_use]
     pub fn process_of(seed: &[u8; 32]) -> u64 {
-        draw_process(seed)
+        derive_process_id(seed)
     }
 
     /// Returns whether `member` has reported that it supports [`Input::MemberDied`].
     #[must_use]
-    pub fn is_told_of_deaths(&self, member: MemberId) -> bool {
+    pub fn supports_crash_reports(&self, member: MemberId) -> bool {
         self.replica.hears_deaths(member)
     }
 
@@ -343,7 +343,7 @@ impl Member {
         self.release_datagrams(now);
         self.send_bulletins(now);
         let fitness = self.own_fitness();
-        self.replica.set_fit(fitness.is_fit() && !self.is_less_verified(now, &fitness));
+        self.replica.set_healthy(fitness.is_fit() && !self.is_less_verified(now, &fitness));
     }
 
     pub(crate) fn drain_replica(&mut self, now: Nanos) -> bool {
@@ -374,7 +374,7 @@ impl Member {
         }
         self.propose_mark_secret(now, owner);
         if self.propose_grants(now, owner) {
-            self.carry_records_on(now, owner);
+            self.adopt_records(now, owner);
         }
     }
 
@@ -478,7 +478,7 @@ impl Member {
 
 /// Derives a unique, non-zero process ID from the startup seed, with a label that nothing else
 /// uses.
-fn draw_process(seed: &[u8; 32]) -> u64 {
+fn derive_process_id(seed: &[u8; 32]) -> u64 {
     let drawn = PrfAlgorithm::HmacSha256.prf(seed, &[b"holdfast process"]);
     drawn.as_bytes().first_chunk().map_or(1, |octets| u64::from_le_bytes(*octets).max(1))
 }

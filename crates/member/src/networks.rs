@@ -91,7 +91,7 @@ impl Networks {
     }
 
     /// Starts resolving a neighbour for which a worker has a packet.
-    pub(crate) fn want_station(&mut self, now: Nanos, side: Side, address: IpAddr) {
+    pub(crate) fn resolve_neighbour(&mut self, now: Nanos, side: Side, address: IpAddr) {
         self.on(side).want(now, address, Interest::Wanted);
     }
 
@@ -146,7 +146,7 @@ impl Networks {
     }
 
     /// Stops announcing and drops the frames that wait for a next hop.
-    pub(crate) fn fall_silent(&mut self) {
+    pub(crate) fn stop_announcing(&mut self) {
         self.announcer = None;
         for side in Side::ALL {
             self.on(side).drop_held();

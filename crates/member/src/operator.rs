@@ -15,13 +15,13 @@ use crate::ike::refused_peers::RefusedPeerReply;
 use crate::operator::explain::{ExplainReply, Explaining, FlowName};
 use crate::operator::flow_list::{FlowPage, FlowQuery};
 use crate::operator::operations::Change;
-use crate::operator::sa_change::{SaChange, SaOrder, SaSelection};
+use crate::operator::sa_change::{SaChange, SaChangeRequest, SaSelection};
 use crate::operator::sa_list::{Counting, SaQuery};
 use crate::operator::store_list::StoreListReply;
 use crate::sas::renewals::Continuity;
 use crate::settings::SettingsReply;
 use crate::settings::plan::SettingsPlan;
-use crate::settings::request::SettingsWish;
+use crate::settings::request::SettingsRequest;
 use crate::succession::messages::Fitness;
 use crate::{Delivery, NoticeState, TargetReport};
 use holdfast_cluster::{Epoch, IkeSpi, Incarnation, MemberId, MemberRecord, Owner, TargetId};
@@ -39,7 +39,7 @@ pub(crate) struct Operations {
     flow_pages: Vec<FlowPage>,
     explaining: Vec<Explaining>,
     counting: Vec<Counting>,
-    sa_orders: Vec<SaOrder>,
+    sa_orders: Vec<SaChangeRequest>,
     /// Refused commands by reason.
     refusals: BTreeMap<&'static str, u64>,
 }
@@ -145,7 +145,7 @@ pub enum OperatorRequest {
         with_keys: bool,
     },
     /// Change the shared configuration, or preview a change.
-    ChangeSettings(Box<SettingsWish>),
+    ChangeSettings(Box<SettingsRequest>),
     /// Confirm the latest revision, so that it is not rolled back.
     ConfirmSettings,
 }

@@ -223,7 +223,7 @@ impl Member {
         self.exchanges.abandon();
         self.end_dialling();
         self.give_sas_up();
-        self.networks.fall_silent();
+        self.networks.stop_announcing();
         self.targets.end_ownership();
         self.event(MemberEvent::OwnershipLost { owner, cause });
     }

@@ -31,14 +31,14 @@ use crate::event::MemberEvent;
 use crate::member::Member;
 use crate::sas::accounting::Accounts;
 use crate::sas::activity::Activity;
-use crate::sas::adoption::Carrying;
+use crate::sas::adoption::Adoption;
 use crate::sas::busy::Report;
-use crate::sas::dpd::Hearing;
+use crate::sas::dpd::InboundCounts;
 use crate::sas::grants::Grants;
 use crate::sas::loading::Loading;
-use crate::sas::renewals::{Census, Continuity, Renewals};
+use crate::sas::renewals::{Continuity, RenewalCounts, Renewals};
 use crate::sas::steps::{Step, horizon_packets, narrow, top_up_packets};
-use crate::sas::unknown_spi::Strays;
+use crate::sas::unknown_spi::UnknownSpis;
 use crate::sas::volume::{Volumes, numbers_worn};
 use crate::sas::warming::Warming;
 use holdfast_cluster::{
@@ -56,18 +56,18 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub(crate) struct Sas {
     loading: Loading,
-    carrying: Carrying,
+    carrying: Adoption,
     /// The SAs that a standby has prepared for a takeover.
     warming: Warming,
     grants: Grants,
     volumes: Volumes,
-    hearing: Hearing,
+    hearing: InboundCounts,
     accounts: Accounts,
     renewals: Renewals,
     activity: Activity,
     /// The SAs to remove from the workers once tables without them are published.
     removals: BTreeSet<Spi>,
-    strays: Strays,
+    strays: UnknownSpis,
     /// Whether the workers are still being given Child SAs, and so hold frames for unknown SAs.
     filling: bool,
 }
@@ -99,8 +99,13 @@ impl Sas {
     }
 
     /// Sets, in each deletion, the ownership that the record is expected to belong to.
-    pub(crate) fn name_meant(&self, changes: &mut [StateChange], owner: Owner, state: &State) {
-        self.carrying.name_meant(changes, owner, state);
+    pub(crate) fn set_expected_owners(
+        &self,
+        changes: &mut [StateChange],
+        owner: Owner,
+        state: &State,
+    ) {
+        self.carrying.set_expected_owners(changes, owner, state);
     }
 
     /// Notes that a proposed log entry of this ownership changes `records`.
@@ -145,7 +150,7 @@ impl Sas {
 
     /// Schedules all IKE SAs to be reloaded from the records after the IKE engine lost them.
     pub(crate) fn load_ike_anew(&mut self, state: &State) {
-        self.loading.ike_anew(state);
+        self.loading.reload_ike_sas(state);
     }
 
     /// Returns whether the workers and the IKE engine have all recorded SAs.
@@ -171,7 +176,7 @@ impl Sas {
 
     /// Notes that a peer sent a sequence number above the ambiguous zone.
     pub(crate) fn note_in_use(&mut self, spi: Spi) {
-        self.renewals.moved_on(spi);
+        self.renewals.passed_ambiguous_zone(spi);
     }
 
     /// Returns whether a Child SA's packets can be distinguished from replays after the takeover.
@@ -180,7 +185,7 @@ impl Sas {
     }
 
     /// Returns the number of Child SAs in each renewal state.
-    pub(crate) fn census(&self) -> Census {
+    pub(crate) fn census(&self) -> RenewalCounts {
         self.renewals.census()
     }
 }
@@ -254,7 +259,7 @@ impl Member {
         let left = granted.saturating_sub(used);
         let refill = u64::from(child.outbound_reserve).saturating_sub(left);
         let packets = life.grant(&carried, granted, narrow(step.outbound(esn) + refill));
-        self.mind_volume(now, spi, wear);
+        self.enforce_lifetime(now, spi, wear);
         if let Some(item) = self.grant_item((spi, Direction::Outbound), (life, carried), packets) {
             self.sas.grants.want_item(now, item);
             if step.is_urgent(left) {
@@ -306,7 +311,7 @@ impl Member {
         let allowed = base.saturating_add(life.grant(&carried, base, u32::MAX).into());
         let report = Report { at: now, right_edge, rate_pps, allowed };
         self.sas.grants.busy.note(spi, step.is_busy().then_some(report));
-        self.mind_volume(now, spi, life.wear(&carried, spi));
+        self.enforce_lifetime(now, spi, life.wear(&carried, spi));
         if let Some(item) = self.grant_item((spi, Direction::Inbound), (life, carried), packets) {
             let horizon = numbers::extend_horizon(base, packets.into(), esn, step.level);
             self.sas.grants.want_horizon(now, item, horizon);

@@ -190,7 +190,7 @@ impl Member {
                 self.settings.proposal = None;
             }
         }
-        self.take_the_files(now);
+        self.import_local_files(now);
     }
 
     /// Asks the shell to parse the active revision and the proposal, if they are new.
@@ -350,7 +350,7 @@ impl Member {
     /// Imports the members' local files as the first revision, if they agree. Entries that some
     /// files lack are imported too, because their peers would otherwise lose service at the next
     /// failover. An operator must then confirm the revision.
-    fn take_the_files(&mut self, now: Nanos) {
+    fn import_local_files(&mut self, now: Nanos) {
         let settings = self.replica.state().settings();
         let is_first = settings.generation() == 0 && settings.proposal().is_none();
         if !is_first

@@ -24,15 +24,15 @@ use crate::config::{MemberConfig, Takeback};
 use crate::event::{HandoverCause, MemberEvent};
 use crate::limits;
 use crate::member::Member;
-use crate::succession::config_digests::Agreement;
+use crate::succession::config_digests::ConfigComparison;
 use crate::succession::handover::Handover;
 use crate::succession::health::Health;
 use crate::succession::health::fault::Fault;
 use crate::succession::membership::StorageFailure;
-use crate::succession::messages::{Bulletin, Fitness, MemberMessage, Particulars};
-use crate::succession::other_members::Fellows;
+use crate::succession::messages::{Bulletin, Fitness, MemberMessage, StatusExtension};
+use crate::succession::other_members::OtherMembers;
 use holdfast_cluster::MemberId;
-use holdfast_datapath::Stations;
+use holdfast_datapath::PortMacs;
 use holdfast_packet::{Nanos, Side};
 
 /// The number of log entries that a successor may lack when a switchover starts. Leadership moves
@@ -43,7 +43,7 @@ const HANDOVER_LAG_MAX: u64 = 256;
 #[derive(Debug)]
 pub(crate) struct Succession {
     health: Health,
-    fellows: Fellows,
+    fellows: OtherMembers,
     handover: Option<Handover>,
     /// The time at which the workers started relaying frames to a successor, if they may still be
     /// doing so.
@@ -63,7 +63,7 @@ pub(crate) struct Succession {
     fitness_told: Option<Fitness>,
     next_bulletin: Nanos,
     /// The differences between this member's configuration and the other members'.
-    agreement: Agreement,
+    agreement: ConfigComparison,
     /// The time of the next check whether another member should be the owner.
     next_succession: Nanos,
     /// The earliest time at which an owner that still serves may hand over, to a preferred member
@@ -85,7 +85,7 @@ impl Succession {
     pub(crate) fn new(now: Nanos, config: &MemberConfig, seed: u64) -> Self {
         Self {
             health: Health::new(now, config, seed),
-            fellows: Fellows::default(),
+            fellows: OtherMembers::default(),
             handover: None,
             passing_on: None,
             quarantine_until: now.plus_ns(config.timing.promise_ns()),
@@ -95,7 +95,7 @@ impl Succession {
             owner_has_told: false,
             fitness_told: None,
             next_bulletin: now,
-            agreement: Agreement::new(config),
+            agreement: ConfigComparison::new(config),
             next_succession: Nanos::ZERO,
             next_optional_handover: Nanos::ZERO,
             failed_handovers: 0,
@@ -208,7 +208,7 @@ impl Succession {
     }
 
     /// Returns the MAC addresses of all other members.
-    pub(crate) fn stations(&self) -> Vec<Stations> {
+    pub(crate) fn stations(&self) -> Vec<PortMacs> {
         self.fellows.all_stations()
     }
 }
@@ -263,7 +263,7 @@ impl Member {
             self.succession.next_bulletin = if self.succession.warm { review } else { warming };
         }
         let stations =
-            Stations { outside: self.mac(Side::Outside), inside: self.mac(Side::Inside) };
+            PortMacs { outside: self.mac(Side::Outside), inside: self.mac(Side::Inside) };
         let incarnation = self.config.incarnation;
         let bulletin = Bulletin { incarnation, stations, fitness };
         let message = MemberMessage::Bulletin(bulletin, self.particulars(now));
@@ -282,8 +282,8 @@ impl Member {
     }
 
     /// Returns the extended fields of this member's status message.
-    fn particulars(&self, now: Nanos) -> Particulars {
-        Particulars {
+    fn particulars(&self, now: Nanos) -> StatusExtension {
+        StatusExtension {
             sent: Some(now),
             round_trips_ns: self.succession.fellows.round_trips_ns(now),
             deaf: Side::ALL.map(|side| !self.networks.any_answers(side)),
@@ -359,7 +359,13 @@ impl Member {
 
     /// Updates this member's probes and its count of lost members from another member's status
     /// message.
-    fn note_health_of(&mut self, now: Nanos, from: MemberId, news: &Bulletin, more: &Particulars) {
+    fn note_health_of(
+        &mut self,
+        now: Nanos,
+        from: MemberId,
+        news: &Bulletin,
+        more: &StatusExtension,
+    ) {
         // An earlier release neither answers probes nor says that it stops on purpose.
         let Some(report) = &more.health else { return };
         let Succession { health, fellows, .. } = &mut self.succession;
@@ -399,16 +405,16 @@ impl Member {
         let others = || candidates.iter().copied();
         // In a switchover this member keeps answering, so it counts towards the successor's lease.
         let too_far = |id: MemberId| self.too_far_to_own(now, id, None);
-        let hindrance = |id: MemberId| self.in_the_way_of(now, id).or_else(|| too_far(id));
+        let hindrance = |id: MemberId| self.unfit_reason(now, id).or_else(|| too_far(id));
         let fit = others().find(|id| hindrance(*id).is_none());
-        let able = |id: &MemberId| self.disables(now, *id).is_none();
+        let able = |id: &MemberId| self.unable_reason(now, *id).is_none();
         if let Some(wish) = wish {
             if let Some(reason) = too_far(wish) {
                 return Err(format!(
                     "member {wish} could not keep the ownership lease if it became the owner: {reason}"
                 ));
             }
-            return match self.in_the_way_of(now, wish) {
+            return match self.unfit_reason(now, wish) {
                 Some(reason) if fit.is_some() || !able(&wish) => {
                     Err(format!("member {wish} cannot take over: {reason}"))
                 }
@@ -423,13 +429,13 @@ impl Member {
     }
 
     /// Returns the reason why a member should not take over now, or `None` if it may.
-    pub(crate) fn in_the_way_of(&self, now: Nanos, id: MemberId) -> Option<String> {
+    pub(crate) fn unfit_reason(&self, now: Nanos, id: MemberId) -> Option<String> {
         let unfit = || self.succession.fellows.fitness(now, id).filter(|fitness| !fitness.is_fit());
-        self.disables(now, id).or_else(|| unfit().map(|fitness| fitness.to_string()))
+        self.unable_reason(now, id).or_else(|| unfit().map(|fitness| fitness.to_string()))
     }
 
     /// Returns the reason why a member cannot take over immediately, or `None` if it can.
-    fn disables(&self, now: Nanos, id: MemberId) -> Option<String> {
+    fn unable_reason(&self, now: Nanos, id: MemberId) -> Option<String> {
         let status = self.replica.status();
         let progress = status.members.iter().find(|member| member.id == id);
         let Some(progress) = progress.filter(|progress| progress.active) else {
@@ -514,7 +520,7 @@ impl Member {
         self.by_preference()
             .take_while(|id| *id != self.config.id)
             .filter(|id| steadily(self.succession.fellows.fit_since(now, *id)))
-            .find(|id| self.in_the_way_of(now, *id).is_none())
+            .find(|id| self.unfit_reason(now, *id).is_none())
     }
 
     /// Records the workers' total packet count, to detect when the cluster is idle.

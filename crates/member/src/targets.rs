@@ -6,7 +6,7 @@ pub(crate) mod placement;
 pub(crate) mod retention;
 
 use crate::config::TargetConfig;
-use crate::targets::announcements::{MarkSecret, Notices, Standing, TargetNews};
+use crate::targets::announcements::{MarkSecret, Notices, Standing, TargetStatus};
 use crate::targets::overflow::Overflows;
 use crate::targets::placement::Placements;
 use holdfast_cluster::{Epoch, TargetId};
@@ -78,7 +78,7 @@ impl Targets {
     }
 
     /// Returns a target's status for the operator.
-    pub(crate) fn news(&self, now: Nanos, target: TargetId) -> Option<TargetNews> {
+    pub(crate) fn news(&self, now: Nanos, target: TargetId) -> Option<TargetStatus> {
         self.notices.news(now, target)
     }
 

@@ -56,7 +56,7 @@ pub use lan::{Attachment, Lan};
 pub use login::Login;
 pub use netem::{Network, Weather};
 pub use nic::{Driver, KeyUpdate, SpiRules};
-pub use node::{Life, Node};
+pub use node::{Node, RunState};
 pub use peer::Peer;
 pub use radius::INTERIM_S;
 pub use random::Random;

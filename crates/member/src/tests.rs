@@ -124,7 +124,7 @@ fn takeover_ms(world: &mut World, before: MemberId) -> u64 {
 
 /// Kills the owner, and asserts that the first peer is answered within 60 ms and sees no longer gap
 /// in the next two seconds.
-fn succeed_in_time(world: &mut World) {
+fn assert_fast_failover(world: &mut World) {
     let (first, killed) = (owner(world), world.now());
     world.kill(first);
     let ms = takeover_ms(world, first);
@@ -163,7 +163,7 @@ fn count(world: &World, wanted: impl Fn(&MemberEvent) -> bool) -> usize {
 }
 
 /// Asserts that no invariant was violated. Prints all events on failure.
-fn assert_lawful(world: &mut World) {
+fn assert_invariants(world: &mut World) {
     let violations = world.verdict();
     if !violations.is_empty() {
         for (id, node) in world.nodes() {

@@ -31,7 +31,7 @@ impl Member {
                 self.rekey(now, id);
             }
             WorkerEvent::Resolve { side, address } => {
-                self.networks.want_station(now, side, address);
+                self.networks.resolve_neighbour(now, side, address);
             }
             WorkerEvent::Missing { id } => self.on_missing(now, worker, id),
             WorkerEvent::Flows { question, flows, next } => {
@@ -42,7 +42,7 @@ impl Member {
             }
             WorkerEvent::Moved { spi, source } => self.on_moved(now, spi, source),
             WorkerEvent::Awaited { source, destination } => {
-                self.on_awaited(now, source, destination);
+                self.on_trigger_traffic(now, source, destination);
             }
             WorkerEvent::FlowTableFull => self.on_flow_table_full(now, worker),
             WorkerEvent::UnknownSpi { spi, source } => self.on_unknown_spi(now, spi, source),

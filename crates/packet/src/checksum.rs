@@ -119,7 +119,7 @@ pub const FRONT_LEN: usize = 8;
 /// The sum does not depend on byte order (RFC 1071, 2B), so no bytes are swapped.
 #[inline]
 #[must_use]
-pub const fn of_front(front: [u8; FRONT_LEN], rest: [u8; 2]) -> [u8; 2] {
+pub const fn from_partial_sum(front: [u8; FRONT_LEN], rest: [u8; 2]) -> [u8; 2] {
     let front = u64::from_ne_bytes(front);
     // Adding the rotated value leaves the sum of both halves, including the carry, in the upper
     // half. Each step halves the width.
@@ -129,7 +129,7 @@ pub const fn of_front(front: [u8; FRONT_LEN], rest: [u8; 2]) -> [u8; 2] {
     (!(sum + (sum >> 16)) as u16).to_ne_bytes()
 }
 
-/// Folds a sum of unswapped network-order words into the form that [`of_front`] takes as `rest`.
+/// Folds a sum of unswapped network-order words into the form that [`from_partial_sum`] takes as `rest`.
 #[inline]
 pub(crate) const fn folded(sum: u64) -> [u8; 2] {
     fold(sum).to_ne_bytes()
@@ -197,7 +197,7 @@ mod tests {
         fn checksum_from_a_partial_sum_equals_the_full_checksum(front: [u8; FRONT_LEN], rest: [u8; 12]) {
             let sum = (!checksum(&rest)).to_be_bytes();
             let whole = [front.as_slice(), &rest].concat();
-            prop_assert_eq!(of_front(front, sum), checksum(&whole).to_be_bytes());
+            prop_assert_eq!(from_partial_sum(front, sum), checksum(&whole).to_be_bytes());
         }
 
         #[test]

@@ -10,17 +10,17 @@ use crate::{MacAddr, PackedFlow, ethernet};
 use std::net::Ipv4Addr;
 
 /// The number of bytes examined: a header without options and the first four payload bytes.
-const LOOK_LEN: usize = HEADER_LEN + 4;
+const PEEK_LEN: usize = HEADER_LEN + 4;
 /// A mask over the first eight header bytes that selects the version, the header length, all flags
 /// except Don't Fragment, and the fragment offset.
-const MAKE: u64 = u64::from_be_bytes([0xff, 0, 0, 0, 0, 0, 0xbf, 0xff]);
+const FAST_PATH_MASK: u64 = u64::from_be_bytes([0xff, 0, 0, 0, 0, 0, 0xbf, 0xff]);
 /// The expected value of the masked bits: version 4, no options, not a fragment.
 const USUAL: u64 = u64::from_be_bytes([0x45, 0, 0, 0, 0, 0, 0, 0]);
 
 /// The fields of an unfragmented IPv4 packet with no options, valid lengths and a correct header
 /// checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UsualHeader {
+pub struct FastPathHeader {
     /// The packet length in bytes, without link-layer padding.
     pub len: u16,
     /// The type of service byte: DSCP and ECN.
@@ -37,12 +37,12 @@ pub struct UsualHeader {
     pub next: [u8; 4],
 }
 
-impl UsualHeader {
+impl FastPathHeader {
     /// Parses the header at the start of `packet`. Returns `None` if the packet is invalid or does
     /// not qualify for the fast path.
     #[inline]
     pub fn parse(packet: &[u8]) -> Option<Self> {
-        let front: &[u8; LOOK_LEN] = packet.first_chunk()?;
+        let front: &[u8; PEEK_LEN] = packet.first_chunk()?;
         let [
             _,
             service,
@@ -71,8 +71,8 @@ impl UsualHeader {
         ] = *front;
         let len = u16::from_be_bytes([l0, l1]);
         let make = u64::from_be_bytes(*front.first_chunk()?);
-        let is_usual = make & MAKE == USUAL
-            && usize::from(len) >= LOOK_LEN
+        let is_usual = make & FAST_PATH_MASK == USUAL
+            && usize::from(len) >= PEEK_LEN
             && usize::from(len) <= packet.len()
             && checksum::header_is_valid(front.first_chunk()?);
         is_usual.then_some(Self {
@@ -89,7 +89,7 @@ impl UsualHeader {
     /// Parses the header in an Ethernet frame. Returns `None` unless the frame is addressed to the
     /// MAC address `own` and qualifies for the fast path.
     #[inline]
-    pub fn in_frame(frame: &[u8], own: Station) -> Option<Self> {
+    pub fn in_frame(frame: &[u8], own: PackedMac) -> Option<Self> {
         Self::parse(packet_for(frame, own, ethernet::TYPE_IPV4)?)
     }
 
@@ -112,15 +112,15 @@ impl UsualHeader {
 
 /// A MAC address in a form that is fast to compare with the destination address of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Station(u64);
+pub struct PackedMac(u64);
 
-impl Station {
+impl PackedMac {
     /// The number of bits after the destination address in a frame's first 64-bit word. They are
     /// shifted out before the comparison.
     const OTHERS: u32 = 16;
 }
 
-impl From<MacAddr> for Station {
+impl From<MacAddr> for PackedMac {
     fn from(MacAddr([a, b, c, d, e, f]): MacAddr) -> Self {
         Self(u64::from_le_bytes([a, b, c, d, e, f, 0, 0]) << Self::OTHERS)
     }
@@ -129,9 +129,9 @@ impl From<MacAddr> for Station {
 /// Returns the payload of `frame` if the frame is addressed to `own` and has the given
 /// `ether_type`.
 #[inline]
-pub(crate) fn packet_for(frame: &[u8], own: Station, ether_type: u16) -> Option<&[u8]> {
+pub(crate) fn packet_for(frame: &[u8], own: PackedMac, ether_type: u16) -> Option<&[u8]> {
     let link: &[u8; ethernet::HEADER_LEN] = frame.first_chunk()?;
-    let destination = u64::from_le_bytes(*link.first_chunk()?) << Station::OTHERS;
+    let destination = u64::from_le_bytes(*link.first_chunk()?) << PackedMac::OTHERS;
     if destination != own.0 || link.last_chunk() != Some(&ether_type.to_be_bytes()) {
         return None;
     }
@@ -145,13 +145,13 @@ mod tests {
     use proptest::prelude::*;
 
     /// Computes the expected result with the general parser.
-    fn stepwise(packet: &[u8]) -> Option<UsualHeader> {
+    fn stepwise(packet: &[u8]) -> Option<FastPathHeader> {
         let view = ipv4::View::parse(packet).ok()?;
         let usual = view.header_len() == HEADER_LEN
             && !view.is_fragment()
             && view.bytes()[6] & 0x80 == 0
             && view.checksum_is_valid();
-        usual.then_some(UsualHeader {
+        usual.then_some(FastPathHeader {
             len: view.total_len() as u16,
             service: view.dscp() << 2 | view.ecn(),
             ttl: view.ttl(),
@@ -179,19 +179,19 @@ mod tests {
             let sum = checksum::checksum(&packet) ^ u16::from(flip);
             packet[10..12].copy_from_slice(&sum.to_be_bytes());
             packet.extend(payload);
-            let usual = UsualHeader::parse(&packet);
+            let usual = FastPathHeader::parse(&packet);
             prop_assert_eq!(usual, stepwise(&packet));
             if let Some(flow) = usual.and_then(|usual| usual.flow()) {
                 prop_assert_eq!(Some(flow.key()), FlowKey::parse(&packet));
             }
             let station = MacAddr([2, 0, 0, 0, 0, 1]);
-            let own = Station::from(station);
+            let own = PackedMac::from(station);
             let frame = |ether_type, destination| {
                 let source = MacAddr::ZERO;
                 let link = ethernet::Repr { destination, source, ether_type };
                 [&link.bytes()[..], &packet].concat()
             };
-            let in_frame = |frame: &[u8]| UsualHeader::in_frame(frame, own);
+            let in_frame = |frame: &[u8]| FastPathHeader::in_frame(frame, own);
             prop_assert_eq!(in_frame(&frame(ethernet::TYPE_IPV4, station)), usual);
             prop_assert_eq!(in_frame(&frame(ethernet::TYPE_ARP, station)), None);
             let other = frame(ethernet::TYPE_IPV4, MacAddr::BROADCAST);
@@ -200,8 +200,8 @@ mod tests {
 
         #[test]
         fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
-            let _ = UsualHeader::parse(&bytes);
-            let _ = UsualHeader::in_frame(&bytes, MacAddr::ZERO.into());
+            let _ = FastPathHeader::parse(&bytes);
+            let _ = FastPathHeader::in_frame(&bytes, MacAddr::ZERO.into());
         }
     }
 }

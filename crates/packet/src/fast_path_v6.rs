@@ -1,9 +1,9 @@
 //! Fast-path parsing of IPv6 headers that are directly followed by TCP or UDP. This is the IPv6
 //! counterpart of the `usual` module.
 
-use crate::fast_path::{Station, packet_for};
+use crate::fast_path::{PackedMac, packet_for};
 use crate::field::u16_at;
-use crate::flow_v6::LOOK_LEN;
+use crate::flow_v6::PEEK_LEN;
 use crate::ipv4::{PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::ipv6::HEADER_LEN;
 use crate::{PackedFlowV6, ethernet};
@@ -25,14 +25,14 @@ impl UsualHeaderV6 {
     /// not qualify for the fast path.
     #[inline]
     pub fn parse(packet: &[u8]) -> Option<Self> {
-        let front: &[u8; LOOK_LEN] = packet.first_chunk()?;
+        let front: &[u8; PEEK_LEN] = packet.first_chunk()?;
         let first = u64::from_be_bytes(*front.first_chunk()?);
         let [_, _, _, _, _, _, protocol, hop_limit] = first.to_be_bytes();
         // The total length must fit in a `u16`.
         let len = u16_at(front, 4).checked_add(HEADER_LEN as u16)?;
         let is_usual = first >> 60 == 6
             && (protocol == PROTOCOL_UDP || protocol == PROTOCOL_TCP)
-            && usize::from(len) >= LOOK_LEN
+            && usize::from(len) >= PEEK_LEN
             && usize::from(len) <= packet.len();
         is_usual.then(|| Self { len, hop_limit, flow: PackedFlowV6::in_front(front, protocol) })
     }
@@ -40,7 +40,7 @@ impl UsualHeaderV6 {
     /// Parses the header in an Ethernet frame. Returns `None` unless the frame is addressed to the
     /// MAC address `own` and qualifies for the fast path.
     #[inline]
-    pub fn in_frame(frame: &[u8], own: Station) -> Option<Self> {
+    pub fn in_frame(frame: &[u8], own: PackedMac) -> Option<Self> {
         Self::parse(packet_for(frame, own, ethernet::TYPE_IPV6)?)
     }
 }
@@ -83,10 +83,10 @@ mod tests {
                 let tcp = tcp::View::parse(view.payload()).ok();
                 let opens = view.protocol() == PROTOCOL_TCP
                     && tcp.is_some_and(|tcp| tcp.flags() & tcp::FLAG_SYN != 0);
-                prop_assert!(!opens || tcp::may_open_v6(&packet));
+                prop_assert!(!opens || tcp::may_be_syn_v6(&packet));
             }
             let station = MacAddr([2, 0, 0, 0, 0, 1]);
-            let own = Station::from(station);
+            let own = PackedMac::from(station);
             let frame = |ether_type, destination| {
                 let link = ethernet::Repr { destination, source: MacAddr::ZERO, ether_type };
                 [&link.bytes()[..], &packet].concat()
@@ -102,7 +102,7 @@ mod tests {
         fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let _ = UsualHeaderV6::parse(&bytes);
             let _ = UsualHeaderV6::in_frame(&bytes, MacAddr::ZERO.into());
-            let _ = tcp::may_open_v6(&bytes);
+            let _ = tcp::may_be_syn_v6(&bytes);
         }
     }
 }

@@ -72,7 +72,7 @@ impl FlowKey {
 
     /// Returns a key that identifies the fragments of one datagram (RFC 791, 3.2). The
     /// Identification field takes the place of the source port.
-    pub fn of_datagram(packet: &ipv4::View<'_>) -> Self {
+    pub fn reassembly_key(packet: &ipv4::View<'_>) -> Self {
         Self {
             src: packet.source(),
             dst: packet.destination(),

@@ -153,7 +153,7 @@ impl FlowKeyV6 {
 
     /// Returns a key that identifies the fragments of one packet (RFC 8200, 4.5) instead of a flow.
     #[must_use]
-    pub const fn of_datagram(src: Ipv6Addr, dst: Ipv6Addr, identification: u32) -> Self {
+    pub const fn reassembly_key(src: Ipv6Addr, dst: Ipv6Addr, identification: u32) -> Self {
         let [a, b, c, d] = identification.to_be_bytes();
         let (src_port, dst_port) = (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]));
         Self { src, dst, protocol: FRAGMENT, src_port, dst_port }
@@ -205,7 +205,7 @@ impl FlowKeyV6 {
 }
 
 /// The combined length of an IPv6 header and the two ports after it, in bytes.
-pub(crate) const LOOK_LEN: usize = ipv6::HEADER_LEN + 4;
+pub(crate) const PEEK_LEN: usize = ipv6::HEADER_LEN + 4;
 
 /// A [`FlowKeyV6`] stored as words with the same byte layout as in the packet. This is the IPv6
 /// counterpart of [`PackedFlow`](crate::PackedFlow).
@@ -224,7 +224,7 @@ impl PartialEq for PackedFlowV6 {
 impl PackedFlowV6 {
     /// Reads the key from the start of a packet whose ports directly follow the IPv6 header.
     #[inline]
-    pub(crate) fn in_front(front: &[u8; LOOK_LEN], protocol: u8) -> Self {
+    pub(crate) fn in_front(front: &[u8; PEEK_LEN], protocol: u8) -> Self {
         let word = |at| array_at(front, at).map_or(0, u64::from_le_bytes);
         let ports = array_at(front, ipv6::HEADER_LEN).map_or(0, u32::from_le_bytes);
         let rest = u64::from(ports) | u64::from(protocol) << 32;
@@ -325,7 +325,7 @@ fn quoted(packet: &ipv6::View<'_>) -> Option<FlowKeyV6> {
     if !error.is_error() {
         return None;
     }
-    let quotation = ipv6::View::parse_quotation(error.data()).ok()?;
+    let quotation = ipv6::View::parse_quoted(error.data()).ok()?;
     match quotation.fragment() {
         Some(fragment) if fragment.offset == 0 => FlowKeyV6::of_first_fragment(&quotation),
         _ => FlowKeyV6::of(&quotation),

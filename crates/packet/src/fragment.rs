@@ -31,7 +31,7 @@ const NO_OPERATION: u8 = 1;
 /// Clears the fragment fields. Sets ECN to Congestion Experienced if `congested` is true, which
 /// means that at least one fragment had that mark (RFC 3168, 5.3). `header` must be a complete
 /// header; a shorter slice does not cause a panic.
-pub fn make_whole(header: &mut [u8], payload_len: usize, congested: bool) {
+pub fn restore_header(header: &mut [u8], payload_len: usize, congested: bool) {
     let total = u16::try_from(header.len().saturating_add(payload_len)).unwrap_or(u16::MAX);
     let kept = u16_at(header, 6) & !(ipv4::MORE_FRAGMENTS | ipv4::OFFSET_MASK);
     put(header, 2, &total.to_be_bytes());
@@ -243,9 +243,9 @@ mod tests {
         let packet = frame::udp_packet(FROM, 1, TO, 2, &[7; 200]);
         let mut first = cut(&packet, 60).unwrap().swap_remove(0);
         first.truncate(ipv4::HEADER_LEN);
-        make_whole(&mut first, 208, false);
+        restore_header(&mut first, 208, false);
         assert_eq!(first, packet[..ipv4::HEADER_LEN]);
-        make_whole(&mut first, 208, true);
+        restore_header(&mut first, 208, true);
         let whole = [&first, &packet[ipv4::HEADER_LEN..]].concat();
         let view = ipv4::View::parse(&whole).unwrap();
         assert!(view.checksum_is_valid());
@@ -301,7 +301,7 @@ mod tests {
         #[test]
         fn arbitrary_input_does_not_panic(mut bytes: Vec<u8>, mtu in 0usize..200) {
             if let Some(first) = bytes.first_mut() { *first = 0x40 | *first & 0x0f; }
-            make_whole(&mut bytes.clone(), mtu, true);
+            restore_header(&mut bytes.clone(), mtu, true);
             if let Ok(view) = ipv4::View::parse(&bytes) {
                 let _ = Pieces::of(&view, mtu).map(Iterator::count);
             }

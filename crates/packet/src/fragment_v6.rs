@@ -66,7 +66,7 @@ impl Fragment {
 /// Sets ECN to Congestion Experienced if `congested` is true, which means that at least one
 /// fragment had that mark (RFC 3168, 5.3). `header` must be a complete header; a shorter slice does
 /// not cause a panic.
-pub fn make_whole(header: &mut [u8], protocol: u8, payload_len: usize, congested: bool) {
+pub fn restore_header(header: &mut [u8], protocol: u8, payload_len: usize, congested: bool) {
     let len = u16::try_from(payload_len).unwrap_or(u16::MAX);
     put(header, 4, &len.to_be_bytes());
     put(header, NEXT_HEADER_AT, &[protocol]);
@@ -194,7 +194,7 @@ mod tests {
                 whole.extend_from_slice(&piece[HEADERS_LEN..]);
                 prop_assert_eq!(fragment.more, whole.len() < len);
                 header = piece[..HEADER_LEN].to_vec();
-                make_whole(&mut header, fragment.protocol, len, false);
+                restore_header(&mut header, fragment.protocol, len, false);
             }
             prop_assert_eq!([header, whole].concat(), packet);
         }

@@ -98,12 +98,12 @@ pub fn ike_payload(ports: (u16, u16), message: &[u8]) -> Vec<u8> {
     if has(udp::PORT_IKE) && !has(udp::PORT_NAT_TRAVERSAL) {
         message.to_vec()
     } else {
-        marked_ike(message)
+        with_non_esp_marker(message)
     }
 }
 
 /// Returns `message` with the non-ESP marker prepended (RFC 3948, 2.2).
-pub fn marked_ike(message: &[u8]) -> Vec<u8> {
+pub fn with_non_esp_marker(message: &[u8]) -> Vec<u8> {
     [udp::NON_ESP_MARKER.as_slice(), message].concat()
 }
 

@@ -236,7 +236,7 @@ pub fn renewed(old: &[u8; HEADER_LEN], protocol: u8, payload_len: u16) -> Option
     let words = [[ttl - 1, protocol, 0, 0], [s0, s1, s2, s3], [d0, d1, d2, d3]];
     // The words are summed without swapping bytes, like the rest of the header (RFC 1071, 2B).
     let sum: u64 = words.iter().map(|word| u64::from(u32::from_ne_bytes(*word))).sum();
-    let [c0, c1] = checksum::of_front(front, checksum::folded(sum));
+    let [c0, c1] = checksum::from_partial_sum(front, checksum::folded(sum));
     let mut new = *old;
     let [_, _, n0, n1, _, _, _, _, hops, what, k0, k1, ..] = &mut new;
     [*n0, *n1, *hops, *what, *k0, *k1] = [l0, l1, ttl - 1, protocol, c0, c1];

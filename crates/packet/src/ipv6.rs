@@ -90,7 +90,7 @@ impl<'a> View<'a> {
     /// * [`WireError::BadLength`] if an extension header extends beyond `bytes`.
     /// * [`WireError::Unsupported`] if the version is not 6, there are more extension headers than
     ///   RFC 8200 provides for, or a routing header has segments left (RFC 5095).
-    pub fn parse_quotation(bytes: &'a [u8]) -> Result<Self, WireError> {
+    pub fn parse_quoted(bytes: &'a [u8]) -> Result<Self, WireError> {
         check_version(bytes)?;
         let total_len = HEADER_LEN + usize::from(u16_at(bytes, 4));
         let bytes = bytes.get(..total_len).unwrap_or(bytes);
@@ -449,7 +449,7 @@ mod tests {
         #[test]
         fn arbitrary_input_does_not_panic(mut bytes: Vec<u8>) {
             let _ = View::parse(&bytes).map(|view| (view.payload().len(), view.fragment()));
-            let _ = View::parse_quotation(&bytes).map(|view| (view.payload().len(), view.fragment()));
+            let _ = View::parse_quoted(&bytes).map(|view| (view.payload().len(), view.fragment()));
             let _ = decrement_hop_limit(&mut bytes);
             set_ecn(&mut bytes, 3);
         }

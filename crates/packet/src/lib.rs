@@ -60,7 +60,7 @@ pub mod vlan;
 pub use arrayvec::ArrayVec;
 pub use buffer::{HEADROOM, HeapBuf, NoRoom, PacketBuf, TAILROOM};
 pub use ethernet::MacAddr;
-pub use fast_path::{Station, UsualHeader};
+pub use fast_path::{FastPathHeader, PackedMac};
 pub use fast_path_v6::UsualHeaderV6;
 pub use flow::{FlowKey, PackedFlow, siphash_2_4};
 pub use flow_v6::{Flow, FlowKeyV6, PackedFlowV6};

@@ -18,7 +18,7 @@ const UDP_CHECKSUM_AT: usize = 6;
 /// One in 65536 complete checksums looks partial. Such a checksum is recomputed, which gives the
 /// same value if the packet is intact.
 pub fn finish_checksum(packet: &mut [u8]) -> bool {
-    let Some((at, begun, header_len)) = begun_checksum(packet) else { return false };
+    let Some((at, begun, header_len)) = partial_checksum(packet) else { return false };
     let Some((_, segment)) = packet.split_at_mut_checked(header_len) else { return false };
     // The checksum field holds the pseudo-header sum, so summing the segment includes it.
     let sum = Sum::new().with(segment).finish();
@@ -31,7 +31,7 @@ pub fn finish_checksum(packet: &mut [u8]) -> bool {
 
 /// Detects a partial checksum. Returns its offset in the transport header, its value, and the
 /// length of the IP headers.
-fn begun_checksum(packet: &[u8]) -> Option<(usize, u16, usize)> {
+fn partial_checksum(packet: &[u8]) -> Option<(usize, u16, usize)> {
     let is_v6 = packet.first()? >> 4 == 6;
     let (protocol, segment, header_len, addresses) =
         if is_v6 { upper_layer_v6(packet)? } else { upper_layer(packet)? };

@@ -60,7 +60,7 @@ impl TooNarrow {
         let (from, to) = (packet.source(), packet.destination());
         let message = icmpv6::Repr::parse(packet.payload(), from, to).ok()?;
         let icmpv6::Repr::PacketTooBig { mtu, packet: quoted } = message else { return None };
-        let quoted = ipv6::View::parse_quotation(quoted).ok()?;
+        let quoted = ipv6::View::parse_quoted(quoted).ok()?;
         Some(Self {
             mtu: u16::try_from(mtu).unwrap_or(u16::MAX).max(ipv6::MIN_MTU as u16),
             source: quoted.source().into(),

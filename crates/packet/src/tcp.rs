@@ -78,7 +78,7 @@ pub fn opens(packet: &[u8]) -> bool {
 /// Returns whether the IPv6 TCP packet in `packet` may be a SYN. Always returns true if extension
 /// headers precede the TCP header. Does not validate lengths.
 #[inline]
-pub fn may_open_v6(packet: &[u8]) -> bool {
+pub fn may_be_syn_v6(packet: &[u8]) -> bool {
     u8_at(packet, 6) != ipv4::PROTOCOL_TCP || u8_at(packet, ipv6::HEADER_LEN + 13) & FLAG_SYN != 0
 }
 

@@ -93,7 +93,7 @@ impl Link {
 }
 
 /// A compact record of a verified certificate path. It lets
-/// [`Trust::vouches_for`](crate::Trust::vouches_for) recheck the peer later, without the
+/// [`Trust::still_trusts`](crate::Trust::still_trusts) recheck the peer later, without the
 /// certificates, public-key operations or a clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificatePath {

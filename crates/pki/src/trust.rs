@@ -115,7 +115,8 @@ impl Trust {
         unix_s: u64,
         presented: &Presented<'_>,
     ) -> Result<CertificatePath, PkiError> {
-        let Proven(certificate, path) = self.prove_path(unix_s, presented.certificates)?;
+        let Proven(certificate, path) =
+            self.build_and_verify_path(unix_s, presented.certificates)?;
         if !certificate.names.contains(presented.name) {
             return Err(PkiError::Identity);
         }
@@ -127,7 +128,7 @@ impl Trust {
     /// through a revoked certificate. Ignores expiry and stale or missing CRLs, and does no
     /// public-key operations.
     #[must_use]
-    pub fn vouches_for(&self, path: &CertificatePath) -> bool {
+    pub fn still_trusts(&self, path: &CertificatePath) -> bool {
         let mut unrevoked = path.links.iter().take_while(|link| !self.store.lists(link));
         unrevoked.any(|link| self.keys.contains(&link.issuer))
     }
@@ -146,7 +147,7 @@ impl Trust {
         certificates: &[&[u8]],
         claimed: &str,
     ) -> Result<(String, CertificatePath), PkiError> {
-        let Proven(certificate, path) = self.prove_path(unix_s, certificates)?;
+        let Proven(certificate, path) = self.build_and_verify_path(unix_s, certificates)?;
         let (mut emails, mut hosts, mut subject) = (Vec::new(), Vec::new(), None);
         for name in certificate.names {
             // Later, only the `@` distinguishes e-mail addresses from domain names, so neither may
@@ -181,7 +182,11 @@ impl Trust {
     }
 
     /// Finds and verifies a path from a trusted CA to the first of `certificates`.
-    fn prove_path(&self, unix_s: u64, certificates: &[&[u8]]) -> Result<Proven, PkiError> {
+    fn build_and_verify_path(
+        &self,
+        unix_s: u64,
+        certificates: &[&[u8]],
+    ) -> Result<Proven, PkiError> {
         let [own, others @ ..] = certificates else { return Err(PkiError::Missing) };
         if certificates.len() > CERTIFICATES_MAX {
             return Err(PkiError::ChainTooLong);

@@ -59,7 +59,7 @@ pub enum Continuity {
 
 /// The responses to this member's most recent vote request.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Electors {
+pub(crate) struct VoteResponses {
     term: u64,
     /// For each respondent, whether it granted its vote and its process is registered in the log.
     told: BTreeMap<MemberId, bool>,
@@ -67,7 +67,7 @@ pub(crate) struct Electors {
     asked: Option<Nanos>,
 }
 
-impl Electors {
+impl VoteResponses {
     fn enter(&mut self, term: u64) {
         if self.term != term {
             *self = Self { term, ..Self::default() };
@@ -109,7 +109,7 @@ impl Replica {
             let is_early = now.since(asked) < self.config.timing.promise_ns();
             // A log from before an upgrade may be a restored backup, so use the level that the
             // members support now.
-            return match self.level_to_come() {
+            return match self.pending_level() {
                 Some(to_come) if to_come >= level::CONTINUITY => Continuity::Open,
                 None if is_early => Continuity::Open,
                 _ => Continuity::Unbroken,

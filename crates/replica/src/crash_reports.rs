@@ -90,7 +90,7 @@ impl Replica {
             if self.rank() == 0 && self.may_campaign(now) {
                 let _ignored = self.node.campaign();
             } else {
-                self.have_waited(self.config.timing.election_ticks_of(0));
+                self.advance_election_timer(self.config.timing.election_ticks_of(0));
             }
             self.drive(now);
         }
@@ -109,12 +109,12 @@ impl Replica {
     }
 
     /// Processes the crash reports that a candidate included in its vote request.
-    pub(crate) fn told_of_deaths(&mut self, now: Nanos, deaths: Vec<Death>) {
+    pub(crate) fn handle_crash_reports(&mut self, now: Nanos, deaths: Vec<Death>) {
         for death in deaths {
             if self.learn_death(now, death) {
                 // Advance the timer just enough for raft-rs to vote, because there is already a
                 // candidate.
-                self.have_waited(self.config.timing.election_ticks);
+                self.advance_election_timer(self.config.timing.election_ticks);
             }
         }
     }
@@ -134,13 +134,13 @@ impl Replica {
     }
 
     /// Advances the election timer to at least `ticks`.
-    fn have_waited(&mut self, ticks: u64) {
+    fn advance_election_timer(&mut self, ticks: u64) {
         let elapsed = &mut self.node.raft.election_elapsed;
         *elapsed = usize::try_from(ticks).unwrap_or(usize::MAX).max(*elapsed);
     }
 
     /// Returns whether the sender of a message is a process that recently died.
-    pub(crate) fn is_of_the_dead(&self, now: Nanos, sender: Process) -> bool {
+    pub(crate) fn is_from_dead_process(&self, now: Nanos, sender: Process) -> bool {
         sender.number != 0 && self.deaths.include(now, sender.member, sender.number)
     }
 }

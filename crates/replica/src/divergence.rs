@@ -20,13 +20,13 @@ use raft::eraftpb::{Message, MessageType, Snapshot};
 
 impl Replica {
     /// Detects divergence from a leader's append, and recovers from it when the snapshot arrives.
-    pub(crate) fn mind_history(&mut self, message: &Message) {
+    pub(crate) fn handle_divergence(&mut self, message: &Message) {
         if message.term < self.term() {
             return;
         }
         match message.get_msg_type() {
             MessageType::MsgAppend => {
-                if let Some(index) = self.contradiction(message) {
+                if let Some(index) = self.first_conflict(message) {
                     self.astray = true;
                     // From now on, every append is answered with this snapshot request. An older
                     // snapshot would end before the entries that this member has acknowledged, and
@@ -45,7 +45,7 @@ impl Replica {
 
     /// Returns the first index at which the leader's entry conflicts with a locally committed
     /// entry.
-    fn contradiction(&self, message: &Message) -> Option<u64> {
+    fn first_conflict(&self, message: &Message) -> Option<u64> {
         let log = &self.node.raft.raft_log;
         let differs = |index: u64, term: u64| {
             // Terms start at 1; 0 stands for an entry that is no longer in the log.
@@ -72,7 +72,7 @@ impl Replica {
         self.node = RawNode::new(&raft_config(&self.config, index), store, &logger)
             .map_err(|error| ReplicaError::Raft(error.to_string()))?;
         self.configuration = configuration_from_raft(metadata.get_conf_state());
-        self.store_anew(image, hard_state);
+        self.reset_to_snapshot(image, hard_state);
         (self.astray, self.was_told) = (false, false);
         Ok(())
     }

@@ -37,10 +37,10 @@ use raft::eraftpb::{Message, MessageType};
 impl Replica {
     /// Sets whether this member could serve immediately if it were elected. A member that could not
     /// lets the others campaign first. The initial value is `true`.
-    pub fn set_fit(&mut self, fit: bool) {
+    pub fn set_healthy(&mut self, fit: bool) {
         if self.fit != fit {
             self.fit = fit;
-            self.stagger();
+            self.update_election_timeout();
         }
     }
 
@@ -49,11 +49,11 @@ impl Replica {
         let was_candidate = self.node.raft.state == StateRole::Candidate;
         self.node.tick();
         self.election_timed_out |= was_candidate && self.node.raft.state == StateRole::PreCandidate;
-        self.stagger();
+        self.update_election_timeout();
     }
 
     /// Replaces raft-rs' random election timeout with the timeout of this member's rank.
-    pub(crate) fn stagger(&mut self) {
+    pub(crate) fn update_election_timeout(&mut self) {
         self.election_timed_out &= self.leader().is_none();
         let ticks = self.config.timing.election_ticks_of(self.rank());
         let raft = &mut self.node.raft;
@@ -125,7 +125,7 @@ impl Replica {
     ///
     /// A witness is elected only if its log is longer than that of every live full member. It
     /// replicates the missing entries and then transfers leadership.
-    pub(crate) fn abdicate(&mut self) -> bool {
+    pub(crate) fn transfer_if_witness(&mut self) -> bool {
         let raft = &self.node.raft;
         if !self.is_leader() || !self.is_witness(self.config.id) || raft.lead_transferee.is_some() {
             return false;

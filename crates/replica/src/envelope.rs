@@ -8,7 +8,7 @@
 //! All numbers are little-endian. The Raft message has three extension fields, which raft-rs does
 //! not know and older releases ignore:
 //!
-//! * Field 1000 holds the sender's [`Note`], in heartbeats, heartbeat responses and vote requests.
+//! * Field 1000 holds the sender's [`MemberInfo`], in heartbeats, heartbeat responses and vote requests.
 //! * Field 1001 identifies the sender's process, in every message.
 //! * Field 1002, optional in a pre-vote response, holds the last term in which the sender does not
 //!   vote.
@@ -35,9 +35,9 @@ const HEADER_LEN: usize = 44;
 const FLAG_ECHO: u8 = 1;
 /// Set in a vote response if the voter's process is registered in the log. Processes of releases
 /// that do not know this flag are never registered.
-const FLAG_TOLD: u8 = 2;
+const FLAG_REGISTERED: u8 = 2;
 
-/// The extension field for the sender's `Note`.
+/// The extension field for the sender's `MemberInfo`.
 const NOTE_FIELD: u32 = 1_000;
 /// The extension field for the random number that identifies the sender's process.
 const PROCESS_FIELD: u32 = 1_001;
@@ -102,7 +102,7 @@ pub enum MessageError {
 /// The information that a member advertises about itself alongside Raft messages. Fields are only
 /// ever added.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct Note {
+pub(crate) struct MemberInfo {
     /// The member's software version, for display.
     #[prost(string, tag = "50")]
     pub(crate) release: String,
@@ -132,7 +132,7 @@ pub(crate) struct Note {
     pub(crate) skips_terms: bool,
 }
 
-impl Note {
+impl MemberInfo {
     /// Returns the identity of the sender's process, if the note contains it.
     pub(crate) fn start(&self) -> Option<Start> {
         let Self { incarnation, process, .. } = *self;
@@ -169,7 +169,7 @@ pub(crate) struct Envelope {
     /// vote. It is 0 if there is no such term.
     pub(crate) forgotten_until: u64,
     /// The information that the sender advertises about itself.
-    pub(crate) note: Option<Note>,
+    pub(crate) note: Option<MemberInfo>,
     pub(crate) message: Message,
 }
 
@@ -195,7 +195,7 @@ impl Envelope {
         let body_len = self.message.compute_size() as usize;
         let mut bytes = Vec::with_capacity(HEADER_LEN.saturating_add(body_len));
         let flag = |flag, set| if set { flag } else { 0 };
-        let flags = flag(FLAG_ECHO, self.echo.is_some()) | flag(FLAG_TOLD, self.told);
+        let flags = flag(FLAG_ECHO, self.echo.is_some()) | flag(FLAG_REGISTERED, self.told);
         bytes.extend_from_slice(&[VERSION, flags, 0, 0]);
         let echo = self.echo.map_or(0, |echo| echo.0);
         for number in [self.from.0, self.term, self.sent.0, echo, self.promise_ns] {
@@ -231,12 +231,12 @@ impl Envelope {
         Ok(Self {
             process: process.copied().unwrap_or(0),
             forgotten_until: forgotten.copied().unwrap_or(0),
-            note: Note::take_from(&fields),
+            note: MemberInfo::take_from(&fields),
             from: MemberId(u64::from_le_bytes(from)),
             term: u64::from_le_bytes(term),
             sent: Nanos(u64::from_le_bytes(sent)),
             echo: (flags & FLAG_ECHO != 0).then_some(Nanos(u64::from_le_bytes(echo))),
-            told: flags & FLAG_TOLD != 0,
+            told: flags & FLAG_REGISTERED != 0,
             promise_ns: u64::from_le_bytes(promise_ns),
             message,
         })
@@ -303,7 +303,7 @@ mod tests {
             echo: Some(Nanos(0)),
             told: true,
             promise_ns: 25_000_000,
-            note: Some(Note {
+            note: Some(MemberInfo {
                 release: "1.2".to_owned(),
                 level: 7,
                 level_by_hand: true,

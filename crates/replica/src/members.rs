@@ -16,7 +16,7 @@
 //! Steps are taken one at a time. Nothing is proposed while an earlier change is unapplied, the
 //! configuration is joint, or a leadership transfer is in progress.
 
-use crate::envelope::Note;
+use crate::envelope::MemberInfo;
 use crate::output::Output;
 use crate::store::configuration_from_raft;
 use crate::{Replica, ReplicaError};
@@ -48,9 +48,9 @@ impl Replica {
         self.configuration.is_empty()
     }
 
-    pub(crate) fn note_of(&mut self, from: MemberId, note: Note) {
+    pub(crate) fn update_member_info(&mut self, from: MemberId, note: MemberInfo) {
         let known = self.notes.get(&from);
-        let shown = |note: &Note| (note.address.clone(), note.hears_deaths);
+        let shown = |note: &MemberInfo| (note.address.clone(), note.hears_deaths);
         if known.is_none_or(|known| shown(known) != shown(&note)) {
             self.others_due = true;
         }
@@ -64,7 +64,7 @@ impl Replica {
     }
 
     /// Takes the next pending membership step. Returns whether a step was taken.
-    pub(crate) fn tend_members(&mut self) -> bool {
+    pub(crate) fn advance_membership(&mut self) -> bool {
         if !self.may_tend() {
             return false;
         }
@@ -110,7 +110,7 @@ impl Replica {
     /// Returns the feature level that the cluster will have once the advertised levels take effect,
     /// or `None` while a member has not advertised its level.
     #[must_use]
-    pub fn level_to_come(&self) -> Option<u32> {
+    pub fn pending_level(&self) -> Option<u32> {
         let ready = self.level_ready()?;
         Some(if self.level_is_held() { self.state.membership().level() } else { ready })
     }
@@ -140,7 +140,7 @@ impl Replica {
     /// not advertised its level.
     #[must_use]
     pub fn level_ready(&self) -> Option<u32> {
-        let shown = |id: MemberId| self.told_by(id).map(|(_, level)| level);
+        let shown = |id: MemberId| self.advertised_version(id).map(|(_, level)| level);
         let levels: Option<Vec<u32>> =
             self.configuration.members().into_iter().map(shown).collect();
         levels?.into_iter().chain([level::LEVEL]).min()
@@ -148,7 +148,7 @@ impl Replica {
 
     fn next_step(&self) -> Step {
         let membership = self.state.membership();
-        if let Some(level) = self.level_to_come().filter(|level| *level > membership.level()) {
+        if let Some(level) = self.pending_level().filter(|level| *level > membership.level()) {
             return Step::Propose(Command::Members(MemberCommand::RaiseLevel(level)));
         }
         if membership.level() < level::MEMBERSHIP {
@@ -174,7 +174,7 @@ impl Replica {
             return Step::Nothing;
         }
         if leaves == Some(self.config.id) {
-            return self.fittest_other().map_or(Step::Nothing, Step::HandOverTo);
+            return self.best_successor().map_or(Step::Nothing, Step::HandOverTo);
         }
         let steps = joins.map(|id| (ConfChangeType::AddNode, id));
         let steps = steps.into_iter().chain(leaves.map(|id| (ConfChangeType::RemoveNode, id)));
@@ -207,7 +207,7 @@ impl Replica {
     }
 
     /// Returns the active voter with the longest log, excluding witnesses and this member.
-    fn fittest_other(&self) -> Option<MemberId> {
+    fn best_successor(&self) -> Option<MemberId> {
         let raft = &self.node.raft;
         let others = self.configuration.voters.iter().copied();
         let fit = others.filter(|id| *id != self.config.id && !self.is_witness(*id));
@@ -235,7 +235,7 @@ impl Replica {
 
     /// Returns whether this process must stop because a duplicate runs under the same member ID, so
     /// that the log registers the two alternately. The process with the lower number stops.
-    fn is_displaced(&mut self) -> bool {
+    fn has_running_duplicate(&mut self) -> bool {
         let named = self.state.membership().start(self.config.id);
         let is_told = named == Some(self.start());
         if self.was_told && !is_told {
@@ -250,7 +250,7 @@ impl Replica {
     /// duplicate, or if the recorded members differ from the configured members.
     pub(crate) fn members_applied(&mut self) -> Result<(), ()> {
         self.others_due = true;
-        if self.is_displaced() {
+        if self.has_running_duplicate() {
             self.halt(ReplicaError::StartedElsewhere(self.config.id));
             return Err(());
         }

@@ -170,7 +170,7 @@ impl Replica {
         let checkpoint = snapshot.as_ref().map(|image| Checkpoint {
             snapshot: image.clone(),
             hard_state: after,
-            entries: store.entries_behind(image.index),
+            entries: store.entries_after(image.index),
         });
         let entries: Vec<LogEntry> = match checkpoint {
             Some(_) => Vec::new(),
@@ -334,7 +334,7 @@ impl Replica {
     }
 
     /// Replaces this member's stored log and its state with a snapshot.
-    pub(crate) fn store_anew(&mut self, image: SnapshotImage, hard_state: HardState) {
+    pub(crate) fn reset_to_snapshot(&mut self, image: SnapshotImage, hard_state: HardState) {
         let number = self.writes.next_number();
         // Pending writes belong to the discarded log.
         self.writes.pending.clear();
@@ -362,18 +362,18 @@ impl Replica {
     }
 
     /// Returns whether it is time to rewrite the log to remove deleted keys.
-    fn keys_must_go(&self, now: Nanos) -> bool {
+    fn is_key_erasure_due(&self, now: Nanos) -> bool {
         let since = self.keys_cleared;
         since.is_some_and(|since| since.plus_ms(self.keys_gone_after_ms()) <= now)
     }
 
     /// Frees the in-memory copy of the snapshot once it is on disk, unless a member needs it.
-    pub(crate) fn let_snapshot_go(&mut self) {
+    pub(crate) fn release_snapshot(&mut self) {
         if self.writes.snapshot_pending() || !self.snapshots_sent.is_empty() {
             return;
         }
         let is_leader = self.is_leader();
-        if let Some(data) = self.node.mut_store().let_go(is_leader) {
+        if let Some(data) = self.node.mut_store().release_snapshot(is_leader) {
             let superseded = Superseded::log(Vec::new(), Some(data));
             self.outputs.push_back(Output::Discard(superseded));
         }
@@ -390,13 +390,13 @@ impl Replica {
             let entries = self.state.applied().saturating_sub(store.snapshot_index());
             let wanted = store.take_snapshot_wanted();
             // A member needs the snapshot, but its in-memory copy was freed, so take it again.
-            let again = wanted && store.has_let_go() && self.state.applied() > 0;
+            let again = wanted && store.is_snapshot_released() && self.state.applied() > 0;
             // Once a snapshot holds the membership, the configuration file no longer defines the
             // voters.
             let recorded = self.state.membership().configuration().is_some();
             let undurable = recorded && !self.snapshot_has_members;
             let long = entries >= rule.entries || store.bytes_since_snapshot() >= rule.bytes;
-            again || entries > 0 && (long || wanted || undurable || self.keys_must_go(now))
+            again || entries > 0 && (long || wanted || undurable || self.is_key_erasure_due(now))
         };
         if !due {
             return;
@@ -413,7 +413,7 @@ impl Replica {
         store.compact(&image, rule.retained_entries, rule.bytes);
         let checkpoint = Checkpoint {
             hard_state: store.hard_state(),
-            entries: store.entries_behind(index),
+            entries: store.entries_after(index),
             snapshot: image,
         };
         let number = self.writes.next_number();

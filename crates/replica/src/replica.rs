@@ -3,9 +3,9 @@
 use crate::config::{
     Config, ProposeError, ReplicaError, TransferError, check_members, raft_config,
 };
-use crate::continuity::Electors;
+use crate::continuity::VoteResponses;
 use crate::crash_reports::Deaths;
-use crate::envelope::{Envelope, MessageError, Note, lane_of};
+use crate::envelope::{Envelope, MemberInfo, MessageError, lane_of};
 use crate::lease::{Lease, Process, Promise};
 use crate::output::{EntryKind, LogEntry, Output, Recovered, Role};
 use crate::ready::Writes;
@@ -99,7 +99,7 @@ pub struct Replica {
     pub(crate) keys_cleared: Option<Nanos>,
     pub(crate) configuration: Configuration,
     /// The latest information that each other member advertised about itself.
-    pub(crate) notes: BTreeMap<MemberId, Note>,
+    pub(crate) notes: BTreeMap<MemberId, MemberInfo>,
     /// Whether members or addresses changed since the last `Output::Others`.
     pub(crate) others_due: bool,
     /// The term and index of this leader's latest automatic membership proposal.
@@ -118,7 +118,7 @@ pub struct Replica {
     /// How often another process with this member's ID replaced this process in the log.
     pub(crate) displaced: u32,
     /// The responses to this member's vote request.
-    pub(crate) electors: Electors,
+    pub(crate) electors: VoteResponses,
     /// The highest term in which a respondent to the pre-vote cannot vote, because it may have
     /// voted in that term before.
     pub(crate) others_forgot_until: u64,
@@ -177,7 +177,7 @@ impl Replica {
             astray: false,
             was_told: false,
             displaced: 0,
-            electors: Electors::default(),
+            electors: VoteResponses::default(),
             others_forgot_until: 0,
             commit_heard: 0,
             heard: BTreeMap::new(),
@@ -201,7 +201,7 @@ impl Replica {
             announced_lease: None,
             halted: false,
         };
-        replica.stagger();
+        replica.update_election_timeout();
         replica.drive(now);
         Ok(replica)
     }
@@ -222,12 +222,12 @@ impl Replica {
         }
         let mut envelope = self.check_message(from, Envelope::decode(bytes)?)?;
         let process = Process { member: from, number: envelope.process };
-        if self.is_of_the_dead(now, process) {
+        if self.is_from_dead_process(now, process) {
             return Ok(());
         }
         if let Some(mut note) = envelope.note.take() {
-            self.told_of_deaths(now, std::mem::take(&mut note.deaths));
-            self.note_of(from, note);
+            self.handle_crash_reports(now, std::mem::take(&mut note.deaths));
+            self.update_member_info(from, note);
             self.announce_others();
         }
         if self.must_ignore(now, &envelope.message) {
@@ -238,7 +238,7 @@ impl Replica {
             return Ok(());
         }
         self.heard.insert(from, now);
-        self.mind_history(&envelope.message);
+        self.handle_divergence(&envelope.message);
         if self.halted {
             return Ok(());
         }
@@ -247,7 +247,7 @@ impl Replica {
         let echo = envelope.echo.map(|echo| (echo, envelope.promise_ns));
         self.note_vote(&envelope);
         self.others_forgot_until = self.others_forgot_until.max(envelope.forgotten_until);
-        if self.tells_of_snapshot(from, &envelope.message) {
+        if self.confirms_snapshot(from, &envelope.message) {
             self.acknowledged(from);
         }
         // Every error from `step` only means that raft-rs ignored the message.
@@ -526,7 +526,7 @@ impl Replica {
 
     /// Returns whether a message shows that its sender has stored the snapshot sent to it: by an
     /// acknowledgement or, if that was lost, by its commit index.
-    fn tells_of_snapshot(&self, from: MemberId, message: &Message) -> bool {
+    fn confirms_snapshot(&self, from: MemberId, message: &Message) -> bool {
         let sent = self.node.raft.prs().get(from.0).map_or(0, |progress| progress.pending_snapshot);
         match message.get_msg_type() {
             MessageType::MsgAppendResponse => true,
@@ -570,24 +570,26 @@ impl Replica {
     /// Runs raft-rs until it has no more work, then queues outputs for the resulting changes.
     pub(crate) fn drive(&mut self, now: Nanos) {
         self.now = now;
-        self.stand_in_a_new_term();
+        self.campaign_in_unused_term();
         self.refresh_lease(now);
         loop {
             while !self.halted && self.node.has_ready() {
                 self.process_ready(now);
             }
             let again = !self.halted
-                && (self.reclaim_leadership() || self.abdicate() || self.tend_members());
+                && (self.reclaim_leadership()
+                    || self.transfer_if_witness()
+                    || self.advance_membership());
             if !again {
                 break;
             }
         }
-        self.stagger();
+        self.update_election_timeout();
         if !self.halted {
             self.refresh_lease(now);
             self.announce_role();
             self.compact_if_due(now);
-            self.let_snapshot_go();
+            self.release_snapshot();
             self.announce_others();
         }
     }
@@ -632,8 +634,8 @@ impl Replica {
     }
 
     /// Returns the information that this member advertises about itself.
-    pub(crate) fn note(&self) -> Note {
-        Note {
+    pub(crate) fn note(&self) -> MemberInfo {
+        MemberInfo {
             release: self.config.release.clone(),
             level: self.level_shown(),
             address: self.config.addresses.get(&self.config.id).cloned().unwrap_or_default(),
@@ -648,10 +650,10 @@ impl Replica {
 
     /// Returns the note for a message of this kind. A vote request also lists recently crashed
     /// processes, because the receiver may not know yet that it is free to vote.
-    pub(crate) fn note_for(&self, now: Nanos, kind: MessageType) -> Note {
+    pub(crate) fn note_for(&self, now: Nanos, kind: MessageType) -> MemberInfo {
         let asks = matches!(kind, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
         let deaths = if asks { self.deaths.recent(now) } else { Vec::new() };
-        Note { deaths, ..self.note() }
+        MemberInfo { deaths, ..self.note() }
     }
 
     /// Returns the feature level that this member advertises: that of its release, capped by its
@@ -662,7 +664,7 @@ impl Replica {
 
     /// Returns a member's software version and feature level, once it has advertised them.
     #[must_use]
-    pub fn told_by(&self, member: MemberId) -> Option<(&str, u32)> {
+    pub fn advertised_version(&self, member: MemberId) -> Option<(&str, u32)> {
         if member == self.config.id {
             return Some((&self.config.release, self.level_shown()));
         }

@@ -98,14 +98,14 @@ impl LogStore {
     }
 
     /// Returns whether there is no snapshot content in memory to send.
-    pub(crate) fn has_let_go(&self) -> bool {
+    pub(crate) fn is_snapshot_released(&self) -> bool {
         self.data.is_none()
     }
 
     /// Removes and returns the snapshot's content, unless this member leads and another member is
     /// waiting for it. The content is as large as all records together, and can be rebuilt from the
     /// state.
-    pub(crate) fn let_go(&mut self, is_leader: bool) -> Option<SnapshotData> {
+    pub(crate) fn release_snapshot(&mut self, is_leader: bool) -> Option<SnapshotData> {
         self.is_awaited.set(is_leader && self.is_awaited.get());
         if self.is_awaited.get() {
             return None;
@@ -214,7 +214,7 @@ impl LogStore {
         self.bytes_since_snapshot = behind.map(|entry| entry.data.len() as u64).sum();
     }
 
-    pub(crate) fn entries_behind(&self, index: u64) -> Vec<LogEntry> {
+    pub(crate) fn entries_after(&self, index: u64) -> Vec<LogEntry> {
         self.entries.iter().filter(|entry| entry.index > index).map(entry_from_raft).collect()
     }
 }

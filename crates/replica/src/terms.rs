@@ -21,7 +21,7 @@
 //! them does not take part.
 
 use crate::Replica;
-use crate::envelope::Note;
+use crate::envelope::MemberInfo;
 use holdfast_cluster::{MemberId, Mutation, level, mutated};
 use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_ELECTION, CAMPAIGN_TRANSFER, StateRole};
@@ -46,7 +46,7 @@ impl Replica {
         match message.get_msg_type() {
             MessageType::MsgRequestVote => {
                 // Older releases do not retry in a higher term, so they still get the vote.
-                let skips = |note: &Note| note.skips_terms;
+                let skips = |note: &MemberInfo| note.skips_terms;
                 let asks_again = self.notes.get(&MemberId(message.from)).is_some_and(skips);
                 message.term <= forgotten_until && asks_again
             }
@@ -58,7 +58,7 @@ impl Replica {
 
     /// Moves a candidate that is about to request votes to a term that no member can have
     /// forgotten.
-    pub(crate) fn stand_in_a_new_term(&mut self) {
+    pub(crate) fn campaign_in_unused_term(&mut self) {
         if matches!(self.node.raft.state, StateRole::Follower | StateRole::Leader) {
             // The other members may be registered by the next election.
             self.others_forgot_until = 0;

@@ -4,7 +4,7 @@ use crate::plan::{Action, Difference, Fault};
 use crate::run::Run;
 use holdfast_cluster::{MemberId, MemberRecord};
 use holdfast_crypto::SecretBytes;
-use holdfast_member::testing::{DiskHealth, Life, Weather, World, traffic_of};
+use holdfast_member::testing::{DiskHealth, RunState, Weather, World, traffic_of};
 use holdfast_member::{MemberConfig, OperatorRequest};
 use holdfast_packet::Nanos;
 use holdfast_replica::Timing;
@@ -55,10 +55,10 @@ impl Run<'_> {
             (Action::Kill(_) | Action::KillOwner, Some(id)) => world.kill(id),
             (Action::PowerLoss(_), Some(id)) => world.switch_off(id),
             (Action::Freeze(_) | Action::FreezeOwner, Some(id)) => {
-                self.set_life(id, Life::Frozen);
+                self.set_life(id, RunState::Frozen);
             }
             (Action::StallController(_) | Action::StallOwner, Some(id)) => {
-                self.set_life(id, Life::ControllerStalled);
+                self.set_life(id, RunState::ControllerStalled);
             }
             (Action::PauseOwner, Some(id)) => world.pause_machine(id),
             (Action::PutBack(_), Some(id)) => self.copy_disks(fault.number, vec![id]),
@@ -90,7 +90,7 @@ impl Run<'_> {
             }
             (Action::Cut(from, to), _) => world.cut(*from, *to),
             (Action::Slow(from, to, extra_us), _) => world.set_slow(*from, *to, *extra_us),
-            (Action::Weather(network, weather), _) => world.set_weather(*network, *weather),
+            (Action::Weather(network, weather), _) => world.set_network_faults(*network, *weather),
             (Action::PortDown(id, side), _) => world.set_port(*id, *side, false),
             (Action::Disk(id, health), _) => world.set_disk(*id, *health),
             (Action::ClockJump(id, ms), _) => {
@@ -128,9 +128,9 @@ impl Run<'_> {
                 self.start(id, false);
             }
             (Action::PowerLoss(_), Some(id)) => self.start(id, true),
-            (Action::Freeze(_) | Action::FreezeOwner, Some(id)) => self.go_on(id, Life::Frozen),
+            (Action::Freeze(_) | Action::FreezeOwner, Some(id)) => self.go_on(id, RunState::Frozen),
             (Action::StallController(_) | Action::StallOwner, Some(id)) => {
-                self.go_on(id, Life::ControllerStalled);
+                self.go_on(id, RunState::ControllerStalled);
             }
             (Action::Cut(from, to), _) | (Action::Slow(from, to, _), _) => world.mend(*from, *to),
             (Action::CutOwnerTo(to), Some(from)) => world.mend(from, *to),
@@ -153,7 +153,9 @@ impl Run<'_> {
                     world.mend(other, id);
                 }
             }
-            (Action::Weather(network, _), _) => world.set_weather(*network, Weather::default()),
+            (Action::Weather(network, _), _) => {
+                world.set_network_faults(*network, Weather::default())
+            }
             (Action::PortDown(id, side), _) => world.set_port(*id, *side, true),
             (Action::Disk(id, _), _) => world.set_disk(*id, DiskHealth::Good),
             (Action::TargetOff(number), _) => {
@@ -188,28 +190,28 @@ impl Run<'_> {
         ids.into_iter().for_each(|id| self.world.set_disk(id, health));
     }
 
-    pub(crate) fn life(&self, id: MemberId) -> Option<Life> {
+    pub(crate) fn life(&self, id: MemberId) -> Option<RunState> {
         self.world.node(id).map(|node| node.life())
     }
 
     /// Freezes or stalls a member, unless it is already stopped or dead.
-    fn set_life(&mut self, id: MemberId, life: Life) {
-        if self.life(id) == Some(Life::Running) {
+    fn set_life(&mut self, id: MemberId, life: RunState) {
+        if self.life(id) == Some(RunState::Running) {
             match life {
-                Life::Frozen => self.world.freeze(id, true),
+                RunState::Frozen => self.world.freeze(id, true),
                 _ => self.world.stall_controller(id, true),
             }
         }
     }
 
-    fn go_on(&mut self, id: MemberId, from: Life) {
+    fn go_on(&mut self, id: MemberId, from: RunState) {
         if self.life(id) == Some(from) {
             self.world.freeze(id, false);
         }
     }
 
     fn start(&mut self, id: MemberId, power_loss: bool) {
-        if self.life(id) == Some(Life::Dead) {
+        if self.life(id) == Some(RunState::Dead) {
             self.restart(id, power_loss);
         }
     }
@@ -233,7 +235,7 @@ impl Run<'_> {
         if let [alone] = ids[..] {
             // A leader may notice that the member has lost acknowledged entries. The member then
             // reports this and exits.
-            self.world.expect_end(alone);
+            self.world.allow_exit(alone);
         }
         copies.into_iter().for_each(|(id, copy)| self.world.put_back(id, copy));
         ids.into_iter().for_each(|id| self.restart(id, false));
@@ -243,7 +245,7 @@ impl Run<'_> {
     /// because it would resume with the old file.
     fn rewrite(&mut self, id: MemberId, edit: fn(&mut MemberConfig)) {
         self.world.edit(id, edit);
-        if self.life(id) != Some(Life::Dead) {
+        if self.life(id) != Some(RunState::Dead) {
             self.restart(id, false);
         }
     }
@@ -269,7 +271,7 @@ impl Run<'_> {
         if let Err(error) = self.world.join(joining) {
             self.failures.push(format!("member {joining} does not start: {error}"));
         }
-        self.world.expect_end(leaving);
+        self.world.allow_exit(leaving);
         let record = MemberRecord { address: format!("10.99.0.{joining}:7000"), witness: false };
         let change =
             OperatorRequest::ChangeMembers { add: Some((joining, record)), remove: Some(leaving) };
@@ -348,7 +350,7 @@ fn act_on_peer(world: &mut World, now: Nanos, action: &Action) {
         Action::Pause(_) => peer.set_traffic(now, None),
         Action::Rush(_) => peer.set_traffic(now, Some(RUSH_US)),
         Action::Deaf(_) => peer.set_deaf(true),
-        Action::Impatient(_, patience_ms) => peer.set_patience(Some(*patience_ms)),
+        Action::Impatient(_, patience_ms) => peer.set_reconnect_timeout(Some(*patience_ms)),
         Action::Remap(_) => peer.remap(),
         _ => peer.spoof(now),
     }
@@ -367,7 +369,7 @@ fn release_peer(world: &mut World, now: Nanos, interval_us: u64, action: &Action
     match action {
         Action::Silence(_) => peer.set_silent(false),
         Action::Deaf(_) => peer.set_deaf(false),
-        Action::Impatient(..) => peer.set_patience(None),
+        Action::Impatient(..) => peer.set_reconnect_timeout(None),
         _ => peer.set_traffic(now, Some(interval_us)),
     }
 }

@@ -10,7 +10,7 @@
 
 use crate::run::{LIVENESS_MS, Run};
 use holdfast_cluster::MemberId;
-use holdfast_member::{OperatorReply, OperatorRequest, SettingsWish, WishedSettings};
+use holdfast_member::{OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest};
 
 /// The interval at which the progress of a change is polled.
 const LOOK_MS: u64 = 10;
@@ -36,7 +36,7 @@ pub enum Change {
 
 impl Change {
     /// Builds the operator's request. Its note contains `number`, which makes each request unique.
-    fn wish(self, number: usize) -> SettingsWish {
+    fn wish(self, number: usize) -> SettingsRequest {
         let (name, text) = match self {
             Self::Weight | Self::Trial => {
                 ("target.t1".to_owned(), (1 + number % WEIGHTS).to_string())
@@ -44,9 +44,9 @@ impl Change {
             Self::Network(length) => ("connection.peers".to_owned(), format!("10.0.0.0/{length}")),
             Self::Unusable(member) => (refused_by(member), number.to_string()),
         };
-        let change = WishedSettings::Some(vec![(name, Some(text.as_bytes().into()))]);
+        let change = RequestedSettings::Some(vec![(name, Some(text.as_bytes().into()))]);
         let confirm_within_s = u32::from(self == Self::Trial);
-        SettingsWish {
+        SettingsRequest {
             change,
             note: note(number),
             confirm_within_s,
@@ -82,7 +82,7 @@ impl Run<'_> {
     }
 
     /// Collects the available replies, which a member would lose in a restart.
-    pub(crate) fn hear_operators(&mut self) {
+    pub(crate) fn collect_replies(&mut self) {
         let (world, done) = (&mut self.world, &mut self.changes.done);
         self.changes.asked.retain(|(member, question, number)| {
             let reply = world.answer(*member, *question);
@@ -98,7 +98,7 @@ impl Run<'_> {
 
     /// Waits until the members' files have become the cluster-wide configuration, if the plan uses
     /// one. Returns false on a timeout.
-    pub(crate) fn takes_the_files(&mut self, limit_ms: u64) -> bool {
+    pub(crate) fn wait_for_first_revision(&mut self, limit_ms: u64) -> bool {
         let is_shared = self.plan.setup.shared_settings;
         !is_shared || self.world.run_until(limit_ms, |world| world.revision().is_some()).is_some()
     }
@@ -110,7 +110,7 @@ impl Run<'_> {
                 "members use several configurations {LIVENESS_MS} ms after healing"
             ));
         };
-        self.hear_operators();
+        self.collect_replies();
         if !self.plan.loses_history() {
             self.find_what_was_done()?;
         }
@@ -146,8 +146,8 @@ impl Run<'_> {
                 let is_set = |id: &MemberId| settings.in_force().contains_key(&refused_by(*id));
                 let gone: Vec<_> = ids.filter(is_set).map(|id| (refused_by(id), None)).collect();
                 if !gone.is_empty() {
-                    let (change, note) = (WishedSettings::Some(gone), "taken back".to_owned());
-                    let wish = SettingsWish {
+                    let (change, note) = (RequestedSettings::Some(gone), "taken back".to_owned());
+                    let wish = SettingsRequest {
                         change,
                         note,
                         confirm_within_s: 0,
@@ -183,7 +183,7 @@ impl Run<'_> {
     fn is_done(&mut self, member: MemberId, change: Change, number: usize) -> bool {
         self.ask_for(member, change, number);
         for _ in 0..LIVENESS_MS / LOOK_MS {
-            self.hear_operators();
+            self.collect_replies();
             if self.changes.asked.iter().all(|(.., asked)| *asked != number) {
                 break;
             }

@@ -14,7 +14,7 @@ const FAULTS_MAX: u64 = 12;
 const FAULT_MS_MAX: u64 = 350;
 
 /// A generator of random faults.
-pub(crate) struct Draw {
+pub(crate) struct FaultGenerator {
     pub(crate) random: Random,
     pub(crate) members: u64,
     pub(crate) peers: u64,
@@ -23,7 +23,7 @@ pub(crate) struct Draw {
     pub(crate) start_us: u64,
 }
 
-impl Draw {
+impl FaultGenerator {
     pub(crate) fn faults(&mut self) -> Vec<Fault> {
         let mut faults = Vec::new();
         if self.start_us > 0 {

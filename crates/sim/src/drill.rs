@@ -92,7 +92,7 @@ impl Drill {
             Self::HandoverWhileLoading => moments::handover_while_loading(&mut world, random),
             Self::VoteWhilePromised => moments::vote_while_promised(&mut world, random),
             Self::ForgottenVote => moments::forgotten_vote(&mut world, random),
-            Self::LastNumbers => moments::last_numbers(&mut world, random),
+            Self::LastNumbers => moments::exhausted_grants(&mut world, random),
             Self::UnansweredRequest => moments::unanswered_request(&mut world, random),
             Self::Access(change) => {
                 change.run(&mut world, random, sync_us + 2 * delay_us + jitter_us)

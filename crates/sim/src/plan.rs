@@ -3,7 +3,7 @@
 //! The list is explicit, so that a failure can be replayed with some of its faults left out.
 
 use crate::configure::Change;
-use crate::draw::Draw;
+use crate::draw::FaultGenerator;
 use crate::drill::Drill;
 use crate::series::series;
 use holdfast_cluster::MemberId;
@@ -200,8 +200,12 @@ impl Plan {
         setup.guardians = Random::new(seed ^ GUARDIANS).chance(300);
         let interval_us = 2_000 << random.below(4);
         let start_us = if random.chance(300) { CALM_US } else { 0 };
-        let mut draw =
-            Draw { random, members: setup.members, peers: u64::from(setup.peers), start_us };
+        let mut draw = FaultGenerator {
+            random,
+            members: setup.members,
+            peers: u64::from(setup.peers),
+            start_us,
+        };
         let mut faults = draw.faults();
         if plan_load_us(seed) > 0 {
             let at_us = start_us + draw.random.below(SAFETY_MS * 1_000);

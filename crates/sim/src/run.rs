@@ -7,7 +7,9 @@ use crate::outage::Outage;
 use crate::plan::{Action, Fault, Plan};
 use holdfast_cluster::MemberId;
 use holdfast_ike::TakeoverPolicy;
-use holdfast_member::testing::{Disk, DiskHealth, Life, Network, Peer, Violation, Weather, World};
+use holdfast_member::testing::{
+    Disk, DiskHealth, Network, Peer, RunState, Violation, Weather, World,
+};
 use holdfast_member::{MemberEvent, OperatorRequest};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Timing;
@@ -163,7 +165,7 @@ impl<'a> Run<'a> {
         }
         if owned.is_none() || connected.is_none() {
             self.failures.push("a healthy cluster does not connect its peers".to_owned());
-        } else if !self.takes_the_files(CONNECT_MS) {
+        } else if !self.wait_for_first_revision(CONNECT_MS) {
             self.failures.push("a healthy cluster does not share its configuration".to_owned());
         }
         self.failures.is_empty()
@@ -177,7 +179,7 @@ impl<'a> Run<'a> {
         }
         while let Some(((at, _), event)) = self.events.pop_first() {
             self.run_to(at);
-            self.hear_operators();
+            self.collect_replies();
             match event {
                 Event::Begin(fault) => self.begin(fault),
                 Event::End(fault) => self.end(&fault),
@@ -241,7 +243,7 @@ impl<'a> Run<'a> {
         let world = &mut self.world;
         world.heal();
         for network in [Network::Management, Network::Outside, Network::Inside] {
-            world.set_weather(network, Weather::default());
+            world.set_network_faults(network, Weather::default());
         }
         world.set_loss(0);
         let ids: Vec<MemberId> = world.nodes().map(|(id, _)| id).collect();
@@ -252,8 +254,8 @@ impl<'a> Run<'a> {
                 self.world.set_port(id, side, true);
             }
             match self.life(id) {
-                Some(Life::Dead) => self.restart(id, false),
-                Some(Life::Running) | None => {}
+                Some(RunState::Dead) => self.restart(id, false),
+                Some(RunState::Running) | None => {}
                 Some(_) => self.world.freeze(id, false),
             }
         }
@@ -273,12 +275,12 @@ impl<'a> Run<'a> {
         }
         if self.plan.setup.nat || self.plan.loses_history() {
             let peers = self.world.peers_mut().iter_mut();
-            peers.for_each(|peer| peer.set_patience(Some(DEAD_PEER_MS)));
+            peers.for_each(|peer| peer.set_reconnect_timeout(Some(DEAD_PEER_MS)));
         }
         let served = |world: &World| {
             world.peers().iter().all(|peer| peer.is_connected() && peer.was_answered_since(healed))
         };
-        let done = |world: &World| served(world) && !world.owes_an_answer();
+        let done = |world: &World| served(world) && !world.has_pending_ike_request();
         if self.world.run_until(LIVENESS_MS, done).is_none() {
             let missing =
                 if served(&self.world) { "no answer to a peer's IKE" } else { "no traffic" };
@@ -316,7 +318,7 @@ impl<'a> Run<'a> {
 }
 
 fn states_agree(world: &World) -> bool {
-    let running = world.nodes().filter(|(_, node)| node.life() == Life::Running);
+    let running = world.nodes().filter(|(_, node)| node.life() == RunState::Running);
     let mut states = running.map(|(_, node)| node.member().state());
     let Some(first) = states.next() else { return true };
     states.all(|it| it.applied() == first.applied() && it.hash() == first.hash())

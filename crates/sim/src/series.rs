@@ -43,17 +43,17 @@ pub(crate) fn series(setup: &Setup, start_us: u64) -> Vec<Fault> {
     }
     match series.random.below(15) {
         0 => series.forgotten_promises(),
-        1 => series.borrowed_time(),
+        1 => series.stale_lease(),
         2..=3 => series.lost_answers(),
-        4 => series.last_numbers(),
+        4 => series.exhausted_grants(),
         5 => series.handovers(),
         6 => series.put_back(),
         7 if members > 2 => series.one_put_back(),
         8 if members > 2 && setup.witnesses == 0 => series.replaced(),
         9 => series.pauses(),
-        10 => series.unlike(),
+        10 => series.diverged_config(),
         11 => series.far(),
-        12 => series.impatience(),
+        12 => series.early_reconnects(),
         _ if setup.nat => series.other_ports(),
         _ => series.kills(),
     }
@@ -118,7 +118,7 @@ impl Series {
     }
 
     /// Partitions a member from the owner so that it requests votes, and then isolates the owner.
-    fn borrowed_time(&mut self) {
+    fn stale_lease(&mut self) {
         let promise_us = self.promise_us;
         self.each_peer(0, 40 * promise_us, Action::Pause);
         for _ in 0..6 {
@@ -151,7 +151,7 @@ impl Series {
 
     /// Stalls all disks while peers use up the granted sequence numbers, then kills the owner and
     /// replays all packets to its successor.
-    fn last_numbers(&mut self) {
+    fn exhausted_grants(&mut self) {
         for _ in 0..4 {
             self.each_peer(0, 70_000, Action::Rush);
             self.add(5_000, 65_000, Action::AllDisks(DiskHealth::Stuck));
@@ -237,7 +237,7 @@ impl Series {
         }
     }
 
-    fn unlike(&mut self) {
+    fn diverged_config(&mut self) {
         for _ in 0..2 {
             let member = self.member();
             let which = usize::try_from(self.random.below(Difference::ALL.len() as u64));
@@ -263,7 +263,7 @@ impl Series {
         }
     }
 
-    fn impatience(&mut self) {
+    fn early_reconnects(&mut self) {
         let patience_ms = self.between(40, 600);
         self.each_peer(0, 1_300_000, |peer| Action::Impatient(peer, patience_ms));
         for _ in 0..4 {

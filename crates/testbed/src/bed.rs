@@ -1,7 +1,7 @@
 //! The testbed: networks, targets (backend servers) and directories, all removed on drop.
 
 use crate::capture::{Capture, Direction};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::fetch::Download;
 use crate::leftovers::{MEMORY_FOLDER, folder_in, unique_prefix};
 use crate::peer::{Connection, StrongSwan};
@@ -22,7 +22,7 @@ const RESETS_ONLY: &str = "tcp[tcpflags] & tcp-rst != 0";
 
 /// Options for building a testbed.
 #[derive(Debug, Clone)]
-pub struct BedOptions {
+pub struct TestbedOptions {
     /// The number of members and targets.
     pub size: Size,
     /// The size of the large file that the targets serve.
@@ -41,7 +41,7 @@ struct MemberTarget {
 /// A testbed: network namespaces, links, targets and directories. The caller starts the members and
 /// the client on it.
 #[derive(Debug)]
-pub struct Bed {
+pub struct Testbed {
     targets: Vec<Target>,
     member_target: Option<MemberTarget>,
     /// The content that the targets serve.
@@ -52,17 +52,17 @@ pub struct Bed {
     state: TempDir,
 }
 
-impl Bed {
+impl Testbed {
     /// Builds the testbed and waits until the targets accept requests.
     ///
     /// # Errors
     /// Fails if a system operation fails or a service does not start. Nothing is left behind.
-    pub fn build(options: &BedOptions) -> Result<Self, BedError> {
+    pub fn build(options: &TestbedOptions) -> Result<Self, TestbedError> {
         let topology = Topology::build(&unique_prefix(), options.size)?;
         let captures = large_folder()?;
         let state = folder_in(&std::env::temp_dir())?;
         let files = captures.path().join("files");
-        fs::create_dir_all(&files).map_err(|e| BedError::file("create", &files, e))?;
+        fs::create_dir_all(&files).map_err(|e| TestbedError::file("create", &files, e))?;
         let content = Content::generate(&files, options.large_file_bytes)?;
         let limit = options.limit_bytes_per_s;
         let start = |number: u8| {
@@ -82,7 +82,7 @@ impl Bed {
         &mut self,
         member: u8,
         limit_bytes_per_s: u64,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         self.topology.add_member_target(member)?;
         let number = u8::try_from(self.targets.len()).unwrap_or(u8::MAX).saturating_add(1);
         let files = self.captures.path().join("files");
@@ -102,7 +102,7 @@ impl Bed {
     ///
     /// # Errors
     /// Fails if the download cannot start.
-    pub fn start_download_from(&self, wanted: &str) -> Result<Download, BedError> {
+    pub fn start_download_from(&self, wanted: &str) -> Result<Download, TestbedError> {
         Download::start_from(&self.topology.client, Some(wanted.to_owned()))
     }
 
@@ -127,7 +127,7 @@ impl Bed {
     ///
     /// # Errors
     /// Fails if strongSwan does not start.
-    pub fn start_client(&self, connection: &Connection) -> Result<StrongSwan, BedError> {
+    pub fn start_client(&self, connection: &Connection) -> Result<StrongSwan, TestbedError> {
         StrongSwan::start_client(&self.topology.client, &self.folder("client"), connection)
     }
 
@@ -135,7 +135,7 @@ impl Bed {
     ///
     /// # Errors
     /// Fails if the prober cannot start.
-    pub fn start_prober(&self) -> Result<Prober, BedError> {
+    pub fn start_prober(&self) -> Result<Prober, TestbedError> {
         Prober::start(&self.topology.client, SocketAddrV4::new(COMMON, ECHO_PORT))
     }
 
@@ -143,7 +143,7 @@ impl Bed {
     ///
     /// # Errors
     /// Fails if the download cannot start.
-    pub fn start_download(&self) -> Result<Download, BedError> {
+    pub fn start_download(&self) -> Result<Download, TestbedError> {
         Download::start(&self.topology.client)
     }
 
@@ -152,7 +152,7 @@ impl Bed {
     ///
     /// # Errors
     /// Fails if a capture does not start.
-    pub fn start_captures(&self) -> Result<Captures, BedError> {
+    pub fn start_captures(&self) -> Result<Captures, TestbedError> {
         let mut captures = Captures { outside: Vec::new(), inside: Vec::new(), tunnel: None };
         let start = |end: &str| {
             let file = self.captures.path().join(format!("{end}.pcap"));
@@ -172,7 +172,7 @@ impl Bed {
     ///
     /// # Errors
     /// Fails if a capture does not start.
-    pub fn start_member_captures(&self) -> Result<Captures, BedError> {
+    pub fn start_member_captures(&self) -> Result<Captures, TestbedError> {
         let mut captures = Captures { outside: Vec::new(), inside: Vec::new(), tunnel: None };
         for number in (1..).take(self.topology.members.len()) {
             let end = format!("m{number}-out");
@@ -187,7 +187,7 @@ impl Bed {
     ///
     /// # Errors
     /// Fails if the capture does not start.
-    pub fn start_tunnel_capture(&self, captures: &mut Captures) -> Result<(), BedError> {
+    pub fn start_tunnel_capture(&self, captures: &mut Captures) -> Result<(), TestbedError> {
         let file = self.captures.path().join("client-tunnel.pcap");
         let client = &self.topology.client;
         let capture = Capture::start(client, "ipsec0", Direction::Both, RESETS_ONLY, &file)?;
@@ -199,8 +199,8 @@ impl Bed {
     ///
     /// # Errors
     /// Fails if a file cannot be copied.
-    pub fn keep_files(&self, folder: &Path) -> Result<Vec<String>, BedError> {
-        fs::create_dir_all(folder).map_err(|e| BedError::file("create", folder, e))?;
+    pub fn save_files(&self, folder: &Path) -> Result<Vec<String>, TestbedError> {
+        fs::create_dir_all(folder).map_err(|e| TestbedError::file("create", folder, e))?;
         let logs = ["cluster", "client", "t1", "t2", "t3"].map(|name| self.folder(name));
         let mut captures = Vec::new();
         for source in std::iter::once(self.captures.path()).chain(logs.iter().map(PathBuf::as_path))
@@ -210,7 +210,7 @@ impl Bed {
                 let Some(copy) = kept_name(source, &path).map(|name| folder.join(name)) else {
                     continue;
                 };
-                fs::copy(&path, &copy).map_err(|e| BedError::file("copy", &path, e))?;
+                fs::copy(&path, &copy).map_err(|e| TestbedError::file("copy", &path, e))?;
                 let is_capture = copy.extension().is_some_and(|kind| kind == "pcap");
                 captures.extend(is_capture.then(|| copy.display().to_string()));
             }
@@ -242,7 +242,7 @@ pub struct Captures {
 
 /// The finished packet captures of a testbed.
 #[derive(Debug)]
-pub struct CapturedWires {
+pub struct FinishedCaptures {
     /// One capture per port of the outside network.
     pub outside: Vec<Tap>,
     /// One capture per target port of the inside network.
@@ -256,19 +256,23 @@ impl Captures {
     ///
     /// # Errors
     /// Fails if the completeness of a capture cannot be determined.
-    pub fn finish(self) -> Result<CapturedWires, BedError> {
+    pub fn finish(self) -> Result<FinishedCaptures, TestbedError> {
         let finish = |captures: Vec<(Sender, Capture)>| {
             let taps = captures
                 .into_iter()
                 .map(|(sender, capture)| Ok(Tap { sender, file: capture.finish()? }));
-            taps.collect::<Result<Vec<_>, BedError>>()
+            taps.collect::<Result<Vec<_>, TestbedError>>()
         };
         let tunnel = self.tunnel.map(Capture::finish).transpose()?;
-        Ok(CapturedWires { outside: finish(self.outside)?, inside: finish(self.inside)?, tunnel })
+        Ok(FinishedCaptures {
+            outside: finish(self.outside)?,
+            inside: finish(self.inside)?,
+            tunnel,
+        })
     }
 }
 
-impl CapturedWires {
+impl FinishedCaptures {
     /// Returns the number of frames that the kernel dropped from the captures.
     pub fn dropped_frames(&self) -> u64 {
         let taps = self.outside.iter().chain(&self.inside).map(|tap| tap.file.dropped_frames);
@@ -282,7 +286,7 @@ impl CapturedWires {
     }
 }
 
-fn large_folder() -> Result<TempDir, BedError> {
+fn large_folder() -> Result<TempDir, TestbedError> {
     let memory = Path::new(MEMORY_FOLDER);
     let free = rustix::fs::statvfs(memory).map_or(0, |fs| fs.f_bavail * fs.f_frsize);
     if free >= MEMORY_MIN_BYTES { folder_in(memory) } else { folder_in(&std::env::temp_dir()) }

@@ -4,7 +4,7 @@
 //! frame of a network exactly once, and the sender is identified by its port, not by the source
 //! address in the frame.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::process::Process;
 use crate::time::Wall;
@@ -68,7 +68,7 @@ impl Capture {
         direction: Direction,
         filter: &str,
         file: &Path,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         Self::start_with(namespace, (device, direction, filter), file, &[])
     }
 
@@ -83,7 +83,7 @@ impl Capture {
         direction: Direction,
         filter: &str,
         file: &Path,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         Self::start_with(namespace, (device, direction, filter), file, &[IMMEDIATE])
     }
 
@@ -92,7 +92,7 @@ impl Capture {
         of: (&str, Direction, &str),
         file: &Path,
         settings: &[&str],
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let mut capture = Self::begin(namespace, of, file, settings)?;
         capture.wait_until_listening()?;
         Ok(capture)
@@ -109,7 +109,7 @@ impl Capture {
         folder: &Path,
         devices: &[String],
         whole: impl Fn(&str) -> bool,
-    ) -> Result<Vec<Self>, BedError> {
+    ) -> Result<Vec<Self>, TestbedError> {
         let begin = |device: &String| {
             let file = folder.join(format!("{device}.pcap"));
             let settings = [IMMEDIATE, "-s", WHOLE];
@@ -126,7 +126,7 @@ impl Capture {
         (device, direction, filter): (&str, Direction, &str),
         file: &Path,
         settings: &[&str],
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let log = file.with_extension("log");
         // Remove the log of any earlier capture with the same name.
         let _ = std::fs::remove_file(&log);
@@ -144,7 +144,7 @@ impl Capture {
         Ok(Self { file: file.to_owned(), tcpdump })
     }
 
-    fn wait_until_listening(&mut self) -> Result<(), BedError> {
+    fn wait_until_listening(&mut self) -> Result<(), TestbedError> {
         wait_until("tcpdump to listen", Duration::from_secs(10), || {
             self.tcpdump.expect_running()?;
             Ok(self.tcpdump.last_words(5).contains("listening on").then_some(()))
@@ -155,10 +155,10 @@ impl Capture {
     ///
     /// # Errors
     /// Fails if tcpdump printed no statistics, because the capture may then be incomplete.
-    pub fn finish(mut self) -> Result<CaptureFile, BedError> {
+    pub fn finish(mut self) -> Result<CaptureFile, TestbedError> {
         self.tcpdump.stop(Signal::INT);
         let words = self.tcpdump.last_words(10);
-        let dropped = dropped_frames(&words).ok_or_else(|| BedError::Capture {
+        let dropped = dropped_frames(&words).ok_or_else(|| TestbedError::Capture {
             path: self.file.clone(),
             detail: format!("tcpdump told no figures: {words}"),
         })?;
@@ -175,8 +175,11 @@ fn dropped_frames(words: &str) -> Option<u64> {
 ///
 /// # Errors
 /// Fails if the file is not a pcap file or a record is malformed.
-pub fn read_frames(path: &Path, mut each: impl FnMut(Wall, &[u8])) -> Result<DataLink, BedError> {
-    let fault = |detail: String| BedError::Capture { path: path.to_owned(), detail };
+pub fn read_frames(
+    path: &Path,
+    mut each: impl FnMut(Wall, &[u8]),
+) -> Result<DataLink, TestbedError> {
+    let fault = |detail: String| TestbedError::Capture { path: path.to_owned(), detail };
     let file = File::open(path).map_err(|e| fault(e.to_string()))?;
     let mut reader = PcapReader::new(BufReader::new(file)).map_err(|e| fault(e.to_string()))?;
     let header = reader.header();

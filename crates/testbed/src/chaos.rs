@@ -30,11 +30,11 @@ pub mod report;
 pub mod resets;
 pub mod speech;
 
-use crate::bed::{Bed, BedOptions};
+use crate::bed::{Testbed, TestbedOptions};
 use crate::capture::{Capture, CaptureFile, Direction};
 use crate::demo::Progress;
-use crate::error::BedError;
-use crate::hostile::{Kind, Overheard, Stranger};
+use crate::error::TestbedError;
+use crate::hostile::{ClientCapture, Kind, Stranger};
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peers::far_end;
 use crate::probe::Prober;
@@ -42,19 +42,19 @@ use crate::report::Machine;
 use crate::time::{Wall, rounded};
 use crate::topology::{COMMON, ECHO_PORT, Size};
 use crate::wait::{check_interrupt, let_pass, wait_until};
-use crate::wire::{OutsideWire, Sender, Tap};
+use crate::wire::{OutsideAnalysis, Sender, Tap};
 use client::{CLIENTS, Client, Seen, Tally, connection_settings};
 use deliveries::Deliveries;
 use fault::{Fault, Plan, Rekey, Turn};
 use inflict::{Faults, restart_if_ended};
-use report::{Episode, Report};
-use speech::Speech;
+use report::{FaultRecord, Report};
+use speech::OwnerFrames;
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The maximum length of a round, which limits its captures to a few hundred MiB.
-const ACT: Duration = Duration::from_secs(8 * 60);
+const ROUND_LIMIT: Duration = Duration::from_secs(8 * 60);
 /// The timeout for the cluster to start or recover.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 /// An SA must carry traffic within this time after a fault ends. strongSwan retransmits an
@@ -63,7 +63,7 @@ const RECOVERY_LIMIT: Duration = Duration::from_secs(15);
 /// A client counts as served if its last probe reply is at most this old.
 const SERVED: Duration = Duration::from_millis(250);
 /// The time for which packets are recorded before each fault, to be replayed after it.
-const HEARD: Duration = Duration::from_millis(200);
+const RECORD_BEFORE_FAULT: Duration = Duration::from_millis(200);
 const REPLAYS_MAX: usize = 200;
 /// The timeout for a new owner to appear, before a second kill or after a switchover.
 const SUCCESSOR_LIMIT: Duration = Duration::from_secs(10);
@@ -96,7 +96,7 @@ pub struct ChaosOptions {
 /// # Errors
 /// Fails if the testbed fails or Holdfast does not start. Violated guarantees are not errors; they
 /// are listed in the report.
-pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report, BedError> {
+pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report, TestbedError> {
     let mut report = Report {
         seed: options.seed,
         profile: options.profile.name().to_owned(),
@@ -111,7 +111,7 @@ pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report
     let mut plan = Plan::new(options.seed, &options.faults, options.profile);
     let begin = Instant::now();
     while begin.elapsed() < options.time {
-        let left = options.time.saturating_sub(begin.elapsed()).min(ACT);
+        let left = options.time.saturating_sub(begin.elapsed()).min(ROUND_LIMIT);
         let mut storm = Storm::set(options, progress)?;
         let played = storm.play(&mut plan, left, &mut report, progress);
         if played.is_err() {
@@ -132,7 +132,11 @@ pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report
 }
 
 /// Prepares the cluster with a connection for every client.
-fn prepare_cluster(bed: &Bed, programs: &Programs, profile: Profile) -> Result<Cluster, BedError> {
+fn prepare_cluster(
+    bed: &Testbed,
+    programs: &Programs,
+    profile: Profile,
+) -> Result<Cluster, TestbedError> {
     let (programs, connection_settings) = (programs.clone(), connection_settings());
     Cluster::prepare(bed, ClusterOptions { programs, profile, connection_settings })
 }
@@ -160,10 +164,10 @@ struct Storm {
     stranger: Stranger,
     cluster: Cluster,
     faults: Faults,
-    bed: Bed,
+    bed: Testbed,
     profile: Profile,
     begin: Wall,
-    episodes: Vec<Episode>,
+    episodes: Vec<FaultRecord>,
 }
 
 struct Captures {
@@ -173,9 +177,9 @@ struct Captures {
 }
 
 impl Storm {
-    fn set(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Self, BedError> {
+    fn set(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Self, TestbedError> {
         progress.tell("Creating the network, the targets and the disks; starting 3 members ...");
-        let bed = Bed::build(&BedOptions {
+        let bed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: DOWNLOAD_BYTES,
             limit_bytes_per_s: DOWNLOAD_BYTES_PER_S,
@@ -218,7 +222,7 @@ impl Storm {
         time: Duration,
         report: &mut Report,
         progress: &mut dyn Progress,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         let end = Instant::now() + time;
         self.settle(None, report)?;
         while Instant::now() < end {
@@ -238,17 +242,17 @@ impl Storm {
         turn: Turn,
         report: &mut Report,
         progress: &mut dyn Progress,
-    ) -> Result<bool, BedError> {
+    ) -> Result<bool, TestbedError> {
         if turn.fault.is_partial() && !self.wait_until_healthy(report)? {
             return Ok(false);
         }
         let Some(owner) = self.settle(None, report)? else { return Ok(false) };
-        let were_all_fit = self.cluster.status(owner).is_ok_and(|status| status.all_fit());
+        let were_all_fit = self.cluster.status(owner).is_ok_and(|status| status.all_healthy());
         let others: Vec<u8> = self.cluster.numbers().into_iter().filter(|n| *n != owner).collect();
         let other = others.get(usize::from(turn.choice)).copied().unwrap_or(owner);
         let member = if turn.meets_owner { owner } else { other };
-        let mut overheard = Overheard::start(&self.bed)?;
-        self.wait(HEARD)?;
+        let mut overheard = ClientCapture::start(&self.bed)?;
+        self.wait(RECORD_BEFORE_FAULT)?;
         if let Some(client) = self.clients.get(usize::from(turn.choice)) {
             client.rekey(turn.rekey);
         }
@@ -256,7 +260,7 @@ impl Storm {
         let begun = self.faults.begin(&self.bed, &mut self.cluster, member, turn.fault, lasts);
         let (at, stall) = match begun {
             Ok(begun) => begun,
-            Err(error @ BedError::Tool { .. }) => {
+            Err(error @ TestbedError::Tool { .. }) => {
                 // This machine cannot inject the fault. Report that once and continue.
                 let words = format!("{}: {error}", turn.fault.name());
                 if !report.not_done.contains(&words) {
@@ -294,7 +298,7 @@ impl Storm {
         if met_owner && turn.fault == Fault::StalledDisk {
             without_service_ms = without_service_ms.max(reaction.owned_ms);
         }
-        let episode = Episode {
+        let episode = FaultRecord {
             fault: turn.fault.name(),
             member,
             met_owner,
@@ -316,11 +320,11 @@ impl Storm {
 
     /// Waits until every member is fit again after the last fault, and returns whether that
     /// happened.
-    fn wait_until_healthy(&mut self, report: &mut Report) -> Result<bool, BedError> {
+    fn wait_until_healthy(&mut self, report: &mut Report) -> Result<bool, TestbedError> {
         let end = Instant::now() + SETTLE_LIMIT;
         while let Some(owner) = self.settle(None, report)? {
             let status = self.cluster.status(owner)?;
-            if status.all_fit() {
+            if status.all_healthy() {
                 return Ok(true);
             }
             if Instant::now() >= end {
@@ -337,7 +341,7 @@ impl Storm {
     }
 
     /// Waits while member `sick` has a partial fault, and watches the status of the other members.
-    fn watch(&mut self, fault: Fault, sick: u8, lasts: Duration) -> Result<Reaction, BedError> {
+    fn watch(&mut self, fault: Fault, sick: u8, lasts: Duration) -> Result<Reaction, TestbedError> {
         if let (Fault::SlowDisk | Fault::StalledDisk, Some(client)) = (fault, self.clients.last()) {
             // Only a write can reveal the state of a disk.
             client.rekey(Rekey::Child);
@@ -358,7 +362,7 @@ impl Storm {
         Ok(Reaction { reported, owned_ms: moved_after.unwrap_or(lasts).as_secs_f64() * 1e3 })
     }
 
-    fn hand_over(&mut self, owner: u8, to: u8, report: &mut Report) -> Result<(), BedError> {
+    fn hand_over(&mut self, owner: u8, to: u8, report: &mut Report) -> Result<(), TestbedError> {
         let asked = self.cluster.ask(owner, &["handover", "--to", &to.to_string()]);
         let moved = asked.and_then(|_| {
             wait_until("the switchover", SUCCESSOR_LIMIT, || {
@@ -367,7 +371,7 @@ impl Storm {
         });
         match moved {
             Ok(()) => Ok(()),
-            Err(BedError::Interrupted) => Err(BedError::Interrupted),
+            Err(TestbedError::Interrupted) => Err(TestbedError::Interrupted),
             Err(error) => {
                 report.handovers_refused += 1;
                 let at_s = Wall::now().s_since(self.begin);
@@ -380,7 +384,7 @@ impl Storm {
     }
 
     /// Restarts the killed member immediately, and kills the member that took over from it.
-    fn kill_successor(&mut self, killed: u8) -> Result<(), BedError> {
+    fn kill_successor(&mut self, killed: u8) -> Result<(), TestbedError> {
         self.cluster.bury(killed)?;
         self.cluster.start(&self.bed, killed)?;
         let numbers = self.cluster.numbers();
@@ -393,7 +397,7 @@ impl Storm {
         });
         let successor = match found {
             Ok(successor) => successor,
-            Err(BedError::Timeout { .. }) => return Ok(()),
+            Err(TestbedError::Timeout { .. }) => return Ok(()),
             Err(other) => return Err(other),
         };
         self.cluster.kill(successor)?;
@@ -402,7 +406,7 @@ impl Storm {
     }
 
     /// Restarts the clients' finished downloads, then sleeps for `time`.
-    fn wait(&mut self, time: Duration) -> Result<(), BedError> {
+    fn wait(&mut self, time: Duration) -> Result<(), TestbedError> {
         for client in &mut self.clients {
             client.keep_busy(&self.bed)?;
         }
@@ -415,7 +419,7 @@ impl Storm {
         &mut self,
         fault: Option<Fault>,
         report: &mut Report,
-    ) -> Result<Option<u8>, BedError> {
+    ) -> Result<Option<u8>, TestbedError> {
         let end = Instant::now() + SETTLE_LIMIT;
         loop {
             check_interrupt()?;
@@ -498,7 +502,7 @@ impl Storm {
         fault: Fault,
         report: &mut Report,
         progress: &mut dyn Progress,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         let bed = &self.bed;
         for client in &mut self.clients {
             let served = wait_until("service", RECOVERY_LIMIT, || {
@@ -506,7 +510,7 @@ impl Storm {
             });
             match served {
                 Ok(()) => continue,
-                Err(BedError::Timeout { .. }) => {}
+                Err(TestbedError::Timeout { .. }) => {}
                 Err(other) => return Err(other),
             }
             report.unrecovered_sas += 1;
@@ -527,7 +531,7 @@ impl Storm {
 
     /// Replays an even sample of the ESP packets recorded around the fault, including the newest
     /// packet.
-    fn replay(&self, overheard: &Overheard) -> Result<u64, BedError> {
+    fn replay(&self, overheard: &ClientCapture) -> Result<u64, TestbedError> {
         let heard = overheard.messages(Kind::Esp)?;
         let step = heard.len().div_ceil(REPLAYS_MAX).max(1);
         let chosen: Vec<_> =
@@ -537,18 +541,18 @@ impl Storm {
         Ok(count)
     }
 
-    fn keep(&self, folder: &Path) -> Result<(), BedError> {
-        self.bed.keep_files(folder)?;
+    fn keep(&self, folder: &Path) -> Result<(), TestbedError> {
+        self.bed.save_files(folder)?;
         for client in &self.clients {
             let source = self.bed.folder(&format!("client{}", client.number)).join("charon.log");
             let copy = folder.join(format!("client{}-charon.log", client.number));
-            std::fs::copy(&source, &copy).map_err(|e| BedError::file("copy", &source, e))?;
+            std::fs::copy(&source, &copy).map_err(|e| TestbedError::file("copy", &source, e))?;
         }
         Ok(())
     }
 
     /// Stops everything and adds the results of this round to `report`.
-    fn finish(self, report: &mut Report) -> Result<(), BedError> {
+    fn finish(self, report: &mut Report) -> Result<(), TestbedError> {
         let Self {
             captures,
             service,
@@ -572,8 +576,8 @@ impl Storm {
         report.downloads_failed += tally.downloads_failed;
         report.sha256_mismatches += tally.sha256_mismatches;
         let (outside, inside, deliveries) = captures.finish(report)?;
-        let wire = OutsideWire::read(&outside)?;
-        let mut speech = Speech::read(&outside, &inside)?;
+        let wire = OutsideAnalysis::read(&outside)?;
+        let mut speech = OwnerFrames::read(&outside, &inside)?;
         let delivered: Vec<&Path> = deliveries.iter().map(|file| file.path.as_path()).collect();
         report.add_wires(begin, &wire, &speech.owners(), &Deliveries::read(&delivered)?);
         report.negotiations += wire.negotiations(begin, end);
@@ -585,7 +589,7 @@ impl Storm {
 }
 
 impl Captures {
-    fn of_members(bed: &Bed) -> Result<Self, BedError> {
+    fn of_members(bed: &Testbed) -> Result<Self, TestbedError> {
         let mut captures = Self { outside: Vec::new(), inside: Vec::new(), deliveries: Vec::new() };
         for number in (1..).take(bed.topology.members.len()) {
             let start = |side: &str| {
@@ -606,7 +610,7 @@ impl Captures {
         Ok(captures)
     }
 
-    fn add_client(&mut self, bed: &Bed, number: u8) -> Result<(), BedError> {
+    fn add_client(&mut self, bed: &Testbed, number: u8) -> Result<(), TestbedError> {
         let end = far_end(number);
         let file = bed.memory_path(&format!("{end}.pcap"));
         let capture = Capture::start(&bed.topology.wires, &end, Direction::In, "", &file)?;
@@ -618,12 +622,12 @@ impl Captures {
     fn finish(
         self,
         report: &mut Report,
-    ) -> Result<(Vec<Tap>, Vec<Tap>, Vec<CaptureFile>), BedError> {
+    ) -> Result<(Vec<Tap>, Vec<Tap>, Vec<CaptureFile>), TestbedError> {
         let finish = |captures: Vec<(Sender, Capture)>| {
             let taps = captures
                 .into_iter()
                 .map(|(sender, capture)| Ok(Tap { sender, file: capture.finish()? }));
-            taps.collect::<Result<Vec<_>, BedError>>()
+            taps.collect::<Result<Vec<_>, TestbedError>>()
         };
         let (outside, inside) = (finish(self.outside)?, finish(self.inside)?);
         let deliveries: Vec<CaptureFile> =

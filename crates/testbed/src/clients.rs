@@ -24,15 +24,15 @@ mod radius;
 mod settings;
 mod software;
 
-use crate::bed::{Bed, BedOptions};
-use crate::error::BedError;
+use crate::bed::{Testbed, TestbedOptions};
+use crate::error::TestbedError;
 use crate::guest::Place;
 use crate::member::{Cluster, ClusterOptions, Profile as Timing, Programs};
 use crate::process::Process;
 use crate::topology::{COMMON, Size};
 use crate::wait::let_pass;
 use certificates::Certificates;
-use host::{HandedOut, Host};
+use host::{Host, OperatorFiles};
 use profiles::{Gateway, Inner, PROFILES, Profile, Way};
 use serde::Serialize;
 use software::Swanctl;
@@ -151,7 +151,7 @@ fn cases(only: &[String]) -> Vec<Case> {
 /// # Errors
 /// Fails if the testbed cannot be built or breaks, or if `only` matches no row. A client that
 /// cannot connect is a failed row, not an error.
-pub fn run(options: &Options, tell: &mut dyn FnMut(&Row)) -> Result<Matrix, BedError> {
+pub fn run(options: &Options, tell: &mut dyn FnMut(&Row)) -> Result<Matrix, TestbedError> {
     let cases = cases(&options.only);
     if cases.is_empty() {
         let names: Vec<&str> = PROFILES.iter().map(|profile| profile.name).collect();
@@ -160,7 +160,7 @@ pub fn run(options: &Options, tell: &mut dyn FnMut(&Row)) -> Result<Matrix, BedE
             options.only.join(", "),
             names.join(", ")
         );
-        return Err(BedError::Answer { program: "holdfast-interop".to_owned(), detail });
+        return Err(TestbedError::Answer { program: "holdfast-interop".to_owned(), detail });
     }
     let mut lab = Lab::build(options, &cases)?;
     let mut matrix = Matrix::default();
@@ -180,12 +180,12 @@ struct Lab {
     cluster: Cluster,
     _radius: Process,
     certificates: Certificates,
-    bed: Bed,
+    bed: Testbed,
 }
 
 impl Lab {
-    fn build(options: &Options, cases: &[Case]) -> Result<Self, BedError> {
-        let bed = Bed::build(&BedOptions {
+    fn build(options: &Options, cases: &[Case]) -> Result<Self, TestbedError> {
+        let bed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 2 },
             large_file_bytes: DOWNLOAD_BYTES,
             limit_bytes_per_s: PACE_BYTES_PER_S,
@@ -214,7 +214,7 @@ impl Lab {
     }
 
     /// Runs one row. The inner error describes a failure of the row.
-    fn attempt(&mut self, case: Case) -> Result<Result<(), String>, BedError> {
+    fn attempt(&mut self, case: Case) -> Result<Result<(), String>, TestbedError> {
         let own = match case.program() {
             Some(program) if !self.options.packages.join(program).exists() => {
                 let packages = self.options.packages.display();
@@ -229,7 +229,7 @@ impl Lab {
         let Some(host) = own.as_ref().or(shared) else {
             return Ok(Err("the testbed has no host for this client".to_owned()));
         };
-        let handed_out = HandedOut {
+        let handed_out = OperatorFiles {
             certificates: &self.certificates,
             holdfast: &self.options.programs.holdfast,
             member: self.cluster.settings(1).unwrap_or(Path::new("")),
@@ -240,8 +240,8 @@ impl Lab {
             .map_err(|error| ("the client rejected its configuration", error))
             .and_then(|()| trial.perform(case));
         let ended = host.disconnect();
-        if matches!(result, Err((_, BedError::Interrupted))) {
-            return Err(BedError::Interrupted);
+        if matches!(result, Err((_, TestbedError::Interrupted))) {
+            return Err(TestbedError::Interrupted);
         }
         let result = result.map_err(|(step, error)| {
             let told = host.complaint().unwrap_or_else(|| first_line(&error));
@@ -257,7 +257,7 @@ impl Lab {
     }
 
     /// Boots a dedicated host for this row's client software.
-    fn boot_own(&self, case: Case) -> Result<Host, BedError> {
+    fn boot_own(&self, case: Case) -> Result<Host, TestbedError> {
         let (name, place) = OWN_PLACES[usize::from(case.place > 0)];
         Host::boot(&self.bed, name, place, case.profile.software, &self.options.packages)
     }
@@ -271,7 +271,7 @@ impl Lab {
         }
     }
 
-    fn restart_the_dead(&mut self) -> Result<(), BedError> {
+    fn restart_the_dead(&mut self) -> Result<(), TestbedError> {
         let running = self.cluster.running();
         let dead = self.cluster.numbers().into_iter().filter(|number| !running.contains(number));
         dead.into_iter().try_for_each(|number| self.cluster.start(&self.bed, number))
@@ -282,11 +282,11 @@ impl Lab {
 struct Trial<'a> {
     host: &'a Host,
     cluster: &'a mut Cluster,
-    bed: &'a Bed,
+    bed: &'a Testbed,
 }
 
 /// The step that failed, and the error.
-type Failure = (&'static str, BedError);
+type Failure = (&'static str, TestbedError);
 
 impl Trial<'_> {
     fn perform(mut self, case: Case) -> Result<(), Failure> {
@@ -313,13 +313,13 @@ impl Trial<'_> {
     }
 
     /// Makes the owner initiate the connection.
-    fn dial(&mut self) -> Result<(), BedError> {
+    fn dial(&mut self) -> Result<(), TestbedError> {
         let owner = self.cluster.wait_for_owner(PATIENCE)?;
         self.cluster.ask(owner, &["connection", "start", settings::DIALLED]).map(drop)
     }
 
     /// Checks that a client that sent no IDr saw the gateway's address as the gateway's identity.
-    fn expect_identity(&self, profile: &Profile) -> Result<(), BedError> {
+    fn expect_identity(&self, profile: &Profile) -> Result<(), TestbedError> {
         // A client that is the responder logs the same line.
         let expected = format!("authentication of '{COMMON}' with ");
         if profile.gateway == Gateway::Addressed && !self.host.has_logged(&expected) {
@@ -329,7 +329,7 @@ impl Trial<'_> {
     }
 
     /// Makes the owner rekey the IKE SA and the Child SA.
-    fn be_renewed(&mut self) -> Result<(), BedError> {
+    fn be_renewed(&mut self) -> Result<(), TestbedError> {
         let before = self.host.standing()?;
         let owner = self.cluster.wait_for_owner(PATIENCE)?;
         let address = self.host.place.outer_address().to_string();
@@ -339,7 +339,7 @@ impl Trial<'_> {
 
     /// Kills the owner during a download, and checks that the download completes without a
     /// reconnect.
-    fn survive(&mut self) -> Result<(), BedError> {
+    fn survive(&mut self) -> Result<(), TestbedError> {
         let owner = self.cluster.wait_until_ready(PATIENCE)?;
         let before = self.host.standing()?;
         let download = self.host.begin_download()?;
@@ -357,11 +357,11 @@ impl Trial<'_> {
     }
 }
 
-fn unexpected(what: &str) -> BedError {
-    BedError::Answer { program: "the client".to_owned(), detail: what.to_owned() }
+fn unexpected(what: &str) -> TestbedError {
+    TestbedError::Answer { program: "the client".to_owned(), detail: what.to_owned() }
 }
 
-fn first_line(error: &BedError) -> String {
+fn first_line(error: &TestbedError) -> String {
     error.to_string().lines().next().unwrap_or_default().to_owned()
 }
 

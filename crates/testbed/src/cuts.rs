@@ -1,6 +1,6 @@
 //! Drops packets between running hosts, with nftables rules on one of the hosts.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::process::run_with_input;
 use std::fmt::Write;
@@ -19,7 +19,7 @@ pub enum Way {
 ///
 /// # Errors
 /// Fails if nft rejects the rule.
-pub fn cut(host: &Namespace, name: &str, way: Way, rule: &str) -> Result<(), BedError> {
+pub fn cut(host: &Namespace, name: &str, way: Way, rule: &str) -> Result<(), TestbedError> {
     let hook = match way {
         Way::In => "input",
         Way::Out => "output",
@@ -38,6 +38,6 @@ pub fn cut(host: &Namespace, name: &str, way: Way, rule: &str) -> Result<(), Bed
 ///
 /// # Errors
 /// Fails if there are no such rules.
-pub fn lift(host: &Namespace, name: &str) -> Result<(), BedError> {
+pub fn lift(host: &Namespace, name: &str) -> Result<(), TestbedError> {
     host.run(&["nft", "delete", "table", "ip", name]).map(drop)
 }

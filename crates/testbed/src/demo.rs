@@ -9,9 +9,9 @@
 //!
 //! If additional clients are enabled, each runs its own download at the same time.
 
-use crate::bed::{Bed, BedOptions, CapturedWires, Captures};
-use crate::clients::companions::{Companions, Invitation, OFFICE, Seen};
-use crate::error::BedError;
+use crate::bed::{Captures, FinishedCaptures, Testbed, TestbedOptions};
+use crate::clients::companions::{ExtraClientConfig, ExtraClients, OFFICE, Seen};
+use crate::error::TestbedError;
 use crate::fetch::{Download, DownloadLog, ShortConnections, short_connections};
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peer::{Connection, StrongSwan};
@@ -22,7 +22,7 @@ use crate::time::{Wall, rounded};
 use crate::tool::counted;
 use crate::topology::Size;
 use crate::wait::{let_pass, wait_until};
-use crate::wire::{InsideWire, OutsideWire, Sender, tcp_resets};
+use crate::wire::{InsideAnalysis, OutsideAnalysis, Sender, tcp_resets};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -109,7 +109,7 @@ struct Observed {
     probes: ProbeLog,
     kills: Vec<(Wall, Kill)>,
     connections: ShortConnections,
-    wires: CapturedWires,
+    wires: FinishedCaptures,
     events: Vec<Event>,
 }
 
@@ -118,7 +118,7 @@ struct Observed {
 /// # Errors
 /// Fails if the testbed fails or Holdfast does not start. Violated guarantees are not errors; they
 /// are listed in the report.
-pub fn run(options: &DemoOptions, progress: &mut dyn Progress) -> Result<Report, BedError> {
+pub fn run(options: &DemoOptions, progress: &mut dyn Progress) -> Result<Report, TestbedError> {
     progress.tell(INTRODUCTION);
     let mut stage = Stage::set(options, progress)?;
     let result = stage.perform();
@@ -140,9 +140,9 @@ struct Stage<'a> {
     // Drop order matters: processes must stop before their namespaces are removed.
     captures: Option<Captures>,
     client: StrongSwan,
-    companions: Option<Companions>,
+    companions: Option<ExtraClients>,
     cluster: Cluster,
-    bed: Bed,
+    bed: Testbed,
     options: &'a DemoOptions,
     progress: &'a mut dyn Progress,
     events: Vec<Event>,
@@ -150,22 +150,22 @@ struct Stage<'a> {
 }
 
 impl<'a> Stage<'a> {
-    fn set(options: &'a DemoOptions, progress: &'a mut dyn Progress) -> Result<Self, BedError> {
+    fn set(options: &'a DemoOptions, progress: &'a mut dyn Progress) -> Result<Self, TestbedError> {
         let start = Wall::now();
         let bytes = options.download_bytes;
         progress.tell("Creating the network and the web servers ...");
-        let bed = Bed::build(&BedOptions {
+        let bed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: bytes,
             limit_bytes_per_s: bytes / options.download_s(),
         })?;
-        let invitation = options.clients.then(|| Invitation::write(&bed)).transpose()?;
+        let invitation = options.clients.then(|| ExtraClientConfig::write(&bed)).transpose()?;
         let cluster_options = ClusterOptions {
             programs: options.programs.clone(),
             profile: options.profile,
             connection_settings: invitation
                 .as_ref()
-                .map(Invitation::connections)
+                .map(ExtraClientConfig::connections)
                 .unwrap_or_default(),
         };
         let mut cluster = Cluster::prepare(&bed, cluster_options)?;
@@ -182,7 +182,7 @@ impl<'a> Stage<'a> {
         progress.tell(&format!("Member {owner} is the owner.\n"));
         cluster.set_guardians(&bed, true, SETTLE_LIMIT)?;
         let client = bed.start_client(&Connection::default())?;
-        let companions = invitation.map(|it| Companions::join(&bed, &it)).transpose()?;
+        let companions = invitation.map(|it| ExtraClients::join(&bed, &it)).transpose()?;
         let events = Vec::new();
         Ok(Self { captures, client, companions, cluster, bed, options, progress, events, start })
     }
@@ -196,7 +196,7 @@ impl<'a> Stage<'a> {
         self.events.push(Event { at, text: text.to_owned(), is_captured: false });
     }
 
-    fn perform(&mut self) -> Result<Observed, BedError> {
+    fn perform(&mut self) -> Result<Observed, TestbedError> {
         self.client.initiate()?;
         if let Some(captures) = &mut self.captures {
             self.bed.start_tunnel_capture(captures)?;
@@ -230,14 +230,14 @@ impl<'a> Stage<'a> {
         self.tell(&format!("download ended: {} of {mib} MiB received", download.bytes() >> 20));
         let connections = self.connect_often()?;
         let probes = prober.finish()?;
-        let captures = self.captures.take().ok_or(BedError::Interrupted)?;
+        let captures = self.captures.take().ok_or(TestbedError::Interrupted)?;
         let mut wires = captures.finish()?;
         let others = companions.finish(&mut wires)?;
         let events = std::mem::take(&mut self.events);
         Ok(Observed { download, others, probes, kills, connections, wires, events })
     }
 
-    fn connect_often(&mut self) -> Result<ShortConnections, BedError> {
+    fn connect_often(&mut self) -> Result<ShortConnections, TestbedError> {
         let count = CONNECTIONS_MIN;
         let short = u32::try_from(count).unwrap_or(u32::MAX);
         let connections = short_connections(&self.bed.topology.client, short)?;
@@ -255,7 +255,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Waits until the download has progressed far enough for kill `number`.
-    fn await_turn(&mut self, number: u8, download: &Download) -> Result<(), BedError> {
+    fn await_turn(&mut self, number: u8, download: &Download) -> Result<(), TestbedError> {
         let turns = u64::from(self.options.kills) + 1;
         let due = self.bed.content.bytes / turns * u64::from(number);
         let limit = Duration::from_secs(self.options.download_s() + 60);
@@ -269,7 +269,7 @@ impl<'a> Stage<'a> {
         prober: &Prober,
         download: &Download,
         is_last: bool,
-    ) -> Result<(Wall, Kill), BedError> {
+    ) -> Result<(Wall, Kill), TestbedError> {
         let owner = self.cluster.wait_until_ready(SETTLE_LIMIT)?;
         // The guardian of a new owner may still be connecting.
         self.cluster.set_guardians(&self.bed, true, SETTLE_LIMIT)?;
@@ -284,7 +284,7 @@ impl<'a> Stage<'a> {
         self.cluster.bury(owner)?;
         match recovered {
             Ok(()) => {}
-            Err(BedError::Timeout { waited_ms, .. }) => {
+            Err(TestbedError::Timeout { waited_ms, .. }) => {
                 self.tell(&format!("traffic did not resume within {waited_ms} ms"));
             }
             Err(other) => return Err(other),
@@ -309,8 +309,8 @@ impl<'a> Stage<'a> {
     }
 
     /// Copies captures and logs to the output directory, and returns the paths of the captures.
-    fn keep(&self) -> Result<Vec<String>, BedError> {
-        self.bed.keep_files(&self.options.output)
+    fn keep(&self) -> Result<Vec<String>, TestbedError> {
+        self.bed.save_files(&self.options.output)
     }
 }
 
@@ -319,10 +319,10 @@ fn analyse(
     observed: &Observed,
     expected_sha256: &str,
     progress: &mut dyn Progress,
-) -> Result<Report, BedError> {
+) -> Result<Report, TestbedError> {
     progress.tell("\nAnalysing the packet captures ...");
-    let outside = OutsideWire::read(&observed.wires.outside)?;
-    let inside = InsideWire::read(&observed.wires.inside, 3)?;
+    let outside = OutsideAnalysis::read(&observed.wires.outside)?;
+    let inside = InsideAnalysis::read(&observed.wires.inside, 3)?;
     let first_probe = observed.probes.sent.first().copied().unwrap_or_default();
     let kills = judge_kills(observed, &outside, first_probe);
     let mut report = Report {
@@ -359,7 +359,11 @@ fn analyse(
     Ok(report)
 }
 
-fn judge_kills(observed: &Observed, wire: &OutsideWire, first_probe: Wall) -> Vec<(Wall, Kill)> {
+fn judge_kills(
+    observed: &Observed,
+    wire: &OutsideAnalysis,
+    first_probe: Wall,
+) -> Vec<(Wall, Kill)> {
     let judged = observed.kills.iter().map(|(at, kill)| {
         let (from, to) = (at.minus_ms(BEFORE_KILL_MS), at.plus_ms(AFTER_KILL_MS));
         let outage = observed.probes.outage(from, to);
@@ -439,7 +443,7 @@ fn judge_others(observed: &Observed, expected_sha256: &str) -> Vec<Client> {
 /// Prints a timeline that merges the demo's actions with events from the packet captures.
 fn tell_timeline(
     observed: &Observed,
-    wire: &OutsideWire,
+    wire: &OutsideAnalysis,
     kills: &[(Wall, Kill)],
     progress: &mut dyn Progress,
 ) {
@@ -484,11 +488,11 @@ fn tell_timeline(
 fn draw(
     options: &DemoOptions,
     observed: &Observed,
-    wire: &OutsideWire,
+    wire: &OutsideAnalysis,
     kills: &[(Wall, Kill)],
     report: &Report,
     progress: &mut dyn Progress,
-) -> Result<String, BedError> {
+) -> Result<String, TestbedError> {
     let ownership = wire.ownership();
     let others = observed.others.iter().map(|it| Lane { called: it.called, log: &it.download });
     let first = Lane { called: OFFICE, log: &observed.download };
@@ -522,9 +526,9 @@ fn draw(
     Ok(path.display().to_string())
 }
 
-fn write_file(path: &Path, text: &str) -> Result<(), BedError> {
+fn write_file(path: &Path, text: &str) -> Result<(), TestbedError> {
     if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).map_err(|e| BedError::file("create", folder, e))?;
+        fs::create_dir_all(folder).map_err(|e| TestbedError::file("create", folder, e))?;
     }
-    fs::write(path, text).map_err(|e| BedError::file("write", path, e))
+    fs::write(path, text).map_err(|e| TestbedError::file("write", path, e))
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// A guarantee that Holdfast violates is not an error. It is a result, recorded in the
 /// [`Report`](crate::report::Report).
 #[derive(Debug, thiserror::Error)]
-pub enum BedError {
+pub enum TestbedError {
     /// A system tool (`ip`, `tcpdump`, `swanctl`, ...) failed.
     #[error("{program} failed: {detail}")]
     Tool {
@@ -56,7 +56,7 @@ pub enum BedError {
     Interrupted,
 }
 
-impl BedError {
+impl TestbedError {
     /// Wraps an operating system error with the operation and its `path`.
     pub fn file(doing: &str, path: &Path, source: io::Error) -> Self {
         Self::Io { what: format!("{doing} {}", path.display()), source }

@@ -23,7 +23,7 @@ mod swan;
 mod vrrp;
 
 use crate::demo::Progress;
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::leftovers::folder_in;
 use crate::member::{Profile, Programs};
 use crate::report::Machine;
@@ -77,7 +77,10 @@ pub struct FailoverOptions {
 /// # Errors
 /// Fails if the testbed fails or Holdfast does not start. A large number of SAs that cannot be
 /// reached is noted in the results instead.
-pub fn run(options: &FailoverOptions, progress: &mut dyn Progress) -> Result<Results, BedError> {
+pub fn run(
+    options: &FailoverOptions,
+    progress: &mut dyn Progress,
+) -> Result<Results, TestbedError> {
     let mut results = Results {
         profile: options.profile.name().to_owned(),
         unix_s: Wall::now().0 / 1_000_000_000,
@@ -93,8 +96,12 @@ pub fn run(options: &FailoverOptions, progress: &mut dyn Progress) -> Result<Res
 }
 
 /// A sequence of measurements to run on a cluster.
-type Performance =
-    fn(&FailoverOptions, &mut Holdfast, &mut Results, &mut dyn Progress) -> Result<(), BedError>;
+type Scenario = fn(
+    &FailoverOptions,
+    &mut Holdfast,
+    &mut Results,
+    &mut dyn Progress,
+) -> Result<(), TestbedError>;
 
 /// Starts a cluster with `profile`, runs `what` on it and adds the measurements to `results`.
 fn with_cluster(
@@ -102,8 +109,8 @@ fn with_cluster(
     profile: Profile,
     results: &mut Results,
     progress: &mut dyn Progress,
-    what: Performance,
-) -> Result<(), BedError> {
+    what: Scenario,
+) -> Result<(), TestbedError> {
     progress.tell(&format!(
         "Starting 3 members ({} timing profile), 1 target and a strongSwan client that sends 1000 probes/s ...",
         profile.name()
@@ -129,7 +136,7 @@ fn perform_brisk(
     holdfast: &mut Holdfast,
     _: &mut Results,
     progress: &mut dyn Progress,
-) -> Result<(), BedError> {
+) -> Result<(), TestbedError> {
     for round in 0..options.brisk_kills {
         let outage_ms = holdfast.kill_owner(false, options.by.as_deref())?;
         progress.tell(&format!("     1 SA, brisk  kill {:>3}: {outage_ms:8.1} ms", round + 1));
@@ -142,7 +149,7 @@ fn perform(
     holdfast: &mut Holdfast,
     results: &mut Results,
     progress: &mut dyn Progress,
-) -> Result<(), BedError> {
+) -> Result<(), TestbedError> {
     let folder = folder_in(&std::env::temp_dir())?;
     let mut rivals = Rivals::default();
     if options.rivals {
@@ -159,7 +166,7 @@ fn perform(
         match perform_with(options, holdfast, &mut rivals, sas, results, progress) {
             Ok(()) => {}
             // Keep the measurements made so far.
-            Err(error) if sas >= MANY_SAS && !matches!(error, BedError::Interrupted) => {
+            Err(error) if sas >= MANY_SAS && !matches!(error, TestbedError::Interrupted) => {
                 progress.tell(&format!("Cannot measure with {sas} Child SAs: {error}"));
                 results.skipped.push(format!("{sas} SAs: {}", first_line(&error.to_string())));
                 break;
@@ -179,7 +186,7 @@ fn perform_with(
     sas: u32,
     results: &mut Results,
     progress: &mut dyn Progress,
-) -> Result<(), BedError> {
+) -> Result<(), TestbedError> {
     holdfast.grow_to(sas)?;
     let size = counted(sas, "SA");
     let part = |count: usize| if sas >= MANY_SAS { (count / 10).max(FEWEST) } else { count };
@@ -214,7 +221,7 @@ struct Rivals {
 }
 
 impl Rivals {
-    fn start(folder: &std::path::Path) -> Result<Self, BedError> {
+    fn start(folder: &std::path::Path) -> Result<Self, TestbedError> {
         let gateways = |way, name: &str| Gateways::build(way, &folder.join(name)).map(Box::new);
         Ok(Self {
             fast: vec![(
@@ -233,7 +240,7 @@ impl Rivals {
         round: usize,
         results: &mut Results,
         progress: &mut dyn Progress,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         let slow = round.is_multiple_of(KILLS_PER_SLOW_RIVAL);
         let due = self.fast.iter_mut().chain(self.slow.iter_mut().filter(|_| slow));
         for (system, rival) in due {

@@ -1,6 +1,6 @@
 //! The HTTP client: a long download that records every stall, and many short connections.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::probe::longest_gap;
 use crate::time::Wall;
@@ -82,7 +82,7 @@ impl Download {
     ///
     /// # Errors
     /// Fails if the thread cannot start.
-    pub fn start(namespace: &Namespace) -> Result<Self, BedError> {
+    pub fn start(namespace: &Namespace) -> Result<Self, TestbedError> {
         Self::start_from(namespace, None)
     }
 
@@ -90,7 +90,7 @@ impl Download {
     ///
     /// # Errors
     /// Fails if the thread cannot start.
-    pub fn start_at(namespace: &Namespace, server: SocketAddrV4) -> Result<Self, BedError> {
+    pub fn start_at(namespace: &Namespace, server: SocketAddrV4) -> Result<Self, TestbedError> {
         Self::begin(namespace, server, None)
     }
 
@@ -99,7 +99,7 @@ impl Download {
     ///
     /// # Errors
     /// Fails if the thread cannot start.
-    pub fn start_from(namespace: &Namespace, wanted: Option<String>) -> Result<Self, BedError> {
+    pub fn start_from(namespace: &Namespace, wanted: Option<String>) -> Result<Self, TestbedError> {
         Self::begin(namespace, SocketAddrV4::new(COMMON, HTTP_PORT), wanted)
     }
 
@@ -107,7 +107,7 @@ impl Download {
         namespace: &Namespace,
         server: SocketAddrV4,
         wanted: Option<String>,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let shared = Arc::new(Shared::default());
         let own = Arc::clone(&shared);
         let thread = namespace.spawn("download", move || {
@@ -134,10 +134,10 @@ impl Download {
     ///
     /// # Errors
     /// Fails if the download thread failed.
-    pub fn finish(self) -> Result<DownloadLog, BedError> {
+    pub fn finish(self) -> Result<DownloadLog, TestbedError> {
         let joined = self.thread.join();
         let ended = joined.map_err(|_| io::Error::other("the download panicked"));
-        ended.and_then(|inner| inner).map_err(|e| BedError::io("download", e))?;
+        ended.and_then(|inner| inner).map_err(|e| TestbedError::io("download", e))?;
         Ok(self.shared.log.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 }
@@ -280,7 +280,10 @@ pub struct ShortConnections {
 ///
 /// # Errors
 /// Fails if a thread cannot start.
-pub fn short_connections(namespace: &Namespace, count: u32) -> Result<ShortConnections, BedError> {
+pub fn short_connections(
+    namespace: &Namespace,
+    count: u32,
+) -> Result<ShortConnections, TestbedError> {
     const AT_A_TIME: usize = 4;
     let left = Arc::new(AtomicU32::new(count));
     let threads = (0..AT_A_TIME).map(|_| {
@@ -291,7 +294,7 @@ pub fn short_connections(namespace: &Namespace, count: u32) -> Result<ShortConne
     let mut all = ShortConnections::default();
     for thread in threads {
         let ended = thread.join().map_err(|_| io::Error::other("a connection panicked"));
-        let part = ended.and_then(|p| p).map_err(|e| BedError::io("short connections", e))?;
+        let part = ended.and_then(|p| p).map_err(|e| TestbedError::io("short connections", e))?;
         all.failures.extend(part.failures);
         for (target, served) in part.per_target {
             *all.per_target.entry(target).or_default() += served;

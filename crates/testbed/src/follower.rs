@@ -1,7 +1,7 @@
 //! Runs the `holdfast-target` agent on the targets, as an operator would.
 
-use crate::bed::Bed;
-use crate::error::BedError;
+use crate::bed::Testbed;
+use crate::error::TestbedError;
 use crate::member::{Cluster, EXIT_DEGRADED, Programs};
 use crate::namespace::Namespace;
 use crate::process::{Process, finish, finish_with};
@@ -40,7 +40,7 @@ impl Delivery {
 
 /// The `holdfast-target` agents, one per target.
 #[derive(Debug)]
-pub struct Followers {
+pub struct TargetAgents {
     programs: Programs,
     folder: PathBuf,
     followers: Vec<Follower>,
@@ -53,17 +53,17 @@ struct Follower {
     process: Option<Process>,
 }
 
-impl Followers {
+impl TargetAgents {
     /// Creates every target's certificate and configuration, without starting the agents.
     ///
     /// # Errors
     /// Fails if the `holdfast` CLI fails.
     pub fn prepare(
-        bed: &Bed,
+        bed: &Testbed,
         cluster: &Cluster,
         programs: &Programs,
         delivery: Delivery,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let folder = bed.folder("cluster");
         let mut followers = Vec::new();
         for (number, name) in (1..).zip(bed.target_names()) {
@@ -73,7 +73,7 @@ impl Followers {
             let config = folder.join(format!("{name}.toml"));
             let members = cluster.numbers();
             let text = configuration(number, &name, &members, delivery);
-            fs::write(&config, text).map_err(|e| BedError::file("write", &config, e))?;
+            fs::write(&config, text).map_err(|e| TestbedError::file("write", &config, e))?;
             followers.push(Follower { number, config, process: None });
         }
         if let Some((member, name)) = bed.member_target() {
@@ -89,7 +89,7 @@ impl Followers {
         folder: &Path,
         member: u8,
         name: &str,
-    ) -> Result<Follower, BedError> {
+    ) -> Result<Follower, TestbedError> {
         let mut command = Command::new(&programs.holdfast);
         command.args(["target", "certificate", name, "--dir"]).arg(folder);
         finish("holdfast target certificate", &mut command, None)?;
@@ -101,7 +101,7 @@ impl Followers {
             configuration_at(own, device, number, name, &cluster.numbers(), Delivery::Marked);
         let [host, _] = LOCAL_DEVICES;
         let _ = write!(text, "\n[local]\nmember = {member}\ndevice = \"{host}\"\n");
-        fs::write(&config, text).map_err(|e| BedError::file("write", &config, e))?;
+        fs::write(&config, text).map_err(|e| TestbedError::file("write", &config, e))?;
         Ok(Follower { number, config, process: None })
     }
 
@@ -109,7 +109,7 @@ impl Followers {
     ///
     /// # Errors
     /// Fails if there is no such target or the agent cannot start.
-    pub fn start(&mut self, bed: &Bed, number: u8) -> Result<(), BedError> {
+    pub fn start(&mut self, bed: &Testbed, number: u8) -> Result<(), TestbedError> {
         let targets = bed.topology.targets.len();
         let namespace = match bed.member_target() {
             Some((member, _)) if usize::from(number) > targets => bed.topology.member(member)?,
@@ -118,7 +118,7 @@ impl Followers {
         self.start_in(namespace, number)
     }
 
-    fn start_in(&mut self, namespace: &Namespace, number: u8) -> Result<(), BedError> {
+    fn start_in(&mut self, namespace: &Namespace, number: u8) -> Result<(), TestbedError> {
         let (program, log) = (self.programs.holdfast_target.clone(), self.log(number));
         let follower = self.follower(number)?;
         let arguments = [program.as_os_str(), "--config".as_ref(), follower.config.as_os_str()];
@@ -132,10 +132,10 @@ impl Followers {
     ///
     /// # Errors
     /// Fails if there is no such target or the agent cannot start.
-    pub fn serve_ipv6(&mut self, bed: &Bed, number: u8) -> Result<(), BedError> {
+    pub fn serve_ipv6(&mut self, bed: &Testbed, number: u8) -> Result<(), TestbedError> {
         let follower = self.follower(number)?;
         let (path, runs) = (follower.config.clone(), follower.process.is_some());
-        let fault = |e| BedError::file("change", &path, e);
+        let fault = |e| TestbedError::file("change", &path, e);
         let text = fs::read_to_string(&path).map_err(fault)?;
         let text = text
             .replacen(
@@ -156,7 +156,7 @@ impl Followers {
     ///
     /// # Errors
     /// Fails if an agent does not follow an owner within `limit`.
-    pub fn start_all(&mut self, bed: &Bed, limit: Duration) -> Result<(), BedError> {
+    pub fn start_all(&mut self, bed: &Testbed, limit: Duration) -> Result<(), TestbedError> {
         for number in self.numbers() {
             self.start(bed, number)?;
         }
@@ -172,7 +172,7 @@ impl Followers {
     ///
     /// # Errors
     /// Fails if there is no such target.
-    pub fn stop(&mut self, number: u8) -> Result<(), BedError> {
+    pub fn stop(&mut self, number: u8) -> Result<(), TestbedError> {
         let follower = self.follower(number)?;
         if let Some(mut process) = follower.process.take() {
             process.stop(Signal::TERM);
@@ -185,7 +185,7 @@ impl Followers {
     ///
     /// # Errors
     /// Fails if there is no such target or the agent rejects the directory.
-    pub fn renew(&mut self, number: u8, folder: &Path) -> Result<(), BedError> {
+    pub fn renew(&mut self, number: u8, folder: &Path) -> Result<(), TestbedError> {
         let mut command = Command::new(&self.programs.holdfast_target);
         let follower = self.follower(number)?;
         command.arg("renew").arg(folder).arg("--config").arg(&follower.config);
@@ -200,11 +200,11 @@ impl Followers {
     ///
     /// # Errors
     /// Fails if the agent has not written its state yet.
-    pub fn status(&self, number: u8) -> Result<Value, BedError> {
+    pub fn status(&self, number: u8) -> Result<Value, TestbedError> {
         let mut command = Command::new(&self.programs.holdfast_target);
         command.args(["status", "--json", "--state"]).arg(self.state(number));
         let answer = finish_with("holdfast-target", &mut command, None, &[0, EXIT_DEGRADED])?;
-        serde_json::from_str(&answer).map_err(|e| BedError::Answer {
+        serde_json::from_str(&answer).map_err(|e| TestbedError::Answer {
             program: "holdfast-target status".to_owned(),
             detail: format!("{e}: {answer}"),
         })
@@ -228,7 +228,7 @@ impl Followers {
     ///
     /// # Errors
     /// Fails with the last log lines of an agent that has exited.
-    pub fn expect_running(&mut self) -> Result<(), BedError> {
+    pub fn expect_running(&mut self) -> Result<(), TestbedError> {
         let started = self.followers.iter_mut().filter_map(|follower| follower.process.as_mut());
         started.into_iter().try_for_each(Process::expect_running)
     }
@@ -243,10 +243,10 @@ impl Followers {
     }
 
     /// Adds the agents' last log lines to a timeout error.
-    pub fn explain(&self, error: BedError) -> BedError {
+    pub fn explain(&self, error: TestbedError) -> TestbedError {
         match error {
-            BedError::Timeout { what, waited_ms, .. } => {
-                BedError::Timeout { what, waited_ms, hint: format!("\n{}", self.last_words(8)) }
+            TestbedError::Timeout { what, waited_ms, .. } => {
+                TestbedError::Timeout { what, waited_ms, hint: format!("\n{}", self.last_words(8)) }
             }
             other => other,
         }
@@ -266,9 +266,9 @@ impl Followers {
         self.folder.join(format!("target-{number}.state.json"))
     }
 
-    fn follower(&mut self, number: u8) -> Result<&mut Follower, BedError> {
+    fn follower(&mut self, number: u8) -> Result<&mut Follower, TestbedError> {
         let found = self.followers.iter_mut().find(|follower| follower.number == number);
-        found.ok_or_else(|| BedError::Answer {
+        found.ok_or_else(|| TestbedError::Answer {
             program: "bed".to_owned(),
             detail: format!("there is no target {number}"),
         })

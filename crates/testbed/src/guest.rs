@@ -15,8 +15,8 @@
 //! Starting a program in the guest is hundreds of times slower than on the host, so everything that
 //! can run on the host does.
 
-use crate::bed::Bed;
-use crate::error::BedError;
+use crate::bed::Testbed;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::peer::{
     Connection, Daemon, Esp, client_configuration, daemon_configuration, prepare_folder,
@@ -89,11 +89,11 @@ impl Guest {
     /// # Errors
     /// Fails if a system operation fails or the guest does not start.
     pub fn start(
-        bed: &Bed,
+        bed: &Testbed,
         name: &str,
         place: Place,
         connection: &Connection,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         Self::start_with(bed, name, place, &client_configuration(connection), &Daemon::default())
     }
 
@@ -103,12 +103,12 @@ impl Guest {
     /// # Errors
     /// Fails if a system operation fails or the guest does not start.
     pub fn start_with(
-        bed: &Bed,
+        bed: &Testbed,
         name: &str,
         place: Place,
         swanctl_conf: &str,
         daemon: &Daemon,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let guest = Self::boot(bed, name, place, None)?;
         let folder = &guest.folder;
         prepare_folder(folder)?;
@@ -131,11 +131,11 @@ impl Guest {
     /// # Errors
     /// Fails if a system operation fails or the guest does not start.
     pub fn boot(
-        bed: &Bed,
+        bed: &Testbed,
         name: &str,
         place: Place,
         packages: Option<&Path>,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let nat = if let Place::BehindNat(address) = place { Some(address) } else { None };
         let host = bed.topology.join_guest(name, TAP, nat)?;
         let [here, _] = CONTROL_ENDS;
@@ -145,7 +145,7 @@ impl Guest {
         let folder = bed.folder(name);
         // Remove the files of a previous guest, which would be mistaken for this guest's files.
         let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).map_err(|e| BedError::file("create", &folder, e))?;
+        fs::create_dir_all(&folder).map_err(|e| TestbedError::file("create", &folder, e))?;
         write(&folder, "init", &init(&folder, place, packages))?;
         write(&folder, "serve", &serve(&folder))?;
         write(&folder, "modprobe", MODPROBE)?;
@@ -168,7 +168,7 @@ impl Guest {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn write(&self, name: &str, text: &str) -> Result<(), BedError> {
+    pub fn write(&self, name: &str, text: &str) -> Result<(), TestbedError> {
         write(&self.folder, name, text)
     }
 
@@ -176,7 +176,7 @@ impl Guest {
     ///
     /// # Errors
     /// Fails if charon rejects the configuration.
-    pub fn configure(&self, connection: &Connection) -> Result<(), BedError> {
+    pub fn configure(&self, connection: &Connection) -> Result<(), TestbedError> {
         self.write("swanctl/swanctl.conf", &client_configuration(connection))?;
         self.control("--load-all").map(drop)
     }
@@ -186,7 +186,7 @@ impl Guest {
     ///
     /// # Errors
     /// Fails if charon rejects the configuration.
-    pub fn configure_with(&self, swanctl_conf: &str, daemon: &Daemon) -> Result<(), BedError> {
+    pub fn configure_with(&self, swanctl_conf: &str, daemon: &Daemon) -> Result<(), TestbedError> {
         self.write("strongswan.conf", &settings(&self.folder, daemon))?;
         self.write("swanctl/swanctl.conf", swanctl_conf)?;
         self.control("--reload-settings")?;
@@ -198,7 +198,7 @@ impl Guest {
     ///
     /// # Errors
     /// Fails if the guest's kernel rejects the change.
-    pub fn add_ipv6(&self, addresses: &[Ipv6Addr]) -> Result<(), BedError> {
+    pub fn add_ipv6(&self, addresses: &[Ipv6Addr]) -> Result<(), TestbedError> {
         let allow = "for of in all default lo outside; do\n\
                      echo 0 > /proc/sys/net/ipv6/conf/$of/disable_ipv6 || exit 1\ndone\n";
         let add = |address| format!("ip addr add {address}/64 dev outside nodad || exit 1\n");
@@ -210,7 +210,7 @@ impl Guest {
     ///
     /// # Errors
     /// Fails if the script exits with a non-zero status or times out.
-    pub fn run(&self, script: &str) -> Result<String, BedError> {
+    pub fn run(&self, script: &str) -> Result<String, TestbedError> {
         let job = self.begin(script)?;
         self.finish(job, PATIENCE)
     }
@@ -219,13 +219,13 @@ impl Guest {
     ///
     /// # Errors
     /// Fails if the script cannot be written.
-    pub fn begin(&self, script: &str) -> Result<u32, BedError> {
+    pub fn begin(&self, script: &str) -> Result<u32, TestbedError> {
         let job = self.jobs.get() + 1;
         self.jobs.set(job);
         let (draft, path) = (self.folder.join("draft"), self.folder.join(format!("job-{job}.sh")));
-        fs::write(&draft, script).map_err(|e| BedError::file("write", &draft, e))?;
+        fs::write(&draft, script).map_err(|e| TestbedError::file("write", &draft, e))?;
         // Rename atomically, so that the guest never sees a partial script.
-        fs::rename(&draft, &path).map_err(|e| BedError::file("write", &path, e))?;
+        fs::rename(&draft, &path).map_err(|e| TestbedError::file("write", &path, e))?;
         Ok(job)
     }
 
@@ -233,7 +233,7 @@ impl Guest {
     ///
     /// # Errors
     /// Fails if the script exits with a non-zero status or times out.
-    pub fn finish(&self, job: u32, patience: Duration) -> Result<String, BedError> {
+    pub fn finish(&self, job: u32, patience: Duration) -> Result<String, TestbedError> {
         let code = self.folder.join(format!("job-{job}.code"));
         let code = wait_until("the end of a script in the guest", patience, || {
             Ok(fs::read_to_string(&code).ok().filter(|code| code.ends_with('\n')))
@@ -244,14 +244,14 @@ impl Guest {
             return Ok(output);
         }
         let detail = format!("ended with {}: {output}", code.trim());
-        Err(BedError::Tool { program: "a script in the guest".to_owned(), detail })
+        Err(TestbedError::Tool { program: "a script in the guest".to_owned(), detail })
     }
 
     /// Runs swanctl against the guest's charon.
     ///
     /// # Errors
     /// Fails if swanctl reports a failure.
-    pub fn control(&self, arguments: &str) -> Result<String, BedError> {
+    pub fn control(&self, arguments: &str) -> Result<String, TestbedError> {
         let (verb, rest) = arguments.split_once(' ').unwrap_or((arguments, ""));
         let mut command = Command::new("ip");
         command
@@ -309,9 +309,9 @@ pub(crate) fn settings_of(program: &str, folder: &Path, daemon: &Daemon) -> Stri
     daemon_configuration(program, folder, &vici(), Esp::Kernel, &daemon)
 }
 
-fn write(folder: &Path, name: &str, text: &str) -> Result<(), BedError> {
+fn write(folder: &Path, name: &str, text: &str) -> Result<(), TestbedError> {
     let path = folder.join(name);
-    fs::write(&path, text).map_err(|e| BedError::file("write", &path, e))
+    fs::write(&path, text).map_err(|e| TestbedError::file("write", &path, e))
 }
 
 /// The modprobe wrapper through which the guest's programs and kernel load modules.

@@ -9,8 +9,8 @@
 //! The systems take turns, and each round restarts everything. charon does ESP in user space,
 //! because the kernel here does not support it.
 
-use crate::bed::{Bed, BedOptions};
-use crate::error::BedError;
+use crate::bed::{Testbed, TestbedOptions};
+use crate::error::TestbedError;
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peer::{Daemon, GATEWAY_IDENTITY, StrongSwan};
 use crate::process::run;
@@ -95,7 +95,7 @@ pub struct HandshakeOptions {
 pub fn measure(
     options: &HandshakeOptions,
     tell: &mut impl FnMut(&Round),
-) -> Result<Vec<Round>, BedError> {
+) -> Result<Vec<Round>, TestbedError> {
     let mut rounds = Vec::new();
     for _ in 0..options.rounds {
         for gateway in &options.gateways {
@@ -126,8 +126,12 @@ pub fn csv(rounds: &[Round]) -> String {
     text
 }
 
-fn holdfast(options: &HandshakeOptions, gateway: Gateway, members: u8) -> Result<Round, BedError> {
-    let bed = Bed::build(&BedOptions {
+fn holdfast(
+    options: &HandshakeOptions,
+    gateway: Gateway,
+    members: u8,
+) -> Result<Round, TestbedError> {
+    let bed = Testbed::build(&TestbedOptions {
         size: Size { members, targets: 1 },
         large_file_bytes: 1 << 10,
         limit_bytes_per_s: 1 << 20,
@@ -152,8 +156,8 @@ fn holdfast(options: &HandshakeOptions, gateway: Gateway, members: u8) -> Result
     time(gateway, swarm, &processes, options.peers)
 }
 
-fn charon(options: &HandshakeOptions) -> Result<Round, BedError> {
-    let bed = Bed::build(&BedOptions {
+fn charon(options: &HandshakeOptions) -> Result<Round, TestbedError> {
+    let bed = Testbed::build(&TestbedOptions {
         size: Size { members: 0, targets: 0 },
         large_file_bytes: 1 << 10,
         limit_bytes_per_s: 1 << 20,
@@ -223,7 +227,7 @@ secrets {{
 }
 
 /// Pins all threads of a process to the last CPU, away from most interrupts.
-fn pin(process: u32) -> Result<(), BedError> {
+fn pin(process: u32) -> Result<(), TestbedError> {
     let last = std::thread::available_parallelism().map_or(0, |count| count.get() - 1);
     run("taskset", &["-a", "-c", "-p", &last.to_string(), &process.to_string()]).map(drop)
 }
@@ -235,7 +239,7 @@ fn time(
     mut swarm: Swarm,
     processes: &[u32],
     peers: usize,
-) -> Result<Round, BedError> {
+) -> Result<Round, TestbedError> {
     let used = || processes.iter().map(|process| cpu_s(*process)).sum::<f64>();
     let resident = || processes.first().map_or(0.0, |process| resident_octets(*process));
     swarm.grow_to(WARM_UP)?;

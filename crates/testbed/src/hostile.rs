@@ -8,9 +8,9 @@
 //!                    '-> Overheard: whole frames of the client, for replays and forgeries
 //! ```
 
-use crate::bed::Bed;
+use crate::bed::Testbed;
 use crate::capture::read_frames;
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::frame::parse_ipv4;
 use crate::namespace::Namespace;
 use crate::process::Process;
@@ -62,7 +62,7 @@ impl Stranger {
     ///
     /// # Errors
     /// Fails if the namespace or link cannot be created.
-    pub fn join(topology: &Topology) -> Result<Self, BedError> {
+    pub fn join(topology: &Topology) -> Result<Self, TestbedError> {
         let namespace = topology.join_outside("stranger", STRANGER, STRANGER_MAC)?;
         Ok(Self { namespace })
     }
@@ -72,23 +72,23 @@ impl Stranger {
     ///
     /// # Errors
     /// Fails if a packet cannot be sent.
-    pub fn send(&self, packets: Vec<Vec<u8>>) -> Result<(), BedError> {
+    pub fn send(&self, packets: Vec<Vec<u8>>) -> Result<(), TestbedError> {
         send_from(&self.namespace, COMMON, packets)
     }
 }
 
 /// An unauthenticated host on the inside network, which is removed on drop.
 #[derive(Debug)]
-pub struct InsideStranger {
+pub struct InsideUnauthenticatedHost {
     namespace: Namespace,
 }
 
-impl InsideStranger {
+impl InsideUnauthenticatedHost {
     /// Attaches the host to the inside network.
     ///
     /// # Errors
     /// Fails if the namespace or link cannot be created.
-    pub fn join(topology: &Topology) -> Result<Self, BedError> {
+    pub fn join(topology: &Topology) -> Result<Self, TestbedError> {
         let namespace = topology.join_inside("insider", INSIDE_STRANGER, INSIDE_STRANGER_MAC)?;
         Ok(Self { namespace })
     }
@@ -98,7 +98,7 @@ impl InsideStranger {
     ///
     /// # Errors
     /// Fails if a packet cannot be sent.
-    pub fn send(&self, neighbour: Ipv4Addr, packets: Vec<Vec<u8>>) -> Result<(), BedError> {
+    pub fn send(&self, neighbour: Ipv4Addr, packets: Vec<Vec<u8>>) -> Result<(), TestbedError> {
         // A raw socket routes by the packet's own destination, so add routes via `neighbour`.
         let destinations: BTreeSet<Ipv4Addr> = packets
             .iter()
@@ -117,8 +117,8 @@ fn send_from(
     namespace: &Namespace,
     neighbour: Ipv4Addr,
     packets: Vec<Vec<u8>>,
-) -> Result<(), BedError> {
-    let fault = |source| BedError::io("send raw packets", source);
+) -> Result<(), TestbedError> {
+    let fault = |source| TestbedError::io("send raw packets", source);
     let sender = namespace.spawn("stranger", move || send_raw(neighbour, &packets))?;
     let sent = sender.join().map_err(|_| fault(io::Error::other("the sender panicked")))?;
     sent.and_then(|result| result).map_err(fault)
@@ -231,17 +231,17 @@ fn parse_udp(datagram: &[u8]) -> Option<(Kind, &[u8])> {
 
 /// A full-length capture of the client's packets that can be read while it runs.
 #[derive(Debug)]
-pub struct Overheard {
+pub struct ClientCapture {
     file: PathBuf,
     tcpdump: Process,
 }
 
-impl Overheard {
+impl ClientCapture {
     /// Starts capturing at the far end of the client's link.
     ///
     /// # Errors
     /// Fails if tcpdump does not start listening.
-    pub fn start(bed: &Bed) -> Result<Self, BedError> {
+    pub fn start(bed: &Testbed) -> Result<Self, TestbedError> {
         let file = bed.memory_path("overheard.pcap");
         let path = file.display().to_string();
         let log = file.with_extension("log");
@@ -278,7 +278,7 @@ impl Overheard {
     ///
     /// # Errors
     /// Fails if the capture is unreadable and no message was found.
-    pub fn messages(&self, kind: Kind) -> Result<Vec<Message>, BedError> {
+    pub fn messages(&self, kind: Kind) -> Result<Vec<Message>, TestbedError> {
         let mut messages = Vec::new();
         let read = read_frames(&self.file, |_, frame| {
             let packet = frame.get(ETHERNET_HEADER_LEN..).unwrap_or_default();

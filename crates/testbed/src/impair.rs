@@ -3,7 +3,7 @@
 //! Frames are dropped at the link's far end, as a faulty switch would drop them, so the member sees
 //! no error.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::process::run_with_input;
 use crate::topology::Topology;
 use serde::Serialize;
@@ -97,7 +97,7 @@ impl Impairment {
     ///
     /// # Errors
     /// Fails if `nft` or `tc` fails.
-    pub fn begin(self, topology: &Topology, member: u8, link: Link) -> Result<(), BedError> {
+    pub fn begin(self, topology: &Topology, member: u8, link: Link) -> Result<(), TestbedError> {
         let both = &["ingress", "egress"][..];
         // At the far end, ingress is what the member sends.
         let (hooks, condition) = match self {
@@ -124,7 +124,7 @@ impl Impairment {
     ///
     /// # Errors
     /// Fails if the link is not impaired in this way.
-    pub fn end(self, topology: &Topology, member: u8, link: Link) -> Result<(), BedError> {
+    pub fn end(self, topology: &Topology, member: u8, link: Link) -> Result<(), TestbedError> {
         if self == Self::Slow {
             return change_queues(topology, member, link, "del", &[]);
         }
@@ -143,7 +143,7 @@ fn change_queues(
     link: Link,
     verb: &str,
     queue: &[&str],
-) -> Result<(), BedError> {
+) -> Result<(), TestbedError> {
     let far_end = link.far_end(member);
     for (host, device) in [(topology.member(member)?, link.device()), (&topology.wires, &far_end)] {
         host.run(&[&["tc", "qdisc", verb, "dev", device, "root"], queue].concat())?;

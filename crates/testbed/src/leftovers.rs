@@ -3,7 +3,7 @@
 //! Every name contains the ID of the process that created it, so cleanup never touches unrelated
 //! resources or those of a running testbed.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::process::run;
 use std::path::{Path, PathBuf};
 use std::process;
@@ -28,17 +28,17 @@ pub fn unique_prefix() -> String {
 ///
 /// # Errors
 /// Fails if the directory cannot be created.
-pub fn folder_in(parent: &Path) -> Result<TempDir, BedError> {
+pub fn folder_in(parent: &Path) -> Result<TempDir, TestbedError> {
     let prefix = format!("{FOLDER_FAMILY}{}-", process::id());
     let made = tempfile::Builder::new().prefix(&prefix).tempdir_in(parent);
-    made.map_err(|e| BedError::file("create a folder in", parent, e))
+    made.map_err(|e| TestbedError::file("create a folder in", parent, e))
 }
 
 /// Removes the leftovers of testbeds that are no longer running, and returns their names.
 ///
 /// # Errors
 /// Fails if the namespaces cannot be listed.
-pub fn clean_up_orphans() -> Result<Vec<String>, BedError> {
+pub fn clean_up_orphans() -> Result<Vec<String>, TestbedError> {
     clean_up(&|id| !Path::new(&format!("/proc/{id}")).exists())
 }
 
@@ -49,7 +49,7 @@ pub fn clean_up_own() {
     let _ = clean_up(&|id| id == process::id());
 }
 
-fn clean_up(applies: &dyn Fn(u32) -> bool) -> Result<Vec<String>, BedError> {
+fn clean_up(applies: &dyn Fn(u32) -> bool) -> Result<Vec<String>, TestbedError> {
     let listed = run("ip", &["netns", "list"])?;
     let names = listed.lines().filter_map(|line| line.split_whitespace().next());
     let mut removed = Vec::new();

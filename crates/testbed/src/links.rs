@@ -4,15 +4,15 @@
 //! Each link is captured at its far end, and only in the direction that its host sends. The
 //! captures therefore hold each frame once, and the port identifies the sender.
 
-use crate::bed::Bed;
+use crate::bed::Testbed;
 use crate::capture::{Capture, CaptureFile, read_frames};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::frame::{Content, Frame, Ipv4, parse_ethernet, parse_ipv4};
 use crate::peers::far_end;
 use crate::process::at_once;
 use crate::time::Wall;
 use crate::topology::{COMMON, member_inside_mac};
-use crate::wire::{OutsideWire, Sender, Tap};
+use crate::wire::{OutsideAnalysis, Sender, Tap};
 use std::fs;
 use std::net::Ipv4Addr;
 
@@ -46,11 +46,11 @@ impl EveryLink {
     ///
     /// # Errors
     /// Fails if a capture does not start.
-    pub fn start(bed: &Bed, clients: u8) -> Result<Self, BedError> {
+    pub fn start(bed: &Testbed, clients: u8) -> Result<Self, TestbedError> {
         let links = links_of(bed, clients);
         let ends: Vec<String> = links.iter().map(|(.., end)| end.clone()).collect();
         let folder = bed.memory_path("links");
-        fs::create_dir_all(&folder).map_err(|e| BedError::file("create", &folder, e))?;
+        fs::create_dir_all(&folder).map_err(|e| TestbedError::file("create", &folder, e))?;
         for member in &bed.topology.members {
             member.run(&["ethtool", "-K", "mgmt", "tso", "off", "gso", "off"])?;
         }
@@ -65,12 +65,12 @@ impl EveryLink {
     ///
     /// # Errors
     /// Fails if a capture is or may be incomplete.
-    pub fn finish(self) -> Result<Links, BedError> {
+    pub fn finish(self) -> Result<Links, TestbedError> {
         let finish = |(wire, sender, capture): (Wire, Sender, Capture)| {
             let file: CaptureFile = capture.finish()?;
             if file.dropped_frames > 0 {
                 let detail = format!("{} frames are missing", file.dropped_frames);
-                return Err(BedError::Capture { path: file.path, detail });
+                return Err(TestbedError::Capture { path: file.path, detail });
             }
             Ok((wire, Tap { sender, file }))
         };
@@ -80,7 +80,7 @@ impl EveryLink {
 }
 
 /// Returns the network, sender and far-end device of every link.
-fn links_of(bed: &Bed, clients: u8) -> Vec<(Wire, Sender, String)> {
+fn links_of(bed: &Testbed, clients: u8) -> Vec<(Wire, Sender, String)> {
     let clients = (1..=clients).map(|n| (Wire::Outside, Sender::Client, far_end(n)));
     let members = (1..).take(bed.topology.members.len()).flat_map(|n| {
         let link = |wire, end: &str| (wire, Sender::Member(n), format!("m{n}-{end}"));
@@ -102,9 +102,9 @@ impl Links {
     ///
     /// # Errors
     /// Fails if a capture cannot be read.
-    pub fn outside(&self) -> Result<OutsideWire, BedError> {
+    pub fn outside(&self) -> Result<OutsideAnalysis, TestbedError> {
         let outside = self.of(Wire::Outside).cloned().collect::<Vec<_>>();
-        OutsideWire::read(&outside)
+        OutsideAnalysis::read(&outside)
     }
 
     /// Returns the captures of one network.
@@ -116,7 +116,7 @@ impl Links {
     ///
     /// # Errors
     /// Fails if a capture cannot be read.
-    pub fn inner_packets(&self, wire: Wire) -> Result<Vec<InnerPacket>, BedError> {
+    pub fn inner_packets(&self, wire: Wire) -> Result<Vec<InnerPacket>, TestbedError> {
         let mut packets = Vec::new();
         for tap in self.of(wire) {
             read_frames(&tap.file.path, |at, frame| {
@@ -131,11 +131,11 @@ impl Links {
     ///
     /// # Errors
     /// Fails if a file cannot be read.
-    pub fn bytes_of(&self, wire: Wire, sender: Sender) -> Result<Vec<u8>, BedError> {
+    pub fn bytes_of(&self, wire: Wire, sender: Sender) -> Result<Vec<u8>, TestbedError> {
         let mut bytes = Vec::new();
         for tap in self.of(wire).filter(|tap| tap.sender == sender) {
             let path = &tap.file.path;
-            bytes.extend(fs::read(path).map_err(|e| BedError::file("read", path, e))?);
+            bytes.extend(fs::read(path).map_err(|e| TestbedError::file("read", path, e))?);
         }
         Ok(bytes)
     }
@@ -150,7 +150,7 @@ impl Links {
         wire: Wire,
         sender: Sender,
         destination: Ipv4Addr,
-    ) -> Result<Vec<(Wall, usize)>, BedError> {
+    ) -> Result<Vec<(Wall, usize)>, TestbedError> {
         let mut frames = Vec::new();
         for tap in self.of(wire).filter(|tap| tap.sender == sender) {
             read_frames(&tap.file.path, |at, frame| {
@@ -193,7 +193,7 @@ impl InnerPacket {
     fn parse(at: Wall, sender: Sender, frame: &[u8]) -> Option<Self> {
         let Some(Frame::Ipv4(outer)) = parse_ethernet(frame) else { return None };
         let to = *frame.first_chunk()?;
-        let marked = in_mark(frame).and_then(parse_ipv4);
+        let marked = gue_payload(frame).and_then(parse_ipv4);
         let packet = marked.as_ref().unwrap_or(&outer);
         let (client, from_client) = ends(packet)?;
         let tcp = matches!(packet.content, Content::Tcp { .. });
@@ -219,7 +219,7 @@ fn ends(packet: &Ipv4) -> Option<(Ipv4Addr, bool)> {
 
 /// Returns the inner packet of a GUE frame: IPv4 without options, UDP, then a variable-length GUE
 /// variant 0 header.
-fn in_mark(frame: &[u8]) -> Option<&[u8]> {
+fn gue_payload(frame: &[u8]) -> Option<&[u8]> {
     let udp = frame.get(14 + 20..)?;
     let is_udp = frame.get(14) == Some(&0x45) && frame.get(14 + 9) == Some(&17);
     let gue = udp.get(8..).filter(|_| is_udp && udp.get(2..4) == Some(&MARK_PORT))?;

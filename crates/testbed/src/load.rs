@@ -12,9 +12,9 @@
 mod count;
 mod traffic;
 
-use crate::bed::{Bed, BedOptions};
+use crate::bed::{Testbed, TestbedOptions};
 use crate::capture::read_frames;
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::namespace::Namespace;
 use crate::peer::{Connection, StrongSwan};
@@ -112,7 +112,7 @@ pub struct Lab {
     _client: StrongSwan,
     cluster: Cluster,
     router: Namespace,
-    bed: Bed,
+    bed: Testbed,
 }
 
 impl Lab {
@@ -120,8 +120,8 @@ impl Lab {
     ///
     /// # Errors
     /// Fails if the testbed fails or Holdfast does not start.
-    pub fn build(programs: &Programs, profile: Profile) -> Result<Self, BedError> {
-        let bed = Bed::build(&BedOptions {
+    pub fn build(programs: &Programs, profile: Profile) -> Result<Self, TestbedError> {
+        let bed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: 1 << 20,
             limit_bytes_per_s: 1 << 20,
@@ -143,7 +143,7 @@ impl Lab {
         Ok(lab)
     }
 
-    fn count_everywhere(&self) -> Result<(), BedError> {
+    fn count_everywhere(&self) -> Result<(), TestbedError> {
         let (answer, request) =
             (format!("udp sport {SERVICE_PORT}"), format!("udp dport {SERVICE_PORT}"));
         let client = &self.bed.topology.client;
@@ -162,7 +162,7 @@ impl Lab {
     }
 
     /// Returns the number of packets received from the tunnel so far, by receiver.
-    fn received(&self, way: Way) -> Result<BTreeMap<String, u64>, BedError> {
+    fn received(&self, way: Way) -> Result<BTreeMap<String, u64>, TestbedError> {
         let count = |name: String, host| Ok((name, counted(host, At::Arrival)?));
         match way {
             Way::Answers => {
@@ -180,7 +180,7 @@ impl Lab {
     ///
     /// # Errors
     /// Fails if no traffic passes, or if traffic does not resume after the owner is killed.
-    pub fn measure(&mut self, load: &Load) -> Result<Outcome, BedError> {
+    pub fn measure(&mut self, load: &Load) -> Result<Outcome, TestbedError> {
         let owner = self.cluster.wait_until_ready(PATIENCE)?;
         let (sent, received) = (self.sent(load.way)?, self.received(load.way)?);
         let dropped = self.drop_reasons();
@@ -218,7 +218,7 @@ impl Lab {
     }
 
     /// Starts the generator and waits until its first packets have passed through the tunnel.
-    fn start_generator(&self, load: &Load) -> Result<Generator, BedError> {
+    fn start_generator(&self, load: &Load) -> Result<Generator, TestbedError> {
         let host = self.sender(load.way);
         // Resolve the next hop first, or packets waiting for ARP would overflow the neighbour
         // queue.
@@ -234,12 +234,12 @@ impl Lab {
         Ok(generator)
     }
 
-    fn sent(&self, way: Way) -> Result<u64, BedError> {
+    fn sent(&self, way: Way) -> Result<u64, TestbedError> {
         counted(self.sender(way), At::Departure)
     }
 
     /// Waits until packets stop arriving, and returns the received counts.
-    fn wait_for_silence(&self, way: Way) -> Result<BTreeMap<String, u64>, BedError> {
+    fn wait_for_silence(&self, way: Way) -> Result<BTreeMap<String, u64>, TestbedError> {
         wait_until("the last packet", PATIENCE, || {
             let received = self.received(way)?;
             let_pass(SILENCE)?;
@@ -248,7 +248,7 @@ impl Lab {
     }
 
     /// Kills the owner and waits until probe replies resume.
-    fn kill(&mut self, owner: u8, prober: &Prober) -> Result<(), BedError> {
+    fn kill(&mut self, owner: u8, prober: &Prober) -> Result<(), TestbedError> {
         self.cluster.kill(owner)?;
         let answered = prober.answered();
         wait_until("answers after the owner's death", PATIENCE, || {
@@ -280,7 +280,7 @@ fn since(now: &BTreeMap<String, u64>, before: &BTreeMap<String, u64>) -> BTreeMa
     now.iter().map(grown).collect()
 }
 
-fn mean_frame_bits(frames: &Path) -> Result<u64, BedError> {
+fn mean_frame_bits(frames: &Path) -> Result<u64, TestbedError> {
     let (mut count, mut octets) = (0, 0);
     read_frames(frames, |_, frame| {
         count += 1;

@@ -12,8 +12,8 @@ mod monitor;
 
 pub use card::{Card, Side};
 
-use crate::bed::Bed;
-use crate::error::BedError;
+use crate::bed::Testbed;
+use crate::error::TestbedError;
 use crate::member::Cluster;
 use crate::namespace::Namespace;
 use crate::process::{Process, finish, run};
@@ -62,12 +62,12 @@ impl Machine {
     /// # Errors
     /// Fails if the image cannot be built or QEMU does not start.
     pub fn start(
-        bed: &Bed,
+        bed: &Testbed,
         cluster: &Cluster,
         number: u8,
         cards: &[Card],
         source: (&Path, &Path),
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         Self::start_with(bed, cluster, number, cards, source, |_| Ok(()))
     }
 
@@ -76,13 +76,13 @@ impl Machine {
     /// # Errors
     /// Fails if the image cannot be built or changed, or QEMU does not start.
     pub fn start_with(
-        bed: &Bed,
+        bed: &Testbed,
         cluster: &Cluster,
         number: u8,
         cards: &[Card],
         (root, programs): (&Path, &Path),
-        change: impl FnOnce(&Path) -> Result<(), BedError>,
-    ) -> Result<Self, BedError> {
+        change: impl FnOnce(&Path) -> Result<(), TestbedError>,
+    ) -> Result<Self, TestbedError> {
         let folder = bed.folder(&format!("machine-{number}"));
         let slots = slots(cards);
         let [outside, inside] = addresses(&slots, None)?;
@@ -113,14 +113,14 @@ impl Machine {
     /// Fails if the machine has no such NICs or does not run the command.
     pub fn serve_through(
         &self,
-        bed: &Bed,
+        bed: &Testbed,
         cluster: &Cluster,
         card: Card,
         mtu: Option<u16>,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         let [outside, inside] = addresses(&self.slots, Some(card))?;
         let text = cluster.machine_configuration(bed, self.number, [&outside, &inside], mtu);
-        let lending = self.pair(card).filter(|_| card.is_lent());
+        let lending = self.pair(card).filter(|_| card.is_virtual_function());
         let lending: String = lending.map(|slot| slot.lending(self.number)).collect();
         self.serve_as(bed, &text, &lending)
     }
@@ -131,11 +131,11 @@ impl Machine {
     /// Fails if the machine has no such NICs or does not run the command.
     pub fn serve_with_queues(
         &self,
-        bed: &Bed,
+        bed: &Testbed,
         cluster: &Cluster,
         card: Card,
         queues: u16,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         let [outside, inside] = addresses(&self.slots, Some(card))?;
         let mut text = cluster.machine_configuration(bed, self.number, [&outside, &inside], None);
         for table in ["[outside]\n", "[inside]\n"] {
@@ -151,11 +151,11 @@ impl Machine {
     /// Fails if the machine has no such NICs or does not run the command.
     pub fn serve_through_bonds(
         &self,
-        bed: &Bed,
+        bed: &Testbed,
         cluster: &Cluster,
         cards: [Card; 2],
         options: &str,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         let [first, second] = cards.map(|card| addresses(&self.slots, Some(card)));
         let (first, second) = (first?, second?);
         let bond = |side: usize| {
@@ -169,7 +169,12 @@ impl Machine {
 
     /// Restarts the member with `configuration`, after running the script `cards` to prepare the
     /// NICs.
-    fn serve_as(&self, bed: &Bed, configuration: &str, cards: &str) -> Result<(), BedError> {
+    fn serve_as(
+        &self,
+        bed: &Testbed,
+        configuration: &str,
+        cards: &str,
+    ) -> Result<(), TestbedError> {
         // Start without blocking: the unit only counts as started once the member is healthy.
         let script = format!(
             "systemctl stop holdfastd; cat >/etc/holdfast/holdfast.toml <<'END'\n{configuration}\nEND\n\
@@ -182,7 +187,7 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if QEMU rejects the command.
-    pub fn plug(&self, card: Card, side: Side, is_in: bool) -> Result<(), BedError> {
+    pub fn plug(&self, card: Card, side: Side, is_in: bool) -> Result<(), TestbedError> {
         let state = if is_in { "on" } else { "off" };
         let order = format!("set_link {} {state}", card::wire(card, side));
         monitor::order(&self.monitor, &order).map(drop)
@@ -192,7 +197,7 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the machine does not run the command.
-    pub fn reset(&self, bed: &Bed, card: Card) -> Result<(), BedError> {
+    pub fn reset(&self, bed: &Testbed, card: Card) -> Result<(), TestbedError> {
         let scripts: Vec<String> = self.pair(card).map(Slot::reset).collect();
         self.run(bed, &scripts.join("; ")).map(drop)
     }
@@ -202,7 +207,7 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the machine does not respond.
-    pub fn was_told(&self, bed: &Bed, card: Card) -> Result<bool, BedError> {
+    pub fn was_told(&self, bed: &Testbed, card: Card) -> Result<bool, TestbedError> {
         let interrupts = self.run(bed, "grep vfio /proc/interrupts || true")?;
         let addresses: Vec<String> = self.pair(card).map(Slot::address).collect();
         let own = interrupts.lines().filter(|line| addresses.iter().any(|own| line.contains(own)));
@@ -222,7 +227,7 @@ impl Machine {
     ///
     /// # Errors
     /// Fails on timeout, or if QEMU has exited.
-    pub fn wait_until_up(&mut self, bed: &Bed) -> Result<(), BedError> {
+    pub fn wait_until_up(&mut self, bed: &Testbed) -> Result<(), TestbedError> {
         let up = wait_until("the machine to start", PATIENCE, || {
             self.process.expect_running()?;
             Ok(self.run(bed, "true").ok())
@@ -234,7 +239,7 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the login or the command fails.
-    pub fn run(&self, bed: &Bed, command: &str) -> Result<String, BedError> {
+    pub fn run(&self, bed: &Testbed, command: &str) -> Result<String, TestbedError> {
         let visitor: &Namespace = bed.topology.member(self.number)?;
         let mut words = self.visit();
         words.push(command.to_owned());
@@ -246,9 +251,9 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the login fails or there is not enough space.
-    pub fn send(&self, bed: &Bed, file: &Path, there: &str) -> Result<(), BedError> {
+    pub fn send(&self, bed: &Testbed, file: &Path, there: &str) -> Result<(), TestbedError> {
         const DEVICE: &str = "/dev/disk/by-id/virtio-stick";
-        let write = |e| BedError::file("write", &self.stick, e);
+        let write = |e| TestbedError::file("write", &self.stick, e);
         let mut stick = File::options().write(true).open(&self.stick).map_err(write)?;
         let length = File::open(file).and_then(|mut file| io::copy(&mut file, &mut stick));
         let length = length.map_err(write)?;
@@ -284,7 +289,7 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if QEMU rejects a command or cannot resume.
-    pub fn rewind(&mut self, bed: &Bed) -> Result<(), BedError> {
+    pub fn rewind(&mut self, bed: &Testbed) -> Result<(), TestbedError> {
         let memory = self.monitor.with_extension("memory");
         let file = memory.display();
         // Raise the bandwidth limit: most of the time is spent writing a gigabyte of memory.
@@ -315,11 +320,11 @@ impl Machine {
 }
 
 /// Writes the machine's management network configuration and its authorized SSH key.
-fn write_access(folder: &Path, key: &Path, number: u8) -> Result<(), BedError> {
+fn write_access(folder: &Path, key: &Path, number: u8) -> Result<(), TestbedError> {
     let path = key.display().to_string();
     run("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &path])?;
     let public = key.with_extension("pub");
-    let write = |e| BedError::file("write", folder, e);
+    let write = |e| TestbedError::file("write", folder, e);
     fs::copy(public, folder.join("authorized_keys")).map_err(write)?;
     let address = management_address(number);
     let own = format!("Path=pci-0000:00:{MANAGEMENT_SLOT:02x}.0*");
@@ -331,9 +336,9 @@ fn write_access(folder: &Path, key: &Path, number: u8) -> Result<(), BedError> {
 }
 
 /// Returns the PCI addresses of the NIC pair of model `card`, or of the first pair.
-fn addresses(slots: &[[Slot; 2]], card: Option<Card>) -> Result<[String; 2], BedError> {
+fn addresses(slots: &[[Slot; 2]], card: Option<Card>) -> Result<[String; 2], TestbedError> {
     let wanted = |pair: &&[Slot; 2]| card.is_none_or(|card| pair.iter().all(|s| s.card == card));
-    let pair = slots.iter().find(wanted).ok_or_else(|| BedError::Answer {
+    let pair = slots.iter().find(wanted).ok_or_else(|| TestbedError::Answer {
         program: EMULATOR.to_owned(),
         detail: format!("the machine has no card {card:?}"),
     })?;

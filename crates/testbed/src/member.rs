@@ -3,8 +3,8 @@
 
 mod configuration;
 
-use crate::bed::Bed;
-use crate::error::BedError;
+use crate::bed::Testbed;
+use crate::error::TestbedError;
 use crate::follower::Delivery;
 use crate::process::{Process, finish, finish_with};
 use crate::time::Wall;
@@ -54,7 +54,7 @@ impl Programs {
     ///
     /// # Errors
     /// Fails if no directory is given and the binaries are not found.
-    pub fn in_folder_or_found(folder: Option<&Path>) -> Result<Self, BedError> {
+    pub fn in_folder_or_found(folder: Option<&Path>) -> Result<Self, TestbedError> {
         folder.map_or_else(Self::find, |folder| Ok(Self::in_folder(folder)))
     }
 
@@ -63,7 +63,7 @@ impl Programs {
     ///
     /// # Errors
     /// Fails if the binaries are not there.
-    pub fn find() -> Result<Self, BedError> {
+    pub fn find() -> Result<Self, TestbedError> {
         let named = std::env::var_os(PROGRAMS_VARIABLE).map(PathBuf::from);
         let own = std::env::current_exe().ok();
         let beside = own.and_then(|path| path.parent().map(Path::to_owned));
@@ -72,7 +72,7 @@ impl Programs {
         if programs.holdfastd.exists() && programs.holdfast.exists() {
             return Ok(programs);
         }
-        Err(BedError::Answer {
+        Err(TestbedError::Answer {
             program: "holdfastd".to_owned(),
             detail: format!("is not in {}; set {PROGRAMS_VARIABLE}", folder.display()),
         })
@@ -167,7 +167,7 @@ impl Status {
 
     /// Returns whether every member other than witnesses reports itself as healthy: its links are
     /// up, its workers are polling, and it has prepared every SA.
-    pub fn all_fit(&self) -> bool {
+    pub fn all_healthy(&self) -> bool {
         let members = self.0.pointer("/cluster/members").and_then(Value::as_array);
         let text =
             |member: &Value, name| member.get(name).and_then(Value::as_str).map(str::to_owned);
@@ -198,7 +198,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the `holdfast` CLI fails.
-    pub fn prepare(bed: &Bed, options: ClusterOptions) -> Result<Self, BedError> {
+    pub fn prepare(bed: &Testbed, options: ClusterOptions) -> Result<Self, TestbedError> {
         Self::prepare_with(bed, options, &[], None)
     }
 
@@ -208,36 +208,36 @@ impl Cluster {
     /// # Errors
     /// Fails if the `holdfast` CLI fails.
     pub fn prepare_with_witness(
-        bed: &Bed,
+        bed: &Testbed,
         options: ClusterOptions,
         witness: u8,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         Self::prepare_with(bed, options, &[witness], None)
     }
 
-    /// Like [`Self::prepare`], for targets that run [`crate::follower::Followers`].
+    /// Like [`Self::prepare`], for targets that run [`crate::follower::TargetAgents`].
     ///
     /// # Errors
     /// Fails if the `holdfast` CLI fails.
     pub fn prepare_with_followers(
-        bed: &Bed,
+        bed: &Testbed,
         options: ClusterOptions,
         delivery: Delivery,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         Self::prepare_with(bed, options, &[], Some(delivery))
     }
 
     /// Like [`Self::prepare`], but with any number of witnesses. If `delivery` is set, the members
-    /// are configured for targets that run [`crate::follower::Followers`].
+    /// are configured for targets that run [`crate::follower::TargetAgents`].
     ///
     /// # Errors
     /// Fails if the `holdfast` CLI fails.
     pub fn prepare_with(
-        bed: &Bed,
+        bed: &Testbed,
         options: ClusterOptions,
         witnesses: &[u8],
         delivery: Option<Delivery>,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let folder = bed.folder("cluster");
         let members = (1..).take(bed.topology.members.len());
         let witnesses = witnesses.to_vec();
@@ -250,15 +250,15 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn make_certificates(&self, members: usize) -> Result<(), BedError> {
+    fn make_certificates(&self, members: usize) -> Result<(), TestbedError> {
         let mut command = Command::new(&self.options.programs.holdfast);
         command.args(["cluster", "init", "--members", &members.to_string(), "--dir"]);
         finish("holdfast cluster init", command.arg(&self.folder), None).map(drop)
     }
 
-    fn configure(&self, bed: &Bed, number: u8) -> Result<Member, BedError> {
+    fn configure(&self, bed: &Testbed, number: u8) -> Result<Member, TestbedError> {
         let folder = bed.folder(&format!("m{number}"));
-        let write = |e| BedError::file("prepare", &folder, e);
+        let write = |e| TestbedError::file("prepare", &folder, e);
         fs::create_dir_all(&folder).map_err(write)?;
         let config = folder.join("holdfast.toml");
         let socket = bed.memory_path(&format!("m{number}.socket"));
@@ -278,10 +278,11 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a file cannot be read or written.
-    pub fn change_settings(&self, change: impl Fn(&str) -> String) -> Result<(), BedError> {
+    pub fn change_settings(&self, change: impl Fn(&str) -> String) -> Result<(), TestbedError> {
         for Member { config, .. } in &self.members {
-            let text = fs::read_to_string(config).map_err(|e| BedError::file("read", config, e))?;
-            fs::write(config, change(&text)).map_err(|e| BedError::file("write", config, e))?;
+            let text =
+                fs::read_to_string(config).map_err(|e| TestbedError::file("read", config, e))?;
+            fs::write(config, change(&text)).map_err(|e| TestbedError::file("write", config, e))?;
         }
         Ok(())
     }
@@ -296,7 +297,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the daemon cannot start.
-    pub fn start(&mut self, bed: &Bed, number: u8) -> Result<(), BedError> {
+    pub fn start(&mut self, bed: &Testbed, number: u8) -> Result<(), TestbedError> {
         self.start_under(bed, number, &[])
     }
 
@@ -304,7 +305,12 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the daemon cannot start.
-    pub fn start_under(&mut self, bed: &Bed, number: u8, way: &[&str]) -> Result<(), BedError> {
+    pub fn start_under(
+        &mut self,
+        bed: &Testbed,
+        number: u8,
+        way: &[&str],
+    ) -> Result<(), TestbedError> {
         let namespace = bed.topology.member(number)?;
         let log = self.log(number);
         let holdfastd = self.options.programs.holdfastd.clone();
@@ -324,10 +330,10 @@ impl Cluster {
     /// Fails if a guardian cannot start or is not ready within `limit`.
     pub fn set_guardians(
         &mut self,
-        bed: &Bed,
+        bed: &Testbed,
         wanted: bool,
         limit: Duration,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         let holdfast = self.options.programs.holdfast.clone();
         for number in self.numbers() {
             let (namespace, log) = (bed.topology.member(number)?, self.guardian_log(number));
@@ -369,7 +375,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if there is no such member.
-    pub fn kill_guardian(&mut self, number: u8) -> Result<(), BedError> {
+    pub fn kill_guardian(&mut self, number: u8) -> Result<(), TestbedError> {
         self.member(number).map(|member| drop(member.guardian.take()))
     }
 
@@ -382,7 +388,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a daemon cannot start.
-    pub fn start_all(&mut self, bed: &Bed) -> Result<(), BedError> {
+    pub fn start_all(&mut self, bed: &Testbed) -> Result<(), TestbedError> {
         let all = self.numbers();
         all.into_iter().try_for_each(|number| self.start(bed, number))
     }
@@ -391,7 +397,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if there is no such member or it is not running.
-    pub fn kill(&mut self, number: u8) -> Result<Wall, BedError> {
+    pub fn kill(&mut self, number: u8) -> Result<Wall, TestbedError> {
         let member = self.member(number)?;
         let process = member.process.as_mut().filter(|process| process.id() > 0);
         let process = process.ok_or_else(|| no_member(number))?;
@@ -405,7 +411,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if there is no such member or it is not running.
-    pub fn signal(&mut self, number: u8, signal: Signal) -> Result<Wall, BedError> {
+    pub fn signal(&mut self, number: u8, signal: Signal) -> Result<Wall, TestbedError> {
         let process = self.member(number)?.process.as_mut().ok_or_else(|| no_member(number))?;
         let at = Wall::now();
         process.signal(signal);
@@ -418,7 +424,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the member is not running, the command fails, or the member is still running after
     /// `ENDING_LIMIT`.
-    pub fn end_by(&mut self, number: u8, command: &str) -> Result<Wall, BedError> {
+    pub fn end_by(&mut self, number: u8, command: &str) -> Result<Wall, TestbedError> {
         let id = self.process_id(number).ok_or_else(|| no_member(number))?;
         let at = Wall::now();
         finish(command, Command::new("sh").args(["-c", command, "sh", &id.to_string()]), None)?;
@@ -437,7 +443,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if there is no such member or it has no process.
-    pub fn freeze(&mut self, number: u8, frozen: bool) -> Result<Wall, BedError> {
+    pub fn freeze(&mut self, number: u8, frozen: bool) -> Result<Wall, TestbedError> {
         self.signal(number, if frozen { Signal::STOP } else { Signal::CONT })
     }
 
@@ -445,7 +451,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the member does not respond or the output is not JSON.
-    pub fn status(&self, number: u8) -> Result<Status, BedError> {
+    pub fn status(&self, number: u8) -> Result<Status, TestbedError> {
         self.ask(number, &["status"]).map(Status)
     }
 
@@ -455,7 +461,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the CLI fails or its output is not JSON.
-    pub fn ask(&self, number: u8, request: &[&str]) -> Result<Value, BedError> {
+    pub fn ask(&self, number: u8, request: &[&str]) -> Result<Value, TestbedError> {
         let member = self.members.iter().find(|member| member.number == number);
         let member = member.ok_or_else(|| no_member(number))?;
         let mut command = Command::new(&self.options.programs.holdfast);
@@ -463,7 +469,7 @@ impl Cluster {
         let order = request.first() == Some(&"handover");
         let well: &[i32] = if order { &[0] } else { &[0, EXIT_DEGRADED] };
         let answer = finish_with("holdfast", &mut command, None, well)?;
-        serde_json::from_str(&answer).map_err(|e| BedError::Answer {
+        serde_json::from_str(&answer).map_err(|e| TestbedError::Answer {
             program: format!("holdfast {}", request.join(" ")),
             detail: format!("{e}: {answer}"),
         })
@@ -479,7 +485,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if that does not happen within `limit`, or a member has exited.
-    pub fn wait_for_owner(&mut self, limit: Duration) -> Result<u8, BedError> {
+    pub fn wait_for_owner(&mut self, limit: Duration) -> Result<u8, TestbedError> {
         let found = wait_until("one owner that all members know", limit, || {
             self.expect_running()?;
             let running = self.running();
@@ -500,7 +506,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if that does not happen within `limit`, or a member has exited.
-    pub fn wait_until_ready(&mut self, limit: Duration) -> Result<u8, BedError> {
+    pub fn wait_until_ready(&mut self, limit: Duration) -> Result<u8, TestbedError> {
         let ready = wait_until("every member caught up and every SA takeover-ready", limit, || {
             self.expect_running()?;
             Ok(self.ready_owner().ok().flatten())
@@ -513,11 +519,11 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if that does not happen within `limit`, or a member has exited.
-    pub fn wait_until_warm(&mut self, limit: Duration) -> Result<u8, BedError> {
+    pub fn wait_until_warm(&mut self, limit: Duration) -> Result<u8, TestbedError> {
         let warm = wait_until("every member caught up and warm", limit, || {
             self.expect_running()?;
             let owner = self.ready_owner().ok().flatten();
-            Ok(owner.filter(|owner| self.status(*owner).is_ok_and(|status| status.all_fit())))
+            Ok(owner.filter(|owner| self.status(*owner).is_ok_and(|status| status.all_healthy())))
         });
         self.explain(warm)
     }
@@ -527,7 +533,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a member does not respond.
-    pub fn ready_owner(&self) -> Result<Option<u8>, BedError> {
+    pub fn ready_owner(&self) -> Result<Option<u8>, TestbedError> {
         let mut owner = None;
         for number in self.numbers() {
             owner = owner.or(self.status(number)?.owner());
@@ -548,7 +554,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails with the last log lines of a member that has exited.
-    pub fn expect_running(&mut self) -> Result<(), BedError> {
+    pub fn expect_running(&mut self) -> Result<(), TestbedError> {
         let started = self.members.iter_mut().filter_map(|member| member.process.as_mut());
         started.into_iter().try_for_each(Process::expect_running)
     }
@@ -557,17 +563,17 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if there is no such member.
-    pub fn bury(&mut self, number: u8) -> Result<(), BedError> {
+    pub fn bury(&mut self, number: u8) -> Result<(), TestbedError> {
         // Dropping the process reaps it.
         self.member(number).map(|member| member.process = None)
     }
 
     /// Adds the members' last log lines to a timeout error.
-    fn explain<T>(&self, result: Result<T, BedError>) -> Result<T, BedError> {
+    fn explain<T>(&self, result: Result<T, TestbedError>) -> Result<T, TestbedError> {
         result.map_err(|error| match error {
-            BedError::Timeout { what, waited_ms, .. } => {
+            TestbedError::Timeout { what, waited_ms, .. } => {
                 let hint = self.last_words(6);
-                BedError::Timeout { what, waited_ms, hint: format!("\n{hint}") }
+                TestbedError::Timeout { what, waited_ms, hint: format!("\n{hint}") }
             }
             other => other,
         })
@@ -608,7 +614,7 @@ impl Cluster {
         started.map(|member| member.number).collect()
     }
 
-    fn member(&mut self, number: u8) -> Result<&mut Member, BedError> {
+    fn member(&mut self, number: u8) -> Result<&mut Member, TestbedError> {
         let found = self.members.iter_mut().find(|member| member.number == number);
         found.ok_or_else(|| no_member(number))
     }
@@ -622,8 +628,11 @@ impl Drop for Cluster {
     }
 }
 
-fn no_member(number: u8) -> BedError {
-    BedError::Answer { program: "bed".to_owned(), detail: format!("member {number} does not run") }
+fn no_member(number: u8) -> TestbedError {
+    TestbedError::Answer {
+        program: "bed".to_owned(),
+        detail: format!("member {number} does not run"),
+    }
 }
 
 #[cfg(test)]
@@ -644,12 +653,12 @@ mod tests {
         assert_eq!(full.child_sas(), (2, 1));
         let fit = |one: &str| {
             let members = r#"{"witness":false,"fitness":"fit"},{"witness":true,"fitness":""}"#;
-            status(&format!(r#"{{"cluster":{{"members":[{members},{one}]}}}}"#)).all_fit()
+            status(&format!(r#"{{"cluster":{{"members":[{members},{one}]}}}}"#)).all_healthy()
         };
         assert!(fit(r#"{"witness":false,"fitness":"fit"}"#));
         assert!(!fit(r#"{"witness":false,"fitness":"warming up"}"#));
         let empty = status(r#"{"cluster":{"owner":null}}"#);
-        assert!(!empty.all_fit());
+        assert!(!empty.all_healthy());
         assert_eq!((empty.owner(), empty.applied_index(), empty.child_sas()), (None, 0, (0, 0)));
     }
 }

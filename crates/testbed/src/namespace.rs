@@ -1,6 +1,6 @@
 //! Creates, enters and reliably removes network namespaces.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::leftovers::remove_namespace;
 use crate::process::{run, run_with_input};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -29,7 +29,7 @@ impl Namespace {
     ///
     /// # Errors
     /// Fails without root privileges, or if the name is taken.
-    pub fn create(name: &str) -> Result<Self, BedError> {
+    pub fn create(name: &str) -> Result<Self, TestbedError> {
         run("ip", &["netns", "add", name])?;
         let namespace = Self { name: name.to_owned() };
         let mut setting = vec!["netns", "exec", name, "sysctl", "-q", "-e", "-w"];
@@ -48,7 +48,7 @@ impl Namespace {
     ///
     /// # Errors
     /// Fails at the first command that fails. The remaining commands are not run.
-    pub fn links(&self, batch: &str) -> Result<(), BedError> {
+    pub fn links(&self, batch: &str) -> Result<(), TestbedError> {
         run_with_input("ip", &["-n", &self.name, "-batch", "-"], batch).map(drop)
     }
 
@@ -56,7 +56,7 @@ impl Namespace {
     ///
     /// # Errors
     /// Fails if the program fails.
-    pub fn run(&self, command_line: &[&str]) -> Result<String, BedError> {
+    pub fn run(&self, command_line: &[&str]) -> Result<String, TestbedError> {
         let mut arguments = vec!["netns", "exec", self.name.as_str()];
         arguments.extend(command_line);
         run("ip", &arguments)
@@ -71,16 +71,16 @@ impl Namespace {
         &self,
         name: &str,
         body: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<JoinHandle<io::Result<T>>, BedError> {
+    ) -> Result<JoinHandle<io::Result<T>>, TestbedError> {
         let handle = File::open(format!("/run/netns/{}", self.name))
-            .map_err(|e| BedError::io(format!("open namespace {}", self.name), e))?;
+            .map_err(|e| TestbedError::io(format!("open namespace {}", self.name), e))?;
         Builder::new()
             .name(name.to_owned())
             .spawn(move || {
                 move_into_link_name_space(handle.as_fd(), Some(LinkNameSpaceType::Network))?;
                 Ok(body())
             })
-            .map_err(|e| BedError::io(format!("start thread {name}"), e))
+            .map_err(|e| TestbedError::io(format!("start thread {name}"), e))
     }
 }
 

@@ -8,7 +8,7 @@
 //! out of their own tunnel, the daemon sets a fwmark on them, and its routing rule excludes that
 //! mark.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::process::{Process, finish, tail};
 use crate::topology::{CLIENT_INNER, COMMON};
@@ -105,7 +105,7 @@ impl StrongSwan {
         namespace: &Namespace,
         folder: &Path,
         connection: &Connection,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         Self::start_client_with(namespace, folder, connection, &Daemon::default())
     }
 
@@ -118,7 +118,7 @@ impl StrongSwan {
         folder: &Path,
         connection: &Connection,
         daemon: &Daemon,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         Self::start_with(namespace, folder, &client_configuration(connection), daemon)
     }
 
@@ -130,7 +130,7 @@ impl StrongSwan {
         namespace: &Namespace,
         folder: &Path,
         swanctl_conf: &str,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         Self::start_with(namespace, folder, swanctl_conf, &Daemon::default())
     }
 
@@ -143,8 +143,8 @@ impl StrongSwan {
         folder: &Path,
         swanctl_conf: &str,
         settings: &Daemon,
-    ) -> Result<Self, BedError> {
-        let io = |e| BedError::file("prepare", folder, e);
+    ) -> Result<Self, TestbedError> {
+        let io = |e| TestbedError::file("prepare", folder, e);
         prepare_folder(folder)?;
         let socket = format!("unix://{}", folder.join("vici.sock").display());
         let daemon =
@@ -168,7 +168,7 @@ impl StrongSwan {
         Ok(swan)
     }
 
-    fn wait_for_socket(&mut self) -> Result<(), BedError> {
+    fn wait_for_socket(&mut self) -> Result<(), TestbedError> {
         let socket = self.folder.join("vici.sock");
         wait_until("charon's control socket", Duration::from_secs(10), || {
             self.daemon.expect_running()?;
@@ -180,7 +180,7 @@ impl StrongSwan {
     ///
     /// # Errors
     /// Fails if swanctl reports a failure.
-    pub fn control(&self, arguments: &[&str]) -> Result<String, BedError> {
+    pub fn control(&self, arguments: &[&str]) -> Result<String, TestbedError> {
         let (Some((verb, rest)), socket) = (arguments.split_first(), self.folder.join("vici.sock"))
         else {
             return Ok(String::new());
@@ -199,7 +199,7 @@ impl StrongSwan {
     ///
     /// # Errors
     /// Fails if the negotiation fails.
-    pub fn initiate(&self) -> Result<String, BedError> {
+    pub fn initiate(&self) -> Result<String, TestbedError> {
         self.control(&["--initiate", "--child", "home", "--timeout", "20"])
     }
 
@@ -207,7 +207,7 @@ impl StrongSwan {
     ///
     /// # Errors
     /// Fails if there is nothing to rekey.
-    pub fn rekey_child(&self) -> Result<String, BedError> {
+    pub fn rekey_child(&self) -> Result<String, TestbedError> {
         self.control(&["--rekey", "--child", "home"])
     }
 
@@ -215,7 +215,7 @@ impl StrongSwan {
     ///
     /// # Errors
     /// Fails if there is nothing to rekey.
-    pub fn rekey_ike(&self) -> Result<String, BedError> {
+    pub fn rekey_ike(&self) -> Result<String, TestbedError> {
         self.control(&["--rekey", "--ike", "home"])
     }
 
@@ -223,7 +223,7 @@ impl StrongSwan {
     ///
     /// # Errors
     /// Fails if the peer does not answer.
-    pub fn terminate(&self) -> Result<String, BedError> {
+    pub fn terminate(&self) -> Result<String, TestbedError> {
         self.control(&["--terminate", "--ike", "home", "--timeout", "10"])
     }
 
@@ -231,7 +231,7 @@ impl StrongSwan {
     ///
     /// # Errors
     /// Fails if charon does not respond.
-    pub fn list(&self) -> Result<String, BedError> {
+    pub fn list(&self) -> Result<String, TestbedError> {
         self.control(&["--list-sas"])
     }
 
@@ -262,10 +262,10 @@ impl StrongSwan {
 }
 
 /// Creates the directories that swanctl reads.
-pub(crate) fn prepare_folder(folder: &Path) -> Result<(), BedError> {
+pub(crate) fn prepare_folder(folder: &Path) -> Result<(), TestbedError> {
     for name in SWANCTL_FOLDERS {
         let made = fs::create_dir_all(folder.join("swanctl").join(name));
-        made.map_err(|e| BedError::file("prepare", folder, e))?;
+        made.map_err(|e| TestbedError::file("prepare", folder, e))?;
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Additional strongSwan clients, each with its own host, identity, addresses and connection.
 //! Client 1 is the testbed's default client.
 
-use crate::bed::Bed;
-use crate::error::BedError;
+use crate::bed::Testbed;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::peer::{CLIENT_IDENTITY, Connection, Daemon, PRE_SHARED_KEY, StrongSwan};
 use crate::topology::{CLIENT_INNER, CLIENT_OUTER};
@@ -62,7 +62,7 @@ pub fn connection_tables(last: u8, settings: &str) -> String {
 ///
 /// # Errors
 /// Fails if the namespace or link cannot be created.
-pub fn join(bed: &Bed, number: u8) -> Result<Namespace, BedError> {
+pub fn join(bed: &Testbed, number: u8) -> Result<Namespace, TestbedError> {
     let mac = [0x02, 0x68, 0x66, 0x02, number, 0x01];
     let host = bed.topology.join_outside(&format!("client{number}"), outer(number), mac)?;
     host.links(&format!("addr add {}/32 dev lo\n", inner(number)))?;
@@ -89,11 +89,11 @@ impl Peer {
     /// # Errors
     /// Fails if the host cannot be created or strongSwan does not start.
     pub fn start(
-        bed: &Bed,
+        bed: &Testbed,
         number: u8,
         connection: &Connection,
         daemon: &Daemon,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let host = join(bed, number)?;
         let mut connection =
             Connection { identity: identity(number), inner: inner(number), ..connection.clone() };
@@ -109,7 +109,7 @@ impl Peer {
     ///
     /// # Errors
     /// Fails if the link state cannot be changed.
-    pub fn plug(&self, plugged: bool) -> Result<(), BedError> {
+    pub fn plug(&self, plugged: bool) -> Result<(), TestbedError> {
         let state = if plugged { "up" } else { "down" };
         self.host.links(&format!("link set outside {state}\n"))
     }

@@ -1,7 +1,7 @@
 //! The prober: sends one UDP echo probe per millisecond through the tunnel, and derives outages
 //! from the gaps between replies.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::time::Wall;
 use rustix::process::setpriority_process;
@@ -150,7 +150,7 @@ impl Prober {
     ///
     /// # Errors
     /// Fails if the thread cannot start.
-    pub fn start(namespace: &Namespace, server: SocketAddrV4) -> Result<Self, BedError> {
+    pub fn start(namespace: &Namespace, server: SocketAddrV4) -> Result<Self, TestbedError> {
         Self::start_paced(namespace, server, PROBE_INTERVAL)
     }
 
@@ -162,7 +162,7 @@ impl Prober {
         namespace: &Namespace,
         server: SocketAddrV4,
         interval: Duration,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         Self::start_with(namespace, server, interval, PROBE_BYTES)
     }
 
@@ -170,7 +170,7 @@ impl Prober {
     ///
     /// # Errors
     /// Fails if the thread cannot start.
-    pub fn start_large(namespace: &Namespace, server: SocketAddrV4) -> Result<Self, BedError> {
+    pub fn start_large(namespace: &Namespace, server: SocketAddrV4) -> Result<Self, TestbedError> {
         Self::start_with(namespace, server, LARGE_PROBE_INTERVAL, LARGE_PROBE_BYTES)
     }
 
@@ -179,7 +179,7 @@ impl Prober {
         server: SocketAddrV4,
         interval: Duration,
         bytes: usize,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let shared = Arc::new(Shared::default());
         let own = Arc::clone(&shared);
         let thread = namespace.spawn("prober", move || probe(&own, server, interval, bytes))?;
@@ -208,8 +208,8 @@ impl Prober {
     ///
     /// # Errors
     /// Fails if a prober thread failed.
-    pub fn finish(mut self) -> Result<ProbeLog, BedError> {
-        self.stop().map_err(|e| BedError::io("probe through the tunnel", e))?;
+    pub fn finish(mut self) -> Result<ProbeLog, TestbedError> {
+        self.stop().map_err(|e| TestbedError::io("probe through the tunnel", e))?;
         Ok(self.log())
     }
 

@@ -1,6 +1,6 @@
 //! Runs programs, either to completion or as background processes that are killed on drop.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsStr;
@@ -19,8 +19,8 @@ const STOP_LIMIT: Duration = Duration::from_secs(3);
 /// Runs a program to completion and returns its standard output.
 ///
 /// # Errors
-/// Returns [`BedError::Tool`] if the program cannot start or exits with a non-zero status.
-pub fn run(program: &str, arguments: &[&str]) -> Result<String, BedError> {
+/// Returns [`TestbedError::Tool`] if the program cannot start or exits with a non-zero status.
+pub fn run(program: &str, arguments: &[&str]) -> Result<String, TestbedError> {
     finish(program, Command::new(program).args(arguments), None)
 }
 
@@ -28,17 +28,25 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<String, BedError> {
 /// output.
 ///
 /// # Errors
-/// Returns [`BedError::Tool`] if the program cannot start, does not accept the input or exits with
+/// Returns [`TestbedError::Tool`] if the program cannot start, does not accept the input or exits with
 /// a non-zero status.
-pub fn run_with_input(program: &str, arguments: &[&str], input: &str) -> Result<String, BedError> {
+pub fn run_with_input(
+    program: &str,
+    arguments: &[&str],
+    input: &str,
+) -> Result<String, TestbedError> {
     finish(program, Command::new(program).args(arguments), Some(input))
 }
 
 /// Runs a prepared command to completion and returns its standard output.
 ///
 /// # Errors
-/// Returns [`BedError::Tool`] if the command cannot start or exits with a non-zero status.
-pub fn finish(name: &str, command: &mut Command, input: Option<&str>) -> Result<String, BedError> {
+/// Returns [`TestbedError::Tool`] if the command cannot start or exits with a non-zero status.
+pub fn finish(
+    name: &str,
+    command: &mut Command,
+    input: Option<&str>,
+) -> Result<String, TestbedError> {
     finish_with(name, command, input, &[0])
 }
 
@@ -46,14 +54,14 @@ pub fn finish(name: &str, command: &mut Command, input: Option<&str>) -> Result<
 /// `good_codes` counts as success.
 ///
 /// # Errors
-/// Returns [`BedError::Tool`] if the command cannot start or exits with another status.
+/// Returns [`TestbedError::Tool`] if the command cannot start or exits with another status.
 pub fn finish_with(
     name: &str,
     command: &mut Command,
     input: Option<&str>,
     good_codes: &[i32],
-) -> Result<String, BedError> {
-    let fault = |detail: String| BedError::Tool { program: name.to_owned(), detail };
+) -> Result<String, TestbedError> {
+    let fault = |detail: String| TestbedError::Tool { program: name.to_owned(), detail };
     // Use a separate process group, so that Ctrl-C reaches only the testbed, which then shuts
     // everything down cleanly.
     command.process_group(0).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -76,8 +84,8 @@ pub fn finish_with(
 /// ends.
 pub(crate) fn at_once<I: Send, T: Send>(
     items: impl IntoIterator<Item = I>,
-    step: impl Fn(I) -> Result<T, BedError> + Sync,
-) -> Result<Vec<T>, BedError> {
+    step: impl Fn(I) -> Result<T, TestbedError> + Sync,
+) -> Result<Vec<T>, TestbedError> {
     let step = &step;
     thread::scope(|scope| {
         let threads: Vec<_> =
@@ -112,13 +120,13 @@ impl Process {
         log: &Path,
         environment: &[(&str, &OsStr)],
         command_line: &[S],
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let output = File::options()
             .create(true)
             .append(true)
             .open(log)
-            .map_err(|e| BedError::file("create", log, e))?;
-        let errors = output.try_clone().map_err(|e| BedError::file("share", log, e))?;
+            .map_err(|e| TestbedError::file("create", log, e))?;
+        let errors = output.try_clone().map_err(|e| TestbedError::file("share", log, e))?;
         // Both `ip` and `setpriv` exec their command, so the child's process ID is the program's.
         let child = Command::new("ip")
             .args(["netns", "exec", namespace.name(), "setpriv", "--pdeathsig", "KILL", "--"])
@@ -129,7 +137,7 @@ impl Process {
             .stderr(errors)
             .process_group(0)
             .spawn()
-            .map_err(|e| BedError::Tool { program: name.to_owned(), detail: e.to_string() })?;
+            .map_err(|e| TestbedError::Tool { program: name.to_owned(), detail: e.to_string() })?;
         Ok(Self { name: name.to_owned(), log: log.to_owned(), child, ended: None })
     }
 
@@ -154,13 +162,13 @@ impl Process {
     /// Checks that the process is still running.
     ///
     /// # Errors
-    /// Returns [`BedError::Tool`] with the last log lines if the process has exited.
-    pub fn expect_running(&mut self) -> Result<(), BedError> {
+    /// Returns [`TestbedError::Tool`] with the last log lines if the process has exited.
+    pub fn expect_running(&mut self) -> Result<(), TestbedError> {
         if self.runs() {
             return Ok(());
         }
         let status = self.ended.map(|s| s.to_string()).unwrap_or_default();
-        Err(BedError::Tool {
+        Err(TestbedError::Tool {
             program: self.name.clone(),
             detail: format!("ended ({status}); its last words:\n{}", self.last_words(20)),
         })

@@ -2,7 +2,7 @@
 
 use crate::time::rounded;
 use crate::tool::counted;
-use crate::wire::ToldRepeat;
+use crate::wire::RepeatDetails;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -59,7 +59,7 @@ pub struct Report {
     pub repeated_frames: u64,
     /// The first few duplicates and repeated frames, with times, senders and missing neighbouring
     /// sequence numbers.
-    pub repeats: Vec<ToldRepeat>,
+    pub repeats: Vec<RepeatDetails>,
     /// Packets sent in cleartext on the outside network instead of through the tunnel.
     pub clear_packets_outside: u64,
     /// Packets from targets on the outside network, and replies that bypassed the members.

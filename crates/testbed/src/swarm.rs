@@ -9,7 +9,7 @@
 //!   Client 0 .. N (sans-I/O)  <-- by SPI --  ports 500 and 4500 of one outside host
 //! ```
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::topology::{COMMON, Topology};
 use crate::wait::{check_interrupt, wait_until};
@@ -128,7 +128,7 @@ impl Swarm {
     ///
     /// # Errors
     /// Fails if the namespace or the thread cannot be created.
-    pub fn join(topology: &Topology) -> Result<Self, BedError> {
+    pub fn join(topology: &Topology) -> Result<Self, TestbedError> {
         Self::join_at(topology, Pace::default())
     }
 
@@ -136,7 +136,7 @@ impl Swarm {
     ///
     /// # Errors
     /// Fails if the namespace or the thread cannot be created.
-    pub fn join_at(topology: &Topology, pace: Pace) -> Result<Self, BedError> {
+    pub fn join_at(topology: &Topology, pace: Pace) -> Result<Self, TestbedError> {
         Self::join_observed(topology, pace, |_, _| {})
     }
 
@@ -150,7 +150,7 @@ impl Swarm {
         topology: &Topology,
         pace: Pace,
         observer: impl FnMut(usize, &ChildSaParameters) + Send + 'static,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let namespace = topology.join_outside("swarm", SWARM, SWARM_MAC)?;
         let shared = Arc::new(Shared::default());
         let own = Arc::clone(&shared);
@@ -167,7 +167,7 @@ impl Swarm {
     /// # Errors
     /// Fails on interruption, or if no SA has been added for a while. The error includes the number
     /// of established peers.
-    pub fn grow_to(&mut self, count: usize) -> Result<(), BedError> {
+    pub fn grow_to(&mut self, count: usize) -> Result<(), TestbedError> {
         self.shared.wanted.store(count.min(PEERS_MAX), Ordering::Relaxed);
         let (mut newest, mut since) = (self.established(), Instant::now());
         while self.established() < count {
@@ -178,7 +178,7 @@ impl Swarm {
             }
             let ended = self.thread.as_ref().is_none_or(JoinHandle::is_finished);
             if since.elapsed() > STUCK || ended {
-                return Err(BedError::Timeout {
+                return Err(TestbedError::Timeout {
                     what: format!("{count} peers"),
                     waited_ms: u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX),
                     hint: format!("; {newest} are established"),
@@ -193,7 +193,7 @@ impl Swarm {
     ///
     /// # Errors
     /// Returns an error if that takes longer than `limit`, or on interruption.
-    pub fn rekey_all(&mut self, limit: Duration) -> Result<(), BedError> {
+    pub fn rekey_all(&mut self, limit: Duration) -> Result<(), TestbedError> {
         self.shared.rekeys.store(self.established(), Ordering::Relaxed);
         wait_until("the rekey of all peers", limit, || {
             Ok((self.shared.rekeys.load(Ordering::Relaxed) == 0).then_some(()))

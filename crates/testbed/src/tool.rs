@@ -1,6 +1,6 @@
 //! Utilities for the testbed's binaries: cleanup on panic, and writing results.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::leftovers::clean_up_own;
 use serde::Serialize;
 use std::fs;
@@ -27,8 +27,8 @@ pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
 /// # Errors
 /// Fails if the file cannot be written.
 #[allow(clippy::print_stdout, reason = "asked for")]
-pub fn write_json(path: &Path, findings: &impl Serialize) -> Result<(), BedError> {
-    let text = serde_json::to_string_pretty(findings).map_err(|e| BedError::Answer {
+pub fn write_json(path: &Path, findings: &impl Serialize) -> Result<(), TestbedError> {
+    let text = serde_json::to_string_pretty(findings).map_err(|e| TestbedError::Answer {
         program: "serde_json".to_owned(),
         detail: e.to_string(),
     })?;
@@ -43,9 +43,9 @@ pub fn write_json(path: &Path, findings: &impl Serialize) -> Result<(), BedError
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn write_file(path: &Path, text: &str) -> Result<(), BedError> {
+pub fn write_file(path: &Path, text: &str) -> Result<(), TestbedError> {
     if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).map_err(|e| BedError::file("create", folder, e))?;
+        fs::create_dir_all(folder).map_err(|e| TestbedError::file("create", folder, e))?;
     }
-    fs::write(path, text).map_err(|e| BedError::file("write", path, e))
+    fs::write(path, text).map_err(|e| TestbedError::file("write", path, e))
 }

@@ -3,7 +3,7 @@
 //! The outside and inside networks use documentation prefixes (RFC 5737), so a leaked packet cannot
 //! reach a real host.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::process::at_once;
 use std::fmt::Write;
@@ -140,7 +140,7 @@ impl Topology {
     ///
     /// # Errors
     /// Fails if a system operation fails. Everything created so far is then removed.
-    pub fn build(prefix: &str, size: Size) -> Result<Self, BedError> {
+    pub fn build(prefix: &str, size: Size) -> Result<Self, TestbedError> {
         let create = |name: String| Namespace::create(&format!("{prefix}{name}"));
         // The first namespace is created alone, because that may have to set up the directory of
         // all namespaces.
@@ -162,7 +162,7 @@ impl Topology {
     ///
     /// # Errors
     /// Fails if there is no such member.
-    pub fn member(&self, number: u8) -> Result<&Namespace, BedError> {
+    pub fn member(&self, number: u8) -> Result<&Namespace, TestbedError> {
         nth(&self.members, number, "member")
     }
 
@@ -170,7 +170,7 @@ impl Topology {
     ///
     /// # Errors
     /// Fails if there is no such target.
-    pub fn target(&self, number: u8) -> Result<&Namespace, BedError> {
+    pub fn target(&self, number: u8) -> Result<&Namespace, TestbedError> {
         nth(&self.targets, number, "target")
     }
 
@@ -184,7 +184,7 @@ impl Topology {
         name: &str,
         address: Ipv4Addr,
         mac: [u8; 6],
-    ) -> Result<Namespace, BedError> {
+    ) -> Result<Namespace, TestbedError> {
         self.join("outside", &format!("{name}-out"), name, address, mac)
     }
 
@@ -198,7 +198,7 @@ impl Topology {
         name: &str,
         address: Ipv4Addr,
         mac: [u8; 6],
-    ) -> Result<Namespace, BedError> {
+    ) -> Result<Namespace, TestbedError> {
         self.join("inside", &format!("{name}-in"), name, address, mac)
     }
 
@@ -213,7 +213,7 @@ impl Topology {
         name: &str,
         tap: &str,
         nat: Option<Ipv4Addr>,
-    ) -> Result<Namespace, BedError> {
+    ) -> Result<Namespace, TestbedError> {
         let (end, mac) = (format!("{name}-out"), [0x02, 0x68, 0x66, 0x02, 0x99, 0x02]);
         let namespace = Namespace::create(&format!("{}{name}", self.prefix()))?;
         let mut batch = self.link("outside", mac, &end);
@@ -244,7 +244,7 @@ impl Topology {
         &self,
         number: u8,
         cards: &[(&str, String)],
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         let namespace = self.member(number)?;
         let mut batch = String::new();
         for (wire, port) in (1..).zip(["outside", "inside", "mgmt"]) {
@@ -279,7 +279,7 @@ impl Topology {
         name: &str,
         address: Ipv4Addr,
         mac: [u8; 6],
-    ) -> Result<Namespace, BedError> {
+    ) -> Result<Namespace, TestbedError> {
         let namespace = Namespace::create(&format!("{}{name}", self.prefix()))?;
         let mut batch = self.link(wire, mac, end);
         let _ = writeln!(batch, "addr add {address}/24 dev {wire}");
@@ -289,7 +289,7 @@ impl Topology {
         Ok(namespace)
     }
 
-    fn connect_client(&self) -> Result<(), BedError> {
+    fn connect_client(&self) -> Result<(), TestbedError> {
         let mut batch = self.link("outside", CLIENT_MAC, "client-out");
         let _ = writeln!(batch, "addr add {CLIENT_OUTER}/24 dev outside");
         // The tunnel's source address: strongSwan finds it by the traffic selector.
@@ -301,7 +301,7 @@ impl Topology {
 
     /// Connects a member. Its data ports have no IP addresses, so all traffic on them comes from
     /// Holdfast and not from the kernel.
-    fn connect_member(&self, number: u8) -> Result<(), BedError> {
+    fn connect_member(&self, number: u8) -> Result<(), TestbedError> {
         let namespace = self.member(number)?;
         let ends = ["out", "in", "mgmt"].map(|end| format!("m{number}-{end}"));
         let [out, inner, mgmt] = &ends;
@@ -320,7 +320,7 @@ impl Topology {
 
     /// Connects a target. It holds the common address on its loopback interface without answering
     /// ARP for it, and routes the clients' inner network via the inside address.
-    fn connect_target(&self, number: u8) -> Result<(), BedError> {
+    fn connect_target(&self, number: u8) -> Result<(), TestbedError> {
         let namespace = self.target(number)?;
         let end = format!("t{number}-in");
         let mgmt = format!("t{number}-mgmt");
@@ -351,7 +351,7 @@ impl Topology {
     ///
     /// # Errors
     /// Fails if a system operation fails.
-    pub fn add_member_target(&self, number: u8) -> Result<(), BedError> {
+    pub fn add_member_target(&self, number: u8) -> Result<(), TestbedError> {
         let namespace = self.member(number)?;
         namespace.run(&[
             "sysctl",
@@ -390,7 +390,7 @@ impl Topology {
         )
     }
 
-    fn plug(&self, end: &str, bridge: &str) -> Result<(), BedError> {
+    fn plug(&self, end: &str, bridge: &str) -> Result<(), TestbedError> {
         self.wires.links(&format!("link set {end} master {bridge}\nlink set {end} up\n"))
     }
 }
@@ -416,13 +416,13 @@ fn bridges() -> String {
 
 /// Disables checksum and segmentation offloads. There is no NIC to finish the checksums, so DPDK's
 /// virtual ports would drop the frames: ping would work, but TCP would not.
-fn offloads_off(namespace: &Namespace, device: &str) -> Result<(), BedError> {
+fn offloads_off(namespace: &Namespace, device: &str) -> Result<(), TestbedError> {
     namespace.run(&["ethtool", "-K", device, "tx", "off", "tso", "off", "gso", "off"]).map(drop)
 }
 
 /// Disables only segmentation offloads. Members finish offloaded checksums, as they must on any
 /// virtual network, but cannot handle segments larger than a frame.
-fn long_segments_off(namespace: &Namespace, device: &str) -> Result<(), BedError> {
+fn long_segments_off(namespace: &Namespace, device: &str) -> Result<(), TestbedError> {
     namespace.run(&["ethtool", "-K", device, "tso", "off", "gso", "off"]).map(drop)
 }
 
@@ -430,13 +430,17 @@ fn long_segments_off(namespace: &Namespace, device: &str) -> Result<(), BedError
 /// stays in the sender's ring and is retried, and a capture at that end sees every attempt. The
 /// frames behind it would then be sent when the link returns, even if another member is the owner
 /// by then.
-fn queue_like_a_card(namespace: &Namespace, device: &str) -> Result<(), BedError> {
+fn queue_like_a_card(namespace: &Namespace, device: &str) -> Result<(), TestbedError> {
     namespace.run(&["tc", "qdisc", "add", "dev", device, "root", "pfifo"]).map(drop)
 }
 
-fn nth<'a>(namespaces: &'a [Namespace], number: u8, kind: &str) -> Result<&'a Namespace, BedError> {
+fn nth<'a>(
+    namespaces: &'a [Namespace],
+    number: u8,
+    kind: &str,
+) -> Result<&'a Namespace, TestbedError> {
     let index = usize::from(number).checked_sub(1);
-    index.and_then(|i| namespaces.get(i)).ok_or_else(|| BedError::Answer {
+    index.and_then(|i| namespaces.get(i)).ok_or_else(|| TestbedError::Answer {
         program: "bed".to_owned(),
         detail: format!("there is no {kind} {number}"),
     })

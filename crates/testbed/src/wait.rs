@@ -1,6 +1,6 @@
 //! Polls for conditions, and stops early when the user interrupts.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::sync::Arc;
 use std::sync::OnceLock;
@@ -24,15 +24,15 @@ fn interrupt_flag() -> &'static Arc<AtomicBool> {
     FLAG.get_or_init(Arc::default)
 }
 
-/// Turns SIGINT, SIGTERM and SIGHUP into [`BedError::Interrupted`] at the next wait, so that
+/// Turns SIGINT, SIGTERM and SIGHUP into [`TestbedError::Interrupted`] at the next wait, so that
 /// everything unwinds and every guard runs.
 ///
 /// # Errors
 /// Fails if a handler cannot be installed.
-pub fn catch_signals() -> Result<(), BedError> {
+pub fn catch_signals() -> Result<(), TestbedError> {
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(interrupt_flag()))
-            .map_err(|source| BedError::io("install a signal handler", source))?;
+            .map_err(|source| TestbedError::io("install a signal handler", source))?;
     }
     Ok(())
 }
@@ -40,21 +40,21 @@ pub fn catch_signals() -> Result<(), BedError> {
 /// Fails once the user has asked to stop.
 ///
 /// # Errors
-/// [`BedError::Interrupted`].
-pub fn check_interrupt() -> Result<(), BedError> {
-    if interrupt_flag().load(Ordering::Relaxed) { Err(BedError::Interrupted) } else { Ok(()) }
+/// [`TestbedError::Interrupted`].
+pub fn check_interrupt() -> Result<(), TestbedError> {
+    if interrupt_flag().load(Ordering::Relaxed) { Err(TestbedError::Interrupted) } else { Ok(()) }
 }
 
 /// Polls `condition` until it returns a value, for at most `limit`.
 ///
 /// # Errors
-/// Returns [`BedError::Timeout`] naming `what`, [`BedError::Interrupted`], or the condition's own
+/// Returns [`TestbedError::Timeout`] naming `what`, [`TestbedError::Interrupted`], or the condition's own
 /// error.
 pub fn wait_until<T>(
     what: &str,
     limit: Duration,
-    mut condition: impl FnMut() -> Result<Option<T>, BedError>,
-) -> Result<T, BedError> {
+    mut condition: impl FnMut() -> Result<Option<T>, TestbedError>,
+) -> Result<T, TestbedError> {
     let start = Instant::now();
     loop {
         check_interrupt()?;
@@ -63,7 +63,7 @@ pub fn wait_until<T>(
         }
         if start.elapsed() >= limit {
             let waited_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
-            return Err(BedError::Timeout {
+            return Err(TestbedError::Timeout {
                 what: what.to_owned(),
                 waited_ms,
                 hint: String::new(),
@@ -76,8 +76,8 @@ pub fn wait_until<T>(
 /// Sleeps for `duration`, for example to measure a baseline.
 ///
 /// # Errors
-/// Returns [`BedError::Interrupted`] if the user interrupts.
-pub fn let_pass(duration: Duration) -> Result<(), BedError> {
+/// Returns [`TestbedError::Interrupted`] if the user interrupts.
+pub fn let_pass(duration: Duration) -> Result<(), TestbedError> {
     let end = Instant::now() + duration;
     while Instant::now() < end {
         check_interrupt()?;

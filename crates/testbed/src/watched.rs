@@ -6,8 +6,8 @@
 //!   the swarm            any number of tunnels       -->                             ^  metrics clients
 //! ```
 
-use crate::bed::{Bed, BedOptions};
-use crate::error::BedError;
+use crate::bed::{Testbed, TestbedOptions};
+use crate::error::TestbedError;
 use crate::fetch::{Download, short_connections};
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::namespace::Namespace;
@@ -56,7 +56,7 @@ pub struct Watched {
     /// The members.
     pub cluster: Cluster,
     /// The testbed that everything runs on.
-    pub bed: Bed,
+    pub bed: Testbed,
 }
 
 impl Watched {
@@ -64,8 +64,8 @@ impl Watched {
     ///
     /// # Errors
     /// Fails if a system operation fails or a component does not start.
-    pub fn build(options: &WatchedOptions) -> Result<Self, BedError> {
-        let bed = Bed::build(&BedOptions {
+    pub fn build(options: &WatchedOptions) -> Result<Self, TestbedError> {
+        let bed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: FILE_BYTES,
             limit_bytes_per_s: PACE_BYTES_PER_S,
@@ -107,7 +107,7 @@ impl Watched {
     ///
     /// # Errors
     /// Fails if that namespace does not exist.
-    pub fn place(&self) -> Result<&Namespace, BedError> {
+    pub fn place(&self) -> Result<&Namespace, TestbedError> {
         self.bed.topology.member(1)
     }
 
@@ -121,7 +121,7 @@ impl Watched {
     ///
     /// # Errors
     /// Fails if a download cannot start or an exporter has exited.
-    pub fn be_busy(&mut self, time: Duration) -> Result<(), BedError> {
+    pub fn be_busy(&mut self, time: Duration) -> Result<(), TestbedError> {
         let begun = Instant::now();
         while begun.elapsed() < time {
             let second = begun.elapsed().as_secs();
@@ -146,7 +146,7 @@ impl Watched {
     ///
     /// # Errors
     /// Fails if no member takes over or the killed member does not rejoin.
-    pub fn fail_owner(&mut self) -> Result<u8, BedError> {
+    pub fn fail_owner(&mut self) -> Result<u8, TestbedError> {
         let killed = self.cluster.wait_until_warm(PATIENCE)?;
         self.cluster.kill(killed)?;
         self.cluster.bury(killed)?;

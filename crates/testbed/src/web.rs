@@ -1,6 +1,6 @@
 //! The services on each target: an nginx web server and a UDP echo server.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::probe::is_transient;
 use crate::process::Process;
@@ -36,9 +36,10 @@ impl Content {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn generate(folder: &Path, bytes: u64) -> Result<Self, BedError> {
+    pub fn generate(folder: &Path, bytes: u64) -> Result<Self, TestbedError> {
         let path = folder.join(LARGE_FILE);
-        let sha256 = write_noise(&path, bytes).map_err(|e| BedError::file("write", &path, e))?;
+        let sha256 =
+            write_noise(&path, bytes).map_err(|e| TestbedError::file("write", &path, e))?;
         Ok(Self { bytes, sha256 })
     }
 }
@@ -93,12 +94,12 @@ impl Target {
         files: &Path,
         folder: &Path,
         limit_bytes_per_s: u64,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let name = format!("target{number}");
-        fs::create_dir_all(folder).map_err(|e| BedError::file("create", folder, e))?;
+        fs::create_dir_all(folder).map_err(|e| TestbedError::file("create", folder, e))?;
         let configuration = folder.join("nginx.conf");
         fs::write(&configuration, nginx_configuration(&name, files, folder, limit_bytes_per_s))
-            .map_err(|e| BedError::file("write", &configuration, e))?;
+            .map_err(|e| TestbedError::file("write", &configuration, e))?;
         let command: [&std::ffi::OsStr; 7] = [
             "/usr/sbin/nginx".as_ref(),
             "-e".as_ref(),
@@ -115,7 +116,7 @@ impl Target {
         Ok(target)
     }
 
-    fn wait_until_serving(&mut self, namespace: &Namespace) -> Result<(), BedError> {
+    fn wait_until_serving(&mut self, namespace: &Namespace) -> Result<(), TestbedError> {
         wait_until("a target's services", Duration::from_secs(10), || {
             self.nginx.expect_running()?;
             let attempt = namespace.spawn("web check", || {
@@ -192,7 +193,7 @@ impl Echo {
     ///
     /// # Errors
     /// Fails if the thread cannot start. If the address cannot be bound, the thread exits.
-    pub fn start(namespace: &Namespace, address: SocketAddrV4) -> Result<Self, BedError> {
+    pub fn start(namespace: &Namespace, address: SocketAddrV4) -> Result<Self, TestbedError> {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = namespace.spawn("echo", move || echo(&stopped, address))?;

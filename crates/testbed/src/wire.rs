@@ -4,10 +4,10 @@
 
 mod repeats;
 
-pub use repeats::{Repeats, ToldRepeat};
+pub use repeats::{RepeatDetails, Repeats};
 
 use crate::capture::{CaptureFile, read_frames};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::frame::{Content, Esp, Frame, Ike, Ipv4, parse_ethernet, parse_ipv4};
 use crate::time::Wall;
 use crate::topology::{COMMON, INSIDE, is_member_mac, member_inside_mac};
@@ -69,7 +69,7 @@ pub struct IkeMessage {
 
 /// The analysis of the outside network's captures.
 #[derive(Debug, Default)]
-pub struct OutsideWire {
+pub struct OutsideAnalysis {
     /// ESP packets that reuse a sequence number or an IV under the same SPI.
     pub repeats: Repeats,
     /// Packets that should have been inside the tunnel.
@@ -93,12 +93,12 @@ pub struct OutsideWire {
     pub frames: u64,
 }
 
-impl OutsideWire {
+impl OutsideAnalysis {
     /// Reads the captures of every port of the outside network.
     ///
     /// # Errors
     /// Fails if a file cannot be read.
-    pub fn read(taps: &[Tap]) -> Result<Self, BedError> {
+    pub fn read(taps: &[Tap]) -> Result<Self, TestbedError> {
         let mut wire = Self::default();
         for tap in taps {
             read_frames(&tap.file.path, |at, frame| wire.take(at, tap.sender, frame))?;
@@ -270,7 +270,7 @@ fn is_from_target(packet: &Ipv4, sender: Sender) -> bool {
 
 /// The analysis of the packets that the targets send.
 #[derive(Debug, Default)]
-pub struct InsideWire {
+pub struct InsideAnalysis {
     /// Packets to the clients' inner network.
     pub answers: u64,
     /// Replies that were not addressed to a member's port, and so bypassed the owner.
@@ -279,12 +279,12 @@ pub struct InsideWire {
     pub answers_of_target: BTreeMap<u8, u64>,
 }
 
-impl InsideWire {
+impl InsideAnalysis {
     /// Reads the captures of the targets' ports.
     ///
     /// # Errors
     /// Fails if a file cannot be read.
-    pub fn read(taps: &[Tap], members: u8) -> Result<Self, BedError> {
+    pub fn read(taps: &[Tap], members: u8) -> Result<Self, TestbedError> {
         let mut wire = Self::default();
         for tap in taps {
             read_frames(&tap.file.path, |_, frame| wire.take(tap.sender, frame, members))?;
@@ -312,7 +312,7 @@ impl InsideWire {
 ///
 /// # Errors
 /// Fails if the file cannot be read.
-pub fn tcp_resets(file: &CaptureFile) -> Result<u64, BedError> {
+pub fn tcp_resets(file: &CaptureFile) -> Result<u64, TestbedError> {
     let mut resets = 0;
     read_frames(&file.path, |_, packet| {
         let content = parse_ipv4(packet).map(|packet| packet.content);

@@ -6,7 +6,7 @@ use holdfast_crypto::{
     IntegrityAlgorithm, Level,
 };
 
-use crate::{BURST, Candidate, Case, Direction, HEAD, ROOM, STRETCH, key_octets, timed};
+use crate::{BURST, Candidate, Case, Direction, HEAD, ROOM, STRETCH, key_bytes, timed};
 
 /// The lengths in bytes of the ESP header (SPI and sequence number) and of the IV.
 const BEFORE: usize = 8;
@@ -43,7 +43,7 @@ impl Ours {
 
     fn prepare(&mut self, case: Case) {
         let key =
-            |at| AeadKey::with_level(self.level, case.algorithm, &key_octets(case.algorithm, at));
+            |at| AeadKey::with_level(self.level, case.algorithm, &key_bytes(case.algorithm, at));
         self.keys = (0..case.sas).map(|at| key(at).expect("its length is right")).collect();
         let data = case.size.next_multiple_of(self.composition.alignment());
         let image = vec![0x5A; BEFORE + IV + data + self.composition.icv_len()];

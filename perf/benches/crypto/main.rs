@@ -99,7 +99,7 @@ trait Candidate {
     fn stretch(&mut self, case: Case) -> Vec<f64>;
 }
 
-fn key_octets(algorithm: AeadAlgorithm, index: usize) -> Vec<u8> {
+fn key_bytes(algorithm: AeadAlgorithm, index: usize) -> Vec<u8> {
     let mut key = vec![index as u8; algorithm.key_len()];
     key[0] = (index >> 8) as u8;
     key
@@ -161,7 +161,7 @@ impl Candidate for Ours {
         let Self { level, keys, packets, .. } = self;
         let packets = packets.get_or_insert_with(|| {
             let key =
-                |at| AeadKey::with_level(*level, case.algorithm, &key_octets(case.algorithm, at));
+                |at| AeadKey::with_level(*level, case.algorithm, &key_bytes(case.algorithm, at));
             *keys = (0..case.sas).map(|at| key(at).expect("the level is available")).collect();
             Packets::new(case, |at, data, tag| {
                 *tag = keys[at].seal_one(&NONCE, &AAD, data).expect("short");
@@ -234,7 +234,7 @@ impl Candidate for AwsLc {
                 AeadAlgorithm::ChaCha20Poly1305 => &CHACHA20_POLY1305,
                 _ => &AES_256_GCM,
             };
-            let key = |at| UnboundKey::new(algorithm, &key_octets(case.algorithm, at));
+            let key = |at| UnboundKey::new(algorithm, &key_bytes(case.algorithm, at));
             *keys = (0..case.sas).map(|at| LessSafeKey::new(key(at).expect("a key"))).collect();
             Packets::new(case, |at, data, tag| Self::seal(&keys[at], data, tag))
         });
@@ -372,12 +372,12 @@ impl Options {
 /// The measured time in nanoseconds of one AES round and of one carry-less multiplication, each
 /// over 512 bits.
 #[derive(Clone, Copy)]
-struct Units {
+struct InstructionTimes {
     aes_ns: f64,
     product_ns: f64,
 }
 
-impl Units {
+impl InstructionTimes {
     fn measure(ipsec_mb: &(&'static str, String)) -> Self {
         let answer = IpsecMb::start(ipsec_mb).ask("bound 0 0 0 0");
         let [aes, product]: [f64; 2] = answer.try_into().expect("two figures");
@@ -473,7 +473,12 @@ fn row(name: &'static str, size: usize) -> Row {
 
 /// Returns rows with this CPU's theoretical lower bound, which is independent of the direction and
 /// the number of SAs.
-fn bounds(algorithm: AeadAlgorithm, sizes: &[usize], units: Units, tsc: Tsc) -> Vec<Row> {
+fn bounds(
+    algorithm: AeadAlgorithm,
+    sizes: &[usize],
+    units: InstructionTimes,
+    tsc: Tsc,
+) -> Vec<Row> {
     let bound = |size: &usize| Row {
         implementation: Some("bound".to_owned()),
         cycles: Some([units.bound_ns(algorithm, *size) * tsc.mhz / 1000.0, f64::NAN, f64::NAN]),
@@ -485,7 +490,7 @@ fn bounds(algorithm: AeadAlgorithm, sizes: &[usize], units: Units, tsc: Tsc) -> 
 fn main() {
     let options = Options::read();
     let (clock_ns, tsc) = (clock_ns(), Tsc::of_this_machine());
-    let units = options.ipsec_mb.first().map(Units::measure);
+    let units = options.ipsec_mb.first().map(InstructionTimes::measure);
     println!("# {}, {} MHz TSC, {} rounds", clock::machine(), tsc.mhz, options.rounds);
     let mut rows = Vec::new();
     let mut add = |measured: Vec<Row>| {

@@ -137,7 +137,7 @@ struct Meeting {
 
 impl Meeting {
     /// Spins until all threads have reached this barrier.
-    fn meet(&self) {
+    fn barrier(&self) {
         let turn = self.arrivals.fetch_add(1, Ordering::AcqRel) / self.processors;
         while self.arrivals.load(Ordering::Acquire) < (turn + 1) * self.processors {
             std::hint::spin_loop();
@@ -168,7 +168,7 @@ impl Processor<'_> {
 
     fn round(&mut self, spread: Spread) -> Duration {
         self.halves.iter_mut().for_each(|half| half.fill(self.frames, spread));
-        self.meeting.meet();
+        self.meeting.barrier();
         let start = Instant::now();
         let (mut busy, mut last) = (Duration::ZERO, start);
         while !self.halves.iter().all(Half::is_done) {
@@ -180,7 +180,7 @@ impl Processor<'_> {
                 assert!((now - start).as_secs() < 10, "lost: {:?}", half.worker.counters());
             }
         }
-        self.meeting.meet();
+        self.meeting.barrier();
         self.halves.iter_mut().for_each(Half::collect);
         busy
     }
@@ -195,10 +195,10 @@ impl Processor<'_> {
         touch(pool);
         let own = touch(pool);
         std::mem::swap(&mut *place(self.number), pool);
-        self.meeting.meet();
+        self.meeting.barrier();
         std::mem::swap(&mut *place(self.number + 1), pool);
         let others = touch(pool);
-        self.meeting.meet();
+        self.meeting.barrier();
         others.saturating_sub(own)
     }
 }
@@ -208,7 +208,7 @@ impl Processor<'_> {
 fn touch(buffers: &mut [PooledBuf]) -> Duration {
     let start = Instant::now();
     for burst in buffers.chunks_mut(BURST) {
-        burst.iter().for_each(PooledBuf::approach_all);
+        burst.iter().for_each(PooledBuf::prefetch_all);
         burst.iter_mut().for_each(PooledBuf::touch);
     }
     start.elapsed()

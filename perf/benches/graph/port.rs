@@ -37,7 +37,7 @@ impl PooledBuf {
     }
 
     /// Prefetches the cache lines that [`touch`](Self::touch) writes to.
-    pub(crate) fn approach_all(&self) {
+    pub(crate) fn prefetch_all(&self) {
         self.approach();
         for line in SHORT_LINES {
             holdfast_crypto::prefetch_to_write(&self.0.room[line], 0);

@@ -68,10 +68,10 @@ fn measure(
     let engines = vpp.engines();
     let mut theirs = vec![Vec::new(); engines.len()];
     for _ in 0..options.runs {
-        go_to(cpu);
+        pin_to_cpu(cpu);
         ours.push(bench.mean(RUNS_A_TURN, tsc));
         // Move to CPU 0 so that this thread and `vppctl` do not compete for VPP's CPU.
-        go_to(0);
+        pin_to_cpu(0);
         for (engine, cycles) in engines.iter().zip(&mut theirs) {
             cycles.push(vpp.run(engine));
         }
@@ -88,7 +88,7 @@ fn measure(
     std::iter::once(row(OURS, &ours)).chain(rows).collect()
 }
 
-fn go_to(cpu: usize) {
+fn pin_to_cpu(cpu: usize) {
     let mut cpus = CpuSet::new();
     cpus.set(cpu);
     sched_setaffinity(None, &cpus).expect("the processor is ours");

@@ -4,7 +4,7 @@ use crate::member::COMMON;
 use crate::support::report::Row;
 use crate::{cpu_ms, figure};
 use holdfast_cluster::{
-    Command, Epoch, IkeSpi, Incarnation, LaterFields, MemberId, Owner, State, StateChange, limits,
+    Command, Epoch, IkeSpi, Incarnation, MemberId, Owner, State, StateChange, UnknownFields, limits,
 };
 use holdfast_crypto::{AeadAlgorithm, SecretBytes};
 use holdfast_ike::testing::{ClientConfig, Pair};
@@ -78,13 +78,13 @@ pub(crate) fn state(sas: u32) -> (State, u64) {
                     spi: ike,
                     connection: "road".into(),
                     state,
-                    later: LaterFields::NONE,
+                    later: UnknownFields::NONE,
                 },
                 StateChange::PutChildSa {
                     ike,
                     parameters,
                     replaces: None,
-                    later: LaterFields::NONE,
+                    later: UnknownFields::NONE,
                 },
             ]
         });

@@ -1,6 +1,6 @@
 //! Link failures in a bond of two NICs on each side, with and without LACP.
 
-use crate::common::{Plan, expect_lawful};
+use crate::common::{Plan, assert_wire_invariants};
 use crate::{Lab, MACHINE, PATIENCE, Tried, text};
 use holdfast_testbed::machine::{Card, Side};
 use holdfast_testbed::process::Process;
@@ -25,7 +25,7 @@ fn a_member_goes_on_through_the_link_that_its_bond_has_left() {
     assert!(switch.was_in_sync(), "the links were bundled");
     let outside = lab.scene.captured().outside().expect("captures are readable");
     assert!(outside.esp_of_member.contains_key(&MACHINE), "the capture has what the bonds sent");
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
 }
 
 fn tell(lab: &Lab, what: &str, tried: Tried) {

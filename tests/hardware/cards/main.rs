@@ -17,7 +17,7 @@ mod table;
 mod common;
 
 use common::{Plan, Scene, allow_ipv6, programs};
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::fetch::short_connections;
 use holdfast_testbed::machine::{Card, Machine, Side};
 use holdfast_testbed::namespace::Namespace;
@@ -101,7 +101,7 @@ impl Lab {
         let topology = &scene.bed.topology;
         let member = topology.member(MACHINE).expect("its namespace");
         for host in [&topology.wires, member, &far, &near] {
-            widen(host).expect("wires for jumbo frames");
+            enable_jumbo_frames(host).expect("wires for jumbo frames");
         }
         Self { machine, far, near, scene }
     }
@@ -245,7 +245,7 @@ impl Lab {
     }
 
     fn survive_reset(&self, card: Card) -> Finding {
-        if !card.is_lent() {
+        if !card.is_virtual_function() {
             return Finding::NotTried("it is no virtual function");
         }
         if let Err(fault) = self.reset(card) {
@@ -289,7 +289,7 @@ impl Lab {
     }
 
     /// Retries a command until it succeeds, because the machine may be too busy to accept a login.
-    fn insist(&self, mut order: impl FnMut() -> Result<(), BedError>) -> Tried {
+    fn insist(&self, mut order: impl FnMut() -> Result<(), TestbedError>) -> Tried {
         let mut last = Ok(());
         let obeyed = self.wait_for("the machine to obey", || {
             last = order();
@@ -312,12 +312,12 @@ impl Lab {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is what `map_err` gives")]
-fn text(error: BedError) -> String {
+fn text(error: TestbedError) -> String {
     error.to_string()
 }
 
 /// Enables jumbo frames on every interface of a host.
-fn widen(host: &Namespace) -> Result<(), BedError> {
+fn enable_jumbo_frames(host: &Namespace) -> Result<(), TestbedError> {
     let script =
         format!("for link in /sys/class/net/*; do ip link set ${{link##*/}} mtu {JUMBO_MTU}; done");
     host.run(&["sh", "-c", &script]).map(drop)

@@ -12,8 +12,8 @@ mod neighbours;
 mod common;
 
 use common::{PATIENCE, Plan, Scene, programs};
-use holdfast_testbed::bed::Bed;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::bed::Testbed;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::machine::{Card, Machine};
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::probe::Prober;
@@ -47,7 +47,7 @@ fn a_machine_started_from_the_image_serves_as_owner_and_its_loss_is_survived() {
         .wait_until_up(&scene.bed)
         .inspect_err(|_| explain(&scene, &machine))
         .expect("it starts");
-    let fit = || Ok(scene.cluster.status(1)?.all_fit().then_some(()));
+    let fit = || Ok(scene.cluster.status(1)?.all_healthy().then_some(()));
     wait_until("the machine to be fit", STARTING, fit)
         .inspect_err(|_| explain(&scene, &machine))
         .expect("it is a member like the others");
@@ -155,7 +155,7 @@ fn an_appliance_takes_a_release_and_returns_from_a_bad_one_by_itself() {
 #[test]
 fn a_cluster_is_upgraded_member_by_member_until_one_does_not_come_back() {
     let plan = Plan { limit_bytes_per_s: 1 << 20, ..Plan::default() };
-    let start = |cluster: &mut Cluster, bed: &Bed| {
+    let start = |cluster: &mut Cluster, bed: &Testbed| {
         [1, 2].into_iter().try_for_each(|n| neighbours::start(cluster, bed, n, &plan.programs))
     };
     let scene = plan.build_with(start).expect("two members serve");
@@ -209,7 +209,7 @@ fn a_cluster_is_upgraded_member_by_member_until_one_does_not_come_back() {
 }
 
 /// Runs `holdfast cluster upgrade` for all members and returns its JSON output.
-fn upgrade_all(scene: &Scene, machine: &Machine, file: &Path) -> Result<Value, BedError> {
+fn upgrade_all(scene: &Scene, machine: &Machine, file: &Path) -> Result<Value, TestbedError> {
     let visit = neighbours::visit(&scene.bed, machine)?;
     let (holdfast, file) = (programs().holdfast, file.display().to_string());
     let holdfast = holdfast.display().to_string();
@@ -282,7 +282,7 @@ fn state_of(scene: &Scene, machine: &Machine, version: u64) -> Option<String> {
 
 /// Gives a disk the layout of release 0.1: one system partition as large as the current two
 /// together.
-fn with_one_system(disk: &Path) -> Result<(), BedError> {
+fn with_one_system(disk: &Path) -> Result<(), TestbedError> {
     const SCRIPT: &str = r#"sfdisk --dump "$1" |
         sed '/"holdfast-system-b"/d; /"holdfast-system"/s/size= *[0-9]*/size=1048576/; s/img4 :/img3 :/' |
         sfdisk --quiet --wipe=never --wipe-partitions=never "$1""#;
@@ -307,7 +307,7 @@ fn bad_release(scene: &Scene, source: &Path) -> PathBuf {
 fn wait_until_fit(scene: &Scene, machine: &Machine) {
     let fit = || {
         let status = scene.cluster.status(1)?;
-        Ok((status.all_fit() && machine.run(&scene.bed, "true").is_ok()).then_some(()))
+        Ok((status.all_healthy() && machine.run(&scene.bed, "true").is_ok()).then_some(()))
     };
     wait_until("the machine to be fit", STARTING * 2, fit)
         .inspect_err(|_| explain(scene, machine))

@@ -9,8 +9,8 @@
 //! For these members, a release is the binaries in the appliance's release file, and a reboot is a
 //! process restart.
 
-use holdfast_testbed::bed::Bed;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::bed::Testbed;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::machine::Machine;
 use holdfast_testbed::member::{Cluster, Programs};
 use std::fs;
@@ -23,18 +23,18 @@ const FOLDER: &str = "neighbours";
 /// Starts member `number` as a simulated appliance.
 pub(crate) fn start(
     cluster: &mut Cluster,
-    bed: &Bed,
+    bed: &Testbed,
     number: u8,
     programs: &Programs,
-) -> Result<(), BedError> {
+) -> Result<(), TestbedError> {
     let own = bed.folder(FOLDER).join(number.to_string());
-    furnish(&own, &cluster.socket(number), programs)
-        .map_err(|error| BedError::file("prepare", &own, error))?;
+    prepare_dir(&own, &cluster.socket(number), programs)
+        .map_err(|error| TestbedError::file("prepare", &own, error))?;
     let keeper = own.join("keeper").display().to_string();
     cluster.start_under(bed, number, &["sh", &keeper])
 }
 
-fn furnish(own: &Path, socket: &Path, programs: &Programs) -> std::io::Result<()> {
+fn prepare_dir(own: &Path, socket: &Path, programs: &Programs) -> std::io::Result<()> {
     fs::create_dir_all(own.join("tmp"))?;
     fs::create_dir_all(own.join("release/usr"))?;
     let folder = programs.holdfastd.parent().unwrap_or(Path::new("/"));
@@ -46,12 +46,12 @@ fn furnish(own: &Path, socket: &Path, programs: &Programs) -> std::io::Result<()
 
 /// Returns the path of a script that replaces the SSH client and reaches these members and
 /// `machine`.
-pub(crate) fn visit(bed: &Bed, machine: &Machine) -> Result<String, BedError> {
+pub(crate) fn visit(bed: &Testbed, machine: &Machine) -> Result<String, TestbedError> {
     let folder = bed.folder(FOLDER);
     let visit = folder.join("visit");
     let written = fs::write(folder.join("ssh"), machine.ssh())
         .and_then(|()| fs::copy(source("visit.sh"), &visit));
-    written.map_err(|error| BedError::file("prepare", &folder, error))?;
+    written.map_err(|error| TestbedError::file("prepare", &folder, error))?;
     Ok(visit.display().to_string())
 }
 

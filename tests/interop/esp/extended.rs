@@ -9,7 +9,7 @@
 use crate::case::{Case, Shape};
 use crate::scapy::Scapy;
 use holdfast_crypto::{AeadBurst, Engine};
-use holdfast_ipsec::{ComposedShape, DropReason, InboundSa, Opening, Shape as _};
+use holdfast_ipsec::{DropReason, EtmLayout, InboundSa, Opening, Shape as _};
 use holdfast_packet::FlowKey;
 
 /// The size of a subspace: the sequence numbers that share their high 32 bits.
@@ -104,7 +104,7 @@ fn esn_high_half_is_inferred_around_every_window_of_appendix_a2() {
 fn open_together(sa: &mut InboundSa, burst: &mut [Vec<u8>]) -> Vec<Result<(), DropReason>> {
     let prepare = |esp: &mut Vec<u8>| {
         if sa.has_separate_integrity() {
-            sa.prepare_separate(ComposedShape::of(sa), esp)
+            sa.prepare_separate(EtmLayout::of(sa), esp)
         } else {
             sa.prepare(esp)
         }

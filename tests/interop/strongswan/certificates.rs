@@ -166,7 +166,7 @@ fn certificate_authentication_survives_failover_and_refuses_bad_certificates() {
         let before = ike_spis(&scene);
         let (owner, _) = scene.owner();
         scene.cluster.kill(owner).expect("it runs");
-        scene.wait_for_another(owner);
+        scene.wait_for_new_owner(owner);
         scene.expect_traffic();
         assert_eq!(ike_spis(&scene), before, "the client has not connected anew");
         // The new owner has the certificates too, so it can accept a new connection.

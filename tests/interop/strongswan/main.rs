@@ -13,8 +13,8 @@ mod import;
 mod profiles;
 mod users;
 
-use common::{PATIENCE, Plan, Scene, allow_ipv6, tell_names, who_answers};
-use holdfast_testbed::bed::Bed;
+use common::{PATIENCE, Plan, Scene, allow_ipv6, responding_targets, serve_target_number};
+use holdfast_testbed::bed::Testbed;
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::peer::{Connection, Daemon};
 use holdfast_testbed::peers::{Peer, inner};
@@ -65,7 +65,7 @@ fn default_settings_connect_and_connections_reach_every_target() {
 
 #[test]
 fn download_works_over_an_outside_mtu_of_1400() {
-    let narrow = |cluster: &mut Cluster, bed: &Bed| {
+    let narrow = |cluster: &mut Cluster, bed: &Testbed| {
         let members = (1..=3).map(|number| bed.topology.member(number));
         for host in members.chain([Ok(&bed.topology.client)]) {
             host?.links("link set outside mtu 1400\n")?;
@@ -227,7 +227,7 @@ fn client_cannot_take_the_traffic_of_another_client_with_overlapping_selectors()
     scene.expect_traffic_of(first);
     let (owner, _) = scene.owner();
     scene.cluster.kill(owner).expect("it runs");
-    scene.wait_for_another(owner);
+    scene.wait_for_new_owner(owner);
     scene.expect_traffic_of(first);
     // Now the reverse order: the second client is connected before the first.
     scene.swan(first).terminate().expect("a DELETE is answered");
@@ -246,14 +246,15 @@ fn inner_ipv6_reaches_every_target_before_and_after_a_failover() {
     let mut scene = Scene::build(&connection, "").expect("the bed stands");
     let over = Arc::new(AtomicBool::new(false));
     for (number, target) in (1..).zip(&scene.bed.topology.targets) {
-        tell_names(target, "inside", number, &over);
+        serve_target_number(target, "inside", number, &over);
     }
     let address = format!("addr add {CLIENT_INNER_V6}/128 dev lo nodad\n");
     allow_ipv6(&scene.bed.topology.client);
     scene.bed.topology.client.links(&address).expect("an address");
     scene.connect_all().expect("the tunnel comes up");
     let every_target = BTreeSet::from([1, 2, 3]);
-    let answers = |scene: &Scene| who_answers(&scene.bed.topology.client, 40) == every_target;
+    let answers =
+        |scene: &Scene| responding_targets(&scene.bed.topology.client, 40) == every_target;
     scene.wait_for("answers over IPv6", answers);
     scene.expect_traffic();
     let (owner, _) = scene.owner();
@@ -281,7 +282,7 @@ fn client_with_outer_ipv6_stays_connected_after_a_failover() {
     let before = ike_spis(&scene);
     let (owner, _) = scene.owner();
     scene.cluster.kill(owner).expect("it runs");
-    scene.wait_for_another(owner);
+    scene.wait_for_new_owner(owner);
     scene.expect_traffic();
     assert_eq!(ike_spis(&scene), before, "the client has not connected anew");
 }
@@ -299,7 +300,7 @@ fn cluster_initiated_tunnel_survives_failover_and_returns_after_peer_restart() {
     let (download, before) = (scene.bed.start_download().expect("it starts"), ike_spis(&scene));
     let (owner, _) = scene.owner();
     scene.cluster.kill(owner).expect("it runs");
-    scene.wait_for_another(owner);
+    scene.wait_for_new_owner(owner);
     scene.wait_for("the end of a download", |_| download.is_done());
     let download = download.finish().expect("a download");
     assert_eq!((download.failure, download.sha256), (None, scene.bed.content.sha256.clone()));

@@ -3,8 +3,8 @@
 
 use super::certificates::{Authority, dns, rsa};
 use super::common::{Plan, Scene};
-use holdfast_testbed::bed::Bed;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::bed::Testbed;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::peer::{Daemon, GATEWAY_IDENTITY, StrongSwan};
 use holdfast_testbed::topology::{CLIENT_INNER_V6, COMMON};
@@ -36,7 +36,7 @@ fn hand_out(scene: &mut Scene, words: &[&str], secrets: &str) {
 
 /// Starts the members without the client's IPv6 selector. The client's host has no IPv6 address,
 /// and charon installs either all granted selectors or none.
-fn start_without_ipv6(cluster: &mut Cluster, bed: &Bed) -> Result<(), BedError> {
+fn start_without_ipv6(cluster: &mut Cluster, bed: &Testbed) -> Result<(), TestbedError> {
     for number in 1..=3 {
         let path = bed.folder(&format!("m{number}")).join("holdfast.toml");
         let text = fs::read_to_string(&path).expect("its configuration");

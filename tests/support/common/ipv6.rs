@@ -39,7 +39,12 @@ const NAMES: SocketAddrV6 = SocketAddrV6::new(SERVICE_V6, ECHO_PORT, 0, 0);
 
 /// Makes a target answer UDP requests over IPv6 with its number until `over` is set. `device` is
 /// its interface toward the members.
-pub(crate) fn tell_names(target: &Namespace, device: &str, number: u8, over: &Arc<AtomicBool>) {
+pub(crate) fn serve_target_number(
+    target: &Namespace,
+    device: &str,
+    number: u8,
+    over: &Arc<AtomicBool>,
+) {
     serve_ipv6_on(device, target, number, SERVICE_V6, &["fd77::/64"]);
     let over = Arc::clone(over);
     let bound = target.spawn("bind", || UdpSocket::bind(NAMES)).expect("a thread starts");
@@ -58,7 +63,7 @@ pub(crate) fn tell_names(target: &Namespace, device: &str, number: u8, over: &Ar
 
 /// Sends `calls` UDP requests, each from its own source port, and returns the targets that
 /// answered.
-pub(crate) fn who_answers(client: &Namespace, calls: usize) -> BTreeSet<u8> {
+pub(crate) fn responding_targets(client: &Namespace, calls: usize) -> BTreeSet<u8> {
     let call = |_| -> io::Result<u8> {
         let socket = UdpSocket::bind(SocketAddrV6::new(CLIENT_INNER_V6, 0, 0, 0))?;
         socket.connect(NAMES)?;

@@ -14,16 +14,16 @@ mod records;
 mod takeover;
 mod targets;
 
-pub(crate) use ipv6::{allow_ipv6, serve_ipv6, tell_names, who_answers};
+pub(crate) use ipv6::{allow_ipv6, responding_targets, serve_ipv6, serve_target_number};
 pub(crate) use keys::{log_keys, logged_key};
 pub(crate) use records::{Record, Store};
-pub(crate) use takeover::{Takeover, expect_lawful};
-pub(crate) use targets::{MARK_PORT, marked_by_nobody, pinned_to};
+pub(crate) use takeover::{Takeover, assert_wire_invariants};
+pub(crate) use targets::{MARK_PORT, forged_marked_packet, pinned_to};
 
-use holdfast_testbed::bed::{Bed, BedOptions};
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::bed::{Testbed, TestbedOptions};
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::fetch::short_connections;
-use holdfast_testbed::follower::{Delivery, Followers};
+use holdfast_testbed::follower::{Delivery, TargetAgents};
 use holdfast_testbed::links::{EveryLink, Links};
 use holdfast_testbed::member::{Cluster, ClusterOptions, PROGRAMS_VARIABLE, Profile, Programs};
 use holdfast_testbed::peer::{Connection, Daemon, StrongSwan};
@@ -90,11 +90,11 @@ pub(crate) struct Scene {
     pub(crate) client: StrongSwan,
     /// The additional clients, numbered from 2.
     pub(crate) peers: Vec<Peer>,
-    pub(crate) followers: Option<Followers>,
+    pub(crate) followers: Option<TargetAgents>,
     /// Captures of every link.
     pub(crate) links: Option<EveryLink>,
     pub(crate) cluster: Cluster,
-    pub(crate) bed: Bed,
+    pub(crate) bed: Testbed,
 }
 
 /// Returns the binaries under test: those that the environment selects, or else those that Cargo
@@ -115,16 +115,16 @@ fn timing() -> Profile {
 
 impl Plan {
     /// Builds the testbed and starts the cluster, without connecting any client.
-    pub(crate) fn build(&self) -> Result<Scene, BedError> {
+    pub(crate) fn build(&self) -> Result<Scene, TestbedError> {
         self.build_with(|cluster, bed| cluster.start_all(bed))
     }
 
     /// Builds the testbed and calls `start` to start the members, without connecting any client.
     pub(crate) fn build_with(
         &self,
-        start: impl FnOnce(&mut Cluster, &Bed) -> Result<(), BedError>,
-    ) -> Result<Scene, BedError> {
-        let mut bed = Bed::build(&BedOptions {
+        start: impl FnOnce(&mut Cluster, &Testbed) -> Result<(), TestbedError>,
+    ) -> Result<Scene, TestbedError> {
+        let mut bed = Testbed::build(&TestbedOptions {
             size: self.size,
             large_file_bytes: self.large_file_bytes,
             limit_bytes_per_s: self.limit_bytes_per_s,
@@ -144,7 +144,7 @@ impl Plan {
         let mut cluster = Cluster::prepare_with(&bed, options, &self.witnesses, self.delivery)?;
         let followers = self
             .delivery
-            .map(|delivery| Followers::prepare(&bed, &cluster, &self.programs, delivery));
+            .map(|delivery| TargetAgents::prepare(&bed, &cluster, &self.programs, delivery));
         let mut followers = followers.transpose()?;
         let (host, folder) = (&bed.topology.client, bed.folder("client"));
         let client = StrongSwan::start_client_with(host, &folder, &self.connection, &self.daemon)?;
@@ -160,7 +160,7 @@ impl Plan {
     }
 
     /// Builds the testbed, starts the cluster and connects every client.
-    pub(crate) fn connected(&self) -> Result<Scene, BedError> {
+    pub(crate) fn connected(&self) -> Result<Scene, TestbedError> {
         let scene = self.build()?;
         scene.connect_all()?;
         Ok(scene)
@@ -170,21 +170,21 @@ impl Plan {
 impl Scene {
     /// Builds a scene with one unconnected client. `settings` are extra lines for the members'
     /// `[[connection]]` table.
-    pub(crate) fn build(connection: &Connection, settings: &str) -> Result<Self, BedError> {
+    pub(crate) fn build(connection: &Connection, settings: &str) -> Result<Self, TestbedError> {
         let (connection, settings) = (connection.clone(), settings.to_owned());
         Plan { connection, settings, ..Plan::default() }.build()
     }
 
     /// Builds a scene with one connected client. `settings` are extra lines for the members'
     /// `[[connection]]` table.
-    pub(crate) fn connected(connection: &Connection, settings: &str) -> Result<Self, BedError> {
+    pub(crate) fn connected(connection: &Connection, settings: &str) -> Result<Self, TestbedError> {
         let scene = Self::build(connection, settings)?;
         scene.connect_all()?;
         Ok(scene)
     }
 
     /// Connects every client.
-    pub(crate) fn connect_all(&self) -> Result<(), BedError> {
+    pub(crate) fn connect_all(&self) -> Result<(), TestbedError> {
         let all = std::iter::once(&self.client).chain(self.peers.iter().map(|peer| &peer.swan));
         for swan in all {
             swan.initiate().inspect_err(|_| self.explain())?;

@@ -1,7 +1,7 @@
 //! Parsed output of `holdfast store list` (the replicated store) and `holdfast sa list`.
 
 use super::Scene;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -56,7 +56,7 @@ pub(crate) struct Terms {
 
 impl Scene {
     /// Returns `member`'s view of the store.
-    pub(crate) fn store(&self, member: u8) -> Result<Store, BedError> {
+    pub(crate) fn store(&self, member: u8) -> Result<Store, TestbedError> {
         let answer = self.cluster.ask(member, &["store", "list"])?;
         let text = |record: &Value, field: &str| record[field].as_str().unwrap_or("").to_owned();
         let all = answer["records"].as_array().cloned().unwrap_or_default();

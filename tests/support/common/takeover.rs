@@ -8,7 +8,7 @@ use holdfast_testbed::peer::StrongSwan;
 use holdfast_testbed::peers::{inner, outer};
 use holdfast_testbed::time::Wall;
 use holdfast_testbed::wait::wait_until;
-use holdfast_testbed::wire::{IkeMessage, OutsideWire, Sender};
+use holdfast_testbed::wire::{IkeMessage, OutsideAnalysis, Sender};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -61,7 +61,7 @@ impl Scene {
     }
 
     /// Waits until the other running members agree on an owner other than `before`, and returns it.
-    pub(crate) fn wait_for_another(&self, before: u8) -> u8 {
+    pub(crate) fn wait_for_new_owner(&self, before: u8) -> u8 {
         let next = wait_until("another owner", PATIENCE, || {
             let others = self.cluster.running().into_iter().filter(|member| *member != before);
             let owners: BTreeSet<Option<u8>> = others
@@ -76,7 +76,7 @@ impl Scene {
     /// Powers the owner off and waits for the new owner.
     pub(crate) fn lose(&mut self, owner: u8) -> Takeover {
         let at = self.power_off(owner);
-        let to = self.wait_for_another(owner);
+        let to = self.wait_for_new_owner(owner);
         println!("member {owner} off, member {to} owns {:.0} ms later", Wall::now().ms_since(at));
         Takeover { at, from: owner, to }
     }
@@ -87,7 +87,7 @@ impl Scene {
     }
 
     /// Returns the last line in which `member` logged the failure of the owner `failed`.
-    pub(crate) fn told_failure(&self, member: u8, failed: u8) -> String {
+    pub(crate) fn failure_log_line(&self, member: u8, failed: u8) -> String {
         let log = self.log_of(member);
         let of_it = format!(" member={failed} ");
         let told = log.lines().rev();
@@ -182,7 +182,7 @@ pub(crate) type Before = BTreeMap<u8, BTreeSet<String>>;
 impl Takeover {
     /// Checks claim 1 (c): for each client, the first IKE message after the failure is an
     /// `IKE_SA_INIT` request from the new owner.
-    pub(crate) fn expect_restarted(&self, outside: &OutsideWire, clients: &[u8]) {
+    pub(crate) fn expect_restarted(&self, outside: &OutsideAnalysis, clients: &[u8]) {
         for number in clients {
             let first = self.first_ike(outside, outer(*number)).expect("IKE after the failure");
             println!(
@@ -200,7 +200,7 @@ impl Takeover {
     /// Returns the first IKE message to or from a client after the failure.
     pub(crate) fn first_ike<'a>(
         &self,
-        outside: &'a OutsideWire,
+        outside: &'a OutsideAnalysis,
         client: Ipv4Addr,
     ) -> Option<&'a IkeMessage> {
         let mut behind = outside.window(self.at, self.at.plus_ms(AFTER_MS));
@@ -208,7 +208,7 @@ impl Takeover {
     }
 
     /// Checks claim 1 (e) in the capture: the new owner sends ESP.
-    pub(crate) fn expect_esp(&self, outside: &OutsideWire) {
+    pub(crate) fn expect_esp(&self, outside: &OutsideAnalysis) {
         let first = outside.first_esp_after(self.to, self.at).expect("ESP of the new owner");
         println!("ESP {:.0} ms after the failure", first.ms_since(self.at));
     }
@@ -246,7 +246,7 @@ impl Takeover {
 
 /// Asserts the invariants of every outside capture: no reused sequence number or IV, no cleartext,
 /// no packet that bypasses the members, and no ESP or IKE from a non-owner.
-pub(crate) fn expect_lawful(outside: &OutsideWire) {
+pub(crate) fn assert_wire_invariants(outside: &OutsideAnalysis) {
     let repeats = &outside.repeats;
     let told = repeats.told(Wall::default());
     assert_eq!((repeats.duplicate_numbers, repeats.duplicate_ivs), (0, 0), "{told:#?}");

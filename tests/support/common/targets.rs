@@ -3,14 +3,14 @@
 
 use super::{PATIENCE, Scene};
 use holdfast::common::pki::Credentials;
-use holdfast::daemon::agent_listener::NoticeListener;
+use holdfast::daemon::agent_listener::AgentListener;
 use holdfast_cluster::{Epoch, Incarnation, MemberId, Owner, TargetId};
-use holdfast_member::{OwnerNotice, TargetEvent};
+use holdfast_member::{OwnerAnnouncement, TargetEvent};
 use holdfast_packet::{MacAddr, gue};
 use holdfast_testbed::capture::{Capture, Direction, read_frames};
 use holdfast_testbed::fetch::Download;
-use holdfast_testbed::follower::Followers;
-use holdfast_testbed::hostile::{InsideStranger, udp_between};
+use holdfast_testbed::follower::TargetAgents;
+use holdfast_testbed::hostile::{InsideUnauthenticatedHost, udp_between};
 use holdfast_testbed::topology::{
     CLIENT_INNER, COMMON, ECHO_PORT, INSIDE, NOTICE_PORT, management_address, member_inside_mac,
     member_target_address,
@@ -30,12 +30,12 @@ const WINDOW_BYTES: u64 = 1 << 20;
 
 impl Scene {
     /// Returns the `holdfast-target` agents.
-    pub(crate) fn followers(&self) -> &Followers {
+    pub(crate) fn followers(&self) -> &TargetAgents {
         self.followers.as_ref().expect("targets that run the program")
     }
 
     /// Returns the `holdfast-target` agents, for starting and stopping them.
-    pub(crate) fn followers_mut(&mut self) -> &mut Followers {
+    pub(crate) fn followers_mut(&mut self) -> &mut TargetAgents {
         self.followers.as_mut().expect("targets that run the program")
     }
 
@@ -90,7 +90,7 @@ impl Scene {
 
     /// Waits until the flow list of `owner` shows the path `way` for every TCP flow to `target`.
     /// After a failover, the first packets refill the list.
-    pub(crate) fn expect_way(&self, owner: u8, target: &str, way: &str) {
+    pub(crate) fn expect_flow_path(&self, owner: u8, target: &str, way: &str) {
         self.wait_for("the connection in the flow list", |scene| {
             let Ok(list) = scene.cluster.ask(owner, &["flow", "list"]) else { return false };
             let flows = list["flows"].as_array().cloned().unwrap_or_default();
@@ -134,12 +134,12 @@ impl Scene {
     /// packets from the network. A revived owner or an unauthenticated host could send such
     /// packets.
     pub(crate) fn what_was_distributed_before_is_refused(&self, number: u8, member: u8) {
-        let stranger = InsideStranger::join(&self.bed.topology).expect("a stranger");
+        let stranger = InsideUnauthenticatedHost::join(&self.bed.topology).expect("a stranger");
         let own = member_target_address(member);
         let (_, epoch) = self.followers().owner(number).expect("an owner");
         let refused = |scene: &Self| scene.followers().count(number, "/marks/refused/local");
         let before = refused(self);
-        let packets = [epoch - 1, epoch].map(|epoch| marked_by_nobody(epoch, own)).to_vec();
+        let packets = [epoch - 1, epoch].map(|epoch| forged_marked_packet(epoch, own)).to_vec();
         stranger.send(own, packets).expect("sent");
         self.wait_for("both to be refused", |scene| refused(scene) == before + 2);
     }
@@ -153,7 +153,7 @@ impl Scene {
         let targets: BTreeMap<String, u64> = names.into_iter().zip(1..).collect();
         let namespace = self.bed.topology.member(member).expect("a member");
         let revived = namespace
-            .spawn("revived", move || tell_stale(&folder, member, epoch, targets))
+            .spawn("revived", move || announce_stale_owner(&folder, member, epoch, targets))
             .expect("a thread");
         let refusals = revived.join().expect("no panic").expect("entered");
         assert_eq!(refusals.len(), wanted, "every target refused: {refusals:?}");
@@ -173,7 +173,7 @@ pub(crate) fn pinned_to(member: u8) -> String {
 }
 
 /// Builds a marked packet from the inside address with an invalid authentication tag.
-pub(crate) fn marked_by_nobody(epoch: u64, target: Ipv4Addr) -> Vec<u8> {
+pub(crate) fn forged_marked_packet(epoch: u64, target: Ipv4Addr) -> Vec<u8> {
     let from = SocketAddrV4::new(CLIENT_INNER, 5555);
     let inner = udp_between(from, SocketAddrV4::new(COMMON, ECHO_PORT), b"marked by nobody");
     let header = gue::Repr { epoch, tag: 0x1234_5678_9abc_def0, inner: gue::Inner::V4 };
@@ -184,7 +184,7 @@ pub(crate) fn marked_by_nobody(epoch: u64, target: Ipv4Addr) -> Vec<u8> {
 
 /// Announces a stale ownership to every target that connects. Returns the epoch that each target
 /// reports in its refusal.
-fn tell_stale(
+fn announce_stale_owner(
     folder: &Path,
     member: u8,
     epoch: u64,
@@ -199,8 +199,8 @@ fn tell_stale(
     let at = (management_address(member), NOTICE_PORT).into();
     let number = u64::from(member);
     let mut listener =
-        NoticeListener::new(number, at, targets, credentials, registry, 0).expect("a listener");
-    let notice = OwnerNotice {
+        AgentListener::new(number, at, targets, credentials, registry, 0).expect("a listener");
+    let notice = OwnerAnnouncement {
         owner: Owner { member: MemberId(number), incarnation: Incarnation(1), epoch: Epoch(epoch) },
         common: COMMON,
         services: vec![COMMON.into()],

@@ -15,8 +15,8 @@ mod takeover;
 use common::{PATIENCE, Scene, log_keys, logged_key};
 use holdfast_testbed::capture::{Capture, Direction, read_frames};
 use holdfast_testbed::hostile::{
-    Kind, Message, Overheard, PORT_IKE, PORT_NAT_TRAVERSAL, PROTOCOL_ESP, STRANGER, Stranger, ipv4,
-    udp,
+    ClientCapture, Kind, Message, PORT_IKE, PORT_NAT_TRAVERSAL, PROTOCOL_ESP, STRANGER, Stranger,
+    ipv4, udp,
 };
 use holdfast_testbed::peer::{CLIENT_IDENTITY, Connection, GATEWAY_IDENTITY, StrongSwan};
 use holdfast_testbed::probe::Prober;
@@ -55,7 +55,7 @@ const IKE_AUTH: u8 = 35;
 
 #[test]
 fn hostile_input_is_counted_by_drop_reason_and_does_not_disturb_the_tunnel() {
-    let mut siege = Siege::begin();
+    let mut siege = Fixture::begin();
     let associations = siege.associations();
     let prober = siege.probing();
     let from = Wall::now();
@@ -63,7 +63,7 @@ fn hostile_input_is_counted_by_drop_reason_and_does_not_disturb_the_tunnel() {
     siege.noise();
     siege.broken_ike();
     siege.wrong_credentials();
-    siege.many_beginnings();
+    siege.ike_sa_init_flood();
     siege.broken_esp();
     siege.forged_esp();
     siege.old_replays();
@@ -81,24 +81,24 @@ fn hostile_input_is_counted_by_drop_reason_and_does_not_disturb_the_tunnel() {
 }
 
 /// A connected client, and a hostile host that can capture its traffic.
-struct Siege {
+struct Fixture {
     scapy: Scapy,
     random: Random,
     owner: u8,
     deliveries: Vec<Capture>,
-    overheard: Overheard,
+    overheard: ClientCapture,
     stranger: Stranger,
     scene: Scene,
 }
 
 type Counts = BTreeMap<String, u64>;
 
-impl Siege {
+impl Fixture {
     fn begin() -> Self {
         let scapy = Scapy::start();
         let mut scene = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
         let stranger = Stranger::join(&scene.bed.topology).expect("a further host");
-        let overheard = Overheard::start(&scene.bed).expect("a capture");
+        let overheard = ClientCapture::start(&scene.bed).expect("a capture");
         let deliveries = (1..=3).map(|target| deliveries(&scene, target)).collect();
         // Reconnect, so that the handshake is captured and the keys are in charon's log.
         log_keys(&scene.client);
@@ -185,7 +185,7 @@ impl Siege {
     }
 
     /// Floods the owner with `IKE_SA_INIT` requests, and checks that it demands cookies.
-    fn many_beginnings(&mut self) {
+    fn ike_sa_init_flood(&mut self) {
         let messages = self.overheard(Kind::Ike);
         let init = messages.iter().find(|message| message.content.get(18) == Some(&IKE_SA_INIT));
         let init = init.expect("the client sent IKE_SA_INIT").content.clone();

@@ -1,10 +1,10 @@
 //! Replays recorded packets during and after a failover.
 
-use super::{Kind, PATIENCE, Siege, wait_until};
+use super::{Fixture, Kind, PATIENCE, wait_until};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-impl Siege {
+impl Fixture {
     /// Kills the owner and checks that the new owner refuses packets that its predecessor may have
     /// accepted. Returns the killed member.
     pub(super) fn replays_after_a_takeover(&mut self) -> u8 {

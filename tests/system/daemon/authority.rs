@@ -5,7 +5,7 @@ use std::fs;
 
 impl Cluster {
     /// Gives each member its own certificate directory, as it would have on its own machine.
-    fn part_certificates(&self) {
+    fn split_certificate_dirs(&self) {
         for member in 1..=3 {
             let own = format!("pki-{member}");
             fs::create_dir(self.path(&own)).unwrap();
@@ -35,7 +35,7 @@ impl Cluster {
 #[test]
 fn cluster_ca_is_rotated_without_a_restart_or_a_lost_connection() {
     let mut cluster = Cluster::new(99);
-    cluster.part_certificates();
+    cluster.split_certificate_dirs();
     (1..=3).for_each(|member| cluster.start(member));
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let before = cluster.cluster_status(owner).unwrap().owner.unwrap();

@@ -1,7 +1,7 @@
 //! Runs FRR on testbed hosts, with one set of daemons per namespace.
 
 use crate::common::PATIENCE;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::process::{Process, run};
 use holdfast_testbed::wait::wait_until;
@@ -25,8 +25,8 @@ pub(crate) struct Frr {
 impl Frr {
     /// Starts the daemons with the configuration `bgp`. They get their own directory, because they
     /// run as a user who cannot read the testbed's files.
-    pub(crate) fn start(host: &Namespace, bgp: &str) -> Result<Self, BedError> {
-        let fault = |e| BedError::file("prepare", Path::new("a folder for FRR"), e);
+    pub(crate) fn start(host: &Namespace, bgp: &str) -> Result<Self, TestbedError> {
+        let fault = |e| TestbedError::file("prepare", Path::new("a folder for FRR"), e);
         let whole = tempfile::tempdir().map_err(fault)?;
         fs::set_permissions(whole.path(), Permissions::from_mode(0o755)).map_err(fault)?;
         let folder = whole.path().join("frr");

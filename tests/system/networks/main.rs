@@ -11,10 +11,10 @@ mod common;
 mod frr;
 mod routed;
 
-use common::{PATIENCE, Plan, Scene, expect_lawful};
+use common::{PATIENCE, Plan, Scene, assert_wire_invariants};
 use frr::Frr;
-use holdfast_testbed::bed::Bed;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::bed::Testbed;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::fetch::{Download, short_connections};
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::namespace::Namespace;
@@ -43,7 +43,7 @@ struct Trunk {
 impl Trunk {
     /// Connects a member to a switch that carries the networks in `vlans`, each given as
     /// `ID=DEVICE`, on one port.
-    fn plug_in(bed: &Bed, member: u8, vlans: &[&str]) -> Result<Self, BedError> {
+    fn plug_in(bed: &Testbed, member: u8, vlans: &[&str]) -> Result<Self, TestbedError> {
         let log = bed.folder(&format!("trunk{member}.log"));
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/networks/trunk.py");
         let mac = member_outside_mac(member).map(|octet| format!("{octet:02x}")).join(":");
@@ -66,7 +66,7 @@ fn start_ready(
     name: &str,
     log: &Path,
     words: &[&str],
-) -> Result<Process, BedError> {
+) -> Result<Process, TestbedError> {
     let process = Process::start(host, name, log, &[], words)?;
     wait_until(name, PATIENCE, || {
         let said = fs::read_to_string(log).unwrap_or_default();
@@ -80,15 +80,15 @@ fn change_settings(
     cluster: &Cluster,
     member: u8,
     changes: &[(&str, &str)],
-) -> Result<(), BedError> {
+) -> Result<(), TestbedError> {
     let path = cluster.settings(member).expect("a member");
-    let text = fs::read_to_string(path).map_err(|e| BedError::file("read", path, e))?;
+    let text = fs::read_to_string(path).map_err(|e| TestbedError::file("read", path, e))?;
     let changed = changes.iter().fold(text, |text, (old, new)| text.replace(old, new));
-    fs::write(path, changed).map_err(|e| BedError::file("write", path, e))
+    fs::write(path, changed).map_err(|e| TestbedError::file("write", path, e))
 }
 
 /// Replaces the two default `PORTS` in a member's configuration with `ports`.
-fn change_ports(cluster: &Cluster, member: u8, ports: [&str; 2]) -> Result<(), BedError> {
+fn change_ports(cluster: &Cluster, member: u8, ports: [&str; 2]) -> Result<(), TestbedError> {
     change_settings(cluster, member, &[(PORTS[0], ports[0]), (PORTS[1], ports[1])])
 }
 
@@ -120,7 +120,7 @@ fn members_on_vlan_trunks_serve_and_fail_over() {
         scene.expect_traffic();
         owners.push(owner);
         scene.cluster.kill(owner).expect("it runs");
-        scene.wait_for_another(owner);
+        scene.wait_for_new_owner(owner);
         scene.cluster.bury(owner).expect("it is gone");
         scene.cluster.start(&scene.bed, owner).expect("it starts again");
     }
@@ -132,14 +132,14 @@ fn members_on_vlan_trunks_serve_and_fail_over() {
         assert_eq!(trunk.strays(), "", "member {member}");
         assert!(scene.dropped(member, "other_vlan") > 0, "frames of others are counted");
     }
-    expect_lawful(&scene.captured().outside().expect("captures are readable"));
+    assert_wire_invariants(&scene.captured().outside().expect("captures are readable"));
 }
 
 /// The interface to the second management network.
 const SECOND: &str = "mgmt2";
 
 /// Connects all members with a second management network and configures them to use it.
-fn connect_twice(cluster: &Cluster, bed: &Bed) -> Result<(), BedError> {
+fn connect_twice(cluster: &Cluster, bed: &Testbed) -> Result<(), TestbedError> {
     let wires = &bed.topology.wires;
     wires.links("link add second type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set second up\n")?;
     for (host, number) in bed.topology.members.iter().zip(1..) {
@@ -191,7 +191,7 @@ fn loss_of_either_management_network_causes_no_failover() {
         scene.expect_traffic();
         assert_eq!(scene.owner(), (before, epoch), "{bridge}: the lease went on");
         scene.cluster.kill(before).expect("it runs");
-        let next = scene.wait_for_another(before);
+        let next = scene.wait_for_new_owner(before);
         println!("{bridge} down: member {next} follows member {before}");
         scene.expect_traffic();
         let wires = &scene.bed.topology.wires;
@@ -199,7 +199,7 @@ fn loss_of_either_management_network_causes_no_failover() {
         scene.cluster.bury(before).expect("it is gone");
         scene.cluster.start(&scene.bed, before).expect("it starts again");
     }
-    expect_lawful(&scene.captured().outside().expect("captures are readable"));
+    assert_wire_invariants(&scene.captured().outside().expect("captures are readable"));
 }
 
 #[test]
@@ -282,11 +282,11 @@ fn virtual_mac_keeps_static_neighbors_working_after_a_failover() {
     let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
     scene.lose(owner);
     scene.expect_traffic();
-    expect_lawful(&scene.captured().outside().expect("captures are readable"));
+    assert_wire_invariants(&scene.captured().outside().expect("captures are readable"));
 }
 
 /// Starts an HTTP server for the members' health checks on a target.
-fn serve_health(bed: &Bed, target: u8) -> Result<Process, BedError> {
+fn serve_health(bed: &Testbed, target: u8) -> Result<Process, TestbedError> {
     let log = bed.folder(&format!("health{target}.log"));
     let words =
         ["/usr/bin/python3", "-u", "-m", "http.server", "8099", "--directory", "/proc/self/ns"];
@@ -355,7 +355,7 @@ fn flow_to_a_mapped_port_survives_a_failover() {
 }
 
 /// Adds eight more common addresses (cluster VIPs), each in its own network behind one router.
-fn add_uplinks(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
+fn add_uplinks(cluster: &Cluster, bed: &Testbed) -> Result<Namespace, TestbedError> {
     let mac = [2, 0x68, 0x66, 0x0c, 0, 3];
     let router = bed.topology.join_outside("uplinks", Ipv4Addr::new(198, 51, 100, 1), mac)?;
     let networks = (1..=8).map(|third| format!("addr add 203.0.{third}.1/24 dev outside\n"));
@@ -396,14 +396,14 @@ fn additional_common_address_uses_its_own_gateway_and_survives_a_failover() {
     let download = scene.bed.start_download().expect("the download starts");
     let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
     scene.cluster.kill(owner).expect("it runs");
-    scene.wait_for_another(owner);
+    scene.wait_for_new_owner(owner);
     scene.cluster.bury(owner).expect("it is gone");
     scene.wait_for("the end of the download", |_| download.is_done());
     let log = download.finish().expect("the download is known");
     assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
     scene.client.rekey_child().expect("a rekey starts");
     scene.expect_traffic();
-    expect_lawful(&scene.captured().outside().expect("captures are readable"));
+    assert_wire_invariants(&scene.captured().outside().expect("captures are readable"));
     drop(router);
 }
 
@@ -412,7 +412,7 @@ const CABLES: [&str; 2] = ["cable0", "cable1"];
 
 /// Starts the members with a bond of two links as the first member's outside port. The links are
 /// connected after the member has created them.
-fn start_with_bond(cluster: &mut Cluster, bed: &Bed) -> Result<Process, BedError> {
+fn start_with_bond(cluster: &mut Cluster, bed: &Testbed) -> Result<Process, TestbedError> {
     let bond = "net_bonding0,mode=1,slave=net_tap0,slave=net_tap1\"";
     change_ports(cluster, 1, [bond, PORTS[1]])?;
     let [first, second] = CABLES;
@@ -453,7 +453,7 @@ fn a_member_serves_through_a_bond() {
 
 /// Puts each member in its own outside network, behind a router that provides the only route to the
 /// clients.
-fn separate(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
+fn separate(cluster: &Cluster, bed: &Testbed) -> Result<Namespace, TestbedError> {
     let wires = &bed.topology.wires;
     let mac = [2, 0x68, 0x66, 0x0c, 0, 2];
     let router = bed.topology.join_outside("spine", Ipv4Addr::new(198, 51, 100, 1), mac)?;
@@ -490,7 +490,7 @@ fn separate(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
 }
 
 /// Starts BGP between the router and every member, as described in docs/networks.md.
-fn route(bed: &Bed, router: &Namespace) -> Result<Vec<Frr>, BedError> {
+fn route(bed: &Testbed, router: &Namespace) -> Result<Vec<Frr>, TestbedError> {
     let common = format!("{COMMON}/32");
     let filter = format!(
         "ip prefix-list C permit {common}\nroute-map C permit 1\n match ip address prefix-list C\n!\n"
@@ -567,7 +567,7 @@ fn bgp_route_to_the_common_address_follows_the_owner() {
         // killed.
         wait_for_frr("every member's BGP session", &|| daemons[1..].iter().all(Frr::is_settled));
         let at = scene.cluster.kill(before).expect("it runs");
-        let next = scene.wait_for_another(before);
+        let next = scene.wait_for_new_owner(before);
         wait_for_frr("a route to the next owner", &|| leads_to(next));
         println!(
             "{next} after {before}: its route stands {:.0} ms after the kill",

@@ -1,8 +1,10 @@
 //! Tests with a target that is behind a router instead of on the members' inside network.
 
-use crate::common::{PATIENCE, Plan, allow_ipv6, expect_lawful, tell_names, who_answers};
-use holdfast_testbed::bed::Bed;
-use holdfast_testbed::error::BedError;
+use crate::common::{
+    PATIENCE, Plan, allow_ipv6, assert_wire_invariants, responding_targets, serve_target_number,
+};
+use holdfast_testbed::bed::Testbed;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::follower::Delivery;
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::namespace::Namespace;
@@ -25,7 +27,7 @@ const FAR: &str = "10.20.0.13";
 const FAR_V6: &str = "fd20::13";
 
 /// Moves the third target to a network that can be reached only through a router.
-fn move_behind_router(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedError> {
+fn move_behind_router(cluster: &Cluster, bed: &Testbed) -> Result<Namespace, TestbedError> {
     let (wires, target) = (&bed.topology.wires, bed.topology.target(3)?);
     let router = bed.topology.join_inside("router", ROUTER, [2, 0x68, 0x66, 0x0c, 0, 1])?;
     wires.links(
@@ -52,11 +54,11 @@ fn move_behind_router(cluster: &Cluster, bed: &Bed) -> Result<Namespace, BedErro
             .replace("\ninside_prefix", &format!("\ninside_gateway = \"{ROUTER}\"\ninside_prefix"))
     })?;
     let path = bed.folder("cluster").join("target3.toml");
-    let text = fs::read_to_string(&path).map_err(|e| BedError::file("read", &path, e))?;
+    let text = fs::read_to_string(&path).map_err(|e| TestbedError::file("read", &path, e))?;
     let text = text
         .replace(&format!("{old}"), FAR)
         .replace("\nservice = ", "\ngateway = \"10.20.0.1\"\nservice = ");
-    fs::write(&path, text).map_err(|e| BedError::file("write", &path, e))?;
+    fs::write(&path, text).map_err(|e| TestbedError::file("write", &path, e))?;
     Ok(router)
 }
 
@@ -80,19 +82,19 @@ fn target_behind_a_router_keeps_its_flows_across_a_failover() {
     let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
     let_pass(Duration::from_secs(1)).expect("it runs");
     scene.cluster.kill(owner).expect("it runs");
-    scene.wait_for_another(owner);
+    scene.wait_for_new_owner(owner);
     scene.cluster.bury(owner).expect("it is gone");
     scene.wait_for("the end of the download", |_| download.is_done());
     let log = download.finish().expect("the download is known");
     assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
     scene.expect_traffic();
-    expect_lawful(&scene.captured().outside().expect("captures are readable"));
+    assert_wire_invariants(&scene.captured().outside().expect("captures are readable"));
     drop(router);
 }
 
 /// Enables IPv6 on the router and the third target, and delivers marked packets to that target over
 /// IPv6.
-fn route_ipv6(cluster: &Cluster, bed: &Bed, router: &Namespace) -> Result<(), BedError> {
+fn route_ipv6(cluster: &Cluster, bed: &Testbed, router: &Namespace) -> Result<(), TestbedError> {
     let target = bed.topology.target(3)?;
     [router, target].into_iter().for_each(allow_ipv6);
     router.run(&["sysctl", "-qw", "net.ipv6.conf.all.forwarding=1"])?;
@@ -108,11 +110,11 @@ fn route_ipv6(cluster: &Cluster, bed: &Bed, router: &Namespace) -> Result<(), Be
             .replace("\ninside_prefix", "\ninside_prefix_ipv6 = \"fd00::/64\"\ninside_prefix")
     })?;
     let path = bed.folder("cluster").join("target3.toml");
-    let text = fs::read_to_string(&path).map_err(|e| BedError::file("read", &path, e))?;
+    let text = fs::read_to_string(&path).map_err(|e| TestbedError::file("read", &path, e))?;
     let text = text
         .replace(FAR, FAR_V6)
         .replace("\ngateway = ", "\ngateway_ipv6 = \"fd20::1\"\ngateway = ");
-    fs::write(&path, text).map_err(|e| BedError::file("write", &path, e))
+    fs::write(&path, text).map_err(|e| TestbedError::file("write", &path, e))
 }
 
 #[test]
@@ -133,7 +135,7 @@ fn ipv6_reaches_a_target_behind_a_router_before_and_after_a_failover() {
     let (client, over) = (&scene.bed.topology.client, Arc::new(AtomicBool::new(false)));
     let followers = scene.followers.as_mut().expect("they run");
     for (number, target) in (1..).zip(&scene.bed.topology.targets) {
-        tell_names(target, "inside", number, &over);
+        serve_target_number(target, "inside", number, &over);
         if number == 3 {
             // This target must reach the members' network only through its router.
             let apart = "route del fd77::/64\naddr del fd00::3/64 dev inside\n";
@@ -146,12 +148,12 @@ fn ipv6_reaches_a_target_behind_a_router_before_and_after_a_failover() {
     scene.connect_all().expect("the tunnel comes up");
     let every_target = BTreeSet::from([1, 2, 3]);
     scene.wait_for("answers of every target", |scene| {
-        who_answers(&scene.bed.topology.client, 40) == every_target
+        responding_targets(&scene.bed.topology.client, 40) == every_target
     });
     let (owner, _) = scene.owner();
     scene.cluster.kill(owner).expect("it runs");
     scene.wait_for("answers through another owner", |scene| {
-        who_answers(&scene.bed.topology.client, 40) == every_target
+        responding_targets(&scene.bed.topology.client, 40) == every_target
     });
     over.store(true, Ordering::Relaxed);
     drop(router);

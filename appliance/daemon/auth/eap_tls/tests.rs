@@ -72,7 +72,7 @@ impl User {
         }
         // The first request has only the Start flag and no TLS data.
         if request[5] != 0x20 {
-            match self.pieces.hear_request(request).unwrap() {
+            match self.pieces.receive_request(request).unwrap() {
                 Heard::Whole(octets) => {
                     let mut rest = octets.as_slice();
                     while !rest.is_empty() {
@@ -146,7 +146,7 @@ fn eap_tls_login_succeeds_with_tls_1_2_and_1_3() {
             let success = outcome.unwrap();
             assert_eq!(success.identity, "client@example.org");
             let path = holdfast_pki::CertificatePath::from_bytes(&success.terms.certificate_path);
-            assert!(trust(AUTHORITY).unwrap().vouches_for(&path.unwrap()));
+            assert!(trust(AUTHORITY).unwrap().still_trusts(&path.unwrap()));
             assert_eq!(success.msk.as_bytes(), user.msk(), "{version:?}");
             assert!(success.proof == Proof::Certificate && server.handshakes.is_empty());
         }

@@ -21,7 +21,7 @@ const PAUSE_MS: u64 = 30_000;
 
 /// The unacknowledged accounting records, in the order in which they were queued.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct AccountingQueue {
     last: u64,
     messages: BTreeMap<u64, Message>,
     /// The records that wait to be sent, by due time.
@@ -41,7 +41,7 @@ const fn is_interim(accounting: &Accounting) -> bool {
     matches!(accounting.status, Status::Interim(_))
 }
 
-impl Ledger {
+impl AccountingQueue {
     /// Queues an accounting record.
     pub(super) fn write(&mut self, now: Nanos, accounting: Accounting) {
         let session = accounting.session_id.clone();
@@ -125,13 +125,13 @@ mod tests {
         }
     }
 
-    fn sent(ledger: &mut Ledger, s: u64) -> Vec<(u64, Accounting)> {
+    fn sent(ledger: &mut AccountingQueue, s: u64) -> Vec<(u64, Accounting)> {
         std::iter::from_fn(|| ledger.next_due(Nanos::from_secs(s))).collect()
     }
 
     #[test]
     fn accounting_records_carry_their_delay_and_supersede_interim_updates() {
-        let mut ledger = Ledger::default();
+        let mut ledger = AccountingQueue::default();
         ledger.write(Nanos::ZERO, accounting("a", Status::Start));
         for (s, interim_s) in [(10, 10), (20, 20)] {
             ledger.write(Nanos::from_secs(s), accounting("a", Status::Interim(interim_s)));
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn queued_and_outstanding_accounting_records_are_bounded() {
-        let mut ledger = Ledger::default();
+        let mut ledger = AccountingQueue::default();
         for number in 0..60_000 {
             ledger.write(Nanos::ZERO, accounting(&number.to_string(), Status::Start));
         }

@@ -270,7 +270,7 @@ fn login_is_revoked_only_by_a_later_change_to_its_user() {
 
     let restored = State::restore(&log.state.snapshot()).unwrap();
     assert_eq!(restored, log.state);
-    let withdrawn = |login| users.map(|user| restored.settings().has_withdrawn(user, login));
+    let withdrawn = |login| users.map(|user| restored.settings().is_login_revoked(user, login));
     assert_eq!(withdrawn(0), [true, true, false, false, false]);
     assert_eq!(withdrawn(1), withdrawn(0));
     assert_eq!(withdrawn(2), [false; 5]);
@@ -284,6 +284,7 @@ fn oldest_login_revocations_are_forgotten_at_the_limit() {
         log.change(names.clone().map(|name| to(&name, "1")).collect(), 0);
         log.change(names.map(|name| without(&name)).collect(), 0);
     }
-    let remembered = ["0-0", "1-0", "2-0"].map(|user| log.state.settings().has_withdrawn(user, 0));
+    let remembered =
+        ["0-0", "1-0", "2-0"].map(|user| log.state.settings().is_login_revoked(user, 0));
     assert_eq!(remembered, [false, true, true]);
 }

@@ -344,8 +344,8 @@ fn byte_counts_reported_in_grants_survive_takeovers_and_snapshots() {
         log.apply(&command);
         command.level()
     };
-    assert_eq!(grant(first, Direction::Outbound, 7_000), level::VOLUME);
-    assert_eq!(grant(first, Direction::Inbound, 900), level::VOLUME);
+    assert_eq!(grant(first, Direction::Outbound, 7_000), level::BYTE_LIFETIMES);
+    assert_eq!(grant(first, Direction::Inbound, 900), level::BYTE_LIFETIMES);
     assert_eq!(grant(first, Direction::Outbound, 0), level::FIRST, "no lifetime counts them");
     log.take_ownership(owner(2, 1, 3));
     let restored = State::restore(&log.0.snapshot()).unwrap();

@@ -8,13 +8,13 @@ use crate::algorithm::{NONCE_LEN, TAG_LEN};
 use crate::simd::{Job, Keyed};
 
 impl<'k> Keyed<'k> for SealJob<'k> {
-    fn lasting_key(&self) -> &'k AeadKey {
+    fn key_ref(&self) -> &'k AeadKey {
         self.key
     }
 }
 
 impl<'k> Keyed<'k> for OpenJob<'k> {
-    fn lasting_key(&self) -> &'k AeadKey {
+    fn key_ref(&self) -> &'k AeadKey {
         self.key
     }
 }

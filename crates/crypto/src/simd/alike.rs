@@ -13,19 +13,19 @@ type AadStart = [u8; 4];
 
 /// The shared properties of a run of packets: the key, the data length, and the length and SPI of
 /// an ESP AAD.
-pub(super) struct Alike<'k, K> {
+pub(super) struct SameSaRun<'k, K> {
     key: &'k K,
     data_len: usize,
     aad_len: usize,
     aad_start: AadStart,
 }
 
-impl<'k, K: Expanded> Alike<'k, K> {
+impl<'k, K: Expanded> SameSaRun<'k, K> {
     /// Returns the properties of `job`, or `None` unless its AAD has one of ESP's lengths (8 or 12
     /// bytes).
     #[inline(always)]
     pub(super) fn of<J: Keyed<'k, Key = K>>(job: &J) -> Option<Self> {
-        let (key, data_len, aad_len) = (job.lasting_key(), job.data_len(), job.aad_len());
+        let (key, data_len, aad_len) = (job.key_ref(), job.data_len(), job.aad_len());
         let aad_start = *job.aad().first_chunk()?;
         (aad_len == 8 || aad_len == 12).then_some(Self { key, data_len, aad_len, aad_start })
     }

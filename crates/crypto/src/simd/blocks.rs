@@ -60,12 +60,12 @@ pub(super) fn store_block(into: &mut [u8; 16], block: __m128i) {
 /// Prefetches the first `lines` cache lines of `value` into the L1 cache.
 #[inline(always)]
 pub(crate) fn ask_for<T>(value: &T, lines: usize) {
-    ask_for_address(std::ptr::from_ref(value).cast(), lines);
+    prefetch_address(std::ptr::from_ref(value).cast(), lines);
 }
 
 /// Prefetches `lines` cache lines, starting at any address, into the L1 cache.
 #[inline(always)]
-pub(super) fn ask_for_address(first: *const u8, lines: usize) {
+pub(super) fn prefetch_address(first: *const u8, lines: usize) {
     let first = first.cast::<i8>();
     for line in 0..lines {
         // SAFETY: every x86-64 CPU has SSE, and a prefetch is harmless at any address.
@@ -75,7 +75,7 @@ pub(super) fn ask_for_address(first: *const u8, lines: usize) {
 
 /// Prefetches a cache line for writing, which removes it from the caches of other cores.
 #[inline(always)]
-pub(crate) fn ask_to_write(line: *const u8) {
+pub(crate) fn prefetch_for_write(line: *const u8) {
     // SAFETY: the instruction is a hint that is harmless at any address. CPUs that do not support
     // it ignore it.
     unsafe {
@@ -88,7 +88,7 @@ pub(crate) fn ask_to_write(line: *const u8) {
 ///
 /// With 100,000 SAs on Zen 4, prefetching into L1 instead costs 17% to 33% more cycles per packet.
 #[inline(always)]
-pub(crate) fn ask_for_later<T>(value: &T, lines: usize) {
+pub(crate) fn prefetch_l2<T>(value: &T, lines: usize) {
     let first = std::ptr::from_ref(value).cast::<i8>();
     for line in 0..lines {
         // SAFETY: as in `ask_for`.
@@ -99,7 +99,7 @@ pub(crate) fn ask_for_later<T>(value: &T, lines: usize) {
 /// Returns the same reference, but hides its origin from the compiler. The compiler then reloads
 /// the value from memory, instead of trying to hold 11 to 15 round keys in too few registers.
 #[inline(always)]
-pub(super) fn read_anew<T>(reference: &T) -> &T {
+pub(super) fn force_reload<T>(reference: &T) -> &T {
     let mut pointer: *const T = reference;
     // SAFETY: the assembly is empty: it leaves the pointer, stack and flags alone, and reads
     // nothing.
@@ -253,7 +253,7 @@ static DOWN_REVERSED: [u8; 32] = {
 /// aligns a partial last block with the last 16 bytes of the packet.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
-pub(super) fn order_up(missing: usize) -> __m128i {
+pub(super) fn shift_up_mask(missing: usize) -> __m128i {
     order(&MOVES, 16 - missing % 16)
 }
 
@@ -261,14 +261,14 @@ pub(super) fn order_up(missing: usize) -> __m128i {
 /// bytes.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
-pub(super) fn order_down(missing: usize) -> __m128i {
+pub(super) fn shift_down_reversed_mask(missing: usize) -> __m128i {
     order(&DOWN_REVERSED, 16 - missing % 16)
 }
 
 /// Returns the shuffle mask that shifts a block down by `places` bytes, at most 15.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
-pub(super) fn order_places_down(places: usize) -> __m128i {
+pub(super) fn shift_down_mask(places: usize) -> __m128i {
     order(&MOVES, 16 + places % 16)
 }
 

@@ -8,7 +8,7 @@
 
 use std::mem;
 
-use super::alike::Alike;
+use super::alike::SameSaRun;
 use super::job::{Expanded, Job, Keyed};
 use super::schedule::{Schedule, Size};
 use super::upcoming::{Upcoming, prefetch_head};
@@ -37,7 +37,8 @@ pub(super) trait Lockstep: Width {
     ///
     /// # Safety
     /// The instructions must be [available](Width::is_available).
-    unsafe fn run_alike<J: Job>(alike: &Alike<'_, J::Key>, layout: u8, jobs: &mut [J]) -> usize;
+    unsafe fn run_alike<J: Job>(alike: &SameSaRun<'_, J::Key>, layout: u8, jobs: &mut [J])
+    -> usize;
 
     /// Processes four jobs that have the same layout.
     ///
@@ -200,8 +201,8 @@ unsafe fn alike<'k, W: Lockstep, J: Keyed<'k>>(
     if !std::ptr::eq(a.key(), d.key()) || a.data_len() != d.data_len() {
         return 0;
     }
-    let Some(alike) = Alike::of(a) else { return 0 };
-    match half::<W>(a.lasting_key()) {
+    let Some(alike) = SameSaRun::of(a) else { return 0 };
+    match half::<W>(a.key_ref()) {
         // SAFETY: a `HalfKey` only exists on a CPU that supports the 512-bit kernels.
         Some(half) => unsafe { halves::run_alike(room, (half, &alike), class.layout, jobs) },
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
@@ -297,7 +298,7 @@ unsafe fn alone<'k, W: Lockstep, J: Keyed<'k>>(
     } else if job.key().vectors::<W>().is_some() {
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { W::run_one(job, upcoming) }
-    } else if let Some(half) = half::<W>(job.lasting_key()) {
+    } else if let Some(half) = half::<W>(job.key_ref()) {
         // SAFETY: a `HalfKey` only exists on a CPU that supports the 512-bit kernels.
         unsafe { halves::run_one(room, half, job, upcoming) }
     } else {
@@ -317,10 +318,10 @@ unsafe fn together<'k, W: Lockstep, J: Keyed<'k>>(
 ) {
     let [a, b, c, d] = &jobs;
     let (Some(a), Some(b), Some(c), Some(d)) = (
-        a.lasting_key().vectors::<W>(),
-        b.lasting_key().vectors::<W>(),
-        c.lasting_key().vectors::<W>(),
-        d.lasting_key().vectors::<W>(),
+        a.key_ref().vectors::<W>(),
+        b.key_ref().vectors::<W>(),
+        c.key_ref().vectors::<W>(),
+        d.key_ref().vectors::<W>(),
     ) else {
         if W::LANES == Lanes::Wide {
             // SAFETY: the caller guarantees that the CPU supports the required instructions.

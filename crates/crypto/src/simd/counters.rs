@@ -19,7 +19,7 @@ static LAST_OCTETS: [[u8; 16]; SPAN + AT_ONCE] = {
 
 /// Returns `N` blocks of the table, starting with the block for counter `at + 1`.
 #[inline(always)]
-pub(super) fn last_octets<const N: usize>(at: usize) -> &'static [[u8; 16]; N] {
+pub(super) fn counter_low_bytes<const N: usize>(at: usize) -> &'static [[u8; 16]; N] {
     const { assert!(N <= AT_ONCE) };
     LAST_OCTETS[at % SPAN..].first_chunk().unwrap_or_else(|| unreachable!())
 }

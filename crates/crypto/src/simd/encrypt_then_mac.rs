@@ -30,7 +30,7 @@ use std::mem;
 
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
-use super::blocks::ask_for_later;
+use super::blocks::prefetch_l2;
 use super::schedule::{RoundKeys, expand};
 use super::width::{Lanes, Wide, Width, has_vector_aes};
 use crate::composition::{ComposedPacket, Composition};
@@ -427,8 +427,8 @@ fn approach<K: Vectors>(packets: &[ComposedPacket<'_, K>], seals: bool) {
         }
         last = packet.key;
         match packet.key.vectors() {
-            Some(keys) if seals => ask_for_later(&keys.schedule.inner, 9),
-            Some(keys) => ask_for_later(&*keys.schedule, 6),
+            Some(keys) if seals => prefetch_l2(&keys.schedule.inner, 9),
+            Some(keys) => prefetch_l2(&*keys.schedule, 6),
             None => {}
         }
     }

@@ -55,7 +55,7 @@ pub(crate) trait Job {
 /// A job whose key reference can be held while the job is modified.
 pub(crate) trait Keyed<'k>: Job<Key: 'k> {
     /// Returns the SA's key without borrowing the job.
-    fn lasting_key(&self) -> &'k Self::Key;
+    fn key_ref(&self) -> &'k Self::Key;
 }
 
 /// Writes the computed tag, or compares it with the received tag.

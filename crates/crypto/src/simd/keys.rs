@@ -4,7 +4,7 @@ use super::burst::LOCKSTEP;
 use super::schedule::{BLOCKS, Schedule, Size};
 
 /// The keys of four packets, for kernels with vector type `V`. `SAME` means that the packets share
-/// one key and are [`Alike`](super::alike::Alike). Each schedule has `B` blocks.
+/// one key and are [`Alike`](super::alike::SameSaRun). Each schedule has `B` blocks.
 pub(super) struct Keys<'a, V, const SAME: bool, const B: usize = BLOCKS> {
     /// The number of AES rounds.
     pub(super) rounds: usize,
@@ -38,8 +38,8 @@ impl<V: Copy> Keys<'_, V, true> {
     /// Returns a copy whose round keys the compiler reloads from memory instead of holding them in
     /// registers.
     #[inline(always)]
-    pub(super) fn read_anew(&self) -> Self {
+    pub(super) fn force_reload(&self) -> Self {
         let [schedule, ..] = self.schedules;
-        Self { schedules: [schedule.read_anew(); LOCKSTEP], ..*self }
+        Self { schedules: [schedule.force_reload(); LOCKSTEP], ..*self }
     }
 }

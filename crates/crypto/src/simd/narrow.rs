@@ -27,7 +27,7 @@ use std::arch::x86_64::*;
 use keys::Keys;
 use packet::Packet;
 
-use super::alike::Alike;
+use super::alike::SameSaRun;
 use super::blocks::store_block;
 use super::burst::{self, LOCKSTEP, Lockstep};
 use super::job::{Expanded, Job, Keyed, finish};
@@ -96,7 +96,11 @@ impl Lockstep for Narrow {
     }
 
     #[inline(always)]
-    unsafe fn run_alike<J: Job>(alike: &Alike<'_, J::Key>, layout: u8, jobs: &mut [J]) -> usize {
+    unsafe fn run_alike<J: Job>(
+        alike: &SameSaRun<'_, J::Key>,
+        layout: u8,
+        jobs: &mut [J],
+    ) -> usize {
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { for_layout!(layout, run_alike::<J>(alike, jobs)) }
     }
@@ -117,7 +121,7 @@ impl Lockstep for Narrow {
 #[inline(never)]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn run_alike<J: Job, const OWN: usize, const SHARED: usize>(
-    alike: &Alike<'_, J::Key>,
+    alike: &SameSaRun<'_, J::Key>,
     jobs: &mut [J],
 ) -> usize {
     let (Some(keys), mut done) = (Keys::same(alike), 0) else { return 0 };
@@ -125,7 +129,7 @@ fn run_alike<J: Job, const OWN: usize, const SHARED: usize>(
         if !(alike.has(a) && alike.has(b) && alike.has(c) && alike.has(d)) {
             break;
         }
-        lockstep::run::<J, true, OWN, SHARED>(&keys.read_anew(), [a, b, c, d]);
+        lockstep::run::<J, true, OWN, SHARED>(&keys.force_reload(), [a, b, c, d]);
         done += LOCKSTEP;
     }
     done

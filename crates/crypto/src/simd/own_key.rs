@@ -1,7 +1,7 @@
 //! The owned AES-GCM key that an SA stores.
 
 use super::schedule::{HalfSchedule, Schedule, Size};
-use super::wide::halves::Unfolded;
+use super::wide::halves::RebuiltSchedule;
 use super::width::{HalfKey, Key, Lanes, Narrow, Single, Wide, Width};
 use crate::Level;
 use crate::algorithm::{AeadAlgorithm, NONCE_LEN, TAG_LEN};
@@ -9,7 +9,7 @@ use crate::algorithm::{AeadAlgorithm, NONCE_LEN, TAG_LEN};
 /// An expanded AES-GCM key. It can only be created on a CPU that supports the instructions of its
 /// vector width. It is at most two words long, so that it shares a cache line with the other
 /// per-packet state of an SA.
-pub(crate) struct OwnKey(Kept);
+pub(crate) struct GcmKey(Kept);
 
 enum Kept {
     Wide(Size, Box<Schedule>),
@@ -19,7 +19,7 @@ enum Kept {
     Half(Size, Box<HalfSchedule>),
 }
 
-impl OwnKey {
+impl GcmKey {
     /// Expands a key. Returns `None` if the algorithm is not AES-GCM, the key length is wrong, or
     /// the CPU lacks the instructions.
     pub(crate) fn new<W: Width>(algorithm: AeadAlgorithm, key: &[u8]) -> Option<Self> {
@@ -118,7 +118,7 @@ impl OwnKey {
                 unsafe { Key::<Single>::new(*size, it) }.run(seals, nonce, aad, data)
             }
             Kept::Half(size, half) => {
-                let mut room = Unfolded::new();
+                let mut room = RebuiltSchedule::new();
                 // SAFETY: as above.
                 let key = unsafe { room.key(HalfKey { size: *size, half }, data.len()) };
                 key.run(seals, nonce, aad, data)

@@ -5,7 +5,7 @@ use std::arch::x86_64::*;
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::blocks::{
-    ask_for, ask_for_later, load_block, multiply, read_anew, reverse_block, store_block,
+    ask_for, force_reload, load_block, multiply, prefetch_l2, reverse_block, store_block,
 };
 use crate::algorithm::AeadAlgorithm;
 
@@ -104,8 +104,8 @@ impl<const B: usize> Schedule<B> {
     /// Returns this schedule in a way that makes the compiler reload its round keys instead of
     /// holding them in registers.
     #[inline(always)]
-    pub(super) fn read_anew(&self) -> &Self {
-        read_anew(self)
+    pub(super) fn force_reload(&self) -> &Self {
+        force_reload(self)
     }
 }
 
@@ -121,9 +121,9 @@ impl HalfSchedule {
     /// round keys.
     #[inline]
     pub(super) fn approach(&self, size: Size) {
-        ask_for_later(self, 5);
+        prefetch_l2(self, 5);
         if size != Size::Aes128 {
-            ask_for_later(&self.blocks[5 * LINE], 1);
+            prefetch_l2(&self.blocks[5 * LINE], 1);
         }
     }
 

@@ -20,10 +20,10 @@ mod rounds;
 use std::arch::x86_64::*;
 
 use super::blocks::{
-    join_words, keep_short, load_block, load_short, order_down, order_up, reverse_block,
-    store_block, store_short,
+    join_words, keep_short, load_block, load_short, reverse_block, shift_down_reversed_mask,
+    shift_up_mask, store_block, store_short,
 };
-use super::counters::{SPAN, last_octets};
+use super::counters::{SPAN, counter_low_bytes};
 use super::header::{last_aad_block, lengths};
 use super::job::{Expanded, Job, finish};
 use super::schedule::{Schedule, power_of_next};
@@ -271,7 +271,7 @@ impl<'a> Stream<'a> {
         let upper = (first as u32 / SPAN as u32 * SPAN as u32).swap_bytes().cast_signed();
         let nonce = _mm_xor_si128(self.nonce, _mm_set_epi32(upper, 0, 0, 0));
         // The table begins with 1.
-        let octets = last_octets::<N>(first.wrapping_sub(1));
+        let octets = counter_low_bytes::<N>(first.wrapping_sub(1));
         let mut blocks = [nonce; N];
         for index in 0..N {
             blocks[index] = _mm_xor_si128(nonce, load_block(&octets[index]));
@@ -346,10 +346,10 @@ fn crypt<const SEALS: bool, const N: usize, const FROM: usize>(
     let last = data.last_chunk_mut().unwrap_or_else(|| unreachable!());
     let input = load_block(last);
     let mask = _mm_aesenclast_si128(states[N - 1], last_key);
-    let output = _mm_xor_si128(input, _mm_shuffle_epi8(mask, order_up(missing)));
+    let output = _mm_xor_si128(input, _mm_shuffle_epi8(mask, shift_up_mask(missing)));
     store_block(last, output);
     let ciphertext = if SEALS { output } else { input };
-    hashed[N - 1] = _mm_shuffle_epi8(ciphertext, order_down(missing));
+    hashed[N - 1] = _mm_shuffle_epi8(ciphertext, shift_down_reversed_mask(missing));
     let blocks = data.as_chunks_mut().0.get_mut(..N - 1 - FROM).unwrap_or_default();
     for index in FROM..N - 1 {
         let block = &mut blocks[index - FROM];

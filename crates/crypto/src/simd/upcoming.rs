@@ -65,7 +65,7 @@ impl Upcoming {
     /// Prefetches the next `lines` cache lines.
     #[inline(always)]
     pub(super) fn fetch(&mut self, lines: usize) {
-        super::blocks::ask_for_address(self.0, lines);
+        super::blocks::prefetch_address(self.0, lines);
         self.0 = self.0.wrapping_add(lines * LINE);
     }
 }

@@ -13,7 +13,7 @@ use lockstep::Four;
 use single_packet::Header;
 use vector::VECTOR;
 
-use super::alike::Alike;
+use super::alike::SameSaRun;
 use super::blocks::store_block;
 use super::burst::{self, LOCKSTEP, Lockstep};
 use super::header::{last_of_other_aad, lengths};
@@ -114,7 +114,11 @@ impl Lockstep for Wide {
     }
 
     #[inline(always)]
-    unsafe fn run_alike<J: Job>(alike: &Alike<'_, J::Key>, layout: u8, jobs: &mut [J]) -> usize {
+    unsafe fn run_alike<J: Job>(
+        alike: &SameSaRun<'_, J::Key>,
+        layout: u8,
+        jobs: &mut [J],
+    ) -> usize {
         let Some(key) = alike.key() else { return 0 };
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { for_layout!(layout, run_alike::<J>(alike, &key, jobs)) }
@@ -136,7 +140,7 @@ impl Lockstep for Wide {
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn run_alike<J: Job, const OWN: usize, const SHARED: usize, const PART: bool>(
-    alike: &Alike<'_, J::Key>,
+    alike: &SameSaRun<'_, J::Key>,
     key: &Key<'_, Wide>,
     jobs: &mut [J],
 ) -> usize {
@@ -145,7 +149,7 @@ fn run_alike<J: Job, const OWN: usize, const SHARED: usize, const PART: bool>(
         if !(alike.has(a) && alike.has(b) && alike.has(c) && alike.has(d)) {
             break;
         }
-        Four::<OWN, SHARED, PART>::run(&keys.read_anew(), [a, b, c, d]);
+        Four::<OWN, SHARED, PART>::run(&keys.force_reload(), [a, b, c, d]);
         done += LOCKSTEP;
     }
     done

@@ -2,7 +2,7 @@
 
 use crate::capture::Tap;
 use crate::control::explain::Explanation;
-use crate::control::tables::Stations;
+use crate::control::tables::PortMacs;
 use crate::state::flows::{FLOWS_LISTED_MAX, FlowInfo};
 use holdfast_ipsec::{
     DropReason, Encapsulation, InboundSa, OutboundSa, ReplayEdge, SequenceRange, Spi,
@@ -69,14 +69,14 @@ pub enum WorkerCommand {
         /// confused.
         number: u64,
         /// The MAC addresses of the member to forward to.
-        to: Stations,
+        to: PortMacs,
         /// The time at which forwarding ends.
         until: Nanos,
     },
     /// Forward frames to another member.
     Forward {
         /// The MAC addresses of the member to forward to.
-        to: Stations,
+        to: PortMacs,
         /// The time at which forwarding ends.
         until: Nanos,
     },

@@ -86,13 +86,13 @@ pub(crate) struct EventSink {
     punted: bool,
     resolving: [Option<(Side, IpAddr, Nanos)>; RESOLVE_SLOTS],
     polled: Nanos,
-    pile: Pile,
+    pile: PacketBacklog,
 }
 
 /// A backlog of packets that arrived over some time but are processed at once, because the worker
 /// did not poll or queued them. Counting them as a burst would overestimate their SA's packet rate.
 #[derive(Debug, Clone, Copy, Default)]
-struct Pile {
+struct PacketBacklog {
     /// The time over which the packets arrived.
     grew_ns: u64,
     /// The time by which all of the packets will have been processed.
@@ -109,7 +109,7 @@ impl EventSink {
             punted: false,
             resolving: [None; RESOLVE_SLOTS],
             polled: Nanos::ZERO,
-            pile: Pile::default(),
+            pile: PacketBacklog::default(),
         }
     }
 
@@ -118,7 +118,7 @@ impl EventSink {
     pub(crate) fn note_pile(&mut self, since: Nanos, now: Nanos) {
         let grew_ns = now.since(since);
         if grew_ns >= self.pile.grew_ns || now >= self.pile.until {
-            self.pile = Pile { grew_ns, until: now.plus_ns(grew_ns) };
+            self.pile = PacketBacklog { grew_ns, until: now.plus_ns(grew_ns) };
         }
     }
 

@@ -83,12 +83,12 @@ impl<P: Port> Nodes<P> {
             row: (tables.targets.table.slot(hash), tables.targets.table.size()),
             target: target.map(|(id, _)| id),
             via: if is_served { None } else { tables.inside_hop(destination).ok() },
-            to_target: self.way_to_target(context, flow, sa, target.map(|(_, entry)| entry)),
-            to_peer: self.way_to_peer(context, flow, sa),
+            to_target: self.mtu_to_target(context, flow, sa, target.map(|(_, entry)| entry)),
+            to_peer: self.mtu_to_peer(context, flow, sa),
         }
     }
 
-    fn way_to_target(
+    fn mtu_to_target(
         &self,
         context: &Context<'_>,
         flow: &Flow,
@@ -117,7 +117,7 @@ impl<P: Port> Nodes<P> {
         }
         let target = target.ok_or(DropReason::NoTarget)?;
         match target.way {
-            Way::Local => self.io.local_station().ok_or(DropReason::NoTarget)?,
+            Way::Local => self.io.local_mac().ok_or(DropReason::NoTarget)?,
             _ => target.mac.ok_or(DropReason::NeighbourUnresolved)?,
         };
         if matches!(target.way, Way::Unmarked) {
@@ -129,7 +129,7 @@ impl<P: Port> Nodes<P> {
         })
     }
 
-    fn way_to_peer(
+    fn mtu_to_peer(
         &self,
         context: &Context<'_>,
         flow: &Flow,
@@ -148,7 +148,7 @@ impl<P: Port> Nodes<P> {
         let station = tables.next_hop(sa.local(), peer).and_then(|hop| tables.neighbours.get(&hop));
         station.ok_or(DropReason::NeighbourUnresolved)?;
         if sa.range().is_empty() {
-            return Err(sa.why_empty());
+            return Err(sa.exhaustion_reason());
         }
         let mtu = self.io.mtu(Side::Outside);
         let path = tables.path_mtus.get(&peer).map_or(mtu, |path| mtu.min(usize::from(*path)));

@@ -39,7 +39,7 @@ const RING_TO_FREE_RATIO: usize = 2;
 const TAKEN_PER_POLL: usize = 3 * BURST;
 
 /// The packets that a receiver takes in one poll. The last turn may add a burst.
-pub(crate) type Taken<B> = ArrayVec<Parcel<B>, { TAKEN_PER_POLL + BURST }>;
+pub(crate) type Taken<B> = ArrayVec<HandoffPacket<B>, { TAKEN_PER_POLL + BURST }>;
 
 type Doorbell = Arc<CachePadded<AtomicU32>>;
 
@@ -72,7 +72,7 @@ pub(crate) struct Finding {
 
 /// A packet on its way to another worker.
 #[derive(Debug)]
-pub(crate) struct Parcel<B> {
+pub(crate) struct HandoffPacket<B> {
     pub(crate) buf: B,
     pub(crate) kind: Kind,
     /// The generation of the tables that the sender used.
@@ -90,11 +90,11 @@ pub(crate) struct Sent {
 
 /// One worker's ends of the two rings that it shares with another worker.
 struct Link<B> {
-    outgoing: Producer<Parcel<B>>,
+    outgoing: Producer<HandoffPacket<B>>,
     /// An upper bound of the packets in `outgoing`. The exact number would cost a cache line of the
     /// receiver.
     queued: usize,
-    incoming: Consumer<Parcel<B>>,
+    incoming: Consumer<HandoffPacket<B>>,
     /// The other worker's doorbell.
     doorbell: Doorbell,
 }
@@ -151,8 +151,8 @@ impl<B> Handoff<B> {
     fn connect(
         &mut self,
         other: &Self,
-        outgoing: Producer<Parcel<B>>,
-        incoming: Consumer<Parcel<B>>,
+        outgoing: Producer<HandoffPacket<B>>,
+        incoming: Consumer<HandoffPacket<B>>,
     ) {
         if let Some(link) = self.links.get_mut(other.own as usize) {
             let doorbell = Arc::clone(&other.doorbell);
@@ -188,7 +188,7 @@ impl<B> Handoff<B> {
         self.has_outgoing = true;
         if (self.has_room(worker) || self.has_room_after_recount(worker))
             && let Some(link) = self.link(worker)
-            && link.outgoing.push(Parcel { buf, kind, generation, finding }).is_ok()
+            && link.outgoing.push(HandoffPacket { buf, kind, generation, finding }).is_ok()
         {
             link.queued += 1;
             self.queued += 1;

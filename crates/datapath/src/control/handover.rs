@@ -41,7 +41,7 @@ use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
 use crate::control::events::EventSink;
 use crate::control::lease::LeaseState;
-use crate::control::tables::Stations;
+use crate::control::tables::PortMacs;
 use crate::state::switchover_queue::{Kept, Missing};
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
@@ -68,7 +68,7 @@ pub(crate) enum Stance {
     #[default]
     Serving,
     /// Packets are forwarded to another member.
-    Forwarding { to: Stations, until: Nanos },
+    Forwarding { to: PortMacs, until: Nanos },
     /// Packets are queued.
     Holding { until: Nanos },
     /// Packets are processed while the lease is valid. Without a lease or an SA, they are queued
@@ -109,7 +109,7 @@ impl<B> Handover<B> {
     }
 
     /// Stops processing packets, and starts forwarding frames and reporting SA positions.
-    pub(crate) fn suspend(&mut self, number: u64, to: Stations, until: Nanos) {
+    pub(crate) fn suspend(&mut self, number: u64, to: PortMacs, until: Nanos) {
         self.forward(to, until);
         self.reporting = Some((number, 0));
         self.forwarded = 0;
@@ -117,7 +117,7 @@ impl<B> Handover<B> {
 
     /// Restarts the report when an SA is removed, because other SAs may move to slots that were
     /// already scanned.
-    pub(crate) fn report_anew(&mut self) {
+    pub(crate) fn restart_report(&mut self) {
         if let Some((_, slot)) = &mut self.reporting {
             *slot = 0;
         }
@@ -139,7 +139,7 @@ impl<B> Handover<B> {
     }
 
     /// Starts forwarding frames to the member `to`, beginning with the queued frames.
-    pub(crate) fn forward(&mut self, to: Stations, until: Nanos) {
+    pub(crate) fn forward(&mut self, to: PortMacs, until: Nanos) {
         self.kept.release_all();
         self.stance = Stance::Forwarding { to, until };
     }
@@ -384,7 +384,7 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         side: Side,
         mut buf: P::Buf,
-        to: Stations,
+        to: PortMacs,
     ) {
         match pass_on(context, side, buf.bytes_mut(), to) {
             Ok(()) => {
@@ -445,7 +445,7 @@ fn pass_on(
     context: &Context<'_>,
     side: Side,
     frame: &mut [u8],
-    to: Stations,
+    to: PortMacs,
 ) -> Result<(), DropReason> {
     let source = ethernet::View::parse(frame).map_err(|_| DropReason::Runt)?.source();
     if is_members(context, side, source) {

@@ -51,7 +51,7 @@ impl Tables {
     /// Returns whether `address` is an additional service address. Callers check the primary one of
     /// its IP version first.
     #[cold]
-    pub(crate) fn serves_too(&self, address: IpAddr) -> bool {
+    pub(crate) fn is_additional_service(&self, address: IpAddr) -> bool {
         self.more_services.contains(&address)
     }
 
@@ -61,7 +61,7 @@ impl Tables {
             IpAddr::V4(address) => address == self.service,
             IpAddr::V6(address) => self.v6.is_some_and(|own| own.service == address),
         };
-        is_first || self.serves_too(address)
+        is_first || self.is_additional_service(address)
     }
 
     /// Returns the inside next hop for a decrypted packet that is not for a service address.

@@ -18,7 +18,7 @@ pub enum Spread {
 
 /// The identity of the peer behind a Child SA's remote addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Behind {
+pub struct PeerIdentity {
     /// The SA's inbound SPI.
     pub spi: Spi,
     /// A digest of the peer's identity.
@@ -30,7 +30,7 @@ impl Spread {
     /// towards the service. Identity affinity falls back to the source address if the peer is not
     /// in `identities`.
     #[must_use]
-    pub fn hash(self, flow: &Flow, seed: u64, identities: &Spd<Behind>) -> u64 {
+    pub fn hash(self, flow: &Flow, seed: u64, identities: &Spd<PeerIdentity>) -> u64 {
         let behind = match (self, flow) {
             (Self::Connection, _) => return flow.hash(seed),
             (Self::Peer, _) => None,
@@ -52,7 +52,7 @@ mod tests {
     const ANN: [u8; 4] = [10, 77, 0, 1];
     const BOB: [u8; 4] = [10, 77, 0, 2];
 
-    fn places(spread: Spread, of: [u8; 4], identities: &Spd<Behind>) -> BTreeSet<u64> {
+    fn places(spread: Spread, of: [u8; 4], identities: &Spd<PeerIdentity>) -> BTreeSet<u64> {
         let flows = (1_000..1_050).map(|src_port| FlowKey {
             src: of.into(),
             dst: [198, 51, 100, 100].into(),
@@ -78,7 +78,7 @@ mod tests {
         for (spi, address, identity) in [(300, ANN, 1), (301, ANNS_OTHER, 1), (302, BOB, 2)] {
             let local = vec![TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)];
             let remote = vec![TrafficSelector::host(address.into())];
-            let behind = Behind { spi: Spi::new(spi).unwrap(), identity };
+            let behind = PeerIdentity { spi: Spi::new(spi).unwrap(), identity };
             identities.insert(Selectors { local, remote }, behind);
         }
         let of = |address| places(Spread::Identity, address, &identities);

@@ -7,7 +7,7 @@ use crate::control::member_addresses::MemberAddresses;
 use crate::control::ring::{RingReceiver, RingSender, ring};
 use crate::control::routes::InsideRoutes;
 use crate::control::siblings::Siblings;
-use crate::control::spread::{Behind, Spread};
+use crate::control::spread::{PeerIdentity, Spread};
 use crate::nodes::source_check::Nested;
 use crate::state::mark::{MARK_OVERHEAD, Marker};
 use crate::state::placement::{Arrival, Placement};
@@ -155,14 +155,14 @@ impl TargetTable {
 
 /// The MAC addresses of one member's ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stations {
+pub struct PortMacs {
     /// The MAC address of the outside port.
     pub outside: MacAddr,
     /// The MAC address of the inside port.
     pub inside: MacAddr,
 }
 
-impl Stations {
+impl PortMacs {
     /// Returns the MAC address of the port on `side`.
     #[must_use]
     pub const fn on(&self, side: Side) -> MacAddr {
@@ -178,7 +178,7 @@ impl Stations {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VirtualRouter {
     /// The MAC addresses of this member's ports, for the member's own traffic.
-    pub ports: Stations,
+    pub ports: PortMacs,
     /// The virtual MAC address for IPv6, on both sides.
     pub v6: MacAddr,
 }
@@ -329,7 +329,7 @@ pub struct Tables {
     /// Such packets are reported with [`WorkerEvent::Awaited`](crate::WorkerEvent::Awaited).
     pub awaited: Arc<Spd<()>>,
     /// The peer identity behind each inner address, looked up as for packets towards the peer.
-    pub identities: Spd<Behind>,
+    pub identities: Spd<PeerIdentity>,
     /// SAs that may stand in for those in [`spd`](Self::spd).
     pub siblings: Siblings,
     /// The SAs whose addresses lie within other networks of the same peer.
@@ -345,7 +345,7 @@ pub struct Tables {
     /// The packet processing options for all tunnels.
     pub tunnel: TunnelRules,
     /// The known MAC addresses of the other members' ports.
-    pub members: Vec<Stations>,
+    pub members: Vec<PortMacs>,
     /// This member's own addresses.
     pub member: MemberAddresses,
     /// The SPIs of the established IKE SAs, whose messages have a rate limit of their own.

@@ -23,7 +23,7 @@ use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
 /// How long a release waits for room in a transmit ring. After that, the port counts as overloaded
 /// and refused frames are dropped as usual. It is shorter than the time that the controller waits
 /// for a suspension.
-const TRANSMIT_PATIENCE_MS: u64 = 50;
+const TRANSMIT_TIMEOUT_MS: u64 = 50;
 
 /// A backlog that lasts longer means that the worker or a link is overloaded. From then on it is
 /// released at full speed, because a standing queue would only add delay.
@@ -83,7 +83,7 @@ impl<P: Port> Nodes<P> {
         }
         backlog.since = is_busy.then(|| backlog.since.unwrap_or(context.now));
         let retries = backlog.is_catching_up(context.now)
-            && context.now.ms_since(backlog.sent_at) < TRANSMIT_PATIENCE_MS
+            && context.now.ms_since(backlog.sent_at) < TRANSMIT_TIMEOUT_MS
             && !io.is_tapped();
         // Packets that waited for a horizon never leave to the outside, so a full ring there must
         // not delay them.

@@ -18,7 +18,7 @@ use holdfast_packet::ethernet::{self, TYPE_ARP, TYPE_IPV4, TYPE_IPV6, TYPE_TAGGE
 use holdfast_packet::pmtu::TooNarrow;
 use holdfast_packet::udp::{NatTraversal, PORT_IKE};
 use holdfast_packet::{
-    FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6, Side, Station, UsualHeader, UsualHeaderV6,
+    FastPathHeader, FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6, PackedMac, Side, UsualHeaderV6,
     WireError, esp, icmp, ipv4, ipv6, ndp, probe, tcp, udp,
 };
 use std::net::{IpAddr, Ipv4Addr};
@@ -88,7 +88,7 @@ impl InnerPacket {
         let inner = Self {
             // No tunnel carries longer packets.
             len: u16::try_from(packet.total_len()).unwrap_or(u16::MAX),
-            opens: flow.protocol == ipv4::PROTOCOL_TCP && tcp::may_open_v6(packet.bytes()),
+            opens: flow.protocol == ipv4::PROTOCOL_TCP && tcp::may_be_syn_v6(packet.bytes()),
             hops: packet.hop_limit(),
             was_cut: false,
         };
@@ -167,11 +167,11 @@ enum Link<'a> {
 #[inline]
 pub(crate) fn usual_to_common(
     frame: &[u8],
-    own: Station,
+    own: PackedMac,
     tables: &Tables,
     lease: LeaseState,
-) -> Option<UsualHeader> {
-    let packet = UsualHeader::in_frame(frame, own)?;
+) -> Option<FastPathHeader> {
+    let packet = FastPathHeader::in_frame(frame, own)?;
     (packet.destination == tables.common && lease == LeaseState::Valid).then_some(packet)
 }
 
@@ -182,7 +182,7 @@ pub(crate) fn usual_to_further(
     tables: &Tables,
     lease: LeaseState,
 ) -> Option<(u32, EspAt)> {
-    let packet = UsualHeader::in_frame(frame, tables.outside_mac.into())?;
+    let packet = FastPathHeader::in_frame(frame, tables.outside_mac.into())?;
     if lease != LeaseState::Valid || !tables.is_further_common(packet.destination.into()) {
         return None;
     }
@@ -202,7 +202,7 @@ pub(crate) fn is_tunnel_traffic(side: Side, frame: &[u8], tables: &Tables) -> bo
                 })
         }
         Side::Inside => {
-            UsualHeader::in_frame(frame, tables.inside_mac.into()).is_some_and(|packet| {
+            FastPathHeader::in_frame(frame, tables.inside_mac.into()).is_some_and(|packet| {
                 packet.destination != tables.inside
                     && Some(packet.destination) != tables.member.v4_on(side)
                     && packet.flow().is_some()
@@ -213,7 +213,7 @@ pub(crate) fn is_tunnel_traffic(side: Side, frame: &[u8], tables: &Tables) -> bo
 
 /// Returns the SPI and position of a fast-path ESP packet without UDP encapsulation.
 #[inline]
-pub(crate) fn usual_esp(packet: &UsualHeader) -> Option<(u32, EspAt)> {
+pub(crate) fn usual_esp(packet: &FastPathHeader) -> Option<(u32, EspAt)> {
     if packet.protocol != ipv4::PROTOCOL_ESP
         || usize::from(packet.len) < ipv4::HEADER_LEN + esp::HEADER_LEN
     {
@@ -226,7 +226,7 @@ pub(crate) fn usual_esp(packet: &UsualHeader) -> Option<(u32, EspAt)> {
 /// Returns the SPI and position of ESP in a UDP datagram to `port`. The datagram must fill its IP
 /// packet.
 #[inline]
-pub(crate) fn esp_in_udp(frame: &[u8], packet: &UsualHeader, port: u16) -> Option<(u32, EspAt)> {
+pub(crate) fn esp_in_udp(frame: &[u8], packet: &FastPathHeader, port: u16) -> Option<(u32, EspAt)> {
     const START: usize = ESP_START as usize + udp::HEADER_LEN;
     if packet.protocol != ipv4::PROTOCOL_UDP
         || usize::from(packet.len) < ipv4::HEADER_LEN + udp::HEADER_LEN + esp::HEADER_LEN
@@ -272,11 +272,11 @@ pub(crate) fn from_outside(frame: &[u8], tables: &Tables, lease: LeaseState) -> 
 #[inline]
 pub(crate) fn usual_packet(
     frame: &[u8],
-    own: Station,
+    own: PackedMac,
     tables: &Tables,
     lease: LeaseState,
 ) -> Option<(PackedFlow, InnerPacket)> {
-    let packet = UsualHeader::in_frame(frame, own)?;
+    let packet = FastPathHeader::in_frame(frame, own)?;
     if packet.destination == tables.inside || lease != LeaseState::Valid {
         return None;
     }
@@ -295,7 +295,7 @@ pub(crate) fn usual_packet(
 #[inline]
 pub(crate) fn usual_packet_v6(
     frame: &[u8],
-    station: Station,
+    station: PackedMac,
     tables: &Tables,
     lease: LeaseState,
 ) -> Option<(PackedFlowV6, InnerPacket)> {
@@ -304,7 +304,7 @@ pub(crate) fn usual_packet_v6(
     if flow.dst() == own.inside || lease != LeaseState::Valid {
         return None;
     }
-    let may_open = || tcp::may_open_v6(frame.get(ethernet::HEADER_LEN..).unwrap_or_default());
+    let may_open = || tcp::may_be_syn_v6(frame.get(ethernet::HEADER_LEN..).unwrap_or_default());
     let opens = flow.protocol() == ipv4::PROTOCOL_TCP && may_open();
     Some((flow, InnerPacket { len, opens, hops: hop_limit, was_cut: false }))
 }

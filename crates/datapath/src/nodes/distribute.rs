@@ -26,7 +26,7 @@ use std::net::IpAddr;
 const OVERFLOW_INTERVAL_MS: u64 = 1_000;
 
 /// The outcome of preparing a packet for its target.
-enum Went<B> {
+enum Delivery<B> {
     /// The packet is now a frame for the inside network.
     Frame(B),
     /// The packet was queued for the target on this host.
@@ -57,7 +57,7 @@ impl<B: PacketBuf> Passed<B> {
 
 /// The key that determines where a packet is forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Course<K> {
+struct ForwardingKey<K> {
     connection: K,
     /// Whether the packet's own flow differs from `connection`. Such a packet forms a run of its
     /// own, and its flow is stored separately.
@@ -65,11 +65,11 @@ struct Course<K> {
 }
 
 /// Decrypted packets for the targets, grouped into runs of consecutive packets with the same
-/// `Course`.
+/// `ForwardingKey`.
 #[derive(Debug)]
 pub(crate) struct Onward<B, K = PackedFlow> {
     packets: ArrayVec<B, BURST>,
-    courses: Runs<Course<K>>,
+    courses: Runs<ForwardingKey<K>>,
     /// The hash of each course's connection.
     hashes: ArrayVec<u64, BURST>,
     /// The flows of the packets that are load-balanced by a different connection, in order.
@@ -92,7 +92,7 @@ impl<B, K: Inner> Onward<B, K> {
     #[inline(always)]
     pub(crate) fn push(&mut self, flow: K, buf: B, table: &FlowTable<K>, seed: u64) {
         self.packets.push(buf);
-        if self.courses.extend(Course { connection: flow, has_flow: false }, 1) {
+        if self.courses.extend(ForwardingKey { connection: flow, has_flow: false }, 1) {
             let hash = flow.quick_hash(seed);
             table.prefetch_set(hash);
             self.hashes.push(hash);
@@ -115,7 +115,7 @@ impl<B, K: Inner> Onward<B, K> {
         }
         self.packets.push(buf);
         self.flows.push(flow);
-        self.courses.add(Course { connection, has_flow: true });
+        self.courses.add(ForwardingKey { connection, has_flow: true });
         self.hashes.push(connection.quick_hash(seed));
     }
 
@@ -163,7 +163,7 @@ impl<P: Port> Nodes<P> {
             self.distribute(context, &mut onward.v6);
         }
         if !self.too_long.is_empty() {
-            self.go_on_in_pieces(context);
+            self.fragment_and_send(context);
         }
         self.distribute_followers(context);
     }
@@ -184,7 +184,9 @@ impl<P: Port> Nodes<P> {
         let mut count = 0;
         let (mut packets, mut flows) = (packets.drain(..), flows.drain(..));
         let found = hashes.drain(..).zip(known.iter().copied());
-        for ((Course { connection, has_flow }, len), (hash, known)) in courses.iter().zip(found) {
+        for ((ForwardingKey { connection, has_flow }, len), (hash, known)) in
+            courses.iter().zip(found)
+        {
             let packets = packets.by_ref().take(len);
             let flow = if has_flow { flows.next() } else { None }.unwrap_or(connection);
             if flow.is_served(context.tables) {
@@ -196,7 +198,7 @@ impl<P: Port> Nodes<P> {
         courses.clear();
         context.counters.add(Metric::Opened, count);
         if !self.too_long.is_empty() {
-            self.go_on_in_pieces(context);
+            self.fragment_and_send(context);
         }
     }
 
@@ -206,7 +208,7 @@ impl<P: Port> Nodes<P> {
     fn find_targets<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        courses: &Runs<Course<K>>,
+        courses: &Runs<ForwardingKey<K>>,
         hashes: &[u64],
         known: &mut ArrayVec<Option<TargetNumber>, BURST>,
     ) {
@@ -220,7 +222,7 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Forwards a run of packets with the same `Course`, and returns the number sent.
+    /// Forwards a run of packets with the same `ForwardingKey`, and returns the number sent.
     #[inline]
     fn send_on<K: Inner>(
         &mut self,
@@ -325,12 +327,12 @@ impl<P: Port> Nodes<P> {
             return false;
         };
         match self.address(context, buf, flows, target) {
-            Ok(Went::Frame(buf)) => {
+            Ok(Delivery::Frame(buf)) => {
                 self.io.send(Side::Inside, buf);
                 true
             }
-            Ok(Went::Delivered) => true,
-            Ok(Went::Aside) => false,
+            Ok(Delivery::Delivered) => true,
+            Ok(Delivery::Aside) => false,
             Err(reason) => {
                 context.drop_packet(reason);
                 false
@@ -346,7 +348,7 @@ impl<P: Port> Nodes<P> {
         mut buf: P::Buf,
         (flow, connection): (&K, &K),
         target: &TargetEntry,
-    ) -> Result<Went<P::Buf>, DropReason> {
+    ) -> Result<Delivery<P::Buf>, DropReason> {
         if flow.protocol() == ipv4::PROTOCOL_TCP && K::may_open(buf.bytes()) {
             self.clamp_request(context, &mut buf, flow);
         }
@@ -359,10 +361,10 @@ impl<P: Port> Nodes<P> {
             // fragmented.
             let ahead = K::in_pieces(*flow, *connection).ok_or(DropReason::TooBig)?;
             self.set_aside(context, TooLong::new(buf, largest, ahead));
-            return Ok(Went::Aside);
+            return Ok(Delivery::Aside);
         }
         let Some(mac) = mac else {
-            return self.deliver::<K>(context, buf).map(|()| Went::Delivered);
+            return self.deliver::<K>(context, buf).map(|()| Delivery::Delivered);
         };
         if !matches!(target.way, Way::Clear) {
             mark(context, &mut buf, connection, &target.way)?;
@@ -373,7 +375,7 @@ impl<P: Port> Nodes<P> {
         } else {
             put_link::<K, _>(context, &mut buf, mac)?;
         }
-        Ok(Went::Frame(buf))
+        Ok(Delivery::Frame(buf))
     }
 
     /// Returns a target's MAC address, and requests address resolution if it is unknown.
@@ -498,7 +500,7 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn largest_to<K: Inner>(&self, target: &TargetEntry) -> usize {
         match target.way {
             // `Io::send_local` fragments these packets.
-            Way::Local if K::IS_CUT_HERE => usize::from(u16::MAX),
+            Way::Local if K::ROUTERS_MAY_FRAGMENT => usize::from(u16::MAX),
             Way::Local => self.io.local_mtu(),
             Way::Clear => self.io.mtu(Side::Inside),
             Way::Marked(_) | Way::Unmarked => {
@@ -514,7 +516,7 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         mut buf: P::Buf,
     ) -> Result<(), DropReason> {
-        let station = self.io.local_station().ok_or(DropReason::NoTarget)?;
+        let station = self.io.local_mac().ok_or(DropReason::NoTarget)?;
         put_link::<K, _>(context, &mut buf, station)?;
         self.io.send_local(buf);
         Ok(())

@@ -11,14 +11,14 @@ use crate::state::sad::Outbound;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_crypto::ComposedPacket;
-use holdfast_ipsec::{Composer, SequenceRange};
+use holdfast_ipsec::{EtmEncapsulator, SequenceRange};
 use holdfast_packet::{BURST, IpFlow, PacketBuf, Port, ethernet};
 
 impl<P: Port> Nodes<P> {
     /// Returns whether all SAs of a burst qualify for the encrypt-then-MAC fast path.
     pub(crate) fn are_only_composed(&self, places: &Places) -> bool {
         let mut sas = places.keys().filter_map(|place| self.sad.outbound(place?));
-        sas.all(|outbound| outbound.sa.is_only_composed() && !outbound.outer.is_v6())
+        sas.all(|outbound| outbound.sa.is_etm_fast_path() && !outbound.outer.is_v6())
     }
 
     /// Encrypts and sends a burst on the encrypt-then-MAC fast path.
@@ -83,7 +83,7 @@ impl<P: Port> Nodes<P> {
 /// 5.1.2.1). Returns the encryption job, or `None` if the buffer has no room.
 #[inline]
 fn enclose<'a, K: Inner, B: PacketBuf>(
-    (composer, outer): (&Composer<'a>, &Outer),
+    (composer, outer): (&EtmEncapsulator<'a>, &Outer),
     numbers: &mut SequenceRange,
     buf: &'a mut B,
     inner: &InnerPacket,

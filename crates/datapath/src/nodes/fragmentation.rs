@@ -121,7 +121,7 @@ impl<P: Port> Nodes<P> {
     /// Fragments and sends the packets that were set aside. Drops packets that may not be
     /// fragmented.
     #[cold]
-    pub(crate) fn go_on_in_pieces(&mut self, context: &Context<'_>) {
+    pub(crate) fn fragment_and_send(&mut self, context: &Context<'_>) {
         for packet in std::mem::take(&mut self.too_long) {
             match self.cut(context, &packet) {
                 Ok(()) => context.counters.add(Metric::Fragmented, 1),

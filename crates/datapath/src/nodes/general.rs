@@ -47,10 +47,10 @@ impl<P: Port> Nodes<P> {
         leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
         origin: Origin,
     ) {
-        if K::IS_CUT_HERE && self.are_only_composed(places) {
+        if K::ROUTERS_MAY_FRAGMENT && self.are_only_composed(places) {
             return self.leave_composed::<K>(context, places, leaving, origin);
         }
-        if K::IS_CUT_HERE && self.are_usual_in_transport(places, leaving) {
+        if K::ROUTERS_MAY_FRAGMENT && self.are_usual_in_transport(places, leaving) {
             return self.leave_in_transport::<K>(context, places, leaving, origin);
         }
         let (len, load) = (leaving.len(), OnceCell::new());
@@ -115,7 +115,7 @@ impl<P: Port> Nodes<P> {
             Fit::Whole | Fit::Cut => None,
         };
         if let Some(obstacle) = obstacle {
-            return self.turn_back::<K>(context, leaving, obstacle, origin);
+            return self.reject_or_fragment::<K>(context, leaving, obstacle, origin);
         }
         let segment_max = self.largest_through(context, Some(place));
         let Some(outbound) = self.sad.outbound_mut(place) else { return };
@@ -252,7 +252,7 @@ fn fit<K: Inner>(mtu: usize, outbound: &Outbound, packet: &[u8], inner: &InnerPa
     if len <= through_path {
         return Fit::Whole;
     }
-    if K::IS_CUT_HERE {
+    if K::ROUTERS_MAY_FRAGMENT {
         // In tunnel mode, packets are fragmented before encryption instead.
         let is_cut_later = outbound.sa.is_transport() && K::may_be_cut(packet);
         return if is_cut_later { Fit::Cut } else { Fit::TooLong(through_path) };
@@ -293,7 +293,7 @@ fn begin<K: Inner, B: PacketBuf>(
     };
     let mut per_packet = OuterRules::of(&rules).of_packet(traits, sealing.sequence());
     if fit == Fit::Cut {
-        per_packet = per_packet.with_ban(false);
+        per_packet = per_packet.with_dont_fragment(false);
     }
     if outer.is_v6() {
         let label = rules.flow_label.of(sa.spi(), label);

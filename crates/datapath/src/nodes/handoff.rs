@@ -14,7 +14,7 @@
 //! measurements.
 
 use crate::control::counters::Metric;
-use crate::control::handoff::{Finding, Kind, Parcel, Sent, Taken};
+use crate::control::handoff::{Finding, HandoffPacket, Kind, Sent, Taken};
 use crate::control::lease::LeaseState;
 use crate::control::tables::SaRef;
 use crate::nodes::inner::Inner;
@@ -124,7 +124,7 @@ impl<P: Port> Nodes<P> {
         let (mut outside_fragments, mut inside_fragments) = (Bundle::new(), Bundle::new());
         let mut bundles: [_; Kind::COUNT] =
             [&mut esp, &mut clear_v4, &mut clear_v6, &mut outside_fragments, &mut inside_fragments];
-        for Parcel { buf, kind, generation, finding } in taken.drain(..) {
+        for HandoffPacket { buf, kind, generation, finding } in taken.drain(..) {
             let Some(bundle) = bundles.get_mut(kind as usize) else { continue };
             if bundle.packets.is_full() || bundle.generation != generation {
                 self.treat_bundle(context, bundle);

@@ -8,13 +8,13 @@ use holdfast_packet::ethernet::{self, HEADER_LEN};
 /// Ethernet headers, indexed by the flow table's target numbers. Only fast-path targets have one:
 /// those that take unencapsulated packets, keep all their flows, and have a known MAC address.
 #[derive(Debug)]
-pub(crate) struct Hops {
+pub(crate) struct TargetHeaders {
     generation: u64,
     version: u64,
     headers: Vec<Option<[u8; HEADER_LEN]>>,
 }
 
-impl Hops {
+impl TargetHeaders {
     /// Creates an empty cache with capacity for the maximum number of targets.
     pub(crate) fn new() -> Self {
         let headers = Vec::with_capacity(TARGETS_MAX);

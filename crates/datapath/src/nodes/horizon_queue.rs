@@ -22,7 +22,7 @@ use crate::control::counters::Metric;
 use crate::control::handover::Stance;
 use crate::control::lease::LeaseState;
 use crate::nodes::distribute::OnwardBurst;
-use crate::nodes::inbound::Arriving;
+use crate::nodes::inbound::InboundPacket;
 use crate::nodes::io::Io;
 use crate::state::holding::{Queues, share_of};
 use crate::state::parked::{Parked, Parking};
@@ -32,7 +32,7 @@ use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
 use holdfast_crypto::prefetch_near;
-use holdfast_ipsec::{AeadShape, DropReason, ICV_LEN, Spi};
+use holdfast_ipsec::{AeadLayout, DropReason, ICV_LEN, Spi};
 use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
 
 /// While no more than this many packets wait, one poll releases all that are ready.
@@ -59,7 +59,7 @@ const KEPT_MS: u64 = 100;
 #[derive(Debug)]
 struct Early<B> {
     since: Nanos,
-    packet: Arriving<Parked<B>>,
+    packet: InboundPacket<Parked<B>>,
     /// The packet as it was received, if it is being captured.
     copy: Option<Box<Captured>>,
 }
@@ -68,7 +68,7 @@ struct Early<B> {
 /// released on its own.
 struct Ready<B> {
     places: Runs<Option<Place>>,
-    burst: ArrayVec<Arriving<B>, BURST>,
+    burst: ArrayVec<InboundPacket<B>, BURST>,
     copy: Option<Box<Captured>>,
     /// The packets taken from the queues, including those that got no buffer.
     taken: usize,
@@ -213,14 +213,14 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         place: Place,
-        packets: &mut [Arriving<P::Buf>],
+        packets: &mut [InboundPacket<P::Buf>],
     ) -> usize {
         let free = self.free_holding_buffers();
         let Self { ahead, sad, events, parking, io, .. } = self;
         let Some(inbound) = sad.inbound_mut(place) else { return 0 };
         let (spi, horizon) = (inbound.sa.spi(), inbound.sa.horizon());
         let number_if_ahead =
-            |packet: &Arriving<P::Buf>| packet.sequence().filter(|it| *it > horizon);
+            |packet: &InboundPacket<P::Buf>| packet.sequence().filter(|it| *it > horizon);
         if packets.first().and_then(number_if_ahead).is_none() {
             return 0;
         }
@@ -242,7 +242,7 @@ impl<P: Port> Nodes<P> {
         if new < kept {
             ahead.queues.note_reordered(spi);
         }
-        inbound.sa.note_ahead(highest);
+        inbound.sa.record_above_horizon(highest);
         inbound.note_waiting(ahead.queues.len_of(spi));
         // The next accepted packet will reveal whether the peer's address has changed.
         inbound.note_authentic(new, context.now, |_| None, events, context.counters);
@@ -345,7 +345,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         places: &Runs<Option<Place>>,
-        mut burst: ArrayVec<Arriving<P::Buf>, BURST>,
+        mut burst: ArrayVec<InboundPacket<P::Buf>, BURST>,
     ) {
         let mut onward = OnwardBurst::new();
         if places
@@ -353,9 +353,9 @@ impl<P: Port> Nodes<P> {
             .filter_map(|place| self.sad.inbound(place?))
             .all(|inbound| inbound.sa.is_usual())
         {
-            self.accept::<AeadShape, false>(context, places, &mut burst, &mut onward);
+            self.accept::<AeadLayout, false>(context, places, &mut burst, &mut onward);
         } else {
-            self.accept::<AeadShape, true>(context, places, &mut burst, &mut onward);
+            self.accept::<AeadLayout, true>(context, places, &mut burst, &mut onward);
         }
         self.distribute_burst(context, &mut onward);
     }

@@ -89,7 +89,7 @@ impl<P: Port> Nodes<P> {
         let station = link.source();
         let error = self.error(context, (Side::Inside, station), link.payload(), obstacle);
         let Some(error) = error else { return };
-        if self.io.local_station() == Some(station) {
+        if self.io.local_mac() == Some(station) {
             self.io.send_local(error);
         } else {
             self.io.send(Side::Inside, error);

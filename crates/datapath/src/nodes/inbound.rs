@@ -34,8 +34,8 @@ use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_crypto::{ComposedPacket, OpenJob};
 use holdfast_ipsec::{
-    AddressRange, AeadShape, ComposedShape, DropReason, InboundSa, Opened, OpenedUsual, Opening,
-    Shape, Spi, TransportShape, UsualRun,
+    AddressRange, AeadLayout, DropReason, EtmLayout, FastPathBatch, InboundSa, Opened, OpenedUsual,
+    Opening, Shape, Spi, TransportLayout,
 };
 use holdfast_packet::{BURST, Flow, FlowKeyV6, PacketBuf, Port, Side, ipv4};
 use std::cell::OnceCell;
@@ -46,7 +46,7 @@ const UNKNOWN_SPI_INTERVAL_MS: u64 = 10;
 
 /// An inbound ESP packet in the pipeline. `buf` is `None` once the packet has left the pipeline.
 #[derive(Debug)]
-pub(crate) struct Arriving<B> {
+pub(crate) struct InboundPacket<B> {
     /// The buffer, trimmed to the ESP packet.
     buf: Option<B>,
     /// The offset of the ESP packet in its original frame.
@@ -58,7 +58,7 @@ pub(crate) struct Arriving<B> {
     authentic: bool,
 }
 
-impl<B> Arriving<B> {
+impl<B> InboundPacket<B> {
     /// Returns the packet's buffer, unless the packet has left the pipeline.
     pub(crate) const fn buf(&self) -> Option<&B> {
         self.buf.as_ref()
@@ -71,20 +71,26 @@ impl<B> Arriving<B> {
     }
 }
 
-impl<B: PacketBuf> Arriving<Parked<B>> {
+impl<B: PacketBuf> InboundPacket<Parked<B>> {
     /// Returns a waiting packet to the pipeline; see [`Parking::resume`].
     #[inline(always)]
     pub(crate) fn resume(
         self,
         parking: &mut Parking<B>,
         alloc: impl FnOnce(usize) -> Option<B>,
-    ) -> Option<Arriving<B>> {
+    ) -> Option<InboundPacket<B>> {
         let Self { buf, start, ecn, opening, authentic } = self;
-        Some(Arriving { buf: Some(parking.resume(buf?, alloc)?), start, ecn, opening, authentic })
+        Some(InboundPacket {
+            buf: Some(parking.resume(buf?, alloc)?),
+            start,
+            ecn,
+            opening,
+            authentic,
+        })
     }
 }
 
-impl<B: PacketBuf> Arriving<B> {
+impl<B: PacketBuf> InboundPacket<B> {
     /// Trims the frame in `buf` to the ESP packet at the given position.
     #[inline]
     pub(crate) fn new(mut buf: B, EspAt { start, len, ecn }: EspAt) -> Self {
@@ -107,10 +113,14 @@ impl<B: PacketBuf> Arriving<B> {
 
     /// Takes the packet out of the pipeline to wait behind `waiting` others.
     #[inline(always)]
-    pub(crate) fn park(&mut self, parking: &mut Parking<B>, waiting: usize) -> Arriving<Parked<B>> {
+    pub(crate) fn park(
+        &mut self,
+        parking: &mut Parking<B>,
+        waiting: usize,
+    ) -> InboundPacket<Parked<B>> {
         let Self { buf, start, ecn, opening, authentic } = self.take();
         let buf = buf.map(|buf| parking.park(buf, start.into(), waiting));
-        Arriving { buf, start, ecn, opening, authentic }
+        InboundPacket { buf, start, ecn, opening, authentic }
     }
 
     /// Moves the packet out of the pipeline and leaves an empty placeholder.
@@ -130,11 +140,11 @@ impl<B: PacketBuf> Arriving<B> {
 
     /// Decapsulates a packet on the fast path, which applies if the SA accepts the packet and the
     /// outer header has no ECN mark. `None` means that the packet is unchanged and needs the slow
-    /// path. See [`UsualRun::finish`] for `allowed`.
+    /// path. See [`FastPathBatch::finish`] for `allowed`.
     #[inline]
     fn pass_usual<K: Inner, S: Shape>(
         &mut self,
-        run: &mut UsualRun<'_, S>,
+        run: &mut FastPathBatch<'_, S>,
         allowed: Option<K>,
         tables: &Tables,
     ) -> Option<(B, OpenedUsual<K>)> {
@@ -154,13 +164,13 @@ impl<B: PacketBuf> Arriving<B> {
     }
 }
 
-impl<B: PacketBuf> Arriving<B> {
+impl<B: PacketBuf> InboundPacket<B> {
     /// Decapsulates a transport mode packet on the fast path, and writes its IP header over the ESP
     /// header.
     #[inline]
     fn pass_transport<K: Inner, S: Shape>(
         &mut self,
-        run: &mut UsualRun<'_, S>,
+        run: &mut FastPathBatch<'_, S>,
         allowed: Option<K>,
         tables: &Tables,
     ) -> Option<(B, OpenedUsual<K>)> {
@@ -192,7 +202,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         spis: &Runs<u32>,
-        arriving: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+        arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
         origin: Origin,
     ) {
         let mut places = Runs::new();
@@ -204,7 +214,7 @@ impl<P: Port> Nodes<P> {
             self.inbound_generally(context, &places, arriving, &mut onward);
         } else {
             self.open::<false>(&places, arriving);
-            self.accept::<AeadShape, false>(context, &places, arriving, &mut onward);
+            self.accept::<AeadLayout, false>(context, &places, arriving, &mut onward);
         }
         self.distribute_burst(context, &mut onward);
     }
@@ -217,20 +227,20 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         places: &Runs<Option<Place>>,
-        arriving: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+        arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
         onward: &mut OnwardBurst<P::Buf>,
     ) {
         let sas = || places.keys().filter_map(|place| self.sad.inbound(place?));
-        if sas().all(|inbound| inbound.sa.is_only_composed()) {
+        if sas().all(|inbound| inbound.sa.is_etm_fast_path()) {
             self.open_composed(places, arriving);
-            self.accept::<ComposedShape, true>(context, places, arriving, onward);
-        } else if sas().all(|inbound| inbound.sa.is_only_transport()) {
+            self.accept::<EtmLayout, true>(context, places, arriving, onward);
+        } else if sas().all(|inbound| inbound.sa.is_transport_fast_path()) {
             self.open::<false>(places, arriving);
-            self.accept::<TransportShape, true>(context, places, arriving, onward);
+            self.accept::<TransportLayout, true>(context, places, arriving, onward);
         } else {
             self.hold_to_limits(context, places, arriving);
             self.open::<true>(places, arriving);
-            self.accept::<AeadShape, true>(context, places, arriving, onward);
+            self.accept::<AeadLayout, true>(context, places, arriving, onward);
         }
     }
 
@@ -240,7 +250,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         spis: &Runs<u32>,
-        arriving: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+        arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
         origin: Origin,
         places: &mut Runs<Option<Place>>,
     ) {
@@ -265,7 +275,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         number: u32,
-        packets: &mut [Arriving<P::Buf>],
+        packets: &mut [InboundPacket<P::Buf>],
         origin: Origin,
     ) {
         packets.iter_mut().for_each(|packet| self.not_found(context, number, packet, origin));
@@ -276,7 +286,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         number: u32,
-        packet: &mut Arriving<P::Buf>,
+        packet: &mut InboundPacket<P::Buf>,
         origin: Origin,
     ) {
         let Some(buf) = packet.take_frame() else { return };
@@ -313,7 +323,7 @@ impl<P: Port> Nodes<P> {
             inbound.sa.prefetch();
         }
         for inbound in sas() {
-            inbound.sa.prefetch_behind();
+            inbound.sa.prefetch_window();
             general |= !inbound.sa.is_usual();
         }
         general
@@ -326,7 +336,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         places: &Runs<Option<Place>>,
-        arriving: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+        arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
     ) {
         let (len, load) = (arriving.len(), OnceCell::new());
         for (place, packets) in places.over(arriving) {
@@ -349,7 +359,7 @@ impl<P: Port> Nodes<P> {
     fn open<const GENERAL: bool>(
         &self,
         places: &Runs<Option<Place>>,
-        arriving: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+        arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
     ) {
         if GENERAL {
             self.open_composed(places, arriving);
@@ -359,7 +369,7 @@ impl<P: Port> Nodes<P> {
         for (place, packets) in places.over(arriving) {
             let inbound = place.and_then(|place| self.sad.inbound(place));
             let Some(Inbound { sa, .. }) = inbound else { continue };
-            sa.approach_key();
+            sa.prefetch_key();
             for packet in packets {
                 let Some(esp) = packet.buf.as_mut().map(PacketBuf::bytes_mut) else { continue };
                 if GENERAL && sa.has_separate_integrity() {
@@ -384,7 +394,7 @@ impl<P: Port> Nodes<P> {
     fn open_composed(
         &self,
         places: &Runs<Option<Place>>,
-        arriving: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+        arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
     ) {
         let mut jobs: ArrayVec<ComposedPacket<'_>, BURST> = ArrayVec::new();
         let mut verdicts: ArrayVec<&mut bool, BURST> = ArrayVec::new();
@@ -394,7 +404,7 @@ impl<P: Port> Nodes<P> {
             if !sa.has_separate_integrity() {
                 continue;
             }
-            let shape = ComposedShape::of(sa);
+            let shape = EtmLayout::of(sa);
             for packet in packets {
                 let Some(esp) = packet.buf.as_mut().map(PacketBuf::bytes_mut) else { continue };
                 packet.opening = sa.prepare_separate(shape, esp);
@@ -419,7 +429,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         places: &Runs<Option<Place>>,
-        arriving: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+        arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
         onward: &mut OnwardBurst<P::Buf>,
     ) {
         let mut authenticated = 0;
@@ -456,7 +466,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         place: Place,
-        packets: &mut [Arriving<P::Buf>],
+        packets: &mut [InboundPacket<P::Buf>],
         onward: &mut Onward<P::Buf, K>,
     ) -> usize {
         let Parts { sad, connections: Connections { flows, .. }, events, .. } = K::parts(self);
@@ -469,7 +479,7 @@ impl<P: Port> Nodes<P> {
             0..=1 => packets.len(),
             all => inbound.before_asking(context.now).min(all),
         };
-        let mut run = inbound.sa.usual_run::<S>();
+        let mut run = inbound.sa.fast_path_batch::<S>();
         for packet in packets.get_mut(..until).unwrap_or_default() {
             let Some((buf, opened)) = packet.pass_usual(&mut run, allowed, context.tables) else {
                 break;
@@ -503,7 +513,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         place: Place,
-        packet: &mut Arriving<P::Buf>,
+        packet: &mut InboundPacket<P::Buf>,
         onward: &mut OnwardBurst<P::Buf>,
     ) -> Result<(), DropReason> {
         let Some(mut buf) = packet.buf.take() else { return Ok(()) };

@@ -6,14 +6,16 @@ use crate::control::tables::{Pace, SaRef, Tables};
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::fragmentation::Ahead;
 use crate::nodes::fragments::FragmentTable;
-use crate::nodes::hops::Hops;
+use crate::nodes::hops::TargetHeaders;
 use crate::nodes::io::Io;
 use crate::nodes::outer::Traits;
 use crate::state::flows::FlowTable;
 use crate::state::key::Key;
 use crate::state::sad::Sad;
 use crate::worker::{Nodes, Origin};
-use holdfast_ipsec::{AddressRange, DropReason, OpenedUsual, Opening, Shape, Spd, Spi, UsualRun};
+use holdfast_ipsec::{
+    AddressRange, DropReason, FastPathBatch, OpenedUsual, Opening, Shape, Spd, Spi,
+};
 use holdfast_packet::{
     FlowKey, FlowKeyV6, IpFlow, PackedFlow, PackedFlowV6, Port, ethernet, ipv4, ipv6, tcp,
 };
@@ -27,7 +29,7 @@ const OPENS_OR_CLOSES: u8 = tcp::FLAG_SYN | tcp::FLAG_FIN | tcp::FLAG_RST;
 #[derive(Debug)]
 pub(crate) struct Connections<B, K: Key> {
     pub(crate) flows: FlowTable<K>,
-    pub(crate) hops: Hops,
+    pub(crate) hops: TargetHeaders,
     /// Fragments from peers, each with its flow.
     pub(crate) fragments: FragmentTable<(B, K), K>,
     /// The rate limiter for reports that `flows` has no room for established connections.
@@ -39,7 +41,7 @@ impl<B, K: Key> Connections<B, K> {
     pub(crate) fn new(flows: usize) -> Self {
         Self {
             flows: FlowTable::new(flows),
-            hops: Hops::new(),
+            hops: TargetHeaders::new(),
             fragments: FragmentTable::new(),
             overflows: Pace::default(),
         }
@@ -59,7 +61,7 @@ pub(crate) struct Parts<'a, P: Port, K: Key> {
 pub(crate) trait Inner: Key {
     const ETHER_TYPE: u16;
     /// Whether the gateway may fragment oversized packets (IPv4), or only their senders may (IPv6).
-    const IS_CUT_HERE: bool;
+    const ROUTERS_MAY_FRAGMENT: bool;
     /// The flow key with separate fields.
     type Unpacked: IpFlow<Packed = Self>;
 
@@ -112,19 +114,19 @@ pub(crate) trait Inner: Key {
     /// ports.
     fn datagram(fragment: &[u8]) -> Option<(Self, Option<Self>)>;
 
-    /// See [`UsualRun::finish`].
+    /// See [`FastPathBatch::finish`].
     fn finish_usual<S: Shape>(
-        run: &mut UsualRun<'_, S>,
+        run: &mut FastPathBatch<'_, S>,
         opening: &Opening,
         esp: &[u8],
         allowed: Option<Self>,
         is_others: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
     ) -> Option<OpenedUsual<Self>>;
 
-    /// See [`UsualRun::finish_transport`]. IPv6 has no transport mode fast path.
+    /// See [`FastPathBatch::finish_transport`]. IPv6 has no transport mode fast path.
     #[inline]
     fn finish_transport<S: Shape>(
-        _run: &mut UsualRun<'_, S>,
+        _run: &mut FastPathBatch<'_, S>,
         _opening: &Opening,
         _esp: &[u8],
         _outer: &[u8; ipv4::HEADER_LEN],
@@ -144,7 +146,7 @@ pub(crate) trait Inner: Key {
 
 impl Inner for PackedFlow {
     const ETHER_TYPE: u16 = ethernet::TYPE_IPV4;
-    const IS_CUT_HERE: bool = true;
+    const ROUTERS_MAY_FRAGMENT: bool = true;
     type Unpacked = FlowKey;
 
     #[inline]
@@ -165,7 +167,7 @@ impl Inner for PackedFlow {
 
     #[inline]
     fn is_served(&self, tables: &Tables) -> bool {
-        self.key().dst == tables.service || tables.serves_too(self.key().dst.into())
+        self.key().dst == tables.service || tables.is_additional_service(self.key().dst.into())
     }
 
     #[inline]
@@ -228,7 +230,7 @@ impl Inner for PackedFlow {
 
     fn datagram(fragment: &[u8]) -> Option<(Self, Option<Self>)> {
         let packet = ipv4::View::parse(fragment).ok()?;
-        let datagram = FlowKey::of_datagram(&packet).packed();
+        let datagram = FlowKey::reassembly_key(&packet).packed();
         if packet.fragment_offset() != 0 {
             return Some((datagram, None));
         }
@@ -237,7 +239,7 @@ impl Inner for PackedFlow {
 
     #[inline]
     fn finish_usual<S: Shape>(
-        run: &mut UsualRun<'_, S>,
+        run: &mut FastPathBatch<'_, S>,
         opening: &Opening,
         esp: &[u8],
         allowed: Option<Self>,
@@ -248,7 +250,7 @@ impl Inner for PackedFlow {
 
     #[inline]
     fn finish_transport<S: Shape>(
-        run: &mut UsualRun<'_, S>,
+        run: &mut FastPathBatch<'_, S>,
         opening: &Opening,
         esp: &[u8],
         outer: &[u8; ipv4::HEADER_LEN],
@@ -269,7 +271,7 @@ impl Inner for PackedFlow {
 
 impl Inner for PackedFlowV6 {
     const ETHER_TYPE: u16 = ethernet::TYPE_IPV6;
-    const IS_CUT_HERE: bool = false;
+    const ROUTERS_MAY_FRAGMENT: bool = false;
     type Unpacked = FlowKeyV6;
 
     #[inline]
@@ -291,7 +293,7 @@ impl Inner for PackedFlowV6 {
     #[inline]
     fn is_served(&self, tables: &Tables) -> bool {
         tables.v6.is_some_and(|own| own.service == self.dst())
-            || tables.serves_too(self.dst().into())
+            || tables.is_additional_service(self.dst().into())
     }
 
     #[inline]
@@ -325,7 +327,7 @@ impl Inner for PackedFlowV6 {
 
     #[inline]
     fn may_open(packet: &[u8]) -> bool {
-        tcp::may_open_v6(packet)
+        tcp::may_be_syn_v6(packet)
     }
 
     #[inline]
@@ -358,7 +360,7 @@ impl Inner for PackedFlowV6 {
         let packet = ipv6::View::parse(fragment).ok()?;
         let place = packet.fragment()?;
         let (src, dst) = (packet.source(), packet.destination());
-        let datagram = FlowKeyV6::of_datagram(src, dst, place.identification).packed();
+        let datagram = FlowKeyV6::reassembly_key(src, dst, place.identification).packed();
         if place.offset != 0 {
             return Some((datagram, None));
         }
@@ -367,7 +369,7 @@ impl Inner for PackedFlowV6 {
 
     #[inline]
     fn finish_usual<S: Shape>(
-        run: &mut UsualRun<'_, S>,
+        run: &mut FastPathBatch<'_, S>,
         opening: &Opening,
         esp: &[u8],
         allowed: Option<Self>,

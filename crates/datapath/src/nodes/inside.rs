@@ -5,7 +5,7 @@ use crate::nodes::io::finish_checksums;
 use crate::nodes::outbound::{Leaving, LeavingBurst};
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
-use holdfast_packet::{BURST, PackedFlowV6, PacketBuf, Port, Side, Station, ethernet};
+use holdfast_packet::{BURST, PackedFlowV6, PackedMac, PacketBuf, Port, Side, ethernet};
 
 impl<P: Port> Nodes<P> {
     /// Passes the packets to be encrypted on as a burst and handles all other frames here. Leaves
@@ -24,7 +24,7 @@ impl<P: Port> Nodes<P> {
         }
         let mut leaving = LeavingBurst::new();
         let mut leaving_v6 = LeavingBurst::new();
-        let own = Station::from(context.tables.inside_mac);
+        let own = PackedMac::from(context.tables.inside_mac);
         for buf in burst.drain(..) {
             let frame = buf.bytes();
             if let Some((flow, inner)) = usual_packet(frame, own, context.tables, context.lease) {

@@ -176,7 +176,7 @@ impl<P: Port> Io<P> {
     }
 
     /// Returns the MAC address of the host's end of the local port, if there is a local port.
-    pub(crate) fn local_station(&self) -> Option<MacAddr> {
+    pub(crate) fn local_mac(&self) -> Option<MacAddr> {
         self.local.as_ref().map(|local| local.station)
     }
 

@@ -9,7 +9,7 @@
 //! Only the highest sequence number counts, so that an attacker cannot redirect a peer by sending
 //! recorded packets later from another address.
 
-use crate::nodes::inbound::Arriving;
+use crate::nodes::inbound::InboundPacket;
 use holdfast_packet::{PacketBuf, ethernet, ipv4, ipv6, udp};
 use std::net::{IpAddr, SocketAddr};
 
@@ -17,7 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 /// if it was not UDP-encapsulated. The matching inner packets are at the end of `inner`, and each
 /// followed `header_len` bytes of ESP header.
 pub(crate) fn source_of_newest<B: PacketBuf>(
-    accepted: &[Arriving<B>],
+    accepted: &[InboundPacket<B>],
     inner: &mut [B],
     newest: u64,
     header_len: usize,

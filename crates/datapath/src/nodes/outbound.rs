@@ -21,7 +21,7 @@ use crate::nodes::fragmentation::TooLong;
 use crate::nodes::icmp_errors::Obstacle;
 use crate::nodes::inner::Inner;
 use crate::nodes::outer::OuterRules;
-use crate::nodes::too_big::{Largest, clamp};
+use crate::nodes::too_big::{TunnelMtu, clamp};
 use crate::state::policies::policies;
 use crate::state::runs::Runs;
 use crate::state::sad::Outbound;
@@ -142,7 +142,7 @@ impl<P: Port> Nodes<P> {
         // Separate integrity algorithms (whose packet layout differs), transport mode, rate limits
         // and IPv6 tunnels are rare. One check per burst keeps them off the fast path.
         if self.touch_outbound(context, &places, leaving)
-            || !K::IS_CUT_HERE && self.are_too_long(&places, leaving)
+            || !K::ROUTERS_MAY_FRAGMENT && self.are_too_long(&places, leaving)
         {
             self.leave_generally::<K>(context, &places, leaving, origin);
             leaving.clear();
@@ -153,7 +153,7 @@ impl<P: Port> Nodes<P> {
             self.send_numbered(context, &places, &mut numbers, leaving);
         }
         if !self.too_long.is_empty() {
-            self.go_on_in_pieces(context);
+            self.fragment_and_send(context);
         }
     }
 
@@ -313,7 +313,7 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         place: Place,
         packet: &mut Leaving<P::Buf>,
-        largest: Largest,
+        largest: TunnelMtu,
         origin: Origin,
     ) {
         let Some(outbound) = self.sad.outbound(place) else { return };
@@ -323,13 +323,13 @@ impl<P: Port> Nodes<P> {
         } else {
             Obstacle::TooBig(largest.over::<true>(outbound))
         };
-        self.turn_back::<K>(context, packet, obstacle, origin);
+        self.reject_or_fragment::<K>(context, packet, obstacle, origin);
     }
 
     /// Sends an ICMP error about a packet where that is allowed, and drops the packet. An oversized
     /// packet is fragmented instead if its sender permits (RFC 4301, 8.1).
     #[cold]
-    pub(crate) fn turn_back<K: Inner>(
+    pub(crate) fn reject_or_fragment<K: Inner>(
         &mut self,
         context: &Context<'_>,
         packet: &mut Leaving<P::Buf>,
@@ -357,8 +357,8 @@ impl<P: Port> Nodes<P> {
         self.largest().both_ways(outbound, context.tables.targets.mark_overhead)
     }
 
-    pub(crate) fn largest(&self) -> Largest {
-        Largest::of(self.io.mtu(Side::Outside), self.io.mtu(Side::Inside))
+    pub(crate) fn largest(&self) -> TunnelMtu {
+        TunnelMtu::of(self.io.mtu(Side::Outside), self.io.mtu(Side::Inside))
     }
 
     /// Builds an SA's outer header template for the current table generation.
@@ -509,7 +509,7 @@ fn take_one_by_one<B>(
     let mut numbers = SequenceRange::empty();
     for packet in packets.iter_mut().filter(|packet| packet.buf.is_some()) {
         let number = outbound.sa.take_numbers(1, packet.len.into());
-        let refused = number.is_none().then(|| outbound.sa.why_empty());
+        let refused = number.is_none().then(|| outbound.sa.exhaustion_reason());
         outbound.note_one(refused, context.now, events, context.counters);
         numbers.append(number.unwrap_or_default());
         if let Some(reason) = refused {

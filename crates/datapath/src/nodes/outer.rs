@@ -66,7 +66,7 @@ pub(crate) struct PerPacket {
 
 impl PerPacket {
     /// Sets or clears the DF bit.
-    pub(crate) const fn with_ban(self, dont_fragment: bool) -> Self {
+    pub(crate) const fn with_dont_fragment(self, dont_fragment: bool) -> Self {
         Self { traits: Traits::new(self.traits.service(), dont_fragment), ..self }
     }
 }
@@ -329,7 +329,7 @@ impl Outer {
         let (Some(front), Some(common)) = (header.first_chunk_mut(), common) else { return };
         // The same XOR combines the sequence number with the SA's base identification.
         *front = (u64::from_ne_bytes(*common) ^ traits ^ numbers.to_be()).to_ne_bytes();
-        let checksum = checksum::of_front(*front, self.sum);
+        let checksum = checksum::from_partial_sum(*front, self.sum);
         let [.., c0, c1, _, _, _, _, _, _, _, _] = header;
         [*c0, *c1] = checksum;
     }

@@ -3,12 +3,12 @@
 use crate::nodes::classify::{
     EspAt, FromOutside, esp_in_udp, from_outside, usual_esp, usual_to_common, usual_to_further,
 };
-use crate::nodes::inbound::Arriving;
+use crate::nodes::inbound::InboundPacket;
 use crate::nodes::io::finish_checksums;
 use crate::state::runs::Runs;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
-use holdfast_packet::{BURST, PacketBuf, Port, Side, Station, ethernet};
+use holdfast_packet::{BURST, PackedMac, PacketBuf, Port, Side, ethernet};
 
 impl<P: Port> Nodes<P> {
     /// Passes the ESP packets on as one burst and handles all other frames here. Leaves `burst`
@@ -39,9 +39,9 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         burst: &mut ArrayVec<P::Buf, BURST>,
         spis: &mut Runs<u32>,
-        esp: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+        esp: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
     ) {
-        let own = Station::from(context.tables.outside_mac);
+        let own = PackedMac::from(context.tables.outside_mac);
         for buf in burst.drain(..) {
             let frame = buf.bytes();
             let usual = usual_to_common(frame, own, context.tables, context.lease);
@@ -66,13 +66,13 @@ impl<P: Port> Nodes<P> {
         buf: P::Buf,
         (spi, at): (u32, EspAt),
         spis: &mut Runs<u32>,
-        esp: &mut ArrayVec<Arriving<P::Buf>, BURST>,
+        esp: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
     ) {
         if HANDS_ON && let Some(worker) = self.other_worker_of(spi) {
             return self.hand_on_esp(context, worker, buf);
         }
         spis.extend(spi, 1);
-        esp.push(Arriving::new(buf, at));
+        esp.push(InboundPacket::new(buf, at));
     }
 
     /// Classifies a frame that missed the fast path. Returns an ESP packet with its SPI, and
@@ -82,11 +82,11 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         mut buf: P::Buf,
-    ) -> Option<(u32, Arriving<P::Buf>)> {
+    ) -> Option<(u32, InboundPacket<P::Buf>)> {
         if !context.tables.further_commons.is_empty()
             && let Some((spi, at)) = usual_to_further(buf.bytes(), context.tables, context.lease)
         {
-            return Some((spi, Arriving::new(buf, at)));
+            return Some((spi, InboundPacket::new(buf, at)));
         }
         ethernet::drop_priority_tag(&mut buf);
         // The UDP checksum of IKE messages is verified.
@@ -95,7 +95,7 @@ impl<P: Port> Nodes<P> {
         }
         let buf = self.for_this_member(context, Side::Outside, buf)?;
         match from_outside(buf.bytes(), context.tables, context.lease) {
-            FromOutside::Esp(spi, at) => return Some((spi, Arriving::new(buf, at))),
+            FromOutside::Esp(spi, at) => return Some((spi, InboundPacket::new(buf, at))),
             FromOutside::Fragment => {
                 let whole = self.reassemble(context, buf)?;
                 return self.other_from_outside(context, whole);

@@ -14,7 +14,7 @@
 use crate::control::lease::LeaseState;
 use crate::control::tables::Tables;
 use crate::nodes::classify::{Carried, EspAt, LinkV6, carried, link_v6};
-use crate::nodes::inbound::Arriving;
+use crate::nodes::inbound::InboundPacket;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ipv6::{self, PROTOCOL_ICMPV6};
@@ -91,9 +91,9 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         buf: P::Buf,
-    ) -> Option<(u32, Arriving<P::Buf>)> {
+    ) -> Option<(u32, InboundPacket<P::Buf>)> {
         let done = match classify(buf.bytes(), context.tables, context.lease) {
-            Ok(FromOutsideV6::Esp(spi, at)) => return Some((spi, Arriving::new(buf, at))),
+            Ok(FromOutsideV6::Esp(spi, at)) => return Some((spi, InboundPacket::new(buf, at))),
             Ok(FromOutsideV6::Fragment) => {
                 let whole = self.reassemble(context, buf)?;
                 return self.outside_v6(context, whole);

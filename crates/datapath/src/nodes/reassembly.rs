@@ -284,9 +284,9 @@ impl<P: Port> Nodes<P> {
         }
         let ip = front.get_mut(ethernet::HEADER_LEN..)?;
         match fragment_header {
-            None => fragment::make_whole(ip, payload_len, whole.congested),
+            None => fragment::restore_header(ip, payload_len, whole.congested),
             Some(protocol) => {
-                fragment_v6::make_whole(ip, protocol, payload_len, whole.congested);
+                fragment_v6::restore_header(ip, protocol, payload_len, whole.congested);
             }
         }
         Some(buf)
@@ -301,7 +301,7 @@ fn described<B: PacketBuf>(buf: B) -> Result<(Flow, Piece<B>, bool), DropReason>
         return described_v6(buf);
     }
     let packet = checked_packet(link.payload())?;
-    let name = Flow::V4(FlowKey::of_datagram(&packet));
+    let name = Flow::V4(FlowKey::reassembly_key(&packet));
     let (offset, len) = (packet.fragment_offset(), packet.payload().len());
     let is_last = !packet.more_fragments();
     if is_odd(offset, len, is_last) || offset + len + packet.header_len() > ipv4::MAX_LEN {
@@ -318,7 +318,7 @@ fn described_v6<B: PacketBuf>(buf: B) -> Result<(Flow, Piece<B>, bool), DropReas
     // Senders fragment ESP directly, with no other extension headers in front.
     let Fragment { offset, more, identification, .. } =
         Fragment::of(&packet).ok_or(DropReason::Fragment)?;
-    let name = FlowKeyV6::of_datagram(packet.source(), packet.destination(), identification);
+    let name = FlowKeyV6::reassembly_key(packet.source(), packet.destination(), identification);
     let len = packet.total_len().saturating_sub(fragment_v6::HEADERS_LEN);
     if is_odd(offset, len, !more) || offset + len > usize::from(u16::MAX) {
         return Err(DropReason::Ipv6Malformed);

@@ -51,7 +51,8 @@ pub(crate) fn check_source(tables: &Tables, sa: &InboundSa, flow: &Flow) -> Resu
         Flow::V4(flow) => flow.src.into(),
         Flow::V6(flow) => flow.src.into(),
     };
-    let Some(around) = sa.networks().and_then(|networks| networks.remote_around(source)) else {
+    let Some(around) = sa.networks().and_then(|networks| networks.narrowest_remote_range(source))
+    else {
         return Ok(());
     };
     let is_others = match flow {

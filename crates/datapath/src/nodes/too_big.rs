@@ -14,7 +14,7 @@ const ALIGNMENT: usize = 4;
 
 /// The longest inner packet whose ESP packet fits into the port's MTU.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Largest {
+pub(crate) struct TunnelMtu {
     /// The limit without UDP encapsulation.
     bare: usize,
     in_udp: usize,
@@ -23,7 +23,7 @@ pub(crate) struct Largest {
     inside_mtu: usize,
 }
 
-impl Largest {
+impl TunnelMtu {
     pub(crate) fn of(mtu: usize, inside_mtu: usize) -> Self {
         let around = ipv4::HEADER_LEN + ESP_HEADER_LEN + ICV_LEN;
         let inner = |around| {

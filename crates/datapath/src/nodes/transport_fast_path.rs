@@ -25,7 +25,7 @@ impl<P: Port> Nodes<P> {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             outbound.is_none_or(|outbound| {
                 let largest = largest.over::<true>(outbound);
-                outbound.sa.is_only_transport()
+                outbound.sa.is_transport_fast_path()
                     && !outbound.outer.is_v6()
                     && packets.iter().all(|packet| is_usual(packet, largest))
             })
@@ -75,7 +75,7 @@ fn enclose<'a, B: PacketBuf>(
     let frame = buf.reframe(start, headers_len + OutboundSa::sealed_len(payload_len)).ok()?;
     let sequence = numbers.next();
     let esp = frame.get_mut(headers_len..)?;
-    let sealing = sa.enclose_payload(numbers, esp, payload_len, protocol)?;
+    let sealing = sa.encapsulate_payload(numbers, esp, payload_len, protocol)?;
     outer.write(frame, rules.of_packet(traits, sequence));
     // Packets with an expired TTL were dropped before sequence numbers were assigned.
     ipv4::set_ttl(frame.get_mut(ethernet::HEADER_LEN..)?, inner.hops.saturating_sub(1));

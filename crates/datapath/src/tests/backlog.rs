@@ -34,7 +34,7 @@ fn assert_delivered(bench: &mut Bench, ports: Range<u16>) {
     }
     sent.extend(bench.sent(Side::Outside));
     let opened: Vec<_> = sent.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
-    assert_eq!(opened, ports.map(|port| one_hop_on(&reply(port))).collect::<Vec<_>>());
+    assert_eq!(opened, ports.map(|port| with_ttl_decremented(&reply(port))).collect::<Vec<_>>());
     assert_eq!(bench.drops().len(), 0, "{:?}", bench.drops());
 }
 

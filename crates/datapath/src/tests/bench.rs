@@ -1,8 +1,8 @@
 //! Test fixture: a worker on two in-memory ports, and the peer at the other end of its tunnel.
 
 use crate::{
-    Counters, DropReason, EventReceiver, Handoff, LeaseCell, Metric, PollResult, Prefix, Retired,
-    RingSender, SaInfo, SaRef, Stations, Tables, TablesPublisher, TargetEntry, TargetTable, Way,
+    Counters, DropReason, EventReceiver, Handoff, LeaseCell, Metric, PollResult, PortMacs, Prefix,
+    Retired, RingSender, SaInfo, SaRef, Tables, TablesPublisher, TargetEntry, TargetTable, Way,
     Worker, WorkerCommand, WorkerEvent, WorkerLimits, WorkerParts, event_rings, ring,
 };
 use holdfast_crypto::{AeadAlgorithm, AeadKey, Portable};
@@ -38,8 +38,8 @@ pub(super) const OUTSIDE_MAC: MacAddr = MacAddr([2, 0, 0, 0, 1, 1]);
 pub(super) const INSIDE_MAC: MacAddr = MacAddr([2, 0, 0, 0, 1, 2]);
 pub(super) const PEER_MAC: MacAddr = MacAddr([2, 0, 0, 0, 2, 1]);
 /// The MAC addresses of another cluster member.
-pub(super) const OTHER: Stations =
-    Stations { outside: MacAddr([2, 0, 0, 0, 9, 1]), inside: MacAddr([2, 0, 0, 0, 9, 2]) };
+pub(super) const OTHER: PortMacs =
+    PortMacs { outside: MacAddr([2, 0, 0, 0, 9, 1]), inside: MacAddr([2, 0, 0, 0, 9, 2]) };
 pub(super) const MTU: u16 = 1500;
 pub(super) const NAT: Encapsulation = Encapsulation::Udp { local_port: 4500, remote_port: 31_000 };
 
@@ -456,7 +456,7 @@ impl Bench {
 
     /// Advances the clock by a second, delivers `frames`, and returns the new peer addresses that
     /// the worker reports.
-    pub(super) fn places_told(&mut self, frames: &[Vec<u8>]) -> Vec<SocketAddr> {
+    pub(super) fn reported_peer_addresses(&mut self, frames: &[Vec<u8>]) -> Vec<SocketAddr> {
         self.now = self.now.plus_secs(1);
         self.inbound(frames);
         let place = |event| match event {
@@ -559,7 +559,7 @@ pub(super) fn destination(frame: &[u8]) -> MacAddr {
 }
 
 /// Returns `packet` with its TTL decremented.
-pub(super) fn one_hop_on(packet: &[u8]) -> Vec<u8> {
+pub(super) fn with_ttl_decremented(packet: &[u8]) -> Vec<u8> {
     let mut packet = packet.to_vec();
     ipv4::decrement_ttl(&mut packet).unwrap();
     packet
@@ -591,7 +591,7 @@ pub(super) fn whole_of(pieces: &[Vec<u8>]) -> Vec<u8> {
     }
     let (link, packet) = pieces[0].split_at(ethernet::HEADER_LEN);
     let mut header = packet[..ipv4::HEADER_LEN].to_vec();
-    fragment::make_whole(&mut header, payload.len(), false);
+    fragment::restore_header(&mut header, payload.len(), false);
     [link, &header, &payload].concat()
 }
 

@@ -75,7 +75,7 @@ fn bursts_pass_both_ways(algorithm: AeadAlgorithm, encapsulation: Encapsulation)
     let arrived = through(&mut bench, Side::Outside, &sealed);
     let arrived: Vec<Vec<u8>> = arrived.iter().map(|frame| packet_of(frame)).collect();
     assert!(
-        arrived == requests.iter().map(|packet| one_hop_on(packet)).collect::<Vec<_>>(),
+        arrived == requests.iter().map(|packet| with_ttl_decremented(packet)).collect::<Vec<_>>(),
         "{what}"
     );
 
@@ -92,7 +92,7 @@ fn bursts_pass_both_ways(algorithm: AeadAlgorithm, encapsulation: Encapsulation)
     let left = through(&mut bench, Side::Inside, &frames);
     let opened: Vec<Vec<u8>> = left.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
     assert!(
-        opened == replies.iter().map(|packet| one_hop_on(packet)).collect::<Vec<_>>(),
+        opened == replies.iter().map(|packet| with_ttl_decremented(packet)).collect::<Vec<_>>(),
         "{what}"
     );
     assert_eq!((bench.metric(Metric::Opened), bench.metric(Metric::Sealed)), (257, 257), "{what}");

@@ -40,11 +40,11 @@ const SCENARIOS: &[Scenario] = &[
     }),
     (DropReason::Ipv6Malformed, |bench| from_inside_v6(bench, &[0x60; 40])),
     (DropReason::NdpMalformed, |bench| {
-        let mut message = question_for(INSIDE_V6);
+        let mut message = solicitation_for(INSIDE_V6);
         message[7] = 254;
         from_inside_v6(bench, &message);
     }),
-    (DropReason::NdpIgnored, |bench| from_inside_v6(bench, &question_for(Ipv6Addr::LOCALHOST))),
+    (DropReason::NdpIgnored, |bench| from_inside_v6(bench, &solicitation_for(Ipv6Addr::LOCALHOST))),
     (DropReason::BadChecksum, |bench| outside_packet_with(bench, 8, 3)),
     (DropReason::Fragment, |bench| {
         let mut packet = frame::icmp_packet(COMMON, INSIDE, &echo_request());
@@ -182,16 +182,16 @@ const SCENARIOS: &[Scenario] = &[
         seal_one(bench);
     }),
     (DropReason::FragmentAlone, |bench| {
-        arrive_alone(bench, 1);
+        deliver_orphan_fragment(bench, 1);
         bench.poll();
         bench.now = bench.now.plus_ms(500);
     }),
     (DropReason::FragmentsFull, |bench| {
         for identification in 0..128 {
-            arrive_alone(bench, identification);
+            deliver_orphan_fragment(bench, identification);
             bench.poll();
         }
-        arrive_alone(bench, 128);
+        deliver_orphan_fragment(bench, 128);
     }),
     (DropReason::TtlExpired, |bench| {
         // The packet is an ICMP error, so dropping it sends no further error.
@@ -381,7 +381,7 @@ fn early_failures_do_not_harm_later_packets_of_the_burst() {
     let good = bench.peer.seal(&request(2));
     let stray = bench.peer.frame(&[0xab; 64]);
     let out = bench.inbound(&[seen, stray, vec![0; 5], good]);
-    assert_eq!(packet_of(&out[0]), one_hop_on(&request(2)));
+    assert_eq!(packet_of(&out[0]), with_ttl_decremented(&request(2)));
 }
 
 #[test]
@@ -417,7 +417,7 @@ fn from_inside_v6(bench: &mut Bench, packet: &[u8]) {
 }
 
 /// Returns a neighbour solicitation for `address`, without the Ethernet header.
-fn question_for(address: Ipv6Addr) -> Vec<u8> {
+fn solicitation_for(address: Ipv6Addr) -> Vec<u8> {
     let (mac, source) = (target_mac(1), Ipv6Addr::LOCALHOST);
     ndp::Solicitation::new(mac, source, address).frame(None, mac)[14..].to_vec()
 }
@@ -449,7 +449,7 @@ fn outside_fragment(bench: &mut Bench, identification: u16, place: u16, len: usi
 }
 
 /// Delivers a non-first fragment through the tunnel, without the first fragment of its datagram.
-fn arrive_alone(bench: &mut Bench, identification: u16) {
+fn deliver_orphan_fragment(bench: &mut Bench, identification: u16) {
     let mut packet = request(1);
     packet[4..6].copy_from_slice(&identification.to_be_bytes());
     packet[7] = 1;

@@ -21,7 +21,7 @@ fn install_horizon(bench: &mut Bench, floor: u64, horizon: u64) {
     bench.events();
 }
 
-fn range_questions(events: &[WorkerEvent]) -> Vec<u64> {
+fn range_requests(events: &[WorkerEvent]) -> Vec<u64> {
     events
         .iter()
         .filter_map(|event| match event {
@@ -32,7 +32,7 @@ fn range_questions(events: &[WorkerEvent]) -> Vec<u64> {
 }
 
 /// Returns the right edge of the replay window and the horizon from each `HorizonLow` event.
-fn horizon_questions(events: &[WorkerEvent]) -> Vec<(u64, u64)> {
+fn horizon_requests(events: &[WorkerEvent]) -> Vec<(u64, u64)> {
     events
         .iter()
         .filter_map(|event| match event {
@@ -47,14 +47,14 @@ fn sequence_range_is_requested_when_half_used_and_again_if_unanswered() {
     let mut bench = Bench::new();
     install_range(&mut bench, 100);
     bench.outbound(&vec![reply(1); 49]);
-    assert!(range_questions(&bench.events()).is_empty());
+    assert!(range_requests(&bench.events()).is_empty());
     bench.outbound(&vec![reply(1); 10]);
-    assert_eq!(range_questions(&bench.events()), [50], "once, not for every packet");
+    assert_eq!(range_requests(&bench.events()), [50], "once, not for every packet");
     bench.now = bench.now.plus_ms(2);
     bench.outbound(&[reply(1)]);
-    assert_eq!(range_questions(&bench.events()).len(), 1, "not answered: asked again");
+    assert_eq!(range_requests(&bench.events()).len(), 1, "not answered: asked again");
     bench.outbound(&[reply(1)]);
-    assert!(range_questions(&bench.events()).is_empty());
+    assert!(range_requests(&bench.events()).is_empty());
 }
 
 #[test]
@@ -66,9 +66,9 @@ fn granted_sequence_range_resumes_sending_and_resets_the_request_threshold() {
     bench.events();
     bench.command(WorkerCommand::Grant { id: bench.spi(), range: SequenceRange::new(11, 111) });
     assert_eq!(bench.outbound(&vec![reply(1); 40]).len(), 40);
-    assert!(range_questions(&bench.events()).is_empty());
+    assert!(range_requests(&bench.events()).is_empty());
     bench.outbound(&vec![reply(1); 10]);
-    assert_eq!(range_questions(&bench.events()), [50]);
+    assert_eq!(range_requests(&bench.events()), [50]);
 }
 
 #[test]
@@ -92,9 +92,9 @@ fn horizon_is_requested_when_half_used_and_advances_when_committed() {
     install_horizon(&mut bench, 0, 100);
     let frames: Vec<Vec<u8>> = (0..60).map(|_| bench.peer.seal(&request(1))).collect();
     bench.inbound(&frames[..50]);
-    assert!(horizon_questions(&bench.events()).is_empty());
+    assert!(horizon_requests(&bench.events()).is_empty());
     bench.inbound(&frames[50..]);
-    assert_eq!(horizon_questions(&bench.events()), [(51, 100)]);
+    assert_eq!(horizon_requests(&bench.events()), [(51, 100)]);
     bench.command(WorkerCommand::Horizon { spi: bench.spi(), horizon: 300 });
     bench.peer.jump_to(300);
     let last = bench.peer.seal(&request(1));
@@ -108,7 +108,7 @@ fn sequence_number_far_beyond_the_horizon_triggers_one_horizon_request() {
     bench.peer.jump_to(7_000);
     let sealed = bench.peer.seal(&request(1));
     assert!(bench.inbound(&[sealed]).is_empty());
-    assert_eq!(horizon_questions(&bench.events()), [(7_000, 228)]);
+    assert_eq!(horizon_requests(&bench.events()), [(7_000, 228)]);
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn forged_sequence_number_triggers_no_horizon_request() {
     let mut sealed = bench.peer.seal(&request(1));
     *sealed.last_mut().unwrap() ^= 1;
     bench.inbound(&[sealed]);
-    assert!(horizon_questions(&bench.events()).is_empty());
+    assert!(horizon_requests(&bench.events()).is_empty());
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn authentic_packets_below_the_replay_floor_are_dropped_and_reported_once() {
 
 /// Replays `bursts_replayed` bursts, sends three new packets, and returns the packet rate in the
 /// resulting `HorizonLow` event.
-fn rate_asked_after(bursts_replayed: u64) -> u64 {
+fn rate_after_replays(bursts_replayed: u64) -> u64 {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 50, 54);
     bench.peer.jump_to(40);
@@ -152,11 +152,11 @@ fn rate_asked_after(bursts_replayed: u64) -> u64 {
     }
     assert_eq!(bench.dropped(DropReason::Ambiguous), 60 * bursts_replayed);
     bench.peer.jump_to(51);
-    rate_asked_by_three(&mut bench)
+    rate_after_three_packets(&mut bench)
 }
 
 /// Sends three packets and returns the packet rate in the resulting `HorizonLow` event.
-fn rate_asked_by_three(bench: &mut Bench) -> u64 {
+fn rate_after_three_packets(bench: &mut Bench) -> u64 {
     let fresh: Vec<Vec<u8>> = (0..3).map(|_| bench.peer.seal(&request(1))).collect();
     assert_eq!(bench.inbound(&fresh).len(), 3);
     let rate = bench.events().iter().find_map(|event| match event {
@@ -168,26 +168,26 @@ fn rate_asked_by_three(bench: &mut Bench) -> u64 {
 
 #[test]
 fn replays_below_the_replay_floor_do_not_affect_the_rate_estimate() {
-    assert_eq!(rate_asked_after(0), rate_asked_after(10));
+    assert_eq!(rate_after_replays(0), rate_after_replays(10));
 }
 
 /// Returns the packet rate reported for three packets that arrive `pause_ms` after a poll with or
 /// without a lease.
-fn rate_asked_behind_pause(pause_ms: u64, had_lease: bool) -> u64 {
+fn rate_after_pause(pause_ms: u64, had_lease: bool) -> u64 {
     let mut bench = Bench::new();
     install_horizon(&mut bench, 0, 4);
     bench.lease.set(if had_lease { Nanos::MAX } else { Nanos::ZERO });
     bench.poll();
     bench.now = bench.now.plus_ms(pause_ms);
     bench.lease.set(Nanos::MAX);
-    rate_asked_by_three(&mut bench)
+    rate_after_three_packets(&mut bench)
 }
 
 #[test]
 fn standby_sleep_does_not_lower_the_rate_estimate() {
-    let at_once = rate_asked_behind_pause(0, true);
-    assert!(rate_asked_behind_pause(20, true) <= at_once / 4, "an owner's had piled up");
-    assert_eq!(rate_asked_behind_pause(20, false), at_once);
+    let at_once = rate_after_pause(0, true);
+    assert!(rate_after_pause(20, true) <= at_once / 4, "an owner's had piled up");
+    assert_eq!(rate_after_pause(20, false), at_once);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn sleep_ended_by_a_packet_does_not_lower_the_rate_estimate() {
     bench.poll();
     bench.now = bench.now.plus_ms(20);
     bench.worker.watched_until(bench.now);
-    assert_eq!(rate_asked_by_three(&mut bench), rate_asked_behind_pause(0, true));
+    assert_eq!(rate_after_three_packets(&mut bench), rate_after_pause(0, true));
 }
 
 #[test]

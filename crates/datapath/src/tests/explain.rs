@@ -39,7 +39,7 @@ fn packet(len: usize, to_client: bool) -> Vec<u8> {
 ///
 /// With `Ok(longest)`, a packet of that length passes whole and a packet one byte longer is
 /// fragmented. With `Err(reason)`, a packet is dropped for that reason.
-fn assert_told(
+fn assert_as_explained(
     bench: &mut Bench,
     told: Result<usize, DropReason>,
     mut send: impl FnMut(&mut Bench, usize) -> usize,
@@ -62,7 +62,7 @@ fn assert_told(
 fn told(bench: &mut Bench) -> Explanation {
     let explanation = explain(bench, flow(PORT));
     assert_eq!(explain(bench, flow(PORT)), explanation, "asking changes nothing");
-    assert_told(bench, explanation.to_target, |bench, len| {
+    assert_as_explained(bench, explanation.to_target, |bench, len| {
         let sealed = bench.peer.seal(&packet(len, false));
         let frames = bench.inbound(&[sealed]);
         let target = explanation.target.map(target_mac);
@@ -71,7 +71,7 @@ fn told(bench: &mut Bench) -> Explanation {
     });
     // Discard any ICMP unreachable error sent to the client, which is not part of the flow.
     drop(bench.sent(Side::Outside));
-    assert_told(bench, explanation.to_peer, |bench, len| {
+    assert_as_explained(bench, explanation.to_peer, |bench, len| {
         bench.outbound(&[packet(len, true)]).len()
     });
     explanation
@@ -150,7 +150,7 @@ fn explain_predicts_drops_for_missing_target_service_or_policy() {
     let nothing = explain(&mut bench, flow(PORT));
     assert_eq!((nothing.sa, nothing.pair), (None, None));
     assert_eq!(nothing.to_target, Err(DropReason::SelectorMismatch));
-    assert_told(&mut bench, nothing.to_peer, |bench, len| {
+    assert_as_explained(&mut bench, nothing.to_peer, |bench, len| {
         bench.outbound(&[packet(len, true)]).len()
     });
 }

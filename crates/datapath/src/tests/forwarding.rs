@@ -15,7 +15,7 @@ fn request_reaches_a_target_with_only_its_ttl_decremented() {
         let sealed = bench.peer.seal(&request(4000));
         let out = bench.inbound(&[sealed]);
         assert_eq!(out.len(), 1, "{encapsulation:?}: {:?}", bench.drops());
-        assert_eq!(packet_of(&out[0]), one_hop_on(&request(4000)));
+        assert_eq!(packet_of(&out[0]), with_ttl_decremented(&request(4000)));
         assert!((1..=3).any(|id| destination(&out[0]) == target_mac(id)));
     }
 }
@@ -26,7 +26,7 @@ fn a_reply_reaches_the_peer_through_the_tunnel() {
         let mut bench = Bench::with_encapsulation(encapsulation);
         let out = bench.outbound(&[reply(4000)]);
         assert_eq!(out.len(), 1, "{encapsulation:?}: {:?}", bench.drops());
-        assert_eq!(bench.peer.open(&out[0]), Ok(one_hop_on(&reply(4000))));
+        assert_eq!(bench.peer.open(&out[0]), Ok(with_ttl_decremented(&reply(4000))));
     }
 }
 
@@ -36,12 +36,12 @@ fn priority_tag_with_vlan_id_0_is_accepted() {
     let mut bench = Bench::new();
     let sealed = bench.peer.seal(&request(4000));
     let out = bench.inbound(&[tagged(&sealed, 0)]);
-    assert_eq!(packet_of(&out[0]), one_hop_on(&request(4000)));
+    assert_eq!(packet_of(&out[0]), with_ttl_decremented(&request(4000)));
     let answer = from_target(&reply(4000));
     bench.receive(Side::Inside, &tagged(&answer, 0));
     bench.poll();
     let out = bench.sent(Side::Outside);
-    assert_eq!(bench.peer.open(&out[0]), Ok(one_hop_on(&reply(4000))));
+    assert_eq!(bench.peer.open(&out[0]), Ok(with_ttl_decremented(&reply(4000))));
     bench.receive(Side::Inside, &tagged(&answer, 1));
     bench.poll();
     assert_eq!(bench.dropped(DropReason::OtherVlan), 1, "another VLAN is none of ours");
@@ -62,12 +62,13 @@ fn whole_bursts_keep_their_order() {
     let out = bench.outbound(&packets);
     assert_eq!(out.len(), 64);
     for (frame, packet) in out.iter().zip(&packets) {
-        assert_eq!(bench.peer.open(frame), Ok(one_hop_on(packet)));
+        assert_eq!(bench.peer.open(frame), Ok(with_ttl_decremented(packet)));
     }
     let sealed: Vec<Vec<u8>> = (0..64).map(|n| bench.peer.seal(&request(4000 + n))).collect();
     let out = bench.inbound(&sealed);
     let ports: Vec<Vec<u8>> = out.iter().map(|frame| packet_of(frame)).collect();
-    let expected: Vec<Vec<u8>> = (0..64).map(|n| one_hop_on(&request(4000 + n))).collect();
+    let expected: Vec<Vec<u8>> =
+        (0..64).map(|n| with_ttl_decremented(&request(4000 + n))).collect();
     assert_eq!(ports, expected);
     assert_eq!(bench.metric(Metric::Opened), 64);
     assert_eq!(bench.metric(Metric::Sealed), 64);
@@ -109,7 +110,7 @@ fn tunnel_mtu_depends_on_the_algorithm_of_the_sa() {
         |len: usize| frame::udp_packet(COMMON, 80, [10, 77, 1, 9].into(), 1, &vec![b'y'; len - 28]);
     let out = bench.outbound(&[reply(1422)]);
     assert_eq!(out.len(), 1, "{:?}", bench.drops());
-    assert_eq!(peer.open(&out[0]), Ok(one_hop_on(&reply(1422))));
+    assert_eq!(peer.open(&out[0]), Ok(with_ttl_decremented(&reply(1422))));
     assert_ne!(bench.outbound(&[reply(1423)]).len(), 1, "not as one packet");
 }
 
@@ -143,7 +144,7 @@ fn sas_share_one_burst(algorithms: [AeadAlgorithm; 5]) {
     let out = bench.outbound(&replies);
     assert_eq!(out.len(), 50);
     for (n, frame) in out.iter().enumerate() {
-        assert_eq!(peers[n % 5].open(frame), Ok(one_hop_on(&replies[n])));
+        assert_eq!(peers[n % 5].open(frame), Ok(with_ttl_decremented(&replies[n])));
     }
 }
 
@@ -168,7 +169,7 @@ fn tfc_padding_after_the_inner_packet_is_removed() {
     text[len - 2..].copy_from_slice(&[0, 4]);
     let sealed = bench.peer.seal_text(1, &text);
     let out = bench.inbound(&[sealed]);
-    assert_eq!(packet_of(&out[0]), one_hop_on(&inner));
+    assert_eq!(packet_of(&out[0]), with_ttl_decremented(&inner));
 }
 
 #[test]
@@ -273,10 +274,10 @@ proptest! {
         let there = frame::udp_packet(CLIENT, 9, COMMON, 80, &payload);
         let sealed = bench.peer.seal(&there);
         let out = bench.inbound(&[sealed]);
-        prop_assert_eq!(packet_of(&out[0]), one_hop_on(&there));
+        prop_assert_eq!(packet_of(&out[0]), with_ttl_decremented(&there));
         let back = frame::udp_packet(COMMON, 80, CLIENT, 9, &payload);
         let out = bench.outbound(std::slice::from_ref(&back));
-        prop_assert_eq!(bench.peer.open(&out[0]), Ok(one_hop_on(&back)));
+        prop_assert_eq!(bench.peer.open(&out[0]), Ok(with_ttl_decremented(&back)));
     }
 
     #[test]

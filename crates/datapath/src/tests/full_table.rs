@@ -1,7 +1,7 @@
 //! Tests of which flows keep their target when the flow table is full.
 
 use super::bench::*;
-use crate::{Behind, Keeps, Metric, Placement, TargetEntry, WorkerEvent};
+use crate::{Keeps, Metric, PeerIdentity, Placement, TargetEntry, WorkerEvent};
 use holdfast_ipsec::Encapsulation;
 use holdfast_packet::tcp::{FLAG_ACK, FLAG_FIN, FLAG_RST, FLAG_SYN};
 use holdfast_packet::{MacAddr, frame, ipv4};
@@ -26,7 +26,7 @@ struct Tunnel {
 impl Tunnel {
     fn open(bench: &mut Bench, number: u8, identity: u32) -> Self {
         let parameters = parameters(number.into(), Encapsulation::Esp);
-        let behind = Behind { spi: parameters.inbound_spi, identity };
+        let behind = PeerIdentity { spi: parameters.inbound_spi, identity };
         bench.tables.identities.insert(parameters.selectors.clone(), behind);
         bench.install(&parameters);
         bench.poll();

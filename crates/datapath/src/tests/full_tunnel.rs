@@ -56,7 +56,7 @@ fn every_service_is_load_balanced_over_the_targets() {
         assert_eq!((sent.len(), targets.len()), (40, 3), "{service}");
         let answer = frame::udp_packet(service, 53, CLIENT, 1, b"it is me");
         let left = bench.outbound(std::slice::from_ref(&answer));
-        assert_eq!(bench.peer.open(&left[0]).unwrap(), one_hop_on(&answer));
+        assert_eq!(bench.peer.open(&left[0]).unwrap(), with_ttl_decremented(&answer));
     }
     assert!(bench.drops().is_empty(), "{:?}", bench.drops());
     assert_eq!(bench.metric(Metric::FlowsAssigned), 120);
@@ -64,7 +64,7 @@ fn every_service_is_load_balanced_over_the_targets() {
 
 #[test]
 fn every_ipv6_service_is_served() {
-    let mut bench = v6::bench_of_all();
+    let mut bench = v6::full_tunnel_bench();
     bench.tables.more_services = [SERVICE_V6.into()].into();
     bench.publish();
     let packets = [OWN.service, SERVICE_V6]
@@ -83,20 +83,22 @@ fn inside_hosts_are_reached_directly_and_other_destinations_via_the_gateway() {
         let of_station = |frame: &&Vec<u8>| destination(frame) == station;
         let frames: Vec<_> = sent.iter().filter(of_station).collect();
         assert_eq!(frames.len(), packets.iter().filter(|it| **it == datagram(1, to)).count());
-        assert!(frames.iter().all(|frame| packet_of(frame) == one_hop_on(&datagram(1, to))));
+        assert!(
+            frames.iter().all(|frame| packet_of(frame) == with_ttl_decremented(&datagram(1, to)))
+        );
     }
     assert_eq!((sent.len(), bench.metric(Metric::Routed)), (4, 3));
     assert_eq!(bench.metric(Metric::FlowsAssigned), 1, "of the service alone");
 
     let answer = frame::udp_packet(HOST, 53, CLIENT, 1, b"192.0.2.80");
     let left = bench.outbound(std::slice::from_ref(&answer));
-    assert_eq!(bench.peer.open(&left[0]).unwrap(), one_hop_on(&answer));
+    assert_eq!(bench.peer.open(&left[0]).unwrap(), with_ttl_decremented(&answer));
     assert!(bench.drops().is_empty(), "{:?}", bench.drops());
 }
 
 #[test]
 fn ipv6_goes_to_the_gateway() {
-    let mut bench = v6::bench_of_all();
+    let mut bench = v6::full_tunnel_bench();
     open(&mut bench, true, true);
     let packet = frame::udp_packet_v6(v6::CLIENT, 1, BEYOND_V6, 53, b"who is there?");
     let sent = arrive(&mut bench, &[packet]);
@@ -169,7 +171,7 @@ fn unroutable_packet_gets_icmp_unreachable() {
     }
     for (hosts, reason, code) in [(false, DropReason::NotForUs, 1), (true, DropReason::NoRoute, 0)]
     {
-        let mut bench = v6::bench_of_all();
+        let mut bench = v6::full_tunnel_bench();
         open(&mut bench, hosts, false);
         let packet = frame::udp_packet_v6(v6::CLIENT, 1, BEYOND_V6, 53, b"who is there?");
         assert!(arrive(&mut bench, &[packet]).is_empty());

@@ -37,7 +37,7 @@ fn dying(mut packet: Vec<u8>) -> Vec<u8> {
 }
 
 /// Returns `packet` with the Don't Fragment bit set.
-fn uncut(packet: &[u8]) -> Vec<u8> {
+fn with_df(packet: &[u8]) -> Vec<u8> {
     let header = ipv4::Repr::parse(packet).unwrap();
     let header = ipv4::Repr { dont_fragment: true, ..header };
     frame::ipv4_packet(&header, &packet[ipv4::HEADER_LEN..])
@@ -123,7 +123,7 @@ fn expired_ttl_does_not_affect_other_packets_of_the_burst() {
     let mut bench = Bench::new();
     let left = bench.outbound(&[reply(1), dying(reply(1)), reply(1), dying(reply(2)), reply(2)]);
     let opened: Vec<_> = left.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
-    assert_eq!(opened, [1, 1, 2].map(|port| one_hop_on(&reply(port))));
+    assert_eq!(opened, [1, 1, 2].map(|port| with_ttl_decremented(&reply(port))));
     assert_eq!(bench.sent(Side::Inside).len(), 2);
 }
 
@@ -131,7 +131,7 @@ fn expired_ttl_does_not_affect_other_packets_of_the_burst() {
 fn ttl_is_checked_before_fragmentation() {
     let mut bench = Bench::new();
     let long = dying(frame::udp_packet(COMMON, 80, CLIENT, 1, &[5; 1472]));
-    for probe in [uncut(&long), long] {
+    for probe in [with_df(&long), long] {
         assert!(bench.outbound(std::slice::from_ref(&probe)).is_empty());
         let sent = bench.sent(Side::Inside);
         assert_eq!(sent.len(), 1);
@@ -152,17 +152,17 @@ fn oversized_echo_gets_fragmentation_needed_but_oversized_icmp_error_does_not() 
         }
     };
     // This is the packet that `ping -M do -s 1472` sends.
-    assert!(bench.outbound(&[uncut(&echo(COMMON, CLIENT, 1500))]).is_empty());
+    assert!(bench.outbound(&[with_df(&echo(COMMON, CLIENT, 1500))]).is_empty());
     let sent = bench.sent(Side::Inside);
     assert_eq!(mtu_of(&packet_of(&sent[0])), (1500 - 20 - 16 - 16) / 4 * 4 - 2);
-    assert!(bench.outbound(&[uncut(&error(COMMON, CLIENT, 1500))]).is_empty());
+    assert!(bench.outbound(&[with_df(&error(COMMON, CLIENT, 1500))]).is_empty());
     assert!(bench.sent(Side::Inside).is_empty());
 
-    let sealed = bench.peer.seal(&uncut(&echo(CLIENT, COMMON, 1501)));
+    let sealed = bench.peer.seal(&with_df(&echo(CLIENT, COMMON, 1501)));
     assert!(bench.inbound(&[sealed]).is_empty());
     let sent = bench.sent(Side::Outside);
     assert_eq!(mtu_of(&bench.peer.open(&sent[0]).unwrap()), 1500);
-    let sealed = bench.peer.seal(&uncut(&error(CLIENT, COMMON, 1501)));
+    let sealed = bench.peer.seal(&with_df(&error(CLIENT, COMMON, 1501)));
     assert!(bench.inbound(&[sealed]).is_empty());
     assert!(bench.sent(Side::Outside).is_empty());
     assert_eq!((bench.dropped(DropReason::TooBig), bench.metric(Metric::TooBigReported)), (4, 2));
@@ -198,7 +198,7 @@ fn time_exceeded_is_not_sent_from_an_address_that_is_not_served() {
 #[test]
 fn icmp_errors_are_limited_per_poll_and_per_type() {
     let mut bench = v6::bench();
-    let long = uncut(&echo(COMMON, CLIENT, 1500));
+    let long = with_df(&echo(COMMON, CLIENT, 1500));
     let dying_v6 = dying(frame::udp_packet_v6(OWN.service, 80, v6::CLIENT, 1, b""));
     let burst = [vec![dying(reply(1)); 20], vec![dying_v6; 20], vec![long; 20]].concat();
     for poll in 1..=2 {

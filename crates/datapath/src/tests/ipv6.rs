@@ -36,7 +36,7 @@ fn bench_of(encapsulation: Encapsulation) -> Bench {
 }
 
 /// Returns an owner whose client sends all its IPv6 traffic through the tunnel.
-pub(super) fn bench_of_all() -> Bench {
+pub(super) fn full_tunnel_bench() -> Bench {
     let mut parameters = parameters_v6(Encapsulation::Esp);
     let everything = AddressRange::prefix_v6(Ipv6Addr::UNSPECIFIED, 0);
     parameters.selectors.local = vec![TrafficSelector::any_of(everything)];
@@ -96,7 +96,7 @@ fn ipv6_and_ipv4_packets_share_a_burst_in_both_directions() {
         let mut opened: Vec<_> = left.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
         opened.sort();
         let mut expected =
-            [after_a_hop(&reply_v6(1)), one_hop_on(&reply(1)), after_a_hop(&reply_v6(2))];
+            [after_a_hop(&reply_v6(1)), with_ttl_decremented(&reply(1)), after_a_hop(&reply_v6(2))];
         expected.sort();
         assert_eq!(opened, expected);
         assert_eq!((bench.metric(Metric::Opened), bench.metric(Metric::Sealed)), (3, 3));

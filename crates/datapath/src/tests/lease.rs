@@ -7,7 +7,7 @@ use holdfast_ipsec::{Encapsulation, OutboundSa, SequenceRange};
 use holdfast_packet::{MacAddr, Nanos, Side, arp, frame, icmp};
 
 /// Queues one of each kind of packet that an owner would answer, forward or send.
-fn provoke(bench: &mut Bench) {
+fn queue_all_packet_kinds(bench: &mut Bench) {
     let sealed = bench.peer.seal(&request(1));
     bench.receive(Side::Outside, &sealed);
     bench.receive(Side::Inside, &from_target(&reply(1)));
@@ -27,7 +27,7 @@ fn provoke(bench: &mut Bench) {
 #[test]
 fn owner_with_a_valid_lease_answers_and_forwards() {
     let mut bench = Bench::new();
-    provoke(&mut bench);
+    queue_all_packet_kinds(&mut bench);
     bench.poll();
     assert_eq!(bench.sent(Side::Outside).len(), 4, "announcement, ESP, echo, ARP");
     assert_eq!(bench.sent(Side::Inside).len(), 2, "request, echo");
@@ -36,7 +36,7 @@ fn owner_with_a_valid_lease_answers_and_forwards() {
 #[test]
 fn expired_lease_stops_all_transmission_in_the_same_poll() {
     let mut bench = Bench::new();
-    provoke(&mut bench);
+    queue_all_packet_kinds(&mut bench);
     bench.lease.set(bench.now.plus_us(10));
     bench.poll();
     assert!(bench.sent(Side::Outside).is_empty());
@@ -48,7 +48,7 @@ fn expired_lease_stops_all_transmission_in_the_same_poll() {
 fn standby_sends_nothing_and_uses_no_sequence_numbers() {
     let mut bench = Bench::new();
     bench.lease.set(Nanos::ZERO);
-    provoke(&mut bench);
+    queue_all_packet_kinds(&mut bench);
     bench.poll();
     assert!(bench.sent(Side::Outside).is_empty());
     assert!(bench.sent(Side::Inside).is_empty());

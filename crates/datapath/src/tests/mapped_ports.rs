@@ -27,13 +27,13 @@ fn mapped_port_is_translated_in_both_directions() {
         let answer = |port| frame::udp_packet(COMMON, port, CLIENT, 7, b"answer");
         let left = bench.outbound(&[answer(8443), answer(80)]);
         let opened: Vec<_> = left.iter().map(|it| bench.peer.open(it).unwrap()).collect();
-        assert_eq!(opened, [443, 80].map(|port| one_hop_on(&answer(port))));
+        assert_eq!(opened, [443, 80].map(|port| with_ttl_decremented(&answer(port))));
     }
 }
 
 #[test]
 fn port_mapping_does_not_apply_to_other_services() {
-    let mut bench = v6::bench_of_all();
+    let mut bench = v6::full_tunnel_bench();
     bench.tables.mapped_ports = [MappedPort { service: Some(COMMON.into()), ..MAPPED }].into();
     bench.publish();
     let packet = frame::udp_packet_v6(v6::CLIENT, 7, v6::OWN.service, 443, b"ask");

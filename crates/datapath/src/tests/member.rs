@@ -2,7 +2,7 @@
 //! owner.
 
 use super::bench::*;
-use crate::{DropReason, MemberAddresses, SaRef, Stations, WorkerCommand};
+use crate::{DropReason, MemberAddresses, PortMacs, SaRef, WorkerCommand};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use holdfast_packet::{MacAddr, Nanos, Side, arp, ethernet, frame, icmp, ipv4, probe};
 use std::net::Ipv4Addr;
@@ -70,7 +70,7 @@ fn catch_all_policy_does_not_capture_traffic_to_the_members_own_address() {
     let to_all = Selectors { local: all.clone(), remote: all.clone() };
     let to_member = Selectors { local: all, remote: vec![TrafficSelector::host(OWN[1])] };
     bench.tables.spd.insert(to_all, SaRef { worker: 0, spi: bench.spi() });
-    bench.tables.spd.insert_aged(u64::MAX, to_member, SaRef::MEMBER);
+    bench.tables.spd.insert_with_priority(u64::MAX, to_member, SaRef::MEMBER);
     bench.publish();
     expect_answers(&mut bench);
     assert!(bench.sent(Side::Outside).is_empty());
@@ -79,7 +79,7 @@ fn catch_all_policy_does_not_capture_traffic_to_the_members_own_address() {
 #[test]
 fn full_size_health_probes_need_no_lease_and_only_member_replies_are_punted() {
     let mut bench = Bench::new();
-    bench.tables.members = vec![Stations { outside: PEER_MAC, inside: PEER_MAC }];
+    bench.tables.members = vec![PortMacs { outside: PEER_MAC, inside: PEER_MAC }];
     bench.publish();
     bench.lease.set(Nanos::ZERO);
     let of = |kind| probe::Repr { kind, number: 7 };

@@ -26,10 +26,10 @@ fn nat_rebinding_is_reported_repeatedly_with_a_rate_limit() {
             (parameters.inbound_key, parameters.outbound_key) = (key.clone(), key.clone());
             let mut bench = Bench::with_sas(&parameters);
             let sealed = bench.peer.seal(&packet);
-            assert_eq!(bench.places_told(&[sealed]), [], "{algorithm:?}");
+            assert_eq!(bench.reported_peer_addresses(&[sealed]), [], "{algorithm:?}");
             for place in [elsewhere, elsewhere, SocketAddr::new(PEER.into(), 61_000)] {
                 let sealed = sent_from(place, &bench.peer.seal(&packet));
-                assert_eq!(bench.places_told(&[sealed]), [place], "{algorithm:?}");
+                assert_eq!(bench.reported_peer_addresses(&[sealed]), [place], "{algorithm:?}");
             }
             let sealed = sent_from(elsewhere, &bench.peer.seal(&packet));
             bench.now = bench.now.plus_ms(20);
@@ -44,23 +44,27 @@ fn nat_rebinding_is_reported_repeatedly_with_a_rate_limit() {
 fn late_replayed_or_forged_packets_do_not_report_nat_rebinding() {
     let mut bench = Bench::with_encapsulation(NAT);
     let [late, newest, next] = [1, 2, 3].map(|port| bench.peer.seal(&request(port)));
-    assert_eq!(bench.places_told(std::slice::from_ref(&newest)), []);
-    assert_eq!(bench.places_told(&[sent_from(ELSEWHERE, &late)]), [], "accepted, but not new");
-    assert_eq!(bench.places_told(&[sent_from(ELSEWHERE, &newest)]), []);
+    assert_eq!(bench.reported_peer_addresses(std::slice::from_ref(&newest)), []);
+    assert_eq!(
+        bench.reported_peer_addresses(&[sent_from(ELSEWHERE, &late)]),
+        [],
+        "accepted, but not new"
+    );
+    assert_eq!(bench.reported_peer_addresses(&[sent_from(ELSEWHERE, &newest)]), []);
     let mut forged = next.clone();
     *forged.last_mut().unwrap() ^= 1;
-    assert_eq!(bench.places_told(&[sent_from(ELSEWHERE, &forged)]), []);
+    assert_eq!(bench.reported_peer_addresses(&[sent_from(ELSEWHERE, &forged)]), []);
     let dropped = BTreeMap::from([(DropReason::Replayed, 1), (DropReason::IcvMismatch, 1)]);
     assert_eq!(bench.drops(), dropped);
-    assert_eq!(bench.places_told(&[sent_from(ELSEWHERE, &next)]), [ELSEWHERE]);
+    assert_eq!(bench.reported_peer_addresses(&[sent_from(ELSEWHERE, &next)]), [ELSEWHERE]);
 }
 
 #[test]
 fn newest_of_reordered_packets_determines_the_peer_address() {
     let mut bench = Bench::with_encapsulation(NAT);
     let [first, second, third, fourth] = [1, 2, 3, 4].map(|port| bench.peer.seal(&request(port)));
-    assert_eq!(bench.places_told(&[second, sent_from(ELSEWHERE, &first)]), []);
-    assert_eq!(bench.places_told(&[sent_from(ELSEWHERE, &fourth), third]), [ELSEWHERE]);
+    assert_eq!(bench.reported_peer_addresses(&[second, sent_from(ELSEWHERE, &first)]), []);
+    assert_eq!(bench.reported_peer_addresses(&[sent_from(ELSEWHERE, &fourth), third]), [ELSEWHERE]);
 }
 
 #[test]
@@ -69,11 +73,15 @@ fn nat_rebinding_is_not_reported_without_udp_encapsulation() {
     let [first, second] = [1, 2].map(|port| bench.peer.seal(&request(port)));
     let moved = ipv4::Repr::new(ADDRESS, COMMON, ipv4::PROTOCOL_ESP, 0);
     let moved = frame::ipv4_packet(&moved, &packet_of(&first)[ipv4::HEADER_LEN..]);
-    assert_eq!(bench.places_told(&[from_peer(&moved)]), []);
-    assert_eq!(bench.places_told(&[sent_from(ELSEWHERE, &second)]), []);
+    assert_eq!(bench.reported_peer_addresses(&[from_peer(&moved)]), []);
+    assert_eq!(bench.reported_peer_addresses(&[sent_from(ELSEWHERE, &second)]), []);
     assert!(bench.drops().is_empty());
 
     let mut bench = Bench::with_encapsulation(NAT);
-    assert_eq!(bench.places_told(&[from_peer(&moved)]), [], "it says nothing about ports");
+    assert_eq!(
+        bench.reported_peer_addresses(&[from_peer(&moved)]),
+        [],
+        "it says nothing about ports"
+    );
     assert!(bench.drops().is_empty());
 }

@@ -25,9 +25,9 @@ fn esp_passes_in_both_directions_on_a_custom_nat_t_port() {
     let sealed = bench.peer.seal(&request(4000));
     let out = bench.inbound(&[sealed]);
     assert_eq!(out.len(), 1, "{:?}", bench.drops());
-    assert_eq!(packet_of(&out[0]), one_hop_on(&request(4000)));
+    assert_eq!(packet_of(&out[0]), with_ttl_decremented(&request(4000)));
     let out = bench.outbound(&[reply(4000)]);
-    assert_eq!(bench.peer.open(&out[0]), Ok(one_hop_on(&reply(4000))));
+    assert_eq!(bench.peer.open(&out[0]), Ok(with_ttl_decremented(&reply(4000))));
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn custom_nat_t_port_accepts_keepalives_and_ike_and_port_4500_is_closed() {
     };
     receive(&mut bench, CHOSEN, &[0xff]);
     assert_eq!(bench.dropped(DropReason::KeepAlive), 1);
-    let marked = frame::marked_ike(&[9; 60]);
+    let marked = frame::with_non_esp_marker(&[9; 60]);
     receive(&mut bench, CHOSEN, &marked);
     assert!(matches!(bench.events()[..], [WorkerEvent::Punt { side: Side::Outside, .. }]));
     receive(&mut bench, 4500, &marked);

@@ -8,7 +8,7 @@ use crate::{
 use holdfast_ipsec::{
     AddressRange, ChildSaParameters, Encapsulation, Mode, Selectors, TrafficSelector,
 };
-use holdfast_packet::fragment_v6::{Fragment, HEADERS_LEN, Pieces, make_whole};
+use holdfast_packet::fragment_v6::{Fragment, HEADERS_LEN, Pieces, restore_header};
 use holdfast_packet::{
     MacAddr, Nanos, Side, checksum, ethernet, frame, icmpv6, ipv4, ipv6, ndp, udp,
 };
@@ -79,9 +79,9 @@ fn nat_rebinding_is_reported_over_ipv6() {
     for packet in [request(1), request_v6(20)] {
         let mut bench = bench_of(NAT);
         let sealed = bench.peer.seal(&packet);
-        assert_eq!(bench.places_told(&[sealed]), []);
+        assert_eq!(bench.reported_peer_addresses(&[sealed]), []);
         let sealed = sent_from(elsewhere, &bench.peer.seal(&packet));
-        assert_eq!(bench.places_told(&[sealed]), [elsewhere]);
+        assert_eq!(bench.reported_peer_addresses(&[sealed]), [elsewhere]);
         assert!(bench.drops().is_empty());
     }
 }
@@ -94,13 +94,13 @@ fn ipv6_tunnel_carries_ipv4_and_ipv6_in_both_directions() {
         let arrived = bench.inbound(&sealed);
         let v4 = arrived.iter().find(|frame| frame[12..14] == [8, 0]).unwrap();
         let v6 = arrived.iter().find(|frame| frame[12..14] != [8, 0]).unwrap();
-        assert_eq!(packet_of(v4), one_hop_on(&request(1)));
+        assert_eq!(packet_of(v4), with_ttl_decremented(&request(1)));
         assert_eq!(packet_v6(v6), after_a_hop(&request_v6(20)));
 
         let left = bench.outbound(&[reply(1), reply_v6(20)]);
         let mut opened: Vec<_> = left.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
         opened.sort();
-        assert_eq!(opened, [one_hop_on(&reply(1)), after_a_hop(&reply_v6(20))]);
+        assert_eq!(opened, [with_ttl_decremented(&reply(1)), after_a_hop(&reply_v6(20))]);
         assert_eq!((bench.metric(Metric::Opened), bench.metric(Metric::Sealed)), (2, 2));
         assert!(bench.drops().is_empty(), "{:?}", bench.drops());
     }
@@ -368,7 +368,7 @@ fn whole_of_v6(frames: &[Vec<u8>]) -> Vec<u8> {
         names.insert(fragment.identification);
         whole.extend_from_slice(&piece[HEADERS_LEN..]);
         header = piece[..ipv6::HEADER_LEN].to_vec();
-        make_whole(&mut header, fragment.protocol, whole.len(), false);
+        restore_header(&mut header, fragment.protocol, whole.len(), false);
     }
     assert_eq!(names.len(), 1);
     [&frames[0][..ethernet::HEADER_LEN], &header, &whole].concat()
@@ -398,7 +398,7 @@ fn oversized_inner_ipv4_is_fragmented_and_inner_ipv6_gets_packet_too_big() {
             for turn in 0..3 {
                 let pieces = pieces(&bench.peer.seal(&packet), 1_280);
                 let arrived = bench.inbound(&orders(&pieces)[turn]);
-                assert_eq!(packet_of(&whole_of(&arrived)), one_hop_on(&packet), "{len}");
+                assert_eq!(packet_of(&whole_of(&arrived)), with_ttl_decremented(&packet), "{len}");
             }
         }
         assert!(bench.drops().is_empty(), "{:?}", bench.drops());

@@ -20,7 +20,7 @@ fn fragmented_esp_is_reassembled_and_decrypted_in_any_order() {
             let pieces = pieces(&bench.peer.seal(&packet), 500);
             assert_eq!(pieces.len(), 3);
             let arrived = bench.inbound(&order.map(|at| pieces[at].clone()));
-            assert_eq!(packet_of(&arrived[0]), one_hop_on(&packet), "{order:?}");
+            assert_eq!(packet_of(&arrived[0]), with_ttl_decremented(&packet), "{order:?}");
         }
         assert_eq!(bench.metric(Metric::Reassembled), 6);
         assert!(bench.drops().is_empty());
@@ -39,7 +39,7 @@ fn reassembled_packet_over_the_mtu_reaches_its_target_in_fragments() {
                 let pieces = pieces(&bench.peer.seal(&packet), 1_500);
                 let arrived = bench.inbound(&orders(&pieces)[turn]);
                 assert_eq!(arrived.len(), (len - 20).div_ceil(1_480));
-                assert_eq!(packet_of(&whole_of(&arrived)), one_hop_on(&packet), "{len}");
+                assert_eq!(packet_of(&whole_of(&arrived)), with_ttl_decremented(&packet), "{len}");
             }
         }
         assert!(bench.drops().is_empty(), "{:?}", bench.drops());
@@ -97,7 +97,7 @@ fn last_fragment_completes_its_packet_when_the_reassembly_table_is_full() {
         assert!(bench.inbound(pieces).is_empty());
     }
     for last in last {
-        assert_eq!(packet_of(&bench.inbound(&[last])[0]), one_hop_on(&packet));
+        assert_eq!(packet_of(&bench.inbound(&[last])[0]), with_ttl_decremented(&packet));
     }
     assert!(bench.drops().is_empty(), "{:?}", bench.drops());
 }

@@ -85,7 +85,7 @@ fn scattered_outer_fragments_are_reassembled_and_reach_their_sa() {
                 scatter(&mut benches, Side::Outside, outer, identification);
                 let arrived = benches[0].sent(Side::Inside);
                 let arrived: Vec<_> = arrived.iter().map(|frame| packet_of(frame)).collect();
-                assert_eq!(arrived, [one_hop_on(&packet)], "{identification}");
+                assert_eq!(arrived, [with_ttl_decremented(&packet)], "{identification}");
             }
             assert_eq!(reassembling_workers(&benches), 1, "the packets of a peer stay in order");
         }

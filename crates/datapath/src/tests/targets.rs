@@ -319,7 +319,7 @@ fn oversized_packet_to_a_local_target_is_fragmented() {
         let delivered = local_port(&mut bench).take_sent();
         assert_eq!(delivered.len(), count);
         assert!(delivered.iter().all(|frame| destination(frame) == HOST_MAC));
-        assert_eq!(packet_of(&whole_of(&delivered)), one_hop_on(&packet));
+        assert_eq!(packet_of(&whole_of(&delivered)), with_ttl_decremented(&packet));
     }
     assert!(bench.drops().is_empty());
     let forbids = ipv4::Repr { dont_fragment: true, ..ipv4::Repr::new(CLIENT, COMMON, 17, 0) };

@@ -45,7 +45,7 @@ fn transport_mode_works_in_both_directions_with_every_algorithm() {
             let request = frame::udp_packet(PEER, 4000, COMMON, 80, b"who is there?");
             let sealed = bench.peer.seal(&request);
             let arrived = bench.inbound(&[sealed]);
-            assert_eq!(packet_of(&arrived[0]), one_hop_on(&request), "{algorithm:?}");
+            assert_eq!(packet_of(&arrived[0]), with_ttl_decremented(&request), "{algorithm:?}");
             let left = bench.outbound(&[to_peer(b"it is me")]);
             let opened = bench.peer.open(&left[0]).unwrap();
             assert_eq!(opened[ipv4::HEADER_LEN..], to_peer(b"it is me")[ipv4::HEADER_LEN..]);
@@ -148,11 +148,11 @@ fn tunnel_and_transport_mode_packets_share_one_burst() {
     let from_host = frame::udp_packet(PEER, 4000, COMMON, 80, b"host");
     let frames = [host.seal(&from_host), bench.peer.seal(&request(1)), host.seal(&from_host)];
     let arrived: Vec<_> = bench.inbound(&frames).iter().map(|frame| packet_of(frame)).collect();
-    let expected = [&from_host, &request(1), &from_host].map(|packet| one_hop_on(packet));
+    let expected = [&from_host, &request(1), &from_host].map(|packet| with_ttl_decremented(packet));
     assert_eq!(arrived, expected);
     let left = bench.outbound(&[to_peer(b"a"), reply(1), to_peer(b"b")]);
     assert!(host.open(&left[0]).is_ok() && host.open(&left[2]).is_ok());
-    assert_eq!(bench.peer.open(&left[1]), Ok(one_hop_on(&reply(1))));
+    assert_eq!(bench.peer.open(&left[1]), Ok(with_ttl_decremented(&reply(1))));
 }
 
 /// A burst of only transport mode packets takes the fast path, and a mixed burst takes the slow

@@ -88,7 +88,7 @@ fn replies_are_handed_off_in_order_to_the_worker_of_their_sa() {
     second.poll();
     let sent = second.sent(Side::Outside);
     let opened: Vec<Vec<u8>> = sent.iter().map(|frame| second.peer.open(frame).unwrap()).collect();
-    assert_eq!(opened[0], one_hop_on(&replies[0]));
+    assert_eq!(opened[0], with_ttl_decremented(&replies[0]));
     assert_eq!(order(opened.iter()), order(replies.iter()));
 }
 
@@ -108,7 +108,7 @@ fn each_worker_processes_its_part_of_a_mixed_burst_in_order() {
         bench.poll();
         let own = |all: &[Vec<u8>]| -> Vec<Vec<u8>> {
             let own = all.iter().enumerate().filter(|(n, _)| n.is_multiple_of(3) == is_first);
-            own.map(|(_, packet)| one_hop_on(packet)).collect()
+            own.map(|(_, packet)| with_ttl_decremented(packet)).collect()
         };
         let delivered: Vec<_> = bench.sent(Side::Inside).iter().map(|it| packet_of(it)).collect();
         assert_eq!(delivered, own(&requests));
@@ -157,7 +157,7 @@ fn ipv4_and_ipv6_replies_are_handed_off_together() {
     let sent = owner.sent(Side::Outside);
     let opened: Vec<_> = sent.iter().map(|frame| owner.peer.open(frame).unwrap()).collect();
     let over_v6 = [1, 2].map(|port| v6::after_a_hop(&v6::reply_v6(port)));
-    assert_eq!(opened, [[1, 2].map(|port| one_hop_on(&reply(port))), over_v6].concat());
+    assert_eq!(opened, [[1, 2].map(|port| with_ttl_decremented(&reply(port))), over_v6].concat());
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn packets_reach_the_sas_of_all_32_workers() {
         bench.poll();
         assert_eq!(bench.sent(Side::Inside).len(), 1, "{:?}", bench.drops());
         let sent = bench.sent(Side::Outside);
-        assert_eq!(bench.peer.open(&sent[0]).unwrap(), one_hop_on(reply));
+        assert_eq!(bench.peer.open(&sent[0]).unwrap(), with_ttl_decremented(reply));
     }
 }
 

@@ -220,7 +220,7 @@ impl Client {
         let server = match (server, &subject) {
             (Some(server), _) => server,
             (None, Subject::Access(..)) => self.preferred,
-            (None, Subject::Accounting(_)) => self.accountant(self.preferred)?,
+            (None, Subject::Accounting(_)) => self.next_accounting_server(self.preferred)?,
         };
         let mut open = Open {
             ticket,
@@ -240,7 +240,7 @@ impl Client {
     }
 
     /// Returns the first server that does accounting, starting at index `from` and wrapping around.
-    fn accountant(&self, from: u8) -> Result<u8, EapError> {
+    fn next_accounting_server(&self, from: u8) -> Result<u8, EapError> {
         let servers = u8::try_from(self.servers.len()).unwrap_or(u8::MAX);
         let takes = |server: &u8| {
             let server = self.servers.get(usize::from(*server));
@@ -375,7 +375,7 @@ impl Client {
                 let next = open.server.wrapping_add(1) % servers;
                 open.server = match open.subject {
                     Subject::Access(..) => next,
-                    Subject::Accounting(_) => self.accountant(next).unwrap_or(next),
+                    Subject::Accounting(_) => self.next_accounting_server(next).unwrap_or(next),
                 };
                 // The other server has its own secret, so the request must be encoded again.
                 open.payload = self.encode(slot, &open).unwrap_or_default();
@@ -479,7 +479,9 @@ fn terms(packet: &Packet<'_>) -> Terms {
     let dns_v6 = all(DNS_SERVER_IPV6_ADDRESS).filter_map(sixteen).map(IpAddr::from);
     Terms {
         address: address.filter(|address| *address != OUR_CHOICE && !address.is_broadcast()),
-        address_v6: all(FRAMED_IPV6_ADDRESS).find_map(sixteen).or_else(|| of_prefix(packet)),
+        address_v6: all(FRAMED_IPV6_ADDRESS)
+            .find_map(sixteen)
+            .or_else(|| address_from_prefix(packet)),
         class: all(CLASS).take(CLASSES_MAX).map(|(_, value)| value.to_vec()).collect(),
         session_timeout_s: number(SESSION_TIMEOUT).filter(|s| *s > 0),
         idle_timeout_s: number(IDLE_TIMEOUT).filter(|s| *s > 0),
@@ -491,7 +493,7 @@ fn terms(packet: &Packet<'_>) -> Terms {
 
 /// Returns the address from a Framed-IPv6-Prefix: either a /128 prefix, or a prefix of at most 64
 /// bits combined with the Framed-Interface-Id (RFC 3162 section 2).
-fn of_prefix(packet: &Packet<'_>) -> Option<Ipv6Addr> {
+fn address_from_prefix(packet: &Packet<'_>) -> Option<Ipv6Addr> {
     let (_reserved, [length, prefix @ ..]) =
         packet.first(FRAMED_IPV6_PREFIX)?.split_at_checked(1)?
     else {

@@ -17,7 +17,7 @@ use std::net::IpAddr;
 use holdfast_ipsec::{AddressRange, Selectors, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 
-use crate::codec::Contents;
+use crate::codec::Payloads;
 use crate::exchanges::child_negotiation::narrowed;
 use crate::exchanges::fast_dpd::{Inquiry, Presence};
 use crate::policy::config::Connection;
@@ -26,7 +26,7 @@ use crate::{Ike, IkeSpi};
 
 /// An index of the inner addresses that each Child SA holds exclusively for its peer.
 #[derive(Debug, Default)]
-pub(crate) struct Holdings {
+pub(crate) struct AddressClaims {
     /// Single addresses. `None` sorts before every SPI and serves as the lower bound of a lookup.
     hosts: BTreeSet<(IpAddr, Option<Spi>)>,
     networks: BTreeMap<Width, BTreeMap<u128, BTreeSet<Spi>>>,
@@ -41,7 +41,7 @@ fn width_of(range: &AddressRange) -> Width {
     (range.first().is_ipv6(), range.span())
 }
 
-impl Holdings {
+impl AddressClaims {
     fn put(&mut self, spi: Spi, ranges: Vec<AddressRange>) {
         for range in ranges {
             if range.span() == 0 {
@@ -140,7 +140,7 @@ impl Ike {
     /// Returns those of the requested selectors that are available to the peer. `known` are the
     /// selectors of the Child SA that is being rekeyed, which a rekey never takes away (RFC 7296
     /// section 2.9.2).
-    pub(crate) fn left_for(
+    pub(crate) fn available_selectors(
         &self,
         sa: &IkeSa,
         connection: &Connection,
@@ -200,7 +200,7 @@ impl Ike {
         &self,
         sa: &IkeSa,
         connection: &Connection,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> Vec<TrafficSelector> {
         match self.agree_transport(sa, connection, contents) {
             Ok(Some((_, selectors))) => selectors.remote,
@@ -257,7 +257,7 @@ impl Ike {
                 return Vec::new();
             }
             // Hosts behind one NAT share its address, but each host has its own traffic.
-            if other.is_some_and(|other| other.is_host_beside(sa, child)) {
+            if other.is_some_and(|other| other.is_transport_peer_behind_same_nat(sa, child)) {
                 continue;
             }
             let theirs = other.and_then(|other| self.connection_of(other));
@@ -314,7 +314,7 @@ impl Ike {
 impl IkeSa {
     /// Returns whether `child` is a transport mode Child SA of this IKE SA, and the peer of `other`
     /// has the same outer address.
-    fn is_host_beside(&self, other: &Self, child: Spi) -> bool {
+    fn is_transport_peer_behind_same_nat(&self, other: &Self, child: Spi) -> bool {
         let child = self.children.get(&child);
         child.is_some_and(|child| child.parameters.mode.is_transport())
             && self.path.remote.ip() == other.path.remote.ip()
@@ -375,7 +375,7 @@ mod tests {
         let networks = || ends().filter(|(first, last)| first < last).map(|(a, b)| range(a, b));
         let [one, other] = [0x1000, 0x2000].map(|spi| Spi::new(spi).unwrap());
         for held in networks().flat_map(|a| networks().map(move |b| [(one, a), (other, b)])) {
-            let mut holdings = Holdings::default();
+            let mut holdings = AddressClaims::default();
             held.iter().for_each(|(spi, range)| holdings.put(*spi, vec![*range]));
             // This includes inverted ranges, which end before they start.
             for wanted in ends().map(|(first, last)| range(first, last)) {

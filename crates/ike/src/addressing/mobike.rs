@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use holdfast_packet::Nanos;
 
 use crate::addressing::nat::{Nat, nat_hash, octets};
-use crate::codec::{Chain, Contents, Notify, NotifyType};
+use crate::codec::{Chain, Notify, NotifyType, Payloads};
 use crate::sa::{IkeSa, Path, Task};
 use crate::{Datagram, Ike};
 
@@ -23,7 +23,7 @@ use crate::{Datagram, Ike};
 const COOKIE2_LEN: std::ops::RangeInclusive<usize> = 8..=64;
 
 /// Enables MOBIKE and announces it in the response if the peer supports it.
-pub(crate) fn agree(sa: &mut IkeSa, contents: &Contents<'_>, chain: &mut Chain) {
+pub(crate) fn agree(sa: &mut IkeSa, contents: &Payloads<'_>, chain: &mut Chain) {
     sa.mobike = contents.notify(NotifyType::MOBIKE_SUPPORTED).is_some();
     if sa.mobike {
         chain.notify(&Notify::new(NotifyType::MOBIKE_SUPPORTED, &[]));
@@ -33,7 +33,7 @@ pub(crate) fn agree(sa: &mut IkeSa, contents: &Contents<'_>, chain: &mut Chain) 
 impl Ike {
     /// Returns whether a message carries NO_NATS_ALLOWED although there is a NAT on its path
     /// (section 3.9).
-    pub(crate) fn has_forbidden_nat(&self, datagram: &Datagram, contents: &Contents<'_>) -> bool {
+    pub(crate) fn has_forbidden_nat(&self, datagram: &Datagram, contents: &Payloads<'_>) -> bool {
         let own = self.config.local_end(Path::of(datagram));
         let forbids = contents.notify(NotifyType::NO_NATS_ALLOWED);
         forbids.is_some_and(|notify| notify.data != addresses(datagram.remote, own))
@@ -46,7 +46,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         datagram: &Datagram,
-        (contents, chain): (&Contents<'_>, &mut Chain),
+        (contents, chain): (&Payloads<'_>, &mut Chain),
     ) {
         let own = self.config.local_end(Path::of(datagram));
         if self.has_forbidden_nat(datagram, contents) {
@@ -58,7 +58,7 @@ impl Ike {
                 sa.nat = if detects { nat } else { sa.nat };
                 self.relocate(now, sa, Path::of(datagram));
                 sa.tasks.insert(Task::Liveness);
-                sa.ask_again_at(now);
+                sa.retransmit_now(now);
             }
             if detects {
                 let hash = |at: SocketAddr| nat_hash(sa.spi_i(), sa.spi_r(), at.ip(), at.port());

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use sha1::{Digest, Sha1};
 
-use crate::codec::{Contents, NotifyType};
+use crate::codec::{NotifyType, Payloads};
 
 /// Returns the 4 or 16 bytes of an address, for hashing.
 pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
@@ -37,7 +37,7 @@ pub(crate) struct Nat {
 impl Nat {
     /// Checks the NAT_DETECTION payloads of a message that was sent from `remote` to `local`.
     pub(crate) fn detect(
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         spi_i: u64,
         spi_r: u64,
         local: SocketAddr,

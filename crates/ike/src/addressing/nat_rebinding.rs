@@ -51,7 +51,7 @@ impl Ike {
         let Some(mut sa) = self.sas.remove(&owner) else { return false };
         self.heard(now, &mut sa);
         self.relocate(now, &mut sa, path);
-        sa.ask_again_at(now);
+        sa.retransmit_now(now);
         self.start_next(now, &mut sa);
         self.keep(sa);
         self.flush(now);
@@ -100,7 +100,7 @@ impl IkeSa {
     /// Retransmits the outstanding request at once, because it was sent to the peer's old address.
     /// Also restarts the retransmission schedule, unless the SA is closing: a peer must not be able
     /// to prolong a closing SA by moving.
-    pub(crate) fn ask_again_at(&mut self, now: Nanos) {
+    pub(crate) fn retransmit_now(&mut self, now: Nanos) {
         if let Some(outstanding) = &mut self.outstanding {
             if self.phase != Phase::Closing {
                 outstanding.attempt = 0;

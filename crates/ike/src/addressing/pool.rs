@@ -23,7 +23,7 @@ use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_packet::Nanos;
 
 use crate::codec::{
-    Chain, ConfigurationReply, ConfigurationRequest, Contents, Notify, NotifyType, PayloadType,
+    Chain, ConfigurationReply, ConfigurationRequest, Notify, NotifyType, PayloadType, Payloads,
 };
 use crate::diagnostics::refused::{RefusedPeer, Remark};
 use crate::exchanges::auth::{FAILED, Refused};
@@ -102,7 +102,7 @@ impl Ike {
         now: Nanos,
         sa: &IkeSa,
         connection: &Connection,
-        (contents, since): (&Contents<'_>, &mut Option<Nanos>),
+        (contents, since): (&Payloads<'_>, &mut Option<Nanos>),
     ) -> Result<Result<Leased, NoLease>, Refused> {
         // Any address, from a pool or not, may belong to an SA that a new owner has not loaded yet.
         if self.is_partial {
@@ -145,7 +145,7 @@ impl Ike {
         gone.dedup();
         for spi in gone {
             if let Some(other) = self.sas.remove(&spi) {
-                self.dismiss(now, other, sa.path);
+                self.close_replaced(now, other, sa.path);
             }
         }
         Ok(lease)
@@ -156,7 +156,7 @@ impl Ike {
         &mut self,
         login: &Login<'_>,
         choices: &[Choice],
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> Result<Vec<IpAddr>, NoLease> {
         let Login { sa, pool, .. } = *login;
         let mut lease = Vec::new();
@@ -296,7 +296,7 @@ fn reply(
     }
     // Split DNS domains require a DNS server in the reply, and are meaningless in a full tunnel
     // (RFC 8598, 3.2 and 5).
-    if request.domains && servers().next().is_some() && !takes_everything(connection, lease) {
+    if request.domains && servers().next().is_some() && !is_full_tunnel(connection, lease) {
         pool.domains.iter().for_each(|domain| reply.domain(domain));
     }
     if request.version {
@@ -306,7 +306,7 @@ fn reply(
 }
 
 /// Returns whether a peer with these addresses has a full tunnel, which carries all its traffic.
-fn takes_everything(connection: &Connection, lease: &[IpAddr]) -> bool {
+fn is_full_tunnel(connection: &Connection, lease: &[IpAddr]) -> bool {
     let is_whole = |own: &IpAddr| {
         let mut ranges = connection.local_ts.iter().map(|selector| selector.addresses);
         ranges.any(|it| it.first().is_ipv6() == own.is_ipv6() && it.prefix_length() == Some(0))

@@ -95,11 +95,11 @@ impl Ike {
         let stays = |hash: u32| (hash ^ old.get()) & self.worker_mask() == 0;
         let may_move = || {
             !self.are_children_pinned
-                && self.connection_of(sa).is_some_and(|own| !self.has_other_ways(&own))
+                && self.connection_of(sa).is_some_and(|own| !self.has_alternative_tunnels(&own))
         };
         match self.hash_of_only_child(sa, Some(old)).filter(|hash| stays(*hash) || may_move()) {
             Some(hash) => self.draw_spi_for_hash(hash),
-            None => self.draw_spi_beside(old),
+            None => self.allocate_spi_on_same_worker(old),
         }
     }
 }

@@ -16,7 +16,7 @@ use std::net::IpAddr;
 
 use holdfast_ipsec::{AddressRange, Mode, Selectors, TrafficSelector, narrow};
 
-use crate::codec::{Chain, Contents, Malformed, Notify, NotifyType};
+use crate::codec::{Chain, Malformed, Notify, NotifyType, Payloads};
 use crate::exchanges::child_negotiation::proposed;
 use crate::exchanges::rekey_child::{accepted_selectors, within};
 use crate::persist::record::{In, Out, Read};
@@ -25,7 +25,7 @@ use crate::sa::{IkeSa, Path};
 use crate::{Ike, IkeSpi};
 
 /// The mode and the traffic selectors of a Child SA.
-pub(crate) type Coverage = (Mode, Selectors);
+pub(crate) type ModeAndSelectors = (Mode, Selectors);
 
 /// One side's selectors after NAT address substitution, and the original address that the peer sent
 /// for that side.
@@ -62,8 +62,8 @@ impl Ike {
         &self,
         sa: &IkeSa,
         connection: &Connection,
-        contents: &Contents<'_>,
-    ) -> Result<Option<Coverage>, Malformed> {
+        contents: &Payloads<'_>,
+    ) -> Result<Option<ModeAndSelectors>, Malformed> {
         if !connection.transport || !asks_for_transport(contents) {
             return Ok(None);
         }
@@ -75,7 +75,7 @@ impl Ike {
             remote: narrow(&told.remote, &connection.remote_ts),
         };
         let nothing = selectors.local.is_empty() || selectors.remote.is_empty();
-        let agreed = !nothing && !self.belongs_to_neighbour(sa, &selectors);
+        let agreed = !nothing && !self.conflicts_behind_nat(sa, &selectors);
         Ok(agreed.then_some((mode, selectors)))
     }
 
@@ -86,13 +86,13 @@ impl Ike {
         &self,
         sa: &IkeSa,
         connection: &Connection,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         asked: &[TrafficSelector],
-    ) -> Result<Coverage, Malformed> {
+    ) -> Result<ModeAndSelectors, Malformed> {
         let coverage = self.chosen_coverage(sa, connection, contents)?;
         // A response with wider or different selectors must not claim another peer's addresses.
         let remote = &coverage.1.remote;
-        let left = self.left_for(sa, connection, remote.clone(), asked);
+        let left = self.available_selectors(sa, connection, remote.clone(), asked);
         if left == *remote { Ok(coverage) } else { Err(Malformed::Value) }
     }
 
@@ -100,8 +100,8 @@ impl Ike {
         &self,
         sa: &IkeSa,
         connection: &Connection,
-        contents: &Contents<'_>,
-    ) -> Result<Coverage, Malformed> {
+        contents: &Payloads<'_>,
+    ) -> Result<ModeAndSelectors, Malformed> {
         if !asks_for_transport(contents) {
             return Ok((Mode::Tunnel, accepted_selectors(connection, contents)?));
         }
@@ -120,7 +120,7 @@ impl Ike {
         sa: &IkeSa,
         local: &[TrafficSelector],
         remote: &[TrafficSelector],
-    ) -> Option<Coverage> {
+    ) -> Option<ModeAndSelectors> {
         let peer = sa.path.remote.ip();
         let seen = [peer, self.config.local_end(sa.path).ip()];
         let remote = Side::of(remote, sa.nat.remote, seen[0])?;
@@ -132,7 +132,7 @@ impl Ike {
     /// Returns whether another peer behind the same NAT has a transport mode Child SA that overlaps
     /// `wanted`. One of the two peers would then receive the other's replies (RFC 3948 section
     /// 5.2).
-    fn belongs_to_neighbour(&self, sa: &IkeSa, wanted: &Selectors) -> bool {
+    fn conflicts_behind_nat(&self, sa: &IkeSa, wanted: &Selectors) -> bool {
         let overlap = |a: &[TrafficSelector], b: &[TrafficSelector]| {
             a.iter().any(|a| b.iter().any(|b| a.intersect(b).is_some()))
         };
@@ -162,7 +162,7 @@ impl Ike {
 }
 
 /// Returns whether a request asks for transport mode, or a response accepts it.
-pub(crate) fn asks_for_transport(contents: &Contents<'_>) -> bool {
+pub(crate) fn asks_for_transport(contents: &Payloads<'_>) -> bool {
     contents.notify(NotifyType::USE_TRANSPORT_MODE).is_some()
 }
 

@@ -93,7 +93,7 @@ impl Encrypted<'_> {
 
 /// The payloads of a message, by type. Types that this implementation does not use are skipped.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Contents<'a> {
+pub(crate) struct Payloads<'a> {
     sa: Option<&'a [u8]>,
     ke: Option<&'a [u8]>,
     id_i: Option<&'a [u8]>,
@@ -119,7 +119,7 @@ pub(crate) struct Contents<'a> {
     pub(crate) encrypted: Option<Encrypted<'a>>,
 }
 
-impl<'a> Contents<'a> {
+impl<'a> Payloads<'a> {
     /// Parses the payload chain that starts at byte `offset` of `message` with a payload of type
     /// `first`.
     ///
@@ -325,12 +325,12 @@ mod tests {
     #[test]
     fn payload_chain_round_trips_and_truncation_is_rejected() {
         let bytes = chain().emit();
-        let contents = Contents::parse(chain().first(), &bytes, 0).unwrap();
+        let contents = Payloads::parse(chain().first(), &bytes, 0).unwrap();
         assert_eq!(contents.nonce(), Ok(&[7; 16][..]));
         assert!(contents.notify(NotifyType::COOKIE).is_some());
         assert_eq!(contents.id_i(), Err(Malformed::Missing(35)));
         for len in 0..bytes.len() {
-            assert!(Contents::parse(PayloadType::NONCE, &bytes[..len], 0).is_err(), "{len}");
+            assert!(Payloads::parse(PayloadType::NONCE, &bytes[..len], 0).is_err(), "{len}");
         }
     }
 
@@ -339,7 +339,7 @@ mod tests {
         let mut twice = chain();
         twice.push(PayloadType::NONCE, vec![8; 16]);
         let bytes = twice.emit();
-        let refused = Contents::parse(twice.first(), &bytes, 0).unwrap_err();
+        let refused = Payloads::parse(twice.first(), &bytes, 0).unwrap_err();
         assert_eq!(refused, Malformed::Duplicate(40));
     }
 
@@ -348,10 +348,10 @@ mod tests {
         let mut unknown = Chain::new();
         unknown.push(PayloadType(200), vec![1, 2, 3]);
         let mut bytes = unknown.emit();
-        let contents = Contents::parse(unknown.first(), &bytes, 0).unwrap();
+        let contents = Payloads::parse(unknown.first(), &bytes, 0).unwrap();
         assert_eq!(contents.unknown_critical, None);
         bytes[1] |= CRITICAL;
-        let contents = Contents::parse(unknown.first(), &bytes, 0).unwrap();
+        let contents = Payloads::parse(unknown.first(), &bytes, 0).unwrap();
         assert_eq!(contents.unknown_critical, Some(PayloadType(200)));
     }
 
@@ -360,9 +360,9 @@ mod tests {
         let mut encrypted = Chain::new();
         encrypted.push(PayloadType::SK, vec![0; 20]);
         let mut bytes = encrypted.emit();
-        let contents = Contents::parse(PayloadType::SK, &bytes, 0).unwrap();
+        let contents = Payloads::parse(PayloadType::SK, &bytes, 0).unwrap();
         assert_eq!(contents.encrypted.unwrap().offset, PAYLOAD_HEADER_LEN);
         bytes.push(0);
-        assert_eq!(Contents::parse(PayloadType::SK, &bytes, 0).unwrap_err(), Malformed::Length);
+        assert_eq!(Payloads::parse(PayloadType::SK, &bytes, 0).unwrap_err(), Malformed::Length);
     }
 }

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use holdfast_eap::{CertificateFault, Failure, Progress};
 use holdfast_packet::Nanos;
 
-use crate::codec::{Chain, Contents, Header};
+use crate::codec::{Chain, Header, Payloads};
 use crate::diagnostics::refused::{RefusedPeer, Remark, shortened};
 use crate::exchanges::eap::Stage;
 use crate::policy::config::Identity;
@@ -23,7 +23,7 @@ use crate::{Ike, IkeSpi, Refusal};
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ending<'a> {
     /// The gateway refuses a request, whose payloads are given if they could be parsed.
-    Refused(Refusal, Option<&'a Contents<'a>>),
+    Refused(Refusal, Option<&'a Payloads<'a>>),
     /// EAP has failed.
     Eap(Failure),
     /// The client gives up with an INFORMATIONAL request, with or without AUTHENTICATION_FAILED.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use holdfast_pki::METHOD_SHARED_KEY;
 
-use crate::codec::{Contents, Proposal, Transform, TransformType, parse_selectors};
+use crate::codec::{Payloads, Proposal, Transform, TransformType, parse_selectors};
 use crate::policy::config::{Connection, Identity};
 use crate::sa::IkeSa;
 use crate::{Ike, IkeProposal, Refusal};
@@ -96,9 +96,9 @@ impl Ike {
         &self,
         peer: SocketAddr,
         reason: Refusal,
-        contents: Option<&Contents<'_>>,
+        contents: Option<&Payloads<'_>>,
     ) -> RefusedPeer {
-        let identity = contents.and_then(Contents::claimed_identity);
+        let identity = contents.and_then(Payloads::claimed_identity);
         let tried = |connection: &&Connection| {
             !matches!(reason, Refusal::UnknownIdentity | Refusal::InvalidSyntax)
                 && identity
@@ -161,7 +161,7 @@ impl Ike {
     }
 
     /// Reports that a peer was refused a Child SA, or some of the addresses that it requested.
-    pub(crate) fn refused_child(&mut self, sa: &IkeSa, reason: Refusal, contents: &Contents<'_>) {
+    pub(crate) fn refused_child(&mut self, sa: &IkeSa, reason: Refusal, contents: &Payloads<'_>) {
         let connection = self.connection_of(sa);
         let connection = connection.as_ref();
         let (offered, accepted) = match reason {
@@ -252,7 +252,7 @@ impl Connection {
 }
 
 /// Formats the traffic selectors that a peer requested.
-fn asked(contents: &Contents<'_>) -> String {
+fn asked(contents: &Payloads<'_>) -> String {
     let (ts_i, ts_r) = contents.selectors().unwrap_or_default();
     let side = |body| parse_selectors(body).map_or_else(|_| String::new(), |side| ranges(&side));
     format!("{} to {}", side(ts_i), side(ts_r))

@@ -9,7 +9,7 @@ use holdfast_pki::METHOD_SHARED_KEY;
 use crate::addressing::mobike;
 use crate::addressing::pool::Leased;
 use crate::codec::{
-    Chain, Contents, Encrypted, ExchangeType, Header, Notify, NotifyType, PayloadType,
+    Chain, Encrypted, ExchangeType, Header, Notify, NotifyType, PayloadType, Payloads,
 };
 use crate::diagnostics::failed_login::Ending;
 use crate::diagnostics::refused::Remark;
@@ -89,7 +89,7 @@ impl Ike {
         now: Nanos,
         datagram: &Datagram,
         header: &Header,
-        outer: &Contents<'_>,
+        outer: &Payloads<'_>,
     ) {
         let spi = IkeSpi(header.spi_r);
         if let Some(refusal) = self.half_open.refusal(spi, &datagram.payload) {
@@ -128,7 +128,7 @@ impl Ike {
         if is_leaving {
             // Before the IKE SA is established, a client sends INFORMATIONAL only to give up
             // (section 2.21.2).
-            let contents = Contents::parse(first, &content, 0);
+            let contents = Payloads::parse(first, &content, 0);
             let ending =
                 Ending::Left { rejects_us: contents.is_ok_and(|it| it.notify(FAILED).is_some()) };
             return self.end_auth(now, (Path::of(datagram), header), &Chain::new(), ending);
@@ -150,9 +150,9 @@ impl Ike {
             return;
         }
         half_open.computed.retain_for(&request);
-        let inner = Contents::parse(*first, content, 0);
+        let inner = Payloads::parse(*first, content, 0);
         if half_open.claimed.is_none() {
-            half_open.claimed = inner.as_ref().ok().and_then(Contents::claimed_identity);
+            half_open.claimed = inner.as_ref().ok().and_then(Payloads::claimed_identity);
         }
         let outcome = match &inner {
             Err(_) => Err((NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax).into()),
@@ -186,7 +186,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         request: (&Datagram, &Header),
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         kind: PayloadType,
     ) {
         let data = [kind.0];
@@ -214,7 +214,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         spi: IkeSpi,
-        (datagram, header, contents): (&Datagram, &Header, &Contents<'_>),
+        (datagram, header, contents): (&Datagram, &Header, &Payloads<'_>),
         (authenticated, connection, key): (Authenticated, Connection, usize),
     ) -> Result<(), Stop> {
         let unix_s = self.unix_s(now);
@@ -233,7 +233,9 @@ impl Ike {
         let mut chain = match (&half_open.rounds, proof) {
             (_, Some((_, chain))) => chain,
             (Some(rounds), None) => rounds.last_proof(half_open),
-            (None, None) => half_open.prove_us(&self.config, &connection, contents, unix_s)?,
+            (None, None) => {
+                half_open.own_auth_payloads(&self.config, &connection, contents, unix_s)?
+            }
         };
         let (nonce_i, nonce_r) = (half_open.nonce_i.clone(), half_open.nonce_r.clone());
         let mut sa = IkeSa::establish(authenticated, seed);
@@ -265,10 +267,10 @@ impl Ike {
         sa.sync.append(&mut chain);
         mobike::agree(&mut sa, contents, &mut chain);
         if contents.notify(NotifyType::INITIAL_CONTACT).is_some() {
-            self.close_others(now, &sa, &connection, since);
+            self.handle_initial_contact(now, &sa, &connection, since);
         }
         self.counters.established += 1;
-        self.tell_reading(&connection, key);
+        self.report_psk_interpretation(&connection, key);
         self.schedule(now, &mut sa);
         sa.is_unconfirmed = is_unconfirmed;
         let nonces = Nonces { i: &nonce_i, r: &nonce_r };
@@ -284,7 +286,7 @@ impl Ike {
 
     /// Reports which interpretation of an ambiguous pre-shared key a peer uses, once per connection
     /// and interpretation.
-    pub(crate) fn tell_reading(&mut self, connection: &Connection, key: usize) {
+    pub(crate) fn report_psk_interpretation(&mut self, connection: &Connection, key: usize) {
         let Some((_, reading)) = connection.keys().nth(key) else { return };
         if connection.other_keys.is_empty()
             || !connection.is_keyed()
@@ -300,7 +302,7 @@ impl Ike {
     /// If another IKE SA has a different peer address and the identity may be shared, that SA is
     /// closed only once its peer fails to respond. `since` is the time at which probing of that
     /// peer started, if it already has.
-    fn close_others(
+    fn handle_initial_contact(
         &mut self,
         now: Nanos,
         sa: &IkeSa,
@@ -329,10 +331,10 @@ impl Ike {
                 });
             }
             if replaces {
-                self.dismiss(now, other, sa.path);
+                self.close_replaced(now, other, sa.path);
             } else {
                 if is_elsewhere {
-                    self.ask_whether_it_lives(now, &mut other);
+                    self.check_liveness_unless_leased(now, &mut other);
                 }
                 self.put_back(other);
             }
@@ -341,12 +343,12 @@ impl Ike {
 
     /// Closes an IKE SA that a new one has replaced, and sends its peer a Delete. If the new SA
     /// uses the same path, no response can be expected, so the old SA is discarded at once.
-    pub(crate) fn dismiss(&mut self, now: Nanos, mut sa: Box<IkeSa>, new: Path) {
+    pub(crate) fn close_replaced(&mut self, now: Nanos, mut sa: Box<IkeSa>, new: Path) {
         for child in sa.children.keys().copied().collect::<Vec<_>>() {
             self.remove_child(&mut sa, child);
         }
         self.end_lease(&mut sa);
-        self.call_off(now, sa.local_spi);
+        self.cancel_replacement(now, sa.local_spi);
         // The user has reconnected, and was no longer heard on this IKE SA.
         sa.ends_because(Cause::LostCarrier);
         sa.phase = Phase::Closing;
@@ -356,7 +358,7 @@ impl Ike {
     }
 }
 
-impl Contents<'_> {
+impl Payloads<'_> {
     /// Returns the identity in IDi, which nobody has verified.
     pub(crate) fn claimed_identity(&self) -> Option<Identity> {
         self.id_i().and_then(Identity::parse).ok()
@@ -389,11 +391,11 @@ impl HalfOpen {
     }
 
     /// Returns the IDr, CERT and AUTH payloads of our response.
-    pub(crate) fn prove_us(
+    pub(crate) fn own_auth_payloads(
         &self,
         config: &IkeConfig,
         connection: &Connection,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         unix_s: u64,
     ) -> Result<Chain, Stop> {
         let (own, mut chain) = self.own_name(config, connection, contents, unix_s)?;
@@ -403,11 +405,11 @@ impl HalfOpen {
     }
 
     /// Returns only the IDr payload, for EAP-only authentication.
-    pub(crate) fn name_us(
+    pub(crate) fn own_id_payload(
         &self,
         config: &IkeConfig,
         connection: &Connection,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         unix_s: u64,
     ) -> Result<Chain, Stop> {
         self.own_name(config, connection, contents, unix_s).map(|(_, chain)| chain)
@@ -417,7 +419,7 @@ impl HalfOpen {
         &self,
         config: &IkeConfig,
         connection: &Connection,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         unix_s: u64,
     ) -> Result<(OwnProof, Chain), Stop> {
         let asked = contents.id_r().ok();

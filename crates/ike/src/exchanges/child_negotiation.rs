@@ -6,9 +6,9 @@ use holdfast_ipsec::{ChildSaParameters, Mode, SaKey, Selectors, Spi, TrafficSele
 use holdfast_packet::Nanos;
 use rand_core::Rng;
 
-use crate::addressing::transport_mode::{Coverage, use_transport};
+use crate::addressing::transport_mode::{ModeAndSelectors, use_transport};
 use crate::codec::{
-    Chain, Contents, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Proposal,
+    Chain, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads, Proposal,
     emit_selectors, parse_selectors,
 };
 use crate::exchanges::intermediate::accept_with;
@@ -56,7 +56,7 @@ pub(crate) struct Agreed {
     outbound_spi: Spi,
     /// Our public value and the shared secret, if the exchange uses PFS.
     exchange: Option<(Vec<u8>, SecretBytes)>,
-    pub(crate) coverage: Coverage,
+    pub(crate) coverage: ModeAndSelectors,
     pub(crate) per_worker: PerWorker,
 }
 
@@ -105,7 +105,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         connection: &Connection,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         nonces: Nonces<'_>,
         chain: &mut Chain,
     ) {
@@ -132,13 +132,13 @@ impl Ike {
         &mut self,
         sa: &IkeSa,
         connection: &Connection,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         (ke, old): (Option<Option<KeyExchange<'_>>>, Option<Spi>),
     ) -> Result<Agreed, ChildRefusal> {
         let no_proposal = ChildRefusal::new(NotifyType::NO_PROPOSAL_CHOSEN, Refusal::NoProposal);
         let offers = contents.proposals()?;
         let ke_group = ke.map(|ke| ke.map_or(0, |ke| ke.group));
-        let groups = connection.groups_unnamed(sa.suite.group);
+        let groups = connection.fallback_pfs_groups(sa.suite.group);
         let request = ChildRequest { esn: connection.esn, ke_group, groups: &groups };
         let chosen = choose_child(&connection.esp_proposals, &offers, request);
         let (suite, number, outbound_spi) = chosen.ok_or(no_proposal.clone())?;
@@ -172,21 +172,22 @@ impl Ike {
         &mut self,
         sa: &IkeSa,
         connection: &Connection,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         old: Option<Spi>,
-    ) -> Result<Coverage, ChildRefusal> {
+    ) -> Result<ModeAndSelectors, ChildRefusal> {
         let known = old.and_then(|old| sa.children.get(&old));
         let known = known.map_or(&[][..], |old| &old.parameters.selectors.remote);
         if let Some((mode, selectors)) = self.agree_transport(sa, connection, contents)? {
             let remote = selectors.remote.clone();
-            if self.left_for(sa, connection, remote, known) == selectors.remote {
+            if self.available_selectors(sa, connection, remote, known) == selectors.remote {
                 return Ok((mode, selectors));
             }
         }
         let Selectors { local, remote } = narrowed(connection, contents)?;
         let allowed = remote.len();
-        let selectors = Selectors { local, remote: self.left_for(sa, connection, remote, known) };
-        if !selectors.pair_up() {
+        let selectors =
+            Selectors { local, remote: self.available_selectors(sa, connection, remote, known) };
+        if !selectors.share_ip_version() {
             return Err(ChildRefusal::new(NotifyType::TS_UNACCEPTABLE, Refusal::AddressTaken));
         }
         if selectors.remote.len() < allowed {
@@ -244,14 +245,16 @@ impl Ike {
             return self.draw_spi_replacing(sa, old);
         }
         if !connection.per_worker
-            && let Some(spi) = self.draw_spi_of_ways(connection)
+            && let Some(spi) = self.allocate_spi_for_tunnel_group(connection)
         {
             return spi;
         }
         match self.hash_of_only_child(sa, None) {
             Some(hash) => self.draw_spi_for_hash(hash),
-            None if connection.per_worker => self.draw_spi_among(sa, selectors),
-            None => self.draw_spi_at_home(sa, selectors),
+            None if connection.per_worker => {
+                self.allocate_spi_on_least_loaded_worker(sa, selectors)
+            }
+            None => self.allocate_spi_by_peer_hash(sa, selectors),
         }
     }
 
@@ -263,7 +266,7 @@ impl Ike {
         connection: &Connection,
         (inbound_spi, outbound_spi): (Spi, Spi),
         (inbound_key, outbound_key): (SaKey, SaKey),
-        (esn, (mode, selectors)): (bool, Coverage),
+        (esn, (mode, selectors)): (bool, ModeAndSelectors),
     ) -> ChildSaParameters {
         let remote = sa.path.remote.ip();
         ChildSaParameters {
@@ -344,13 +347,13 @@ impl Ike {
 
     /// Allocates an inbound SPI on the same worker as the SA that it replaces. The worker's state
     /// for the peer's flows stays useful, and a per-CPU SA stays on its CPU (RFC 9611, section 3).
-    pub(crate) fn draw_spi_beside(&mut self, old: Spi) -> Spi {
+    pub(crate) fn allocate_spi_on_same_worker(&mut self, old: Spi) -> Spi {
         self.draw_spi_on(old.worker(self.worker_mask()) % self.config.workers.max(1))
     }
 
     /// Allocates an inbound SPI on a worker that depends only on the peer's identity and selectors.
     /// A peer that reconnects thus returns to the worker that knows its flows.
-    fn draw_spi_at_home(&mut self, sa: &IkeSa, selectors: &Selectors) -> Spi {
+    fn allocate_spi_by_peer_hash(&mut self, sa: &IkeSa, selectors: &Selectors) -> Spi {
         let identity = sa.authenticated.identity().emit();
         let ends = selectors.remote.iter().map(|selector| selector.addresses.ends());
         let octets = ends.flat_map(|(first, last)| [first.to_be_bytes(), last.to_be_bytes()]);
@@ -410,7 +413,7 @@ impl Ike {
 /// Narrows the proposed selectors to what the connection allows.
 pub(crate) fn narrowed(
     connection: &Connection,
-    contents: &Contents<'_>,
+    contents: &Payloads<'_>,
 ) -> Result<Selectors, ChildRefusal> {
     let unacceptable =
         ChildRefusal::new(NotifyType::TS_UNACCEPTABLE, Refusal::SelectorsUnacceptable);
@@ -421,7 +424,7 @@ pub(crate) fn narrowed(
     // Child SA.
     [&mut remote, &mut local].into_iter().for_each(Vec::shrink_to_fit);
     let selectors = Selectors { local, remote };
-    if selectors.pair_up() { Ok(selectors) } else { Err(unacceptable) }
+    if selectors.share_ip_version() { Ok(selectors) } else { Err(unacceptable) }
 }
 
 /// Parses the body of a Traffic Selector payload, keeping at most `PROPOSED_SELECTORS_MAX`

@@ -4,7 +4,7 @@
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
-use crate::codec::{Chain, Contents, Header, Notify, NotifyType, Protocol};
+use crate::codec::{Chain, Header, Notify, NotifyType, Payloads, Protocol};
 use crate::endpoint::Fate;
 use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::policy::config::Connection;
@@ -24,7 +24,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         datagram: &Datagram,
-        (header, contents): (&Header, &Contents<'_>),
+        (header, contents): (&Header, &Payloads<'_>),
     ) -> Fate {
         let mut chain = Chain::new();
         let before = self.step.datagrams.len();
@@ -69,7 +69,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         sa: &mut IkeSa,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         chain: &mut Chain,
     ) -> Result<(), ChildRefusal> {
         let nonce_i = contents.nonce()?;
@@ -119,7 +119,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         connection: &Connection,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> bool {
         let id = sa.expected_request;
         let mut since = sa.contested.filter(|(of, _)| *of == id).map(|(_, since)| since);
@@ -145,7 +145,7 @@ pub(crate) const TEMPORARY_FAILURE: ChildRefusal =
 
 /// Returns the Child SA that the REKEY_SA notification refers to, or `None` without such a
 /// notification.
-fn rekeyed_child(sa: &IkeSa, contents: &Contents<'_>) -> Result<Option<Spi>, ChildRefusal> {
+fn rekeyed_child(sa: &IkeSa, contents: &Payloads<'_>) -> Result<Option<Spi>, ChildRefusal> {
     let Some(notify) = contents.notify(NotifyType::REKEY_SA) else { return Ok(None) };
     let found = notify.esp_spi().and_then(|spi| sa.child_by_outbound(spi));
     let Some((spi, child)) = found.and_then(|spi| Some((spi, sa.children.get(&spi)?))) else {

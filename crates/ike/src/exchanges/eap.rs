@@ -17,7 +17,7 @@ use holdfast_eap::{Authenticator, Failure, Offer, PasswordHash, Reply, Success, 
 use holdfast_packet::Nanos;
 use rand_core::Rng;
 
-use crate::codec::{Chain, Contents, Header, NotifyType, PayloadType};
+use crate::codec::{Chain, Header, NotifyType, PayloadType, Payloads};
 use crate::diagnostics::failed_login::Ending;
 use crate::exchanges::auth::{Refused, Stop, auth_body};
 use crate::overload::fairness::{FairRate, Source};
@@ -156,7 +156,7 @@ impl Ike {
     }
 
     /// Returns whether a request starts or continues an EAP login.
-    pub(crate) fn is_round(&self, spi: IkeSpi, contents: &Contents<'_>) -> bool {
+    pub(crate) fn is_round(&self, spi: IkeSpi, contents: &Payloads<'_>) -> bool {
         let has_eap = || self.config.connections.iter().any(|it| it.offer().is_some());
         let begun = self.half_open.get(spi).is_some_and(|half_open| half_open.rounds.is_some());
         begun || (contents.auth() == Ok(None) && has_eap())
@@ -167,7 +167,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         (datagram, header): (&Datagram, &Header),
-        (first, content, contents): (PayloadType, &[u8], &Contents<'_>),
+        (first, content, contents): (PayloadType, &[u8], &Payloads<'_>),
     ) -> Result<(), Stop> {
         let mut random = [0; 16];
         self.random.fill_bytes(&mut random);
@@ -213,7 +213,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         (datagram, header): (&Datagram, &Header),
-        (first, content, contents): (PayloadType, &[u8], &Contents<'_>),
+        (first, content, contents): (PayloadType, &[u8], &Payloads<'_>),
     ) -> Result<(), Stop> {
         let identity = contents.id_i().and_then(Identity::parse).map_err(|_| SYNTAX)?;
         let spi = IkeSpi(header.spi_r);
@@ -231,9 +231,9 @@ impl Ike {
             && contents.notify(NotifyType::EAP_ONLY_AUTHENTICATION).is_some()
             && !contents.asks_for_certificate;
         let mut chain = if is_eap_only {
-            half_open.name_us(&self.config, connection, contents, unix_s)?
+            half_open.own_id_payload(&self.config, connection, contents, unix_s)?
         } else {
-            half_open.prove_us(&self.config, connection, contents, unix_s)?
+            half_open.own_auth_payloads(&self.config, connection, contents, unix_s)?
         };
         let id_r = chain.body(PayloadType::ID_R).unwrap_or_default().to_vec();
         let (talk, request) = Authenticator::begin(offer, &identity.plain(), identifier);

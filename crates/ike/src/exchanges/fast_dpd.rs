@@ -125,7 +125,7 @@ impl Ike {
 
     /// Checks the liveness of a peer without waiting for the result. Peers with a lease are left to
     /// [`Self::probe`], because thousands of them may share one identity.
-    pub(crate) fn ask_whether_it_lives(&mut self, now: Nanos, sa: &mut IkeSa) {
+    pub(crate) fn check_liveness_unless_leased(&mut self, now: Nanos, sa: &mut IkeSa) {
         if sa.lease.is_empty() {
             self.send_liveness_check(now, sa);
         }

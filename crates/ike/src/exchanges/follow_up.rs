@@ -16,7 +16,7 @@ use holdfast_packet::Nanos;
 use rand_core::Rng;
 
 use crate::codec::{
-    Chain, Contents, ExchangeType, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType,
+    Chain, ExchangeType, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
 };
 use crate::endpoint::Fate;
 use crate::exchanges::child_negotiation::ChildRefusal;
@@ -37,13 +37,13 @@ pub(crate) const AWAITED_MS: u64 = 20_000;
 /// exchange.
 #[derive(Debug)]
 pub(crate) enum Halfway {
-    Ike(HalfIke),
+    Ike(PendingIkeSa),
     Child(Box<HalfChild>),
 }
 
 /// An IKE SA that CREATE_CHILD_SA negotiated and that still needs its additional key exchange.
 #[derive(Debug)]
-pub(crate) struct HalfIke {
+pub(crate) struct PendingIkeSa {
     pub(crate) local: IkeSpi,
     pub(crate) remote: u64,
     pub(crate) suite: IkeSuite,
@@ -56,7 +56,7 @@ pub(crate) struct HalfIke {
 /// Our outstanding IKE_FOLLOWUP_KE request, with the private key for decapsulating the response.
 #[derive(Debug)]
 pub(crate) struct FollowUp {
-    halfway: HalfIke,
+    halfway: PendingIkeSa,
     key: KemKey,
 }
 
@@ -106,7 +106,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         datagram: &Datagram,
-        (header, contents): (&Header, &Contents<'_>),
+        (header, contents): (&Header, &Payloads<'_>),
     ) -> Fate {
         let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE).map(|notify| notify.data);
         let awaited = sa.awaited.take();
@@ -144,24 +144,24 @@ impl Ike {
         &mut self,
         now: Nanos,
         sa: &IkeSa,
-        halfway: &HalfIke,
-        contents: &Contents<'_>,
+        halfway: &PendingIkeSa,
+        contents: &Payloads<'_>,
     ) -> Result<(IkeSa, Vec<u8>), Malformed> {
         let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
         let kem = halfway.suite.additional.filter(|kem| kem.transform_id() == ke.group);
         let kem = kem.ok_or(Malformed::Value)?;
         let made = kem.encapsulate(ke.public, &mut self.random);
         let (ciphertext, secret) = made.map_err(|_| Malformed::PublicValue)?;
-        let new = self.heir_of(now, sa, halfway, (false, &secret))?;
+        let new = self.rekeyed_sa(now, sa, halfway, (false, &secret))?;
         let ke = KeyExchange { group: kem.transform_id(), public: &ciphertext };
         Ok((new, ke.emit()))
     }
 
-    fn heir_of(
+    fn rekeyed_sa(
         &mut self,
         now: Nanos,
         sa: &IkeSa,
-        halfway: &HalfIke,
+        halfway: &PendingIkeSa,
         (ours, additional): (bool, &SecretBytes),
     ) -> Result<IkeSa, Malformed> {
         let spis = NewSpis { local: halfway.local, remote: halfway.remote, ours };
@@ -176,12 +176,12 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         (local, nonce, suite, private): (IkeSpi, Vec<u8>, IkeSuite, &PrivateKey),
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) {
         let (halfway, link) = match halfway(local, nonce, suite, private, contents) {
             Ok(agreed) => agreed,
             Err(malformed) => {
-                sa.close_if_weak(malformed);
+                sa.close_on_invalid_public_value(malformed);
                 return self.ike_rekey_failed(now, sa, contents, None);
             }
         };
@@ -201,14 +201,14 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         under_way: &FollowUp,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) {
         let FollowUp { halfway, key } = under_way;
         let expected = halfway.suite.additional.map(|kem| kem.transform_id());
         let ke = contents.key_exchange().ok().flatten();
         let ke = ke.filter(|ke| Some(ke.group) == expected && contents.error().is_none());
         let secret = ke.and_then(|ke| key.decapsulate(ke.public).ok());
-        let new = secret.and_then(|secret| self.heir_of(now, sa, halfway, (true, &secret)).ok());
+        let new = secret.and_then(|secret| self.rekeyed_sa(now, sa, halfway, (true, &secret)).ok());
         let Some(mut new) = new else { return self.ike_rekey_failed(now, sa, contents, None) };
         self.counters.ike_rekeys += 1;
         self.inherit(now, sa, &mut new);
@@ -225,8 +225,8 @@ fn halfway<'a>(
     nonce_i: Vec<u8>,
     suite: IkeSuite,
     private: &PrivateKey,
-    contents: &'a Contents<'_>,
-) -> Result<(HalfIke, &'a [u8]), Malformed> {
+    contents: &'a Payloads<'_>,
+) -> Result<(PendingIkeSa, &'a [u8]), Malformed> {
     if contents.error().is_some() {
         return Err(Malformed::Value);
     }
@@ -238,7 +238,7 @@ fn halfway<'a>(
     let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE).ok_or(Malformed::Value)?;
     let shared = private.agree(ke.public).map_err(|_| Malformed::PublicValue)?;
     let nonce_r = contents.nonce()?.to_vec();
-    Ok((HalfIke { local, remote, suite, nonce_i, nonce_r, shared }, link.data))
+    Ok((PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared }, link.data))
 }
 
 impl Out {
@@ -260,7 +260,7 @@ impl In<'_> {
         let (nonce_i, nonce_r) = (self.bytes()?.to_vec(), self.bytes()?.to_vec());
         let shared = SecretBytes::from(self.bytes()?);
         let key = KemKey::from_bytes(self.bytes()?).map_err(|_| Malformed::Value)?;
-        let halfway = HalfIke { local, remote, suite, nonce_i, nonce_r, shared };
+        let halfway = PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared };
         Ok(Pending::FollowUp(Box::new(FollowUp { halfway, key })))
     }
 }

@@ -19,7 +19,7 @@ use holdfast_packet::Nanos;
 
 use crate::addressing::transport_mode::{asks_for_transport, use_transport};
 use crate::codec::{
-    Chain, Contents, ExchangeType, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType,
+    Chain, ExchangeType, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
     Proposal,
 };
 use crate::endpoint::Fate;
@@ -109,7 +109,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         datagram: &Datagram,
-        (header, contents): (&Header, &Contents<'_>),
+        (header, contents): (&Header, &Payloads<'_>),
         half: HalfChild,
     ) -> Fate {
         let connection = self.connection_of(sa).filter(|known| self.may_complete(sa, known, &half));
@@ -158,7 +158,7 @@ impl Ike {
         has_place
             && !sa.rekeying_ike()
             && !self.child_owners.contains_key(&half.inbound)
-            && self.left_for(sa, connection, remote.clone(), known) == *remote
+            && self.available_selectors(sa, connection, remote.clone(), known) == *remote
     }
 
     /// Handles the response to our CREATE_CHILD_SA request, and starts the additional key exchange.
@@ -167,12 +167,12 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         (asked, kem): (Answered, Kem),
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) {
         if let (Some(rival), Ok(nonce)) = (&asked.collision, contents.nonce())
             && (Nonces { i: &asked.nonce, r: nonce }).lowest() < rival.lowest.as_slice()
         {
-            return leave_to_rival(now, sa, asked.old, rival.made);
+            return yield_to_peer_rekey(now, sa, asked.old, rival.made);
         }
         let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE);
         let is_ours = |offers: Vec<Proposal>| accepted_spi(&asked.suite, &offers).is_ok();
@@ -197,7 +197,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         under_way: ChildFollowUp,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) {
         let ChildFollowUp { asked, answer: (first, answer), key } = under_way;
         self.child_owners.remove(&asked.inbound);
@@ -207,14 +207,14 @@ impl Ike {
         let expected = asked.suite.additional.map(Kem::transform_id);
         let ke = contents.key_exchange().ok().flatten().filter(|ke| Some(ke.group) == expected);
         let secret = ke.and_then(|ke| key.decapsulate(ke.public).ok()).ok_or(Malformed::Value);
-        let answer = Contents::parse(first, &answer, 0).unwrap_or_default();
+        let answer = Payloads::parse(first, &answer, 0).unwrap_or_default();
         self.conclude_child_rekey(now, sa, asked, (&answer, secret));
     }
 }
 
 /// Yields to the peer's simultaneous rekey, which may already be complete. If the peer does not
 /// complete it in time, we rekey the Child SA again.
-pub(crate) fn leave_to_rival(now: Nanos, sa: &mut IkeSa, old: Spi, made: Spi) {
+pub(crate) fn yield_to_peer_rekey(now: Nanos, sa: &mut IkeSa, old: Spi, made: Spi) {
     if sa.children.contains_key(&made) {
         mark_replaced(now, sa, old);
     } else if let Some(child) = sa.children.get_mut(&old) {
@@ -224,7 +224,7 @@ pub(crate) fn leave_to_rival(now: Nanos, sa: &mut IkeSa, old: Spi, made: Spi) {
 
 /// Returns the payloads of a CREATE_CHILD_SA response that are still needed after the additional
 /// key exchange.
-fn choice(contents: &Contents<'_>) -> Result<Chain, Malformed> {
+fn choice(contents: &Payloads<'_>) -> Result<Chain, Malformed> {
     let mut chain = Chain::new();
     if asks_for_transport(contents) {
         use_transport(&mut chain);

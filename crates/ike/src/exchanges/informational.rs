@@ -3,7 +3,7 @@
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
-use crate::codec::{Chain, Contents, Delete, Header, NotifyType, PayloadType};
+use crate::codec::{Chain, Delete, Header, NotifyType, PayloadType, Payloads};
 use crate::endpoint::Fate;
 use crate::sa::{IkeSa, Outstanding, Pending, Task};
 use crate::{Datagram, Ike};
@@ -14,7 +14,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         datagram: &Datagram,
-        (header, contents): (&Header, &Contents<'_>),
+        (header, contents): (&Header, &Payloads<'_>),
     ) -> Fate {
         // A peer that rejects our AUTH reports that here, and has already deleted the IKE SA
         // (section 2.21.2).

@@ -12,7 +12,7 @@ use rand_core::Rng;
 
 use crate::addressing::nat::{Nat, nat_hash};
 use crate::codec::{
-    Chain, Contents, HEADER_LEN, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType,
+    Chain, HEADER_LEN, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
     Proposal,
 };
 use crate::diagnostics::failed_login::Ending;
@@ -31,7 +31,7 @@ pub(crate) const NONCE_LEN: usize = 32;
 
 /// A parsed IKE_SA_INIT request with its mandatory payloads.
 struct InitRequest<'a> {
-    contents: Contents<'a>,
+    contents: Payloads<'a>,
     proposals: Vec<Proposal>,
     ke: KeyExchange<'a>,
     nonce: &'a [u8],
@@ -39,7 +39,7 @@ struct InitRequest<'a> {
 
 impl<'a> InitRequest<'a> {
     fn parse(first: PayloadType, message: &'a [u8]) -> Result<Self, Malformed> {
-        let contents = Contents::parse(first, message, HEADER_LEN)?;
+        let contents = Payloads::parse(first, message, HEADER_LEN)?;
         if contents.encrypted.is_some() {
             return Err(Malformed::Value);
         }

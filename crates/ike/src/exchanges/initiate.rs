@@ -25,7 +25,7 @@ use crate::Refusal;
 use crate::addressing::nat::Nat;
 use crate::addressing::transport_mode::use_transport;
 use crate::codec::{
-    Chain, Contents, ExchangeType, Header, KeyExchange, Notify, NotifyType, PayloadType, Proposal,
+    Chain, ExchangeType, Header, KeyExchange, Notify, NotifyType, PayloadType, Payloads, Proposal,
     emit_selectors,
 };
 use crate::exchanges::auth::SignedOctets;
@@ -254,7 +254,7 @@ impl Ike {
             ));
         }
         let old = dial.replaces.and_then(|old| self.sas.get(&old));
-        let first = connection.ike_proposals.iter().find(|proposal| proposal.may_be_dialled());
+        let first = connection.ike_proposals.iter().find(|proposal| proposal.can_initiate());
         if first.is_none() {
             return Err(IkeError::CannotBegin(
                 "all ike_proposals of the connection require ML-KEM, which is only supported when the peer initiates; add a proposal without ML-KEM",
@@ -289,7 +289,7 @@ impl Ike {
     }
 
     /// Makes the attempts to replace `old` replace `new` instead, after `old` was rekeyed to `new`.
-    pub(crate) fn replace_heir(&mut self, old: IkeSpi, new: IkeSpi) {
+    pub(crate) fn retarget_replacement(&mut self, old: IkeSpi, new: IkeSpi) {
         for (spi, begun) in &mut self.initiations {
             if begun.replaces(old) {
                 begun.asked_for.get_or_insert(old);
@@ -321,7 +321,7 @@ impl Ike {
             chain.notify(&Notify::new(NotifyType::COOKIE, cookie));
         }
         let offers: Vec<_> = (1..)
-            .zip(connection.ike_proposals.iter().filter(|proposal| proposal.may_be_dialled()))
+            .zip(connection.ike_proposals.iter().filter(|proposal| proposal.can_initiate()))
             .map(|(number, proposal)| proposal.offer(number, Vec::new()))
             .collect();
         chain.push(PayloadType::SA, Proposal::emit_all(&offers));
@@ -351,7 +351,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         datagram: &Datagram,
-        (header, outer): (&Header, &Contents<'_>),
+        (header, outer): (&Header, &Payloads<'_>),
         results: InitResults,
     ) {
         let spi = IkeSpi(header.spi_i);
@@ -364,7 +364,7 @@ impl Ike {
             && begun.waiting.is_none()
         {
             if header.spi_r == 0 {
-                self.take_detour(spi, (&begun.dial, begun.path), init, outer);
+                self.retry_init(spi, (&begun.dial, begun.path), init, outer);
             } else if lacks_credential {
                 self.counters.count(Refusal::NoCredential);
                 init.refused = Some(Refusal::NoCredential);
@@ -396,12 +396,12 @@ impl Ike {
     }
 
     /// Resends IKE_SA_INIT with the cookie or the group that the peer demands.
-    fn take_detour(
+    fn retry_init(
         &mut self,
         spi: IkeSpi,
         (dial, path): (&Dial, Path),
         init: &mut Init,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) {
         if init.detours >= DETOURS_MAX {
             return self.counters.count(Refusal::BadResponse);
@@ -436,7 +436,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         begun: &Initiation,
-        (datagram, header, contents): (&Datagram, &Header, &Contents<'_>),
+        (datagram, header, contents): (&Datagram, &Header, &Payloads<'_>),
         results: &InitResults,
     ) -> Option<Result<Auth, Box<Work>>> {
         let Stage::Init(init) = &begun.stage else { return None };
@@ -480,11 +480,12 @@ impl Ike {
         let local = self.config.local_end(begun.path);
         let nat = Nat::detect(contents, header.spi_i, header.spi_r, local, datagram.remote);
         let esp_path = after_nat_detection(begun.path, nat, self.config.nat_traversal_port);
-        let inbound = match (self.draw_spi_of_ways(&connection), self.rss_hash(esp_path, nat)) {
-            (Some(spi), _) => spi,
-            (None, Some(hash)) => self.draw_spi_for_hash(hash),
-            (None, None) => self.draw_spi(),
-        };
+        let inbound =
+            match (self.allocate_spi_for_tunnel_group(&connection), self.rss_hash(esp_path, nat)) {
+                (Some(spi), _) => spi,
+                (None, Some(hash)) => self.draw_spi_for_hash(hash),
+                (None, None) => self.draw_spi(),
+            };
         let mut auth = Auth {
             spi_r: header.spi_r,
             suite,
@@ -605,7 +606,7 @@ impl Ike {
     /// Abandons the attempt to replace the IKE SA `old`, because its peer has reconnected by
     /// itself. If the attempt completed, it would tell the peer that it is the only IKE SA, so a
     /// late success is answered with a Delete. A new owner does not continue the attempt.
-    pub(crate) fn call_off(&mut self, now: Nanos, old: IkeSpi) {
+    pub(crate) fn cancel_replacement(&mut self, now: Nanos, old: IkeSpi) {
         let begun = self.initiations.iter().find(|(_, begun)| begun.replaces(old));
         if let Some(spi) = begun.map(|(spi, _)| *spi)
             && let Some(mut begun) = self.take_initiation(spi)

@@ -4,7 +4,7 @@
 use holdfast_ipsec::{ChildSaParameters, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 
-use crate::codec::{Chain, Contents, ExchangeType, Header, Malformed, Notify, NotifyType};
+use crate::codec::{Chain, ExchangeType, Header, Malformed, Notify, NotifyType, Payloads};
 use crate::exchanges::auth::{Authenticated, FAILED, SignedOctets, Stop};
 use crate::exchanges::initiate::{Auth, Initiation, Stage};
 use crate::exchanges::initiate_jobs::{AuthResponse, Response};
@@ -28,7 +28,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         datagram: &Datagram,
-        (header, outer): (&Header, &Contents<'_>),
+        (header, outer): (&Header, &Payloads<'_>),
     ) {
         let spi = IkeSpi(header.spi_i);
         let expected = header.response
@@ -62,7 +62,7 @@ impl Ike {
         begun: Initiation,
         response: AuthResponse,
     ) {
-        let contents = Contents::parse(response.first, &response.content, 0).ok();
+        let contents = Payloads::parse(response.first, &response.content, 0).ok();
         let contents = contents.filter(|it| begun.given_up || it.unknown_critical.is_none());
         let (Some(contents), Stage::Auth(auth)) = (contents, &begun.stage) else {
             return self.give_up(spi, begun, Refusal::BadResponse);
@@ -95,22 +95,22 @@ impl Ike {
         now: Nanos,
         spi: IkeSpi,
         begun: &Initiation,
-        (datagram, contents): (&Datagram, &Contents<'_>),
+        (datagram, contents): (&Datagram, &Payloads<'_>),
         proof: Option<Authenticated>,
     ) {
         let Stage::Auth(auth) = &begun.stage else { return };
         let Some(proof) = proof else {
-            self.tell_unproven(spi, auth, (datagram, contents));
+            self.send_authentication_failed(spi, auth, (datagram, contents));
             return self.forget_begun(spi, begun);
         };
         self.child_owners.remove(&auth.inbound);
         let mut sa = auth.established(spi, proof, datagram);
         sa.phase = Phase::Closing;
         sa.tasks.insert(Task::CloseIke);
-        self.unsettle(&mut sa);
+        self.mark_stale(&mut sa);
         // A peer retransmits only its last response (section 2.1), so it has received no request
         // after IKE_AUTH.
-        self.regain(&mut sa, AUTH_ID);
+        self.finish_probing(&mut sa, AUTH_ID);
         self.start_next(now, &mut sa);
         self.keep(sa);
     }
@@ -121,7 +121,7 @@ impl Ike {
         now: Nanos,
         spi: IkeSpi,
         begun: Initiation,
-        (datagram, contents): (&Datagram, &Contents<'_>),
+        (datagram, contents): (&Datagram, &Payloads<'_>),
         proof: Result<(Authenticated, usize), Refusal>,
     ) {
         let Some(connection) = self.connection(&begun.dial.connection) else {
@@ -140,21 +140,21 @@ impl Ike {
                     None => unproven,
                     Some(_) => refusal_of(contents),
                 };
-                self.tell_unproven(spi, auth, (datagram, contents));
+                self.send_authentication_failed(spi, auth, (datagram, contents));
                 return self.give_up(spi, begun, refusal);
             }
         };
         let mut sa = auth.established(spi, proof, datagram);
         sa.sync = SyncSupport::asserted(contents).and(connection.sync_support());
         self.counters.established += 1;
-        self.tell_reading(&connection, key);
+        self.report_psk_interpretation(&connection, key);
         self.schedule(now, &mut sa);
         let asked = &begun.dial.selectors.remote;
         // The peer keeps its current pool addresses.
         let lease = connection.leased_among(asked);
         let connection = connection.for_lease(&lease);
         self.take_lease(&mut sa, lease);
-        match self.begun_child(&sa, auth, &connection, (contents, asked)) {
+        match self.accept_first_child(&sa, auth, &connection, (contents, asked)) {
             Ok((parameters, suite)) => {
                 self.install(now, &mut sa, &connection, (parameters, suite, None));
                 self.forget_unanswered(now, &connection, sa.authenticated.identity());
@@ -179,11 +179,11 @@ impl Ike {
     /// Sends AUTHENTICATION_FAILED to a peer that failed to authenticate (section 2.21.2). Unless
     /// its response was an error, the peer has established the IKE SA and would send traffic on its
     /// Child SA.
-    fn tell_unproven(
+    fn send_authentication_failed(
         &mut self,
         spi: IkeSpi,
         auth: &Auth,
-        (datagram, contents): (&Datagram, &Contents<'_>),
+        (datagram, contents): (&Datagram, &Payloads<'_>),
     ) {
         if contents.error().is_some() {
             return;
@@ -248,12 +248,12 @@ impl Ike {
     }
 
     /// Validates the Child SA that the peer accepted, and derives its keys.
-    fn begun_child(
+    fn accept_first_child(
         &self,
         sa: &IkeSa,
         auth: &Auth,
         connection: &Connection,
-        (contents, asked): (&Contents<'_>, &[TrafficSelector]),
+        (contents, asked): (&Payloads<'_>, &[TrafficSelector]),
     ) -> Result<(ChildSaParameters, ChildSuite), Malformed> {
         // Any error notification, known or not, fails the request regardless of the other payloads
         // (section 3.10.1).
@@ -305,7 +305,7 @@ fn verify(
     auth: &Auth,
     connection: &Connection,
     wanted: [Option<&Identity>; 2],
-    (response, contents, unix_s): (&AuthResponse, &Contents<'_>, u64),
+    (response, contents, unix_s): (&AuthResponse, &Payloads<'_>, u64),
 ) -> Result<(Authenticated, usize), Stop> {
     let failed = (FAILED, Refusal::AuthenticationFailed);
     let unproven = |_| failed;
@@ -331,6 +331,6 @@ fn verify(
     Authenticated::verify(connection, &mut peer).map_err(|refusal| (FAILED, refusal).into())
 }
 
-fn refusal_of(contents: &Contents<'_>) -> Refusal {
+fn refusal_of(contents: &Payloads<'_>) -> Refusal {
     contents.error().map_or(Refusal::BadResponse, |error| subnet_pairs::refusal_of(error.kind))
 }

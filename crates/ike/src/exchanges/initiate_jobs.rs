@@ -11,7 +11,7 @@ use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
 use holdfast_pki::{CertificatePath, Trust};
 
-use crate::codec::{Contents, HEADER_LEN, Header, PayloadType};
+use crate::codec::{HEADER_LEN, Header, PayloadType, Payloads};
 use crate::exchanges::initiate::Initiation;
 use crate::overload::job::{Output, Signature, Work};
 use crate::{Datagram, Ike, IkeSpi, Refusal};
@@ -98,7 +98,7 @@ impl Ike {
 
     fn resume_init(&mut self, now: Nanos, datagram: &Datagram, results: InitResults) {
         if let Ok((header, first)) = Header::parse(&datagram.payload)
-            && let Ok(outer) = Contents::parse(PayloadType(first), &datagram.payload, HEADER_LEN)
+            && let Ok(outer) = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN)
         {
             self.handle_init_response(now, datagram, (&header, &outer), results);
         }

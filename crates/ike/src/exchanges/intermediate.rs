@@ -15,8 +15,8 @@ use holdfast_packet::Nanos;
 use rand_core::Rng;
 
 use crate::codec::{
-    Chain, Contents, HEADER_LEN, Header, KeyExchange, Malformed, NONE, Notify, NotifyType,
-    PAYLOAD_HEADER_LEN, PayloadType, Proposal, Transform, TransformType, payload_header,
+    Chain, HEADER_LEN, Header, KeyExchange, Malformed, NONE, Notify, NotifyType,
+    PAYLOAD_HEADER_LEN, PayloadType, Payloads, Proposal, Transform, TransformType, payload_header,
 };
 use crate::diagnostics::failed_login::Ending;
 use crate::overload::job::{Exchanged, Work};
@@ -163,7 +163,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         datagram: &Datagram,
-        (header, outer): (&Header, &Contents<'_>),
+        (header, outer): (&Header, &Payloads<'_>),
     ) {
         let spi = IkeSpi(header.spi_r);
         let Some(half_open) = self.half_open.get_mut(spi) else {
@@ -231,7 +231,7 @@ impl HalfOpen {
     /// Returns the mechanism and the public key in a request, if the mechanism is the negotiated
     /// one.
     fn offered_key(&self, first: PayloadType, content: &[u8]) -> Result<(Kem, Vec<u8>), Malformed> {
-        let contents = Contents::parse(first, content, 0)?;
+        let contents = Payloads::parse(first, content, 0)?;
         let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
         let kem = self.suite.additional.filter(|kem| kem.transform_id() == ke.group);
         let kem = kem.filter(|_| contents.unknown_critical.is_none()).ok_or(Malformed::Value)?;

@@ -4,13 +4,13 @@ use holdfast_crypto::{AeadAlgorithm, Group, Kem, PrivateKey, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Selectors, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 
-use crate::addressing::transport_mode::{Coverage, use_transport};
+use crate::addressing::transport_mode::{ModeAndSelectors, use_transport};
 use crate::codec::{
-    Chain, Contents, ExchangeType, KeyExchange, Malformed, Notify, NotifyType, PayloadType,
+    Chain, ExchangeType, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
     Proposal, emit_selectors, parse_selectors,
 };
 use crate::exchanges::create_child::mark_replaced;
-use crate::exchanges::follow_up_child::leave_to_rival;
+use crate::exchanges::follow_up_child::yield_to_peer_rekey;
 use crate::policy::algorithm::{ChildSuite, EspProposal};
 use crate::policy::config::Connection;
 use crate::sa::keys::{ChildKeys, Nonces};
@@ -23,7 +23,7 @@ pub(crate) const RETRY_TEMPORARY_MS: u64 = 10_000;
 pub(crate) const RETRY_REFUSED_MS: u64 = 60_000;
 /// Milliseconds of repeated TEMPORARY_FAILURE responses after which the peer's IKE SA state is
 /// assumed to be out of sync with ours (RFC 7296 section 2.25: "several minutes").
-const PUT_OFF_MS: u64 = 300_000;
+const TEMPORARY_FAILURE_LIMIT_MS: u64 = 300_000;
 /// The maximum number of consecutive retries of a rekey with another Diffie-Hellman group: the IKE
 /// SA's group, the group that the peer asks for, and one more.
 const DETOURS_MAX: u8 = 3;
@@ -78,7 +78,7 @@ impl Ike {
         if !child.unknown_to_peer {
             chain.notify(&Notify::about_esp(NotifyType::REKEY_SA, &old.get().to_be_bytes()));
         }
-        self.outlast_rekey(now, sa, Some(old));
+        self.extend_lifetime_during_rekey(now, sa, Some(old));
         self.ask_for_child(now, sa, old, (suite, coverage), chain);
     }
 
@@ -88,7 +88,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         old: Spi,
-        (suite, (mode, selectors)): (ChildSuite, Coverage),
+        (suite, (mode, selectors)): (ChildSuite, ModeAndSelectors),
         mut chain: Chain,
     ) {
         let inbound = self.draw_spi_replacing(sa, old);
@@ -120,7 +120,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         pending: Pending,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) {
         if let Some(error) = contents.error() {
             return self.child_not_rekeyed(now, sa, pending, error);
@@ -141,7 +141,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         answered: Answered,
-        (contents, additional): (&Contents<'_>, Result<SecretBytes, Malformed>),
+        (contents, additional): (&Payloads<'_>, Result<SecretBytes, Malformed>),
     ) {
         let (old, inbound) = (answered.old, answered.inbound);
         let connection = self.connection_of(sa);
@@ -160,7 +160,11 @@ impl Ike {
                 if sa.children.get(&old).is_some_and(|child| child.unknown_to_peer) {
                     self.remove_child(sa, old);
                 } else if is_closing(sa, old) {
-                    close_with_heirs(sa, old, [Some(inbound), rival.map(|peers| peers.made)]);
+                    close_with_replacements(
+                        sa,
+                        old,
+                        [Some(inbound), rival.map(|peers| peers.made)],
+                    );
                 } else if rival.is_some_and(|peers| lowest < peers.lowest) {
                     mark_replaced(now, sa, old);
                     close(sa, inbound);
@@ -171,7 +175,7 @@ impl Ike {
             Err(malformed) => {
                 // The peer now has an SA that we cannot use, so delete it (RFC 7296 section 2.21).
                 self.counters.count(Refusal::BadResponse);
-                sa.close_if_weak(malformed);
+                sa.close_on_invalid_public_value(malformed);
                 sa.tasks.insert(Task::CloseChild(inbound));
                 self.retry(sa, old, now.plus_ms(RETRY_REFUSED_MS));
             }
@@ -209,9 +213,9 @@ impl Ike {
             // The peer rekeyed the SA at the same time, so its new SA is kept (RFC 7296 section
             // 2.8.1).
             if is_closing(sa, *old) {
-                close_with_heirs(sa, *old, [Some(peers.made)]);
+                close_with_replacements(sa, *old, [Some(peers.made)]);
             } else {
-                leave_to_rival(now, sa, *old, peers.made);
+                yield_to_peer_rekey(now, sa, *old, peers.made);
             }
             return;
         }
@@ -226,7 +230,7 @@ impl Ike {
                 self.retry(sa, *old, now.plus_ms(RETRY_TEMPORARY_MS));
             }
             // The peer requested this SA but has not received our response yet. It will retransmit.
-            NotifyType::CHILD_SA_NOT_FOUND if is_news_to_peer(sa, *old) => {
+            NotifyType::CHILD_SA_NOT_FOUND if peer_may_not_know(sa, *old) => {
                 self.retry(sa, *old, now.plus_ms(RETRY_TEMPORARY_MS));
             }
             NotifyType::CHILD_SA_NOT_FOUND => {
@@ -246,14 +250,14 @@ impl Ike {
                 let group = wanted.and_then(Group::from_transform_id);
                 let allowed = self.groups_for(sa, suite.cipher);
                 let other = |group: &Group| tried != Some(*group) && allowed.contains(group);
-                self.again_with(now, sa, *old, (group.filter(other), suite.additional));
+                self.retry_with_group(now, sa, *old, (group.filter(other), suite.additional));
             }
             // Some peers insist on a Diffie-Hellman exchange when rekeying, often in another group
             // than that of the IKE SA.
             NotifyType::NO_PROPOSAL_CHOSEN if tried.is_none() => {
                 let allowed = self.groups_for(sa, suite.cipher);
                 let own = allowed.iter().find(|group| **group == sa.suite.group);
-                self.again_with(now, sa, *old, (own.or(allowed.first()).copied(), None));
+                self.retry_with_group(now, sa, *old, (own.or(allowed.first()).copied(), None));
             }
             // Other peers insist on an additional key exchange.
             NotifyType::NO_PROPOSAL_CHOSEN
@@ -261,7 +265,7 @@ impl Ike {
                     && self.additional_for(sa, suite.cipher).is_some() =>
             {
                 let additional = self.additional_for(sa, suite.cipher);
-                self.again_with(now, sa, *old, (tried, additional));
+                self.retry_with_group(now, sa, *old, (tried, additional));
             }
             NotifyType::NO_PROPOSAL_CHOSEN => {
                 self.counters.count(Refusal::BadResponse);
@@ -270,14 +274,14 @@ impl Ike {
                 if let Some(child) = sa.children.get_mut(old) {
                     (child.group, child.additional) = (None, None);
                 }
-                if !self.leave_child(now, sa, *old) {
+                if !self.leave_child_rekey_to_client(now, sa, *old) {
                     self.retry(sa, *old, now.plus_ms(RETRY_REFUSED_MS));
                     self.outcomes.push_back(Outcome::NoCommonGroup(sa.local_spi));
                 }
             }
             _ => {
                 self.counters.count(Refusal::BadResponse);
-                if !self.leave_child(now, sa, *old) {
+                if !self.leave_child_rekey_to_client(now, sa, *old) {
                     self.retry(sa, *old, now.plus_ms(RETRY_REFUSED_MS));
                 }
             }
@@ -294,7 +298,7 @@ impl Ike {
     }
 
     /// Retries a rekey with other key exchanges, or postpones it if there are none left to try.
-    fn again_with(
+    fn retry_with_group(
         &mut self,
         now: Nanos,
         sa: &mut IkeSa,
@@ -303,7 +307,7 @@ impl Ike {
     ) {
         let Some(child) = sa.children.get_mut(&spi) else { return };
         if group.is_none() || child.detours >= DETOURS_MAX {
-            if !self.leave_child(now, sa, spi) {
+            if !self.leave_child_rekey_to_client(now, sa, spi) {
                 self.retry(sa, spi, now.plus_ms(RETRY_REFUSED_MS));
             }
             return;
@@ -330,7 +334,7 @@ impl Ike {
         let named = named.find(|proposal| !proposal.groups.is_empty());
         match (named, &connection) {
             (Some(proposal), _) => proposal.groups.clone(),
-            (None, Some(connection)) => connection.groups_unnamed(sa.suite.group),
+            (None, Some(connection)) => connection.fallback_pfs_groups(sa.suite.group),
             (None, None) => Vec::new(),
         }
     }
@@ -342,7 +346,7 @@ impl Ike {
         sa: &IkeSa,
         connection: &Connection,
         answered: &Answered,
-        (contents, additional): (&Contents<'_>, &[u8]),
+        (contents, additional): (&Payloads<'_>, &[u8]),
     ) -> Result<(ChildSaParameters, Vec<u8>), Malformed> {
         let Answered { inbound, nonce, suite, private, .. } = answered;
         let outbound_spi = accepted_spi(suite, &contents.proposals()?)?;
@@ -376,14 +380,14 @@ impl IkeSa {
         let goes_on = self.put_off.filter(|(_, last)| now.ms_since(*last) < RETRY_REFUSED_MS);
         let since = goes_on.map_or(now, |(since, _)| since);
         self.put_off = Some((since, now));
-        if now.ms_since(since) >= PUT_OFF_MS {
+        if now.ms_since(since) >= TEMPORARY_FAILURE_LIMIT_MS {
             self.close();
         }
     }
 
     /// Closes the IKE SA if the peer responded with an invalid Diffie-Hellman public value (RFC
     /// 6989 section 2.5).
-    pub(crate) fn close_if_weak(&mut self, malformed: Malformed) {
+    pub(crate) fn close_on_invalid_public_value(&mut self, malformed: Malformed) {
         if malformed == Malformed::PublicValue {
             self.close();
         }
@@ -391,7 +395,7 @@ impl IkeSa {
 
     /// Closes an IKE SA whose last Child SA expired and could not be replaced (RFC 7296 section
     /// 2.8). Otherwise the peer would assume that it still has a tunnel.
-    pub(crate) fn close_if_bereft(&mut self) {
+    pub(crate) fn close_if_last_child_expired(&mut self) {
         let hopes = matches!(
             self.outstanding.as_deref(),
             Some(Outstanding {
@@ -406,7 +410,7 @@ impl IkeSa {
 
     /// Closes an IKE SA whose Message IDs are nearly exhausted in either direction (RFC 7296
     /// section 2.2).
-    pub(crate) fn close_if_used_up(&mut self) {
+    pub(crate) fn close_if_message_ids_exhausted(&mut self) {
         if self.next_request.max(self.expected_request) >= LAST_MESSAGE_ID {
             self.close();
         }
@@ -446,7 +450,7 @@ pub(crate) fn accepted_spi(suite: &ChildSuite, chosen: &[Proposal]) -> Result<Sp
 /// against the old SA: a peer should not narrow them in a rekey, but doing so is harmless.
 pub(crate) fn accepted_selectors(
     connection: &Connection,
-    contents: &Contents<'_>,
+    contents: &Payloads<'_>,
 ) -> Result<Selectors, Malformed> {
     let (ts_i, ts_r) = contents.selectors()?;
     let side = |body, allowed: &[TrafficSelector]| {
@@ -465,7 +469,7 @@ pub(crate) fn within(chosen: &[TrafficSelector], allowed: &[TrafficSelector]) ->
 }
 
 /// Returns whether the peer created this Child SA by a rekey and has not deleted the old SA yet.
-fn is_news_to_peer(sa: &IkeSa, spi: Spi) -> bool {
+fn peer_may_not_know(sa: &IkeSa, spi: Spi) -> bool {
     let replaces = sa.children.get(&spi).and_then(|child| child.replaces);
     replaces.is_some_and(|old| sa.children.contains_key(&old))
 }
@@ -475,7 +479,7 @@ pub(crate) fn is_closing(sa: &IkeSa, spi: Spi) -> bool {
 }
 
 /// Closes a Child SA that was marked for deletion during its rekey, together with its replacements.
-fn close_with_heirs(sa: &mut IkeSa, old: Spi, heirs: impl IntoIterator<Item = Option<Spi>>) {
+fn close_with_replacements(sa: &mut IkeSa, old: Spi, heirs: impl IntoIterator<Item = Option<Spi>>) {
     heirs.into_iter().flatten().chain([old]).for_each(|spi| close(sa, spi));
 }
 

@@ -4,11 +4,11 @@ use holdfast_crypto::{CryptoError, PrivateKey, SecretBytes};
 use holdfast_packet::Nanos;
 
 use crate::codec::{
-    Chain, Contents, ExchangeType, KeyExchange, Malformed, NotifyType, PayloadType, Proposal,
+    Chain, ExchangeType, KeyExchange, Malformed, NotifyType, PayloadType, Payloads, Proposal,
 };
 use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::exchanges::create_child::{REPLACED_MS, TEMPORARY_FAILURE};
-use crate::exchanges::follow_up::{HalfIke, Halfway};
+use crate::exchanges::follow_up::{Halfway, PendingIkeSa};
 use crate::exchanges::intermediate::accept;
 use crate::exchanges::rekey_child::{RETRY_REFUSED_MS, RETRY_TEMPORARY_MS};
 use crate::policy::algorithm::{IkeSuite, choose_ike};
@@ -29,7 +29,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         sa: &mut IkeSa,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         offers: &[Proposal],
         chain: &mut Chain,
     ) -> Result<(), ChildRefusal> {
@@ -69,7 +69,7 @@ impl Ike {
         chain.push(PayloadType::KE, ke.emit());
         if suite.additional.is_some() {
             let nonce_i = nonce_i.to_vec();
-            let halfway = HalfIke { local, remote, suite, nonce_i, nonce_r, shared };
+            let halfway = PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared };
             return self.await_follow_up(now, sa, Halfway::Ike(halfway), chain);
         }
         let secrets = (nonces, &shared, &[][..]);
@@ -104,7 +104,7 @@ impl Ike {
         chain.push(PayloadType::NONCE, nonce.clone());
         let ke = KeyExchange { group, public: &private.public_bytes() };
         chain.push(PayloadType::KE, ke.emit());
-        self.outlast_rekey(now, sa, None);
+        self.extend_lifetime_during_rekey(now, sa, None);
         let pending = Pending::RekeyIke { spi, nonce, suite, private, collision: None };
         self.request(now, sa, (ExchangeType::CreateChildSa, &chain), pending);
     }
@@ -115,7 +115,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         pending: Pending,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) {
         let Pending::RekeyIke { spi, nonce, suite, private, collision } = pending else { return };
         if suite.additional.is_some() {
@@ -125,7 +125,7 @@ impl Ike {
         let (mut new, lowest) = match new {
             Ok(new) => new,
             Err(malformed) => {
-                sa.close_if_weak(malformed);
+                sa.close_on_invalid_public_value(malformed);
                 return self.ike_rekey_failed(now, sa, contents, collision);
             }
         };
@@ -161,7 +161,7 @@ impl Ike {
         now: Nanos,
         sa: &IkeSa,
         (local, nonce, suite, private): (IkeSpi, &[u8], &IkeSuite, &PrivateKey),
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> Result<(IkeSa, Vec<u8>), Malformed> {
         if contents.error().is_some() {
             return Err(Malformed::Value);
@@ -183,7 +183,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         sa: &mut IkeSa,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         collision: Option<Collision<IkeSpi>>,
     ) {
         if let Some(mut rival) = collision.and_then(|peers| self.sas.remove(&peers.made)) {
@@ -199,7 +199,7 @@ impl Ike {
             sa.put_off(now);
         } else {
             self.counters.count(Refusal::BadResponse);
-            if self.leave_ike(now, sa) {
+            if self.leave_ike_rekey_to_client(now, sa) {
                 return;
             }
         }
@@ -270,12 +270,12 @@ impl Ike {
             matches!(task, Task::CloseChild(_) | Task::RekeyChild(_) | Task::OpenChild(_))
         };
         new.tasks.extend(std::mem::take(&mut old.tasks).into_iter().filter(of_children));
-        self.replace_heir(old.local_spi, new.local_spi);
+        self.retarget_replacement(old.local_spi, new.local_spi);
         new.account = old.account.take();
         old.phase = Phase::Replaced;
         old.rekey_at = Some(now.plus_ms(REPLACED_MS));
         old.expire_at = None;
-        old.expect_within(now, None);
+        old.schedule_liveness_check(now, None);
         self.step.dirty.extend([old.local_spi, new.local_spi]);
         self.start_next(now, new);
     }

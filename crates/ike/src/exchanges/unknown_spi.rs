@@ -21,11 +21,11 @@ use std::net::IpAddr;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
-use crate::codec::{Chain, Contents, Delete, HEADER_LEN, Header, Notify, NotifyType, PayloadType};
+use crate::codec::{Chain, Delete, HEADER_LEN, Header, Notify, NotifyType, PayloadType, Payloads};
 use crate::exchanges::initiate::Stage;
 use crate::exchanges::window::INFORMATIONAL;
 use crate::failover::stale_records::Footing;
-use crate::sa::{ChildPhase, IkeSa, Pending, Phase, Stray, Task};
+use crate::sa::{ChildPhase, IkeSa, Pending, Phase, StaleSpi, Task};
 use crate::{Ike, IkeError, IkeSpi};
 
 /// The maximum number of IKE SAs that are examined for one address. Replaced SAs stay for only a
@@ -91,7 +91,8 @@ impl Ike {
         }
         // The cluster may have lost the record of a Child SA that the peer still has.
         let forgotten = self.sas.get(&ike).is_some_and(|sa| sa.footing != Footing::Firm);
-        let stray = if deleted || forgotten { Stray::Deleted(spi) } else { Stray::Unknown(spi) };
+        let stray =
+            if deleted || forgotten { StaleSpi::Deleted(spi) } else { StaleSpi::Unknown(spi) };
         self.ike_task(now, ike, Task::Disown(stray))
     }
 
@@ -108,7 +109,7 @@ impl Ike {
             return;
         }
         sa.told_late = true;
-        sa.tasks.insert(Task::Disown(Stray::Deleted(spi)));
+        sa.tasks.insert(Task::Disown(StaleSpi::Deleted(spi)));
         self.start_next(now, sa);
     }
 
@@ -118,11 +119,11 @@ impl Ike {
         let mut fragments = None;
         let (first, content) = sa.last_response.iter().find_map(|message| {
             let (header, first) = Header::parse(message).ok()?;
-            let outer = Contents::parse(PayloadType(first), message, HEADER_LEN).ok()?;
+            let outer = Payloads::parse(PayloadType(first), message, HEADER_LEN).ok()?;
             let keys = (sa.outbound_keys(), &mut fragments, false);
             Self::open_message(now, &mut self.counters, keys, (message, &header, &outer))
         })?;
-        let proposals = Contents::parse(first, &content, 0).ok()?.proposals().ok()?;
+        let proposals = Payloads::parse(first, &content, 0).ok()?.proposals().ok()?;
         // This fails for the SPI of an IKE SA, which is longer.
         let spi = proposals.first()?.spi.as_slice().try_into().map(u32::from_be_bytes).ok()?;
         Spi::new(spi).ok()
@@ -130,18 +131,18 @@ impl Ike {
 
     /// Sends the Delete or INVALID_SPI. Nothing depends on the response, so the request is tracked
     /// as a DPD check.
-    pub(crate) fn send_disowning(&mut self, now: Nanos, sa: &mut IkeSa, stray: Stray) {
-        let (Stray::Deleted(spi) | Stray::Unknown(spi)) = stray;
+    pub(crate) fn send_disowning(&mut self, now: Nanos, sa: &mut IkeSa, stray: StaleSpi) {
+        let (StaleSpi::Deleted(spi) | StaleSpi::Unknown(spi)) = stray;
         // The exchange that this request had to wait for may have allocated the SPI.
         if self.uses(spi) {
             return;
         }
         let mut chain = Chain::new();
         match stray {
-            Stray::Deleted(spi) => {
+            StaleSpi::Deleted(spi) => {
                 chain.push(PayloadType::DELETE, Delete::Esp(vec![spi.get()]).emit());
             }
-            Stray::Unknown(spi) => {
+            StaleSpi::Unknown(spi) => {
                 chain.notify(&Notify::new(NotifyType::INVALID_SPI, &spi.get().to_be_bytes()));
             }
         }

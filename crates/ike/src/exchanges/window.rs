@@ -8,7 +8,7 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
 use crate::codec::{
-    Chain, Contents, Delete, ExchangeType, Header, Notify, NotifyType, PayloadType,
+    Chain, Delete, ExchangeType, Header, Notify, NotifyType, PayloadType, Payloads,
 };
 use crate::endpoint::Fate;
 use crate::failover::stale_records::Footing;
@@ -27,7 +27,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         datagram: &Datagram,
-        (header, outer): (&Header, &Contents<'_>),
+        (header, outer): (&Header, &Payloads<'_>),
     ) -> Fate {
         if let Some(fate) = self.answer_sync(now, sa, datagram, (header, outer)) {
             return fate;
@@ -69,7 +69,7 @@ impl Ike {
             // Respond only once we can send requests too. The peer either retransmits, or closes an
             // IKE SA that no longer works.
             self.moved(now, sa, Path::of(datagram));
-            self.search_soon(now, sa);
+            self.probe_soon(now, sa);
             return Fate::Keep;
         }
         self.heard(now, sa);
@@ -97,7 +97,7 @@ impl Ike {
         datagram: &Datagram,
         (header, first, content): (&Header, PayloadType, &[u8]),
     ) -> Fate {
-        match Contents::parse(first, content, 0) {
+        match Payloads::parse(first, content, 0) {
             Err(_) => self.refuse_syntax(sa, datagram, header),
             Ok(contents) => match (contents.unknown_critical, header.exchange) {
                 (Some(kind), _) => {
@@ -130,7 +130,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         datagram: &Datagram,
-        (header, outer): (&Header, &Contents<'_>),
+        (header, outer): (&Header, &Payloads<'_>),
     ) {
         if header.message_id.checked_add(1) != Some(sa.expected_request) {
             return self.counters.count(Refusal::UnknownSpi);
@@ -251,7 +251,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         datagram: &Datagram,
-        (header, outer): (&Header, &Contents<'_>),
+        (header, outer): (&Header, &Payloads<'_>),
     ) -> Fate {
         let awaited = sa.outstanding.as_ref().is_some_and(|outstanding| {
             outstanding.message_id == header.message_id
@@ -270,24 +270,24 @@ impl Ike {
         );
         sa.response_fragments = slot.map(Box::new);
         let Some((first, content)) = opened else { return Fate::Keep };
-        if !Self::fits_sync(sa, &Contents::parse(first, &content, 0).unwrap_or_default()) {
+        if !Self::fits_sync(sa, &Payloads::parse(first, &content, 0).unwrap_or_default()) {
             self.counters.count(Refusal::UnexpectedResponse);
             return Fate::Keep;
         }
         let Some(outstanding) = sa.outstanding.take() else { return Fate::Keep };
         if matches!(outstanding.pending, Pending::Search) {
-            self.regain(sa, outstanding.message_id);
+            self.finish_probing(sa, outstanding.message_id);
         }
         self.heard(now, sa);
         self.moved(now, sa, Path::of(datagram));
         self.step.dirty.insert(sa.local_spi);
         // A response with an unknown critical payload is treated like a malformed one (section
         // 2.5).
-        let contents = Contents::parse(first, &content, 0).ok();
+        let contents = Payloads::parse(first, &content, 0).ok();
         let contents = contents.filter(|contents| contents.unknown_critical.is_none());
         let contents = contents.unwrap_or_else(|| {
             self.counters.count(Refusal::BadResponse);
-            Contents::default()
+            Payloads::default()
         });
         if contents.notify(NotifyType::INVALID_SYNTAX).is_some() {
             self.counters.count(Refusal::BadResponse);
@@ -306,7 +306,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         pending: Pending,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> Fate {
         match pending {
             Pending::Liveness | Pending::Search => Fate::Keep,
@@ -327,7 +327,7 @@ impl Ike {
             }
             pending @ Pending::RekeyChild { .. } => {
                 self.child_rekeyed(now, sa, pending, contents);
-                sa.close_if_bereft();
+                sa.close_if_last_child_expired();
                 Fate::Keep
             }
             pending @ Pending::RekeyIke { .. } => {
@@ -340,7 +340,7 @@ impl Ike {
             }
             Pending::FollowUpChild(under_way) => {
                 self.child_followed_up(now, sa, *under_way, contents);
-                sa.close_if_bereft();
+                sa.close_if_last_child_expired();
                 Fate::Keep
             }
         }
@@ -348,7 +348,7 @@ impl Ike {
 
     /// Sends the most urgent queued request, unless a request is outstanding.
     pub(crate) fn start_next(&mut self, now: Nanos, sa: &mut IkeSa) {
-        sa.close_if_used_up();
+        sa.close_if_message_ids_exhausted();
         while sa.outstanding.is_none() {
             if sa.footing == Footing::Lost && !sa.tasks.is_empty() {
                 return self.search(now, sa);
@@ -396,7 +396,7 @@ impl Ike {
         let name = sa.authenticated.connection();
         let connection = self.config.connections.iter().find(|c| c.name == name);
         let after = connection.map_or(Some(LIVENESS_S), |connection| connection.liveness_s);
-        sa.expect_within(now, after.map(|after| u64::from(after) * 1000));
+        sa.schedule_liveness_check(now, after.map(|after| u64::from(after) * 1000));
         if sa.nat.local && sa.keepalive_at.is_none() {
             sa.keepalive_at = Some(now.plus_secs(KEEPALIVE_S));
         }
@@ -421,7 +421,7 @@ impl Ike {
             }
             return if lives { Fate::Keep } else { Fate::Discard };
         };
-        if self.gives_way(now, sa) {
+        if self.should_fail_over_to_backup(now, sa) {
             return Fate::Discard;
         }
         if self.config.retransmit.wait_ms(attempt.saturating_add(1)).is_none() {
@@ -445,7 +445,7 @@ impl Ike {
         let due = |at: &mut Option<Nanos>| at.take_if(|at| *at <= now).is_some();
         let is_due = sa.outstanding.as_ref().is_some_and(|asked| asked.deadline <= now);
         if is_due && sa.footing == Footing::Lost {
-            if self.search_on(now, sa).is_none() {
+            if self.continue_probing(now, sa).is_none() {
                 self.counters.count(Refusal::PeerUnresponsive);
                 sa.ends_because(Cause::LostCarrier);
                 return Fate::Discard;
@@ -493,7 +493,7 @@ impl Ike {
             self.withdraw_child(sa, spi);
             self.step.dirty.insert(sa.local_spi);
         }
-        sa.close_if_bereft();
+        sa.close_if_last_child_expired();
         self.start_next(now, sa);
         Fate::Keep
     }

@@ -12,7 +12,7 @@ use holdfast_packet::Nanos;
 use rand_core::Rng;
 
 use crate::codec::{
-    Chain, Contents, Cursor, ExchangeType, Header, Malformed, Notify, NotifyType, Writer,
+    Chain, Cursor, ExchangeType, Header, Malformed, Notify, NotifyType, Payloads, Writer,
 };
 use crate::endpoint::Fate;
 use crate::exchanges::window::INFORMATIONAL;
@@ -36,7 +36,7 @@ impl SyncSupport {
     pub const BOTH: Self = Self { message_id: true, replay_counter: true };
 
     /// Returns the capabilities that an IKE_AUTH message announces.
-    pub(crate) fn asserted(contents: &Contents<'_>) -> Self {
+    pub(crate) fn asserted(contents: &Payloads<'_>) -> Self {
         let says = |kind| contents.notify(kind).is_some();
         Self {
             message_id: says(NotifyType::IKEV2_MESSAGE_ID_SYNC_SUPPORTED),
@@ -92,7 +92,7 @@ impl MessageIdSync {
         writer.into_bytes()
     }
 
-    fn of(contents: &Contents<'_>) -> Option<Self> {
+    fn of(contents: &Payloads<'_>) -> Option<Self> {
         Self::parse(contents.notify(NotifyType::IKEV2_MESSAGE_ID_SYNC)?.data).ok()
     }
 }
@@ -245,7 +245,7 @@ impl Ike {
 
     /// Returns whether a response is consistent with our outstanding synchronization or Message ID
     /// search, if any. A response with the wrong nonce is dropped silently.
-    pub(crate) fn fits_sync(sa: &IkeSa, contents: &Contents<'_>) -> bool {
+    pub(crate) fn fits_sync(sa: &IkeSa, contents: &Payloads<'_>) -> bool {
         match sa.outstanding.as_deref() {
             Some(Outstanding { pending: Pending::Synchronise { sync, .. }, .. }) => {
                 MessageIdSync::of(contents).is_some_and(|answer| {
@@ -269,7 +269,7 @@ impl Ike {
         &mut self,
         sa: &mut IkeSa,
         delta: Option<&Vec<u8>>,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) {
         if let Some(answer) = MessageIdSync::of(contents) {
             sa.next_request = answer.receive.max(sa.next_request);
@@ -290,7 +290,7 @@ impl Ike {
         now: Nanos,
         sa: &mut IkeSa,
         datagram: &Datagram,
-        (header, outer): (&Header, &Contents<'_>),
+        (header, outer): (&Header, &Payloads<'_>),
     ) -> Option<Fate> {
         let possible = sa.sync.message_id
             && header.message_id == 0
@@ -303,7 +303,7 @@ impl Ike {
         if opened.fragment.is_some() {
             return None;
         }
-        let contents = Contents::parse(encrypted.first, &opened.content, 0).ok()?;
+        let contents = Payloads::parse(encrypted.first, &opened.content, 0).ok()?;
         let sync = MessageIdSync::of(&contents)?;
         let delta = contents.notify(NotifyType::IPSEC_REPLAY_COUNTER_SYNC);
         let expected = 1 + usize::from(delta.is_some());
@@ -358,7 +358,7 @@ impl Ike {
     }
 
     /// Handles a cluster's request to advance our outbound sequence numbers (RFC 6311 section 5.2).
-    pub(crate) fn count_on(&mut self, sa: &IkeSa, contents: &Contents<'_>) {
+    pub(crate) fn count_on(&mut self, sa: &IkeSa, contents: &Payloads<'_>) {
         let Some(notify) = contents.notify(NotifyType::IPSEC_REPLAY_COUNTER_SYNC) else { return };
         let packets = match (sa.uniform_esn(), notify.data.len()) {
             (Some(true), 8) => notify.data.try_into().map(u64::from_be_bytes).ok(),

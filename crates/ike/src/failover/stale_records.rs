@@ -67,7 +67,7 @@ const PROBE: &[u8] = b"holdfast: where are you?";
 
 impl Ike {
     /// Prepares an IKE SA for use when its record may be stale.
-    pub(crate) fn unsettle(&mut self, sa: &mut IkeSa) {
+    pub(crate) fn mark_stale(&mut self, sa: &mut IkeSa) {
         sa.sealed = self.random.next_u64();
         sa.footing = Footing::Lost;
         let Some(outstanding) = sa.outstanding.take() else { return };
@@ -102,7 +102,7 @@ impl Ike {
 
     /// Starts probing, or moves the next round forward, after the peer has shown that it is
     /// reachable.
-    pub(crate) fn search_soon(&mut self, now: Nanos, sa: &mut IkeSa) {
+    pub(crate) fn probe_soon(&mut self, now: Nanos, sa: &mut IkeSa) {
         let soon = now.plus_ms(ROUND_MS);
         match &mut sa.outstanding {
             Some(outstanding) => outstanding.deadline = outstanding.deadline.min(soon),
@@ -112,7 +112,7 @@ impl Ike {
 
     /// Sends the next round of probes after a timeout: more Message IDs, or the same ones again
     /// after the last round. Returns `None` when it is time to give up.
-    pub(crate) fn search_on(&mut self, now: Nanos, sa: &mut IkeSa) -> Option<()> {
+    pub(crate) fn continue_probing(&mut self, now: Nanos, sa: &mut IkeSa) -> Option<()> {
         let attempt = sa.outstanding.as_ref()?.attempt.saturating_add(1);
         let rounds = u32::try_from(ROUNDS.len()).unwrap_or(u32::MAX);
         let wait_ms = match attempt.checked_sub(rounds) {
@@ -150,7 +150,7 @@ impl Ike {
     }
 
     /// Ends probing after the peer has answered the last probe.
-    pub(crate) fn regain(&mut self, sa: &mut IkeSa, message_id: u32) {
+    pub(crate) fn finish_probing(&mut self, sa: &mut IkeSa, message_id: u32) {
         sa.footing = Footing::Regained;
         sa.next_request = message_id.saturating_add(1);
         sa.end_search();

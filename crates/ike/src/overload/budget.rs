@@ -4,10 +4,10 @@
 use holdfast_crypto::Group;
 use holdfast_packet::Nanos;
 
-use crate::codec::{Contents, ExchangeType, Header};
+use crate::codec::{ExchangeType, Header, Payloads};
 use crate::overload::fairness::{FairRate, Source};
 use crate::overload::job::cost_of;
-use crate::policy::auto_start::mark_of;
+use crate::policy::auto_start::peer_hash;
 use crate::sa::IkeSa;
 use crate::{Datagram, Ike};
 
@@ -29,7 +29,7 @@ pub(crate) const fn requests() -> FairRate {
 impl IkeSa {
     /// Returns the source that is charged for this SA. All SAs of one identity share a site.
     pub(crate) fn source(&self) -> Source {
-        let identity = mark_of(self.authenticated.identity(), self.authenticated.connection());
+        let identity = peer_hash(self.authenticated.identity(), self.authenticated.connection());
         Source::peer(identity, self.path.remote.ip())
     }
 }
@@ -53,7 +53,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         sa: &IkeSa,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
         rekeys_ike: bool,
     ) {
         let ke = contents.key_exchange().ok().flatten();

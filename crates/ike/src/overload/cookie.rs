@@ -45,7 +45,7 @@ impl CookieJar {
     }
 
     /// Computes a cookie as `version | prf(secret, Ni | IPi | port | SPIi)`.
-    fn bake(
+    fn compute(
         version: u8,
         secret: &SecretBytes,
         nonce: &[u8],
@@ -60,7 +60,7 @@ impl CookieJar {
 
     /// Returns the cookie that this initiator must echo.
     pub(crate) fn demand(&self, nonce: &[u8], from: SocketAddr, spi_i: u64) -> Vec<u8> {
-        Self::bake(self.version, &self.current, nonce, from, spi_i)
+        Self::compute(self.version, &self.current, nonce, from, spi_i)
     }
 
     /// Returns whether `cookie` was issued to this initiator.
@@ -77,6 +77,6 @@ impl CookieJar {
             _ => return false,
         };
         let version = cookie.first().copied().unwrap_or_default();
-        Self::bake(version, secret, nonce, from, spi_i).ct_eq(cookie).into()
+        Self::compute(version, secret, nonce, from, spi_i).ct_eq(cookie).into()
     }
 }

@@ -10,7 +10,7 @@ use holdfast_pki::Hashes;
 
 use crate::IkeSpi;
 use crate::addressing::nat::Nat;
-use crate::codec::{Contents, Cursor, Malformed, PayloadType, Writer};
+use crate::codec::{Cursor, Malformed, PayloadType, Payloads, Writer};
 use crate::exchanges::eap::{Rounds, Stage};
 use crate::exchanges::intermediate::Intermediate;
 use crate::overload::job::Computed;
@@ -21,7 +21,7 @@ use crate::sa::half_open::{Fingerprint, HalfOpen};
 /// Serializes an EAP login with its remaining time, and returns the connection name and the record.
 /// Returns `None` if the login is not replicated. `common` is the first cluster VIP of the peer's
 /// IP version.
-pub(crate) fn encode_rounds(
+pub(crate) fn encode_eap_login(
     now: Nanos,
     (half_open, common): (&HalfOpen, IpAddr),
     known: RecordFormat,
@@ -138,7 +138,7 @@ impl In<'_> {
             is_refused: false,
             is_recorded: true,
         };
-        let first = Contents::parse(rounds.first.0, &rounds.first.1, 0);
+        let first = Payloads::parse(rounds.first.0, &rounds.first.1, 0);
         half_open.claimed = first.ok().and_then(|contents| contents.claimed_identity());
         half_open.rounds = Some(Box::new(rounds));
         if !self.cursor.is_empty() {

@@ -15,7 +15,7 @@ use crate::sa::Path;
 
 /// Serializes an initiation. Returns `None` before the IKE_AUTH stage, when there is nothing to
 /// replicate.
-pub(crate) fn encode_begun(begun: &Initiation) -> Option<SecretBytes> {
+pub(crate) fn encode_initiation(begun: &Initiation) -> Option<SecretBytes> {
     let Stage::Auth(auth) = &begun.stage else { return None };
     // Reserve the full size, so that the buffer never reallocates and leaves copies of keys in
     // freed memory.

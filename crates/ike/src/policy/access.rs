@@ -16,7 +16,7 @@ mod login;
 mod review;
 mod rules;
 
-pub use analysis::{Reassignment, changed_by_level, hidden_connections};
+pub use analysis::{Reassignment, changed_by_level, shadowed_connections};
 pub(crate) use evidence::Authenticated;
 pub use review::{AccessPolicy, Verdict};
 pub(crate) use rules::ConnectionIndex;

@@ -213,7 +213,7 @@ impl IkeProposal {
 
     /// Returns whether the proposal allows an IKE SA without an additional key exchange, which is
     /// the only kind that the gateway initiates.
-    pub(crate) fn may_be_dialled(&self) -> bool {
+    pub(crate) fn can_initiate(&self) -> bool {
         self.additional.contains(&None)
     }
 
@@ -227,7 +227,7 @@ impl IkeProposal {
         transforms.extend(integrity.map(|i| of(TransformType::INTEG, integrity_id(*i))));
         let groups = self.groups.iter();
         transforms.extend(groups.map(|group| of(TransformType::DH, group.transform_id())));
-        let additional = self.additional.iter().flatten().filter(|_| !self.may_be_dialled());
+        let additional = self.additional.iter().flatten().filter(|_| !self.can_initiate());
         transforms.extend(additional.map(|kem| of(TransformType::ADDKE1, kem.transform_id())));
         Proposal { number, protocol: Some(Protocol::Ike), spi, transforms }
     }

@@ -61,7 +61,7 @@ pub struct ConnectionState {
 
 /// A pair of duplicate IKE SAs with one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Double {
+pub struct DuplicateSas {
     /// The IKE SA to keep. Both sides choose the same one if both apply this rule.
     pub keep: IkeSpi,
     /// The IKE SA to close.
@@ -86,7 +86,7 @@ impl Ike {
         );
         let dial = Dial {
             connection: known.name.clone(),
-            local: self.config.own_for(known, address),
+            local: self.config.source_address_for(known, address),
             local_port: PORT_IKE,
             peer: (address, PORT_IKE).into(),
             identity: known
@@ -124,7 +124,7 @@ impl Ike {
     /// replacement is being initiated. They also arise when the peer reauthenticates, in which case
     /// it soon closes the old SA itself.
     #[must_use]
-    pub fn double(&self, connection: &str) -> Option<Double> {
+    pub fn double(&self, connection: &str) -> Option<DuplicateSas> {
         let known = self.config.connections.iter().find(|known| known.name == connection)?;
         if known.unique == Unique::Never {
             return None;
@@ -138,7 +138,7 @@ impl Ike {
         let rank = |sa: &IkeSa| (sa.children.is_empty(), sa.spis());
         let (keep, close) = if rank(one) < rank(other) { (one, other) } else { (other, one) };
         let count = all.iter().filter(|sa| sa.is_beside(keep)).count();
-        Some(Double { keep: keep.local_spi, close: close.local_spi, count })
+        Some(DuplicateSas { keep: keep.local_spi, close: close.local_spi, count })
     }
 
     /// Returns whether the peer of an IKE SA has been heard from after `since`.
@@ -163,7 +163,7 @@ impl Ike {
         identity: &Identity,
         connection: &Connection,
     ) -> impl Iterator<Item = &IkeSa> {
-        let mark = mark_of(identity, &connection.name);
+        let mark = peer_hash(identity, &connection.name);
         let marked = self.by_peer.range((mark, IkeSpi(0))..=(mark, IkeSpi(u64::MAX)));
         let sas = marked.filter_map(|(_, spi)| self.sas.get(spi).map(Box::as_ref));
         sas.filter(move |sa| sa.belongs_to(identity, connection))
@@ -197,17 +197,17 @@ impl Ike {
             Some(filed) => drop(filed.insert(sa.local_spi)),
             None => drop(self.by_connection.insert(name.to_owned(), [sa.local_spi].into())),
         }
-        self.by_peer.insert((mark_of(sa.authenticated.identity(), name), sa.local_spi));
+        self.by_peer.insert((peer_hash(sa.authenticated.identity(), name), sa.local_spi));
     }
 
     /// Removes an IKE SA from the indexes by connection and by peer, because it was deleted or is
     /// about to change its connection name.
-    pub(crate) fn unfile(&mut self, sa: &mut IkeSa) {
+    pub(crate) fn remove_from_indexes(&mut self, sa: &mut IkeSa) {
         if !std::mem::take(&mut sa.is_filed) {
             return;
         }
         let name = sa.authenticated.connection();
-        self.by_peer.remove(&(mark_of(sa.authenticated.identity(), name), sa.local_spi));
+        self.by_peer.remove(&(peer_hash(sa.authenticated.identity(), name), sa.local_spi));
         if let Some(filed) = self.by_connection.get_mut(name) {
             filed.remove(&sa.local_spi);
             if filed.is_empty() {
@@ -219,7 +219,7 @@ impl Ike {
 
 /// Returns the index key for a peer identity and a connection. The key is a hash, so collisions are
 /// possible.
-pub(crate) fn mark_of(identity: &Identity, connection: &str) -> u64 {
+pub(crate) fn peer_hash(identity: &Identity, connection: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (identity, connection).hash(&mut hasher);
     hasher.finish()

@@ -26,7 +26,7 @@ impl Ike {
     /// Returns whether to give up early on an IKE SA with an unanswered request, because a backup
     /// tunnel is known to work. If no backup answers either, the fault is local and giving up would
     /// not help.
-    pub(crate) fn gives_way(&mut self, now: Nanos, sa: &IkeSa) -> bool {
+    pub(crate) fn should_fail_over_to_backup(&mut self, now: Nanos, sa: &IkeSa) -> bool {
         let attempt = sa.outstanding.as_ref().map_or(0, |asked| asked.attempt);
         if attempt != ASKED_AFTER && !sa.is_unanswered() || sa.phase != Phase::Established {
             return false;
@@ -35,7 +35,7 @@ impl Ike {
         if attempt == ASKED_AFTER {
             for spi in reserve {
                 let Some(mut other) = self.sas.remove(&spi) else { continue };
-                self.ask_whether_it_lives(now, &mut other);
+                self.check_liveness_unless_leased(now, &mut other);
                 self.put_back(other);
             }
             return false;
@@ -61,15 +61,15 @@ impl Ike {
     }
 
     /// Returns whether another connection leads to the same network with another metric.
-    pub(crate) fn has_other_ways(&self, connection: &Connection) -> bool {
+    pub(crate) fn has_alternative_tunnels(&self, connection: &Connection) -> bool {
         self.config.connections.iter().any(|other| other.is_beside(connection))
     }
 
     /// Returns a fresh inbound SPI on the worker that is shared by all tunnels to this connection's
     /// remote network, so that flows keep their state when they switch tunnels. Returns `None` if
     /// there is no other tunnel to that network.
-    pub(crate) fn draw_spi_of_ways(&mut self, connection: &Connection) -> Option<Spi> {
-        if !self.has_other_ways(connection) {
+    pub(crate) fn allocate_spi_for_tunnel_group(&mut self, connection: &Connection) -> Option<Spi> {
+        if !self.has_alternative_tunnels(connection) {
             return None;
         }
         let ends = connection.remote_ts.iter().map(|selector| selector.addresses.ends());

@@ -302,7 +302,11 @@ impl IkeConfig {
 
     /// Returns the source address for initiating a connection to `peer`, or `None` if it is the
     /// primary common address.
-    pub(crate) fn own_for(&self, connection: &Connection, peer: IpAddr) -> Option<IpAddr> {
+    pub(crate) fn source_address_for(
+        &self,
+        connection: &Connection,
+        peer: IpAddr,
+    ) -> Option<IpAddr> {
         let first = self.address_towards(peer);
         connection.common.filter(|own| *own != first && own.is_ipv4() == peer.is_ipv4())
     }
@@ -342,7 +346,7 @@ impl Connection {
     /// Returns the groups allowed for rekeying a Child SA whose proposal names none. The IKE SA's
     /// group is included even if it is weak, because refusing it here gains nothing once the
     /// operator has allowed it for IKE.
-    pub(crate) fn groups_unnamed(&self, of_ike: Group) -> Vec<Group> {
+    pub(crate) fn fallback_pfs_groups(&self, of_ike: Group) -> Vec<Group> {
         let others = self.rekey_groups.iter().copied().filter(|group| *group != of_ike);
         std::iter::once(of_ike).chain(others).collect()
     }

@@ -24,7 +24,7 @@ use holdfast_pki::{
     Trust,
 };
 
-use crate::codec::{Chain, Contents, Malformed, Notify, NotifyType, PayloadType};
+use crate::codec::{Chain, Malformed, Notify, NotifyType, PayloadType, Payloads};
 use crate::exchanges::auth::{FAILED, SignedOctets, Stop};
 use crate::overload::job::{Signature, Work};
 use crate::policy::config::{Connection, Identity, IkeConfig};
@@ -34,7 +34,7 @@ use crate::{Ike, Refusal};
 pub(crate) const ENCODING_X509: u8 = 4;
 /// The maximum number of CAs listed in IKE_SA_INIT, which cannot be fragmented. Clients treat the
 /// list as a hint.
-const AUTHORITIES_NAMED_MAX: usize = 20;
+const CERTREQ_CAS_MAX: usize = 20;
 
 /// The method by which the gateway authenticates itself to the peers of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl Identity {
         })
     }
 
-    fn is_borne_by(&self, credential: &Credential) -> bool {
+    fn is_in_certificate(&self, credential: &Credential) -> bool {
         self.to_name().is_some_and(|name| credential.names().contains(&name))
     }
 }
@@ -119,7 +119,7 @@ impl Announcement {
         }
         let is_used = !keys.is_empty()
             || connections.iter().any(|it| it.local_auth == LocalAuth::Certificate);
-        let named = keys.iter().take(AUTHORITIES_NAMED_MAX).flatten().copied();
+        let named = keys.iter().take(CERTREQ_CAS_MAX).flatten().copied();
         Self {
             hashes: if is_used { Hashes::OURS } else { Hashes::NONE },
             request: (!keys.is_empty()).then(|| [ENCODING_X509].into_iter().chain(named).collect()),
@@ -136,7 +136,7 @@ pub(crate) fn announce(hashes: Hashes, chain: &mut Chain) {
     }
 }
 
-impl Contents<'_> {
+impl Payloads<'_> {
     /// Returns the hash algorithms that the sender accepts in signatures.
     pub(crate) fn hashes(&self) -> Hashes {
         let notify = self.notify(NotifyType::SIGNATURE_HASH_ALGORITHMS);
@@ -161,7 +161,7 @@ impl<'a> PeerProof<'a> {
     /// Extracts the proof from `contents`, to be verified at the time `unix_s`. Returns `None` if
     /// there is no AUTH payload.
     pub(crate) fn of(
-        contents: &'a Contents<'_>,
+        contents: &'a Payloads<'_>,
         identity: &'a Identity,
         signed: SignedOctets<'a>,
         unix_s: u64,
@@ -180,7 +180,10 @@ impl<'a> PeerProof<'a> {
 
     /// Verifies the certificate against these CAs, the name and the signature, and returns the
     /// verified path.
-    pub(crate) fn convinces(&mut self, trust: &Arc<Trust>) -> Result<CertificatePath, Refusal> {
+    pub(crate) fn verify_certificate(
+        &mut self,
+        trust: &Arc<Trust>,
+    ) -> Result<CertificatePath, Refusal> {
         let known = self.verdicts.iter().find(|(known, _)| Arc::ptr_eq(known, trust));
         if let Some((_, verdict)) = known {
             return verdict.clone();
@@ -321,7 +324,7 @@ impl Ike {
         &self,
         now: Nanos,
         connection: &str,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> bool {
         let at = (contents.hashes(), self.unix_s(now));
         let known = self.config.connections.iter().find(|known| known.name == connection);
@@ -361,8 +364,9 @@ impl IkeConfig {
         // RSA for legacy peers, some of which support nothing else. The first certificate wins a
         // tie.
         let rank = |credential: &&Arc<Credential>| {
-            let name = known.iter().position(|name| name.is_borne_by(credential));
-            let is_asked_for = asked.as_ref().is_some_and(|asked| asked.is_borne_by(credential));
+            let name = known.iter().position(|name| name.is_in_certificate(credential));
+            let is_asked_for =
+                asked.as_ref().is_some_and(|asked| asked.is_in_certificate(credential));
             let (since, until) = credential.validity();
             (
                 !is_asked_for,
@@ -373,7 +377,7 @@ impl IkeConfig {
         };
         let usable = self.credentials.iter().filter(|credential| credential.can_sign_for(hashes));
         let credential = usable.min_by_key(rank)?;
-        let identity = known.into_iter().find(|name| name.is_borne_by(credential)).cloned();
+        let identity = known.into_iter().find(|name| name.is_in_certificate(credential)).cloned();
         let identity = identity.or_else(|| credential.names().first().map(Identity::from))?;
         Some(OwnProof { identity, by: Means::Certificate(Arc::clone(credential), hashes) })
     }

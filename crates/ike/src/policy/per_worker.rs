@@ -7,7 +7,7 @@
 use holdfast_ipsec::{Selectors, Spi};
 use rand_core::Rng;
 
-use crate::codec::{Contents, NotifyType};
+use crate::codec::{NotifyType, Payloads};
 use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::policy::config::Connection;
 use crate::sa::{ChildPhase, IkeSa};
@@ -30,7 +30,7 @@ pub(crate) enum PerWorker {
 
 impl PerWorker {
     /// Checks whether a request asks for per-CPU Child SAs and whether the connection allows them.
-    pub(crate) fn asked(connection: &Connection, contents: &Contents<'_>) -> Self {
+    pub(crate) fn asked(connection: &Connection, contents: &Payloads<'_>) -> Self {
         if contents.notify(NotifyType::SA_RESOURCE_INFO).is_none() {
             Self::No
         } else if connection.per_worker {
@@ -61,7 +61,11 @@ impl Ike {
 
     /// Returns a fresh inbound SPI on the worker that has the fewest SAs with these selectors (RFC
     /// 9611 section 4).
-    pub(crate) fn draw_spi_among(&mut self, sa: &IkeSa, selectors: &Selectors) -> Spi {
+    pub(crate) fn allocate_spi_on_least_loaded_worker(
+        &mut self,
+        sa: &IkeSa,
+        selectors: &Selectors,
+    ) -> Spi {
         let workers: Vec<u32> =
             siblings(sa, selectors).map(|spi| spi.worker(self.worker_mask())).collect();
         let load = |worker: &u32| workers.iter().filter(|other| *other == worker).count();

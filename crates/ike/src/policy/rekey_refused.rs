@@ -8,7 +8,7 @@
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
-use crate::codec::{Chain, Contents, Notify, NotifyType};
+use crate::codec::{Chain, Notify, NotifyType, Payloads};
 use crate::exchanges::window::INFORMATIONAL;
 use crate::policy::credentials::RemoteAuth;
 use crate::sa::{IkeSa, Pending, Phase};
@@ -26,7 +26,12 @@ impl Ike {
 
     /// Extends the lifetime of a client's Child SA or IKE SA, so that it does not expire before our
     /// rekey request is answered or times out.
-    pub(crate) fn outlast_rekey(&self, now: Nanos, sa: &mut IkeSa, child: Option<Spi>) {
+    pub(crate) fn extend_lifetime_during_rekey(
+        &self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        child: Option<Spi>,
+    ) {
         if !self.is_client(sa) {
             return;
         }
@@ -42,7 +47,12 @@ impl Ike {
 
     /// Restarts the lifetime of a Child SA whose rekey a client refused. Returns `false` and does
     /// nothing if the peer is not a client.
-    pub(crate) fn leave_child(&mut self, now: Nanos, sa: &mut IkeSa, spi: Spi) -> bool {
+    pub(crate) fn leave_child_rekey_to_client(
+        &mut self,
+        now: Nanos,
+        sa: &mut IkeSa,
+        spi: Spi,
+    ) -> bool {
         if !self.is_client(sa) {
             return false;
         }
@@ -57,7 +67,7 @@ impl Ike {
 
     /// Restarts the lifetime of an IKE SA whose rekey a client refused. Returns `false` and does
     /// nothing if the peer is not a client.
-    pub(crate) fn leave_ike(&mut self, now: Nanos, sa: &mut IkeSa) -> bool {
+    pub(crate) fn leave_ike_rekey_to_client(&mut self, now: Nanos, sa: &mut IkeSa) -> bool {
         if !self.is_client(sa) {
             return false;
         }
@@ -83,7 +93,7 @@ impl Ike {
                 self.child_not_rekeyed(now, sa, pending, &refusal);
             }
             Pending::RekeyIke { collision, .. } => {
-                self.ike_rekey_failed(now, sa, &Contents::default(), collision);
+                self.ike_rekey_failed(now, sa, &Payloads::default(), collision);
             }
             _ => {}
         }

@@ -41,7 +41,7 @@ impl Connection {
             pairs.map(|(local, remote)| Selectors { local: vec![*local], remote: vec![*remote] })
         };
         let coverages = if self.per_subnet_pair { pairs().collect() } else { vec![all()] };
-        coverages.into_iter().filter(Selectors::pair_up).take(CHILDREN_MAX).collect()
+        coverages.into_iter().filter(Selectors::share_ip_version).take(CHILDREN_MAX).collect()
     }
 }
 

@@ -61,7 +61,7 @@ pub(crate) struct Account {
 
 /// An accounting event of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SessionNews {
+pub struct SessionEvent {
     /// The session's current IKE SA.
     pub ike: IkeSpi,
     /// The session ID for the RADIUS servers, which stays the same for the whole session.
@@ -134,7 +134,7 @@ impl Account {
         [self.ends_at, self.look_at].into_iter().flatten().min()
     }
 
-    fn plan_look(&mut self, now: Nanos) {
+    fn schedule_poll(&mut self, now: Nanos) {
         let often = |s: u32| (s > 0).then_some(s.max(LOOK_S_MIN));
         let idle = often(self.idle_s / IDLE_LOOKS).or(often(self.idle_s.min(1)));
         let idle = idle.map(|s| now.plus_secs(s.into()));
@@ -147,7 +147,7 @@ impl Account {
         self.ends_at = (self.ends_unix_s > 0).then(|| now.plus_secs(left_s));
         self.interim_at = (self.interim_s > 0).then(|| now.plus_ms(after_ms));
         self.moved_at = now;
-        self.plan_look(now);
+        self.schedule_poll(now);
     }
 }
 
@@ -159,9 +159,9 @@ impl IkeSa {
         }
     }
 
-    fn news(&self, unix_s: u64, change: SessionChange) -> Option<SessionNews> {
+    fn news(&self, unix_s: u64, change: SessionChange) -> Option<SessionEvent> {
         let account = self.account.as_ref()?;
-        Some(SessionNews {
+        Some(SessionEvent {
             ike: self.local_spi,
             session: account.session,
             user_name: self.authenticated.account_name(),
@@ -177,7 +177,7 @@ impl IkeSa {
 }
 
 impl Ike {
-    fn tell_session(&mut self, now: Nanos, sa: &IkeSa, change: SessionChange) {
+    fn emit_session_event(&mut self, now: Nanos, sa: &IkeSa, change: SessionChange) {
         let news = sa.news(self.unix_s(now), change);
         self.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
     }
@@ -192,7 +192,7 @@ impl Ike {
             let seconds = u32::try_from(end.ms_since(now) / 1_000).unwrap_or(u32::MAX);
             chain.notify(&Notify::new(NotifyType::AUTH_LIFETIME, &seconds.to_be_bytes()));
         }
-        self.tell_session(now, sa, SessionChange::Began);
+        self.emit_session_event(now, sa, SessionChange::Began);
     }
 
     /// Resumes a session that was restored from a record. `random` staggers the interim updates of
@@ -210,7 +210,7 @@ impl Ike {
         let Some(account) = &sa.account else { return };
         let by_us = if sa.phase == Phase::Closing { Cause::AdminReset } else { Cause::UserRequest };
         let cause = account.cause.unwrap_or(by_us);
-        self.tell_session(now, sa, SessionChange::Ended(cause));
+        self.emit_session_event(now, sa, SessionChange::Ended(cause));
         sa.account = None;
     }
 
@@ -218,7 +218,7 @@ impl Ike {
     /// counters.
     pub(crate) fn child_of_session_goes(&mut self, sa: &IkeSa, spi: Spi) {
         let news = sa.news(0, SessionChange::ChildGoes);
-        let news = news.map(|news| SessionNews { children: vec![spi], ..news });
+        let news = news.map(|news| SessionEvent { children: vec![spi], ..news });
         self.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
     }
 
@@ -237,8 +237,8 @@ impl Ike {
         if is_interim {
             account.interim_at = Some(now.plus_secs(account.interim_s.into()));
         }
-        account.plan_look(now);
-        self.tell_session(now, sa, SessionChange::Looked { is_interim });
+        account.schedule_poll(now);
+        self.emit_session_event(now, sa, SessionChange::Looked { is_interim });
     }
 
     /// Reports the total traffic of an IKE SA's session, in reply to [`SessionChange::Looked`].

@@ -38,7 +38,7 @@ const COMPLETE_MS: u64 = 30_000;
 const HELD_MS: u64 = 50;
 /// The memory limit for all entries, in bytes. It is enough for 100,000 answered entries, or for a
 /// full table of half-open ones.
-const OCTETS_MAX: usize = 32 << 20;
+const BYTES_MAX: usize = 32 << 20;
 /// The approximate size of an entry without its messages, in bytes: keys, nonces and index entries.
 const OPEN_OCTETS: usize = 1_024;
 const ANSWERED_OCTETS: usize = 256;
@@ -262,7 +262,7 @@ impl HalfOpenTable {
     /// Returns whether there is memory for an entry with `octets` bytes of messages. Evicts
     /// answered entries if necessary, since they only save peers a round trip.
     pub(crate) fn make_room(&mut self, octets: usize) -> bool {
-        let limit = OCTETS_MAX.saturating_sub(octets.saturating_add(OPEN_OCTETS));
+        let limit = BYTES_MAX.saturating_sub(octets.saturating_add(OPEN_OCTETS));
         while self.octets > limit
             && let Some((_, spi)) = self.answered_until.first().copied()
         {
@@ -518,7 +518,7 @@ mod tests {
             table.insert(now, half_open(number), Source::UNVERIFIED);
             table.answer(now, IkeSpi(number), Vec::new());
         }
-        assert!(table.octets <= OCTETS_MAX);
+        assert!(table.octets <= BYTES_MAX);
         assert!(table.answered.len() >= 100_000);
         let request = half_open(200_000).request;
         let again = table.seen(([198, 51, 100, 10], 500).into(), 200_000, &request);

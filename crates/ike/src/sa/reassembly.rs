@@ -27,7 +27,7 @@ pub(crate) struct Reassembly {
 
 /// The error for an invalid fragment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Unfit;
+pub(crate) struct InvalidFragment;
 
 /// One authenticated fragment.
 #[derive(Debug)]
@@ -43,16 +43,16 @@ impl Reassembly {
     /// Adds a fragment to the message in `slot`. Returns the whole message once it is complete.
     ///
     /// # Errors
-    /// [`Unfit`] if the fragment's numbers are invalid, it is a duplicate, its fragment total is
+    /// [`InvalidFragment`] if the fragment's numbers are invalid, it is a duplicate, its fragment total is
     /// lower than that of earlier fragments, or the message exceeds the limits.
     pub(crate) fn accept(
         slot: &mut Option<Self>,
         now: Nanos,
         fragment: Fragment,
-    ) -> Result<Option<(PayloadType, Vec<u8>)>, Unfit> {
+    ) -> Result<Option<(PayloadType, Vec<u8>)>, InvalidFragment> {
         let FragmentNumber { number, total } = fragment.place;
         if number == 0 || number > total || total > FRAGMENTS_MAX {
-            return Err(Unfit);
+            return Err(InvalidFragment);
         }
         // If the same message arrives split into more fragments, reassembly starts over (section
         // 2.5.2).
@@ -76,7 +76,7 @@ impl Reassembly {
             || known.chunks.contains_key(&number)
             || held + fragment.content.len() > CONTENT_MAX
         {
-            return Err(Unfit);
+            return Err(InvalidFragment);
         }
         if number == 1 {
             known.first = fragment.first;
@@ -105,7 +105,7 @@ mod tests {
         let now = Nanos::ZERO;
         assert_eq!(Reassembly::accept(&mut slot, now, fragment(3, 3, b"c")), Ok(None));
         assert_eq!(Reassembly::accept(&mut slot, now, fragment(1, 3, b"a")), Ok(None));
-        assert_eq!(Reassembly::accept(&mut slot, now, fragment(1, 3, b"a")), Err(Unfit));
+        assert_eq!(Reassembly::accept(&mut slot, now, fragment(1, 3, b"a")), Err(InvalidFragment));
         let whole = Reassembly::accept(&mut slot, now, fragment(2, 3, b"b"));
         assert_eq!(whole, Ok(Some((PayloadType::NONCE, b"abc".to_vec()))));
         assert!(slot.is_none());
@@ -117,7 +117,7 @@ mod tests {
         let now = Nanos::ZERO;
         assert_eq!(Reassembly::accept(&mut slot, now, fragment(1, 2, b"a")), Ok(None));
         assert_eq!(Reassembly::accept(&mut slot, now, fragment(2, 3, b"y")), Ok(None));
-        assert_eq!(Reassembly::accept(&mut slot, now, fragment(2, 2, b"b")), Err(Unfit));
+        assert_eq!(Reassembly::accept(&mut slot, now, fragment(2, 2, b"b")), Err(InvalidFragment));
         assert_eq!(Reassembly::accept(&mut slot, now, fragment(1, 3, b"x")), Ok(None));
         let whole = Reassembly::accept(&mut slot, now, fragment(3, 3, b"z"));
         assert_eq!(whole, Ok(Some((PayloadType::NONCE, b"xyz".to_vec()))));
@@ -128,12 +128,12 @@ mod tests {
         let now = Nanos::ZERO;
         for (number, total) in [(0, 1), (2, 1), (1, 0), (1, FRAGMENTS_MAX + 1)] {
             let refused = Reassembly::accept(&mut None, now, fragment(number, total, b"a"));
-            assert_eq!(refused, Err(Unfit), "{number} of {total}");
+            assert_eq!(refused, Err(InvalidFragment), "{number} of {total}");
         }
         let mut slot = None;
         let half = vec![0; CONTENT_MAX / 2 + 1];
         assert_eq!(Reassembly::accept(&mut slot, now, fragment(1, 3, &half)), Ok(None));
-        assert_eq!(Reassembly::accept(&mut slot, now, fragment(2, 3, &half)), Err(Unfit));
+        assert_eq!(Reassembly::accept(&mut slot, now, fragment(2, 3, &half)), Err(InvalidFragment));
     }
 
     #[test]

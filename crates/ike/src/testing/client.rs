@@ -20,8 +20,8 @@ use crate::addressing::mobike::addresses;
 use crate::addressing::nat::Nat;
 use crate::addressing::transport_mode::use_transport;
 use crate::codec::{
-    Chain, Contents, ExchangeType, HEADER_LEN, Header, KeyExchange, Notify, NotifyType,
-    PayloadType, Proposal, Transform, TransformType, emit_selectors,
+    Chain, ExchangeType, HEADER_LEN, Header, KeyExchange, Notify, NotifyType, PayloadType,
+    Payloads, Proposal, Transform, TransformType, emit_selectors,
 };
 use crate::exchanges::auth::{Authenticated, SignedOctets};
 use crate::exchanges::init::{InitExtras, plain_message};
@@ -34,7 +34,7 @@ use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::keys::{ChildKeys, IkeKeys, Nonces, skeyseed};
 use crate::sa::{IkeSa, Path, Pending, Phase, Seed};
 use crate::{Datagram, Ike, IkeSpi, Outcome, Ready, SyncSupport};
-pub use farewell::Farewell;
+pub use farewell::AbortMethod;
 pub use stubborn::Stubborn;
 
 /// The configuration of a test [`Client`].
@@ -65,7 +65,7 @@ pub struct ClientConfig {
     pub eap_only: bool,
     /// The number of IKE_AUTH responses after which the client abandons the login, and how it does
     /// so.
-    pub leaves_after: Option<(u32, Farewell)>,
+    pub leaves_after: Option<(u32, AbortMethod)>,
     /// Whether the client sends a certificate request.
     pub asks_for_certificate: bool,
     /// The traffic selectors for the client's side.
@@ -391,7 +391,7 @@ impl Client {
 
     /// Announces an address change with UPDATE_SA_ADDRESSES. Does nothing while a request is
     /// outstanding.
-    pub fn tell_address(&mut self, now: Nanos) {
+    pub fn update_sa_addresses(&mut self, now: Nanos) {
         let free = |sa: &IkeSa| sa.outstanding.is_none();
         let spi = self.ike.sas.iter().find(|(_, sa)| free(sa)).map(|(spi, _)| *spi);
         let Some(mut sa) = spi.and_then(|spi| self.ike.sas.remove(&spi)) else { return };
@@ -534,7 +534,7 @@ impl Client {
         now: Nanos,
         init: &Init,
         datagram: &Datagram,
-        (header, contents): (&Header, &Contents<'_>),
+        (header, contents): (&Header, &Payloads<'_>),
     ) -> Option<Box<Auth>> {
         let chosen = contents.proposals().ok()?.into_iter().next()?;
         let suite = *self.config.ike_suites.get(usize::from(chosen.number).checked_sub(1)?)?;
@@ -594,7 +594,7 @@ impl Client {
         datagram: &Datagram,
         (first, content): (PayloadType, &[u8]),
     ) -> Option<()> {
-        let contents = Contents::parse(first, content, 0).ok()?;
+        let contents = Payloads::parse(first, content, 0).ok()?;
         let (header, _) = Header::parse(&datagram.payload).ok()?;
         let shared =
             auth.additional.take()?.decapsulate(contents.key_exchange().ok()??.public).ok()?;
@@ -711,7 +711,7 @@ impl Client {
             self.send(&messages);
             return std::mem::replace(&mut self.handshake, Handshake::Idle);
         }
-        let Ok(contents) = Contents::parse(first, &content, 0) else { return Handshake::Failed(7) };
+        let Ok(contents) = Payloads::parse(first, &content, 0) else { return Handshake::Failed(7) };
         if let Some((responses, farewell)) = self.config.leaves_after
             && responses == auth.rounds + 1
         {
@@ -747,7 +747,7 @@ impl Client {
         if !expected {
             return None;
         }
-        let outer = Contents::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
+        let outer = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
         let keys = DirectionKeys::new(&auth.suite, &auth.keys, false);
         let opening = (keys, &mut auth.fragments, false);
         let message = (&*datagram.payload, &header, &outer);
@@ -758,7 +758,7 @@ impl Client {
         &self,
         now: Nanos,
         auth: &Auth,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> Option<Authenticated> {
         let id = contents.id_r().ok()?;
         let signed = SignedOctets {
@@ -781,7 +781,7 @@ impl Client {
         auth: &Auth,
         proof: Authenticated,
         datagram: &Datagram,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) {
         let seed = Seed {
             local_spi: auth.spi,
@@ -817,7 +817,7 @@ impl Client {
         &self,
         auth: &Auth,
         sa: &IkeSa,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> Option<(ChildSaParameters, ChildSuite)> {
         let chosen = contents.proposals().ok()?.into_iter().next()?;
         let number = usize::from(chosen.number).checked_sub(1)?;
@@ -862,12 +862,12 @@ impl Auth {
     }
 }
 
-fn parse_init<'a>(init: &Init, datagram: &'a Datagram) -> Option<(Header, Contents<'a>)> {
+fn parse_init<'a>(init: &Init, datagram: &'a Datagram) -> Option<(Header, Payloads<'a>)> {
     let (header, first) = Header::parse(&datagram.payload).ok()?;
     let expected = header.exchange == ExchangeType::IkeSaInit
         && header.response
         && header.spi_i == init.spi.0
         && header.message_id == 0;
-    let contents = Contents::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
+    let contents = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
     expected.then_some((header, contents))
 }

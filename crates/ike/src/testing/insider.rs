@@ -1,6 +1,6 @@
 //! A misbehaving authenticated client, which encrypts arbitrary content with valid keys.
 
-use crate::codec::{Contents, ExchangeType, HEADER_LEN, Header, PayloadType};
+use crate::codec::{ExchangeType, HEADER_LEN, Header, PayloadType, Payloads};
 use crate::sa::encryption::{FragmentNumber, IvSource};
 use crate::testing::Client;
 use crate::{Ike, IkeSpi};
@@ -47,7 +47,7 @@ impl Client {
     /// `None` if the message has no Encrypted payload, or if its IKE SA is gone.
     pub fn tamper(&mut self, message: &[u8], change: impl FnOnce(&mut Vec<u8>)) -> Option<Vec<u8>> {
         let (header, first) = Header::parse(message).ok()?;
-        let outer = Contents::parse(PayloadType(first), message, HEADER_LEN).ok()?;
+        let outer = Payloads::parse(PayloadType(first), message, HEADER_LEN).ok()?;
         let encrypted = outer.encrypted?;
         // `own_spi` returns the receiver's SPI, so the reply header yields the sender's SPI.
         let own = header.reply().own_spi();

@@ -179,7 +179,7 @@ impl Pair {
     /// # Panics
     /// If the handshake takes too long after the client's next retransmission: its last request may
     /// have been lost.
-    pub fn connect_on(&mut self) -> bool {
+    pub fn resume_handshake(&mut self) -> bool {
         let retransmission = self.client.poll_timeout().filter(|_| !self.is_handshake_over());
         self.finish_handshake(retransmission.unwrap_or(self.now))
     }
@@ -272,7 +272,7 @@ impl Pair {
     }
 
     /// Simulates a failover to a new gateway instance whose committed state may be stale.
-    pub fn take_over_behind(&mut self) {
+    pub fn take_over_stale(&mut self) {
         self.carry_on(true);
     }
 

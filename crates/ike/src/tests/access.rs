@@ -12,7 +12,7 @@ use crate::testing::certificates::{AUTHORITY, CLIENT_RSA, OTHER_AUTHORITY, UNIX_
 use crate::testing::{ClientConfig, Pair};
 use crate::{
     AccessPolicy, Connection, Identity, IkeConfig, OtherKey, Reassignment, RecordFormat, Refusal,
-    RemoteAuth, Verdict, changed_by_level, hidden_connections,
+    RemoteAuth, Verdict, changed_by_level, shadowed_connections,
 };
 
 const KINDS: [&str; 5] = ["psk", "certificate", "eap", "radius", "eap-tls"];
@@ -360,7 +360,7 @@ fn a_peer_that_ignores_the_delete_loses_its_child_sas_at_once_and_cannot_prolong
     for _ in 0..config().retransmit.patience_ms() / 5_000 + 1 {
         // This is the effect of UPDATE_SA_ADDRESSES on the outstanding Delete.
         if let Some(mut sa) = pair.gateway.sas.remove(&spi) {
-            sa.ask_again_at(pair.now);
+            sa.retransmit_now(pair.now);
             pair.gateway.put_back(sa);
         }
         pair.run_ms(5_000);
@@ -417,10 +417,10 @@ fn identities_in_strongswan_syntax_are_parsed_and_matched() {
 #[test]
 fn a_connection_is_shadowed_only_by_an_equivalent_earlier_connection() {
     let mut all = connections(&["radius", "eap", "radius *", "eap Al", "eap al", "psk", "psk *"]);
-    assert_eq!(hidden_connections(&all), [(2, 0), (4, 3), (6, 5)]);
+    assert_eq!(shadowed_connections(&all), [(2, 0), (4, 3), (6, 5)]);
     all[2].common = Some(super::GATEWAY.into());
     all[6].psk = b"another key"[..].into();
-    assert_eq!(hidden_connections(&all), [(4, 3)]);
+    assert_eq!(shadowed_connections(&all), [(4, 3)]);
 }
 
 #[test]

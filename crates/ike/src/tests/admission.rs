@@ -10,7 +10,7 @@ use holdfast_ipsec::TrafficSelector;
 use holdfast_packet::Nanos;
 
 use super::{client, config, connected};
-use crate::codec::{Chain, Contents, HEADER_LEN, Header, NotifyType, PayloadType};
+use crate::codec::{Chain, HEADER_LEN, Header, NotifyType, PayloadType, Payloads};
 use crate::testing::{Client, ClientConfig, Committed};
 use crate::{Datagram, Identity, Ike, IkeConfig, Job, Refusal, RemoteAuth, RetransmitSchedule};
 
@@ -92,7 +92,7 @@ impl Crowd {
 
     fn return_cookie(&mut self, answer: Datagram) {
         let (header, first) = Header::parse(&answer.payload).unwrap();
-        let contents = Contents::parse(PayloadType(first), &answer.payload, HEADER_LEN).unwrap();
+        let contents = Payloads::parse(PayloadType(first), &answer.payload, HEADER_LEN).unwrap();
         let Some(cookie) = contents.notify(NotifyType::COOKIE) else { return };
         let mut chain = Chain::new();
         chain.notify(cookie);

@@ -9,7 +9,7 @@ use crate::{Datagram, Ike, Outcome, SyncSupport, TakeoverPolicy};
 /// Rolls the cluster back to `copy`, as after a restore from backup or a power loss.
 fn put_back(pair: &mut Pair, copy: Committed) {
     pair.committed = copy;
-    pair.take_over_behind();
+    pair.take_over_stale();
 }
 
 /// Makes the gateway send `times` liveness checks.
@@ -184,7 +184,7 @@ fn a_new_owner_skips_message_ids_used_by_a_search() {
         if seed % 2 == 0 {
             pair.take_over();
         } else {
-            pair.take_over_behind();
+            pair.take_over_stale();
         }
         pair.network = Network::GOOD;
         let (old, before) = (the_child(&pair), pair.sent.len());
@@ -237,7 +237,7 @@ fn message_id_search_succeeds_after_a_lost_sync_request() {
         pair.network = Network { loss_percent: 100, ..Network::GOOD };
         pair.gateway.synchronise(pair.now, the_ike_sa(&pair), 100).unwrap();
         pair.run_ms(unanswered_ms);
-        pair.take_over_behind();
+        pair.take_over_stale();
         pair.network = Network::GOOD;
         let old = the_child(&pair);
         pair.gateway.rekey_child(pair.now, old).unwrap();
@@ -256,7 +256,7 @@ fn given_up(seed: u64) -> Pair {
     while pair.committed.ike_sas.len() < 2 {
         pair.step();
     }
-    pair.take_over_behind();
+    pair.take_over_stale();
     pair
 }
 

@@ -8,7 +8,7 @@ use holdfast_crypto::{Group, PrivateKey};
 
 use super::{CLIENT, GATEWAY, assert_agreement, client, config, the_child, the_ike_sa};
 use crate::codec::{
-    Chain, Contents, ExchangeType, HEADER_LEN, Header, KeyExchange, NotifyType, PayloadType,
+    Chain, ExchangeType, HEADER_LEN, Header, KeyExchange, NotifyType, PayloadType, Payloads,
     Proposal, Protocol, Transform, TransformType,
 };
 use crate::diagnostics::refused::WORDS;
@@ -350,7 +350,7 @@ fn agreed_ike(connection: &Connection, shipped: &Shipped) -> Option<(Proposal, u
     for detours in 0..2 {
         let answer = ask(&mut gateway, &offers, group, u64::from(detours) + 1);
         let (_, first) = Header::parse(&answer).unwrap();
-        let contents = Contents::parse(PayloadType(first), &answer, HEADER_LEN).unwrap();
+        let contents = Payloads::parse(PayloadType(first), &answer, HEADER_LEN).unwrap();
         if let Some(wanted) = contents.notify(NotifyType::INVALID_KE_PAYLOAD) {
             let wanted = u16::from_be_bytes(wanted.data.try_into().unwrap());
             let offered = |offer: &Proposal| offer.of(TransformType::DH).any(|it| it.id == wanted);
@@ -371,7 +371,7 @@ fn agreed_ike(connection: &Connection, shipped: &Shipped) -> Option<(Proposal, u
 
 fn agreed_esp(connection: &Connection, offers: &[&str], ke_group: Option<u16>) -> Option<String> {
     let offers = proposals(Protocol::Esp, offers);
-    let groups = connection.groups_unnamed(Group::Curve25519);
+    let groups = connection.fallback_pfs_groups(Group::Curve25519);
     let request = ChildRequest { esn: EsnPolicy::Allow, ke_group, groups: &groups };
     let (suite, number, _) = choose_child(&connection.esp_proposals, &offers, request)?;
     Some(words(&suite.proposal(number, Vec::new())))

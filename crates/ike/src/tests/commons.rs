@@ -81,7 +81,7 @@ fn a_connection_bound_to_one_vip_refuses_peers_at_other_vips() {
                 pair.step();
             }
             pair.take_over();
-            assert_eq!(pair.connect_on(), is_let_in, "{bound} {logs_in}");
+            assert_eq!(pair.resume_handshake(), is_let_in, "{bound} {logs_in}");
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::testing::certificates::{AUTHORITY, trust};
 use crate::testing::{Client, ClientConfig, Pair};
 use crate::{
     Change, Connection, Datagram, Identity, Ike, IkeConfig, Outcome, Refusal, Remark, RemoteAuth,
-    SessionChange, SessionNews,
+    SessionChange, SessionEvent,
 };
 
 fn gateway(offer: Offer) -> IkeConfig {
@@ -76,7 +76,7 @@ fn no_sa_is_established_before_the_final_eap_auth_payload() {
             break;
         }
     }
-    assert!(pair.connect_on());
+    assert!(pair.resume_handshake());
 }
 
 /// Returns the number of datagrams that the gateway has sent.
@@ -93,7 +93,7 @@ fn an_eap_login_survives_a_failover_after_any_response() {
         pair.client.connect(pair.now);
         run_to_answer(&mut pair, answered);
         pair.take_over();
-        assert!(pair.connect_on(), "after {answered}: {:?}", pair.gateway.counters());
+        assert!(pair.resume_handshake(), "after {answered}: {:?}", pair.gateway.counters());
         assert_agreement(&mut pair);
     }
 }
@@ -114,7 +114,7 @@ fn a_new_owner_resends_an_eap_response_that_was_committed_but_not_sent() {
         pair.take_over();
         pair.inject(&request);
         assert_eq!(pair.commit_without_sending(), lost, "{answered}");
-        assert!(pair.connect_on(), "after {answered}: {:?}", pair.gateway.counters());
+        assert!(pair.resume_handshake(), "after {answered}: {:?}", pair.gateway.counters());
         assert_agreement(&mut pair);
     }
 }
@@ -125,10 +125,10 @@ fn a_stale_restore_drops_unfinished_eap_logins() {
     pair.client.connect(pair.now);
     run_to_answer(&mut pair, 3);
     assert_eq!(pair.committed.ike_sas.len(), 1);
-    pair.take_over_behind();
+    pair.take_over_stale();
     pair.collect();
     assert!(pair.committed.ike_sas.is_empty());
-    assert!(!pair.connect_on());
+    assert!(!pair.resume_handshake());
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn a_mistyped_password_can_be_retried_after_a_delay() {
     pair.take_over();
     pair.run_ms(30_000);
     pair.network.loss_percent = 0;
-    assert!(pair.connect_on(), "{:?}", pair.gateway.counters());
+    assert!(pair.resume_handshake(), "{:?}", pair.gateway.counters());
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn a_client_gets_eap_failure_when_no_server_answers() {
     };
     let before = answers(&pair);
     pair.gateway.server_answered(pair.now, ike, Answer::Silent);
-    assert!(!pair.connect_on());
+    assert!(!pair.resume_handshake());
     assert_eq!((pair.client.failure(), answers(&pair)), (Some(24), before + 1));
     assert_eq!(pair.gateway.counters().refused(Refusal::NoServerAnswer), 1);
     assert!(pair.committed.ike_sas.is_empty());
@@ -479,7 +479,7 @@ fn the_gateway_omits_its_auth_payload_only_for_eap_tls() {
     tls_only.connections.remove(0);
     let mut pair = Pair::new(tls_only.clone(), without(laptop()), 22);
     pair.client.connect(pair.now);
-    assert!(!pair.connect_on());
+    assert!(!pair.resume_handshake());
     assert_eq!(pair.client.failure(), Some(24), "there was a proof");
     // strongSwan sends a certificate request if it wants the gateway's AUTH payload.
     let asking = ClientConfig { asks_for_certificate: true, ..without(laptop()) };
@@ -517,7 +517,7 @@ fn password_guessing_across_logins_is_throttled_per_source() {
 }
 
 /// Logs in through a RADIUS server that grants these terms.
-fn granted(terms: &Terms, seed: u64) -> (Pair, Vec<SessionNews>) {
+fn granted(terms: &Terms, seed: u64) -> (Pair, Vec<SessionEvent>) {
     let mut pair = Pair::new(gateway(Offer::Relay), user("bob", &["builder"]), seed);
     let mut server = Server(None);
     let mut news = Vec::new();

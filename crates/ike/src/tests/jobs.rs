@@ -65,7 +65,7 @@ fn retransmissions_during_a_job_cause_no_work_and_no_answer() {
         assert!(pair.gateway.poll_job().is_none() && pair.committed.ike_sas.is_empty());
         pair.gateway.job_done(pair.now, job.run());
     }
-    assert!(pair.connect_on());
+    assert!(pair.resume_handshake());
     assert_agreement(&mut pair);
 }
 
@@ -77,7 +77,7 @@ fn a_retransmission_repeats_a_job_whose_result_was_discarded() {
         pair.gateway.discard_result(&result);
         run_jobs(&mut pair, 1);
     }
-    assert!(pair.connect_on());
+    assert!(pair.resume_handshake());
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_certificate_is_verified_again_after_the_connections_ca_changes() {
         pair.gateway.set_connections(connections);
         pair.gateway.job_done(pair.now, job.run());
         run_jobs(&mut pair, 1);
-        assert!(!pair.connect_on());
+        assert!(!pair.resume_handshake());
         assert_eq!(pair.gateway.counters().refused(Refusal::CertificateUntrusted), 1);
     }
 }

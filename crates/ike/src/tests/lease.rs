@@ -167,7 +167,7 @@ fn a_peer_without_a_pool_address_gets_no_child_sa() {
     full.client.connect(full.now);
     full.run_ms(500);
     full.gateway.alive(full.now, child);
-    assert!(full.connect_on(), "the IKE SA stands");
+    assert!(full.resume_handshake(), "the IKE SA stands");
     assert_eq!(full.gateway.counters().refused(Refusal::PoolExhausted), 1);
     assert_eq!(full.client.children().count(), 0);
     let silent = ClientConfig { configuration: Vec::new(), ..device(PHONE) };

@@ -13,7 +13,7 @@ use super::{client, config};
 use crate::codec::{ExchangeType, Header};
 use crate::exchanges::eap::Stage;
 use crate::testing::certificates::{AUTHORITY, GATEWAY, credential, trust};
-use crate::testing::{Client, ClientConfig, Farewell, Pair};
+use crate::testing::{AbortMethod, Client, ClientConfig, Pair};
 use crate::{
     Connection, Identity, IkeConfig, IkeSpi, LocalAuth, Outcome, RecordFormat, Refusal, Remark,
     RemoteAuth,
@@ -355,7 +355,7 @@ fn no_request_is_processed_during_the_delay_after_a_wrong_password() {
 
 #[test]
 fn an_abandoned_login_is_acknowledged_and_reported_once() {
-    use Farewell::{AuthenticationFailed as Rejects, Delete, Silence};
+    use AbortMethod::{AuthenticationFailed as Rejects, Delete, Silence};
     use Refusal::{AuthenticationFailed, GatewayUntrusted, HalfOpenTimeout, LoginAbandoned};
     let wrong = |name| Peer::new(name, &["wrong"]);
     let nameless = Peer { identity: String::new(), ..wrong("alice") };
@@ -424,7 +424,7 @@ fn a_refusal_in_the_last_round_names_the_user() {
 
 #[test]
 fn a_client_that_rejects_our_auth_payload_after_ike_auth_is_reported_once() {
-    let leaves_after = Some((1, Farewell::AuthenticationFailed));
+    let leaves_after = Some((1, AbortMethod::AuthenticationFailed));
     let client = ClientConfig { leaves_after, ..client() };
     let mut scene = Scene::new(config(), client, Directory::IsSilent);
     scene.log_in(1_000);
@@ -446,7 +446,7 @@ fn an_evicted_or_interrupted_login_is_reported_once() {
             }
         }
     };
-    let restore_behind = |scene: &mut Scene| scene.pair.take_over_behind();
+    let restore_behind = |scene: &mut Scene| scene.pair.take_over_stale();
     let lose_ownership = |scene: &mut Scene| drop(scene.pair.gateway.clear());
     type Event<'a> = &'a dyn Fn(&mut Scene);
     let events: [(Event<'_>, _, _); 4] = [
@@ -459,7 +459,8 @@ fn an_evicted_or_interrupted_login_is_reported_once() {
     for (event, format, reason) in events {
         let limits = gateway(&["eap"]);
         let config = IkeConfig { half_open_limit: 1, half_open_cookie_threshold: 1, ..limits };
-        let client = ClientConfig { leaves_after: Some((2, Farewell::Silence)), ..device(alice()) };
+        let client =
+            ClientConfig { leaves_after: Some((2, AbortMethod::Silence)), ..device(alice()) };
         let mut scene = Scene::new(config, client, Directory::IsSilent);
         scene.pair.gateway.set_record_format(format);
         scene.run_to_response(2);

@@ -30,7 +30,7 @@ fn a_mobike_peer_is_moved_only_by_update_sa_addresses() {
     pair.client.ike().check_liveness(pair.now, theirs).unwrap();
     pair.run_ms(200);
     assert_eq!(place(&pair, child), CLIENT, "it may only try a way");
-    pair.client.tell_address(pair.now);
+    pair.client.update_sa_addresses(pair.now);
     pair.run_ms(200);
     assert_eq!(place(&pair, child), ELSEWHERE);
     assert_eq!(pair.gateway.sas().next().unwrap().peer.ip(), ELSEWHERE);
@@ -51,7 +51,7 @@ fn mobike_stays_enabled_after_a_failover_and_an_ike_rekey() {
     pair.client.ike().check_liveness(pair.now, theirs).unwrap();
     pair.run_ms(200);
     assert_eq!(place(&pair, child), CLIENT);
-    pair.client.tell_address(pair.now);
+    pair.client.update_sa_addresses(pair.now);
     pair.run_ms(200);
     assert_eq!(place(&pair, child), ELSEWHERE);
 }
@@ -79,7 +79,7 @@ fn no_nats_allowed_refuses_an_ike_sa_through_a_nat() {
 fn a_failed_mobike_return_routability_check_closes_the_ike_sa() {
     let mut pair = roaming(1103);
     pair.translate(ELSEWHERE);
-    pair.client.tell_address(pair.now);
+    pair.client.update_sa_addresses(pair.now);
     while place(&pair, the_child(&pair)) != ELSEWHERE {
         pair.step();
     }

@@ -7,8 +7,8 @@ use holdfast_packet::udp::{PORT_IKE, PORT_NAT_TRAVERSAL};
 
 use super::{CLIENT, certificates, client, config, connected, the_child, the_ike_sa};
 use crate::codec::{
-    Chain, Contents, Delete, Encrypted, ExchangeType, HEADER_LEN, Header, Notify, NotifyType,
-    PayloadType, Proposal, emit_selectors,
+    Chain, Delete, Encrypted, ExchangeType, HEADER_LEN, Header, Notify, NotifyType, PayloadType,
+    Payloads, Proposal, emit_selectors,
 };
 use crate::exchanges::init::plain_message;
 use crate::policy::algorithm::ChildSuite;
@@ -27,9 +27,9 @@ fn arriving(pair: &Pair, payload: Vec<u8>) -> Datagram {
 }
 
 /// Parses the header and the outer payloads of a message, without decrypting it.
-fn parse(message: &[u8]) -> (Header, Contents<'_>) {
+fn parse(message: &[u8]) -> (Header, Payloads<'_>) {
     let (header, first) = Header::parse(message).unwrap();
-    (header, Contents::parse(PayloadType(first), message, HEADER_LEN).unwrap())
+    (header, Payloads::parse(PayloadType(first), message, HEADER_LEN).unwrap())
 }
 
 /// Decrypts a message from the gateway with the client's keys. Returns the first payload's type and
@@ -44,7 +44,7 @@ fn open(pair: &mut Pair, message: &[u8]) -> (PayloadType, Vec<u8>) {
 /// Decrypts a message from the gateway and returns its notifications.
 fn told(pair: &mut Pair, message: &[u8]) -> Vec<(NotifyType, Vec<u8>)> {
     let (first, content) = open(pair, message);
-    let contents = Contents::parse(first, &content, 0).unwrap();
+    let contents = Payloads::parse(first, &content, 0).unwrap();
     contents.notifies.iter().map(|notify| (notify.kind, notify.data.to_vec())).collect()
 }
 

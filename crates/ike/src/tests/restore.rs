@@ -21,7 +21,7 @@ fn a_new_owner_resends_the_identical_ike_auth_response() {
     pair.inject(&request);
     let repeated: Vec<Datagram> = pair.commit_without_sending();
     assert_eq!(lost, repeated);
-    assert!(pair.connect_on(), "the client goes on with the successor");
+    assert!(pair.resume_handshake(), "the client goes on with the successor");
     assert_agreement(&mut pair);
 }
 

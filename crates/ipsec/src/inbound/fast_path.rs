@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use holdfast_packet::{
-    FlowKey, FlowKeyV6, IpFlow, PackedFlow, PackedFlowV6, UsualHeader, UsualHeaderV6, ipv4,
+    FastPathHeader, FlowKey, FlowKeyV6, IpFlow, PackedFlow, PackedFlowV6, UsualHeaderV6, ipv4,
 };
 
 use super::{InboundSa, Opening};
@@ -57,9 +57,9 @@ pub trait Shape: Copy + Debug {
 
 /// The packet layout of AEAD algorithms in tunnel mode.
 #[derive(Clone, Copy, Debug)]
-pub struct AeadShape;
+pub struct AeadLayout;
 
-impl Shape for AeadShape {
+impl Shape for AeadLayout {
     #[inline(always)]
     fn of(_: &InboundSa) -> Self {
         Self
@@ -74,9 +74,9 @@ impl Shape for AeadShape {
 
 /// The packet layout of AEAD algorithms in transport mode.
 #[derive(Clone, Copy, Debug)]
-pub struct TransportShape;
+pub struct TransportLayout;
 
-impl Shape for TransportShape {
+impl Shape for TransportLayout {
     const IS_TRANSPORT: bool = true;
 
     #[inline(always)]
@@ -87,9 +87,9 @@ impl Shape for TransportShape {
 
 /// The packet layout of a cipher with a separate integrity algorithm.
 #[derive(Clone, Copy, Debug)]
-pub struct ComposedShape(pub(super) Layout);
+pub struct EtmLayout(pub(super) Layout);
 
-impl Shape for ComposedShape {
+impl Shape for EtmLayout {
     const IS_COMPOSED: bool = true;
 
     #[inline]
@@ -134,7 +134,7 @@ pub struct OpenedUsual<F = PackedFlow> {
 /// The fast-path state for consecutive packets of one SA. Updates to the SA's counters and replay
 /// window are batched and written when this value is dropped.
 #[derive(Debug)]
-pub struct UsualRun<'a, S: Shape = AeadShape> {
+pub struct FastPathBatch<'a, S: Shape = AeadLayout> {
     sa: &'a mut InboundSa,
     /// The next expected sequence number. All numbers between the window's right edge and this
     /// number have been accepted.
@@ -147,8 +147,8 @@ pub struct UsualRun<'a, S: Shape = AeadShape> {
 impl InboundSa {
     /// Starts fast-path processing of consecutive packets of this SA.
     #[inline]
-    pub fn usual_run<S: Shape>(&mut self) -> UsualRun<'_, S> {
-        UsualRun {
+    pub fn fast_path_batch<S: Shape>(&mut self) -> FastPathBatch<'_, S> {
+        FastPathBatch {
             next: self.window.right_edge().saturating_add(1),
             shape: S::of(self),
             sa: self,
@@ -175,12 +175,12 @@ impl InboundSa {
         let Some(networks) = &self.networks else { return self.selectors.matches_inbound(&key) };
         networks.matches_inbound(&key)
             && networks
-                .remote_around(key.source().0.into())
+                .narrowest_remote_range(key.source().0.into())
                 .is_some_and(|around| !is_others(self.spi, flow, &around))
     }
 }
 
-impl<S: Shape> UsualRun<'_, S> {
+impl<S: Shape> FastPathBatch<'_, S> {
     /// Returns the offset of the inner packets, in bytes.
     #[inline(always)]
     #[must_use]
@@ -211,13 +211,14 @@ impl<S: Shape> UsualRun<'_, S> {
         is_others: impl FnOnce(Spi, &PackedFlow, &AddressRange) -> bool,
     ) -> Option<OpenedUsual> {
         let data = self.shape.encrypted(esp)?;
-        let inner = UsualHeader::parse(data)?;
+        let inner = FastPathHeader::parse(data)?;
         if inner.ttl <= 1 || usize::from(inner.len) > S::payload_len::<NEXT_HEADER_IPV4>(data)? {
             return None;
         }
         let flow = inner.flow()?;
         let is_alike = allowed == Some(flow);
-        let is_taken = is_alike || self.sa.pair.as_ref().is_some_and(|pair| pair.takes_all(flow));
+        let is_taken =
+            is_alike || self.sa.pair.as_ref().is_some_and(|pair| pair.matches_by_address(flow));
         if !is_taken && !self.sa.takes::<FlowKey>(&flow, is_others) {
             return None;
         }
@@ -254,7 +255,8 @@ impl<S: Shape> UsualRun<'_, S> {
         let ports: [u8; 4] = *data.first_chunk().filter(|_| payload_len >= 4)?;
         let flow = PackedFlow::new(*outer.last_chunk()?, protocol, ports);
         let is_alike = allowed == Some(flow);
-        let is_taken = is_alike || self.sa.pair.as_ref().is_some_and(|pair| pair.takes_all(flow));
+        let is_taken =
+            is_alike || self.sa.pair.as_ref().is_some_and(|pair| pair.matches_by_address(flow));
         if !is_taken && !self.sa.takes::<FlowKey>(&flow, is_others) {
             return None;
         }
@@ -322,7 +324,7 @@ impl<S: Shape> UsualRun<'_, S> {
     }
 }
 
-impl<S: Shape> Drop for UsualRun<'_, S> {
+impl<S: Shape> Drop for FastPathBatch<'_, S> {
     #[inline]
     fn drop(&mut self) {
         self.sa.window.accept_below(self.next);

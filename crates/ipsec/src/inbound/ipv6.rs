@@ -41,7 +41,7 @@ mod tests {
     use super::*;
     use crate::testing::{Tunnel, inner, parameters, with_trailer};
     use crate::{
-        AddressRange, AeadShape, ChildSaParameters, DropReason, ESP_HEADER_LEN, OpenedUsual,
+        AddressRange, AeadLayout, ChildSaParameters, DropReason, ESP_HEADER_LEN, OpenedUsual,
         OutboundSa, SequenceRange, TrafficSelector,
     };
 
@@ -123,7 +123,7 @@ mod tests {
                 let judged = other.prepare(&copy).and_then(|opening| {
                     let job = opening.job(other, &mut copy).expect("long enough");
                     job.key.open_one(&job.nonce, job.aad, job.data, job.tag).expect("authentic");
-                    let usual = other.usual_run::<AeadShape>().finish_v6(&opening, &copy, allowed, |_, _, _| false);
+                    let usual = other.fast_path_batch::<AeadLayout>().finish_v6(&opening, &copy, allowed, |_, _, _| false);
                     if let Some(opened) = usual {
                         let OpenedUsual { len, flow, .. } = opened;
                         (usual_ones, allowed) = (usual_ones + 1, Some(flow));

@@ -5,8 +5,8 @@ use holdfast_crypto::{AeadAlgorithm, ComposedPacket};
 use holdfast_packet::IpFlow;
 
 use super::{InboundSa, Opened, Opening};
-use crate::esp::{Aad, Layout, NUMBERS_LEN, implicit_half};
-use crate::{ComposedShape, DropReason};
+use crate::esp::{Aad, Layout, SPI_AND_SEQUENCE_LEN, esn_high_bits};
+use crate::{DropReason, EtmLayout};
 
 impl InboundSa {
     /// Returns whether the SA uses a cipher and a separate integrity algorithm instead of an AEAD.
@@ -30,7 +30,7 @@ impl InboundSa {
     #[inline]
     pub fn prepare_separate(
         &self,
-        shape: ComposedShape,
+        shape: EtmLayout,
         esp: &mut [u8],
     ) -> Result<Opening, DropReason> {
         let parts = shape.0.split(esp).ok_or(DropReason::EspMalformed)?;
@@ -61,7 +61,7 @@ impl InboundSa {
             self.decapsulate(&opening, parts.data, layout.header_len)
         });
         if judged.is_err()
-            && let Some(refused) = esp.get_mut(NUMBERS_LEN..)
+            && let Some(refused) = esp.get_mut(SPI_AND_SEQUENCE_LEN..)
         {
             refused.fill(0);
         }
@@ -87,8 +87,8 @@ impl Opening {
             key: sa.key.composed()?,
             number,
             octets: esp,
-            iv_at: NUMBERS_LEN,
-            behind: implicit_half(number, sa.width),
+            iv_at: SPI_AND_SEQUENCE_LEN,
+            behind: esn_high_bits(number, sa.width),
             ok: false,
         })
     }
@@ -106,14 +106,14 @@ mod tests {
     /// Opens an authentic packet on the fast path, falling back to the general path. Returns the
     /// result and whether the fast path was used.
     fn judged(receiver: &mut InboundSa, esp: &mut [u8]) -> (Result<Opened, DropReason>, bool) {
-        let opening = match receiver.prepare_separate(ComposedShape::of(receiver), esp) {
+        let opening = match receiver.prepare_separate(EtmLayout::of(receiver), esp) {
             Ok(opening) => opening,
             Err(reason) => return (Err(reason), false),
         };
         let mut packets = [opening.composed(receiver, esp).expect("it has such algorithms")];
         Engine.open_composed(&mut packets);
         assert!(packets[0].ok, "authentic");
-        let mut run = receiver.usual_run::<ComposedShape>();
+        let mut run = receiver.fast_path_batch::<EtmLayout>();
         let start = run.header_len();
         let usual = run.finish(&opening, esp, None, |_, _, _| false);
         drop(run);

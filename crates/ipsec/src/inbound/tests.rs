@@ -397,7 +397,7 @@ proptest! {
             let judged = other.prepare(&copy).and_then(|opening| {
                 let job = opening.job(other, &mut copy).expect("long enough");
                 job.key.open_one(&job.nonce, job.aad, job.data, job.tag).expect("authentic");
-                let usual = other.usual_run::<AeadShape>().finish(&opening, &copy, allowed, |_, _, _| false);
+                let usual = other.fast_path_batch::<AeadLayout>().finish(&opening, &copy, allowed, |_, _, _| false);
                 match usual {
                     Some(OpenedUsual { len, flow, .. }) => {
                         (usual_ones, allowed) = (usual_ones + 1, Some(flow));

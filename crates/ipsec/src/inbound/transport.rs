@@ -84,7 +84,7 @@ impl InboundSa {
         buf: &mut B,
         outer: F::Repr,
     ) -> Result<Opened<F>, DropReason> {
-        let protocol = self.uncover(buf)?;
+        let protocol = self.trim_to_payload(buf)?;
         let payload_len = buf.bytes().len();
         buf.prepend(F::HEADER_LEN).map_err(|_| DropReason::NoRoom)?;
         F::emit(outer, protocol, payload_len, buf.bytes_mut()).map_err(|_| DropReason::NoRoom)?;
@@ -100,7 +100,7 @@ impl InboundSa {
     }
 
     /// Trims a decrypted ESP packet to its payload and returns the payload's protocol.
-    fn uncover<B: PacketBuf>(&self, buf: &mut B) -> Result<u8, DropReason> {
+    fn trim_to_payload<B: PacketBuf>(&self, buf: &mut B) -> Result<u8, DropReason> {
         let layout = self.layout();
         let parts = layout.split(buf.bytes_mut()).ok_or(DropReason::EspMalformed)?;
         let (payload, protocol) = split_trailer(parts.data)?;

@@ -5,7 +5,7 @@ use holdfast_crypto::{ComposedKey, ComposedPacket};
 use holdfast_packet::PacketBuf;
 
 use super::{OutboundSa, Sealing, grow};
-use crate::esp::{Aad, LONG_TRAILERS, Layout, NUMBERS_LEN, TRAILER_LEN, implicit_half};
+use crate::esp::{Aad, LONG_TRAILERS, Layout, SPI_AND_SEQUENCE_LEN, TRAILER_LEN, esn_high_bits};
 use crate::{DropReason, SequenceRange, Spi, Width};
 
 impl OutboundSa {
@@ -33,7 +33,7 @@ impl OutboundSa {
         next_header: u8,
     ) -> Result<Sealing, DropReason> {
         if self.range.is_empty() {
-            return Err(self.why_empty());
+            return Err(self.exhaustion_reason());
         }
         let inner_len = buf.bytes().len();
         let (in_front, len) = self.composer().ok_or(DropReason::NoRoom)?.lens(inner_len);
@@ -49,9 +49,9 @@ impl OutboundSa {
     /// AEAD SA.
     #[must_use]
     #[inline]
-    pub fn composer(&self) -> Option<Composer<'_>> {
+    pub fn composer(&self) -> Option<EtmEncapsulator<'_>> {
         let key = self.key.composed()?;
-        Some(Composer {
+        Some(EtmEncapsulator {
             key,
             layout: Layout::of(key.composition()),
             spi: self.spi,
@@ -63,14 +63,14 @@ impl OutboundSa {
 /// A builder for the ESP packets of an SA with a separate integrity algorithm. It holds the values
 /// that all packets share, so that they are looked up only once.
 #[derive(Clone, Copy, Debug)]
-pub struct Composer<'a> {
+pub struct EtmEncapsulator<'a> {
     key: &'a ComposedKey,
     layout: Layout,
     spi: Spi,
     width: Width,
 }
 
-impl<'a> Composer<'a> {
+impl<'a> EtmEncapsulator<'a> {
     /// Returns the padding length for an inner packet, in bytes. The alignment is always a power of
     /// two.
     #[inline]
@@ -101,8 +101,9 @@ impl<'a> Composer<'a> {
         if esp.len() != len {
             return None;
         }
-        let (front, rest) =
-            esp.get_mut(..len - self.layout.icv_len)?.split_first_chunk_mut::<NUMBERS_LEN>()?;
+        let (front, rest) = esp
+            .get_mut(..len - self.layout.icv_len)?
+            .split_first_chunk_mut::<SPI_AND_SEQUENCE_LEN>()?;
         let sequence = numbers.take()?;
         // Only the low 32 bits of the sequence number are transmitted.
         *front = (u64::from(self.spi.get()) << 32 | sequence & u64::from(u32::MAX)).to_be_bytes();
@@ -127,13 +128,20 @@ impl<'a> Composer<'a> {
     #[must_use]
     #[inline]
     pub fn job(&self, number: u64, esp: &'a mut [u8]) -> ComposedPacket<'a> {
-        let behind = implicit_half(number, self.width);
-        ComposedPacket { key: self.key, number, octets: esp, iv_at: NUMBERS_LEN, behind, ok: false }
+        let behind = esn_high_bits(number, self.width);
+        ComposedPacket {
+            key: self.key,
+            number,
+            octets: esp,
+            iv_at: SPI_AND_SEQUENCE_LEN,
+            behind,
+            ok: false,
+        }
     }
 }
 
 impl Sealing {
-    /// Returns the [job](Composer::job) for the complete ESP packet `esp` that `sa` framed, or
+    /// Returns the [job](EtmEncapsulator::job) for the complete ESP packet `esp` that `sa` framed, or
     /// `None` if `sa` has no separate integrity algorithm.
     #[must_use]
     #[inline]

@@ -165,8 +165,8 @@ fn dual_stack_selectors_still_use_the_ipv4_fast_path() {
     assert!(PairOfSelectors::of(&both).is_some());
     assert_eq!(PairOfSelectors::of(&both), PairOfSelectors::of(&v4_only));
     assert!(both.has_v6() && !v4_only.has_v6());
-    assert!(both.pair_up() && v4_only.pair_up());
-    assert!(!Selectors { local: vec![v6], remote: vec![host(2)] }.pair_up());
+    assert!(both.share_ip_version() && v4_only.share_ip_version());
+    assert!(!Selectors { local: vec![v6], remote: vec![host(2)] }.share_ip_version());
     let (src, dst) = (Ipv6Addr::LOCALHOST, Ipv6Addr::UNSPECIFIED);
     let flow = FlowKeyV6 { src, dst, protocol: UDP, src_port: 1, dst_port: 2 };
     assert!(both.matches_outbound(&flow) && both.matches_inbound(&flow));

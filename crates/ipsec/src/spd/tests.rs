@@ -75,7 +75,7 @@ fn newest_of_equal_policies_wins_regardless_of_insertion_order() {
     for remote in [host, range, TrafficSelector::prefix([10, 0, 0, 0].into(), 8)] {
         for ages in [[1, 2, 3], [3, 1, 2], [2, 3, 1]] {
             let mut spd = Spd::new();
-            ages.into_iter().for_each(|age| spd.insert_aged(age, to(remote), age));
+            ages.into_iter().for_each(|age| spd.insert_with_priority(age, to(remote), age));
             for newest in [3, 2, 1] {
                 assert_eq!(spd.lookup(&flow([10, 0, 0, 1])), Some(&newest), "{remote:?} {ages:?}");
                 spd.remove(&to(remote), |age| *age == newest);

@@ -9,7 +9,7 @@
 //!      '--- lost: retry at once, or back off if the IKE SA was short-lived -----------------'
 //! ```
 
-use super::duplicates::Doubles;
+use super::duplicates::Duplicates;
 use crate::limits;
 use crate::sas::renewals::mix;
 use holdfast_ike::{Connection, ConnectionState, Refusal, Start};
@@ -55,7 +55,7 @@ pub(super) struct Line {
     /// The number of IKE SAs without a Child SA that were closed since the connection last worked,
     /// and when the last one was.
     bare_closed: (u32, Nanos),
-    pub(super) doubles: Doubles,
+    pub(super) doubles: Duplicates,
     /// The seed for the retry jitter.
     seed: u64,
 }
@@ -75,7 +75,7 @@ impl Line {
             completed: None,
             bare_since: None,
             bare_closed: (0, now),
-            doubles: Doubles::default(),
+            doubles: Duplicates::default(),
             seed,
         })
     }
@@ -186,7 +186,7 @@ impl Line {
     /// Returns whether to close the IKE SA of an always-on connection because it has had no Child
     /// SA for some time. That time doubles with each close, because some peers answer every Delete
     /// with another childless IKE SA.
-    pub(super) fn is_bare_for_long(&mut self, now: Nanos, seen: ConnectionState) -> bool {
+    pub(super) fn should_close_childless(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         let (closed, closed_at) = self.bare_closed;
         let since = self.bare_since.take().unwrap_or(now);
         if self.start != Start::Now || seen.has_child {
@@ -327,11 +327,11 @@ mod tests {
     fn ike_sas_without_a_child_sa_are_closed_more_and_more_rarely() {
         let mut line = line(Start::Now, 1);
         let bare = ConnectionState { has_child: false, ..UP };
-        let closed = (0..200).filter(|s| line.is_bare_for_long(Nanos::from_secs(*s), bare));
+        let closed = (0..200).filter(|s| line.should_close_childless(Nanos::from_secs(*s), bare));
         assert_eq!(closed.collect::<Vec<_>>(), [1, 4, 9, 18, 35, 68, 129, 190]);
-        assert!(!line.is_bare_for_long(Nanos::from_secs(200), UP));
-        assert!(!line.is_bare_for_long(Nanos::from_secs(201), bare));
-        assert!(line.is_bare_for_long(Nanos::from_secs(202), bare), "the connection worked");
+        assert!(!line.should_close_childless(Nanos::from_secs(200), UP));
+        assert!(!line.should_close_childless(Nanos::from_secs(201), bare));
+        assert!(line.should_close_childless(Nanos::from_secs(202), bare), "the connection worked");
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! ```
 
 use crate::limits;
-use holdfast_ike::{Double, IkeSpi};
+use holdfast_ike::{DuplicateSas, IkeSpi};
 use holdfast_packet::Nanos;
 
 /// The next thing to do about two IKE SAs.
@@ -20,9 +20,9 @@ pub(super) enum Action {
 /// The duplicate IKE SAs of one connection, and their history. It is not replicated: a new owner
 /// counts again.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Doubles {
+pub(super) struct Duplicates {
     /// The present pair, and when it was first seen.
-    seen: Option<(Double, Nanos)>,
+    seen: Option<(DuplicateSas, Nanos)>,
     /// The number of IKE SAs that there were when a working one was last closed, until there are as
     /// many again.
     closed_at_count: Option<usize>,
@@ -33,13 +33,13 @@ pub(super) struct Doubles {
     is_kept: bool,
 }
 
-impl Doubles {
+impl Duplicates {
     /// Takes the present pair, if there is one. `has_answered` returns whether an IKE SA was heard
     /// after a given time.
     pub(super) fn look(
         &mut self,
         now: Nanos,
-        double: Option<Double>,
+        double: Option<DuplicateSas>,
         has_answered: impl Fn(IkeSpi, Nanos) -> bool,
     ) -> Option<Action> {
         if now.ms_since(self.lasted_at) >= limits::DOUBLE_MEMORY_MS {
@@ -58,7 +58,7 @@ impl Doubles {
         };
         let lasted_ms = now.ms_since(since);
         match (has_answered(double.keep, since), has_answered(double.close, since)) {
-            _ if lasted_ms < limits::DOUBLE_MS => None,
+            _ if lasted_ms < limits::DUPLICATE_IKE_SA_MS => None,
             (true, true) => {
                 self.lasted_at = now;
                 self.is_kept = self.rounds >= limits::DOUBLE_ROUNDS_MAX;
@@ -69,7 +69,9 @@ impl Doubles {
                 Some(Action::Close(double.close))
             }
             (true, false) => Some(Action::Close(double.close)),
-            (false, true) if lasted_ms >= 2 * limits::DOUBLE_MS => Some(Action::Close(double.keep)),
+            (false, true) if lasted_ms >= 2 * limits::DUPLICATE_IKE_SA_MS => {
+                Some(Action::Close(double.keep))
+            }
             (false, _) => None,
         }
     }
@@ -92,13 +94,13 @@ mod tests {
 
     /// Shows a new pair among `count` IKE SAs for 5 s, and then none. Returns whether one of the
     /// pair was closed.
-    fn closes(doubles: &mut Doubles, at_s: u64, count: usize, both_answer: bool) -> bool {
-        let double = Double { keep: IkeSpi(0), close: IkeSpi(at_s), count };
+    fn closes(doubles: &mut Duplicates, at_s: u64, count: usize, both_answer: bool) -> bool {
+        let double = DuplicateSas { keep: IkeSpi(0), close: IkeSpi(at_s), count };
         let has_answered = |ike, _| both_answer || ike == double.keep;
         let now = Nanos::from_secs(at_s);
         let first = doubles.look(now, Some(double), has_answered);
         assert_eq!(first, Some(Action::CheckLiveness([double.keep, double.close])));
-        let now = now.plus_ms(limits::DOUBLE_MS);
+        let now = now.plus_ms(limits::DUPLICATE_IKE_SA_MS);
         let is_closed = doubles.look(now, Some(double), has_answered).is_some();
         assert_eq!(doubles.kept(), (!is_closed).then_some(count));
         assert_eq!((doubles.look(now, None, has_answered), doubles.kept()), (None, None));
@@ -107,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_initiates_again_minutes_after_each_delete_keeps_both_ike_sas() {
-        let mut doubles = Doubles::default();
+        let mut doubles = Duplicates::default();
         let closed = [1, 300, 600, 900].map(|at_s| closes(&mut doubles, at_s, 2, true));
         assert_eq!(closed, [true, true, false, false]);
         assert!(closes(&mut doubles, 910, 2, false), "an IKE SA that does not answer is not kept");
@@ -116,7 +118,7 @@ mod tests {
 
     #[test]
     fn pairs_that_follow_our_own_initiation_are_always_reduced() {
-        let mut doubles = Doubles::default();
+        let mut doubles = Duplicates::default();
         for at_s in [30, 60, 90, 120] {
             doubles.note_initiation();
             assert!(closes(&mut doubles, at_s, 2, true), "{at_s}");
@@ -125,14 +127,14 @@ mod tests {
 
     #[test]
     fn a_pile_of_ike_sas_is_reduced_to_one_unless_the_peer_refills_it() {
-        let mut doubles = Doubles::default();
+        let mut doubles = Duplicates::default();
         assert!((2..=6).rev().all(|count| closes(
             &mut doubles,
             100 - 10 * count as u64,
             count,
             true
         )));
-        let mut doubles = Doubles::default();
+        let mut doubles = Duplicates::default();
         let rounds = [(10, 3), (20, 2), (30, 3), (40, 2), (50, 3)];
         let closed = rounds.map(|(at_s, count)| closes(&mut doubles, at_s, count, true));
         assert_eq!(closed, [true, true, true, true, false]);

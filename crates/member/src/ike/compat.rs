@@ -13,7 +13,7 @@ use holdfast_ike::{Connection, RecordFormat};
 pub(crate) const fn record_format(level: u32) -> RecordFormat {
     match level {
         level::ACCESS_RULES.. => RecordFormat::Newest,
-        level::ACCOUNTS.. => RecordFormat::Accounts,
+        level::RADIUS_ACCOUNTING.. => RecordFormat::Accounts,
         level::ACCESS.. => RecordFormat::Seventh,
         level::REDIRECTION.. => RecordFormat::Sixth,
         _ => RecordFormat::Fourth,

@@ -16,7 +16,7 @@
 //! waits.
 
 use crate::limits;
-use holdfast_cluster::{LaterFields, Mutation, StateChange, mutated, small};
+use holdfast_cluster::{Mutation, StateChange, UnknownFields, mutated, small};
 use holdfast_ike::{Change, Datagram, FairTable, Ready, Source};
 use holdfast_replica::ProposalId;
 use std::collections::VecDeque;
@@ -231,14 +231,14 @@ fn to_record(change: Change) -> StateChange {
             connection,
             state,
             login_revision: 0,
-            later: LaterFields::NONE,
+            later: UnknownFields::NONE,
         },
         Change::DeleteIkeSa { spi: ike } => {
             // The record's owner is filled in when the change is proposed.
             StateChange::DeleteIkeSa { spi: spi(ike), under: None }
         }
         Change::PutChildSa { ike, parameters, replaces } => {
-            let later = LaterFields::NONE;
+            let later = UnknownFields::NONE;
             StateChange::PutChildSa { ike: spi(ike), parameters, replaces, later }
         }
         Change::RedirectChildSa { inbound_spi, remote, encapsulation } => {

@@ -138,14 +138,14 @@ impl RefusedPeers {
             last: now,
         };
         let is_worth_a_line =
-            row.count.is_power_of_two() && row.worth() > Worth::InitOnly && self.has_line(now);
+            row.count.is_power_of_two() && row.worth() > Worth::InitOnly && self.may_log(now);
         let row = self.rows.entry(key).or_insert(row);
         is_worth_a_line.then_some(&*row)
     }
 
     /// Returns whether the rate limit allows another log line, so that a client with ever-changing
     /// identities cannot fill the disk.
-    fn has_line(&mut self, now: Nanos) -> bool {
+    fn may_log(&mut self, now: Nanos) -> bool {
         let (since, lines) = &mut self.lines;
         if now.ms_since(*since) >= 60_000 {
             (*since, *lines) = (now, 0);
@@ -193,7 +193,7 @@ impl Member {
                     row.map(|row| MemberEvent::PeerRefused(Box::new(row)))
                 }
                 Remark::TwoPlaces { identity, connection, known, new, replaces } => {
-                    let is_told = self.exchanges.refused_peers.has_line(now);
+                    let is_told = self.exchanges.refused_peers.may_log(now);
                     let identity = identity.to_string();
                     is_told.then_some(MemberEvent::IdentityInTwoPlaces {
                         identity,

@@ -65,7 +65,7 @@ struct Displaced {
 
 /// The other MAC addresses that were heard for one neighbour.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Contest {
+pub(super) struct ConflictState {
     rival: Option<Rival>,
     displaced: Option<Displaced>,
     /// A rival triggers no probe before this time. Rivals answer probes too, so probing would
@@ -73,7 +73,7 @@ pub(super) struct Contest {
     next_probe: Nanos,
 }
 
-impl Contest {
+impl ConflictState {
     fn rival(&self, now: Nanos) -> Option<Rival> {
         self.rival.filter(|rival| now.ms_since(rival.heard) < limits::CONFLICT_MS)
     }

@@ -165,7 +165,7 @@ fn packet_of_ike(datagram: &Datagram, common: IpAddr) -> Option<Vec<u8>> {
         let payload = frame::ike_payload((source.port(), remote.port()), &datagram.payload);
         frame::datagram(source, remote, &payload)
     } else {
-        frame::datagram(source, remote, &frame::marked_ike(&datagram.payload))
+        frame::datagram(source, remote, &frame::with_non_esp_marker(&datagram.payload))
     }
 }
 
@@ -279,7 +279,7 @@ mod tests {
                 }
                 assert_eq!((frames.len(), names.len()), (4_100_usize.div_ceil(most), 1));
                 let udp = udp::View::parse(&whole).unwrap();
-                assert_eq!(udp.payload(), frame::marked_ike(&message));
+                assert_eq!(udp.payload(), frame::with_non_esp_marker(&message));
             }
         }
     }

@@ -4,7 +4,7 @@
 
 use holdfast_cluster::{ChildRecord, State};
 use holdfast_crypto::PrfAlgorithm;
-use holdfast_datapath::Behind;
+use holdfast_datapath::PeerIdentity;
 use holdfast_ike::{Identity, identity_of};
 use holdfast_ipsec::{Selectors, Spd, Spi};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(super) struct Identities {
     seed: u64,
-    policies: Spd<Behind>,
+    policies: Spd<PeerIdentity>,
     /// The selectors of each SA, for finding its policy on removal.
     selectors: BTreeMap<Spi, Arc<Selectors>>,
 }
@@ -24,7 +24,7 @@ impl Identities {
         Self { seed, policies: Spd::new(), selectors: BTreeMap::new() }
     }
 
-    pub(super) const fn policies(&self) -> &Spd<Behind> {
+    pub(super) const fn policies(&self) -> &Spd<PeerIdentity> {
         &self.policies
     }
 
@@ -41,8 +41,8 @@ impl Identities {
         self.remove(spi);
         let identity = state.ike_sa(child.ike).and_then(|ike| identity_of(ike.state.as_bytes()));
         let Some(identity) = identity else { return };
-        let behind = Behind { spi, identity: digest(&identity, self.seed) };
-        self.policies.insert_aged(age, Arc::clone(selectors), behind);
+        let behind = PeerIdentity { spi, identity: digest(&identity, self.seed) };
+        self.policies.insert_with_priority(age, Arc::clone(selectors), behind);
         self.selectors.insert(spi, Arc::clone(selectors));
     }
 

@@ -13,7 +13,7 @@
 //! see that as a conflict and give up the address (RFC 5227 section 2.1.1).
 
 use crate::limits;
-use crate::networks::conflicts::{Contest, Evidence};
+use crate::networks::conflicts::{ConflictState, Evidence};
 use holdfast_packet::{MacAddr, Nanos, ethernet};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -63,7 +63,7 @@ struct Entry {
     mac: Option<MacAddr>,
     /// Whether `mac` is only the source of a datagram, which any answer overrides.
     is_guess: bool,
-    contest: Contest,
+    contest: ConflictState,
     interest: Interest,
     /// The number of queries since the last answer.
     unanswered: u32,
@@ -180,7 +180,7 @@ impl Neighbours {
         let entry = self.entries.entry(address).or_insert_with(|| Entry {
             mac: None,
             is_guess: false,
-            contest: Contest::default(),
+            contest: ConflictState::default(),
             interest: Interest::Passive,
             unanswered: 0,
             due: Nanos::MAX,

@@ -59,7 +59,9 @@ impl Member {
             Punted::Ike(datagram, station) if side == Side::Outside => {
                 self.on_ike(now, &datagram, station);
             }
-            Punted::TooNarrow(report) if side == Side::Outside => self.on_too_narrow(now, &report),
+            Punted::TooNarrow(report) if side == Side::Outside => {
+                self.on_packet_too_big(now, &report)
+            }
             Punted::Ike(..) | Punted::TooNarrow(_) | Punted::Other => {}
         }
     }
@@ -82,7 +84,12 @@ impl Member {
             return self.on_foreign_claim(now, side, packet.source.into(), packet.source_mac);
         }
         if self.has(side, packet.source.into()) {
-            return self.on_double(now, side, packet.source.into(), packet.source_mac);
+            return self.on_own_address_conflict(
+                now,
+                side,
+                packet.source.into(),
+                packet.source_mac,
+            );
         }
         let to_us = self.moves(side, packet.target.into()) && self.speaks(now);
         let is_unasked =
@@ -137,9 +144,9 @@ impl Member {
 
     /// Reports that another host uses one of this member's own addresses, perhaps because two
     /// members are configured with it.
-    fn on_double(&mut self, now: Nanos, side: Side, address: IpAddr, by: MacAddr) {
+    fn on_own_address_conflict(&mut self, now: Nanos, side: Side, address: IpAddr, by: MacAddr) {
         if now >= self.networks.double_told_until {
-            self.networks.double_told_until = now.plus_ms(limits::DOUBLE_TOLD_MS);
+            self.networks.double_told_until = now.plus_ms(limits::DUPLICATE_ADDRESS_REPORT_MS);
             self.event(MemberEvent::AddressClaimed { side, address, by });
         }
     }
@@ -293,7 +300,8 @@ impl Member {
     /// Returns the owner's sender address for an ARP request. It is in the neighbour's subnet, or
     /// the neighbour might not answer.
     fn asker(&self, side: Side, neighbour: Ipv4Addr) -> Ipv4Addr {
-        let beside = self.config.addresses().and_then(|own| own.common_beside(neighbour.into()));
+        let beside =
+            self.config.addresses().and_then(|own| own.common_in_subnet_of(neighbour.into()));
         match (side, beside) {
             (Side::Outside, Some(IpAddr::V4(common))) => common,
             _ => self.address(side),
@@ -367,7 +375,7 @@ impl Member {
             self.review_next_hops(now);
         }
         if self.networks.groups_due <= now {
-            self.tell_groups(now);
+            self.send_mld_reports(now);
         }
         if self.networks.paths.expire(now) {
             self.tables.touch();
@@ -376,8 +384,8 @@ impl Member {
 
     /// Sends MLD reports for the solicited-node groups of this member's own and floating addresses.
     /// Standbys join too, so that snooping switches need not learn a successor first.
-    fn tell_groups(&mut self, now: Nanos) {
-        self.networks.groups_due = now.plus_ms(limits::GROUPS_TOLD_MS);
+    fn send_mld_reports(&mut self, now: Nanos) {
+        self.networks.groups_due = now.plus_ms(limits::MLD_REPORT_MS);
         let Some(traffic) = &self.config.traffic else { return };
         let reports = Side::ALL.map(|side| {
             let station = traffic.stations.on(side);

@@ -80,7 +80,7 @@ impl Paths {
 
 impl Member {
     /// Handles an ICMP "too big" message.
-    pub(crate) fn on_too_narrow(&mut self, now: Nanos, report: &TooNarrow) {
+    pub(crate) fn on_packet_too_big(&mut self, now: Nanos, report: &TooNarrow) {
         let own = self.config.addresses();
         let ours = own.is_some_and(|own| own.commons().any(|common| common == report.source));
         if !ours || !self.speaks(now) || !self.is_of_peer(report) {

@@ -131,7 +131,8 @@ fn metrics(config: &MemberConfig) -> BTreeMap<String, u8> {
 
 /// Returns the limits of the connections that have any.
 fn limited(config: &MemberConfig) -> BTreeMap<String, Limits> {
-    let limited = config.connections().iter().filter(|connection| !connection.limits.are_none());
+    let limited =
+        config.connections().iter().filter(|connection| !connection.limits.is_unlimited());
     limited.map(|connection| (connection.name.clone(), connection.limits)).collect()
 }
 
@@ -157,12 +158,12 @@ fn of_this_member(config: &MemberConfig) -> Spd<SaRef> {
     if let Some(address) = own.v4_on(Side::Inside) {
         let everything = AddressRange::V4(Ipv4Addr::UNSPECIFIED, Ipv4Addr::BROADCAST);
         let selectors = to(AddressRange::V4(address, address), everything);
-        policies.insert_aged(u64::MAX, selectors, SaRef::MEMBER);
+        policies.insert_with_priority(u64::MAX, selectors, SaRef::MEMBER);
     }
     if let Some(address) = own.v6_on(Side::Inside) {
         let everything = AddressRange::prefix_v6(Ipv6Addr::UNSPECIFIED, 0);
         let selectors = to(AddressRange::V6(address, address), everything);
-        policies.insert_aged(u64::MAX - 1, selectors, SaRef::MEMBER);
+        policies.insert_with_priority(u64::MAX - 1, selectors, SaRef::MEMBER);
     }
     policies
 }
@@ -255,7 +256,7 @@ impl TablesKeeper {
             });
             if let Some(sa) = sa {
                 let place = place(metric, age_of(child));
-                self.policies.insert_aged(place, Arc::clone(selectors), sa);
+                self.policies.insert_with_priority(place, Arc::clone(selectors), sa);
             }
         }
         self.reordering =
@@ -465,7 +466,7 @@ impl TablesKeeper {
     ) {
         let age = age.unwrap_or_else(|| self.newest.saturating_add(1));
         self.newest = self.newest.max(age);
-        self.policies.insert_aged(place(metric, age), Arc::clone(&selectors), sa);
+        self.policies.insert_with_priority(place(metric, age), Arc::clone(&selectors), sa);
         self.selectors.insert(sa.spi, selectors);
         (self.dirty, self.is_behind) = (true, true);
     }
@@ -605,7 +606,7 @@ impl TablesKeeper {
     }
 
     /// Returns whether the published tables include every Child SA that should be used for sending.
-    pub(crate) const fn names_all_in_use(&self) -> bool {
+    pub(crate) const fn published_all_active_sas(&self) -> bool {
         !self.is_behind
     }
 

@@ -91,7 +91,7 @@ impl fmt::Display for SaSelection {
 
 /// A close or rekey request in progress.
 #[derive(Debug)]
-pub(super) struct SaOrder {
+pub(super) struct SaChangeRequest {
     change: SaChange,
     selection: SaSelection,
     /// The operator who is still waiting for the count.
@@ -107,7 +107,7 @@ pub(super) struct SaOrder {
     pub(super) due: Nanos,
 }
 
-impl SaOrder {
+impl SaChangeRequest {
     /// Searches the next batch of IKE SAs. Returns true when the search is complete.
     fn look_on(&mut self, ike: &Ike) -> bool {
         let mut looked_at = 0;
@@ -159,7 +159,7 @@ impl Member {
             let next_action = "try again in a moment; `holdfast status` shows the progress";
             return self.refuse(operator, RefusedKind::Degraded, message, next_action);
         }
-        self.operations.sa_orders.push(SaOrder {
+        self.operations.sa_orders.push(SaChangeRequest {
             change,
             selection,
             operator: Some(operator),
@@ -187,7 +187,7 @@ impl Member {
     }
 
     /// Advances one request. Returns false when the request is finished.
-    fn advance_sa_order(&mut self, now: Nanos, order: &mut SaOrder) -> bool {
+    fn advance_sa_order(&mut self, now: Nanos, order: &mut SaChangeRequest) -> bool {
         if !self.is_owner() {
             if let Some(operator) = order.operator {
                 self.refuse_failed(
@@ -218,7 +218,7 @@ impl Member {
         !order.exchanges.is_empty()
     }
 
-    fn answer_sa_order(&mut self, operator: u64, order: &SaOrder) {
+    fn answer_sa_order(&mut self, operator: u64, order: &SaChangeRequest) {
         let (ike_sas, child_sas) = order.found;
         if order.exchanges.is_empty() {
             let message = format!("there is no established SA with {}", order.selection);

@@ -8,7 +8,7 @@ use crate::operator::{
     StatusReply, TakeoverReadiness, TargetReply,
 };
 use crate::plural::counted;
-use crate::succession::latency::NEARER;
+use crate::succession::latency::LATENCY_ADVICE;
 use crate::targets::announcements::NoticeState;
 use holdfast_cluster::{ChildRecord, MemberId, Occasion};
 use holdfast_crypto::{AeadAlgorithm, Composition};
@@ -86,8 +86,11 @@ impl Member {
                 } else {
                     self.succession.unready_sas_of(id)
                 },
-                told: self.replica.told_by(id).map(|(release, level)| (release.to_owned(), level)),
-                round_trip_ns: self.apart_ns(now, self.config.id, id),
+                told: self
+                    .replica
+                    .advertised_version(id)
+                    .map(|(release, level)| (release.to_owned(), level)),
+                round_trip_ns: self.round_trip_between_ns(now, self.config.id, id),
             }
         });
         ClusterStatusReply {
@@ -347,7 +350,9 @@ impl Member {
         // If a standby also has a high latency to this member, report only that standby, and not
         // the others that depend on it.
         let limit_ns = self.config.timing.round_trip_ns_max();
-        let is_far = |id: &MemberId| self.apart_ns(now, own, *id).is_some_and(|ns| ns > limit_ns);
+        let is_far = |id: &MemberId| {
+            self.round_trip_between_ns(now, own, *id).is_some_and(|ns| ns > limit_ns)
+        };
         let has_culprit = heirs.iter().any(is_far);
         for heir in heirs.into_iter().filter(|id| !has_culprit || is_far(id)) {
             if let Some(reason) = self.too_far_to_own(now, heir, Some(own)) {
@@ -355,7 +360,7 @@ impl Member {
                     format!(
                         "member {heir} could not keep the ownership lease if it took over in a failover: {reason}"
                     ),
-                    NEARER,
+                    LATENCY_ADVICE,
                 );
             }
         }

@@ -44,7 +44,7 @@ impl Member {
             }
             // After a failover, this member no longer counts towards the lease.
             let too_far = || self.too_far_to_own(now, id, Some(self.config.id));
-            match self.in_the_way_of(now, id).or_else(too_far) {
+            match self.unfit_reason(now, id).or_else(too_far) {
                 None => successors.ready = successors.ready.saturating_add(1),
                 Some(reason) => successors.missing.push(format!("member {id}: {reason}")),
             }

@@ -28,7 +28,7 @@ const LATE_MS: u64 = 25;
 
 /// The state of a worker's thread, as reported by the operating system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ThreadSight {
+pub struct ThreadState {
     /// Whether the thread is running or waiting for a CPU.
     pub runnable: bool,
     /// The thread's total CPU time in nanoseconds.
@@ -37,7 +37,7 @@ pub struct ThreadSight {
 
 /// The watchdog of one worker. It does no I/O: the poll count, thread state and time are arguments.
 #[derive(Debug, Clone)]
-pub struct WorkerWatch {
+pub struct WorkerWatchdog {
     patience_ns: u64,
     look_ns_max: u64,
     polls: Option<u64>,
@@ -48,7 +48,7 @@ pub struct WorkerWatch {
     stuck: bool,
 }
 
-impl WorkerWatch {
+impl WorkerWatchdog {
     /// Creates a watchdog to be sampled at every tick. A stuck worker is detected after the minimum
     /// time that a follower waits for its leader, plus up to two ticks.
     #[must_use]
@@ -70,7 +70,7 @@ impl WorkerWatch {
         &mut self,
         now: Nanos,
         polls: u64,
-        thread: impl FnOnce() -> Option<ThreadSight>,
+        thread: impl FnOnce() -> Option<ThreadState>,
     ) -> bool {
         let since_look = now.since(self.looked).min(self.look_ns_max);
         self.looked = now;
@@ -93,11 +93,11 @@ impl WorkerWatch {
         self.silent_ns >= LATE_MS * 1_000_000 + self.patience_ns / 2
     }
 
-    fn cannot_poll(&mut self, thread: Option<ThreadSight>) -> bool {
+    fn cannot_poll(&mut self, thread: Option<ThreadState>) -> bool {
         if self.silent_ns >= STARVED_MS.saturating_mul(1_000_000) {
             return true;
         }
-        let Some(ThreadSight { runnable, cpu_ns }) = thread else { return false };
+        let Some(ThreadState { runnable, cpu_ns }) = thread else { return false };
         let had_ns = cpu_ns.saturating_sub(*self.cpu_ns.get_or_insert(cpu_ns));
         self.silent_ns >= self.patience_ns && (!runnable || had_ns >= self.patience_ns)
     }
@@ -109,8 +109,8 @@ mod tests {
 
     /// Returns the milliseconds until a silent worker is found stuck. `thread` gives the thread's
     /// state by milliseconds since the last poll.
-    fn found_after_ms(timing: Timing, thread: impl Fn(u64) -> ThreadSight) -> Option<u64> {
-        let mut watch = WorkerWatch::new(timing);
+    fn found_after_ms(timing: Timing, thread: impl Fn(u64) -> ThreadState) -> Option<u64> {
+        let mut watch = WorkerWatchdog::new(timing);
         let start = Nanos::from_secs(5);
         assert!(!watch.is_stuck(start, 7, || panic!("a worker that polls is not looked at")));
         (1..=3_000 / timing.tick_ms)
@@ -118,8 +118,8 @@ mod tests {
             .find(|&ms| watch.is_stuck(start.plus_ms(ms), 7, || Some(thread(ms))))
     }
 
-    fn stopped(_: u64) -> ThreadSight {
-        ThreadSight { runnable: false, cpu_ns: 3 }
+    fn stopped(_: u64) -> ThreadState {
+        ThreadState { runnable: false, cpu_ns: 3 }
     }
 
     #[test]
@@ -131,22 +131,22 @@ mod tests {
 
     #[test]
     fn looping_worker_is_stuck_after_one_lease_of_cpu_time() {
-        let alone = |ms| ThreadSight { runnable: true, cpu_ns: ms * 1_000_000 };
+        let alone = |ms| ThreadState { runnable: true, cpu_ns: ms * 1_000_000 };
         assert_eq!(found_after_ms(Timing::DEFAULT, alone), Some(30));
-        let half = |ms| ThreadSight { runnable: true, cpu_ns: ms * 500_000 };
+        let half = |ms| ThreadState { runnable: true, cpu_ns: ms * 500_000 };
         assert_eq!(found_after_ms(Timing::DEFAULT, half), Some(55));
     }
 
     #[test]
     fn worker_waiting_for_its_cpu_is_stuck_only_after_a_second() {
-        let waiting = |_| ThreadSight { runnable: true, cpu_ns: 11 };
+        let waiting = |_| ThreadState { runnable: true, cpu_ns: 11 };
         assert_eq!(found_after_ms(Timing::DEFAULT, waiting), Some(1_000));
     }
 
     #[test]
     fn a_worker_that_waits_long_for_its_cpu_is_late_until_it_polls() {
-        let mut watch = WorkerWatch::new(Timing::DEFAULT);
-        let waiting = || Some(ThreadSight { runnable: true, cpu_ns: 11 });
+        let mut watch = WorkerWatchdog::new(Timing::DEFAULT);
+        let waiting = || Some(ThreadState { runnable: true, cpu_ns: 11 });
         let late_at = (0..100)
             .step_by(5)
             .find(|ms| !watch.is_stuck(Nanos::from_ms(*ms), 7, waiting) && watch.is_late());
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn worker_watchdog_resets_when_the_worker_polls_again() {
-        let mut watch = WorkerWatch::new(Timing::DEFAULT);
+        let mut watch = WorkerWatchdog::new(Timing::DEFAULT);
         let at = |ms| Nanos::from_secs(5).plus_ms(ms);
         assert!(!watch.is_stuck(at(0), 7, || None));
         assert!((1..=20).any(|tick| watch.is_stuck(at(tick * 5), 7, || Some(stopped(0)))));
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn stalled_controller_does_not_declare_a_worker_stuck() {
-        let mut watch = WorkerWatch::new(Timing::DEFAULT);
+        let mut watch = WorkerWatchdog::new(Timing::DEFAULT);
         let start = Nanos::from_secs(5);
         assert!(!watch.is_stuck(start, 7, || None));
         for second in 1..=2 {

@@ -14,7 +14,7 @@ use crate::limits;
 use crate::member::Member;
 use holdfast_datapath::{SaInfo, WorkerCommand};
 use holdfast_eap::radius::{Accounting, Status, Traffic};
-use holdfast_ike::{IkeSpi, SessionChange, SessionNews};
+use holdfast_ike::{IkeSpi, SessionChange, SessionEvent};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ pub(crate) struct Accounts {
 /// A session event that is waiting for the workers' counters.
 #[derive(Debug)]
 struct Waiting {
-    news: SessionNews,
+    news: SessionEvent,
     /// The number of workers that have not answered yet.
     missing: usize,
     counted: Traffic,
@@ -67,7 +67,7 @@ const fn of_pair(info: &SaInfo) -> Traffic {
 
 impl Member {
     /// Handles a session event by requesting the counters of the session's Child SAs.
-    pub(crate) fn on_session(&mut self, now: Nanos, news: SessionNews) {
+    pub(crate) fn on_session(&mut self, now: Nanos, news: SessionEvent) {
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         for spi in &news.children {
             let worker = Spi::worker(*spi, self.config.spi_mask());

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The progress of adopting the previous owner's records.
 #[derive(Debug, Default)]
-pub(crate) struct Carrying {
+pub(crate) struct Adoption {
     /// Records whose SAs are loaded and that are waiting to be adopted.
     established: VecDeque<RecordName>,
     /// Records that cannot be adopted and are waiting to be put on hold, with the reason.
@@ -44,7 +44,7 @@ pub(crate) struct Carrying {
     begun: Option<Nanos>,
 }
 
-impl Carrying {
+impl Adoption {
     /// Creates the state for an ownership that begins now with the records in `state`.
     pub(crate) fn takeover(now: Nanos, state: &State) -> Self {
         let mut carrying = Self { begun: Some(now), ..Self::default() };
@@ -82,7 +82,7 @@ impl Carrying {
     }
 
     /// Returns the ownership that a record will belong to once all proposed entries are applied.
-    fn stands_under(&self, record: RecordName, owner: Owner, state: &State) -> Owner {
+    fn pending_owner(&self, record: RecordName, owner: Owner, state: &State) -> Owner {
         if self.touched.contains_key(&record) {
             return owner;
         }
@@ -90,7 +90,12 @@ impl Carrying {
     }
 
     /// Sets, in each deletion, the ownership that the record is expected to belong to.
-    pub(crate) fn name_meant(&self, changes: &mut [StateChange], owner: Owner, state: &State) {
+    pub(crate) fn set_expected_owners(
+        &self,
+        changes: &mut [StateChange],
+        owner: Owner,
+        state: &State,
+    ) {
         // A record written earlier in the same entry belongs to this ownership when the deletion is
         // applied.
         let mut put = BTreeSet::new();
@@ -123,7 +128,7 @@ impl Carrying {
         owner: Owner,
         state: &State,
     ) -> Owner {
-        if put.contains(&record) { owner } else { self.stands_under(record, owner, state) }
+        if put.contains(&record) { owner } else { self.pending_owner(record, owner, state) }
     }
 
     /// Notes that a proposed entry of this owner changes `records`.
@@ -174,10 +179,10 @@ impl Carrying {
     fn next_batch(&mut self, owner: Owner, state: &State) -> BTreeMap<Owner, Vec<RecordName>> {
         let mut batch: BTreeMap<Owner, Vec<RecordName>> = BTreeMap::new();
         let mut count = 0;
-        while count < limits::CARRIED_PER_BATCH
+        while count < limits::ADOPTED_PER_BATCH
             && let Some(record) = self.established.pop_front()
         {
-            let from = self.stands_under(record, owner, state);
+            let from = self.pending_owner(record, owner, state);
             if from != owner {
                 batch.entry(from).or_default().push(record);
                 count += 1;
@@ -191,18 +196,18 @@ impl Member {
     /// Proposes the adoption of the next records. Batches go one at a time with a pause between
     /// them, so that they neither delay grants and IKE exchanges nor monopolize the members that
     /// apply them.
-    pub(crate) fn carry_records_on(&mut self, now: Nanos, owner: Owner) {
+    pub(crate) fn adopt_records(&mut self, now: Nanos, owner: Owner) {
         self.note_store_current(now, owner);
         if now < self.sas.carrying.next {
             return;
         }
         let mut left = limits::HOLDS_PER_ROUND;
-        self.give_up_held(now, owner, &mut left);
+        self.expire_holds(now, owner, &mut left);
         if self.sas.carrying.batch.is_none() && now >= self.propose_retry {
             self.hold_failed(now, owner, &mut left);
         }
         if left < limits::HOLDS_PER_ROUND {
-            self.sas.carrying.next = now.plus_ms(limits::CARRY_PAUSE_MS);
+            self.sas.carrying.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
         }
         if self.sas.carrying.batch.is_some() || now < self.propose_retry {
             return;
@@ -212,7 +217,7 @@ impl Member {
             match self.replica.propose(now, &command) {
                 Ok(id) => {
                     self.sas.carrying.batch = Some(id);
-                    self.sas.carrying.next = now.plus_ms(limits::CARRY_PAUSE_MS);
+                    self.sas.carrying.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
                     self.sas.carrying.proposed(id, records);
                 }
                 Err(_) => {
@@ -246,7 +251,7 @@ impl Member {
         record: RecordName,
         hold: Option<Hold>,
     ) -> bool {
-        let under = self.sas.carrying.stands_under(record, owner, self.replica.state());
+        let under = self.sas.carrying.pending_owner(record, owner, self.replica.state());
         match self.replica.propose(now, &Command::Hold { owner, record, under, hold }) {
             Ok(id) => {
                 self.sas.carrying.proposed(id, vec![record]);
@@ -260,7 +265,7 @@ impl Member {
     }
 
     /// Handles expired holds: a pending record is marked as failed, and a failed record is deleted.
-    fn give_up_held(&mut self, now: Nanos, owner: Owner, left: &mut usize) {
+    fn expire_holds(&mut self, now: Nanos, owner: Owner, left: &mut usize) {
         while now >= self.propose_retry
             && *left > 0
             && let Some(record) = self.sas.carrying.next_expired(now)
@@ -292,7 +297,7 @@ impl Member {
             }
         };
         let mut changes = vec![change];
-        self.sas.carrying.name_meant(&mut changes, owner, self.replica.state());
+        self.sas.carrying.set_expected_owners(&mut changes, owner, self.replica.state());
         match self.replica.propose(now, &Command::Ike { owner, changes }) {
             Ok(id) => {
                 self.sas.carrying.proposed(id, vec![record]);

@@ -22,11 +22,11 @@ pub(crate) const QUESTION: u64 = u64::MAX;
 /// The number of packets that each SA had accepted when its worker last reported, and the time of
 /// that report.
 #[derive(Debug, Default)]
-pub(crate) struct Hearing {
+pub(crate) struct InboundCounts {
     accepted: BTreeMap<Spi, (u64, Nanos)>,
 }
 
-impl Hearing {
+impl InboundCounts {
     /// Returns the time of the previous report, if an SA has accepted packets since then. An SA
     /// that is new to its worker counts from zero again.
     fn hears(&mut self, now: Nanos, info: &SaInfo) -> Option<Nanos> {
@@ -43,7 +43,7 @@ impl Hearing {
 
 impl Member {
     /// Requests the Child SA counters of peers whose IKE SAs have been silent for long.
-    pub(crate) fn listen_for(&mut self, silent: &[IkeSpi]) {
+    pub(crate) fn query_inbound_counts(&mut self, silent: &[IkeSpi]) {
         let state = self.replica.state();
         let mut of_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         for spi in silent.iter().flat_map(|ike| state.children_of(*ike)) {
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn a_peer_is_alive_when_its_inbound_packet_count_increases() {
-        let mut hearing = Hearing::default();
+        let mut hearing = InboundCounts::default();
         let spi = Spi::new(0x1000).unwrap();
         let mut hears = |inbound_packets| {
             hearing.hears(Nanos::ZERO, &SaInfo { inbound_packets, ..SaInfo::of(spi) }).is_some()

@@ -45,12 +45,12 @@ impl Loading {
         let ike_of = |spi: &Spi| state.child(*spi).map(|child| child.ike);
         let busy_ike_sas = busy.iter().filter_map(ike_of).collect();
         let mut loading = Self { busy, children, busy_ike_sas, ..Self::default() };
-        loading.ike_anew(state);
+        loading.reload_ike_sas(state);
         loading
     }
 
     /// Schedules all recorded IKE SAs for loading or reloading.
-    pub(crate) fn ike_anew(&mut self, state: &State) {
+    pub(crate) fn reload_ike_sas(&mut self, state: &State) {
         self.ike_sas = state.ike_sas().map(|(spi, _)| spi).collect();
         self.loaded_ike_sas.clear();
     }

@@ -201,7 +201,7 @@ impl Member {
                 }
             }
         }
-        self.listen_for(&silent);
+        self.query_inbound_counts(&silent);
     }
 
     /// Re-establishes the IKE SA if the peer repeatedly refuses to rekey a Child SA whose keys are

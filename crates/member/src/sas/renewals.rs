@@ -187,7 +187,7 @@ impl Renewals {
     }
 
     /// Notes that the peer has passed the ambiguous zone.
-    pub(crate) fn moved_on(&mut self, spi: Spi) {
+    pub(crate) fn passed_ambiguous_zone(&mut self, spi: Spi) {
         let Some(child) = self.children.get_mut(&spi) else { return };
         child.continuity = Continuity::Certain;
         let subject = child.subject;
@@ -346,8 +346,8 @@ impl Renewals {
 
     /// Counts the Child SAs in each state except [`Continuity::Certain`] and
     /// [`Continuity::Silent`].
-    pub(crate) fn census(&self) -> Census {
-        let mut census = Census::default();
+    pub(crate) fn census(&self) -> RenewalCounts {
+        let mut census = RenewalCounts::default();
         for child in self.children.values() {
             let count = match child.continuity {
                 Continuity::Certain | Continuity::Silent => continue,
@@ -364,7 +364,7 @@ impl Renewals {
 
 /// The number of Child SAs in each renewal state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Census {
+pub(crate) struct RenewalCounts {
     pub(crate) ambiguous: usize,
     pub(crate) waiting: usize,
     pub(crate) renewing: usize,

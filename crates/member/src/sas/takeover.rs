@@ -6,7 +6,7 @@ use crate::io::{Discarded, Output};
 use crate::limits;
 use crate::member::Member;
 use crate::sas::accounting::Accounts;
-use crate::sas::adoption::Carrying;
+use crate::sas::adoption::Adoption;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Inherited, Renewals};
 use holdfast_cluster::{ChildRecord, Mutation, mutated};
@@ -26,7 +26,7 @@ impl Member {
         self.command_all(|| WorkerCommand::Fill { keep_ms: limits::LOAD_HOLD_MS });
         self.sas.renewals = Renewals::begin(seed);
         self.sas.loading = Loading::everything(self.replica.state(), self.sas.activity.active(now));
-        self.sas.carrying = Carrying::takeover(now, self.replica.state());
+        self.sas.carrying = Adoption::takeover(now, self.replica.state());
         self.sas.warming.end();
         self.load_slice(now);
     }

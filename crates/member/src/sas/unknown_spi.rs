@@ -33,14 +33,14 @@ use std::net::IpAddr;
 
 /// The SPIs of recently deleted Child SAs, and the peers that were recently notified.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Strays {
+pub(crate) struct UnknownSpis {
     gone: BTreeMap<Spi, Nanos>,
     /// The keys of `gone`, oldest first.
     order: VecDeque<Spi>,
     told: BTreeMap<IkeSpi, Nanos>,
 }
 
-impl Strays {
+impl UnknownSpis {
     /// Notes that a Child SA was deleted.
     pub(crate) fn note(&mut self, now: Nanos, spi: Spi) {
         if self.gone.insert(spi, now).is_none() {
@@ -60,7 +60,7 @@ impl Strays {
 
     /// Returns whether the rate limit allows notifying a peer now, and if so counts the
     /// notification.
-    fn may_tell(&mut self, now: Nanos, ike: IkeSpi) -> bool {
+    fn may_notify(&mut self, now: Nanos, ike: IkeSpi) -> bool {
         let recent = |at: Nanos| now.ms_since(at) < limits::STRAY_PAUSE_MS;
         if self.told.get(&ike).copied().is_some_and(recent) {
             return false;
@@ -94,7 +94,7 @@ impl Member {
             return;
         }
         let Some(ike) = self.ike.only_peer_at(source) else { return };
-        if !self.sas.strays.may_tell(now, ike) {
+        if !self.sas.strays.may_notify(now, ike) {
             return;
         }
         // This fails if the IKE SA is being closed, which the peer learns anyway.
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn deleted_spis_are_bounded_and_the_oldest_is_evicted_first() {
-        let mut strays = Strays::default();
+        let mut strays = UnknownSpis::default();
         let spi = |number: usize| Spi::new(256 + u32::try_from(number).unwrap()).unwrap();
         for number in 0..limits::GONE_SPIS_MAX + 10 {
             strays.note(Nanos::from_ms(number as u64), spi(number));
@@ -122,15 +122,15 @@ mod tests {
 
     #[test]
     fn unknown_spi_notifications_are_rate_limited_per_peer_and_in_total() {
-        let mut strays = Strays::default();
+        let mut strays = UnknownSpis::default();
         let start = Nanos::from_secs(100);
         for peer in 1..=limits::STRAY_PEERS_MAX as u64 {
-            assert!(strays.may_tell(start, IkeSpi(peer)));
-            assert!(!strays.may_tell(start, IkeSpi(peer)));
+            assert!(strays.may_notify(start, IkeSpi(peer)));
+            assert!(!strays.may_notify(start, IkeSpi(peer)));
         }
-        assert!(!strays.may_tell(start, IkeSpi(0)), "too many at a time");
+        assert!(!strays.may_notify(start, IkeSpi(0)), "too many at a time");
         let later = start.plus_ms(limits::STRAY_PAUSE_MS);
-        assert!(strays.may_tell(later, IkeSpi(0)) && strays.may_tell(later, IkeSpi(1)));
+        assert!(strays.may_notify(later, IkeSpi(0)) && strays.may_notify(later, IkeSpi(1)));
         assert_eq!(strays.told.len(), 2, "the others are forgotten");
     }
 }

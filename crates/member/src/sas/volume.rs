@@ -38,11 +38,11 @@ const RESERVE_PARTS: u64 = 1_000;
 
 /// The 32-bit outbound sequence number at which an SA is rekeyed: three quarters of the range. RFC
 /// 4303 section 3.3.3 forbids the counter to cycle.
-const WORN_OUT: u64 = 3 << 30;
+const REKEY_SEQUENCE: u64 = 3 << 30;
 
 /// The volume lifetime of an SA in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Volume {
+pub(crate) struct VolumeLifetime {
     /// The packet limit, or 0 for none.
     pub(crate) packets: u64,
     /// The limit on the bytes of inner packets, or 0 for none.
@@ -94,7 +94,7 @@ impl Carried {
     }
 }
 
-impl Volume {
+impl VolumeLifetime {
     /// Returns how many packets fit into the budget that `part` computes from a limit and its used
     /// amount.
     fn packets(self, carried: &Carried, part: impl Fn(u64, u64) -> u64) -> u64 {
@@ -186,10 +186,12 @@ impl Volumes {
 
 impl Member {
     /// Returns a connection's volume lifetime for each direction of a Child SA.
-    pub(crate) fn volume(&self, connection: &str) -> Volume {
-        self.connection(connection).map_or(Volume { packets: 0, bytes: 0 }, |known| Volume {
-            packets: known.child_lifetime_packets,
-            bytes: known.child_lifetime_bytes,
+    pub(crate) fn volume(&self, connection: &str) -> VolumeLifetime {
+        self.connection(connection).map_or(VolumeLifetime { packets: 0, bytes: 0 }, |known| {
+            VolumeLifetime {
+                packets: known.child_lifetime_packets,
+                bytes: known.child_lifetime_bytes,
+            }
         })
     }
 
@@ -198,10 +200,10 @@ impl Member {
     pub(crate) fn grant_item(
         &self,
         (spi, direction): (Spi, Direction),
-        (life, carried): (Volume, Carried),
+        (life, carried): (VolumeLifetime, Carried),
         packets: u32,
     ) -> Option<GrantItem> {
-        let told = life.bytes > 0 && self.level() >= level::VOLUME;
+        let told = life.bytes > 0 && self.level() >= level::BYTE_LIFETIMES;
         let bytes = if told { carried.bytes } else { 0 };
         (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
     }
@@ -211,7 +213,7 @@ impl Member {
     /// At the hard limit the SA gets no more sequence numbers, but stays until its successor
     /// exists. Deleting it first would leave a gap and also delete the replacement that the peer is
     /// creating.
-    pub(crate) fn mind_volume(&mut self, now: Nanos, spi: Spi, wear: Wear) {
+    pub(crate) fn enforce_lifetime(&mut self, now: Nanos, spi: Spi, wear: Wear) {
         match wear {
             Wear::Fresh => {}
             Wear::Worn => self.rekey(now, spi),
@@ -243,14 +245,14 @@ impl Member {
 /// Returns [`Wear::Worn`] if an SA without ESN has been granted so many outbound numbers that it
 /// must be rekeyed.
 pub(crate) fn numbers_worn(granted: u64, esn: bool) -> Wear {
-    if !esn && granted >= WORN_OUT { Wear::Worn } else { Wear::Fresh }
+    if !esn && granted >= REKEY_SEQUENCE { Wear::Worn } else { Wear::Fresh }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const LIFE: Volume = Volume { packets: 1_000_000, bytes: 1 << 30 };
+    const LIFE: VolumeLifetime = VolumeLifetime { packets: 1_000_000, bytes: 1 << 30 };
 
     fn spi(value: u32) -> Spi {
         Spi::new(value).unwrap()
@@ -287,7 +289,7 @@ mod tests {
 
     #[test]
     fn without_a_lifetime_only_32_bit_sequence_numbers_force_a_rekey() {
-        let none = Volume { packets: 0, bytes: 0 };
+        let none = VolumeLifetime { packets: 0, bytes: 0 };
         let much = Carried::new(0, 1 << 60, u64::MAX, 0);
         assert_eq!(none.wear(&much, spi(256)), Wear::Fresh);
         assert_eq!(none.grant(&much, 1 << 60, 7), 7);
@@ -297,7 +299,7 @@ mod tests {
 
     #[test]
     fn a_lifetime_bounds_the_outbound_reserve() {
-        let reserve = |packets, bytes| Volume { packets, bytes }.reserve(1 << 20);
+        let reserve = |packets, bytes| VolumeLifetime { packets, bytes }.reserve(1 << 20);
         assert_eq!(reserve(0, 0), 1 << 20);
         assert_eq!(reserve(1 << 32, 100 << 30), 1 << 20);
         assert_eq!(reserve(1_000_000, 0), 1_000);
@@ -306,7 +308,7 @@ mod tests {
 
     #[test]
     fn one_grant_follows_a_jump_and_admits_one_part_of_the_waiting_packets() {
-        let life = Volume { packets: 0, bytes: 100_000_000 };
+        let life = VolumeLifetime { packets: 0, bytes: 100_000_000 };
         let grant = |waiting| life.grant(&packets(0).with_ahead(50_000, waiting), 0, 65_536);
         assert_eq!(grant(10), 49_990 + 3_333);
         assert_eq!(grant(8_000), 42_000 + 3_333);

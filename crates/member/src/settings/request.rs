@@ -19,9 +19,9 @@ const LISTS: [&str; 7] =
 
 /// An operator's request to change the shared configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SettingsWish {
+pub struct SettingsRequest {
     /// The requested configuration.
-    pub change: WishedSettings,
+    pub change: RequestedSettings,
     /// A note for the history, such as the author or the purpose.
     pub note: String,
     /// The seconds after which the change is rolled back unless it is confirmed; 0 if no
@@ -35,7 +35,7 @@ pub struct SettingsWish {
 
 /// The content of a requested configuration change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WishedSettings {
+pub enum RequestedSettings {
     /// Replace the whole configuration.
     Whole(SettingMap),
     /// Set or remove the named settings, and keep all others.
@@ -97,17 +97,17 @@ impl Member {
         }
     }
 
-    pub(crate) fn change_settings(&mut self, now: Nanos, operator: u64, wish: SettingsWish) {
+    pub(crate) fn change_settings(&mut self, now: Nanos, operator: u64, wish: SettingsRequest) {
         let settings = std::sync::Arc::clone(self.replica.state().settings());
         if let Err(refused) = self.settings_can_change(&wish.change) {
             return self.reply(operator, OperatorReply::Refused(refused));
         }
         let edits = match &wish.change {
-            WishedSettings::Whole(wanted) => settings.towards(wanted),
-            WishedSettings::Some(texts) => {
+            RequestedSettings::Whole(wanted) => settings.towards(wanted),
+            RequestedSettings::Some(texts) => {
                 settings.with(texts, |name| LISTS.iter().any(|list| name.starts_with(list)))
             }
-            WishedSettings::BackTo(generation) => match settings.back_to(*generation) {
+            RequestedSettings::BackTo(generation) => match settings.back_to(*generation) {
                 Some(edits) => edits,
                 None => {
                     let message =
@@ -160,7 +160,7 @@ impl Member {
     }
 
     /// Checks that the configuration can be changed now.
-    fn settings_can_change(&self, change: &WishedSettings) -> Result<(), RefusedReply> {
+    fn settings_can_change(&self, change: &RequestedSettings) -> Result<(), RefusedReply> {
         let refused = |message: &str, next_action: &str| RefusedReply {
             kind: RefusedKind::Degraded,
             message: message.to_owned(),
@@ -179,7 +179,7 @@ impl Member {
             ));
         }
         let is_first = self.replica.state().settings().generation() == 0;
-        if is_first && !matches!(change, WishedSettings::Whole(_)) {
+        if is_first && !matches!(change, RequestedSettings::Whole(_)) {
             return Err(refused(
                 "there is no cluster-wide configuration yet: the members use their local files, which differ or have not been compared",
                 "run `holdfast status` to see the differences, and `holdfast config apply FILE` to give all members the same configuration",
@@ -376,7 +376,7 @@ impl Member {
 
 /// Returns a clause for the operator that describes the effect of a change on the running trial, if
 /// there is one.
-fn effect_on_trial(settings: &Settings, wish: &SettingsWish, level: u32) -> Option<String> {
+fn effect_on_trial(settings: &Settings, wish: &SettingsRequest, level: u32) -> Option<String> {
     let (first, latest) = settings.first_on_trial().zip(settings.revisions().next_back())?;
     let named = |last: u64| match last == first {
         true => format!("revision {first}"),
@@ -391,10 +391,10 @@ fn effect_on_trial(settings: &Settings, wish: &SettingsWish, level: u32) -> Opti
             "; this change extends the trial of {all}: without `holdfast config confirm`, the cluster rolls back to revision {}",
             first.saturating_sub(1)
         ),
-        WishedSettings::BackTo(kept) if kept < first => {
+        RequestedSettings::BackTo(kept) if kept < first => {
             format!("; this change ends the trial of {all}")
         }
-        WishedSettings::BackTo(kept) => format!(
+        RequestedSettings::BackTo(kept) => format!(
             "; this change ends the trial (the wait for `holdfast config confirm`) and confirms {}",
             named(kept)
         ),

@@ -128,6 +128,6 @@ pub(super) fn is_withdrawn_user(
     let settings = state.settings();
     (settings.has_withdrawals() || !users.is_empty())
         && user_of(record.state.as_bytes()).is_some_and(|user| {
-            users.contains(&user) || settings.has_withdrawn(&user, record.login_revision)
+            users.contains(&user) || settings.is_login_revoked(&user, record.login_revision)
         })
 }

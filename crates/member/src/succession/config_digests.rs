@@ -95,14 +95,14 @@ struct Sheet {
 
 /// The configuration digests of this member and of the other members.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Agreement {
+pub(crate) struct ConfigComparison {
     own: Sheet,
     others: BTreeMap<MemberId, Sheet>,
     /// The time at which each member was last sent this member's list entries.
     told: BTreeMap<MemberId, Nanos>,
 }
 
-impl Agreement {
+impl ConfigComparison {
     pub(crate) fn new(config: &MemberConfig) -> Self {
         Self { own: Sheet::of(config, None), ..Self::default() }
     }

@@ -139,7 +139,7 @@ impl Member {
     /// Returns whether no member is known to run a release that cannot read settlement entries.
     fn all_can_read_a_settlement(&self) -> bool {
         let members = self.replica.configuration().members();
-        let levels = members.into_iter().filter_map(|id| self.replica.told_by(id));
+        let levels = members.into_iter().filter_map(|id| self.replica.advertised_version(id));
         levels.into_iter().all(|(_, told)| told >= level::SETTLEMENT)
     }
 
@@ -158,7 +158,7 @@ impl Member {
                 self.offer(now);
             }
             Some(Phase::Settling { last: None, .. }) => self.propose_settlement(now),
-            Some(Phase::Offered) => self.mind_removal(now),
+            Some(Phase::Offered) => self.abort_if_successor_removed(now),
             _ => {}
         }
         if self.succession.handover.as_ref().is_some_and(|handover| handover.until <= now) {
@@ -168,7 +168,7 @@ impl Member {
 
     /// Aborts the switchover if the successor was removed from the cluster, because its answer
     /// would be ignored.
-    fn mind_removal(&mut self, now: Nanos) {
+    fn abort_if_successor_removed(&mut self, now: Nanos) {
         let to = self.succession.handover.as_ref().map(|handover| handover.to);
         if let Some(to) = to.filter(|to| !self.replica.configuration().contains(*to)) {
             self.resume(now, &format!("member {to} was removed from the cluster"));
@@ -472,7 +472,7 @@ impl Member {
     /// Completes or fails the switchover, depending on whether the new owner is the chosen
     /// successor.
     pub(crate) fn handover_owner_changed(&mut self, now: Nanos, owner: Owner) {
-        self.point_stragglers(now, owner);
+        self.relay_late_frames(now, owner);
         let workers = 0..self.config.workers();
         let Some(handover) = &mut self.succession.handover else { return };
         if owner.member == self.config.id {
@@ -495,7 +495,7 @@ impl Member {
     }
 
     /// Makes the workers relay late frames to the new owner for a limited time.
-    fn point_stragglers(&mut self, now: Nanos, owner: Owner) {
+    fn relay_late_frames(&mut self, now: Nanos, owner: Owner) {
         let Some(suspended) = self.succession.passing_on.filter(|_| owner.member != self.config.id)
         else {
             return;

@@ -49,7 +49,12 @@ impl RoundTrips {
 
 impl Member {
     /// Returns the round-trip time between two members, as measured by either.
-    pub(crate) fn apart_ns(&self, now: Nanos, one: MemberId, other: MemberId) -> Option<u64> {
+    pub(crate) fn round_trip_between_ns(
+        &self,
+        now: Nanos,
+        one: MemberId,
+        other: MemberId,
+    ) -> Option<u64> {
         let own = self.config.id;
         let measured = if one == own {
             self.succession.fellows.round_trip_ns(now, other)
@@ -72,7 +77,9 @@ impl Member {
     ) -> Option<String> {
         let configuration = self.replica.configuration();
         let limit_ns = self.config.timing.round_trip_ns_max();
-        let far_ns = |id| self.apart_ns(now, owner, id).filter(|ns| id != owner && *ns > limit_ns);
+        let far_ns = |id| {
+            self.round_trip_between_ns(now, owner, id).filter(|ns| id != owner && *ns > limit_ns)
+        };
         let helps = |id| (Some(id) != without && far_ns(id).is_none()).then_some(());
         if configuration.reached(helps).is_some() {
             return None;
@@ -89,17 +96,17 @@ impl Member {
     pub(crate) fn distance_advice(&self, now: Nanos) -> Option<String> {
         let limit_ns = self.config.timing.round_trip_ns_max();
         let voters = self.replica.configuration().voters.iter().copied();
-        let distance = |id| self.apart_ns(now, self.config.id, id).map(|ns| (ns, id));
+        let distance = |id| self.round_trip_between_ns(now, self.config.id, id).map(|ns| (ns, id));
         let (ns, id) = voters.filter_map(distance).filter(|(ns, _)| *ns > limit_ns).min()?;
         let (far, limit) = (milliseconds(ns), milliseconds(limit_ns));
         Some(format!(
-            "the round-trip time to member {id} is {far}, and the ownership lease allows at most {limit}: {NEARER}"
+            "the round-trip time to member {id} is {far}, and the ownership lease allows at most {limit}: {LATENCY_ADVICE}"
         ))
     }
 }
 
 /// The advice for members with too much latency between them.
-pub(crate) const NEARER: &str =
+pub(crate) const LATENCY_ADVICE: &str =
     "set a slower `timing` in [cluster] on every member, or reduce the latency between the members";
 
 fn milliseconds(ns: u64) -> String {

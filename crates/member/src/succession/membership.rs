@@ -167,7 +167,7 @@ impl Member {
         }
         self.event(MemberEvent::StorageFailed { reason: reason.clone() });
         self.succession.health.set_storage_failed();
-        let until = now.plus_ms(limits::STORAGE_FAREWELL_MS);
+        let until = now.plus_ms(limits::DISK_FAILURE_HANDOVER_MS);
         self.succession.storage_failure = Some(StorageFailure { reason, until });
     }
 

@@ -23,7 +23,7 @@ use crate::succession::health::report::{HealthReport, HealthWire};
 use crate::targets::placement::{ListRequest, Part, PartWire, RequestWire};
 use holdfast_cluster::{Incarnation, MemberId};
 use holdfast_crypto::SecretBytes;
-use holdfast_datapath::Stations;
+use holdfast_datapath::PortMacs;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use holdfast_replica::Lane;
 use prost::{Message as _, Oneof};
@@ -32,7 +32,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 /// The first byte of every message. The versions of the replica's envelope count up from 1.
-const FIRST_OCTET: u8 = b'H';
+const FIRST_BYTE: u8 = b'H';
 
 /// The maximum message size, which fits a configuration request as large as a log entry.
 const BYTES_MAX: usize = holdfast_cluster::limits::COMMAND_BYTES_MAX + 4_096;
@@ -44,7 +44,7 @@ const REASON_BYTES_MAX: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MemberMessage {
     /// The sender's status, sent to all members periodically and on every change.
-    Bulletin(Bulletin, Particulars),
+    Bulletin(Bulletin, StatusExtension),
     /// The sender stops on purpose. This is sent only to members whose status messages include a
     /// health report.
     Leaving,
@@ -125,7 +125,7 @@ pub(crate) struct Neighbour {
 
 /// The extended fields of a bulletin, which earlier releases neither send nor read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Particulars {
+pub(crate) struct StatusExtension {
     /// The bulletin's creation time, on the sender's clock.
     pub(crate) sent: Option<Nanos>,
     /// The usual round trip from the sender to each other member, in nanoseconds.
@@ -149,7 +149,7 @@ pub(crate) struct Bulletin {
     /// The sender's boot counter.
     pub(crate) incarnation: Incarnation,
     /// The MAC addresses of the sender's ports.
-    pub(crate) stations: Stations,
+    pub(crate) stations: PortMacs,
     /// The sender's health.
     pub(crate) fitness: Fitness,
 }
@@ -258,7 +258,7 @@ impl MemberMessage {
 
     /// Returns whether `bytes` are for [`Self::decode`] rather than for the replica.
     pub(crate) fn recognises(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&FIRST_OCTET)
+        bytes.first() == Some(&FIRST_BYTE)
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -309,7 +309,7 @@ impl MemberMessage {
                 })
             }
         };
-        let mut bytes = vec![FIRST_OCTET];
+        let mut bytes = vec![FIRST_BYTE];
         bytes.extend(MessageWire { body: Some(body) }.encode_to_vec());
         bytes
     }
@@ -317,12 +317,12 @@ impl MemberMessage {
     /// Decodes a message. Returns `None` if it is malformed or only a newer release knows its type.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&first, body) = bytes.split_first()?;
-        if first != FIRST_OCTET || body.len() > BYTES_MAX {
+        if first != FIRST_BYTE || body.len() > BYTES_MAX {
             return None;
         }
         Some(match MessageWire::decode(body).ok()?.body? {
             Body::Bulletin(wire) => {
-                Self::Bulletin(Bulletin::from_wire(&wire)?, Particulars::from_wire(&wire))
+                Self::Bulletin(Bulletin::from_wire(&wire)?, StatusExtension::from_wire(&wire))
             }
             Body::Leaving(()) => Self::Leaving,
             Body::Offer(OfferWire { number }) => Self::Offer { number },
@@ -359,7 +359,7 @@ impl MemberMessage {
 }
 
 impl Bulletin {
-    fn to_wire(self, particulars: &Particulars) -> BulletinWire {
+    fn to_wire(self, particulars: &StatusExtension) -> BulletinWire {
         BulletinWire {
             incarnation: self.incarnation.0,
             outside_mac: self.stations.outside.0.to_vec(),
@@ -400,7 +400,7 @@ impl Bulletin {
         faults.set(Fault::Silent(Side::Inside), wire.inside_mute);
         Some(Self {
             incarnation: Incarnation(wire.incarnation),
-            stations: Stations { outside: mac(&wire.outside_mac)?, inside: mac(&wire.inside_mac)? },
+            stations: PortMacs { outside: mac(&wire.outside_mac)?, inside: mac(&wire.inside_mac)? },
             fitness: Fitness {
                 outside_up: wire.outside_up,
                 inside_up: wire.inside_up,
@@ -439,7 +439,7 @@ impl Neighbour {
     }
 }
 
-impl Particulars {
+impl StatusExtension {
     fn from_wire(wire: &BulletinWire) -> Self {
         Self {
             sent: wire.sent_ns.map(Nanos),
@@ -651,10 +651,10 @@ mod tests {
     #[test]
     fn member_messages_round_trip_through_encoding() {
         let stations =
-            Stations { outside: MacAddr([2, 0, 0, 0, 0, 1]), inside: MacAddr([2, 0, 0, 0, 0, 2]) };
+            PortMacs { outside: MacAddr([2, 0, 0, 0, 0, 1]), inside: MacAddr([2, 0, 0, 0, 0, 2]) };
         let bulletin = Bulletin { incarnation: Incarnation(7), stations, fitness: FIT };
         let round_trips_ns = [(MemberId(2), 90_000), (MemberId(3), 30_000_000)].into();
-        let particulars = Particulars {
+        let particulars = StatusExtension {
             sent: Some(Nanos(77)),
             round_trips_ns,
             deaf: [false, true],
@@ -669,7 +669,7 @@ mod tests {
             unready_sas: 4_200,
         };
         for message in [
-            MemberMessage::Bulletin(bulletin, Particulars::default()),
+            MemberMessage::Bulletin(bulletin, StatusExtension::default()),
             MemberMessage::Bulletin(bulletin, particulars),
             MemberMessage::Echo { sent: Nanos(77), digests: [(2, 5), (3, u64::MAX)].into() },
             MemberMessage::Neighbours(vec![
@@ -704,11 +704,11 @@ mod tests {
 
     #[test]
     fn an_earlier_release_sees_a_member_with_any_fault_as_not_ready() {
-        let stations = Stations { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
+        let stations = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
         let mut fitness = FIT;
         fitness.faults.set(Fault::Disk, true);
         let bulletin = Bulletin { incarnation: Incarnation(7), stations, fitness };
-        let wire = bulletin.to_wire(&Particulars::default());
+        let wire = bulletin.to_wire(&StatusExtension::default());
         assert!(!wire.warm);
         assert_eq!(Bulletin::from_wire(&wire), Some(bulletin));
     }
@@ -716,7 +716,7 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_arbitrary_bytes_as_a_member_message_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let _message = MemberMessage::decode(&[&[FIRST_OCTET], bytes.as_slice()].concat());
+            let _message = MemberMessage::decode(&[&[FIRST_BYTE], bytes.as_slice()].concat());
         }
     }
 }

@@ -5,9 +5,9 @@ use crate::succession::health::fault::Fault;
 use crate::succession::health::reach::Answers;
 use crate::succession::health::report::HealthReport;
 use crate::succession::latency::RoundTrips;
-use crate::succession::messages::{Bulletin, Fitness, Particulars};
+use crate::succession::messages::{Bulletin, Fitness, StatusExtension};
 use holdfast_cluster::MemberId;
-use holdfast_datapath::Stations;
+use holdfast_datapath::PortMacs;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ impl Fellow {
 
 /// The other members, as they describe themselves.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Fellows {
+pub(crate) struct OtherMembers {
     known: BTreeMap<MemberId, Fellow>,
     round_trips: BTreeMap<MemberId, RoundTrips>,
     /// The round-trip times that each member reports to the others, in nanoseconds.
@@ -47,7 +47,7 @@ pub(crate) struct Fellows {
     echoing: BTreeSet<MemberId>,
 }
 
-impl Fellows {
+impl OtherMembers {
     /// Records a member's status message. Returns true if its MAC addresses are new.
     pub(crate) fn heard(&mut self, now: Nanos, from: MemberId, bulletin: Bulletin) -> bool {
         let before = self.known.get(&from).copied();
@@ -113,7 +113,7 @@ impl Fellows {
         &mut self,
         now: Nanos,
         from: MemberId,
-        particulars: Particulars,
+        particulars: StatusExtension,
     ) {
         self.told_round_trips.insert(from, particulars.round_trips_ns);
         if let (Some(mut report), Some(sent)) = (particulars.health, particulars.sent) {
@@ -211,12 +211,12 @@ impl Fellows {
     }
 
     /// Returns the MAC addresses of a member's ports.
-    pub(crate) fn stations(&self, member: MemberId) -> Option<Stations> {
+    pub(crate) fn stations(&self, member: MemberId) -> Option<PortMacs> {
         self.known.get(&member).map(|fellow| fellow.bulletin.stations)
     }
 
     /// Returns the MAC addresses of all other members' ports.
-    pub(crate) fn all_stations(&self) -> Vec<Stations> {
+    pub(crate) fn all_stations(&self) -> Vec<PortMacs> {
         self.known.values().map(|fellow| fellow.bulletin.stations).collect()
     }
 }
@@ -228,14 +228,14 @@ mod tests {
     use holdfast_packet::MacAddr;
 
     fn bulletin(boot: u64, fit: bool) -> Bulletin {
-        let stations = Stations { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
+        let stations = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
         let fitness = Fitness { outside_up: fit, ..Fitness::FIT };
         Bulletin { incarnation: Incarnation(boot), stations, fitness }
     }
 
     #[test]
     fn healthy_time_restarts_after_an_unhealthy_report_or_a_reboot() {
-        let mut fellows = Fellows::default();
+        let mut fellows = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
         assert!(fellows.heard(at(100), id, bulletin(1, true)));
         assert!(!fellows.heard(at(300), id, bulletin(1, true)));
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn stale_status_message_is_ignored_except_for_its_mac_addresses() {
-        let mut fellows = Fellows::default();
+        let mut fellows = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
         fellows.heard(at(100), id, bulletin(1, true));
         let late = at(101 + limits::BULLETIN_STALE_MS);

@@ -34,7 +34,7 @@ impl Member {
             let is_better = |id: &MemberId| {
                 let fitness = self.succession.fitness_of(now, *id);
                 let is_fit = fitness.is_some_and(|it| it.is_fit());
-                self.disables(now, *id).is_none()
+                self.unable_reason(now, *id).is_none()
                     && (is_fit || !fault.is_partial())
                     && !self.fault_followed_from(now, *id, fault, found)
             };
@@ -50,7 +50,7 @@ impl Member {
                 let fitness = self.succession.fitness_of(now, *id);
                 fitness.is_some_and(|it| {
                     it.is_fit() && it.covers(&self.own_fitness()) && it.is_verified(side)
-                }) && self.disables(now, *id).is_none()
+                }) && self.unable_reason(now, *id).is_none()
             };
             Some((
                 self.candidates(now).into_iter().find(is_better)?,

@@ -27,7 +27,7 @@ use std::net::{IpAddr, Ipv4Addr};
 /// The owner's announcement to a target. The shell sends it over a mutually authenticated,
 /// encrypted connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnerNotice {
+pub struct OwnerAnnouncement {
     /// The owner with its epoch.
     pub owner: Owner,
     /// The primary common address.
@@ -178,7 +178,7 @@ pub(crate) struct Change {
 
 /// A target's status for the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct TargetNews {
+pub(crate) struct TargetStatus {
     pub(crate) state: NoticeState,
     pub(crate) report: Option<TargetReport>,
     pub(crate) refused: u64,
@@ -335,7 +335,7 @@ impl Notices {
     }
 
     /// Returns a target's status for the operator.
-    pub(crate) fn news(&self, now: Nanos, target: TargetId) -> Option<TargetNews> {
+    pub(crate) fn news(&self, now: Nanos, target: TargetId) -> Option<TargetStatus> {
         let entry = self.entries.get(&target)?;
         let state = match (entry.notice, self.epoch) {
             (Notice::Pending(pending), _) if entry.joined || entry.marked => NoticeState::Pending {
@@ -350,7 +350,7 @@ impl Notices {
         let overdue = matches!(state, NoticeState::Pending { waiting_ms, .. }
             if waiting_ms >= limits::NOTICE_PATIENCE_MS);
         let report = entry.report.map(|(_, report)| report);
-        Some(TargetNews { state, report, refused: entry.refused, overdue, serves: entry.serves })
+        Some(TargetStatus { state, report, refused: entry.refused, overdue, serves: entry.serves })
     }
 }
 
@@ -487,7 +487,7 @@ impl Member {
         self.review_targets(now);
     }
 
-    fn notice(&self, owner: Owner, target: TargetId) -> OwnerNotice {
+    fn notice(&self, owner: Owner, target: TargetId) -> OwnerAnnouncement {
         let marked = self
             .config
             .targets()
@@ -495,7 +495,7 @@ impl Member {
             .any(|config| config.id == target && config.delivery == Delivery::Marked);
         let secret = self.replica.state().mark_secret().filter(|_| marked);
         let services = self.config.addresses().into_iter().flat_map(Addresses::services);
-        OwnerNotice {
+        OwnerAnnouncement {
             owner,
             common: self.address(Side::Outside),
             services: services.collect(),

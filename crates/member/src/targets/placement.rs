@@ -68,7 +68,7 @@ struct Look {
 
 /// A list that is being fetched from the owner.
 #[derive(Debug)]
-struct Coming {
+struct Fetch {
     number: u64,
     /// The part that was asked for last.
     part: u32,
@@ -94,7 +94,7 @@ pub(crate) struct Placements {
     unmet_until: Nanos,
     /// The number of scans so far.
     looks: u32,
-    coming: Option<Coming>,
+    coming: Option<Fetch>,
 }
 
 impl Default for Placements {
@@ -125,7 +125,7 @@ impl Placements {
     /// schedules its first scan.
     pub(crate) fn inherit(&mut self, now: Nanos) -> (&[(u64, u32)], Arc<Placement>) {
         (self.look, self.coming) = (None, None);
-        self.first_look = now.plus_ms(limits::FIRST_LOOK_MS);
+        self.first_look = now.plus_ms(limits::FIRST_FLOW_SCAN_MS);
         self.next_look = self.first_look;
         self.unmet_until = now.plus_secs(TCP_IDLE_S);
         (&self.list.weights, Arc::clone(&self.list.placement))
@@ -188,7 +188,7 @@ impl Member {
             placements.retention = retention;
             placements.table = Arc::clone(self.tables.maglev());
             placements.look = None;
-            let soon = now.plus_ms(limits::LOOK_PAUSE_MS).max(placements.first_look);
+            let soon = now.plus_ms(limits::FLOW_SCAN_DELAY_MS).max(placements.first_look);
             placements.next_look = placements.next_look.min(soon);
         }
         // An SA that changes workers leaves its flow entries behind, so its flows would be placed
@@ -304,9 +304,9 @@ impl Member {
             return;
         }
         let coming = self.targets.placements.coming.take().filter(|coming| coming.number == number);
-        let waits = |coming: &Coming| now.ms_since(coming.asked) < limits::LIST_PATIENCE_MS;
+        let waits = |coming: &Fetch| now.ms_since(coming.asked) < limits::LIST_PATIENCE_MS;
         let is_waiting = coming.as_ref().is_some_and(waits);
-        self.targets.placements.coming = Some(coming.unwrap_or_else(|| Coming::new(number, now)));
+        self.targets.placements.coming = Some(coming.unwrap_or_else(|| Fetch::new(number, now)));
         if !is_waiting {
             self.ask_for_part(now, from);
         }
@@ -328,7 +328,7 @@ impl Member {
 
     /// Handles a received part of the owner's list.
     pub(crate) fn on_placements(&mut self, now: Nanos, from: MemberId, part: Part) {
-        let expected = |coming: &Coming| {
+        let expected = |coming: &Fetch| {
             (coming.number, coming.part) == (part.number, part.part)
                 && (coming.part as usize) < limits::PLACEMENTS_MAX / limits::PLACEMENTS_PER_PART
         };
@@ -352,7 +352,7 @@ impl Member {
     }
 }
 
-impl Coming {
+impl Fetch {
     fn new(number: u64, now: Nanos) -> Self {
         Self { number, part: 0, asked: now, weights: Vec::new(), elsewhere: Vec::new() }
     }

@@ -292,13 +292,13 @@ impl Checks {
     }
 
     /// Returns whether a member may still believe in an expired lease after a VM pause.
-    pub(crate) fn is_mistaken(&self, at: Nanos, member: MemberId) -> bool {
+    pub(crate) fn has_stale_lease(&self, at: Nanos, member: MemberId) -> bool {
         self.woken.get(&member).is_some_and(|until| at < *until)
     }
 
     /// Checks the first part of invariant 1: at most one member holds a lease at any time.
     pub(crate) fn leases(&mut self, at: Nanos, mut holders: Vec<MemberId>) {
-        holders.retain(|member| !self.is_mistaken(at, *member));
+        holders.retain(|member| !self.has_stale_lease(at, *member));
         if holders.len() > 1 {
             self.report(Violation::TwoLeases { at, members: holders });
         }

@@ -4,7 +4,7 @@
 use super::impairment::Impairment;
 use super::lan::Attachment;
 use super::netem::{Network, Weather};
-use super::node::Life;
+use super::node::RunState;
 use super::world::{Event, World};
 use crate::{Input, Resources};
 use holdfast_cluster::MemberId;
@@ -29,7 +29,7 @@ pub enum DiskHealth {
 
 impl World {
     /// Sets a network's loss, duplication, corruption and jitter.
-    pub fn set_weather(&mut self, network: Network, weather: Weather) {
+    pub fn set_network_faults(&mut self, network: Network, weather: Weather) {
         self.weather.insert(network, weather);
     }
 
@@ -75,7 +75,7 @@ impl World {
     /// assumed not to jump.
     pub fn jump_clock(&mut self, id: MemberId, ms: u64) -> bool {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
-        let harmless = node.life() == Life::Dead || node.member().is_owner();
+        let harmless = node.life() == RunState::Dead || node.member().is_owner();
         if harmless {
             node.jump_clock(ms);
         }

@@ -1,7 +1,7 @@
 //! Simulated crash monitors, which report a dead process to the other members. Reports are usually
 //! immediate, but may be late, duplicated or lost.
 
-use super::node::Life;
+use super::node::RunState;
 use super::world::{Event, World};
 use holdfast_cluster::MemberId;
 
@@ -13,15 +13,15 @@ const LATE_US_MAX: u64 = 400_000;
 
 impl World {
     /// Notifies all other members immediately that the given process of member `dead` has died.
-    pub fn tell_of_death(&mut self, dead: MemberId, process: u64) {
+    pub fn report_crash(&mut self, dead: MemberId, process: u64) {
         let others: Vec<MemberId> = self.nodes.keys().copied().filter(|id| *id != dead).collect();
         others.into_iter().for_each(|to| self.schedule(0, Event::Died { dead, process, to }));
     }
 
     /// Schedules the crash monitor's reports for a member whose process is exiting now.
-    pub(super) fn mourn(&mut self, dead: MemberId) {
+    pub(super) fn schedule_crash_reports(&mut self, dead: MemberId) {
         let Some(node) = self.nodes.get(&dead) else { return };
-        if !self.setup.guardians || node.life() == Life::Dead {
+        if !self.setup.guardians || node.life() == RunState::Dead {
             return;
         }
         let process = node.member().process();

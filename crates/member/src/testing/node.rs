@@ -12,13 +12,13 @@ use super::radius::Directory;
 use super::random::Random;
 use super::world::Setup;
 use crate::{
-    Input, Member, MemberConfig, MemberError, MemberEvent, OperatorReply, Output, OwnerNotice,
-    ThreadSight, Traffic, WorkerWatch,
+    Input, Member, MemberConfig, MemberError, MemberEvent, OperatorReply, Output,
+    OwnerAnnouncement, ThreadState, Traffic, WorkerWatchdog,
 };
 use holdfast_cluster::{Command, MemberId, StateChange, TargetId};
 use holdfast_datapath::{
     COMMAND_RING, Counters, EVENT_RING, EventReceiver, HELD_PACKETS_MIN, Handoff, LeaseCell,
-    MemberAddresses, Metric, RingSender, Stations, TablesPublisher, Worker, WorkerCommand,
+    MemberAddresses, Metric, PortMacs, RingSender, TablesPublisher, Worker, WorkerCommand,
     WorkerLimits, WorkerParts, event_rings, ring, set_frame_packets,
 };
 use holdfast_eap::radius::Accounting;
@@ -53,7 +53,7 @@ const RESTING_WORKERS_MIN: usize = 16;
 
 /// The run state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Life {
+pub enum RunState {
     /// The controller and the workers run.
     Running,
     /// Only the workers run. The controller gets no CPU time.
@@ -67,7 +67,7 @@ pub enum Life {
 struct WorkerSlot {
     /// Whether the worker has stopped polling.
     stalled: bool,
-    watch: WorkerWatch,
+    watch: WorkerWatchdog,
     /// The stall state that was last reported to the member.
     told_stuck: bool,
     polled: Nanos,
@@ -87,7 +87,7 @@ impl WorkerSlot {
 
 /// The outputs of a node, for the simulation to process.
 #[derive(Debug, Default)]
-pub(crate) struct Wishes {
+pub(crate) struct NodeOutputs {
     pub(crate) messages: Vec<(MemberId, Lane, Vec<u8>)>,
     /// Numbers of batches to be synced.
     pub(crate) writes: Vec<u64>,
@@ -104,7 +104,7 @@ pub(crate) struct Wishes {
 /// A simulated machine that runs one member and its workers.
 pub struct Node {
     clock: Clock,
-    life: Life,
+    life: RunState,
     boots: u64,
     config: MemberConfig,
     member: Member,
@@ -132,7 +132,7 @@ pub struct Node {
     /// The inputs that the member has not processed yet.
     inbox: VecDeque<Input>,
     events: Vec<(Nanos, MemberEvent)>,
-    notices: Vec<(Nanos, TargetId, OwnerNotice)>,
+    notices: Vec<(Nanos, TargetId, OwnerAnnouncement)>,
     replies: BTreeMap<u64, OperatorReply>,
     directory: Directory,
     /// The accounting messages sent to the RADIUS server.
@@ -218,7 +218,7 @@ impl Node {
         boots: u64,
     ) -> Result<Self, MemberError> {
         let stations =
-            Stations { outside: member_mac(config.id, 0), inside: member_mac(config.id, 1) };
+            PortMacs { outside: member_mac(config.id, 0), inside: member_mac(config.id, 1) };
         let own_of = |first: Option<Ipv4Addr>| {
             first.map(|first| Ipv4Addr::from_bits(first.to_bits() + config.id.0 as u32))
         };
@@ -235,7 +235,7 @@ impl Node {
         member.offload_jobs();
         Ok(Self {
             clock,
-            life: Life::Running,
+            life: RunState::Running,
             boots,
             config,
             member_due: member.next_deadline(),
@@ -264,13 +264,13 @@ impl Node {
 
     /// Returns the node's run state.
     #[must_use]
-    pub fn life(&self) -> Life {
+    pub fn life(&self) -> RunState {
         self.life
     }
 
-    pub(crate) fn set_life(&mut self, life: Life) {
+    pub(crate) fn set_life(&mut self, life: RunState) {
         self.life = life;
-        if life == Life::Dead {
+        if life == RunState::Dead {
             self.inbox.clear();
         }
     }
@@ -282,7 +282,7 @@ impl Node {
             self.clock.stood_still(since, now);
         }
         self.paused = paused.then_some(now);
-        self.set_life(if paused { Life::Frozen } else { Life::Running });
+        self.set_life(if paused { RunState::Frozen } else { RunState::Running });
     }
 
     /// Returns whether the whole machine is paused.
@@ -310,7 +310,7 @@ impl Node {
 
     /// Returns the owner announcements that the member has sent to targets since its last boot.
     #[must_use]
-    pub fn notices(&self) -> &[(Nanos, TargetId, OwnerNotice)] {
+    pub fn notices(&self) -> &[(Nanos, TargetId, OwnerAnnouncement)] {
         &self.notices
     }
 
@@ -327,14 +327,14 @@ impl Node {
     /// Returns whether the workers hold a valid lease and may therefore send.
     #[must_use]
     pub fn has_lease(&self, now: Nanos) -> bool {
-        self.life != Life::Dead && self.lease.valid(self.clock.read(now))
+        self.life != RunState::Dead && self.lease.valid(self.clock.read(now))
     }
 
     /// Returns whether the Raft replica holds the leader lease, from which an owner's workers get
     /// their lease.
     pub(crate) fn leads(&self, now: Nanos) -> bool {
         let lease = self.member.replica.lease_until(self.clock.read(now));
-        self.life != Life::Dead && lease.is_some()
+        self.life != RunState::Dead && lease.is_some()
     }
 
     /// Returns whether the member has a recent health report from `other`.
@@ -344,7 +344,7 @@ impl Node {
 
     /// Returns the simulation time at which the node must run next.
     pub(crate) fn next_deadline(&self) -> Option<Nanos> {
-        if self.life != Life::Running {
+        if self.life != RunState::Running {
             return None;
         }
         let due = self.member_due.map(|local| self.clock.when(local));
@@ -377,11 +377,11 @@ impl Node {
 
     /// Returns whether the controller can take on work at `now`.
     fn is_free(&self, now: Nanos) -> bool {
-        self.life == Life::Running && self.controller.busy_until <= now
+        self.life == RunState::Running && self.controller.busy_until <= now
     }
 
     pub(crate) fn input(&mut self, input: Input) {
-        if self.life != Life::Dead {
+        if self.life != RunState::Dead {
             self.inbox.push_back(input);
         }
     }
@@ -393,7 +393,7 @@ impl Node {
     }
 
     /// Reports the workers' packet count to the member, as the daemon does periodically.
-    pub(crate) fn tell_traffic(&mut self) {
+    pub(crate) fn report_traffic(&mut self) {
         let done = |counters: &Arc<Counters>| {
             counters.metric(Metric::Opened).wrapping_add(counters.metric(Metric::Sealed))
         };
@@ -458,7 +458,7 @@ impl Node {
     pub(crate) fn deliver(&mut self, side: Side, frame: &[u8]) {
         // Without receive-side scaling everything arrives at the first worker.
         let nic = self.nic.as_ref().filter(|_| side == Side::Outside);
-        if self.life != Life::Dead
+        if self.life != RunState::Dead
             && let Some(slot) = self.workers.get_mut(nic.map_or(0, |nic| nic.queue_of(frame)))
         {
             slot.worker.port_mut(side).deliver(frame);
@@ -468,21 +468,21 @@ impl Node {
     /// Delivers a frame to the worker that the low bits of `queue` name.
     pub(crate) fn deliver_steered(&mut self, side: Side, queue: u32, frame: &[u8]) {
         let worker = queue as usize & self.workers.len().saturating_sub(1);
-        if let Some(slot) = self.workers.get_mut(worker).filter(|_| self.life != Life::Dead) {
+        if let Some(slot) = self.workers.get_mut(worker).filter(|_| self.life != RunState::Dead) {
             slot.worker.port_mut(side).deliver(frame);
         }
     }
 
     /// Runs everything that can run at `now` until it is idle.
-    pub(crate) fn run(&mut self, now: Nanos, wishes: &mut Wishes) {
+    pub(crate) fn run(&mut self, now: Nanos, wishes: &mut NodeOutputs) {
         let local = self.clock.read(now);
-        if self.life == Life::Running {
+        if self.life == RunState::Running {
             self.watch_workers(local);
         }
         for round in 0.. {
             assert!(round < ROUNDS_AT_ONE_MOMENT_MAX, "a node spins at {now:?}: {self:?}");
             let mut idle = true;
-            if self.life == Life::Running {
+            if self.life == RunState::Running {
                 while self.is_free(now)
                     && let Some(input) = self.inbox.pop_front()
                 {
@@ -499,7 +499,7 @@ impl Node {
                     self.take_events(now, wishes);
                 }
             }
-            if matches!(self.life, Life::Running | Life::ControllerStalled) {
+            if matches!(self.life, RunState::Running | RunState::ControllerStalled) {
                 idle &= !self.poll_workers(now, wishes);
             }
             if idle {
@@ -510,7 +510,7 @@ impl Node {
 
     /// Takes events from the workers' rings in rotation, until the rings are empty or the turn is
     /// over.
-    fn take_events(&mut self, now: Nanos, wishes: &mut Wishes) {
+    fn take_events(&mut self, now: Nanos, wishes: &mut NodeOutputs) {
         let mut empty_rings = 0;
         while let Some(ring) = self.next_ring
             && self.controller.busy_until < now.plus_us(EVENT_TURN_US)
@@ -531,7 +531,7 @@ impl Node {
         }
     }
 
-    fn carry_out(&mut self, now: Nanos, wishes: &mut Wishes) {
+    fn carry_out(&mut self, now: Nanos, wishes: &mut NodeOutputs) {
         while let Some(output) = self.member.poll_output() {
             match output {
                 Output::SendMember { to, lane, bytes } => {
@@ -581,7 +581,7 @@ impl Node {
                     self.events.push((now, event));
                 }
                 // Exiting after a disk failure is the expected behavior.
-                Output::Halt { .. } if self.disk_failed => self.set_life(Life::Dead),
+                Output::Halt { .. } if self.disk_failed => self.set_life(RunState::Dead),
                 Output::Halt { reason } => wishes.halted = Some(reason),
             }
         }
@@ -590,7 +590,7 @@ impl Node {
 
     /// Records the Child SA deletions in a batch. Any member may apply a logged entry, and at
     /// startup it does so without an event.
-    fn note_deletions(&self, batch: &WriteBatch, wishes: &mut Wishes) {
+    fn note_deletions(&self, batch: &WriteBatch, wishes: &mut NodeOutputs) {
         for entry in &batch.entries {
             let Ok(Command::Ike { changes, .. }) = Command::decode(&entry.data) else { continue };
             for change in changes {
@@ -620,7 +620,7 @@ impl Node {
     }
 
     /// Polls each worker once and returns whether there is more work.
-    fn poll_workers(&mut self, now: Nanos, wishes: &mut Wishes) -> bool {
+    fn poll_workers(&mut self, now: Nanos, wishes: &mut NodeOutputs) -> bool {
         let mut busy = false;
         let has_lease = self.has_lease(now);
         set_frame_packets(self.aggregation.packets);
@@ -645,7 +645,7 @@ impl Node {
             }
             while let Some(mut event) = slot.events.pop() {
                 self.aggregation.convert_event(&mut event, self.member.state());
-                busy |= self.life == Life::Running;
+                busy |= self.life == RunState::Running;
                 self.inbox.push_back(Input::Worker { worker: number, event });
             }
         }
@@ -660,7 +660,7 @@ impl Node {
             let polls = slot.worker.counters().metric(Metric::Polls);
             // In the simulation, a worker that does not poll is always stopped, never starved of
             // CPU.
-            let stopped = || Some(ThreadSight { runnable: false, cpu_ns: 0 });
+            let stopped = || Some(ThreadState { runnable: false, cpu_ns: 0 });
             let stalled = slot.watch.is_stuck(local, polls, stopped);
             if std::mem::replace(&mut slot.told_stuck, stalled) != stalled {
                 self.inbox.push_back(Input::WorkerStalled { worker, stalled });
@@ -695,7 +695,7 @@ fn start_workers(
         });
         WorkerSlot {
             stalled: false,
-            watch: WorkerWatch::new(config.timing),
+            watch: WorkerWatchdog::new(config.timing),
             told_stuck: false,
             polled: Nanos::ZERO,
             worker,

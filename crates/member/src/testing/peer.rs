@@ -346,7 +346,7 @@ impl Peer {
     }
 
     /// Switches to new source ports, which starts new flows.
-    pub fn hang_up(&mut self) {
+    pub fn new_flows(&mut self) {
         self.first_port = self.first_port.wrapping_add(PORTS);
     }
 
@@ -419,7 +419,7 @@ impl Peer {
 
     /// Makes the peer reconnect after `patience_ms` without a reply. `None` restores the default
     /// behavior.
-    pub fn set_patience(&mut self, patience_ms: Option<u64>) {
+    pub fn set_reconnect_timeout(&mut self, patience_ms: Option<u64>) {
         self.patience_ms = patience_ms;
     }
 
@@ -433,7 +433,7 @@ impl Peer {
 
     /// Sends a packet with `client` as its inner source address, even if that address belongs to
     /// another peer.
-    pub fn pretend(&mut self, now: Nanos, client: Ipv4Addr) {
+    pub fn send_as(&mut self, now: Nanos, client: Ipv4Addr) {
         self.request_as(now, client);
         self.run_ike();
     }

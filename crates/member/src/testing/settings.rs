@@ -15,7 +15,7 @@
 //!   refused.ID        if present, member ID rejects the configuration
 //! ```
 
-use super::{Life, World};
+use super::{RunState, World};
 use crate::{MemberConfig, SharedConfig, Traffic};
 use holdfast_cluster::{MemberId, Setting, SettingMap};
 use holdfast_datapath::{Spread, TunnelRules};
@@ -141,7 +141,7 @@ impl World {
         let Some(replica) = owner.map(|owner| &owner.member().replica) else { return Vec::new() };
         let mut members = replica.configuration().members();
         members.retain(|id| {
-            let runs = self.node(*id).is_some_and(|node| node.life() == Life::Running);
+            let runs = self.node(*id).is_some_and(|node| node.life() == RunState::Running);
             runs && !replica.is_witness(*id)
         });
         members.into_iter().collect()

@@ -15,7 +15,7 @@ use super::host::Target;
 use super::impairment::{Crossing, Impairment};
 use super::lan::{Attachment, Lan};
 use super::netem::{Fate, Network, Weather};
-use super::node::{Life, Node, Wishes};
+use super::node::{Node, NodeOutputs, RunState};
 use super::peer::Peer;
 use super::random::{Random, Trace};
 use crate::{Input, MemberConfig, MemberError, MemberEvent};
@@ -24,7 +24,7 @@ use holdfast_ike::TakeoverPolicy;
 use holdfast_packet::{Nanos, Side, ethernet};
 use holdfast_replica::{Lane, Recovered};
 use livelock::Spin;
-use setup::{COMMON, INSIDE, address_of, break_rules, member_config, peer_setup, targets};
+use setup::{COMMON, INSIDE, address_of, inject_mutation, member_config, peer_setup, targets};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of steps between two runs of the expensive checks.
@@ -34,7 +34,7 @@ const INSPECT_STEPS: u64 = 512;
 const HOUSEKEEPING_US: u64 = 1_000;
 
 /// The interval at which a member receives its workers' packet counts, as it does in the daemon.
-const FIGURES_MS: u64 = 100;
+const METRICS_MS: u64 = 100;
 
 #[derive(Debug)]
 pub(super) enum Event {
@@ -133,7 +133,7 @@ impl World {
     /// # Errors
     /// Returns a [`MemberError`] if the setup does not produce a valid configuration.
     pub fn storing(setup: Setup, stored: &Recovered, children: usize) -> Result<Self, MemberError> {
-        break_rules(&setup);
+        inject_mutation(&setup);
         let config = member_config(&setup);
         let mut world = Self {
             random: Random::new(setup.seed),
@@ -275,7 +275,7 @@ impl World {
     #[must_use]
     pub fn owner(&self) -> Option<MemberId> {
         let holders = self.holders();
-        let knows = holders.iter().find(|id| !self.checks.is_mistaken(self.now, **id));
+        let knows = holders.iter().find(|id| !self.checks.has_stale_lease(self.now, **id));
         knows.or(holders.first()).copied()
     }
 
@@ -367,7 +367,7 @@ impl World {
                     && self
                         .nodes
                         .get(&to)
-                        .is_some_and(|node| node.life() != Life::Dead && node.boots() == boots);
+                        .is_some_and(|node| node.life() != RunState::Dead && node.boots() == boots);
                 if delivered {
                     self.input(to, Input::MemberMessage { from, bytes });
                 }
@@ -396,8 +396,8 @@ impl World {
             Event::Broken { from, to } => self.break_connection(from, to),
             Event::Crowd => self.run_crowd(),
             Event::Housekeeping => {
-                if self.now.ms().is_multiple_of(FIGURES_MS) {
-                    self.nodes.values_mut().for_each(Node::tell_traffic);
+                if self.now.ms().is_multiple_of(METRICS_MS) {
+                    self.nodes.values_mut().for_each(Node::report_traffic);
                 }
                 let ids: Vec<MemberId> = self.nodes.keys().copied().collect();
                 ids.into_iter().for_each(|id| self.run_node(id));
@@ -441,7 +441,7 @@ impl World {
 
     fn run_node(&mut self, id: MemberId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        let mut wishes = Wishes::default();
+        let mut wishes = NodeOutputs::default();
         let told = node.events().len();
         node.run(self.now, &mut wishes);
         let boots = node.boots();
@@ -569,14 +569,14 @@ impl World {
     /// * No queue exceeds its limit.
     pub fn inspect(&mut self) {
         for (id, node) in &self.nodes {
-            if node.life() == Life::Dead {
+            if node.life() == RunState::Dead {
                 continue;
             }
             let state = node.member().state();
             if self.inspected.insert(*id, state.applied()) != Some(state.applied()) {
                 self.checks.state(*id, state.applied(), state.hash());
             }
-            if node.has_lease(self.now) && !self.checks.is_mistaken(self.now, *id) {
+            if node.has_lease(self.now) && !self.checks.has_stale_lease(self.now, *id) {
                 for spi in self.peers.iter().flat_map(Peer::acknowledged) {
                     self.checks.acknowledged(self.now, *id, spi, state.child(spi).is_some());
                 }
@@ -590,7 +590,7 @@ impl World {
     /// Returns whether a peer is waiting for an IKE response on an IKE SA that the owner has. Also
     /// returns true if there is no owner.
     #[must_use]
-    pub fn owes_an_answer(&self) -> bool {
+    pub fn has_pending_ike_request(&self) -> bool {
         let Some(owner) = self.owner().and_then(|id| self.nodes.get(&id)) else { return true };
         let state = owner.member().state();
         self.peers.iter().flat_map(Peer::waiting).any(|spi| state.ike_sa(spi).is_some())
@@ -599,7 +599,7 @@ impl World {
     /// Runs a final inspection and returns all invariant violations.
     pub fn verdict(&mut self) -> Vec<Violation> {
         self.inspect();
-        let running = self.nodes.iter().filter(|(_, node)| node.life() == Life::Running);
+        let running = self.nodes.iter().filter(|(_, node)| node.life() == RunState::Running);
         let states = running.map(|(id, node)| {
             let state = node.member().state();
             (*id, state.applied(), state.hash())

@@ -46,18 +46,18 @@ fn narrower_selector_wins_over_an_overlapping_subnet_also_after_failover() {
         all_answered(&mut world);
         for takes_over in [false, true] {
             if takes_over {
-                succeed_in_time(&mut world);
+                assert_fast_failover(&mut world);
                 world.run_for_ms(1_000);
                 all_answered(&mut world);
             }
             // The peer with the wide selector also cannot spoof the other peer's address, even with
             // repeated packets.
             let (now, before) = (world.now(), refused_sources(&world));
-            (0..3).for_each(|_| world.peers_mut()[1].pretend(now, FIRST));
+            (0..3).for_each(|_| world.peers_mut()[1].send_as(now, FIRST));
             world.run_for_ms(100);
             assert_eq!(refused_sources(&world) - before, 3, "{wide_is_first} {takes_over}");
         }
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 

@@ -29,7 +29,7 @@ fn until_both_stand(world: &mut World) {
 fn way(world: &mut World) -> usize {
     let calls = |world: &World| [0, 1].map(|peer| world.peers()[peer].calls());
     let before = calls(world);
-    world.target_calls(0, [10, 77, 0, 9].into());
+    world.send_from_target(0, [10, 77, 0, 9].into());
     world.run_for_ms(10);
     let after = calls(world);
     match [0, 1].map(|peer| after[peer] - before[peer]) {
@@ -64,7 +64,7 @@ fn preferred_tunnel_is_used_whenever_it_is_up() {
     world.set_peer_plugged(0, true);
     until_both_stand(&mut world);
     assert_eq!(way(&mut world), 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn choice_of_preferred_or_backup_tunnel_survives_failover() {
     assert_eq!(way(&mut world), 0);
     succeed(&mut world);
     assert_eq!(way(&mut world), 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// If all peers are silent, the fault is probably local, and deleting tunnels that may soon work

@@ -30,7 +30,7 @@ fn standby_with_link_but_no_probe_replies_is_not_ready_and_is_elected_last() {
         world.run_for_ms(1_000);
         let told = status(&mut world, THREE).cluster;
         assert_eq!(told.successors_ready, Some(1), "seed {seed}: it hears the owner");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -42,5 +42,5 @@ fn standbys_stay_ready_if_no_target_answers_the_owner_either() {
     world.run_for_ms(3_000);
     let first = owner(&world);
     assert_eq!(status(&mut world, first).cluster.successors_ready, Some(2));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

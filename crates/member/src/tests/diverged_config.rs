@@ -71,7 +71,7 @@ fn status_reports_missing_extra_and_diverged_settings_of_other_members() {
         world.run_for_ms(2_000);
     }
     assert_eq!(problems(&mut world, ONE), []);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Gives the first connection a second pre-shared key that consists of 16 times the byte `octet`.
@@ -141,7 +141,7 @@ fn member_with_a_diverged_common_address_takes_over_only_as_a_last_resort() {
         world.kill(THREE);
         world.restart(ONE, false).unwrap();
         world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 

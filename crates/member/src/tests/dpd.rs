@@ -22,7 +22,7 @@ fn dpd_is_skipped_while_esp_arrives_from_the_peer() {
     world.peers_mut()[0].set_traffic(now, None);
     world.run_for_ms(65_000);
     assert!(exchanges(&world) != before, "it is silent, and asked");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// The second peer asks for the inner address of the first one, which has sent packets and then

@@ -18,7 +18,7 @@ fn limits_met(world: &mut World, spi: u64) -> [bool; 2] {
     let common = world.node(owner(world)).unwrap().member().address(Side::Outside);
     let message = [spi.to_be_bytes(), spi.to_be_bytes(), [0; 8], [0; 8]].concat();
     let packet = frame::ike_packet(Ipv4Addr::new(203, 0, 113, 66), 500, common, 500, &message);
-    (0..1_500).for_each(|_| world.router_says(0, &packet));
+    (0..1_500).for_each(|_| world.send_from_router(0, &packet));
     world.run_for_ms(100);
     let after = drops(world);
     [after[0] > before[0], after[1] > before[1]]

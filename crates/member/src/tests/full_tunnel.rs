@@ -38,7 +38,7 @@ fn full_tunnel_clients_reach_service_inside_host_and_routed_host_across_failover
     for address in [HOST, BEYOND, SERVICE] {
         world.peers_mut().iter_mut().for_each(|peer| peer.call(address));
         let first = owner(&world);
-        succeed_in_time(&mut world);
+        assert_fast_failover(&mut world);
         call(&mut world, address, 5);
         for other in [SERVICE, HOST, BEYOND] {
             call(&mut world, other, 5);
@@ -46,5 +46,5 @@ fn full_tunnel_clients_reach_service_inside_host_and_routed_host_across_failover
         world.restart(first, false).unwrap();
         world.run_for_ms(7_000);
     }
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

@@ -55,7 +55,7 @@ fn lost_in_ten_handovers_of(mut world: World) -> u64 {
     assert_eq!(self::rekeys(&world), rekeys, "no renewal");
     assert!(metric(&world, Metric::Forwarded) > 0);
     assert_eq!(dropped(&world, DropReason::Ambiguous), 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
     lost
 }
 
@@ -94,7 +94,7 @@ fn fast_flow_stays_within_the_replay_horizon_in_a_handover_with_slow_disks() {
         world.run_for_ms(1_000);
         assert_eq!(lost(&world), before);
     }
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn replays_are_dropped_after_a_handover() {
         world.replay_everything();
         world.run_for_ms(100);
     }
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn rekey_at_any_stage_of_a_handover_completes_without_retransmission_or_loss() {
         assert!(matches!(reply, Some(OperatorReply::Done(_))), "{after_us} us: {reply:?}");
         assert_eq!(world.peers()[0].rekeys(), 1, "rekeyed without a repetition, {after_us} us");
         assert_eq!(unanswered(&mut world), before, "{after_us} us");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -174,7 +174,7 @@ fn assert_carried_on_by(world: &mut World, wanted: MemberId, rekeys_before: u64)
     assert_eq!(unanswered(world), before, "nothing is lost any more");
     assert_eq!(rekeys(world), rekeys_before);
     assert_eq!(dropped(world, DropReason::Ambiguous), 0);
-    assert_lawful(world);
+    assert_invariants(world);
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn traffic_resumes_without_a_rekey_if_the_successor_dies_during_a_handover() {
         let silence = world.peers()[0].longest_silence_ms(start, world.now());
         let reply = world.answer(before, question).expect("the operator is told");
         if matches!(reply, OperatorReply::Done(_)) {
-            assert_lawful(&mut world);
+            assert_invariants(&mut world);
             continue;
         }
         println!("{after_us} us: silent for {silence} ms, {}", refusal(&reply));
@@ -284,7 +284,7 @@ fn owner_death_during_a_handover_fails_over_without_nonce_reuse_or_replay() {
         assert!(world.peers()[0].first_answer_since(start).is_some(), "{after_us} us");
         world.restart(before, true).unwrap();
         world.run_for_ms(500);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -304,7 +304,7 @@ fn partitioning_the_successor_during_a_handover_never_causes_split_brain() {
         let start = world.now();
         world.run_for_ms(300);
         assert!(world.peers()[0].first_answer_since(start).is_some(), "{after_us} us");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -323,7 +323,7 @@ fn owner_suspended_during_a_handover_sends_nothing_without_a_lease() {
         let start = world.now();
         world.run_for_ms(300);
         assert!(world.peers()[0].first_answer_since(start).is_some(), "{after_us} us");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -340,7 +340,7 @@ fn handover_to_an_unhealthy_member_is_refused_with_the_reason() {
     let reply = hand_over(&mut world, None);
     assert!(matches!(reply, OperatorReply::Done(_)), "to the third: {reply:?}");
     assert_ne!(owner(&world), to);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -356,7 +356,7 @@ fn handover_to_a_restarted_member_is_refused_until_it_is_ready() {
     world.run_for_ms(1_500);
     let reply = hand_over(&mut world, Some(to));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -373,7 +373,7 @@ fn previous_owner_relays_late_frames_for_a_limited_time_without_encrypting() {
     let (lost, done) = (unanswered(&mut world), sealed(&world));
     // Simulate a neighbor that misses every announcement.
     for _ in 0..100 {
-        world.mislead_peers(before);
+        world.set_peers_arp_entry(before);
         world.run_for_ms(5);
     }
     let forwarded = metric(&world, Metric::Forwarded);
@@ -382,8 +382,8 @@ fn previous_owner_relays_late_frames_for_a_limited_time_without_encrypting() {
     assert_eq!(sealed(&world), done);
     world.run_for_ms(11_000);
     let later = metric(&world, Metric::Forwarded);
-    world.mislead_peers(before);
+    world.set_peers_arp_entry(before);
     world.run_for_ms(100);
     assert_eq!(metric(&world, Metric::Forwarded), later, "not for ever");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

@@ -52,14 +52,14 @@ fn assert_gives_way(world: &mut World, ms: u64, fault: Fault) {
         ["member 2", "member 3", "target", "no target"].iter().any(|it| what.starts_with(it))
     };
     assert!(!said.iter().any(blames_another), "{said:?}");
-    assert_lawful(world);
+    assert_invariants(world);
 }
 
 fn assert_stays(world: &mut World, ms: u64) {
     let start = world.now();
     world.run_for_ms(ms);
     assert_eq!((owner(world), moves(world, start)), (ONE, 0));
-    assert_lawful(world);
+    assert_invariants(world);
 }
 
 fn assert_all_healthy(world: &mut World) {
@@ -144,7 +144,7 @@ fn a_standby_with_a_dead_port_is_not_ready_and_does_not_take_over() {
         said(&mut world, THREE),
         ["member 2 is unhealthy: nothing answers its probes on the outside network"]
     );
-    succeed_in_time(&mut world);
+    assert_fast_failover(&mut world);
     assert_eq!(owner(&world), THREE);
 }
 
@@ -171,7 +171,8 @@ fn port_isolation_is_not_a_fault_even_if_all_members_lose_some_frames() {
     world.isolate_ports();
     assert_stays(&mut world, 2_000);
     assert_all_healthy(&mut world);
-    world.set_weather(Network::Inside, Weather { loss_per_mille: 150, ..Weather::default() });
+    world
+        .set_network_faults(Network::Inside, Weather { loss_per_mille: 150, ..Weather::default() });
     assert_stays(&mut world, 8_000);
 }
 
@@ -252,7 +253,7 @@ fn standby_without_probe_replies_is_eligible_but_a_verified_standby_is_preferred
         if is_planned {
             ask(&mut world, ONE, OperatorRequest::Handover { to: None });
         } else {
-            succeed_in_time(&mut world);
+            assert_fast_failover(&mut world);
         }
         assert_eq!(owner(&world), THREE);
     }
@@ -263,7 +264,7 @@ fn first_owner_without_probe_replies_hands_over_to_a_verified_member() {
     let mut world = world(Setup::default());
     world.impair(ONE, Network::Inside, Some(Impairment::DEAD));
     world.run_until(3_000, |world| world.owner() == Some(TWO)).expect("it moves");
-    assert_lawful(&mut connect(world));
+    assert_invariants(&mut connect(world));
 }
 
 #[test]
@@ -376,7 +377,7 @@ fn an_owner_is_replaced_when_health_checks_fail_there_and_pass_elsewhere() {
     let mut world = settled();
     let check = |world: &mut World, member, serves| {
         (1..=3).for_each(|id| {
-            world.target_says(member, TargetId(id), TargetEvent::Checked { serves })
+            world.target_event(member, TargetId(id), TargetEvent::Checked { serves })
         });
     };
     for serves in [true, false] {
@@ -395,7 +396,7 @@ fn an_owner_is_replaced_when_health_checks_fail_there_and_pass_elsewhere() {
 /// Reports the same check result to a member for each of these targets.
 fn report_checks(world: &mut World, member: MemberId, targets: &[u64], serves: bool) {
     for id in targets {
-        world.target_says(member, TargetId(*id), TargetEvent::Checked { serves });
+        world.target_event(member, TargetId(*id), TargetEvent::Checked { serves });
     }
 }
 

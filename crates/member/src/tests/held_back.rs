@@ -3,20 +3,20 @@
 
 use super::*;
 use crate::networks::tables::TablesKeeper;
-use holdfast_cluster::{ChildRecord, Command, LaterFields, State, StateChange};
+use holdfast_cluster::{ChildRecord, Command, State, StateChange, UnknownFields};
 use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::{Flow, FlowKey};
 use std::collections::BTreeSet;
 
 /// A test fixture with the policies and records of one peer.
-struct Desk {
+struct Fixture {
     tables: TablesKeeper,
     state: State,
     child: ChildRecord,
     owner: holdfast_cluster::Owner,
 }
 
-impl Desk {
+impl Fixture {
     fn new() -> Self {
         let world = connected(Setup::default());
         let member = world.node(owner(&world)).unwrap().member();
@@ -35,7 +35,7 @@ impl Desk {
     fn add(&mut self, spi: u32, replaces: Option<Spi>) -> Spi {
         let inbound_spi = Spi::new(spi).unwrap();
         let parameters = ChildSaParameters { inbound_spi, ..(*self.child.parameters).clone() };
-        let (ike, later) = (self.child.ike, LaterFields::NONE);
+        let (ike, later) = (self.child.ike, UnknownFields::NONE);
         let parameters = Box::new(parameters);
         self.change(StateChange::PutChildSa { ike, parameters, replaces, later });
         let child = self.state.child(inbound_spi).unwrap().clone();
@@ -63,7 +63,7 @@ impl Desk {
 
 #[test]
 fn sa_rekeyed_by_the_peer_is_used_for_sending_once_the_old_sa_is_deleted() {
-    let mut desk = Desk::new();
+    let mut desk = Fixture::new();
     let old = desk.child.parameters.inbound_spi;
     let made = desk.add(0x7000, Some(old));
     assert_eq!(desk.carries(), old);
@@ -75,7 +75,7 @@ fn sa_rekeyed_by_the_peer_is_used_for_sending_once_the_old_sa_is_deleted() {
 /// SA.
 #[test]
 fn after_simultaneous_rekeys_the_sa_confirmed_by_the_peers_response_is_used() {
-    let mut desk = Desk::new();
+    let mut desk = Fixture::new();
     let old = desk.child.parameters.inbound_spi;
     let made = desk.add(0x7000, Some(old));
     let answered = desk.add(0x8000, None);
@@ -88,7 +88,7 @@ fn after_simultaneous_rekeys_the_sa_confirmed_by_the_peers_response_is_used() {
 
 #[test]
 fn after_simultaneous_rekeys_the_sa_that_the_peer_sends_on_is_used() {
-    let mut desk = Desk::new();
+    let mut desk = Fixture::new();
     let old = desk.child.parameters.inbound_spi;
     let made = desk.add(0x7000, Some(old));
     desk.add(0x8000, None);

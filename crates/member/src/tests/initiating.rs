@@ -1,7 +1,7 @@
 //! Connections that the cluster initiates.
 
 use super::*;
-use crate::{DialReply, DialState, RefusedKind, SettingsWish, WishedSettings, limits};
+use crate::{DialReply, DialState, RefusedKind, RequestedSettings, SettingsRequest, limits};
 use holdfast_ike::Start;
 
 /// A timeout that covers the longest pause between two attempts and all retransmissions of an
@@ -37,7 +37,7 @@ fn assert_one_tunnel(world: &mut World) {
     let state = world.node(owner(world)).unwrap().member().state().clone();
     assert_eq!((state.ike_sas().len(), state.children().len()), (1, 1));
     assert_eq!(world.peers_mut()[0].ike_sas(), 1);
-    assert_lawful(world);
+    assert_invariants(world);
 }
 
 fn the_dial(world: &mut World, member: MemberId) -> DialReply {
@@ -104,7 +104,7 @@ fn failover_during_initiation_leaves_exactly_one_tunnel() {
         world.kill(first);
         takeover_done(&mut world, first);
         until_up(&mut world, REDIAL_PATIENCE_MS, None);
-        world.run_for_ms(limits::DOUBLE_MS);
+        world.run_for_ms(limits::DUPLICATE_IKE_SA_MS);
         println!("killed after {after_us} us");
         assert_one_tunnel(&mut world);
     }
@@ -132,7 +132,7 @@ fn new_owner_keeps_established_tunnels_and_initiates_only_deleted_ones() {
     world.run_for_ms(1_000);
     assert!(world.peers()[1].sending().is_some(), "the new owner dials");
     assert_eq!(begun(&world, second), 1);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn simultaneous_initiation_leaves_exactly_one_tunnel() {
         world.run_for_us(before_us);
         let now = world.now();
         world.peers_mut()[0].dial(now);
-        world.run_for_ms(2 * limits::DOUBLE_MS);
+        world.run_for_ms(2 * limits::DUPLICATE_IKE_SA_MS);
         println!("{before_us} us apart");
         assert_one_tunnel(&mut world);
     }
@@ -198,9 +198,9 @@ fn changing_the_start_mode_at_runtime_initiates_the_tunnel() {
     let member = owner(&world);
     assert_eq!(world.peers()[0].sending(), None);
     let text = "10.77.0.0/16 now".as_bytes().into();
-    let change = WishedSettings::Some(vec![("connection.site0".to_owned(), Some(text))]);
+    let change = RequestedSettings::Some(vec![("connection.site0".to_owned(), Some(text))]);
     let (note, confirm_within_s, is_plan) = (String::new(), 0, false);
-    let wish = SettingsWish { change, note, confirm_within_s, spares_users: false, is_plan };
+    let wish = SettingsRequest { change, note, confirm_within_s, spares_users: false, is_plan };
     let reply = ask(&mut world, member, OperatorRequest::ChangeSettings(Box::new(wish)));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     until_up(&mut world, PATIENCE_MS, None);
@@ -214,7 +214,7 @@ fn on_traffic_connection_is_initiated_only_by_a_packet_from_a_target() {
     assert_eq!(world.peers()[0].sending(), None);
     let calls = |world: &mut World| {
         for _ in 0..3 {
-            world.target_calls(0, [10, 77, 0, 10].into());
+            world.send_from_target(0, [10, 77, 0, 10].into());
             world.run_for_ms(1_000);
         }
     };
@@ -247,12 +247,12 @@ fn a_peer_with_a_child_sa_for_each_of_120_subnets_keeps_them_through_a_takeover(
     world.run_for_ms(PATIENCE_MS);
     assert_eq!(counts(&world), (1, usize::from(SUBNETS)));
     for subnet in 0..SUBNETS {
-        world.target_calls(usize::from(subnet % 3), [10, 77, subnet, 9].into());
+        world.send_from_target(usize::from(subnet % 3), [10, 77, subnet, 9].into());
     }
     world.run_for_ms(100);
     let peer = &world.peers()[0];
     assert_eq!((peer.refused().len(), peer.calls()), (0, u64::from(SUBNETS)), "{peer:?}");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Runs with a peer that initiates whenever it has fewer than two IKE SAs. Returns how many IKE SAs

@@ -16,7 +16,7 @@ fn partitioned_owner_stops_sending_before_its_successor_starts() {
         world.run_for_ms(500);
         world.heal();
         world.run_for_ms(2_000);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -33,7 +33,7 @@ fn suspended_owner_sends_nothing_without_a_lease_after_resuming() {
         let start = world.now();
         world.run_for_ms(200);
         assert!(world.peers()[0].first_answer_since(start).is_some(), "frozen for {frozen_ms} ms");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -48,7 +48,7 @@ fn workers_stop_sending_when_their_controller_stalls() {
     world.run_for_ms(300);
     world.stall_controller(stalled, false);
     world.run_for_ms(1_000);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn one_way_partitions_never_cause_split_brain() {
         let start = world.now();
         world.run_for_ms(300);
         assert!(world.peers()[0].first_answer_since(start).is_some(), "seed {seed}: it recovers");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -106,7 +106,7 @@ fn random_faults_violate_no_invariant() {
             world.run_for_ms(random.below(100));
         }
         world.run_for_ms(3_000);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -127,7 +127,7 @@ fn replays_are_dropped_before_and_after_failover() {
     }
     world.run_for_ms(100);
     assert_eq!(world.peers()[0].rekeys(), 0, "strict waits");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn ike_response_is_not_sent_unless_it_is_committed() {
         let start = world.now();
         world.run_for_ms(100);
         assert!(world.peers()[0].first_answer_since(start).is_some(), "the successor answers");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -162,6 +162,6 @@ fn a_port_without_link_moves_the_ownership() {
         assert!(ms <= 20, "{} port: outage {ms} ms", side.name());
         world.run_for_ms(500);
         assert_ne!(world.owner(), Some(before));
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }

@@ -14,7 +14,7 @@ fn inner_ipv6_requests_are_load_balanced_and_answered() {
     let (requests, answers) = (world.peers()[0].requests(), world.peers()[0].answers());
     assert!(requests > 900 && answers + 5 >= requests, "{answers} of {requests} answered");
     assert!(world.targets().iter().all(|target| target.received() > 0));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -24,12 +24,12 @@ fn inner_ipv6_traffic_survives_failover() {
     world.peers_mut()[0].set_traffic(now, Some(300));
     world.run_for_ms(1_000);
     let sa = world.peers()[0].sending();
-    succeed_in_time(&mut world);
+    assert_fast_failover(&mut world);
     // If the peer's packets hit the end of the ambiguous zone, there is one rekey. Otherwise the SA
     // stays the same.
     let (rekeys, sending) = (world.peers()[0].rekeys(), world.peers()[0].sending());
     assert!(rekeys <= 1 && (rekeys == 0) == (sending == sa), "{rekeys} rekeys");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -51,5 +51,5 @@ fn handover_loses_no_inner_ipv6_packet() {
     world.run_for_ms(500);
     assert_eq!(owner(&world), to);
     assert_eq!(lost(&mut world), lost_before);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

@@ -51,7 +51,7 @@ fn standby_too_distant_to_keep_a_lease_is_not_ready_and_status_says_why() {
     world.mend(TWO, WITNESS);
     world.mend(WITNESS, TWO);
     world.run_until(PATIENCE_MS, |world| world.owner() == Some(TWO)).expect("an owner");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn handover_to_a_member_with_excessive_round_trip_time_is_refused() {
     let moved = ask(&mut world, first, OperatorRequest::Handover { to: None });
     assert!(matches!(moved, OperatorReply::Done(_)), "{moved:?}");
     assert_eq!(owner(&world), near);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn successor_keeps_its_lease_up_to_the_documented_round_trip_time() {
                 world.kill(ONE);
                 world.run_until(PATIENCE_MS, |world| world.owner() == Some(TWO)).expect("an owner");
                 world.run_for_ms(5_000);
-                assert_lawful(&mut world);
+                assert_invariants(&mut world);
                 count(&world, |event| matches!(event, MemberEvent::LeaseLost))
             });
             println!("{timing:?}, seed {seed}: leases lost {lost:?}");

@@ -60,7 +60,7 @@ fn losses(world: &mut World, scenario: impl FnOnce(&mut World)) -> Losses {
     lost.remove(DropReason::NotOwner.name());
     lost.insert("unanswered", world.peers()[0].unanswered_since(start));
     lost.retain(|_, count| *count > 0);
-    assert_lawful(world);
+    assert_invariants(world);
     lost
 }
 
@@ -145,7 +145,7 @@ fn the_outage_after_a_crash_under_load_stays_short() {
         let (first, killed) = (owner(&world), world.now());
         world.kill(first);
         world.run_for_ms(120);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
         world.peers()[0].longest_silence_ms(killed, world.now())
     };
     let longest = |sync_us| [100, 108, 116].map(|ms| outage_ms(sync_us, ms)).into_iter().max();

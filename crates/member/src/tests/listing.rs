@@ -18,7 +18,7 @@ fn answer(member: &mut Member, request: OperatorRequest) -> OperatorReply {
 
 /// Returns two members that each lack a different third of the SAs. Querying them alternately
 /// simulates one member whose SAs change between pages.
-fn restless() -> [Member; 2] {
+fn members_with_different_sas() -> [Member; 2] {
     [0, 1].map(|lacking| scale::member_of((0..SAS).filter(move |number| number % 3 != lacking)))
 }
 
@@ -30,7 +30,7 @@ fn assert_steady_ones_are_there_once(listed: impl Iterator<Item = u32>) {
 
 #[test]
 fn sa_list_shows_stable_sas_once_although_others_change_between_pages() {
-    let mut members = restless();
+    let mut members = members_with_different_sas();
     let (mut ike_sas, mut child_sas, mut next) = (Vec::new(), Vec::new(), Some(SaQuery::ALL));
     for turn in 0.. {
         let Some(query) = next else { break };
@@ -48,7 +48,7 @@ fn sa_list_shows_stable_sas_once_although_others_change_between_pages() {
 
 #[test]
 fn store_list_shows_stable_records_once_although_others_change_between_pages() {
-    let mut members = restless();
+    let mut members = members_with_different_sas();
     let (mut listed, mut next) = (Vec::new(), Some(SaQuery::ALL));
     for turn in 0.. {
         let Some(query) = next else { break };
@@ -117,5 +117,5 @@ fn flow_list_shows_each_flow_once_and_can_start_at_any_worker() {
     assert!(!of_second.is_empty() && of_second.len() < all.len(), "{all:?}");
     let from_second = FlowQuery { worker: 1, ..FlowQuery::ALL };
     assert_eq!(connections(&mut world, from_second), of_second);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

@@ -23,7 +23,7 @@ fn arriving(login: Login, seed: u64, persists: bool) -> World {
 fn messages(login: Login) -> u64 {
     let mut world = arriving(login, 1, false);
     world.run_until(PATIENCE_MS, |world| world.peers()[0].is_connected()).expect("a tunnel");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
     world.peers()[0].ike_messages()
 }
 
@@ -39,7 +39,7 @@ fn interrupt(login: Login, after: u64, persists: bool) {
     world
         .run_until(PATIENCE_MS, |world| world.peers()[0].was_answered_since(killed))
         .expect("a tunnel through the successor");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -86,6 +86,6 @@ fn a_client_that_refuses_rekeys_keeps_its_sa_through_a_takeover() {
         world.run_for_ms(2_000);
         assert_ne!(world.peers()[0].sending(), before, "its own rekey");
         assert!(world.peers()[0].was_answered_since(now));
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }

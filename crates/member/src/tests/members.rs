@@ -1,7 +1,7 @@
 //! Membership changes and disk failures while a peer sends traffic.
 
-use super::{ask, assert_lawful, connected, owner, seeds, takeover_ms};
-use crate::testing::{Life, Setup};
+use super::{ask, assert_invariants, connected, owner, seeds, takeover_ms};
+use crate::testing::{RunState, Setup};
 use crate::{MemberEvent, OperatorReply, OperatorRequest, RefusedKind};
 use holdfast_cluster::{MemberId, MemberRecord, level};
 
@@ -20,12 +20,12 @@ fn owner_with_a_failed_disk_hands_over_logs_the_reason_and_exits() {
         assert!(took_ms <= 25, "seed {seed}: {took_ms} ms");
         world.run_for_ms(1_500);
         let node = world.node(before).unwrap();
-        assert_eq!(node.life(), Life::Dead, "seed {seed}: it ends");
+        assert_eq!(node.life(), RunState::Dead, "seed {seed}: it ends");
         let told = node.events().iter().any(|(_, event)| {
             matches!(event, MemberEvent::StorageFailed { reason } if reason.contains("no space"))
         });
         assert!(told, "seed {seed}");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -38,10 +38,10 @@ fn follower_with_a_failed_disk_exits_without_affecting_traffic() {
         let start = world.now();
         world.fail_disk(follower);
         world.run_for_ms(500);
-        assert_eq!(world.node(follower).unwrap().life(), Life::Dead);
+        assert_eq!(world.node(follower).unwrap().life(), RunState::Dead);
         assert_eq!(owner(&world), before, "seed {seed}");
         assert!(world.peers()[0].first_answer_since(start).is_some(), "seed {seed}");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -53,8 +53,8 @@ fn owner_with_a_failed_disk_exits_even_without_a_successor() {
     world.fail_disk(before);
     world.run_for_ms(1_500);
     assert_eq!(world.owner(), None);
-    assert_eq!(world.node(before).unwrap().life(), Life::Dead);
-    assert_lawful(&mut world);
+    assert_eq!(world.node(before).unwrap().life(), RunState::Dead);
+    assert_invariants(&mut world);
 }
 
 fn change(add: Option<u64>, remove: Option<u64>) -> OperatorRequest {
@@ -118,7 +118,7 @@ fn manual_upgrade_raises_the_feature_level_only_on_finalize() {
     };
     assert!(done.text.contains("is now at feature level"), "{}", done.text);
     assert_eq!(level(&mut world), (level::LEVEL, None));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -192,6 +192,6 @@ fn forced_quorum_drops_all_sas_and_reuses_no_sequence_number() {
         assert_eq!(state.membership().generation(), 1);
         // The peer keeps using its SA for a while and gets no replies.
         world.run_for_ms(500);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }

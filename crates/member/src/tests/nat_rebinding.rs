@@ -33,9 +33,9 @@ fn nat_port_change_is_followed_by_the_owner_and_survives_failover() {
         assert_eq!(followed(&world), 1);
         world.run_for_ms(1_000);
         assert_eq!(world.peers()[0].rekeys(), 0, "the same SA goes on there");
-        succeed_in_time(&mut world);
+        assert_fast_failover(&mut world);
         assert_eq!(followed(&world), 1, "the successor knew");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -48,5 +48,5 @@ fn nat_port_change_during_failover_is_followed_by_the_successor() {
     let ms = answered_ms(&mut world);
     assert!(ms <= 2_000, "after {ms} ms");
     assert_eq!(followed(&world), 1);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

@@ -34,7 +34,7 @@ fn members_do_not_trigger_a_targets_address_conflict_detection() {
         for member in [1, 2, 3].map(MemberId) {
             assert!(status(&mut world, member).targets.iter().all(|target| target.up), "{member}");
         }
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -57,8 +57,8 @@ fn standby_learns_target_states_from_the_owner_and_forwards_at_once_on_failover(
     world.restart(standby, false).unwrap();
     world.run_for_ms(100);
     assert_eq!(up(&mut world), [true; 3]);
-    succeed_in_time(&mut world);
-    assert_lawful(&mut world);
+    assert_fast_failover(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Returns the MAC address that the owner uses for the first target.
@@ -99,7 +99,7 @@ fn a_target_keeps_its_traffic_beside_an_arp_proxy_and_the_conflict_is_reported()
         assert_eq!(count(&world, |it| matches!(it, MemberEvent::AddressConflict(_))), owners);
         assert_eq!((mac_in_use(&mut world), moves(&world)), (own, 0));
         if owners == 1 {
-            succeed_in_time(&mut world);
+            assert_fast_failover(&mut world);
         }
     }
 
@@ -114,7 +114,7 @@ fn a_target_keeps_its_traffic_beside_an_arp_proxy_and_the_conflict_is_reported()
     world.target_mut(0).unwrap().proxy = None;
     world.run_for_ms(crate::limits::CONFLICT_MS);
     assert_eq!(conflicts(&mut world), [""; 0]);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -124,6 +124,6 @@ fn a_target_with_a_new_mac_address_is_followed_without_a_conflict() {
     world.run_for_ms(1_200);
     assert_eq!((mac_in_use(&mut world), conflicts(&mut world)), (OTHER, vec![]));
     assert_eq!(count(&world, |it| matches!(it, MemberEvent::TargetDown { .. })), 0);
-    succeed_in_time(&mut world);
+    assert_fast_failover(&mut world);
     assert_eq!(mac_in_use(&mut world), OTHER);
 }

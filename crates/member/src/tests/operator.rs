@@ -18,7 +18,7 @@ fn handover_interrupts_traffic_for_at_most_20_ms() {
     let silence = world.peers()[0].longest_silence_ms(start, world.now());
     println!("silent for {silence} ms");
     assert!(silence <= 20, "silent for {silence} ms");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn a_handover_back_and_forth_keeps_the_tunnel() {
         assert_ne!(owner(&world), before);
     }
     world.run_for_ms(300);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn handover_to_a_dead_member_or_requested_on_a_standby_is_refused() {
     let reply = ask(&mut world, others[1], OperatorRequest::Handover { to: None });
     let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
     assert_eq!(refused.kind, RefusedKind::NotOwner { owner: Some(before) });
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_handover_that_fails_leaves_an_owner() {
     let start = world.now();
     world.run_for_ms(500);
     assert!(world.peers()[0].first_answer_since(start).is_some());
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn drained_target_gets_no_new_flows_after_failover() {
     let OperatorReply::Refused(refused) = ask(&mut world, second, request) else { panic!() };
     assert_eq!(refused.kind, RefusedKind::Usage);
     assert!(refused.next_action.contains("t1, t2"), "{}", refused.next_action);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn status_reports_the_owner_readiness_and_next_actions() {
     assert_eq!(status.problems.len(), 2, "{:?}", status.problems);
     assert!(status.problems.iter().all(|problem| !problem.next_action.is_empty()));
     assert!(!status.child_sas[0].takeover.ready, "two members would be one after a failure");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -164,5 +164,5 @@ fn flows_and_sas_can_be_listed() {
     let traffic = list.child_sas[0].traffic.unwrap();
     assert!(traffic.inbound_packets > 100 && traffic.outbound_packets > 100, "{traffic:?}");
     assert_eq!(traffic.inbound_refused.total(), 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

@@ -22,11 +22,11 @@ fn ipv6_tunnel_survives_failover() {
     for (ipv6, transport) in [(false, false), (true, false), (true, true)] {
         let mut world = served(Setup { ipv6, transport, ..setup() });
         let sa = world.peers()[0].sending();
-        succeed_in_time(&mut world);
+        assert_fast_failover(&mut world);
         let (rekeys, sending) = (world.peers()[0].rekeys(), world.peers()[0].sending());
         assert!(rekeys <= 1 && (rekeys == 0) == (sending == sa), "{rekeys} rekeys");
         assert!(world.peers()[0].refused().is_empty(), "{:?}", world.peers()[0].refused());
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -44,7 +44,7 @@ fn icmpv6_packet_too_big_sets_the_path_mtu() {
     let header = ipv6::Repr::new(common, peer, ipv4::PROTOCOL_ESP, 0);
     let esp = frame::ipv6_packet(&header, &parameters.outbound_spi.get().to_be_bytes());
     let report = icmpv6::Repr::PacketTooBig { mtu: 1_300, packet: &esp };
-    world.router_says(0, &frame::icmpv6_packet(peer, common, &report));
+    world.send_from_router(0, &frame::icmpv6_packet(peer, common, &report));
     world.run_for_ms(100);
     let member = world.node(owner).expect("it runs").member();
     assert_eq!(member.networks.path_mtus().get(&parameters.remote), Some(&1_300));
@@ -70,7 +70,7 @@ fn transport_mode_falls_back_to_tunnel_mode_until_every_member_was_seen() {
     world.run_for_ms(500);
     let mut world = connect(world);
     assert_eq!(modes(&world), [Mode::Transport { checksum_change: 0 }]);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]

@@ -36,11 +36,11 @@ fn path_mtu_is_learned_only_from_icmp_that_quotes_our_esp_and_later_expires() {
         report(ROUTER, peer, spi, 1400),
         report(common, peer, spi, limits::PATH_MTU_MIN - 1),
     ] {
-        world.router_says(0, &forged);
+        world.send_from_router(0, &forged);
         world.run_for_ms(50);
     }
     assert_eq!(narrow(&world), 0);
-    world.router_says(0, &report(common, peer, spi, 1400));
+    world.send_from_router(0, &report(common, peer, spi, 1400));
     world.run_for_ms(50);
     assert_eq!(paths(&world), std::collections::BTreeMap::from([(peer.into(), 1400)]));
     // No traffic is needed while the entry expires.
@@ -49,5 +49,5 @@ fn path_mtu_is_learned_only_from_icmp_that_quotes_our_esp_and_later_expires() {
     world.run_for_ms(limits::PATH_MEMORY_MS);
     assert!(paths(&world).is_empty());
     assert_eq!(narrow(&world), 1);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

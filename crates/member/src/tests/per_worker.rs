@@ -40,7 +40,7 @@ fn worker_encrypts_with_its_own_sa_before_and_after_failover() {
         takeover_ms(&mut world, first);
         world.run_for_ms(500);
         assert_first_alone_seals(&mut world);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 

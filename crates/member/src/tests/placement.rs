@@ -1,8 +1,8 @@
 //! Flow affinity: a flow stays on the same target for its lifetime.
 
 use super::*;
-use crate::testing::Life;
-use crate::{FlowQuery, SettingsWish, TargetEvent, TargetReport, WishedSettings};
+use crate::testing::RunState;
+use crate::{FlowQuery, RequestedSettings, SettingsRequest, TargetEvent, TargetReport};
 use holdfast_cluster::{TargetId, level};
 use holdfast_datapath::Spread;
 use holdfast_ike::testing::certificates::UNIX_S;
@@ -60,7 +60,7 @@ fn flows_stay_on_a_briefly_down_target_and_new_flows_avoid_it() {
     switch(&mut world, 0, false);
     world.run_for_ms(5_000);
     assert_eq!(placement(&mut world), before, "a pause moves nothing");
-    world.peers_mut()[1].hang_up();
+    world.peers_mut()[1].new_flows();
     world.run_for_ms(ALL_PORTS_MS);
     let during = placement(&mut world);
     let new: BTreeMap<_, _> =
@@ -72,7 +72,7 @@ fn flows_stay_on_a_briefly_down_target_and_new_flows_avoid_it() {
     world.run_for_ms(5_000);
     assert_eq!(placement(&mut world), during, "nor does its end");
     assert!(world.targets()[0].received() > received);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -115,16 +115,16 @@ fn failover_moves_no_flow_after_the_set_of_targets_changed() {
     // The second failover also moves nothing, although the successor learned the placement
     // second-hand.
     let dead: Vec<MemberId> =
-        world.nodes().filter(|(_, node)| node.life() == Life::Dead).map(|(id, _)| id).collect();
+        world.nodes().filter(|(_, node)| node.life() == RunState::Dead).map(|(id, _)| id).collect();
     dead.into_iter().for_each(|id| world.restart(id, false).unwrap());
     world.run_for_ms(5_000);
     take_over(&mut world);
     assert_eq!(placement(&mut world), before);
 
-    world.peers_mut()[0].hang_up();
+    world.peers_mut()[0].new_flows();
     world.run_for_ms(ALL_PORTS_MS);
     assert!(of_target(&placement(&mut world), "t1") > 0, "new ones go to it");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// The successor sends ARP requests for the targets as soon as it owns, and they reply one after
@@ -156,13 +156,13 @@ fn failover_moves_no_flow_of_a_draining_or_unresponsive_target() {
     world.run_for_ms(5_000);
     take_over(&mut world);
     assert_eq!(placement(&mut world), before);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Reports the result of a target's health check to every member.
 fn set_check(world: &mut World, target: u64, serves: bool) {
     for member in [1, 2, 3].map(MemberId) {
-        world.target_says(member, TargetId(target), TargetEvent::Checked { serves });
+        world.target_event(member, TargetId(target), TargetEvent::Checked { serves });
     }
 }
 
@@ -173,13 +173,13 @@ fn udp_flows_leave_a_target_whose_service_is_down_and_do_not_come_back() {
     // The check reports t1 as down, and holdfast-target reports t2. Only the owner gets these
     // reports, as if the standbys had just started.
     let first = owner(&world);
-    world.target_says(first, TargetId(1), TargetEvent::Checked { serves: false });
+    world.target_event(first, TargetId(1), TargetEvent::Checked { serves: false });
     for second in 0..33 {
         if second == 29 {
             assert_eq!(placement(&mut world), before, "the grace period is not over");
         }
         let sick = TargetReport { healthy: false, ..TargetReport::default() };
-        world.target_says(first, TargetId(2), TargetEvent::Report(sick));
+        world.target_event(first, TargetId(2), TargetEvent::Report(sick));
         world.run_for_ms(1_000);
     }
     let after = placement(&mut world);
@@ -192,7 +192,7 @@ fn udp_flows_leave_a_target_whose_service_is_down_and_do_not_come_back() {
     set_check(&mut world, 1, true);
     world.run_for_ms(ALL_PORTS_MS);
     assert_eq!(placement(&mut world), after);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -238,16 +238,16 @@ fn flows_leave_a_draining_target_at_the_deadline_also_under_another_owner() {
     let after = placement(&mut world);
     assert_eq!((of_target(&after, "t2"), left_s(&mut world)), (0, Some(0)));
     assert!(before.iter().all(|(client, target)| target == "t2" || after[client] == *target));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 fn switch_fail_open_on(world: &mut World) -> OperatorReply {
     world.run_until(PATIENCE_MS, |world| world.revision() == Some(1)).expect("a revision");
     let change =
-        WishedSettings::Some(vec![("tunnel.fail_open".to_owned(), Some(b"on"[..].into()))]);
+        RequestedSettings::Some(vec![("tunnel.fail_open".to_owned(), Some(b"on"[..].into()))]);
     let note = String::new();
     let wish =
-        SettingsWish { change, note, confirm_within_s: 0, spares_users: false, is_plan: false };
+        SettingsRequest { change, note, confirm_within_s: 0, spares_users: false, is_plan: false };
     let owner = owner(world);
     ask(world, owner, OperatorRequest::ChangeSettings(Box::new(wish)))
 }
@@ -272,7 +272,7 @@ fn fail_open_sends_new_flows_to_all_undrained_targets_while_every_check_fails() 
     let open_flows = |world: &mut World| {
         world.run_for_ms(100);
         let known = placement(world);
-        world.peers_mut()[0].hang_up();
+        world.peers_mut()[0].new_flows();
         world.run_for_ms(ALL_PORTS_MS);
         let new = placement(world).into_iter().filter(|(client, _)| !known.contains_key(client));
         let targets: BTreeSet<String> = new.map(|(_, target)| target).collect();
@@ -323,7 +323,7 @@ fn targets_by_site(world: &mut World, hosts: Range<u8>) -> Vec<BTreeSet<String>>
     for host in hosts.clone() {
         let now = world.now();
         for (site, peer) in (0..).zip(world.peers_mut()).skip(1) {
-            peer.pretend(now, address(site, host));
+            peer.send_as(now, address(site, host));
         }
         world.run_for_ms(5);
     }
@@ -358,10 +358,10 @@ fn enabling_identity_affinity_applies_to_connected_peers() {
     let before = targets_by_site(&mut world, 1..21);
     assert!(before.iter().all(|targets| targets.len() > 1), "{before:?}");
 
-    let change = WishedSettings::Some(vec![("spread".to_owned(), Some(b"on"[..].into()))]);
+    let change = RequestedSettings::Some(vec![("spread".to_owned(), Some(b"on"[..].into()))]);
     let note = String::new();
     let wish =
-        SettingsWish { change, note, confirm_within_s: 0, spares_users: false, is_plan: false };
+        SettingsRequest { change, note, confirm_within_s: 0, spares_users: false, is_plan: false };
     let first = owner(&world);
     ask(&mut world, first, OperatorRequest::ChangeSettings(Box::new(wish)));
     world.run_until(PATIENCE_MS, |world| world.revision() == Some(2)).expect("the next one");

@@ -37,7 +37,7 @@ fn sync_policy_makes_the_peer_skip_the_ambiguous_zone_without_a_rekey() {
         world.run_for_ms(5_000);
         assert_eq!((world.peers()[0].sending(), world.peers()[0].rekeys()), (sa, 0));
         assert_eq!(count(&world, |e| matches!(e, MemberEvent::IkeSynchronising { .. })), 1);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -52,7 +52,7 @@ fn sync_policy_rekeys_if_the_peer_lacks_replay_counter_sync() {
         let answered = world.peers()[0].first_answer_since(start).expect("answers again");
         assert!(answered.ms_since(start) <= 45, "{} ms", answered.ms_since(start));
         assert_eq!(world.peers()[0].rekeys(), 1);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -76,7 +76,7 @@ fn each_new_owner_rekeys_a_peer_that_requires_another_dh_group() {
         world.restart(first, true).unwrap();
         world.run_for_ms(1_000);
     }
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn sync_policy_survives_repeated_failovers() {
         world.peers_mut()[0].set_traffic(now, None);
         world.run_for_ms(500);
     }
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn reestablish_policy_replaces_the_ike_sa_while_traffic_continues() {
         assert_eq!(world.peers_mut()[0].ike_sas(), 1, "round {round}: at the peer too");
     }
     assert_eq!(count(&world, |e| matches!(e, MemberEvent::IkeReestablished { .. })), 2);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 fn records(world: &World) -> (Vec<holdfast_cluster::IkeSpi>, usize) {
@@ -154,7 +154,7 @@ fn reestablish_policy_completes_after_a_second_failover() {
         assert!(world.peers()[0].first_answer_since(start).is_some(), "{after_us} us");
         let (ike, children) = records(&world);
         assert_eq!((ike.len(), children), (1, 1), "killed after {after_us} us");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -189,7 +189,7 @@ fn strict_policy_does_not_rekey_and_reports_sas_in_the_ambiguous_zone() {
         panic!("another answer")
     };
     assert_eq!(list.child_sas[0].continuity, Some(crate::Continuity::Certain));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Kills the owner. Returns the duration of the failover and the additional time without replies,
@@ -225,7 +225,7 @@ fn tcp_transfer_stalls_at_most_300_ms_beyond_the_failover() {
             let (outage_ms, more_ms) = stall_ms(&mut world);
             longest_ms = longest_ms.max(more_ms);
             assert!(more_ms <= 300, "{policy:?}: {more_ms} ms after an outage of {outage_ms} ms");
-            assert_lawful(&mut world);
+            assert_invariants(&mut world);
         }
         println!("{policy:?}: a TCP connection stalls {longest_ms} ms beyond the outage at most");
     }
@@ -243,7 +243,7 @@ fn slow_flow_stalls_at_most_500_ms_beyond_the_failover() {
             let (outage_ms, more_ms) = stall_ms(&mut world);
             longest_ms = longest_ms.max(more_ms);
             assert!(more_ms <= 500, "{policy:?}: {more_ms} ms after an outage of {outage_ms} ms");
-            assert_lawful(&mut world);
+            assert_invariants(&mut world);
         }
         println!("{policy:?}: a flow of 10 packets/s stalls {longest_ms} ms beyond the outage");
     }

@@ -33,7 +33,7 @@ fn failover_prefers_a_standby_whose_sas_are_prepared() {
         assert_eq!(owner(&world), MemberId(3), "seed {seed}: the one that was ready");
         println!("seed {seed}: outage {ms} ms");
         assert!(ms <= 75, "seed {seed}: {ms} ms");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -59,7 +59,7 @@ fn restarted_standby_regains_its_failover_priority_once_ready() {
     world.kill(MemberId(1));
     takeover_ms(&mut world, MemberId(1));
     assert_eq!(owner(&world), MemberId(2));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn unprepared_standby_takes_over_in_bounded_time_if_no_standby_is_ready() {
         let timing = Timing::DEFAULT;
         let ticks = timing.election_ticks + 1 + timing.stagger_ticks;
         assert!(ms <= ticks * timing.tick_ms + 10, "seed {seed}: {ms} ms");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -124,5 +124,5 @@ fn lack_of_a_ready_standby_shows_in_status_and_is_logged_once() {
     assert_eq!(cluster_status(&mut world, first).successors_ready, Some(1));
     let cleared = |event: &MemberEvent| matches!(event, MemberEvent::SuccessorReady { .. });
     assert!(count(&world, cleared) > 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

@@ -62,7 +62,7 @@ fn new_owner_adopts_every_record_after_failover() {
     }
     let is_current = |event: &MemberEvent| matches!(event, MemberEvent::StoreCurrent { owner, .. } if *owner == second);
     assert_eq!(count(&world, is_current), 1);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn adopted_records_survive_repeated_failovers_and_restarts() {
         assert_eq!(standing_owners(state(&world, owner.member)), [owner]);
     }
     assert!(world.peers().iter().all(Peer::is_connected));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Modeled on the z/OS bug PI67701: a tunnel could not be re-established on the backup node. Half
@@ -119,7 +119,7 @@ fn previous_owner_with_an_unreachable_peer_deletes_no_live_record() {
         assert!(peer.is_connected(), "peer {number}");
         assert!(peer.first_answer_since(now).is_some(), "peer {number} still encrypts");
     }
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn no_record_is_lost_if_owners_die_during_adoption() {
         // During a rekey, the old and the new Child SA briefly coexist.
         assert!((6..=12).contains(&sas.children().len()), "seed {seed}");
         assert_eq!(standing_owners(state(&world, owner.member)), [owner], "seed {seed}");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 

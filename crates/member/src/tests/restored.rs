@@ -23,7 +23,7 @@ fn served_after_ms(world: &mut World) -> u64 {
     let served = |world: &World| world.peers().iter().all(|peer| peer.was_answered_since(start));
     let ns = world.run_until(PATIENCE_MS, served);
     if ns.is_none() {
-        assert_lawful(world);
+        assert_invariants(world);
     }
     ns.expect("every peer is answered") / 1_000_000
 }
@@ -55,7 +55,7 @@ fn cluster_wide_power_loss_rekeys_every_tunnel_and_reuses_no_sequence_number() {
         }
         world.replay_everything();
         world.run_for_ms(100);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     });
 }
 
@@ -79,7 +79,7 @@ fn repeatedly_restoring_all_members_from_backup_reuses_no_sequence_number() {
             world.replay_everything();
         }
         world.run_for_ms(2_000);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     });
 }
 
@@ -123,7 +123,7 @@ fn election_with_a_rolled_back_voter_reuses_no_sequence_number() {
         world.restart(back, false).unwrap();
         served_after_ms(&mut world);
         world.run_for_ms(1_000);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -153,7 +153,7 @@ fn member_with_entries_that_the_majority_lost_adopts_the_majoritys_log() {
         world.kill(last);
         takeover_ms(&mut world, last);
         served_after_ms(&mut world);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -169,5 +169,5 @@ fn failover_retires_no_keys_once_a_restarted_voter_has_caught_up() {
         world.run_for_ms(500);
     }
     assert_eq!(count(&world, |event| matches!(event, MemberEvent::KeysSpent { .. })), 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

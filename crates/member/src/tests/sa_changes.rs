@@ -3,7 +3,7 @@
 use super::*;
 use crate::{Input, Member, Output, RefusedKind, SaChange, SaSelection, limits};
 use holdfast_cluster::{
-    Command, Epoch, IkeSpi, Incarnation, LaterFields, Owner, State, StateChange,
+    Command, Epoch, IkeSpi, Incarnation, Owner, State, StateChange, UnknownFields,
 };
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::testing::{ClientConfig, Pair};
@@ -67,7 +67,7 @@ fn sa_close_deletes_the_selected_sas_on_both_sides_and_keeps_the_others() {
     assert_eq!(world.peers_mut()[1].ike_sas(), 1);
     let state = world.node(owner(&world)).unwrap().member().state();
     assert_eq!((state.ike_sas().len(), state.children().len()), (3, 2));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn sa_rekey_replaces_all_sas_of_a_connection_without_packet_loss() {
     assert!(!new_ike_sas.iter().any(|spi| ike_sas.contains(spi)), "{new_ike_sas:?}");
     assert!(!new_children.iter().any(|spi| children.contains(spi)), "{new_children:?}");
     assert_eq!(unanswered(&mut world), before, "nothing is lost");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn disk(sas: u32) -> Recovered {
         let inbound_spi = Spi::new(1_000 + number).unwrap();
         let mut octets = record.to_vec();
         octets[at..at + 4].copy_from_slice(&inbound_spi.get().to_be_bytes());
-        let (ike, later) = (IkeSpi(number.into()), LaterFields::NONE);
+        let (ike, later) = (IkeSpi(number.into()), UnknownFields::NONE);
         let parameters = Box::new(ChildSaParameters { inbound_spi, ..child.clone() });
         let state_of_ike = SecretBytes::new(octets);
         let changes = vec![

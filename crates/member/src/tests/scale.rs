@@ -5,12 +5,12 @@ use crate::event::HandoverCause;
 use crate::succession::messages::{Bulletin, Fitness, MemberMessage};
 use crate::{Addresses, Input, Member, MemberConfig, Output, Traffic, limits};
 use holdfast_cluster::{
-    Command, Epoch, IkeSpi, Incarnation, LaterFields, Mutation, Owner, State, StateChange, level,
+    Command, Epoch, IkeSpi, Incarnation, Mutation, Owner, State, StateChange, UnknownFields, level,
     limits::{CHANGES_MAX, COMMAND_BYTES_MAX},
     set_mutation,
 };
 use holdfast_crypto::{AeadAlgorithm, SecretBytes};
-use holdfast_datapath::{Prefix, Stations, WorkerCommand, WorkerEvent};
+use holdfast_datapath::{PortMacs, Prefix, WorkerCommand, WorkerEvent};
 use holdfast_ike::{Connection, Identity, IkeConfig};
 use holdfast_ipsec::{
     ChildSaParameters, Encapsulation, Mode, SaKey, Selectors, Spi, TrafficSelector,
@@ -95,13 +95,13 @@ fn disk_with_children(ike_sas: u32, sas: impl Iterator<Item = ChildSaParameters>
                     connection: "peers".into(),
                     state,
                     login_revision: 0,
-                    later: LaterFields::NONE,
+                    later: UnknownFields::NONE,
                 },
                 StateChange::PutChildSa {
                     ike,
                     parameters,
                     replaces: None,
-                    later: LaterFields::NONE,
+                    later: UnknownFields::NONE,
                 },
             ]
         })
@@ -148,7 +148,7 @@ pub(super) fn config() -> MemberConfig {
                 outside_prefix: Prefix { address: COMMON.into(), length: 24 },
                 gateway: Some(Ipv4Addr::new(198, 51, 100, 1)),
             },
-            stations: Stations {
+            stations: PortMacs {
                 outside: MacAddr([2, 0, 0, 0, 0, 1]),
                 inside: MacAddr([2, 0, 0, 1, 0, 1]),
             },
@@ -384,7 +384,7 @@ fn offered(outputs: &[Output]) -> bool {
 fn handed_over_while_filling() -> [Vec<Output>; 2] {
     let mut now = Nanos::from_secs(1);
     let mut member = new_owner(&mut now);
-    let stations = Stations { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
+    let stations = PortMacs { outside: MacAddr([2; 6]), inside: MacAddr([4; 6]) };
     let bulletin = Bulletin { incarnation: Incarnation(1), stations, fitness: Fitness::FIT };
     member.succession.note_bulletin(now, MemberId(2), bulletin);
     member.begin_handover(now, MemberId(2), HandoverCause::Operator, None);
@@ -637,9 +637,9 @@ fn record_adoption_pauses_so_that_grants_are_committed_promptly() {
     let carried: usize = proposed.carried.iter().map(|(_, records)| records).sum();
     assert_eq!(carried, MANY as usize, "each once; the IKE SA is held");
     for pair in proposed.carried.windows(2) {
-        assert!(pair[1].0 >= pair[0].0.plus_ms(limits::CARRY_PAUSE_MS));
+        assert!(pair[1].0 >= pair[0].0.plus_ms(limits::ADOPT_PAUSE_MS));
     }
-    assert!(proposed.carried.iter().all(|(_, records)| *records <= limits::CARRIED_PER_BATCH));
+    assert!(proposed.carried.iter().all(|(_, records)| *records <= limits::ADOPTED_PER_BATCH));
     let most_ms = limits::GRANT_BATCH_MS + 2 * COMMIT_MS;
     assert!(waits_ms.len() > 50 && waits_ms.iter().all(|ms| *ms <= most_ms), "{waits_ms:?}");
 }

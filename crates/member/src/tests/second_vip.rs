@@ -14,8 +14,8 @@ fn tunnel_to_a_second_common_address_survives_handover_and_failover() {
     assert_eq!(owner(&world), to);
     assert!(world.peers()[0].answers() > answers + 400);
     let sa = world.peers()[0].sending();
-    succeed_in_time(&mut world);
+    assert_fast_failover(&mut world);
     let (rekeys, sending) = (world.peers()[0].rekeys(), world.peers()[0].sending());
     assert!(rekeys <= 1 && (rekeys == 0) == (sending == sa), "{rekeys} rekeys");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

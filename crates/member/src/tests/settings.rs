@@ -1,8 +1,8 @@
 //! The cluster-wide configuration, which is changed atomically at runtime.
 
 use super::*;
-use crate::testing::{Life, setting, settings_of, traffic_of};
-use crate::{RefusedKind, SettingsReply, SettingsWish, WishedSettings};
+use crate::testing::{RunState, setting, settings_of, traffic_of};
+use crate::{RefusedKind, RequestedSettings, SettingsReply, SettingsRequest};
 use holdfast_cluster::{IkeSpi, SettingMap, level};
 
 /// Returns a running cluster whose members' files have become revision 1.
@@ -14,7 +14,7 @@ fn configured(setup: Setup) -> World {
 
 /// Returns whether every running member uses this revision.
 fn all_use(world: &World, generation: u64) -> bool {
-    let mut running = world.nodes().filter(|(_, node)| node.life() == Life::Running);
+    let mut running = world.nodes().filter(|(_, node)| node.life() == RunState::Running);
     running.all(|(_, node)| {
         let in_force = node.member().state().settings().generation();
         (node.member().settings.used(), in_force) == (generation, generation)
@@ -29,18 +29,18 @@ fn settings(world: &mut World, member: MemberId) -> SettingsReply {
     }
 }
 
-fn wish(change: WishedSettings) -> SettingsWish {
+fn wish(change: RequestedSettings) -> SettingsRequest {
     let note = "test".to_owned();
-    SettingsWish { change, note, confirm_within_s: 0, spares_users: false, is_plan: false }
+    SettingsRequest { change, note, confirm_within_s: 0, spares_users: false, is_plan: false }
 }
 
 /// Returns a request that sets one setting to `text`, or removes it if `text` is `None`.
-fn edit(name: &str, text: Option<&str>) -> SettingsWish {
+fn edit(name: &str, text: Option<&str>) -> SettingsRequest {
     let text = text.map(|text| text.as_bytes().into());
-    wish(WishedSettings::Some(vec![(name.to_owned(), text)]))
+    wish(RequestedSettings::Some(vec![(name.to_owned(), text)]))
 }
 
-fn change(world: &mut World, member: MemberId, wish: SettingsWish) -> OperatorReply {
+fn change(world: &mut World, member: MemberId, wish: SettingsRequest) -> OperatorReply {
     ask(world, member, OperatorRequest::ChangeSettings(Box::new(wish)))
 }
 
@@ -72,7 +72,7 @@ fn config_change_on_any_member_applies_to_all_without_interrupting_traffic() {
     }
     let silence = world.peers()[0].longest_silence_ms(start, world.now());
     assert!(silence <= 5, "silent for {silence} ms");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -88,14 +88,14 @@ fn config_change_is_refused_if_one_member_cannot_use_it() {
     assert!(all_use(&world, 1));
     let reply = change(&mut world, refusing, edit("target.t1", Some("5")));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
 fn narrowing_or_removing_a_connection_closes_only_the_affected_sas() {
     let mut world = configured(Setup { peers: 2, ..Setup::default() });
     let at = others(&world)[0];
-    let plan = SettingsWish { is_plan: true, ..edit("connection.peers", None) };
+    let plan = SettingsRequest { is_plan: true, ..edit("connection.peers", None) };
     let OperatorReply::SettingsPlan(plan) = change(&mut world, at, plan) else { panic!() };
     assert_eq!(plan.ends.get("peers"), Some(&(2, 0)));
     assert!(all_use(&world, 1), "a plan changes nothing");
@@ -128,7 +128,7 @@ fn removing_a_user_or_changing_the_password_disconnects_only_that_user() {
     assert_eq!(connected_peers(&world), 3);
     let at = others(&world)[0];
     let remove = edit("user.user0", None);
-    let plan = SettingsWish { is_plan: true, ..remove.clone() };
+    let plan = SettingsRequest { is_plan: true, ..remove.clone() };
     let OperatorReply::SettingsPlan(plan) = change(&mut world, at, plan) else { panic!() };
     assert_eq!(plan.ends.get("peers"), Some(&(1, 0)));
 
@@ -141,7 +141,7 @@ fn removing_a_user_or_changing_the_password_disconnects_only_that_user() {
     let after = world.peers().iter().map(Peer::answers).collect::<Vec<_>>();
     assert_eq!((after[0], after[1]), (before[0], before[1]));
     assert!(after[2] > before[2] + 200, "{before:?} {after:?}");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn a_takeover_keeps_a_user_who_logged_in_again_after_a_password_change() {
         world.kill(owner(&world));
         world.run_for_ms(1_500);
         assert_eq!((ike_sas(&world, owner(&world)), before.len()), (before, 1), "{level_max}");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -252,17 +252,17 @@ fn user_kept_connected_after_revocation_stays_connected_after_failover() {
     let mut world = configured(Setup { users: true, peers: 2, ..Setup::default() });
     let at = others(&world)[0];
     for change_of_user in [edit("user.user0", None), edit("user.user1", Some("another one"))] {
-        let sparing = SettingsWish { spares_users: true, ..change_of_user };
-        let plan = SettingsWish { is_plan: true, ..sparing.clone() };
+        let sparing = SettingsRequest { spares_users: true, ..change_of_user };
+        let plan = SettingsRequest { is_plan: true, ..sparing.clone() };
         let OperatorReply::SettingsPlan(plan) = change(&mut world, at, plan) else { panic!() };
         assert!(plan.ends.is_empty(), "{plan:?}");
         let reply = change(&mut world, at, sparing);
         assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     }
     world.run_for_ms(1_000);
-    succeed_in_time(&mut world);
+    assert_fast_failover(&mut world);
     assert_eq!(connected_peers(&world), 2);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn renamed_connection_keeps_its_sas_and_the_plan_says_so() {
     let mut world = configured(Setup { peers: 2, ..Setup::default() });
     let wish = edit("renamed.peers", Some("guests"));
     for at in [owner(&world), others(&world)[0]] {
-        let plan = SettingsWish { is_plan: true, ..wish.clone() };
+        let plan = SettingsRequest { is_plan: true, ..wish.clone() };
         let OperatorReply::SettingsPlan(plan) = change(&mut world, at, plan) else { panic!() };
         assert!(plan.ends.is_empty(), "{:?}", plan.ends);
     }
@@ -280,7 +280,7 @@ fn renamed_connection_keeps_its_sas_and_the_plan_says_so() {
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     world.run_for_ms(1_000);
     assert_eq!(world.node(at).unwrap().member().state().records(), records);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -306,13 +306,13 @@ fn returning_member_cannot_take_over_until_it_can_use_the_current_config() {
     world.run_for_ms(500);
     let reply = ask(&mut world, at, OperatorRequest::Handover { to: Some(away) });
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
 fn unconfirmed_config_change_is_rolled_back_even_after_failover() {
     let mut world = configured(Setup::default());
-    let trial = |text| SettingsWish { confirm_within_s: 2, ..edit("target.t1", Some(text)) };
+    let trial = |text| SettingsRequest { confirm_within_s: 2, ..edit("target.t1", Some(text)) };
     let at = others(&world)[0];
     change(&mut world, at, trial("7"));
     ask(&mut world, at, OperatorRequest::ConfirmSettings);
@@ -342,7 +342,7 @@ fn a_change_during_a_trial_says_whether_it_extends_or_confirms_the_trial() {
         let mut world = configured(Setup { level_max, ..Setup::default() });
         let (first, other) = (owner(&world), others(&world)[0]);
         let told = |world: &mut World, at, confirm_within_s, text| {
-            let wish = SettingsWish { confirm_within_s, ..edit("target.t1", Some(text)) };
+            let wish = SettingsRequest { confirm_within_s, ..edit("target.t1", Some(text)) };
             let OperatorReply::Done(done) = change(world, at, wish) else { panic!("refused") };
             world.run_for_ms(20);
             done.text
@@ -372,7 +372,7 @@ fn a_change_whose_middle_part_exceeds_the_limit_is_refused_whole() {
     // This part is short enough to fit after the one before it was refused.
     texts.push(entry("small.last", Some(&large[..30_000])));
     for is_plan in [false, true] {
-        let wish = SettingsWish { is_plan, ..wish(WishedSettings::Some(texts.clone())) };
+        let wish = SettingsRequest { is_plan, ..wish(RequestedSettings::Some(texts.clone())) };
         let reply = change(&mut world, at, wish);
         world.run_for_ms(300);
         assert!(all_use(&world, 1), "a part of it is in force");
@@ -382,14 +382,14 @@ fn a_change_whose_middle_part_exceeds_the_limit_is_refused_whole() {
 
     // A change that fits only after its removals is accepted, in whatever order it names them.
     let last = texts.remove(8);
-    change(&mut world, at, wish(WishedSettings::Some(texts)));
+    change(&mut world, at, wish(RequestedSettings::Some(texts)));
     let swap = vec![
         last,
         entry("other.new", Some(&large)),
         entry("large.0", None),
         entry("large.1", None),
     ];
-    let reply = change(&mut world, at, wish(WishedSettings::Some(swap)));
+    let reply = change(&mut world, at, wish(RequestedSettings::Some(swap)));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
 }
 
@@ -489,7 +489,7 @@ fn traffic_continues_and_members_converge_through_1000_config_changes() {
             }
             _ => {}
         }
-        let running = world.nodes().filter(|(_, node)| node.life() == Life::Running);
+        let running = world.nodes().filter(|(_, node)| node.life() == RunState::Running);
         let running: Vec<MemberId> = running.map(|(id, _)| id).collect();
         let pick = |number: u32| running[number as usize % running.len()];
         let is_refused = number % 10 == 9;
@@ -505,12 +505,16 @@ fn traffic_continues_and_members_converge_through_1000_config_changes() {
     let generation = settings(&mut world, at).settings.generation();
     assert!(generation > 900, "{generation}");
     world.run_until(1_000, |world| all_use(world, generation)).expect("all use the last one");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Requests a change and retries while it is temporarily refused, as it is by a member that has not
 /// seen the previous change yet.
-fn change_in_a_moment(world: &mut World, member: MemberId, wish: &SettingsWish) -> OperatorReply {
+fn change_in_a_moment(
+    world: &mut World,
+    member: MemberId,
+    wish: &SettingsRequest,
+) -> OperatorReply {
     for _ in 0..20 {
         match change(world, member, wish.clone()) {
             OperatorReply::Refused(it) if it.next_action.contains("in a moment") => {}
@@ -550,7 +554,7 @@ fn diverged_files_become_the_cluster_config_only_after_config_apply() {
     assert!(refused.next_action.contains("config apply"), "{refused:?}");
 
     let whole: SettingMap = settings(&mut world, MemberId(2)).of_file;
-    let reply = change(&mut world, MemberId(3), wish(WishedSettings::Whole(whole)));
+    let reply = change(&mut world, MemberId(3), wish(RequestedSettings::Whole(whole)));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     world.run_until(1_000, |world| all_use(world, 1)).expect("all use it");
     assert_eq!(weight(&mut world, MemberId(1)), 4);
@@ -571,13 +575,13 @@ fn config_with_1000_connections_can_be_applied_on_the_owner_or_a_standby() {
             let text = format!("10.78.0.0/16 {}", "x".repeat(1_500 + revision as usize));
             whole.insert(format!("connection.c{number}"), setting(number + 1_000, &text));
         }
-        let reply = change(&mut world, at, wish(WishedSettings::Whole(whole.clone())));
+        let reply = change(&mut world, at, wish(RequestedSettings::Whole(whole.clone())));
         assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
         world.run_until(1_000, |world| all_use(world, revision)).expect("all use it");
         let reply = settings(&mut world, other);
         assert!(texts(reply.settings.in_force()) == texts(&whole), "revision {revision}");
     }
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -589,7 +593,7 @@ fn multipart_config_change_with_a_lost_part_changes_nothing() {
         whole.insert(format!("connection.c{number}"), setting(number + 1_000, &text));
     }
     let (first, other) = (owner(&world), others(&world)[0]);
-    let wish = wish(WishedSettings::Whole(whole));
+    let wish = wish(RequestedSettings::Whole(whole));
     let question = world.ask(other, OperatorRequest::ChangeSettings(Box::new(wish)));
     // At most the first parts have reached the owner.
     world.kill(first);

@@ -1,6 +1,6 @@
 //! Cluster topologies: a single member, two members with a witness, three members and five members.
 
-use super::{ask, assert_lawful, connected, owner, seeds, takeover_ms};
+use super::{ask, assert_invariants, connected, owner, seeds, takeover_ms};
 use crate::testing::{Setup, World};
 use crate::{MemberRole, OperatorReply, OperatorRequest, RefusedKind};
 use holdfast_cluster::MemberId;
@@ -29,7 +29,7 @@ fn every_redundant_topology_fails_over_when_its_owner_is_killed() {
             assert!(took_ms <= 50, "seed {seed}: {took_ms} ms");
             assert!(!witnesses.contains(&owner(&world).0), "seed {seed}: a witness owns");
             world.run_for_ms(500);
-            assert_lawful(&mut world);
+            assert_invariants(&mut world);
         }
     }
 }
@@ -47,7 +47,7 @@ fn single_member_restarts_in_a_new_term_even_with_a_slow_disk() {
             let served = |world: &World| world.peers()[0].was_answered_since(before);
             world.run_until(20_000, served).expect("it serves again");
         }
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -63,7 +63,7 @@ fn two_members_with_a_witness_survive_repeated_failovers() {
             world.restart(before, true).unwrap();
             world.run_for_ms(500);
         }
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 

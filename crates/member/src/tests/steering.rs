@@ -102,7 +102,7 @@ fn remap_all(world: &mut World) {
         peer.remap();
     }
     // An owner does not move an SA to another worker before its first scan of the flows.
-    world.run_for_ms(crate::limits::FIRST_LOOK_MS + 500);
+    world.run_for_ms(crate::limits::FIRST_FLOW_SCAN_MS + 500);
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn sas_are_placed_by_hash_only_where_no_flow_rule_applies() {
 fn traffic_flows_when_a_driver_ignores_the_key() {
     let mut world = connected(setup(Driver { key_update: KeyUpdate::Ignored, ..I40E }));
     assert!(esp_handoffs(&mut world) > 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn sa_moves_to_the_right_worker_at_the_next_rekey_after_a_nat_port_change() {
     assert!(esp_handoffs(&mut world) > 0);
     rekey_all(&mut world);
     assert_eq!(esp_handoffs(&mut world), 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]

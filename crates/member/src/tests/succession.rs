@@ -35,7 +35,7 @@ fn an_owner_whose_port_goes_down_on_either_side_hands_over_at_once() {
         println!("{}: silent for {silence} ms", side.name());
         assert!(silence <= 15, "{}: silent for {silence} ms", side.name());
         assert_eq!(world.peers()[0].rekeys(), rekeys, "the numbers are exact all the same");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -51,7 +51,7 @@ fn silence_of_a_stuck_worker(timing: Timing) -> u64 {
     let silence = world.peers()[0].longest_silence_ms(start, world.now());
     world.stall_worker(before, 1, false);
     world.run_for_ms(1_000);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
     silence
 }
 
@@ -72,7 +72,7 @@ fn handover_skips_an_unhealthy_standby() {
     world.set_port(MemberId(1), Side::Inside, false);
     world.run_for_ms(500);
     assert_eq!(owner(&world), MemberId(3));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn unhealthy_owner_hands_over_as_soon_as_a_standby_is_healthy() {
     assert!(took <= 50_000_000, "after {took} ns");
     world.run_for_ms(500);
     assert!(world.peers()[0].first_answer_since(start).is_some());
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn unhealthy_owner_stays_while_no_standby_is_healthier() {
     }
     world.run_for_ms(5_000);
     assert_eq!((owner(&world), moves(&world, start)), (MemberId(1), 0));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn management_network_failure_causes_no_split_brain_and_no_flapping() {
     world.heal();
     world.run_for_ms(3_000);
     assert_eq!((owner(&world), moves(&world, start)), (next, 1), "not before the hold-down time");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Kills and restarts member 1, with or without traffic, and returns the owner `ms` later.
@@ -131,7 +131,7 @@ fn owner_after_return(takeback: Takeback, idle: bool, ms: u64) -> MemberId {
     world.peers_mut()[0].set_traffic(now, (!idle).then_some(1_000));
     world.restart(MemberId(1), true).unwrap();
     world.run_for_ms(ms);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
     owner(&world)
 }
 
@@ -163,7 +163,7 @@ fn owner_preference_overrides_the_order_of_member_ids() {
     world.set_port(MemberId(3), Side::Outside, false);
     world.run_for_ms(500);
     assert_eq!(owner(&world), MemberId(1), "those not named follow in the order of their ids");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn a_flapping_port_moves_the_address_once() {
         }
         assert_eq!(moves(&world, start), 1, "{takeback:?}");
         assert_eq!(owner(&world), MemberId(2));
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -196,5 +196,5 @@ fn takeback_loses_no_packet() {
     world.run_for_ms(500);
     assert!(lost(&world) <= before + 1, "one may be on its way");
     assert!(world.peers()[0].longest_silence_ms(start, world.now()) <= 10);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }

@@ -13,7 +13,7 @@ fn a_tunnel_comes_up_and_carries_traffic_both_ways() {
     assert!(requests > 900 && answers + 5 >= requests, "{answers} of {requests} answered");
     let busy = world.targets().iter().filter(|target| target.received() > 0).count();
     assert_eq!(busy, 3, "calls spread over all targets");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn same_sa_continues_after_failover() {
     assert!(silence <= 60, "silent for {silence} ms");
     assert_eq!(world.peers()[0].sending(), sa, "no renegotiation for a steady flow");
     assert_eq!(world.peers()[0].refused().len(), 0, "{:?}", world.peers()[0].refused());
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn hybrid_key_exchange_tunnel_survives_failover_and_rekeys() {
     world.peers_mut()[0].rekey(now);
     world.run_for_ms(2_000);
     assert_ne!(world.peers()[0].sending(), sa, "the successor has the new keys");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Sends traffic fast enough that the peer's sequence numbers pass the granted horizon during even
@@ -78,7 +78,7 @@ fn failover_outage_of_a_slow_flow_is_as_short_as_for_a_fast_flow() {
     println!("silent for {silence} ms, {} rekeys", world.peers()[0].rekeys());
     assert!(silence <= 60, "silent for {silence} ms");
     assert!(world.peers()[0].rekeys() <= 1);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn failover_outage_stays_short_while_thousands_of_other_sas_load() {
     let silence = world.peers()[0].longest_silence_ms(killed, world.now());
     println!("silent for {silence} ms, {} rekeys", world.peers()[0].rekeys());
     assert!(silence <= 60, "silent for {silence} ms");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn idle_sa_is_rekeyed_promptly_on_its_first_packet_after_failover() {
     assert!(answered.ms_since(start) <= 410, "the second packet passes");
     assert_eq!(world.peers()[0].rekeys(), 1, "once per SA and takeover");
     assert_eq!(count(&world, |event| matches!(event, MemberEvent::SaRenewing { .. })), 1);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn tunnel_survives_two_failovers_in_a_row() {
         assert!(renewed <= 1, "round {round}: {renewed} rekeys");
         assert_eq!(renewed == 0, sending == sa, "round {round}: no other way to another SA");
     }
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn restarted_member_does_not_reuse_granted_sequence_numbers() {
         world.restart(second, power_loss).unwrap();
     }
     world.run_for_ms(1_000);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn single_member_cluster_skips_granted_sequence_numbers_after_restart() {
             .run_until(PATIENCE_MS, |world| world.peers()[0].first_answer_since(start).is_some())
             .expect("the SA goes on");
     }
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn tunnel_continues_with_new_keys_after_all_members_restart() {
         .expect("the tunnel goes on from the disks");
     assert_ne!(world.peers()[0].sending(), sa, "nobody can know how far the old keys were used");
     assert_eq!(world.peers_mut()[0].ike_sas(), 1, "within the same IKE SA");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Kills the owner at each stage of an exchange, and asserts that the peer ends up with a working
@@ -225,7 +225,7 @@ fn killed_during(stages_us: impl Iterator<Item = u64>, begin: impl Fn(&mut World
         assert!(answered, "killed after {after_us} us: {:?}", world.peers()[0]);
         let state = world.node(owner(&world)).unwrap().member().state().clone();
         assert_eq!((state.ike_sas().len(), state.children().len()), (1, 1), "{after_us} us");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -257,7 +257,7 @@ fn traffic_uses_the_old_sa_if_the_rekey_response_was_lost_in_failover() {
         world.run_for_ms(3_000);
         let silence_ms = world.peers()[0].longest_silence_ms(start, world.now());
         assert!(silence_ms <= 20, "killed after {after_us} us: silent for {silence_ms} ms");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -302,7 +302,7 @@ fn rekey_after_failover_survives_a_second_failover() {
         world.run_for_ms(200);
         let answered = world.peers()[0].first_answer_since(start).is_some();
         assert!(answered, "killed after {after_us} us: {:?}", world.peers()[0]);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -326,7 +326,7 @@ fn many_idle_sas_are_each_rekeyed_once_and_promptly_after_failover() {
     let took_ms = took_ns.expect("all answered") / 1_000_000;
     assert!(took_ms <= 150, "{took_ms} ms until everybody's second packet is answered");
     assert!(world.peers().iter().all(|peer| peer.rekeys() == 1));
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn failover_works_with_relaxed_timing_and_message_loss() {
         let ms = takeover_ms(&mut world, first);
         assert!(ms <= 600, "outage {ms} ms");
         world.run_for_ms(500);
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }
 
@@ -365,10 +365,10 @@ fn dead_target_gets_no_traffic_and_gets_new_flows_after_recovery() {
     let alone = world.targets()[0].received();
     world.run_for_ms(2_000);
     assert_eq!(world.targets()[0].received(), alone, "connections stay where they are");
-    world.peers_mut()[0].hang_up();
+    world.peers_mut()[0].new_flows();
     world.run_for_ms(500);
     assert!(world.targets()[0].received() > alone, "it has calls again");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// The number of entries after which the leader has compacted its log and no member retains the
@@ -406,7 +406,7 @@ fn lagging_member_catches_up_by_snapshot_and_can_become_owner() {
     let start = world.now();
     world.run_for_ms(200);
     assert!(world.peers()[0].first_answer_since(start).is_some());
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Returns every owner failure that any member has logged.
@@ -452,7 +452,7 @@ fn owner_failure_is_logged_once_with_its_cause_but_a_handover_is_not() {
     let told = failures(&world);
     let [_, (owner_then, FailureCause::Disconnected, _)] = told[..] else { panic!("{told:?}") };
     assert_eq!(owner_then.member, third);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -483,7 +483,7 @@ fn esp_for_a_deleted_sa_gets_a_rate_limited_notification_from_the_owner_only() {
     world.replay_everything();
     world.run_for_ms(1_000);
     assert_eq!(told(&world), 2, "and again after them");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// Advances the simulation by a long time with little traffic.
@@ -507,12 +507,12 @@ fn successor_corrects_arp_caches_after_a_suspended_owner_resumes() {
     world.freeze(paused, false);
     world.run_for_ms(1);
     let woken = world.now();
-    world.mislead_peers(paused);
+    world.set_peers_arp_entry(paused);
     world.run_for_ms(5_000);
     let silence = world.peers()[0].longest_silence_ms(woken, world.now());
     println!("silent for {silence} ms");
     assert!(silence <= 1_000, "silent for {silence} ms");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -530,6 +530,6 @@ fn repeated_arp_claims_on_the_common_address_stop_traffic_for_at_most_a_second()
         let silence = world.peers()[0].longest_silence_ms(begin, world.now());
         println!("seed {seed}: silent for {silence} ms");
         assert!((500..=1_001).contains(&silence), "seed {seed}: silent for {silence} ms");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }

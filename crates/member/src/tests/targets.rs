@@ -1,7 +1,7 @@
 //! Owner announcements to targets, and health reports from targets.
 
 use super::*;
-use crate::{Delivery, NoticeState, OwnerNotice, TargetEvent, TargetReply, TargetReport};
+use crate::{Delivery, NoticeState, OwnerAnnouncement, TargetEvent, TargetReply, TargetReport};
 use holdfast_cluster::{Epoch, TargetId};
 use holdfast_packet::Nanos;
 
@@ -12,7 +12,7 @@ fn join_all(world: &mut World) {
     let members: Vec<MemberId> = world.nodes().map(|(id, _)| id).collect();
     for member in members {
         for target in TARGETS {
-            world.target_says(member, target, TargetEvent::Joined);
+            world.target_event(member, target, TargetEvent::Joined);
         }
     }
 }
@@ -27,7 +27,7 @@ fn joined(setup: Setup) -> World {
 }
 
 /// Returns the owner announcements that `member` has sent since `start`.
-fn told(world: &World, member: MemberId, start: Nanos) -> Vec<(TargetId, OwnerNotice)> {
+fn told(world: &World, member: MemberId, start: Nanos) -> Vec<(TargetId, OwnerAnnouncement)> {
     let notices = world.node(member).unwrap().notices().iter();
     let lately = notices.filter(|(at, ..)| *at >= start);
     lately.map(|(_, target, notice)| (*target, notice.clone())).collect()
@@ -64,7 +64,7 @@ fn new_owner_is_announced_to_every_target_at_once_and_until_acknowledged() {
         assert_eq!(notice.key, None, "it takes clear packets");
         if target != TargetId(3) {
             let event = TargetEvent::Acknowledged { epoch: now };
-            world.target_says(second, target, event);
+            world.target_event(second, target, event);
         }
     }
     world.run_for_ms(5_000);
@@ -92,7 +92,7 @@ fn suspended_owner_sends_no_announcement_to_targets_after_resuming() {
     world.freeze(first, false);
     world.run_for_ms(3_000);
     assert!(told(&world, first, thawed).is_empty());
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn authenticated_delivery_uses_a_separate_key_per_target_and_epoch() {
     let (_, next) = told.iter().find(|(_, next)| next.inside == notice.inside).unwrap();
     assert!(next.key.is_some(), "any owner can mark at once");
     assert_ne!(next.key, notice.key);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -122,9 +122,9 @@ fn target_list_shows_refused_announcements_and_unhealthy_targets() {
     let first = owner(&world);
     let now = epoch(&world, first);
     let known = Epoch(now.0 + 1);
-    world.target_says(first, TargetId(1), TargetEvent::Refused { epoch: now, known });
+    world.target_event(first, TargetId(1), TargetEvent::Refused { epoch: now, known });
     let sick = TargetReport { healthy: false, load_percent: 30, ..TargetReport::default() };
-    world.target_says(first, TargetId(2), TargetEvent::Report(sick));
+    world.target_event(first, TargetId(2), TargetEvent::Report(sick));
     let rows = rows(&mut world, first);
     assert_eq!((rows[0].notice, rows[0].refused), (NoticeState::Refused { known }, 1));
     assert_eq!((rows[1].report, rows[1].open), (Some(sick), false));

@@ -35,12 +35,12 @@ fn transport_mode_sa_continues_after_failover() {
     world.run_for_ms(1_000);
     let (first, sa) = (owner(&world), world.peers()[0].sending());
     assert_eq!(modes(&mut world, first), [TRANSPORT]);
-    succeed_in_time(&mut world);
+    assert_fast_failover(&mut world);
     assert_eq!(world.peers()[0].sending(), sa, "no renegotiation for a steady flow");
     assert_eq!(world.peers()[0].refused().len(), 0, "{:?}", world.peers()[0].refused());
     let second = owner(&world);
     assert_eq!(modes(&mut world, second), [TRANSPORT]);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -65,6 +65,6 @@ fn sas_renegotiated_after_failover_keep_transport_mode() {
         let start = world.now();
         world.run_for_ms(100);
         assert!(world.peers()[0].first_answer_since(start).is_some(), "{policy:?}");
-        assert_lawful(&mut world);
+        assert_invariants(&mut world);
     }
 }

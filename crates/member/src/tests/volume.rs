@@ -27,7 +27,7 @@ fn sa_is_rekeyed_before_its_packet_lifetime_ends_also_after_failover() {
     let silence = world.peers()[0].longest_silence_ms(taken_over, world.now());
     assert!(silence <= 20, "silent for {silence} ms");
     assert_eq!(spent_sas(&world), 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn sa_at_its_packet_lifetime_carries_traffic_until_it_is_rekeyed() {
     let peer = &world.peers()[0];
     assert_eq!(peer.rekeys(), 1);
     assert!(peer.longest_silence_ms(spent, world.now()) <= 5, "{peer:?}");
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn sa_that_cannot_be_rekeyed_is_deleted_at_its_byte_lifetime() {
     for octets in [peer.most_received(), received * LARGE] {
         assert!((4_500_000..=5_000_000).contains(&octets), "{octets}");
     }
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_fast_sender_of_large_packets_is_rekeyed_in_time_and_loses_none() {
     assert_eq!(peer.rekeys(), 2);
     assert!(peer.most_received() <= 20_000_000, "{}", peer.most_received());
     assert_eq!(spent_sas(&world), 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn an_sa_of_small_packets_survives_a_takeover_and_is_rekeyed_in_time() {
     assert!(peer.most_received() <= life, "{}", peer.most_received());
     assert!(peer.longest_silence_ms(taken_over, world.now()) <= 20, "{peer:?}");
     assert_eq!(spent_sas(&world), 0);
-    assert_lawful(&mut world);
+    assert_invariants(&mut world);
 }
 
 /// The size of a large inner packet, in bytes.

@@ -30,8 +30,8 @@ fn a_stored_path_of_version_1_keeps_its_meaning() {
         openssl::sha::sha256(&rcgen::PublicKeyData::subject_public_key_info(root.issuer.key()));
     let path = CertificatePath::from_bytes(&[&[1, 1], &key[..16], &[0; 16], &[1, 7]].concat());
     let path = path.unwrap();
-    assert!(trust(&[&root], &[&crl(&root, &[8])]).vouches_for(&path));
-    assert!(!trust(&[&root], &[&crl(&root, &[7])]).vouches_for(&path));
+    assert!(trust(&[&root], &[&crl(&root, &[8])]).still_trusts(&path));
+    assert!(!trust(&[&root], &[&crl(&root, &[7])]).still_trusts(&path));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn stored_path_stays_trusted_unless_its_ca_is_removed_or_a_certificate_is_revoke
             ("its CA revoked", trust(&[&root], &[&crl(&root, &[9])]), false),
             ("a configured CA revoked", trust(&[&root, &issuing], &[&crl(&root, &[9])]), false),
         ] {
-            assert_eq!(later.vouches_for(&path), expected, "{case}");
+            assert_eq!(later.still_trusts(&path), expected, "{case}");
         }
     }
 }
@@ -83,7 +83,7 @@ fn crl_applies_to_connections_that_do_not_reference_its_ca_entry() {
     let store = store(&[(&root, Some(crl(&root, &[9])), false), (&issuing, None, false)]);
     let trust = Trust::of(&store, &[1]);
     assert_eq!(tried(&trust, &peer(&issuing, 7), &alice_name()), Err(PkiError::Revoked));
-    assert!(!trust.vouches_for(&path));
+    assert!(!trust.still_trusts(&path));
     assert_eq!(trust.problems(), [CrlProblem::Revoked("O=Example, CN=issuing".into())].into());
 }
 

@@ -264,7 +264,7 @@ fn crl_is_not_superseded_by_that_of_an_unconfigured_ca_with_the_same_name() {
     let namesake = root.below(authority_parameters("issuing"));
     let path = verified_at(NOW, &root.trust(), &peer(&issuing, 7), &alice_name()).unwrap();
     let newer = List { month: 2, ..List::of(&namesake, &[]) }.signed(&namesake);
-    assert!(!trust(&[&root], &[&crl(&issuing, &[7]), &newer]).vouches_for(&path));
+    assert!(!trust(&[&root], &[&crl(&issuing, &[7]), &newer]).still_trusts(&path));
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn expired_certificate_for_the_key_of_a_revoked_ca_is_not_trusted() {
             CaEntry::new(&[issuing.pem.as_bytes(), twin.as_bytes()], &[], false).unwrap(),
         ]);
         let trust = Trust::of(&Arc::new(store), &[1]);
-        assert_eq!(trust.vouches_for(&path), expected);
+        assert_eq!(trust.still_trusts(&path), expected);
         assert_eq!(tried(&trust, &peer(&issuing, 7), &alice_name()).is_ok(), expected);
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Connections(BTreeMap<Connection, u64>);
 
 impl Connections {
     /// Stalls a connection until `until_ns`.
-    pub(super) fn hold_up(&mut self, connection: Connection, until_ns: u64) {
+    pub(super) fn stall_connection(&mut self, connection: Connection, until_ns: u64) {
         let earliest = self.0.entry(connection).or_default();
         *earliest = until_ns.max(*earliest);
     }

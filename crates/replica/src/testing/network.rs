@@ -203,8 +203,8 @@ impl Network {
     }
 
     /// Stalls one connection for `held_up_us`, after which it delivers all queued messages.
-    pub fn hold_up(&mut self, from: MemberId, to: MemberId, lane: Lane, held_up_us: u64) {
-        self.connections.hold_up((from, to, lane), self.now_ns + held_up_us * 1_000);
+    pub fn stall_connection(&mut self, from: MemberId, to: MemberId, lane: Lane, held_up_us: u64) {
+        self.connections.stall_connection((from, to, lane), self.now_ns + held_up_us * 1_000);
     }
 
     /// Returns the conditions, so that a test can change them for the rest of the run.

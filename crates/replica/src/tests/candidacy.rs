@@ -85,15 +85,15 @@ fn stalls_of_25_ms_do_not_depose_an_owner_of_any_rank() {
 }
 
 /// Sets whether a member is healthy enough to serve.
-fn set_fit(network: &mut Network, id: MemberId, fit: bool) {
-    network.with_replica(id, |replica, _| replica.set_fit(fit)).expect("it runs");
+fn set_healthy(network: &mut Network, id: MemberId, fit: bool) {
+    network.with_replica(id, |replica, _| replica.set_healthy(fit)).expect("it runs");
 }
 
 #[test]
 fn unhealthy_member_lets_a_healthy_member_campaign_first() {
     for seed in 0..200 {
         let mut network = owned_by(ONE, 3, seed, Conditions::default());
-        set_fit(&mut network, TWO, false);
+        set_healthy(&mut network, TWO, false);
         let (next, us) = replaced(&mut network, ONE);
         assert_eq!(next, THREE, "seed {seed}");
         assert!(us <= 48_000, "seed {seed}: one place later is 10 ms: {us} us");
@@ -103,7 +103,7 @@ fn unhealthy_member_lets_a_healthy_member_campaign_first() {
     for seed in 0..100 {
         let mut network = owned_by(THREE, 5, seed, Conditions::default());
         for id in [ONE, TWO, MemberId(4)] {
-            set_fit(&mut network, id, false);
+            set_healthy(&mut network, id, false);
         }
         let (next, us) = replaced(&mut network, THREE);
         assert_eq!(next, MemberId(5), "seed {seed}");
@@ -116,8 +116,8 @@ fn unhealthy_member_takes_over_if_no_healthy_full_member_is_left() {
     for seed in 0..100 {
         // No remaining member is healthy.
         let mut network = owned_by(ONE, 3, seed, Conditions::default());
-        set_fit(&mut network, TWO, false);
-        set_fit(&mut network, THREE, false);
+        set_healthy(&mut network, TWO, false);
+        set_healthy(&mut network, THREE, false);
         let (next, us) = replaced(&mut network, ONE);
         assert_eq!(next, TWO, "seed {seed}");
         assert!(us <= 58_000, "seed {seed}: {us} us");
@@ -125,7 +125,7 @@ fn unhealthy_member_takes_over_if_no_healthy_full_member_is_left() {
         let witnesses = [THREE].into();
         let conditions = Conditions { witnesses, ..Conditions::default() };
         let mut network = owned_by(ONE, 3, seed, conditions);
-        set_fit(&mut network, TWO, false);
+        set_healthy(&mut network, TWO, false);
         let (next, us) = replaced(&mut network, ONE);
         assert_eq!(next, TWO, "seed {seed}: before the witness");
         assert!(us <= 48_000, "seed {seed}: {us} us");
@@ -166,8 +166,8 @@ fn member_too_slow_to_win_an_election_does_not_block_other_candidates() {
         let mut network = owned_by(TWO, 3, seed, Conditions::default());
         network.isolate(TWO);
         network.slow_down_link(ONE, 19_000 + seed * 200);
-        set_fit(&mut network, TWO, false);
-        set_fit(&mut network, THREE, false);
+        set_healthy(&mut network, TWO, false);
+        set_healthy(&mut network, THREE, false);
         network.run_for_ms(300);
         network.heal();
         let has_leader = |network: &Network| {
@@ -185,7 +185,7 @@ fn flapping_health_does_not_prevent_elections_or_violate_invariants() {
         for round in 0..20 {
             let owner = network.run_until_owned();
             for id in others(&network, owner) {
-                set_fit(&mut network, id, prng.between(0, 1) == 0);
+                set_healthy(&mut network, id, prng.between(0, 1) == 0);
             }
             if round % 4 == 0 {
                 network.crash(owner);

@@ -28,19 +28,19 @@ fn watch(network: &mut Network, owner: MemberId, ms: u64) -> (u64, bool) {
 }
 
 /// Stalls one lane between the owner and all other members, in both directions.
-fn hold_up(network: &mut Network, owner: MemberId, lane: Lane) {
+fn stall_connection(network: &mut Network, owner: MemberId, lane: Lane) {
     for other in others(network, owner) {
-        network.hold_up(owner, other, lane, HELD_UP_US);
-        network.hold_up(other, owner, lane, HELD_UP_US);
+        network.stall_connection(owner, other, lane, HELD_UP_US);
+        network.stall_connection(other, owner, lane, HELD_UP_US);
     }
 }
 
 #[test]
 fn tcp_stall_of_200_ms_loses_the_lease_with_one_heartbeat_connection() {
     let (mut network, owner) = settled(61, conditions(0, false));
-    hold_up(&mut network, owner, Lane::Append);
+    stall_connection(&mut network, owner, Lane::Append);
     assert_eq!(watch(&mut network, owner, 1_000), (0, true), "no heartbeat is in that one");
-    hold_up(&mut network, owner, Lane::Heartbeat);
+    stall_connection(&mut network, owner, Lane::Heartbeat);
     let (without_ms, stayed) = watch(&mut network, owner, 1_000);
     assert!(without_ms > 0 && !stayed, "{without_ms} ms");
 }
@@ -49,7 +49,7 @@ fn tcp_stall_of_200_ms_loses_the_lease_with_one_heartbeat_connection() {
 fn tcp_stall_of_200_ms_keeps_the_lease_with_two_heartbeat_connections() {
     for lane in [Lane::Heartbeat, Lane::Append] {
         let (mut network, owner) = settled(62, conditions(0, true));
-        hold_up(&mut network, owner, lane);
+        stall_connection(&mut network, owner, lane);
         assert_eq!(watch(&mut network, owner, 1_000), (0, true), "{lane:?}");
     }
 }

@@ -233,7 +233,7 @@ fn a_member_that_fell_far_behind_gets_a_snapshot() {
 }
 
 fn on_disk_alone(network: &Network, member: MemberId) -> bool {
-    network.replica(member).is_some_and(|replica| replica.node.store().has_let_go())
+    network.replica(member).is_some_and(|replica| replica.node.store().is_snapshot_released())
 }
 
 #[test]

@@ -5,7 +5,7 @@ use super::{ONE, drain, settled};
 use crate::Compaction;
 use crate::testing::{Conditions, Network, WAL_KEY};
 use crate::wal::{WalKey, open_everything};
-use holdfast_cluster::{Command, IkeSpi, LaterFields, MemberId, Owner, StateChange};
+use holdfast_cluster::{Command, IkeSpi, MemberId, Owner, StateChange, UnknownFields};
 use holdfast_crypto::SecretBytes;
 
 const CLEARED: [u8; 32] = *b"the key of an SA that is deleted";
@@ -21,7 +21,7 @@ fn put(spi: u64, key: [u8; 32]) -> StateChange {
         connection: "road".to_owned(),
         state: SecretBytes::new(key.to_vec()),
         login_revision: 0,
-        later: LaterFields::NONE,
+        later: UnknownFields::NONE,
     }
 }
 

@@ -280,7 +280,7 @@ fn feature_level_waits_for_the_operator_if_any_member_requires_that() {
     assert_eq!(level(&network, owner), level::MEMBERSHIP);
     let replica = network.replica(owner).unwrap();
     assert_eq!(replica.level_held_back(), Some(level::LEVEL));
-    assert_eq!(replica.level_to_come(), Some(level::MEMBERSHIP), "nobody waits for it");
+    assert_eq!(replica.pending_level(), Some(level::MEMBERSHIP), "nobody waits for it");
     let raise = Command::Members(MemberCommand::RaiseLevel(level::LEVEL));
     network.propose(owner, &raise).unwrap();
     network.run_for_ms(200);

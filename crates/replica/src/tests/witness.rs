@@ -128,6 +128,10 @@ fn members_learn_each_others_release_and_level() {
     let (network, owner) = cluster(3, 1, 11);
     let replica = network.replica(owner).unwrap();
     for id in network.members() {
-        assert_eq!(replica.told_by(id), Some(("test", holdfast_cluster::level::LEVEL)), "{id}");
+        assert_eq!(
+            replica.advertised_version(id),
+            Some(("test", holdfast_cluster::level::LEVEL)),
+            "{id}"
+        );
     }
 }

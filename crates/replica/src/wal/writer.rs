@@ -124,7 +124,7 @@ impl WalWriter {
     }
 
     /// Returns a task that builds a snapshot file and can run on any thread. Call
-    /// [`Self::write_behind`] or [`Self::supersede`] once the file is stored.
+    /// [`Self::write_checkpoint_after_snapshot`] or [`Self::supersede`] once the file is stored.
     ///
     /// # Errors
     /// Returns [`WalError::TooLarge`] if no nonce can be generated.
@@ -137,7 +137,10 @@ impl WalWriter {
     ///
     /// # Errors
     /// Returns [`WalError::TooLarge`] if a record does not fit the format.
-    pub fn write_behind(&mut self, checkpoint: &Checkpoint) -> Result<Vec<FileOp>, WalError> {
+    pub fn write_checkpoint_after_snapshot(
+        &mut self,
+        checkpoint: &Checkpoint,
+    ) -> Result<Vec<FileOp>, WalError> {
         let mut ops = Vec::new();
         self.write_checkpoint(checkpoint, &mut ops)?;
         Ok(ops)

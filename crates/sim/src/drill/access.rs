@@ -8,8 +8,8 @@
 
 use super::{members, next_owner, pick, restart, wait};
 use holdfast_cluster::IkeSpi;
-use holdfast_member::testing::{Life, Login, Peer, Random, Setup, World};
-use holdfast_member::{OperatorRequest, SettingsWish, WishedSettings};
+use holdfast_member::testing::{Login, Peer, Random, RunState, Setup, World};
+use holdfast_member::{OperatorRequest, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
 
 /// The login method of each peer. The numbers in [`Change::effect`] are indexes into this list.
@@ -119,8 +119,8 @@ impl Change {
 
     fn request(self) -> OperatorRequest {
         let (name, text, _) = self.effect();
-        OperatorRequest::ChangeSettings(Box::new(SettingsWish {
-            change: WishedSettings::Some(vec![(name, text.map(|text| text.as_bytes().into()))]),
+        OperatorRequest::ChangeSettings(Box::new(SettingsRequest {
+            change: RequestedSettings::Some(vec![(name, text.map(|text| text.as_bytes().into()))]),
             note: format!("{self:?}"),
             confirm_within_s: 0,
             spares_users: matches!(
@@ -185,7 +185,7 @@ impl AccessChange {
         }
         self.put_in_force(world, &mut watch)?;
         for id in members(world) {
-            if world.node(id).is_some_and(|node| node.life() == Life::Dead) {
+            if world.node(id).is_some_and(|node| node.life() == RunState::Dead) {
                 restart(world, id)?;
             }
         }
@@ -303,7 +303,7 @@ impl Watch {
             if self.next_call <= world.now() {
                 self.next_call = world.now().plus_us(INTERVAL_US);
                 let clients: Vec<_> = self.peers(world).map(Peer::client).collect();
-                clients.into_iter().for_each(|client| world.target_calls(0, client));
+                clients.into_iter().for_each(|client| world.send_from_target(0, client));
             }
             world.run_for_us(end.since(world.now()).div_ceil(1_000).min(1_000));
             self.look(world)?;

@@ -26,7 +26,7 @@ pub(super) fn split_while_joint(world: &mut World, random: &mut Random) -> Resul
     world.run_for_us(100_000 + random.below(50_000));
     let (joining, others @ [leaving, _]) = (MemberId(4), standbys(world, owner, random));
     world.join(joining).map_err(|error| error.to_string())?;
-    world.expect_end(leaving);
+    world.allow_exit(leaving);
     let record = MemberRecord { address: format!("10.99.0.{joining}:7000"), witness: false };
     world.ask(
         owner,
@@ -58,7 +58,7 @@ pub(super) fn late_death(world: &mut World, random: &mut Random) -> Result<(), S
     world.run_for_us(50_000 + random.below(50_000));
     // The owner must not learn of an election, or it would give its lease up in time.
     members(world).into_iter().for_each(|other| world.cut(other, owner));
-    world.tell_of_death(owner, process);
+    world.report_crash(owner, process);
     world.run_for_ms(100);
     Ok(())
 }
@@ -128,7 +128,7 @@ pub(super) fn forgotten_vote(world: &mut World, random: &mut Random) -> Result<(
     world.kill(second);
     for (voter, copy) in copies.into_iter().filter(|(id, _)| ![first, second].contains(id)) {
         world.kill(voter);
-        world.expect_end(voter);
+        world.allow_exit(voter);
         world.put_back(voter, copy);
         restart(world, voter)?;
     }
@@ -136,14 +136,14 @@ pub(super) fn forgotten_vote(world: &mut World, random: &mut Random) -> Result<(
     next_owner(world, Some(second)).map(drop)
 }
 
-pub(super) fn last_numbers(world: &mut World, random: &mut Random) -> Result<(), String> {
+pub(super) fn exhausted_grants(world: &mut World, random: &mut Random) -> Result<(), String> {
     let owner = connect(world, 20_000)?;
     world.run_for_us(100_000 + random.below(50_000));
     world.isolate(owner);
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, Some(50)));
     for _ in 0..300 {
-        world.target_calls(0, CLIENT);
+        world.send_from_target(0, CLIENT);
         world.run_for_us(50);
     }
     let now = world.now();
@@ -151,7 +151,7 @@ pub(super) fn last_numbers(world: &mut World, random: &mut Random) -> Result<(),
     next_owner(world, Some(owner))?;
     world.run_for_ms(5);
     world.replay_everything();
-    world.target_calls(0, CLIENT);
+    world.send_from_target(0, CLIENT);
     world.run_for_ms(20);
     Ok(())
 }

@@ -2,11 +2,11 @@
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
-use holdfast_testbed::chaos::calm::{self, CalmOptions};
+use holdfast_testbed::chaos::calm::{self, ControlOptions};
 use holdfast_testbed::chaos::fault::Fault;
 use holdfast_testbed::chaos::report::Report;
 use holdfast_testbed::chaos::{ChaosOptions, run};
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::Promise;
@@ -69,13 +69,13 @@ fn main() -> ExitCode {
         Ok(all_kept) => ExitCode::from(u8::from(!all_kept)),
         Err(error) => {
             eprintln!("holdfast-chaos: {error}");
-            ExitCode::from(if matches!(error, BedError::Interrupted) { 130 } else { 2 })
+            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
         }
     }
 }
 
 /// Runs the chaos test and returns whether all checks passed.
-fn perform(arguments: &Arguments) -> Result<bool, BedError> {
+fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     if arguments.cleanup {
         clean_up_orphans()?;
         return Ok(true);
@@ -86,9 +86,14 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     let profile = if arguments.relaxed { Profile::Relaxed } else { Profile::Default };
     let time = Duration::from_secs_f64(arguments.minutes.clamp(0.1, 10_000.0) * 60.0);
     if arguments.calm {
-        return keep_calm(
+        return run_without_faults(
             arguments,
-            CalmOptions { programs, profile, time, loss_percent: arguments.loss.clamp(0.0, 50.0) },
+            ControlOptions {
+                programs,
+                profile,
+                time,
+                loss_percent: arguments.loss.clamp(0.0, 50.0),
+            },
         );
     }
     let options = ChaosOptions {
@@ -107,7 +112,10 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     Ok(report.ok)
 }
 
-fn keep_calm(arguments: &Arguments, options: CalmOptions) -> Result<bool, BedError> {
+fn run_without_faults(
+    arguments: &Arguments,
+    options: ControlOptions,
+) -> Result<bool, TestbedError> {
     let report = calm::run(&options, &mut |line: &str| println!("{line}"))?;
     println!(
         "\n{} min, {} at {} Mbit/s; {} of {} probes lost, longest gap between replies {} ms\n\nChecks",
@@ -118,14 +126,14 @@ fn keep_calm(arguments: &Arguments, options: CalmOptions) -> Result<bool, BedErr
         report.probes_sent,
         report.longest_gap_ms
     );
-    print_promises(&report.promises);
+    print_checks(&report.promises);
     if let Some(path) = &arguments.json {
         write_json(path, &report)?;
     }
     Ok(report.ok)
 }
 
-fn print_promises(promises: &[Promise]) {
+fn print_checks(promises: &[Promise]) {
     for promise in promises {
         println!("{}", promise.line("FAIL"));
     }
@@ -165,5 +173,5 @@ fn print_findings(report: &Report) {
         resets.by_client_after_close
     );
     println!("\nChecks (seed {})", report.seed);
-    print_promises(&report.promises);
+    print_checks(&report.promises);
 }

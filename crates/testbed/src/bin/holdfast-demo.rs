@@ -3,7 +3,7 @@
 
 use clap::{Parser, Subcommand};
 use holdfast_testbed::demo::{DemoOptions, run};
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::DOWNLOAD_MIN_BYTES;
@@ -60,13 +60,13 @@ fn main() -> ExitCode {
         Ok(false) => ExitCode::from(1),
         Err(error) => {
             eprintln!("holdfast-demo: {error}");
-            ExitCode::from(if matches!(error, BedError::Interrupted) { 130 } else { 2 })
+            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
         }
     }
 }
 
 /// Runs the demo and returns whether all checks passed.
-fn perform(arguments: &Arguments) -> Result<bool, BedError> {
+fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     if let Some(Task::Cleanup) = arguments.command {
         for name in clean_up_orphans()? {
             println!("removed {name}");

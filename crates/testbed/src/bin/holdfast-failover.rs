@@ -3,7 +3,7 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::Parser;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::failover::{FailoverOptions, chart, run};
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
@@ -73,20 +73,20 @@ fn main() -> ExitCode {
         Ok(all_came_back) => ExitCode::from(u8::from(!all_came_back)),
         Err(error) => {
             eprintln!("holdfast-failover: {error}");
-            ExitCode::from(if matches!(error, BedError::Interrupted) { 130 } else { 2 })
+            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
         }
     }
 }
 
 /// Runs the measurements and returns whether Holdfast recovered from every failure.
-fn perform(arguments: &Arguments) -> Result<bool, BedError> {
+fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     if arguments.cleanup {
         clean_up_orphans()?;
         return Ok(true);
     }
     if let Some(many) = arguments.sas.iter().find(|sas| **sas as usize > PEERS_MAX) {
         let detail = format!("the testbed supports at most {PEERS_MAX} Child SAs, not {many}");
-        return Err(BedError::Answer { program: "--sas".to_owned(), detail });
+        return Err(TestbedError::Answer { program: "--sas".to_owned(), detail });
     }
     catch_signals()?;
     clean_up_on_panic();

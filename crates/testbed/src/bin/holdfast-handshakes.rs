@@ -2,7 +2,7 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::Parser;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::handshakes::{Gateway, HandshakeOptions, csv, measure};
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::Programs;
@@ -44,12 +44,12 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("holdfast-handshakes: {error}");
-            ExitCode::from(if matches!(error, BedError::Interrupted) { 130 } else { 2 })
+            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
         }
     }
 }
 
-fn perform(arguments: &Arguments) -> Result<(), BedError> {
+fn perform(arguments: &Arguments) -> Result<(), TestbedError> {
     if arguments.cleanup {
         return clean_up_orphans().map(drop);
     }

@@ -4,7 +4,7 @@
 use clap::Parser;
 use holdfast_testbed::clients::profiles::{PROFILES, Profile};
 use holdfast_testbed::clients::{Options, Row, run};
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::Programs;
 use holdfast_testbed::tool::{clean_up_on_panic, write_json};
@@ -40,13 +40,13 @@ fn main() -> ExitCode {
         Ok(all_passed) => ExitCode::from(u8::from(!all_passed)),
         Err(error) => {
             eprintln!("holdfast-interop: {error}");
-            ExitCode::from(if matches!(error, BedError::Interrupted) { 130 } else { 2 })
+            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
         }
     }
 }
 
 /// Runs the tests and returns whether all of them passed.
-fn perform(arguments: &Arguments) -> Result<bool, BedError> {
+fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     if arguments.cleanup {
         clean_up_orphans()?;
         return Ok(true);

@@ -2,7 +2,7 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its rows")]
 
 use clap::Parser;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::load::{Lab, Load, Outcome, Way};
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::Machine;
@@ -52,12 +52,12 @@ fn main() -> ExitCode {
         Ok(false) => ExitCode::from(1),
         Err(error) => {
             eprintln!("holdfast-load: {error}");
-            ExitCode::from(if matches!(error, BedError::Interrupted) { 130 } else { 1 })
+            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 1 })
         }
     }
 }
 
-fn perform(arguments: &Arguments) -> Result<bool, BedError> {
+fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     catch_signals()?;
     clean_up_on_panic();
     let mut lab = Lab::build(&Programs::find()?, Profile::Default)?;

@@ -3,7 +3,7 @@
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
-use holdfast_testbed::error::BedError;
+use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::tool::{clean_up_on_panic, counted};
@@ -43,13 +43,13 @@ fn main() -> ExitCode {
         Ok(false) => ExitCode::from(1),
         Err(error) => {
             eprintln!("holdfast-watched: {error}");
-            ExitCode::from(if matches!(error, BedError::Interrupted) { 130 } else { 2 })
+            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
         }
     }
 }
 
 /// Starts the cluster, runs the command and returns whether the command succeeded.
-fn perform(arguments: &Arguments) -> Result<bool, BedError> {
+fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     if arguments.cleanup {
         return clean_up_orphans().map(|_| true);
     }
@@ -63,7 +63,7 @@ fn perform(arguments: &Arguments) -> Result<bool, BedError> {
     outcome.inspect_err(|_| println!("{}", watched.last_words()))
 }
 
-fn show(watched: &mut Watched, arguments: &Arguments) -> Result<bool, BedError> {
+fn show(watched: &mut Watched, arguments: &Arguments) -> Result<bool, TestbedError> {
     println!("Killing the owner twice ...");
     watched.fail_owner()?;
     watched.be_busy(BETWEEN_KILLS)?;
@@ -73,7 +73,7 @@ fn show(watched: &mut Watched, arguments: &Arguments) -> Result<bool, BedError> 
     run(watched, &arguments.command, owner).map(|status| status.success())
 }
 
-fn run(watched: &Watched, words: &[String], owner: u8) -> Result<ExitStatus, BedError> {
+fn run(watched: &Watched, words: &[String], owner: u8) -> Result<ExitStatus, TestbedError> {
     let mut command = Command::new("ip");
     command.args(["netns", "exec", watched.place()?.name()]).args(words);
     command.env("OWNER", owner.to_string());
@@ -81,5 +81,5 @@ fn run(watched: &Watched, words: &[String], owner: u8) -> Result<ExitStatus, Bed
         command.env(format!("PAGE_{number}"), format!("http://{}/", watched.address(number)));
         command.env(format!("SOCKET_{number}"), watched.cluster.socket(number));
     }
-    command.status().map_err(|error| BedError::io(words.join(" "), error))
+    command.status().map_err(|error| TestbedError::io(words.join(" "), error))
 }

@@ -14,12 +14,12 @@ use super::client::{CLIENTS, Client, Seen, Tally};
 use super::fault::Rekey;
 use super::inflict::restart_if_ended;
 use super::prepare_cluster;
-use super::speech::Speech;
-use crate::bed::{Bed, BedOptions};
+use super::speech::OwnerFrames;
+use crate::bed::{Testbed, TestbedOptions};
 use crate::capture::{Capture, Direction};
 use crate::cuts::{Way, cut};
 use crate::demo::Progress;
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::member::{Cluster, Profile, Programs};
 use crate::report::{Machine, Promise};
 use crate::time::{Wall, rounded};
@@ -40,13 +40,13 @@ const UNPACED: u64 = 0;
 const ROUND: Duration = Duration::from_millis(100);
 /// The number of rounds between rekeys, and between progress messages.
 const ROUNDS_TO_REKEY: u64 = 300;
-const ROUNDS_TO_TELL: u64 = 600;
+const ROUNDS_PER_PROGRESS: u64 = 600;
 /// The name of the nftables rules that drop packets.
 const LOSSY: &str = "calm";
 
 /// Options for the control run.
 #[derive(Debug, Clone)]
-pub struct CalmOptions {
+pub struct ControlOptions {
     /// The Holdfast binaries under test.
     pub programs: Programs,
     /// The members' timing profile.
@@ -59,7 +59,7 @@ pub struct CalmOptions {
 
 /// The results of the control run.
 #[derive(Debug, Clone, Serialize, Default)]
-pub struct CalmReport {
+pub struct ControlReport {
     /// Whether every guarantee in `promises` held.
     pub ok: bool,
     /// Timing profile of the members.
@@ -99,7 +99,7 @@ pub struct CalmReport {
     pub promises: Vec<Promise>,
 }
 
-impl CalmReport {
+impl ControlReport {
     fn judge(&mut self) {
         self.promises = vec![
             Promise::zero("owner change in the packet captures", self.owner_changes),
@@ -123,15 +123,18 @@ impl CalmReport {
 ///
 /// # Errors
 /// Fails if the testbed fails or Holdfast does not start.
-pub fn run(options: &CalmOptions, progress: &mut dyn Progress) -> Result<CalmReport, BedError> {
-    let mut calm = Calm::set(options, progress)?;
+pub fn run(
+    options: &ControlOptions,
+    progress: &mut dyn Progress,
+) -> Result<ControlReport, TestbedError> {
+    let mut calm = ControlRun::set(options, progress)?;
     let begin = Instant::now();
     for round in 1_u64.. {
         if begin.elapsed() >= options.time {
             break;
         }
         calm.round(round)?;
-        if round.is_multiple_of(ROUNDS_TO_TELL) {
+        if round.is_multiple_of(ROUNDS_PER_PROGRESS) {
             let (minutes, epoch) = (begin.elapsed().as_secs() / 60, calm.epoch()?);
             progress.tell(&format!(
                 "{minutes:4} min: ownership epoch {epoch} (at the start: {})",
@@ -139,33 +142,33 @@ pub fn run(options: &CalmOptions, progress: &mut dyn Progress) -> Result<CalmRep
             ));
         }
     }
-    let mut report = CalmReport {
+    let mut report = ControlReport {
         profile: options.profile.name().to_owned(),
         minutes: rounded(begin.elapsed().as_secs_f64() / 60.0),
         loss_percent: options.loss_percent,
         machine: Machine::this(),
-        ..CalmReport::default()
+        ..ControlReport::default()
     };
     calm.finish(&mut report)?;
     report.judge();
     Ok(report)
 }
 
-struct Calm {
+struct ControlRun {
     // Drop order matters: processes must stop before their namespaces are removed.
     announcements: Vec<(Sender, Capture)>,
     clients: Vec<Client>,
     cluster: Cluster,
-    bed: Bed,
+    bed: Testbed,
     begin: Wall,
     first_epoch: u64,
     ended: u64,
 }
 
-impl Calm {
-    fn set(options: &CalmOptions, progress: &mut dyn Progress) -> Result<Self, BedError> {
+impl ControlRun {
+    fn set(options: &ControlOptions, progress: &mut dyn Progress) -> Result<Self, TestbedError> {
         progress.tell("Creating the network and the targets; starting 3 members ...");
-        let bed = Bed::build(&BedOptions {
+        let bed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: DOWNLOAD_BYTES,
             limit_bytes_per_s: UNPACED,
@@ -192,7 +195,7 @@ impl Calm {
         Ok(calm)
     }
 
-    fn round(&mut self, round: u64) -> Result<(), BedError> {
+    fn round(&mut self, round: u64) -> Result<(), TestbedError> {
         for client in &mut self.clients {
             client.keep_busy(&self.bed)?;
         }
@@ -208,15 +211,19 @@ impl Calm {
     }
 
     /// Returns the highest ownership epoch that any member reports.
-    fn epoch(&self) -> Result<u64, BedError> {
+    fn epoch(&self) -> Result<u64, TestbedError> {
         let epoch = |number| Ok(self.cluster.status(number)?.epoch().unwrap_or(0));
-        let epochs =
-            self.cluster.numbers().into_iter().map(epoch).collect::<Result<Vec<_>, BedError>>()?;
+        let epochs = self
+            .cluster
+            .numbers()
+            .into_iter()
+            .map(epoch)
+            .collect::<Result<Vec<_>, TestbedError>>()?;
         Ok(epochs.into_iter().max().unwrap_or(0))
     }
 
     /// Stops everything and adds the results to `report`.
-    fn finish(self, report: &mut CalmReport) -> Result<(), BedError> {
+    fn finish(self, report: &mut ControlReport) -> Result<(), TestbedError> {
         report.epochs = self.epoch()?.saturating_sub(self.first_epoch);
         report.ended = self.ended;
         let end = Wall::now();
@@ -238,16 +245,16 @@ impl Calm {
         let finish =
             |(sender, capture): (Sender, Capture)| Ok(Tap { sender, file: capture.finish()? });
         let taps =
-            self.announcements.into_iter().map(finish).collect::<Result<Vec<_>, BedError>>()?;
+            self.announcements.into_iter().map(finish).collect::<Result<Vec<_>, TestbedError>>()?;
         report.capture_dropped_frames +=
             taps.iter().map(|tap| tap.file.dropped_frames).sum::<u64>();
-        report.owner_changes = Speech::read(&taps, &[])?.owners().changes;
+        report.owner_changes = OwnerFrames::read(&taps, &[])?.owners().changes;
         Ok(())
     }
 }
 
 /// Starts capturing the members' ARP packets on the outside network.
-fn capture_announcements(bed: &Bed) -> Result<Vec<(Sender, Capture)>, BedError> {
+fn capture_announcements(bed: &Testbed) -> Result<Vec<(Sender, Capture)>, TestbedError> {
     let start = |number: u8| {
         let file = bed.memory_path(&format!("m{number}-announcements.pcap"));
         let host = bed.topology.member(number)?;
@@ -258,7 +265,7 @@ fn capture_announcements(bed: &Bed) -> Result<Vec<(Sender, Capture)>, BedError> 
 }
 
 /// Drops `percent` of the management packets at `member`, in each direction.
-fn lose(bed: &Bed, member: u8, percent: f64) -> Result<(), BedError> {
+fn lose(bed: &Testbed, member: u8, percent: f64) -> Result<(), TestbedError> {
     let host = bed.topology.member(member)?;
     let which = format!("numgen random mod 10000 < {}", (percent * 100.0).round());
     cut(host, LOSSY, Way::In, &format!("iifname mgmt {which}"))?;
@@ -269,8 +276,8 @@ fn lose(bed: &Bed, member: u8, percent: f64) -> Result<(), BedError> {
 mod tests {
     use super::*;
 
-    fn broken(spoil: impl FnOnce(&mut CalmReport)) -> Vec<String> {
-        let mut report = CalmReport { downloads: 2, ..CalmReport::default() };
+    fn broken(spoil: impl FnOnce(&mut ControlReport)) -> Vec<String> {
+        let mut report = ControlReport { downloads: 2, ..ControlReport::default() };
         spoil(&mut report);
         report.judge();
         assert_eq!(report.ok, report.promises.iter().all(|promise| promise.kept));

@@ -3,9 +3,9 @@
 
 use super::fault::Rekey;
 use super::resets::{self, Resets};
-use crate::bed::Bed;
+use crate::bed::Testbed;
 use crate::capture::{Capture, CaptureFile, Direction};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::fetch::{Download, DownloadLog};
 use crate::namespace::Namespace;
 use crate::peer::{Connection, StrongSwan};
@@ -81,7 +81,7 @@ impl Tally {
     ///
     /// # Errors
     /// Fails if a capture cannot be read.
-    pub fn of(seen: &[Seen], content: &Content) -> Result<Self, BedError> {
+    pub fn of(seen: &[Seen], content: &Content) -> Result<Self, TestbedError> {
         let mut tally = Self::default();
         for file in seen.iter().filter_map(|seen| seen.resets.as_ref()) {
             tally.resets.read(file)?;
@@ -103,7 +103,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if strongSwan does not start or the negotiation fails.
-    pub fn connect(bed: &Bed, number: u8, folder: PathBuf) -> Result<Self, BedError> {
+    pub fn connect(bed: &Testbed, number: u8, folder: PathBuf) -> Result<Self, TestbedError> {
         let namespace = match number {
             1 => None,
             _ => Some(join(bed, number)?),
@@ -133,7 +133,7 @@ impl Client {
         })
     }
 
-    fn host<'a>(&'a self, bed: &'a Bed) -> &'a Namespace {
+    fn host<'a>(&'a self, bed: &'a Testbed) -> &'a Namespace {
         self.namespace.as_ref().unwrap_or(&bed.topology.client)
     }
 
@@ -141,7 +141,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the download cannot start.
-    pub fn keep_busy(&mut self, bed: &Bed) -> Result<(), BedError> {
+    pub fn keep_busy(&mut self, bed: &Testbed) -> Result<(), TestbedError> {
         if self.download.as_ref().is_some_and(|download| !download.is_done()) {
             return Ok(());
         }
@@ -182,7 +182,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the negotiation fails.
-    pub fn begin_anew(&mut self) -> Result<(), BedError> {
+    pub fn begin_anew(&mut self) -> Result<(), TestbedError> {
         // The gateway may no longer know the SA.
         let _ = self.swan.control(&["--terminate", "--ike", "home", "--force", "--timeout", "1"]);
         self.swan.initiate().map(drop)
@@ -197,7 +197,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the completeness of the capture cannot be determined.
-    pub fn finish(mut self) -> Result<Seen, BedError> {
+    pub fn finish(mut self) -> Result<Seen, TestbedError> {
         let probes = match self.prober.take() {
             Some(prober) => prober.finish()?,
             None => ProbeLog::default(),

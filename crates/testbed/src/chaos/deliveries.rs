@@ -4,7 +4,7 @@
 //! that the gateway accepted.
 
 use crate::capture::read_frames;
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::topology::ECHO_PORT;
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
@@ -29,7 +29,7 @@ impl Deliveries {
     ///
     /// # Errors
     /// Fails if a file cannot be read.
-    pub fn read(files: &[&Path]) -> Result<Self, BedError> {
+    pub fn read(files: &[&Path]) -> Result<Self, TestbedError> {
         let mut deliveries = Self::default();
         for file in files {
             read_frames(file, |_, frame| deliveries.take(frame))?;

@@ -7,7 +7,7 @@
 //!   a real disk error. After fsck and a remount, no acknowledged write is lost.
 //! * Stalled or slow: the file system is frozen, so every write blocks.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::process::{finish_with, run};
 use std::fs::{self, File};
 use std::io::Write;
@@ -36,17 +36,17 @@ impl Disk {
     ///
     /// # Errors
     /// Fails if no loop device is free or a system operation fails.
-    pub fn mount_new(image: &Path, mount: &Path) -> Result<Self, BedError> {
-        let file = File::create(image).map_err(|e| BedError::file("create", image, e))?;
-        file.set_len(DISK_BYTES).map_err(|e| BedError::file("size", image, e))?;
-        fs::create_dir_all(mount).map_err(|e| BedError::file("create", mount, e))?;
+    pub fn mount_new(image: &Path, mount: &Path) -> Result<Self, TestbedError> {
+        let file = File::create(image).map_err(|e| TestbedError::file("create", image, e))?;
+        file.set_len(DISK_BYTES).map_err(|e| TestbedError::file("size", image, e))?;
+        fs::create_dir_all(mount).map_err(|e| TestbedError::file("create", mount, e))?;
         let disk = Self { image: image.to_owned(), mount: mount.to_owned(), repairs: 0 };
         run("mkfs.ext4", &["-q", "-F", "-m", "0", &text(image)])?;
         disk.mount()?;
         Ok(disk)
     }
 
-    fn mount(&self) -> Result<(), BedError> {
+    fn mount(&self) -> Result<(), TestbedError> {
         let options = "loop,errors=remount-ro,noatime";
         run("mount", &["-t", "ext4", "-o", options, &text(&self.image), &text(&self.mount)])
             .map(drop)
@@ -56,9 +56,9 @@ impl Disk {
     ///
     /// # Errors
     /// Fails if the filler file cannot be created.
-    pub fn fill(&self) -> Result<(), BedError> {
+    pub fn fill(&self) -> Result<(), TestbedError> {
         let path = self.mount.join(FILLING);
-        let mut file = File::create(&path).map_err(|e| BedError::file("create", &path, e))?;
+        let mut file = File::create(&path).map_err(|e| TestbedError::file("create", &path, e))?;
         let block = vec![0u8; 1 << 20];
         for size in [block.len(), 4096, 1] {
             let part = block.get(..size).unwrap_or_default();
@@ -74,28 +74,28 @@ impl Disk {
     ///
     /// # Errors
     /// Fails if the filler file cannot be removed.
-    pub fn relieve(&self) -> Result<(), BedError> {
+    pub fn free_space(&self) -> Result<(), TestbedError> {
         let path = self.mount.join(FILLING);
-        fs::remove_file(&path).map_err(|e| BedError::file("remove", &path, e))
+        fs::remove_file(&path).map_err(|e| TestbedError::file("remove", &path, e))
     }
 
     /// Injects a file system error, which makes the disk read-only.
     ///
     /// # Errors
     /// Fails if the kernel does not support `trigger_fs_error`.
-    pub fn break_down(&self) -> Result<(), BedError> {
+    pub fn inject_error(&self) -> Result<(), TestbedError> {
         let device = run("findmnt", &["-no", "SOURCE", &text(&self.mount)])?;
         let name = device.trim().trim_start_matches("/dev/").to_owned();
         let switch = PathBuf::from(format!("/sys/fs/ext4/{name}/trigger_fs_error"));
         fs::write(&switch, "failing disk of the test bed")
-            .map_err(|e| BedError::file("write", &switch, e))
+            .map_err(|e| TestbedError::file("write", &switch, e))
     }
 
     /// Makes every write wait until the returned guard is dropped.
     ///
     /// # Errors
     /// Fails if the file system cannot be frozen.
-    pub fn stall(&self) -> Result<Stall, BedError> {
+    pub fn stall(&self) -> Result<Stall, TestbedError> {
         self.freeze(Duration::MAX)
     }
 
@@ -103,11 +103,11 @@ impl Disk {
     ///
     /// # Errors
     /// Fails if the file system cannot be frozen.
-    pub fn slow_down(&self) -> Result<Stall, BedError> {
+    pub fn slow_down(&self) -> Result<Stall, TestbedError> {
         self.freeze(SLOW_WRITE)
     }
 
-    fn freeze(&self, thaw_every: Duration) -> Result<Stall, BedError> {
+    fn freeze(&self, thaw_every: Duration) -> Result<Stall, TestbedError> {
         let mount = text(&self.mount);
         let set = move |state: &str| run("fsfreeze", &[state, &mount]);
         set("--freeze")?;
@@ -125,14 +125,14 @@ impl Disk {
     ///
     /// # Errors
     /// Fails if the file system cannot be repaired.
-    pub fn repair(&mut self) -> Result<(), BedError> {
+    pub fn repair(&mut self) -> Result<(), TestbedError> {
         run("umount", &["-l", &text(&self.mount)])?;
         // The mount namespaces of older processes still have the old image mounted, so only a copy
         // can be mounted for writing.
         self.repairs += 1;
         let copy = self.image.with_extension(format!("{}.img", self.repairs));
         run("cp", &["--sparse=always", &text(&self.image), &text(&copy)])?;
-        fs::remove_file(&self.image).map_err(|e| BedError::file("remove", &self.image, e))?;
+        fs::remove_file(&self.image).map_err(|e| TestbedError::file("remove", &self.image, e))?;
         self.image = copy;
         // Exit status 1 means that errors were corrected.
         let mut check = Command::new("e2fsck");

@@ -2,9 +2,9 @@
 
 use super::disk::{Disk, Stall};
 use super::fault::Fault;
-use crate::bed::Bed;
+use crate::bed::Testbed;
 use crate::cuts::{Way, cut, lift};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::impair::Link;
 use crate::leftovers::folder_in;
 use crate::member::Cluster;
@@ -49,7 +49,7 @@ impl Faults {
     ///
     /// # Errors
     /// Fails if a disk cannot be created or mounted.
-    pub fn prepare(bed: &Bed) -> Result<Self, BedError> {
+    pub fn prepare(bed: &Testbed) -> Result<Self, TestbedError> {
         let images = folder_in(Path::new(crate::leftovers::MEMORY_FOLDER))?;
         let mut disks = BTreeMap::new();
         for number in (1..).take(bed.topology.members.len()) {
@@ -64,8 +64,8 @@ impl Faults {
     ///
     /// # Errors
     /// Fails if there is no such member.
-    pub fn disk(&self, number: u8) -> Result<&Disk, BedError> {
-        self.disks.get(&number).ok_or(BedError::Interrupted)
+    pub fn disk(&self, number: u8) -> Result<&Disk, TestbedError> {
+        self.disks.get(&number).ok_or(TestbedError::Interrupted)
     }
 
     /// Injects `fault` into `member`. Returns the start time and, for a slow or stalled disk, a
@@ -75,12 +75,12 @@ impl Faults {
     /// Fails if the testbed cannot inject the fault.
     pub fn begin(
         &self,
-        bed: &Bed,
+        bed: &Testbed,
         cluster: &mut Cluster,
         member: u8,
         fault: Fault,
         lasts: Duration,
-    ) -> Result<(Wall, Option<Stall>), BedError> {
+    ) -> Result<(Wall, Option<Stall>), TestbedError> {
         let at = match fault {
             Fault::Kill | Fault::KillTwice | Fault::ClockJump => cluster.kill(member),
             Fault::Zombie | Fault::KernelPanic => cluster.signal(member, Signal::STOP),
@@ -103,7 +103,7 @@ impl Faults {
             }
             Fault::FailingDisk => {
                 let at = Wall::now();
-                self.disk(member)?.break_down().map(|()| at)
+                self.disk(member)?.inject_error().map(|()| at)
             }
             Fault::StuckWorker => stop_worker(bed, cluster, member, lasts),
             Fault::Handover => Ok(Wall::now()),
@@ -123,11 +123,11 @@ impl Faults {
     /// Fails if the testbed cannot revert the fault.
     pub fn end(
         &mut self,
-        bed: &Bed,
+        bed: &Testbed,
         cluster: &mut Cluster,
         member: u8,
         fault: Fault,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         match fault {
             Fault::Kill | Fault::KillTwice => cluster.bury(member),
             Fault::KernelPanic => {
@@ -147,7 +147,7 @@ impl Faults {
             Fault::Deaf | Fault::Mute => {
                 return lift(bed.topology.member(member)?, CUT);
             }
-            Fault::FullDisk => self.disk(member)?.relieve(),
+            Fault::FullDisk => self.disk(member)?.free_space(),
             Fault::FailingDisk => {
                 // However the member reacted to the error, it needs a restart to use the repaired
                 // disk.
@@ -155,7 +155,7 @@ impl Faults {
                     cluster.kill(member)?;
                 }
                 cluster.bury(member)?;
-                self.disks.get_mut(&member).ok_or(BedError::Interrupted)?.repair()
+                self.disks.get_mut(&member).ok_or(TestbedError::Interrupted)?.repair()
             }
             Fault::Impaired(link, how) => return how.end(&bed.topology, member, link),
             Fault::StuckWorker | Fault::Handover | Fault::SlowDisk | Fault::StalledDisk => {
@@ -170,7 +170,11 @@ impl Faults {
 ///
 /// # Errors
 /// Fails if the member cannot start.
-pub fn restart_if_ended(bed: &Bed, cluster: &mut Cluster, member: u8) -> Result<bool, BedError> {
+pub fn restart_if_ended(
+    bed: &Testbed,
+    cluster: &mut Cluster,
+    member: u8,
+) -> Result<bool, TestbedError> {
     if cluster.process_id(member).is_some() {
         return Ok(false);
     }
@@ -181,12 +185,12 @@ pub fn restart_if_ended(bed: &Bed, cluster: &mut Cluster, member: u8) -> Result<
 
 /// Sets the far end of a link up or down. A link that is down has no carrier, as if its cable were
 /// pulled.
-fn set_link(bed: &Bed, member: u8, link: Link, up: bool) -> Result<(), BedError> {
+fn set_link(bed: &Testbed, member: u8, link: Link, up: bool) -> Result<(), TestbedError> {
     let state = if up { "up" } else { "down" };
     bed.topology.wires.links(&format!("link set {} {state}\n", link.far_end(member)))
 }
 
-fn cut_one_way(bed: &Bed, member: u8, incoming: bool) -> Result<(), BedError> {
+fn cut_one_way(bed: &Testbed, member: u8, incoming: bool) -> Result<(), TestbedError> {
     let host = bed.topology.member(member)?;
     match incoming {
         true => cut(host, CUT, Way::In, "iifname mgmt"),
@@ -196,17 +200,17 @@ fn cut_one_way(bed: &Bed, member: u8, incoming: bool) -> Result<(), BedError> {
 
 /// Stops a member's first worker thread for `lasts`.
 fn stop_worker(
-    bed: &Bed,
+    bed: &Testbed,
     cluster: &mut Cluster,
     member: u8,
     lasts: Duration,
-) -> Result<Wall, BedError> {
-    let fault = |detail: String| BedError::Answer { program: "bed".to_owned(), detail };
+) -> Result<Wall, TestbedError> {
+    let fault = |detail: String| TestbedError::Answer { program: "bed".to_owned(), detail };
     let id = cluster.process_id(member);
     let id = id.ok_or_else(|| fault(format!("member {member} does not run")))?;
     let thread = worker_thread(id).ok_or_else(|| fault("found no worker thread".to_owned()))?;
     let script = bed.folder("stop-thread.py");
-    fs::write(&script, STOP_THREAD).map_err(|e| BedError::file("write", &script, e))?;
+    fs::write(&script, STOP_THREAD).map_err(|e| TestbedError::file("write", &script, e))?;
     let at = Wall::now();
     let seconds = lasts.as_secs_f64().to_string();
     run("python3", &[&script.display().to_string(), &thread.to_string(), &seconds])?;

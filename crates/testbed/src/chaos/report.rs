@@ -9,7 +9,7 @@ use crate::impair::Link;
 use crate::report::{Machine, Promise};
 use crate::time::Wall;
 use crate::tool::counted;
-use crate::wire::{OutsideWire, ToldRepeat};
+use crate::wire::{OutsideAnalysis, RepeatDetails};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -19,7 +19,7 @@ pub const SERVICE_IN_TIME: &str = "service resumed within the time limit";
 
 /// The record of one injected fault.
 #[derive(Debug, Clone, Serialize, Default)]
-pub struct Episode {
+pub struct FaultRecord {
     /// The name of the fault.
     pub fault: String,
     /// The affected member.
@@ -52,7 +52,7 @@ pub struct Episode {
     pub end: Wall,
 }
 
-impl Episode {
+impl FaultRecord {
     /// Returns whether service was away for longer than allowed, not counting the machine's own
     /// stalls.
     pub fn is_late(&self) -> bool {
@@ -118,7 +118,7 @@ pub struct Report {
     pub repeated_frames: u64,
     /// The first few duplicates and repeated frames, with times, senders and missing neighbouring
     /// sequence numbers.
-    pub repeats: Vec<ToldRepeat>,
+    pub repeats: Vec<RepeatDetails>,
     /// ESP packets seen.
     pub esp_packets: u64,
     /// Client ESP packets that an unauthenticated host replayed after faults.
@@ -171,7 +171,7 @@ pub struct Report {
     /// Faults that cannot be injected on this machine.
     pub not_done: Vec<String>,
     /// Every fault.
-    pub episodes: Vec<Episode>,
+    pub episodes: Vec<FaultRecord>,
     /// The machine that ran the test.
     pub machine: Machine,
     /// Each guarantee, with the measured result and whether it held.
@@ -203,7 +203,7 @@ impl Report {
     pub fn add_wires(
         &mut self,
         begin: Wall,
-        wire: &OutsideWire,
+        wire: &OutsideAnalysis,
         owners: &Owners,
         deliveries: &Deliveries,
     ) {
@@ -337,8 +337,12 @@ mod tests {
         report.promises.into_iter().filter(|p| !p.kept).map(|p| p.promise).collect()
     }
 
-    fn episode(without_service_ms: f64, machine_stalled_ms: f64, limit_ms: Option<u64>) -> Episode {
-        Episode { without_service_ms, machine_stalled_ms, limit_ms, ..Episode::default() }
+    fn episode(
+        without_service_ms: f64,
+        machine_stalled_ms: f64,
+        limit_ms: Option<u64>,
+    ) -> FaultRecord {
+        FaultRecord { without_service_ms, machine_stalled_ms, limit_ms, ..FaultRecord::default() }
     }
 
     #[test]
@@ -358,7 +362,10 @@ mod tests {
             (|r| r.tcp_resets_by_kind.while_open = 1, "no TCP reset of an open flow"),
             (|r| r.episodes = vec![episode(1_100.0, 50.0, Some(1_000))], SERVICE_IN_TIME),
             (
-                |r| r.episodes = vec![Episode { reported: Some(false), ..Episode::default() }],
+                |r| {
+                    r.episodes =
+                        vec![FaultRecord { reported: Some(false), ..FaultRecord::default() }]
+                },
                 "no faulty member missing from `holdfast status`",
             ),
             (|r| r.duplicate_spi_seq = 1, "no ESP sequence number used twice"),

@@ -5,7 +5,7 @@
 //! everything. Any other reset ends a connection that is in use.
 
 use crate::capture::{CaptureFile, read_frames};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::topology::COMMON;
 use serde::Serialize;
 use std::collections::HashMap;
@@ -35,7 +35,7 @@ impl Resets {
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn read(&mut self, file: &CaptureFile) -> Result<(), BedError> {
+    pub fn read(&mut self, file: &CaptureFile) -> Result<(), TestbedError> {
         let mut connections = HashMap::new();
         read_frames(&file.path, |_, packet| self.count(&mut connections, packet)).map(drop)
     }

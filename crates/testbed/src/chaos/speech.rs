@@ -18,7 +18,7 @@
 //! 2 ms. Anything else is split brain.
 
 use crate::capture::read_frames;
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::frame::{Frame, parse_ethernet};
 use crate::time::Wall;
 use crate::topology::{COMMON, INSIDE};
@@ -45,7 +45,7 @@ pub struct Owners {
 
 /// A frame that a member sent on behalf of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Spoken {
+struct OwnerFrame {
     at: Wall,
     member: u8,
     announces: bool,
@@ -53,16 +53,16 @@ struct Spoken {
 
 /// All frames that members sent on behalf of the cluster.
 #[derive(Debug, Default)]
-pub struct Speech {
-    spoken: Vec<Spoken>,
+pub struct OwnerFrames {
+    spoken: Vec<OwnerFrame>,
 }
 
-impl Speech {
+impl OwnerFrames {
     /// Reads the frames that the members sent on the outside and inside networks.
     ///
     /// # Errors
     /// Fails if a file cannot be read.
-    pub fn read(outside: &[Tap], inside: &[Tap]) -> Result<Self, BedError> {
+    pub fn read(outside: &[Tap], inside: &[Tap]) -> Result<Self, TestbedError> {
         let mut speech = Self::default();
         let sides =
             [(outside, speaks_outside as fn(&Frame) -> Option<bool>), (inside, speaks_inside)];
@@ -81,7 +81,7 @@ impl Speech {
 
     /// Records a frame that `member` sent on behalf of the cluster.
     pub fn note(&mut self, at: Wall, member: u8, announces: bool) {
-        self.spoken.push(Spoken { at, member, announces });
+        self.spoken.push(OwnerFrame { at, member, announces });
     }
 
     /// Checks every ownership period for frames from other members.
@@ -120,7 +120,7 @@ struct Ownership {
 }
 
 impl Ownership {
-    fn of(frame: &Spoken) -> Self {
+    fn of(frame: &OwnerFrame) -> Self {
         Self { member: frame.member, begin: frame.at, late: BTreeMap::new() }
     }
 
@@ -167,7 +167,7 @@ mod tests {
     /// Analyses one frame per millisecond from each member in its range, plus the `late` frames.
     /// The first frame of each range is an announcement.
     fn speech(owners: &[(std::ops::Range<u64>, u8)], late: &[(u64, u8)]) -> Owners {
-        let mut speech = Speech::default();
+        let mut speech = OwnerFrames::default();
         let at = |ms| Wall::default().plus_ms(ms);
         for (range, member) in owners {
             range.clone().for_each(|ms| speech.note(at(ms), *member, ms == range.start));

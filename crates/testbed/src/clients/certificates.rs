@@ -2,7 +2,7 @@
 //! second CA for offices.
 
 use super::profiles::Identity;
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::guest::Place;
 use crate::peer::GATEWAY_IDENTITY;
 use crate::topology::{COMMON, PRIVATE};
@@ -34,9 +34,9 @@ pub(super) struct Certificates {
 
 impl Certificates {
     /// Creates all certificates, for clients at the locations in `outside`.
-    pub(super) fn make(folder: PathBuf, outside: &[Place]) -> Result<Self, BedError> {
+    pub(super) fn make(folder: PathBuf, outside: &[Place]) -> Result<Self, TestbedError> {
         let others = folder.join("others");
-        fs::create_dir_all(&others).map_err(|e| BedError::file("create", &others, e))?;
+        fs::create_dir_all(&others).map_err(|e| TestbedError::file("create", &others, e))?;
         let company = authority(&folder, "company", rsa()?)?;
         let offices = authority(&folder, "offices", rsa()?)?;
         for number in 0..OTHERS {
@@ -52,21 +52,21 @@ impl Certificates {
 
     /// Installs the client keys, the company CA and `others` unrelated CAs in a client's `swanctl`
     /// directory.
-    pub(super) fn hand_over(&self, swanctl: &Path, others: usize) -> Result<(), BedError> {
+    pub(super) fn hand_over(&self, swanctl: &Path, others: usize) -> Result<(), TestbedError> {
         for name in ["person.key", "office.key"] {
             let copy = swanctl.join("private").join(name);
             fs::copy(self.folder.join(name), &copy)
-                .map_err(|e| BedError::file("write", &copy, e))?;
+                .map_err(|e| TestbedError::file("write", &copy, e))?;
         }
         let trusted = swanctl.join("x509ca");
         // Remove the CAs that the previous client trusted.
         let _ = fs::remove_dir_all(&trusted);
-        fs::create_dir_all(&trusted).map_err(|e| BedError::file("create", &trusted, e))?;
+        fs::create_dir_all(&trusted).map_err(|e| TestbedError::file("create", &trusted, e))?;
         let others = (0..others.min(OTHERS)).map(|number| format!("others/other-{number}.pem"));
         for (number, name) in others.chain(["company.pem".to_owned()]).enumerate() {
             let copy = trusted.join(format!("{number}.pem"));
             fs::copy(self.folder.join(name), &copy)
-                .map_err(|e| BedError::file("write", &copy, e))?;
+                .map_err(|e| TestbedError::file("write", &copy, e))?;
         }
         Ok(())
     }
@@ -83,11 +83,11 @@ pub(super) fn called(identity: Identity, [name, email]: [&str; 2], place: Place)
     }
 }
 
-fn fault(error: impl Display) -> BedError {
-    BedError::Tool { program: "making certificates".to_owned(), detail: error.to_string() }
+fn fault(error: impl Display) -> TestbedError {
+    TestbedError::Tool { program: "making certificates".to_owned(), detail: error.to_string() }
 }
 
-fn rsa() -> Result<KeyPair, BedError> {
+fn rsa() -> Result<KeyPair, TestbedError> {
     let key = Rsa::generate(2_048).and_then(PKey::from_rsa).map_err(fault)?;
     let pem = key.private_key_to_pem_pkcs8().map_err(fault)?;
     KeyPair::from_pem(&String::from_utf8(pem).map_err(fault)?).map_err(fault)
@@ -103,23 +103,23 @@ fn authority(
     folder: &Path,
     name: &str,
     key: KeyPair,
-) -> Result<Issuer<'static, KeyPair>, BedError> {
+) -> Result<Issuer<'static, KeyPair>, TestbedError> {
     let mut parameters = named(name);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let own = parameters.self_signed(&key).map_err(fault)?;
     let path = folder.join(name).with_extension("pem");
-    fs::write(&path, own.pem()).map_err(|e| BedError::file("write", &path, e))?;
+    fs::write(&path, own.pem()).map_err(|e| TestbedError::file("write", &path, e))?;
     Ok(Issuer::new(parameters, key))
 }
 
 /// Builds subject alternative names from DNS names, e-mail addresses and IP addresses.
-fn names(texts: &[&str], addresses: &[Ipv4Addr]) -> Result<Vec<SanType>, BedError> {
+fn names(texts: &[&str], addresses: &[Ipv4Addr]) -> Result<Vec<SanType>, TestbedError> {
     let text = |text: &&str| {
         let value = (*text).try_into().map_err(fault)?;
         Ok(if text.contains('@') { SanType::Rfc822Name(value) } else { SanType::DnsName(value) })
     };
-    let mut names = texts.iter().map(text).collect::<Result<Vec<_>, BedError>>()?;
+    let mut names = texts.iter().map(text).collect::<Result<Vec<_>, TestbedError>>()?;
     names.extend(addresses.iter().map(|address| SanType::IpAddress((*address).into())));
     Ok(names)
 }
@@ -130,7 +130,7 @@ fn issue(
     folder: &Path,
     name: &str,
     names: &[SanType],
-) -> Result<(), BedError> {
+) -> Result<(), TestbedError> {
     let key = rsa()?;
     let mut parameters = named(name);
     parameters.subject_alt_names = names.to_vec();
@@ -141,7 +141,7 @@ fn issue(
         let path = folder.join(name).with_extension(kind);
         let written = fs::write(&path, text)
             .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o600)));
-        written.map_err(|e| BedError::file("write", &path, e))?;
+        written.map_err(|e| TestbedError::file("write", &path, e))?;
     }
     Ok(())
 }

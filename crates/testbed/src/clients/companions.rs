@@ -5,9 +5,9 @@
 use super::certificates::Certificates;
 use super::profiles::{PROFILES, Profile, Way};
 use super::settings::{self, SERVICE, of_client, of_daemon};
-use crate::bed::{Bed, CapturedWires};
+use crate::bed::{FinishedCaptures, Testbed};
 use crate::capture::{Capture, CaptureFile, Direction};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::fetch::{Download, DownloadLog};
 use crate::guest::Place;
 use crate::member::Cluster;
@@ -30,14 +30,14 @@ const RESETS_ONLY: &str = "tcp[tcpflags] & tcp-rst != 0";
 
 /// The configuration that the members need for the additional clients before they start.
 #[derive(Debug)]
-pub(crate) struct Invitation {
+pub(crate) struct ExtraClientConfig {
     certificates: Certificates,
 }
 
-impl Invitation {
+impl ExtraClientConfig {
     /// Creates the certificates for both ends, and adds a service address that phones can reach to
     /// the targets.
-    pub(crate) fn write(bed: &Bed) -> Result<Self, BedError> {
+    pub(crate) fn write(bed: &Testbed) -> Result<Self, TestbedError> {
         settings::serve(bed)?;
         let places: Vec<Place> =
             (2..).take(KINDS.len()).map(|n| Place::Outside(outer(n))).collect();
@@ -53,7 +53,7 @@ impl Invitation {
 
     /// Adds the service address and gateway identity to the members' configuration. Call this
     /// before the members start.
-    pub(crate) fn hand_in(&self, cluster: &Cluster) -> Result<(), BedError> {
+    pub(crate) fn hand_in(&self, cluster: &Cluster) -> Result<(), TestbedError> {
         cluster.change_settings(|text| settings::for_clients(text, &[COMMON, SERVICE]))
     }
 }
@@ -72,7 +72,7 @@ struct Companion {
 
 /// All additional clients.
 #[derive(Debug, Default)]
-pub(crate) struct Companions {
+pub(crate) struct ExtraClients {
     all: Vec<Companion>,
 }
 
@@ -87,14 +87,19 @@ pub(crate) struct Seen {
     pub(crate) tcp_resets: u64,
 }
 
-impl Companions {
+impl ExtraClients {
     /// Attaches the clients' hosts to the outside network and starts their daemons, without
     /// initiating tunnels.
-    pub(crate) fn join(bed: &Bed, invitation: &Invitation) -> Result<Self, BedError> {
+    pub(crate) fn join(
+        bed: &Testbed,
+        invitation: &ExtraClientConfig,
+    ) -> Result<Self, TestbedError> {
         let join =
             |(number, (name, called, profile, way)): (u8, (&str, &'static str, &str, Way))| {
-                let unknown =
-                    || BedError::Answer { program: "bed".to_owned(), detail: profile.to_owned() };
+                let unknown = || TestbedError::Answer {
+                    program: "bed".to_owned(),
+                    detail: profile.to_owned(),
+                };
                 let profile = PROFILES.iter().find(|it| it.name == profile).ok_or_else(unknown)?;
                 let mac = [0x02, 0x68, 0x66, 0x02, number, 0x01];
                 let host = bed.topology.join_outside(name, outer(number), mac)?;
@@ -104,12 +109,12 @@ impl Companions {
                 let swan = start(bed, &host, (name, outer(number)), (profile, way), invitation)?;
                 Ok(Companion { called, outside, tunnel: None, download: None, swan, host })
             };
-        let all = (2..).zip(KINDS).map(join).collect::<Result<_, BedError>>()?;
+        let all = (2..).zip(KINDS).map(join).collect::<Result<_, TestbedError>>()?;
         Ok(Self { all })
     }
 
     /// Initiates each client's tunnel.
-    pub(crate) fn connect(&mut self, bed: &Bed) -> Result<(), BedError> {
+    pub(crate) fn connect(&mut self, bed: &Testbed) -> Result<(), TestbedError> {
         for it in &mut self.all {
             it.swan.initiate()?;
             let file = bed.memory_path(&format!("{}-tunnel.pcap", it.host.name()));
@@ -125,7 +130,7 @@ impl Companions {
     }
 
     /// Starts a download of the large file on each client.
-    pub(crate) fn start_downloads(&mut self) -> Result<(), BedError> {
+    pub(crate) fn start_downloads(&mut self) -> Result<(), TestbedError> {
         for it in &mut self.all {
             it.download =
                 Some(Download::start_at(&it.host, SocketAddrV4::new(SERVICE, HTTP_PORT))?);
@@ -139,7 +144,7 @@ impl Companions {
     }
 
     /// Stops the clients and adds the captures of their links to `wires`.
-    pub(crate) fn finish(self, wires: &mut CapturedWires) -> Result<Vec<Seen>, BedError> {
+    pub(crate) fn finish(self, wires: &mut FinishedCaptures) -> Result<Vec<Seen>, TestbedError> {
         let finish = |it: Companion| {
             let download = it.download.map(Download::finish).transpose()?.unwrap_or_default();
             let tunnel: Option<CaptureFile> = it.tunnel.map(Capture::finish).transpose()?;
@@ -153,12 +158,12 @@ impl Companions {
 
 /// Starts the strongSwan daemon that emulates a client.
 fn start(
-    bed: &Bed,
+    bed: &Testbed,
     host: &Namespace,
     (name, address): (&str, Ipv4Addr),
     (profile, way): (&Profile, Way),
-    invitation: &Invitation,
-) -> Result<StrongSwan, BedError> {
+    invitation: &ExtraClientConfig,
+) -> Result<StrongSwan, TestbedError> {
     let folder = bed.folder(name);
     prepare_folder(&folder)?;
     let certificates = &invitation.certificates;

@@ -5,8 +5,8 @@ use super::certificates::Certificates;
 use super::profiles::{Profile, Way};
 use super::settings::{DIALLED_INNER, OFFICE_INNER, SERVICE};
 use super::software::Software;
-use crate::bed::Bed;
-use crate::error::BedError;
+use crate::bed::Testbed;
+use crate::error::TestbedError;
 use crate::guest::{Guest, Place};
 use crate::topology::HTTP_PORT;
 use crate::wait::wait_until;
@@ -35,7 +35,7 @@ pub(super) struct Host {
 
 /// The material that the cluster's operator provides to clients.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct HandedOut<'a> {
+pub(super) struct OperatorFiles<'a> {
     pub(super) certificates: &'a Certificates,
     /// The path of the `holdfast` CLI.
     pub(super) holdfast: &'a Path,
@@ -91,12 +91,12 @@ impl Standing {
 impl Host {
     /// Boots a host for `software`, without configuring a client.
     pub(super) fn boot(
-        bed: &Bed,
+        bed: &Testbed,
         name: &str,
         place: Place,
         software: &'static dyn Software,
         packages: &Path,
-    ) -> Result<Self, BedError> {
+    ) -> Result<Self, TestbedError> {
         let guest = software.boot(bed, name, place, packages)?;
         let folder = bed.folder(name);
         guest.write("get", GET)?;
@@ -112,8 +112,8 @@ impl Host {
         &self,
         profile: &Profile,
         way: Way,
-        handed_out: HandedOut<'_>,
-    ) -> Result<(), BedError> {
+        handed_out: OperatorFiles<'_>,
+    ) -> Result<(), TestbedError> {
         self.log_bytes.set(self.log().len());
         self.way.set(way);
         self.software.become_client(self, profile, way, handed_out)
@@ -124,11 +124,11 @@ impl Host {
         String::from_utf8_lossy(&log).into_owned()
     }
 
-    pub(super) fn connect(&self) -> Result<(), BedError> {
+    pub(super) fn connect(&self) -> Result<(), TestbedError> {
         self.software.connect(self)
     }
 
-    pub(super) fn disconnect(&self) -> Result<(), BedError> {
+    pub(super) fn disconnect(&self) -> Result<(), TestbedError> {
         self.software.disconnect(self)
     }
 
@@ -138,26 +138,26 @@ impl Host {
     }
 
     /// Returns whether the client uses the DNS server that came with its address lease.
-    pub(super) fn has_resolver(&self) -> Result<bool, BedError> {
+    pub(super) fn has_resolver(&self) -> Result<bool, TestbedError> {
         self.software.has_resolver(self)
     }
 
     /// Sends a request of several packets to a target and checks the response.
-    pub(super) fn call(&self) -> Result<(), BedError> {
+    pub(super) fn call(&self) -> Result<(), TestbedError> {
         let answer = self.guest.run(&self.get(WHO))?;
         if answer.contains("target") {
             return Ok(());
         }
-        Err(BedError::Answer { program: "a target".to_owned(), detail: answer })
+        Err(TestbedError::Answer { program: "a target".to_owned(), detail: answer })
     }
 
     /// Starts a download, which [`Self::finish_download`] waits for.
-    pub(super) fn begin_download(&self) -> Result<u32, BedError> {
+    pub(super) fn begin_download(&self) -> Result<u32, TestbedError> {
         self.guest.begin(&format!("{} | sha256sum\n", self.get(&format!("/{LARGE_FILE}")).trim()))
     }
 
     /// Waits for a download and returns its SHA-256.
-    pub(super) fn finish_download(&self, job: u32) -> Result<String, BedError> {
+    pub(super) fn finish_download(&self, job: u32) -> Result<String, TestbedError> {
         let printed = self.guest.finish(job, Duration::from_secs(30))?;
         Ok(printed.split_whitespace().next().unwrap_or_default().to_owned())
     }
@@ -168,12 +168,12 @@ impl Host {
     }
 
     /// Returns the SAs between the client and the cluster.
-    pub(super) fn standing(&self) -> Result<Standing, BedError> {
+    pub(super) fn standing(&self) -> Result<Standing, TestbedError> {
         self.software.standing(self)
     }
 
     /// Rekeys the IKE SA if `ike` is set, otherwise the Child SA, and waits for completion.
-    pub(super) fn renew(&self, ike: bool) -> Result<(), BedError> {
+    pub(super) fn renew(&self, ike: bool) -> Result<(), TestbedError> {
         let before = self.standing()?;
         self.software.rekey(self, ike)?;
         let patience = self.software.renewal_limit().unwrap_or(PATIENCE);
@@ -186,7 +186,7 @@ impl Host {
         before: &Standing,
         ike: bool,
         child: bool,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         self.wait_for(before, ike, child, PATIENCE)
     }
 
@@ -196,7 +196,7 @@ impl Host {
         ike: bool,
         child: bool,
         patience: Duration,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         wait_until("new keys", patience, || {
             Ok(self.standing()?.follows(before, ike, child).then_some(()))
         })
@@ -209,7 +209,7 @@ impl Host {
 }
 
 /// Substrings of log lines that explain a failure, the most specific first.
-const COMPLAINTS: [&str; 8] = [
+const ERROR_PATTERNS: [&str; 8] = [
     "notify error",
     "received EAP_FAILURE",
     "constraint check failed",
@@ -222,7 +222,7 @@ const COMPLAINTS: [&str; 8] = [
 
 fn complaint_in(log: &str) -> Option<String> {
     let of = |mark: &&str| log.lines().rev().find(|line| line.contains(*mark));
-    let line = COMPLAINTS.iter().find_map(of)?;
+    let line = ERROR_PATTERNS.iter().find_map(of)?;
     // Strip the prefix with the time, thread and subsystem.
     Some(line.rsplit_once("] ").map_or(line, |(_, text)| text).trim().to_owned())
 }

@@ -1,7 +1,7 @@
 //! The RADIUS server of the gateway's `radius` connection: FreeRADIUS on the management network.
 
-use crate::bed::Bed;
-use crate::error::BedError;
+use crate::bed::Testbed;
+use crate::error::TestbedError;
 use crate::process::Process;
 use crate::topology::{management_address, target_management_address};
 use crate::wait::wait_until;
@@ -18,7 +18,7 @@ pub(super) const SECRET: &str = "of-the-test";
 const TEMPLATE: &str = include_str!("../../../eap/tests/radiusd.conf");
 
 /// Starts the server and waits until it takes requests.
-pub(super) fn start(bed: &Bed) -> Result<Process, BedError> {
+pub(super) fn start(bed: &Testbed) -> Result<Process, TestbedError> {
     let folder = bed.folder("radius");
     let [config, log] = ["radiusd.conf", "log"].map(|name| folder.join(name));
     let text = TEMPLATE
@@ -28,7 +28,7 @@ pub(super) fn start(bed: &Bed) -> Result<Process, BedError> {
         .replace("ACCOUNTING", "1813");
     fs::create_dir_all(&folder)
         .and_then(|()| fs::write(&config, text))
-        .map_err(|e| BedError::file("write", &config, e))?;
+        .map_err(|e| TestbedError::file("write", &config, e))?;
     let mut command =
         ["/usr/sbin/freeradius", "-X", "-n", "radiusd", "-d"].map(OsStr::new).to_vec();
     command.push(folder.as_os_str());

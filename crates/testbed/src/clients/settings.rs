@@ -3,8 +3,8 @@
 use super::certificates::{Certificates, OFFICE, PERSON, called};
 use super::profiles::{Gateway, Inner, Profile, Way};
 use super::radius;
-use crate::bed::Bed;
-use crate::error::BedError;
+use crate::bed::Testbed;
+use crate::error::TestbedError;
 use crate::guest::Place;
 use crate::peer::{Daemon, GATEWAY_IDENTITY};
 use crate::topology::COMMON;
@@ -42,7 +42,7 @@ esp_proposals = ["aes256gcm16-aes128gcm16", "aes256-aes128-sha256", "aes256-sha5
 "#;
 
 /// Adds the service address to all targets.
-pub(super) fn serve(bed: &Bed) -> Result<(), BedError> {
+pub(super) fn serve(bed: &Testbed) -> Result<(), TestbedError> {
     let add = format!("addr add {SERVICE}/32 dev lo\n");
     bed.topology.targets.iter().try_for_each(|target| target.links(&add))
 }

@@ -21,10 +21,10 @@ pub(super) use network_manager::NetworkManager;
 pub(super) use openiked::OpenIked;
 pub(super) use swanctl::Swanctl;
 
-use super::host::{HandedOut, Host, Standing};
+use super::host::{Host, OperatorFiles, Standing};
 use super::profiles::{Profile, Way};
-use crate::bed::Bed;
-use crate::error::BedError;
+use crate::bed::Testbed;
+use crate::error::TestbedError;
 use crate::guest::{Guest, Place};
 use std::fmt::Debug;
 use std::path::Path;
@@ -43,11 +43,11 @@ pub(super) trait Software: Debug + Sync {
     /// Boots a host for the client.
     fn boot(
         &self,
-        bed: &Bed,
+        bed: &Testbed,
         name: &str,
         place: Place,
         packages: &Path,
-    ) -> Result<Guest, BedError> {
+    ) -> Result<Guest, TestbedError> {
         Guest::boot(bed, name, place, Some(packages))
     }
 
@@ -57,20 +57,20 @@ pub(super) trait Software: Debug + Sync {
         host: &Host,
         profile: &Profile,
         way: Way,
-        handed_out: HandedOut<'_>,
-    ) -> Result<(), BedError>;
+        handed_out: OperatorFiles<'_>,
+    ) -> Result<(), TestbedError>;
 
     /// Connects and waits until the tunnel is established.
-    fn connect(&self, host: &Host) -> Result<(), BedError>;
+    fn connect(&self, host: &Host) -> Result<(), TestbedError>;
 
     /// Closes the tunnel.
-    fn disconnect(&self, host: &Host) -> Result<(), BedError>;
+    fn disconnect(&self, host: &Host) -> Result<(), TestbedError>;
 
     /// Returns the SAs that the client reports.
-    fn standing(&self, host: &Host) -> Result<Standing, BedError>;
+    fn standing(&self, host: &Host) -> Result<Standing, TestbedError>;
 
     /// Starts a rekey of the IKE SA if `ike` is set, otherwise of the Child SA.
-    fn rekey(&self, host: &Host, ike: bool) -> Result<(), BedError>;
+    fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError>;
 
     /// Returns the rekey timeout for a client that rekeys only when a lifetime expires.
     fn renewal_limit(&self) -> Option<Duration> {
@@ -83,7 +83,7 @@ pub(super) trait Software: Debug + Sync {
     }
 
     /// Returns whether the client uses the DNS server that came with its address lease.
-    fn has_resolver(&self, host: &Host) -> Result<bool, BedError> {
+    fn has_resolver(&self, host: &Host) -> Result<bool, TestbedError> {
         Ok(host.has_logged(RESOLVER_TOLD))
     }
 }

@@ -3,8 +3,8 @@
 use super::parts::{cut, events};
 use super::results::{Measured, Results, System};
 use super::rival::recover;
-use crate::bed::{Bed, BedOptions, Captures};
-use crate::error::BedError;
+use crate::bed::{Captures, Testbed, TestbedOptions};
+use crate::error::TestbedError;
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peer::{Connection, StrongSwan};
 use crate::probe::{ProbeLog, Prober};
@@ -12,7 +12,7 @@ use crate::swarm::{Swarm, connection_table};
 use crate::time::{Wall, rounded};
 use crate::topology::Size;
 use crate::wait::{let_pass, wait_until};
-use crate::wire::OutsideWire;
+use crate::wire::OutsideAnalysis;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -59,15 +59,15 @@ pub(crate) struct Holdfast {
     _client: StrongSwan,
     swarm: Swarm,
     cluster: Cluster,
-    bed: Bed,
+    bed: Testbed,
     profile: Profile,
     caused: Vec<Caused>,
     sas: u32,
 }
 
 impl Holdfast {
-    pub(crate) fn start(programs: &Programs, profile: Profile) -> Result<Self, BedError> {
-        let bed = Bed::build(&BedOptions {
+    pub(crate) fn start(programs: &Programs, profile: Profile) -> Result<Self, TestbedError> {
+        let bed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 1 },
             large_file_bytes: 1 << 10,
             limit_bytes_per_s: 1 << 20,
@@ -101,7 +101,7 @@ impl Holdfast {
     }
 
     /// Raises the number of Child SA pairs to `sas`, including the pair of the probing client.
-    pub(crate) fn grow_to(&mut self, sas: u32) -> Result<(), BedError> {
+    pub(crate) fn grow_to(&mut self, sas: u32) -> Result<(), TestbedError> {
         let more = sas > self.sas;
         self.swarm.grow_to(sas.saturating_sub(1) as usize)?;
         self.sas = sas;
@@ -109,13 +109,13 @@ impl Holdfast {
         if more { let_pass(SETTLED) } else { Ok(()) }
     }
 
-    fn prober(&self) -> Result<&Prober, BedError> {
-        self.prober.as_ref().ok_or(BedError::Interrupted)
+    fn prober(&self) -> Result<&Prober, TestbedError> {
+        self.prober.as_ref().ok_or(TestbedError::Interrupted)
     }
 
     /// Waits until the cluster is ready, pauses for a time that varies by round, and returns the
     /// owner.
-    fn calm_down(&mut self) -> Result<u8, BedError> {
+    fn calm_down(&mut self) -> Result<u8, TestbedError> {
         let owner = self.cluster.wait_until_warm(SETTLE_LIMIT)?;
         let phase = Duration::from_millis(self.caused.len() as u64 % PHASES);
         let_pass(QUIET + phase)?;
@@ -123,7 +123,7 @@ impl Holdfast {
     }
 
     /// Returns the longest gap between probe replies during `time` without any failure.
-    pub(crate) fn quiet_gap_ms(&mut self, time: Duration) -> Result<f64, BedError> {
+    pub(crate) fn quiet_gap_ms(&mut self, time: Duration) -> Result<f64, TestbedError> {
         self.calm_down()?;
         let from = Wall::now();
         let_pass(time)?;
@@ -134,7 +134,11 @@ impl Holdfast {
     /// Kills the owner, waits for recovery, restarts the killed member and returns the outage in
     /// milliseconds. If `guarded` is set, every member has a guardian; otherwise no member does.
     /// `by` is a shell command to use instead of SIGKILL.
-    pub(crate) fn kill_owner(&mut self, guarded: bool, by: Option<&str>) -> Result<f64, BedError> {
+    pub(crate) fn kill_owner(
+        &mut self,
+        guarded: bool,
+        by: Option<&str>,
+    ) -> Result<f64, TestbedError> {
         self.cluster.set_guardians(&self.bed, guarded, SETTLE_LIMIT)?;
         let owner = self.calm_down()?;
         let at = match by {
@@ -152,7 +156,7 @@ impl Holdfast {
 
     /// Performs a planned switchover to the next member. Returns the outage in milliseconds, and
     /// the error if the switchover was refused. The outage is recorded in either case.
-    pub(crate) fn hand_over(&mut self) -> Result<(f64, Option<BedError>), BedError> {
+    pub(crate) fn hand_over(&mut self) -> Result<(f64, Option<TestbedError>), TestbedError> {
         let owner = self.calm_down()?;
         let numbers = self.cluster.numbers();
         let place = numbers.iter().position(|number| *number == owner).unwrap_or(0);
@@ -170,7 +174,7 @@ impl Holdfast {
         Ok((measured.outage_ms, refused))
     }
 
-    fn end_window(&self, at: Wall) -> Result<Wall, BedError> {
+    fn end_window(&self, at: Wall) -> Result<Wall, TestbedError> {
         let end = at.plus_ms(WINDOW_MS).max(Wall::now());
         wait_until("the end of the window", SETTLE_LIMIT, || {
             Ok((Wall::now() >= end).then_some(()))
@@ -179,14 +183,14 @@ impl Holdfast {
     }
 
     /// Stops everything and adds the measurements to `results`.
-    pub(crate) fn finish(mut self, results: &mut Results) -> Result<(), BedError> {
+    pub(crate) fn finish(mut self, results: &mut Results) -> Result<(), TestbedError> {
         let probes = match self.prober.take() {
             Some(prober) => prober.finish()?,
             None => ProbeLog::default(),
         };
         let wire = match self.captures.take() {
-            Some(captures) => OutsideWire::read(&captures.finish()?.outside)?,
-            None => OutsideWire::default(),
+            Some(captures) => OutsideAnalysis::read(&captures.finish()?.outside)?,
+            None => OutsideAnalysis::default(),
         };
         let logs: BTreeMap<u8, _> = self
             .cluster
@@ -230,7 +234,7 @@ impl Holdfast {
     }
 
     /// Copies captures and logs to `folder`.
-    pub(crate) fn keep(&self, folder: &Path) -> Result<(), BedError> {
-        self.bed.keep_files(folder).map(drop)
+    pub(crate) fn keep(&self, folder: &Path) -> Result<(), TestbedError> {
+        self.bed.save_files(folder).map(drop)
     }
 }

@@ -7,7 +7,7 @@
 //!                    the shared address is .100
 //! ```
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::leftovers::unique_prefix;
 use crate::namespace::Namespace;
 use std::net::Ipv4Addr;
@@ -61,7 +61,7 @@ pub(crate) struct Lab {
 }
 
 impl Lab {
-    pub(crate) fn build() -> Result<Self, BedError> {
+    pub(crate) fn build() -> Result<Self, TestbedError> {
         let prefix = unique_prefix();
         let create = |name: &str| Namespace::create(&format!("{prefix}{name}"));
         let lab = Self {
@@ -85,7 +85,7 @@ impl Lab {
         end: &str,
         address: Ipv4Addr,
         mac: &str,
-    ) -> Result<(), BedError> {
+    ) -> Result<(), TestbedError> {
         let wires = self.wires.name();
         host.links(&format!(
             "link add eth0 address {mac} type veth peer name {end} netns {wires}\n\
@@ -104,17 +104,17 @@ impl Lab {
     }
 
     /// Disconnects a gateway, as if its host had lost power.
-    pub(crate) fn unplug(&self, side: Side) -> Result<(), BedError> {
+    pub(crate) fn unplug(&self, side: Side) -> Result<(), TestbedError> {
         self.wires.links(&format!("link set {} down\n", side.name()))
     }
 
-    pub(crate) fn plug(&self, side: Side) -> Result<(), BedError> {
+    pub(crate) fn plug(&self, side: Side) -> Result<(), TestbedError> {
         self.wires.links(&format!("link set {} up\n", side.name()))
     }
 
     /// Points the client's neighbour entry for the shared address at a gateway. This is faster than
     /// any gratuitous ARP.
-    pub(crate) fn point_client_at(&self, side: Side) -> Result<(), BedError> {
+    pub(crate) fn point_client_at(&self, side: Side) -> Result<(), TestbedError> {
         let mac = side.mac();
         self.client.links(&format!("neigh replace {SHARED} lladdr {mac} nud permanent dev eth0\n"))
     }

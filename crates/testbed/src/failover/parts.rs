@@ -9,7 +9,7 @@
 //! All members and captures take their timestamps from the same system clock.
 
 use crate::time::Wall;
-use crate::wire::OutsideWire;
+use crate::wire::OutsideAnalysis;
 use serde::Serialize;
 
 /// The consecutive phases of one failover, which add up to the time until the first ESP packet.
@@ -121,7 +121,7 @@ pub fn cut(
     end: Wall,
     successor: u8,
     log: &[Event],
-    wire: &OutsideWire,
+    wire: &OutsideAnalysis,
 ) -> Option<Parts> {
     let in_time = |event: &&Event| event.at >= kill && event.at <= end;
     let first = |kind| log.iter().filter(in_time).find(|e| e.kind == kind).map(|e| e.at);
@@ -172,7 +172,7 @@ not a line of a log";
         let log = events(LOG);
         assert_eq!(log.len(), 4);
         let at = |ms: u64| Wall(log[0].at.0 - 40_000_000).plus_ms(ms);
-        let mut wire = OutsideWire::default();
+        let mut wire = OutsideAnalysis::default();
         wire.announcements.push(Announcement { at: at(47), member: 2 });
         wire.esp_of_member.insert(2, vec![at(50)]);
         let parts = cut(at(0), at(1000), 2, &log, &wire).expect("every milestone is there");
@@ -185,7 +185,7 @@ not a line of a log";
     fn announce_phase_is_zero_if_the_arp_precedes_the_log_line() {
         let log = events(LOG);
         let at = |ms: u64| Wall(log[0].at.0 - 40_000_000).plus_ms(ms);
-        let mut wire = OutsideWire::default();
+        let mut wire = OutsideAnalysis::default();
         wire.announcements.push(Announcement { at: at(45), member: 2 });
         wire.esp_of_member.insert(2, vec![at(45)]);
         let parts = cut(at(0), at(1000), 2, &log, &wire).expect("every milestone is there");

@@ -1,7 +1,7 @@
 //! Code shared by the baseline systems of the failover benchmark.
 
 use super::results::Measured;
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::probe::Prober;
 use crate::time::{Wall, rounded};
 use crate::wait::{let_pass, wait_until};
@@ -18,11 +18,11 @@ const BEFORE_MS: u64 = 50;
 /// A baseline system whose failover can be measured repeatedly.
 pub(crate) trait Rival {
     /// Kills the active node, waits for recovery and restores redundancy.
-    fn measure(&mut self) -> Result<Measured, BedError>;
+    fn measure(&mut self) -> Result<Measured, TestbedError>;
 }
 
 /// Waits until `prober` gets replies again after the failure at `at`, and returns the outage.
-pub(crate) fn recover(prober: &Prober, at: Wall) -> Result<Measured, BedError> {
+pub(crate) fn recover(prober: &Prober, at: Wall) -> Result<Measured, TestbedError> {
     // Replies that were in flight at the time of the failure must not count.
     let_pass(Duration::from_millis(20))?;
     let before = prober.answered();
@@ -30,7 +30,7 @@ pub(crate) fn recover(prober: &Prober, at: Wall) -> Result<Measured, BedError> {
         Ok((prober.answered() > before + RECOVERED_ANSWERS).then_some(()))
     });
     match back {
-        Ok(()) | Err(BedError::Timeout { .. }) => {}
+        Ok(()) | Err(TestbedError::Timeout { .. }) => {}
         Err(other) => return Err(other),
     }
     let end = Wall::now();

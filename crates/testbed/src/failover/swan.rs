@@ -7,7 +7,7 @@
 use super::lab::{Lab, SHARED, Side};
 use super::results::Measured;
 use super::rival::{Rival, recover};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::peer::{Daemon, PRE_SHARED_KEY, StrongSwan};
 use crate::probe::Prober;
 use crate::time::Wall;
@@ -54,7 +54,7 @@ pub(crate) struct Gateways {
 
 impl Gateways {
     /// Builds the network. Gateways and client start with the first measurement.
-    pub(crate) fn build(way: Way, folder: &Path) -> Result<Self, BedError> {
+    pub(crate) fn build(way: Way, folder: &Path) -> Result<Self, TestbedError> {
         let lab = Lab::build()?;
         let echo = |side| {
             let gateway = lab.gateway(side);
@@ -90,7 +90,7 @@ impl Gateways {
         })
     }
 
-    fn start_gateway(&mut self, side: Side) -> Result<(), BedError> {
+    fn start_gateway(&mut self, side: Side) -> Result<(), TestbedError> {
         let folder = self.folder.join(side.name());
         let daemon = match self.way {
             Way::DeadPeerDetection => Daemon::default(),
@@ -109,7 +109,7 @@ impl Gateways {
         }
     }
 
-    fn start_client(&mut self) -> Result<(), BedError> {
+    fn start_client(&mut self) -> Result<(), TestbedError> {
         let daemon = Daemon {
             settings: "retransmit_timeout = 0.5\n  retransmit_base = 1\n  retransmit_tries = 2"
                 .to_owned(),
@@ -124,7 +124,7 @@ impl Gateways {
         self.wait_until_working()
     }
 
-    fn wait_until_working(&self) -> Result<(), BedError> {
+    fn wait_until_working(&self) -> Result<(), TestbedError> {
         let answered = || self.prober.as_ref().map_or(0, Prober::answered);
         let before = answered();
         wait_until("traffic through the rival's tunnel", SETTLE_LIMIT, || {
@@ -134,7 +134,7 @@ impl Gateways {
 
     /// Restarts the gateways and the client, because the `ha` plugin's outage depends on the
     /// traffic before the failure.
-    fn start_pair(&mut self) -> Result<(), BedError> {
+    fn start_pair(&mut self) -> Result<(), TestbedError> {
         self.prober = None;
         (self.client, self.a, self.b) = (None, None, None);
         self.active = Side::A;
@@ -151,7 +151,7 @@ impl Gateways {
         self.start_client()
     }
 
-    fn wait_for_word(&mut self, side: Side, word: &str) -> Result<(), BedError> {
+    fn wait_for_word(&mut self, side: Side, word: &str) -> Result<(), TestbedError> {
         let slot = self.slot(side);
         let words = || slot.as_ref().map(|swan| swan.last_words(200)).unwrap_or_default();
         let heard = wait_until("the ha plugin's role", ACTIVE_LIMIT, || {
@@ -159,10 +159,10 @@ impl Gateways {
         });
         // The plugin's log messages differ between releases, so a timeout is acceptable: it has had
         // enough time.
-        if let Err(BedError::Timeout { .. }) = heard { Ok(()) } else { heard }
+        if let Err(TestbedError::Timeout { .. }) = heard { Ok(()) } else { heard }
     }
 
-    fn kill_active(&mut self) -> Result<Wall, BedError> {
+    fn kill_active(&mut self) -> Result<Wall, TestbedError> {
         let (active, next) = (self.active, self.active.other());
         let at = Wall::now();
         if let Some(gateway) = self.slot(active) {
@@ -176,14 +176,14 @@ impl Gateways {
 }
 
 impl Rival for Gateways {
-    fn measure(&mut self) -> Result<Measured, BedError> {
+    fn measure(&mut self) -> Result<Measured, TestbedError> {
         if self.client.is_none() || self.way == Way::HaPlugin {
             self.start_pair()?;
         }
         let_pass(TRAFFIC)?;
         let killed = self.active;
         let at = self.kill_active()?;
-        let prober = self.prober.as_ref().ok_or(BedError::Interrupted)?;
+        let prober = self.prober.as_ref().ok_or(TestbedError::Interrupted)?;
         let measured = recover(prober, at)?;
         *self.slot(killed) = None;
         self.lab.plug(killed)?;

@@ -4,7 +4,7 @@
 use super::lab::{Lab, SHARED, Side};
 use super::results::Measured;
 use super::rival::{Rival, recover};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::probe::Prober;
 use crate::process::{Process, run};
 use crate::time::Wall;
@@ -35,8 +35,8 @@ pub(crate) struct Keepalived {
 }
 
 impl Keepalived {
-    pub(crate) fn start(folder: &Path) -> Result<Self, BedError> {
-        fs::create_dir_all(folder).map_err(|e| BedError::file("create", folder, e))?;
+    pub(crate) fn start(folder: &Path) -> Result<Self, TestbedError> {
+        fs::create_dir_all(folder).map_err(|e| TestbedError::file("create", folder, e))?;
         let lab = Lab::build()?;
         let address = SocketAddrV4::new(SHARED, ECHO_PORT);
         let echo = |side| {
@@ -55,7 +55,7 @@ impl Keepalived {
         Ok(rival)
     }
 
-    fn start_router(&mut self, side: Side) -> Result<(), BedError> {
+    fn start_router(&mut self, side: Side) -> Result<(), TestbedError> {
         let name = side.name();
         let file = |kind: &str| self.folder.join(format!("{name}.{kind}"));
         // PID files of a previous daemon would look like a running daemon.
@@ -64,7 +64,7 @@ impl Keepalived {
         }
         let configuration = file("conf");
         fs::write(&configuration, self.configuration(side))
-            .map_err(|e| BedError::file("write", &configuration, e))?;
+            .map_err(|e| TestbedError::file("write", &configuration, e))?;
         let (pid, vrrp_pid) = (file("pid"), file("vpid"));
         let command: [&std::ffi::OsStr; 10] = [
             "keepalived".as_ref(),
@@ -113,13 +113,13 @@ vrrp_instance rival {{
         }
     }
 
-    fn has_address(&self, side: Side) -> Result<bool, BedError> {
+    fn has_address(&self, side: Side) -> Result<bool, TestbedError> {
         let gateway = self.lab.gateway(side).name();
         let shown = run("ip", &["-n", gateway, "-4", "addr", "show", "dev", "eth0"])?;
         Ok(shown.contains(&format!("{SHARED}/")))
     }
 
-    fn wait_for_master(&mut self) -> Result<Side, BedError> {
+    fn wait_for_master(&mut self) -> Result<Side, TestbedError> {
         wait_until("one keepalived master", SETTLE_LIMIT, || {
             for process in [&mut self.a, &mut self.b].into_iter().flatten() {
                 process.expect_running()?;
@@ -135,9 +135,9 @@ vrrp_instance rival {{
 
     /// Simulates a power failure. The link goes down first, so that the dying process cannot
     /// release the address gracefully.
-    fn power_off(&mut self, side: Side) -> Result<Wall, BedError> {
+    fn power_off(&mut self, side: Side) -> Result<Wall, TestbedError> {
         let file = self.folder.join(format!("{}.vpid", side.name()));
-        let child = fs::read_to_string(&file).map_err(|e| BedError::file("read", &file, e))?;
+        let child = fs::read_to_string(&file).map_err(|e| TestbedError::file("read", &file, e))?;
         let at = Wall::now();
         self.lab.unplug(side)?;
         // Kill the child first: killing the parent would make the child exit gracefully. The child
@@ -149,7 +149,7 @@ vrrp_instance rival {{
 }
 
 impl Rival for Keepalived {
-    fn measure(&mut self) -> Result<Measured, BedError> {
+    fn measure(&mut self) -> Result<Measured, TestbedError> {
         let master = self.wait_for_master()?;
         let_pass(PAUSE)?;
         let at = self.power_off(master)?;

@@ -1,7 +1,7 @@
 //! Counts packets with nftables. The counts are exact at any rate and independent of the software
 //! under test.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::process::run_with_input;
 
@@ -18,7 +18,7 @@ pub(super) enum At {
 ///
 /// # Errors
 /// Fails if nft rejects the rule.
-pub(super) fn count(host: &Namespace, at: At, rule: &str) -> Result<(), BedError> {
+pub(super) fn count(host: &Namespace, at: At, rule: &str) -> Result<(), TestbedError> {
     let (name, hook, verdict) = match at {
         At::Arrival => ("arrived", "prerouting", "drop"),
         At::Departure => ("departed", "postrouting", "accept"),
@@ -35,10 +35,10 @@ pub(super) fn count(host: &Namespace, at: At, rule: &str) -> Result<(), BedError
 ///
 /// # Errors
 /// Fails if the counter does not exist.
-pub(super) fn counted(host: &Namespace, at: At) -> Result<u64, BedError> {
+pub(super) fn counted(host: &Namespace, at: At) -> Result<u64, TestbedError> {
     let name = if at == At::Arrival { "arrived" } else { "departed" };
     let told = host.run(&["nft", "list", "counter", "ip", "load", name])?;
-    packets(&told).ok_or(BedError::Answer { program: "nft".to_owned(), detail: told })
+    packets(&told).ok_or(TestbedError::Answer { program: "nft".to_owned(), detail: told })
 }
 
 fn packets(told: &str) -> Option<u64> {

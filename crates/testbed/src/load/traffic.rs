@@ -8,7 +8,7 @@
 //!
 //! The generator does not use ARP. Its host does, and so follows a failover like any other host.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::process::Process;
 use rustix::process::Signal;
@@ -33,7 +33,7 @@ const FORWARDING: &str = "--vdev net_af_packet0,iface=generator,qdisc_bypass=0 -
 ///
 /// # Errors
 /// Fails if the links or sysctls cannot be set.
-pub(super) fn prepare_host(host: &Namespace) -> Result<(), BedError> {
+pub(super) fn prepare_host(host: &Namespace) -> Result<(), TestbedError> {
     host.links(&format!(
         "link add feed address {NEXT_HOP} type veth peer name generator\n\
          link set feed up\nlink set generator up\n"
@@ -47,7 +47,7 @@ pub(super) fn prepare_host(host: &Namespace) -> Result<(), BedError> {
 ///
 /// # Errors
 /// Fails if `tc` cannot set the limit.
-pub(super) fn pace(host: &Namespace, bits_per_s: u64) -> Result<(), BedError> {
+pub(super) fn pace(host: &Namespace, bits_per_s: u64) -> Result<(), TestbedError> {
     let [rate, burst, queue] =
         [format!("{bits_per_s}bit"), BURST_BYTES.to_string(), QUEUE_BYTES.to_string()];
     let pace = ["tc", "qdisc", "replace", "dev", "generator", "root", "tbf", "rate", &rate];
@@ -65,7 +65,7 @@ impl Generator {
     ///
     /// # Errors
     /// Fails if testpmd does not start.
-    pub(super) fn start(host: &Namespace, file: &Path, log: &Path) -> Result<Self, BedError> {
+    pub(super) fn start(host: &Namespace, file: &Path, log: &Path) -> Result<Self, TestbedError> {
         let source = format!("net_pcap0,rx_pcap={},infinite_rx=1", file.display());
         let command = TESTPMD.split(' ').chain(["--vdev", &source]).chain(FORWARDING.split(' '));
         let command: Vec<&str> = command.collect();
@@ -75,8 +75,8 @@ impl Generator {
     /// Checks that the generator is still running.
     ///
     /// # Errors
-    /// Returns [`BedError::Tool`] with the last log lines if the generator has exited.
-    pub(super) fn expect_running(&mut self) -> Result<(), BedError> {
+    /// Returns [`TestbedError::Tool`] with the last log lines if the generator has exited.
+    pub(super) fn expect_running(&mut self) -> Result<(), TestbedError> {
         self.testpmd.expect_running()
     }
 

@@ -37,7 +37,7 @@ impl Card {
 
     /// Returns whether the NIC is a virtual function, which the physical function's driver can
     /// reset.
-    pub const fn is_lent(self) -> bool {
+    pub const fn is_virtual_function(self) -> bool {
         matches!(self, Self::Igbvf)
     }
 
@@ -105,7 +105,7 @@ impl Slot {
 
     /// Returns the PCI address of the function that DPDK uses.
     pub(crate) fn address(self) -> String {
-        let function = if self.card.is_lent() { "10.0" } else { "00.0" };
+        let function = if self.card.is_virtual_function() { "10.0" } else { "00.0" };
         format!("0000:{:02x}:{function}", self.bus)
     }
 
@@ -124,7 +124,11 @@ impl Slot {
         let Self { card, bus, .. } = self;
         let (wire, port) = (self.wire(), bus - 1 + FIRST_PORT);
         // The physical function needs a different MAC address from its virtual function.
-        let mac = if card.is_lent() { machine_mac(number, 0x80 | bus) } else { self.mac(number) };
+        let mac = if card.is_virtual_function() {
+            machine_mac(number, 0x80 | bus)
+        } else {
+            self.mac(number)
+        };
         format!(
             "-device pcie-root-port,id=port{bus},chassis={bus},addr={port:x} \
              -netdev tap,id={wire},ifname={wire},script=no,downscript=no \

@@ -1,6 +1,6 @@
 //! A client for the QEMU monitor, which performs physical actions such as unplugging a cable.
 
-use crate::error::BedError;
+use crate::error::TestbedError;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -12,15 +12,15 @@ const PROMPT: &[u8] = b"(qemu) ";
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Sends a command to the monitor socket at `path` and returns its output.
-pub(super) fn order(path: &Path, order: &str) -> Result<String, BedError> {
-    let fault = |e| BedError::file("ask", path, e);
+pub(super) fn order(path: &Path, order: &str) -> Result<String, TestbedError> {
+    let fault = |e| TestbedError::file("ask", path, e);
     let mut monitor = UnixStream::connect(path).map_err(fault)?;
     monitor.set_read_timeout(Some(PATIENCE)).map_err(fault)?;
     until_prompt(&mut monitor).map_err(fault)?;
     monitor.write_all(format!("{order}\n").as_bytes()).map_err(fault)?;
     let answer = until_prompt(&mut monitor).map_err(fault)?;
     if answer.contains("Error") || answer.contains("not found") {
-        return Err(BedError::Tool { program: order.to_owned(), detail: answer });
+        return Err(TestbedError::Tool { program: order.to_owned(), detail: answer });
     }
     Ok(answer)
 }

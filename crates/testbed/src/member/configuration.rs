@@ -1,8 +1,8 @@
 //! Generates the members' configuration files.
 
 use super::Cluster;
-use crate::bed::Bed;
-use crate::error::BedError;
+use crate::bed::Testbed;
+use crate::error::TestbedError;
 use crate::peer::{CLIENT_IDENTITY, GATEWAY_IDENTITY, PRE_SHARED_KEY};
 use crate::topology::{
     CLIENT_INNER, CLIENT_INNER_V6, COMMON, COMMON_V6, INSIDE, INSIDE_V6, LOCAL_DEVICES,
@@ -28,7 +28,7 @@ impl Cluster {
     /// addresses of the outside and inside NICs.
     pub(crate) fn machine_configuration(
         &self,
-        bed: &Bed,
+        bed: &Testbed,
         number: u8,
         devices: [&str; 2],
         mtu: Option<u16>,
@@ -50,12 +50,12 @@ impl Cluster {
     /// Fails if the directory cannot be written.
     pub(crate) fn configure_machine(
         &self,
-        bed: &Bed,
+        bed: &Testbed,
         number: u8,
         devices: [&str; 2],
         folder: &Path,
-    ) -> Result<(), BedError> {
-        let write = |e| BedError::file("prepare", folder, e);
+    ) -> Result<(), TestbedError> {
+        let write = |e| TestbedError::file("prepare", folder, e);
         fs::create_dir_all(folder).map_err(write)?;
         let text = self.machine_configuration(bed, number, devices, None);
         fs::write(folder.join("holdfast.toml"), text).map_err(write)?;
@@ -67,7 +67,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn configuration(&self, bed: &Bed, number: u8, host: &Host<'_>) -> String {
+    pub(super) fn configuration(&self, bed: &Testbed, number: u8, host: &Host<'_>) -> String {
         let (data, socket) = (host.data.display(), host.socket.display());
         let (shared, [outside, inside]) = (host.certificates.display(), host.devices);
         let mtu = host.mtu.map(|mtu| format!("mtu = {mtu}\n")).unwrap_or_default();

@@ -59,7 +59,7 @@ impl Repeat {
 
 /// The details of a repeated sequence number or IV, for reports.
 #[derive(Debug, Clone, Serialize)]
-pub struct ToldRepeat {
+pub struct RepeatDetails {
     /// Security parameters index, hexadecimal.
     pub spi: String,
     /// Sequence number.
@@ -86,7 +86,7 @@ pub struct ToldRepeat {
     pub missing_after: Vec<u32>,
 }
 
-impl std::fmt::Display for ToldRepeat {
+impl std::fmt::Display for RepeatDetails {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let what = match (self.number_repeated, self.iv_repeated) {
             (true, true) => "sequence number and IV",
@@ -174,13 +174,13 @@ impl Repeats {
     }
 
     /// Returns the details of the first repeats of each kind, with times relative to `begin`.
-    pub fn told(&self, begin: Wall) -> Vec<ToldRepeat> {
+    pub fn told(&self, begin: Wall) -> Vec<RepeatDetails> {
         let mut found: Vec<&Repeat> = self.found.iter().collect();
         found.sort_by_key(|repeat| (repeat.is_same_frame(), repeat.first.at));
         found.into_iter().map(|repeat| self.tell(repeat, begin)).collect()
     }
 
-    fn tell(&self, repeat: &Repeat, begin: Wall) -> ToldRepeat {
+    fn tell(&self, repeat: &Repeat, begin: Wall) -> RepeatDetails {
         let Repeat { esp: Esp { spi, sequence, iv }, first, again, .. } = *repeat;
         let (low, high) = self.span.get(&spi).copied().unwrap_or((sequence, sequence));
         let missing = |near: &mut dyn Iterator<Item = u32>| -> Vec<u32> {
@@ -190,7 +190,7 @@ impl Repeats {
         };
         let lowest = low.max(sequence.saturating_sub(NEAR_NUMBERS));
         let highest = high.min(sequence.saturating_add(NEAR_NUMBERS));
-        ToldRepeat {
+        RepeatDetails {
             spi: format!("{spi:08x}"),
             sequence,
             iv: format!("{iv:016x}"),

@@ -34,8 +34,8 @@ fn announcement(member: u8) -> Vec<u8> {
     ethernet(mac, 0x0806, &arp(COMMON, COMMON, mac))
 }
 
-fn wire(frames: &[(u64, Sender, Vec<u8>)]) -> OutsideWire {
-    let mut wire = OutsideWire::default();
+fn wire(frames: &[(u64, Sender, Vec<u8>)]) -> OutsideAnalysis {
+    let mut wire = OutsideAnalysis::default();
     for (ms, sender, bytes) in frames {
         wire.take(at(*ms), *sender, bytes);
     }
@@ -160,7 +160,7 @@ fn target_traffic_on_the_outside_network_is_detected_by_port_and_address() {
 
 #[test]
 fn replies_that_bypass_the_members_are_detected() {
-    let mut inside = InsideWire::default();
+    let mut inside = InsideAnalysis::default();
     let mut answer = frame(COMMON, CLIENT_INNER, 6, &[0; 20]);
     inside.take(Sender::Target(1), &answer, 3);
     answer[..6].copy_from_slice(&member_inside_mac(3));
@@ -192,7 +192,7 @@ fn captures_of_several_ports_are_merged_in_time_order() {
         tap(SECOND, "m2.pcap", &[(20, announcement(2)), (30, esp_frame(7, 2, 2))]),
         tap(FIRST, "m1.pcap", &[(10, announcement(1)), (11, esp_frame(7, 1, 1))]),
     ];
-    let wire = OutsideWire::read(&taps).expect("readable");
+    let wire = OutsideAnalysis::read(&taps).expect("readable");
     assert_eq!(wire.ownership().iter().map(|a| a.member).collect::<Vec<_>>(), [1, 2]);
     assert_eq!((wire.frames, wire.esp_from_non_owner(), wire.repeats.duplicate_numbers), (4, 0, 0));
 }
@@ -216,5 +216,5 @@ fn truncated_capture_file_is_an_error() {
     let file = write_pcap(&path, DataLink::ETHERNET, &[(1, announcement(1))]);
     let bytes = std::fs::read(&path).expect("the file");
     std::fs::write(&path, &bytes[..bytes.len() - 5]).expect("cut");
-    assert!(OutsideWire::read(&[Tap { sender: FIRST, file }]).is_err());
+    assert!(OutsideAnalysis::read(&[Tap { sender: FIRST, file }]).is_err());
 }

@@ -2,7 +2,7 @@
 //! before a failure.
 
 use super::{REESTABLISH, c1, expect_one_record_for_each_sa, expect_whole, names, plan};
-use crate::common::{Plan, Scene, expect_lawful};
+use crate::common::{Plan, Scene, assert_wire_invariants};
 use holdfast_testbed::cuts::{Way, cut, lift};
 use holdfast_testbed::links::{Links, Wire};
 use holdfast_testbed::peer::{CLIENT_IDENTITY, PRE_SHARED_KEY};
@@ -67,7 +67,7 @@ fn claim_02_a_further_distributor_restarts_what_runs_through_the_backup() {
     let outside = links.outside().expect("captures");
     third.expect_restarted(&outside, &[1, 2, 3]);
     third.expect_routed(&links, 1, 5);
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
     let owners: Vec<u8> = outside.ownership().iter().map(|change| change.member).collect();
     assert_eq!(owners, [d1, first.to, d3, third.to], "one owner after the other");
 }
@@ -120,7 +120,7 @@ fn claim_03_information_is_transmitted_to_the_backups_before_the_failure() {
     let links = scene.captured();
     let outside = links.outside().expect("captures");
     takeover.expect_restarted(&outside, &[1, 2]);
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
     the_words_are_larger_when_an_sa_is_made(&links, (d1, backup), quiet, (created, known));
     nobody_on_the_way_can_read(&links, d1);
 }

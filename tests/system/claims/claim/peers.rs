@@ -1,7 +1,7 @@
 //! Claim 9: the communications are IPsec, with unmodified peers.
 
 use super::{c1, expect_whole, plan};
-use crate::common::{Plan, Scene, expect_lawful};
+use crate::common::{Plan, Scene, assert_wire_invariants};
 use holdfast_testbed::hostile::{Stranger, ipv4};
 use holdfast_testbed::peer::{Connection, StrongSwan};
 use holdfast_testbed::peers::{identity, inner, key, outer};
@@ -64,7 +64,7 @@ fn claim_09_the_communications_are_ipsec_with_unmodified_peers() {
         assert!(sent > 100, "{sent} ESP packets of member {member}");
     }
     // All tunnel traffic is ESP or IKE, in both directions, before and after the failover.
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
 }
 
 /// Restarts the second client with other settings.

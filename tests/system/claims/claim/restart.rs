@@ -1,11 +1,11 @@
 //! Claims 1, 20 and 22: provide, detect, restart, route, process.
 
 use super::{c1, expect_one_record_for_each_sa, expect_progress, expect_whole, names, plan};
-use crate::common::{Plan, Scene, Takeover, expect_lawful, programs};
+use crate::common::{Plan, Scene, Takeover, assert_wire_invariants, programs};
 use holdfast_testbed::cuts::{Way, cut, lift};
 use holdfast_testbed::fetch::short_connections;
 use holdfast_testbed::frame::Ike;
-use holdfast_testbed::hostile::{Kind, Message, Overheard, PORT_NAT_TRAVERSAL, Stranger, udp};
+use holdfast_testbed::hostile::{ClientCapture, Kind, Message, PORT_NAT_TRAVERSAL, Stranger, udp};
 use holdfast_testbed::links::{EveryLink, Links, Wire};
 use holdfast_testbed::member::Programs;
 use holdfast_testbed::namespace::Namespace;
@@ -25,7 +25,7 @@ const DOUBLE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 60);
 const DOUBLE_MAC: [u8; 6] = [0x02, 0x68, 0x66, 0x04, 0x01, 0x01];
 
 /// Enables DPD on the first client, so that it detects a dead gateway within a few seconds.
-fn watchful(plan: Plan) -> Plan {
+fn with_dpd(plan: Plan) -> Plan {
     let connection = Connection {
         connection_settings: "dpd_delay = 4s".to_owned(),
         child_settings: "dpd_action = restart".to_owned(),
@@ -38,7 +38,7 @@ fn watchful(plan: Plan) -> Plan {
 
 #[test]
 fn claim_01_the_backup_restarts_the_communications_from_what_it_was_given() {
-    let mut scene = watchful(Plan { clients: 3, ..plan() }).connected().expect("the bed comes up");
+    let mut scene = with_dpd(Plan { clients: 3, ..plan() }).connected().expect("the bed comes up");
     let (d1, _) = scene.owner();
     // (a) Every standby has one record for each active SA.
     let given = scene.wait_until_current(d1);
@@ -53,7 +53,7 @@ fn claim_01_the_backup_restarts_the_communications_from_what_it_was_given() {
     // The owner is killed and its links are down, so it sends nothing more.
     let takeover = scene.lose(d1);
     // (b)
-    let told = scene.told_failure(takeover.to, d1);
+    let told = scene.failure_log_line(takeover.to, d1);
     assert!(told.contains("cause=\"") && told.contains("detected_in_ms="), "{told}");
     // (c)
     scene.wait_until_reestablished(&before);
@@ -78,7 +78,7 @@ fn claim_01_the_backup_restarts_the_communications_from_what_it_was_given() {
     assert!(about_3.is_none(), "without a record nobody is restarted: {about_3:?}");
     takeover.expect_routed(&links, 1, 3);
     no_answer_was_taken_by(&links, takeover.to);
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
 
     nothing_is_restarted_from_an_empty_store(&mut scene);
 }
@@ -116,7 +116,7 @@ fn sequence_numbers(scene: &Scene, owner: u8) -> (u64, u64) {
 /// Asserts that an ESP packet with one changed byte is dropped for its ICV. Its sequence number is
 /// raised far above the packets in flight, so that it is not dropped as a replay.
 fn a_changed_octet_is_dropped_at(scene: &Scene, owner: u8) {
-    let mut overheard = Overheard::start(&scene.bed).expect("a capture");
+    let mut overheard = ClientCapture::start(&scene.bed).expect("a capture");
     scene.expect_traffic_of(1);
     let stranger = Stranger::join(&scene.bed.topology).expect("a host");
     let before = scene.dropped(owner, "icv_mismatch");
@@ -205,8 +205,8 @@ fn claim_20_a_system_has_the_five_means_and_survives_a_hang_and_half_a_network()
     // The owner hangs, and later resumes as if nothing had happened.
     let before = scene.before(&[1]);
     let at = scene.cluster.freeze(d1, true).expect("it stops");
-    let hang = Takeover { at, from: d1, to: scene.wait_for_another(d1) };
-    let told = scene.told_failure(hang.to, d1);
+    let hang = Takeover { at, from: d1, to: scene.wait_for_new_owner(d1) };
+    let told = scene.failure_log_line(hang.to, d1);
     assert!(told.contains("cause=\"silent\""), "{told}");
     scene.wait_until_reestablished(&before);
     scene.cluster.freeze(d1, false).expect("it goes on");
@@ -220,8 +220,8 @@ fn claim_20_a_system_has_the_five_means_and_survives_a_hang_and_half_a_network()
     let host = scene.bed.topology.member(d2).expect("a member");
     let at = Wall::now();
     cut(host, "mute", Way::Out, "oifname mgmt").expect("a cut");
-    let mute = Takeover { at, from: d2, to: scene.wait_for_another(d2) };
-    let told = scene.told_failure(mute.to, d2);
+    let mute = Takeover { at, from: d2, to: scene.wait_for_new_owner(d2) };
+    let told = scene.failure_log_line(mute.to, d2);
     assert!(told.contains("cause=\"silent\""), "{told}");
     scene.wait_until_reestablished(&before);
     lift(scene.bed.topology.member(d2).expect("a member"), "mute").expect("lifted");
@@ -244,7 +244,7 @@ fn claim_20_a_system_has_the_five_means_and_survives_a_hang_and_half_a_network()
         takeover.expect_esp(&outside);
     }
     mute.expect_routed(&links, 1, 3);
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
     let owners: Vec<u8> = outside.ownership().iter().map(|change| change.member).collect();
     assert_eq!(owners, [d1, d2, mute.to], "one owner after the other");
 }
@@ -283,7 +283,7 @@ fn claim_22_the_programs_as_shipped_do_it_on_bare_hosts() {
     let before = scene.before(&[1]);
     let download = c1(&scene);
     let takeover = scene.lose(d1);
-    scene.told_failure(takeover.to, d1);
+    scene.failure_log_line(takeover.to, d1);
     scene.wait_until_reestablished(&before);
     expect_whole(&scene, download);
     let links = scene.captured();
@@ -291,5 +291,5 @@ fn claim_22_the_programs_as_shipped_do_it_on_bare_hosts() {
     takeover.expect_restarted(&outside, &[1]);
     takeover.expect_esp(&outside);
     takeover.expect_routed(&links, 1, 3);
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
 }

@@ -1,10 +1,10 @@
 //! Claims 4, 6, 7 and 10: reading, clearing and writing the common storage (the replicated store).
 
 use super::{c1, expect_one_record_for_each_sa, expect_whole, names, plan};
-use crate::common::{Plan, Record, Scene, Store, expect_lawful, log_keys, logged_key};
+use crate::common::{Plan, Record, Scene, Store, assert_wire_invariants, log_keys, logged_key};
 use holdfast_cluster::{
-    Command, Effect, Epoch, IkeSpi, Incarnation, LaterFields, MemberId, Owner, RecordName, Refusal,
-    State, StateChange,
+    Command, Effect, Epoch, IkeSpi, Incarnation, MemberId, Owner, RecordName, Refusal, State,
+    StateChange, UnknownFields,
 };
 use holdfast_crypto::SecretBytes;
 use holdfast_testbed::cuts::{Way, cut};
@@ -67,7 +67,7 @@ fn claim_04_information_is_in_a_common_store_that_the_backup_reads() {
     let links = scene.captured();
     let outside = links.outside().expect("captures");
     takeover.expect_restarted(&outside, &[1, 2]);
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
     let (owner, backup) = (Sender::Member(d1), management_address(d2));
     let words = links.frames_between(Wire::Management, owner, backup).expect("frames");
     assert!(words.iter().all(|(at, _)| *at < separated.plus_ms(200)), "the store told it alone");
@@ -181,7 +181,7 @@ fn claim_06_the_store_is_cleared_of_what_the_backup_has_obtained() {
     let owners: Vec<u8> = outside.ownership().iter().map(|change| change.member).collect();
     assert_eq!(owners, [d1, d2, d1]);
     takeover.expect_restarted(&outside, &[1, 3]);
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
 }
 
 /// Asserts that a delete from a stale owner is refused. A real member never proposes one, because
@@ -200,7 +200,7 @@ fn a_delete_by_a_stale_owner_is_refused() {
         spi,
         connection: "bed".to_owned(),
         state: SecretBytes::new(vec![7; 64]),
-        later: LaterFields::NONE,
+        later: UnknownFields::NONE,
     };
     let carry_on =
         |owner, from| Command::CarryOn { owner, from, ike_sas: vec![spi], children: Vec::new() };
@@ -261,7 +261,7 @@ fn claim_07_what_runs_through_the_backup_is_in_the_common_store() {
     let at = scene.power_off(d2);
     let back = Wall::now();
     scene.power_on(d1);
-    assert_eq!(scene.wait_for_another(d2), d1);
+    assert_eq!(scene.wait_for_new_owner(d2), d1);
     let second = crate::common::Takeover { at, from: d2, to: d1 };
     scene.wait_until_reestablished(&before);
     for number in [1, 3] {
@@ -275,7 +275,7 @@ fn claim_07_what_runs_through_the_backup_is_in_the_common_store() {
     let outside = links.outside().expect("captures");
     first.expect_restarted(&outside, &[1, 2]);
     second.expect_restarted(&outside, &[1, 3]);
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
     let (backup, returned) = (Sender::Member(d2), management_address(d1));
     let words = links.frames_between(Wire::Management, backup, returned).expect("frames");
     let late = words.iter().filter(|(at, _)| *at > back).count();
@@ -285,7 +285,7 @@ fn claim_07_what_runs_through_the_backup_is_in_the_common_store() {
 /// Returns a strongSwan configuration with one IKE SA that has three Child SAs, and a second IKE SA
 /// with the same identities and one Child SA. The second uses another suite, or strongSwan would
 /// treat the two as the same.
-fn kinship() -> String {
+fn two_ike_sas_config() -> String {
     let connection = |name: &str, suite: &str, children: &[(&str, String)]| {
         let children: String = children
             .iter()
@@ -342,7 +342,7 @@ fn claim_10_phase_1_phase_2_and_their_relation_are_in_the_store() {
     let mut scene = plan.build().expect("the bed comes up");
     scene.client.stop();
     let (host, folder) = (&scene.bed.topology.client, scene.bed.folder("kin"));
-    scene.client = StrongSwan::start_with(host, &folder, &kinship(), &Daemon::default())
+    scene.client = StrongSwan::start_with(host, &folder, &two_ike_sas_config(), &Daemon::default())
         .expect("charon starts");
     for child in ["web", "echo", "ping", "other"] {
         let up = scene.client.control(&["--initiate", "--child", child, "--timeout", "20"]);
@@ -384,5 +384,5 @@ fn claim_10_phase_1_phase_2_and_their_relation_are_in_the_store() {
 
     let outside = scene.captured().outside().expect("captures");
     assert_eq!(outside.negotiations(takeover.at, takeover.at.plus_ms(60_000)), 0, "carried on");
-    expect_lawful(&outside);
+    assert_wire_invariants(&outside);
 }

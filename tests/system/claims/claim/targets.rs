@@ -2,7 +2,7 @@
 //! claim 8 (traffic that was distributed to the backup becomes local).
 
 use super::{c1, expect_whole, plan};
-use crate::common::{Plan, Scene, Takeover, expect_lawful, pinned_to};
+use crate::common::{Plan, Scene, Takeover, assert_wire_invariants, pinned_to};
 use holdfast_testbed::capture::Direction;
 use holdfast_testbed::cuts::{Way, cut, lift};
 use holdfast_testbed::follower::Delivery;
@@ -59,7 +59,7 @@ fn claim_05_the_backup_obtains_establishes_and_notifies_the_targets() {
     scene.wait_until_reestablished(&before);
     scene.wait_until_current(d2);
     assert_eq!(scene.terms(d2), terms);
-    scene.expect_way(d2, "target1", "distributed");
+    scene.expect_flow_path(d2, "target1", "distributed");
     let given = told(&scene, d2, 1)["connections"].as_u64();
     assert!(given >= Some(1), "counted for the target that has them: {given:?}");
     expect_whole(&scene, download);
@@ -73,7 +73,7 @@ fn claim_05_the_backup_obtains_establishes_and_notifies_the_targets() {
     let links = scene.captured();
     takeover.expect_routed(&links, 1, 3);
     marked_packets_and_notices_come_from_the_backup(&links, &takeover);
-    expect_lawful(&links.outside().expect("captures"));
+    assert_wire_invariants(&links.outside().expect("captures"));
 }
 
 /// Returns a target's entry in a member's `target list`.
@@ -139,7 +139,7 @@ fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
     let c2 = scene.bed.start_download_from(&name).expect("a download");
     scene.wait_for("both to run", |_| c1.bytes() > 64 << 10 && c2.bytes() > 64 << 10);
     assert!(!local(&scene));
-    scene.expect_way(1, &name, "distributed");
+    scene.expect_flow_path(1, &name, "distributed");
     let marked = scene.frames_on("m2-target", Direction::Both, MARKED, &c2);
     assert!(marked > 0, "it comes marked over the inside wire");
 
@@ -148,8 +148,8 @@ fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
     assert_eq!(takeover.to, SERVING);
     scene.wait_until_followed();
     assert!(local(&scene));
-    scene.expect_way(SERVING, &name, "local");
-    scene.expect_way(SERVING, "target1", "distributed");
+    scene.expect_flow_path(SERVING, &name, "local");
+    scene.expect_flow_path(SERVING, "target1", "distributed");
     // Ignore announcements of the inside addresses, and health probes to the lost member, which the
     // bridge floods.
     let traffic = "not arp and not icmp6 and not ether proto 0x88b5";
@@ -166,12 +166,12 @@ fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
     scene.wait_until_current(SERVING);
     scene.hand_over(SERVING, 1);
     assert!(!local(&scene));
-    scene.expect_way(1, &name, "distributed");
+    scene.expect_flow_path(1, &name, "distributed");
     let marked = scene.frames_on("m2-target", Direction::Both, MARKED, &c2);
     assert!(marked > 0, "it is distributed again");
     scene.hand_over(1, SERVING);
     assert!(local(&scene));
-    scene.expect_way(SERVING, &name, "local");
+    scene.expect_flow_path(SERVING, &name, "local");
     assert_eq!(expect_whole(&scene, c2).target, name);
     assert_eq!(expect_whole(&scene, c1).target, "target1");
 }

@@ -3,7 +3,7 @@
 
 use std::arch::x86_64::*;
 
-use crate::simd::blocks::read_anew;
+use crate::simd::blocks::force_reload;
 use crate::simd::words::{load_words, transpose};
 
 /// The number of blocks computed in parallel.
@@ -16,9 +16,9 @@ pub(super) const CONSTANTS: [u32; 4] = [0x6170_7865, 0x3320_646E, 0x7962_2D32, 0
 
 /// Shuffle masks that rotate each word left by 16 bits and by 8 bits.
 #[repr(C, align(32))]
-struct Turns([[u32; LANES]; 2]);
+struct RotateMasks([[u32; LANES]; 2]);
 
-static TURNS: Turns = Turns([
+static TURNS: RotateMasks = RotateMasks([
     [
         0x0100_0302,
         0x0504_0706,
@@ -83,7 +83,7 @@ pub(super) type Halves = [__m256i; LANES];
 #[target_feature(enable = "avx2")]
 pub(super) fn key_stream(states: &States) -> [Halves; 2] {
     // If the compiler knew the masks, it would split each shuffle into several instructions.
-    let [by_16, by_8] = read_anew(&TURNS).0.each_ref().map(|order| load_words(order));
+    let [by_16, by_8] = force_reload(&TURNS).0.each_ref().map(|order| load_words(order));
     let mut x = [_mm256_setzero_si256(); 16];
     for (x, words) in x.iter_mut().zip(&states.0) {
         *x = load_words(words);

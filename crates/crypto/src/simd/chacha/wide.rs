@@ -58,7 +58,7 @@ fn run_group<J: Job>(jobs: &mut [J], group: &[u64]) {
         (*aad, *data) = (job.aad(), job.data());
     }
     let tags = tags(&[a, b, c, d, e, f, g, h], &aad, &data);
-    let mut authentic = [NOBODY; LANES];
+    let mut authentic = [NO_JOB; LANES];
     for ((job, tag), authentic) in group.iter().zip(tags).zip(&mut authentic) {
         if settle(&mut jobs[place(*job)], tag) {
             *authentic = *job;
@@ -70,7 +70,7 @@ fn run_group<J: Job>(jobs: &mut [J], group: &[u64]) {
 }
 
 /// The marker for a lane without a job.
-const NOBODY: u64 = u64::MAX;
+const NO_JOB: u64 = u64::MAX;
 
 /// Returns each packet's initial state (RFC 8439, section 2.3), without the counter.
 #[inline]
@@ -128,7 +128,7 @@ fn block(states: &States, counter: u32) -> States {
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn add_streams<J: Job>(states: &States, jobs: &mut [J], group: &[u64]) {
     let mut lane_of = [u8::MAX; PART];
-    for (lane, job) in (0..).zip(group).filter(|(_, job)| **job != NOBODY) {
+    for (lane, job) in (0..).zip(group).filter(|(_, job)| **job != NO_JOB) {
         lane_of[place(*job)] = lane;
     }
     let mut data: [&mut [u8]; LANES] = Default::default();

@@ -8,7 +8,7 @@ use zeroize::Zeroize;
 
 use super::decrypt::Decrypt;
 use super::{Packets, Schedule, Vectors, load as load_block, store as store_block, unrolled};
-use crate::simd::blocks::read_anew;
+use crate::simd::blocks::force_reload;
 use crate::simd::multi_buffer::{row, transpose_blocks};
 use crate::simd::schedule::RoundKeys;
 use crate::simd::wide::vector::{VECTOR, broadcast, load, load_part, store, store_part};
@@ -205,7 +205,7 @@ unsafe fn encrypt_stretch<const ROUNDS: usize>(
     let Some(last) = count.checked_sub(1) else { return };
     let (first, mut plain) = (table.first(), read(0));
     for number in 0..count {
-        *chains = read_anew(table).encrypt::<ROUNDS>(&first, *chains, &plain);
+        *chains = force_reload(table).encrypt::<ROUNDS>(&first, *chains, &plain);
         // Load before storing: the next iteration depends on the loads, but not on the stores.
         plain = read(last.min(number + 1));
         for (sealed, four) in chains.iter().zip(next) {

@@ -13,7 +13,7 @@ use super::{PART, Packets, Vectors, unrolled};
 use crate::IntegrityAlgorithm::{
     self, HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256,
 };
-use crate::simd::blocks::read_anew;
+use crate::simd::blocks::force_reload;
 use crate::simd::multi_buffer::{
     keep_lanes_busy, load_eight, row, transpose_eight, transpose_sixteen,
 };
@@ -216,7 +216,7 @@ impl<const LONG: bool> Hash<LONG> {
                 // Every lane has a whole block, so no per-lane checks are needed.
                 let mut rows = [_mm512_setzero_si512(); 16];
                 unrolled!(AT in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 => {
-                    let whole = read_anew(messages)[AT % Self::LANES].octets.as_chunks().0;
+                    let whole = force_reload(messages)[AT % Self::LANES].octets.as_chunks().0;
                     let row = &whole[first + AT / Self::LANES];
                     _mm_prefetch::<_MM_HINT_T0>(row.as_ptr().wrapping_add(Self::AHEAD_LEN).cast());
                     rows[AT] = Self::swapped(load(row));

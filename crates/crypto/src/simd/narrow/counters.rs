@@ -3,7 +3,7 @@
 use std::arch::x86_64::*;
 
 use super::vector::{broadcast, join_words, load_blocks};
-use crate::simd::counters::{SPAN, last_octets};
+use crate::simd::counters::{SPAN, counter_low_bytes};
 use crate::simd::schedule::Schedule;
 
 /// The number of vectors in a group. Only a packet's last group may have fewer.
@@ -35,7 +35,7 @@ impl Counters {
         let at = self.made % SPAN;
         let mut blocks = [self.span; VECTORS];
         for (index, block) in blocks.iter_mut().enumerate() {
-            *block = _mm256_xor_si256(self.span, load_blocks(last_octets(at + 2 * index)));
+            *block = _mm256_xor_si256(self.span, load_blocks(counter_low_bytes(at + 2 * index)));
         }
         self.made += 2 * GROUP;
         if VECTORS == GROUP && at == SPAN - 2 * GROUP {

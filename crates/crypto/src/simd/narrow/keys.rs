@@ -3,7 +3,7 @@
 use std::arch::x86_64::*;
 
 use super::vector::{broadcast, join};
-use crate::simd::alike::Alike;
+use crate::simd::alike::SameSaRun;
 use crate::simd::blocks::load_block;
 use crate::simd::burst::{self, LOCKSTEP};
 use crate::simd::job::Expanded;
@@ -15,7 +15,7 @@ impl<'a> Keys<'a, true> {
     /// Returns the keys for a run of similar packets of one SA, or `None` if their key is not for
     /// these kernels.
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
-    pub(super) fn same(alike: &Alike<'a, impl Expanded>) -> Option<Self> {
+    pub(super) fn same(alike: &SameSaRun<'a, impl Expanded>) -> Option<Self> {
         let key = alike.key::<Narrow>()?;
         let [tag, aad_power] = alike.hash(key.schedule);
         let hashed = [_mm256_broadcastsi128_si256(tag), _mm256_broadcastsi128_si256(aad_power)];

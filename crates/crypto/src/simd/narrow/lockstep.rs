@@ -21,7 +21,9 @@ use super::vector::{
     Products, VECTOR, first, join, load, load_blocks, load_short, load_words, reverse, second,
     store,
 };
-use crate::simd::blocks::{esp_aad, load_block, order_down, order_up, store_block};
+use crate::simd::blocks::{
+    esp_aad, load_block, shift_down_reversed_mask, shift_up_mask, store_block,
+};
 use crate::simd::burst::LOCKSTEP;
 use crate::simd::header::lengths;
 use crate::simd::job::Job;
@@ -239,11 +241,11 @@ fn cipher_last<J: Job>(a: &mut [u8], b: &mut [u8], stream: __m256i) -> __m256i {
     let (missing_a, missing_b) = (a.len().wrapping_neg() % 16, b.len().wrapping_neg() % 16);
     let (Some(a), Some(b)) = (a.last_chunk_mut(), b.last_chunk_mut()) else { unreachable!() };
     let input = join(load_block(a), load_block(b));
-    let up = join(order_up(missing_a), order_up(missing_b));
+    let up = join(shift_up_mask(missing_a), shift_up_mask(missing_b));
     let output = _mm256_xor_si256(input, _mm256_shuffle_epi8(stream, up));
     store_block(a, first(output));
     store_block(b, second(output));
-    let down = join(order_down(missing_a), order_down(missing_b));
+    let down = join(shift_down_reversed_mask(missing_a), shift_down_reversed_mask(missing_b));
     _mm256_shuffle_epi8(if J::SEALS { output } else { input }, down)
 }
 

@@ -12,20 +12,20 @@ use super::vector::{
     Products, broadcast, first, join, keep_part, load_blocks, load_short, reverse, second,
     store_blocks, store_short,
 };
-use crate::simd::blocks::{load_block, order_places_down, order_up, reverse_block, store_block};
+use crate::simd::blocks::{load_block, reverse_block, shift_down_mask, shift_up_mask, store_block};
 
 /// Shifts a block down by `places` bytes, at most 15.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn move_down(block: __m128i, places: usize) -> __m128i {
-    _mm_shuffle_epi8(block, order_places_down(places))
+    _mm_shuffle_epi8(block, shift_down_mask(places))
 }
 
 /// Shifts a block up by `places` bytes, at most 15.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn move_up(block: __m128i, places: usize) -> __m128i {
-    _mm_shuffle_epi8(block, order_up(places))
+    _mm_shuffle_epi8(block, shift_up_mask(places))
 }
 
 /// Encrypts or decrypts a packet of `BLOCKS` data blocks (at least two) in place, and returns the

@@ -3,7 +3,7 @@
 use std::arch::x86_64::*;
 
 use super::vector::{broadcast, load_blocks, load_nonce};
-use crate::simd::counters::{SPAN, last_octets};
+use crate::simd::counters::{SPAN, counter_low_bytes};
 use crate::simd::schedule::Schedule;
 
 /// A generator of a packet's counter blocks, starting at 1. Each block is already XOR-ed with the
@@ -34,7 +34,7 @@ impl Counters {
         let at = self.made % SPAN;
         let mut blocks = [self.span; VECTORS];
         for (index, block) in blocks.iter_mut().enumerate() {
-            *block = _mm512_xor_si512(self.span, load_blocks(last_octets(at + 4 * index)));
+            *block = _mm512_xor_si512(self.span, load_blocks(counter_low_bytes(at + 4 * index)));
         }
         self.made += 16;
         if VECTORS == 4 && at == SPAN - 16 {

@@ -20,7 +20,7 @@ use super::vector::{Products, broadcast, load_blocks, store};
 use super::{
     AND_A_BLOCK, AND_TWO_BLOCKS, ONE_VECTOR, PART_OF_FOUR, PART_OF_ONE, PART_OF_THREE, PART_OF_TWO,
 };
-use crate::simd::alike::Alike;
+use crate::simd::alike::SameSaRun;
 use crate::simd::burst::{self, LOCKSTEP, Lockstep};
 use crate::simd::job::{Expanded, Job, Keyed};
 use crate::simd::schedule::{HALF_POWERS, HalfSchedule, POWERS, Schedule, Size};
@@ -29,7 +29,7 @@ use crate::simd::width::{HalfKey, Key, Wide};
 
 /// A full schedule rebuilt from a half-size key, with as many powers as the packets need. Wiped
 /// when dropped.
-pub(in crate::simd) struct Unfolded {
+pub(in crate::simd) struct RebuiltSchedule {
     /// The schedule's own `Drop` is bypassed, because it wipes one byte at a time.
     schedule: ManuallyDrop<Schedule>,
     /// The half-size key that the schedule was built from, which outlives it. The pointer is only
@@ -41,7 +41,7 @@ pub(in crate::simd) struct Unfolded {
 
 /// Scratch space for one rebuilt schedule per lockstep packet, initialized when a burst first needs
 /// it.
-pub(in crate::simd) struct Room(ArrayVec<Unfolded, LOCKSTEP>);
+pub(in crate::simd) struct Room(ArrayVec<RebuiltSchedule, LOCKSTEP>);
 
 impl Room {
     /// Creates empty scratch space. A burst without half-size keys pays only for writing one word.
@@ -51,16 +51,16 @@ impl Room {
     }
 
     #[inline]
-    fn first<const N: usize>(&mut self) -> &mut [Unfolded; N] {
+    fn first<const N: usize>(&mut self) -> &mut [RebuiltSchedule; N] {
         const { assert!(N <= LOCKSTEP) };
         while self.0.len() < N {
-            self.0.push(Unfolded::new());
+            self.0.push(RebuiltSchedule::new());
         }
         self.0.first_chunk_mut().unwrap_or_else(|| unreachable!())
     }
 }
 
-impl Unfolded {
+impl RebuiltSchedule {
     #[inline]
     pub(in crate::simd) const fn new() -> Self {
         Self { schedule: ManuallyDrop::new(Schedule::ZERO), of: std::ptr::null(), powers: 0 }
@@ -99,7 +99,7 @@ impl Unfolded {
     }
 }
 
-impl Drop for Unfolded {
+impl Drop for RebuiltSchedule {
     #[inline(never)]
     fn drop(&mut self) {
         self.schedule = ManuallyDrop::new(Schedule::ZERO);
@@ -127,7 +127,7 @@ pub(in crate::simd) fn run_one<J: Job>(
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_alike<J: Job>(
     room: &mut Room,
-    (half, alike): (HalfKey<'_>, &Alike<'_, J::Key>),
+    (half, alike): (HalfKey<'_>, &SameSaRun<'_, J::Key>),
     layout: u8,
     jobs: &mut [J],
 ) -> usize {
@@ -165,9 +165,9 @@ fn run_short<'k, J: Keyed<'k>, const SHARED: usize, const PART: bool>(
     jobs: [&mut J; LOCKSTEP],
 ) {
     const { assert!(4 + SHARED < HALF_POWERS) };
-    let half = |job: &J| match job.lasting_key().half() {
+    let half = |job: &J| match job.key_ref().half() {
         Some(key) => Some(key.half),
-        None => job.lasting_key().vectors::<Wide>().map(|key| key.schedule.half()),
+        None => job.key_ref().vectors::<Wide>().map(|key| key.schedule.half()),
     };
     let [a, b, c, d] = &jobs;
     let (Some(a), Some(b), Some(c), Some(d)) = (half(a), half(b), half(c), half(d)) else {
@@ -185,9 +185,9 @@ fn run_unfolded<'k, J: Keyed<'k>>(
 ) {
     let mut found = [None; LOCKSTEP];
     for ((found, room), job) in found.iter_mut().zip(room.first::<LOCKSTEP>()).zip(&jobs) {
-        let key = match job.lasting_key().half() {
+        let key = match job.key_ref().half() {
             Some(half) => Some(room.key(half, job.data_len())),
-            None => job.lasting_key().vectors(),
+            None => job.key_ref().vectors(),
         };
         *found = key.map(|key| key.schedule);
     }

@@ -3,7 +3,7 @@
 use std::arch::x86_64::*;
 
 use super::vector::{broadcast, broadcast_block, broadcast_from_memory, join, spread};
-use crate::simd::alike::Alike;
+use crate::simd::alike::SameSaRun;
 use crate::simd::blocks::load_block;
 use crate::simd::burst::LOCKSTEP;
 use crate::simd::job::Expanded;
@@ -16,7 +16,7 @@ pub(super) type Keys<'a, const SAME: bool, const B: usize = BLOCKS> =
 impl<'a> Keys<'a, true> {
     /// Returns the keys for a run of similar packets of one SA.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    pub(super) fn same(alike: &Alike<'_, impl Expanded>, key: &Key<'a, Wide>) -> Self {
+    pub(super) fn same(alike: &SameSaRun<'_, impl Expanded>, key: &Key<'a, Wide>) -> Self {
         let [tag, aad_power] = alike.hash(key.schedule);
         let hashed = [broadcast_block(tag), broadcast_block(aad_power)];
         Self::new([key.schedule; LOCKSTEP], key.size, hashed)

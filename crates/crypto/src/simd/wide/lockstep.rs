@@ -22,9 +22,9 @@ use super::vector::{
     Products, VECTOR, broadcast_block, inner_one, join, keep_part, load, load_blocks, load_nonce,
     load_part, load_short, reverse, spread, store, store_four, store_part,
 };
-use crate::simd::blocks::{load_block, order_down, order_up};
+use crate::simd::blocks::{load_block, shift_down_reversed_mask, shift_up_mask};
 use crate::simd::burst::LOCKSTEP;
-use crate::simd::counters::last_octets;
+use crate::simd::counters::counter_low_bytes;
 use crate::simd::header::lengths;
 use crate::simd::job::Job;
 use crate::simd::schedule::Schedule;
@@ -86,7 +86,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         for (states, first) in own.iter_mut().zip(firsts) {
             for (index, state) in states.iter_mut().enumerate() {
                 // Counter 1 is reserved for the tag.
-                *state = _mm512_xor_si512(first, load_blocks(last_octets(1 + 4 * index)));
+                *state = _mm512_xor_si512(first, load_blocks(counter_low_bytes(1 + 4 * index)));
             }
         }
         let mut shared = [spread(firsts); SHARED];
@@ -279,7 +279,7 @@ fn cipher_last<J: Job, const SAME: bool>(
         let Some(last) = data.last_chunk() else { unreachable!() };
         blocks[packet] = load_block(last);
         let missing = data.len().wrapping_neg() % 16;
-        (up[packet], down[packet]) = (order_up(missing), order_down(missing));
+        (up[packet], down[packet]) = (shift_up_mask(missing), shift_down_reversed_mask(missing));
     }
     let (up, down) = if SAME {
         (broadcast_block(up[0]), broadcast_block(down[0]))

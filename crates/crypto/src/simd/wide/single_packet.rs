@@ -75,7 +75,7 @@ pub(super) fn run<const ROUNDS: usize, const SEALS: bool>(
 /// through memory.
 macro_rules! cipher_and_hash {
     ($packet:ident, $count:ident, $input:ident, $pending:ident, $weights:ident) => {{
-        let key = $packet.key.read_anew();
+        let key = $packet.key.force_reload();
         let mut state = $packet.counters.next::<$count>();
         let [a, b, c, d] = $pending;
         let [weight_a, weight_b, weight_c, weight_d] = $weights;
@@ -316,7 +316,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn cipher<const N: usize, const ONLY: bool>(&mut self, input: [__m512i; N]) -> [__m512i; N] {
-        let key = self.key.read_anew();
+        let key = self.key.force_reload();
         let mut state = self.counters.next::<N>();
         inner_rounds!(ROUNDS, round => {
             let round_key = broadcast(key.round_key(round));

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use holdfast_eap::Offer;
 
 use super::Login;
-use super::ranges::{Ranges, address_of, usual_hash};
+use super::ranges::{Ranges, address_of, default_address_hash};
 use crate::exchanges::fast_dpd::{Inquiry, Presence};
 use crate::policy::config::Connection;
 use crate::sa::IkeSa;
@@ -77,7 +77,7 @@ impl Ike {
         candidates
             .retain(|address| address.is_ipv6() == is_v6 && !sa.authenticated.is_name_unproven());
         let own = candidates.clone();
-        let ranges = pool.unreserved(is_v6).starting_at(usual_hash(identity));
+        let ranges = pool.unreserved(is_v6).starting_at(default_address_hash(identity));
         let dynamic = Dynamic { ranges, fixed };
         candidates.extend(self.preferred(login, &dynamic, wish));
         // Continue past a pending candidate, so that all relevant probes run in parallel.

@@ -150,7 +150,7 @@ impl Ranges {
 
 /// Returns the hash that selects an identity's default address. The identity gets that address
 /// whenever it is free, so no member has to store it.
-pub(super) fn usual_hash(identity: &Identity) -> u128 {
+pub(super) fn default_address_hash(identity: &Identity) -> u128 {
     // 128-bit FNV-1a, because an IPv6 pool can be large enough to use all bits.
     identity.emit().to_ascii_lowercase().into_iter().fold(
         0x6c62_272e_07bb_0142_62b8_2175_6295_c58d_u128,

@@ -105,7 +105,7 @@ impl<'a> Audience<'a> {
 /// Returns the index of each shadowed connection, which no peer can match, with the index of the
 /// connection that wins instead. Connections that we can initiate are not reported.
 #[must_use]
-pub fn hidden_connections(connections: &[Connection]) -> Vec<(usize, usize)> {
+pub fn shadowed_connections(connections: &[Connection]) -> Vec<(usize, usize)> {
     let all: Vec<Audience<'_>> = connections.iter().map(Audience::of).collect();
     let passive =
         all.iter().enumerate().filter(|(_, it)| it.connection.remote_addresses.is_empty());

@@ -96,7 +96,7 @@ impl Authenticated {
                 (key, mark(psk, peer.identity), Evidence::Key)
             }
             RemoteAuth::Certificate(trust) if peer.method != METHOD_SHARED_KEY => {
-                let path = peer.convinces(trust)?;
+                let path = peer.verify_certificate(trust)?;
                 (0, connection.key_mark(peer.identity), Evidence::Certificate(path))
             }
             _ => return Err(Refusal::AuthenticationMethod),

@@ -10,7 +10,7 @@ use subtle::ConstantTimeEq;
 
 use super::evidence::{Authenticated, Evidence};
 use super::rules::{Choice, Rules};
-use crate::codec::{Contents, Header, NotifyType};
+use crate::codec::{Header, NotifyType, Payloads};
 use crate::diagnostics::failed_login::Ending;
 use crate::exchanges::auth::{FAILED, Refused, Stop};
 use crate::exchanges::eap::{SYNTAX, Stage};
@@ -31,7 +31,7 @@ impl Ike {
         spi: IkeSpi,
         datagram: &Datagram,
         header: &Header,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> Result<(), Stop> {
         let syntax = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
         let unix_s = self.unix_s(now);
@@ -57,7 +57,7 @@ impl Ike {
         &mut self,
         now: Nanos,
         (datagram, header): (&Datagram, &Header),
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> Result<(), Stop> {
         let spi = IkeSpi(header.spi_r);
         let auth = contents.auth().map_err(|_| SYNTAX)?;
@@ -66,7 +66,7 @@ impl Ike {
         let Some(rounds) = &half_open.rounds else { return Ok(()) };
         let Stage::Proven(success) = &rounds.stage else { return Ok(()) };
         let (first, content) = rounds.first.clone();
-        let request = Contents::parse(first, &content, 0).map_err(|_| SYNTAX)?;
+        let request = Payloads::parse(first, &content, 0).map_err(|_| SYNTAX)?;
         // AUTH covers the IDi of the first request, not the EAP user name (RFC 7296 section 2.15).
         let signed = half_open.signed_by_peer(request.id_i().map_err(|_| SYNTAX)?);
         let is_right = bool::from(signed.mac(&success.msk).as_bytes().ct_eq(data));

@@ -217,7 +217,7 @@ impl Ike {
                 for child in sa.children.keys().copied().collect::<Vec<_>>() {
                     self.remove_child(&mut sa, child);
                 }
-                self.call_off(now, spi);
+                self.cancel_replacement(now, spi);
                 if std::mem::replace(&mut sa.phase, Phase::Closing) != Phase::Closing {
                     sa.tasks.insert(Task::CloseIke);
                 }
@@ -245,7 +245,7 @@ impl Ike {
     }
 
     fn move_to(&mut self, sa: &mut IkeSa, connection: String) {
-        self.unfile(sa);
+        self.remove_from_indexes(sa);
         sa.authenticated.connection = connection;
     }
 }

@@ -247,10 +247,10 @@ impl<'a> Rules<'a> {
                 key_mark.is_some_and(|mark| connection.has_marked(identity, mark))
             }
             (Evidence::Certificate(path), RemoteAuth::Certificate(trust)) => {
-                trust.vouches_for(path)
+                trust.still_trusts(path)
             }
             (Evidence::Tls(path), RemoteAuth::EapTls(trust)) => {
-                path.as_ref().is_none_or(|path| trust.vouches_for(path))
+                path.as_ref().is_none_or(|path| trust.still_trusts(path))
             }
             (Evidence::Password | Evidence::Server { .. }, RemoteAuth::Eap(offer)) => {
                 !rules.is_current() || rules.takes_user(*offer, evidence, at)

@@ -5,7 +5,7 @@ use crate::codec::{Chain, Delete, ExchangeType, Notify, NotifyType, PayloadType}
 
 /// The way in which a client abandons its login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Farewell {
+pub enum AbortMethod {
     /// The client sends nothing more.
     Silence,
     /// The client sends AUTHENTICATION_FAILED in an INFORMATIONAL request, as strongSwan does (RFC
@@ -17,13 +17,13 @@ pub enum Farewell {
 
 impl Client {
     /// Ends the handshake instead of sending the next request.
-    pub(super) fn leave(&mut self, mut auth: Box<Auth>, farewell: Farewell) -> Handshake {
+    pub(super) fn leave(&mut self, mut auth: Box<Auth>, farewell: AbortMethod) -> Handshake {
         let kind = NotifyType::AUTHENTICATION_FAILED;
         let mut chain = Chain::new();
         match farewell {
-            Farewell::Silence => return Handshake::Failed(kind.0),
-            Farewell::AuthenticationFailed => chain.notify(&Notify::new(kind, &[])),
-            Farewell::Delete => chain.push(PayloadType::DELETE, Delete::Ike.emit()),
+            AbortMethod::Silence => return Handshake::Failed(kind.0),
+            AbortMethod::AuthenticationFailed => chain.notify(&Notify::new(kind, &[])),
+            AbortMethod::Delete => chain.push(PayloadType::DELETE, Delete::Ike.emit()),
         };
         auth.rounds += 1;
         let header = auth.header(ExchangeType::Informational);

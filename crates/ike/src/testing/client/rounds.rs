@@ -7,7 +7,7 @@ use subtle::ConstantTimeEq;
 
 use super::{Auth, Client, Handshake, Repeat};
 use crate::Datagram;
-use crate::codec::{Chain, Contents, ExchangeType, PayloadType};
+use crate::codec::{Chain, ExchangeType, PayloadType, Payloads};
 use crate::exchanges::auth::{SignedOctets, auth_body};
 
 /// The code of an EAP request.
@@ -20,7 +20,7 @@ impl Client {
         now: Nanos,
         mut auth: Box<Auth>,
         datagram: &Datagram,
-        contents: &Contents<'_>,
+        contents: &Payloads<'_>,
     ) -> Handshake {
         let failed = Handshake::Failed(contents.error().map_or(24, |error| error.kind.0));
         check_payloads(auth.rounds == 0, contents);
@@ -83,7 +83,7 @@ impl Client {
 
 /// Panics unless a response has the payloads that RFC 7296 section 2.16 and appendix C.3 specify
 /// for its round.
-fn check_payloads(is_first: bool, contents: &Contents<'_>) {
+fn check_payloads(is_first: bool, contents: &Payloads<'_>) {
     let has_auth = contents.auth() != Ok(None);
     let has_child = contents.proposals().is_ok()
         || contents.selectors().is_ok()

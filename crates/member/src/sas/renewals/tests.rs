@@ -44,9 +44,9 @@ fn strict_policy_reports_ambiguous_sas_without_renewing_them() {
     let mut renewals = takeover(3, TakeoverPolicy::Strict);
     renewals.ambiguous(spi(1), 10);
     assert_eq!(renewals.due(), None);
-    assert_eq!(renewals.census(), Census { ambiguous: 1, ..Census::default() });
+    assert_eq!(renewals.census(), RenewalCounts { ambiguous: 1, ..RenewalCounts::default() });
     assert_eq!(renewals.continuity(spi(1)), Continuity::Ambiguous);
-    renewals.moved_on(spi(1));
+    renewals.passed_ambiguous_zone(spi(1));
     assert_eq!(renewals.continuity(spi(1)), Continuity::Certain);
     assert_eq!(renewals.continuity(spi(2)), Continuity::Silent);
 }
@@ -55,7 +55,7 @@ fn strict_policy_reports_ambiguous_sas_without_renewing_them() {
 fn an_sa_that_passes_the_ambiguous_zone_is_not_renewed() {
     let active = inherited(2, TakeoverPolicy::Renew).map(|sa| Inherited { active: true, ..sa });
     let mut renewals = took_over(Nanos::ZERO, active, 7);
-    renewals.moved_on(spi(0));
+    renewals.passed_ambiguous_zone(spi(0));
     let (_, last_ms) = limits::ACTIVE_RENEWAL_MS;
     let begun = renewals.next(Nanos::from_ms(last_ms));
     assert_eq!(begun.iter().map(|r| r.subject).collect::<Vec<_>>(), [Subject::Child(spi(1))]);
@@ -79,7 +79,7 @@ fn a_failed_renewal_backs_off_and_is_finally_reported_as_failed() {
         let least_ms = limits::RENEWAL_RETRY_MS << doubled;
         assert!((least_ms..2 * least_ms + 10).contains(wait_ms), "{waits:?}");
     }
-    assert_eq!(renewals.census(), Census { failed: 1, ..Census::default() });
+    assert_eq!(renewals.census(), RenewalCounts { failed: 1, ..RenewalCounts::default() });
 }
 
 /// A peer that is busy with its own exchange refuses for half a second and keeps sending meanwhile.
@@ -114,7 +114,7 @@ fn a_peer_that_cannot_sync_is_rekeyed_instead() {
 #[test]
 fn silent_sas_are_renewed_within_minutes_with_jitter() {
     let mut renewals = takeover(50, TakeoverPolicy::Renew);
-    renewals.moved_on(spi(0));
+    renewals.passed_ambiguous_zone(spi(0));
     let mut moments = Vec::new();
     while let Some(due) = renewals.due() {
         for renewal in renewals.next(due) {

@@ -4,7 +4,7 @@ use super::World;
 use crate::testing::Disk;
 use crate::testing::checks::member_mac;
 use crate::testing::lan::Attachment;
-use crate::testing::node::{Life, Node};
+use crate::testing::node::{Node, RunState};
 use crate::testing::peer::Peer;
 use crate::testing::traffic_of;
 use crate::{Input, MemberConfig, MemberError, OperatorReply, OperatorRequest, TargetEvent};
@@ -15,27 +15,28 @@ use std::net::Ipv4Addr;
 impl World {
     /// Kills a member's process. Its crash monitor, if enabled, notifies the other members.
     pub fn kill(&mut self, id: MemberId) {
-        self.mourn(id);
-        self.set_life(id, Life::Dead);
+        self.schedule_crash_reports(id);
+        self.set_life(id, RunState::Dead);
     }
 
     /// Powers off a member's machine, so no crash monitor notifies the other members.
     pub fn switch_off(&mut self, id: MemberId) {
-        self.set_life(id, Life::Dead);
+        self.set_life(id, RunState::Dead);
     }
 
     /// Suspends or resumes a member's process, including its workers.
     pub fn freeze(&mut self, id: MemberId, frozen: bool) {
         if frozen && mutated(Mutation::DeathAssumed) {
-            self.mourn(id);
+            self.schedule_crash_reports(id);
         }
-        self.set_life(id, if frozen { Life::Frozen } else { Life::Running });
+        self.set_life(id, if frozen { RunState::Frozen } else { RunState::Running });
     }
 
     /// Pauses a running member's machine, including its clock, as a hypervisor does.
     pub fn pause_machine(&mut self, id: MemberId) {
         let now = self.now();
-        if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.life() == Life::Running) {
+        if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.life() == RunState::Running)
+        {
             node.pause(now, true);
         }
     }
@@ -69,18 +70,18 @@ impl World {
     }
 
     /// Allows a member to exit when it finds that it was removed or that its disk was rolled back.
-    pub fn expect_end(&mut self, id: MemberId) {
+    pub fn allow_exit(&mut self, id: MemberId) {
         self.leaving.insert(id);
     }
 
     /// Stalls or resumes a member's controller. Its workers keep running.
     pub fn stall_controller(&mut self, id: MemberId, stalled: bool) {
-        self.set_life(id, if stalled { Life::ControllerStalled } else { Life::Running });
+        self.set_life(id, if stalled { RunState::ControllerStalled } else { RunState::Running });
     }
 
-    fn set_life(&mut self, id: MemberId, life: Life) {
+    fn set_life(&mut self, id: MemberId, life: RunState) {
         // A paused machine can be killed, but its state cannot change otherwise.
-        let may_change = |node: &&mut Node| life == Life::Dead || !node.is_paused();
+        let may_change = |node: &&mut Node| life == RunState::Dead || !node.is_paused();
         if let Some(node) = self.nodes.get_mut(&id).filter(may_change) {
             node.set_life(life);
         }
@@ -93,7 +94,7 @@ impl World {
     pub fn restart(&mut self, id: MemberId, power_loss: bool) -> Result<(), MemberError> {
         let config = self.config_of(id);
         if !power_loss {
-            self.mourn(id);
+            self.schedule_crash_reports(id);
         }
         if let Some(node) = self.nodes.remove(&id) {
             let node = node.reboot(&config, power_loss, &mut self.random, self.now)?;
@@ -117,7 +118,7 @@ impl World {
     pub fn put_back(&mut self, id: MemberId, copy: Disk) {
         let acknowledged: Vec<_> = self.peers.iter().flat_map(Peer::acknowledged).collect();
         self.checks.history_forked(acknowledged);
-        if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.life() == Life::Dead) {
+        if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.life() == RunState::Dead) {
             node.set_disk(copy);
         }
     }
@@ -218,7 +219,7 @@ impl World {
     }
 
     /// Sends a packet to the common address from a router at a peer's location.
-    pub fn router_says(&mut self, number: usize, packet: &[u8]) {
+    pub fn send_from_router(&mut self, number: usize, packet: &[u8]) {
         let Some(peer) = self.peers.get(number) else { return };
         let Some(station) = peer.common_mac() else { return };
         let bytes = frame::ethernet_frame(station, peer.mac(), packet);
@@ -227,13 +228,13 @@ impl World {
 
     /// Points every peer's neighbor entry for the common address at this member, as if the peers
     /// had missed an announcement.
-    pub fn mislead_peers(&mut self, id: MemberId) {
+    pub fn set_peers_arp_entry(&mut self, id: MemberId) {
         let station = member_mac(id, 0);
         self.peers.iter_mut().for_each(|peer| peer.mislead(station));
     }
 
     /// Delivers an event from a target to a member.
-    pub fn target_says(&mut self, id: MemberId, target: TargetId, event: TargetEvent) {
+    pub fn target_event(&mut self, id: MemberId, target: TargetId, event: TargetEvent) {
         self.input(id, Input::Target { target, event });
     }
 
@@ -246,7 +247,7 @@ impl World {
     }
 
     /// Makes a target send an unsolicited packet to a client behind a peer.
-    pub fn target_calls(&mut self, number: usize, client: Ipv4Addr) {
+    pub fn send_from_target(&mut self, number: usize, client: Ipv4Addr) {
         if let Some(frame) = self.targets.get(number).and_then(|target| target.call(client)) {
             self.forward(Side::Inside, Attachment::Host(number), frame);
         }

@@ -5,7 +5,7 @@ use super::{Event, World};
 use crate::testing::checks::member_mac;
 use crate::testing::crowd::{Crowd, CrowdCounts, Schedule};
 use crate::testing::{Peer, Target};
-use holdfast_cluster::{LaterFields, MemberId, StateChange};
+use holdfast_cluster::{MemberId, StateChange, UnknownFields};
 use holdfast_packet::{MacAddr, Side};
 
 /// The time between two deliveries of a crowd's frames.
@@ -28,7 +28,7 @@ impl World {
         let (ike, total) = (state.ike_sas().next()?.0, state.children().len() + sas as usize);
         let put = |sa| {
             let parameters = Box::new(crowd.parameters(sa)?);
-            let later = LaterFields::NONE;
+            let later = UnknownFields::NONE;
             Some(StateChange::PutChildSa { ike, parameters, replaces: None, later })
         };
         // All reservations are made first, because each one searches the children of the IKE SA.

@@ -11,8 +11,8 @@ use crate::{Addresses, Delivery, MemberConfig, SuccessionPolicy, TargetConfig, T
 use holdfast_cluster::{Incarnation, MemberId, Mutation, SettingMap, TargetId, set_mutation};
 use holdfast_crypto::SecretBytes;
 use holdfast_datapath::{
-    AddressesV6, FurtherCommon, HELD_PACKETS_MIN, MemberAddresses, OutsideV6, Prefix, Spread,
-    Stations, TunnelRules,
+    AddressesV6, FurtherCommon, HELD_PACKETS_MIN, MemberAddresses, OutsideV6, PortMacs, Prefix,
+    Spread, TunnelRules,
 };
 use holdfast_eap::{Offer, PasswordHash};
 use holdfast_ike::{
@@ -216,7 +216,7 @@ impl Default for Setup {
 }
 
 /// Enables the setup's injected bug, if any, for the current thread.
-pub(super) fn break_rules(setup: &Setup) {
+pub(super) fn inject_mutation(setup: &Setup) {
     holdfast_ike::set_mutation(match setup.mutation {
         Some(Mutation::IkeIvBehind) => Some(holdfast_ike::Mutation::IvBehind),
         Some(Mutation::IkeAnswerForgotten) => Some(holdfast_ike::Mutation::AnswerForgotten),
@@ -402,7 +402,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
                 further_commons: further_commons(setup),
                 mapped_ports: Arc::default(),
             },
-            stations: Stations { outside: MacAddr::ZERO, inside: MacAddr::ZERO },
+            stations: PortMacs { outside: MacAddr::ZERO, inside: MacAddr::ZERO },
             virtual_router: setup.per_worker.then_some(51),
             own: if setup.phones { OWN_FROM } else { MemberAddresses::default() },
             ike,

@@ -2,10 +2,10 @@
 
 use super::{Software, swanctl};
 use crate::clients::certificates::PERSON;
-use crate::clients::host::{HandedOut, Host, Standing};
+use crate::clients::host::{Host, OperatorFiles, Standing};
 use crate::clients::profiles::{Profile, Way};
 use crate::clients::settings::{PASSWORD, USER, of_daemon};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::guest::settings_of;
 use crate::peer::GATEWAY_IDENTITY;
 use crate::topology::COMMON;
@@ -31,8 +31,8 @@ impl Software for CharonCmd {
         host: &Host,
         _: &Profile,
         way: Way,
-        handed_out: HandedOut<'_>,
-    ) -> Result<(), BedError> {
+        handed_out: OperatorFiles<'_>,
+    ) -> Result<(), TestbedError> {
         let settings = settings_of("charon-cmd", &host.folder, &of_daemon("", &host.folder));
         host.guest.write("strongswan.conf", &settings)?;
         let certificates = handed_out.certificates.folder.display();
@@ -58,22 +58,22 @@ charon-cmd --host {GATEWAY_IDENTITY} --cert {certificates}/company.pem {who} \\
     }
 
     /// Starts `charon-cmd`, which connects immediately.
-    fn connect(&self, host: &Host) -> Result<(), BedError> {
+    fn connect(&self, host: &Host) -> Result<(), TestbedError> {
         host.guest.run(&format!("bash {}/connect\n", host.folder.display()))?;
         wait_until("charon-cmd's connection", PATIENCE, || {
             Ok(self.standing(host).ok().filter(Standing::is_whole).map(drop))
         })
     }
 
-    fn disconnect(&self, host: &Host) -> Result<(), BedError> {
+    fn disconnect(&self, host: &Host) -> Result<(), TestbedError> {
         host.guest.run("kill $(pidof charon-cmd)\n").map(drop)
     }
 
-    fn standing(&self, host: &Host) -> Result<Standing, BedError> {
+    fn standing(&self, host: &Host) -> Result<Standing, TestbedError> {
         swanctl::standing(host)
     }
 
-    fn rekey(&self, host: &Host, ike: bool) -> Result<(), BedError> {
+    fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError> {
         swanctl::rekey(host, CONNECTION, ike)
     }
 }

@@ -1,10 +1,10 @@
 //! libreswan's pluto, configured as described in docs/clients.md.
 
 use super::Software;
-use crate::clients::host::{HandedOut, Host, Standing};
+use crate::clients::host::{Host, OperatorFiles, Standing};
 use crate::clients::profiles::{Profile, Way};
 use crate::clients::settings::{OFFICE_INNER, OFFICE_KEY, OFFICE_NETWORK, SERVICE};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::guest::Place;
 use crate::topology::COMMON;
 
@@ -22,8 +22,8 @@ impl Software for Libreswan {
         host: &Host,
         _: &Profile,
         way: Way,
-        handed_out: HandedOut<'_>,
-    ) -> Result<(), BedError> {
+        handed_out: OperatorFiles<'_>,
+    ) -> Result<(), TestbedError> {
         let folder = host.folder.display();
         host.guest.write("ipsec.conf", &configuration(way, host.place, &folder.to_string()))?;
         host.guest.write("ipsec.secrets", &format!("%any {COMMON} : PSK \"{OFFICE_KEY}\"\n"))?;
@@ -51,19 +51,19 @@ ipsec auto --add home
             .map(drop)
     }
 
-    fn connect(&self, host: &Host) -> Result<(), BedError> {
+    fn connect(&self, host: &Host) -> Result<(), TestbedError> {
         host.guest.run("ipsec auto --up home\n").map(drop)
     }
 
-    fn disconnect(&self, host: &Host) -> Result<(), BedError> {
+    fn disconnect(&self, host: &Host) -> Result<(), TestbedError> {
         host.guest.run("ipsec auto --down home\n").map(drop)
     }
 
-    fn standing(&self, host: &Host) -> Result<Standing, BedError> {
+    fn standing(&self, host: &Host) -> Result<Standing, TestbedError> {
         host.guest.run(&format!("{WHACK} --showstates\n")).map(|states| parse(&states))
     }
 
-    fn rekey(&self, host: &Host, ike: bool) -> Result<(), BedError> {
+    fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError> {
         let kind = if ike { "ike" } else { "ipsec" };
         host.guest.run(&format!("{WHACK} --rekey-{kind} --name home\n")).map(drop)
     }

@@ -3,10 +3,10 @@
 
 use super::{Software, swanctl};
 use crate::clients::certificates::PERSON;
-use crate::clients::host::{HandedOut, Host, Standing};
+use crate::clients::host::{Host, OperatorFiles, Standing};
 use crate::clients::profiles::{Profile, Way};
 use crate::clients::settings::{PASSWORD, SERVICE, USER, connection_of_people};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::guest::{Place, settings_of};
 use crate::peer::{Daemon, GATEWAY_IDENTITY};
 use crate::process::finish;
@@ -52,7 +52,7 @@ method=ignore
 }
 
 /// Generates the client profile with `holdfast client profile`.
-fn write_profile(host: &Host, way: Way, handed_out: HandedOut<'_>) -> Result<(), BedError> {
+fn write_profile(host: &Host, way: Way, handed_out: OperatorFiles<'_>) -> Result<(), TestbedError> {
     let [name, _] = PERSON;
     let mut profile = Command::new(handed_out.holdfast);
     profile
@@ -67,7 +67,7 @@ fn write_profile(host: &Host, way: Way, handed_out: HandedOut<'_>) -> Result<(),
 }
 
 /// Adds the credentials that a user would enter in the connection's settings.
-fn choose(host: &Host, way: Way, handed_out: HandedOut<'_>) -> Result<(), BedError> {
+fn choose(host: &Host, way: Way, handed_out: OperatorFiles<'_>) -> Result<(), TestbedError> {
     let certificates = handed_out.certificates.folder.display();
     let choice = match way {
         Way::Psk => return Ok(()),
@@ -97,8 +97,8 @@ impl Software for NetworkManager {
         host: &Host,
         _: &Profile,
         way: Way,
-        handed_out: HandedOut<'_>,
-    ) -> Result<(), BedError> {
+        handed_out: OperatorFiles<'_>,
+    ) -> Result<(), TestbedError> {
         let daemon = Daemon { plugins: PLUGINS.to_owned(), ..Daemon::default() };
         let guest = &host.guest;
         guest.write("strongswan.conf", &settings_of("charon-nm", &host.folder, &daemon))?;
@@ -126,25 +126,25 @@ nmcli connection up wire || exit 1
         choose(host, way, handed_out)
     }
 
-    fn connect(&self, host: &Host) -> Result<(), BedError> {
+    fn connect(&self, host: &Host) -> Result<(), TestbedError> {
         let connection = connection_of_people(host.way.get());
         host.guest.run(&format!("nmcli connection up {connection}\n")).map(drop)
     }
 
-    fn disconnect(&self, host: &Host) -> Result<(), BedError> {
+    fn disconnect(&self, host: &Host) -> Result<(), TestbedError> {
         let connection = connection_of_people(host.way.get());
         host.guest.run(&format!("nmcli connection down {connection}\n")).map(drop)
     }
 
-    fn standing(&self, host: &Host) -> Result<Standing, BedError> {
+    fn standing(&self, host: &Host) -> Result<Standing, TestbedError> {
         swanctl::standing(host)
     }
 
-    fn rekey(&self, host: &Host, ike: bool) -> Result<(), BedError> {
+    fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError> {
         swanctl::rekey(host, connection_of_people(host.way.get()), ike)
     }
 
-    fn has_resolver(&self, host: &Host) -> Result<bool, BedError> {
+    fn has_resolver(&self, host: &Host) -> Result<bool, TestbedError> {
         let told = host.guest.run("cat /etc/resolv.conf\n")?;
         Ok(told.lines().any(|line| line == format!("nameserver {SERVICE}")))
     }

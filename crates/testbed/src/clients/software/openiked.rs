@@ -3,10 +3,10 @@
 
 use super::Software;
 use crate::clients::certificates::OFFICE;
-use crate::clients::host::{HandedOut, Host, Standing};
+use crate::clients::host::{Host, OperatorFiles, Standing};
 use crate::clients::profiles::{Profile, Way};
 use crate::clients::settings::{OFFICE_INNER, OFFICE_KEY, OFFICE_NETWORK, SERVICE};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::topology::COMMON;
 use crate::wait::wait_until;
 use std::time::Duration;
@@ -33,8 +33,8 @@ impl Software for OpenIked {
         host: &Host,
         _: &Profile,
         way: Way,
-        handed_out: HandedOut<'_>,
-    ) -> Result<(), BedError> {
+        handed_out: OperatorFiles<'_>,
+    ) -> Result<(), TestbedError> {
         let [name, _] = OFFICE;
         let proof = match way {
             Way::Certificate => "rsa".to_owned(),
@@ -67,7 +67,7 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
             .map(drop)
     }
 
-    fn connect(&self, host: &Host) -> Result<(), BedError> {
+    fn connect(&self, host: &Host) -> Result<(), TestbedError> {
         let log = host.folder.join(self.log());
         host.guest.run(&format!("iked -d -v > {} 2>&1 &\n", log.display()))?;
         wait_until("OpenIKED's connection", PATIENCE, || {
@@ -75,15 +75,15 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
         })
     }
 
-    fn disconnect(&self, host: &Host) -> Result<(), BedError> {
+    fn disconnect(&self, host: &Host) -> Result<(), TestbedError> {
         host.guest.run(&format!("ikectl reset id {COMMON}\n")).map(drop)
     }
 
-    fn standing(&self, host: &Host) -> Result<Standing, BedError> {
+    fn standing(&self, host: &Host) -> Result<Standing, TestbedError> {
         host.guest.run("ikectl show sa\n").map(|list| parse(&list))
     }
 
-    fn rekey(&self, host: &Host, ike: bool) -> Result<(), BedError> {
+    fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError> {
         if ike {
             return Ok(());
         }

@@ -1,11 +1,11 @@
 //! strongSwan's daemon, controlled by `swanctl`. It runs as itself and emulates other clients.
 
 use super::Software;
-use crate::bed::Bed;
-use crate::clients::host::{HandedOut, Host, Standing};
+use crate::bed::Testbed;
+use crate::clients::host::{Host, OperatorFiles, Standing};
 use crate::clients::profiles::{Profile, Way};
 use crate::clients::settings::{of_client, of_daemon};
-use crate::error::BedError;
+use crate::error::TestbedError;
 use crate::guest::{Guest, Place};
 use crate::topology::COMMON;
 use std::path::Path;
@@ -19,7 +19,13 @@ impl Software for Swanctl {
         None
     }
 
-    fn boot(&self, bed: &Bed, name: &str, place: Place, _: &Path) -> Result<Guest, BedError> {
+    fn boot(
+        &self,
+        bed: &Testbed,
+        name: &str,
+        place: Place,
+        _: &Path,
+    ) -> Result<Guest, TestbedError> {
         let guest = Guest::start_with(bed, name, place, "", &of_daemon("", &bed.folder(name)))?;
         // Route packets to the gateway itself outside the tunnel, as phones, Windows and routers
         // do.
@@ -32,39 +38,39 @@ impl Software for Swanctl {
         host: &Host,
         profile: &Profile,
         way: Way,
-        handed_out: HandedOut<'_>,
-    ) -> Result<(), BedError> {
+        handed_out: OperatorFiles<'_>,
+    ) -> Result<(), TestbedError> {
         let certificates = handed_out.certificates;
         certificates.hand_over(&host.folder.join("swanctl"), profile.other_authorities)?;
         let configuration = of_client(profile, way, host.place, certificates);
         host.guest.configure_with(&configuration, &of_daemon(profile.daemon, &host.folder))
     }
 
-    fn connect(&self, host: &Host) -> Result<(), BedError> {
+    fn connect(&self, host: &Host) -> Result<(), TestbedError> {
         host.guest.control("--initiate --child home --timeout 15").map(drop)
     }
 
-    fn disconnect(&self, host: &Host) -> Result<(), BedError> {
+    fn disconnect(&self, host: &Host) -> Result<(), TestbedError> {
         host.guest.control("--terminate --ike home --timeout 5").map(drop)
     }
 
-    fn standing(&self, host: &Host) -> Result<Standing, BedError> {
+    fn standing(&self, host: &Host) -> Result<Standing, TestbedError> {
         standing(host)
     }
 
-    fn rekey(&self, host: &Host, ike: bool) -> Result<(), BedError> {
+    fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError> {
         rekey(host, "home", ike)
     }
 }
 
 /// Returns the SAs of any strongSwan program that `swanctl` can reach.
-pub(super) fn standing(host: &Host) -> Result<Standing, BedError> {
+pub(super) fn standing(host: &Host) -> Result<Standing, TestbedError> {
     host.guest.control("--list-sas").map(|list| Standing::of_strongswan(&list))
 }
 
 /// Makes a strongSwan program rekey the IKE SA `name` if `ike` is set, otherwise the Child SA of
 /// that name.
-pub(super) fn rekey(host: &Host, name: &str, ike: bool) -> Result<(), BedError> {
+pub(super) fn rekey(host: &Host, name: &str, ike: bool) -> Result<(), TestbedError> {
     let kind = if ike { "--ike" } else { "--child" };
     host.guest.control(&format!("--rekey {kind} {name}")).map(drop)
 }
