@@ -47,8 +47,15 @@ const NEAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 #[test]
 fn a_member_serves_through_every_kind_of_card() {
     let cards = wanted();
-    let lab = Lab::build(&cards, Plan::default());
-    let rows: Vec<Row> = cards.iter().map(|&card| lab.look_at(card)).collect();
+    let mut lab = Lab::build(&cards, Plan::default());
+    let mut rows: Vec<Row> = cards.iter().map(|&card| lab.look_at(card)).collect();
+    lab.give_other_members_jumbo_ports().expect("the other members restart");
+    for Row(card, [started, _, _, _, jumbo, ..]) in &mut rows {
+        if *started == Finding::Yes {
+            *jumbo = lab.answer_jumbo(*card).into();
+            println!("{}: jumbo: {jumbo:?}", card.name());
+        }
+    }
     println!("\n{}\n", Table(&rows));
     assert!(rows.iter().all(Row::is_well), "a card does not do what it should");
 }
@@ -128,7 +135,7 @@ impl Lab {
         let link = tell("link loss seen", self.lose_links(card));
         let reset = self.survive_reset(card);
         println!("{}: reset survived: {reset:?}", card.name());
-        let jumbo = tell("jumbo", self.answer_jumbo(card));
+        let jumbo = Finding::NotTried("the other members have no jumbo ports yet");
         Row(card, [started, served, ipv6, vlan, jumbo, link, reset, handed_over])
     }
 
@@ -271,6 +278,26 @@ impl Lab {
         self.insist(|| self.machine.reset(&self.scene.bed, card))?;
         self.wait_for("another owner", || matches!(self.owner(), Some(1 | 2)))?;
         self.expect_connections()
+    }
+
+    /// Restarts members 1 and 2 with the jumbo MTU. A member is unhealthy if no other member answers
+    /// its full-size probes.
+    fn give_other_members_jumbo_ports(&mut self) -> Result<(), TestbedError> {
+        let Scene { bed, cluster, .. } = &mut self.scene;
+        cluster.stop();
+        cluster.change_settings(|text| {
+            ["outside", "inside"].iter().fold(text.to_owned(), |text, side| {
+                let rings = "framesz=16384,blocksz=16384,framecnt=256";
+                text.replace(
+                    &format!("iface={side}\"\n"),
+                    &format!("iface={side},{rings}\"\nmtu = {JUMBO_MTU}\n"),
+                )
+            })
+        })?;
+        [1, 2].into_iter().try_for_each(|number| {
+            enable_jumbo_frames(bed.topology.member(number)?)?;
+            cluster.start(bed, number)
+        })
     }
 
     fn answer_jumbo(&self, card: Card) -> Tried {
