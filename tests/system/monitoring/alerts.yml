@@ -1,5 +1,5 @@
 # Cases for `promtool test rules`. Each lists the alerts that are firing at one time.
-rule_files: [../../appliance/dist/package/monitoring/alerts.yml]
+rule_files: [../../../appliance/dist/package/monitoring/alerts.yml]
 evaluation_interval: 5s
 tests:
   - name: a healthy cluster pages nobody
