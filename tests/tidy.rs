@@ -201,8 +201,8 @@ fn each_invariant_is_enforced_in_one_module() {
     }
 }
 
-/// The fields of `Member` that every component may use.
-const CORE: &[&str] = &["config", "replica", "ike", "tables", "propose_retry"];
+/// The fields of `Context` and `Member` that every component may use.
+const CORE: &[&str] = &["config", "replica", "propose_retry", "out", "cx", "ike", "tables"];
 
 /// The components of `Member`: the field, its struct, and the only module that may access the
 /// struct's fields.
@@ -231,14 +231,17 @@ fn open_fields(file: &str, name: &str) -> Vec<String> {
 
 #[test]
 fn fields_of_member_components_are_private_to_their_modules() {
-    for (_, organ, folder) in COMPONENTS {
-        let open = open_fields(&format!("{folder}.rs"), organ);
-        assert!(open.is_empty(), "{organ} shows {open:?}: give it a method that says what for");
+    for (_, name, module) in COMPONENTS {
+        let open = open_fields(&format!("{module}.rs"), name);
+        assert!(open.is_empty(), "{name} exposes {open:?}: add a method for the purpose instead");
     }
-    let organs = COMPONENTS.iter().map(|(field, ..)| field);
-    let known: Vec<&str> = CORE.iter().chain(organs).copied().collect();
-    let open = open_fields("member.rs", "Member");
-    assert_eq!(open, known, "a field of `Member` belongs into one of its organs");
+    let components = COMPONENTS.iter().map(|(field, ..)| field);
+    let mut known: Vec<&str> = CORE.iter().chain(components).copied().collect();
+    let mut open = open_fields("context.rs", "Context");
+    open.extend(open_fields("member.rs", "Member"));
+    known.sort_unstable();
+    open.sort_unstable();
+    assert_eq!(open, known, "move the new field of `Member` or `Context` into a component");
 }
 
 #[test]

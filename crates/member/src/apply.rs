@@ -13,18 +13,18 @@ impl Member {
     pub(crate) fn on_replica(&mut self, now: Nanos, output: ReplicaOutput) {
         match output {
             ReplicaOutput::Send { to, lane, bytes } => {
-                self.output(Output::SendMember { to, lane, bytes });
+                self.cx.out.push(Output::SendMember { to, lane, bytes });
             }
-            ReplicaOutput::Persist(batch) => self.output(Output::Persist(batch)),
+            ReplicaOutput::Persist(batch) => self.cx.out.push(Output::Persist(batch)),
             ReplicaOutput::Applied { index, term, command, effects } => {
                 self.on_applied(now, ProposalId { index, term }, &command, effects);
             }
             ReplicaOutput::StateReplaced { .. } => self.on_state_replaced(now),
             ReplicaOutput::RoleChanged { role, term, leader } => {
-                self.event(MemberEvent::LeaderChanged { term, leader });
+                self.cx.out.event(MemberEvent::LeaderChanged { term, leader });
                 self.suspect_owner(now, role);
                 match role {
-                    Role::Leader if self.config.is_witness() => {}
+                    Role::Leader if self.cx.config.is_witness() => {}
                     Role::Leader => self.begin_claim(now),
                     Role::Follower | Role::Candidate => {
                         self.relinquish(now, LossCause::Leadership);
@@ -34,14 +34,14 @@ impl Member {
             }
             ReplicaOutput::LeaseUntil(until) => self.on_lease(now, until),
             ReplicaOutput::Others { others, retired } => {
-                self.output(Output::Others { others, retired });
+                self.cx.out.push(Output::Others { others, retired });
             }
             ReplicaOutput::Discard(superseded) => {
-                self.output(Output::Discard(Discarded::new("superseded records", superseded)));
+                self.cx.out.push(Output::Discard(Discarded::new("superseded records", superseded)));
             }
             ReplicaOutput::Halted(error) => {
                 self.relinquish(now, LossCause::Leadership);
-                self.output(Output::Halt { reason: error.to_string() });
+                self.cx.out.push(Output::Halt { reason: error.to_string() });
             }
         }
     }
@@ -49,7 +49,7 @@ impl Member {
     /// Passes a lease update to the workers immediately, because the very next output may be the
     /// message that asks a successor to campaign.
     fn on_lease(&mut self, now: Nanos, until: Option<Nanos>) {
-        if self.is_owner() {
+        if self.cx.is_owner() {
             let valid = until.filter(|until| now < *until);
             self.publish_lease(valid.unwrap_or(Nanos::ZERO));
         }
@@ -57,12 +57,12 @@ impl Member {
 
     fn on_state_replaced(&mut self, now: Nanos) {
         self.relinquish(now, LossCause::Superseded);
-        self.ownership.note_owner(now);
+        self.cx.ownership.note_owner(now);
         self.reload_records(now);
     }
 
     fn on_applied(&mut self, now: Nanos, id: ProposalId, command: &Command, effects: Vec<Effect>) {
-        let ours = self.ownership.owner().is_some_and(|owner| command.owner() == Some(owner));
+        let ours = self.cx.ownership.owner().is_some_and(|owner| command.owner() == Some(owner));
         let refusal = effects.iter().find_map(|effect| match effect {
             Effect::Refused(refusal) => Some(refusal.to_string()),
             _ => None,
@@ -81,7 +81,7 @@ impl Member {
             }
         }
         if !gone.is_empty() {
-            self.tables.remove(&gone, self.replica.state(), self.config.spi_mask());
+            self.tables.remove(&gone, self.cx.replica.state(), self.cx.config.spi_mask());
             if ours {
                 self.sas.remove_once_published(gone);
             }
@@ -121,13 +121,13 @@ impl Member {
                 self.sas.note_record(now, RecordName::Child(spi), None);
             }
             Effect::CarriedOn { from, records } => {
-                self.event(MemberEvent::RecordsCarriedOn { from, records });
+                self.cx.out.event(MemberEvent::RecordsCarriedOn { from, records });
             }
             Effect::Held { record, hold } => {
                 if ours {
                     self.sas.note_record(now, record, hold.as_ref());
                 }
-                self.event(MemberEvent::RecordHeld { record, hold });
+                self.cx.out.event(MemberEvent::RecordHeld { record, hold });
             }
             Effect::ChildInstalled(spi) => self.on_child_installed(now, ours, spi),
             Effect::ChildRedirected(spi) => self.on_child_redirected(now, ours, spi),
@@ -143,8 +143,8 @@ impl Member {
             Effect::Settled(_) => {}
             Effect::TargetChanged { target, draining } => {
                 self.tables.touch();
-                let name = self.config.target_name(target);
-                self.event(MemberEvent::TargetDraining { target, name, draining });
+                let name = self.cx.config.target_name(target);
+                self.cx.out.event(MemberEvent::TargetDraining { target, name, draining });
             }
             Effect::MarkSecretSet => self.on_mark_secret(now),
             Effect::SettingsProposed
@@ -157,13 +157,13 @@ impl Member {
     }
 
     fn on_members_changed(&mut self) {
-        let configuration = self.replica.configuration();
+        let configuration = self.cx.replica.configuration();
         let event = MemberEvent::MembersChanged {
             voters: configuration.voters.iter().copied().collect(),
             learners: configuration.learners.iter().copied().collect(),
             joint: configuration.is_joint(),
         };
-        self.event(event);
+        self.cx.out.event(event);
     }
 
     fn on_refused(&mut self, refusal: Refusal) {
@@ -171,14 +171,14 @@ impl Member {
             self.sas.note_refused_grant(*spi, *direction);
         }
         self.operations.count_refusal(refusal_name(&refusal));
-        self.event(MemberEvent::CommandRefused(refusal));
+        self.cx.out.event(MemberEvent::CommandRefused(refusal));
     }
 
     /// Starts rebuilding the policies and next hops from the whole replicated state, in batches.
     pub(crate) fn reload_records(&mut self, now: Nanos) {
-        self.tables.reload(self.replica.state());
-        if !self.config.is_witness() {
-            self.sas.begin_warming(self.replica.state());
+        self.tables.reload(self.cx.replica.state());
+        if !self.cx.config.is_witness() {
+            self.sas.begin_warming(self.cx.replica.state());
         }
         self.networks.review_next_hops_at(now);
     }

@@ -147,6 +147,29 @@ impl MemberConfig {
         self.traffic.as_ref().map(|traffic| &traffic.addresses)
     }
 
+    /// Returns the MAC address of this member's port on `side`, or all zeros on a witness.
+    pub(crate) fn mac(&self, side: Side) -> MacAddr {
+        let stations = self.traffic.as_ref().map(|traffic| traffic.stations);
+        stations.map_or(MacAddr::ZERO, |stations| stations.on(side))
+    }
+
+    /// Returns the MAC addresses used for the floating IPv4 and IPv6 addresses on `side` while this
+    /// member is the owner.
+    pub(crate) fn voice(&self, side: Side) -> [MacAddr; 2] {
+        self.traffic.as_ref().map_or([MacAddr::ZERO; 2], |traffic| traffic.voice(side))
+    }
+
+    /// Returns whether `station` is this member's port MAC address or a MAC address that it uses as
+    /// the owner.
+    pub(crate) fn is_own_station(&self, side: Side, station: MacAddr) -> bool {
+        station == self.mac(side) || self.voice(side).contains(&station)
+    }
+
+    /// Returns the primary floating address on `side`, or 0.0.0.0 on a witness.
+    pub(crate) fn address(&self, side: Side) -> Ipv4Addr {
+        self.addresses().map_or(Ipv4Addr::UNSPECIFIED, |own| own.on(side))
+    }
+
     /// Returns the next hop from the common address `own` to `peer`. Returns `None` on a witness.
     pub(crate) fn next_hop(&self, own: IpAddr, peer: IpAddr) -> Option<IpAddr> {
         self.addresses()?.next_hop(own, peer)

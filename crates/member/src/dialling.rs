@@ -112,13 +112,13 @@ impl Member {
     /// Returns the status of the connections that can be initiated. The list is empty except on the
     /// owner.
     pub(crate) fn dial_replies(&self) -> Vec<DialReply> {
-        if self.is_owner() { self.dialling.replies().collect() } else { Vec::new() }
+        if self.cx.is_owner() { self.dialling.replies().collect() } else { Vec::new() }
     }
 
     /// Resets the initiator state when this member becomes the owner.
     pub(crate) fn begin_dialling(&mut self, now: Nanos) {
         self.dialling.lines.clear();
-        self.dialling.follow(now, self.config.connections());
+        self.dialling.follow(now, self.cx.config.connections());
     }
 
     /// Fails the pending start requests when this member loses ownership.
@@ -133,7 +133,7 @@ impl Member {
 
     /// Initiates the connections that are due, a limited number per call.
     pub(crate) fn advance_dialling(&mut self, now: Nanos) {
-        if !self.is_owner() || self.dialling.due().is_none_or(|due| now < due) {
+        if !self.cx.is_owner() || self.dialling.due().is_none_or(|due| now < due) {
             return;
         }
         self.dialling.looked = now;
@@ -177,7 +177,7 @@ impl Member {
             Err(error) => {
                 if line.failed(now, Refusal::SaLimit) {
                     let (connection, reason) = (name.to_owned(), error.to_string());
-                    self.event(MemberEvent::NotDialled { connection, address, reason });
+                    self.cx.out.event(MemberEvent::NotDialled { connection, address, reason });
                 }
             }
         }
@@ -201,7 +201,7 @@ impl Member {
 
     /// Reports the connections that keep duplicate IKE SAs.
     pub(crate) fn dialling_problems(&self, add: &mut impl FnMut(String, &str)) {
-        for (name, line) in self.dialling.lines.iter().filter(|_| self.is_owner()) {
+        for (name, line) in self.dialling.lines.iter().filter(|_| self.cx.is_owner()) {
             if let Some(count) = line.doubles.kept() {
                 add(
                     format!(
@@ -218,7 +218,7 @@ impl Member {
         let names = |side: &[TrafficSelector], address: IpAddr| {
             side.iter().any(|one| one.addresses.covers(&AddressRange::only(address)))
         };
-        for connection in self.config.connections() {
+        for connection in self.cx.config.connections() {
             let takes =
                 names(&connection.local_ts, source) && names(&connection.remote_ts, destination);
             if takes && let Some(line) = self.dialling.lines.get_mut(&connection.name) {
@@ -231,7 +231,7 @@ impl Member {
     /// Handles the establishment of an IKE SA that the gateway initiated.
     pub(crate) fn on_dialled(&mut self, now: Nanos, connection: String, ike: holdfast_ike::IkeSpi) {
         let ike = holdfast_cluster::IkeSpi(ike.0);
-        self.event(MemberEvent::Dialled { connection, ike });
+        self.cx.out.event(MemberEvent::Dialled { connection, ike });
         self.dialling.look_soon(now);
     }
 
@@ -243,7 +243,7 @@ impl Member {
         self.dialling.look_soon(now);
         if let Some(address) = address.filter(|_| is_news) {
             let reason = reason.name().replace('_', " ");
-            self.event(MemberEvent::NotDialled { connection, address, reason });
+            self.cx.out.event(MemberEvent::NotDialled { connection, address, reason });
         }
     }
 
@@ -256,14 +256,14 @@ impl Member {
             };
             let pair = format!("{} - {}", list(&selectors.local), list(&selectors.remote));
             let reason = reason.name().replace('_', " ");
-            self.event(MemberEvent::ChildNotOpened { connection: name, pair, reason });
+            self.cx.out.event(MemberEvent::ChildNotOpened { connection: name, pair, reason });
         }
     }
 
     /// Handles an operator's request to start a connection. The reply is sent when the connection
     /// is up or has failed.
     pub(crate) fn start_connection(&mut self, now: Nanos, operator: u64, name: String) {
-        if !self.is_owner() {
+        if !self.cx.is_owner() {
             return self.refuse_not_owner(operator);
         }
         let is_busy = self.dialling.waiting.len() >= limits::OPERATOR_PENDING_MAX;

@@ -90,11 +90,11 @@ impl Member {
     /// sent on it.
     pub(crate) fn release_datagrams(&mut self, now: Nanos) {
         for datagram in self.exchanges.outbox.take_init_responses() {
-            if self.speaks(now) {
+            if self.cx.speaks(now) {
                 self.send_datagram(now, &datagram);
             }
         }
-        if self.sas.are_removed() && self.tables.published_all_active_sas() && self.speaks(now) {
+        if self.sas.are_removed() && self.tables.published_all_active_sas() && self.cx.speaks(now) {
             for datagram in self.exchanges.outbox.release() {
                 self.send_datagram(now, &datagram);
             }
@@ -103,7 +103,7 @@ impl Member {
 
     /// Sends an IKE datagram, or keeps it until its next hop is known.
     fn send_datagram(&mut self, now: Nanos, datagram: &Datagram) {
-        let Some(traffic) = &self.config.traffic else { return };
+        let Some(traffic) = &self.cx.config.traffic else { return };
         let addresses = &traffic.addresses;
         let peer = datagram.remote.ip();
         let Some(common) = addresses.own_end(datagram) else { return };
@@ -117,7 +117,7 @@ impl Member {
             if station.is_some() {
                 self.transmit(Side::Outside, frame.into_boxed_slice());
             } else if !self.networks.hold(now, hop, frame) {
-                self.event(MemberEvent::QueueFull {
+                self.cx.out.event(MemberEvent::QueueFull {
                     queue: "the queue of frames that wait for the next hop's MAC address",
                 });
             }
@@ -126,12 +126,12 @@ impl Member {
 
     pub(crate) fn on_ike(&mut self, now: Nanos, datagram: &Datagram, station: MacAddr) {
         let known = self.ike_is_complete() || self.ike_runs() && self.ike.knows(datagram);
-        if !self.speaks(now) || !known || self.waits_for_members(now, datagram) {
+        if !self.cx.speaks(now) || !known || self.waits_for_members(now, datagram) {
             return;
         }
         let source = self.ike.source_of(datagram);
         if !self.exchanges.outbox.has_room_for(source) {
-            return self.event(MemberEvent::QueueFull {
+            return self.cx.out.event(MemberEvent::QueueFull {
                 queue: "the queue of IKE messages that wait for replication",
             });
         }
@@ -144,7 +144,7 @@ impl Member {
     /// Passes the result of a job to IKE, unless this member may not answer now. The peer then
     /// retransmits its request.
     pub(crate) fn on_job_done(&mut self, now: Nanos, result: JobResult) {
-        if self.speaks(now) && self.ike_serves() && self.ike_is_complete() {
+        if self.cx.speaks(now) && self.ike_serves() && self.ike_is_complete() {
             self.ike.set_partial(false);
             self.ike.job_done(now, result);
         } else {
@@ -160,7 +160,7 @@ impl Member {
         ike: holdfast_ike::IkeSpi,
         answer: Answer,
     ) {
-        if self.speaks(now) && self.ike_runs() {
+        if self.cx.speaks(now) && self.ike_runs() {
             self.ike.server_answered(now, ike, answer);
         }
     }
@@ -169,47 +169,47 @@ impl Member {
     /// that cannot read the new SA's record would lose the SA, and the peer will retransmit.
     fn waits_for_members(&self, now: Nanos, datagram: &Datagram) -> bool {
         (self.level_may_rise(now) && !self.ike.knows(datagram))
-            || (self.level() < level::IPV6_OUTSIDE && datagram.remote.is_ipv6())
-            || (self.level() < level::COMMON_ADDRESSES && datagram.local.is_some())
+            || (self.cx.level() < level::IPV6_OUTSIDE && datagram.remote.is_ipv6())
+            || (self.cx.level() < level::COMMON_ADDRESSES && datagram.local.is_some())
     }
 
     /// Returns whether ownership began so recently that the members may still report a higher
     /// feature level. New SAs wait during that time.
     pub(crate) fn level_may_rise(&self, now: Nanos) -> bool {
-        let owner_since = self.ownership.since().unwrap_or(now);
+        let owner_since = self.cx.ownership.since().unwrap_or(now);
         let is_early = now.ms_since(owner_since) < limits::LEVEL_PATIENCE_MS;
-        let level = self.level();
-        is_early && self.replica.pending_level().is_none_or(|to_come| level < to_come)
+        let level = self.cx.level();
+        is_early && self.cx.replica.pending_level().is_none_or(|to_come| level < to_come)
     }
 
     /// Follows a Child SA's peer to a new source address or port. If that is not possible now, the
     /// worker reports the move again.
     pub(crate) fn on_moved(&mut self, now: Nanos, spi: Spi, source: SocketAddr) {
         if self.may_begin_exchange(now) && self.ike.follow(now, spi, source) {
-            self.event(MemberEvent::PeerMoved { spi, peer: source });
+            self.cx.out.event(MemberEvent::PeerMoved { spi, peer: source });
         }
     }
 
     /// Moves IKE's steps into the outbox, and reloads IKE if it disagrees with the replicated
     /// records.
     pub(crate) fn run_ike(&mut self) {
-        if self.exchanges.level != self.level() {
-            self.exchanges.level = self.level();
-            self.ike.set_connections(readable(self.config.connections(), self.exchanges.level));
+        if self.exchanges.level != self.cx.level() {
+            self.exchanges.level = self.cx.level();
+            self.ike.set_connections(readable(self.cx.config.connections(), self.exchanges.level));
             self.ike.set_record_format(record_format(self.exchanges.level));
             // The rules of a higher level may end SAs, and that must not wait for the next
             // takeover.
             self.settings.look_for_forbidden();
         }
-        if !self.is_owner() {
+        if !self.cx.is_owner() {
             return;
         }
         if self.exchanges.outbox.wants_reload() {
             self.exchanges.outbox.clear();
             let forgotten = Discarded::new("IKE SAs", self.ike.clear());
-            self.output(Output::Discard(forgotten));
-            self.sas.load_ike_anew(self.replica.state());
-            self.event(MemberEvent::IkeReloaded);
+            self.cx.out.push(Output::Discard(forgotten));
+            self.sas.load_ike_anew(self.cx.replica.state());
+            self.cx.out.event(MemberEvent::IkeReloaded);
         }
         // A login that waits for the last SAs to be loaded goes on without another datagram.
         self.ike.set_partial(!self.ike_is_complete());
@@ -217,7 +217,7 @@ impl Member {
         while !self.exchanges.outbox.is_full()
             && let Some(job) = self.ike.poll_job()
         {
-            self.output(Output::RunJob(job));
+            self.cx.out.push(Output::RunJob(job));
         }
     }
 
@@ -233,11 +233,11 @@ impl Member {
     /// Proposes IKE's pending state changes. Returns false if the log accepts no entries now.
     pub(crate) fn propose_steps(&mut self, now: Nanos, owner: Owner) -> bool {
         while let Some((mut changes, steps)) = self.exchanges.outbox.next_proposal() {
-            self.sas.set_expected_owners(&mut changes, owner, self.replica.state());
+            self.sas.set_expected_owners(&mut changes, owner, self.cx.replica.state());
             self.note_logins(&mut changes);
             let records = records_of(&changes);
             let changes = self.with_reservations(now, changes);
-            match self.replica.propose(now, &Command::Ike { owner, changes }) {
+            match self.cx.replica.propose(now, &Command::Ike { owner, changes }) {
                 Ok(id) => {
                     self.exchanges.outbox.proposed(id, steps);
                     self.sas.proposed(id, records);
@@ -275,6 +275,6 @@ impl Member {
     /// Returns whether IKE may start an exchange: this member holds the lease, no switchover is in
     /// progress, and the outbox has room.
     pub(crate) fn may_begin_exchange(&self, now: Nanos) -> bool {
-        self.speaks(now) && self.ike_serves() && !self.exchanges.outbox.is_full()
+        self.cx.speaks(now) && self.ike_serves() && !self.exchanges.outbox.is_full()
     }
 }

@@ -60,6 +60,7 @@
 
 mod apply;
 mod config;
+mod context;
 mod dialling;
 mod error;
 mod event;

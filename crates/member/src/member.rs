@@ -1,6 +1,7 @@
 //! The [`Member`] struct and its input, timeout and output methods.
 
 use crate::config::MemberConfig;
+use crate::context::{Context, Outputs};
 use crate::dialling::Dialling;
 use crate::error::MemberError;
 use crate::event::MemberEvent;
@@ -19,31 +20,25 @@ use crate::succession::messages::MemberMessage;
 use crate::targets::Targets;
 use holdfast_cluster::{MemberId, State};
 use holdfast_crypto::PrfAlgorithm;
-use holdfast_datapath::{WorkerCommand, WorkerEvent};
+use holdfast_datapath::WorkerEvent;
 use holdfast_ike::{Ike, IkeCounters};
-use holdfast_packet::{MacAddr, Nanos, Side};
+use holdfast_packet::Nanos;
 use holdfast_replica::{Config, Recovered, Replica};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fmt;
-use std::net::Ipv4Addr;
 
 /// One member of the cluster. See the crate documentation for its contract.
 ///
-/// The first fields are shared by all components. Each remaining field is a component whose
+/// The first three fields are shared by the components. Each field after `now` is a component whose
 /// contents are private to its module.
 pub struct Member {
-    pub(crate) config: MemberConfig,
-    pub(crate) replica: Replica,
+    pub(crate) cx: Context,
     /// The IKE state machine. Its output is sent only through `exchanges`.
     pub(crate) ike: Ike,
     /// The workers' lookup tables, to which nearly every component contributes.
     pub(crate) tables: TablesKeeper,
-    /// The earliest time at which a proposal is retried.
-    pub(crate) propose_retry: Nanos,
     now: Nanos,
-    outputs: VecDeque<Output>,
 
-    pub(crate) ownership: Ownership,
     pub(crate) sas: Sas,
     pub(crate) exchanges: Exchanges,
     pub(crate) dialling: Dialling,
@@ -58,9 +53,9 @@ pub struct Member {
 impl fmt::Debug for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Member")
-            .field("id", &self.config.id)
-            .field("ownership", &self.ownership)
-            .field("replica", &self.replica)
+            .field("id", &self.cx.config.id)
+            .field("ownership", &self.cx.ownership)
+            .field("replica", &self.cx.replica)
             .finish_non_exhaustive()
     }
 }
@@ -94,9 +89,7 @@ impl Member {
         let mut ike = Ike::new(config.ike_config(), seed);
         ike.set_clock(now, config.epoch_floor);
         let mut member = Self {
-            replica,
             ike,
-            ownership: Ownership::new(jitter_seed),
             exchanges: Exchanges::new(),
             dialling: Dialling::new(now, config.connections(), jitter_seed),
             sas: Sas::default(),
@@ -106,18 +99,22 @@ impl Member {
             succession: Succession::new(now, &config, derive_process_id(&seed)),
             operations: Operations::default(),
             settings: SettingsKeeper::new(now, config.settings_generation),
-            propose_retry: Nanos::ZERO,
             now,
-            outputs: VecDeque::new(),
-            config,
+            cx: Context {
+                replica,
+                ownership: Ownership::new(jitter_seed),
+                propose_retry: Nanos::ZERO,
+                out: Outputs::new(config.workers()),
+                config,
+            },
         };
         // Replay the log first. Records from a snapshot have no log entries, so reload them
         // afterwards.
         member.drain_replica(now);
-        member.outputs.retain(|output| !matches!(output, Output::Event(_)));
+        member.cx.out.discard_events();
         member.reload_records(now);
         member.review_next_hops(now);
-        member.tables.reload_rest(member.replica.state(), member.config.spi_mask());
+        member.tables.reload_rest(member.cx.replica.state(), member.cx.config.spi_mask());
         // Replayed entries are not recent activity.
         member.sas.forget_activity();
         member.settle(now);
@@ -138,22 +135,22 @@ impl Member {
                 self.on_member_message(now, from, &bytes);
             }
             Input::MemberMessage { from, bytes } => {
-                if let Err(error) = self.replica.handle_message(now, from, bytes) {
+                if let Err(error) = self.cx.replica.handle_message(now, from, bytes) {
                     let reason = error.to_string();
-                    self.event(MemberEvent::MemberMessageRefused { from, reason });
+                    self.cx.out.event(MemberEvent::MemberMessageRefused { from, reason });
                 }
             }
             Input::MemberDown(member) => {
-                self.ownership.connection_lost(now, member);
-                self.replica.peer_down(now, member);
+                self.cx.ownership.connection_lost(now, member);
+                self.cx.replica.peer_down(now, member);
             }
             Input::MemberDied { member, process } => {
-                self.replica.process_died(now, member, process);
+                self.cx.replica.process_died(now, member, process);
             }
             Input::SnapshotDelivered { to, delivered } => {
-                self.replica.snapshot_delivered(now, to, delivered);
+                self.cx.replica.snapshot_delivered(now, to, delivered);
             }
-            Input::Persisted(number) => self.replica.persisted(now, number),
+            Input::Persisted(number) => self.cx.replica.persisted(now, number),
             Input::StorageFailed(reason) => self.on_storage_failed(now, reason),
             Input::Worker { worker, event } => {
                 let asks_for_numbers =
@@ -175,7 +172,7 @@ impl Member {
             Input::Resources(resources) => self.on_resources(now, resources),
             Input::Overloaded(side) => self.succession.note_overload(now, side),
             Input::Stopping => self.say_leaving(),
-            Input::LinksMoved if self.speaks(now) => self.begin_announcing(now),
+            Input::LinksMoved if self.cx.speaks(now) => self.begin_announcing(now),
             Input::LinksMoved => {}
             Input::Traffic { packets } => self.on_traffic(now, packets),
             Input::Target { target, event } => self.on_target(now, target, event),
@@ -192,17 +189,17 @@ impl Member {
     /// Runs the timers that are due. Pass in any inputs that arrived earlier first.
     pub fn handle_timeout(&mut self, now: Nanos) {
         let now = self.advance_to(now);
-        self.replica.handle_timeout(now);
+        self.cx.replica.handle_timeout(now);
         self.drain_replica(now);
-        if self.speaks(now) {
+        if self.cx.speaks(now) {
             if self.ike_serves() && self.ike.poll_timeout().is_some_and(|due| due <= now) {
                 self.ike.handle_timeout(now);
             }
             self.announce_when_due(now);
         }
         self.review_networks(now);
-        self.sas.warm_some(now, self.replica.state());
-        self.tables.reload_some(now, self.replica.state(), self.config.spi_mask());
+        self.sas.warm_some(now, self.cx.replica.state());
+        self.tables.reload_some(now, self.cx.replica.state(), self.cx.config.spi_mask());
         self.expire_operations(now);
         self.settle(now);
     }
@@ -211,21 +208,21 @@ impl Member {
     /// means immediately.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Nanos> {
-        self.deadline_beside(self.replica.poll_timeout())
+        self.deadline_beside(self.cx.replica.poll_timeout())
     }
 
     /// Returns the latest time at which to call [`Self::handle_timeout`]. A standby can wait for
     /// its next heartbeat.
     #[must_use]
     pub fn latest_deadline(&self) -> Option<Nanos> {
-        self.deadline_beside(self.replica.latest_timeout())
+        self.deadline_beside(self.cx.replica.latest_timeout())
     }
 
     fn deadline_beside(&self, of_replica: Option<Nanos>) -> Option<Nanos> {
         let always = [
             of_replica,
             self.networks.due(),
-            self.tables.due().filter(|_| !self.config.is_witness()),
+            self.tables.due().filter(|_| !self.cx.config.is_witness()),
             self.targets.due(),
             self.settings.due(),
             self.operations.due(),
@@ -239,7 +236,7 @@ impl Member {
 
     /// Returns the next output. After every other call, call this until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        self.cx.out.pop()
     }
 
     /// Returns the name, length and limit of each bounded queue.
@@ -248,7 +245,7 @@ impl Member {
         let held = limits::HELD_FRAMES_MAX;
         let [outside, inside] = self.networks.held();
         [
-            ("outputs", self.outputs.len(), limits::OUTPUTS_MAX),
+            ("outputs", self.cx.out.len(), limits::OUTPUTS_MAX),
             ("outbox", self.exchanges.steps(), crate::ike::outbox::bound()),
             ("frames held outside", outside, held),
             ("frames held inside", inside, held),
@@ -258,7 +255,7 @@ impl Member {
     /// Returns the replicated state as applied on this member.
     #[must_use]
     pub fn state(&self) -> &State {
-        self.replica.state()
+        self.cx.replica.state()
     }
 
     /// Returns IKE's counters of refusals by reason. They only increase on the owner.
@@ -270,7 +267,7 @@ impl Member {
     /// Returns the random ID by which the other members know this process.
     #[must_use]
     pub fn process(&self) -> u64 {
-        self.replica.process()
+        self.cx.replica.process()
     }
 
     /// Returns the process ID of a member started with `seed`.
@@ -282,19 +279,19 @@ impl Member {
     /// Returns whether `member` has reported that it supports [`Input::MemberDied`].
     #[must_use]
     pub fn supports_crash_reports(&self, member: MemberId) -> bool {
-        self.replica.hears_deaths(member)
+        self.cx.replica.hears_deaths(member)
     }
 
     /// Keeps the cluster at its current level while this member's machine may still return to its
     /// previous release.
     pub const fn set_release_on_trial(&mut self, is_on_trial: bool) {
-        self.replica.hold_level(is_on_trial || self.config.level_by_hand);
+        self.cx.replica.hold_level(is_on_trial || self.cx.config.level_by_hand);
     }
 
     /// Returns whether this member knows of a Raft leader.
     #[must_use]
     pub fn knows_leader(&self) -> bool {
-        self.replica.leader().is_some()
+        self.cx.replica.leader().is_some()
     }
 
     /// Returns whether this member has joined in: it knows a leader and, unless it is a witness,
@@ -305,13 +302,13 @@ impl Member {
         let mut fitness = self.own_fitness();
         // The routing daemon may be started after this member, and wait for it.
         fitness.faults.set(Fault::Bgp, false);
-        self.knows_leader() && (self.config.is_witness() || fitness.is_able())
+        self.knows_leader() && (self.cx.config.is_witness() || fitness.is_able())
     }
 
     /// Returns whether this member is the owner and holds a valid lease at `now`.
     #[must_use]
     pub fn speaks(&self, now: Nanos) -> bool {
-        self.is_owner() && self.replica.lease_until(now).is_some()
+        self.cx.speaks(now)
     }
 
     /// Advances all components until they have no more work, up to a limited number of rounds.
@@ -343,27 +340,22 @@ impl Member {
         self.release_datagrams(now);
         self.send_bulletins(now);
         let fitness = self.own_fitness();
-        self.replica.set_healthy(fitness.is_fit() && !self.is_less_verified(now, &fitness));
+        self.cx.replica.set_healthy(fitness.is_fit() && !self.is_less_verified(now, &fitness));
     }
 
     pub(crate) fn drain_replica(&mut self, now: Nanos) -> bool {
         let mut news = false;
-        while let Some(output) = self.replica.poll_output() {
+        while let Some(output) = self.cx.replica.poll_output() {
             news = true;
             self.on_replica(now, output);
         }
         news
     }
 
-    /// Returns the cluster's feature level; see [`holdfast_cluster::level`].
-    pub(crate) fn level(&self) -> u32 {
-        self.replica.state().membership().level()
-    }
-
     /// Proposes IKE's pending state changes and the sequence number grants that are due.
     fn propose_waiting(&mut self, now: Nanos) {
-        let Some(owner) = self.ownership.owner() else { return };
-        if now < self.propose_retry {
+        let Some(owner) = self.cx.ownership.owner() else { return };
+        if now < self.cx.propose_retry {
             return;
         }
         if !self.propose_steps(now, owner) {
@@ -379,37 +371,37 @@ impl Member {
     }
 
     pub(crate) fn postpone(&mut self, now: Nanos) {
-        self.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
+        self.cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
         self.sas.postpone(now);
     }
 
     /// Publishes the tables if due, then removes from the workers the SAs that the tables no longer
     /// refer to.
     pub(crate) fn publish(&mut self, now: Nanos, at_once: bool) {
-        if self.config.is_witness() {
+        if self.cx.config.is_witness() {
             return;
         }
         let tables = self.tables.publish(
             (now, self.ike.unix_s(now)),
             at_once,
-            &self.config,
-            self.replica.state(),
+            &self.cx.config,
+            self.cx.replica.state(),
             (&self.networks, &self.succession, &self.targets),
-            self.ownership.owner(),
+            self.cx.ownership.owner(),
         );
         let Some(tables) = tables else { return };
-        self.outputs.push_back(Output::PublishTables(tables));
-        self.outputs.extend(self.tables.take_events().into_iter().map(Output::Event));
+        self.cx.out.push(Output::PublishTables(tables));
+        self.tables.take_events().into_iter().for_each(|event| self.cx.out.event(event));
         self.remove_from_workers();
     }
 
     fn leading_deadline(&self) -> Option<Nanos> {
-        let retry = |wanted: bool| wanted.then_some(self.propose_retry);
+        let retry = |wanted: bool| wanted.then_some(self.cx.propose_retry);
         let settling = self.succession.is_settling();
-        if !self.is_owner() {
-            return retry(self.ownership.wants_proposal());
+        if !self.cx.is_owner() {
+            return retry(self.cx.ownership.wants_proposal());
         }
-        self.replica.lease_until(self.now)?;
+        self.cx.replica.lease_until(self.now)?;
         [
             retry(self.exchanges.want_proposal() || self.has_unproposed_settlement()),
             self.ike.poll_timeout().filter(|_| self.ike_serves()),
@@ -428,51 +420,6 @@ impl Member {
     fn advance_to(&mut self, now: Nanos) -> Nanos {
         self.now = self.now.max(now);
         self.now
-    }
-
-    pub(crate) fn output(&mut self, output: Output) {
-        self.outputs.push_back(output);
-    }
-
-    pub(crate) fn outputs_full(&self) -> bool {
-        self.outputs.len() >= limits::OUTPUTS_MAX
-    }
-
-    pub(crate) fn event(&mut self, event: MemberEvent) {
-        self.output(Output::Event(event));
-    }
-
-    pub(crate) fn command(&mut self, worker: u32, command: WorkerCommand) {
-        self.output(Output::Worker { worker, command });
-    }
-
-    pub(crate) fn command_all(&mut self, mut command: impl FnMut() -> WorkerCommand) {
-        for worker in 0..self.config.workers() {
-            self.command(worker, command());
-        }
-    }
-
-    /// Returns the MAC address of this member's port on `side`, or all zeros on a witness.
-    pub(crate) fn mac(&self, side: Side) -> MacAddr {
-        let stations = self.config.traffic.as_ref().map(|traffic| traffic.stations);
-        stations.map_or(MacAddr::ZERO, |stations| stations.on(side))
-    }
-
-    /// Returns the MAC addresses used for the floating IPv4 and IPv6 addresses on `side` while this
-    /// member is the owner.
-    pub(crate) fn voice(&self, side: Side) -> [MacAddr; 2] {
-        self.config.traffic.as_ref().map_or([MacAddr::ZERO; 2], |traffic| traffic.voice(side))
-    }
-
-    /// Returns whether `station` is this member's port MAC address or a MAC address that it uses as
-    /// the owner.
-    pub(crate) fn is_own_station(&self, side: Side, station: MacAddr) -> bool {
-        station == self.mac(side) || self.voice(side).contains(&station)
-    }
-
-    /// Returns the primary floating address on `side`, or 0.0.0.0 on a witness.
-    pub(crate) fn address(&self, side: Side) -> Ipv4Addr {
-        self.config.addresses().map_or(Ipv4Addr::UNSPECIFIED, |own| own.on(side))
     }
 }
 

@@ -109,35 +109,35 @@ impl Ownership {
 impl Member {
     /// Starts claiming ownership after this member was elected leader.
     pub(crate) fn begin_claim(&mut self, now: Nanos) {
-        let owner = self.replica.owner_claim();
-        if self.ownership.claim() == Some(owner) {
+        let owner = self.cx.replica.owner_claim();
+        if self.cx.ownership.claim() == Some(owner) {
             return;
         }
         self.relinquish(now, LossCause::Leadership);
-        self.ownership.stance = Stance::Claiming { owner, proposed: false, applied: None };
-        self.propose_retry = Nanos::ZERO;
+        self.cx.ownership.stance = Stance::Claiming { owner, proposed: false, applied: None };
+        self.cx.propose_retry = Nanos::ZERO;
     }
 
     /// Handles an applied change of owner, whether to this member or another.
     pub(crate) fn on_owner_changed(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>) {
-        self.ownership.note_owner(now);
-        match &mut self.ownership.stance {
+        self.cx.ownership.note_owner(now);
+        match &mut self.cx.ownership.stance {
             Stance::Claiming { owner: claim, applied, .. } if *claim == owner => {
                 *applied = Some(previous);
             }
             Stance::Owning { owner: ours, .. } if *ours != owner => {
                 self.relinquish(now, LossCause::Superseded);
-                self.event(MemberEvent::OwnerChanged { owner });
+                self.cx.out.event(MemberEvent::OwnerChanged { owner });
             }
-            _ => self.event(MemberEvent::OwnerChanged { owner }),
+            _ => self.cx.out.event(MemberEvent::OwnerChanged { owner }),
         }
     }
 
     /// Advances the ownership claim, and handles the loss and return of the lease.
     pub(crate) fn advance_ownership(&mut self, now: Nanos) {
         self.review_succession(now);
-        let lease = self.replica.lease_until(now);
-        match self.ownership.stance {
+        let lease = self.cx.replica.lease_until(now);
+        match self.cx.ownership.stance {
             Stance::Standby => {}
             Stance::Claiming { owner, proposed: false, .. } => self.propose_claim(now, owner),
             Stance::Claiming { owner, applied, .. } => {
@@ -147,40 +147,41 @@ impl Member {
             }
             Stance::Owning { owner, lapsed } => {
                 if lapsed && lease.is_some() {
-                    self.event(MemberEvent::LeaseRegained);
+                    self.cx.out.event(MemberEvent::LeaseRegained);
                     self.networks.announce_anew(now);
                 } else if !lapsed && lease.is_none() {
-                    self.event(MemberEvent::LeaseLost);
+                    self.cx.out.event(MemberEvent::LeaseLost);
                 }
-                self.ownership.stance = Stance::Owning { owner, lapsed: lease.is_none() };
+                self.cx.ownership.stance = Stance::Owning { owner, lapsed: lease.is_none() };
                 self.publish_lease(lease.unwrap_or(Nanos::ZERO));
             }
         }
     }
 
     fn propose_claim(&mut self, now: Nanos, owner: Owner) {
-        if now < self.propose_retry {
+        if now < self.cx.propose_retry {
             return;
         }
-        let continuity = self.replica.continuity(now);
-        let begins = continuity == Continuity::Broken || self.replica.state().owner().is_none();
-        if begins && self.replica.skip_terms(now, self.config.epoch_floor) {
+        let continuity = self.cx.replica.continuity(now);
+        let begins = continuity == Continuity::Broken || self.cx.replica.state().owner().is_none();
+        if begins && self.cx.replica.skip_terms(now, self.cx.config.epoch_floor) {
             return;
         }
         let claim = match continuity {
             Continuity::Unbroken => Command::TakeOwnership { owner },
             Continuity::Broken => Command::TakeAnew { owner },
             Continuity::Open => {
-                self.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
+                self.cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
                 return;
             }
         };
-        match self.replica.propose(now, &claim) {
+        match self.cx.replica.propose(now, &claim) {
             Ok(_) => {
-                self.ownership.claimed_anew = continuity == Continuity::Broken;
-                self.ownership.stance = Stance::Claiming { owner, proposed: true, applied: None };
+                self.cx.ownership.claimed_anew = continuity == Continuity::Broken;
+                self.cx.ownership.stance =
+                    Stance::Claiming { owner, proposed: true, applied: None };
             }
-            Err(_) => self.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS),
+            Err(_) => self.cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS),
         }
     }
 
@@ -189,12 +190,12 @@ impl Member {
     ///
     /// A term has at most one ownership, so each granted range goes to a worker only once.
     fn take_ownership(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>, until: Nanos) {
-        self.ownership.stance = Stance::Owning { owner, lapsed: false };
+        self.cx.ownership.stance = Stance::Owning { owner, lapsed: false };
         self.succession.keep_frames();
-        self.take_sas_over(now, mix(self.ownership.jitter_seed, owner.epoch.0));
-        self.tables.reload_rest(self.replica.state(), self.config.spi_mask());
+        self.take_sas_over(now, mix(self.cx.ownership.jitter_seed, owner.epoch.0));
+        self.tables.reload_rest(self.cx.replica.state(), self.cx.config.spi_mask());
         let inherited = self.targets.inherit_connections(now);
-        self.tables.begin_ownership(now, (&self.config, self.replica.state()), inherited);
+        self.tables.begin_ownership(now, (&self.cx.config, self.cx.replica.state()), inherited);
         self.publish(now, true);
         self.publish_lease(until);
         // This must follow the lease, because workers without a lease would drop the frames they
@@ -203,19 +204,19 @@ impl Member {
         self.begin_announcing(now);
         self.begin_dialling(now);
         self.targets.begin_ownership(now, owner.epoch);
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let child_sas = state.children().len();
         self.settings.look_for_forbidden();
-        self.event(MemberEvent::OwnershipTaken { owner, previous, child_sas });
-        if std::mem::take(&mut self.ownership.claimed_anew) && child_sas > 0 {
-            self.event(MemberEvent::KeysSpent { child_sas });
+        self.cx.out.event(MemberEvent::OwnershipTaken { owner, previous, child_sas });
+        if std::mem::take(&mut self.cx.ownership.claimed_anew) && child_sas > 0 {
+            self.cx.out.event(MemberEvent::KeysSpent { child_sas });
         }
     }
 
     /// Gives up the ownership or claim: first the lease, then everything that depends on it.
     pub(crate) fn relinquish(&mut self, now: Nanos, cause: LossCause) {
         self.forget_settings_change();
-        let before = std::mem::replace(&mut self.ownership.stance, Stance::Standby);
+        let before = std::mem::replace(&mut self.cx.ownership.stance, Stance::Standby);
         self.publish_lease(Nanos::ZERO);
         self.stop_filling(now);
         self.handover_role_lost(now);
@@ -225,19 +226,14 @@ impl Member {
         self.give_sas_up();
         self.networks.stop_announcing();
         self.targets.end_ownership();
-        self.event(MemberEvent::OwnershipLost { owner, cause });
+        self.cx.out.event(MemberEvent::OwnershipLost { owner, cause });
     }
 
     /// Publishes the end of the lease to the workers, if it changed.
     pub(crate) fn publish_lease(&mut self, until: Nanos) {
-        if self.ownership.lease_published != until {
-            self.ownership.lease_published = until;
-            self.output(Output::Lease(until));
+        if self.cx.ownership.lease_published != until {
+            self.cx.ownership.lease_published = until;
+            self.cx.out.push(Output::Lease(until));
         }
-    }
-
-    /// Returns whether this member is the owner, with or without a valid lease.
-    pub(crate) fn is_owner(&self) -> bool {
-        self.ownership.owner().is_some()
     }
 }

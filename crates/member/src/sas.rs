@@ -194,10 +194,11 @@ impl Member {
     /// Handles a committed grant of outbound sequence numbers by passing it to the owner's worker.
     pub(crate) fn on_granted(&mut self, now: Nanos, ours: bool, spi: Spi, range: SequenceRange) {
         self.sas.grants.answered(spi, Direction::Outbound);
-        let reserve = || self.replica.state().child(spi).map_or(0, |child| child.outbound_reserve);
+        let reserve =
+            || self.cx.replica.state().child(spi).map_or(0, |child| child.outbound_reserve);
         if ours && !self.sas.grants.gives_up(now, spi, range.len(), reserve) {
-            let worker = spi.worker(self.config.spi_mask());
-            self.command(worker, WorkerCommand::Grant { id: spi, range });
+            let worker = spi.worker(self.cx.config.spi_mask());
+            self.cx.out.command(worker, WorkerCommand::Grant { id: spi, range });
         }
     }
 
@@ -206,8 +207,8 @@ impl Member {
         self.sas.activity.note(now, spi);
         self.sas.grants.horizon_moved(now, spi, horizon);
         if ours {
-            let worker = spi.worker(self.config.spi_mask());
-            self.command(worker, WorkerCommand::Horizon { spi, horizon });
+            let worker = spi.worker(self.cx.config.spi_mask());
+            self.cx.out.command(worker, WorkerCommand::Horizon { spi, horizon });
         }
     }
 
@@ -221,19 +222,20 @@ impl Member {
         self.sas.grants.forget(spi);
         self.sas.volumes.forget(spi);
         self.sas.hearing.forget(spi);
-        self.event(MemberEvent::SaRemoved { spi });
+        self.cx.out.event(MemberEvent::SaRemoved { spi });
     }
 
     /// Deliberately breaks invariant 2 ("commit before use") for
     /// [`RangeNotCommitted`](holdfast_cluster::Mutation::RangeNotCommitted).
     pub(crate) fn use_uncommitted(&mut self, grants: &[GrantItem]) {
         for item in grants.iter().filter(|item| item.direction == Direction::Outbound) {
-            let Some(child) = self.replica.state().child(item.spi) else { continue };
+            let Some(child) = self.cx.replica.state().child(item.spi) else { continue };
             let (start, esn) = (child.outbound_high, child.parameters.esn);
-            let end = numbers::extend_outbound(start, u64::from(item.packets), esn, self.level());
+            let end =
+                numbers::extend_outbound(start, u64::from(item.packets), esn, self.cx.level());
             let range = SequenceRange::new(start, end);
-            let worker = item.spi.worker(self.config.spi_mask());
-            self.command(worker, WorkerCommand::Grant { id: item.spi, range });
+            let worker = item.spi.worker(self.cx.config.spi_mask());
+            self.cx.out.command(worker, WorkerCommand::Grant { id: item.spi, range });
         }
     }
 
@@ -241,7 +243,8 @@ impl Member {
     /// lowest unused number and the bytes sent.
     pub(crate) fn on_range_low(&mut self, now: Nanos, spi: Spi, sent: (u64, u64), rate_pps: u64) {
         let (next, bytes) = sent;
-        let Some(child) = self.replica.state().child(spi).filter(|child| !child.is_spent()) else {
+        let Some(child) = self.cx.replica.state().child(spi).filter(|child| !child.is_spent())
+        else {
             return;
         };
         let esn = child.parameters.esn;
@@ -254,7 +257,7 @@ impl Member {
         let step = Step {
             rate_pps,
             doublings: self.sas.grants.demand.doublings(now),
-            level: self.level(),
+            level: self.cx.level(),
         };
         let left = granted.saturating_sub(used);
         let refill = u64::from(child.outbound_reserve).saturating_sub(left);
@@ -281,7 +284,7 @@ impl Member {
         rate_pps: u64,
     ) {
         let (right_edge, horizon, bytes) = received;
-        let Some(child) = self.replica.state().child(spi) else { return };
+        let Some(child) = self.cx.replica.state().child(spi) else { return };
         if child.is_spent() {
             return self.sas.renewals.ambiguous(spi, right_edge);
         }
@@ -297,7 +300,7 @@ impl Member {
         let is_strict = || self.policy(&child.parameters.connection) == TakeoverPolicy::Strict;
         let (doublings, ahead_ms) =
             if stretched != (0, usual_ms) && is_strict() { (0, usual_ms) } else { stretched };
-        let step = Step { rate_pps, doublings, level: self.level() };
+        let step = Step { rate_pps, doublings, level: self.cx.level() };
         let ahead = step.inbound(ahead_ms);
         let (committed, esn) = (child.horizon, child.parameters.esn);
         let planned = self.sas.grants.planned_horizon(now, spi);
@@ -324,14 +327,14 @@ impl Member {
     /// Returns the time of traffic by which a horizon moves. No successor is elected in less time.
     /// Slow commits use up a part of each step before it arrives, so their delay is added.
     fn horizon_ahead_ms(&self) -> u64 {
-        let promise_ms = self.config.timing.promise_ns() / 1_000_000;
+        let promise_ms = self.cx.config.timing.promise_ns() / 1_000_000;
         promise_ms + self.sas.grants.commit_delay_ms().min(promise_ms)
     }
 
     /// Returns the grants that the horizons of busy SAs lack to last for `ms`.
     pub(crate) fn horizon_shortfalls(&self, now: Nanos, ms: u64) -> Vec<GrantItem> {
         let shortfall = |(spi, needed): (Spi, u64)| {
-            let horizon = self.replica.state().child(spi)?.horizon;
+            let horizon = self.cx.replica.state().child(spi)?.horizon;
             let packets = narrow(needed.saturating_sub(horizon));
             (packets > 0).then_some(GrantItem {
                 spi,
@@ -344,18 +347,19 @@ impl Member {
     }
 
     pub(crate) fn on_child_installed(&mut self, now: Nanos, ours: bool, spi: Spi) {
-        let Some(child) = self.replica.state().child(spi).cloned() else { return };
+        let Some(child) = self.cx.replica.state().child(spi).cloned() else { return };
         self.sas.activity.note(now, spi);
         if ours {
             self.install(&child);
-        } else if !self.config.is_witness() {
+        } else if !self.cx.config.is_witness() {
             self.sas.warming.add(spi);
         }
-        self.tables.add(&child, self.replica.state(), self.config.spi_mask());
-        if let Some(hop) = self.config.next_hop(child.parameters.local, child.parameters.remote) {
+        self.tables.add(&child, self.cx.replica.state(), self.cx.config.spi_mask());
+        if let Some(hop) = self.cx.config.next_hop(child.parameters.local, child.parameters.remote)
+        {
             self.networks.want_next_hop(now, hop);
         }
-        self.event(MemberEvent::SaEstablished {
+        self.cx.out.event(MemberEvent::SaEstablished {
             spi,
             ike: child.ike,
             connection: child.parameters.connection.clone(),
@@ -367,15 +371,15 @@ impl Member {
     /// a takeover gets the new address when it does.
     pub(crate) fn on_child_redirected(&mut self, now: Nanos, ours: bool, spi: Spi) {
         self.sas.carrying.held(now, RecordName::Child(spi), None);
-        let Some(child) = self.replica.state().child(spi) else { return };
+        let Some(child) = self.cx.replica.state().child(spi) else { return };
         let (remote, encapsulation) = (child.parameters.remote, child.parameters.encapsulation);
-        if let Some(hop) = self.config.next_hop(child.parameters.local, remote) {
+        if let Some(hop) = self.cx.config.next_hop(child.parameters.local, remote) {
             self.networks.want_next_hop(now, hop);
         }
         if ours {
-            let worker = spi.worker(self.config.spi_mask());
-            self.command(worker, WorkerCommand::Redirect { id: spi, remote, encapsulation });
-        } else if !self.config.is_witness() {
+            let worker = spi.worker(self.cx.config.spi_mask());
+            self.cx.out.command(worker, WorkerCommand::Redirect { id: spi, remote, encapsulation });
+        } else if !self.cx.config.is_witness() {
             // The SA was prepared with the old address.
             self.sas.warming.add(spi);
         }
@@ -385,7 +389,7 @@ impl Member {
     pub(crate) fn propose_grants(&mut self, now: Nanos, owner: Owner) -> bool {
         let grants = self.sas.grants.batch(now);
         if !grants.is_empty() {
-            match self.replica.propose(now, &Command::Grant { owner, grants: grants.clone() }) {
+            match self.cx.replica.propose(now, &Command::Grant { owner, grants: grants.clone() }) {
                 Ok(_) => {
                     self.sas.grants.proposed(now, &grants);
                     if mutated(Mutation::RangeNotCommitted) {
@@ -404,8 +408,12 @@ impl Member {
     /// Removes from the workers the SAs that their tables no longer refer to.
     pub(crate) fn remove_from_workers(&mut self) {
         for spi in std::mem::take(&mut self.sas.removals) {
-            self.command(spi.worker(self.config.spi_mask()), WorkerCommand::RemoveOutbound(spi));
-            self.command(spi.worker(self.config.spi_mask()), WorkerCommand::RemoveInbound(spi));
+            self.cx
+                .out
+                .command(spi.worker(self.cx.config.spi_mask()), WorkerCommand::RemoveOutbound(spi));
+            self.cx
+                .out
+                .command(spi.worker(self.cx.config.spi_mask()), WorkerCommand::RemoveInbound(spi));
         }
     }
 
@@ -413,7 +421,7 @@ impl Member {
     pub(crate) fn sas_due(&self, now: Nanos) -> Option<Nanos> {
         let Sas { loading, grants, carrying, renewals, .. } = &self.sas;
         let settling = self.succession.is_settling();
-        let numbers = [grants.due(), carrying.due(self.propose_retry)];
+        let numbers = [grants.due(), carrying.due(self.cx.propose_retry)];
         let numbers = numbers.into_iter().filter(|_| !settling);
         let renewals = renewals.due().filter(|_| self.may_begin_exchange(now));
         numbers.chain([loading.due(), renewals]).flatten().min()

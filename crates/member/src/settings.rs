@@ -168,13 +168,13 @@ impl Member {
     /// Asks the shell to parse new configurations and, on the owner, advances changes in progress.
     pub(crate) fn advance_settings(&mut self, now: Nanos) {
         self.expire_orders(now);
-        if self.config.is_witness() {
+        if self.cx.config.is_witness() {
             return;
         }
         self.read_settings();
         self.advance_plans(now);
         self.sweep(now);
-        let Some(owner) = self.ownership.owner() else {
+        let Some(owner) = self.cx.ownership.owner() else {
             (self.settings.proposal, self.settings.trial) = (None, None);
             return;
         };
@@ -185,7 +185,7 @@ impl Member {
         let steps = [self.end_of_proposal(now), self.end_of_trial(now)];
         for command in steps.into_iter().flatten() {
             let entry = Command::Settings { owner, command };
-            if self.replica.propose(now, &entry).is_err() {
+            if self.cx.replica.propose(now, &entry).is_err() {
                 // The next review proposes the step again.
                 self.settings.proposal = None;
             }
@@ -195,13 +195,13 @@ impl Member {
 
     /// Asks the shell to parse the active revision and the proposal, if they are new.
     fn read_settings(&mut self) {
-        let settings = std::sync::Arc::clone(self.replica.state().settings());
+        let settings = std::sync::Arc::clone(self.cx.replica.state().settings());
         let generation = settings.generation();
         if generation != self.settings.asked.0 {
             self.settings.asked.0 = generation;
             let purpose = ReadingPurpose::InForce(generation);
             let settings = settings.in_force().clone();
-            self.output(Output::ReadSettings { purpose, settings });
+            self.cx.out.push(Output::ReadSettings { purpose, settings });
         }
         if settings.proposal().is_some() || settings.on_trial_s().is_some() {
             self.settings.watched.insert(generation.saturating_add(1));
@@ -215,7 +215,7 @@ impl Member {
         {
             self.settings.asked.1 = number;
             let purpose = ReadingPurpose::Proposal(number);
-            self.output(Output::ReadSettings { purpose, settings });
+            self.cx.out.push(Output::ReadSettings { purpose, settings });
         }
     }
 
@@ -238,7 +238,7 @@ impl Member {
                 match outcome {
                     Ok(shared) => self.use_settings(now, generation, *shared),
                     Err(problem) => {
-                        self.event(MemberEvent::SettingsUnusable {
+                        self.cx.out.event(MemberEvent::SettingsUnusable {
                             generation,
                             problem: problem.clone(),
                         });
@@ -254,7 +254,7 @@ impl Member {
     /// Returns the command that activates or withdraws the current proposal, once its outcome is
     /// known.
     fn end_of_proposal(&mut self, now: Nanos) -> Option<SettingsCommand> {
-        let settings = std::sync::Arc::clone(self.replica.state().settings());
+        let settings = std::sync::Arc::clone(self.cx.replica.state().settings());
         let Some(proposal) = settings.proposal() else {
             self.settings.proposal = None;
             return None;
@@ -294,10 +294,10 @@ impl Member {
         if mutated(Mutation::SettingsUnread) {
             return Some(Ok(()));
         }
-        let members = self.replica.configuration().members();
+        let members = self.cx.replica.configuration().members();
         let mut is_waiting = None;
-        for id in members.into_iter().filter(|id| !self.replica.is_witness(*id)) {
-            let verdict = if id == self.config.id {
+        for id in members.into_iter().filter(|id| !self.cx.replica.is_witness(*id)) {
+            let verdict = if id == self.cx.config.id {
                 Some(&self.settings.verdict)
             } else if self.succession.fitness_of(now, id).is_some() {
                 self.settings.verdicts.get(&id)
@@ -329,7 +329,7 @@ impl Member {
     /// Returns the command that rolls back a revision that was not confirmed in time. A new owner
     /// restarts the timer.
     fn end_of_trial(&mut self, now: Nanos) -> Option<SettingsCommand> {
-        let settings = self.replica.state().settings();
+        let settings = self.cx.replica.state().settings();
         let generation = settings.generation();
         let within_s = settings.on_trial_s().filter(|it| *it != Occasion::UNTIL_CONFIRMED);
         let Some(within_s) = within_s else {
@@ -351,25 +351,25 @@ impl Member {
     /// files lack are imported too, because their peers would otherwise lose service at the next
     /// failover. An operator must then confirm the revision.
     fn import_local_files(&mut self, now: Nanos) {
-        let settings = self.replica.state().settings();
+        let settings = self.cx.replica.state().settings();
         let is_first = settings.generation() == 0 && settings.proposal().is_none();
         if !is_first
             || now < self.settings.files_due
-            || self.level() < level::SETTINGS
+            || self.cx.level() < level::SETTINGS
             || self.settings.change.is_some()
-            || self.config.file_settings.is_empty()
+            || self.cx.config.file_settings.is_empty()
         {
             return;
         }
         let Some(lacking) = self.lacking_elsewhere(now) else { return };
-        let edits = settings.towards(&self.config.file_settings);
+        let edits = settings.towards(&self.cx.config.file_settings);
         self.settings.files_due = now.plus_ms(limits::FILES_AGAIN_MS);
         let (note, confirm_within_s) = if lacking.is_empty() {
             ("imported from the members' local files".to_owned(), 0)
         } else {
             let note = format!(
                 "imported from the local file of member {}, although {}",
-                self.config.id,
+                self.cx.config.id,
                 lacking.join(", ")
             );
             (shortened(note), Occasion::UNTIL_CONFIRMED)
@@ -388,10 +388,10 @@ impl Member {
         edits: &[SettingEdit],
         occasion: Occasion,
     ) {
-        let Some(owner) = self.ownership.owner() else {
+        let Some(owner) = self.cx.ownership.owner() else {
             return self.answer_requester(requester, Err(not_now("this member is not the owner")));
         };
-        let settings = self.replica.state().settings();
+        let settings = self.cx.replica.state().settings();
         if settings.proposal().is_some() || self.settings.change.is_some() {
             return self.answer_requester(
                 requester,
@@ -404,7 +404,7 @@ impl Member {
         }
         // A member that is away gives no verdict, and could not parse the option when it comes
         // back.
-        let level = self.level();
+        let level = self.cx.level();
         let mut written = edits.iter().filter_map(|edit| {
             level::option_above(level, &edit.name, edit.to.as_ref()?.text().as_bytes())
         });
@@ -422,13 +422,15 @@ impl Member {
             Ok(edits) => edits,
             Err(refusal) => return self.answer_requester(requester, Err(too_large(&refusal))),
         };
-        let occasion = Occasion { is_tracked: self.level() >= level::SAFE_OPERATIONS, ..occasion };
+        let occasion =
+            Occasion { is_tracked: self.cx.level() >= level::SAFE_OPERATIONS, ..occasion };
         let parts = in_parts(edits);
         let last = parts.len().saturating_sub(1);
         for (place, edits) in parts.into_iter().enumerate() {
             let (is_last, occasion) = (place == last, occasion.clone());
             let command = SettingsCommand::Propose { generation, edits, is_last, occasion };
-            if let Err(error) = self.replica.propose(now, &Command::Settings { owner, command }) {
+            if let Err(error) = self.cx.replica.propose(now, &Command::Settings { owner, command })
+            {
                 let why = format!("the cluster cannot accept a change right now: {error}");
                 // The next change must wait until the parts in the log are withdrawn, or it would
                 // complete them.
@@ -444,7 +446,7 @@ impl Member {
     /// Proposes the confirmation of a revision on behalf of `requester`. Runs on the owner.
     fn begin_settings_step(&mut self, now: Nanos, requester: Requester, command: SettingsCommand) {
         let (SettingsCommand::Confirm(generation), Some(owner), None) =
-            (&command, self.ownership.owner(), &self.settings.change)
+            (&command, self.cx.ownership.owner(), &self.settings.change)
         else {
             return self.answer_requester(
                 requester,
@@ -452,7 +454,7 @@ impl Member {
             );
         };
         let generation = *generation;
-        match self.replica.propose(now, &Command::Settings { owner, command }) {
+        match self.cx.replica.propose(now, &Command::Settings { owner, command }) {
             Ok(_) => self.settings.change = Some(Change { requester, generation, reason: None }),
             Err(error) => {
                 let refused =
@@ -524,7 +526,7 @@ impl Member {
             Requester::Member(to, number) => self.answer_order(to, number, outcome),
             Requester::Nobody => {
                 if let Err(refused) = outcome {
-                    self.event(MemberEvent::SettingsRefused { reason: refused.message });
+                    self.cx.out.event(MemberEvent::SettingsRefused { reason: refused.message });
                 }
             }
         }

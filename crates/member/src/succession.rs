@@ -237,7 +237,7 @@ impl Member {
 
     /// Sends this member's status to the other members, periodically and on every change.
     pub(crate) fn send_bulletins(&mut self, now: Nanos) {
-        if self.replica.is_witness(self.config.id) {
+        if self.cx.replica.is_witness(self.cx.config.id) {
             return;
         }
         if self.succession.next_bulletin <= now && !self.succession.warm {
@@ -245,7 +245,7 @@ impl Member {
             let told = self.succession.owner_has_told || self.networks.are_warm();
             self.succession.warm = !self.succession.is_quarantined(now)
                 && self.tables.is_published()
-                && (told || self.replica.leader().is_none());
+                && (told || self.cx.replica.leader().is_none());
         }
         self.review_first_checks(now);
         let fitness = self.own_fitness();
@@ -254,7 +254,7 @@ impl Member {
         }
         self.succession.fitness_told = Some(fitness);
         let is_regular = self.succession.next_bulletin <= now;
-        let tells_neighbours = is_regular && self.speaks(now);
+        let tells_neighbours = is_regular && self.cx.speaks(now);
         if is_regular {
             self.review_readiness(now);
             // In step with the health review, so that an idle member wakes up once for both.
@@ -262,21 +262,23 @@ impl Member {
             let review = self.succession.health.next_review();
             self.succession.next_bulletin = if self.succession.warm { review } else { warming };
         }
-        let stations =
-            PortMacs { outside: self.mac(Side::Outside), inside: self.mac(Side::Inside) };
-        let incarnation = self.config.incarnation;
+        let stations = PortMacs {
+            outside: self.cx.config.mac(Side::Outside),
+            inside: self.cx.config.mac(Side::Inside),
+        };
+        let incarnation = self.cx.config.incarnation;
         let bulletin = Bulletin { incarnation, stations, fitness };
         let message = MemberMessage::Bulletin(bulletin, self.particulars(now));
         let neighbours = tells_neighbours.then(|| self.neighbours_to_tell());
         let neighbours = neighbours.map(MemberMessage::Neighbours);
-        let mut others = self.replica.configuration().members();
-        others.remove(&self.config.id);
+        let mut others = self.cx.replica.configuration().members();
+        others.remove(&self.cx.config.id);
         for to in others {
-            self.tell(to, &message);
+            self.cx.out.send(to, &message);
             if let Some(neighbours) =
                 neighbours.as_ref().filter(|_| self.succession.fellows.knows_echoes(to))
             {
-                self.tell(to, neighbours);
+                self.cx.out.send(to, neighbours);
             }
         }
     }
@@ -296,20 +298,20 @@ impl Member {
 
     /// Handles a message from another member that is not part of the replication protocol.
     pub(crate) fn on_member_message(&mut self, now: Nanos, from: MemberId, bytes: &[u8]) {
-        let known = from != self.config.id && self.replica.configuration().contains(from);
+        let known = from != self.cx.config.id && self.cx.replica.configuration().contains(from);
         let message = MemberMessage::decode(bytes).filter(|_| known);
         match message {
             Some(MemberMessage::Bulletin(bulletin, particulars)) => {
                 self.note_health_of(now, from, &bulletin, &particulars);
                 if let Some(sent) = particulars.sent {
                     let digests = self.succession.agreement.digests();
-                    self.tell(from, &MemberMessage::Echo { sent, digests });
+                    self.cx.out.send(from, &MemberMessage::Echo { sent, digests });
                 }
-                if self.is_owner() && self.succession.fellows.is_new(from, &bulletin) {
+                if self.cx.is_owner() && self.succession.fellows.is_new(from, &bulletin) {
                     // A member that has just started waits for the owner's status message.
                     self.succession.next_bulletin = now;
                 }
-                if self.is_owner() && self.succession.fellows.is_back(now, from) {
+                if self.cx.is_owner() && self.succession.fellows.is_back(now, from) {
                     // The returning member may have announced itself as the owner before it noticed
                     // the failover.
                     self.networks.announce_anew(now);
@@ -334,11 +336,11 @@ impl Member {
             }
             Some(MemberMessage::Echo { sent, digests }) => {
                 self.succession.fellows.echoed(now, from, sent);
-                if self.replica.is_witness(from) {
+                if self.cx.replica.is_witness(from) {
                     self.succession.health.losses.heard(now, from);
                 }
                 for (digest, entries) in self.succession.agreement.heard(now, from, digests) {
-                    self.tell(from, &MemberMessage::Entries { digest, entries });
+                    self.cx.out.send(from, &MemberMessage::Entries { digest, entries });
                 }
             }
             Some(MemberMessage::Neighbours(told)) => self.on_neighbours_told(now, from, told),
@@ -352,7 +354,7 @@ impl Member {
             }
             None => {
                 let reason = "the message is malformed or comes from a newer release".to_owned();
-                self.event(MemberEvent::MemberMessageRefused { from, reason });
+                self.cx.out.event(MemberEvent::MemberMessageRefused { from, reason });
             }
         }
     }
@@ -374,10 +376,10 @@ impl Member {
             health.losses.lose(now, from);
         }
         health.losses.heard(now, from);
-        if self.config.is_witness() {
+        if self.cx.config.is_witness() {
             return;
         }
-        if let Some(scopes) = report.worked.get(&self.config.id) {
+        if let Some(scopes) = report.worked.get(&self.cx.config.id) {
             health.note_worked_before(*scopes);
         }
         if is_new || report.is_in_doubt {
@@ -388,9 +390,9 @@ impl Member {
     /// Notifies the other members that this member stops on purpose, so that they do not count it
     /// as lost.
     pub(crate) fn say_leaving(&mut self) {
-        for to in self.replica.configuration().members() {
+        for to in self.cx.replica.configuration().members() {
             if self.succession.fellows.probes(to) {
-                self.tell(to, &MemberMessage::Leaving);
+                self.cx.out.send(to, &MemberMessage::Leaving);
             }
         }
     }
@@ -398,7 +400,7 @@ impl Member {
     /// Returns the member to hand over to: `wish` if it is eligible, otherwise the most preferred
     /// healthy member. A member whose `[addresses]` differ from this owner's is the last choice.
     pub(crate) fn successor(&self, now: Nanos, wish: Option<MemberId>) -> Result<MemberId, String> {
-        if let Some(wish) = wish.filter(|wish| !self.replica.configuration().contains(*wish)) {
+        if let Some(wish) = wish.filter(|wish| !self.cx.replica.configuration().contains(*wish)) {
             return Err(format!("there is no member {wish}"));
         }
         let candidates = self.candidates(now);
@@ -436,12 +438,12 @@ impl Member {
 
     /// Returns the reason why a member cannot take over immediately, or `None` if it can.
     fn unable_reason(&self, now: Nanos, id: MemberId) -> Option<String> {
-        let status = self.replica.status();
+        let status = self.cx.replica.status();
         let progress = status.members.iter().find(|member| member.id == id);
         let Some(progress) = progress.filter(|progress| progress.active) else {
             return Some("not connected".to_owned());
         };
-        if !self.replica.configuration().is_voter(id) {
+        if !self.cx.replica.configuration().is_voter(id) {
             return Some("not a voting member yet".to_owned());
         }
         if progress.witness {
@@ -463,8 +465,8 @@ impl Member {
 
     /// Returns all members, most preferred first.
     fn by_preference(&self) -> impl Iterator<Item = MemberId> {
-        let members = self.replica.configuration().members();
-        let preferred = &self.config.succession.preference;
+        let members = self.cx.replica.configuration().members();
+        let preferred = &self.cx.config.succession.preference;
         let named = preferred.iter().copied().filter(|id| members.contains(id));
         let rest = members.iter().copied().filter(|id| !preferred.contains(id));
         let order: Vec<MemberId> = named.chain(rest).collect();
@@ -473,11 +475,11 @@ impl Member {
 
     /// Starts a switchover if a healthier or preferred member should be the owner.
     pub(crate) fn review_succession(&mut self, now: Nanos) {
-        if self.succession.handover.is_some() || self.ownership.claim().is_none() {
+        if self.succession.handover.is_some() || self.cx.ownership.claim().is_none() {
             return;
         }
         self.step_down_if_in_the_way(now);
-        if now < self.succession.next_succession || !self.replica.is_leader() {
+        if now < self.succession.next_succession || !self.cx.replica.is_leader() {
             return;
         }
         let takeback = || {
@@ -488,7 +490,7 @@ impl Member {
         let chosen = self.healthier_member(now).or_else(takeback);
         if let Some((to, cause)) = chosen {
             let pause_ms = match cause {
-                HandoverCause::Takeback => self.config.succession.hold_down_ms,
+                HandoverCause::Takeback => self.cx.config.succession.hold_down_ms,
                 // Each attempt interrupts the traffic that still passes despite the fault.
                 HandoverCause::Unhealthy(fault) if fault.is_partial() => {
                     limits::UNFIT_RETRY_MS
@@ -505,7 +507,7 @@ impl Member {
 
     /// Returns the preferred member to fail back to, if the policy allows a failback now.
     fn preferred_successor(&self, now: Nanos) -> Option<MemberId> {
-        let policy = &self.config.succession;
+        let policy = &self.cx.config.succession;
         let hold_down_ms = policy.hold_down_ms;
         let idle = match policy.takeback {
             Takeback::Never => return None,
@@ -514,11 +516,15 @@ impl Member {
         };
         let steadily =
             |since: Option<Nanos>| since.is_some_and(|since| now.ms_since(since) >= hold_down_ms);
-        if !idle || !self.is_owner() || !steadily(self.ownership.since()) || !self.speaks(now) {
+        if !idle
+            || !self.cx.is_owner()
+            || !steadily(self.cx.ownership.since())
+            || !self.cx.speaks(now)
+        {
             return None;
         }
         self.by_preference()
-            .take_while(|id| *id != self.config.id)
+            .take_while(|id| *id != self.cx.config.id)
             .filter(|id| steadily(self.succession.fellows.fit_since(now, *id)))
             .find(|id| self.unfit_reason(now, *id).is_none())
     }
@@ -535,7 +541,7 @@ impl Member {
     /// after a disk failure.
     pub(crate) fn succession_due(&self) -> Option<Nanos> {
         let Succession { handover, next_bulletin, storage_failure, .. } = &self.succession;
-        let tells = !self.replica.is_witness(self.config.id);
+        let tells = !self.cx.replica.is_witness(self.cx.config.id);
         let handover = handover.as_ref().map(Handover::due);
         let end = storage_failure.as_ref().map(|failure| failure.until);
         [handover, tells.then_some(*next_bulletin), end, Some(self.health_due())]

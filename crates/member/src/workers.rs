@@ -24,8 +24,8 @@ impl Member {
             }
             WorkerEvent::SequenceEnd { id } => {
                 // Keys retired at a failover were already logged, in one line for all SAs.
-                if !self.replica.state().child(id).is_some_and(|child| child.is_spent()) {
-                    self.event(MemberEvent::SequenceEnd { spi: id });
+                if !self.cx.replica.state().child(id).is_some_and(|child| child.is_spent()) {
+                    self.cx.out.event(MemberEvent::SequenceEnd { spi: id });
                 }
                 self.tables.release(id);
                 self.rekey(now, id);

@@ -204,7 +204,7 @@ impl Member {
                     })
                 }
             };
-            event.into_iter().for_each(|event| self.event(event));
+            event.into_iter().for_each(|event| self.cx.out.event(event));
         }
     }
 }

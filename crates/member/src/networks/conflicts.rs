@@ -195,7 +195,7 @@ impl fmt::Display for AddressConflict {
 impl Member {
     fn conflict(&self, now: Nanos, side: Side, address: IpAddr) -> Option<AddressConflict> {
         let (used, other, is_other_silent) = self.networks.of(side).conflict(now, address)?;
-        let mut targets = self.config.targets().iter().filter(|_| side == Side::Inside);
+        let mut targets = self.cx.config.targets().iter().filter(|_| side == Side::Inside);
         let neighbour = match targets.find(|target| target.address == address) {
             Some(target) => format!("target {}", target.name),
             None => format!("the {} next hop", side.name()),
@@ -205,7 +205,7 @@ impl Member {
 
     pub(super) fn on_conflict(&mut self, now: Nanos, side: Side, address: IpAddr) {
         if let Some(conflict) = self.conflict(now, side, address) {
-            self.event(MemberEvent::AddressConflict(conflict));
+            self.cx.out.event(MemberEvent::AddressConflict(conflict));
         }
     }
 

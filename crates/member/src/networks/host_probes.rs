@@ -29,13 +29,13 @@ impl Member {
     /// Returns a few hosts that are likely to answer: gateways outside, or else peers on the link,
     /// and targets inside.
     pub(crate) fn hosts_to_probe(&self, side: Side) -> Vec<IpAddr> {
-        let Some(addresses) = self.config.addresses() else { return Vec::new() };
+        let Some(addresses) = self.cx.config.addresses() else { return Vec::new() };
         let neighbours = self.networks.neighbours(side);
         let mut hosts: Vec<IpAddr> = match side {
             Side::Outside => addresses.gateways().collect(),
             Side::Inside => {
                 // A target on a member's own host does not sit behind that member's port.
-                let targets = self.config.targets().iter().filter(|it| it.member.is_none());
+                let targets = self.cx.config.targets().iter().filter(|it| it.member.is_none());
                 targets
                     .map(TargetConfig::hop)
                     .chain(addresses.inside_gateway.map(IpAddr::from))
@@ -44,7 +44,7 @@ impl Member {
         };
         if hosts.is_empty() && side == Side::Outside {
             // From the replicated records, which all members have in the same order.
-            let children = self.replica.state().children().take(limits::HEALTH_PEERS_LOOKED_AT);
+            let children = self.cx.replica.state().children().take(limits::HEALTH_PEERS_LOOKED_AT);
             let hops = children
                 .filter_map(|it| addresses.next_hop(it.parameters.local, it.parameters.remote));
             hosts.extend(hops.filter(|hop| neighbours.is_up(*hop)));
@@ -60,12 +60,12 @@ impl Member {
 
     /// Returns the sender address of this member's ARP probes.
     pub(super) fn prober_address(&self, side: Side) -> Ipv4Addr {
-        let own = self.config.traffic.as_ref().and_then(|traffic| traffic.own.v4_on(side));
-        own.unwrap_or(arp::prober_address(self.config.id.0))
+        let own = self.cx.config.traffic.as_ref().and_then(|traffic| traffic.own.v4_on(side));
+        own.unwrap_or(arp::prober_address(self.cx.config.id.0))
     }
 
     pub(crate) fn send_host_probe(&mut self, side: Side, host: IpAddr) {
-        let (own, station) = (self.mac(side), self.networks.neighbours(side).mac(host));
+        let (own, station) = (self.cx.config.mac(side), self.networks.neighbours(side).mac(host));
         let frame = match host {
             IpAddr::V4(host) => {
                 let request = arp::Repr::request(own, self.prober_address(side), host);

@@ -47,10 +47,10 @@ impl Defence {
 
 impl Member {
     pub(crate) fn on_punt(&mut self, now: Nanos, side: Side, frame: &[u8]) {
-        if self.outputs_full() {
+        if self.cx.out.is_full() {
             return;
         }
-        let Some(traffic) = &self.config.traffic else { return };
+        let Some(traffic) = &self.cx.config.traffic else { return };
         match Punted::parse(frame, &traffic.addresses, traffic.ike.nat_traversal_port) {
             Punted::Arp(packet) => self.on_arp(now, side, &packet),
             Punted::ProbeReply(station, number) => self.on_probe_reply(side, station, number),
@@ -67,7 +67,7 @@ impl Member {
     }
 
     fn on_arp(&mut self, now: Nanos, side: Side, packet: &arp::Repr) {
-        if self.is_own_station(side, packet.source_mac) {
+        if self.cx.config.is_own_station(side, packet.source_mac) {
             return;
         }
         if packet.operation == arp::Operation::Reply && packet.target == self.prober_address(side) {
@@ -75,7 +75,7 @@ impl Member {
             // The owner learns its neighbours' MAC addresses from its own requests, which come from
             // the cluster's address.
             let is_only_probe =
-                self.config.is_on_link(side) && self.asking(now, side) != Asking::Rarely;
+                self.cx.config.is_on_link(side) && self.asking(now, side) != Asking::Rarely;
             if is_only_probe || arp::is_prober_address(packet.target) {
                 return;
             }
@@ -91,7 +91,7 @@ impl Member {
                 packet.source_mac,
             );
         }
-        let to_us = self.moves(side, packet.target.into()) && self.speaks(now);
+        let to_us = self.moves(side, packet.target.into()) && self.cx.speaks(now);
         let is_unasked =
             packet.operation == arp::Operation::Request || packet.source == packet.target;
         let heard = (packet.source_mac, Evidence::of_packet(is_unasked));
@@ -102,7 +102,7 @@ impl Member {
     /// cache entry.
     fn on_neighbour(&mut self, now: Nanos, side: Side, message: &ndp::Repr) {
         if let ndp::Repr::Advertisement(reply) = message
-            && reply.destination == ndp::link_local(self.mac(side))
+            && reply.destination == ndp::link_local(self.cx.config.mac(side))
         {
             self.on_host_reply(side, reply.target.into());
             if self.asking(now, side) == Asking::Never {
@@ -115,13 +115,15 @@ impl Member {
                 (question.source, question.source_mac, self.moves(side, question.target.into()))
             }
         };
-        let Some(station) = station.filter(|station| !self.is_own_station(side, *station)) else {
+        let Some(station) =
+            station.filter(|station| !self.cx.config.is_own_station(side, *station))
+        else {
             return;
         };
         if self.moves(side, address.into()) {
             self.on_foreign_claim(now, side, address.into(), station);
         } else {
-            let create = side == Side::Outside && to_us && self.speaks(now);
+            let create = side == Side::Outside && to_us && self.cx.speaks(now);
             let is_reply = matches!(message, ndp::Repr::Advertisement(news) if news.solicited);
             self.hear(now, side, address.into(), (station, Evidence::of_packet(!is_reply)), create);
         }
@@ -132,13 +134,13 @@ impl Member {
     /// the rate-limiting pause is answered when the pause ends, because hosts announce several
     /// times and the last announcement wins.
     fn on_foreign_claim(&mut self, now: Nanos, side: Side, address: IpAddr, by: MacAddr) {
-        if !self.speaks(now) {
+        if !self.cx.speaks(now) {
             return;
         }
         if !self.networks.defence.may_answer(now) {
             return;
         }
-        self.event(MemberEvent::AddressClaimed { side, address, by });
+        self.cx.out.event(MemberEvent::AddressClaimed { side, address, by });
         self.defend(now);
     }
 
@@ -147,24 +149,24 @@ impl Member {
     fn on_own_address_conflict(&mut self, now: Nanos, side: Side, address: IpAddr, by: MacAddr) {
         if now >= self.networks.double_told_until {
             self.networks.double_told_until = now.plus_ms(limits::DUPLICATE_ADDRESS_REPORT_MS);
-            self.event(MemberEvent::AddressClaimed { side, address, by });
+            self.cx.out.event(MemberEvent::AddressClaimed { side, address, by });
         }
     }
 
     /// Returns whether `address` is a floating address on `side`.
     fn moves(&self, side: Side, address: IpAddr) -> bool {
-        self.config.addresses().is_some_and(|own| own.moving(side).any(|own| own == address))
+        self.cx.config.addresses().is_some_and(|own| own.moving(side).any(|own| own == address))
     }
 
     /// Returns whether `address` is one of this member's own addresses.
     fn has(&self, side: Side, address: IpAddr) -> bool {
-        self.config.traffic.as_ref().is_some_and(|traffic| traffic.own.has(side, address))
+        self.cx.config.traffic.as_ref().is_some_and(|traffic| traffic.own.has(side, address))
     }
 
     /// Returns an ARP request for `address` that does not use a floating address as its sender.
     fn question(&self, side: Side, address: Ipv4Addr) -> arp::Repr {
-        let mac = self.mac(side);
-        let own = self.config.traffic.as_ref().and_then(|traffic| traffic.own.v4_on(side));
+        let mac = self.cx.config.mac(side);
+        let own = self.cx.config.traffic.as_ref().and_then(|traffic| traffic.own.v4_on(side));
         own.map_or_else(
             || arp::Repr::probe(mac, address),
             |own| arp::Repr::request(mac, own, address),
@@ -191,7 +193,7 @@ impl Member {
             Heard::Known | Heard::Ignored => return,
             Heard::Changed | Heard::Back => self.tables.touch(),
         }
-        let [own, own_v6] = self.voice(side);
+        let [own, own_v6] = self.cx.config.voice(side);
         let own = if address.is_ipv6() { own_v6 } else { own };
         if side == Side::Inside {
             self.networks.inside.settle(now, address);
@@ -202,23 +204,23 @@ impl Member {
         if side == Side::Inside
             && let Some(target) = self.target_at(address)
         {
-            let name = self.config.target_name(target);
-            self.event(MemberEvent::TargetUp { target, name, mac });
+            let name = self.cx.config.target_name(target);
+            self.cx.out.event(MemberEvent::TargetUp { target, name, mac });
         }
     }
 
     /// Handles the owner's list of neighbours.
     pub(crate) fn on_neighbours_told(&mut self, now: Nanos, from: MemberId, told: Vec<Neighbour>) {
-        let owner = self.replica.state().owner().map(|owner| owner.member);
-        if self.is_owner() || owner != Some(from) {
+        let owner = self.cx.replica.state().owner().map(|owner| owner.member);
+        if self.cx.is_owner() || owner != Some(from) {
             return;
         }
         // A member in a different subnet has different neighbours.
-        let told = told.into_iter().filter(|neighbour| self.config.is_on_link(neighbour.side));
+        let told = told.into_iter().filter(|neighbour| self.cx.config.is_on_link(neighbour.side));
         for Neighbour { side, address, station } in told.collect::<Vec<_>>() {
             match station {
                 Some(station) => {
-                    if side == Side::Inside && self.config.is_hop_inside(address) {
+                    if side == Side::Inside && self.cx.config.is_hop_inside(address) {
                         self.networks.keep_host(now, address);
                     }
                     self.hear(now, side, address, (station, Evidence::Told), false);
@@ -248,8 +250,8 @@ impl Member {
     fn on_silent(&mut self, address: IpAddr) {
         self.tables.touch();
         if let Some(target) = self.target_at(address) {
-            let name = self.config.target_name(target);
-            self.event(MemberEvent::TargetDown { target, name });
+            let name = self.cx.config.target_name(target);
+            self.cx.out.event(MemberEvent::TargetDown { target, name });
         }
     }
 
@@ -257,11 +259,11 @@ impl Member {
     /// standbys, but a standby in its own subnet, or under an owner of an earlier release, must
     /// query too.
     fn asking(&self, now: Nanos, side: Side) -> Asking {
-        let owner = self.replica.state().owner();
+        let owner = self.cx.replica.state().owner();
         let tells = |member| !self.succession.is_of_earlier_release(member);
-        if self.speaks(now) {
+        if self.cx.speaks(now) {
             Asking::Often
-        } else if owner.is_none_or(|owner| tells(owner.member)) && self.config.is_on_link(side) {
+        } else if owner.is_none_or(|owner| tells(owner.member)) && self.cx.config.is_on_link(side) {
             Asking::Never
         } else {
             Asking::Rarely
@@ -270,17 +272,17 @@ impl Member {
 
     /// Sends the neighbour queries that are due.
     pub(crate) fn ask_neighbours(&mut self, now: Nanos) {
-        let speaks = self.speaks(now);
+        let speaks = self.cx.speaks(now);
         for side in Side::ALL {
             let asking = self.asking(now, side);
-            let mac = self.mac(side);
+            let mac = self.cx.config.mac(side);
             self.networks.on(side).set_asking(now, asking);
             let (ask, down) = self.networks.on(side).questions(now);
             for address in ask {
                 let question = match address {
                     // A router accepts ARP requests only from its own subnet.
-                    IpAddr::V4(address) if speaks && self.config.is_on_link(side) => {
-                        let [voice, _] = self.voice(side);
+                    IpAddr::V4(address) if speaks && self.cx.config.is_on_link(side) => {
+                        let [voice, _] = self.cx.config.voice(side);
                         ask_by_arp(&arp::Repr::request(voice, self.asker(side, address), address))
                     }
                     IpAddr::V4(address) => ask_by_arp(&self.question(side, address)),
@@ -301,10 +303,10 @@ impl Member {
     /// the neighbour might not answer.
     fn asker(&self, side: Side, neighbour: Ipv4Addr) -> Ipv4Addr {
         let beside =
-            self.config.addresses().and_then(|own| own.common_in_subnet_of(neighbour.into()));
+            self.cx.config.addresses().and_then(|own| own.common_in_subnet_of(neighbour.into()));
         match (side, beside) {
             (Side::Outside, Some(IpAddr::V4(common))) => common,
-            _ => self.address(side),
+            _ => self.cx.config.address(side),
         }
     }
 
@@ -313,7 +315,7 @@ impl Member {
         if mutated(Mutation::NotAnnounced) {
             return;
         }
-        let Some(traffic) = &self.config.traffic else { return };
+        let Some(traffic) = &self.cx.config.traffic else { return };
         let frames = Side::ALL.into_iter().flat_map(|side| {
             let [voice, voice_v6] = traffic.voice(side);
             let frames = traffic.addresses.moving(side).flat_map(move |own| match own {
@@ -328,20 +330,20 @@ impl Member {
     }
 
     pub(crate) fn transmit(&mut self, side: Side, frame: Box<[u8]>) {
-        self.command(SENDER, WorkerCommand::Transmit { side, frame });
+        self.cx.out.command(SENDER, WorkerCommand::Transmit { side, frame });
     }
 
     fn target_at(&self, address: IpAddr) -> Option<TargetId> {
-        let target = self.config.targets().iter().find(|target| target.address == address)?;
+        let target = self.cx.config.targets().iter().find(|target| target.address == address)?;
         Some(target.id)
     }
 
     /// Learns an unresolved next hop from the source MAC address of an IKE datagram, so that the
     /// response can be sent at once. A datagram never overrides a known neighbour.
     pub(crate) fn learn_next_hop(&mut self, now: Nanos, datagram: &Datagram, station: MacAddr) {
-        let own = self.config.addresses().and_then(|addresses| addresses.own_end(datagram));
+        let own = self.cx.config.addresses().and_then(|addresses| addresses.own_end(datagram));
         let passed_on = self.succession.stations().iter().any(|known| known.outside == station);
-        if let Some(hop) = own.and_then(|own| self.config.next_hop(own, datagram.remote.ip()))
+        if let Some(hop) = own.and_then(|own| self.cx.config.next_hop(own, datagram.remote.ip()))
             && self.networks.outside.mac(hop).is_none()
             && !passed_on
         {
@@ -386,7 +388,7 @@ impl Member {
     /// Standbys join too, so that snooping switches need not learn a successor first.
     fn send_mld_reports(&mut self, now: Nanos) {
         self.networks.groups_due = now.plus_ms(limits::MLD_REPORT_MS);
-        let Some(traffic) = &self.config.traffic else { return };
+        let Some(traffic) = &self.cx.config.traffic else { return };
         let reports = Side::ALL.map(|side| {
             let station = traffic.stations.on(side);
             let moving = traffic.addresses.moving(side);
@@ -408,8 +410,8 @@ impl Member {
     /// Resolves the next hops of the current peers, and stops querying those of departed peers.
     pub(crate) fn review_next_hops(&mut self, now: Nanos) {
         self.networks.next_hop_review = now.plus_ms(limits::NEXT_HOP_REVIEW_MS);
-        let Some(addresses) = self.config.addresses() else { return };
-        let children = self.replica.state().children();
+        let Some(addresses) = self.cx.config.addresses() else { return };
+        let children = self.cx.replica.state().children();
         let ends = children.map(|child| (child.parameters.local, child.parameters.remote));
         let mut hops: BTreeSet<_> =
             ends.filter_map(|(own, peer)| addresses.next_hop(own, peer)).collect();

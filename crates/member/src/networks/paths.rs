@@ -81,22 +81,22 @@ impl Paths {
 impl Member {
     /// Handles an ICMP "too big" message.
     pub(crate) fn on_packet_too_big(&mut self, now: Nanos, report: &TooNarrow) {
-        let own = self.config.addresses();
+        let own = self.cx.config.addresses();
         let ours = own.is_some_and(|own| own.commons().any(|common| common == report.source));
-        if !ours || !self.speaks(now) || !self.is_of_peer(report) {
+        if !ours || !self.cx.speaks(now) || !self.is_of_peer(report) {
             return;
         }
         let (peer, mtu) = (report.destination, report.mtu);
         if self.networks.paths.narrow(now, peer, mtu) {
             self.tables.touch();
-            self.event(MemberEvent::PathNarrow { peer, mtu });
+            self.cx.out.event(MemberEvent::PathNarrow { peer, mtu });
         }
     }
 
     /// Returns whether the quoted packet can be ours: its destination has an IKE SA, and its SPI,
     /// if any, belongs to one of that peer's Child SAs.
     fn is_of_peer(&self, report: &TooNarrow) -> bool {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let has_sa = |ike: IkeSpi| {
             let mut children = state
                 .children_of(holdfast_cluster::IkeSpi(ike.0))

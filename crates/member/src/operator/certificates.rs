@@ -19,7 +19,7 @@ const RENEW_CRL: &str = "put the CA's current CRL into its [[ca]] section and ru
 impl Member {
     pub(super) fn certificate_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
         let now = self.ike.unix_s(now);
-        let Some(Traffic { ike, .. }) = &self.config.traffic else { return };
+        let Some(Traffic { ike, .. }) = &self.cx.config.traffic else { return };
         for credential in &ike.credentials {
             let (_, end) = credential.validity();
             if let Some(left) = ending(now, end) {

@@ -96,7 +96,7 @@ pub(super) struct Explaining {
 
 impl Member {
     pub(crate) fn explain(&mut self, now: Nanos, operator: u64, name: FlowName, length: usize) {
-        if !self.is_owner() {
+        if !self.cx.is_owner() {
             return self.refuse_not_owner(operator);
         }
         if self.operations.explaining.len() >= limits::OPERATOR_PENDING_MAX {
@@ -104,7 +104,7 @@ impl Member {
                 ("too many `holdfast explain` requests are in progress", "try again in a moment");
             return self.refuse(operator, RefusedKind::Degraded, message, next_action);
         }
-        let Some(addresses) = self.config.addresses() else {
+        let Some(addresses) = self.cx.config.addresses() else {
             return self.refuse_not_owner(operator);
         };
         let service = match (name.source.0, addresses.v6) {
@@ -125,10 +125,10 @@ impl Member {
             return self.refuse(operator, RefusedKind::Usage, message, next_action);
         };
         let sa = self.tables.policy(&flow.reversed());
-        let workers = sa.map(|sa| self.tables.workers_of(self.replica.state(), sa));
+        let workers = sa.map(|sa| self.tables.workers_of(self.cx.replica.state(), sa));
         let workers = workers.unwrap_or_else(|| vec![0]);
         for worker in &workers {
-            self.command(*worker, WorkerCommand::explain(operator, flow));
+            self.cx.out.command(*worker, WorkerCommand::explain(operator, flow));
         }
         let until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
         let answer = None;
@@ -160,12 +160,12 @@ impl Member {
         let Explaining { operator, answer, flow, ports_known, length, .. } = asked.swap_remove(at);
         let Some((worker, explanation)) = answer else { return };
         let readiness = self.readiness();
-        let record = explanation.sa.and_then(|sa| self.replica.state().child(sa.spi));
+        let record = explanation.sa.and_then(|sa| self.cx.replica.state().child(sa.spi));
         let child = record.map(|child| self.child_reply(child, &readiness));
         let targets = self.target_replies(now);
         let find = |id: u64| targets.iter().find(|target| target.id == TargetId(id)).cloned();
         let had = explanation.known.map(|flow| flow.target);
-        let all_serving = || self.tables.target_if_all_served(&self.config, &flow);
+        let all_serving = || self.tables.target_if_all_served(&self.cx.config, &flow);
         let has_target = ports_known && explanation.via.is_none();
         let passed_over = if has_target { had.or_else(all_serving) } else { None };
         let target = explanation.target.filter(|_| ports_known).and_then(find);
@@ -175,7 +175,7 @@ impl Member {
             length,
             worker,
             child,
-            local: target.as_ref().is_some_and(|target| target.member == Some(self.config.id)),
+            local: target.as_ref().is_some_and(|target| target.member == Some(self.cx.config.id)),
             target,
             passed_over: passed_over.filter(|id| explanation.target != Some(*id)).and_then(find),
             explanation,

@@ -41,7 +41,7 @@ pub(super) struct FlowPage {
 
 impl Member {
     pub(crate) fn list_flows(&mut self, now: Nanos, operator: u64, query: FlowQuery) {
-        if !self.is_owner() {
+        if !self.cx.is_owner() {
             return self.refuse_not_owner(operator);
         }
         if self.operations.flow_pages.len() >= limits::FLOW_LISTS_MAX {
@@ -58,13 +58,13 @@ impl Member {
         let FlowQuery { worker, place, limit, .. } = page.rest;
         let listed = page.reply.flows.len();
         let is_full = listed >= limits::FLOW_LIST_MAX && listed < limit;
-        if is_full || worker >= self.config.workers() {
+        if is_full || worker >= self.cx.config.workers() {
             return self.finish_flow_page(page);
         }
         page.until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
         let question = page.operator;
         self.operations.flow_pages.push(page);
-        self.command(worker, WorkerCommand::list_flows(question, place));
+        self.cx.out.command(worker, WorkerCommand::list_flows(question, place));
     }
 
     /// Handles part of a worker's flow table. `next` is the position of the next part.
@@ -92,18 +92,18 @@ impl Member {
     }
 
     fn flow_reply(&self, worker: u32, flow: &FlowInfo) -> FlowReply {
-        let target = self.config.targets().iter().find(|target| target.id.0 == flow.target);
+        let target = self.cx.config.targets().iter().find(|target| target.id.0 == flow.target);
         FlowReply {
             worker,
             target: target.map(|target| target.name.clone()).unwrap_or_default(),
-            local: target.is_some_and(|target| target.member == Some(self.config.id)),
+            local: target.is_some_and(|target| target.member == Some(self.cx.config.id)),
             flow: *flow,
         }
     }
 
     fn finish_flow_page(&mut self, page: FlowPage) {
         let FlowPage { operator, mut rest, mut reply, beyond, .. } = page;
-        let is_last = rest.worker >= self.config.workers();
+        let is_last = rest.worker >= self.cx.config.workers();
         rest.limit = rest.limit.saturating_sub(reply.flows.len());
         rest.listed = rest.listed.saturating_add(reply.flows.len());
         reply.truncated = beyond > 0 || !is_last;

@@ -69,7 +69,7 @@ impl Member {
     }
 
     pub(crate) fn reply(&mut self, id: u64, reply: OperatorReply) {
-        self.output(Output::Operator { id, reply });
+        self.cx.out.push(Output::Operator { id, reply });
     }
 
     pub(crate) fn refuse(&mut self, id: u64, kind: RefusedKind, message: &str, next_action: &str) {
@@ -78,7 +78,7 @@ impl Member {
     }
 
     pub(crate) fn refuse_not_owner(&mut self, id: u64) {
-        let owner = self.replica.leader();
+        let owner = self.cx.replica.leader();
         let next_action = match owner {
             Some(owner) => format!("run the command on member {owner}"),
             None => {
@@ -108,22 +108,23 @@ impl Member {
         draining: bool,
         deadline_s: Option<u32>,
     ) {
-        let Some(target) = self.config.targets().iter().find(|target| target.name == name) else {
+        let Some(target) = self.cx.config.targets().iter().find(|target| target.name == name)
+        else {
             let names: Vec<&str> =
-                self.config.targets().iter().map(|target| target.name.as_str()).collect();
+                self.cx.config.targets().iter().map(|target| target.name.as_str()).collect();
             let next_action = format!("use one of: {}", names.join(", "));
             let message = format!("there is no target {name:?}");
             return self.refuse(operator, RefusedKind::Usage, &message, &next_action);
         };
         let target = target.id;
-        if !self.replica.is_leader() {
+        if !self.cx.replica.is_leader() {
             return self.refuse_not_owner(operator);
         }
-        if deadline_s.is_some() && self.level() < level::SAFE_OPERATIONS {
+        if deadline_s.is_some() && self.cx.level() < level::SAFE_OPERATIONS {
             let message = format!(
                 "a drain deadline needs feature level {}, and the cluster is at feature level {}",
                 level::SAFE_OPERATIONS,
-                self.level()
+                self.cx.level()
             );
             let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or drain without --deadline";
             return self.refuse(operator, RefusedKind::Degraded, &message, next_action);
@@ -131,7 +132,7 @@ impl Member {
         let command = deadline_s.map_or(Command::SetTarget { target, draining }, |in_s| {
             Command::DrainUntil { target, unix_s: self.ike.unix_s(now).saturating_add(in_s.into()) }
         });
-        let had_deadline = self.replica.state().drain_deadline(target).is_some();
+        let had_deadline = self.cx.replica.state().drain_deadline(target).is_some();
         let verb = match deadline_s {
             Some(in_s) => {
                 format!("is draining; its remaining flows move to other targets in {in_s} s")
@@ -141,7 +142,7 @@ impl Member {
             None => "is draining".to_owned(),
         };
         let busy = self.operations.changes.len() >= limits::OPERATOR_PENDING_MAX;
-        match self.replica.propose(now, &command) {
+        match self.cx.replica.propose(now, &command) {
             Ok(id) if !busy => {
                 self.operations.changes.push(Change {
                     operator,
@@ -196,10 +197,10 @@ impl Member {
     }
 
     fn operator_handover(&mut self, now: Nanos, operator: u64, to: Option<MemberId>) {
-        if !self.is_owner() {
+        if !self.cx.is_owner() {
             return self.refuse_not_owner(operator);
         }
-        if to == Some(self.config.id) {
+        if to == Some(self.cx.config.id) {
             return self.refuse(
                 operator,
                 RefusedKind::Usage,

@@ -150,11 +150,11 @@ impl Member {
         change: SaChange,
         selection: SaSelection,
     ) {
-        if !self.is_owner() {
+        if !self.cx.is_owner() {
             return self.refuse_not_owner(operator);
         }
         let has_room = self.operations.sa_orders.len() < limits::SA_ORDERS_MAX;
-        if !has_room || !self.speaks(now) || !self.ike_serves() || !self.ike_is_complete() {
+        if !has_room || !self.cx.speaks(now) || !self.ike_serves() || !self.ike_is_complete() {
             let message = "the owner is busy with a failover, a switchover or other requests to close or rekey SAs";
             let next_action = "try again in a moment; `holdfast status` shows the progress";
             return self.refuse(operator, RefusedKind::Degraded, message, next_action);
@@ -181,14 +181,14 @@ impl Member {
             let (ike_sas, child_sas) = order.found;
             if (ike_sas, child_sas) != (0, 0) {
                 let (change, left) = (order.change, order.exchanges.len());
-                self.event(MemberEvent::SasOrdered { change, ike_sas, child_sas, left });
+                self.cx.out.event(MemberEvent::SasOrdered { change, ike_sas, child_sas, left });
             }
         }
     }
 
     /// Advances one request. Returns false when the request is finished.
     fn advance_sa_order(&mut self, now: Nanos, order: &mut SaChangeRequest) -> bool {
-        if !self.is_owner() {
+        if !self.cx.is_owner() {
             if let Some(operator) = order.operator {
                 self.refuse_failed(
                     operator,

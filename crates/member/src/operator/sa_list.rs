@@ -66,18 +66,21 @@ impl Member {
     pub(crate) fn list_sas(&mut self, now: Nanos, operator: u64, query: SaQuery) {
         let reply = self.sa_list(query);
         let serves =
-            self.is_owner() && self.operations.counting.len() < limits::OPERATOR_PENDING_MAX;
+            self.cx.is_owner() && self.operations.counting.len() < limits::OPERATOR_PENDING_MAX;
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         for child in reply.child_sas.iter().filter(|_| serves) {
             let spi = child.inbound_spi;
-            by_worker.entry(spi.worker(self.config.spi_mask())).or_default().push(SaInfo::of(spi));
+            by_worker
+                .entry(spi.worker(self.cx.config.spi_mask()))
+                .or_default()
+                .push(SaInfo::of(spi));
         }
         let mut missing = 0;
         for (worker, sas) in by_worker {
             for sas in sas.chunks(limits::COUNTED_SAS_MAX) {
                 missing += 1;
                 let (question, sas) = (operator, sas.into());
-                self.command(worker, WorkerCommand::CountSas { question, sas });
+                self.cx.out.command(worker, WorkerCommand::CountSas { question, sas });
             }
         }
         if missing == 0 {
@@ -118,7 +121,7 @@ impl Member {
     }
 
     fn sa_list(&self, query: SaQuery) -> SaListReply {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let readiness = self.readiness();
         let (ike_sas, more_ike_sas) = first(self.known_ike_sas(query), query.page());
         let children = state.children_after(query.after_child);
@@ -139,10 +142,10 @@ impl Member {
     fn known_ike_sas(&self, query: SaQuery) -> impl Iterator<Item = IkeSaReply> {
         let readiness = self.readiness();
         let count = query.page().saturating_add(1);
-        let records = self.replica.state().ike_sas_after(query.after_ike).take(count);
+        let records = self.cx.replica.state().ike_sas_after(query.after_ike).take(count);
         let recorded = records.map(|(spi, record)| (spi, self.recorded(spi, record, &readiness)));
         let mut replies: BTreeMap<IkeSpi, IkeSaReply> = recorded.collect();
-        if self.is_owner() {
+        if self.cx.is_owner() {
             let after = query.after_ike.map(|spi| holdfast_ike::IkeSpi(spi.0));
             for sa in self.ike.sas_after(after).take(count) {
                 let spi = IkeSpi(sa.spi.0);
@@ -178,8 +181,8 @@ impl Member {
 
     /// Derives a peer's pool addresses from its Child SAs, for members on which IKE does not run.
     fn recorded_lease(&self, spi: IkeSpi, connection: &str) -> Vec<IpAddr> {
-        let state = self.replica.state();
-        let connection = self.config.connections().iter().find(|known| known.name == connection);
+        let state = self.cx.replica.state();
+        let connection = self.cx.config.connections().iter().find(|known| known.name == connection);
         if connection.is_none_or(|connection| connection.pool.is_none()) {
             return Vec::new();
         }

@@ -19,16 +19,16 @@ use std::collections::BTreeSet;
 
 impl Member {
     pub(crate) fn status(&self, now: Nanos) -> StatusReply {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let readiness = self.readiness();
-        let addresses = self.config.addresses();
+        let addresses = self.cx.config.addresses();
         StatusReply {
-            member: self.config.id,
+            member: self.cx.config.id,
             role: self.role(now),
-            lease_until: self.replica.lease_until(now).filter(|_| self.is_owner()),
-            common: self.address(Side::Outside),
+            lease_until: self.cx.replica.lease_until(now).filter(|_| self.cx.is_owner()),
+            common: self.cx.config.address(Side::Outside),
             further_commons: addresses.into_iter().flat_map(|own| own.commons().skip(1)).collect(),
-            inside: self.address(Side::Inside),
+            inside: self.cx.config.address(Side::Inside),
             outside_up: self.succession.is_port_up(Side::Outside),
             inside_up: self.succession.is_port_up(Side::Inside),
             problems: self.problems(now),
@@ -47,24 +47,24 @@ impl Member {
     }
 
     fn role(&self, now: Nanos) -> MemberRole {
-        if self.is_owner() {
+        if self.cx.is_owner() {
             return MemberRole::Owner;
         }
-        match self.replica.role() {
-            _ if self.ownership.claim().is_some() => MemberRole::Candidate,
+        match self.cx.replica.role() {
+            _ if self.cx.ownership.claim().is_some() => MemberRole::Candidate,
             _ if self.succession.is_quarantined(now) => MemberRole::Quarantined,
-            _ if self.config.is_witness() => MemberRole::Witness,
+            _ if self.cx.config.is_witness() => MemberRole::Witness,
             Role::Candidate | Role::Leader => MemberRole::Candidate,
             Role::Follower => MemberRole::Standby,
         }
     }
 
     pub(crate) fn cluster_status(&self, now: Nanos) -> ClusterStatusReply {
-        let status = self.replica.status();
-        let state = self.replica.state();
-        let members = self.replica.configuration().members().into_iter().map(|id| {
+        let status = self.cx.replica.status();
+        let state = self.cx.replica.state();
+        let members = self.cx.replica.configuration().members().into_iter().map(|id| {
             let progress = status.members.iter().find(|member| member.id == id);
-            let this = id == self.config.id;
+            let this = id == self.cx.config.id;
             let leads = status.leader == Some(id);
             MemberReply {
                 id,
@@ -73,11 +73,11 @@ impl Member {
                 // A follower hears only from its leader.
                 reachable: progress.map_or(this || leads, |member| member.active),
                 matched_index: progress.map(|member| member.matched),
-                witness: self.replica.is_witness(id),
+                witness: self.cx.replica.is_witness(id),
                 standing: self.standing(id),
                 address: state.membership().record(id).map(|record| record.address.clone()),
                 fitness: if this {
-                    (!self.config.is_witness()).then(|| self.own_fitness())
+                    (!self.cx.config.is_witness()).then(|| self.own_fitness())
                 } else {
                     self.succession.fitness_of(now, id)
                 },
@@ -87,26 +87,27 @@ impl Member {
                     self.succession.unready_sas_of(id)
                 },
                 told: self
+                    .cx
                     .replica
                     .advertised_version(id)
                     .map(|(release, level)| (release.to_owned(), level)),
-                round_trip_ns: self.round_trip_between_ns(now, self.config.id, id),
+                round_trip_ns: self.round_trip_between_ns(now, self.cx.config.id, id),
             }
         });
         ClusterStatusReply {
-            succession: self.config.succession.clone(),
-            member: self.config.id,
-            incarnation: self.config.incarnation,
+            succession: self.cx.config.succession.clone(),
+            member: self.cx.config.id,
+            incarnation: self.cx.config.incarnation,
             term: status.term,
             leader: status.leader,
             commit_index: status.commit,
             applied_index: status.applied,
             owner: state.owner(),
-            owner_since: self.ownership.since(),
+            owner_since: self.cx.ownership.since(),
             members: members.collect(),
             successors_ready: self.successors(now).map(|successors| successors.ready),
             level: state.membership().level(),
-            level_held_back: self.replica.level_held_back(),
+            level_held_back: self.cx.replica.level_held_back(),
             generation: state.membership().generation(),
             change: self.member_change(),
             retired: state.membership().retired().collect(),
@@ -116,7 +117,7 @@ impl Member {
     }
 
     fn standing(&self, id: MemberId) -> MemberStanding {
-        let configuration = self.replica.configuration();
+        let configuration = self.cx.replica.configuration();
         if configuration.voters.contains(&id) {
             MemberStanding::Voter
         } else if configuration.learners.contains(&id) {
@@ -152,13 +153,13 @@ impl Member {
             inbound_horizon: child.horizon,
             takeover: readiness.clone(),
             policy: self.policy(&parameters.connection),
-            continuity: self.is_owner().then(|| self.sas.continuity(parameters.inbound_spi)),
+            continuity: self.cx.is_owner().then(|| self.sas.continuity(parameters.inbound_spi)),
             traffic: None,
         }
     }
 
     pub(crate) fn target_replies(&self, now: Nanos) -> Vec<TargetReply> {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let reply = |target: &crate::TargetConfig| {
             let news = self.targets.news(now, target.id);
             let standing = self.targets.standing(target.id);
@@ -182,19 +183,23 @@ impl Member {
                 serves: news.and_then(|news| news.serves),
                 open: standing.follows
                     && (standing.healthy || self.tables.retention().fails_open()),
-                connections: if self.is_owner() { self.tables.connections(target.id) } else { 0 },
+                connections: if self.cx.is_owner() {
+                    self.tables.connections(target.id)
+                } else {
+                    0
+                },
             }
         };
-        self.config.targets().iter().map(reply).collect()
+        self.cx.config.targets().iter().map(reply).collect()
     }
 
     /// Returns whether a successor could adopt the committed records now. The other members must
     /// form a majority without this member.
     pub(crate) fn readiness(&self) -> TakeoverReadiness {
-        let status = self.replica.status();
-        let configuration = self.replica.configuration();
+        let status = self.cx.replica.status();
+        let configuration = self.cx.replica.configuration();
         let all = configuration.members().len();
-        if !self.replica.is_leader() {
+        if !self.cx.replica.is_leader() {
             let reason = match status.leader {
                 Some(leader) => {
                     format!(
@@ -205,12 +210,12 @@ impl Member {
             };
             return TakeoverReadiness { ready: status.leader.is_some(), reason };
         }
-        let others = status.members.iter().filter(|member| member.id != self.config.id);
+        let others = status.members.iter().filter(|member| member.id != self.cx.config.id);
         let active: BTreeSet<_> =
             others.filter(|member| member.active).map(|member| member.id).collect();
         let connected = active.len();
         let majority = configuration.reached(|id| active.contains(&id).then_some(())).is_some();
-        let full = active.iter().any(|id| !self.replica.is_witness(*id));
+        let full = active.iter().any(|id| !self.cx.replica.is_witness(*id));
         let ready = majority && full;
         let reason = if majority && !full {
             "SA state is replicated, but no failover is possible: only witnesses are connected, and a witness cannot take over"
@@ -248,8 +253,8 @@ impl Member {
                 "check whether another process uses the worker's CPU, then restart this member",
             );
         }
-        let own = self.config.id;
-        let configuration = self.replica.configuration();
+        let own = self.cx.config.id;
+        let configuration = self.cx.replica.configuration();
         if configuration.is_empty() {
             add(
                 "this member is waiting to join and has not heard from the cluster yet".to_owned(),
@@ -294,7 +299,7 @@ impl Member {
                 "fix the cluster-wide configuration, or fix this member's local file and restart the member",
             );
         }
-        let settings = self.replica.state().settings();
+        let settings = self.cx.replica.state().settings();
         if settings.on_trial_s() == Some(Occasion::UNTIL_CONFIRMED)
             && let Some(latest) = settings.revisions().next_back()
         {
@@ -325,31 +330,31 @@ impl Member {
         let distance = self.distance_advice(now);
         let or = |advice: &str| distance.clone().unwrap_or_else(|| String::from(advice));
         let connect = "check the management network: a majority of members must be connected";
-        let leads = self.replica.is_leader() && !self.replica.is_witness(self.config.id);
-        if self.is_owner() && !self.speaks(now) {
+        let leads = self.cx.replica.is_leader() && !self.cx.replica.is_witness(self.cx.config.id);
+        if self.cx.is_owner() && !self.cx.speaks(now) {
             add(
                 "the owner has no ownership lease and forwards no traffic".to_owned(),
                 &or(connect),
             );
-        } else if leads && self.replica.lease_until(now).is_none() {
+        } else if leads && self.cx.replica.lease_until(now).is_none() {
             add(
                 "this member is the leader but cannot get the ownership lease".to_owned(),
                 &or(connect),
             );
         }
-        if self.replica.leader().is_none() {
+        if self.cx.replica.leader().is_none() {
             add("the cluster has no leader".to_owned(), &or("start enough members for a majority"));
         }
-        if !self.replica.is_leader() {
+        if !self.cx.replica.is_leader() {
             return;
         }
-        let own = self.config.id;
-        let heirs = self.replica.configuration().voters.iter().copied();
+        let own = self.cx.config.id;
+        let heirs = self.cx.replica.configuration().voters.iter().copied();
         let heirs: Vec<_> =
-            heirs.filter(|id| *id != own && !self.replica.is_witness(*id)).collect();
+            heirs.filter(|id| *id != own && !self.cx.replica.is_witness(*id)).collect();
         // If a standby also has a high latency to this member, report only that standby, and not
         // the others that depend on it.
-        let limit_ns = self.config.timing.round_trip_ns_max();
+        let limit_ns = self.cx.config.timing.round_trip_ns_max();
         let is_far = |id: &MemberId| {
             self.round_trip_between_ns(now, own, *id).is_some_and(|ns| ns > limit_ns)
         };
@@ -400,7 +405,7 @@ impl Member {
 
     fn target_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
         // A member whose inside port has failed would blame the targets for its own fault.
-        if self.config.is_witness() || !self.succession.hears_neighbours(Side::Inside) {
+        if self.cx.config.is_witness() || !self.succession.hears_neighbours(Side::Inside) {
             return;
         }
         let targets = self.target_replies(now);

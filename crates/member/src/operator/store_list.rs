@@ -84,7 +84,7 @@ pub enum RecordReadiness {
 impl Member {
     /// Returns a page of the records, with the totals.
     pub(crate) fn store_list(&self, address: Option<Ipv4Addr>, query: SaQuery) -> OperatorReply {
-        let common = self.address(Side::Outside);
+        let common = self.cx.config.address(Side::Outside);
         if let Some(other) = address.filter(|address| *address != common) {
             return OperatorReply::Refused(RefusedReply {
                 kind: RefusedKind::Usage,
@@ -94,8 +94,8 @@ impl Member {
                 next_action: format!("omit --address, or use --address {common}"),
             });
         }
-        let state = self.replica.state();
-        let status = self.replica.status();
+        let state = self.cx.replica.state();
+        let status = self.cx.replica.status();
         let (ike_sas, more_ike_sas) = first(state.ike_sas_after(query.after_ike), query.page());
         let (children, more_children) =
             first(state.children_after(query.after_child), query.page());
@@ -107,12 +107,12 @@ impl Member {
         let records = ike_sas.chain(children.into_iter().map(|child| self.child_record(child)));
         OperatorReply::StoreList(Box::new(StoreListReply {
             common,
-            member: self.config.id,
+            member: self.cx.config.id,
             applied_index: state.applied(),
             commit_index: status.commit,
             follows: status.leader.is_some(),
             owner: state.owner(),
-            owner_since: self.ownership.since(),
+            owner_since: self.cx.ownership.since(),
             ike_sas: state.ike_sas().len(),
             child_sas: state.children().len(),
             inherited: state.inherited(),
@@ -143,7 +143,7 @@ impl Member {
         connection: &str,
         standing: &Standing,
     ) -> RecordReply {
-        let (readiness, reason, keep_ms) = match self.replica.state().readiness(standing) {
+        let (readiness, reason, keep_ms) = match self.cx.replica.state().readiness(standing) {
             Readiness::Ready => (RecordReadiness::Ready, String::new(), 0),
             Readiness::Inherited => (RecordReadiness::Inherited, String::new(), 0),
             Readiness::Held(hold) => {

@@ -42,25 +42,25 @@ impl Member {
     /// elected. A campaign while the owner is still heard is a switchover, not a failure.
     pub(crate) fn suspect_owner(&mut self, now: Nanos, role: Role) {
         match role {
-            Role::Follower => self.ownership.suspicion.given_up = None,
+            Role::Follower => self.cx.ownership.suspicion.given_up = None,
             Role::Candidate => {
-                let heard = self.replica.leader_heard();
-                let promise_ns = self.config.timing.promise_ns();
-                let died = heard.is_some_and(|(leader, _)| self.replica.has_died(now, leader));
-                if let (Some(owner), Some((leader, at))) = (self.replica.state().owner(), heard)
+                let heard = self.cx.replica.leader_heard();
+                let promise_ns = self.cx.config.timing.promise_ns();
+                let died = heard.is_some_and(|(leader, _)| self.cx.replica.has_died(now, leader));
+                if let (Some(owner), Some((leader, at))) = (self.cx.replica.state().owner(), heard)
                     && owner.member == leader
                     && (died || now.since(at) >= promise_ns)
-                    && self.ownership.suspicion.given_up.is_none()
+                    && self.cx.ownership.suspicion.given_up.is_none()
                 {
-                    self.ownership.suspicion.give_up(now, owner, (at, died));
+                    self.cx.ownership.suspicion.give_up(now, owner, (at, died));
                 }
             }
             Role::Leader => {
                 if let Some((owner, cause, detected_in_ms)) =
-                    self.ownership.suspicion.given_up.take()
+                    self.cx.ownership.suspicion.given_up.take()
                 {
                     self.succession.note_lost(now, owner.member);
-                    self.event(MemberEvent::OwnerFailed { owner, cause, detected_in_ms });
+                    self.cx.out.event(MemberEvent::OwnerFailed { owner, cause, detected_in_ms });
                 }
             }
         }

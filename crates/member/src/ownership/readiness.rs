@@ -34,16 +34,16 @@ impl Successors {
 impl Member {
     /// Returns the readiness of the standbys, or `None` if this member is not the leader.
     pub(crate) fn successors(&self, now: Nanos) -> Option<Successors> {
-        if !self.replica.is_leader() {
+        if !self.cx.replica.is_leader() {
             return None;
         }
         let mut successors = Successors::default();
-        for id in self.replica.configuration().members() {
-            if id == self.config.id || self.replica.is_witness(id) {
+        for id in self.cx.replica.configuration().members() {
+            if id == self.cx.config.id || self.cx.replica.is_witness(id) {
                 continue;
             }
             // After a failover, this member no longer counts towards the lease.
-            let too_far = || self.too_far_to_own(now, id, Some(self.config.id));
+            let too_far = || self.too_far_to_own(now, id, Some(self.cx.config.id));
             match self.unfit_reason(now, id).or_else(too_far) {
                 None => successors.ready = successors.ready.saturating_add(1),
                 Some(reason) => successors.missing.push(format!("member {id}: {reason}")),
@@ -54,17 +54,17 @@ impl Member {
 
     /// Logs when no standby is ready any more, and when one is ready again.
     pub(crate) fn review_readiness(&mut self, now: Nanos) {
-        if !self.is_owner() {
-            self.ownership.alone = false;
+        if !self.cx.is_owner() {
+            self.cx.ownership.alone = false;
             return;
         }
         let Some(successors) = self.successors(now) else { return };
-        if self.ownership.alone == successors.are_missing() {
+        if self.cx.ownership.alone == successors.are_missing() {
             return;
         }
-        self.ownership.alone = successors.are_missing();
-        let address = self.address(Side::Outside);
-        self.event(if self.ownership.alone {
+        self.cx.ownership.alone = successors.are_missing();
+        let address = self.cx.config.address(Side::Outside);
+        self.cx.out.event(if self.cx.ownership.alone {
             MemberEvent::NoSuccessor { address, missing: successors.missing.join("; ") }
         } else {
             MemberEvent::SuccessorReady { address, ready: successors.ready }
@@ -73,8 +73,8 @@ impl Member {
 
     /// Returns the status problem to show if no standby is ready.
     pub(crate) fn readiness_problem(&self, now: Nanos) -> Option<String> {
-        let successors = self.successors(now).filter(|_| self.is_owner())?;
-        let address = self.address(Side::Outside);
+        let successors = self.successors(now).filter(|_| self.cx.is_owner())?;
+        let address = self.cx.config.address(Side::Outside);
         successors.are_missing().then(|| {
             format!(
                 "no standby is ready to take over {address} ({})",

@@ -70,7 +70,7 @@ impl Member {
     pub(crate) fn on_session(&mut self, now: Nanos, news: SessionEvent) {
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         for spi in &news.children {
-            let worker = Spi::worker(*spi, self.config.spi_mask());
+            let worker = Spi::worker(*spi, self.cx.config.spi_mask());
             by_worker.entry(worker).or_default().push(SaInfo::of(*spi));
         }
         let waiting = Waiting { news, missing: by_worker.len(), counted: Traffic::default() };
@@ -87,7 +87,7 @@ impl Member {
             false => None,
         };
         for (worker, sas) in by_worker {
-            self.command(worker, WorkerCommand::CountSas { question, sas: sas.into() });
+            self.cx.out.command(worker, WorkerCommand::CountSas { question, sas: sas.into() });
         }
         if let Some((_, late)) = late {
             self.conclude_session(now, late);
@@ -147,6 +147,6 @@ impl Member {
                 IpAddr::V6(address) => accounting.address_v6 = Some(address),
             }
         }
-        self.output(Output::Account(Box::new(accounting)));
+        self.cx.out.push(Output::Account(Box::new(accounting)));
     }
 }

@@ -203,18 +203,18 @@ impl Member {
         }
         let mut left = limits::HOLDS_PER_ROUND;
         self.expire_holds(now, owner, &mut left);
-        if self.sas.carrying.batch.is_none() && now >= self.propose_retry {
+        if self.sas.carrying.batch.is_none() && now >= self.cx.propose_retry {
             self.hold_failed(now, owner, &mut left);
         }
         if left < limits::HOLDS_PER_ROUND {
             self.sas.carrying.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
         }
-        if self.sas.carrying.batch.is_some() || now < self.propose_retry {
+        if self.sas.carrying.batch.is_some() || now < self.cx.propose_retry {
             return;
         }
-        for (from, records) in self.sas.carrying.next_batch(owner, self.replica.state()) {
+        for (from, records) in self.sas.carrying.next_batch(owner, self.cx.replica.state()) {
             let command = carry_on(owner, from, &records);
-            match self.replica.propose(now, &command) {
+            match self.cx.replica.propose(now, &command) {
                 Ok(id) => {
                     self.sas.carrying.batch = Some(id);
                     self.sas.carrying.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
@@ -251,8 +251,8 @@ impl Member {
         record: RecordName,
         hold: Option<Hold>,
     ) -> bool {
-        let under = self.sas.carrying.pending_owner(record, owner, self.replica.state());
-        match self.replica.propose(now, &Command::Hold { owner, record, under, hold }) {
+        let under = self.sas.carrying.pending_owner(record, owner, self.cx.replica.state());
+        match self.cx.replica.propose(now, &Command::Hold { owner, record, under, hold }) {
             Ok(id) => {
                 self.sas.carrying.proposed(id, vec![record]);
                 true
@@ -266,11 +266,11 @@ impl Member {
 
     /// Handles expired holds: a pending record is marked as failed, and a failed record is deleted.
     fn expire_holds(&mut self, now: Nanos, owner: Owner, left: &mut usize) {
-        while now >= self.propose_retry
+        while now >= self.cx.propose_retry
             && *left > 0
             && let Some(record) = self.sas.carrying.next_expired(now)
         {
-            let state = self.replica.state();
+            let state = self.cx.replica.state();
             let Some(hold) = state.standing(record).and_then(|standing| standing.hold.as_deref())
             else {
                 continue;
@@ -297,8 +297,8 @@ impl Member {
             }
         };
         let mut changes = vec![change];
-        self.sas.carrying.set_expected_owners(&mut changes, owner, self.replica.state());
-        match self.replica.propose(now, &Command::Ike { owner, changes }) {
+        self.sas.carrying.set_expected_owners(&mut changes, owner, self.cx.replica.state());
+        match self.cx.replica.propose(now, &Command::Ike { owner, changes }) {
             Ok(id) => {
                 self.sas.carrying.proposed(id, vec![record]);
                 true
@@ -312,7 +312,7 @@ impl Member {
 
     /// Emits an event, once, when no record of an earlier ownership remains.
     fn note_store_current(&mut self, now: Nanos, owner: Owner) {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         if self.sas.carrying.begun.is_none() || !self.sas.loading.is_done() || state.inherited() > 0
         {
             return;
@@ -320,7 +320,7 @@ impl Member {
         let records = state.records();
         if let Some(begun) = self.sas.carrying.begun.take() {
             let after_ms = now.ms_since(begun);
-            self.event(MemberEvent::StoreCurrent { owner, records, after_ms });
+            self.cx.out.event(MemberEvent::StoreCurrent { owner, records, after_ms });
         }
     }
 }

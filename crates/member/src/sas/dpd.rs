@@ -44,15 +44,18 @@ impl InboundCounts {
 impl Member {
     /// Requests the Child SA counters of peers whose IKE SAs have been silent for long.
     pub(crate) fn query_inbound_counts(&mut self, silent: &[IkeSpi]) {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let mut of_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         for spi in silent.iter().flat_map(|ike| state.children_of(*ike)) {
-            of_worker.entry(spi.worker(self.config.spi_mask())).or_default().push(SaInfo::of(spi));
+            of_worker
+                .entry(spi.worker(self.cx.config.spi_mask()))
+                .or_default()
+                .push(SaInfo::of(spi));
         }
         for (worker, sas) in of_worker {
             for some in sas.chunks(limits::COUNTED_SAS_MAX) {
                 let command = WorkerCommand::CountSas { question: QUESTION, sas: some.into() };
-                self.command(worker, command);
+                self.cx.out.command(worker, command);
             }
         }
     }

@@ -20,7 +20,7 @@ impl Member {
 
     /// Returns a connection's configuration, if it is still configured.
     pub(crate) fn connection(&self, name: &str) -> Option<&Connection> {
-        self.config.connections().iter().find(|known| known.name == name)
+        self.cx.config.connections().iter().find(|known| known.name == name)
     }
 
     /// Starts the renewals that are due.
@@ -51,7 +51,7 @@ impl Member {
     /// Returns whether the subject's IKE SA is loaded, or no IKE SA remains to be loaded.
     fn ike_has(&self, subject: Subject) -> bool {
         let ike = match subject {
-            Subject::Child(spi) => self.replica.state().child(spi).map(|child| child.ike),
+            Subject::Child(spi) => self.cx.replica.state().child(spi).map(|child| child.ike),
             Subject::Ike(ike) => Some(ike),
         };
         self.ike_is_complete() || ike.is_some_and(|ike| self.ike.has(holdfast_ike::IkeSpi(ike.0)))
@@ -60,7 +60,7 @@ impl Member {
     fn begin_renewal(&mut self, now: Nanos, renewal: Renewal) {
         match (renewal.subject, renewal.policy) {
             (Subject::Child(spi), _) => {
-                self.event(MemberEvent::SaRenewing { spi, urgent: renewal.urgent });
+                self.cx.out.event(MemberEvent::SaRenewing { spi, urgent: renewal.urgent });
                 self.rekey(now, spi);
             }
             (Subject::Ike(ike), TakeoverPolicy::Reestablish) => self.reestablish(now, ike),
@@ -76,7 +76,7 @@ impl Member {
         match begun {
             Ok(()) => {
                 self.expect_jump(now, ike, delta);
-                self.event(MemberEvent::IkeSynchronising { ike, delta });
+                self.cx.out.event(MemberEvent::IkeSynchronising { ike, delta });
             }
             Err(_) => self.sas.renewals.fall_back(now, Subject::Ike(ike)),
         }
@@ -85,7 +85,7 @@ impl Member {
     /// Moves the horizons of Child SAs that have been silent since the takeover. Their position is
     /// unknown, so their next packet may be up to `delta` above the floor and must be accepted.
     fn expect_jump(&mut self, now: Nanos, ike: IkeSpi, delta: u64) {
-        let children: Vec<Spi> = self.replica.state().children_of(ike).collect();
+        let children: Vec<Spi> = self.cx.replica.state().children_of(ike).collect();
         for spi in children {
             if self.sas.renewals.heard(spi).is_none() {
                 let packets = u32::try_from(delta).unwrap_or(u32::MAX);
@@ -97,7 +97,7 @@ impl Member {
     /// Returns how far the peer must advance its sequence numbers for each Child SA to pass its
     /// floor.
     fn delta(&self, ike: IkeSpi) -> u64 {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let children = state.children_of(ike).filter_map(|spi| state.child(spi));
         let gap = |child: &ChildRecord| {
             let spi = child.parameters.inbound_spi;
@@ -121,11 +121,13 @@ impl Member {
             begun => begun,
         };
         match begun {
-            Ok(()) => self.event(MemberEvent::IkeReestablishing { ike }),
+            Ok(()) => self.cx.out.event(MemberEvent::IkeReestablishing { ike }),
             // The peer is replacing or closing the IKE SA.
             Err(IkeError::Busy) => self.sas.renewals.finished(Subject::Ike(ike)),
             Err(error) => {
-                self.event(MemberEvent::IkeNotReestablished { ike, reason: error.to_string() });
+                self.cx
+                    .out
+                    .event(MemberEvent::IkeNotReestablished { ike, reason: error.to_string() });
                 self.sas.renewals.failed(now, Subject::Ike(ike));
             }
         }
@@ -134,7 +136,7 @@ impl Member {
     /// Derives the parameters for initiating to a peer from its Child SA records. This is used when
     /// the IKE SA's record is unreadable.
     fn dial(&self, ike: IkeSpi) -> Option<Dial> {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let child = state.children_of(ike).find_map(|spi| state.child(spi))?;
         let parameters = &child.parameters;
         let (local_port, port) = match parameters.encapsulation {
@@ -143,7 +145,7 @@ impl Member {
         };
         Some(Dial {
             connection: parameters.connection.clone(),
-            local: self.config.further_common(parameters.local),
+            local: self.cx.config.further_common(parameters.local),
             local_port,
             peer: SocketAddr::new(parameters.remote, port),
             identity: None,
@@ -159,7 +161,7 @@ impl Member {
         while let Some(outcome) = self.ike.poll_outcome() {
             match outcome {
                 Outcome::AskServer { ike, peer, question } => {
-                    self.output(Output::AskServer { ike, peer, question });
+                    self.cx.out.push(Output::AskServer { ike, peer, question });
                 }
                 Outcome::LeftToPeer(spi) => {
                     self.sas.renewals.leave_to_peer(spi);
@@ -169,7 +171,7 @@ impl Member {
                 Outcome::NoCommonGroup(ike) => self.reestablish(now, IkeSpi(ike.0)),
                 Outcome::Silent(ike) => silent.push(IkeSpi(ike.0)),
                 Outcome::KeyRead { connection, reading } => {
-                    self.event(MemberEvent::KeyRead { connection, reading });
+                    self.cx.out.event(MemberEvent::KeyRead { connection, reading });
                 }
                 Outcome::ChildNotRekeyed(spi) => {
                     self.sas.renewals.failed(now, Subject::Child(spi));
@@ -187,7 +189,7 @@ impl Member {
                 Outcome::Reestablished { old, new } => {
                     let (old, new) = (IkeSpi(old.0), IkeSpi(new.0));
                     self.sas.renewals.finished(Subject::Ike(old));
-                    self.event(MemberEvent::IkeReestablished { old, new });
+                    self.cx.out.event(MemberEvent::IkeReestablished { old, new });
                 }
                 Outcome::Dialled { connection, ike } => self.on_dialled(now, connection, ike),
                 Outcome::NotDialled { connection, reason } => {
@@ -207,7 +209,7 @@ impl Member {
     /// Re-establishes the IKE SA if the peer repeatedly refuses to rekey a Child SA whose keys are
     /// retired, because that SA carries no traffic.
     fn replace_if_useless(&mut self, now: Nanos, spi: Spi) {
-        let spent = self.replica.state().child(spi).filter(|child| child.is_spent());
+        let spent = self.cx.replica.state().child(spi).filter(|child| child.is_spent());
         if let Some(ike) = spent.map(|child| child.ike)
             && self.sas.renewals.failures(Subject::Child(spi)) > 1
         {
@@ -218,7 +220,7 @@ impl Member {
     /// Deletes a Child SA whose peer refused every renewal and keeps sending in the ambiguous zone,
     /// so that the peer can create a new one.
     fn close_if_stranded(&mut self, now: Nanos, spi: Spi) {
-        if self.sas.renewals.is_stranded(spi) && self.speaks(now) && self.ike_serves() {
+        if self.sas.renewals.is_stranded(spi) && self.cx.speaks(now) && self.ike_serves() {
             // An error means that the SA is already closing or deleted.
             let _ = self.ike.expire_child(now, spi);
         }
@@ -227,7 +229,7 @@ impl Member {
     /// Handles a failure to re-establish an IKE SA. An unresponsive peer is retried later. A peer
     /// that refuses keeps its IKE SA, and its Child SAs are rekeyed.
     fn not_reestablished(&mut self, now: Nanos, ike: IkeSpi, reason: Refusal) {
-        self.event(MemberEvent::IkeNotReestablished {
+        self.cx.out.event(MemberEvent::IkeNotReestablished {
             ike,
             reason: reason.name().replace('_', " "),
         });
@@ -251,7 +253,7 @@ impl Member {
 
     pub(crate) fn rekey(&mut self, now: Nanos, spi: Spi) {
         // An SA whose IKE SA is not loaded yet keeps its scheduled renewal.
-        if !self.speaks(now) || !self.ike_serves() || !self.ike_has(Subject::Child(spi)) {
+        if !self.cx.speaks(now) || !self.ike_serves() || !self.ike_has(Subject::Child(spi)) {
             return;
         }
         // An error means that the SA is already being replaced or is deleted.

@@ -26,7 +26,7 @@ impl Member {
         now: Nanos,
         changes: Vec<StateChange>,
     ) -> Vec<StateChange> {
-        if self.level() < level::LARGE_GRANTS {
+        if self.cx.level() < level::LARGE_GRANTS {
             return changes;
         }
         let mut room = CHANGES_MAX.saturating_sub(changes.len());
@@ -53,7 +53,7 @@ impl Member {
         replaces: Option<Spi>,
     ) -> Option<StateChange> {
         let inbound_spi = parameters.inbound_spi;
-        if self.replica.state().child(inbound_spi).is_some() {
+        if self.cx.replica.state().child(inbound_spi).is_some() {
             return None;
         }
         let life = self.volume(&parameters.connection);
@@ -62,7 +62,7 @@ impl Member {
         let inbound = rate_pps.map_or(0, |rate_pps| {
             // In a steady flow the horizon lies up to two steps ahead, so a failover finds no
             // larger zone here.
-            let step = Step { rate_pps, doublings: 0, level: self.level() };
+            let step = Step { rate_pps, doublings: 0, level: self.cx.level() };
             let step = step.inbound(self.horizon_ahead_ms() * 3 / 2);
             let horizon = numbers::begin_horizon(0, parameters.esn);
             life.grant(
@@ -79,7 +79,7 @@ impl Member {
     /// Returns the SA that a new one replaces in a rekey that this side initiated. The change does
     /// not name it.
     fn rekeyed_by_us(&self, ike: IkeSpi, parameters: &ChildSaParameters) -> Option<Spi> {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         state.children_of(ike).find(|spi| {
             self.ike.is_closing_child(*spi)
                 && state

@@ -21,12 +21,13 @@ impl Member {
     /// workers hold frames for missing SAs. `seed` provides the jitter of the renewals.
     pub(crate) fn take_sas_over(&mut self, now: Nanos, seed: u64) {
         self.discard_sas();
-        self.command_all(|| WorkerCommand::Clear);
+        self.cx.out.command_all(|| WorkerCommand::Clear);
         self.sas.filling = true;
-        self.command_all(|| WorkerCommand::Fill { keep_ms: limits::LOAD_HOLD_MS });
+        self.cx.out.command_all(|| WorkerCommand::Fill { keep_ms: limits::LOAD_HOLD_MS });
         self.sas.renewals = Renewals::begin(seed);
-        self.sas.loading = Loading::everything(self.replica.state(), self.sas.activity.active(now));
-        self.sas.carrying = Adoption::takeover(now, self.replica.state());
+        self.sas.loading =
+            Loading::everything(self.cx.replica.state(), self.sas.activity.active(now));
+        self.sas.carrying = Adoption::takeover(now, self.cx.replica.state());
         self.sas.warming.end();
         self.load_slice(now);
     }
@@ -41,7 +42,7 @@ impl Member {
     pub(crate) fn serve_when_filled(&mut self) {
         if self.sas.filling && self.sas.loading.has_all_children() {
             self.sas.filling = false;
-            self.command_all(|| WorkerCommand::Serve);
+            self.cx.out.command_all(|| WorkerCommand::Serve);
         }
     }
 
@@ -51,12 +52,12 @@ impl Member {
             return;
         }
         if self.sas.loading.take(spi) {
-            if let Some(child) = self.replica.state().child(spi) {
+            if let Some(child) = self.cx.replica.state().child(spi) {
                 self.sas.loading.hurry(child.ike);
             }
             self.load_children(now, &[spi]);
-        } else if self.replica.state().child(spi).is_none() {
-            self.command(worker, WorkerCommand::NoSuchSa(spi));
+        } else if self.cx.replica.state().child(spi).is_none() {
+            self.cx.out.command(worker, WorkerCommand::NoSuchSa(spi));
         }
     }
 
@@ -68,7 +69,7 @@ impl Member {
         let slice = self.sas.loading.next_children();
         self.load_children(now, &slice);
         let slice = self.sas.loading.next_ike_sas();
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let exported = |behind: bool| {
             slice.iter().filter_map(move |spi| {
                 let record = state.ike_sa(*spi).filter(|record| record.behind == behind)?;
@@ -83,9 +84,9 @@ impl Member {
             if let IkeError::Restore(spi, _) = error {
                 unreadable.push((holdfast_cluster::IkeSpi(spi.0), reason.clone()));
             }
-            self.event(MemberEvent::IkeUnreadable { reason });
+            self.cx.out.event(MemberEvent::IkeUnreadable { reason });
         }
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         for ike in &slice {
             // While a peer is being searched for, its IKE SA's record is not updated, so it may
             // list Child SAs that have ended.
@@ -103,7 +104,7 @@ impl Member {
     fn load_children(&mut self, now: Nanos, slice: &[Spi]) {
         for spi in slice {
             // The SA may have been removed in the meantime.
-            if let Some(child) = self.replica.state().child(*spi).cloned() {
+            if let Some(child) = self.cx.replica.state().child(*spi).cloned() {
                 self.install(&child);
             }
         }
@@ -114,7 +115,7 @@ impl Member {
     /// Schedules the renewal of the SAs that were just loaded. This is done slice by slice because
     /// scheduling 100,000 at once would take longer than the lease.
     fn plan_renewals(&mut self, now: Nanos, loaded: &[Spi]) {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         for spi in loaded {
             let Some(child) = state.child(*spi) else { continue };
             // A floor of 0 means that no earlier owner left an ambiguous zone. A right edge above
@@ -142,10 +143,10 @@ impl Member {
     /// Installs a Child SA on its worker, with the sequence numbers that its record grants.
     pub(crate) fn install(&mut self, child: &ChildRecord) {
         let spi = child.parameters.inbound_spi;
-        let worker = spi.worker(self.config.spi_mask());
+        let worker = spi.worker(self.cx.config.spi_mask());
         let horizon = if mutated(Mutation::HorizonIgnored) { u64::MAX } else { child.horizon };
         self.sas.volumes.begin(child);
-        let pairs = self.replica.state().children().len();
+        let pairs = self.cx.replica.state().children().len();
         let (mut inbound, mut outbound) = self.sas.warming.take(child, horizon, pairs);
         outbound.set_reserve(child.outbound_reserve);
         if let Some(limits) = self.tables.limits(&child.parameters.connection) {
@@ -159,8 +160,8 @@ impl Member {
             let resumed = InboundSa::resume(&parameters, child.floor, &child.edge, horizon);
             *inbound = resumed;
         }
-        self.command(worker, WorkerCommand::InstallInbound(inbound));
-        self.command(worker, WorkerCommand::InstallOutbound { id: spi, sa: outbound });
+        self.cx.out.command(worker, WorkerCommand::InstallInbound(inbound));
+        self.cx.out.command(worker, WorkerCommand::InstallOutbound { id: spi, sa: outbound });
     }
 
     /// Discards all per-SA state.
@@ -173,22 +174,22 @@ impl Member {
         self.sas.accounts = Accounts::default();
         let renewals = std::mem::take(&mut self.sas.renewals);
         let all = (self.ike.clear(), loading, carrying, (grants, volumes), renewals);
-        self.output(Output::Discard(Discarded::new("a former ownership", all)));
+        self.cx.out.push(Output::Discard(Discarded::new("a former ownership", all)));
     }
 
     /// Stops waiting for SAs to load, so the workers drop the frames that they hold for them.
     pub(crate) fn stop_filling(&mut self, now: Nanos) {
         if std::mem::take(&mut self.sas.filling) {
-            self.command_all(|| WorkerCommand::Hold { until: now });
+            self.cx.out.command_all(|| WorkerCommand::Hold { until: now });
         }
     }
 
     /// Removes all SAs from the workers because this member is no longer the owner, and starts
     /// preparing them for the next takeover.
     pub(crate) fn give_sas_up(&mut self) {
-        self.command_all(|| WorkerCommand::Clear);
+        self.cx.out.command_all(|| WorkerCommand::Clear);
         self.sas.removals.clear();
         self.discard_sas();
-        self.sas.warming.begin(self.replica.state());
+        self.sas.warming.begin(self.cx.replica.state());
     }
 }

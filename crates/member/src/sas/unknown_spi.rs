@@ -82,7 +82,7 @@ impl Member {
         let Ok(spi) = Spi::new(spi) else { return };
         let able = self.may_begin_exchange(now) && self.ike_is_complete();
         // An SA that has a record is about to be installed or removed.
-        if !able || self.replica.state().child(spi).is_some() {
+        if !able || self.cx.replica.state().child(spi).is_some() {
             return;
         }
         // The SPI was offered: the peer's packets overtook its response, or the response was lost.
@@ -99,7 +99,11 @@ impl Member {
         }
         // This fails if the IKE SA is being closed, which the peer learns anyway.
         if self.ike.disown(now, ike, (spi, gone.is_some())).is_ok() {
-            self.event(MemberEvent::SpiDisowned { spi, peer: source, deleted: gone.is_some() });
+            self.cx.out.event(MemberEvent::SpiDisowned {
+                spi,
+                peer: source,
+                deleted: gone.is_some(),
+            });
         }
     }
 }

@@ -203,7 +203,7 @@ impl Member {
         (life, carried): (VolumeLifetime, Carried),
         packets: u32,
     ) -> Option<GrantItem> {
-        let told = life.bytes > 0 && self.level() >= level::BYTE_LIFETIMES;
+        let told = life.bytes > 0 && self.cx.level() >= level::BYTE_LIFETIMES;
         let bytes = if told { carried.bytes } else { 0 };
         (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
     }
@@ -219,14 +219,14 @@ impl Member {
             Wear::Worn => self.rekey(now, spi),
             Wear::Spent => {
                 self.tables.release(spi);
-                let may = self.speaks(now) && self.ike_serves();
+                let may = self.cx.speaks(now) && self.ike_serves();
                 // The rekey fails if the SA is already replaced, closing or deleted, and then
                 // nothing waits for it.
                 if may
                     && self.ike.rekey_child(now, spi).is_ok()
                     && self.sas.volumes.spent.insert(spi)
                 {
-                    self.event(MemberEvent::VolumeSpent { spi });
+                    self.cx.out.event(MemberEvent::VolumeSpent { spi });
                 }
             }
         }
@@ -235,7 +235,7 @@ impl Member {
     /// Deletes an SA at its hard limit after the peer refused to rekey it, so that the peer can
     /// create a new one.
     pub(crate) fn close_if_spent(&mut self, now: Nanos, spi: Spi) {
-        if self.sas.volumes.spent.contains(&spi) && self.speaks(now) && self.ike_serves() {
+        if self.sas.volumes.spent.contains(&spi) && self.cx.speaks(now) && self.ike_serves() {
             // An error means that the SA is already closing or deleted.
             let _ = self.ike.expire_child(now, spi);
         }

@@ -86,8 +86,8 @@ impl Member {
     pub(super) fn use_settings(&mut self, now: Nanos, generation: u64, shared: SharedConfig) {
         let untracked = self.untracked_changes(generation);
         let counts = |name: &str| untracked.contains(&format!("user.{name}"));
-        let level = self.level();
-        let Some(traffic) = &mut self.config.traffic else { return };
+        let level = self.cx.level();
+        let Some(traffic) = &mut self.cx.config.traffic else { return };
         let withdrawn = Withdrawn::between(&traffic.ike, &shared, counts);
         self.ike.set_connections(readable(&shared.connections, level));
         self.ike.set_credentials(shared.credentials.clone());
@@ -97,17 +97,17 @@ impl Member {
         traffic.ike.users = shared.users;
         traffic.tunnel = shared.tunnel;
         traffic.targets = shared.targets;
-        self.config.succession = shared.succession;
-        self.dialling.follow(now, self.config.connections());
-        self.networks.set_targets(now, self.config.targets());
-        self.targets.set_targets(now, self.config.targets());
-        self.tables.follow(&self.config, self.replica.state());
-        self.succession.follow(&self.config, shared.connection_digests);
+        self.cx.config.succession = shared.succession;
+        self.dialling.follow(now, self.cx.config.connections());
+        self.networks.set_targets(now, self.cx.config.targets());
+        self.targets.set_targets(now, self.cx.config.targets());
+        self.tables.follow(&self.cx.config, self.cx.replica.state());
+        self.succession.follow(&self.cx.config, shared.connection_digests);
         self.settings.used = generation;
         self.settings.unusable = None;
         self.settings.at_next_start = shared.at_next_start;
         self.settings.sweep.begin(withdrawn);
-        self.event(MemberEvent::SettingsUsed { generation });
+        self.cx.out.event(MemberEvent::SettingsUsed { generation });
     }
 
     /// Returns the settings that revisions up to `generation` changed without sparing users, where
@@ -116,7 +116,7 @@ impl Member {
     fn untracked_changes(&mut self, generation: u64) -> BTreeSet<String> {
         let later = self.settings.watched.split_off(&generation.saturating_add(1));
         let watched = std::mem::replace(&mut self.settings.watched, later);
-        let revisions = self.replica.state().settings().revisions();
+        let revisions = self.cx.replica.state().settings().revisions();
         let untracked = revisions.filter(|it| {
             watched.contains(&it.generation) && !it.occasion.is_tracked && !it.occasion.spares_users
         });
@@ -126,10 +126,10 @@ impl Member {
     /// Gives each new IKE SA among `changes` the revision under which its peer logs in. An IKE SA
     /// that a rekey made inherits the revision of its predecessor, which the same exchange records.
     pub(crate) fn note_logins(&self, changes: &mut [StateChange]) {
-        if self.level() < level::SAFE_OPERATIONS {
+        if self.cx.level() < level::SAFE_OPERATIONS {
             return;
         }
-        let records = self.replica.state();
+        let records = self.cx.replica.state();
         let known = changes.iter().filter_map(|change| {
             let StateChange::PutIkeSa { spi, .. } = change else { return None };
             let record =
@@ -152,9 +152,9 @@ impl Member {
     /// Checks an IKE SA that this owner has just recorded. A rekey, or a login in progress during a
     /// change, can give a revoked peer an SA with an SPI that the sweep has already passed.
     pub(crate) fn check_login(&mut self, spi: IkeSpi) {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let Some(record) = state.ike_sa(spi) else { return };
-        let mut connections = self.config.connections().iter();
+        let mut connections = self.cx.config.connections().iter();
         if is_withdrawn_user(state, record, &BTreeSet::new())
             && takes_passwords(connections.find(|it| it.name == *record.connection))
         {
@@ -168,7 +168,7 @@ impl Member {
 
     /// Closes a batch of the SAs that the configuration forbids, once IKE has loaded all SAs.
     pub(super) fn sweep(&mut self, now: Nanos) {
-        let is_owner = self.is_owner();
+        let is_owner = self.cx.is_owner();
         let sweep = &mut self.settings.sweep;
         if !sweep.has_work(is_owner) {
             sweep.due = None;
@@ -183,7 +183,7 @@ impl Member {
         }
         // A new owner that is still parsing the latest revision would end the SAs which that
         // revision admitted.
-        let is_behind = self.settings.used < self.replica.state().settings().generation();
+        let is_behind = self.settings.used < self.cx.replica.state().settings().generation();
         if is_owner && is_behind && self.settings.unusable.is_none() {
             return;
         }
@@ -208,7 +208,7 @@ impl Member {
     }
 
     fn continue_pass(&mut self, now: Nanos, is_owner: bool, mut budget: Budget) {
-        let (state, connections) = (self.replica.state(), self.config.connections());
+        let (state, connections) = (self.cx.replica.state(), self.cx.config.connections());
         let Sweep { pass: Some(pass), withdrawn, condemned, .. } = &mut self.settings.sweep else {
             return;
         };

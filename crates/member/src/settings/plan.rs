@@ -114,7 +114,7 @@ impl Member {
             let refused = not_now("too many configuration changes are being previewed at once");
             return self.reply(operator, OperatorReply::Refused(refused));
         }
-        let settings = self.replica.state().settings();
+        let settings = self.cx.replica.state().settings();
         let kind = |edit: &SettingEdit| match (&edit.to, settings.in_force().get(&edit.name)) {
             (None, _) => EditKind::Removed,
             (Some(_), Some(_)) => EditKind::Changed,
@@ -127,7 +127,7 @@ impl Member {
         };
         plans.reading.insert(operator, (plan, spares_users));
         let (purpose, settings) = (ReadingPurpose::Plan { operator }, settings.after(edits));
-        self.output(Output::ReadSettings { purpose, settings });
+        self.cx.out.push(Output::ReadSettings { purpose, settings });
     }
 
     /// Begins to count SAs once the daemon has parsed the resulting configuration.
@@ -147,8 +147,8 @@ impl Member {
             }
         };
         let between = |ike| Withdrawn::between(ike, &shared, |_| !spares_users);
-        let withdrawn = self.config.traffic.as_ref().map(|traffic| between(&traffic.ike));
-        let format = record_format(self.level());
+        let withdrawn = self.cx.config.traffic.as_ref().map(|traffic| between(&traffic.ike));
+        let format = record_format(self.cx.level());
         self.settings.plans.counting.push_back(Count {
             operator,
             plan: SettingsPlan { at_next_start: shared.at_next_start, ..plan },
@@ -167,7 +167,7 @@ impl Member {
             return;
         }
         plans.due = now.plus_ms(limits::SWEEP_PAUSE_MS);
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         if plans.counting.front_mut().is_some_and(|count| count.advance(state))
             && let Some(Count { operator, plan, .. }) = plans.counting.pop_front()
         {

@@ -86,8 +86,8 @@ impl Orders {
 impl Member {
     /// Returns the replicated configuration.
     pub(crate) fn settings_reply(&self) -> SettingsReply {
-        let settings = self.replica.state().settings();
-        let of_file = (settings.generation() == 0).then(|| self.config.file_settings.clone());
+        let settings = self.cx.replica.state().settings();
+        let of_file = (settings.generation() == 0).then(|| self.cx.config.file_settings.clone());
         SettingsReply {
             settings: std::sync::Arc::clone(settings),
             used: self.settings.used(),
@@ -98,7 +98,7 @@ impl Member {
     }
 
     pub(crate) fn change_settings(&mut self, now: Nanos, operator: u64, wish: SettingsRequest) {
-        let settings = std::sync::Arc::clone(self.replica.state().settings());
+        let settings = std::sync::Arc::clone(self.cx.replica.state().settings());
         if let Err(refused) = self.settings_can_change(&wish.change) {
             return self.reply(operator, OperatorReply::Refused(refused));
         }
@@ -133,7 +133,7 @@ impl Member {
             let done = DoneReply { operation: generation, text };
             return self.reply(operator, OperatorReply::Done(done));
         }
-        let remark = effect_on_trial(&settings, &wish, self.level()).unwrap_or_default();
+        let remark = effect_on_trial(&settings, &wish, self.cx.level()).unwrap_or_default();
         let occasion = Occasion {
             note: wish.note,
             unix_s: self.unix_s(now),
@@ -148,7 +148,7 @@ impl Member {
 
     /// Confirms the latest revision, so that it is not rolled back.
     pub(crate) fn confirm_settings(&mut self, now: Nanos, operator: u64) {
-        let settings = self.replica.state().settings();
+        let settings = self.cx.replica.state().settings();
         if settings.on_trial_s().is_none() {
             let message =
                 format!("revision {} is not waiting for confirmation", settings.generation());
@@ -166,19 +166,19 @@ impl Member {
             message: message.to_owned(),
             next_action: next_action.to_owned(),
         };
-        if self.config.is_witness() {
+        if self.cx.config.is_witness() {
             return Err(refused(
                 "a witness does not use the cluster-wide configuration",
                 "run the command on a member that is not a witness",
             ));
         }
-        if self.level() < level::SETTINGS {
+        if self.cx.level() < level::SETTINGS {
             return Err(refused(
                 "the cluster-wide configuration is not available yet: a member runs an older release or has never connected",
                 "upgrade and start every member; `holdfast cluster status` shows their releases",
             ));
         }
-        let is_first = self.replica.state().settings().generation() == 0;
+        let is_first = self.cx.replica.state().settings().generation() == 0;
         if is_first && !matches!(change, RequestedSettings::Whole(_)) {
             return Err(refused(
                 "there is no cluster-wide configuration yet: the members use their local files, which differ or have not been compared",
@@ -197,11 +197,11 @@ impl Member {
         command: SettingsCommand,
         remark: String,
     ) {
-        if self.is_owner() {
+        if self.cx.is_owner() {
             return self.carry_out_order(now, Requester::Operator(operator, remark), command);
         }
-        let owner = self.replica.state().owner();
-        let leader = owner.filter(|owner| self.replica.leader() == Some(owner.member));
+        let owner = self.cx.replica.state().owner();
+        let leader = owner.filter(|owner| self.cx.replica.leader() == Some(owner.member));
         let Some(owner) = leader else {
             let refused = not_now("the cluster has no owner at the moment");
             return self.reply(operator, OperatorReply::Refused(refused));
@@ -232,7 +232,7 @@ impl Member {
             } else {
                 MemberMessage::SettingsPart { number, place, part }
             };
-            self.tell(owner.member, &message);
+            self.cx.out.send(owner.member, &message);
         }
     }
 
@@ -326,7 +326,7 @@ impl Member {
                 next_action: Some(refused.next_action),
             },
         };
-        self.tell(to, &answer);
+        self.cx.out.send(to, &answer);
     }
 
     /// Handles the owner's answer to a forwarded request.
@@ -350,7 +350,7 @@ impl Member {
     /// Answers the operators whose change has been applied on this member, or whose request has
     /// timed out.
     pub(super) fn expire_orders(&mut self, now: Nanos) {
-        let known = self.replica.state().settings().generation();
+        let known = self.cx.replica.state().settings().generation();
         let orders = &mut self.settings.orders;
         orders.partial.retain(|_, partial| now < partial.until);
         let over = orders.waiting.extract_if(.., |_, waiting| {
@@ -370,7 +370,7 @@ impl Member {
 
     /// Returns the Unix time in seconds, extrapolated from the clock at startup.
     pub(crate) fn unix_s(&self, now: Nanos) -> u64 {
-        self.config.epoch_floor.saturating_add(now.ms_since(self.settings.started) / 1_000)
+        self.cx.config.epoch_floor.saturating_add(now.ms_since(self.settings.started) / 1_000)
     }
 }
 

@@ -308,7 +308,7 @@ impl Sheet {
 impl Member {
     /// Returns whether this member's `[addresses]` differ from the owner's.
     pub(crate) fn differs_from_owner(&self) -> bool {
-        let owner = self.replica.state().owner();
+        let owner = self.cx.replica.state().owner();
         owner.is_some_and(|owner| self.succession.agreement.addresses_differ(owner.member))
     }
 
@@ -316,8 +316,9 @@ impl Member {
     /// unless every member that could become the owner is reachable and has no different or
     /// additional entries.
     pub(crate) fn lacking_elsewhere(&self, now: Nanos) -> Option<Vec<String>> {
-        let others = self.replica.configuration().members().into_iter();
-        let others = others.filter(|id| *id != self.config.id && !self.replica.is_witness(*id));
+        let others = self.cx.replica.configuration().members().into_iter();
+        let others =
+            others.filter(|id| *id != self.cx.config.id && !self.cx.replica.is_witness(*id));
         let lacking = others.map(|id| {
             self.succession.fitness_of(now, id)?;
             self.succession.agreement.lacking(id)
@@ -328,7 +329,7 @@ impl Member {
 
     /// Returns the differences between the running members' configurations and this member's.
     pub(crate) fn configuration_problems(&self, now: Nanos) -> Vec<String> {
-        let members = self.replica.configuration().members().into_iter();
+        let members = self.cx.replica.configuration().members().into_iter();
         let heard = members.filter(|id| self.succession.fellows.round_trip_ns(now, *id).is_some());
         heard.flat_map(|id| self.succession.agreement.differences(id)).collect()
     }

@@ -98,7 +98,7 @@ impl Handover {
 impl Member {
     /// Returns two election timeouts, the longest that a commit and an election normally take.
     fn election_patience_ms(&self) -> u64 {
-        let timing = self.config.timing;
+        let timing = self.cx.config.timing;
         timing.tick_ms.saturating_mul(timing.election_ticks).saturating_mul(2)
     }
 
@@ -109,7 +109,7 @@ impl Member {
         cause: HandoverCause,
         operator: Option<u64>,
     ) {
-        self.event(MemberEvent::HandoverStarted { to, cause });
+        self.cx.out.event(MemberEvent::HandoverStarted { to, cause });
         self.succession.handover = Some(Handover {
             number: now.0,
             to,
@@ -129,7 +129,7 @@ impl Member {
         let unreadable = !self.all_can_read_a_settlement();
         if stalled
             || unreadable
-            || !self.speaks(now)
+            || !self.cx.speaks(now)
             || self.succession.fellows.stations(to).is_none()
         {
             self.transfer(now);
@@ -138,8 +138,8 @@ impl Member {
 
     /// Returns whether no member is known to run a release that cannot read settlement entries.
     fn all_can_read_a_settlement(&self) -> bool {
-        let members = self.replica.configuration().members();
-        let levels = members.into_iter().filter_map(|id| self.replica.advertised_version(id));
+        let members = self.cx.replica.configuration().members();
+        let levels = members.into_iter().filter_map(|id| self.cx.replica.advertised_version(id));
         levels.into_iter().all(|(_, told)| told >= level::SETTLEMENT)
     }
 
@@ -154,7 +154,7 @@ impl Member {
             {
                 self.raise_then_offer(now);
             }
-            Some(Phase::Raising { index }) if self.replica.state().applied() >= *index => {
+            Some(Phase::Raising { index }) if self.cx.replica.state().applied() >= *index => {
                 self.offer(now);
             }
             Some(Phase::Settling { last: None, .. }) => self.propose_settlement(now),
@@ -170,7 +170,7 @@ impl Member {
     /// would be ignored.
     fn abort_if_successor_removed(&mut self, now: Nanos) {
         let to = self.succession.handover.as_ref().map(|handover| handover.to);
-        if let Some(to) = to.filter(|to| !self.replica.configuration().contains(*to)) {
+        if let Some(to) = to.filter(|to| !self.cx.replica.configuration().contains(*to)) {
             self.resume(now, &format!("member {to} was removed from the cluster"));
         }
     }
@@ -193,14 +193,14 @@ impl Member {
     }
 
     fn transmit_as_received(&mut self, side: Side, frame: Box<[u8]>) {
-        self.command(0, WorkerCommand::Pass { side, frame });
+        self.cx.out.command(0, WorkerCommand::Pass { side, frame });
     }
 
     /// Moves the horizons of busy SAs so far ahead that the successor accepts what arrives until
     /// its own grants are committed. Returns the entry, if one was proposed.
     fn move_horizons_ahead(&mut self, now: Nanos) -> Option<ProposalId> {
-        let owner = self.ownership.owner()?;
-        let state = self.replica.state();
+        let owner = self.cx.ownership.owner()?;
+        let state = self.cx.replica.state();
         let more_ms = state.children().len() / limits::HANDOVER_CHILDREN_PER_MS;
         let ahead_ms = limits::HANDOVER_AHEAD_MS.saturating_add(more_ms as u64);
         let grants = self.horizon_shortfalls(now, ahead_ms);
@@ -208,7 +208,7 @@ impl Member {
             return None;
         }
         // Without the entry, more packets wait at the successor.
-        self.replica.propose(now, &Command::Grant { owner, grants }).ok()
+        self.cx.replica.propose(now, &Command::Grant { owner, grants }).ok()
     }
 
     /// Delays the offer until the raised horizons are committed. A worker that stops must drop the
@@ -226,32 +226,24 @@ impl Member {
         let Some(handover) = &mut self.succession.handover else { return };
         handover.enter(Phase::Offered, now.plus_ms(limits::HANDOVER_OFFER_MS));
         let (to, number) = (handover.to, handover.number);
-        self.tell(to, &MemberMessage::Offer { number });
-    }
-
-    pub(crate) fn tell(&mut self, to: MemberId, message: &MemberMessage) {
-        self.output(Output::SendMember {
-            to,
-            lane: message.lane(),
-            bytes: message.encode().into(),
-        });
+        self.cx.out.send(to, &MemberMessage::Offer { number });
     }
 
     /// Handles the owner's request that this member take over.
     pub(crate) fn on_offer(&mut self, now: Nanos, from: MemberId, number: u64) {
         let fitness = self.own_fitness();
-        let refusal = if self.replica.leader() != Some(from) {
+        let refusal = if self.cx.replica.leader() != Some(from) {
             Some(format!("it does not yet recognise member {from} as the leader"))
-        } else if self.ownership.claim().is_some() {
+        } else if self.cx.ownership.claim().is_some() {
             Some("it is already becoming the owner".to_owned())
         } else {
             (!fitness.is_able()).then(|| fitness.to_string())
         };
         if refusal.is_none() {
             let until = now.plus_ms(limits::LOAD_HOLD_MS);
-            self.command_all(|| WorkerCommand::Hold { until });
+            self.cx.out.command_all(|| WorkerCommand::Hold { until });
         }
-        self.tell(from, &MemberMessage::Answer { number, refusal });
+        self.cx.out.send(from, &MemberMessage::Answer { number, refusal });
     }
 
     /// Handles the successor's acceptance or refusal of the offer.
@@ -278,7 +270,7 @@ impl Member {
 
     /// Tells the workers to stop encrypting and decrypting, and to relay frames to the successor.
     fn suspend(&mut self, now: Nanos) {
-        let workers = 0..self.config.workers();
+        let workers = 0..self.cx.config.workers();
         let Some(handover) = &mut self.succession.handover else { return };
         let Some(to) = self.succession.fellows.stations(handover.to) else { return };
         let number = handover.number;
@@ -288,7 +280,7 @@ impl Member {
         self.succession.passing_on = Some(now);
         let punted = std::mem::take(&mut handover.punted);
         let until = now.plus_ms(limits::MOVING_MS);
-        self.command_all(|| WorkerCommand::Suspend { number, to, until });
+        self.cx.out.command_all(|| WorkerCommand::Suspend { number, to, until });
         for (side, frame) in punted {
             self.transmit_as_received(side, frame);
         }
@@ -302,7 +294,7 @@ impl Member {
         sas: Vec<StoppedSa>,
         last: bool,
     ) {
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         let handover =
             self.succession.handover.as_mut().filter(|handover| handover.number == number);
         // A report from an earlier, aborted switchover is out of date.
@@ -337,13 +329,13 @@ impl Member {
         if let Some(handover) = &mut self.succession.handover {
             handover.enter(Phase::Settling { waiting, last: None }, until);
         }
-        self.propose_retry = Nanos::ZERO;
+        self.cx.propose_retry = Nanos::ZERO;
         self.propose_settlement(now);
     }
 
     fn propose_settlement(&mut self, now: Nanos) {
-        let Some(owner) = self.ownership.owner() else { return };
-        if now < self.propose_retry {
+        let Some(owner) = self.cx.ownership.owner() else { return };
+        if now < self.cx.propose_retry {
             return;
         }
         let Some(Handover { phase: Phase::Settling { waiting, last: proposed }, .. }) =
@@ -354,11 +346,11 @@ impl Member {
         while let Some(items) = waiting.front() {
             let last = waiting.len() == 1;
             let command = Command::Settle { owner, items: items.clone(), last };
-            match self.replica.propose(now, &command) {
+            match self.cx.replica.propose(now, &command) {
                 Ok(id) if last => *proposed = Some(id),
                 Ok(_) => {}
                 Err(_) => {
-                    self.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
+                    self.cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
                     return;
                 }
             }
@@ -376,7 +368,7 @@ impl Member {
     /// owner knows them.
     pub(crate) fn on_settled(&mut self, now: Nanos, settlement: Settlement) {
         if settlement != Settlement::Complete {
-            self.event(MemberEvent::SettlementVoid);
+            self.cx.out.event(MemberEvent::SettlementVoid);
         }
         if self.succession.is_settling() {
             self.transfer(now);
@@ -389,7 +381,7 @@ impl Member {
         let settling = handover.is_settling();
         handover.enter(Phase::Transferring, until);
         let to = handover.to;
-        match self.replica.transfer_to(now, to) {
+        match self.cx.replica.transfer_to(now, to) {
             // Frames that arrive here after the successor has taken over are relayed to it, even by
             // workers that were not told to stop.
             Ok(()) => self.succession.passing_on = self.succession.passing_on.or(Some(now)),
@@ -423,7 +415,7 @@ impl Member {
                 now,
                 "the owner's last ESP sequence numbers were not replicated to the standbys in time",
             ),
-            Phase::Transferring if self.replica.is_leader() => {
+            Phase::Transferring if self.cx.replica.is_leader() => {
                 self.take_back(now, "the chosen standby was not elected leader in time");
             }
             Phase::Transferring => {
@@ -441,7 +433,7 @@ impl Member {
     /// Aborts the switchover and continues the same ownership. Nothing has been settled yet.
     fn resume(&mut self, now: Nanos, why: &str) {
         if !self.sas.are_filling() {
-            self.command_all(|| WorkerCommand::Serve);
+            self.cx.out.command_all(|| WorkerCommand::Serve);
         }
         self.fail_handover(now, why);
     }
@@ -466,16 +458,16 @@ impl Member {
     /// numbers may be settled.
     fn take_back(&mut self, now: Nanos, why: &str) {
         self.fail_handover(now, why);
-        self.replica.renew_leadership(now);
+        self.cx.replica.renew_leadership(now);
     }
 
     /// Completes or fails the switchover, depending on whether the new owner is the chosen
     /// successor.
     pub(crate) fn handover_owner_changed(&mut self, now: Nanos, owner: Owner) {
         self.relay_late_frames(now, owner);
-        let workers = 0..self.config.workers();
+        let workers = 0..self.cx.config.workers();
         let Some(handover) = &mut self.succession.handover else { return };
-        if owner.member == self.config.id {
+        if owner.member == self.cx.config.id {
             let text = "the chosen standby did not become the owner; this member remains the owner";
             return self.fail_handover(now, text);
         }
@@ -491,12 +483,13 @@ impl Member {
         for (side, frame) in punted {
             self.transmit_as_received(side, frame);
         }
-        self.command_all(|| WorkerCommand::CountForwarded);
+        self.cx.out.command_all(|| WorkerCommand::CountForwarded);
     }
 
     /// Makes the workers relay late frames to the new owner for a limited time.
     fn relay_late_frames(&mut self, now: Nanos, owner: Owner) {
-        let Some(suspended) = self.succession.passing_on.filter(|_| owner.member != self.config.id)
+        let Some(suspended) =
+            self.succession.passing_on.filter(|_| owner.member != self.cx.config.id)
         else {
             return;
         };
@@ -507,9 +500,9 @@ impl Member {
         match self.succession.fellows.stations(owner.member) {
             Some(to) => {
                 let until = now.plus_ms(limits::MOVING_MS);
-                self.command_all(|| WorkerCommand::Forward { to, until });
+                self.cx.out.command_all(|| WorkerCommand::Forward { to, until });
             }
-            None => self.command_all(|| WorkerCommand::Serve),
+            None => self.cx.out.command_all(|| WorkerCommand::Serve),
         }
     }
 
@@ -534,7 +527,7 @@ impl Member {
         let moved = handover.moved.unwrap_or(handover.began);
         let took_us = moved.since(handover.began) / 1_000;
         let passed_on_us = handover.suspended.map_or(0, |suspended| moved.since(suspended) / 1_000);
-        self.event(MemberEvent::HandoverDone { owner, took_us, passed_on_us, frames });
+        self.cx.out.event(MemberEvent::HandoverDone { owner, took_us, passed_on_us, frames });
         if let Some(operator) = handover.operator {
             let done = crate::operator::DoneReply {
                 operation: owner.epoch.0,
@@ -546,7 +539,7 @@ impl Member {
                     passed_on_us.div_ceil(1_000),
                 ),
             };
-            self.output(Output::Operator {
+            self.cx.out.push(Output::Operator {
                 id: operator,
                 reply: crate::operator::OperatorReply::Done(done),
             });
@@ -559,7 +552,7 @@ impl Member {
         let Some(handover) = self.succession.handover.take() else { return };
         self.succession.failed_successor = Some(handover.to);
         self.succession.failed_handovers = self.succession.failed_handovers.saturating_add(1);
-        self.event(MemberEvent::HandoverFailed { to: handover.to, reason: why.to_owned() });
+        self.cx.out.event(MemberEvent::HandoverFailed { to: handover.to, reason: why.to_owned() });
         if let Some(operator) = handover.operator {
             self.refuse_failed(operator, why);
         }

@@ -282,7 +282,7 @@ impl Member {
             self.review_replication(now);
             self.review_checks(now);
         }
-        if !self.config.is_witness() {
+        if !self.cx.config.is_witness() {
             self.probe_when_due(now, is_regular);
         }
         self.update_faults(now);
@@ -294,7 +294,7 @@ impl Member {
         if resources.idle_disk_stalled && !self.succession.health.resources.idle_disk_stalled {
             // An entry shows whether the other members' disks do better. Only a leader can propose
             // one.
-            let _proposed = self.replica.propose(now, &Command::Noop);
+            let _proposed = self.cx.replica.propose(now, &Command::Noop);
         }
         self.succession.health.had_bgp |= resources.has_bgp;
         self.succession.health.resources = resources;
@@ -303,8 +303,8 @@ impl Member {
 
     /// Adds up the time in which this member led and had no lease.
     fn account_for_lease(&mut self, now: Nanos) {
-        let needs_lease = self.ownership.claim().is_some() && !self.succession.is_handing_over();
-        let covered = self.replica.lease_until(now).unwrap_or(now);
+        let needs_lease = self.cx.ownership.claim().is_some() && !self.succession.is_handing_over();
+        let covered = self.cx.replica.lease_until(now).unwrap_or(now);
         let leading = &mut self.succession.health.leading;
         let before =
             std::mem::replace(&mut leading.accounted_until, needs_lease.then_some(covered));
@@ -318,14 +318,14 @@ impl Member {
     }
 
     fn review_replication(&mut self, now: Nanos) {
-        let (own, status) = (self.config.id, self.replica.status());
-        let configuration = self.replica.configuration();
+        let (own, status) = (self.cx.config.id, self.cx.replica.status());
+        let configuration = self.cx.replica.configuration();
         let health = &mut self.succession.health;
         // A witness does not hear other witnesses; it repeats what the full members report.
-        if !self.config.is_witness() {
+        if !self.cx.config.is_witness() {
             health.losses.review(now, own, |member| configuration.contains(member));
         }
-        let (issued, done) = self.replica.write_progress();
+        let (issued, done) = self.cx.replica.write_progress();
         health.writes.review(issued, done);
         health.stepped_down =
             health.stepped_down.and_then(|(fault, left)| Some((fault, left.checked_sub(1)?)));
@@ -354,7 +354,11 @@ impl Member {
     /// Returns the targets that may get new connections. A drained target's health does not help a
     /// member to serve.
     fn undrained_targets(&self) -> impl Iterator<Item = &TargetConfig> {
-        self.config.targets().iter().filter(move |it| !self.replica.state().is_draining(it.id))
+        self.cx
+            .config
+            .targets()
+            .iter()
+            .filter(move |it| !self.cx.replica.state().is_draining(it.id))
     }
 
     /// Returns what this member's health checks say of each undrained target; `None` where there is
@@ -378,8 +382,8 @@ impl Member {
         // Serving without results is better than not serving. The wait then ends for good, or two
         // waiting members would keep yielding to each other.
         let is_needed = awaits
-            && self.replica.leader().is_some_and(|leader| {
-                leader == self.config.id
+            && self.cx.replica.leader().is_some_and(|leader| {
+                leader == self.cx.config.id
                     || (fellows.fitness(now, leader).is_some()
                         && !fellows.all_fitness(now).any(|(_, it)| it.is_fit()))
             });
@@ -419,7 +423,7 @@ impl Member {
             let present = faults.contains(fault);
             let found = &mut self.succession.health.found;
             let _before = if present { found.insert(fault, now) } else { found.remove(&fault) };
-            self.event(MemberEvent::HealthChanged { fault, present });
+            self.cx.out.event(MemberEvent::HealthChanged { fault, present });
         }
     }
 

@@ -55,7 +55,7 @@ impl Member {
         one: MemberId,
         other: MemberId,
     ) -> Option<u64> {
-        let own = self.config.id;
+        let own = self.cx.config.id;
         let measured = if one == own {
             self.succession.fellows.round_trip_ns(now, other)
         } else if other == own {
@@ -75,8 +75,8 @@ impl Member {
         owner: MemberId,
         without: Option<MemberId>,
     ) -> Option<String> {
-        let configuration = self.replica.configuration();
-        let limit_ns = self.config.timing.round_trip_ns_max();
+        let configuration = self.cx.replica.configuration();
+        let limit_ns = self.cx.config.timing.round_trip_ns_max();
         let far_ns = |id| {
             self.round_trip_between_ns(now, owner, id).filter(|ns| id != owner && *ns > limit_ns)
         };
@@ -94,9 +94,10 @@ impl Member {
 
     /// Returns advice for a member that gets no lease, if high latency is the cause.
     pub(crate) fn distance_advice(&self, now: Nanos) -> Option<String> {
-        let limit_ns = self.config.timing.round_trip_ns_max();
-        let voters = self.replica.configuration().voters.iter().copied();
-        let distance = |id| self.round_trip_between_ns(now, self.config.id, id).map(|ns| (ns, id));
+        let limit_ns = self.cx.config.timing.round_trip_ns_max();
+        let voters = self.cx.replica.configuration().voters.iter().copied();
+        let distance =
+            |id| self.round_trip_between_ns(now, self.cx.config.id, id).map(|ns| (ns, id));
         let (ns, id) = voters.filter_map(distance).filter(|(ns, _)| *ns > limit_ns).min()?;
         let (far, limit) = (milliseconds(ns), milliseconds(limit_ns));
         Some(format!(

@@ -54,7 +54,7 @@ impl Member {
     /// Finalizes a pending upgrade by raising the feature level. A rollback to the previous release
     /// is then impossible.
     pub(crate) fn finalize(&mut self, now: Nanos, operator: u64) {
-        if let Some(level) = self.replica.level_held_back() {
+        if let Some(level) = self.cx.replica.level_held_back() {
             let command = Command::Members(MemberCommand::RaiseLevel(level));
             return self.propose_for(
                 now,
@@ -63,8 +63,8 @@ impl Member {
                 format!("the cluster is now at feature level {level}"),
             );
         }
-        let level = self.level();
-        match self.replica.level_ready() {
+        let level = self.cx.level();
+        match self.cx.replica.level_ready() {
             Some(_) => self.refuse(
                 operator,
                 RefusedKind::Usage,
@@ -82,7 +82,7 @@ impl Member {
 
     /// Checks a membership change in advance for the errors with which the log would refuse it.
     fn refusal_of(&self, add: Option<MemberId>, remove: Option<MemberId>) -> Result<(), String> {
-        let membership = self.replica.state().membership();
+        let membership = self.cx.replica.state().membership();
         if membership.change().is_some() {
             return Err("another membership change is in progress".to_owned());
         }
@@ -91,20 +91,20 @@ impl Member {
                 "member ID {id} was used before; give the new member an unused ID"
             ));
         }
-        if let Some(id) = add.filter(|id| self.replica.configuration().contains(*id)) {
+        if let Some(id) = add.filter(|id| self.cx.replica.configuration().contains(*id)) {
             return Err(format!("member {id} is already in the cluster"));
         }
-        if let Some(id) = remove.filter(|id| !self.replica.configuration().contains(*id)) {
+        if let Some(id) = remove.filter(|id| !self.cx.replica.configuration().contains(*id)) {
             return Err(format!("there is no member {id}"));
         }
         Ok(())
     }
 
     fn propose_for(&mut self, now: Nanos, operator: u64, command: &Command, text: String) {
-        if !self.replica.is_leader() {
+        if !self.cx.replica.is_leader() {
             return self.refuse_not_owner(operator);
         }
-        match self.replica.propose(now, command) {
+        match self.cx.replica.propose(now, command) {
             Ok(id) => self.await_change(now, operator, id, text),
             Err(error @ ProposeError::Level { .. }) => self.refuse(
                 operator,
@@ -121,15 +121,15 @@ impl Member {
 
     /// Returns a description of the progress of the membership change, if there is one.
     pub(crate) fn member_change(&self) -> Option<String> {
-        let change = self.replica.state().membership().change()?;
-        let configuration = self.replica.configuration();
+        let change = self.cx.replica.state().membership().change()?;
+        let configuration = self.cx.replica.configuration();
         let what = match (change.add, change.remove) {
             (Some(add), Some(remove)) => format!("member {add} replaces member {remove}"),
             (Some(add), None) => format!("member {add} joins"),
             (None, Some(remove)) => format!("member {remove} leaves"),
             (None, None) => return None,
         };
-        let status = self.replica.status();
+        let status = self.cx.replica.status();
         let behind = change.add.and_then(|id| {
             let progress = status.members.iter().find(|member| member.id == id)?;
             Some((progress.active, status.last.saturating_sub(progress.matched)))
@@ -151,7 +151,7 @@ impl Member {
                 None => "the new member is catching up".to_owned(),
             },
             Some(_) => "the change is about to be replicated".to_owned(),
-            None if change.remove == Some(self.config.id) && self.replica.is_leader() => {
+            None if change.remove == Some(self.cx.config.id) && self.cx.replica.is_leader() => {
                 "waiting for a switchover to another member".to_owned()
             }
             None => "the change is about to be replicated".to_owned(),
@@ -165,7 +165,7 @@ impl Member {
         if self.succession.storage_failure.is_some() {
             return;
         }
-        self.event(MemberEvent::StorageFailed { reason: reason.clone() });
+        self.cx.out.event(MemberEvent::StorageFailed { reason: reason.clone() });
         self.succession.health.set_storage_failed();
         let until = now.plus_ms(limits::DISK_FAILURE_HANDOVER_MS);
         self.succession.storage_failure = Some(StorageFailure { reason, until });
@@ -174,7 +174,7 @@ impl Member {
     /// Halts a member with a failed disk once it is no longer the leader, or its time to hand over
     /// has run out.
     pub(crate) fn end_without_storage(&mut self, now: Nanos) {
-        let leads = self.replica.is_leader();
+        let leads = self.cx.replica.is_leader();
         let Some(failure) =
             self.succession.storage_failure.take_if(|failure| !leads || failure.until <= now)
         else {
@@ -182,6 +182,6 @@ impl Member {
         };
         self.relinquish(now, crate::event::LossCause::Leadership);
         let reason = format!("cannot write the replicated log to disk: {}", failure.reason);
-        self.output(Output::Halt { reason });
+        self.cx.out.push(Output::Halt { reason });
     }
 }

@@ -65,7 +65,8 @@ impl Member {
     /// unverified, then by the operator's preference. The member that the last handover failed with
     /// comes last, or it would be tried for ever.
     pub(super) fn candidates(&self, now: Nanos) -> Vec<MemberId> {
-        let mut others: Vec<_> = self.by_preference().filter(|id| *id != self.config.id).collect();
+        let mut others: Vec<_> =
+            self.by_preference().filter(|id| *id != self.cx.config.id).collect();
         others.sort_by_key(|id| {
             let fitness = self.succession.fitness_of(now, *id);
             let unverified = |side| !fitness.is_some_and(|it| it.is_verified(side));
@@ -82,7 +83,7 @@ impl Member {
     /// probes have shown a network to work for that standby and not for this one.
     pub(crate) fn is_less_verified(&self, now: Nanos, own: &Fitness) -> bool {
         let is_better = |(id, other): (MemberId, Fitness)| {
-            Some(id) != self.replica.leader()
+            Some(id) != self.cx.replica.leader()
                 && other.is_fit()
                 && other.covers(own)
                 && !own.covers(&other)
@@ -100,7 +101,7 @@ impl Member {
         fault: Fault,
         found: Nanos,
     ) -> bool {
-        let taken = self.ownership.since().unwrap_or(Nanos::ZERO);
+        let taken = self.cx.ownership.since().unwrap_or(Nanos::ZERO);
         let stay_ms =
             if fault.is_partial() { limits::STAY_DEGRADED_MS } else { limits::STAY_DEAD_MS };
         let had = self.succession.fellows.last_had(member, fault);
@@ -114,7 +115,7 @@ impl Member {
             _ => limits::FAULT_FOLLOWS_MS,
         };
         // The fault may have visited every other member since `member` had it.
-        let others = self.replica.configuration().members().len().saturating_sub(1);
+        let others = self.cx.replica.configuration().members().len().saturating_sub(1);
         let round_ms = follows_ms.saturating_mul(others.max(2) as u64);
         found >= taken
             && found.ms_since(taken) < follows_ms
@@ -131,7 +132,7 @@ impl Member {
             return;
         };
         let found = *self.succession.trouble_since.get_or_insert(now);
-        let (own, fellows) = (self.config.id, &self.succession.fellows);
+        let (own, fellows) = (self.cx.config.id, &self.succession.fellows);
         let stores = |id: MemberId| {
             let has_disk =
                 !fellows.fitness(now, id).is_some_and(|it| it.faults.contains(Fault::Disk));
@@ -146,21 +147,22 @@ impl Member {
             let is_near = |other| {
                 let round_trip_ns = fellows.told_round_trip_ns(now, *id, other);
                 other == *id
-                    || round_trip_ns.is_some_and(|ns| ns <= self.config.timing.round_trip_ns_max())
+                    || round_trip_ns
+                        .is_some_and(|ns| ns <= self.cx.config.timing.round_trip_ns_max())
             };
             let helps = |other| (stores(other) && is_near(other)).then_some(());
-            self.replica.configuration().is_voter(*id)
+            self.cx.replica.configuration().is_voter(*id)
                 && stores(*id)
                 && fellows.fitness(now, *id).is_some_and(|it| it.is_able())
-                && self.replica.configuration().reached(helps).is_some()
+                && self.cx.replica.configuration().reached(helps).is_some()
         };
-        if self.replica.configuration().members().iter().any(could_lead) {
-            self.event(MemberEvent::SteppedDown { fault });
+        if self.cx.replica.configuration().members().iter().any(could_lead) {
+            self.cx.out.event(MemberEvent::SteppedDown { fault });
             self.succession.trouble_since = None;
             self.succession.health.note_stepped_down(fault);
             self.update_faults(now);
             self.send_bulletins(now);
-            self.replica.step_down(now);
+            self.cx.replica.step_down(now);
             self.drain_replica(now);
         }
     }

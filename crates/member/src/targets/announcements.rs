@@ -454,12 +454,12 @@ impl Member {
         }
         match event {
             TargetEvent::Acknowledged { epoch } => {
-                let name = self.config.target_name(target);
-                self.event(MemberEvent::TargetAcknowledged { target, name, epoch });
+                let name = self.cx.config.target_name(target);
+                self.cx.out.event(MemberEvent::TargetAcknowledged { target, name, epoch });
             }
             TargetEvent::Refused { epoch, known } => {
-                let name = self.config.target_name(target);
-                self.event(MemberEvent::TargetRefused { target, name, epoch, known });
+                let name = self.cx.config.target_name(target);
+                self.cx.out.event(MemberEvent::TargetRefused { target, name, epoch, known });
             }
             // The agent's connection is the only sign of life from a target behind a router.
             TargetEvent::Joined | TargetEvent::Left => self.tables.touch(),
@@ -473,14 +473,14 @@ impl Member {
         if self.targets.notices.due().is_none_or(|due| now < due) {
             return;
         }
-        let speaks = self.speaks(now);
-        if let Some(owner) = self.ownership.owner() {
+        let speaks = self.cx.speaks(now);
+        if let Some(owner) = self.cx.ownership.owner() {
             for target in self.targets.notices.due_notices(now) {
                 // Without the lease this attempt is skipped, and the next retry is already
                 // scheduled.
                 if speaks {
                     let notice = Box::new(self.notice(owner, target));
-                    self.output(Output::NotifyTarget { target, notice });
+                    self.cx.out.push(Output::NotifyTarget { target, notice });
                 }
             }
         }
@@ -489,18 +489,19 @@ impl Member {
 
     fn notice(&self, owner: Owner, target: TargetId) -> OwnerAnnouncement {
         let marked = self
+            .cx
             .config
             .targets()
             .iter()
             .any(|config| config.id == target && config.delivery == Delivery::Marked);
-        let secret = self.replica.state().mark_secret().filter(|_| marked);
-        let services = self.config.addresses().into_iter().flat_map(Addresses::services);
+        let secret = self.cx.replica.state().mark_secret().filter(|_| marked);
+        let services = self.cx.config.addresses().into_iter().flat_map(Addresses::services);
         OwnerAnnouncement {
             owner,
-            common: self.address(Side::Outside),
+            common: self.cx.config.address(Side::Outside),
             services: services.collect(),
-            inside: self.address(Side::Inside),
-            inside_mac: self.voice(Side::Inside)[0],
+            inside: self.cx.config.address(Side::Inside),
+            inside_mac: self.cx.config.voice(Side::Inside)[0],
             key: secret.and_then(|secret| mark_key(secret, owner.epoch, target)),
         }
     }
@@ -509,8 +510,8 @@ impl Member {
         for Change { target, standing } in self.targets.notices.review(now) {
             let (open, quarters) = (standing.is_open(), standing.quarters);
             self.tables.touch();
-            let name = self.config.target_name(target);
-            self.event(MemberEvent::TargetStanding { target, name, open, quarters });
+            let name = self.cx.config.target_name(target);
+            self.cx.out.event(MemberEvent::TargetStanding { target, name, open, quarters });
         }
     }
 
@@ -518,23 +519,24 @@ impl Member {
     /// no key.
     pub(crate) fn on_mark_secret(&mut self, now: Nanos) {
         self.tables.touch();
-        if let Some(owner) = self.ownership.owner() {
+        if let Some(owner) = self.cx.ownership.owner() {
             self.targets.notices.begin(now, owner.epoch);
         }
     }
 
     fn wants_mark_secret(&self) -> bool {
         let marked = |target: &TargetConfig| target.delivery == Delivery::Marked;
-        let state = self.replica.state();
+        let state = self.cx.replica.state();
         // The digests that stand for keys in the shared configuration are keyed with this secret
         // too.
         let has_settings =
-            state.settings().generation() > 0 || !self.config.file_settings.is_empty();
-        state.mark_secret().is_none() && (has_settings || self.config.targets().iter().any(marked))
+            state.settings().generation() > 0 || !self.cx.config.file_settings.is_empty();
+        state.mark_secret().is_none()
+            && (has_settings || self.cx.config.targets().iter().any(marked))
     }
 
     pub(crate) fn mark_secret_due(&self) -> Option<Nanos> {
-        self.wants_mark_secret().then_some(self.targets.mark_secret.next.max(self.propose_retry))
+        self.wants_mark_secret().then_some(self.targets.mark_secret.next.max(self.cx.propose_retry))
     }
 
     pub(crate) fn propose_mark_secret(&mut self, now: Nanos, owner: Owner) {
@@ -543,7 +545,7 @@ impl Member {
         }
         let secret = self.targets.mark_secret.drawn.clone();
         // Wait before retrying, whether or not the proposal was accepted.
-        let _proposed = self.replica.propose(now, &Command::SetMarkSecret { owner, secret });
+        let _proposed = self.cx.replica.propose(now, &Command::SetMarkSecret { owner, secret });
         self.targets.mark_secret.next = now.plus_ms(limits::MARK_SECRET_RETRY_MS);
     }
 }

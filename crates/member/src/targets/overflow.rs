@@ -18,7 +18,7 @@ impl Member {
         overflows.last = Some(now);
         if now >= overflows.next_event {
             overflows.next_event = now.plus_ms(limits::FLOW_TABLE_EVENT_MS);
-            self.event(MemberEvent::FlowTableFull { worker });
+            self.cx.out.event(MemberEvent::FlowTableFull { worker });
         }
     }
 

@@ -179,7 +179,7 @@ impl Member {
     /// Scans for flows that deviate from the Maglev table. A scan runs soon after the table
     /// changes, and periodically because flows end.
     pub(crate) fn look_at_placements(&mut self, now: Nanos) {
-        let Some(owner) = self.ownership.owner() else { return };
+        let Some(owner) = self.cx.ownership.owner() else { return };
         let placements = &mut self.targets.placements;
         let retention = self.tables.retention().version();
         if !Arc::ptr_eq(&placements.table, self.tables.maglev())
@@ -229,7 +229,7 @@ impl Member {
         let Some(look) = &mut self.targets.placements.look else { return };
         (look.worker, look.until) = (worker, now.plus_ms(limits::FLOW_LIST_PATIENCE_MS));
         let question = look.question;
-        self.command(worker, WorkerCommand::list_flows(question, place));
+        self.cx.out.command(worker, WorkerCommand::list_flows(question, place));
     }
 
     /// Handles part of a worker's flow table. Returns false if it answers an operator's query
@@ -249,7 +249,7 @@ impl Member {
         };
         for flow in flows {
             look.unmet.remove(&flow.key);
-            if !stays_elsewhere((&self.tables, &self.config), &flow.key, flow.target) {
+            if !stays_elsewhere((&self.tables, &self.cx.config), &flow.key, flow.target) {
                 continue;
             }
             if !flow.is_brief {
@@ -260,7 +260,7 @@ impl Member {
         }
         match next {
             Some(place) => self.look_on(now, worker, place),
-            None if worker.saturating_add(1) < self.config.workers() => {
+            None if worker.saturating_add(1) < self.cx.config.workers() => {
                 self.look_on(now, worker.saturating_add(1), 0);
             }
             None => self.conclude_look(now),
@@ -270,12 +270,12 @@ impl Member {
 
     fn conclude_look(&mut self, now: Nanos) {
         let placements = &mut self.targets.placements;
-        let Some(mut look) = placements.look.take().filter(|_| self.ownership.owner().is_some())
+        let Some(mut look) = placements.look.take().filter(|_| self.cx.ownership.owner().is_some())
         else {
             return;
         };
         for (flow, target) in std::mem::take(&mut look.unmet) {
-            if stays_elsewhere((&self.tables, &self.config), &flow, target) {
+            if stays_elsewhere((&self.tables, &self.cx.config), &flow, target) {
                 look.take(flow, target);
             }
         }
@@ -291,7 +291,7 @@ impl Member {
         // Announce the new list to the other members immediately.
         self.succession.tell_now(now);
         if look.left_out > 0 {
-            self.event(MemberEvent::PlacementsLeftOut { connections: look.left_out });
+            self.cx.out.event(MemberEvent::PlacementsLeftOut { connections: look.left_out });
         }
     }
 
@@ -299,8 +299,9 @@ impl Member {
     /// `number`.
     pub(crate) fn on_list_number(&mut self, now: Nanos, from: MemberId, number: u64) {
         let is_wanted = number != 0 && number != self.targets.placements.number();
-        let from_owner = self.replica.leader() == Some(from) && self.ownership.claim().is_none();
-        if !is_wanted || !from_owner || self.config.is_witness() {
+        let from_owner =
+            self.cx.replica.leader() == Some(from) && self.cx.ownership.claim().is_none();
+        if !is_wanted || !from_owner || self.cx.config.is_witness() {
             return;
         }
         let coming = self.targets.placements.coming.take().filter(|coming| coming.number == number);
@@ -316,13 +317,13 @@ impl Member {
         let Some(coming) = &mut self.targets.placements.coming else { return };
         coming.asked = now;
         let request = ListRequest { number: coming.number, part: coming.part };
-        self.tell(owner, &MemberMessage::AskPlacements(request));
+        self.cx.out.send(owner, &MemberMessage::AskPlacements(request));
     }
 
     /// Answers another member's request for a part of the list.
     pub(crate) fn on_ask_placements(&mut self, from: MemberId, request: &ListRequest) {
         if let Some(part) = self.targets.placements.part(request) {
-            self.tell(from, &MemberMessage::Placements(part));
+            self.cx.out.send(from, &MemberMessage::Placements(part));
         }
     }
 
@@ -332,7 +333,7 @@ impl Member {
             (coming.number, coming.part) == (part.number, part.part)
                 && (coming.part as usize) < limits::PLACEMENTS_MAX / limits::PLACEMENTS_PER_PART
         };
-        if self.ownership.claim().is_some()
+        if self.cx.ownership.claim().is_some()
             || !self.targets.placements.coming.as_ref().is_some_and(expected)
         {
             return;
@@ -345,7 +346,7 @@ impl Member {
             self.targets.placements.coming = Some(coming);
             return self.ask_for_part(now, from);
         }
-        let table = self.tables.table_of(&self.config, &coming.weights);
+        let table = self.tables.table_of(&self.cx.config, &coming.weights);
         let placement = Arc::new(Placement::new(table, coming.elsewhere));
         self.targets.placements.list =
             List { number: coming.number, weights: coming.weights, placement };

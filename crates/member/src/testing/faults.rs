@@ -75,7 +75,7 @@ impl World {
     /// assumed not to jump.
     pub fn jump_clock(&mut self, id: MemberId, ms: u64) -> bool {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
-        let harmless = node.life() == RunState::Dead || node.member().is_owner();
+        let harmless = node.life() == RunState::Dead || node.member().cx.is_owner();
         if harmless {
             node.jump_clock(ms);
         }

@@ -333,7 +333,7 @@ impl Node {
     /// Returns whether the Raft replica holds the leader lease, from which an owner's workers get
     /// their lease.
     pub(crate) fn leads(&self, now: Nanos) -> bool {
-        let lease = self.member.replica.lease_until(self.clock.read(now));
+        let lease = self.member.cx.replica.lease_until(self.clock.read(now));
         self.life != RunState::Dead && lease.is_some()
     }
 
@@ -364,8 +364,8 @@ impl Node {
     /// Proposes changes to the records as the owner's IKE would. Returns `None` if the log does not
     /// take them.
     pub(crate) fn propose(&mut self, now: Nanos, changes: Vec<StateChange>) -> Option<()> {
-        let (local, owner) = (self.clock.read(now), self.member.ownership.owner()?);
-        self.member.replica.propose(local, &Command::Ike { owner, changes }).ok()?;
+        let (local, owner) = (self.clock.read(now), self.member.cx.ownership.owner()?);
+        self.member.cx.replica.propose(local, &Command::Ike { owner, changes }).ok()?;
         self.member_due = Some(local);
         Some(())
     }

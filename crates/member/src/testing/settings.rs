@@ -138,7 +138,9 @@ impl World {
     #[must_use]
     pub fn configured(&self) -> Vec<MemberId> {
         let owner = self.owner().and_then(|owner| self.node(owner));
-        let Some(replica) = owner.map(|owner| &owner.member().replica) else { return Vec::new() };
+        let Some(replica) = owner.map(|owner| &owner.member().cx.replica) else {
+            return Vec::new();
+        };
         let mut members = replica.configuration().members();
         members.retain(|id| {
             let runs = self.node(*id).is_some_and(|node| node.life() == RunState::Running);

@@ -15,7 +15,7 @@ fn limits_met(world: &mut World, spi: u64) -> [bool; 2] {
         })
     };
     let before = drops(world);
-    let common = world.node(owner(world)).unwrap().member().address(Side::Outside);
+    let common = world.node(owner(world)).unwrap().member().cx.config.address(Side::Outside);
     let message = [spi.to_be_bytes(), spi.to_be_bytes(), [0; 8], [0; 8]].concat();
     let packet = frame::ike_packet(Ipv4Addr::new(203, 0, 113, 66), 500, common, 500, &message);
     (0..1_500).for_each(|_| world.send_from_router(0, &packet));
@@ -25,7 +25,7 @@ fn limits_met(world: &mut World, spi: u64) -> [bool; 2] {
 }
 
 fn only_ike_spi(world: &World) -> u64 {
-    let state = world.node(owner(world)).unwrap().member().replica.state();
+    let state = world.node(owner(world)).unwrap().member().cx.replica.state();
     assert_eq!(state.ike_sas().len(), 1);
     state.ike_sas().next().unwrap().0.0
 }

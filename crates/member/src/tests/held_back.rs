@@ -22,7 +22,7 @@ impl Fixture {
         let member = world.node(owner(&world)).unwrap().member();
         let state = member.state().clone();
         let child = state.children().next().unwrap().clone();
-        let mut tables = TablesKeeper::new(&member.config);
+        let mut tables = TablesKeeper::new(&member.cx.config);
         tables.add(&child, &state, 0);
         Self { tables, owner: state.owner().unwrap(), state, child }
     }

@@ -24,8 +24,8 @@ fn path_mtu_is_learned_only_from_icmp_that_quotes_our_esp_and_later_expires() {
     world.run_for_ms(500);
     let first = owner(&world);
     let member = world.node(first).unwrap().member();
-    let common = member.address(Side::Outside);
-    let child = member.replica.state().children().next().unwrap();
+    let common = member.cx.config.address(Side::Outside);
+    let child = member.cx.replica.state().children().next().unwrap();
     let IpAddr::V4(peer) = child.parameters.remote else { panic!("{child:?}") };
     let spi = child.parameters.outbound_spi.get();
     let narrow = |world: &World| count(world, |e| matches!(e, MemberEvent::PathNarrow { .. }));

@@ -193,7 +193,7 @@ fn standby_prepares_every_sa_before_owning_and_again_after_losing_ownership() {
     assert!(!member.sas.are_warm());
     while let Some(due) = member.sas.warming_due() {
         now = now.max(due);
-        member.sas.warm_some(now, member.replica.state());
+        member.sas.warm_some(now, member.cx.replica.state());
     }
     assert_eq!(member.sas.prepared(), SAS as usize);
 }
@@ -236,11 +236,11 @@ fn a_takeover_installs_every_sa_once_and_in_slices() {
 /// Returns a member that has just become the owner.
 fn new_owner(now: &mut Nanos) -> Member {
     let mut member = Member::new(config(), full_disk(), [3; 32], *now).unwrap();
-    while member.ownership.owner().is_none() {
+    while member.cx.ownership.owner().is_none() {
         for command in carry_out_for_workers(&mut member, *now) {
             assert!(!matches!(command, WorkerCommand::Serve), "nothing to serve yet");
         }
-        if member.ownership.owner().is_none() {
+        if member.cx.ownership.owner().is_none() {
             *now = next_moment(&member, *now);
             member.handle_timeout(*now);
         }
@@ -252,7 +252,7 @@ fn new_owner(now: &mut Nanos) -> Member {
 /// commands issued until then.
 fn carry_out_for_workers(member: &mut Member, now: Nanos) -> Vec<WorkerCommand> {
     let mut commands = Vec::new();
-    while member.ownership.owner().is_none() {
+    while member.cx.ownership.owner().is_none() {
         let mut persisted = None;
         while let Some(output) = member.poll_output() {
             match output {
@@ -493,7 +493,7 @@ fn log_and_queues_of_a_hundred_thousand_sas_under_load_stay_within_their_bounds(
         member.handle_timeout(now);
         now
     };
-    while member.ownership.owner().is_none() || !member.sas.are_loaded() {
+    while member.cx.ownership.owner().is_none() || !member.sas.are_loaded() {
         step(&mut member, &mut asked);
     }
     let spis: Vec<Spi> = member.state().children().map(|c| c.parameters.inbound_spi).collect();
@@ -669,9 +669,9 @@ fn a_changed_metric_reorders_the_policies_in_slices() {
     // A second change, of another connection, arrives before the first is complete.
     for name in ["backup", "other"] {
         let connection = Connection::new(name, SecretBytes::new(vec![1; 32]));
-        let connections = &mut member.config.traffic.as_mut().unwrap().ike.connections;
+        let connections = &mut member.cx.config.traffic.as_mut().unwrap().ike.connections;
         connections.push(Connection { metric: 1, ..connection });
-        member.tables.follow(&member.config, member.replica.state());
+        member.tables.follow(&member.cx.config, member.cx.replica.state());
     }
     let mut before = 0;
     loop {

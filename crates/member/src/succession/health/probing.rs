@@ -86,7 +86,7 @@ impl Member {
         let paths = members.iter().flat_map(|(id, _)| [Path::Small(*id), Path::Large(*id)]);
         let paths: Vec<_> = paths.chain(hosts.first().map(|_| Path::Hosts)).collect();
         let others = self.succession.fellows.answers(now, side);
-        let configuration = self.replica.configuration();
+        let configuration = self.cx.replica.configuration();
         let health = &mut self.succession.health;
         let (schedule, number) = (health.schedule.clone(), health.schedule.number);
         let reach = health.reach_mut(side);
@@ -98,11 +98,11 @@ impl Member {
         reach.expire(now.minus_ms(schedule.timeout_ms()));
         let was_silent = reach.faults().next().is_some();
         reach.judge(now, &others, schedule.fast_ms * limits::HEALTH_PROBES_KEPT as u64);
-        if was_silent && reach.faults().next().is_none() && self.is_owner() {
+        if was_silent && reach.faults().next().is_none() && self.cx.is_owner() {
             // Its announcements may have been lost too.
             self.networks.announce_anew(now);
         }
-        let own = self.mac(side);
+        let own = self.cx.config.mac(side);
         for (id, station) in members {
             let kinds =
                 [(Path::Small(id), probe::Kind::Small), (Path::Large(id), probe::Kind::Large)];
@@ -152,7 +152,7 @@ impl Member {
             let can = fellows.probes(id) && fitness.is_up(side) && fitness.stalled_workers == 0;
             fellows.stations(id).filter(|_| can).map(|stations| (id, stations.on(side)))
         };
-        self.replica.configuration().members().into_iter().filter_map(can_answer).collect()
+        self.cx.replica.configuration().members().into_iter().filter_map(can_answer).collect()
     }
 
     /// Handles another member's reply to a probe.

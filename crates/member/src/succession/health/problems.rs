@@ -14,8 +14,8 @@ impl Member {
     /// blame for.
     pub(crate) fn health_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
         let mut explained = BTreeSet::new();
-        for member in self.replica.configuration().members() {
-            let own = (member == self.config.id).then(|| self.own_fitness());
+        for member in self.cx.replica.configuration().members() {
+            let own = (member == self.cx.config.id).then(|| self.own_fitness());
             let Some(fitness) = own.or_else(|| self.succession.fitness_of(now, member)) else {
                 continue;
             };
@@ -62,7 +62,7 @@ impl Member {
             unhealthy(cause, "run `holdfast status` on that member");
         }
         // A member reports its own links and workers in more detail.
-        if member == self.config.id {
+        if member == self.cx.config.id {
             return;
         }
         for side in Side::ALL.into_iter().filter(|side| !fitness.is_up(*side)) {
@@ -85,7 +85,7 @@ impl Member {
         explained: &BTreeSet<MemberId>,
         add: &mut impl FnMut(String, &str),
     ) {
-        let (health, status) = (&self.succession.health, self.replica.status());
+        let (health, status) = (&self.succession.health, self.cx.replica.status());
         let inactive =
             status.members.iter().filter(|member| !member.active).map(|member| member.id);
         let absent: BTreeSet<_> = inactive.chain(health.losses.gone()).collect();
@@ -119,7 +119,7 @@ impl Member {
             reach.is_silent(scope) && others.iter().all(|answers| answers.get(at) == Some(&None))
         };
         let has_gateway = side == Side::Outside
-            && self.config.addresses().is_some_and(|own| own.gateways().next().is_some());
+            && self.cx.config.addresses().is_some_and(|own| own.gateways().next().is_some());
         let is_blamed = |member| {
             let faults = self.succession.fitness_of(now, member).map(|it| it.faults);
             faults.is_some_and(|faults| faults.contains(Fault::Silent(side)))
