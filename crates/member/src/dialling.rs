@@ -124,7 +124,7 @@ impl Member {
     /// Fails the pending start requests when this member loses ownership.
     pub(crate) fn end_dialling(&mut self) {
         for waiting in std::mem::take(&mut self.dialling.waiting) {
-            self.refuse_failed(
+            self.cx.out.refuse_failed(
                 waiting.operator,
                 "the owner changed before the connection was established",
             );
@@ -264,13 +264,13 @@ impl Member {
     /// is up or has failed.
     pub(crate) fn start_connection(&mut self, now: Nanos, operator: u64, name: String) {
         if !self.cx.is_owner() {
-            return self.refuse_not_owner(operator);
+            return self.cx.refuse_not_owner(operator);
         }
         let is_busy = self.dialling.waiting.len() >= limits::OPERATOR_PENDING_MAX;
         let known = self.dialling.lines.get_mut(&name).filter(|_| !is_busy);
         let Some(line) = known else {
             let (kind, message, next_action) = self.no_start(&name);
-            return self.refuse(operator, kind, &message, &next_action);
+            return self.cx.out.refuse(operator, kind, &message, &next_action);
         };
         line.order(now);
         let until = now.plus_ms(limits::DIAL_PATIENCE_MS);
@@ -307,18 +307,20 @@ impl Member {
         for waiting in std::mem::take(&mut self.dialling.waiting) {
             let Waiting { operator, connection, until } = &waiting;
             let Some(line) = self.dialling.lines.get(connection) else {
-                self.refuse_failed(*operator, "the connection was removed from the configuration");
+                self.cx
+                    .out
+                    .refuse_failed(*operator, "the connection was removed from the configuration");
                 continue;
             };
             let is_up = matches!(line.state(), DialState::Up { .. });
             if is_up || *until <= now {
                 let reply = reply_of(connection, line);
-                self.reply(*operator, OperatorReply::Dials(vec![reply]));
+                self.cx.out.reply(*operator, OperatorReply::Dials(vec![reply]));
             } else if !line.is_ordered() {
                 let reason = line.refusal().map_or("unknown", Refusal::name).replace('_', " ");
                 let message = format!("could not initiate connection {connection}: {reason}");
                 let next_action = "check the peer's log; docs/peers.md lists the options that must match on both sides";
-                self.refuse(*operator, RefusedKind::Failed, &message, next_action);
+                self.cx.out.refuse(*operator, RefusedKind::Failed, &message, next_action);
             } else {
                 self.dialling.due = self.dialling.due.min(*until);
                 self.dialling.waiting.push(waiting);

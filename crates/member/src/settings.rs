@@ -521,7 +521,7 @@ impl Member {
             Requester::Operator(operator, remark) => {
                 let outcome = outcome.map(|done| DoneReply { text: done.text + &remark, ..done });
                 let reply = outcome.map_or_else(OperatorReply::Refused, OperatorReply::Done);
-                self.reply(operator, reply);
+                self.cx.out.reply(operator, reply);
             }
             Requester::Member(to, number) => self.answer_order(to, number, outcome),
             Requester::Nobody => {

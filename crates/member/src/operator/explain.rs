@@ -97,22 +97,22 @@ pub(super) struct Explaining {
 impl Member {
     pub(crate) fn explain(&mut self, now: Nanos, operator: u64, name: FlowName, length: usize) {
         if !self.cx.is_owner() {
-            return self.refuse_not_owner(operator);
+            return self.cx.refuse_not_owner(operator);
         }
         if self.operations.explaining.len() >= limits::OPERATOR_PENDING_MAX {
             let (message, next_action) =
                 ("too many `holdfast explain` requests are in progress", "try again in a moment");
-            return self.refuse(operator, RefusedKind::Degraded, message, next_action);
+            return self.cx.out.refuse(operator, RefusedKind::Degraded, message, next_action);
         }
         let Some(addresses) = self.cx.config.addresses() else {
-            return self.refuse_not_owner(operator);
+            return self.cx.refuse_not_owner(operator);
         };
         let service = match (name.source.0, addresses.v6) {
             (IpAddr::V6(_), Some(own)) => own.service.into(),
             (IpAddr::V6(_), None) => {
                 let message = "this cluster has no IPv6 service address";
                 let next_action = "specify an IPv4 flow";
-                return self.refuse(operator, RefusedKind::Usage, message, next_action);
+                return self.cx.out.refuse(operator, RefusedKind::Usage, message, next_action);
             }
             (IpAddr::V4(_), _) => addresses.service.into(),
         };
@@ -122,7 +122,7 @@ impl Member {
                 "the source and the destination have different IP versions",
                 "specify two IPv4 addresses or two IPv6 addresses",
             );
-            return self.refuse(operator, RefusedKind::Usage, message, next_action);
+            return self.cx.out.refuse(operator, RefusedKind::Usage, message, next_action);
         };
         let sa = self.tables.policy(&flow.reversed());
         let workers = sa.map(|sa| self.tables.workers_of(self.cx.replica.state(), sa));
@@ -180,7 +180,7 @@ impl Member {
             passed_over: passed_over.filter(|id| explanation.target != Some(*id)).and_then(find),
             explanation,
         };
-        self.reply(operator, OperatorReply::Explain(Box::new(reply)));
+        self.cx.out.reply(operator, OperatorReply::Explain(Box::new(reply)));
     }
 
     /// Gives up on workers that did not answer in time.
@@ -192,7 +192,7 @@ impl Member {
             let workers: Vec<String> = workers.iter().map(u32::to_string).collect();
             let message = format!("worker {} did not answer in time", workers.join(" and worker "));
             let next_action = "run `holdfast status` to see whether a worker has stopped polling";
-            self.refuse(operator, RefusedKind::Degraded, &message, next_action);
+            self.cx.out.refuse(operator, RefusedKind::Degraded, &message, next_action);
         }
     }
 }

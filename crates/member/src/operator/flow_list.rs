@@ -42,12 +42,12 @@ pub(super) struct FlowPage {
 impl Member {
     pub(crate) fn list_flows(&mut self, now: Nanos, operator: u64, query: FlowQuery) {
         if !self.cx.is_owner() {
-            return self.refuse_not_owner(operator);
+            return self.cx.refuse_not_owner(operator);
         }
         if self.operations.flow_pages.len() >= limits::FLOW_LISTS_MAX {
             let (message, next_action) =
                 ("too many `holdfast flow list` requests are in progress", "try again in a moment");
-            return self.refuse(operator, RefusedKind::Degraded, message, next_action);
+            return self.cx.out.refuse(operator, RefusedKind::Degraded, message, next_action);
         }
         let reply = FlowListReply::default();
         self.go_on_listing(now, FlowPage { operator, rest: query, reply, beyond: 0, until: now });
@@ -109,7 +109,7 @@ impl Member {
         reply.truncated = beyond > 0 || !is_last;
         reply.total = is_last.then_some(rest.listed.saturating_add(beyond));
         reply.next = (rest.limit > 0 && !is_last).then_some(rest);
-        self.reply(operator, OperatorReply::FlowList(reply));
+        self.cx.out.reply(operator, OperatorReply::FlowList(reply));
     }
 
     /// Gives up on workers that did not answer in time. The next page starts with the following

@@ -1,12 +1,14 @@
 //! Dispatches operator requests, including switchovers, and tracks the changes that await their
 //! commit.
 
+use crate::context::{Context, Outputs};
 use crate::event::HandoverCause;
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
 use crate::operator::{
-    DoneReply, OperatorReply, OperatorRequest, RefusedKind, RefusedReply, TargetListReply,
+    DoneReply, Operations, OperatorReply, OperatorRequest, RefusedKind, RefusedReply,
+    TargetListReply,
 };
 use holdfast_cluster::{Command, MemberId, level};
 use holdfast_packet::Nanos;
@@ -19,6 +21,53 @@ pub(super) struct Change {
     id: ProposalId,
     text: String,
     pub(super) until: Nanos,
+}
+
+impl Outputs {
+    /// Queues the reply to the operator request `id`.
+    pub(crate) fn reply(&mut self, id: u64, reply: OperatorReply) {
+        self.push(Output::Operator { id, reply });
+    }
+
+    /// Refuses the operator request `id`, with a reason and a suggested fix.
+    pub(crate) fn refuse(&mut self, id: u64, kind: RefusedKind, message: &str, next_action: &str) {
+        let (message, next_action) = (message.to_owned(), next_action.to_owned());
+        self.reply(id, OperatorReply::Refused(RefusedReply { kind, message, next_action }));
+    }
+
+    /// Reports that a request failed, typically because the owner changed.
+    pub(crate) fn refuse_failed(&mut self, operator: u64, why: &str) {
+        let next_action = "run `holdfast cluster status` to see which member is the owner now";
+        self.refuse(operator, RefusedKind::Failed, why, next_action);
+    }
+}
+
+impl Context {
+    /// Refers the operator to the owner.
+    pub(crate) fn refuse_not_owner(&mut self, id: u64) {
+        let owner = self.replica.leader();
+        let next_action = match owner {
+            Some(owner) => format!("run the command on member {owner}"),
+            None => {
+                "wait until a leader is elected, then run the command on that member".to_owned()
+            }
+        };
+        let kind = RefusedKind::NotOwner { owner };
+        self.out.refuse(
+            id,
+            kind,
+            "only the owner can run this command, and this member is not the owner",
+            &next_action,
+        );
+    }
+}
+
+impl Operations {
+    /// Answers once the entry of a change is applied.
+    pub(crate) fn await_change(&mut self, now: Nanos, operator: u64, id: ProposalId, text: String) {
+        let until = now.plus_ms(limits::OPERATOR_PATIENCE_MS);
+        self.changes.push(Change { operator, id, text, until });
+    }
 }
 
 impl Member {
@@ -65,39 +114,7 @@ impl Member {
             OperatorRequest::ChangeSettings(wish) => return self.change_settings(now, id, *wish),
             OperatorRequest::ConfirmSettings => return self.confirm_settings(now, id),
         };
-        self.reply(id, reply);
-    }
-
-    pub(crate) fn reply(&mut self, id: u64, reply: OperatorReply) {
-        self.cx.out.push(Output::Operator { id, reply });
-    }
-
-    pub(crate) fn refuse(&mut self, id: u64, kind: RefusedKind, message: &str, next_action: &str) {
-        let (message, next_action) = (message.to_owned(), next_action.to_owned());
-        self.reply(id, OperatorReply::Refused(RefusedReply { kind, message, next_action }));
-    }
-
-    pub(crate) fn refuse_not_owner(&mut self, id: u64) {
-        let owner = self.cx.replica.leader();
-        let next_action = match owner {
-            Some(owner) => format!("run the command on member {owner}"),
-            None => {
-                "wait until a leader is elected, then run the command on that member".to_owned()
-            }
-        };
-        let kind = RefusedKind::NotOwner { owner };
-        self.refuse(
-            id,
-            kind,
-            "only the owner can run this command, and this member is not the owner",
-            &next_action,
-        );
-    }
-
-    /// Answers once the entry of a change is applied.
-    pub(crate) fn await_change(&mut self, now: Nanos, operator: u64, id: ProposalId, text: String) {
-        let until = now.plus_ms(limits::OPERATOR_PATIENCE_MS);
-        self.operations.changes.push(Change { operator, id, text, until });
+        self.cx.out.reply(id, reply);
     }
 
     fn set_target(
@@ -114,11 +131,11 @@ impl Member {
                 self.cx.config.targets().iter().map(|target| target.name.as_str()).collect();
             let next_action = format!("use one of: {}", names.join(", "));
             let message = format!("there is no target {name:?}");
-            return self.refuse(operator, RefusedKind::Usage, &message, &next_action);
+            return self.cx.out.refuse(operator, RefusedKind::Usage, &message, &next_action);
         };
         let target = target.id;
         if !self.cx.replica.is_leader() {
-            return self.refuse_not_owner(operator);
+            return self.cx.refuse_not_owner(operator);
         }
         if deadline_s.is_some() && self.cx.level() < level::SAFE_OPERATIONS {
             let message = format!(
@@ -127,7 +144,7 @@ impl Member {
                 self.cx.level()
             );
             let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or drain without --deadline";
-            return self.refuse(operator, RefusedKind::Degraded, &message, next_action);
+            return self.cx.out.refuse(operator, RefusedKind::Degraded, &message, next_action);
         }
         let command = deadline_s.map_or(Command::SetTarget { target, draining }, |in_s| {
             Command::DrainUntil { target, unix_s: self.ike.unix_s(now).saturating_add(in_s.into()) }
@@ -151,7 +168,7 @@ impl Member {
                     until: now.plus_ms(limits::OPERATOR_PATIENCE_MS),
                 });
             }
-            _ => self.refuse(
+            _ => self.cx.out.refuse(
                 operator,
                 RefusedKind::Degraded,
                 "the cluster cannot accept a change right now",
@@ -167,7 +184,7 @@ impl Member {
         let change = changes.swap_remove(at);
         if refused {
             let message = format!("the cluster refused the change \"{}\"", change.text);
-            self.refuse(
+            self.cx.out.refuse(
                 change.operator,
                 RefusedKind::Failed,
                 &message,
@@ -175,7 +192,7 @@ impl Member {
             );
         } else {
             let done = DoneReply { operation: id.index, text: change.text };
-            self.reply(change.operator, OperatorReply::Done(done));
+            self.cx.out.reply(change.operator, OperatorReply::Done(done));
         }
     }
 
@@ -187,7 +204,7 @@ impl Member {
         for change in std::mem::take(&mut self.operations.changes) {
             let message =
                 format!("the leader changed before the change \"{}\" was committed", change.text);
-            self.refuse(
+            self.cx.out.refuse(
                 change.operator,
                 RefusedKind::Failed,
                 &message,
@@ -198,10 +215,10 @@ impl Member {
 
     fn operator_handover(&mut self, now: Nanos, operator: u64, to: Option<MemberId>) {
         if !self.cx.is_owner() {
-            return self.refuse_not_owner(operator);
+            return self.cx.refuse_not_owner(operator);
         }
         if to == Some(self.cx.config.id) {
-            return self.refuse(
+            return self.cx.out.refuse(
                 operator,
                 RefusedKind::Usage,
                 "this member is already the owner",
@@ -209,7 +226,7 @@ impl Member {
             );
         }
         if self.succession.is_handing_over() {
-            return self.refuse(
+            return self.cx.out.refuse(
                 operator,
                 RefusedKind::Degraded,
                 "a switchover is already in progress",
@@ -218,18 +235,13 @@ impl Member {
         }
         match self.successor(now, to) {
             Ok(to) => self.begin_handover(now, to, HandoverCause::Operator, Some(operator)),
-            Err(message) => self.refuse(
+            Err(message) => self.cx.out.refuse(
                 operator,
                 RefusedKind::Degraded,
                 &message,
                 "check `holdfast cluster status`, and try again when the standby is connected, up to date and healthy",
             ),
         }
-    }
-
-    pub(crate) fn refuse_failed(&mut self, operator: u64, why: &str) {
-        let next_action = "run `holdfast cluster status` to see which member is the owner now";
-        self.refuse(operator, RefusedKind::Failed, why, next_action);
     }
 
     /// Ends the requests that have timed out.
@@ -248,7 +260,7 @@ impl Member {
             );
             let next_action =
                 "run `holdfast cluster status` and check that a majority of members is connected";
-            self.refuse(change.operator, RefusedKind::Failed, &message, next_action);
+            self.cx.out.refuse(change.operator, RefusedKind::Failed, &message, next_action);
         }
     }
 }

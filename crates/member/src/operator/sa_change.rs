@@ -151,13 +151,13 @@ impl Member {
         selection: SaSelection,
     ) {
         if !self.cx.is_owner() {
-            return self.refuse_not_owner(operator);
+            return self.cx.refuse_not_owner(operator);
         }
         let has_room = self.operations.sa_orders.len() < limits::SA_ORDERS_MAX;
         if !has_room || !self.cx.speaks(now) || !self.ike_serves() || !self.ike_is_complete() {
             let message = "the owner is busy with a failover, a switchover or other requests to close or rekey SAs";
             let next_action = "try again in a moment; `holdfast status` shows the progress";
-            return self.refuse(operator, RefusedKind::Degraded, message, next_action);
+            return self.cx.out.refuse(operator, RefusedKind::Degraded, message, next_action);
         }
         self.operations.sa_orders.push(SaChangeRequest {
             change,
@@ -190,7 +190,7 @@ impl Member {
     fn advance_sa_order(&mut self, now: Nanos, order: &mut SaChangeRequest) -> bool {
         if !self.cx.is_owner() {
             if let Some(operator) = order.operator {
-                self.refuse_failed(
+                self.cx.out.refuse_failed(
                     operator,
                     "the owner changed before any SA was closed or rekeyed",
                 );
@@ -230,10 +230,10 @@ impl Member {
                     others.join(", ")
                 ),
             };
-            return self.refuse(operator, RefusedKind::Failed, &message, &next_action);
+            return self.cx.out.refuse(operator, RefusedKind::Failed, &message, &next_action);
         }
         let change = order.change;
-        self.reply(operator, OperatorReply::SasChanging { change, ike_sas, child_sas });
+        self.cx.out.reply(operator, OperatorReply::SasChanging { change, ike_sas, child_sas });
     }
 
     fn begin_ordered(&mut self, now: Nanos, change: SaChange, exchange: Subject) {

@@ -84,7 +84,7 @@ impl Member {
             }
         }
         if missing == 0 {
-            return self.reply(operator, OperatorReply::SaList(reply));
+            return self.cx.out.reply(operator, OperatorReply::SaList(reply));
         }
         let until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
         self.operations.counting.push(Counting { operator, missing, reply, until });
@@ -106,7 +106,7 @@ impl Member {
         page.missing = page.missing.saturating_sub(1);
         if page.missing == 0 {
             let Counting { operator, reply, .. } = counting.swap_remove(at);
-            self.reply(operator, OperatorReply::SaList(reply));
+            self.cx.out.reply(operator, OperatorReply::SaList(reply));
         }
     }
 
@@ -116,7 +116,7 @@ impl Member {
         let (late, going): (Vec<_>, Vec<_>) = asked.into_iter().partition(|one| one.until <= now);
         self.operations.counting = going;
         for Counting { operator, reply, .. } in late {
-            self.reply(operator, OperatorReply::SaList(reply));
+            self.cx.out.reply(operator, OperatorReply::SaList(reply));
         }
     }
 

@@ -112,7 +112,7 @@ impl Member {
         let plans = &mut self.settings.plans;
         if plans.reading.len().saturating_add(plans.counting.len()) >= limits::PLANS_MAX {
             let refused = not_now("too many configuration changes are being previewed at once");
-            return self.reply(operator, OperatorReply::Refused(refused));
+            return self.cx.out.reply(operator, OperatorReply::Refused(refused));
         }
         let settings = self.cx.replica.state().settings();
         let kind = |edit: &SettingEdit| match (&edit.to, settings.in_force().get(&edit.name)) {
@@ -143,7 +143,7 @@ impl Member {
             Ok(shared) => shared,
             Err(problem) => {
                 let next_action = "fix the configuration; nothing was changed";
-                return self.refuse(operator, RefusedKind::Usage, &problem, next_action);
+                return self.cx.out.refuse(operator, RefusedKind::Usage, &problem, next_action);
             }
         };
         let between = |ike| Withdrawn::between(ike, &shared, |_| !spares_users);
@@ -171,7 +171,7 @@ impl Member {
         if plans.counting.front_mut().is_some_and(|count| count.advance(state))
             && let Some(Count { operator, plan, .. }) = plans.counting.pop_front()
         {
-            self.reply(operator, OperatorReply::SettingsPlan(Box::new(plan)));
+            self.cx.out.reply(operator, OperatorReply::SettingsPlan(Box::new(plan)));
         }
     }
 }

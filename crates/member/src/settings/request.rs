@@ -100,7 +100,7 @@ impl Member {
     pub(crate) fn change_settings(&mut self, now: Nanos, operator: u64, wish: SettingsRequest) {
         let settings = std::sync::Arc::clone(self.cx.replica.state().settings());
         if let Err(refused) = self.settings_can_change(&wish.change) {
-            return self.reply(operator, OperatorReply::Refused(refused));
+            return self.cx.out.reply(operator, OperatorReply::Refused(refused));
         }
         let edits = match &wish.change {
             RequestedSettings::Whole(wanted) => settings.towards(wanted),
@@ -113,7 +113,7 @@ impl Member {
                     let message =
                         format!("revision {generation} is not in the configuration history");
                     let next_action = "run `holdfast config log` to see the available revisions";
-                    return self.refuse(operator, RefusedKind::Usage, &message, next_action);
+                    return self.cx.out.refuse(operator, RefusedKind::Usage, &message, next_action);
                 }
             },
         };
@@ -121,7 +121,7 @@ impl Member {
         let prepared = match settings.prepare(&edits, &wish.note) {
             Ok(prepared) => prepared,
             Err(refusal) => {
-                return self.reply(operator, OperatorReply::Refused(too_large(&refusal)));
+                return self.cx.out.reply(operator, OperatorReply::Refused(too_large(&refusal)));
             }
         };
         if wish.is_plan {
@@ -131,7 +131,7 @@ impl Member {
             let text =
                 format!("nothing to change: revision {generation} already has this configuration");
             let done = DoneReply { operation: generation, text };
-            return self.reply(operator, OperatorReply::Done(done));
+            return self.cx.out.reply(operator, OperatorReply::Done(done));
         }
         let remark = effect_on_trial(&settings, &wish, self.cx.level()).unwrap_or_default();
         let occasion = Occasion {
@@ -153,7 +153,7 @@ impl Member {
             let message =
                 format!("revision {} is not waiting for confirmation", settings.generation());
             let next_action = "see `holdfast config log`";
-            return self.refuse(operator, RefusedKind::Usage, &message, next_action);
+            return self.cx.out.refuse(operator, RefusedKind::Usage, &message, next_action);
         }
         let command = SettingsCommand::Confirm(settings.generation());
         self.order_settings(now, operator, command, String::new());
@@ -204,13 +204,13 @@ impl Member {
         let leader = owner.filter(|owner| self.cx.replica.leader() == Some(owner.member));
         let Some(owner) = leader else {
             let refused = not_now("the cluster has no owner at the moment");
-            return self.reply(operator, OperatorReply::Refused(refused));
+            return self.cx.out.reply(operator, OperatorReply::Refused(refused));
         };
         let commands = pieces(command).into_iter();
         let encoded = commands.map(|command| Command::Settings { owner, command }.encode());
         let Ok(pieces) = encoded.collect::<Result<Vec<_>, _>>() else {
             let message = "an entry of the configuration is too large to replicate";
-            return self.refuse(
+            return self.cx.out.refuse(
                 operator,
                 RefusedKind::Usage,
                 message,
@@ -342,7 +342,7 @@ impl Member {
             None => waiting.done = Some(DoneReply { operation, text: text + &waiting.remark }),
             Some(next_action) => {
                 self.settings.orders.waiting.remove(&number);
-                self.refuse(operator, RefusedKind::Failed, &text, &next_action);
+                self.cx.out.refuse(operator, RefusedKind::Failed, &text, &next_action);
             }
         }
     }
@@ -359,12 +359,12 @@ impl Member {
         });
         for (_, Waiting { operator, done, .. }) in over.collect::<Vec<_>>() {
             if let Some(done) = done {
-                self.reply(operator, OperatorReply::Done(done));
+                self.cx.out.reply(operator, OperatorReply::Done(done));
                 continue;
             }
             let next_action = "run `holdfast config log` to see whether the change took effect";
             let message = "the owner did not answer in time";
-            self.refuse(operator, RefusedKind::Failed, message, next_action);
+            self.cx.out.refuse(operator, RefusedKind::Failed, message, next_action);
         }
     }
 

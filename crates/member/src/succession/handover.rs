@@ -554,7 +554,7 @@ impl Member {
         self.succession.failed_handovers = self.succession.failed_handovers.saturating_add(1);
         self.cx.out.event(MemberEvent::HandoverFailed { to: handover.to, reason: why.to_owned() });
         if let Some(operator) = handover.operator {
-            self.refuse_failed(operator, why);
+            self.cx.out.refuse_failed(operator, why);
         }
         for (side, frame) in handover.punted {
             self.on_punt(now, side, &frame);

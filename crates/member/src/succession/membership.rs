@@ -39,7 +39,7 @@ impl Member {
         };
         if let Err(message) = self.refusal_of(add.as_ref().map(|(id, _)| *id), remove) {
             let next_action = "run `holdfast cluster status` to see the members and any membership change in progress";
-            return self.refuse(operator, RefusedKind::Usage, &message, next_action);
+            return self.cx.out.refuse(operator, RefusedKind::Usage, &message, next_action);
         }
         let command = Command::Members(MemberCommand::Begin { add, remove });
         self.propose_for(now, operator, &command, text);
@@ -65,13 +65,13 @@ impl Member {
         }
         let level = self.cx.level();
         match self.cx.replica.level_ready() {
-            Some(_) => self.refuse(
+            Some(_) => self.cx.out.refuse(
                 operator,
                 RefusedKind::Usage,
                 &format!("there is no upgrade to finalize: the cluster is at feature level {level}, the highest that all members support"),
                 "run `holdfast cluster status` to see each member's release",
             ),
-            None => self.refuse(
+            None => self.cx.out.refuse(
                 operator,
                 RefusedKind::Degraded,
                 "some members have not reported their feature level",
@@ -102,11 +102,11 @@ impl Member {
 
     fn propose_for(&mut self, now: Nanos, operator: u64, command: &Command, text: String) {
         if !self.cx.replica.is_leader() {
-            return self.refuse_not_owner(operator);
+            return self.cx.refuse_not_owner(operator);
         }
         match self.cx.replica.propose(now, command) {
-            Ok(id) => self.await_change(now, operator, id, text),
-            Err(error @ ProposeError::Level { .. }) => self.refuse(
+            Ok(id) => self.operations.await_change(now, operator, id, text),
+            Err(error @ ProposeError::Level { .. }) => self.cx.out.refuse(
                 operator,
                 RefusedKind::Degraded,
                 &error.to_string(),
@@ -114,7 +114,12 @@ impl Member {
             ),
             Err(error) => {
                 let message = format!("the cluster cannot accept a change right now: {error}");
-                self.refuse(operator, RefusedKind::Degraded, &message, "try again in a moment");
+                self.cx.out.refuse(
+                    operator,
+                    RefusedKind::Degraded,
+                    &message,
+                    "try again in a moment",
+                );
             }
         }
     }
