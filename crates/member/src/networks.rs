@@ -177,7 +177,7 @@ impl Networks {
     }
 
     /// Returns all learned path MTUs.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn path_mtus(&self) -> BTreeMap<IpAddr, u16> {
         self.paths.mtus()
     }

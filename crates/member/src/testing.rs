@@ -1,64 +1,158 @@
-//! A simulated cluster in virtual time: members, workers, disks, networks, peers and targets.
-//!
-//! This crate's tests and the simulator are built on this module. It runs the same
-//! [`Member`](crate::Member) and [`Worker`](holdfast_datapath::Worker) as the daemon and simulates
-//! everything around them. Faults are injected through the methods of [`World`]. The simulation is
-//! not fast, and it does not model the timing of any real network.
-//!
-//! ```text
-//!                          management network (delay, loss, partitions)
-//!                   .----------------+-----------------+------------------.
-//!               +---+----+       +---+----+        +---+----+
-//!               | Node 1 |       | Node 2 |        | Node 3 |     Member + Workers + Disk
-//!               +-+----+-+       +-+----+-+        +-+----+-+
-//!   outside Lan ==+====|==========+=====|===========+=====|====== Peer (IKE, ESP)
-//!   inside Lan  =======+================+=================+====== Targets
-//!
-//!   World::step(): the next event (message, frame, write, deadline) -> the nodes it affects
-//!                  -> Checks: one owner, no nonce reuse, no replays
-//! ```
-//!
-//! A [`World`] is deterministic: its behavior depends only on its [`Setup`], whose seed every test
-//! prints.
+//! The parts of a member's private state that the simulator inspects, and stored state for tests.
+#![allow(clippy::unwrap_used, reason = "the test data is constant and valid")]
 
-mod aggregation;
-mod checks;
-mod clock;
-mod controller;
-mod crowd;
-mod disk;
-mod dual_stack;
-mod faults;
-mod guardian;
-mod host;
-mod impairment;
-mod lan;
-mod login;
-mod netem;
-pub(crate) mod nic;
-mod node;
-mod peer;
-mod radius;
-mod random;
-mod settings;
-mod world;
+use crate::Member;
+use holdfast_cluster::limits::CHANGES_MAX;
+use holdfast_cluster::{
+    Command, Epoch, IkeSpi, Incarnation, MemberId, Owner, State, StateChange, UnknownFields,
+};
+use holdfast_crypto::{AeadAlgorithm, SecretBytes};
+use holdfast_ipsec::{
+    ChildSaParameters, Encapsulation, Mode, SaKey, Selectors, Spi, TrafficSelector,
+};
+use holdfast_packet::{Nanos, Side};
+use holdfast_replica::{HardState, Recovered, Replica, SnapshotImage};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 
-pub use checks::{Checks, Violation};
-pub use clock::Clock;
-pub use controller::ControllerWork;
-pub use crowd::CrowdCounts;
-pub use disk::Disk;
-pub use faults::DiskHealth;
-pub use holdfast_datapath::{DropReason, HELD_PACKETS_MAX};
-pub use host::Target;
-pub use impairment::{Damage, Directions, Impairment};
-pub use lan::{Attachment, Lan};
-pub use login::Login;
-pub use netem::{Network, Weather};
-pub use nic::{Driver, KeyUpdate, SpiRules};
-pub use node::{Node, RunState};
-pub use peer::Peer;
-pub use radius::INTERIM_S;
-pub use random::Random;
-pub use settings::{setting, settings_of, traffic_of};
-pub use world::{BEYOND, GATEWAY, HOST, PEERS_MAX, SERVICE, Setup, World};
+pub(crate) const FIRST_SPI: u32 = 1_000;
+pub(crate) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
+
+/// Returns the member's Raft replica.
+#[must_use]
+pub const fn replica(member: &Member) -> &Replica {
+    &member.cx.replica
+}
+
+/// Returns the member's Raft replica, for proposing entries in the member's name.
+pub const fn replica_mut(member: &mut Member) -> &mut Replica {
+    &mut member.cx.replica
+}
+
+/// Returns the ownership that the member holds.
+#[must_use]
+pub const fn owner(member: &Member) -> Option<Owner> {
+    member.cx.ownership.owner()
+}
+
+/// Returns whether the member has a recent health report from `other`.
+#[must_use]
+pub fn hears(member: &Member, now: Nanos, other: MemberId) -> bool {
+    member.succession.fitness_of(now, other).is_some()
+}
+
+/// Returns whether a standby has prepared all SAs for a failover.
+#[must_use]
+pub fn are_sas_prepared(member: &Member) -> bool {
+    member.sas.are_warm()
+}
+
+/// Adds the sequence number reservations that the owner proposes together with new Child SAs.
+#[must_use]
+pub fn with_reservations(
+    member: &Member,
+    now: Nanos,
+    changes: Vec<StateChange>,
+) -> Vec<StateChange> {
+    member.with_reservations(now, changes)
+}
+
+/// Returns the revision of the cluster-wide configuration that the member uses.
+#[must_use]
+pub const fn used_revision(member: &Member) -> u64 {
+    member.settings.used()
+}
+
+/// Returns whether the member can use the cluster-wide configuration.
+#[must_use]
+pub const fn are_settings_usable(member: &Member) -> bool {
+    member.settings.is_usable()
+}
+
+/// Returns the common address (the cluster VIP).
+#[must_use]
+pub fn common_address(member: &Member) -> Ipv4Addr {
+    member.cx.config.address(Side::Outside)
+}
+
+/// Returns the reduced path MTUs that the member has learned, by peer.
+#[must_use]
+pub fn path_mtus(member: &Member) -> BTreeMap<IpAddr, u16> {
+    member.networks.path_mtus()
+}
+
+/// Returns a disk with `sas` unreadable IKE SA records, each with one Child SA.
+#[must_use]
+pub fn disk_with(sas: u32) -> Recovered {
+    disk_of(sas, 0..sas)
+}
+
+/// Returns a Child SA whose SPIs and peer depend on `number`.
+pub(crate) fn child(number: u32) -> ChildSaParameters {
+    let key = || SaKey::new(AeadAlgorithm::Aes256Gcm16, &[7; 36]).unwrap();
+    let client = Ipv4Addr::from_bits(0x0a00_0000 + number);
+    ChildSaParameters {
+        inbound_spi: Spi::new(FIRST_SPI + number).unwrap(),
+        outbound_spi: Spi::new(900_000 + number).unwrap(),
+        inbound_key: key(),
+        outbound_key: key(),
+        esn: true,
+        window_packets: 64,
+        local: COMMON.into(),
+        remote: Ipv4Addr::from_bits(0xcb00_7100 + number).into(),
+        encapsulation: Encapsulation::Esp,
+        mode: Mode::Tunnel,
+        selectors: Selectors {
+            local: vec![TrafficSelector::host(COMMON)],
+            remote: vec![TrafficSelector::host(client)],
+        },
+        connection: "peers".into(),
+    }
+}
+
+pub(crate) fn disk_of(ike_sas: u32, sas: impl Iterator<Item = u32>) -> Recovered {
+    disk_with_children(ike_sas, sas.map(child))
+}
+
+pub(crate) fn disk_with_children(
+    ike_sas: u32,
+    sas: impl Iterator<Item = ChildSaParameters>,
+) -> Recovered {
+    let owner = Owner { member: MemberId(9), incarnation: Incarnation(1), epoch: Epoch(1) };
+    let mut state = State::new();
+    let mut index = 1;
+    state.apply(index, &Command::TakeOwnership { owner });
+    let changes: Vec<StateChange> = sas
+        .flat_map(|parameters| {
+            let number = parameters.inbound_spi.get() - FIRST_SPI;
+            let ike = IkeSpi(u64::from(number % ike_sas) + 1);
+            let state = SecretBytes::new(b"unreadable".to_vec());
+            let parameters = Box::new(parameters);
+            [
+                StateChange::PutIkeSa {
+                    spi: ike,
+                    connection: "peers".into(),
+                    state,
+                    login_revision: 0,
+                    later: UnknownFields::NONE,
+                },
+                StateChange::PutChildSa {
+                    ike,
+                    parameters,
+                    replaces: None,
+                    later: UnknownFields::NONE,
+                },
+            ]
+        })
+        .collect();
+    for changes in changes.chunks(CHANGES_MAX / 2) {
+        index += 1;
+        state.apply(index, &Command::Ike { owner, changes: changes.to_vec() });
+    }
+    assert_eq!(state.children().len(), changes.len() / 2);
+    Recovered {
+        hard_state: HardState { term: 1, vote: 0, commit: index },
+        snapshot: Some(SnapshotImage { index, term: 1, data: state.snapshot().into() }),
+        entries: Vec::new(),
+    }
+}

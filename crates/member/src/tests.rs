@@ -1,176 +1,86 @@
-//! Tests of the invariants and the failover guarantees on a simulated cluster, and their shared
-//! helpers.
+//! Tests that drive a single member by hand, and their shared helpers. The tests on a simulated
+//! cluster are in `crates/sim/tests/cluster`.
 
-mod accounting;
-mod addresses;
-mod backup_tunnels;
-mod blackholed_port;
-mod crls;
-mod diverged_config;
-mod dpd;
-mod floods;
-mod full_tunnel;
-mod handover;
-mod health;
 mod held_back;
-mod initiating;
-mod invariants;
-mod ipv6;
-mod latency;
-mod line_rate;
 mod listing;
-mod logins;
-mod members;
-mod nat_rebinding;
-mod neighbours;
-mod operator;
-mod outside_v6;
-mod path_mtu;
-mod per_worker;
-mod placement;
-mod policies;
-mod readiness;
-mod records;
-mod restored;
 mod sa_changes;
 mod scale;
-mod second_vip;
 mod settings;
-mod shapes;
-mod steering;
-mod succession;
-mod takeover;
-mod targets;
-mod transport;
-mod volume;
 
-use crate::testing::{Peer, Setup, World};
-use crate::{MemberEvent, OperatorReply, OperatorRequest, StatusReply};
-use holdfast_cluster::MemberId;
-use holdfast_ike::TakeoverPolicy;
-
-/// The default timeout for waits, in virtual time.
-const PATIENCE_MS: u64 = 10_000;
-
-/// Returns whether `scripts/test long` is running. It tries all seeds and timings, while a normal
-/// run tries a sample.
-fn is_long() -> bool {
-    std::env::var_os("HOLDFAST_LONG").is_some()
-}
-
-/// Returns the seeds to run: `many` under `scripts/test long` and a quarter of that otherwise.
-/// `HOLDFAST_SEEDS` overrides the count.
-fn seeds(many: u64) -> std::ops::RangeInclusive<u64> {
-    let wanted = std::env::var("HOLDFAST_SEEDS").ok().and_then(|text| text.parse().ok());
-    let usual = if is_long() { many } else { many.div_ceil(4).max(2) };
-    1..=wanted.unwrap_or(usual)
-}
-
-/// Returns time offsets below `end_us`. They are `step_us` apart under `scripts/test long`, and
-/// three times as far apart otherwise.
-fn moments(end_us: u64, step_us: usize) -> std::iter::StepBy<std::ops::Range<u64>> {
-    (0..end_us).step_by(if is_long() { step_us } else { 3 * step_us })
-}
-
-/// Creates a simulation and prints its seed, which is shown if the test fails.
-fn world(setup: Setup) -> World {
-    println!("seed {}: {setup:?}", setup.seed);
-    World::new(setup).unwrap()
-}
-
-/// Returns a simulation with an owner and with connected peers whose requests are answered.
-fn connected(setup: Setup) -> World {
-    connect(world(setup))
-}
-
-fn connect(mut world: World) -> World {
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
-    let now = world.now();
-    world.peers_mut().iter_mut().for_each(|peer| peer.connect(now));
-    world
-        .run_until(PATIENCE_MS, |world| world.peers().iter().all(Peer::is_connected))
-        .expect("tunnels");
-    let now = world.now();
-    world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, Some(1_000)));
-    world
-        .run_until(PATIENCE_MS, |world| world.peers().iter().all(|peer| peer.answers() > 0))
-        .expect("answers");
-    world
-}
+use crate::testing::{COMMON, child, disk_of, disk_with_children};
+use crate::{Addresses, Input, Member, MemberConfig, Output, SuccessionPolicy, Traffic, limits};
+use holdfast_cluster::{Incarnation, MemberId, level};
+use holdfast_datapath::{PortMacs, Prefix};
+use holdfast_ike::{Identity, IkeConfig};
+use holdfast_ipsec::ChildSaParameters;
+use holdfast_packet::{MacAddr, Nanos};
+use holdfast_replica::Timing;
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 
 /// Returns the next deadline of a member that a test drives by hand from second 1 on, and bounds
 /// the test's waits.
-fn next_moment(member: &crate::Member, now: holdfast_packet::Nanos) -> holdfast_packet::Nanos {
-    assert!(now.ms() < 6 * PATIENCE_MS, "the test still waits at {now:?}");
+fn next_moment(member: &Member, now: Nanos) -> Nanos {
+    assert!(now.ms() < 60_000, "the test still waits at {now:?}");
     member.next_deadline().unwrap().max(now)
 }
 
-fn owner(world: &World) -> MemberId {
-    world.owner().expect("an owner")
+/// Returns a member with one IKE SA and one Child SA for each number.
+fn member_of(numbers: impl Iterator<Item = u32>) -> Member {
+    Member::new(config(), disk_of(u32::MAX, numbers), [3; 32], Nanos::from_secs(1)).unwrap()
 }
 
-/// Waits until an owner other than `before` serves the first peer, and returns the elapsed
-/// milliseconds.
-fn takeover_ms(world: &mut World, before: MemberId) -> u64 {
-    let start = world.now();
-    world
-        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != before))
-        .expect("a new owner");
-    world
-        .run_until(PATIENCE_MS, |world| world.peers()[0].first_answer_since(start).is_some())
-        .expect("an answer through the new owner");
-    world.now().ms_since(start)
+/// Returns a member that has restored these Child SAs from a snapshot. They were committed in the
+/// given order.
+fn member_with<const N: usize>(children: [ChildSaParameters; N]) -> Member {
+    let disk = disk_with_children(u32::MAX, children.into_iter());
+    Member::new(config(), disk, [3; 32], Nanos::from_secs(1)).unwrap()
 }
 
-/// Kills the owner, and asserts that the first peer is answered within 60 ms and sees no longer gap
-/// in the next two seconds.
-fn assert_fast_failover(world: &mut World) {
-    let (first, killed) = (owner(world), world.now());
-    world.kill(first);
-    let ms = takeover_ms(world, first);
-    assert!(ms <= 60, "outage {ms} ms");
-    world.run_for_ms(2_000);
-    let silence = world.peers()[0].longest_silence_ms(killed, world.now());
-    assert!(silence <= 60, "silent for {silence} ms");
-}
-
-fn ask(world: &mut World, member: MemberId, request: OperatorRequest) -> OperatorReply {
-    let question = world.ask(member, request);
-    for _ in 0..PATIENCE_MS {
-        if let Some(reply) = world.answer(member, question) {
-            return reply;
-        }
-        world.run_for_ms(1);
+fn config() -> MemberConfig {
+    MemberConfig {
+        succession: SuccessionPolicy::default(),
+        id: MemberId(1),
+        incarnation: Incarnation(1),
+        witnesses: BTreeSet::new(),
+        release: String::new(),
+        member_addresses: std::collections::BTreeMap::new(),
+        join: false,
+        members: vec![MemberId(1)],
+        epoch_floor: 0,
+        // From the next level on, a member that starts alone retires all earlier keys.
+        level_max: level::CONTINUITY - 1,
+        level_by_hand: false,
+        timing: Timing::DEFAULT,
+        traffic: Some(Traffic {
+            addresses: Addresses {
+                common: COMMON,
+                inside: Ipv4Addr::new(192, 0, 2, 100),
+                service: COMMON,
+                more_services: std::sync::Arc::default(),
+                inside_hosts: None,
+                inside_gateway: None,
+                v6: None,
+                outside_v6: None,
+                further_commons: std::sync::Arc::default(),
+                mapped_ports: std::sync::Arc::default(),
+                outside_prefix: Prefix { address: COMMON.into(), length: 24 },
+                gateway: Some(Ipv4Addr::new(198, 51, 100, 1)),
+            },
+            stations: PortMacs {
+                outside: MacAddr([2, 0, 0, 0, 0, 1]),
+                inside: MacAddr([2, 0, 0, 1, 0, 1]),
+            },
+            own: holdfast_datapath::MemberAddresses::default(),
+            virtual_router: None,
+            ike: IkeConfig::new(COMMON, Identity::Ipv4(COMMON)),
+            targets: Vec::new(),
+            workers: 2,
+            tunnel: holdfast_datapath::TunnelRules::default(),
+        }),
+        maglev_seed: 1,
+        flow_seed: 2,
+        settings_generation: 0,
+        file_settings: Default::default(),
     }
-    panic!("no answer");
-}
-
-fn status(world: &mut World, member: MemberId) -> StatusReply {
-    match ask(world, member, OperatorRequest::Status) {
-        OperatorReply::Status(reply) => *reply,
-        other => panic!("{other:?}"),
-    }
-}
-
-/// Returns the problems in a member's status, each with its recommended action.
-fn problems(world: &mut World, member: MemberId) -> Vec<(String, String)> {
-    let problems = status(world, member).problems.into_iter();
-    problems.map(|problem| (problem.what, problem.next_action)).collect()
-}
-
-fn count(world: &World, wanted: impl Fn(&MemberEvent) -> bool) -> usize {
-    world.nodes().flat_map(|(_, node)| node.events()).filter(|(_, event)| wanted(event)).count()
-}
-
-/// Asserts that no invariant was violated. Prints all events on failure.
-fn assert_invariants(world: &mut World) {
-    let violations = world.verdict();
-    if !violations.is_empty() {
-        for (id, node) in world.nodes() {
-            for (at, event) in node.events() {
-                println!("{:>9} us member {id}: {event}", at.0 / 1_000);
-            }
-        }
-    }
-    assert_eq!(violations, []);
 }

@@ -2,9 +2,9 @@
 
 use crate::plan::{Action, Difference, Fault};
 use crate::run::Run;
+use crate::world::{DiskHealth, RunState, Weather, World, traffic_of};
 use holdfast_cluster::{MemberId, MemberRecord};
 use holdfast_crypto::SecretBytes;
-use holdfast_member::testing::{DiskHealth, RunState, Weather, World, traffic_of};
 use holdfast_member::{MemberConfig, OperatorRequest};
 use holdfast_packet::Nanos;
 use holdfast_replica::Timing;

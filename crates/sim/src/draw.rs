@@ -1,8 +1,8 @@
 //! Generates random faults at random times, some of them close together.
 
 use crate::plan::{Action, Fault, SAFETY_MS};
+use crate::world::{DiskHealth, Network, Random, Weather};
 use holdfast_cluster::MemberId;
-use holdfast_member::testing::{DiskHealth, Network, Random, Weather};
 use holdfast_packet::Side;
 
 /// The number of faults in a plan is large enough for faults to overlap and small enough to reduce

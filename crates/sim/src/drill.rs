@@ -8,10 +8,10 @@ mod access;
 mod moments;
 mod partial;
 
+use crate::world::{Peer, Random, Setup, Violation, World};
 pub use access::AccessChange;
 use holdfast_cluster::MemberId;
 use holdfast_ike::TakeoverPolicy;
-use holdfast_member::testing::{Peer, Random, Setup, Violation, World};
 pub use partial::PartialFailure;
 
 /// The timeout for any step of a drill.

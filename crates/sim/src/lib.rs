@@ -2,7 +2,7 @@
 //!
 //! From one `u64` seed, the simulator derives a cluster, its environment and a list of faults, runs
 //! them, and checks the invariants. The cluster consists of the daemon's own `Member` and `Worker`
-//! inside `holdfast_member::testing`. This crate is for development only; no product code depends
+//! inside a [`world::World`]. This crate is for development only; no product code depends
 //! on it.
 //!
 //! All times are virtual. They show what the protocols cost (detection, agreement, round trips),
@@ -96,6 +96,7 @@ mod plan;
 mod run;
 mod series;
 mod shrink;
+pub mod world;
 
 pub use campaign::{Campaign, Report, campaign, first_catch};
 pub use configure::Change;

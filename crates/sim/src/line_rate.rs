@@ -9,9 +9,9 @@ mod row;
 
 pub use row::Row;
 
+use crate::world::{DiskHealth, HELD_PACKETS_MAX, Peer, Setup, World};
 use holdfast_cluster::{MemberId, level};
 use holdfast_ike::TakeoverPolicy;
-use holdfast_member::testing::{DiskHealth, HELD_PACKETS_MAX, Peer, Setup, World};
 use holdfast_member::{OperatorReply, OperatorRequest, SaChange, SaSelection};
 use row::Tally;
 

@@ -5,8 +5,8 @@
 //!        (election timeout)   (commit, lease)  and announced (interval) request is sent  (rekey)
 //! ```
 
+use crate::world::{Peer, World};
 use holdfast_member::MemberEvent;
-use holdfast_member::testing::{Peer, World};
 use holdfast_packet::Nanos;
 
 /// The timeline of one outage, in nanoseconds after the owner was killed.

@@ -5,11 +5,9 @@ use crate::act::ends;
 use crate::configure::Changes;
 use crate::outage::Outage;
 use crate::plan::{Action, Fault, Plan};
+use crate::world::{Disk, DiskHealth, Network, Peer, RunState, Violation, Weather, World};
 use holdfast_cluster::MemberId;
 use holdfast_ike::TakeoverPolicy;
-use holdfast_member::testing::{
-    Disk, DiskHealth, Network, Peer, RunState, Violation, Weather, World,
-};
 use holdfast_member::{MemberEvent, OperatorRequest};
 use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Timing;

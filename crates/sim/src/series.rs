@@ -6,8 +6,8 @@
 //! series aims at one such moment and randomizes the exact timing.
 
 use crate::plan::{Action, Difference, Fault};
+use crate::world::{DiskHealth, Random, Setup};
 use holdfast_cluster::MemberId;
-use holdfast_member::testing::{DiskHealth, Random, Setup};
 
 /// The number of plans per thousand that get no series.
 const PLAIN_PER_MILLE: u64 = 200;

@@ -11,7 +11,7 @@
     reason = "a test reports by panicking and prints"
 )]
 
-use holdfast_member::testing::{Setup, Violation, World};
+use holdfast_sim::world::{Setup, Violation, World};
 use holdfast_sim::{Mutation, Plan, run};
 
 /// The number of seeds within which each mutation must be detected.

@@ -6,7 +6,6 @@ use crate::networks::tables::TablesKeeper;
 use holdfast_cluster::{ChildRecord, Command, State, StateChange, UnknownFields};
 use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::{Flow, FlowKey};
-use std::collections::BTreeSet;
 
 /// A test fixture with the policies and records of one peer.
 struct Fixture {
@@ -18,8 +17,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let world = connected(Setup::default());
-        let member = world.node(owner(&world)).unwrap().member();
+        let member = member_with([child(0)]);
         let state = member.state().clone();
         let child = state.children().next().unwrap().clone();
         let mut tables = TablesKeeper::new(&member.cx.config);
@@ -95,4 +93,20 @@ fn after_simultaneous_rekeys_the_sa_that_the_peer_sends_on_is_used() {
     desk.remove(old);
     desk.tables.confirm(made);
     assert_eq!(desk.carries(), made);
+}
+
+#[test]
+fn newest_sa_wins_among_equal_selectors_after_restoring_a_snapshot() {
+    // The newer SA has the lower SPI.
+    let with_spi = |spi| {
+        let mut parameters = child(7);
+        parameters.inbound_spi = Spi::new(spi).unwrap();
+        parameters
+    };
+    let member = member_with([with_spi(9_000), with_spi(5_000)]);
+    let service = Ipv4Addr::new(198, 51, 100, 100);
+    let client = Ipv4Addr::from_bits(0x0a00_0007);
+    let answer = FlowKey { src: service, dst: client, protocol: 17, src_port: 7, dst_port: 7 };
+    let used = member.tables.policy(&Flow::V4(answer)).unwrap();
+    assert_eq!(used.spi.get(), 5_000);
 }

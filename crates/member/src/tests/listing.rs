@@ -1,9 +1,7 @@
-//! Pagination of SA, store and flow lists.
+//! Pagination of SA and store lists.
 
 use super::*;
-use crate::{FlowQuery, Input, Member, Output, SaQuery, limits};
-use holdfast_packet::{Flow, Nanos};
-use std::collections::BTreeSet;
+use crate::{OperatorReply, OperatorRequest, SaQuery};
 
 const SAS: u32 = 9_000;
 
@@ -19,7 +17,7 @@ fn answer(member: &mut Member, request: OperatorRequest) -> OperatorReply {
 /// Returns two members that each lack a different third of the SAs. Querying them alternately
 /// simulates one member whose SAs change between pages.
 fn members_with_different_sas() -> [Member; 2] {
-    [0, 1].map(|lacking| scale::member_of((0..SAS).filter(move |number| number % 3 != lacking)))
+    [0, 1].map(|lacking| member_of((0..SAS).filter(move |number| number % 3 != lacking)))
 }
 
 /// Asserts that each SA that both members have is listed exactly once.
@@ -69,7 +67,7 @@ fn store_list_shows_stable_records_once_although_others_change_between_pages() {
 
 #[test]
 fn store_list_limit_applies_across_pages() {
-    let mut member = scale::member_of(0..SAS);
+    let mut member = member_of(0..SAS);
     let limit = limits::SA_LIST_MAX + 5;
     let request = |query| OperatorRequest::StoreList { address: None, query };
     let reply = answer(&mut member, request(SaQuery { limit, ..SaQuery::ALL }));
@@ -77,45 +75,4 @@ fn store_list_limit_applies_across_pages() {
     let reply = answer(&mut member, request(page.next.expect("five more")));
     let OperatorReply::StoreList(page) = reply else { panic!("{reply:?}") };
     assert_eq!((page.records.len(), page.truncated, page.next), (10, true, None));
-}
-
-/// Returns every flow from the position `from` onward, across all pages.
-fn connections(world: &mut World, from: FlowQuery) -> Vec<(u32, Flow)> {
-    let first = owner(world);
-    let (mut listed, mut next) = (Vec::new(), Some(from));
-    while let Some(query) = next {
-        let reply = ask(world, first, OperatorRequest::FlowList(query));
-        let OperatorReply::FlowList(page) = reply else { panic!("{reply:?}") };
-        assert_eq!((page.silent_workers.len(), page.truncated), (0, page.next.is_some()));
-        listed.extend(page.flows.iter().map(|flow| (flow.worker, flow.flow.key)));
-        next = page.next;
-    }
-    listed
-}
-
-#[test]
-fn flow_list_with_a_limit_still_reports_the_total() {
-    let mut world = connected(Setup { workers: 2, peers: 6, ..Setup::default() });
-    world.run_for_ms(500);
-    let (first, all) = (owner(&world), connections(&mut world, FlowQuery::ALL).len());
-    for listed in [0, 3] {
-        let query = FlowQuery { limit: 5, listed, ..FlowQuery::ALL };
-        let reply = ask(&mut world, first, OperatorRequest::FlowList(query));
-        let OperatorReply::FlowList(page) = reply else { panic!("{reply:?}") };
-        assert_eq!((page.flows.len(), page.truncated, page.next), (5, true, None));
-        assert_eq!(page.total, Some(all + listed), "with those of earlier pages");
-    }
-}
-
-#[test]
-fn flow_list_shows_each_flow_once_and_can_start_at_any_worker() {
-    let mut world = connected(Setup { workers: 2, peers: 6, ..Setup::default() });
-    world.run_for_ms(500);
-    let all = connections(&mut world, FlowQuery::ALL);
-    assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), all.len(), "each once");
-    let of_second: Vec<_> = all.iter().copied().filter(|(worker, _)| *worker == 1).collect();
-    assert!(!of_second.is_empty() && of_second.len() < all.len(), "{all:?}");
-    let from_second = FlowQuery { worker: 1, ..FlowQuery::ALL };
-    assert_eq!(connections(&mut world, from_second), of_second);
-    assert_invariants(&mut world);
 }

@@ -1,169 +1,29 @@
 //! Failover with many SAs.
 
 use super::*;
+use crate::MemberEvent;
 use crate::event::HandoverCause;
 use crate::succession::messages::{Bulletin, Fitness, MemberMessage};
-use crate::{Addresses, Input, Member, MemberConfig, Output, Traffic, limits};
-use holdfast_cluster::{
-    Command, Epoch, IkeSpi, Incarnation, Mutation, Owner, State, StateChange, UnknownFields, level,
-    limits::{CHANGES_MAX, COMMAND_BYTES_MAX},
-    set_mutation,
-};
-use holdfast_crypto::{AeadAlgorithm, SecretBytes};
-use holdfast_datapath::{PortMacs, Prefix, WorkerCommand, WorkerEvent};
-use holdfast_ike::{Connection, Identity, IkeConfig};
-use holdfast_ipsec::{
-    ChildSaParameters, Encapsulation, Mode, SaKey, Selectors, Spi, TrafficSelector,
-};
-use holdfast_packet::{Flow, FlowKey, MacAddr, Nanos};
-use holdfast_replica::{
-    Compaction, HardState, LogEntry, Recovered, SnapshotImage, Timing, WriteBatch,
-};
-use std::collections::{BTreeSet, VecDeque};
-use std::net::Ipv4Addr;
+use crate::testing::{FIRST_SPI, disk_with};
+use holdfast_cluster::{Command, Mutation, limits::COMMAND_BYTES_MAX, set_mutation};
+use holdfast_crypto::SecretBytes;
+use holdfast_datapath::{WorkerCommand, WorkerEvent};
+use holdfast_ike::Connection;
+use holdfast_ipsec::Spi;
+use holdfast_packet::{Flow, FlowKey};
+use holdfast_replica::{Compaction, LogEntry, Recovered, WriteBatch};
+use std::collections::VecDeque;
 
 const SAS: u32 = 1_000;
-const FIRST_SPI: u32 = 1_000;
-const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
-
-pub(super) fn child(number: u32) -> ChildSaParameters {
-    let key = || SaKey::new(AeadAlgorithm::Aes256Gcm16, &[7; 36]).unwrap();
-    let client = Ipv4Addr::from_bits(0x0a00_0000 + number);
-    ChildSaParameters {
-        inbound_spi: Spi::new(FIRST_SPI + number).unwrap(),
-        outbound_spi: Spi::new(900_000 + number).unwrap(),
-        inbound_key: key(),
-        outbound_key: key(),
-        esn: true,
-        window_packets: 64,
-        local: COMMON.into(),
-        remote: Ipv4Addr::from_bits(0xcb00_7100 + number).into(),
-        encapsulation: Encapsulation::Esp,
-        mode: Mode::Tunnel,
-        selectors: Selectors {
-            local: vec![TrafficSelector::host(COMMON)],
-            remote: vec![TrafficSelector::host(client)],
-        },
-        connection: "peers".into(),
-    }
-}
 
 /// Returns a disk with `SAS` IKE SAs, each with one Child SA.
 fn full_disk() -> Recovered {
     disk_with(SAS)
 }
 
-pub(super) fn disk_with(sas: u32) -> Recovered {
-    disk(sas, sas)
-}
-
 /// Returns a disk with `sas` Child SAs spread over `ike_sas` IKE SAs.
 fn disk(ike_sas: u32, sas: u32) -> Recovered {
     disk_of(ike_sas, 0..sas)
-}
-
-/// Returns a member with one IKE SA and one Child SA for each number.
-pub(super) fn member_of(numbers: impl Iterator<Item = u32>) -> Member {
-    Member::new(config(), disk_of(u32::MAX, numbers), [3; 32], Nanos::from_secs(1)).unwrap()
-}
-
-/// Returns a member that has restored these Child SAs from a snapshot. They were committed in the
-/// given order.
-pub(super) fn member_with<const N: usize>(children: [ChildSaParameters; N]) -> Member {
-    let disk = disk_with_children(u32::MAX, children.into_iter());
-    Member::new(config(), disk, [3; 32], Nanos::from_secs(1)).unwrap()
-}
-
-fn disk_of(ike_sas: u32, sas: impl Iterator<Item = u32>) -> Recovered {
-    disk_with_children(ike_sas, sas.map(child))
-}
-
-fn disk_with_children(ike_sas: u32, sas: impl Iterator<Item = ChildSaParameters>) -> Recovered {
-    let owner = Owner { member: MemberId(9), incarnation: Incarnation(1), epoch: Epoch(1) };
-    let mut state = State::new();
-    let mut index = 1;
-    state.apply(index, &Command::TakeOwnership { owner });
-    let changes: Vec<StateChange> = sas
-        .flat_map(|parameters| {
-            let number = parameters.inbound_spi.get() - FIRST_SPI;
-            let ike = IkeSpi(u64::from(number % ike_sas) + 1);
-            let state = SecretBytes::new(b"unreadable".to_vec());
-            let parameters = Box::new(parameters);
-            [
-                StateChange::PutIkeSa {
-                    spi: ike,
-                    connection: "peers".into(),
-                    state,
-                    login_revision: 0,
-                    later: UnknownFields::NONE,
-                },
-                StateChange::PutChildSa {
-                    ike,
-                    parameters,
-                    replaces: None,
-                    later: UnknownFields::NONE,
-                },
-            ]
-        })
-        .collect();
-    for changes in changes.chunks(CHANGES_MAX / 2) {
-        index += 1;
-        state.apply(index, &Command::Ike { owner, changes: changes.to_vec() });
-    }
-    assert_eq!(state.children().len(), changes.len() / 2);
-    Recovered {
-        hard_state: HardState { term: 1, vote: 0, commit: index },
-        snapshot: Some(SnapshotImage { index, term: 1, data: state.snapshot().into() }),
-        entries: Vec::new(),
-    }
-}
-
-pub(super) fn config() -> MemberConfig {
-    MemberConfig {
-        succession: crate::SuccessionPolicy::default(),
-        id: MemberId(1),
-        incarnation: Incarnation(1),
-        witnesses: BTreeSet::new(),
-        release: String::new(),
-        member_addresses: std::collections::BTreeMap::new(),
-        join: false,
-        members: vec![MemberId(1)],
-        epoch_floor: 0,
-        // From the next level on, a member that starts alone retires all earlier keys.
-        level_max: level::CONTINUITY - 1,
-        level_by_hand: false,
-        timing: Timing::DEFAULT,
-        traffic: Some(Traffic {
-            addresses: Addresses {
-                common: COMMON,
-                inside: Ipv4Addr::new(192, 0, 2, 100),
-                service: COMMON,
-                more_services: std::sync::Arc::default(),
-                inside_hosts: None,
-                inside_gateway: None,
-                v6: None,
-                outside_v6: None,
-                further_commons: std::sync::Arc::default(),
-                mapped_ports: std::sync::Arc::default(),
-                outside_prefix: Prefix { address: COMMON.into(), length: 24 },
-                gateway: Some(Ipv4Addr::new(198, 51, 100, 1)),
-            },
-            stations: PortMacs {
-                outside: MacAddr([2, 0, 0, 0, 0, 1]),
-                inside: MacAddr([2, 0, 0, 1, 0, 1]),
-            },
-            own: holdfast_datapath::MemberAddresses::default(),
-            virtual_router: None,
-            ike: IkeConfig::new(COMMON, Identity::Ipv4(COMMON)),
-            targets: Vec::new(),
-            workers: 2,
-            tunnel: holdfast_datapath::TunnelRules::default(),
-        }),
-        maglev_seed: 1,
-        flow_seed: 2,
-        settings_generation: 0,
-        file_settings: Default::default(),
-    }
 }
 
 #[test]

@@ -7,8 +7,8 @@
 //! ```
 
 use super::{members, next_owner, pick, restart, wait};
+use crate::world::{Login, Peer, Random, RunState, Setup, World};
 use holdfast_cluster::IkeSpi;
-use holdfast_member::testing::{Login, Peer, Random, RunState, Setup, World};
 use holdfast_member::{OperatorRequest, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
 

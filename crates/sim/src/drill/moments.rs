@@ -1,9 +1,9 @@
 //! Drills that inject a fault at one exact moment. The invariant checks decide whether they pass.
 
 use super::{connect, members, next_owner, restart, wait};
+use crate::world::{Random, Setup, World};
 use holdfast_cluster::{MemberId, MemberRecord};
 use holdfast_member::OperatorRequest;
-use holdfast_member::testing::{Random, Setup, World};
 use std::net::Ipv4Addr;
 
 /// The client behind the first peer.

@@ -2,10 +2,8 @@
 //! is no worse off than the other members stays, and `status` names the right member.
 
 use super::{connect, members, pick};
+use crate::world::{Damage, Directions, DiskHealth, Impairment, Network, Random, Setup, World};
 use holdfast_cluster::MemberId;
-use holdfast_member::testing::{
-    Damage, Directions, DiskHealth, Impairment, Network, Random, Setup, World,
-};
 use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
 

@@ -1,6 +1,6 @@
 //! The measurements of one line-rate scenario, and their verdict.
 
-use holdfast_member::testing::{ControllerWork, DropReason, Peer, World};
+use crate::world::{ControllerWork, DropReason, Peer, World};
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 use std::fmt;

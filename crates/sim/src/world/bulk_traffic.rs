@@ -1,0 +1,107 @@
+//! The [`World`] methods that control a [`Crowd`] of SAs and deliver its frames.
+
+use super::checks::member_mac;
+use super::crowd::{Crowd, CrowdCounts, Schedule};
+use super::setup::COMMON;
+use super::{Event, World};
+use super::{Peer, Target};
+use holdfast_cluster::{MemberId, StateChange, UnknownFields};
+use holdfast_member::testing;
+use holdfast_packet::{MacAddr, Side};
+
+/// The time between two deliveries of a crowd's frames.
+const TICK_US: u64 = 200;
+
+/// The SAs in one log entry, and the time between two entries.
+const SAS_PER_ENTRY: usize = 2_048;
+const ENTRY_PAUSE_MS: u64 = 10;
+
+/// The timeout for all members to apply the last entry and prepare its SAs.
+const PATIENCE_MS: u64 = 10_000;
+
+impl World {
+    /// Makes the owner commit [`crowd_sas`](super::Setup::crowd_sas) extra Child SAs under a peer's
+    /// IKE SA. Returns `None` if there is no IKE SA or the cluster does not accept the SAs.
+    pub fn add_crowd(&mut self) -> Option<()> {
+        let (owner, sas) = (self.owner()?, self.setup.crowd_sas);
+        let crowd = Crowd::new(sas, COMMON, self.peers.iter().map(Peer::address).collect());
+        let state = self.node(owner)?.member().state();
+        let (ike, total) = (state.ike_sas().next()?.0, state.children().len() + sas as usize);
+        let put = |sa| {
+            let parameters = Box::new(crowd.parameters(sa)?);
+            let later = UnknownFields::NONE;
+            Some(StateChange::PutChildSa { ike, parameters, replaces: None, later })
+        };
+        // All reservations are made first, because each one searches the children of the IKE SA.
+        let entry = |first| {
+            let changes = (first..sas).take(SAS_PER_ENTRY).map(put).collect::<Option<_>>()?;
+            Some(testing::with_reservations(self.node(owner)?.member(), self.now, changes))
+        };
+        for changes in (0..sas).step_by(SAS_PER_ENTRY).map(entry).collect::<Option<Vec<_>>>()? {
+            self.nodes.get_mut(&owner)?.propose(self.now, changes)?;
+            self.run_for_ms(ENTRY_PAUSE_MS);
+        }
+        self.run_until(PATIENCE_MS, |world| {
+            world.nodes().all(|(id, node)| {
+                let member = node.member();
+                member.state().children().len() == total
+                    && (id == owner || testing::are_sas_prepared(member))
+            })
+        })?;
+        self.crowd = Some(crowd);
+        self.schedule(TICK_US, Event::Crowd);
+        Some(())
+    }
+
+    /// Makes each SA of the crowd carry `sa_pps` packets per second in each direction. The SAs
+    /// start one after another during `ramp_ms`. A rate of 0 stops the traffic.
+    pub fn set_crowd_traffic(&mut self, sa_pps: u64, ramp_ms: u64) {
+        let Some(crowd) = &mut self.crowd else { return };
+        let interval_ns = (u64::from(self.setup.frame_packets) * 1_000_000_000).checked_div(sa_pps);
+        let (start, ramp_ns) = (self.now, ramp_ms.saturating_mul(1_000_000));
+        crowd.schedule =
+            interval_ns.map(|interval_ns| Schedule { start, ramp_ns, interval_ns, turns: 0 });
+    }
+
+    /// Returns the crowd's frame counters.
+    #[must_use]
+    pub fn crowd_counts(&self) -> CrowdCounts {
+        self.crowd.as_ref().map(|crowd| crowd.counts).unwrap_or_default()
+    }
+
+    /// Delivers relayed frames, and new frames to the member that the first peer and the first
+    /// target send to.
+    pub(super) fn run_crowd(&mut self) {
+        let Self { crowd: Some(crowd), nodes, peers, targets, .. } = self else { return };
+        let mut receivers = Vec::new();
+        let mut deliver = |side: Side, sa, frame: &[u8]| {
+            let is_addressed = |id| frame.starts_with(&member_mac(id, side.index() as u8).0);
+            if let Some((id, node)) = nodes.iter_mut().find(|(id, _)| is_addressed(**id)) {
+                node.deliver_steered(side, sa, frame);
+                if !receivers.contains(id) {
+                    receivers.push(*id);
+                }
+            }
+        };
+        crowd.relayed.drain(..).for_each(|(side, sa, frame)| deliver(side, sa, &frame));
+        let outside = peers.first().and_then(Peer::common_mac);
+        let inside = targets.first().and_then(Target::gateway_mac);
+        crowd.send(self.now, [outside, inside].map(|mac| mac.unwrap_or(MacAddr::ZERO)), deliver);
+        receivers.into_iter().for_each(|id| self.run_node(id));
+        self.schedule(TICK_US, Event::Crowd);
+    }
+
+    /// Consumes a frame that a member sent if it belongs to the crowd, and returns any other frame.
+    pub(super) fn pass_crowd(
+        &mut self,
+        member: MemberId,
+        sent: (Side, bool, Vec<u8>),
+    ) -> Option<(Side, bool, Vec<u8>)> {
+        let Some(crowd) = &mut self.crowd else { return Some(sent) };
+        let Some(name) = Crowd::recognize(sent.0, &sent.2) else { return Some(sent) };
+        if let Some(violation) = crowd.receive((self.now, member), name, sent) {
+            self.checks.report(violation);
+        }
+        None
+    }
+}

@@ -1,0 +1,711 @@
+//! A simulated machine: a member, its workers, and the daemon's plumbing between them.
+
+use super::Setup;
+use super::aggregation::Aggregation;
+use super::checks::member_mac;
+use super::clock::Clock;
+use super::controller::{ControllerTime, ControllerWork};
+use super::crowd::CrowdCipher;
+use super::disk::Disk;
+use super::faults::DiskHealth;
+use super::nic::{Driver, Nic};
+use super::radius::Directory;
+use super::random::Random;
+use holdfast_cluster::{Command, MemberId, StateChange, TargetId};
+use holdfast_datapath::{
+    COMMAND_RING, Counters, EVENT_RING, EventReceiver, HELD_PACKETS_MIN, Handoff, LeaseCell,
+    MemberAddresses, Metric, PortMacs, RingSender, TablesPublisher, Worker, WorkerCommand,
+    WorkerLimits, WorkerParts, event_rings, ring, set_frame_packets,
+};
+use holdfast_eap::radius::Accounting;
+use holdfast_ike::testing::certificates;
+use holdfast_ipsec::Spi;
+use holdfast_member::{
+    Input, Member, MemberConfig, MemberError, MemberEvent, OperatorReply, Output,
+    OwnerAnnouncement, ThreadState, Traffic, WorkerWatchdog, testing,
+};
+use holdfast_packet::{MemoryPort, Nanos, Side};
+use holdfast_replica::{Config, Lane, Recovered, WriteBatch, force_quorum};
+use std::collections::{BTreeMap, VecDeque};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+/// Small table sizes, so that hundreds of simulations fit into memory.
+const LIMITS: WorkerLimits = WorkerLimits { sas: 256, flows: 1 << 10, held: HELD_PACKETS_MIN };
+
+/// The MTU of both data networks.
+const MTU: u16 = 1_500;
+
+/// The number of rounds at one instant after which a controller and its workers count as
+/// livelocked.
+const ROUNDS_AT_ONE_MOMENT_MAX: u32 = 100_000;
+
+/// The time for which a controller takes worker events before it looks at its messages and timers
+/// again.
+const EVENT_TURN_US: u64 = 200;
+
+/// The longest pause of an idle worker in a node with many workers, whose empty polls would take
+/// most of a run's time.
+const REST_US: u64 = 500;
+
+/// The number of workers from which idle ones pause.
+const RESTING_WORKERS_MIN: usize = 16;
+
+/// The run state of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RunState {
+    /// The controller and the workers run.
+    Running,
+    /// Only the workers run. The controller gets no CPU time.
+    ControllerStalled,
+    /// The process is suspended and may resume later, as after SIGSTOP.
+    Frozen,
+    /// The process has exited.
+    Dead,
+}
+
+struct WorkerSlot {
+    /// Whether the worker has stopped polling.
+    stalled: bool,
+    watch: WorkerWatchdog,
+    /// The stall state that was last reported to the member.
+    told_stuck: bool,
+    polled: Nanos,
+    worker: Worker<MemoryPort>,
+    commands: RingSender<WorkerCommand>,
+    backlog: VecDeque<WorkerCommand>,
+    events: EventReceiver,
+}
+
+impl WorkerSlot {
+    /// Returns whether a poll would find no frame and no command, and the last poll was recent.
+    fn may_rest(&self, now: Nanos) -> bool {
+        let has_frames = Side::ALL.into_iter().any(|side| self.worker.port(side).waiting() > 0);
+        now < self.polled.plus_us(REST_US) && !has_frames && !self.worker.has_work()
+    }
+}
+
+/// The outputs of a node, for the simulation to process.
+#[derive(Debug, Default)]
+pub(crate) struct NodeOutputs {
+    pub(crate) messages: Vec<(MemberId, Lane, Vec<u8>)>,
+    /// Numbers of batches to be synced.
+    pub(crate) writes: Vec<u64>,
+    /// The frames sent, each with whether the node held a lease at the time. The lease may be
+    /// withdrawn later in the same instant.
+    pub(crate) frames: Vec<(Side, bool, Vec<u8>)>,
+    /// The newly installed outbound SPIs, each with the ID of its SA pair.
+    pub(crate) named: Vec<(Spi, Spi)>,
+    /// Child SAs that were deleted or are about to be.
+    pub(crate) removed: Vec<Spi>,
+    pub(crate) halted: Option<String>,
+}
+
+/// A simulated machine that runs one member and its workers.
+pub struct Node {
+    clock: Clock,
+    life: RunState,
+    boots: u64,
+    config: MemberConfig,
+    member: Member,
+    /// The member's next deadline by its own clock. It is cached after each call into the member,
+    /// because every simulation step reads it and only such a call changes it.
+    member_due: Option<Nanos>,
+    lease: LeaseCell,
+    publisher: TablesPublisher,
+    workers: Vec<WorkerSlot>,
+    /// The outside NIC, if it spreads frames over the workers.
+    nic: Option<Nic>,
+    disk: Disk,
+    limits: WorkerLimits,
+    /// Whether the disk rejects all writes.
+    disk_failed: bool,
+    disk_health: DiskHealth,
+    /// The last batch whose sync is blocked by a stuck disk.
+    unsynced: Option<u64>,
+    controller: ControllerTime,
+    /// The worker whose ring the controller looks at next, while events may wait in the rings.
+    next_ring: Option<usize>,
+    aggregation: Aggregation,
+    /// The time at which the machine and its clock were paused.
+    paused: Option<Nanos>,
+    /// The inputs that the member has not processed yet.
+    inbox: VecDeque<Input>,
+    events: Vec<(Nanos, MemberEvent)>,
+    notices: Vec<(Nanos, TargetId, OwnerAnnouncement)>,
+    replies: BTreeMap<u64, OperatorReply>,
+    directory: Directory,
+    /// The accounting messages sent to the RADIUS server.
+    accounting: Vec<Accounting>,
+}
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node")
+            .field("life", &self.life)
+            .field("member", &self.member)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    /// Boots a node for the first time, from a disk that holds `children` Child SAs.
+    pub(crate) fn boot(
+        config: &MemberConfig,
+        (mut disk, children): (Disk, usize),
+        setup: &Setup,
+        random: &mut Random,
+        now: Nanos,
+    ) -> Result<Self, MemberError> {
+        let clock = Clock::any(random);
+        let recovered = disk.crash();
+        let crowd = setup.crowd_sas.div_ceil(setup.workers.max(1)) as usize;
+        let limits = WorkerLimits {
+            sas: LIMITS.sas + children + crowd,
+            flows: LIMITS.flows + 4 * crowd,
+            held: setup.held_packets / usize::from(setup.frame_packets),
+        };
+        let mut node = Self::start(config, (disk, limits), recovered, random, (clock, now), 1)?;
+        node.controller = ControllerTime::new(setup);
+        node.set_nic(setup.nic);
+        node.aggregation = Aggregation { packets: setup.frame_packets };
+        Ok(node)
+    }
+
+    /// Returns the accounting messages that the node sent to the RADIUS server.
+    pub fn accounting(&self) -> impl Iterator<Item = &Accounting> {
+        self.accounting.iter()
+    }
+
+    /// Returns a copy of the node's disk.
+    pub(crate) fn disk(&self) -> Disk {
+        self.disk.clone()
+    }
+
+    /// Replaces the node's disk.
+    pub(crate) fn set_disk(&mut self, disk: Disk) {
+        self.disk = disk;
+    }
+
+    /// Reboots a node. With `power_loss`, the disk loses all unsynced writes.
+    pub(crate) fn reboot(
+        self,
+        config: &MemberConfig,
+        power_loss: bool,
+        random: &mut Random,
+        now: Nanos,
+    ) -> Result<Self, MemberError> {
+        let mut disk = self.disk;
+        let recovered = if power_loss { disk.power_loss() } else { disk.crash() };
+        let boot = (self.clock, now);
+        let disk = (disk, self.limits);
+        let mut node = Self::start(config, disk, recovered, random, boot, self.boots + 1)?;
+        node.events = self.events;
+        node.accounting = self.accounting;
+        node.disk_health = self.disk_health;
+        node.set_nic(self.nic.map(|nic| nic.driver));
+        node.controller = self.controller.restarted();
+        node.aggregation = self.aggregation;
+        Ok(node)
+    }
+
+    fn start(
+        config: &MemberConfig,
+        (mut disk, limits): (Disk, WorkerLimits),
+        recovered: Recovered,
+        random: &mut Random,
+        (clock, now): (Clock, Nanos),
+        boots: u64,
+    ) -> Result<Self, MemberError> {
+        let stations =
+            PortMacs { outside: member_mac(config.id, 0), inside: member_mac(config.id, 1) };
+        let own_of = |first: Option<Ipv4Addr>| {
+            first.map(|first| Ipv4Addr::from_bits(first.to_bits() + config.id.0 as u32))
+        };
+        let traffic = config.traffic.clone().map(|traffic| {
+            let own = MemberAddresses { v4: traffic.own.v4.map(own_of), ..traffic.own };
+            Traffic { stations, own, ..traffic }
+        });
+        let config = MemberConfig { incarnation: disk.boot(), traffic, ..config.clone() };
+        let lease = LeaseCell::new();
+        let mut publisher = TablesPublisher::new();
+        let workers = start_workers(&config, limits, &lease, &mut publisher);
+        let mut member = Member::new(config.clone(), recovered, random.seed(), clock.read(now))?;
+        member.set_clock(clock.read(now), certificates::UNIX_S);
+        member.offload_jobs();
+        Ok(Self {
+            clock,
+            life: RunState::Running,
+            boots,
+            config,
+            member_due: member.next_deadline(),
+            member,
+            lease,
+            publisher,
+            workers,
+            nic: None,
+            disk,
+            limits,
+            disk_failed: false,
+            disk_health: DiskHealth::Good,
+            unsynced: None,
+            controller: ControllerTime::default(),
+            next_ring: None,
+            aggregation: Aggregation::NONE,
+            paused: None,
+            inbox: VecDeque::new(),
+            events: Vec::new(),
+            notices: Vec::new(),
+            replies: BTreeMap::new(),
+            directory: Directory::default(),
+            accounting: Vec::new(),
+        })
+    }
+
+    /// Returns the node's run state.
+    #[must_use]
+    pub fn life(&self) -> RunState {
+        self.life
+    }
+
+    pub(crate) fn set_life(&mut self, life: RunState) {
+        self.life = life;
+        if life == RunState::Dead {
+            self.inbox.clear();
+        }
+    }
+
+    /// Pauses or resumes the machine, as a hypervisor does. The node's clock does not advance
+    /// during the pause.
+    pub(crate) fn pause(&mut self, now: Nanos, paused: bool) {
+        if let Some(since) = self.paused.take() {
+            self.clock.stood_still(since, now);
+        }
+        self.paused = paused.then_some(now);
+        self.set_life(if paused { RunState::Frozen } else { RunState::Running });
+    }
+
+    /// Returns whether the whole machine is paused.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.paused.is_some()
+    }
+
+    /// Returns the boot count, which is used to discard events from an earlier boot.
+    pub(crate) fn boots(&self) -> u64 {
+        self.boots
+    }
+
+    /// Returns the node's member.
+    #[must_use]
+    pub fn member(&self) -> &Member {
+        &self.member
+    }
+
+    /// Returns the events that the member has logged, across all boots.
+    #[must_use]
+    pub fn events(&self) -> &[(Nanos, MemberEvent)] {
+        &self.events
+    }
+
+    /// Returns the owner announcements that the member has sent to targets since its last boot.
+    #[must_use]
+    pub fn notices(&self) -> &[(Nanos, TargetId, OwnerAnnouncement)] {
+        &self.notices
+    }
+
+    /// Takes the reply to an operator request, if there is a reply.
+    pub fn take_reply(&mut self, id: u64) -> Option<OperatorReply> {
+        self.replies.remove(&id)
+    }
+
+    /// Returns the counters of the node's workers.
+    pub fn counters(&self) -> impl Iterator<Item = &Arc<Counters>> {
+        self.workers.iter().map(|slot| slot.worker.counters())
+    }
+
+    /// Returns whether the workers hold a valid lease and may therefore send.
+    #[must_use]
+    pub fn has_lease(&self, now: Nanos) -> bool {
+        self.life != RunState::Dead && self.lease.valid(self.clock.read(now))
+    }
+
+    /// Returns whether the Raft replica holds the leader lease, from which an owner's workers get
+    /// their lease.
+    pub(crate) fn leads(&self, now: Nanos) -> bool {
+        let lease = testing::replica(&self.member).lease_until(self.clock.read(now));
+        self.life != RunState::Dead && lease.is_some()
+    }
+
+    /// Returns whether the member has a recent health report from `other`.
+    pub(crate) fn hears(&self, now: Nanos, other: MemberId) -> bool {
+        testing::hears(&self.member, self.clock.read(now), other)
+    }
+
+    /// Returns the simulation time at which the node must run next.
+    pub(crate) fn next_deadline(&self) -> Option<Nanos> {
+        if self.life != RunState::Running {
+            return None;
+        }
+        let due = self.member_due.map(|local| self.clock.when(local));
+        // Input that arrived while the controller was busy is processed as soon as it is free.
+        let busy_until = self.controller.busy_until;
+        let has_input = !self.inbox.is_empty() || self.next_ring.is_some();
+        let read = (self.controller.has_costs() && has_input).then_some(busy_until);
+        due.into_iter().chain(read).min().map(|at| at.max(busy_until))
+    }
+
+    /// Returns the work of its controller since the last boot.
+    #[must_use]
+    pub fn controller_work(&self) -> ControllerWork {
+        self.controller.work
+    }
+
+    /// Proposes changes to the records as the owner's IKE would. Returns `None` if the log does not
+    /// take them.
+    pub(crate) fn propose(&mut self, now: Nanos, changes: Vec<StateChange>) -> Option<()> {
+        let (local, owner) = (self.clock.read(now), testing::owner(&self.member)?);
+        testing::replica_mut(&mut self.member)
+            .propose(local, &Command::Ike { owner, changes })
+            .ok()?;
+        self.member_due = Some(local);
+        Some(())
+    }
+
+    /// Gives the node an outside NIC with this driver and one queue for each worker.
+    fn set_nic(&mut self, driver: Option<Driver>) {
+        let workers = self.config.traffic.as_ref().map_or(0, |traffic| traffic.workers);
+        self.nic = driver.map(|driver| Nic::start(driver, workers).0);
+    }
+
+    /// Returns whether the controller can take on work at `now`.
+    fn is_free(&self, now: Nanos) -> bool {
+        self.life == RunState::Running && self.controller.busy_until <= now
+    }
+
+    pub(crate) fn input(&mut self, input: Input) {
+        if self.life != RunState::Dead {
+            self.inbox.push_back(input);
+        }
+    }
+
+    pub(crate) fn stall_worker(&mut self, worker: u32, stalled: bool) {
+        if let Some(slot) = self.workers.get_mut(worker as usize) {
+            slot.stalled = stalled;
+        }
+    }
+
+    /// Reports the workers' packet count to the member, as the daemon does periodically.
+    pub(crate) fn report_traffic(&mut self) {
+        let done = |counters: &Arc<Counters>| {
+            counters.metric(Metric::Opened).wrapping_add(counters.metric(Metric::Sealed))
+        };
+        let packets = self.counters().map(done).sum();
+        self.input(Input::Traffic { packets });
+    }
+
+    /// Makes this dead node the only member of the cluster.
+    pub(crate) fn force_quorum(&mut self, config: &MemberConfig) -> Result<(), MemberError> {
+        let members = config.members.clone();
+        let replica = Config::new(config.id, members, config.timing, config.incarnation);
+        let checkpoint = force_quorum(&replica, &self.disk.crash())?;
+        self.disk.write(WriteBatch {
+            number: u64::MAX,
+            must_sync: true,
+            checkpoint: Some(checkpoint),
+            entries: Vec::new(),
+            hard_state: None,
+        });
+        self.disk.sync(u64::MAX);
+        Ok(())
+    }
+
+    /// Makes the disk reject all further writes, and notifies the member.
+    pub(crate) fn fail_disk(&mut self) {
+        self.disk_failed = true;
+        self.input(Input::StorageFailed("no space left on device".to_owned()));
+    }
+
+    /// Completes a sync unless the disk is stuck or has failed. Returns whether the sync completed.
+    pub(crate) fn synced(&mut self, number: u64) -> bool {
+        if self.disk_failed {
+            return false;
+        }
+        if self.disk_health == DiskHealth::Stuck {
+            self.unsynced = self.unsynced.max(Some(number));
+            return false;
+        }
+        self.disk.sync(number);
+        self.input(Input::Persisted(number));
+        true
+    }
+
+    /// Sets the disk's health. Returns the blocked batch that can now be synced, if any.
+    pub(crate) fn set_disk_health(&mut self, health: DiskHealth) -> Option<u64> {
+        self.disk_health = health;
+        if health == DiskHealth::Stuck { None } else { self.unsynced.take() }
+    }
+
+    pub(crate) fn sync_extra_us(&self) -> u64 {
+        match self.disk_health {
+            DiskHealth::Slow(extra_us) => extra_us,
+            DiskHealth::Good | DiskHealth::Stuck => 0,
+        }
+    }
+
+    pub(crate) fn jump_clock(&mut self, ms: u64) {
+        self.clock.jump(ms);
+    }
+
+    /// Delivers a frame to one of the node's ports.
+    pub(crate) fn deliver(&mut self, side: Side, frame: &[u8]) {
+        // Without receive-side scaling everything arrives at the first worker.
+        let nic = self.nic.as_ref().filter(|_| side == Side::Outside);
+        if self.life != RunState::Dead
+            && let Some(slot) = self.workers.get_mut(nic.map_or(0, |nic| nic.queue_of(frame)))
+        {
+            slot.worker.port_mut(side).deliver(frame);
+        }
+    }
+
+    /// Delivers a frame to the worker that the low bits of `queue` name.
+    pub(crate) fn deliver_steered(&mut self, side: Side, queue: u32, frame: &[u8]) {
+        let worker = queue as usize & self.workers.len().saturating_sub(1);
+        if let Some(slot) = self.workers.get_mut(worker).filter(|_| self.life != RunState::Dead) {
+            slot.worker.port_mut(side).deliver(frame);
+        }
+    }
+
+    /// Runs everything that can run at `now` until it is idle.
+    pub(crate) fn run(&mut self, now: Nanos, wishes: &mut NodeOutputs) {
+        let local = self.clock.read(now);
+        if self.life == RunState::Running {
+            self.watch_workers(local);
+        }
+        for round in 0.. {
+            assert!(round < ROUNDS_AT_ONE_MOMENT_MAX, "a node spins at {now:?}: {self:?}");
+            let mut idle = true;
+            if self.life == RunState::Running {
+                while self.is_free(now)
+                    && let Some(input) = self.inbox.pop_front()
+                {
+                    self.member.handle(local, input);
+                    self.member_due = self.member.next_deadline();
+                    self.carry_out(now, wishes);
+                }
+                if self.is_free(now) && self.member_due.is_some_and(|due| due <= local) {
+                    self.member.handle_timeout(local);
+                    self.member_due = self.member.next_deadline();
+                }
+                self.carry_out(now, wishes);
+                if self.is_free(now) {
+                    self.take_events(now, wishes);
+                }
+            }
+            if matches!(self.life, RunState::Running | RunState::ControllerStalled) {
+                idle &= !self.poll_workers(now, wishes);
+            }
+            if idle {
+                break;
+            }
+        }
+    }
+
+    /// Takes events from the workers' rings in rotation, until the rings are empty or the turn is
+    /// over.
+    fn take_events(&mut self, now: Nanos, wishes: &mut NodeOutputs) {
+        let mut empty_rings = 0;
+        while let Some(ring) = self.next_ring
+            && self.controller.busy_until < now.plus_us(EVENT_TURN_US)
+        {
+            if let Some(mut event) = self.workers.get(ring).and_then(|slot| slot.events.pop()) {
+                empty_rings = 0;
+                self.aggregation.convert_event(&mut event, self.member.state());
+                self.controller.charge_event(now);
+                let input = Input::Worker { worker: ring as u32, event };
+                self.member.handle(self.clock.read(now), input);
+                self.member_due = self.member.next_deadline();
+                self.carry_out(now, wishes);
+            } else {
+                empty_rings += 1;
+            }
+            let rings = self.workers.len();
+            self.next_ring = (empty_rings < rings).then(|| (ring + 1) % rings);
+        }
+    }
+
+    fn carry_out(&mut self, now: Nanos, wishes: &mut NodeOutputs) {
+        while let Some(output) = self.member.poll_output() {
+            match output {
+                Output::SendMember { to, lane, bytes } => {
+                    wishes.messages.push((to, lane, bytes.into_vec()));
+                }
+                Output::Persist(_) if self.disk_failed => {}
+                Output::Persist(batch) => {
+                    wishes.writes.push(batch.number);
+                    self.note_deletions(&batch, wishes);
+                    self.disk.write(batch);
+                }
+                Output::Worker { worker, mut command } => {
+                    if let WorkerCommand::InstallOutbound { id, sa } = &command {
+                        wishes.named.push((sa.spi(), *id));
+                    }
+                    self.controller.charge_command(now, &command);
+                    self.aggregation.convert_command(&mut command);
+                    if let Some(slot) = self.workers.get_mut(worker as usize) {
+                        slot.backlog.push_back(command);
+                    }
+                }
+                Output::PublishTables(tables) => {
+                    // Earlier commands must reach the rings before the new tables are published.
+                    self.fill_rings();
+                    self.publisher.publish(tables);
+                }
+                Output::Lease(end) => self.lease.set(end),
+                Output::NotifyTarget { target, notice } => {
+                    self.notices.push((now, target, *notice));
+                }
+                Output::Operator { id, reply } => drop(self.replies.insert(id, reply)),
+                Output::ReadSettings { purpose, settings } => {
+                    let outcome = super::settings::read(&self.config, &settings).map(Box::new);
+                    self.inbox.push_back(Input::SettingsRead { purpose, outcome });
+                }
+                Output::Others { .. } | Output::Discard(_) => {}
+                Output::AskServer { ike, question, .. } => {
+                    let answer = self.directory.answer(ike, &question);
+                    self.inbox.push_back(Input::ServerAnswered { ike, answer });
+                }
+                Output::RunJob(job) => self.inbox.push_back(Input::JobDone(job.run())),
+                Output::Account(accounting) => self.accounting.push(*accounting),
+                Output::Event(event) => {
+                    if let MemberEvent::SaRemoved { spi } = event {
+                        wishes.removed.push(spi);
+                    }
+                    self.events.push((now, event));
+                }
+                // Exiting after a disk failure is the expected behavior.
+                Output::Halt { .. } if self.disk_failed => self.set_life(RunState::Dead),
+                Output::Halt { reason } => wishes.halted = Some(reason),
+            }
+        }
+        self.fill_rings();
+    }
+
+    /// Records the Child SA deletions in a batch. Any member may apply a logged entry, and at
+    /// startup it does so without an event.
+    fn note_deletions(&self, batch: &WriteBatch, wishes: &mut NodeOutputs) {
+        for entry in &batch.entries {
+            let Ok(Command::Ike { changes, .. }) = Command::decode(&entry.data) else { continue };
+            for change in changes {
+                match change {
+                    StateChange::DeleteChildSa { inbound_spi, .. } => {
+                        wishes.removed.push(inbound_spi)
+                    }
+                    StateChange::DeleteIkeSa { spi, .. } => {
+                        wishes.removed.extend(self.member.state().children_of(spi));
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    fn fill_rings(&mut self) {
+        for slot in &mut self.workers {
+            while !slot.backlog.is_empty()
+                && slot.commands.room() > 0
+                && let Some(command) = slot.backlog.pop_front()
+            {
+                // Cannot fail: the ring has room and only one producer.
+                let _ = slot.commands.push(command);
+            }
+        }
+    }
+
+    /// Polls each worker once and returns whether there is more work.
+    fn poll_workers(&mut self, now: Nanos, wishes: &mut NodeOutputs) -> bool {
+        let mut busy = false;
+        let has_lease = self.has_lease(now);
+        set_frame_packets(self.aggregation.packets);
+        let rests = self.workers.len() >= RESTING_WORKERS_MIN;
+        let polling = (0..).zip(&mut self.workers).filter(|(_, slot)| !slot.stalled);
+        for (number, slot) in polling {
+            if rests && slot.may_rest(now) {
+                continue;
+            }
+            slot.polled = now;
+            let polled = slot.worker.poll(self.clock.read(now));
+            busy |= polled.packets > 0;
+            for side in Side::ALL {
+                let sent = slot.worker.port_mut(side).take_sent();
+                wishes.frames.extend(sent.into_iter().map(|frame| (side, has_lease, frame)));
+            }
+            if self.controller.meters_events() {
+                if polled.events_pushed || polled.punts_pushed {
+                    self.next_ring.get_or_insert(number as usize);
+                }
+                continue;
+            }
+            while let Some(mut event) = slot.events.pop() {
+                self.aggregation.convert_event(&mut event, self.member.state());
+                busy |= self.life == RunState::Running;
+                self.inbox.push_back(Input::Worker { worker: number, event });
+            }
+        }
+        self.publisher.reclaim();
+        busy
+    }
+
+    /// Checks whether each worker has polled since the last check, and reports stalls to the
+    /// member.
+    fn watch_workers(&mut self, local: Nanos) {
+        for (worker, slot) in (0..).zip(&mut self.workers) {
+            let polls = slot.worker.counters().metric(Metric::Polls);
+            // In the simulation, a worker that does not poll is always stopped, never starved of
+            // CPU.
+            let stopped = || Some(ThreadState { runnable: false, cpu_ns: 0 });
+            let stalled = slot.watch.is_stuck(local, polls, stopped);
+            if std::mem::replace(&mut slot.told_stuck, stalled) != stalled {
+                self.inbox.push_back(Input::WorkerStalled { worker, stalled });
+            }
+        }
+    }
+}
+
+fn start_workers(
+    config: &MemberConfig,
+    limits: WorkerLimits,
+    lease: &LeaseCell,
+    publisher: &mut TablesPublisher,
+) -> Vec<WorkerSlot> {
+    let Some(Traffic { stations, workers, .. }) = &config.traffic else { return Vec::new() };
+    let start = |handoff| {
+        let (commands, worker_commands) = ring(COMMAND_RING);
+        let (worker_events, events) = event_rings(EVENT_RING, *workers);
+        let worker = Worker::new(WorkerParts {
+            outside: MemoryPort::new(stations.outside, MTU),
+            inside: MemoryPort::new(stations.inside, MTU),
+            commands: worker_commands,
+            events: worker_events,
+            lease: lease.clone(),
+            // A simulated node is never suspended in the middle of a poll.
+            clock: || Nanos::ZERO,
+            tables: publisher.reader(),
+            counters: Arc::new(Counters::new()),
+            handoff,
+            aead: Box::new(CrowdCipher),
+            limits,
+        });
+        WorkerSlot {
+            stalled: false,
+            watch: WorkerWatchdog::new(config.timing),
+            told_stuck: false,
+            polled: Nanos::ZERO,
+            worker,
+            commands,
+            backlog: VecDeque::new(),
+            events,
+        }
+    };
+    Handoff::mesh(*workers).into_iter().map(start).collect()
+}

@@ -1,0 +1,731 @@
+//! A simulated peer: a standard IKEv2 initiator with ESP, and a client behind it that sends
+//! requests to the service.
+
+mod observed;
+mod receiving;
+
+use super::dual_stack::{select_v6, v6_of};
+use super::login::Login;
+use super::setup::PASSWORD;
+use holdfast_crypto::SecretBytes;
+use holdfast_eap::testing::Peer as User;
+use holdfast_ike::testing::{Client, ClientConfig, Stubborn, certificates};
+use holdfast_ike::{Identity, Outcome, SyncSupport};
+use holdfast_ipsec::{
+    ChildSaParameters, Encapsulation, InboundSa, OutboundSa, SequenceRange, Spi, TrafficSelector,
+};
+use holdfast_packet::{HeapBuf, MacAddr, Nanos, PacketBuf, arp, ethernet, frame, ipv4, ipv6, ndp};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+/// The maximum number of requests remembered. Replies to other requests are not matched.
+const REQUESTS_MAX: usize = 1 << 20;
+
+/// The number of source ports that the client uses, and thus its number of concurrent flows.
+const PORTS: u16 = 64;
+
+/// A marker in every request and reply, by which the checks detect leaked cleartext.
+pub(crate) const MARKER: &[u8; 16] = b"in clear, alas!!";
+
+/// The Response bit in the IKE header's flags (RFC 7296 section 3.1).
+const RESPONSE_FLAG: u8 = 0x20;
+const FLAGS_OFFSET: usize = 19;
+
+/// The timeout after which a persistent peer restarts its handshake.
+const HANDSHAKE_PATIENCE_MS: u64 = 2_000;
+
+/// The time to wait for an ARP reply before asking again.
+const ASK_AGAIN_MS: u64 = 100;
+
+/// The parameters of a simulated peer.
+#[derive(Debug, Clone)]
+pub(crate) struct PeerSetup {
+    pub(crate) mac: MacAddr,
+    pub(crate) address: Ipv4Addr,
+    pub(crate) login: Login,
+    /// The address of the client behind the peer, or the peer's own address in transport mode.
+    pub(crate) client: Ipv4Addr,
+    pub(crate) common: Ipv4Addr,
+    pub(crate) psk: Vec<u8>,
+    pub(crate) seed: [u8; 32],
+    pub(crate) esn: bool,
+    pub(crate) sync: SyncSupport,
+    /// Whether the client uses IPv6.
+    pub(crate) ipv6: bool,
+    /// Whether the tunnel runs over IPv6.
+    pub(crate) outside_v6: bool,
+    /// Whether the peer requests one Child SA per CPU.
+    pub(crate) per_worker: bool,
+    pub(crate) ike_proposal: &'static str,
+    /// Whether the peer is behind a NAT.
+    pub(crate) nat: bool,
+    /// The subnets behind the peer, each with its own Child SA.
+    pub(crate) subnets: Vec<TrafficSelector>,
+    /// If set, the peer tunnels everything except traffic to the cluster's address, and its client
+    /// sends to this address.
+    pub(crate) calls: Option<Ipv4Addr>,
+    /// The user name for an EAP login.
+    pub(crate) user: Option<String>,
+}
+
+/// The outer IP header of a packet from the cluster.
+enum Outer {
+    V4(ipv4::Repr),
+    V6(ipv6::Repr),
+}
+
+/// The peer's inbound and outbound SA of one Child SA.
+struct Pair {
+    order: u64,
+    parameters: ChildSaParameters,
+    inbound: InboundSa,
+    outbound: OutboundSa,
+}
+
+/// A simulated IKEv2 peer with a client behind it.
+pub struct Peer {
+    mac: MacAddr,
+    address: Ipv4Addr,
+    client: Ipv4Addr,
+    common: Ipv4Addr,
+    /// The destination of the client's requests.
+    called: Ipv4Addr,
+    common_mac: Option<MacAddr>,
+    asked: Option<Nanos>,
+    answers_to_arp: Vec<Vec<u8>>,
+    ike: Client,
+    /// The number of IKE datagrams sent and received.
+    ike_messages: u64,
+    pairs: BTreeMap<Spi, Pair>,
+    /// The SA pair used for sending.
+    sending: Option<Spi>,
+    /// Whether a rekey that the peer initiated is in progress.
+    rekeying: bool,
+    installed: u64,
+    out: VecDeque<Vec<u8>>,
+    /// Every ESP frame sent, for an attacker to replay.
+    sent_esp: Vec<Vec<u8>>,
+    interval_us: Option<u64>,
+    /// The minimum UDP payload size of a request, in bytes.
+    payload_len: usize,
+    next_request: Nanos,
+    requests: u64,
+    first_port: u16,
+    /// The send time of each request.
+    sent: BTreeMap<u64, Nanos>,
+    /// The arrival time of each reply.
+    answers: BTreeMap<u64, Nanos>,
+    /// The send time of the latest request that was answered.
+    answered: Nanos,
+    /// The number of unsolicited packets received from targets.
+    calls: u64,
+    /// The number of ESP packets dropped, by reason.
+    refused: BTreeMap<&'static str, u64>,
+    /// The most inner bytes received on any one SA pair.
+    most_received: u64,
+    rekeys: u64,
+    window: Option<Window>,
+    /// The SA pairs that the cluster has confirmed to this peer, by the cluster's SPI.
+    acknowledged: BTreeSet<Spi>,
+    /// The value of `installed` when the peer last began to connect. Cleared when the attempt
+    /// yields a new SA pair.
+    connecting: Option<u64>,
+    /// The time when the peer last began to connect.
+    connected: Nanos,
+    /// The SA pairs that were deleted.
+    gone: BTreeSet<Spi>,
+    /// Whether the peer reconnects whenever it has no SA pair.
+    persistent: bool,
+    /// Whether the IKE engine was touched since its output was last polled.
+    ike_stirred: bool,
+    /// Whether the peer neither sends nor receives.
+    silent: bool,
+    /// Whether the peer sends but drops all IP packets from the cluster.
+    deaf: bool,
+    /// Whether the peer drops the cluster's IKE requests, and nothing else.
+    ignores_requests: bool,
+    /// The time without a reply after which the peer reconnects, also during a handshake.
+    patience_ms: Option<u64>,
+    ipv6: bool,
+    outside_v6: bool,
+    /// The offset that the peer's NAT adds to its ports.
+    port_shift: u16,
+}
+
+/// A sender that waits for answers, as TCP does.
+#[derive(Debug, Clone)]
+struct Window {
+    requests_max: usize,
+    pause_us: u64,
+    under_way: BTreeSet<u64>,
+    /// Whether the sender is limited to one outstanding request, from a timeout until the next
+    /// reply.
+    recovering: bool,
+    timeout_ms: u64,
+    timeout_at: Nanos,
+}
+
+/// The initial retransmission timeout, as Linux uses on a LAN. It doubles after each timeout.
+const TIMEOUT_MS: u64 = 200;
+
+impl std::fmt::Debug for Peer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Peer")
+            .field("pairs", &self.pairs.keys().collect::<Vec<_>>())
+            .field("requests", &self.requests)
+            .field("answers", &self.answers.len())
+            .field("refused", &self.refused)
+            .field("failure", &self.ike.failure())
+            .field("waiting", &self.ike.waiting().collect::<Vec<_>>())
+            .field("sending", &self.sending)
+            .field("station", &self.common_mac)
+            .field("connected", &self.connected)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Window {
+    /// Returns whether the sender must wait for a reply or a timeout.
+    fn is_shut(&self) -> bool {
+        let most = if self.recovering { 1 } else { self.requests_max };
+        self.under_way.len() >= most
+    }
+}
+
+impl Peer {
+    pub(crate) fn new(setup: &PeerSetup) -> Self {
+        let psk = SecretBytes::new(setup.psk.clone());
+        let (address, common) = ends(setup.outside_v6, setup.address, setup.common);
+        let mut config = ClientConfig::new(address, common, psk);
+        config.local_ts = vec![TrafficSelector::host(setup.client)];
+        config.remote_ts = vec![TrafficSelector::host(setup.common)];
+        if !setup.subnets.is_empty() {
+            config.local_ts.clone_from(&setup.subnets);
+        }
+        if setup.calls.is_some() {
+            config.remote_ts = vec![TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)];
+        }
+        if setup.ipv6 {
+            config.local_ts.push(select_v6(setup.client, 32));
+            config.remote_ts.push(select_v6(setup.common, 32));
+        }
+        // Each peer needs its own identity, because INITIAL_CONTACT deletes all other IKE SAs of
+        // the same identity.
+        config.identity = Identity::Ipv4(setup.address);
+        config.eap = setup.user.as_deref().map(|name| User::new(name, &[PASSWORD]));
+        config.esn = setup.esn;
+        config.sync = setup.sync;
+        config.pretend_nat = setup.nat;
+        config.transport = setup.client == setup.address;
+        config.per_worker = setup.per_worker;
+        config.offer(setup.ike_proposal);
+        setup.login.equip(&mut config, setup.address);
+        let mut ike = Client::new(config, setup.seed);
+        ike.ike().set_clock(Nanos::ZERO, certificates::UNIX_S);
+        Self {
+            mac: setup.mac,
+            address: setup.address,
+            client: setup.client,
+            common: setup.common,
+            called: setup.calls.unwrap_or(setup.common),
+            common_mac: None,
+            asked: None,
+            answers_to_arp: Vec::new(),
+            ike,
+            ike_messages: 0,
+            pairs: BTreeMap::new(),
+            sending: None,
+            rekeying: false,
+            installed: 0,
+            out: VecDeque::new(),
+            sent_esp: Vec::new(),
+            interval_us: None,
+            payload_len: 0,
+            next_request: Nanos::ZERO,
+            requests: 0,
+            first_port: 1_024,
+            sent: BTreeMap::new(),
+            answers: BTreeMap::new(),
+            answered: Nanos::ZERO,
+            calls: 0,
+            refused: BTreeMap::new(),
+            most_received: 0,
+            rekeys: 0,
+            window: None,
+            acknowledged: BTreeSet::new(),
+            connecting: None,
+            connected: Nanos::ZERO,
+            gone: BTreeSet::new(),
+            persistent: false,
+            ike_stirred: false,
+            silent: false,
+            deaf: false,
+            ignores_requests: false,
+            patience_ms: None,
+            ipv6: setup.ipv6,
+            outside_v6: setup.outside_v6,
+            port_shift: 0,
+        }
+    }
+
+    /// Returns the IKE engine and marks it for polling.
+    fn ike(&mut self) -> &mut Client {
+        self.ike_stirred = true;
+        &mut self.ike
+    }
+
+    /// Makes the peer's NAT assign new ports. Packets to the old ports are lost.
+    pub fn remap(&mut self) {
+        self.port_shift = self.port_shift.saturating_add(1_111);
+    }
+
+    /// Initiates a connection to the cluster.
+    pub fn connect(&mut self, now: Nanos) {
+        self.connecting = Some(self.installed);
+        self.connected = now;
+        self.ike().connect(now);
+    }
+
+    /// Initiates a connection as a gateway that also responds to the cluster's attempts, unlike
+    /// [`Self::connect`].
+    pub fn dial(&mut self, now: Nanos) {
+        let common = self.ends().1;
+        // A connection without traffic selectors has nothing to initiate.
+        let _ = self.ike().ike().dial(now, "gateway", common);
+    }
+
+    /// Returns whether the tunnel can carry traffic.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.ike.established() && self.sending.is_some()
+    }
+
+    /// Sends one request every `interval_us` from now on. `None` stops the traffic.
+    pub fn set_traffic(&mut self, now: Nanos, interval_us: Option<u64>) {
+        self.interval_us = interval_us;
+        self.next_request = now;
+    }
+
+    /// Sets the destination address of the client's requests.
+    pub fn call(&mut self, address: Ipv4Addr) {
+        self.called = address;
+    }
+
+    /// Sets the payload size of requests, and thus of replies, to `len` bytes.
+    pub fn set_payload_len(&mut self, len: usize) {
+        self.payload_len = len;
+    }
+
+    /// Requires this proposal when Child SAs are rekeyed. See [`Client::insist_on`].
+    pub fn insist_on(&mut self, proposal: &str) {
+        self.ike().insist_on(proposal);
+    }
+
+    /// Makes the peer refuse rekeys that the other side initiates.
+    pub fn be_stubborn(&mut self, stubborn: Stubborn) {
+        self.ike().be_stubborn(stubborn);
+    }
+
+    /// Makes the peer refuse all new Child SAs, including rekeys.
+    pub fn refuse_children(&mut self) {
+        self.ike().ike().set_connections(Vec::new());
+    }
+
+    /// Limits the peer to `requests_max` outstanding requests, sent `pause_us` apart. After 200 ms
+    /// without a reply, the peer retries one request, with exponential backoff.
+    pub fn set_window(&mut self, now: Nanos, requests_max: usize, pause_us: u64) {
+        self.set_traffic(now, Some(pause_us));
+        self.window = Some(Window {
+            requests_max,
+            pause_us,
+            under_way: BTreeSet::new(),
+            recovering: false,
+            timeout_ms: TIMEOUT_MS,
+            timeout_at: now.plus_ms(TIMEOUT_MS),
+        });
+    }
+
+    /// Switches to new source ports, which starts new flows.
+    pub fn new_flows(&mut self) {
+        self.first_port = self.first_port.wrapping_add(PORTS);
+    }
+
+    /// Requests another Child SA for the same traffic, as for another CPU.
+    pub fn add_pair(&mut self, now: Nanos) {
+        self.ike().add_child(now);
+    }
+
+    /// Initiates a rekey of the Child SA that is used for sending.
+    pub fn rekey(&mut self, now: Nanos) {
+        if let Some(spi) = self.sending {
+            // Fails only if the same operation is already in progress.
+            let _ = self.ike().ike().rekey_child(now, spi);
+            self.rekeying = true;
+        }
+    }
+
+    /// Initiates a rekey of the IKE SA.
+    pub fn rekey_ike(&mut self, now: Nanos) {
+        let spi = self.ike().ike().sas().find(|sa| sa.state == "established").map(|sa| sa.spi);
+        if let Some(spi) = spi {
+            // Fails only if the same operation is already in progress.
+            let _ = self.ike().ike().rekey_ike(now, spi);
+        }
+    }
+
+    /// Deletes the Child SA that is used for sending.
+    pub fn delete_child(&mut self, now: Nanos) {
+        if let Some(spi) = self.sending {
+            // Fails only if the same operation is already in progress.
+            let _ = self.ike().ike().delete_child(now, spi);
+        }
+    }
+
+    /// Deletes the IKE SA and its Child SAs.
+    pub fn delete_ike(&mut self, now: Nanos) {
+        let spi = self.ike().ike().sas().find(|sa| sa.state == "established").map(|sa| sa.spi);
+        if let Some(spi) = spi {
+            // Fails only if the same operation is already in progress.
+            let _ = self.ike().ike().delete_ike(now, spi);
+        }
+    }
+
+    /// Makes the peer reconnect whenever it has no Child SA left.
+    pub fn persist(&mut self) {
+        self.persistent = true;
+    }
+
+    /// Discards all SAs, as if the peer had restarted.
+    pub fn forget(&mut self) {
+        drop(self.ike().ike().clear());
+        self.run_ike();
+    }
+
+    /// Sets whether the peer neither sends nor receives, as if it were unplugged.
+    pub fn set_silent(&mut self, silent: bool) {
+        self.silent = silent;
+    }
+
+    /// Sets whether the peer drops all received frames except ARP. The peer still sends.
+    pub fn set_deaf(&mut self, deaf: bool) {
+        self.deaf = deaf;
+    }
+
+    /// Sets whether the peer drops the cluster's IKE requests, so that it keeps using SAs that it
+    /// is asked to delete.
+    pub fn set_ignoring_requests(&mut self, ignores: bool) {
+        self.ignores_requests = ignores;
+    }
+
+    /// Makes the peer reconnect after `patience_ms` without a reply. `None` restores the default
+    /// behavior.
+    pub fn set_reconnect_timeout(&mut self, patience_ms: Option<u64>) {
+        self.patience_ms = patience_ms;
+    }
+
+    /// Sends an authentic ESP packet whose inner source address is outside the peer's traffic
+    /// selectors.
+    pub fn spoof(&mut self, now: Nanos) {
+        let [a, b, c, _] = self.client.octets();
+        self.request_as(now, Ipv4Addr::new(a, b, c, 250));
+        self.run_ike();
+    }
+
+    /// Sends a packet with `client` as its inner source address, even if that address belongs to
+    /// another peer.
+    pub fn send_as(&mut self, now: Nanos, client: Ipv4Addr) {
+        self.request_as(now, client);
+        self.run_ike();
+    }
+
+    /// Sets the local traffic selector that the peer proposes from now on.
+    pub fn ask_for(&mut self, clients: TrafficSelector) {
+        self.ike().ask_for(vec![clients]);
+    }
+
+    pub(crate) fn mac(&self) -> MacAddr {
+        self.mac
+    }
+
+    /// Overwrites the MAC address that the peer has cached for the common address.
+    pub(crate) fn mislead(&mut self, station: MacAddr) {
+        self.common_mac = Some(station);
+    }
+
+    pub(crate) fn common_mac(&self) -> Option<MacAddr> {
+        self.common_mac
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Nanos> {
+        let traffic = match &self.window {
+            Some(window) if window.is_shut() => Some(window.timeout_at),
+            _ => self.interval_us.map(|_| self.next_request),
+        };
+        self.ike.poll_timeout().into_iter().chain(traffic).min()
+    }
+
+    /// Handles due timers and returns the frames to send.
+    pub(crate) fn run(&mut self, now: Nanos) -> Vec<Vec<u8>> {
+        if self.ike.poll_timeout().is_some_and(|due| due <= now) {
+            self.ike().handle_timeout(now);
+        }
+        self.reconnect(now);
+        self.run_ike();
+        self.run_window(now);
+        while let Some(interval_us) = self.interval_us
+            && self.next_request <= now
+            && self.window.as_ref().is_none_or(|window| !window.is_shut())
+        {
+            self.request(now);
+            self.next_request = self.next_request.plus_us(interval_us.max(1));
+            if let Some(window) = &mut self.window {
+                window.under_way.insert(self.requests);
+                self.next_request = now.plus_us(window.pause_us);
+            }
+        }
+        if self.silent {
+            self.answers_to_arp.clear();
+            self.out.clear();
+            return Vec::new();
+        }
+        let Some(mac) = self.common_mac else { return self.ask(now) };
+        let own = self.mac;
+        let addressed = |mut frame: Vec<u8>| {
+            ethernet::set_addresses(&mut frame, mac, own);
+            frame
+        };
+        self.answers_to_arp.drain(..).chain(self.out.drain(..).map(addressed)).collect()
+    }
+
+    /// Retries one request if the retransmission timer has expired.
+    fn run_window(&mut self, now: Nanos) {
+        let Some(window) = &mut self.window else { return };
+        if now < window.timeout_at {
+            return;
+        }
+        window.under_way.clear();
+        window.recovering = true;
+        window.timeout_ms = window.timeout_ms.saturating_mul(2);
+        window.timeout_at = now.plus_ms(window.timeout_ms);
+        self.next_request = now;
+    }
+
+    /// Reconnects a persistent peer that has lost its tunnel.
+    ///
+    /// The old IKE SA closes in the background: its deletion may wait for a response (RFC 7296
+    /// section 1.4.1), but the new connection need not. A handshake that was interrupted by the
+    /// owner's death is restarted, because the next owner does not know it.
+    fn reconnect(&mut self, now: Nanos) {
+        let closed = self.ike.established() && self.pairs.is_empty();
+        let patience_ms = self.patience_ms.unwrap_or(HANDSHAKE_PATIENCE_MS);
+        let tried_ms = now.ms_since(self.connected);
+        let hangs = !self.ike.established() && tried_ms >= patience_ms;
+        let gives_up = self.patience_ms.is_some()
+            && self.interval_us.is_some()
+            && tried_ms.min(now.ms_since(self.answered)) >= patience_ms;
+        if self.persistent && (closed || hangs || gives_up || self.ike.failure().is_some()) {
+            let left: Vec<_> = self.ike().ike().sas().map(|sa| sa.spi).collect();
+            // An IKE SA without a Child SA is useless. If it is already closing, the error does not
+            // matter.
+            left.into_iter().for_each(|spi| drop(self.ike().ike().delete_ike(now, spi)));
+            self.connect(now);
+        }
+    }
+
+    /// Resolves the common address by ARP or neighbor discovery, which must succeed before anything
+    /// else is sent.
+    fn ask(&mut self, now: Nanos) -> Vec<Vec<u8>> {
+        let mut frames: Vec<Vec<u8>> = self.answers_to_arp.drain(..).collect();
+        let due = self.asked.is_none_or(|asked| now.ms_since(asked) >= ASK_AGAIN_MS);
+        if due && !self.out.is_empty() {
+            self.asked = Some(now);
+            frames.push(match self.ends() {
+                (IpAddr::V6(own), IpAddr::V6(common)) => {
+                    ndp::Solicitation::new(self.mac, own, common).frame(None, self.mac).to_vec()
+                }
+                _ => {
+                    let question = arp::Repr::request(self.mac, self.address, self.common);
+                    question.frame(MacAddr::BROADCAST).to_vec()
+                }
+            });
+        }
+        frames
+    }
+
+    /// Returns the peer's address and the common address, in the tunnel's IP version.
+    fn ends(&self) -> (IpAddr, IpAddr) {
+        ends(self.outside_v6, self.address, self.common)
+    }
+
+    fn run_ike(&mut self) {
+        if !std::mem::take(&mut self.ike_stirred) {
+            return;
+        }
+        while let Some(ready) = self.ike.poll_ready() {
+            for datagram in ready.datagrams {
+                self.ike_messages = self.ike_messages.saturating_add(1);
+                let ports = (datagram.local_port, datagram.remote.port());
+                let payload = if datagram.is_keepalive() {
+                    datagram.payload
+                } else {
+                    frame::ike_payload(ports, &datagram.payload)
+                };
+                self.send_datagram(datagram.local_port, datagram.remote, &payload);
+            }
+        }
+        self.follow_children();
+        while let Some(outcome) = self.ike.poll_outcome() {
+            if let Outcome::CountOn { spi, packets } = outcome {
+                self.count_on(spi, packets);
+            }
+        }
+    }
+
+    /// Skips outbound sequence numbers, as a cluster requests after a failover (RFC 6311 section
+    /// 5.2).
+    fn count_on(&mut self, spi: Spi, packets: u64) {
+        if let Some(pair) = self.pairs.get_mut(&spi) {
+            let next = pair.outbound.range().next().saturating_add(packets);
+            let rest = SequenceRange::new(next, u64::MAX);
+            pair.outbound = OutboundSa::new(&pair.parameters, rest);
+        }
+    }
+
+    /// Synchronizes the ESP SAs with the IKE engine's Child SAs. Child SAs of a closing IKE SA
+    /// count as deleted.
+    fn follow_children(&mut self) {
+        let open = self.ike.ike().sas().filter(|sa| sa.state != "closing");
+        let open: BTreeSet<Spi> = open.flat_map(|sa| sa.children).collect();
+        let children = self.ike.children().filter(|child| open.contains(&child.inbound_spi));
+        let children: BTreeMap<Spi, ChildSaParameters> =
+            children.map(|child| (child.inbound_spi, child.clone())).collect();
+        let gone = self.pairs.keys().filter(|spi| !children.contains_key(spi));
+        self.gone.extend(gone);
+        self.pairs.retain(|spi, _| children.contains_key(spi));
+        for (spi, parameters) in children {
+            // Never reinstall a deleted pair, because its sequence numbers would restart under the
+            // same keys.
+            if self.pairs.contains_key(&spi) || self.gone.contains(&spi) {
+                continue;
+            }
+            self.installed = self.installed.saturating_add(1);
+            let everything = SequenceRange::new(1, u64::MAX);
+            let pair = Pair {
+                order: self.installed,
+                inbound: InboundSa::new(&parameters, 0, u64::MAX),
+                outbound: OutboundSa::new(&parameters, everything),
+                parameters,
+            };
+            self.pairs.insert(spi, pair);
+            // RFC 7296 section 2.8: the initiator of a rekey sends with the new pair at once.
+            if std::mem::take(&mut self.rekeying) {
+                self.switch_to(Some(spi));
+            }
+        }
+        // A new connection is used at once.
+        let newest = self.pairs.iter().max_by_key(|(_, pair)| pair.order);
+        if let Some(first) = self.connecting
+            && let Some((spi, pair)) = newest
+            && self.ike.established()
+            && pair.order > first
+        {
+            self.connecting = None;
+            self.switch_to(Some(*spi));
+        }
+        // The responder keeps using the old pair until it is deleted or traffic arrives on the new
+        // pair.
+        if self.sending.is_none_or(|spi| !self.pairs.contains_key(&spi)) {
+            let newest = self.pairs.iter().max_by_key(|(_, pair)| pair.order);
+            self.switch_to(newest.map(|(spi, _)| *spi));
+        }
+    }
+
+    fn switch_to(&mut self, spi: Option<Spi>) {
+        if self.sending.is_some() && spi.is_some() && self.sending != spi {
+            self.rekeys = self.rekeys.saturating_add(1);
+        }
+        self.sending = spi;
+    }
+
+    fn request(&mut self, now: Nanos) {
+        self.request_as(now, self.client);
+    }
+
+    fn request_as(&mut self, now: Nanos, source: Ipv4Addr) {
+        let Some(pair) = self.sending.and_then(|spi| self.pairs.get_mut(&spi)) else { return };
+        self.requests = self.requests.saturating_add(1);
+        let nth = u16::try_from(self.requests % u64::from(PORTS)).unwrap_or(0);
+        let port = self.first_port.wrapping_add(nth);
+        let id = self.requests.to_be_bytes();
+        let mut payload = [id.as_slice(), &self.client.octets(), MARKER].concat();
+        payload.resize(payload.len().max(self.payload_len), 0);
+        let inner = if self.ipv6 {
+            frame::udp_packet_v6(v6_of(source), port, v6_of(self.called), 7, &payload)
+        } else {
+            frame::udp_packet(source, port, self.called, 7, &payload)
+        };
+        let mut buf = HeapBuf::from_frame(&inner);
+        let sealed = match (pair.outbound.is_transport(), self.ipv6) {
+            (true, true) => pair.outbound.seal_transport_v6(&mut buf),
+            (true, false) => pair.outbound.seal_transport(&mut buf),
+            (false, true) => pair.outbound.seal_v6(&mut buf),
+            (false, false) => pair.outbound.seal(&mut buf),
+        };
+        if sealed.is_err() {
+            return;
+        }
+        let encapsulation = pair.parameters.encapsulation;
+        let (own, common) = self.ends();
+        let packet = match encapsulation {
+            Encapsulation::Esp => Some(esp_packet(own, common, buf.bytes())),
+            Encapsulation::Udp { local_port, remote_port } => {
+                let port = local_port.saturating_add(self.port_shift);
+                let (own, common) =
+                    (SocketAddr::new(own, port), SocketAddr::new(common, remote_port));
+                frame::datagram(own, common, buf.bytes())
+            }
+        };
+        let Some(packet) = packet else { return };
+        if self.sent.len() < REQUESTS_MAX {
+            self.sent.insert(self.requests, now);
+        }
+        if let Some(mac) = self.common_mac {
+            self.sent_esp.push(frame::ethernet_frame(mac, self.mac, &packet));
+        }
+        self.send(&packet);
+    }
+
+    fn send_datagram(&mut self, local_port: u16, to: SocketAddr, payload: &[u8]) {
+        let port = local_port.saturating_add(self.port_shift);
+        let from = SocketAddr::new(self.ends().0, port);
+        if let Some(packet) = frame::datagram(from, to, payload) {
+            self.send(&packet);
+        }
+    }
+
+    fn send(&mut self, packet: &[u8]) {
+        let station = self.common_mac.unwrap_or(MacAddr::ZERO);
+        self.out.push_back(frame::ethernet_frame(station, self.mac, packet));
+    }
+}
+
+/// Returns a peer's address and the common address, as IPv6 addresses if `v6` is set.
+const fn ends(v6: bool, address: Ipv4Addr, common: Ipv4Addr) -> (IpAddr, IpAddr) {
+    if v6 {
+        (IpAddr::V6(v6_of(address)), IpAddr::V6(v6_of(common)))
+    } else {
+        (IpAddr::V4(address), IpAddr::V4(common))
+    }
+}
+
+fn esp_packet(from: IpAddr, to: IpAddr, esp: &[u8]) -> Vec<u8> {
+    match (from, to) {
+        (IpAddr::V6(from), IpAddr::V6(to)) => {
+            frame::ipv6_packet(&ipv6::Repr::new(from, to, ipv4::PROTOCOL_ESP, 0), esp)
+        }
+        (IpAddr::V4(from), IpAddr::V4(to)) => {
+            frame::ipv4_packet(&ipv4::Repr::new(from, to, ipv4::PROTOCOL_ESP, 0), esp)
+        }
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,173 @@
+//! A simplified cluster-wide configuration that replaces the configuration files of real members.
+//!
+//! ```text
+//!   connection.NAME   the peers' network, "10.77.0.0/16", and optionally a start mode,
+//!                     "10.77.0.0/16 now"
+//!   renamed.NAME      the new name of a connection
+//!   identity.NAME     the `remote_id` of a connection: an IPv4 address or a name
+//!   key.NAME          the pre-shared key of a connection
+//!   ca.NAME           the CAs of a connection: "other" for a CA that issued no peer's
+//!                     certificate, or "both"
+//!   reversed          if present, the connections are in reverse order
+//!   target.NAME       the target's weight, "1"
+//!   user.NAME         the user's password, or "as started" for the initial password
+//!   spread            if present, flows are load-balanced by identity
+//!   refused.ID        if present, member ID rejects the configuration
+//! ```
+
+use super::{RunState, World};
+use holdfast_cluster::{MemberId, Setting, SettingMap};
+use holdfast_datapath::{Spread, TunnelRules};
+use holdfast_eap::PasswordHash;
+use holdfast_ike::testing::certificates::{self, AUTHORITY, OTHER_AUTHORITY};
+use holdfast_ike::{Identity, RemoteAuth, Start};
+use holdfast_ipsec::TrafficSelector;
+use holdfast_member::{MemberConfig, SharedConfig, Traffic, testing};
+use std::net::Ipv4Addr;
+
+/// The placeholder for a user's initial password.
+const AS_STARTED: &str = "as started";
+
+/// Returns the settings that describe `config`.
+#[must_use]
+pub fn settings_of(config: &MemberConfig) -> SettingMap {
+    let connections = config.traffic.iter().flat_map(|traffic| &traffic.ike.connections);
+    let connections =
+        connections.map(|it| (format!("connection.{}", it.name), "10.77.0.0/16".to_owned()));
+    let targets = config.traffic.iter().flat_map(|traffic| &traffic.targets);
+    let targets = targets.map(|it| (format!("target.{}", it.name), it.weight.to_string()));
+    let users = config.traffic.iter().flat_map(|traffic| traffic.ike.users.keys());
+    let users = users.map(|name| (format!("user.{name}"), AS_STARTED.to_owned()));
+    let all = connections.chain(targets).chain(users);
+    (1..).zip(all).map(|(rank, (name, text))| (name, setting(rank, &text))).collect()
+}
+
+/// Returns the traffic configuration of a member.
+///
+/// # Panics
+/// Panics if the member is a witness.
+#[allow(
+    clippy::expect_used,
+    reason = "a test that edits what a witness does not have is wrong itself"
+)]
+pub fn traffic_of(config: &mut MemberConfig) -> &mut Traffic {
+    config.traffic.as_mut().expect("no witness")
+}
+
+/// Creates a setting from its rank and text.
+#[must_use]
+pub fn setting(rank: u64, text: &str) -> Setting {
+    Setting::new(rank, text.as_bytes().into())
+}
+
+/// Parses the settings for a member that was started with `config`.
+pub(super) fn read(config: &MemberConfig, settings: &SettingMap) -> Result<SharedConfig, String> {
+    if settings.contains_key(&format!("refused.{}", config.id)) {
+        return Err("it is told to refuse".to_owned());
+    }
+    let Some(Traffic { ike, tunnel, .. }) = &config.traffic else {
+        return Err("a witness has no such configuration".to_owned());
+    };
+    let text = |kind: &str, name: &str| text(settings, kind, name);
+    let connections = ike.connections.iter().filter_map(|connection| {
+        let own = text("connection", &connection.name)?;
+        let (networks, start) = own.split_once(' ').unwrap_or((own, ""));
+        let (network, length) = networks.split_once('/')?;
+        let network: Ipv4Addr = network.parse().ok()?;
+        let mut connection = connection.clone();
+        let start = Start::ALL.into_iter().find(|it| it.name() == start);
+        connection.start = start.unwrap_or(connection.start);
+        if let Some(id) = text("identity", &connection.name) {
+            let identity =
+                id.parse().map_or_else(|_| Identity::Fqdn(id.to_owned()), Identity::Ipv4);
+            connection.remote_identity = Some(identity);
+        }
+        if let Some(key) = text("key", &connection.name) {
+            connection.psk = key.as_bytes().into();
+        }
+        if let Some(cas) = text("ca", &connection.name) {
+            let pem = [OTHER_AUTHORITY, if cas == "both" { AUTHORITY } else { "" }].concat();
+            connection.remote_auth = RemoteAuth::Certificate(certificates::trust(&pem).ok()?);
+        }
+        let name = text("renamed", &connection.name).map(str::to_owned);
+        connection.name = name.unwrap_or(connection.name);
+        if network != Ipv4Addr::new(10, 77, 0, 0) {
+            connection.remote_ts = vec![TrafficSelector::prefix(network, length.parse().ok()?)];
+        }
+        Some(connection)
+    });
+    let mut connections: Vec<_> = connections.collect();
+    if settings.contains_key("reversed") {
+        connections.reverse();
+    }
+    let targets = config.traffic.iter().flat_map(|traffic| &traffic.targets).filter_map(|target| {
+        let weight = text("target", &target.name)?.parse().ok()?;
+        Some(holdfast_member::TargetConfig { weight, ..target.clone() })
+    });
+    let users = settings.iter().filter_map(|(name, setting)| {
+        let name = name.strip_prefix("user.")?;
+        let password = std::str::from_utf8(setting.text().as_bytes()).ok()?;
+        let as_started = ike.users.get(name).filter(|_| password == AS_STARTED).cloned();
+        Some((name.to_owned(), as_started.unwrap_or_else(|| PasswordHash::of(password))))
+    });
+    let spread = if settings.contains_key("spread") { Spread::Identity } else { tunnel.spread };
+    Ok(SharedConfig {
+        credentials: ike.credentials.clone(),
+        connections,
+        connection_digests: None,
+        users: users.collect(),
+        radius: Vec::new(),
+        targets: targets.collect(),
+        tunnel: TunnelRules {
+            spread,
+            fail_open: settings.contains_key("tunnel.fail_open"),
+            ..*tunnel
+        },
+        succession: config.succession.clone(),
+        at_next_start: Vec::new(),
+    })
+}
+
+fn text<'a>(settings: &'a SettingMap, kind: &str, name: &str) -> Option<&'a str> {
+    let setting = settings.get(&format!("{kind}.{name}"))?;
+    std::str::from_utf8(setting.text().as_bytes()).ok()
+}
+
+impl World {
+    /// Returns the running members that are not witnesses, according to the owner's membership
+    /// list. The result is empty if there is no owner.
+    #[must_use]
+    pub fn configured(&self) -> Vec<MemberId> {
+        let owner = self.owner().and_then(|owner| self.node(owner));
+        let Some(replica) = owner.map(|owner| testing::replica(owner.member())) else {
+            return Vec::new();
+        };
+        let mut members = replica.configuration().members();
+        members.retain(|id| {
+            let runs = self.node(*id).is_some_and(|node| node.life() == RunState::Running);
+            runs && !replica.is_witness(*id)
+        });
+        members.into_iter().collect()
+    }
+
+    /// Returns the revision of the cluster-wide configuration once it is stable.
+    ///
+    /// It is stable when all [configured](Self::configured) members use the revision in the log, no
+    /// change is proposed or on trial, and the owner hears from all of these members, which it
+    /// needs to validate the next change.
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> {
+        let owner = self.owner()?;
+        let revision = self.node(owner)?.member().state().settings().generation();
+        let uses_it = |id: MemberId| {
+            let member = self.node(id)?.member();
+            let settings = member.state().settings();
+            let rests = settings.proposal().is_none() && settings.on_trial_s().is_none();
+            let is_heard = id == owner || self.node(owner)?.hears(self.now(), id);
+            let same = [settings.generation(), testing::used_revision(member)] == [revision; 2];
+            (rests && is_heard && same).then_some(())
+        };
+        self.configured().into_iter().try_for_each(uses_it)?;
+        (revision > 0).then_some(revision)
+    }
+}

@@ -1,0 +1,435 @@
+//! The parameters of a simulation, and the members, peers and targets that are built from them.
+
+use super::dual_stack::{select_v6, v6_of};
+use super::host::{Target, TargetAddresses};
+use super::login::{Login, admit};
+use super::nic::{Driver, Nic};
+use super::peer::PeerSetup;
+use super::random::Random;
+use super::settings::settings_of;
+use holdfast_cluster::{Incarnation, MemberId, Mutation, SettingMap, TargetId, set_mutation};
+use holdfast_crypto::SecretBytes;
+use holdfast_datapath::{
+    AddressesV6, FurtherCommon, HELD_PACKETS_MIN, MemberAddresses, OutsideV6, PortMacs, Prefix,
+    Spread, TunnelRules,
+};
+use holdfast_eap::{Offer, PasswordHash};
+use holdfast_ike::{
+    Connection, EsnPolicy, Identity, IkeConfig, RemoteAuth, Start, SyncSupport, TakeoverPolicy,
+};
+use holdfast_ipsec::TrafficSelector;
+use holdfast_member::{Addresses, Delivery, MemberConfig, SuccessionPolicy, TargetConfig, Traffic};
+use holdfast_packet::MacAddr;
+use holdfast_replica::Timing;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+pub(super) const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
+/// A second common address.
+const FURTHER_COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 101);
+pub(super) const INSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
+
+/// A second service address of the targets, for clients that route the common address outside the
+/// tunnel.
+pub const SERVICE: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 8);
+/// A host on the inside network that is not a target.
+pub const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 53);
+/// The gateway of the inside network.
+pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
+/// A host behind [`GATEWAY`].
+pub const BEYOND: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 99);
+
+/// The maximum number of peers, limited by the free addresses on the outside network.
+pub const PEERS_MAX: u8 = 80;
+
+/// The password of every user.
+pub(crate) const PASSWORD: &str = "a password of the test bed";
+const PSK: &[u8] = b"a pre-shared key of the test bed";
+
+/// The time for which flows stay assigned to an unresponsive target.
+const TARGET_PATIENCE_MS: u64 = 30_000;
+
+/// The parameters that fully determine a simulation.
+#[derive(Debug, Clone)]
+pub struct Setup {
+    /// The seed for all random choices.
+    pub seed: u64,
+    /// The number of members.
+    pub members: u64,
+    /// The number of members that are witnesses, which vote but never own. They have the highest
+    /// IDs.
+    pub witnesses: u64,
+    /// The number of workers per member. Must be a power of two.
+    pub workers: u32,
+    /// The driver of each member's outside NIC. With `None`, every frame arrives at the first
+    /// worker.
+    pub nic: Option<Driver>,
+    /// The number of packets that each worker can hold back.
+    pub held_packets: usize,
+    /// The number of peers, at most [`PEERS_MAX`].
+    pub peers: u8,
+    /// The number of targets.
+    pub targets: u8,
+    /// The heartbeat and election timing.
+    pub timing: Timing,
+    /// The minimum one-way delay of the management network.
+    pub delay_us: u64,
+    /// The maximum random delay added to `delay_us`.
+    pub jitter_us: u64,
+    /// The number of messages lost per thousand on the management network.
+    pub loss_per_mille: u64,
+    /// The time that a disk takes to sync.
+    pub sync_us: u64,
+    /// The one-way delay of the outside and inside networks.
+    pub lan_us: u64,
+    /// Whether Child SAs have 64-bit sequence numbers.
+    pub esn: bool,
+    /// The lifetime of a Child SA in packets per direction, or 0 for no limit.
+    pub child_lifetime_packets: u64,
+    /// The lifetime of a Child SA in bytes of inner packets, or 0 for no limit.
+    pub child_lifetime_bytes: u64,
+    /// The policy that a new owner applies to the SAs that it takes over.
+    pub policy: TakeoverPolicy,
+    /// The policy that selects the preferred owner.
+    pub succession: SuccessionPolicy,
+    /// The method of delivering packets to targets. Simulated targets accept only unencapsulated
+    /// packets.
+    pub delivery: Delivery,
+    /// The RFC 6311 capabilities that peers announce.
+    pub peer_sync: SyncSupport,
+    /// Whether peers are hosts that request transport mode, instead of gateways with a client
+    /// behind them.
+    pub transport: bool,
+    /// Whether per-worker Child SAs are allowed and requested by the peers.
+    pub per_worker: bool,
+    /// The peers' IKE proposal in configuration syntax, or empty for their default.
+    pub ike_proposal: &'static str,
+    /// Whether sequence number grants and queues are small, so that a test reaches their limits
+    /// within seconds.
+    pub small_numbers: bool,
+    /// The controller's time for installing one SA in a worker.
+    pub load_us: u64,
+    /// The controller's time for one event of a worker. Unless it is 0, events wait in their rings
+    /// for their turn.
+    pub event_ns: u64,
+    /// The controller's time for one committed horizon or range.
+    pub grant_ns: u64,
+    /// The packets that one frame stands for. Peers, targets and workers count frames; members
+    /// count packets. A worker's budget has a minimum, so `held_packets` should be at least
+    /// [`HELD_PACKETS_MIN`] times this number.
+    pub frame_packets: u16,
+    /// The SAs that [`World::add_crowd`](super::World::add_crowd) adds.
+    pub crowd_sas: u32,
+    /// Whether the peers' clients use IPv6. Their SAs then carry both IPv4 and IPv6.
+    pub ipv6: bool,
+    /// Whether peers reach the cluster over IPv6.
+    pub outside_v6: bool,
+    /// Whether each peer is behind a NAT.
+    pub nat: bool,
+    /// Whether peers behave like phones, which tunnel everything except packets to the common
+    /// address. They send to [`SERVICE`] initially, and can also reach [`HOST`] and, through
+    /// [`GATEWAY`], [`BEYOND`].
+    pub phones: bool,
+    /// Whether peers connect to a second common address.
+    pub further_common: bool,
+    /// Whether the members' files become the cluster-wide configuration, as they do in the daemon.
+    pub shared_settings: bool,
+    /// If set, each peer has its own connection with this start mode. With `None`, only the peers
+    /// initiate.
+    pub start: Option<Start>,
+    /// The number of subnets behind each peer that the cluster initiates to, each with its own
+    /// Child SA. With 0, a peer has a single client.
+    pub subnets: u8,
+    /// The authentication method of each peer, by index. Peers beyond the list use the pre-shared
+    /// key.
+    pub logins: Vec<Login>,
+    /// Whether the peers' connections are redundant tunnels to one network, in descending order of
+    /// preference.
+    pub in_reserve: bool,
+    /// Whether peers log in with passwords, as `user0`, `user1` and so on.
+    pub users: bool,
+    /// Whether a RADIUS server authenticates the users, instead of the members.
+    pub by_server: bool,
+    /// The highest cluster feature level that the members support.
+    pub level_max: u32,
+    /// Whether each member has a crash monitor that notifies the other members when its process
+    /// dies.
+    pub guardians: bool,
+    /// The affinity key by which new flows are load-balanced over the targets.
+    pub spread: Spread,
+    /// A bug to inject on purpose, to show that the checks detect it.
+    pub mutation: Option<Mutation>,
+}
+
+impl Default for Setup {
+    /// Returns a setup of three members in one rack with fast disks.
+    fn default() -> Self {
+        Self {
+            seed: 1,
+            members: 3,
+            witnesses: 0,
+            workers: 1,
+            nic: None,
+            held_packets: HELD_PACKETS_MIN,
+            peers: 1,
+            targets: 3,
+            timing: Timing::DEFAULT,
+            delay_us: 100,
+            jitter_us: 50,
+            loss_per_mille: 0,
+            sync_us: 500,
+            lan_us: 50,
+            esn: true,
+            child_lifetime_packets: 0,
+            child_lifetime_bytes: 0,
+            policy: TakeoverPolicy::Renew,
+            succession: SuccessionPolicy::default(),
+            delivery: Delivery::Clear,
+            peer_sync: SyncSupport::NONE,
+            transport: false,
+            per_worker: false,
+            ike_proposal: "",
+            small_numbers: false,
+            load_us: 0,
+            event_ns: 0,
+            grant_ns: 0,
+            frame_packets: 1,
+            crowd_sas: 0,
+            ipv6: false,
+            outside_v6: false,
+            nat: false,
+            phones: false,
+            further_common: false,
+            shared_settings: false,
+            start: None,
+            subnets: 0,
+            logins: Vec::new(),
+            in_reserve: false,
+            users: false,
+            by_server: false,
+            level_max: u32::MAX,
+            guardians: false,
+            spread: Spread::Connection,
+            mutation: None,
+        }
+    }
+}
+
+/// Enables the setup's injected bug, if any, for the current thread.
+pub(super) fn inject_mutation(setup: &Setup) {
+    holdfast_ike::set_mutation(match setup.mutation {
+        Some(Mutation::IkeIvBehind) => Some(holdfast_ike::Mutation::IvBehind),
+        Some(Mutation::IkeAnswerForgotten) => Some(holdfast_ike::Mutation::AnswerForgotten),
+        Some(Mutation::IkeAnsweredBehind) => Some(holdfast_ike::Mutation::AnsweredBehind),
+        Some(Mutation::IkeAnsweredAhead) => Some(holdfast_ike::Mutation::AnsweredAhead),
+        Some(Mutation::IkeRequestForgotten) => Some(holdfast_ike::Mutation::RequestForgotten),
+        Some(Mutation::IkeRequestBehind) => Some(holdfast_ike::Mutation::RequestBehind),
+        _ => None,
+    });
+    set_mutation(setup.mutation, setup.small_numbers);
+    holdfast_datapath::set_mutation(match setup.mutation {
+        Some(Mutation::LeaseUnheeded) => Some(holdfast_datapath::Mutation::LeaseUnheeded),
+        Some(Mutation::SealSkipped) => Some(holdfast_datapath::Mutation::SealSkipped),
+        _ => None,
+    });
+}
+
+/// Returns a member's address on the management network.
+pub(super) fn address_of(id: MemberId) -> String {
+    format!("10.99.0.{}:7000", id.0)
+}
+
+fn target_address(number: u8) -> Ipv4Addr {
+    Ipv4Addr::new(192, 0, 2, 11u8.saturating_add(number))
+}
+
+pub(super) fn targets(setup: &Setup) -> Vec<Target> {
+    let target = |number: u8| {
+        let mac = MacAddr([2, 0, 0, 1, 1, number]);
+        let own = target_address(number);
+        Target::new(mac, TargetAddresses { own, services: [COMMON, SERVICE], gateway: INSIDE })
+    };
+    let host = |(number, own, beyond)| {
+        let mac = MacAddr([2, 0, 0, 1, 2, number]);
+        Target::new(mac, TargetAddresses { own, services: [own, beyond], gateway: INSIDE })
+    };
+    let hosts = [(1, HOST, HOST), (2, GATEWAY, BEYOND)].into_iter().filter(|_| setup.phones);
+    (0..setup.targets).map(target).chain(hosts.map(host)).collect()
+}
+
+fn login_of(setup: &Setup, number: u8) -> Login {
+    setup.logins.get(usize::from(number)).copied().unwrap_or_default()
+}
+
+const fn address_of_peer(number: u8) -> Ipv4Addr {
+    Ipv4Addr::new(198, 51, 100, 10u8.saturating_add(number))
+}
+
+pub(super) fn peer_setup(setup: &Setup, number: u8) -> PeerSetup {
+    let (address, login) = (address_of_peer(number), login_of(setup, number));
+    let (host, (_, network)) = (address.octets()[3], login.connection());
+    PeerSetup {
+        mac: MacAddr([2, 0, 0, 0, 1, number]),
+        address,
+        login,
+        client: if setup.transport { address } else { Ipv4Addr::new(10, network, 0, host) },
+        common: if setup.further_common { FURTHER_COMMON } else { COMMON },
+        psk: PSK.to_vec(),
+        seed: Random::new(!setup.seed ^ u64::from(number) << 32).seed(),
+        esn: setup.esn,
+        sync: setup.peer_sync,
+        ipv6: setup.ipv6,
+        outside_v6: setup.outside_v6,
+        per_worker: setup.per_worker,
+        ike_proposal: setup.ike_proposal,
+        nat: setup.nat,
+        subnets: subnets(setup),
+        calls: (setup.phones.then_some(SERVICE)).or(setup.further_common.then_some(COMMON)),
+        user: setup.users.then(|| format!("user{number}")),
+    }
+}
+
+fn subnets(setup: &Setup) -> Vec<TrafficSelector> {
+    let subnet = |third| TrafficSelector::prefix(Ipv4Addr::new(10, 77, third, 0), 24);
+    (0..setup.subnets).map(subnet).collect()
+}
+
+fn further_commons(setup: &Setup) -> Arc<[FurtherCommon]> {
+    let prefix = Prefix { address: FURTHER_COMMON.into(), length: 24 };
+    let further = FurtherCommon { address: FURTHER_COMMON.into(), prefix, gateway: None };
+    if setup.further_common { [further].into() } else { Arc::default() }
+}
+
+fn outside_v6() -> OutsideV6 {
+    let common = v6_of(COMMON);
+    OutsideV6 { common, prefix: Prefix { address: common.into(), length: 120 }, gateway: None }
+}
+
+/// Returns a connection for a single peer, with that peer's address.
+fn site(setup: &Setup, all: &Connection, number: u8, start: Start) -> Connection {
+    let peer = peer_setup(setup, number);
+    let remote_ts = if setup.subnets > 0 { subnets(setup) } else { all.remote_ts.clone() };
+    Connection {
+        remote_ts,
+        per_subnet_pair: setup.subnets > 0,
+        name: format!("site{number}"),
+        remote_identity: Some(Identity::Ipv4(peer.address)),
+        remote_addresses: vec![peer.address.into()],
+        start,
+        metric: if setup.in_reserve { number } else { 0 },
+        ..all.clone()
+    }
+}
+
+/// The base of the members' own addresses. Each member adds its ID.
+const OWN_FROM: MemberAddresses = MemberAddresses {
+    v4: [Some(Ipv4Addr::new(198, 51, 100, 200)), Some(Ipv4Addr::new(192, 0, 2, 200))],
+    v6: [None; 2],
+    to_kernel: [false; 2],
+};
+
+pub(super) fn member_config(setup: &Setup) -> MemberConfig {
+    let mut connection = Connection::new("peers", SecretBytes::new(PSK.to_vec()));
+    connection.local_ts = vec![TrafficSelector::host(COMMON)];
+    let (clients, length) =
+        if setup.transport { (COMMON, 24) } else { (Ipv4Addr::new(10, 77, 0, 0), 16) };
+    connection.remote_ts = vec![TrafficSelector::prefix(clients, length)];
+    if setup.phones {
+        connection.local_ts = vec![TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)];
+    }
+    connection.transport = setup.transport;
+    connection.per_worker = setup.per_worker;
+    if setup.ipv6 {
+        connection.local_ts.push(select_v6(COMMON, 32));
+        connection.remote_ts.push(select_v6(clients, length));
+    }
+    connection.esn = if setup.esn { EsnPolicy::Require } else { EsnPolicy::Never };
+    connection.child_lifetime_packets = setup.child_lifetime_packets;
+    connection.child_lifetime_bytes = setup.child_lifetime_bytes;
+    connection.policy = setup.policy;
+    let mut ike = IkeConfig::new(COMMON, Identity::Ipv4(COMMON));
+    ike.connections = match setup.start {
+        Some(start) => (0..setup.peers).map(|peer| site(setup, &connection, peer, start)).collect(),
+        None => vec![connection.clone()],
+    };
+    let networks = |octet| {
+        let network = Ipv4Addr::new(10, octet, 0, 0);
+        let v6 = setup.ipv6.then(|| select_v6(network, 16));
+        std::iter::once(TrafficSelector::prefix(network, 16)).chain(v6).collect()
+    };
+    let logins = (0..setup.peers).map(|peer| (login_of(setup, peer), address_of_peer(peer)));
+    admit(&mut ike, (&connection, networks), logins);
+    if setup.users {
+        let offer = if setup.by_server { Offer::Relay } else { Offer::Passwords };
+        ike.connections.iter_mut().for_each(|it| it.remote_auth = RemoteAuth::Eap(offer));
+        let users = (0..setup.peers).map(|number| format!("user{number}"));
+        ike.users = users.map(|name| (name, PasswordHash::of(PASSWORD))).collect();
+    }
+    ike.local_v6 = setup.outside_v6.then(|| v6_of(COMMON));
+    ike.workers = setup.workers;
+    ike.hashed_esp = setup.nic.map(|nic| Nic::start(nic, setup.workers).1).unwrap_or_default();
+    let config = MemberConfig {
+        id: MemberId(1),
+        incarnation: Incarnation(0),
+        members: (1..=setup.members).map(MemberId).collect(),
+        witnesses: (setup.members.saturating_sub(setup.witnesses).saturating_add(1)
+            ..=setup.members)
+            .map(MemberId)
+            .collect(),
+        member_addresses: (1..=setup.members)
+            .map(|id| (MemberId(id), address_of(MemberId(id))))
+            .collect(),
+        join: false,
+        release: "test".to_owned(),
+        epoch_floor: 0,
+        level_max: setup.level_max,
+        level_by_hand: false,
+        timing: setup.timing,
+        traffic: Some(Traffic {
+            addresses: Addresses {
+                common: COMMON,
+                inside: INSIDE,
+                service: COMMON,
+                v6: setup
+                    .ipv6
+                    .then(|| AddressesV6 { inside: v6_of(INSIDE), service: v6_of(COMMON) }),
+                more_services: if setup.phones { [SERVICE.into()].into() } else { Arc::default() },
+                inside_hosts: setup.phones.then(|| Prefix { address: INSIDE.into(), length: 24 }),
+                inside_gateway: setup.phones.then_some(GATEWAY),
+                outside_prefix: Prefix { address: COMMON.into(), length: 24 },
+                gateway: None,
+                outside_v6: setup.outside_v6.then(outside_v6),
+                further_commons: further_commons(setup),
+                mapped_ports: Arc::default(),
+            },
+            stations: PortMacs { outside: MacAddr::ZERO, inside: MacAddr::ZERO },
+            virtual_router: setup.per_worker.then_some(51),
+            own: if setup.phones { OWN_FROM } else { MemberAddresses::default() },
+            ike,
+            targets: (0..setup.targets)
+                .map(|number| TargetConfig {
+                    id: TargetId(u64::from(number) + 1),
+                    name: format!("t{}", number + 1),
+                    address: target_address(number).into(),
+                    behind: None,
+                    weight: 1,
+                    delivery: setup.delivery,
+                    follows_load: false,
+                    patience_ms: TARGET_PATIENCE_MS,
+                    member: None,
+                    check: None,
+                    slow_start_ms: 0,
+                })
+                .collect(),
+            workers: setup.workers,
+            tunnel: TunnelRules { spread: setup.spread, ..TunnelRules::default() },
+        }),
+        maglev_seed: 7,
+        flow_seed: 9,
+        succession: setup.succession.clone(),
+        settings_generation: 0,
+        file_settings: SettingMap::new(),
+    };
+    let file = if setup.shared_settings { settings_of(&config) } else { SettingMap::new() };
+    MemberConfig { file_settings: file, ..config }
+}

@@ -1,0 +1,53 @@
+//! RADIUS accounting for the sessions of users that a RADIUS server authenticates.
+
+use super::*;
+use holdfast_eap::radius::{Accounting, Cause, Status};
+use holdfast_sim::world::INTERIM_S;
+
+/// Returns the accounting messages that all members sent for `user`, in session order.
+fn accounting_messages(world: &World, user: &str) -> Vec<Accounting> {
+    let told = world.nodes().flat_map(|(_, node)| node.accounting());
+    let mut told: Vec<_> = told.filter(|it| it.user_name == user).cloned().collect();
+    told.sort_by_key(|it| match it.status {
+        Status::Start => 0,
+        Status::Interim(time_s) => 1 + u64::from(time_s),
+        Status::Stop(..) => u64::MAX,
+    });
+    told
+}
+
+#[test]
+fn radius_accounting_covers_a_session_from_start_to_stop_across_failover() {
+    let setup = Setup { users: true, by_server: true, peers: 2, ..Setup::default() };
+    let mut world = connected(setup);
+    world.run_for_ms(u64::from(INTERIM_S) * 2_500);
+    let before = accounting_messages(&world, "user0");
+    assert!(matches!(before[0].status, Status::Start), "{before:?}");
+    let carried = |told: &[Accounting]| told.last().unwrap().traffic;
+    assert_eq!(before.len(), 3, "and two interim messages: {before:?}");
+    assert!(carried(&before).packets_in > 35_000 && carried(&before).octets_out > 1_000_000);
+
+    assert_fast_failover(&mut world);
+    // After the failover the keys are replaced, so new SAs count the traffic.
+    world.run_for_ms(u64::from(INTERIM_S) * 2_500);
+    let after = accounting_messages(&world, "user0");
+    assert!(after.len() >= before.len() + 2, "{after:?}");
+    assert!(after.iter().all(|it| it.session_id == before[0].session_id), "one session");
+    assert!(after.iter().all(|it| it.class == [b"staff"]));
+    let packets: Vec<u64> = after.iter().map(|it| it.traffic.packets_in).collect();
+    assert!(packets.is_sorted() && packets.last() > Some(&55_000), "{packets:?}");
+
+    let selection =
+        holdfast_member::SaSelection { peer: Some("user0".into()), ..Default::default() };
+    let close = OperatorRequest::ChangeSas { change: holdfast_member::SaChange::Close, selection };
+    let at = owner(&world);
+    let reply = ask(&mut world, at, close);
+    assert!(matches!(reply, OperatorReply::SasChanging { .. }), "{reply:?}");
+    world.run_for_ms(1_000);
+    let end = accounting_messages(&world, "user0").pop().unwrap();
+    assert!(matches!(end.status, Status::Stop(100.., Cause::AdminReset)), "{end:?}");
+    assert!(end.traffic.packets_in >= *packets.last().unwrap());
+    let other = accounting_messages(&world, "user1").pop().unwrap();
+    assert!(matches!(other.status, Status::Interim(_)), "{other:?}");
+    assert_invariants(&mut world);
+}

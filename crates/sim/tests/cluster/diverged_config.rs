@@ -1,0 +1,156 @@
+//! Diverged configuration files: differences are reported before a failover would expose them.
+
+use super::*;
+use holdfast_crypto::SecretBytes;
+use holdfast_ike::{Connection, OtherKey};
+use holdfast_member::{MemberConfig, RefusedReply};
+use holdfast_sim::world::traffic_of;
+use std::net::Ipv4Addr;
+
+const ONE: MemberId = MemberId(1);
+const TWO: MemberId = MemberId(2);
+const THREE: MemberId = MemberId(3);
+
+/// A change to one member's configuration file.
+type Edit = (MemberId, fn(&mut MemberConfig));
+
+/// Returns a simulation in which member 1 owns and other members have restarted with edited files.
+fn edited(setup: Setup, edits: &[Edit]) -> World {
+    let mut world = connected(setup);
+    assert_eq!(owner(&world), ONE);
+    for (id, edit) in edits {
+        world.kill(*id);
+        world.run_for_ms(100);
+        world.edit(*id, *edit);
+        world.restart(*id, false).unwrap();
+        world.run_for_ms(2_000);
+    }
+    world
+}
+
+/// Returns the configuration differences that a member reports.
+fn differences(world: &mut World, member: MemberId) -> Vec<String> {
+    let told = problems(world, member).into_iter();
+    told.filter(|(_, action)| action.contains("to give all members the same configuration"))
+        .map(|(what, _)| what)
+        .collect()
+}
+
+#[test]
+fn status_reports_missing_extra_and_diverged_settings_of_other_members() {
+    let mut world = edited(
+        Setup::default(),
+        &[
+            (TWO, |config| traffic_of(config).ike.connections.clear()),
+            (THREE, |config| {
+                let office = Connection::new("office", SecretBytes::new(vec![1; 16]));
+                traffic_of(config).ike.connections.push(office);
+                traffic_of(config).ike.connections[0].psk = SecretBytes::new(vec![7; 32]);
+                traffic_of(config).targets[0].weight = 9;
+                config.timing.stagger_ticks += 1;
+            }),
+        ],
+    );
+    let expected = [
+        "connection peers is missing from the configuration of member 2",
+        "connection office is configured on member 3 but not on this member",
+        "connection peers differs between member 3 and this member",
+        "`timing` in [cluster] differs between member 3 and this member",
+        "target t1 differs between member 3 and this member",
+    ];
+    assert_eq!(differences(&mut world, ONE), expected);
+    assert!(
+        differences(&mut world, TWO)
+            .contains(&"connection peers is configured on member 1 but not on this member".into())
+    );
+    // The problems disappear once the files are equal again.
+    for id in [TWO, THREE] {
+        world.kill(id);
+        world.edit(id, |_| {});
+        world.restart(id, false).unwrap();
+        world.run_for_ms(2_000);
+    }
+    assert_eq!(problems(&mut world, ONE), []);
+    assert_invariants(&mut world);
+}
+
+/// Gives the first connection a second pre-shared key that consists of 16 times the byte `octet`.
+fn with_second_key(config: &mut MemberConfig, octet: u8) {
+    let psk = SecretBytes::new(vec![octet; 16]);
+    traffic_of(config).ike.connections[0].other_keys =
+        vec![OtherKey { psk, reading: "as hexadecimal" }];
+}
+
+#[test]
+fn diverged_second_psk_of_a_connection_is_reported() {
+    let mut world = edited(
+        Setup::default(),
+        &[(TWO, |config| with_second_key(config, 1)), (THREE, |config| with_second_key(config, 2))],
+    );
+    let told = differences(&mut world, TWO);
+    assert!(
+        told.contains(&"connection peers differs between member 3 and this member".into()),
+        "{told:?}"
+    );
+    world.kill(THREE);
+    world.edit(THREE, |config| with_second_key(config, 1));
+    world.restart(THREE, false).unwrap();
+    world.run_for_ms(2_000);
+    let told = differences(&mut world, TWO);
+    assert_eq!(told, ["connection peers differs between member 1 and this member"]);
+}
+
+#[test]
+fn witness_and_members_of_another_release_are_not_reported_as_diverged() {
+    let setup = Setup { witnesses: 1, ..Setup::default() };
+    let world = &mut edited(setup, &[(TWO, |config| config.release = "another".to_owned())]);
+    assert_eq!(differences(world, ONE), Vec::<String>::new());
+    let world = &mut edited(
+        Setup::default(),
+        &[(TWO, |config| {
+            config.release = "another".to_owned();
+            traffic_of(config).ike.connections.clear();
+        })],
+    );
+    assert_eq!(differences(world, ONE), Vec::<String>::new());
+}
+
+fn other_address(config: &mut MemberConfig) {
+    traffic_of(config).addresses.common = Ipv4Addr::new(198, 51, 100, 101);
+}
+
+#[test]
+fn member_with_a_diverged_common_address_takes_over_only_as_a_last_resort() {
+    for seed in seeds(5) {
+        let mut world = edited(Setup { seed, ..Setup::default() }, &[(TWO, other_address)]);
+        assert_eq!(
+            differences(&mut world, ONE),
+            ["[addresses] differs between member 2 and this member"]
+        );
+        assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(1));
+        // The member must count as started, or a rolling restart could not change the addresses.
+        assert!(world.node(TWO).unwrap().member().has_taken_its_place());
+        let reply = ask(&mut world, ONE, OperatorRequest::Handover { to: Some(TWO) });
+        let OperatorReply::Refused(RefusedReply { message, .. }) = reply else {
+            panic!("{reply:?}")
+        };
+        assert!(message.contains("[addresses] differ from the owner's"), "{message}");
+        world.kill(ONE);
+        takeover_ms(&mut world, ONE);
+        assert_eq!(owner(&world), THREE, "seed {seed}");
+        world.kill(THREE);
+        world.restart(ONE, false).unwrap();
+        world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+        assert_invariants(&mut world);
+    }
+}
+
+#[test]
+fn handover_goes_to_a_diverged_member_if_there_is_no_other_standby() {
+    let setup = Setup { witnesses: 1, ..Setup::default() };
+    let mut world = edited(setup, &[(TWO, other_address)]);
+    assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(0));
+    let reply = ask(&mut world, ONE, OperatorRequest::Handover { to: None });
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+    assert_eq!(owner(&world), TWO);
+}

@@ -1,0 +1,299 @@
+//! Connections that the cluster initiates.
+
+use super::*;
+use holdfast_ike::Start;
+use holdfast_member::{
+    DialReply, DialState, RefusedKind, RequestedSettings, SettingsRequest, limits,
+};
+
+/// A timeout that covers the longest pause between two attempts and all retransmissions of an
+/// attempt.
+const REDIAL_PATIENCE_MS: u64 = 2 * limits::REDIAL_MS_MAX;
+
+fn dials(start: Start) -> Setup {
+    Setup { start: Some(start), ..Setup::default() }
+}
+
+/// Waits until the first peer has a Child SA other than `before`, and returns the elapsed
+/// milliseconds.
+fn until_up(world: &mut World, limit_ms: u64, before: Option<holdfast_ipsec::Spi>) -> u64 {
+    let has_new = |world: &World| {
+        let sending = world.peers()[0].sending();
+        sending.is_some() && sending != before
+    };
+    world.run_until(limit_ms, has_new).expect("a tunnel") / 1_000_000
+}
+
+fn up(setup: Setup) -> World {
+    let mut world = world(setup);
+    until_up(&mut world, PATIENCE_MS, None);
+    world
+}
+
+/// Asserts that exactly one IKE SA with one Child SA exists and carries traffic.
+fn assert_one_tunnel(world: &mut World) {
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, Some(1_000));
+    world.run_for_ms(200);
+    assert!(world.peers()[0].was_answered_since(now), "{:?}", world.peers()[0]);
+    let state = world.node(owner(world)).unwrap().member().state().clone();
+    assert_eq!((state.ike_sas().len(), state.children().len()), (1, 1));
+    assert_eq!(world.peers_mut()[0].ike_sas(), 1);
+    assert_invariants(world);
+}
+
+fn the_dial(world: &mut World, member: MemberId) -> DialReply {
+    match ask(world, member, OperatorRequest::Dials) {
+        OperatorReply::Dials(mut dials) if dials.len() == 1 => dials.remove(0),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn cluster_initiates_at_startup_and_again_after_the_peer_deletes_the_sa() {
+    let mut world = up(dials(Start::Now));
+    assert_one_tunnel(&mut world);
+    world.run_for_ms(limits::DIAL_STEADY_MS);
+    for _ in 0..2 {
+        let (now, before) = (world.now(), world.peers()[0].sending());
+        world.peers_mut()[0].delete_ike(now);
+        let ms = until_up(&mut world, PATIENCE_MS, before);
+        assert!(ms <= 100, "up again after {ms} ms");
+        world.run_for_ms(limits::DIAL_STEADY_MS);
+    }
+    assert_one_tunnel(&mut world);
+    let owner = owner(&world);
+    assert!(matches!(the_dial(&mut world, owner).state, DialState::Up { .. }));
+}
+
+#[test]
+fn initiation_to_an_unreachable_peer_is_retried_until_it_returns() {
+    let mut world = world(dials(Start::Now));
+    world.peers_mut()[0].set_silent(true);
+    world.run_for_ms(100_000);
+    let member = owner(&world);
+    let begun = world.node(member).unwrap().member().ike_counters().begun;
+    assert!((2..=4).contains(&begun), "{begun} attempts in 100 s");
+    let told = |event: &MemberEvent| matches!(event, MemberEvent::NotDialled { .. });
+    assert_eq!(count(&world, told), 1, "the same again is no news");
+    let dial = the_dial(&mut world, member);
+    assert_eq!(dial.refusal.map(|reason| reason.name()), Some("peer_unresponsive"));
+    world.peers_mut()[0].set_silent(false);
+    until_up(&mut world, REDIAL_PATIENCE_MS, None);
+    assert_one_tunnel(&mut world);
+    assert_eq!(the_dial(&mut world, member).refusal, None);
+}
+
+#[test]
+fn cluster_initiates_again_after_the_peer_silently_loses_its_sas() {
+    let mut world = up(dials(Start::Now));
+    let before = world.peers()[0].sending();
+    world.peers_mut()[0].forget();
+    until_up(&mut world, 120_000, before);
+    world.run_for_ms(PATIENCE_MS);
+    assert_one_tunnel(&mut world);
+}
+
+#[test]
+fn failover_during_initiation_leaves_exactly_one_tunnel() {
+    for after_us in moments(6_000, 250) {
+        let mut world = world(Setup { seed: after_us + 1, ..dials(Start::Now) });
+        let begun =
+            |world: &World| world.nodes().any(|(_, node)| node.member().ike_counters().begun > 0);
+        world.run_until(PATIENCE_MS, begun).expect("an attempt");
+        let first = owner(&world);
+        world.run_for_us(after_us);
+        world.kill(first);
+        takeover_done(&mut world, first);
+        until_up(&mut world, REDIAL_PATIENCE_MS, None);
+        world.run_for_ms(limits::DUPLICATE_IKE_SA_MS);
+        println!("killed after {after_us} us");
+        assert_one_tunnel(&mut world);
+    }
+}
+
+fn takeover_done(world: &mut World, before: MemberId) {
+    let other = |world: &World| world.owner().is_some_and(|owner| owner != before);
+    world.run_until(PATIENCE_MS, other).expect("a new owner");
+}
+
+#[test]
+fn new_owner_keeps_established_tunnels_and_initiates_only_deleted_ones() {
+    let mut world = up(Setup { peers: 2, ..dials(Start::Now) });
+    world.run_for_ms(1_000);
+    let first = owner(&world);
+    let begun = |world: &World, member| world.node(member).unwrap().member().ike_counters().begun;
+    assert_eq!(begun(&world, first), 2);
+    world.kill(first);
+    takeover_done(&mut world, first);
+    world.run_for_ms(PATIENCE_MS / 2);
+    let second = owner(&world);
+    assert_eq!(begun(&world, second), 0, "nothing was to be done");
+    let now = world.now();
+    world.peers_mut()[1].delete_ike(now);
+    world.run_for_ms(1_000);
+    assert!(world.peers()[1].sending().is_some(), "the new owner dials");
+    assert_eq!(begun(&world, second), 1);
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn simultaneous_initiation_leaves_exactly_one_tunnel() {
+    for before_us in moments(3_000, 200) {
+        let mut world = world(Setup { seed: before_us + 1, ..dials(Start::Now) });
+        let begun =
+            |world: &World| world.nodes().any(|(_, node)| node.member().ike_counters().begun > 0);
+        world.run_until(PATIENCE_MS, begun).expect("an attempt");
+        world.run_for_us(before_us);
+        let now = world.now();
+        world.peers_mut()[0].dial(now);
+        world.run_for_ms(2 * limits::DUPLICATE_IKE_SA_MS);
+        println!("{before_us} us apart");
+        assert_one_tunnel(&mut world);
+    }
+}
+
+#[test]
+fn connection_start_initiates_the_tunnel_and_reports_the_result() {
+    let mut world = world(dials(Start::Never));
+    world.run_for_ms(PATIENCE_MS);
+    let member = owner(&world);
+    let standby = world.nodes().map(|(id, _)| id).find(|id| *id != member).expect("another");
+    assert_eq!(the_dial(&mut world, member).state, DialState::Down { next: None });
+    let start = |name: &str| OperatorRequest::StartConnection { name: name.to_owned() };
+    for (asked, name, wanted) in [
+        (member, "elsewhere", RefusedKind::Usage),
+        (standby, "site0", RefusedKind::NotOwner { owner: Some(member) }),
+    ] {
+        match ask(&mut world, asked, start(name)) {
+            OperatorReply::Refused(refused) => assert_eq!(refused.kind, wanted, "{refused:?}"),
+            other => panic!("{other:?}"),
+        }
+    }
+    match ask(&mut world, member, start("site0")) {
+        OperatorReply::Dials(dials) => {
+            assert!(matches!(dials[..], [DialReply { state: DialState::Up { .. }, .. }]));
+        }
+        other => panic!("{other:?}"),
+    }
+    assert_one_tunnel(&mut world);
+    let now = world.now();
+    world.peers_mut()[0].delete_ike(now);
+    let elsewhere = holdfast_ipsec::TrafficSelector::host([10, 99, 0, 1].into());
+    world.peers_mut()[0].ask_for(elsewhere);
+    world.run_for_ms(PATIENCE_MS);
+    assert_eq!(world.peers()[0].sending(), None, "nobody wants it any more");
+    match ask(&mut world, member, start("site0")) {
+        OperatorReply::Refused(refused) => {
+            assert_eq!(refused.kind, RefusedKind::Failed);
+            assert!(refused.message.contains("site0"), "{refused:?}");
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn changing_the_start_mode_at_runtime_initiates_the_tunnel() {
+    let mut world = world(Setup { shared_settings: true, ..dials(Start::Never) });
+    let is_configured = |world: &World| world.revision().is_some();
+    world.run_until(PATIENCE_MS, is_configured).expect("the first revision");
+    let member = owner(&world);
+    assert_eq!(world.peers()[0].sending(), None);
+    let text = "10.77.0.0/16 now".as_bytes().into();
+    let change = RequestedSettings::Some(vec![("connection.site0".to_owned(), Some(text))]);
+    let (note, confirm_within_s, is_plan) = (String::new(), 0, false);
+    let wish = SettingsRequest { change, note, confirm_within_s, spares_users: false, is_plan };
+    let reply = ask(&mut world, member, OperatorRequest::ChangeSettings(Box::new(wish)));
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+    until_up(&mut world, PATIENCE_MS, None);
+    assert_one_tunnel(&mut world);
+}
+
+#[test]
+fn on_traffic_connection_is_initiated_only_by_a_packet_from_a_target() {
+    let mut world = world(dials(Start::OnTraffic));
+    world.run_for_ms(PATIENCE_MS);
+    assert_eq!(world.peers()[0].sending(), None);
+    let calls = |world: &mut World| {
+        for _ in 0..3 {
+            world.send_from_target(0, [10, 77, 0, 10].into());
+            world.run_for_ms(1_000);
+        }
+    };
+    calls(&mut world);
+    assert!(world.peers()[0].sending().is_some(), "the first of them was lost, as by any trap");
+    assert_one_tunnel(&mut world);
+    world.run_for_ms(limits::DIAL_STEADY_MS);
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, None);
+    world.peers_mut()[0].delete_ike(now);
+    world.run_for_ms(PATIENCE_MS);
+    assert_eq!(world.peers()[0].sending(), None, "nobody calls");
+    calls(&mut world);
+    assert!(world.peers()[0].sending().is_some());
+}
+
+#[test]
+fn a_peer_with_a_child_sa_for_each_of_120_subnets_keeps_them_through_a_takeover() {
+    const SUBNETS: u8 = 120;
+    let mut world = world(Setup { subnets: SUBNETS, ..dials(Start::Now) });
+    let has_all = |world: &World| world.peers()[0].child_sas() == usize::from(SUBNETS);
+    world.run_until(60_000, has_all).expect("every subnet");
+    let counts = |world: &World| {
+        let state = world.node(owner(world)).unwrap().member().state();
+        (state.ike_sas().len(), state.children().len())
+    };
+    let first = owner(&world);
+    world.kill(first);
+    takeover_done(&mut world, first);
+    world.run_for_ms(PATIENCE_MS);
+    assert_eq!(counts(&world), (1, usize::from(SUBNETS)));
+    for subnet in 0..SUBNETS {
+        world.send_from_target(usize::from(subnet % 3), [10, 77, subnet, 9].into());
+    }
+    world.run_for_ms(100);
+    let peer = &world.peers()[0];
+    assert_eq!((peer.refused().len(), peer.calls()), (0, u64::from(SUBNETS)), "{peer:?}");
+    assert_invariants(&mut world);
+}
+
+/// Runs with a peer that initiates whenever it has fewer than two IKE SAs. Returns how many IKE SAs
+/// were established.
+fn run_with_insistent_peer(world: &mut World, seconds: u64) -> u64 {
+    let established =
+        |world: &World| world.node(owner(world)).unwrap().member().ike_counters().established;
+    let before = established(world);
+    for _ in 0..2 * seconds {
+        let now = world.now();
+        if world.peers_mut()[0].ike_sas() < 2 {
+            world.peers_mut()[0].dial(now);
+        }
+        world.run_for_ms(500);
+    }
+    established(world) - before
+}
+
+#[test]
+fn both_ike_sas_stay_if_the_peer_initiates_after_every_delete_also_after_a_takeover() {
+    let mut world = up(dials(Start::Now));
+    // The peer has the first IKE SA a moment before the owner counts it.
+    world.run_for_ms(100);
+    let is_reported = |world: &mut World| {
+        let member = owner(world);
+        problems(world, member).iter().any(|(what, _)| what.contains("site0 keeps 2 IKE SAs"))
+    };
+    for established in [3, 2] {
+        assert_eq!(run_with_insistent_peer(&mut world, 24), established);
+        assert!(is_reported(&mut world));
+        if established == 3 {
+            let first = owner(&world);
+            world.kill(first);
+            takeover_done(&mut world, first);
+        }
+    }
+    let now = world.now();
+    world.peers_mut()[0].delete_ike(now);
+    world.run_for_ms(2 * limits::DIAL_LOOK_MS);
+    assert!(!is_reported(&mut world));
+    assert_one_tunnel(&mut world);
+}

@@ -1,0 +1,175 @@
+//! Tests of the invariants and the failover guarantees on a simulated cluster, and their shared
+//! helpers.
+
+#![allow(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::print_stdout,
+    clippy::unwrap_used,
+    reason = "a test reports by panicking and prints"
+)]
+
+mod accounting;
+mod addresses;
+mod backup_tunnels;
+mod blackholed_port;
+mod crls;
+mod diverged_config;
+mod dpd;
+mod floods;
+mod full_tunnel;
+mod handover;
+mod health;
+mod initiating;
+mod invariants;
+mod ipv6;
+mod latency;
+mod line_rate;
+mod listing;
+mod logins;
+mod members;
+mod nat_rebinding;
+mod neighbours;
+mod operator;
+mod outside_v6;
+mod path_mtu;
+mod per_worker;
+mod placement;
+mod policies;
+mod readiness;
+mod records;
+mod restored;
+mod sa_changes;
+mod second_vip;
+mod settings;
+mod shapes;
+mod steering;
+mod succession;
+mod takeover;
+mod targets;
+mod transport;
+mod volume;
+
+use holdfast_cluster::MemberId;
+use holdfast_ike::TakeoverPolicy;
+use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest, StatusReply, testing};
+use holdfast_sim::world::{Peer, Setup, World};
+
+/// The default timeout for waits, in virtual time.
+const PATIENCE_MS: u64 = 10_000;
+
+/// Returns whether `scripts/test long` is running. It tries all seeds and timings, while a normal
+/// run tries a sample.
+fn is_long() -> bool {
+    std::env::var_os("HOLDFAST_LONG").is_some()
+}
+
+/// Returns the seeds to run: `many` under `scripts/test long` and a quarter of that otherwise.
+/// `HOLDFAST_SEEDS` overrides the count.
+fn seeds(many: u64) -> std::ops::RangeInclusive<u64> {
+    let wanted = std::env::var("HOLDFAST_SEEDS").ok().and_then(|text| text.parse().ok());
+    let usual = if is_long() { many } else { many.div_ceil(4).max(2) };
+    1..=wanted.unwrap_or(usual)
+}
+
+/// Returns time offsets below `end_us`. They are `step_us` apart under `scripts/test long`, and
+/// three times as far apart otherwise.
+fn moments(end_us: u64, step_us: usize) -> std::iter::StepBy<std::ops::Range<u64>> {
+    (0..end_us).step_by(if is_long() { step_us } else { 3 * step_us })
+}
+
+/// Creates a simulation and prints its seed, which is shown if the test fails.
+fn world(setup: Setup) -> World {
+    println!("seed {}: {setup:?}", setup.seed);
+    World::new(setup).unwrap()
+}
+
+/// Returns a simulation with an owner and with connected peers whose requests are answered.
+fn connected(setup: Setup) -> World {
+    connect(world(setup))
+}
+
+fn connect(mut world: World) -> World {
+    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+    let now = world.now();
+    world.peers_mut().iter_mut().for_each(|peer| peer.connect(now));
+    world
+        .run_until(PATIENCE_MS, |world| world.peers().iter().all(Peer::is_connected))
+        .expect("tunnels");
+    let now = world.now();
+    world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, Some(1_000)));
+    world
+        .run_until(PATIENCE_MS, |world| world.peers().iter().all(|peer| peer.answers() > 0))
+        .expect("answers");
+    world
+}
+
+fn owner(world: &World) -> MemberId {
+    world.owner().expect("an owner")
+}
+
+/// Waits until an owner other than `before` serves the first peer, and returns the elapsed
+/// milliseconds.
+fn takeover_ms(world: &mut World, before: MemberId) -> u64 {
+    let start = world.now();
+    world
+        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != before))
+        .expect("a new owner");
+    world
+        .run_until(PATIENCE_MS, |world| world.peers()[0].first_answer_since(start).is_some())
+        .expect("an answer through the new owner");
+    world.now().ms_since(start)
+}
+
+/// Kills the owner, and asserts that the first peer is answered within 60 ms and sees no longer gap
+/// in the next two seconds.
+fn assert_fast_failover(world: &mut World) {
+    let (first, killed) = (owner(world), world.now());
+    world.kill(first);
+    let ms = takeover_ms(world, first);
+    assert!(ms <= 60, "outage {ms} ms");
+    world.run_for_ms(2_000);
+    let silence = world.peers()[0].longest_silence_ms(killed, world.now());
+    assert!(silence <= 60, "silent for {silence} ms");
+}
+
+fn ask(world: &mut World, member: MemberId, request: OperatorRequest) -> OperatorReply {
+    let question = world.ask(member, request);
+    for _ in 0..PATIENCE_MS {
+        if let Some(reply) = world.answer(member, question) {
+            return reply;
+        }
+        world.run_for_ms(1);
+    }
+    panic!("no answer");
+}
+
+fn status(world: &mut World, member: MemberId) -> StatusReply {
+    match ask(world, member, OperatorRequest::Status) {
+        OperatorReply::Status(reply) => *reply,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns the problems in a member's status, each with its recommended action.
+fn problems(world: &mut World, member: MemberId) -> Vec<(String, String)> {
+    let problems = status(world, member).problems.into_iter();
+    problems.map(|problem| (problem.what, problem.next_action)).collect()
+}
+
+fn count(world: &World, wanted: impl Fn(&MemberEvent) -> bool) -> usize {
+    world.nodes().flat_map(|(_, node)| node.events()).filter(|(_, event)| wanted(event)).count()
+}
+
+/// Asserts that no invariant was violated. Prints all events on failure.
+fn assert_invariants(world: &mut World) {
+    let violations = world.verdict();
+    if !violations.is_empty() {
+        for (id, node) in world.nodes() {
+            for (at, event) in node.events() {
+                println!("{:>9} us member {id}: {event}", at.0 / 1_000);
+            }
+        }
+    }
+    assert_eq!(violations, []);
+}

@@ -1,0 +1,199 @@
+//! Membership changes and disk failures while a peer sends traffic.
+
+use super::{ask, assert_invariants, connected, owner, seeds, takeover_ms};
+use holdfast_cluster::{MemberId, MemberRecord, level};
+use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest, RefusedKind};
+use holdfast_sim::world::{RunState, Setup};
+
+fn others(owner: MemberId) -> Vec<MemberId> {
+    (1..=3).map(MemberId).filter(|id| *id != owner).collect()
+}
+
+#[test]
+fn owner_with_a_failed_disk_hands_over_logs_the_reason_and_exits() {
+    for seed in seeds(20) {
+        let mut world = connected(Setup { seed, ..Setup::default() });
+        let before = owner(&world);
+        world.fail_disk(before);
+        let took_ms = takeover_ms(&mut world, before);
+        // This is a handover, so it is faster than an election.
+        assert!(took_ms <= 25, "seed {seed}: {took_ms} ms");
+        world.run_for_ms(1_500);
+        let node = world.node(before).unwrap();
+        assert_eq!(node.life(), RunState::Dead, "seed {seed}: it ends");
+        let told = node.events().iter().any(|(_, event)| {
+            matches!(event, MemberEvent::StorageFailed { reason } if reason.contains("no space"))
+        });
+        assert!(told, "seed {seed}");
+        assert_invariants(&mut world);
+    }
+}
+
+#[test]
+fn follower_with_a_failed_disk_exits_without_affecting_traffic() {
+    for seed in seeds(20) {
+        let mut world = connected(Setup { seed, ..Setup::default() });
+        let before = owner(&world);
+        let follower = others(before)[0];
+        let start = world.now();
+        world.fail_disk(follower);
+        world.run_for_ms(500);
+        assert_eq!(world.node(follower).unwrap().life(), RunState::Dead);
+        assert_eq!(owner(&world), before, "seed {seed}");
+        assert!(world.peers()[0].first_answer_since(start).is_some(), "seed {seed}");
+        assert_invariants(&mut world);
+    }
+}
+
+#[test]
+fn owner_with_a_failed_disk_exits_even_without_a_successor() {
+    let mut world = connected(Setup::default());
+    let before = owner(&world);
+    others(before).into_iter().for_each(|id| world.kill(id));
+    world.fail_disk(before);
+    world.run_for_ms(1_500);
+    assert_eq!(world.owner(), None);
+    assert_eq!(world.node(before).unwrap().life(), RunState::Dead);
+    assert_invariants(&mut world);
+}
+
+fn change(add: Option<u64>, remove: Option<u64>) -> OperatorRequest {
+    let record = |id: u64| MemberRecord { address: format!("10.99.0.{id}:7000"), witness: false };
+    OperatorRequest::ChangeMembers {
+        add: add.map(|id| (MemberId(id), record(id))),
+        remove: remove.map(MemberId),
+    }
+}
+
+#[test]
+fn removed_member_shows_as_retired_and_its_id_cannot_be_reused() {
+    let mut world = connected(Setup::default());
+    let before = owner(&world);
+    world.run_for_ms(200);
+    let leaving = others(before)[0];
+    let OperatorReply::Done(done) = ask(&mut world, before, change(None, Some(leaving.0))) else {
+        panic!("it begins");
+    };
+    assert!(done.text.contains("is about to leave"), "{}", done.text);
+    world.run_for_ms(200);
+    let OperatorReply::ClusterStatus(status) =
+        ask(&mut world, before, OperatorRequest::ClusterStatus)
+    else {
+        panic!("a status");
+    };
+    assert_eq!(status.members.len(), 2);
+    assert_eq!((status.retired, status.change), (vec![leaving], None));
+    assert_eq!(owner(&world), before);
+    let OperatorReply::Refused(refused) = ask(&mut world, before, change(Some(leaving.0), None))
+    else {
+        panic!("its id is not used again");
+    };
+    assert_eq!(refused.kind, RefusedKind::Usage);
+}
+
+#[test]
+fn manual_upgrade_raises_the_feature_level_only_on_finalize() {
+    let mut world = connected(Setup { level_max: level::CONTINUITY, ..Setup::default() });
+    let finalize = OperatorRequest::Finalize;
+    let before = owner(&world);
+    let OperatorReply::Refused(refused) = ask(&mut world, before, finalize.clone()) else {
+        panic!("nothing waits");
+    };
+    assert_eq!(refused.kind, RefusedKind::Usage);
+    for id in [MemberId(1), MemberId(2), MemberId(3)] {
+        world.edit(id, |config| (config.level_max, config.level_by_hand) = (u32::MAX, true));
+        world.restart(id, false).unwrap();
+        world.run_for_ms(2_000);
+    }
+    let after = owner(&world);
+    let level = |world: &mut holdfast_sim::world::World| match ask(
+        world,
+        after,
+        OperatorRequest::ClusterStatus,
+    ) {
+        OperatorReply::ClusterStatus(status) => (status.level, status.level_held_back),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(level(&mut world), (level::CONTINUITY, Some(level::LEVEL)));
+    let OperatorReply::Done(done) = ask(&mut world, after, finalize) else {
+        panic!("it is the owner");
+    };
+    assert!(done.text.contains("is now at feature level"), "{}", done.text);
+    assert_eq!(level(&mut world), (level::LEVEL, None));
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn pending_member_replacement_shows_in_status_and_can_be_cancelled() {
+    let mut world = connected(Setup::default());
+    let before = owner(&world);
+    world.run_for_ms(200);
+    ask(&mut world, before, change(Some(4), Some(others(before)[0].0)));
+    world.run_for_ms(200);
+    let status = |world: &mut holdfast_sim::world::World| match ask(
+        world,
+        before,
+        OperatorRequest::ClusterStatus,
+    ) {
+        OperatorReply::ClusterStatus(status) => *status,
+        other => panic!("{other:?}"),
+    };
+    let change = status(&mut world).change.unwrap();
+    assert!(
+        change.contains("member 4 replaces") && change.contains("waiting for the new member"),
+        "{change}"
+    );
+    ask(&mut world, before, OperatorRequest::CancelMemberChange);
+    world.run_for_ms(200);
+    let now = status(&mut world);
+    assert_eq!((now.change, now.members.len()), (None, 3));
+}
+
+#[test]
+fn owner_hands_over_before_it_is_removed_from_the_cluster() {
+    for seed in seeds(10) {
+        let mut world = connected(Setup { seed, ..Setup::default() });
+        let before = owner(&world);
+        world.run_for_ms(200);
+        world.ask(before, change(None, Some(before.0)));
+        let took_ms = takeover_ms(&mut world, before);
+        assert!(took_ms <= 60, "seed {seed}: {took_ms} ms");
+        world.run_for_ms(500);
+        assert!(
+            !world
+                .node(owner(&world))
+                .unwrap()
+                .member()
+                .state()
+                .membership()
+                .records()
+                .any(|(id, _)| id == before),
+            "seed {seed}: it left"
+        );
+    }
+}
+
+#[test]
+fn forced_quorum_drops_all_sas_and_reuses_no_sequence_number() {
+    for seed in seeds(20) {
+        let mut world = connected(Setup { seed, ..Setup::default() });
+        let before = owner(&world);
+        let survivor = others(before)[0];
+        // The survivor misses the sequence numbers that the other two members grant and use.
+        world.isolate(survivor);
+        world.run_for_ms(2_000);
+        let behind = world.node(survivor).unwrap().member().state().applied();
+        assert!(behind < world.node(before).unwrap().member().state().applied(), "seed {seed}");
+        (1..=3).map(MemberId).for_each(|id| world.kill(id));
+        world.run_for_ms(100);
+        world.heal();
+        world.force_quorum(survivor).unwrap();
+        world.run_until(5_000, |world| world.owner() == Some(survivor)).expect("it owns");
+        let state = world.node(survivor).unwrap().member().state();
+        assert_eq!((state.children().len(), state.ike_sas().len()), (0, 0), "seed {seed}");
+        assert_eq!(state.membership().generation(), 1);
+        // The peer keeps using its SA for a while and gets no replies.
+        world.run_for_ms(500);
+        assert_invariants(&mut world);
+    }
+}

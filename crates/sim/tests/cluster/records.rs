@@ -1,0 +1,193 @@
+//! The replicated SA store after a failover: records are adopted by the new owner and protected
+//! from previous owners.
+
+use super::*;
+use holdfast_cluster::{Owner, State};
+use holdfast_member::{RecordReadiness, RefusedKind, SaQuery};
+use holdfast_replica::Timing;
+
+/// The time after which all cleanup timers have fired: DPD, retransmissions and rekeys.
+const EVERY_CLEANUP_TIMER_MS: u64 = 600_000;
+
+fn state(world: &World, member: MemberId) -> &State {
+    world.node(member).expect("there is such a member").member().state()
+}
+
+fn standing_owners(state: &State) -> Vec<Owner> {
+    let ike = state.ike_sas().map(|(_, record)| record.standing.owner);
+    let mut owners: Vec<Owner> =
+        ike.chain(state.children().map(|child| child.standing.owner)).collect();
+    owners.sort();
+    owners.dedup();
+    owners
+}
+
+/// Waits until the current owner has adopted every record, and returns that owner.
+fn current(world: &mut World) -> Owner {
+    world
+        .run_until(PATIENCE_MS, |world| {
+            world.owner().is_some_and(|owner| {
+                let state = state(world, owner);
+                state.owner().is_some_and(|by| by.member == owner) && state.inherited() == 0
+            })
+        })
+        .expect("the store is current");
+    state(world, owner(world)).owner().expect("an owner")
+}
+
+fn hand_over(world: &mut World, to: MemberId) {
+    let before = owner(world);
+    let reply = ask(world, before, OperatorRequest::Handover { to: Some(to) });
+    assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
+    assert_eq!(owner(world), to);
+}
+
+#[test]
+fn new_owner_adopts_every_record_after_failover() {
+    let mut world = connected(Setup { peers: 5, ..Setup::default() });
+    world.run_for_ms(500);
+    let first = owner(&world);
+    let before = standing_owners(state(&world, first));
+    let records = state(&world, first).records();
+    assert_eq!((before.len(), before[0].member), (1, first));
+    world.kill(first);
+    takeover_ms(&mut world, first);
+    let second = current(&mut world);
+    assert_ne!(second, before[0]);
+    world.run_for_ms(50);
+    for (id, node) in world.nodes().filter(|(id, _)| *id != first) {
+        let state = node.member().state();
+        assert_eq!(standing_owners(state), [second], "member {id} applied it too");
+        assert_eq!(state.records(), records, "a copy was there at all times");
+    }
+    let is_current = |event: &MemberEvent| matches!(event, MemberEvent::StoreCurrent { owner, .. } if *owner == second);
+    assert_eq!(count(&world, is_current), 1);
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn adopted_records_survive_repeated_failovers_and_restarts() {
+    let mut world = connected(Setup { peers: 3, ..Setup::default() });
+    let mut seen = Vec::new();
+    for _ in 0..4 {
+        world.run_for_ms(500);
+        let before = owner(&world);
+        world.kill(before);
+        takeover_ms(&mut world, before);
+        world.restart(before, false).unwrap();
+        let owner = current(&mut world);
+        assert!(!seen.contains(&owner));
+        seen.push(owner);
+        let now = world.now();
+        world.peers_mut()[1].rekey(now);
+        world.run_for_ms(1_000);
+        assert_eq!(standing_owners(state(&world, owner.member)), [owner]);
+    }
+    assert!(world.peers().iter().all(Peer::is_connected));
+    assert_invariants(&mut world);
+}
+
+/// Modeled on the z/OS bug PI67701: a tunnel could not be re-established on the backup node. Half
+/// an hour later, that node, no longer the backup, cleaned up and deleted the records of live
+/// tunnels.
+#[test]
+fn previous_owner_with_an_unreachable_peer_deletes_no_live_record() {
+    // Relaxed timing keeps ten minutes of virtual time cheap.
+    let mut world = connected(Setup { peers: 4, timing: Timing::RELAXED, ..Setup::default() });
+    world.run_for_ms(500);
+    let first = owner(&world);
+    let backup = MemberId(if first == MemberId(1) { 2 } else { 1 });
+    world.set_peer_plugged(3, false);
+    hand_over(&mut world, backup);
+    world.run_for_ms(200);
+    hand_over(&mut world, first);
+    let present = current(&mut world);
+    let now = world.now();
+    for peer in world.peers_mut() {
+        peer.set_traffic(now, Some(500_000));
+    }
+    world.run_for_ms(EVERY_CLEANUP_TIMER_MS);
+
+    let state = state(&world, first);
+    assert_eq!(state.owner(), Some(present), "nobody took over in between");
+    assert_eq!(standing_owners(state), [present], "only records of the live epoch");
+    assert_eq!(state.ike_sas().len(), 3, "the unreachable peer's went with its liveness check");
+    assert_eq!(state.held().count(), 0);
+    let now = world.now();
+    world.run_for_ms(1_000);
+    for (number, peer) in world.peers().iter().take(3).enumerate() {
+        assert!(peer.is_connected(), "peer {number}");
+        assert!(peer.first_answer_since(now).is_some(), "peer {number} still encrypts");
+    }
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn no_record_is_lost_if_owners_die_during_adoption() {
+    for seed in seeds(20) {
+        let mut world = connected(Setup { seed, peers: 6, members: 5, ..Setup::default() });
+        world.run_for_ms(200);
+        for round in 0..2 {
+            let before = owner(&world);
+            world.kill(before);
+            world
+                .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != before))
+                .expect("a new owner");
+            // Stop somewhere between reading the records and adopting the last of them.
+            world.run_for_us((seed * 137 + round * 61) % 1_500);
+        }
+        let owner = current(&mut world);
+        let sas = state(&world, owner.member);
+        assert_eq!(sas.ike_sas().len(), 6, "seed {seed}");
+        // During a rekey, the old and the new Child SA briefly coexist.
+        assert!((6..=12).contains(&sas.children().len()), "seed {seed}");
+        assert_eq!(standing_owners(state(&world, owner.member)), [owner], "seed {seed}");
+        assert_invariants(&mut world);
+    }
+}
+
+#[test]
+fn store_list_works_on_any_member_and_reports_how_current_it_is() {
+    let mut world = connected(Setup { peers: 3, ..Setup::default() });
+    world.run_for_ms(500);
+    let first = owner(&world);
+    world.kill(first);
+    takeover_ms(&mut world, first);
+    let owner = current(&mut world);
+    world.run_for_ms(100);
+    let members: Vec<MemberId> =
+        world.nodes().map(|(id, _)| id).filter(|id| *id != first).collect();
+    for member in members {
+        let all = OperatorRequest::StoreList { address: None, query: SaQuery::ALL };
+        let OperatorReply::StoreList(list) = ask(&mut world, member, all) else {
+            panic!("another answer")
+        };
+        assert_eq!((list.owner, list.member, list.follows), (Some(owner), member, true));
+        assert_eq!(list.commit_index, list.applied_index);
+        assert_eq!((list.ike_sas, list.inherited, list.truncated), (3, 0, false));
+        assert_eq!(list.records.len(), list.ike_sas + list.child_sas);
+        let ready = |record: &holdfast_member::RecordReply| {
+            record.readiness == RecordReadiness::Ready && record.owner == owner
+        };
+        assert!(list.records.iter().all(ready), "{list:?}");
+        let (ike_sas, child_sas) = list.records.split_at(list.ike_sas);
+        assert!(ike_sas.iter().all(|record| record.child.is_none()));
+        let belongs = |child: &holdfast_member::RecordReply| {
+            child.child.is_some() && ike_sas.iter().any(|ike| ike.ike_spi == child.ike_spi)
+        };
+        assert!(child_sas.iter().all(belongs), "{list:?}");
+
+        let query = SaQuery { limit: 2, ..SaQuery::ALL };
+        let some = OperatorRequest::StoreList { address: None, query };
+        let OperatorReply::StoreList(list) = ask(&mut world, member, some) else {
+            panic!("another answer")
+        };
+        assert_eq!((list.records.len(), list.truncated, list.ike_sas), (4, true, 3));
+    }
+    let address = Some([10, 0, 0, 1].into());
+    let other = OperatorRequest::StoreList { address, query: SaQuery::ALL };
+    let OperatorReply::Refused(refused) = ask(&mut world, owner.member, other) else {
+        panic!("another answer")
+    };
+    assert_eq!(refused.kind, RefusedKind::Usage);
+}

@@ -1,0 +1,70 @@
+//! Transport mode SAs survive a failover like tunnel mode SAs.
+
+use super::*;
+use holdfast_ipsec::Mode;
+use holdfast_member::SaQuery;
+
+const TRANSPORT: Mode = Mode::Transport { checksum_change: 0 };
+
+/// Returns a connected simulation whose peers use transport mode.
+fn connected_hosts(policy: TakeoverPolicy) -> World {
+    connected(Setup { transport: true, policy, ..Setup::default() })
+}
+
+/// Returns the modes of all Child SAs that `member` lists, and checks that the store agrees.
+fn modes(world: &mut World, member: MemberId) -> Vec<Mode> {
+    let OperatorReply::SaList(sas) = ask(world, member, OperatorRequest::SaList(SaQuery::ALL))
+    else {
+        panic!("another answer")
+    };
+    let records = OperatorRequest::StoreList { address: None, query: SaQuery::ALL };
+    let OperatorReply::StoreList(store) = ask(world, member, records) else {
+        panic!("another answer")
+    };
+    let stored = store.records.iter().filter_map(|record| Some(record.child?.2));
+    let modes: Vec<Mode> = sas.child_sas.iter().map(|sa| sa.mode).collect();
+    assert_eq!(modes, stored.collect::<Vec<_>>());
+    modes
+}
+
+#[test]
+fn transport_mode_sa_continues_after_failover() {
+    let mut world = connected_hosts(TakeoverPolicy::Renew);
+    let now = world.now();
+    world.peers_mut()[0].set_traffic(now, Some(300));
+    world.run_for_ms(1_000);
+    let (first, sa) = (owner(&world), world.peers()[0].sending());
+    assert_eq!(modes(&mut world, first), [TRANSPORT]);
+    assert_fast_failover(&mut world);
+    assert_eq!(world.peers()[0].sending(), sa, "no renegotiation for a steady flow");
+    assert_eq!(world.peers()[0].refused().len(), 0, "{:?}", world.peers()[0].refused());
+    let second = owner(&world);
+    assert_eq!(modes(&mut world, second), [TRANSPORT]);
+    assert_invariants(&mut world);
+}
+
+#[test]
+fn sas_renegotiated_after_failover_keep_transport_mode() {
+    for policy in [TakeoverPolicy::Renew, TakeoverPolicy::Reestablish] {
+        let mut world = connected_hosts(policy);
+        world.run_for_ms(200);
+        let now = world.now();
+        world.peers_mut()[0].set_traffic(now, None);
+        world.run_for_ms(100);
+        let (first, sa) = (owner(&world), world.peers()[0].sending());
+        world.kill(first);
+        world
+            .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+            .expect("a new owner");
+        let now = world.now();
+        world.peers_mut()[0].set_traffic(now, Some(5_000));
+        world.run_for_ms(5_000);
+        assert_ne!(world.peers()[0].sending(), sa, "{policy:?}");
+        let second = owner(&world);
+        assert_eq!(modes(&mut world, second), [TRANSPORT], "{policy:?}");
+        let start = world.now();
+        world.run_for_ms(100);
+        assert!(world.peers()[0].first_answer_since(start).is_some(), "{policy:?}");
+        assert_invariants(&mut world);
+    }
+}
