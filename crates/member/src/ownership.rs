@@ -2,7 +2,6 @@
 //! owner with a valid lease may send.
 
 pub(crate) mod failure_cause;
-pub(crate) mod readiness;
 pub(crate) mod watch;
 
 use crate::event::{LossCause, MemberEvent};
@@ -48,8 +47,6 @@ pub(crate) struct Ownership {
     lease_published: Nanos,
     /// Whether the pending or last applied claim retires all existing keys.
     claimed_anew: bool,
-    /// Whether this owner has logged that no standby could take over.
-    alone: bool,
     suspicion: Suspicion,
     jitter_seed: u64,
 }
@@ -63,7 +60,6 @@ impl Ownership {
             since: None,
             lease_published: Nanos::ZERO,
             claimed_anew: false,
-            alone: false,
             suspicion: Suspicion::default(),
             jitter_seed,
         }

@@ -18,6 +18,7 @@ pub(crate) mod latency;
 pub(crate) mod membership;
 pub(crate) mod messages;
 pub(crate) mod other_members;
+pub(crate) mod readiness;
 mod unhealthy_owner;
 
 use crate::config::{MemberConfig, Takeback};
@@ -79,6 +80,8 @@ pub(crate) struct Succession {
     failed_successor: Option<MemberId>,
     /// The time since which this leader's disk or replication link has kept it from serving.
     trouble_since: Option<Nanos>,
+    /// Whether this owner has logged that no standby could take over.
+    alone: bool,
 }
 
 impl Succession {
@@ -104,6 +107,7 @@ impl Succession {
             storage_failure: None,
             failed_successor: None,
             trouble_since: None,
+            alone: false,
         }
     }
 

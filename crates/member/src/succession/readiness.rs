@@ -55,16 +55,16 @@ impl Member {
     /// Logs when no standby is ready any more, and when one is ready again.
     pub(crate) fn review_readiness(&mut self, now: Nanos) {
         if !self.cx.is_owner() {
-            self.cx.ownership.alone = false;
+            self.succession.alone = false;
             return;
         }
         let Some(successors) = self.successors(now) else { return };
-        if self.cx.ownership.alone == successors.are_missing() {
+        if self.succession.alone == successors.are_missing() {
             return;
         }
-        self.cx.ownership.alone = successors.are_missing();
+        self.succession.alone = successors.are_missing();
         let address = self.cx.config.address(Side::Outside);
-        self.cx.out.event(if self.cx.ownership.alone {
+        self.cx.out.event(if self.succession.alone {
             MemberEvent::NoSuccessor { address, missing: successors.missing.join("; ") }
         } else {
             MemberEvent::SuccessorReady { address, ready: successors.ready }
