@@ -1,5 +1,6 @@
 //! Handles the replica's outputs: applied log entries, role changes and lease updates.
 
+use crate::context::Context;
 use crate::event::{LossCause, MemberEvent};
 use crate::io::{Discarded, Output};
 use crate::member::Member;
@@ -19,10 +20,19 @@ impl Member {
             ReplicaOutput::Applied { index, term, command, effects } => {
                 self.on_applied(now, ProposalId { index, term }, &command, effects);
             }
-            ReplicaOutput::StateReplaced { .. } => self.on_state_replaced(now),
+            ReplicaOutput::StateReplaced { .. } => {
+                self.relinquish(now, LossCause::Superseded);
+                self.cx.ownership.note_owner(now);
+                self.reload_records(now);
+            }
             ReplicaOutput::RoleChanged { role, term, leader } => {
                 self.cx.out.event(MemberEvent::LeaderChanged { term, leader });
-                self.suspect_owner(now, role);
+                if let Some((owner, cause, detected_in_ms)) =
+                    self.cx.ownership.suspect_owner(&self.cx.config, &self.cx.replica, now, role)
+                {
+                    self.succession.note_lost(now, owner.member);
+                    self.cx.out.event(MemberEvent::OwnerFailed { owner, cause, detected_in_ms });
+                }
                 match role {
                     Role::Leader if self.cx.config.is_witness() => {}
                     Role::Leader => self.begin_claim(now),
@@ -32,7 +42,13 @@ impl Member {
                 }
                 self.operations_role_changed(role == Role::Leader);
             }
-            ReplicaOutput::LeaseUntil(until) => self.on_lease(now, until),
+            // The workers get a lease update immediately, because the very next output may be the
+            // message that asks a successor to campaign.
+            ReplicaOutput::LeaseUntil(until) if self.cx.is_owner() => {
+                let valid = until.filter(|until| now < *until);
+                self.cx.ownership.publish_lease(&mut self.cx.out, valid.unwrap_or(Nanos::ZERO));
+            }
+            ReplicaOutput::LeaseUntil(_) => {}
             ReplicaOutput::Others { others, retired } => {
                 self.cx.out.push(Output::Others { others, retired });
             }
@@ -44,21 +60,6 @@ impl Member {
                 self.cx.out.push(Output::Halt { reason: error.to_string() });
             }
         }
-    }
-
-    /// Passes a lease update to the workers immediately, because the very next output may be the
-    /// message that asks a successor to campaign.
-    fn on_lease(&mut self, now: Nanos, until: Option<Nanos>) {
-        if self.cx.is_owner() {
-            let valid = until.filter(|until| now < *until);
-            self.publish_lease(valid.unwrap_or(Nanos::ZERO));
-        }
-    }
-
-    fn on_state_replaced(&mut self, now: Nanos) {
-        self.relinquish(now, LossCause::Superseded);
-        self.cx.ownership.note_owner(now);
-        self.reload_records(now);
     }
 
     fn on_applied(&mut self, now: Nanos, id: ProposalId, command: &Command, effects: Vec<Effect>) {
@@ -102,7 +103,8 @@ impl Member {
         match effect {
             Effect::OwnerChanged { owner, previous } => {
                 self.on_owner_changed(now, owner, previous);
-                self.handover_owner_changed(now, owner);
+                let step = self.succession.handover_owner_changed(&mut self.cx, now, owner);
+                self.abort_handover_on(now, step);
             }
             Effect::IkeChanged(spi) => {
                 self.tables.note_ike_sa(spi, true);
@@ -129,17 +131,31 @@ impl Member {
                 }
                 self.cx.out.event(MemberEvent::RecordHeld { record, hold });
             }
-            Effect::ChildInstalled(spi) => self.on_child_installed(now, ours, spi),
-            Effect::ChildRedirected(spi) => self.on_child_redirected(now, ours, spi),
+            Effect::ChildInstalled(spi) => self.sas.on_child_installed(
+                &mut self.cx,
+                &mut self.tables,
+                &mut self.networks,
+                now,
+                ours,
+                spi,
+            ),
+            Effect::ChildRedirected(spi) => {
+                self.sas.on_child_redirected(&mut self.cx, &mut self.networks, now, ours, spi)
+            }
             Effect::ChildRemoved(spi) => {
                 gone.insert(spi);
-                self.on_child_removed(now, spi);
+                self.sas.on_child_removed(&mut self.cx, now, spi);
             }
-            Effect::Granted { spi, range } => self.on_granted(now, ours, spi, range),
+            Effect::Granted { spi, range } => {
+                self.sas.on_granted(&mut self.cx, now, ours, spi, range)
+            }
             Effect::HorizonMoved { spi, horizon } => {
-                self.on_horizon_moved(now, ours, spi, horizon);
+                self.sas.on_horizon_moved(&mut self.cx, now, ours, spi, horizon);
             }
-            Effect::Settled(settlement) if ours => self.on_settled(now, settlement),
+            Effect::Settled(settlement) if ours => {
+                let step = self.succession.on_settled(&mut self.cx, now, settlement);
+                self.abort_handover_on(now, step);
+            }
             Effect::Settled(_) => {}
             Effect::TargetChanged { target, draining } => {
                 self.tables.touch();
@@ -151,27 +167,15 @@ impl Member {
             | Effect::SettingsWithdrawn
             | Effect::SettingsChanged
             | Effect::SettingsConfirmed => self.settings.look_now(now),
-            Effect::MembersChanged => self.on_members_changed(),
-            Effect::Refused(refusal) => self.on_refused(refusal),
+            Effect::MembersChanged => on_members_changed(&mut self.cx),
+            Effect::Refused(refusal) => {
+                if let Refusal::SequenceSpaceExhausted { spi, direction } = &refusal {
+                    self.sas.note_refused_grant(*spi, *direction);
+                }
+                self.operations.count_refusal(refusal_name(&refusal));
+                self.cx.out.event(MemberEvent::CommandRefused(refusal));
+            }
         }
-    }
-
-    fn on_members_changed(&mut self) {
-        let configuration = self.cx.replica.configuration();
-        let event = MemberEvent::MembersChanged {
-            voters: configuration.voters.iter().copied().collect(),
-            learners: configuration.learners.iter().copied().collect(),
-            joint: configuration.is_joint(),
-        };
-        self.cx.out.event(event);
-    }
-
-    fn on_refused(&mut self, refusal: Refusal) {
-        if let Refusal::SequenceSpaceExhausted { spi, direction } = &refusal {
-            self.sas.note_refused_grant(*spi, *direction);
-        }
-        self.operations.count_refusal(refusal_name(&refusal));
-        self.cx.out.event(MemberEvent::CommandRefused(refusal));
     }
 
     /// Starts rebuilding the policies and next hops from the whole replicated state, in batches.
@@ -182,6 +186,16 @@ impl Member {
         }
         self.networks.review_next_hops_at(now);
     }
+}
+
+fn on_members_changed(cx: &mut Context) {
+    let configuration = cx.replica.configuration();
+    let event = MemberEvent::MembersChanged {
+        voters: configuration.voters.iter().copied().collect(),
+        learners: configuration.learners.iter().copied().collect(),
+        joint: configuration.is_joint(),
+    };
+    cx.out.event(event);
 }
 
 fn refusal_name(refusal: &Refusal) -> &'static str {

@@ -1,5 +1,6 @@
 //! The configuration that a member is started with.
 
+use crate::sas::volume::VolumeLifetime;
 use holdfast_cluster::{Incarnation, MemberId, SettingMap, TargetId};
 use holdfast_datapath::{
     AddressesV6, FurtherCommon, MappedPort, MarkEnds, MemberAddresses, OutsideV6, PortMacs, Prefix,
@@ -7,8 +8,8 @@ use holdfast_datapath::{
 };
 use holdfast_eap::PasswordHash;
 use holdfast_eap::radius::Server;
-use holdfast_ike::{Connection, Datagram, Identity, IkeConfig};
-use holdfast_packet::{MacAddr, Side};
+use holdfast_ike::{Connection, Datagram, Identity, IkeConfig, TakeoverPolicy};
+use holdfast_packet::{MacAddr, Side, arp};
 use holdfast_pki::Credential;
 use holdfast_replica::Timing;
 use std::collections::{BTreeMap, BTreeSet};
@@ -232,6 +233,33 @@ impl MemberConfig {
     /// Returns the mask of the SPI bits that select the worker.
     pub(crate) fn spi_mask(&self) -> u32 {
         self.workers().saturating_sub(1)
+    }
+
+    /// Returns the sender address of this member's ARP probes.
+    pub(crate) fn prober_address(&self, side: Side) -> Ipv4Addr {
+        let own = self.traffic.as_ref().and_then(|traffic| traffic.own.v4_on(side));
+        own.unwrap_or(arp::prober_address(self.id.0))
+    }
+
+    /// Returns a connection's volume lifetime for each direction of a Child SA.
+    pub(crate) fn volume(&self, connection: &str) -> VolumeLifetime {
+        self.connection(connection).map_or(VolumeLifetime { packets: 0, bytes: 0 }, |known| {
+            VolumeLifetime {
+                packets: known.child_lifetime_packets,
+                bytes: known.child_lifetime_bytes,
+            }
+        })
+    }
+
+    /// Returns a connection's takeover policy, or the default if the connection is no longer
+    /// configured.
+    pub(crate) fn policy(&self, connection: &str) -> TakeoverPolicy {
+        self.connection(connection).map_or(TakeoverPolicy::default(), |known| known.policy)
+    }
+
+    /// Returns a connection's configuration, if it is still configured.
+    pub(crate) fn connection(&self, name: &str) -> Option<&Connection> {
+        self.connections().iter().find(|known| known.name == name)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::ownership::Ownership;
 use crate::succession::messages::MemberMessage;
 use holdfast_cluster::MemberId;
 use holdfast_datapath::WorkerCommand;
-use holdfast_packet::Nanos;
+use holdfast_packet::{Nanos, Side};
 use holdfast_replica::Replica;
 use std::collections::VecDeque;
 
@@ -39,6 +39,15 @@ impl Context {
     /// Returns whether this member is the owner and holds a valid lease at `now`.
     pub(crate) fn speaks(&self, now: Nanos) -> bool {
         self.is_owner() && self.replica.lease_until(now).is_some()
+    }
+
+    /// Returns whether ownership began so recently that the members may still report a higher
+    /// feature level. New SAs wait during that time.
+    pub(crate) fn level_may_rise(&self, now: Nanos) -> bool {
+        let owner_since = self.ownership.since().unwrap_or(now);
+        let is_early = now.ms_since(owner_since) < limits::LEVEL_PATIENCE_MS;
+        let level = self.level();
+        is_early && self.replica.pending_level().is_none_or(|to_come| level < to_come)
     }
 }
 
@@ -94,5 +103,10 @@ impl Outputs {
     /// Queues a message for another member.
     pub(crate) fn send(&mut self, to: MemberId, message: &MemberMessage) {
         self.push(Output::SendMember { to, lane: message.lane(), bytes: message.encode().into() });
+    }
+
+    /// Queues a frame for transmission. Any worker could send it.
+    pub(crate) fn transmit(&mut self, side: Side, frame: Box<[u8]>) {
+        self.command(0, WorkerCommand::Transmit { side, frame });
     }
 }

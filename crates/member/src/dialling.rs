@@ -138,7 +138,7 @@ impl Member {
         }
         self.dialling.looked = now;
         self.dialling.due = now.plus_ms(limits::DIAL_PAUSE_MS);
-        if !self.may_begin_exchange(now) || !self.ike_is_complete() || self.level_may_rise(now) {
+        if !self.may_begin_exchange(now) || !self.ike_is_complete() || self.cx.level_may_rise(now) {
             return;
         }
         let mut lines = std::mem::take(&mut self.dialling.lines);
@@ -280,7 +280,7 @@ impl Member {
 
     /// Returns the reason why a connection cannot be started.
     fn no_start(&self, name: &str) -> (RefusedKind, String, String) {
-        let known = self.connection(name);
+        let known = self.cx.config.connection(name);
         if self.dialling.lines.contains_key(name) {
             let message = "too many connections are already being initiated".to_owned();
             return (RefusedKind::Degraded, message, "try again in a moment".to_owned());

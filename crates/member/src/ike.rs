@@ -7,18 +7,18 @@ pub(crate) mod compat;
 pub(crate) mod outbox;
 pub(crate) mod refused_peers;
 
+use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::ike::compat::{readable, record_format};
 use crate::ike::outbox::Outbox;
 use crate::ike::refused_peers::{RefusedPeerReply, RefusedPeers};
 use crate::io::{Discarded, Output};
-use crate::limits;
 use crate::member::Member;
-use crate::networks::frames;
+use crate::networks::{Networks, frames};
 use crate::sas::adoption::records_of;
 use holdfast_cluster::{Command, Owner, level};
 use holdfast_eap::radius::Answer;
-use holdfast_ike::{Datagram, JobResult, Source};
+use holdfast_ike::{Datagram, Ike, JobResult, Source};
 use holdfast_ipsec::Spi;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use holdfast_replica::{ProposalId, ProposeError};
@@ -75,6 +75,21 @@ impl Exchanges {
     pub(crate) fn steps(&self) -> usize {
         self.outbox.len()
     }
+
+    /// Moves the steps of IKE into the outbox, and charges them to `source`.
+    fn take_steps(&mut self, engine: &mut Ike, source: Source) {
+        while !self.outbox.is_full()
+            && let Some(ready) = engine.poll_ready()
+        {
+            self.outbox.push(ready, source);
+        }
+    }
+
+    /// Returns whether IKE's state is consistent with the replicated records, even if only some of
+    /// them are loaded.
+    pub(crate) fn ike_runs(&self) -> bool {
+        !self.outbox.is_stale()
+    }
 }
 
 impl Member {
@@ -91,42 +106,19 @@ impl Member {
     pub(crate) fn release_datagrams(&mut self, now: Nanos) {
         for datagram in self.exchanges.outbox.take_init_responses() {
             if self.cx.speaks(now) {
-                self.send_datagram(now, &datagram);
+                send_datagram(&mut self.cx, &mut self.networks, now, &datagram);
             }
         }
         if self.sas.are_removed() && self.tables.published_all_active_sas() && self.cx.speaks(now) {
             for datagram in self.exchanges.outbox.release() {
-                self.send_datagram(now, &datagram);
-            }
-        }
-    }
-
-    /// Sends an IKE datagram, or keeps it until its next hop is known.
-    fn send_datagram(&mut self, now: Nanos, datagram: &Datagram) {
-        let Some(traffic) = &self.cx.config.traffic else { return };
-        let addresses = &traffic.addresses;
-        let peer = datagram.remote.ip();
-        let Some(common) = addresses.own_end(datagram) else { return };
-        let Some(hop) = addresses.next_hop(common, peer) else { return };
-        let [own, own_v6] = traffic.voice(Side::Outside);
-        let own = if hop.is_ipv6() { own_v6 } else { own };
-        let station = self.networks.next_hop(hop);
-        let stations = (own, station.unwrap_or(MacAddr::ZERO));
-        let path_mtu = self.networks.path_mtu(peer);
-        for frame in frames::of_ike(datagram, common, stations, path_mtu) {
-            if station.is_some() {
-                self.transmit(Side::Outside, frame.into_boxed_slice());
-            } else if !self.networks.hold(now, hop, frame) {
-                self.cx.out.event(MemberEvent::QueueFull {
-                    queue: "the queue of frames that wait for the next hop's MAC address",
-                });
+                send_datagram(&mut self.cx, &mut self.networks, now, &datagram);
             }
         }
     }
 
     pub(crate) fn on_ike(&mut self, now: Nanos, datagram: &Datagram, station: MacAddr) {
-        let known = self.ike_is_complete() || self.ike_runs() && self.ike.knows(datagram);
-        if !self.cx.speaks(now) || !known || self.waits_for_members(now, datagram) {
+        let known = self.ike_is_complete() || self.exchanges.ike_runs() && self.ike.knows(datagram);
+        if !self.cx.speaks(now) || !known || waits_for_members(&self.cx, &self.ike, now, datagram) {
             return;
         }
         let source = self.ike.source_of(datagram);
@@ -138,7 +130,7 @@ impl Member {
         self.learn_next_hop(now, datagram, station);
         self.ike.set_partial(!self.ike_is_complete());
         self.ike.handle_datagram(now, datagram);
-        self.take_steps(source);
+        self.exchanges.take_steps(&mut self.ike, source);
     }
 
     /// Passes the result of a job to IKE, unless this member may not answer now. The peer then
@@ -160,26 +152,9 @@ impl Member {
         ike: holdfast_ike::IkeSpi,
         answer: Answer,
     ) {
-        if self.cx.speaks(now) && self.ike_runs() {
+        if self.cx.speaks(now) && self.exchanges.ike_runs() {
             self.ike.server_answered(now, ike, answer);
         }
-    }
-
-    /// Returns whether to drop a datagram until the cluster's feature level has risen. A member
-    /// that cannot read the new SA's record would lose the SA, and the peer will retransmit.
-    fn waits_for_members(&self, now: Nanos, datagram: &Datagram) -> bool {
-        (self.level_may_rise(now) && !self.ike.knows(datagram))
-            || (self.cx.level() < level::IPV6_OUTSIDE && datagram.remote.is_ipv6())
-            || (self.cx.level() < level::COMMON_ADDRESSES && datagram.local.is_some())
-    }
-
-    /// Returns whether ownership began so recently that the members may still report a higher
-    /// feature level. New SAs wait during that time.
-    pub(crate) fn level_may_rise(&self, now: Nanos) -> bool {
-        let owner_since = self.cx.ownership.since().unwrap_or(now);
-        let is_early = now.ms_since(owner_since) < limits::LEVEL_PATIENCE_MS;
-        let level = self.cx.level();
-        is_early && self.cx.replica.pending_level().is_none_or(|to_come| level < to_come)
     }
 
     /// Follows a Child SA's peer to a new source address or port. If that is not possible now, the
@@ -213,20 +188,11 @@ impl Member {
         }
         // A login that waits for the last SAs to be loaded goes on without another datagram.
         self.ike.set_partial(!self.ike_is_complete());
-        self.take_steps(Source::UNVERIFIED);
+        self.exchanges.take_steps(&mut self.ike, Source::UNVERIFIED);
         while !self.exchanges.outbox.is_full()
             && let Some(job) = self.ike.poll_job()
         {
             self.cx.out.push(Output::RunJob(job));
-        }
-    }
-
-    /// Moves the steps of IKE into the outbox, and charges them to `source`.
-    fn take_steps(&mut self, source: Source) {
-        while !self.exchanges.outbox.is_full()
-            && let Some(ready) = self.ike.poll_ready()
-        {
-            self.exchanges.outbox.push(ready, source);
         }
     }
 
@@ -236,7 +202,7 @@ impl Member {
             self.sas.set_expected_owners(&mut changes, owner, self.cx.replica.state());
             self.note_logins(&mut changes);
             let records = records_of(&changes);
-            let changes = self.with_reservations(now, changes);
+            let changes = self.sas.with_reservations(&self.cx, &self.ike, now, changes);
             match self.cx.replica.propose(now, &Command::Ike { owner, changes }) {
                 Ok(id) => {
                     self.exchanges.outbox.proposed(id, steps);
@@ -247,7 +213,7 @@ impl Member {
                     self.exchanges.outbox.spoil()
                 }
                 Err(_) => {
-                    self.postpone(now);
+                    self.sas.postpone(&mut self.cx, now);
                     return false;
                 }
             }
@@ -255,21 +221,15 @@ impl Member {
         true
     }
 
-    /// Returns whether IKE's state is consistent with the replicated records, even if only some of
-    /// them are loaded.
-    pub(crate) fn ike_runs(&self) -> bool {
-        !self.exchanges.outbox.is_stale()
-    }
-
     /// Returns whether IKE is consistent with the replicated records and has loaded all of them.
     pub(crate) fn ike_is_complete(&self) -> bool {
-        self.sas.are_loaded() && self.ike_runs()
+        self.sas.are_loaded() && self.exchanges.ike_runs()
     }
 
     /// Returns whether IKE may start or answer exchanges on its SAs, which it must not do during a
     /// switchover.
     pub(crate) fn ike_serves(&self) -> bool {
-        self.ike_runs() && !self.succession.is_handing_over()
+        self.exchanges.ike_runs() && !self.succession.is_handing_over()
     }
 
     /// Returns whether IKE may start an exchange: this member holds the lease, no switchover is in
@@ -277,4 +237,35 @@ impl Member {
     pub(crate) fn may_begin_exchange(&self, now: Nanos) -> bool {
         self.cx.speaks(now) && self.ike_serves() && !self.exchanges.outbox.is_full()
     }
+}
+
+/// Sends an IKE datagram, or keeps it until its next hop is known.
+fn send_datagram(cx: &mut Context, networks: &mut Networks, now: Nanos, datagram: &Datagram) {
+    let Some(traffic) = &cx.config.traffic else { return };
+    let addresses = &traffic.addresses;
+    let peer = datagram.remote.ip();
+    let Some(common) = addresses.own_end(datagram) else { return };
+    let Some(hop) = addresses.next_hop(common, peer) else { return };
+    let [own, own_v6] = traffic.voice(Side::Outside);
+    let own = if hop.is_ipv6() { own_v6 } else { own };
+    let station = networks.next_hop(hop);
+    let stations = (own, station.unwrap_or(MacAddr::ZERO));
+    let path_mtu = networks.path_mtu(peer);
+    for frame in frames::of_ike(datagram, common, stations, path_mtu) {
+        if station.is_some() {
+            cx.out.transmit(Side::Outside, frame.into_boxed_slice());
+        } else if !networks.hold(now, hop, frame) {
+            cx.out.event(MemberEvent::QueueFull {
+                queue: "the queue of frames that wait for the next hop's MAC address",
+            });
+        }
+    }
+}
+
+/// Returns whether to drop a datagram until the cluster's feature level has risen. A member
+/// that cannot read the new SA's record would lose the SA, and the peer will retransmit.
+fn waits_for_members(cx: &Context, engine: &Ike, now: Nanos, datagram: &Datagram) -> bool {
+    (cx.level_may_rise(now) && !engine.knows(datagram))
+        || (cx.level() < level::IPV6_OUTSIDE && datagram.remote.is_ipv6())
+        || (cx.level() < level::COMMON_ADDRESSES && datagram.local.is_some())
 }

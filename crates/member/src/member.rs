@@ -151,7 +151,9 @@ impl Member {
                 self.cx.replica.snapshot_delivered(now, to, delivered);
             }
             Input::Persisted(number) => self.cx.replica.persisted(now, number),
-            Input::StorageFailed(reason) => self.on_storage_failed(now, reason),
+            Input::StorageFailed(reason) => {
+                self.succession.on_storage_failed(&mut self.cx.out, now, reason)
+            }
             Input::Worker { worker, event } => {
                 let asks_for_numbers =
                     matches!(event, WorkerEvent::RangeLow { .. } | WorkerEvent::HorizonLow { .. });
@@ -169,12 +171,14 @@ impl Member {
                 self.succession.note_worker(worker, stalled)
             }
             Input::PortState { side, up } => self.succession.note_port(side, up),
-            Input::Resources(resources) => self.on_resources(now, resources),
+            Input::Resources(resources) => {
+                self.succession.on_resources(&mut self.cx, now, resources)
+            }
             Input::Overloaded(side) => self.succession.note_overload(now, side),
-            Input::Stopping => self.say_leaving(),
+            Input::Stopping => self.succession.say_leaving(&mut self.cx),
             Input::LinksMoved if self.cx.speaks(now) => self.begin_announcing(now),
             Input::LinksMoved => {}
-            Input::Traffic { packets } => self.on_traffic(now, packets),
+            Input::Traffic { packets } => self.succession.on_traffic(now, packets),
             Input::Target { target, event } => self.on_target(now, target, event),
             Input::SettingsRead { purpose, outcome } => {
                 self.on_settings_read(now, purpose, outcome)
@@ -226,7 +230,7 @@ impl Member {
             self.targets.due(),
             self.settings.due(),
             self.operations.due(),
-            self.succession_due(),
+            self.succession.succession_due(&self.cx),
             self.sas.warming_due(),
             self.tables.reload_due(),
         ];
@@ -313,8 +317,8 @@ impl Member {
 
     /// Advances all components until they have no more work, up to a limited number of rounds.
     pub(crate) fn settle(&mut self, now: Nanos) {
-        self.load(now);
-        self.review_health(now);
+        self.sas.load(&mut self.cx, &mut self.ike, &self.tables, now);
+        self.succession.review_health(&mut self.cx, &mut self.networks, &self.targets, now);
         for round in 0..limits::SETTLE_ROUNDS_MAX {
             let news = self.drain_replica(now);
             if round > 0 && !news {
@@ -327,7 +331,7 @@ impl Member {
             self.advance_settings(now);
             self.advance_sa_orders(now);
             self.run_ike();
-            self.hear_remarks(now);
+            self.exchanges.hear_remarks(&mut self.ike, &mut self.cx.out, now);
             self.conclude_renewals(now);
             self.propose_waiting(now);
             self.release_datagrams(now);
@@ -340,7 +344,9 @@ impl Member {
         self.release_datagrams(now);
         self.send_bulletins(now);
         let fitness = self.own_fitness();
-        self.cx.replica.set_healthy(fitness.is_fit() && !self.is_less_verified(now, &fitness));
+        self.cx.replica.set_healthy(
+            fitness.is_fit() && !self.succession.is_less_verified(&self.cx, now, &fitness),
+        );
     }
 
     pub(crate) fn drain_replica(&mut self, now: Nanos) -> bool {
@@ -365,14 +371,9 @@ impl Member {
             return;
         }
         self.propose_mark_secret(now, owner);
-        if self.propose_grants(now, owner) {
-            self.adopt_records(now, owner);
+        if self.sas.propose_grants(&mut self.cx, now, owner) {
+            self.sas.adopt_records(&mut self.cx, now, owner);
         }
-    }
-
-    pub(crate) fn postpone(&mut self, now: Nanos) {
-        self.cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
-        self.sas.postpone(now);
     }
 
     /// Publishes the tables if due, then removes from the workers the SAs that the tables no longer
@@ -392,7 +393,7 @@ impl Member {
         let Some(tables) = tables else { return };
         self.cx.out.push(Output::PublishTables(tables));
         self.tables.take_events().into_iter().for_each(|event| self.cx.out.event(event));
-        self.remove_from_workers();
+        self.sas.remove_from_workers(&mut self.cx);
     }
 
     fn leading_deadline(&self) -> Option<Nanos> {
@@ -403,7 +404,7 @@ impl Member {
         }
         self.cx.replica.lease_until(self.now)?;
         [
-            retry(self.exchanges.want_proposal() || self.has_unproposed_settlement()),
+            retry(self.exchanges.want_proposal() || self.succession.has_unproposed_settlement()),
             self.ike.poll_timeout().filter(|_| self.ike_serves()),
             self.mark_secret_due().filter(|_| !settling),
             self.sas_due(self.now),

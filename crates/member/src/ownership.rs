@@ -4,6 +4,7 @@
 pub(crate) mod failure_cause;
 pub(crate) mod watch;
 
+use crate::context::{Context, Outputs};
 use crate::event::{LossCause, MemberEvent};
 use crate::io::Output;
 use crate::limits;
@@ -100,6 +101,14 @@ impl Ownership {
     pub(crate) fn connection_lost(&mut self, now: Nanos, member: MemberId) {
         self.suspicion.connection_lost(now, member);
     }
+
+    /// Publishes the end of the lease to the workers, if it changed.
+    pub(crate) fn publish_lease(&mut self, out: &mut Outputs, until: Nanos) {
+        if self.lease_published != until {
+            self.lease_published = until;
+            out.push(Output::Lease(until));
+        }
+    }
 }
 
 impl Member {
@@ -135,7 +144,9 @@ impl Member {
         let lease = self.cx.replica.lease_until(now);
         match self.cx.ownership.stance {
             Stance::Standby => {}
-            Stance::Claiming { owner, proposed: false, .. } => self.propose_claim(now, owner),
+            Stance::Claiming { owner, proposed: false, .. } => {
+                propose_claim(&mut self.cx, now, owner)
+            }
             Stance::Claiming { owner, applied, .. } => {
                 if let (Some(previous), Some(until)) = (applied, lease) {
                     self.take_ownership(now, owner, previous, until);
@@ -149,35 +160,8 @@ impl Member {
                     self.cx.out.event(MemberEvent::LeaseLost);
                 }
                 self.cx.ownership.stance = Stance::Owning { owner, lapsed: lease.is_none() };
-                self.publish_lease(lease.unwrap_or(Nanos::ZERO));
+                self.cx.ownership.publish_lease(&mut self.cx.out, lease.unwrap_or(Nanos::ZERO));
             }
-        }
-    }
-
-    fn propose_claim(&mut self, now: Nanos, owner: Owner) {
-        if now < self.cx.propose_retry {
-            return;
-        }
-        let continuity = self.cx.replica.continuity(now);
-        let begins = continuity == Continuity::Broken || self.cx.replica.state().owner().is_none();
-        if begins && self.cx.replica.skip_terms(now, self.cx.config.epoch_floor) {
-            return;
-        }
-        let claim = match continuity {
-            Continuity::Unbroken => Command::TakeOwnership { owner },
-            Continuity::Broken => Command::TakeAnew { owner },
-            Continuity::Open => {
-                self.cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
-                return;
-            }
-        };
-        match self.cx.replica.propose(now, &claim) {
-            Ok(_) => {
-                self.cx.ownership.claimed_anew = continuity == Continuity::Broken;
-                self.cx.ownership.stance =
-                    Stance::Claiming { owner, proposed: true, applied: None };
-            }
-            Err(_) => self.cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS),
         }
     }
 
@@ -188,15 +172,16 @@ impl Member {
     fn take_ownership(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>, until: Nanos) {
         self.cx.ownership.stance = Stance::Owning { owner, lapsed: false };
         self.succession.keep_frames();
-        self.take_sas_over(now, mix(self.cx.ownership.jitter_seed, owner.epoch.0));
+        let seed = mix(self.cx.ownership.jitter_seed, owner.epoch.0);
+        self.sas.take_sas_over(&mut self.cx, &mut self.ike, &self.tables, now, seed);
         self.tables.reload_rest(self.cx.replica.state(), self.cx.config.spi_mask());
         let inherited = self.targets.inherit_connections(now);
         self.tables.begin_ownership(now, (&self.cx.config, self.cx.replica.state()), inherited);
         self.publish(now, true);
-        self.publish_lease(until);
+        self.cx.ownership.publish_lease(&mut self.cx.out, until);
         // This must follow the lease, because workers without a lease would drop the frames they
         // buffered.
-        self.serve_when_filled();
+        self.sas.serve_when_filled(&mut self.cx.out);
         self.begin_announcing(now);
         self.begin_dialling(now);
         self.targets.begin_ownership(now, owner.epoch);
@@ -213,23 +198,42 @@ impl Member {
     pub(crate) fn relinquish(&mut self, now: Nanos, cause: LossCause) {
         self.forget_settings_change();
         let before = std::mem::replace(&mut self.cx.ownership.stance, Stance::Standby);
-        self.publish_lease(Nanos::ZERO);
-        self.stop_filling(now);
-        self.handover_role_lost(now);
+        self.cx.ownership.publish_lease(&mut self.cx.out, Nanos::ZERO);
+        self.sas.stop_filling(&mut self.cx.out, now);
+        let step = self.succession.handover_role_lost(now);
+        self.abort_handover_on(now, step);
         let Stance::Owning { owner, .. } = before else { return };
         self.exchanges.abandon();
         self.end_dialling();
-        self.give_sas_up();
+        self.sas.give_sas_up(&mut self.cx, &mut self.ike);
         self.networks.stop_announcing();
         self.targets.end_ownership();
         self.cx.out.event(MemberEvent::OwnershipLost { owner, cause });
     }
+}
 
-    /// Publishes the end of the lease to the workers, if it changed.
-    pub(crate) fn publish_lease(&mut self, until: Nanos) {
-        if self.cx.ownership.lease_published != until {
-            self.cx.ownership.lease_published = until;
-            self.cx.out.push(Output::Lease(until));
+fn propose_claim(cx: &mut Context, now: Nanos, owner: Owner) {
+    if now < cx.propose_retry {
+        return;
+    }
+    let continuity = cx.replica.continuity(now);
+    let begins = continuity == Continuity::Broken || cx.replica.state().owner().is_none();
+    if begins && cx.replica.skip_terms(now, cx.config.epoch_floor) {
+        return;
+    }
+    let claim = match continuity {
+        Continuity::Unbroken => Command::TakeOwnership { owner },
+        Continuity::Broken => Command::TakeAnew { owner },
+        Continuity::Open => {
+            cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
+            return;
         }
+    };
+    match cx.replica.propose(now, &claim) {
+        Ok(_) => {
+            cx.ownership.claimed_anew = continuity == Continuity::Broken;
+            cx.ownership.stance = Stance::Claiming { owner, proposed: true, applied: None };
+        }
+        Err(_) => cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS),
     }
 }

@@ -27,8 +27,12 @@ pub(crate) mod unknown_spi;
 pub(crate) mod volume;
 pub(crate) mod warming;
 
+use crate::context::Context;
 use crate::event::MemberEvent;
+use crate::limits;
 use crate::member::Member;
+use crate::networks::Networks;
+use crate::networks::tables::TablesKeeper;
 use crate::sas::accounting::Accounts;
 use crate::sas::activity::Activity;
 use crate::sas::adoption::Adoption;
@@ -39,7 +43,7 @@ use crate::sas::loading::Loading;
 use crate::sas::renewals::{Continuity, RenewalCounts, Renewals};
 use crate::sas::steps::{Step, horizon_packets, narrow, top_up_packets};
 use crate::sas::unknown_spi::UnknownSpis;
-use crate::sas::volume::{Volumes, numbers_worn};
+use crate::sas::volume::{Volumes, Wear, grant_item, numbers_worn};
 use crate::sas::warming::Warming;
 use holdfast_cluster::{
     Command, Direction, GrantItem, Hold, Mutation, Owner, RecordName, State, StateChange, mutated,
@@ -70,6 +74,20 @@ pub(crate) struct Sas {
     strays: UnknownSpis,
     /// Whether the workers are still being given Child SAs, and so hold frames for unknown SAs.
     filling: bool,
+}
+
+/// A worker's report on an inbound SA that is approaching its horizon.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Received {
+    /// The highest authenticated sequence number.
+    pub(crate) right_edge: u64,
+    /// The horizon that the worker knows.
+    pub(crate) horizon: u64,
+    /// The number of packets above that horizon that the worker holds.
+    pub(crate) waiting: u32,
+    pub(crate) rate_pps: u64,
+    /// The bytes accepted so far.
+    pub(crate) bytes: u64,
 }
 
 impl Sas {
@@ -113,8 +131,9 @@ impl Sas {
         self.carrying.proposed(id, records);
     }
 
-    /// Delays the next batch of grants because the log accepts no proposals now.
-    pub(crate) fn postpone(&mut self, now: Nanos) {
+    /// Delays all proposals and the next batch of grants, because the log accepts none now.
+    pub(crate) fn postpone(&mut self, cx: &mut Context, now: Nanos) {
+        cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS);
         self.grants.postpone(now);
     }
 
@@ -188,122 +207,131 @@ impl Sas {
     pub(crate) fn census(&self) -> RenewalCounts {
         self.renewals.census()
     }
-}
 
-impl Member {
     /// Handles a committed grant of outbound sequence numbers by passing it to the owner's worker.
-    pub(crate) fn on_granted(&mut self, now: Nanos, ours: bool, spi: Spi, range: SequenceRange) {
-        self.sas.grants.answered(spi, Direction::Outbound);
-        let reserve =
-            || self.cx.replica.state().child(spi).map_or(0, |child| child.outbound_reserve);
-        if ours && !self.sas.grants.gives_up(now, spi, range.len(), reserve) {
-            let worker = spi.worker(self.cx.config.spi_mask());
-            self.cx.out.command(worker, WorkerCommand::Grant { id: spi, range });
+    pub(crate) fn on_granted(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        ours: bool,
+        spi: Spi,
+        range: SequenceRange,
+    ) {
+        self.grants.answered(spi, Direction::Outbound);
+        let reserve = || cx.replica.state().child(spi).map_or(0, |child| child.outbound_reserve);
+        if ours && !self.grants.gives_up(now, spi, range.len(), reserve) {
+            let worker = spi.worker(cx.config.spi_mask());
+            cx.out.command(worker, WorkerCommand::Grant { id: spi, range });
         }
     }
 
     /// Handles a committed horizon, which lets the worker accept higher inbound sequence numbers.
-    pub(crate) fn on_horizon_moved(&mut self, now: Nanos, ours: bool, spi: Spi, horizon: u64) {
-        self.sas.activity.note(now, spi);
-        self.sas.grants.horizon_moved(now, spi, horizon);
+    pub(crate) fn on_horizon_moved(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        ours: bool,
+        spi: Spi,
+        horizon: u64,
+    ) {
+        self.activity.note(now, spi);
+        self.grants.horizon_moved(now, spi, horizon);
         if ours {
-            let worker = spi.worker(self.cx.config.spi_mask());
-            self.cx.out.command(worker, WorkerCommand::Horizon { spi, horizon });
+            let worker = spi.worker(cx.config.spi_mask());
+            cx.out.command(worker, WorkerCommand::Horizon { spi, horizon });
         }
     }
 
     /// Forgets all local state of a Child SA whose record was deleted.
-    pub(crate) fn on_child_removed(&mut self, now: Nanos, spi: Spi) {
-        self.sas.carrying.held(now, RecordName::Child(spi), None);
-        self.sas.warming.forget(spi);
-        self.sas.strays.note(now, spi);
-        self.sas.renewals.removed(spi);
-        self.sas.activity.forget(spi);
-        self.sas.grants.forget(spi);
-        self.sas.volumes.forget(spi);
-        self.sas.hearing.forget(spi);
-        self.cx.out.event(MemberEvent::SaRemoved { spi });
+    pub(crate) fn on_child_removed(&mut self, cx: &mut Context, now: Nanos, spi: Spi) {
+        self.carrying.held(now, RecordName::Child(spi), None);
+        self.warming.forget(spi);
+        self.strays.note(now, spi);
+        self.renewals.removed(spi);
+        self.activity.forget(spi);
+        self.grants.forget(spi);
+        self.volumes.forget(spi);
+        self.hearing.forget(spi);
+        cx.out.event(MemberEvent::SaRemoved { spi });
     }
 
     /// Deliberately breaks invariant 2 ("commit before use") for
     /// [`RangeNotCommitted`](holdfast_cluster::Mutation::RangeNotCommitted).
-    pub(crate) fn use_uncommitted(&mut self, grants: &[GrantItem]) {
+    pub(crate) fn use_uncommitted(&mut self, cx: &mut Context, grants: &[GrantItem]) {
         for item in grants.iter().filter(|item| item.direction == Direction::Outbound) {
-            let Some(child) = self.cx.replica.state().child(item.spi) else { continue };
+            let Some(child) = cx.replica.state().child(item.spi) else { continue };
             let (start, esn) = (child.outbound_high, child.parameters.esn);
-            let end =
-                numbers::extend_outbound(start, u64::from(item.packets), esn, self.cx.level());
+            let end = numbers::extend_outbound(start, u64::from(item.packets), esn, cx.level());
             let range = SequenceRange::new(start, end);
-            let worker = item.spi.worker(self.cx.config.spi_mask());
-            self.cx.out.command(worker, WorkerCommand::Grant { id: item.spi, range });
+            let worker = item.spi.worker(cx.config.spi_mask());
+            cx.out.command(worker, WorkerCommand::Grant { id: item.spi, range });
         }
     }
 
-    /// Requests more outbound sequence numbers for an SA that is running low. `sent` holds the
-    /// lowest unused number and the bytes sent.
-    pub(crate) fn on_range_low(&mut self, now: Nanos, spi: Spi, sent: (u64, u64), rate_pps: u64) {
-        let (next, bytes) = sent;
-        let Some(child) = self.cx.replica.state().child(spi).filter(|child| !child.is_spent())
-        else {
-            return;
+    /// Requests more outbound sequence numbers for an SA that is running low, and returns the
+    /// state of its lifetime. `next` is the lowest unused number, and `bytes` were sent so far.
+    pub(crate) fn on_range_low(
+        &mut self,
+        cx: &Context,
+        now: Nanos,
+        spi: Spi,
+        next: u64,
+        bytes: u64,
+        rate_pps: u64,
+    ) -> Wear {
+        let Some(child) = cx.replica.state().child(spi).filter(|child| !child.is_spent()) else {
+            return Wear::Fresh;
         };
         let esn = child.parameters.esn;
-        let life = self.volume(&child.parameters.connection);
+        let life = cx.config.volume(&child.parameters.connection);
         // Sequence numbers start at 1, and the end of a range is exclusive.
         let granted = child.outbound_high.saturating_sub(1);
         let used = next.saturating_sub(1);
-        let carried = self.sas.volumes.carried(child, Direction::Outbound, (used, bytes));
+        let carried = self.volumes.carried(child, Direction::Outbound, (used, bytes));
         let wear = life.wear(&carried, spi).max(numbers_worn(granted, esn));
-        let step = Step {
-            rate_pps,
-            doublings: self.sas.grants.demand.doublings(now),
-            level: self.cx.level(),
-        };
+        let step =
+            Step { rate_pps, doublings: self.grants.demand.doublings(now), level: cx.level() };
         let left = granted.saturating_sub(used);
         let refill = u64::from(child.outbound_reserve).saturating_sub(left);
         let packets = life.grant(&carried, granted, narrow(step.outbound(esn) + refill));
-        self.enforce_lifetime(now, spi, wear);
-        if let Some(item) = self.grant_item((spi, Direction::Outbound), (life, carried), packets) {
-            self.sas.grants.want_item(now, item);
+        if let Some(item) = grant_item(cx, spi, Direction::Outbound, life, carried, packets) {
+            self.grants.want_item(now, item);
             if step.is_urgent(left) {
-                self.sas.grants.hurry();
+                self.grants.hurry();
             }
         }
+        wear
     }
 
-    /// Requests a higher horizon for an SA that is approaching its current one.
-    ///
-    /// `received` holds the highest authenticated sequence number, the worker's horizon and the
-    /// bytes accepted. The worker holds `waiting` packets above that horizon.
+    /// Requests a higher horizon for an SA that is approaching its current one, and returns the
+    /// state of its lifetime.
     pub(crate) fn on_horizon_low(
         &mut self,
+        cx: &Context,
         now: Nanos,
         spi: Spi,
-        received: (u64, u64, u64),
-        waiting: u32,
-        rate_pps: u64,
-    ) {
-        let (right_edge, horizon, bytes) = received;
-        let Some(child) = self.cx.replica.state().child(spi) else { return };
+        received: Received,
+    ) -> Wear {
+        let Received { right_edge, horizon, waiting, rate_pps, bytes } = received;
+        let Some(child) = cx.replica.state().child(spi) else { return Wear::Fresh };
         if child.is_spent() {
-            return self.sas.renewals.ambiguous(spi, right_edge);
+            self.renewals.ambiguous(spi, right_edge);
+            return Wear::Fresh;
         }
-        let life = self.volume(&child.parameters.connection);
+        let life = cx.config.volume(&child.parameters.connection);
         let accepted = (right_edge.min(horizon), bytes);
-        let carried = self.sas.volumes.carried(child, Direction::Inbound, accepted);
+        let carried = self.volumes.carried(child, Direction::Inbound, accepted);
         let carried = carried.with_ahead(right_edge, waiting.into());
-        let usual_ms = self.horizon_ahead_ms();
-        let stretched = (
-            self.sas.grants.demand.doublings(now),
-            usual_ms.max(self.sas.grants.step_for_commits_ms()),
-        );
-        let is_strict = || self.policy(&child.parameters.connection) == TakeoverPolicy::Strict;
+        let usual_ms = self.horizon_ahead_ms(cx);
+        let stretched =
+            (self.grants.demand.doublings(now), usual_ms.max(self.grants.step_for_commits_ms()));
+        let is_strict = || cx.config.policy(&child.parameters.connection) == TakeoverPolicy::Strict;
         let (doublings, ahead_ms) =
             if stretched != (0, usual_ms) && is_strict() { (0, usual_ms) } else { stretched };
-        let step = Step { rate_pps, doublings, level: self.cx.level() };
+        let step = Step { rate_pps, doublings, level: cx.level() };
         let ahead = step.inbound(ahead_ms);
         let (committed, esn) = (child.horizon, child.parameters.esn);
-        let planned = self.sas.grants.planned_horizon(now, spi);
+        let planned = self.grants.planned_horizon(now, spi);
         let base = planned.map_or(committed, |planned| planned.max(committed));
         let wanted = match planned {
             None => horizon_packets(ahead, right_edge, base),
@@ -313,28 +341,28 @@ impl Member {
         let packets = life.grant(&carried, base, wanted);
         let allowed = base.saturating_add(life.grant(&carried, base, u32::MAX).into());
         let report = Report { at: now, right_edge, rate_pps, allowed };
-        self.sas.grants.busy.note(spi, step.is_busy().then_some(report));
-        self.enforce_lifetime(now, spi, life.wear(&carried, spi));
-        if let Some(item) = self.grant_item((spi, Direction::Inbound), (life, carried), packets) {
+        self.grants.busy.note(spi, step.is_busy().then_some(report));
+        if let Some(item) = grant_item(cx, spi, Direction::Inbound, life, carried, packets) {
             let horizon = numbers::extend_horizon(base, packets.into(), esn, step.level);
-            self.sas.grants.want_horizon(now, item, horizon);
+            self.grants.want_horizon(now, item, horizon);
             if step.is_urgent(committed.saturating_sub(right_edge)) {
-                self.sas.grants.hurry();
+                self.grants.hurry();
             }
         }
+        life.wear(&carried, spi)
     }
 
     /// Returns the time of traffic by which a horizon moves. No successor is elected in less time.
     /// Slow commits use up a part of each step before it arrives, so their delay is added.
-    fn horizon_ahead_ms(&self) -> u64 {
-        let promise_ms = self.cx.config.timing.promise_ns() / 1_000_000;
-        promise_ms + self.sas.grants.commit_delay_ms().min(promise_ms)
+    fn horizon_ahead_ms(&self, cx: &Context) -> u64 {
+        let promise_ms = cx.config.timing.promise_ns() / 1_000_000;
+        promise_ms + self.grants.commit_delay_ms().min(promise_ms)
     }
 
     /// Returns the grants that the horizons of busy SAs lack to last for `ms`.
-    pub(crate) fn horizon_shortfalls(&self, now: Nanos, ms: u64) -> Vec<GrantItem> {
+    pub(crate) fn horizon_shortfalls(&self, cx: &Context, now: Nanos, ms: u64) -> Vec<GrantItem> {
         let shortfall = |(spi, needed): (Spi, u64)| {
-            let horizon = self.cx.replica.state().child(spi)?.horizon;
+            let horizon = cx.replica.state().child(spi)?.horizon;
             let packets = narrow(needed.saturating_sub(horizon));
             (packets > 0).then_some(GrantItem {
                 spi,
@@ -343,23 +371,30 @@ impl Member {
                 bytes: 0,
             })
         };
-        self.sas.grants.busy.forecast(now, ms).filter_map(shortfall).collect()
+        self.grants.busy.forecast(now, ms).filter_map(shortfall).collect()
     }
 
-    pub(crate) fn on_child_installed(&mut self, now: Nanos, ours: bool, spi: Spi) {
-        let Some(child) = self.cx.replica.state().child(spi).cloned() else { return };
-        self.sas.activity.note(now, spi);
+    pub(crate) fn on_child_installed(
+        &mut self,
+        cx: &mut Context,
+        tables: &mut TablesKeeper,
+        networks: &mut Networks,
+        now: Nanos,
+        ours: bool,
+        spi: Spi,
+    ) {
+        let Some(child) = cx.replica.state().child(spi).cloned() else { return };
+        self.activity.note(now, spi);
         if ours {
-            self.install(&child);
-        } else if !self.cx.config.is_witness() {
-            self.sas.warming.add(spi);
+            self.install(cx, tables, &child);
+        } else if !cx.config.is_witness() {
+            self.warming.add(spi);
         }
-        self.tables.add(&child, self.cx.replica.state(), self.cx.config.spi_mask());
-        if let Some(hop) = self.cx.config.next_hop(child.parameters.local, child.parameters.remote)
-        {
-            self.networks.want_next_hop(now, hop);
+        tables.add(&child, cx.replica.state(), cx.config.spi_mask());
+        if let Some(hop) = cx.config.next_hop(child.parameters.local, child.parameters.remote) {
+            networks.want_next_hop(now, hop);
         }
-        self.cx.out.event(MemberEvent::SaEstablished {
+        cx.out.event(MemberEvent::SaEstablished {
             spi,
             ike: child.ike,
             connection: child.parameters.connection.clone(),
@@ -369,35 +404,42 @@ impl Member {
 
     /// Handles a change of a Child SA's peer address. A worker that has not loaded the SA yet after
     /// a takeover gets the new address when it does.
-    pub(crate) fn on_child_redirected(&mut self, now: Nanos, ours: bool, spi: Spi) {
-        self.sas.carrying.held(now, RecordName::Child(spi), None);
-        let Some(child) = self.cx.replica.state().child(spi) else { return };
+    pub(crate) fn on_child_redirected(
+        &mut self,
+        cx: &mut Context,
+        networks: &mut Networks,
+        now: Nanos,
+        ours: bool,
+        spi: Spi,
+    ) {
+        self.carrying.held(now, RecordName::Child(spi), None);
+        let Some(child) = cx.replica.state().child(spi) else { return };
         let (remote, encapsulation) = (child.parameters.remote, child.parameters.encapsulation);
-        if let Some(hop) = self.cx.config.next_hop(child.parameters.local, remote) {
-            self.networks.want_next_hop(now, hop);
+        if let Some(hop) = cx.config.next_hop(child.parameters.local, remote) {
+            networks.want_next_hop(now, hop);
         }
         if ours {
-            let worker = spi.worker(self.cx.config.spi_mask());
-            self.cx.out.command(worker, WorkerCommand::Redirect { id: spi, remote, encapsulation });
-        } else if !self.cx.config.is_witness() {
+            let worker = spi.worker(cx.config.spi_mask());
+            cx.out.command(worker, WorkerCommand::Redirect { id: spi, remote, encapsulation });
+        } else if !cx.config.is_witness() {
             // The SA was prepared with the old address.
-            self.sas.warming.add(spi);
+            self.warming.add(spi);
         }
     }
 
     /// Proposes the grants that are due. Returns `false` if the log accepts no proposals now.
-    pub(crate) fn propose_grants(&mut self, now: Nanos, owner: Owner) -> bool {
-        let grants = self.sas.grants.batch(now);
+    pub(crate) fn propose_grants(&mut self, cx: &mut Context, now: Nanos, owner: Owner) -> bool {
+        let grants = self.grants.batch(now);
         if !grants.is_empty() {
-            match self.cx.replica.propose(now, &Command::Grant { owner, grants: grants.clone() }) {
+            match cx.replica.propose(now, &Command::Grant { owner, grants: grants.clone() }) {
                 Ok(_) => {
-                    self.sas.grants.proposed(now, &grants);
+                    self.grants.proposed(now, &grants);
                     if mutated(Mutation::RangeNotCommitted) {
-                        self.use_uncommitted(&grants);
+                        self.use_uncommitted(cx, &grants);
                     }
                 }
                 Err(_) => {
-                    self.postpone(now);
+                    self.postpone(cx, now);
                     return false;
                 }
             }
@@ -406,17 +448,15 @@ impl Member {
     }
 
     /// Removes from the workers the SAs that their tables no longer refer to.
-    pub(crate) fn remove_from_workers(&mut self) {
-        for spi in std::mem::take(&mut self.sas.removals) {
-            self.cx
-                .out
-                .command(spi.worker(self.cx.config.spi_mask()), WorkerCommand::RemoveOutbound(spi));
-            self.cx
-                .out
-                .command(spi.worker(self.cx.config.spi_mask()), WorkerCommand::RemoveInbound(spi));
+    pub(crate) fn remove_from_workers(&mut self, cx: &mut Context) {
+        for spi in std::mem::take(&mut self.removals) {
+            cx.out.command(spi.worker(cx.config.spi_mask()), WorkerCommand::RemoveOutbound(spi));
+            cx.out.command(spi.worker(cx.config.spi_mask()), WorkerCommand::RemoveInbound(spi));
         }
     }
+}
 
+impl Member {
     /// Returns when the owner next has work to do for its SAs.
     pub(crate) fn sas_due(&self, now: Nanos) -> Option<Nanos> {
         let Sas { loading, grants, carrying, renewals, .. } = &self.sas;

@@ -361,7 +361,7 @@ impl Member {
         {
             return;
         }
-        let Some(lacking) = self.lacking_elsewhere(now) else { return };
+        let Some(lacking) = self.succession.lacking_elsewhere(&self.cx, now) else { return };
         let edits = settings.towards(&self.cx.config.file_settings);
         self.settings.files_due = now.plus_ms(limits::FILES_AGAIN_MS);
         let (note, confirm_within_s) = if lacking.is_empty() {

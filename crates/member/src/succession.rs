@@ -22,11 +22,12 @@ pub(crate) mod readiness;
 mod unhealthy_owner;
 
 use crate::config::{MemberConfig, Takeback};
+use crate::context::Context;
 use crate::event::{HandoverCause, MemberEvent};
 use crate::limits;
 use crate::member::Member;
 use crate::succession::config_digests::ConfigComparison;
-use crate::succession::handover::Handover;
+use crate::succession::handover::{Handover, on_offer};
 use crate::succession::health::Health;
 use crate::succession::health::fault::Fault;
 use crate::succession::membership::StorageFailure;
@@ -215,6 +216,157 @@ impl Succession {
     pub(crate) fn stations(&self) -> Vec<PortMacs> {
         self.fellows.all_stations()
     }
+
+    /// Updates this member's probes and its count of lost members from another member's status
+    /// message.
+    fn note_health_of(
+        &mut self,
+        cx: &Context,
+        now: Nanos,
+        from: MemberId,
+        news: &Bulletin,
+        more: &StatusExtension,
+    ) {
+        // An earlier release neither answers probes nor says that it stops on purpose.
+        let Some(report) = &more.health else { return };
+        let Succession { health, fellows, .. } = self;
+        let is_new = fellows.is_new(from, news);
+        if is_new {
+            health.losses.lose(now, from);
+        }
+        health.losses.heard(now, from);
+        if cx.config.is_witness() {
+            return;
+        }
+        if let Some(scopes) = report.worked.get(&cx.config.id) {
+            health.note_worked_before(*scopes);
+        }
+        if is_new || report.is_in_doubt {
+            self.health.probe_soon();
+        }
+    }
+
+    /// Notifies the other members that this member stops on purpose, so that they do not count it
+    /// as lost.
+    pub(crate) fn say_leaving(&mut self, cx: &mut Context) {
+        for to in cx.replica.configuration().members() {
+            if self.fellows.probes(to) {
+                cx.out.send(to, &MemberMessage::Leaving);
+            }
+        }
+    }
+
+    /// Returns the member to hand over to: `wish` if it is eligible, otherwise the most preferred
+    /// healthy member. A member whose `[addresses]` differ from this owner's is the last choice.
+    pub(crate) fn successor(
+        &self,
+        cx: &Context,
+        now: Nanos,
+        wish: Option<MemberId>,
+    ) -> Result<MemberId, String> {
+        if let Some(wish) = wish.filter(|wish| !cx.replica.configuration().contains(*wish)) {
+            return Err(format!("there is no member {wish}"));
+        }
+        let candidates = self.candidates(cx, now);
+        let others = || candidates.iter().copied();
+        // In a switchover this member keeps answering, so it counts towards the successor's lease.
+        let too_far = |id: MemberId| self.too_far_to_own(cx, now, id, None);
+        let hindrance = |id: MemberId| self.unfit_reason(cx, now, id).or_else(|| too_far(id));
+        let fit = others().find(|id| hindrance(*id).is_none());
+        let able = |id: &MemberId| self.unable_reason(cx, now, *id).is_none();
+        if let Some(wish) = wish {
+            if let Some(reason) = too_far(wish) {
+                return Err(format!(
+                    "member {wish} could not keep the ownership lease if it became the owner: {reason}"
+                ));
+            }
+            return match self.unfit_reason(cx, now, wish) {
+                Some(reason) if fit.is_some() || !able(&wish) => {
+                    Err(format!("member {wish} cannot take over: {reason}"))
+                }
+                _ => Ok(wish),
+            };
+        }
+        fit.or_else(|| others().find(able)).ok_or_else(|| {
+            let reason = |id| Some(format!("member {id}: {}", hindrance(id)?));
+            let reasons: Vec<String> = others().filter_map(reason).collect();
+            format!("no other member can take over ({})", reasons.join("; "))
+        })
+    }
+
+    /// Returns the reason why a member should not take over now, or `None` if it may.
+    pub(crate) fn unfit_reason(&self, cx: &Context, now: Nanos, id: MemberId) -> Option<String> {
+        let unfit = || self.fellows.fitness(now, id).filter(|fitness| !fitness.is_fit());
+        self.unable_reason(cx, now, id).or_else(|| unfit().map(|fitness| fitness.to_string()))
+    }
+
+    /// Returns the reason why a member cannot take over immediately, or `None` if it can.
+    fn unable_reason(&self, cx: &Context, now: Nanos, id: MemberId) -> Option<String> {
+        let status = cx.replica.status();
+        let progress = status.members.iter().find(|member| member.id == id);
+        let Some(progress) = progress.filter(|progress| progress.active) else {
+            return Some("not connected".to_owned());
+        };
+        if !cx.replica.configuration().is_voter(id) {
+            return Some("not a voting member yet".to_owned());
+        }
+        if progress.witness {
+            return Some("it is a witness, which cannot become the owner".to_owned());
+        }
+        let missing = status.last.saturating_sub(progress.matched);
+        if missing > HANDOVER_LAG_MAX {
+            return Some(format!("not up to date, {missing} log entries are missing"));
+        }
+        match self.fellows.fitness(now, id) {
+            None => Some("it has not reported its health".to_owned()),
+            Some(fitness) if !fitness.is_able() => Some(fitness.to_string()),
+            Some(_) if self.health.is_lagging(id) => {
+                Some("its replicated log is behind the leader's log".to_owned())
+            }
+            Some(_) => self.too_far_to_own(cx, now, id, None),
+        }
+    }
+
+    /// Returns the preferred member to fail back to, if the policy allows a failback now.
+    fn preferred_successor(&self, cx: &Context, now: Nanos) -> Option<MemberId> {
+        let policy = &cx.config.succession;
+        let hold_down_ms = policy.hold_down_ms;
+        let idle = match policy.takeback {
+            Takeback::Never => return None,
+            Takeback::Idle => now.ms_since(self.last_traffic) >= policy.idle_ms,
+            Takeback::Now => true,
+        };
+        let steadily =
+            |since: Option<Nanos>| since.is_some_and(|since| now.ms_since(since) >= hold_down_ms);
+        if !idle || !cx.is_owner() || !steadily(cx.ownership.since()) || !cx.speaks(now) {
+            return None;
+        }
+        by_preference(cx)
+            .take_while(|id| *id != cx.config.id)
+            .filter(|id| steadily(self.fellows.fit_since(now, *id)))
+            .find(|id| self.unfit_reason(cx, now, *id).is_none())
+    }
+
+    /// Records the workers' total packet count, to detect when the cluster is idle.
+    pub(crate) fn on_traffic(&mut self, now: Nanos, packets: u64) {
+        if self.traffic_seen != packets {
+            self.traffic_seen = packets;
+            self.last_traffic = now;
+        }
+    }
+
+    /// Returns the next deadline for a switchover, a status message, a health review or the exit
+    /// after a disk failure.
+    pub(crate) fn succession_due(&self, cx: &Context) -> Option<Nanos> {
+        let Succession { handover, next_bulletin, storage_failure, .. } = self;
+        let tells = !cx.replica.is_witness(cx.config.id);
+        let handover = handover.as_ref().map(Handover::due);
+        let end = storage_failure.as_ref().map(|failure| failure.until);
+        [handover, tells.then_some(*next_bulletin), end, Some(self.health.health_due())]
+            .into_iter()
+            .flatten()
+            .min()
+    }
 }
 
 impl Member {
@@ -231,7 +383,7 @@ impl Member {
                 && self.tables.is_whole()
                 && self.settings.is_usable()
                 && !self.succession.health.is_being_verified(),
-            addresses_differ: self.differs_from_owner(),
+            addresses_differ: self.succession.differs_from_owner(&self.cx),
             faults: self.succession.health.faults(),
             verified: Side::ALL.map(|side| self.succession.health.is_verified(side)),
             hosts_unverified: Side::ALL
@@ -251,7 +403,7 @@ impl Member {
                 && self.tables.is_published()
                 && (told || self.cx.replica.leader().is_none());
         }
-        self.review_first_checks(now);
+        self.succession.review_first_checks(&self.cx, &self.targets, now);
         let fitness = self.own_fitness();
         if now < self.succession.next_bulletin && self.succession.fitness_told == Some(fitness) {
             return;
@@ -260,7 +412,7 @@ impl Member {
         let is_regular = self.succession.next_bulletin <= now;
         let tells_neighbours = is_regular && self.cx.speaks(now);
         if is_regular {
-            self.review_readiness(now);
+            self.succession.review_readiness(&mut self.cx, now);
             // In step with the health review, so that an idle member wakes up once for both.
             let warming = now.plus_ms(limits::WARMING_CHECK_MS);
             let review = self.succession.health.next_review();
@@ -293,7 +445,12 @@ impl Member {
             sent: Some(now),
             round_trips_ns: self.succession.fellows.round_trips_ns(now),
             deaf: Side::ALL.map(|side| !self.networks.any_answers(side)),
-            health: Some(Box::new(self.health_report(now))),
+            health: Some(Box::new(self.succession.health.health_report(
+                &self.cx,
+                &self.targets,
+                &self.succession.fellows,
+                now,
+            ))),
             placements: self.targets.list_number(),
             verdict: self.settings.verdict().clone(),
             unready_sas: self.sas.left_to_warm() as u64,
@@ -306,7 +463,7 @@ impl Member {
         let message = MemberMessage::decode(bytes).filter(|_| known);
         match message {
             Some(MemberMessage::Bulletin(bulletin, particulars)) => {
-                self.note_health_of(now, from, &bulletin, &particulars);
+                self.succession.note_health_of(&self.cx, now, from, &bulletin, &particulars);
                 if let Some(sent) = particulars.sent {
                     let digests = self.succession.agreement.digests();
                     self.cx.out.send(from, &MemberMessage::Echo { sent, digests });
@@ -352,129 +509,19 @@ impl Member {
                 self.succession.agreement.heard_entries(from, digest, entries);
             }
             Some(MemberMessage::Leaving) => self.succession.health.losses.leaves(now, from),
-            Some(MemberMessage::Offer { number }) => self.on_offer(now, from, number),
+            Some(MemberMessage::Offer { number }) => {
+                let fitness = self.own_fitness();
+                on_offer(&mut self.cx, now, from, number, fitness);
+            }
             Some(MemberMessage::Answer { number, refusal }) => {
-                self.on_answer(now, from, number, refusal);
+                let step = self.succession.on_answer(&mut self.cx, now, from, number, refusal);
+                self.abort_handover_on(now, step);
             }
             None => {
                 let reason = "the message is malformed or comes from a newer release".to_owned();
                 self.cx.out.event(MemberEvent::MemberMessageRefused { from, reason });
             }
         }
-    }
-
-    /// Updates this member's probes and its count of lost members from another member's status
-    /// message.
-    fn note_health_of(
-        &mut self,
-        now: Nanos,
-        from: MemberId,
-        news: &Bulletin,
-        more: &StatusExtension,
-    ) {
-        // An earlier release neither answers probes nor says that it stops on purpose.
-        let Some(report) = &more.health else { return };
-        let Succession { health, fellows, .. } = &mut self.succession;
-        let is_new = fellows.is_new(from, news);
-        if is_new {
-            health.losses.lose(now, from);
-        }
-        health.losses.heard(now, from);
-        if self.cx.config.is_witness() {
-            return;
-        }
-        if let Some(scopes) = report.worked.get(&self.cx.config.id) {
-            health.note_worked_before(*scopes);
-        }
-        if is_new || report.is_in_doubt {
-            self.probe_soon();
-        }
-    }
-
-    /// Notifies the other members that this member stops on purpose, so that they do not count it
-    /// as lost.
-    pub(crate) fn say_leaving(&mut self) {
-        for to in self.cx.replica.configuration().members() {
-            if self.succession.fellows.probes(to) {
-                self.cx.out.send(to, &MemberMessage::Leaving);
-            }
-        }
-    }
-
-    /// Returns the member to hand over to: `wish` if it is eligible, otherwise the most preferred
-    /// healthy member. A member whose `[addresses]` differ from this owner's is the last choice.
-    pub(crate) fn successor(&self, now: Nanos, wish: Option<MemberId>) -> Result<MemberId, String> {
-        if let Some(wish) = wish.filter(|wish| !self.cx.replica.configuration().contains(*wish)) {
-            return Err(format!("there is no member {wish}"));
-        }
-        let candidates = self.candidates(now);
-        let others = || candidates.iter().copied();
-        // In a switchover this member keeps answering, so it counts towards the successor's lease.
-        let too_far = |id: MemberId| self.too_far_to_own(now, id, None);
-        let hindrance = |id: MemberId| self.unfit_reason(now, id).or_else(|| too_far(id));
-        let fit = others().find(|id| hindrance(*id).is_none());
-        let able = |id: &MemberId| self.unable_reason(now, *id).is_none();
-        if let Some(wish) = wish {
-            if let Some(reason) = too_far(wish) {
-                return Err(format!(
-                    "member {wish} could not keep the ownership lease if it became the owner: {reason}"
-                ));
-            }
-            return match self.unfit_reason(now, wish) {
-                Some(reason) if fit.is_some() || !able(&wish) => {
-                    Err(format!("member {wish} cannot take over: {reason}"))
-                }
-                _ => Ok(wish),
-            };
-        }
-        fit.or_else(|| others().find(able)).ok_or_else(|| {
-            let reason = |id| Some(format!("member {id}: {}", hindrance(id)?));
-            let reasons: Vec<String> = others().filter_map(reason).collect();
-            format!("no other member can take over ({})", reasons.join("; "))
-        })
-    }
-
-    /// Returns the reason why a member should not take over now, or `None` if it may.
-    pub(crate) fn unfit_reason(&self, now: Nanos, id: MemberId) -> Option<String> {
-        let unfit = || self.succession.fellows.fitness(now, id).filter(|fitness| !fitness.is_fit());
-        self.unable_reason(now, id).or_else(|| unfit().map(|fitness| fitness.to_string()))
-    }
-
-    /// Returns the reason why a member cannot take over immediately, or `None` if it can.
-    fn unable_reason(&self, now: Nanos, id: MemberId) -> Option<String> {
-        let status = self.cx.replica.status();
-        let progress = status.members.iter().find(|member| member.id == id);
-        let Some(progress) = progress.filter(|progress| progress.active) else {
-            return Some("not connected".to_owned());
-        };
-        if !self.cx.replica.configuration().is_voter(id) {
-            return Some("not a voting member yet".to_owned());
-        }
-        if progress.witness {
-            return Some("it is a witness, which cannot become the owner".to_owned());
-        }
-        let missing = status.last.saturating_sub(progress.matched);
-        if missing > HANDOVER_LAG_MAX {
-            return Some(format!("not up to date, {missing} log entries are missing"));
-        }
-        match self.succession.fellows.fitness(now, id) {
-            None => Some("it has not reported its health".to_owned()),
-            Some(fitness) if !fitness.is_able() => Some(fitness.to_string()),
-            Some(_) if self.succession.health.is_lagging(id) => {
-                Some("its replicated log is behind the leader's log".to_owned())
-            }
-            Some(_) => self.too_far_to_own(now, id, None),
-        }
-    }
-
-    /// Returns all members, most preferred first.
-    fn by_preference(&self) -> impl Iterator<Item = MemberId> {
-        let members = self.cx.replica.configuration().members();
-        let preferred = &self.cx.config.succession.preference;
-        let named = preferred.iter().copied().filter(|id| members.contains(id));
-        let rest = members.iter().copied().filter(|id| !preferred.contains(id));
-        let order: Vec<MemberId> = named.chain(rest).collect();
-        order.into_iter()
     }
 
     /// Starts a switchover if a healthier or preferred member should be the owner.
@@ -488,10 +535,14 @@ impl Member {
         }
         let takeback = || {
             let is_time = self.succession.next_optional_handover <= now;
-            let to = is_time.then(|| self.preferred_successor(now)).flatten()?;
+            let to =
+                is_time.then(|| self.succession.preferred_successor(&self.cx, now)).flatten()?;
             Some((to, HandoverCause::Takeback))
         };
-        let chosen = self.healthier_member(now).or_else(takeback);
+        let chosen = self
+            .succession
+            .healthier_member(&self.cx, &self.networks, now, || self.own_fitness())
+            .or_else(takeback);
         if let Some((to, cause)) = chosen {
             let pause_ms = match cause {
                 HandoverCause::Takeback => self.cx.config.succession.hold_down_ms,
@@ -508,49 +559,14 @@ impl Member {
             self.begin_handover(now, to, cause, None);
         }
     }
+}
 
-    /// Returns the preferred member to fail back to, if the policy allows a failback now.
-    fn preferred_successor(&self, now: Nanos) -> Option<MemberId> {
-        let policy = &self.cx.config.succession;
-        let hold_down_ms = policy.hold_down_ms;
-        let idle = match policy.takeback {
-            Takeback::Never => return None,
-            Takeback::Idle => now.ms_since(self.succession.last_traffic) >= policy.idle_ms,
-            Takeback::Now => true,
-        };
-        let steadily =
-            |since: Option<Nanos>| since.is_some_and(|since| now.ms_since(since) >= hold_down_ms);
-        if !idle
-            || !self.cx.is_owner()
-            || !steadily(self.cx.ownership.since())
-            || !self.cx.speaks(now)
-        {
-            return None;
-        }
-        self.by_preference()
-            .take_while(|id| *id != self.cx.config.id)
-            .filter(|id| steadily(self.succession.fellows.fit_since(now, *id)))
-            .find(|id| self.unfit_reason(now, *id).is_none())
-    }
-
-    /// Records the workers' total packet count, to detect when the cluster is idle.
-    pub(crate) fn on_traffic(&mut self, now: Nanos, packets: u64) {
-        if self.succession.traffic_seen != packets {
-            self.succession.traffic_seen = packets;
-            self.succession.last_traffic = now;
-        }
-    }
-
-    /// Returns the next deadline for a switchover, a status message, a health review or the exit
-    /// after a disk failure.
-    pub(crate) fn succession_due(&self) -> Option<Nanos> {
-        let Succession { handover, next_bulletin, storage_failure, .. } = &self.succession;
-        let tells = !self.cx.replica.is_witness(self.cx.config.id);
-        let handover = handover.as_ref().map(Handover::due);
-        let end = storage_failure.as_ref().map(|failure| failure.until);
-        [handover, tells.then_some(*next_bulletin), end, Some(self.health_due())]
-            .into_iter()
-            .flatten()
-            .min()
-    }
+/// Returns all members, most preferred first.
+fn by_preference(cx: &Context) -> impl Iterator<Item = MemberId> {
+    let members = cx.replica.configuration().members();
+    let preferred = &cx.config.succession.preference;
+    let named = preferred.iter().copied().filter(|id| members.contains(id));
+    let rest = members.iter().copied().filter(|id| !preferred.contains(id));
+    let order: Vec<MemberId> = named.chain(rest).collect();
+    order.into_iter()
 }

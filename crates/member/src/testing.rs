@@ -54,7 +54,7 @@ pub fn with_reservations(
     now: Nanos,
     changes: Vec<StateChange>,
 ) -> Vec<StateChange> {
-    member.with_reservations(now, changes)
+    member.sas.with_reservations(&member.cx, &member.ike, now, changes)
 }
 
 /// Returns the revision of the cluster-wide configuration that the member uses.

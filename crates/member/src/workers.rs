@@ -2,8 +2,7 @@
 
 use crate::event::MemberEvent;
 use crate::member::Member;
-use crate::sas::accounting;
-use crate::sas::dpd;
+use crate::sas::{Received, accounting, dpd};
 use holdfast_datapath::WorkerEvent;
 use holdfast_packet::Nanos;
 
@@ -12,10 +11,13 @@ impl Member {
         match event {
             WorkerEvent::Punt { side, frame } => self.on_punt(now, side, &frame),
             WorkerEvent::RangeLow { id, next, bytes, rate_pps, .. } => {
-                self.on_range_low(now, id, (next, bytes), rate_pps);
+                let wear = self.sas.on_range_low(&self.cx, now, id, next, bytes, rate_pps);
+                self.enforce_lifetime(now, id, wear);
             }
             WorkerEvent::HorizonLow { spi, right_edge, horizon, waiting, rate_pps, bytes } => {
-                self.on_horizon_low(now, spi, (right_edge, horizon, bytes), waiting, rate_pps);
+                let received = Received { right_edge, horizon, waiting, rate_pps, bytes };
+                let wear = self.sas.on_horizon_low(&self.cx, now, spi, received);
+                self.enforce_lifetime(now, spi, wear);
             }
             WorkerEvent::Ambiguous { spi, sequence } => self.sas.note_ambiguous(spi, sequence),
             WorkerEvent::InUse { spi } => {
@@ -33,7 +35,9 @@ impl Member {
             WorkerEvent::Resolve { side, address } => {
                 self.networks.resolve_neighbour(now, side, address);
             }
-            WorkerEvent::Missing { id } => self.on_missing(now, worker, id),
+            WorkerEvent::Missing { id } => {
+                self.sas.on_missing(&mut self.cx, &self.tables, now, worker, id)
+            }
             WorkerEvent::Flows { question, flows, next } => {
                 self.on_flows(now, (worker, question), &flows, next);
             }
@@ -45,18 +49,26 @@ impl Member {
                 self.on_trigger_traffic(now, source, destination);
             }
             WorkerEvent::FlowTableFull => self.on_flow_table_full(now, worker),
-            WorkerEvent::UnknownSpi { spi, source } => self.on_unknown_spi(now, spi, source),
+            WorkerEvent::UnknownSpi { spi, source } => {
+                if self.may_begin_exchange(now) && self.ike_is_complete() {
+                    self.sas.on_unknown_spi(&mut self.cx, &mut self.ike, now, spi, source);
+                }
+            }
             // Retired memory is freed by being dropped here.
             WorkerEvent::Retired(_) => {}
-            WorkerEvent::Counted { question: dpd::QUESTION, sas } => self.on_heard(now, &sas),
+            WorkerEvent::Counted { question: dpd::QUESTION, sas } => {
+                self.sas.on_heard(&mut self.ike, now, &sas)
+            }
             WorkerEvent::Counted { question, sas } if accounting::is_question(question) => {
-                self.on_session_counted(now, question, &sas);
+                self.sas.on_session_counted(&mut self.cx, &mut self.ike, now, question, &sas);
             }
             WorkerEvent::Counted { question, sas } => self.on_counted(question, &sas),
             WorkerEvent::Stopped { number, sas, last } => {
-                self.on_stopped(now, (worker, number), sas, last);
+                self.succession.on_stopped(&mut self.cx, now, worker, number, sas, last);
             }
-            WorkerEvent::Forwarded { frames } => self.on_forwarded(worker, frames),
+            WorkerEvent::Forwarded { frames } => {
+                self.succession.on_forwarded(&mut self.cx.out, worker, frames)
+            }
         }
     }
 }

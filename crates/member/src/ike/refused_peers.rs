@@ -1,10 +1,11 @@
 //! A table of recently refused peers, for the operator. It includes peers that got only part of
 //! what they requested.
 
+use crate::context::Outputs;
 use crate::event::MemberEvent;
+use crate::ike::Exchanges;
 use crate::limits;
-use crate::member::Member;
-use holdfast_ike::{Refusal, RefusedPeer, Remark};
+use holdfast_ike::{Ike, Refusal, RefusedPeer, Remark};
 use holdfast_packet::Nanos;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -183,17 +184,17 @@ impl RefusedPeers {
     }
 }
 
-impl Member {
+impl Exchanges {
     /// Turns IKE's reports about peers into log events.
-    pub(crate) fn hear_remarks(&mut self, now: Nanos) {
-        while let Some(remark) = self.ike.poll_remark() {
+    pub(crate) fn hear_remarks(&mut self, engine: &mut Ike, out: &mut Outputs, now: Nanos) {
+        while let Some(remark) = engine.poll_remark() {
             let event = match remark {
                 Remark::Refused(refused) => {
-                    let row = self.exchanges.refused_peers.add(now, refused).cloned();
+                    let row = self.refused_peers.add(now, refused).cloned();
                     row.map(|row| MemberEvent::PeerRefused(Box::new(row)))
                 }
                 Remark::TwoPlaces { identity, connection, known, new, replaces } => {
-                    let is_told = self.exchanges.refused_peers.may_log(now);
+                    let is_told = self.refused_peers.may_log(now);
                     let identity = identity.to_string();
                     is_told.then_some(MemberEvent::IdentityInTwoPlaces {
                         identity,
@@ -204,7 +205,7 @@ impl Member {
                     })
                 }
             };
-            event.into_iter().for_each(|event| self.cx.out.event(event));
+            event.into_iter().for_each(|event| out.event(event));
         }
     }
 }

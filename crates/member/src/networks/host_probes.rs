@@ -4,12 +4,12 @@
 //! can be compared. No probe comes from an address that moves with the ownership.
 
 use crate::config::TargetConfig;
+use crate::context::Context;
 use crate::limits;
-use crate::member::Member;
 use crate::networks::Networks;
 use crate::networks::neighbours::Neighbours;
 use holdfast_packet::{MacAddr, Side, arp, ndp};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 impl Networks {
     const fn neighbours(&self, side: Side) -> &Neighbours {
@@ -23,19 +23,17 @@ impl Networks {
     pub(crate) fn any_answers(&self, side: Side) -> bool {
         self.neighbours(side).needed_and_up().next().is_some()
     }
-}
 
-impl Member {
     /// Returns a few hosts that are likely to answer: gateways outside, or else peers on the link,
     /// and targets inside.
-    pub(crate) fn hosts_to_probe(&self, side: Side) -> Vec<IpAddr> {
-        let Some(addresses) = self.cx.config.addresses() else { return Vec::new() };
-        let neighbours = self.networks.neighbours(side);
+    pub(crate) fn hosts_to_probe(&self, cx: &Context, side: Side) -> Vec<IpAddr> {
+        let Some(addresses) = cx.config.addresses() else { return Vec::new() };
+        let neighbours = self.neighbours(side);
         let mut hosts: Vec<IpAddr> = match side {
             Side::Outside => addresses.gateways().collect(),
             Side::Inside => {
                 // A target on a member's own host does not sit behind that member's port.
-                let targets = self.cx.config.targets().iter().filter(|it| it.member.is_none());
+                let targets = cx.config.targets().iter().filter(|it| it.member.is_none());
                 targets
                     .map(TargetConfig::hop)
                     .chain(addresses.inside_gateway.map(IpAddr::from))
@@ -44,7 +42,7 @@ impl Member {
         };
         if hosts.is_empty() && side == Side::Outside {
             // From the replicated records, which all members have in the same order.
-            let children = self.cx.replica.state().children().take(limits::HEALTH_PEERS_LOOKED_AT);
+            let children = cx.replica.state().children().take(limits::HEALTH_PEERS_LOOKED_AT);
             let hops = children
                 .filter_map(|it| addresses.next_hop(it.parameters.local, it.parameters.remote));
             hosts.extend(hops.filter(|hop| neighbours.is_up(*hop)));
@@ -58,17 +56,11 @@ impl Member {
         hosts
     }
 
-    /// Returns the sender address of this member's ARP probes.
-    pub(super) fn prober_address(&self, side: Side) -> Ipv4Addr {
-        let own = self.cx.config.traffic.as_ref().and_then(|traffic| traffic.own.v4_on(side));
-        own.unwrap_or(arp::prober_address(self.cx.config.id.0))
-    }
-
-    pub(crate) fn send_host_probe(&mut self, side: Side, host: IpAddr) {
-        let (own, station) = (self.cx.config.mac(side), self.networks.neighbours(side).mac(host));
+    pub(crate) fn send_host_probe(&self, cx: &mut Context, side: Side, host: IpAddr) {
+        let (own, station) = (cx.config.mac(side), self.neighbours(side).mac(host));
         let frame = match host {
             IpAddr::V4(host) => {
-                let request = arp::Repr::request(own, self.prober_address(side), host);
+                let request = arp::Repr::request(own, cx.config.prober_address(side), host);
                 Box::from(request.frame(station.unwrap_or(MacAddr::BROADCAST)).as_slice())
             }
             IpAddr::V6(host) => {
@@ -79,6 +71,6 @@ impl Member {
                 Box::from(request.frame(station, own).as_slice())
             }
         };
-        self.transmit(side, frame);
+        cx.out.transmit(side, frame);
     }
 }

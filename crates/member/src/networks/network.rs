@@ -10,14 +10,10 @@ use crate::networks::frames::Punted;
 use crate::networks::neighbours::{Asking, Heard, Interest};
 use crate::succession::messages::Neighbour;
 use holdfast_cluster::{MemberId, Mutation, TargetId, mutated};
-use holdfast_datapath::WorkerCommand;
 use holdfast_ike::Datagram;
 use holdfast_packet::{MacAddr, Nanos, Side, arp, mld, ndp};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-
-/// The worker that transmits the member's own frames. Any worker would do.
-const SENDER: u32 = 0;
 
 /// The rate limit for defending the floating addresses against other hosts' claims.
 #[derive(Debug)]
@@ -53,9 +49,12 @@ impl Member {
         let Some(traffic) = &self.cx.config.traffic else { return };
         match Punted::parse(frame, &traffic.addresses, traffic.ike.nat_traversal_port) {
             Punted::Arp(packet) => self.on_arp(now, side, &packet),
-            Punted::ProbeReply(station, number) => self.on_probe_reply(side, station, number),
+            Punted::ProbeReply(station, number) => {
+                self.succession.on_probe_reply(side, station, number)
+            }
             Punted::Neighbour(message) => self.on_neighbour(now, side, &message),
-            Punted::Ike(..) if self.keep_for_successor(side, frame) => {}
+            Punted::Ike(..)
+                if self.succession.keep_for_successor(&mut self.cx.out, side, frame) => {}
             Punted::Ike(datagram, station) if side == Side::Outside => {
                 self.on_ike(now, &datagram, station);
             }
@@ -70,8 +69,10 @@ impl Member {
         if self.cx.config.is_own_station(side, packet.source_mac) {
             return;
         }
-        if packet.operation == arp::Operation::Reply && packet.target == self.prober_address(side) {
-            self.on_host_reply(side, packet.source.into());
+        if packet.operation == arp::Operation::Reply
+            && packet.target == self.cx.config.prober_address(side)
+        {
+            self.succession.on_host_reply(side, packet.source.into());
             // The owner learns its neighbours' MAC addresses from its own requests, which come from
             // the cluster's address.
             let is_only_probe =
@@ -104,7 +105,7 @@ impl Member {
         if let ndp::Repr::Advertisement(reply) = message
             && reply.destination == ndp::link_local(self.cx.config.mac(side))
         {
-            self.on_host_reply(side, reply.target.into());
+            self.succession.on_host_reply(side, reply.target.into());
             if self.asking(now, side) == Asking::Never {
                 return;
             }
@@ -199,7 +200,7 @@ impl Member {
             self.networks.inside.settle(now, address);
         }
         for frame in self.networks.on(side).release(now, address, own) {
-            self.transmit(side, frame.into_boxed_slice());
+            self.cx.out.transmit(side, frame.into_boxed_slice());
         }
         if side == Side::Inside
             && let Some(target) = self.target_at(address)
@@ -293,7 +294,7 @@ impl Member {
                         Box::from(question.frame(None, mac).as_slice())
                     }
                 };
-                self.transmit(side, question);
+                self.cx.out.transmit(side, question);
             }
             down.into_iter().for_each(|address| self.on_silent(address));
         }
@@ -325,12 +326,8 @@ impl Member {
             frames.map(move |frame| (side, frame))
         });
         for (side, frame) in frames.collect::<Vec<_>>() {
-            self.transmit(side, frame);
+            self.cx.out.transmit(side, frame);
         }
-    }
-
-    pub(crate) fn transmit(&mut self, side: Side, frame: Box<[u8]>) {
-        self.cx.out.command(SENDER, WorkerCommand::Transmit { side, frame });
     }
 
     fn target_at(&self, address: IpAddr) -> Option<TargetId> {
@@ -403,7 +400,7 @@ impl Member {
         });
         for (side, station, groups) in reports.into_iter().filter(|(.., groups)| !groups.is_empty())
         {
-            self.transmit(side, mld::report(station, &groups).into_boxed_slice());
+            self.cx.out.transmit(side, mld::report(station, &groups).into_boxed_slice());
         }
     }
 

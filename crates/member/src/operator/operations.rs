@@ -233,7 +233,7 @@ impl Member {
                 "wait for the switchover to finish",
             );
         }
-        match self.successor(now, to) {
+        match self.succession.successor(&self.cx, now, to) {
             Ok(to) => self.begin_handover(now, to, HandoverCause::Operator, Some(operator)),
             Err(message) => self.cx.out.refuse(
                 operator,

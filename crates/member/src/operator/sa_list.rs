@@ -173,7 +173,7 @@ impl Member {
             identity: String::new(),
             state: "replicated".to_owned(),
             takeover: readiness.clone(),
-            policy: self.policy(&record.connection),
+            policy: self.cx.config.policy(&record.connection),
             refused: String::new(),
             lease: self.recorded_lease(spi, &record.connection),
         }
@@ -202,7 +202,7 @@ impl Member {
             identity: String::new(),
             state: String::new(),
             takeover: TakeoverReadiness { ready: false, reason: "not replicated yet".to_owned() },
-            policy: self.policy(&sa.connection),
+            policy: self.cx.config.policy(&sa.connection),
             refused: String::new(),
             lease: Vec::new(),
         }

@@ -9,6 +9,7 @@ use crate::operator::{
 };
 use crate::plural::counted;
 use crate::succession::latency::LATENCY_ADVICE;
+use crate::succession::membership::member_change;
 use crate::targets::announcements::NoticeState;
 use holdfast_cluster::{ChildRecord, MemberId, Occasion};
 use holdfast_crypto::{AeadAlgorithm, Composition};
@@ -91,7 +92,12 @@ impl Member {
                     .replica
                     .advertised_version(id)
                     .map(|(release, level)| (release.to_owned(), level)),
-                round_trip_ns: self.round_trip_between_ns(now, self.cx.config.id, id),
+                round_trip_ns: self.succession.round_trip_between_ns(
+                    &self.cx,
+                    now,
+                    self.cx.config.id,
+                    id,
+                ),
             }
         });
         ClusterStatusReply {
@@ -105,11 +111,14 @@ impl Member {
             owner: state.owner(),
             owner_since: self.cx.ownership.since(),
             members: members.collect(),
-            successors_ready: self.successors(now).map(|successors| successors.ready),
+            successors_ready: self
+                .succession
+                .successors(&self.cx, now)
+                .map(|successors| successors.ready),
             level: state.membership().level(),
             level_held_back: self.cx.replica.level_held_back(),
             generation: state.membership().generation(),
-            change: self.member_change(),
+            change: member_change(&self.cx),
             retired: state.membership().retired().collect(),
             state_hash: state.hash(),
             refusals: self.operations.refusals(),
@@ -152,7 +161,7 @@ impl Member {
             inbound_floor: child.floor,
             inbound_horizon: child.horizon,
             takeover: readiness.clone(),
-            policy: self.policy(&parameters.connection),
+            policy: self.cx.config.policy(&parameters.connection),
             continuity: self.cx.is_owner().then(|| self.sas.continuity(parameters.inbound_spi)),
             traffic: None,
         }
@@ -266,11 +275,11 @@ impl Member {
                 "stop the daemon on this member",
             );
         }
-        self.health_problems(now, &mut add);
-        if let Some(what) = self.readiness_problem(now) {
+        self.succession.health_problems(&self.cx, &self.targets, now, self.own_fitness(), &mut add);
+        if let Some(what) = self.succession.readiness_problem(&self.cx, now) {
             add(what, "run `holdfast cluster status` to see why each standby is not ready");
         }
-        for what in self.configuration_problems(now) {
+        for what in self.succession.configuration_problems(&self.cx, now) {
             add(
                 what,
                 "run `holdfast config apply FILE` to give all members the same configuration; a change of `timing` or [addresses] also needs a restart",
@@ -327,7 +336,7 @@ impl Member {
     /// Reports that no member holds the ownership lease, or that a standby could not keep it after
     /// a failover.
     fn lease_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
-        let distance = self.distance_advice(now);
+        let distance = self.succession.distance_advice(&self.cx, now);
         let or = |advice: &str| distance.clone().unwrap_or_else(|| String::from(advice));
         let connect = "check the management network: a majority of members must be connected";
         let leads = self.cx.replica.is_leader() && !self.cx.replica.is_witness(self.cx.config.id);
@@ -356,11 +365,13 @@ impl Member {
         // the others that depend on it.
         let limit_ns = self.cx.config.timing.round_trip_ns_max();
         let is_far = |id: &MemberId| {
-            self.round_trip_between_ns(now, own, *id).is_some_and(|ns| ns > limit_ns)
+            self.succession
+                .round_trip_between_ns(&self.cx, now, own, *id)
+                .is_some_and(|ns| ns > limit_ns)
         };
         let has_culprit = heirs.iter().any(is_far);
         for heir in heirs.into_iter().filter(|id| !has_culprit || is_far(id)) {
-            if let Some(reason) = self.too_far_to_own(now, heir, Some(own)) {
+            if let Some(reason) = self.succession.too_far_to_own(&self.cx, now, heir, Some(own)) {
                 add(
                     format!(
                         "member {heir} could not keep the ownership lease if it took over in a failover: {reason}"

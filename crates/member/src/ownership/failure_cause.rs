@@ -3,11 +3,12 @@
 //!
 //! No decision depends on this module. Votes and leases determine the owner.
 
-use crate::event::{FailureCause, MemberEvent};
-use crate::member::Member;
+use crate::config::MemberConfig;
+use crate::event::FailureCause;
+use crate::ownership::Ownership;
 use holdfast_cluster::{MemberId, Owner};
 use holdfast_packet::Nanos;
-use holdfast_replica::Role;
+use holdfast_replica::{Replica, Role};
 
 /// This member's observations of an owner's failure.
 #[derive(Debug, Clone, Copy, Default)]
@@ -25,7 +26,7 @@ impl Suspicion {
     }
 
     /// Records that this member is campaigning because it has not heard from `owner` since `heard`.
-    fn give_up(&mut self, now: Nanos, owner: Owner, (heard, died): (Nanos, bool)) {
+    fn give_up(&mut self, now: Nanos, owner: Owner, heard: Nanos, died: bool) {
         let disconnected =
             self.lost.is_some_and(|(member, at)| member == owner.member && at >= heard);
         let cause = match (died, disconnected) {
@@ -37,32 +38,33 @@ impl Suspicion {
     }
 }
 
-impl Member {
-    /// Infers an owner's failure from this member's role changes, and logs it once this member is
-    /// elected. A campaign while the owner is still heard is a switchover, not a failure.
-    pub(crate) fn suspect_owner(&mut self, now: Nanos, role: Role) {
+impl Ownership {
+    /// Infers an owner's failure from this member's role changes. A campaign while the owner is
+    /// still heard is a switchover, not a failure. Once this member is elected, returns the failed
+    /// owner, the symptom, and the length of its silence in milliseconds.
+    pub(crate) fn suspect_owner(
+        &mut self,
+        config: &MemberConfig,
+        replica: &Replica,
+        now: Nanos,
+        role: Role,
+    ) -> Option<(Owner, FailureCause, u64)> {
         match role {
-            Role::Follower => self.cx.ownership.suspicion.given_up = None,
+            Role::Follower => self.suspicion.given_up = None,
             Role::Candidate => {
-                let heard = self.cx.replica.leader_heard();
-                let promise_ns = self.cx.config.timing.promise_ns();
-                let died = heard.is_some_and(|(leader, _)| self.cx.replica.has_died(now, leader));
-                if let (Some(owner), Some((leader, at))) = (self.cx.replica.state().owner(), heard)
+                let heard = replica.leader_heard();
+                let promise_ns = config.timing.promise_ns();
+                let died = heard.is_some_and(|(leader, _)| replica.has_died(now, leader));
+                if let (Some(owner), Some((leader, at))) = (replica.state().owner(), heard)
                     && owner.member == leader
                     && (died || now.since(at) >= promise_ns)
-                    && self.cx.ownership.suspicion.given_up.is_none()
+                    && self.suspicion.given_up.is_none()
                 {
-                    self.cx.ownership.suspicion.give_up(now, owner, (at, died));
+                    self.suspicion.give_up(now, owner, at, died);
                 }
             }
-            Role::Leader => {
-                if let Some((owner, cause, detected_in_ms)) =
-                    self.cx.ownership.suspicion.given_up.take()
-                {
-                    self.succession.note_lost(now, owner.member);
-                    self.cx.out.event(MemberEvent::OwnerFailed { owner, cause, detected_in_ms });
-                }
-            }
+            Role::Leader => return self.suspicion.given_up.take(),
         }
+        None
     }
 }

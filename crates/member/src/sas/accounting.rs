@@ -9,12 +9,13 @@
 //! A deleted Child SA is counted before its worker removes it. After a takeover, counting continues
 //! from the last recorded total, so the total never decreases.
 
+use crate::context::Context;
 use crate::io::Output;
 use crate::limits;
-use crate::member::Member;
+use crate::sas::Sas;
 use holdfast_datapath::{SaInfo, WorkerCommand};
 use holdfast_eap::radius::{Accounting, Status, Traffic};
-use holdfast_ike::{IkeSpi, SessionChange, SessionEvent};
+use holdfast_ike::{Ike, IkeSpi, SessionChange, SessionEvent};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
@@ -65,50 +66,48 @@ const fn of_pair(info: &SaInfo) -> Traffic {
     }
 }
 
-impl Member {
+impl Accounts {
     /// Handles a session event by requesting the counters of the session's Child SAs.
-    pub(crate) fn on_session(&mut self, now: Nanos, news: SessionEvent) {
+    pub(crate) fn on_session(
+        &mut self,
+        cx: &mut Context,
+        engine: &mut Ike,
+        now: Nanos,
+        news: SessionEvent,
+    ) {
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
         for spi in &news.children {
-            let worker = Spi::worker(*spi, self.cx.config.spi_mask());
+            let worker = Spi::worker(*spi, cx.config.spi_mask());
             by_worker.entry(worker).or_default().push(SaInfo::of(*spi));
         }
         let waiting = Waiting { news, missing: by_worker.len(), counted: Traffic::default() };
         if by_worker.is_empty() || waiting.news.change == SessionChange::Began {
-            return self.conclude_session(now, waiting);
+            return self.conclude_session(cx, engine, now, waiting);
         }
-        let accounts = &mut self.sas.accounts;
-        accounts.last = accounts.last.wrapping_add(1) % QUESTIONS;
-        let question = QUESTIONS | accounts.last;
-        accounts.waiting.insert(question, waiting);
+        self.last = self.last.wrapping_add(1) % QUESTIONS;
+        let question = QUESTIONS | self.last;
+        self.waiting.insert(question, waiting);
         // An unresponsive worker must not block accounting forever.
-        let late = match accounts.waiting.len() > limits::SESSIONS_COUNTED_MAX {
-            true => accounts.waiting.pop_first(),
+        let late = match self.waiting.len() > limits::SESSIONS_COUNTED_MAX {
+            true => self.waiting.pop_first(),
             false => None,
         };
         for (worker, sas) in by_worker {
-            self.cx.out.command(worker, WorkerCommand::CountSas { question, sas: sas.into() });
+            cx.out.command(worker, WorkerCommand::CountSas { question, sas: sas.into() });
         }
         if let Some((_, late)) = late {
-            self.conclude_session(now, late);
+            self.conclude_session(cx, engine, now, late);
         }
     }
 
-    /// Handles a worker's counters for some of a session's Child SAs.
-    pub(crate) fn on_session_counted(&mut self, now: Nanos, question: u64, sas: &[SaInfo]) {
-        let accounts = &mut self.sas.accounts;
-        let Some(waiting) = accounts.waiting.get_mut(&question) else { return };
-        waiting.counted = sas.iter().map(of_pair).fold(waiting.counted, sum);
-        waiting.missing = waiting.missing.saturating_sub(1);
-        if waiting.missing == 0
-            && let Some(waiting) = accounts.waiting.remove(&question)
-        {
-            self.conclude_session(now, waiting);
-        }
-    }
-
-    fn conclude_session(&mut self, now: Nanos, Waiting { news, counted, .. }: Waiting) {
-        let gone = &mut self.sas.accounts.gone;
+    fn conclude_session(
+        &mut self,
+        cx: &mut Context,
+        engine: &mut Ike,
+        now: Nanos,
+        Waiting { news, counted, .. }: Waiting,
+    ) {
+        let gone = &mut self.gone;
         let before = gone.get(&news.session).copied().unwrap_or_default();
         let traffic = sum(sum(news.before, before), counted);
         let time_s = u32::try_from(news.time_s).unwrap_or(u32::MAX);
@@ -118,7 +117,7 @@ impl Member {
                 return;
             }
             SessionChange::Looked { is_interim } => {
-                self.ike.carried(now, news.ike, traffic, is_interim);
+                engine.carried(now, news.ike, traffic, is_interim);
                 if !is_interim {
                     return;
                 }
@@ -147,6 +146,28 @@ impl Member {
                 IpAddr::V6(address) => accounting.address_v6 = Some(address),
             }
         }
-        self.cx.out.push(Output::Account(Box::new(accounting)));
+        cx.out.push(Output::Account(Box::new(accounting)));
+    }
+}
+
+impl Sas {
+    /// Handles a worker's counters for some of a session's Child SAs.
+    pub(crate) fn on_session_counted(
+        &mut self,
+        cx: &mut Context,
+        engine: &mut Ike,
+        now: Nanos,
+        question: u64,
+        sas: &[SaInfo],
+    ) {
+        let accounts = &mut self.accounts;
+        let Some(waiting) = accounts.waiting.get_mut(&question) else { return };
+        waiting.counted = sas.iter().map(of_pair).fold(waiting.counted, sum);
+        waiting.missing = waiting.missing.saturating_sub(1);
+        if waiting.missing == 0
+            && let Some(waiting) = accounts.waiting.remove(&question)
+        {
+            self.accounts.conclude_session(cx, engine, now, waiting);
+        }
     }
 }

@@ -12,9 +12,10 @@
 //! already proposed*. This works because the entries of one ownership are applied in the order in
 //! which they were proposed.
 
+use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
-use crate::member::Member;
+use crate::sas::Sas;
 use holdfast_cluster::{
     Command, Hold, HoldKind, IkeSpi, Owner, RecordName, State, StateChange, limits::CHANGES_MAX,
 };
@@ -192,51 +193,51 @@ impl Adoption {
     }
 }
 
-impl Member {
+impl Sas {
     /// Proposes the adoption of the next records. Batches go one at a time with a pause between
     /// them, so that they neither delay grants and IKE exchanges nor monopolize the members that
     /// apply them.
-    pub(crate) fn adopt_records(&mut self, now: Nanos, owner: Owner) {
-        self.note_store_current(now, owner);
-        if now < self.sas.carrying.next {
+    pub(crate) fn adopt_records(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
+        self.note_store_current(cx, now, owner);
+        if now < self.carrying.next {
             return;
         }
         let mut left = limits::HOLDS_PER_ROUND;
-        self.expire_holds(now, owner, &mut left);
-        if self.sas.carrying.batch.is_none() && now >= self.cx.propose_retry {
-            self.hold_failed(now, owner, &mut left);
+        self.expire_holds(cx, now, owner, &mut left);
+        if self.carrying.batch.is_none() && now >= cx.propose_retry {
+            self.hold_failed(cx, now, owner, &mut left);
         }
         if left < limits::HOLDS_PER_ROUND {
-            self.sas.carrying.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
+            self.carrying.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
         }
-        if self.sas.carrying.batch.is_some() || now < self.cx.propose_retry {
+        if self.carrying.batch.is_some() || now < cx.propose_retry {
             return;
         }
-        for (from, records) in self.sas.carrying.next_batch(owner, self.cx.replica.state()) {
+        for (from, records) in self.carrying.next_batch(owner, cx.replica.state()) {
             let command = carry_on(owner, from, &records);
-            match self.cx.replica.propose(now, &command) {
+            match cx.replica.propose(now, &command) {
                 Ok(id) => {
-                    self.sas.carrying.batch = Some(id);
-                    self.sas.carrying.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
-                    self.sas.carrying.proposed(id, records);
+                    self.carrying.batch = Some(id);
+                    self.carrying.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
+                    self.carrying.proposed(id, records);
                 }
                 Err(_) => {
-                    self.sas.carrying.established.extend(records);
-                    self.postpone(now);
+                    self.carrying.established.extend(records);
+                    self.postpone(cx, now);
                 }
             }
         }
     }
 
     /// Puts the records that cannot be adopted on hold.
-    fn hold_failed(&mut self, now: Nanos, owner: Owner, left: &mut usize) {
+    fn hold_failed(&mut self, cx: &mut Context, now: Nanos, owner: Owner, left: &mut usize) {
         while *left > 0
-            && let Some((record, reason)) = self.sas.carrying.failed.pop_front()
+            && let Some((record, reason)) = self.carrying.failed.pop_front()
         {
             *left -= 1;
             let hold = Hold::new(HoldKind::Failed, &reason, limits::HOLD_FAILED_MS);
-            if !self.propose_hold(now, owner, record, Some(hold)) {
-                self.sas.carrying.failed.push_front((record, reason));
+            if !self.propose_hold(cx, now, owner, record, Some(hold)) {
+                self.carrying.failed.push_front((record, reason));
                 return;
             }
         }
@@ -244,33 +245,34 @@ impl Member {
 
     /// Proposes to put a record on hold with a reason, or to release it. Returns `false` if the log
     /// accepts no proposals now.
-    pub(crate) fn propose_hold(
+    fn propose_hold(
         &mut self,
+        cx: &mut Context,
         now: Nanos,
         owner: Owner,
         record: RecordName,
         hold: Option<Hold>,
     ) -> bool {
-        let under = self.sas.carrying.pending_owner(record, owner, self.cx.replica.state());
-        match self.cx.replica.propose(now, &Command::Hold { owner, record, under, hold }) {
+        let under = self.carrying.pending_owner(record, owner, cx.replica.state());
+        match cx.replica.propose(now, &Command::Hold { owner, record, under, hold }) {
             Ok(id) => {
-                self.sas.carrying.proposed(id, vec![record]);
+                self.carrying.proposed(id, vec![record]);
                 true
             }
             Err(_) => {
-                self.postpone(now);
+                self.postpone(cx, now);
                 false
             }
         }
     }
 
     /// Handles expired holds: a pending record is marked as failed, and a failed record is deleted.
-    fn expire_holds(&mut self, now: Nanos, owner: Owner, left: &mut usize) {
-        while now >= self.cx.propose_retry
+    fn expire_holds(&mut self, cx: &mut Context, now: Nanos, owner: Owner, left: &mut usize) {
+        while now >= cx.propose_retry
             && *left > 0
-            && let Some(record) = self.sas.carrying.next_expired(now)
+            && let Some(record) = self.carrying.next_expired(now)
         {
-            let state = self.cx.replica.state();
+            let state = cx.replica.state();
             let Some(hold) = state.standing(record).and_then(|standing| standing.hold.as_deref())
             else {
                 continue;
@@ -279,17 +281,23 @@ impl Member {
             let taken = match hold.kind {
                 HoldKind::Pending => {
                     let failed = Hold::new(HoldKind::Failed, &hold.reason, limits::HOLD_FAILED_MS);
-                    self.propose_hold(now, owner, record, Some(failed))
+                    self.propose_hold(cx, now, owner, record, Some(failed))
                 }
-                HoldKind::Failed => self.propose_deletion(now, owner, record),
+                HoldKind::Failed => self.propose_deletion(cx, now, owner, record),
             };
             if !taken {
-                self.sas.carrying.expire_at(record, now.plus_ms(limits::PROPOSE_RETRY_MS));
+                self.carrying.expire_at(record, now.plus_ms(limits::PROPOSE_RETRY_MS));
             }
         }
     }
 
-    fn propose_deletion(&mut self, now: Nanos, owner: Owner, record: RecordName) -> bool {
+    fn propose_deletion(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        owner: Owner,
+        record: RecordName,
+    ) -> bool {
         let change = match record {
             RecordName::Ike(spi) => StateChange::DeleteIkeSa { spi, under: None },
             RecordName::Child(inbound_spi) => {
@@ -297,30 +305,29 @@ impl Member {
             }
         };
         let mut changes = vec![change];
-        self.sas.carrying.set_expected_owners(&mut changes, owner, self.cx.replica.state());
-        match self.cx.replica.propose(now, &Command::Ike { owner, changes }) {
+        self.carrying.set_expected_owners(&mut changes, owner, cx.replica.state());
+        match cx.replica.propose(now, &Command::Ike { owner, changes }) {
             Ok(id) => {
-                self.sas.carrying.proposed(id, vec![record]);
+                self.carrying.proposed(id, vec![record]);
                 true
             }
             Err(_) => {
-                self.postpone(now);
+                self.postpone(cx, now);
                 false
             }
         }
     }
 
     /// Emits an event, once, when no record of an earlier ownership remains.
-    fn note_store_current(&mut self, now: Nanos, owner: Owner) {
-        let state = self.cx.replica.state();
-        if self.sas.carrying.begun.is_none() || !self.sas.loading.is_done() || state.inherited() > 0
-        {
+    fn note_store_current(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
+        let state = cx.replica.state();
+        if self.carrying.begun.is_none() || !self.loading.is_done() || state.inherited() > 0 {
             return;
         }
         let records = state.records();
-        if let Some(begun) = self.sas.carrying.begun.take() {
+        if let Some(begun) = self.carrying.begun.take() {
             let after_ms = now.ms_since(begun);
-            self.cx.out.event(MemberEvent::StoreCurrent { owner, records, after_ms });
+            cx.out.event(MemberEvent::StoreCurrent { owner, records, after_ms });
         }
     }
 }

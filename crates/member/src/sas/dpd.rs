@@ -8,10 +8,12 @@
 //! Only accepted packets count, which are authenticated and not replayed. A counter does not show
 //! when the packets arrived, so IKE also gets the time of the previous reading.
 
+use crate::context::Context;
 use crate::limits;
-use crate::member::Member;
+use crate::sas::Sas;
 use holdfast_cluster::IkeSpi;
 use holdfast_datapath::{SaInfo, WorkerCommand};
+use holdfast_ike::Ike;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
@@ -41,31 +43,28 @@ impl InboundCounts {
     }
 }
 
-impl Member {
-    /// Requests the Child SA counters of peers whose IKE SAs have been silent for long.
-    pub(crate) fn query_inbound_counts(&mut self, silent: &[IkeSpi]) {
-        let state = self.cx.replica.state();
-        let mut of_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
-        for spi in silent.iter().flat_map(|ike| state.children_of(*ike)) {
-            of_worker
-                .entry(spi.worker(self.cx.config.spi_mask()))
-                .or_default()
-                .push(SaInfo::of(spi));
-        }
-        for (worker, sas) in of_worker {
-            for some in sas.chunks(limits::COUNTED_SAS_MAX) {
-                let command = WorkerCommand::CountSas { question: QUESTION, sas: some.into() };
-                self.cx.out.command(worker, command);
+impl Sas {
+    /// Handles a worker's counters by telling IKE which SAs have received traffic.
+    pub(crate) fn on_heard(&mut self, engine: &mut Ike, now: Nanos, sas: &[SaInfo]) {
+        for info in sas {
+            if let Some(since) = self.hearing.hears(now, info) {
+                engine.alive_since(now, info.id, since);
             }
         }
     }
+}
 
-    /// Handles a worker's counters by telling IKE which SAs have received traffic.
-    pub(crate) fn on_heard(&mut self, now: Nanos, sas: &[SaInfo]) {
-        for info in sas {
-            if let Some(since) = self.sas.hearing.hears(now, info) {
-                self.ike.alive_since(now, info.id, since);
-            }
+/// Requests the Child SA counters of peers whose IKE SAs have been silent for long.
+pub(super) fn query_inbound_counts(cx: &mut Context, silent: &[IkeSpi]) {
+    let state = cx.replica.state();
+    let mut of_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
+    for spi in silent.iter().flat_map(|ike| state.children_of(*ike)) {
+        of_worker.entry(spi.worker(cx.config.spi_mask())).or_default().push(SaInfo::of(spi));
+    }
+    for (worker, sas) in of_worker {
+        for some in sas.chunks(limits::COUNTED_SAS_MAX) {
+            let command = WorkerCommand::CountSas { question: QUESTION, sas: some.into() };
+            cx.out.command(worker, command);
         }
     }
 }

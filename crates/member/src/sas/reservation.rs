@@ -8,25 +8,29 @@
 //! for the fastest worker. Unused inbound numbers become the ambiguous zone, so an SA only gets
 //! those that its predecessor's rate justifies.
 
-use crate::member::Member;
+use crate::context::Context;
+use crate::sas::Sas;
 use crate::sas::steps::{Step, horizon_packets};
 use crate::sas::volume::Carried;
 use holdfast_cluster::{IkeSpi, StateChange, level, limits::CHANGES_MAX, numbers, small};
+use holdfast_ike::Ike;
 use holdfast_ipsec::{ChildSaParameters, Spi};
 use holdfast_packet::Nanos;
 
 /// The outbound reserve in simulations with small limits.
 const SMALL_RESERVE_PACKETS: u32 = 8;
 
-impl Member {
+impl Sas {
     /// Inserts a reservation after each change that creates a Child SA, as far as the entry has
     /// room.
     pub(crate) fn with_reservations(
         &self,
+        cx: &Context,
+        engine: &Ike,
         now: Nanos,
         changes: Vec<StateChange>,
     ) -> Vec<StateChange> {
-        if self.cx.level() < level::LARGE_GRANTS {
+        if cx.level() < level::LARGE_GRANTS {
             return changes;
         }
         let mut room = CHANGES_MAX.saturating_sub(changes.len());
@@ -34,7 +38,7 @@ impl Member {
         for change in changes {
             let reservation = match &change {
                 StateChange::PutChildSa { ike, parameters, replaces, .. } if room > 0 => {
-                    self.reservation(now, *ike, parameters, *replaces)
+                    self.reservation(cx, engine, now, *ike, parameters, *replaces)
                 }
                 _ => None,
             };
@@ -47,23 +51,25 @@ impl Member {
 
     fn reservation(
         &self,
+        cx: &Context,
+        engine: &Ike,
         now: Nanos,
         ike: IkeSpi,
         parameters: &ChildSaParameters,
         replaces: Option<Spi>,
     ) -> Option<StateChange> {
         let inbound_spi = parameters.inbound_spi;
-        if self.cx.replica.state().child(inbound_spi).is_some() {
+        if cx.replica.state().child(inbound_spi).is_some() {
             return None;
         }
-        let life = self.volume(&parameters.connection);
-        let predecessor = replaces.or_else(|| self.rekeyed_by_us(ike, parameters));
-        let rate_pps = predecessor.and_then(|old| self.sas.grants.busy.rate_pps(now, old));
+        let life = cx.config.volume(&parameters.connection);
+        let predecessor = replaces.or_else(|| rekeyed_by_us(cx, engine, ike, parameters));
+        let rate_pps = predecessor.and_then(|old| self.grants.busy.rate_pps(now, old));
         let inbound = rate_pps.map_or(0, |rate_pps| {
             // In a steady flow the horizon lies up to two steps ahead, so a failover finds no
             // larger zone here.
-            let step = Step { rate_pps, doublings: 0, level: self.cx.level() };
-            let step = step.inbound(self.horizon_ahead_ms() * 3 / 2);
+            let step = Step { rate_pps, doublings: 0, level: cx.level() };
+            let step = step.inbound(self.horizon_ahead_ms(cx) * 3 / 2);
             let horizon = numbers::begin_horizon(0, parameters.esn);
             life.grant(
                 &Carried::NOTHING,
@@ -75,16 +81,19 @@ impl Member {
             life.reserve(small(numbers::OUTBOUND_RESERVE_PACKETS, SMALL_RESERVE_PACKETS));
         Some(StateChange::ReserveNumbers { inbound_spi, inbound, outbound })
     }
+}
 
-    /// Returns the SA that a new one replaces in a rekey that this side initiated. The change does
-    /// not name it.
-    fn rekeyed_by_us(&self, ike: IkeSpi, parameters: &ChildSaParameters) -> Option<Spi> {
-        let state = self.cx.replica.state();
-        state.children_of(ike).find(|spi| {
-            self.ike.is_closing_child(*spi)
-                && state
-                    .child(*spi)
-                    .is_some_and(|old| old.parameters.selectors == parameters.selectors)
-        })
-    }
+/// Returns the SA that a new one replaces in a rekey that this side initiated. The change does
+/// not name it.
+fn rekeyed_by_us(
+    cx: &Context,
+    engine: &Ike,
+    ike: IkeSpi,
+    parameters: &ChildSaParameters,
+) -> Option<Spi> {
+    let state = cx.replica.state();
+    state.children_of(ike).find(|spi| {
+        engine.is_closing_child(*spi)
+            && state.child(*spi).is_some_and(|old| old.parameters.selectors == parameters.selectors)
+    })
 }

@@ -1,121 +1,154 @@
 //! Loads the recorded SAs into the workers and the IKE engine, in slices, when this member takes
 //! over, and removes them when it loses the ownership.
 
+use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
 use crate::io::{Discarded, Output};
 use crate::limits;
-use crate::member::Member;
+use crate::networks::tables::TablesKeeper;
+use crate::sas::Sas;
 use crate::sas::accounting::Accounts;
 use crate::sas::adoption::Adoption;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Inherited, Renewals};
 use holdfast_cluster::{ChildRecord, Mutation, mutated};
 use holdfast_datapath::WorkerCommand;
-use holdfast_ike::{IkeError, TakeoverPolicy};
+use holdfast_ike::{Ike, IkeError, TakeoverPolicy};
 use holdfast_ipsec::{InboundSa, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 use std::net::Ipv4Addr;
 
-impl Member {
+impl Sas {
     /// Starts loading all SAs because this member has become the owner. Until that is done, the
     /// workers hold frames for missing SAs. `seed` provides the jitter of the renewals.
-    pub(crate) fn take_sas_over(&mut self, now: Nanos, seed: u64) {
-        self.discard_sas();
-        self.cx.out.command_all(|| WorkerCommand::Clear);
-        self.sas.filling = true;
-        self.cx.out.command_all(|| WorkerCommand::Fill { keep_ms: limits::LOAD_HOLD_MS });
-        self.sas.renewals = Renewals::begin(seed);
-        self.sas.loading =
-            Loading::everything(self.cx.replica.state(), self.sas.activity.active(now));
-        self.sas.carrying = Adoption::takeover(now, self.cx.replica.state());
-        self.sas.warming.end();
-        self.load_slice(now);
+    pub(crate) fn take_sas_over(
+        &mut self,
+        cx: &mut Context,
+        engine: &mut Ike,
+        tables: &TablesKeeper,
+        now: Nanos,
+        seed: u64,
+    ) {
+        self.discard_sas(engine, &mut cx.out);
+        cx.out.command_all(|| WorkerCommand::Clear);
+        self.filling = true;
+        cx.out.command_all(|| WorkerCommand::Fill { keep_ms: limits::LOAD_HOLD_MS });
+        self.renewals = Renewals::begin(seed);
+        self.loading = Loading::everything(cx.replica.state(), self.activity.active(now));
+        self.carrying = Adoption::takeover(now, cx.replica.state());
+        self.warming.end();
+        self.load_slice(cx, engine, tables, now);
     }
 
     /// Continues loading SAs after a takeover.
-    pub(crate) fn load(&mut self, now: Nanos) {
-        self.load_slice(now);
-        self.serve_when_filled();
+    pub(crate) fn load(
+        &mut self,
+        cx: &mut Context,
+        engine: &mut Ike,
+        tables: &TablesKeeper,
+        now: Nanos,
+    ) {
+        self.load_slice(cx, engine, tables, now);
+        self.serve_when_filled(&mut cx.out);
     }
 
     /// Tells the workers to drop frames for unknown SAs, once all Child SAs are loaded.
-    pub(crate) fn serve_when_filled(&mut self) {
-        if self.sas.filling && self.sas.loading.has_all_children() {
-            self.sas.filling = false;
-            self.cx.out.command_all(|| WorkerCommand::Serve);
+    pub(crate) fn serve_when_filled(&mut self, out: &mut Outputs) {
+        if self.filling && self.loading.has_all_children() {
+            self.filling = false;
+            out.command_all(|| WorkerCommand::Serve);
         }
     }
 
     /// Handles a worker's report that it is holding a frame for an SA that is not loaded.
-    pub(crate) fn on_missing(&mut self, now: Nanos, worker: u32, spi: Spi) {
-        if !self.sas.filling {
+    pub(crate) fn on_missing(
+        &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        now: Nanos,
+        worker: u32,
+        spi: Spi,
+    ) {
+        if !self.filling {
             return;
         }
-        if self.sas.loading.take(spi) {
-            if let Some(child) = self.cx.replica.state().child(spi) {
-                self.sas.loading.hurry(child.ike);
+        if self.loading.take(spi) {
+            if let Some(child) = cx.replica.state().child(spi) {
+                self.loading.hurry(child.ike);
             }
-            self.load_children(now, &[spi]);
-        } else if self.cx.replica.state().child(spi).is_none() {
-            self.cx.out.command(worker, WorkerCommand::NoSuchSa(spi));
+            self.load_children(cx, tables, now, &[spi]);
+        } else if cx.replica.state().child(spi).is_none() {
+            cx.out.command(worker, WorkerCommand::NoSuchSa(spi));
         }
     }
 
     /// Loads the next SAs.
-    fn load_slice(&mut self, now: Nanos) {
-        if !self.sas.loading.begin_slice(now) {
+    fn load_slice(
+        &mut self,
+        cx: &mut Context,
+        engine: &mut Ike,
+        tables: &TablesKeeper,
+        now: Nanos,
+    ) {
+        if !self.loading.begin_slice(now) {
             return;
         }
-        let slice = self.sas.loading.next_children();
-        self.load_children(now, &slice);
-        let slice = self.sas.loading.next_ike_sas();
-        let state = self.cx.replica.state();
+        let slice = self.loading.next_children();
+        self.load_children(cx, tables, now, &slice);
+        let slice = self.loading.next_ike_sas();
+        let state = cx.replica.state();
         let exported = |behind: bool| {
             slice.iter().filter_map(move |spi| {
                 let record = state.ike_sa(*spi).filter(|record| record.behind == behind)?;
                 Some((holdfast_ike::IkeSpi(spi.0), record.state.as_bytes()))
             })
         };
-        let mut errors = self.ike.restore(now, exported(false));
-        errors.extend(self.ike.restore_behind(now, exported(true)));
+        let mut errors = engine.restore(now, exported(false));
+        errors.extend(engine.restore_behind(now, exported(true)));
         let mut unreadable = Vec::new();
         for error in errors {
             let reason = error.to_string();
             if let IkeError::Restore(spi, _) = error {
                 unreadable.push((holdfast_cluster::IkeSpi(spi.0), reason.clone()));
             }
-            self.cx.out.event(MemberEvent::IkeUnreadable { reason });
+            cx.out.event(MemberEvent::IkeUnreadable { reason });
         }
-        let state = self.cx.replica.state();
+        let state = cx.replica.state();
         for ike in &slice {
             // While a peer is being searched for, its IKE SA's record is not updated, so it may
             // list Child SAs that have ended.
             let ended = |spi| state.child(spi).is_none();
-            self.ike.forget_children(holdfast_ike::IkeSpi(ike.0), ended);
+            engine.forget_children(holdfast_ike::IkeSpi(ike.0), ended);
         }
         for child in slice.iter().flat_map(|ike| state.children_of(*ike)) {
             if let Some(old) = state.child(child).and_then(|child| child.replaces) {
-                self.ike.note_replacement(child, old);
+                engine.note_replacement(child, old);
             }
         }
-        self.sas.carrying.ike_established(&slice, unreadable);
+        self.carrying.ike_established(&slice, unreadable);
     }
 
-    fn load_children(&mut self, now: Nanos, slice: &[Spi]) {
+    fn load_children(
+        &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        now: Nanos,
+        slice: &[Spi],
+    ) {
         for spi in slice {
             // The SA may have been removed in the meantime.
-            if let Some(child) = self.cx.replica.state().child(*spi).cloned() {
-                self.install(&child);
+            if let Some(child) = cx.replica.state().child(*spi).cloned() {
+                self.install(cx, tables, &child);
             }
         }
-        self.plan_renewals(now, slice);
-        self.sas.carrying.children_established(slice);
+        self.plan_renewals(cx, now, slice);
+        self.carrying.children_established(slice);
     }
 
     /// Schedules the renewal of the SAs that were just loaded. This is done slice by slice because
     /// scheduling 100,000 at once would take longer than the lease.
-    fn plan_renewals(&mut self, now: Nanos, loaded: &[Spi]) {
-        let state = self.cx.replica.state();
+    fn plan_renewals(&mut self, cx: &Context, now: Nanos, loaded: &[Spi]) {
+        let state = cx.replica.state();
         for spi in loaded {
             let Some(child) = state.child(*spi) else { continue };
             // A floor of 0 means that no earlier owner left an ambiguous zone. A right edge above
@@ -124,7 +157,7 @@ impl Member {
             if child.floor == 0 || child.edge.right_edge > child.floor {
                 continue;
             }
-            let policy = self.policy(&child.parameters.connection);
+            let policy = cx.config.policy(&child.parameters.connection);
             // An SA with retired keys carries no traffic, so it is renewed at once under any
             // policy.
             let spent = child.is_spent();
@@ -133,23 +166,23 @@ impl Member {
                 spi: *spi,
                 ike: child.ike,
                 policy: if rekeyed { TakeoverPolicy::Renew } else { policy },
-                active: spent || self.sas.activity.is_active(now, *spi),
+                active: spent || self.activity.is_active(now, *spi),
                 known_to_peer: spent || state.is_known_to_peer(child),
             };
-            self.sas.renewals.inherit(now, inherited);
+            self.renewals.inherit(now, inherited);
         }
     }
 
     /// Installs a Child SA on its worker, with the sequence numbers that its record grants.
-    pub(crate) fn install(&mut self, child: &ChildRecord) {
+    pub(crate) fn install(&mut self, cx: &mut Context, tables: &TablesKeeper, child: &ChildRecord) {
         let spi = child.parameters.inbound_spi;
-        let worker = spi.worker(self.cx.config.spi_mask());
+        let worker = spi.worker(cx.config.spi_mask());
         let horizon = if mutated(Mutation::HorizonIgnored) { u64::MAX } else { child.horizon };
-        self.sas.volumes.begin(child);
-        let pairs = self.cx.replica.state().children().len();
-        let (mut inbound, mut outbound) = self.sas.warming.take(child, horizon, pairs);
+        self.volumes.begin(child);
+        let pairs = cx.replica.state().children().len();
+        let (mut inbound, mut outbound) = self.warming.take(child, horizon, pairs);
         outbound.set_reserve(child.outbound_reserve);
-        if let Some(limits) = self.tables.limits(&child.parameters.connection) {
+        if let Some(limits) = tables.limits(&child.parameters.connection) {
             inbound.limit(limits);
             outbound.limit(limits);
         }
@@ -160,36 +193,35 @@ impl Member {
             let resumed = InboundSa::resume(&parameters, child.floor, &child.edge, horizon);
             *inbound = resumed;
         }
-        self.cx.out.command(worker, WorkerCommand::InstallInbound(inbound));
-        self.cx.out.command(worker, WorkerCommand::InstallOutbound { id: spi, sa: outbound });
+        cx.out.command(worker, WorkerCommand::InstallInbound(inbound));
+        cx.out.command(worker, WorkerCommand::InstallOutbound { id: spi, sa: outbound });
     }
 
     /// Discards all per-SA state.
-    fn discard_sas(&mut self) {
-        let loading = std::mem::take(&mut self.sas.loading);
-        let carrying = std::mem::take(&mut self.sas.carrying);
-        let grants = std::mem::take(&mut self.sas.grants);
-        let volumes =
-            (std::mem::take(&mut self.sas.volumes), std::mem::take(&mut self.sas.hearing));
-        self.sas.accounts = Accounts::default();
-        let renewals = std::mem::take(&mut self.sas.renewals);
-        let all = (self.ike.clear(), loading, carrying, (grants, volumes), renewals);
-        self.cx.out.push(Output::Discard(Discarded::new("a former ownership", all)));
+    fn discard_sas(&mut self, engine: &mut Ike, out: &mut Outputs) {
+        let loading = std::mem::take(&mut self.loading);
+        let carrying = std::mem::take(&mut self.carrying);
+        let grants = std::mem::take(&mut self.grants);
+        let volumes = (std::mem::take(&mut self.volumes), std::mem::take(&mut self.hearing));
+        self.accounts = Accounts::default();
+        let renewals = std::mem::take(&mut self.renewals);
+        let all = (engine.clear(), loading, carrying, (grants, volumes), renewals);
+        out.push(Output::Discard(Discarded::new("a former ownership", all)));
     }
 
     /// Stops waiting for SAs to load, so the workers drop the frames that they hold for them.
-    pub(crate) fn stop_filling(&mut self, now: Nanos) {
-        if std::mem::take(&mut self.sas.filling) {
-            self.cx.out.command_all(|| WorkerCommand::Hold { until: now });
+    pub(crate) fn stop_filling(&mut self, out: &mut Outputs, now: Nanos) {
+        if std::mem::take(&mut self.filling) {
+            out.command_all(|| WorkerCommand::Hold { until: now });
         }
     }
 
     /// Removes all SAs from the workers because this member is no longer the owner, and starts
     /// preparing them for the next takeover.
-    pub(crate) fn give_sas_up(&mut self) {
-        self.cx.out.command_all(|| WorkerCommand::Clear);
-        self.sas.removals.clear();
-        self.discard_sas();
-        self.sas.warming.begin(self.cx.replica.state());
+    pub(crate) fn give_sas_up(&mut self, cx: &mut Context, engine: &mut Ike) {
+        cx.out.command_all(|| WorkerCommand::Clear);
+        self.removals.clear();
+        self.discard_sas(engine, &mut cx.out);
+        self.warming.begin(cx.replica.state());
     }
 }

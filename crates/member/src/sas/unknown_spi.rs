@@ -22,10 +22,11 @@
 //! exchange per peer every ten seconds, between two parties that trust each other. Nothing is sent
 //! in the clear or to an address without an IKE SA.
 
+use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
-use crate::member::Member;
-use holdfast_ike::IkeSpi;
+use crate::sas::Sas;
+use holdfast_ike::{Ike, IkeSpi};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, VecDeque};
@@ -76,34 +77,37 @@ impl UnknownSpis {
     }
 }
 
-impl Member {
-    /// Handles an ESP packet from `source` with an SPI that no worker knows.
-    pub(crate) fn on_unknown_spi(&mut self, now: Nanos, spi: u32, source: IpAddr) {
+impl Sas {
+    /// Handles an ESP packet from `source` with an SPI that no worker knows. The caller must have
+    /// checked that IKE has loaded all SAs and may start an exchange.
+    pub(crate) fn on_unknown_spi(
+        &mut self,
+        cx: &mut Context,
+        engine: &mut Ike,
+        now: Nanos,
+        spi: u32,
+        source: IpAddr,
+    ) {
         let Ok(spi) = Spi::new(spi) else { return };
-        let able = self.may_begin_exchange(now) && self.ike_is_complete();
         // An SA that has a record is about to be installed or removed.
-        if !able || self.cx.replica.state().child(spi).is_some() {
+        if cx.replica.state().child(spi).is_some() {
             return;
         }
         // The SPI was offered: the peer's packets overtook its response, or the response was lost.
-        if self.ike.uses(spi) {
-            return self.ike.recall(now, spi);
+        if engine.uses(spi) {
+            return engine.recall(now, spi);
         }
-        let gone = self.sas.strays.gone_since(spi);
+        let gone = self.strays.gone_since(spi);
         if gone.is_some_and(|at| now.ms_since(at) < limits::STRAGGLERS_MS) {
             return;
         }
-        let Some(ike) = self.ike.only_peer_at(source) else { return };
-        if !self.sas.strays.may_notify(now, ike) {
+        let Some(ike) = engine.only_peer_at(source) else { return };
+        if !self.strays.may_notify(now, ike) {
             return;
         }
         // This fails if the IKE SA is being closed, which the peer learns anyway.
-        if self.ike.disown(now, ike, (spi, gone.is_some())).is_ok() {
-            self.cx.out.event(MemberEvent::SpiDisowned {
-                spi,
-                peer: source,
-                deleted: gone.is_some(),
-            });
+        if engine.disown(now, ike, (spi, gone.is_some())).is_ok() {
+            cx.out.event(MemberEvent::SpiDisowned { spi, peer: source, deleted: gone.is_some() });
         }
     }
 }

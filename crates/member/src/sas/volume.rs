@@ -17,6 +17,7 @@
 //! counts bytes, and each grant stores the count in the record. A new owner continues from that
 //! count, so it misses the traffic after the last grant but never overcounts.
 
+use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::member::Member;
 use holdfast_cluster::{ChildRecord, Direction, GrantItem, level};
@@ -147,7 +148,7 @@ fn is_worn(life: u64, carried: u64, spi: Spi) -> bool {
 pub(crate) struct Volumes {
     /// The bytes received and sent under earlier owners, if they were counted.
     earlier: BTreeMap<Spi, (u64, u64)>,
-    spent: BTreeSet<Spi>,
+    pub(super) spent: BTreeSet<Spi>,
 }
 
 impl Volumes {
@@ -185,29 +186,6 @@ impl Volumes {
 }
 
 impl Member {
-    /// Returns a connection's volume lifetime for each direction of a Child SA.
-    pub(crate) fn volume(&self, connection: &str) -> VolumeLifetime {
-        self.connection(connection).map_or(VolumeLifetime { packets: 0, bytes: 0 }, |known| {
-            VolumeLifetime {
-                packets: known.child_lifetime_packets,
-                bytes: known.child_lifetime_bytes,
-            }
-        })
-    }
-
-    /// Returns a request for `packets` sequence numbers, unless that is 0. The request also stores
-    /// the byte count in the record.
-    pub(crate) fn grant_item(
-        &self,
-        (spi, direction): (Spi, Direction),
-        (life, carried): (VolumeLifetime, Carried),
-        packets: u32,
-    ) -> Option<GrantItem> {
-        let told = life.bytes > 0 && self.cx.level() >= level::BYTE_LIFETIMES;
-        let bytes = if told { carried.bytes } else { 0 };
-        (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
-    }
-
     /// Rekeys an SA that has reached its soft or hard volume limit.
     ///
     /// At the hard limit the SA gets no more sequence numbers, but stays until its successor
@@ -231,15 +209,21 @@ impl Member {
             }
         }
     }
+}
 
-    /// Deletes an SA at its hard limit after the peer refused to rekey it, so that the peer can
-    /// create a new one.
-    pub(crate) fn close_if_spent(&mut self, now: Nanos, spi: Spi) {
-        if self.sas.volumes.spent.contains(&spi) && self.cx.speaks(now) && self.ike_serves() {
-            // An error means that the SA is already closing or deleted.
-            let _ = self.ike.expire_child(now, spi);
-        }
-    }
+/// Returns a request for `packets` sequence numbers, unless that is 0. The request also stores
+/// the byte count in the record.
+pub(crate) fn grant_item(
+    cx: &Context,
+    spi: Spi,
+    direction: Direction,
+    life: VolumeLifetime,
+    carried: Carried,
+    packets: u32,
+) -> Option<GrantItem> {
+    let told = life.bytes > 0 && cx.level() >= level::BYTE_LIFETIMES;
+    let bytes = if told { carried.bytes } else { 0 };
+    (packets > 0).then_some(GrantItem { spi, direction, packets, bytes })
 }
 
 /// Returns [`Wear::Worn`] if an SA without ESN has been granted so many outbound numbers that it

@@ -13,9 +13,10 @@
 //! not know.
 
 use crate::config::{MemberConfig, Traffic};
+use crate::context::Context;
 use crate::limits;
-use crate::member::Member;
 use crate::plural::counted;
+use crate::succession::Succession;
 use holdfast_cluster::MemberId;
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_datapath::TunnelRules;
@@ -305,32 +306,31 @@ impl Sheet {
     }
 }
 
-impl Member {
+impl Succession {
     /// Returns whether this member's `[addresses]` differ from the owner's.
-    pub(crate) fn differs_from_owner(&self) -> bool {
-        let owner = self.cx.replica.state().owner();
-        owner.is_some_and(|owner| self.succession.agreement.addresses_differ(owner.member))
+    pub(crate) fn differs_from_owner(&self, cx: &Context) -> bool {
+        let owner = cx.replica.state().owner();
+        owner.is_some_and(|owner| self.agreement.addresses_differ(owner.member))
     }
 
     /// Returns the entries of this member's file that the other members' files lack. Returns `None`
     /// unless every member that could become the owner is reachable and has no different or
     /// additional entries.
-    pub(crate) fn lacking_elsewhere(&self, now: Nanos) -> Option<Vec<String>> {
-        let others = self.cx.replica.configuration().members().into_iter();
-        let others =
-            others.filter(|id| *id != self.cx.config.id && !self.cx.replica.is_witness(*id));
+    pub(crate) fn lacking_elsewhere(&self, cx: &Context, now: Nanos) -> Option<Vec<String>> {
+        let others = cx.replica.configuration().members().into_iter();
+        let others = others.filter(|id| *id != cx.config.id && !cx.replica.is_witness(*id));
         let lacking = others.map(|id| {
-            self.succession.fitness_of(now, id)?;
-            self.succession.agreement.lacking(id)
+            self.fitness_of(now, id)?;
+            self.agreement.lacking(id)
         });
         let lacking: Option<Vec<Vec<String>>> = lacking.collect();
         lacking.map(|all| all.concat())
     }
 
     /// Returns the differences between the running members' configurations and this member's.
-    pub(crate) fn configuration_problems(&self, now: Nanos) -> Vec<String> {
-        let members = self.cx.replica.configuration().members().into_iter();
-        let heard = members.filter(|id| self.succession.fellows.round_trip_ns(now, *id).is_some());
-        heard.flat_map(|id| self.succession.agreement.differences(id)).collect()
+    pub(crate) fn configuration_problems(&self, cx: &Context, now: Nanos) -> Vec<String> {
+        let members = cx.replica.configuration().members().into_iter();
+        let heard = members.filter(|id| self.fellows.round_trip_ns(now, *id).is_some());
+        heard.flat_map(|id| self.agreement.differences(id)).collect()
     }
 }

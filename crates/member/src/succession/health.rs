@@ -22,9 +22,12 @@ mod track;
 
 use super::Succession;
 use crate::config::{MemberConfig, TargetConfig};
+use crate::context::{Context, Outputs};
 use crate::event::{HandoverCause, MemberEvent};
 use crate::limits;
-use crate::member::Member;
+use crate::networks::Networks;
+use crate::succession::other_members::OtherMembers;
+use crate::targets::Targets;
 use fault::{Fault, Faults};
 use holdfast_cluster::{Command, MemberId, Mutation, mutated};
 use holdfast_packet::{Nanos, Side};
@@ -261,51 +264,18 @@ impl Health {
     pub(crate) fn stalled(&self) -> impl Iterator<Item = u32> {
         self.stalled.iter().copied()
     }
-}
 
-impl Member {
-    /// Returns when [`Self::review_health`] has something to do.
+    /// Returns when [`Succession::review_health`] has something to do.
     pub(super) fn health_due(&self) -> Nanos {
-        let review = self.succession.health.next_review;
+        let review = self.next_review;
         self.extra_probes_due().map_or(review, |probes| probes.min(review))
     }
 
-    /// Sends the probes that are due, and brings this member's faults up to date.
-    pub(crate) fn review_health(&mut self, now: Nanos) {
-        self.account_for_lease(now);
-        if now < self.health_due() {
-            return;
-        }
-        let is_regular = self.succession.health.next_review <= now;
-        if is_regular {
-            self.succession.health.next_review = now.plus_ms(limits::BULLETIN_MS);
-            self.review_replication(now);
-            self.review_checks(now);
-        }
-        if !self.cx.config.is_witness() {
-            self.probe_when_due(now, is_regular);
-        }
-        self.update_faults(now);
-    }
-
-    /// Records the shell's resource report. A change is sent to the other members at once, because
-    /// the owner waits only briefly for their reports.
-    pub(crate) fn on_resources(&mut self, now: Nanos, resources: Resources) {
-        if resources.idle_disk_stalled && !self.succession.health.resources.idle_disk_stalled {
-            // An entry shows whether the other members' disks do better. Only a leader can propose
-            // one.
-            let _proposed = self.cx.replica.propose(now, &Command::Noop);
-        }
-        self.succession.health.had_bgp |= resources.has_bgp;
-        self.succession.health.resources = resources;
-        self.update_faults(now);
-    }
-
     /// Adds up the time in which this member led and had no lease.
-    fn account_for_lease(&mut self, now: Nanos) {
-        let needs_lease = self.cx.ownership.claim().is_some() && !self.succession.is_handing_over();
-        let covered = self.cx.replica.lease_until(now).unwrap_or(now);
-        let leading = &mut self.succession.health.leading;
+    fn account_for_lease(&mut self, cx: &Context, now: Nanos, is_handing_over: bool) {
+        let needs_lease = cx.ownership.claim().is_some() && !is_handing_over;
+        let covered = cx.replica.lease_until(now).unwrap_or(now);
+        let leading = &mut self.leading;
         let before =
             std::mem::replace(&mut leading.accounted_until, needs_lease.then_some(covered));
         let lapsed_ns = before.map_or(0, |before| now.since(before));
@@ -317,19 +287,18 @@ impl Member {
         }
     }
 
-    fn review_replication(&mut self, now: Nanos) {
-        let (own, status) = (self.cx.config.id, self.cx.replica.status());
-        let configuration = self.cx.replica.configuration();
-        let health = &mut self.succession.health;
+    fn review_replication(&mut self, cx: &Context, now: Nanos) {
+        let (own, status) = (cx.config.id, cx.replica.status());
+        let configuration = cx.replica.configuration();
         // A witness does not hear other witnesses; it repeats what the full members report.
-        if !self.cx.config.is_witness() {
-            health.losses.review(now, own, |member| configuration.contains(member));
+        if !cx.config.is_witness() {
+            self.losses.review(now, own, |member| configuration.contains(member));
         }
-        let (issued, done) = self.cx.replica.write_progress();
-        health.writes.review(issued, done);
-        health.stepped_down =
-            health.stepped_down.and_then(|(fault, left)| Some((fault, left.checked_sub(1)?)));
-        let leading = &mut health.leading;
+        let (issued, done) = cx.replica.write_progress();
+        self.writes.review(issued, done);
+        self.stepped_down =
+            self.stepped_down.and_then(|(fault, left)| Some((fault, left.checked_sub(1)?)));
+        let leading = &mut self.leading;
         if status.leader != Some(own) {
             // Gaps in the lease are remembered through elections that this member keeps winning.
             let lapses = if status.leader.is_none() { leading.lapses } else { 0 };
@@ -351,93 +320,142 @@ impl Member {
         }
     }
 
-    /// Returns the targets that may get new connections. A drained target's health does not help a
-    /// member to serve.
-    fn undrained_targets(&self) -> impl Iterator<Item = &TargetConfig> {
-        self.cx
-            .config
-            .targets()
-            .iter()
-            .filter(move |it| !self.cx.replica.state().is_draining(it.id))
+    fn review_checks(
+        &mut self,
+        cx: &Context,
+        targets: &Targets,
+        fellows: &OtherMembers,
+        now: Nanos,
+    ) {
+        let all_fail = undrained_targets(cx).next().is_some()
+            && check_results(cx, targets, now).all(|serves| serves == Some(false));
+        let pass_elsewhere = fellows.reports(now).any(|(_, it)| it.checks_pass);
+        let differ = &mut self.checks_differ;
+        *differ = if all_fail && pass_elsewhere { differ.saturating_add(1) } else { 0 };
     }
 
-    /// Returns what this member's health checks say of each undrained target; `None` where there is
-    /// no check or no result.
-    fn check_results(&self, now: Nanos) -> impl Iterator<Item = Option<bool>> {
-        self.undrained_targets().map(move |it| self.targets.news(now, it.id)?.serves)
+    pub(super) fn update_faults(&mut self, out: &mut Outputs, fellows: &OtherMembers, now: Nanos) {
+        let bgp_elsewhere = fellows.reports(now).any(|(_, it)| it.has_bgp);
+        let Resources { queue_stuck: [outside, inside], has_bgp, .. } = self.resources;
+        let mut faults = Faults::NONE;
+        let of_ports = self.reach.iter().flat_map(Reach::faults);
+        of_ports
+            .chain(self.stepped_down.map(|(fault, _)| fault))
+            .for_each(|it| faults.set(it, true));
+        faults.set(Fault::Queue(Side::Outside), outside);
+        faults.set(Fault::Queue(Side::Inside), inside);
+        let is_disk_slow = self.writes.is_slow() || self.resources.idle_disk_stalled;
+        faults.set(Fault::Disk, is_disk_slow && !mutated(Mutation::StalledDiskIgnored));
+        faults.set(Fault::Bgp, !has_bgp && (self.had_bgp || bgp_elsewhere));
+        let checks_differ = self.checks_differ >= limits::HEALTH_CHECKS_DIFFER_REVIEWS;
+        faults.set(Fault::Checks, checks_differ || self.resources.checks_impossible);
+        faults.set(Fault::Descriptors, self.resources.out_of_descriptors);
+        let before = std::mem::replace(&mut self.faults, faults);
+        for fault in Faults(before.0 ^ faults.0).iter() {
+            let present = faults.contains(fault);
+            let found = &mut self.found;
+            let _before = if present { found.insert(fault, now) } else { found.remove(&fault) };
+            out.event(MemberEvent::HealthChanged { fault, present });
+        }
+    }
+
+    pub(super) fn health_report(
+        &self,
+        cx: &Context,
+        targets: &Targets,
+        fellows: &OtherMembers,
+        now: Nanos,
+    ) -> HealthReport {
+        let followers = self.leading.followers.keys().copied();
+        HealthReport {
+            answers: self.reach.each_ref().map(|reach| reach.answers(now)),
+            worked: fellows.worked().clone(),
+            is_in_doubt: self.is_in_doubt(),
+            has_bgp: self.resources.has_bgp,
+            checks_pass: check_results(cx, targets, now).any(|serves| serves == Some(true)),
+            lagging: followers.filter(|member| self.is_lagging(*member)).collect(),
+            lost: self.losses.repeated().collect(),
+        }
+    }
+}
+
+impl Succession {
+    /// Sends the probes that are due, and brings this member's faults up to date.
+    pub(crate) fn review_health(
+        &mut self,
+        cx: &mut Context,
+        networks: &mut Networks,
+        targets: &Targets,
+        now: Nanos,
+    ) {
+        self.health.account_for_lease(cx, now, self.is_handing_over());
+        if now < self.health.health_due() {
+            return;
+        }
+        let is_regular = self.health.next_review <= now;
+        if is_regular {
+            self.health.next_review = now.plus_ms(limits::BULLETIN_MS);
+            self.health.review_replication(cx, now);
+            self.health.review_checks(cx, targets, &self.fellows, now);
+        }
+        if !cx.config.is_witness() {
+            self.probe_when_due(cx, networks, now, is_regular);
+        }
+        self.health.update_faults(&mut cx.out, &self.fellows, now);
+    }
+
+    /// Records the shell's resource report. A change is sent to the other members at once, because
+    /// the owner waits only briefly for their reports.
+    pub(crate) fn on_resources(&mut self, cx: &mut Context, now: Nanos, resources: Resources) {
+        if resources.idle_disk_stalled && !self.health.resources.idle_disk_stalled {
+            // An entry shows whether the other members' disks do better. Only a leader can propose
+            // one.
+            let _proposed = cx.replica.propose(now, &Command::Noop);
+        }
+        self.health.had_bgp |= resources.has_bgp;
+        self.health.resources = resources;
+        self.health.update_faults(&mut cx.out, &self.fellows, now);
     }
 
     /// Decides whether this member still warms up because a target has no check result yet. Such a
     /// target counts as healthy, so this member would send connections to a target that the owner
     /// knows to be down.
-    pub(super) fn review_first_checks(&mut self, now: Nanos) {
-        let Succession { health, fellows, first_checks_until, .. } = &self.succession;
+    pub(super) fn review_first_checks(&mut self, cx: &Context, targets: &Targets, now: Nanos) {
+        let Succession { health, fellows, first_checks_until, .. } = self;
         let has_no_result = |target: &TargetConfig| {
             target.check.is_some()
-                && self.targets.news(now, target.id).is_some_and(|it| it.serves.is_none())
+                && targets.news(now, target.id).is_some_and(|it| it.serves.is_none())
         };
         let awaits = now < *first_checks_until
             && !health.cannot_run_checks()
-            && self.undrained_targets().any(has_no_result);
+            && undrained_targets(cx).any(has_no_result);
         // Serving without results is better than not serving. The wait then ends for good, or two
         // waiting members would keep yielding to each other.
         let is_needed = awaits
-            && self.cx.replica.leader().is_some_and(|leader| {
-                leader == self.cx.config.id
+            && cx.replica.leader().is_some_and(|leader| {
+                leader == cx.config.id
                     || (fellows.fitness(now, leader).is_some()
                         && !fellows.all_fitness(now).any(|(_, it)| it.is_fit()))
             });
         if is_needed {
-            self.succession.first_checks_until = now;
+            self.first_checks_until = now;
         }
-        self.succession.awaits_checks = awaits && !is_needed;
+        self.awaits_checks = awaits && !is_needed;
     }
+}
 
-    fn review_checks(&mut self, now: Nanos) {
-        let all_fail = self.undrained_targets().next().is_some()
-            && self.check_results(now).all(|serves| serves == Some(false));
-        let pass_elsewhere = self.succession.fellows.reports(now).any(|(_, it)| it.checks_pass);
-        let differ = &mut self.succession.health.checks_differ;
-        *differ = if all_fail && pass_elsewhere { differ.saturating_add(1) } else { 0 };
-    }
+/// Returns the targets that may get new connections. A drained target's health does not help a
+/// member to serve.
+fn undrained_targets(cx: &Context) -> impl Iterator<Item = &TargetConfig> {
+    cx.config.targets().iter().filter(move |it| !cx.replica.state().is_draining(it.id))
+}
 
-    pub(super) fn update_faults(&mut self, now: Nanos) {
-        let bgp_elsewhere = self.succession.fellows.reports(now).any(|(_, it)| it.has_bgp);
-        let health = &mut self.succession.health;
-        let Resources { queue_stuck: [outside, inside], has_bgp, .. } = health.resources;
-        let mut faults = Faults::NONE;
-        let of_ports = health.reach.iter().flat_map(Reach::faults);
-        of_ports
-            .chain(health.stepped_down.map(|(fault, _)| fault))
-            .for_each(|it| faults.set(it, true));
-        faults.set(Fault::Queue(Side::Outside), outside);
-        faults.set(Fault::Queue(Side::Inside), inside);
-        let is_disk_slow = health.writes.is_slow() || health.resources.idle_disk_stalled;
-        faults.set(Fault::Disk, is_disk_slow && !mutated(Mutation::StalledDiskIgnored));
-        faults.set(Fault::Bgp, !has_bgp && (health.had_bgp || bgp_elsewhere));
-        let checks_differ = health.checks_differ >= limits::HEALTH_CHECKS_DIFFER_REVIEWS;
-        faults.set(Fault::Checks, checks_differ || health.resources.checks_impossible);
-        faults.set(Fault::Descriptors, health.resources.out_of_descriptors);
-        let before = std::mem::replace(&mut health.faults, faults);
-        for fault in Faults(before.0 ^ faults.0).iter() {
-            let present = faults.contains(fault);
-            let found = &mut self.succession.health.found;
-            let _before = if present { found.insert(fault, now) } else { found.remove(&fault) };
-            self.cx.out.event(MemberEvent::HealthChanged { fault, present });
-        }
-    }
-
-    pub(super) fn health_report(&self, now: Nanos) -> HealthReport {
-        let health = &self.succession.health;
-        let followers = health.leading.followers.keys().copied();
-        HealthReport {
-            answers: health.reach.each_ref().map(|reach| reach.answers(now)),
-            worked: self.succession.fellows.worked().clone(),
-            is_in_doubt: health.is_in_doubt(),
-            has_bgp: health.resources.has_bgp,
-            checks_pass: self.check_results(now).any(|serves| serves == Some(true)),
-            lagging: followers.filter(|member| health.is_lagging(*member)).collect(),
-            lost: health.losses.repeated().collect(),
-        }
-    }
+/// Returns what this member's health checks say of each undrained target; `None` where there is
+/// no check or no result.
+fn check_results(
+    cx: &Context,
+    targets: &Targets,
+    now: Nanos,
+) -> impl Iterator<Item = Option<bool>> {
+    undrained_targets(cx).map(move |it| targets.news(now, it.id)?.serves)
 }

@@ -12,8 +12,9 @@
 //! round-trip time to every other member, including witnesses, so that the leader knows which
 //! standbys could keep a lease without it.
 
+use crate::context::Context;
 use crate::limits;
-use crate::member::Member;
+use crate::succession::Succession;
 use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
 use std::collections::VecDeque;
@@ -47,23 +48,24 @@ impl RoundTrips {
     }
 }
 
-impl Member {
+impl Succession {
     /// Returns the round-trip time between two members, as measured by either.
     pub(crate) fn round_trip_between_ns(
         &self,
+        cx: &Context,
         now: Nanos,
         one: MemberId,
         other: MemberId,
     ) -> Option<u64> {
-        let own = self.cx.config.id;
+        let own = cx.config.id;
         let measured = if one == own {
-            self.succession.fellows.round_trip_ns(now, other)
+            self.fellows.round_trip_ns(now, other)
         } else if other == own {
-            self.succession.fellows.round_trip_ns(now, one)
+            self.fellows.round_trip_ns(now, one)
         } else {
             None
         };
-        measured.or_else(|| self.succession.fellows.told_round_trip_ns(now, one, other))
+        measured.or_else(|| self.fellows.told_round_trip_ns(now, one, other))
     }
 
     /// Returns the reason why latency would keep `owner` from holding a lease if the member
@@ -71,14 +73,16 @@ impl Member {
     /// problem in that case.
     pub(crate) fn too_far_to_own(
         &self,
+        cx: &Context,
         now: Nanos,
         owner: MemberId,
         without: Option<MemberId>,
     ) -> Option<String> {
-        let configuration = self.cx.replica.configuration();
-        let limit_ns = self.cx.config.timing.round_trip_ns_max();
+        let configuration = cx.replica.configuration();
+        let limit_ns = cx.config.timing.round_trip_ns_max();
         let far_ns = |id| {
-            self.round_trip_between_ns(now, owner, id).filter(|ns| id != owner && *ns > limit_ns)
+            self.round_trip_between_ns(cx, now, owner, id)
+                .filter(|ns| id != owner && *ns > limit_ns)
         };
         let helps = |id| (Some(id) != without && far_ns(id).is_none()).then_some(());
         if configuration.reached(helps).is_some() {
@@ -93,11 +97,11 @@ impl Member {
     }
 
     /// Returns advice for a member that gets no lease, if high latency is the cause.
-    pub(crate) fn distance_advice(&self, now: Nanos) -> Option<String> {
-        let limit_ns = self.cx.config.timing.round_trip_ns_max();
-        let voters = self.cx.replica.configuration().voters.iter().copied();
+    pub(crate) fn distance_advice(&self, cx: &Context, now: Nanos) -> Option<String> {
+        let limit_ns = cx.config.timing.round_trip_ns_max();
+        let voters = cx.replica.configuration().voters.iter().copied();
         let distance =
-            |id| self.round_trip_between_ns(now, self.cx.config.id, id).map(|ns| (ns, id));
+            |id| self.round_trip_between_ns(cx, now, cx.config.id, id).map(|ns| (ns, id));
         let (ns, id) = voters.filter_map(distance).filter(|(ns, _)| *ns > limit_ns).min()?;
         let (far, limit) = (milliseconds(ns), milliseconds(limit_ns));
         Some(format!(

@@ -1,11 +1,13 @@
 //! Operator requests to change the membership or finalize an upgrade, and the shutdown of a member
 //! whose disk fails.
 
+use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
 use crate::operator::RefusedKind;
+use crate::succession::Succession;
 use holdfast_cluster::{Command, MemberCommand, MemberId, MemberRecord};
 use holdfast_packet::Nanos;
 use holdfast_replica::ProposeError;
@@ -16,6 +18,20 @@ pub(crate) struct StorageFailure {
     reason: String,
     /// The time at which this member exits, whether or not it has handed over.
     pub(super) until: Nanos,
+}
+
+impl Succession {
+    /// Handles a failure to write the log. The member can no longer acknowledge entries, so it is
+    /// useless as a follower. An owner hands over first, which needs only the other members' disks.
+    pub(crate) fn on_storage_failed(&mut self, out: &mut Outputs, now: Nanos, reason: String) {
+        if self.storage_failure.is_some() {
+            return;
+        }
+        out.event(MemberEvent::StorageFailed { reason: reason.clone() });
+        self.health.set_storage_failed();
+        let until = now.plus_ms(limits::DISK_FAILURE_HANDOVER_MS);
+        self.storage_failure = Some(StorageFailure { reason, until });
+    }
 }
 
 impl Member {
@@ -37,7 +53,7 @@ impl Member {
             (None, Some(gone)) => format!("member {gone} is about to leave"),
             (None, None) => "the membership change neither adds nor removes a member".to_owned(),
         };
-        if let Err(message) = self.refusal_of(add.as_ref().map(|(id, _)| *id), remove) {
+        if let Err(message) = refusal_of(&self.cx, add.as_ref().map(|(id, _)| *id), remove) {
             let next_action = "run `holdfast cluster status` to see the members and any membership change in progress";
             return self.cx.out.refuse(operator, RefusedKind::Usage, &message, next_action);
         }
@@ -80,26 +96,6 @@ impl Member {
         }
     }
 
-    /// Checks a membership change in advance for the errors with which the log would refuse it.
-    fn refusal_of(&self, add: Option<MemberId>, remove: Option<MemberId>) -> Result<(), String> {
-        let membership = self.cx.replica.state().membership();
-        if membership.change().is_some() {
-            return Err("another membership change is in progress".to_owned());
-        }
-        if let Some(id) = add.filter(|id| membership.is_retired(*id)) {
-            return Err(format!(
-                "member ID {id} was used before; give the new member an unused ID"
-            ));
-        }
-        if let Some(id) = add.filter(|id| self.cx.replica.configuration().contains(*id)) {
-            return Err(format!("member {id} is already in the cluster"));
-        }
-        if let Some(id) = remove.filter(|id| !self.cx.replica.configuration().contains(*id)) {
-            return Err(format!("there is no member {id}"));
-        }
-        Ok(())
-    }
-
     fn propose_for(&mut self, now: Nanos, operator: u64, command: &Command, text: String) {
         if !self.cx.replica.is_leader() {
             return self.cx.refuse_not_owner(operator);
@@ -124,58 +120,6 @@ impl Member {
         }
     }
 
-    /// Returns a description of the progress of the membership change, if there is one.
-    pub(crate) fn member_change(&self) -> Option<String> {
-        let change = self.cx.replica.state().membership().change()?;
-        let configuration = self.cx.replica.configuration();
-        let what = match (change.add, change.remove) {
-            (Some(add), Some(remove)) => format!("member {add} replaces member {remove}"),
-            (Some(add), None) => format!("member {add} joins"),
-            (None, Some(remove)) => format!("member {remove} leaves"),
-            (None, None) => return None,
-        };
-        let status = self.cx.replica.status();
-        let behind = change.add.and_then(|id| {
-            let progress = status.members.iter().find(|member| member.id == id)?;
-            Some((progress.active, status.last.saturating_sub(progress.matched)))
-        });
-        let step = match change.add {
-            _ if configuration.is_joint() => {
-                "waiting for a majority of both the previous and the new voting members to commit the membership change".to_owned()
-            }
-            Some(id) if configuration.voters.contains(&id) => {
-                "the new member is a voter".to_owned()
-            }
-            Some(id) if configuration.learners.contains(&id) => match behind {
-                Some((true, entries)) => {
-                    format!("the new member is catching up (log entries behind: {entries})")
-                }
-                Some((false, _)) => {
-                    "waiting for the new member; start it with `join = true`".to_owned()
-                }
-                None => "the new member is catching up".to_owned(),
-            },
-            Some(_) => "the change is about to be replicated".to_owned(),
-            None if change.remove == Some(self.cx.config.id) && self.cx.replica.is_leader() => {
-                "waiting for a switchover to another member".to_owned()
-            }
-            None => "the change is about to be replicated".to_owned(),
-        };
-        Some(format!("{what}: {step}"))
-    }
-
-    /// Handles a failure to write the log. The member can no longer acknowledge entries, so it is
-    /// useless as a follower. An owner hands over first, which needs only the other members' disks.
-    pub(crate) fn on_storage_failed(&mut self, now: Nanos, reason: String) {
-        if self.succession.storage_failure.is_some() {
-            return;
-        }
-        self.cx.out.event(MemberEvent::StorageFailed { reason: reason.clone() });
-        self.succession.health.set_storage_failed();
-        let until = now.plus_ms(limits::DISK_FAILURE_HANDOVER_MS);
-        self.succession.storage_failure = Some(StorageFailure { reason, until });
-    }
-
     /// Halts a member with a failed disk once it is no longer the leader, or its time to hand over
     /// has run out.
     pub(crate) fn end_without_storage(&mut self, now: Nanos) {
@@ -189,4 +133,62 @@ impl Member {
         let reason = format!("cannot write the replicated log to disk: {}", failure.reason);
         self.cx.out.push(Output::Halt { reason });
     }
+}
+
+/// Checks a membership change in advance for the errors with which the log would refuse it.
+fn refusal_of(cx: &Context, add: Option<MemberId>, remove: Option<MemberId>) -> Result<(), String> {
+    let membership = cx.replica.state().membership();
+    if membership.change().is_some() {
+        return Err("another membership change is in progress".to_owned());
+    }
+    if let Some(id) = add.filter(|id| membership.is_retired(*id)) {
+        return Err(format!("member ID {id} was used before; give the new member an unused ID"));
+    }
+    if let Some(id) = add.filter(|id| cx.replica.configuration().contains(*id)) {
+        return Err(format!("member {id} is already in the cluster"));
+    }
+    if let Some(id) = remove.filter(|id| !cx.replica.configuration().contains(*id)) {
+        return Err(format!("there is no member {id}"));
+    }
+    Ok(())
+}
+
+/// Returns a description of the progress of the membership change, if there is one.
+pub(crate) fn member_change(cx: &Context) -> Option<String> {
+    let change = cx.replica.state().membership().change()?;
+    let configuration = cx.replica.configuration();
+    let what = match (change.add, change.remove) {
+        (Some(add), Some(remove)) => format!("member {add} replaces member {remove}"),
+        (Some(add), None) => format!("member {add} joins"),
+        (None, Some(remove)) => format!("member {remove} leaves"),
+        (None, None) => return None,
+    };
+    let status = cx.replica.status();
+    let behind = change.add.and_then(|id| {
+        let progress = status.members.iter().find(|member| member.id == id)?;
+        Some((progress.active, status.last.saturating_sub(progress.matched)))
+    });
+    let step = match change.add {
+        _ if configuration.is_joint() => {
+            "waiting for a majority of both the previous and the new voting members to commit the membership change".to_owned()
+        }
+        Some(id) if configuration.voters.contains(&id) => {
+            "the new member is a voter".to_owned()
+        }
+        Some(id) if configuration.learners.contains(&id) => match behind {
+            Some((true, entries)) => {
+                format!("the new member is catching up (log entries behind: {entries})")
+            }
+            Some((false, _)) => {
+                "waiting for the new member; start it with `join = true`".to_owned()
+            }
+            None => "the new member is catching up".to_owned(),
+        },
+        Some(_) => "the change is about to be replicated".to_owned(),
+        None if change.remove == Some(cx.config.id) && cx.replica.is_leader() => {
+            "waiting for a switchover to another member".to_owned()
+        }
+        None => "the change is about to be replicated".to_owned(),
+    };
+    Some(format!("{what}: {step}"))
 }

@@ -11,8 +11,9 @@
 //! not ready still takes over if no other member does, but later and less well prepared (see the
 //! election order in `replica`).
 
+use crate::context::Context;
 use crate::event::MemberEvent;
-use crate::member::Member;
+use crate::succession::Succession;
 use holdfast_packet::{Nanos, Side};
 
 /// The readiness of the standbys to take over.
@@ -31,20 +32,20 @@ impl Successors {
     }
 }
 
-impl Member {
+impl Succession {
     /// Returns the readiness of the standbys, or `None` if this member is not the leader.
-    pub(crate) fn successors(&self, now: Nanos) -> Option<Successors> {
-        if !self.cx.replica.is_leader() {
+    pub(crate) fn successors(&self, cx: &Context, now: Nanos) -> Option<Successors> {
+        if !cx.replica.is_leader() {
             return None;
         }
         let mut successors = Successors::default();
-        for id in self.cx.replica.configuration().members() {
-            if id == self.cx.config.id || self.cx.replica.is_witness(id) {
+        for id in cx.replica.configuration().members() {
+            if id == cx.config.id || cx.replica.is_witness(id) {
                 continue;
             }
             // After a failover, this member no longer counts towards the lease.
-            let too_far = || self.too_far_to_own(now, id, Some(self.cx.config.id));
-            match self.unfit_reason(now, id).or_else(too_far) {
+            let too_far = || self.too_far_to_own(cx, now, id, Some(cx.config.id));
+            match self.unfit_reason(cx, now, id).or_else(too_far) {
                 None => successors.ready = successors.ready.saturating_add(1),
                 Some(reason) => successors.missing.push(format!("member {id}: {reason}")),
             }
@@ -53,18 +54,18 @@ impl Member {
     }
 
     /// Logs when no standby is ready any more, and when one is ready again.
-    pub(crate) fn review_readiness(&mut self, now: Nanos) {
-        if !self.cx.is_owner() {
-            self.succession.alone = false;
+    pub(crate) fn review_readiness(&mut self, cx: &mut Context, now: Nanos) {
+        if !cx.is_owner() {
+            self.alone = false;
             return;
         }
-        let Some(successors) = self.successors(now) else { return };
-        if self.succession.alone == successors.are_missing() {
+        let Some(successors) = self.successors(cx, now) else { return };
+        if self.alone == successors.are_missing() {
             return;
         }
-        self.succession.alone = successors.are_missing();
-        let address = self.cx.config.address(Side::Outside);
-        self.cx.out.event(if self.succession.alone {
+        self.alone = successors.are_missing();
+        let address = cx.config.address(Side::Outside);
+        cx.out.event(if self.alone {
             MemberEvent::NoSuccessor { address, missing: successors.missing.join("; ") }
         } else {
             MemberEvent::SuccessorReady { address, ready: successors.ready }
@@ -72,9 +73,9 @@ impl Member {
     }
 
     /// Returns the status problem to show if no standby is ready.
-    pub(crate) fn readiness_problem(&self, now: Nanos) -> Option<String> {
-        let successors = self.successors(now).filter(|_| self.cx.is_owner())?;
-        let address = self.cx.config.address(Side::Outside);
+    pub(crate) fn readiness_problem(&self, cx: &Context, now: Nanos) -> Option<String> {
+        let successors = self.successors(cx, now).filter(|_| cx.is_owner())?;
+        let address = cx.config.address(Side::Outside);
         successors.are_missing().then(|| {
             format!(
                 "no standby is ready to take over {address} ({})",

@@ -5,55 +5,63 @@
 //! the replication link would keep a switchover from finishing, so the leader steps down and the
 //! other members hold an election.
 
+use super::by_preference;
 use super::health::fault::Fault;
 use super::messages::Fitness;
+use crate::context::Context;
 use crate::event::{HandoverCause, MemberEvent};
 use crate::limits;
 use crate::member::Member;
+use crate::networks::Networks;
+use crate::succession::Succession;
 use holdfast_cluster::MemberId;
 use holdfast_packet::{Nanos, Side};
 
-impl Member {
+impl Succession {
     /// Returns the member that this unhealthy owner should hand over to, and why.
-    pub(super) fn healthier_member(&self, now: Nanos) -> Option<(MemberId, HandoverCause)> {
-        let health = &self.succession.health;
+    pub(super) fn healthier_member(
+        &self,
+        cx: &Context,
+        networks: &Networks,
+        now: Nanos,
+        own_fitness: impl Fn() -> Fitness,
+    ) -> Option<(MemberId, HandoverCause)> {
+        let health = &self.health;
         if let Some(cause) = health.plain_failure() {
-            return self.successor(now, None).ok().map(|to| (to, cause));
+            return self.successor(cx, now, None).ok().map(|to| (to, cause));
         }
         let for_fault = |fault: Fault| {
             let found = health.found(fault)?;
             if now.ms_since(found) < patience_ms(fault, health.cannot_run_checks())? {
                 return None;
             }
-            if fault.is_partial()
-                && self.succession.failed_handovers > 0
-                && now < self.succession.next_optional_handover
+            if fault.is_partial() && self.failed_handovers > 0 && now < self.next_optional_handover
             {
                 return None;
             }
             let is_better = |id: &MemberId| {
-                let fitness = self.succession.fitness_of(now, *id);
+                let fitness = self.fitness_of(now, *id);
                 let is_fit = fitness.is_some_and(|it| it.is_fit());
-                self.unable_reason(now, *id).is_none()
+                self.unable_reason(cx, now, *id).is_none()
                     && (is_fit || !fault.is_partial())
-                    && !self.fault_followed_from(now, *id, fault, found)
+                    && !self.fault_followed_from(cx, now, *id, fault, found)
             };
-            let to = self.candidates(now).into_iter().find(is_better)?;
+            let to = self.candidates(cx, now).into_iter().find(is_better)?;
             Some((to, HandoverCause::Unhealthy(fault)))
         };
         let for_silence = |side: Side| {
             // An owner whose neighbours answer it is working, even if its probes are lost.
-            if !health.was_never_answered(side) || self.networks.any_answers(side) {
+            if !health.was_never_answered(side) || networks.any_answers(side) {
                 return None;
             }
             let is_better = |id: &MemberId| {
-                let fitness = self.succession.fitness_of(now, *id);
+                let fitness = self.fitness_of(now, *id);
                 fitness.is_some_and(|it| {
-                    it.is_fit() && it.covers(&self.own_fitness()) && it.is_verified(side)
-                }) && self.unable_reason(now, *id).is_none()
+                    it.is_fit() && it.covers(&own_fitness()) && it.is_verified(side)
+                }) && self.unable_reason(cx, now, *id).is_none()
             };
             Some((
-                self.candidates(now).into_iter().find(is_better)?,
+                self.candidates(cx, now).into_iter().find(is_better)?,
                 HandoverCause::Unverified(side),
             ))
         };
@@ -64,15 +72,14 @@ impl Member {
     /// Returns the other members, best successor first: fit before unfit, verified before
     /// unverified, then by the operator's preference. The member that the last handover failed with
     /// comes last, or it would be tried for ever.
-    pub(super) fn candidates(&self, now: Nanos) -> Vec<MemberId> {
-        let mut others: Vec<_> =
-            self.by_preference().filter(|id| *id != self.cx.config.id).collect();
+    pub(super) fn candidates(&self, cx: &Context, now: Nanos) -> Vec<MemberId> {
+        let mut others: Vec<_> = by_preference(cx).filter(|id| *id != cx.config.id).collect();
         others.sort_by_key(|id| {
-            let fitness = self.succession.fitness_of(now, *id);
+            let fitness = self.fitness_of(now, *id);
             let unverified = |side| !fitness.is_some_and(|it| it.is_verified(side));
             (
                 !fitness.is_some_and(|it| it.is_fit()),
-                self.succession.failed_successor == Some(*id),
+                self.failed_successor == Some(*id),
                 Side::ALL.into_iter().filter(|side| unverified(*side)).count(),
             )
         });
@@ -81,14 +88,14 @@ impl Member {
 
     /// Returns whether this member should let another standby go first in an election, because
     /// probes have shown a network to work for that standby and not for this one.
-    pub(crate) fn is_less_verified(&self, now: Nanos, own: &Fitness) -> bool {
+    pub(crate) fn is_less_verified(&self, cx: &Context, now: Nanos, own: &Fitness) -> bool {
         let is_better = |(id, other): (MemberId, Fitness)| {
-            Some(id) != self.cx.replica.leader()
+            Some(id) != cx.replica.leader()
                 && other.is_fit()
                 && other.covers(own)
                 && !own.covers(&other)
         };
-        self.succession.fellows.all_fitness(now).any(is_better)
+        self.fellows.all_fitness(now).any(is_better)
     }
 
     /// Returns whether `fault` seems to move with the ownership: `member` had it shortly before
@@ -96,18 +103,19 @@ impl Member {
     /// move the address to and fro.
     fn fault_followed_from(
         &self,
+        cx: &Context,
         now: Nanos,
         member: MemberId,
         fault: Fault,
         found: Nanos,
     ) -> bool {
-        let taken = self.cx.ownership.since().unwrap_or(Nanos::ZERO);
+        let taken = cx.ownership.since().unwrap_or(Nanos::ZERO);
         let stay_ms =
             if fault.is_partial() { limits::STAY_DEGRADED_MS } else { limits::STAY_DEAD_MS };
-        let had = self.succession.fellows.last_had(member, fault);
+        let had = self.fellows.last_had(member, fault);
         // A fault that `member` got after the takeover, as in an outage that all members shared,
         // did not come from there.
-        let began = self.succession.fellows.last_began(member, fault);
+        let began = self.fellows.last_began(member, fault);
         let follows_ms = match fault {
             Fault::Checks | Fault::Bgp if began.is_some_and(|began| began <= taken) => {
                 limits::SLOW_FAULT_FOLLOWS_MS
@@ -115,14 +123,16 @@ impl Member {
             _ => limits::FAULT_FOLLOWS_MS,
         };
         // The fault may have visited every other member since `member` had it.
-        let others = self.cx.replica.configuration().members().len().saturating_sub(1);
+        let others = cx.replica.configuration().members().len().saturating_sub(1);
         let round_ms = follows_ms.saturating_mul(others.max(2) as u64);
         found >= taken
             && found.ms_since(taken) < follows_ms
             && now.ms_since(found) < stay_ms
             && had.is_some_and(|had| taken.ms_since(had) < round_ms)
     }
+}
 
+impl Member {
     /// Steps down if this leader's disk or replication link keeps it from serving and the others
     /// would do better.
     pub(super) fn step_down_if_in_the_way(&mut self, now: Nanos) {
@@ -141,7 +151,7 @@ impl Member {
             id != own
                 && has_disk
                 && (fault != Fault::Disk || health.follows_promptly(id))
-                && !self.fault_followed_from(now, id, fault, found)
+                && !self.succession.fault_followed_from(&self.cx, now, id, fault, found)
         };
         let could_lead = |id: &MemberId| {
             let is_near = |other| {
@@ -160,7 +170,7 @@ impl Member {
             self.cx.out.event(MemberEvent::SteppedDown { fault });
             self.succession.trouble_since = None;
             self.succession.health.note_stepped_down(fault);
-            self.update_faults(now);
+            self.succession.health.update_faults(&mut self.cx.out, &self.succession.fellows, now);
             self.send_bulletins(now);
             self.cx.replica.step_down(now);
             self.drain_replica(now);

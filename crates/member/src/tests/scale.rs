@@ -254,7 +254,7 @@ fn handed_over_while_filling() -> [Vec<Output>; 2] {
         let phase = if member.sas.are_filling() { &mut phases[0] } else { &mut phases[1] };
         phase.extend(std::iter::from_fn(|| member.poll_output()));
         now = now.plus_ms(limits::LOAD_PAUSE_MS_MAX);
-        member.load(now);
+        member.sas.load(&mut member.cx, &mut member.ike, &member.tables, now);
     }
     assert!(!member.sas.are_filling());
     phases

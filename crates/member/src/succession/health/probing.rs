@@ -1,8 +1,12 @@
 //! Schedules and sends health probes, and matches their replies.
 
 use super::reach::Path;
+use crate::context::Context;
 use crate::limits;
-use crate::member::Member;
+use crate::networks::Networks;
+use crate::succession::Succession;
+use crate::succession::health::Health;
+use crate::succession::other_members::OtherMembers;
 use holdfast_cluster::MemberId;
 use holdfast_packet::{MacAddr, Nanos, Side, probe};
 use holdfast_replica::Timing;
@@ -39,57 +43,40 @@ impl Schedule {
     }
 }
 
-impl Member {
+impl Health {
     /// Returns when a round of probes is due apart from the regular ones, which go out with each
     /// health review.
     pub(super) fn extra_probes_due(&self) -> Option<Nanos> {
-        let health = &self.succession.health;
-        let schedule = &health.schedule;
+        let schedule = &self.schedule;
         if schedule.is_fast {
             return Some(schedule.last_round.plus_ms(schedule.fast_ms));
         }
-        let waiting = health.reach.iter().filter_map(|reach| reach.waiting_since()).min();
+        let waiting = self.reach.iter().filter_map(|reach| reach.waiting_since()).min();
         waiting.map(|sent| sent.plus_ms(schedule.timeout_ms()))
     }
 
     /// Starts to probe faster at once, for a new member or one that is in doubt.
     pub(in crate::succession) const fn probe_soon(&mut self) {
-        self.succession.health.schedule.is_fast = true;
+        self.schedule.is_fast = true;
     }
 
-    /// Judges the probes so far and sends the next ones. A regular round is left out while fast
-    /// rounds run.
-    pub(super) fn probe_when_due(&mut self, now: Nanos, is_regular: bool) {
-        let is_regular = is_regular && !self.succession.health.schedule.is_fast;
-        if !is_regular && self.extra_probes_due().is_none_or(|due| now < due) {
-            return;
-        }
-        let schedule = &mut self.succession.health.schedule;
-        let was_fast = schedule.is_fast;
-        (schedule.last_round, schedule.number) = (now, schedule.number.wrapping_add(1));
-        for side in Side::ALL {
-            self.probe_side(now, side);
-        }
-        let is_fast =
-            self.succession.health.is_in_doubt() || self.succession.fellows.any_in_doubt(now);
-        self.succession.health.schedule.is_fast = is_fast;
-        if is_fast || was_fast {
-            // The others compare their probes with ours, so they need each outcome.
-            self.succession.fitness_told = None;
-        }
-    }
-
-    fn probe_side(&mut self, now: Nanos, side: Side) {
-        let is_up = self.succession.health.can_probe(side);
-        let members = if is_up { self.members_to_probe(now, side) } else { Vec::new() };
-        let hosts = if is_up { self.hosts_to_probe(side) } else { Vec::new() };
+    fn probe_side(
+        &mut self,
+        cx: &mut Context,
+        networks: &mut Networks,
+        fellows: &OtherMembers,
+        now: Nanos,
+        side: Side,
+    ) {
+        let is_up = self.can_probe(side);
+        let members = if is_up { fellows.members_to_probe(cx, now, side) } else { Vec::new() };
+        let hosts = if is_up { networks.hosts_to_probe(cx, side) } else { Vec::new() };
         let paths = members.iter().flat_map(|(id, _)| [Path::Small(*id), Path::Large(*id)]);
         let paths: Vec<_> = paths.chain(hosts.first().map(|_| Path::Hosts)).collect();
-        let others = self.succession.fellows.answers(now, side);
-        let configuration = self.cx.replica.configuration();
-        let health = &mut self.succession.health;
-        let (schedule, number) = (health.schedule.clone(), health.schedule.number);
-        let reach = health.reach_mut(side);
+        let others = fellows.answers(now, side);
+        let configuration = cx.replica.configuration();
+        let (schedule, number) = (self.schedule.clone(), self.schedule.number);
+        let reach = self.reach_mut(side);
         let exists = |path| match path {
             Path::Small(id) | Path::Large(id) => configuration.contains(id),
             Path::Hosts => true,
@@ -98,30 +85,36 @@ impl Member {
         reach.expire(now.minus_ms(schedule.timeout_ms()));
         let was_silent = reach.faults().next().is_some();
         reach.judge(now, &others, schedule.fast_ms * limits::HEALTH_PROBES_KEPT as u64);
-        if was_silent && reach.faults().next().is_none() && self.cx.is_owner() {
+        if was_silent && reach.faults().next().is_none() && cx.is_owner() {
             // Its announcements may have been lost too.
-            self.networks.announce_anew(now);
+            networks.announce_anew(now);
         }
-        let own = self.cx.config.mac(side);
+        let own = cx.config.mac(side);
         for (id, station) in members {
             let kinds =
                 [(Path::Small(id), probe::Kind::Small), (Path::Large(id), probe::Kind::Large)];
             for (path, kind) in kinds {
                 // The two sizes differ in the top bit of their numbers, which their replies repeat.
                 let number = number & !LARGE | if kind == probe::Kind::Large { LARGE } else { 0 };
-                self.succession.health.reach_mut(side).track(path).send(now, number);
-                self.transmit(side, probe::Repr { kind, number }.frame(station, own).into());
+                self.reach_mut(side).track(path).send(now, number);
+                cx.out.transmit(side, probe::Repr { kind, number }.frame(station, own).into());
             }
         }
-        self.probe_host(now, side, &hosts);
+        self.probe_host(cx, networks, now, side, &hosts);
     }
 
     /// Asks one host: the same one as long as it answers, otherwise the next.
-    fn probe_host(&mut self, now: Nanos, side: Side, hosts: &[IpAddr]) {
-        let health = &mut self.succession.health;
-        let timeout_ms = health.schedule.timeout_ms();
-        let last = health.schedule.hosts.get(side.index()).copied().flatten();
-        let track = health.reach_mut(side).track(Path::Hosts);
+    fn probe_host(
+        &mut self,
+        cx: &mut Context,
+        networks: &Networks,
+        now: Nanos,
+        side: Side,
+        hosts: &[IpAddr],
+    ) {
+        let timeout_ms = self.schedule.timeout_ms();
+        let last = self.schedule.hosts.get(side.index()).copied().flatten();
+        let track = self.reach_mut(side).track(Path::Hosts);
         let is_hopeless =
             !track.should_answer() && track.tally(Nanos::ZERO).lost >= limits::HEALTH_PROBES_LOST;
         // Switches and routers limit the rate of ARP, so only a member whose own probe was lost
@@ -138,37 +131,67 @@ impl Member {
         let next = at.map_or(0, |at| at + usize::from(track.streak().is_none()));
         let Some(host) = hosts.get(next).or(hosts.first()).copied() else { return };
         track.send(now, 0);
-        if let Some(asked) = health.schedule.hosts.get_mut(side.index()) {
+        if let Some(asked) = self.schedule.hosts.get_mut(side.index()) {
             *asked = Some(host);
         }
-        self.send_host_probe(side, host);
+        networks.send_host_probe(cx, side, host);
     }
+}
 
-    /// Returns the other members that say that they can answer on a side.
-    fn members_to_probe(&self, now: Nanos, side: Side) -> Vec<(MemberId, MacAddr)> {
-        let fellows = &self.succession.fellows;
-        let can_answer = |id: MemberId| {
-            let fitness = fellows.fitness(now, id)?;
-            let can = fellows.probes(id) && fitness.is_up(side) && fitness.stalled_workers == 0;
-            fellows.stations(id).filter(|_| can).map(|stations| (id, stations.on(side)))
-        };
-        self.cx.replica.configuration().members().into_iter().filter_map(can_answer).collect()
+impl Succession {
+    /// Judges the probes so far and sends the next ones. A regular round is left out while fast
+    /// rounds run.
+    pub(super) fn probe_when_due(
+        &mut self,
+        cx: &mut Context,
+        networks: &mut Networks,
+        now: Nanos,
+        is_regular: bool,
+    ) {
+        let is_regular = is_regular && !self.health.schedule.is_fast;
+        if !is_regular && self.health.extra_probes_due().is_none_or(|due| now < due) {
+            return;
+        }
+        let schedule = &mut self.health.schedule;
+        let was_fast = schedule.is_fast;
+        (schedule.last_round, schedule.number) = (now, schedule.number.wrapping_add(1));
+        for side in Side::ALL {
+            self.health.probe_side(cx, networks, &self.fellows, now, side);
+        }
+        let is_fast = self.health.is_in_doubt() || self.fellows.any_in_doubt(now);
+        self.health.schedule.is_fast = is_fast;
+        if is_fast || was_fast {
+            // The others compare their probes with ours, so they need each outcome.
+            self.fitness_told = None;
+        }
     }
 
     /// Handles another member's reply to a probe.
     pub(crate) fn on_probe_reply(&mut self, side: Side, from: MacAddr, number: u32) {
-        if let Some(id) = self.succession.fellows.member_at(side, from) {
+        if let Some(id) = self.fellows.member_at(side, from) {
             let path = if number & LARGE == 0 { Path::Small(id) } else { Path::Large(id) };
-            self.succession.health.reach_mut(side).take_reply(path, Some(number));
+            self.health.reach_mut(side).take_reply(path, Some(number));
         }
     }
 
     /// Handles a host's ARP or neighbour discovery reply to this member's probe.
     pub(crate) fn on_host_reply(&mut self, side: Side, host: IpAddr) {
-        let health = &mut self.succession.health;
+        let health = &mut self.health;
         if health.schedule.hosts.get(side.index()) == Some(&Some(host)) {
             health.reach_mut(side).take_reply(Path::Hosts, None);
         }
+    }
+}
+
+impl OtherMembers {
+    /// Returns the other members that say that they can answer on a side.
+    fn members_to_probe(&self, cx: &Context, now: Nanos, side: Side) -> Vec<(MemberId, MacAddr)> {
+        let can_answer = |id: MemberId| {
+            let fitness = self.fitness(now, id)?;
+            let can = self.probes(id) && fitness.is_up(side) && fitness.stalled_workers == 0;
+            self.stations(id).filter(|_| can).map(|stations| (id, stations.on(side)))
+        };
+        cx.replica.configuration().members().into_iter().filter_map(can_answer).collect()
     }
 }
 

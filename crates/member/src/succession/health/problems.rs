@@ -2,34 +2,43 @@
 
 use super::fault::Fault;
 use super::reach::Scope;
+use crate::context::Context;
 use crate::limits;
-use crate::member::Member;
+use crate::succession::Succession;
 use crate::succession::messages::Fitness;
+use crate::targets::Targets;
 use holdfast_cluster::MemberId;
 use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};
 
-impl Member {
+impl Succession {
     /// Names each unhealthy member with the cause, and the failures that no single member is to
     /// blame for.
-    pub(crate) fn health_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
+    pub(crate) fn health_problems(
+        &self,
+        cx: &Context,
+        targets: &Targets,
+        now: Nanos,
+        own: Fitness,
+        add: &mut impl FnMut(String, &str),
+    ) {
         let mut explained = BTreeSet::new();
-        for member in self.cx.replica.configuration().members() {
-            let own = (member == self.cx.config.id).then(|| self.own_fitness());
-            let Some(fitness) = own.or_else(|| self.succession.fitness_of(now, member)) else {
+        for member in cx.replica.configuration().members() {
+            let own = (member == cx.config.id).then_some(own);
+            let Some(fitness) = own.or_else(|| self.fitness_of(now, member)) else {
                 continue;
             };
-            self.member_problems(member, fitness, add);
+            member_problems(cx, member, fitness, add);
             if fitness.faults.contains(Fault::Disk) {
                 explained.insert(member);
             }
         }
-        self.replication_problems(now, &explained, add);
+        self.replication_problems(cx, targets, now, &explained, add);
         for side in Side::ALL {
-            self.network_problem(now, side, add);
+            self.network_problem(cx, now, side, add);
         }
-        let mut lost: BTreeMap<MemberId, u32> = self.succession.health.losses.repeated().collect();
-        for (member, times) in self.succession.fellows.reports(now).flat_map(|(_, it)| &it.lost) {
+        let mut lost: BTreeMap<MemberId, u32> = self.health.losses.repeated().collect();
+        for (member, times) in self.fellows.reports(now).flat_map(|(_, it)| &it.lost) {
             let most = lost.entry(*member).or_default();
             *most = (*most).max(*times);
         }
@@ -44,48 +53,17 @@ impl Member {
         }
     }
 
-    fn member_problems(
-        &self,
-        member: MemberId,
-        fitness: Fitness,
-        add: &mut impl FnMut(String, &str),
-    ) {
-        let mut unhealthy =
-            |cause: String, action| add(format!("member {member} is unhealthy: {cause}"), action);
-        for fault in fitness.faults.iter() {
-            unhealthy(fault.to_string(), fault.next_action());
-        }
-        if fitness.faults.has_unknown() {
-            let cause =
-                "it runs a newer release and reports a fault that this release does not know"
-                    .to_owned();
-            unhealthy(cause, "run `holdfast status` on that member");
-        }
-        // A member reports its own links and workers in more detail.
-        if member == self.cx.config.id {
-            return;
-        }
-        for side in Side::ALL.into_iter().filter(|side| !fitness.is_up(*side)) {
-            let cause = format!("its {} port has no link", side.name());
-            unhealthy(cause, "check that member's cable, switch port and NIC driver");
-        }
-        if fitness.stalled_workers > 0 {
-            unhealthy(
-                "a worker has stopped polling".to_owned(),
-                "check whether another process uses the worker's CPU, then restart that member",
-            );
-        }
-    }
-
     /// Reports the members that are disconnected or lagging. Those in `explained` are skipped:
     /// their stalled disk stops their acknowledgements, so their link is not to blame.
     fn replication_problems(
         &self,
+        cx: &Context,
+        targets: &Targets,
         now: Nanos,
         explained: &BTreeSet<MemberId>,
         add: &mut impl FnMut(String, &str),
     ) {
-        let (health, status) = (&self.succession.health, self.cx.replica.status());
+        let (health, status) = (&self.health, cx.replica.status());
         let inactive =
             status.members.iter().filter(|member| !member.active).map(|member| member.id);
         let absent: BTreeSet<_> = inactive.chain(health.losses.gone()).collect();
@@ -95,9 +73,8 @@ impl Member {
                 "start that member, or check that its management address is reachable",
             );
         }
-        let own_report = self.health_report(now);
-        let of_leader =
-            self.succession.fellows.reports(now).find(|(id, _)| Some(*id) == status.leader);
+        let own_report = self.health.health_report(cx, targets, &self.fellows, now);
+        let of_leader = self.fellows.reports(now).find(|(id, _)| Some(*id) == status.leader);
         let lagging = &of_leader.map_or(&own_report, |(_, report)| report).lagging;
         for member in lagging.iter().filter(|id| !explained.contains(id) && !absent.contains(id)) {
             add(
@@ -111,17 +88,23 @@ impl Member {
 
     /// Reports silence that is not known to be this member's fault, because no other member is
     /// answered either.
-    fn network_problem(&self, now: Nanos, side: Side, add: &mut impl FnMut(String, &str)) {
-        let (reach, name) = (self.succession.health.reach(side), side.name());
-        let others = self.succession.fellows.answers(now, side);
+    fn network_problem(
+        &self,
+        cx: &Context,
+        now: Nanos,
+        side: Side,
+        add: &mut impl FnMut(String, &str),
+    ) {
+        let (reach, name) = (self.health.reach(side), side.name());
+        let others = self.fellows.answers(now, side);
         let is_silent_for_all = |scope: Scope| {
             let at = Scope::EACH.iter().position(|it| *it == scope).unwrap_or(0);
             reach.is_silent(scope) && others.iter().all(|answers| answers.get(at) == Some(&None))
         };
         let has_gateway = side == Side::Outside
-            && self.cx.config.addresses().is_some_and(|own| own.gateways().next().is_some());
+            && cx.config.addresses().is_some_and(|own| own.gateways().next().is_some());
         let is_blamed = |member| {
-            let faults = self.succession.fitness_of(now, member).map(|it| it.faults);
+            let faults = self.fitness_of(now, member).map(|it| it.faults);
             faults.is_some_and(|faults| faults.contains(Fault::Silent(side)))
         };
         if reach.faults().next().is_some() || reach.answered_by().any(is_blamed) {
@@ -140,5 +123,37 @@ impl Member {
                 format!("full-size frames do not pass between members on the {name} network");
             add(what, "check the MTU of the members' switch ports");
         }
+    }
+}
+
+fn member_problems(
+    cx: &Context,
+    member: MemberId,
+    fitness: Fitness,
+    add: &mut impl FnMut(String, &str),
+) {
+    let mut unhealthy =
+        |cause: String, action| add(format!("member {member} is unhealthy: {cause}"), action);
+    for fault in fitness.faults.iter() {
+        unhealthy(fault.to_string(), fault.next_action());
+    }
+    if fitness.faults.has_unknown() {
+        let cause = "it runs a newer release and reports a fault that this release does not know"
+            .to_owned();
+        unhealthy(cause, "run `holdfast status` on that member");
+    }
+    // A member reports its own links and workers in more detail.
+    if member == cx.config.id {
+        return;
+    }
+    for side in Side::ALL.into_iter().filter(|side| !fitness.is_up(*side)) {
+        let cause = format!("its {} port has no link", side.name());
+        unhealthy(cause, "check that member's cable, switch port and NIC driver");
+    }
+    if fitness.stalled_workers > 0 {
+        unhealthy(
+            "a worker has stopped polling".to_owned(),
+            "check whether another process uses the worker's CPU, then restart that member",
+        );
     }
 }
