@@ -416,7 +416,7 @@ impl OpenDevice {
         // SAFETY: an open port.
         let node = unsafe { sys::rte_eth_dev_socket_id(self.id) }.cast_unsigned();
         for queue in 0..options.queues {
-            self.set_up_queue(queue, options.queues, (rx, tx), node, pool)?;
+            self.set_up_queue(queue, options.queues, rx, tx, node, pool)?;
         }
         options.mtu.map_or(Ok(()), |mtu| self.set_mtu(mtu))?;
         Ok(fast_free != 0)
@@ -451,7 +451,8 @@ impl OpenDevice {
         &self,
         queue: u16,
         queues: u16,
-        (rx_descriptors, tx_descriptors): (u16, u16),
+        rx_descriptors: u16,
+        tx_descriptors: u16,
         node: u32,
         pool: Mempool,
     ) -> Result<(), DpdkError> {

@@ -135,7 +135,7 @@ impl RadiusSockets {
         let mut random = [0; 16];
         let asked =
             getrandom::fill(&mut random).map_err(|error| error.to_string()).and_then(|()| {
-                let asked = self.client.ask(now, ike.0, (question, origin), random);
+                let asked = self.client.ask(now, ike.0, question, origin, random);
                 asked.map_err(|error| error.to_string())
             });
         if let Err(error) = asked {

@@ -291,15 +291,16 @@ fn aead_levels_match_portable_crates_in_random_bursts() {
 /// runs alone. Uses random AADs, and AADs of a single SA with 32-bit and 64-bit sequence numbers.
 fn every_way(level: Level, algorithm: AeadAlgorithm, len: usize, offset: usize) {
     for aad_len in [None, Some(8), Some(12)] {
-        one_way((level, false), algorithm, len, offset, aad_len);
+        one_way(level, false, algorithm, len, offset, aad_len);
         if level == Level::Vaes512 {
-            one_way((level, true), algorithm, len, offset, aad_len);
+            one_way(level, true, algorithm, len, offset, aad_len);
         }
     }
 }
 
 fn one_way(
-    (level, is_halved): (Level, bool),
+    level: Level,
+    is_halved: bool,
     algorithm: AeadAlgorithm,
     len: usize,
     offset: usize,

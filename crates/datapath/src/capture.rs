@@ -69,7 +69,7 @@ impl Captured {
         self.room.get(..self.copied).unwrap_or_default()
     }
 
-    fn copy(&mut self, (side, sent): (Side, bool), at: Nanos, frame: &[u8]) {
+    fn copy(&mut self, side: Side, sent: bool, at: Nanos, frame: &[u8]) {
         self.copied = frame.len().min(self.room.len());
         for (to, from) in self.room.iter_mut().zip(frame) {
             *to = *from;
@@ -180,12 +180,12 @@ impl CaptureReader {
 
 impl Tap {
     /// Copies a frame into a free slot. Counts a miss and returns `None` if no slot is free.
-    fn copy(&mut self, way: (Side, bool), at: Nanos, frame: &[u8]) -> Option<Box<Captured>> {
+    fn copy(&mut self, side: Side, sent: bool, at: Nanos, frame: &[u8]) -> Option<Box<Captured>> {
         let Some(mut slot) = self.spares.pop().or_else(|| self.free.pop()) else {
-            Counts::add_one(&self.counts.missed, way.0);
+            Counts::add_one(&self.counts.missed, side);
             return None;
         };
-        slot.copy(way, at, frame);
+        slot.copy(side, sent, at, frame);
         Some(slot)
     }
 
@@ -223,7 +223,7 @@ impl Tap {
             return None;
         }
         *copied += 1;
-        self.copy((side, false), at, frame)
+        self.copy(side, false, at, frame)
     }
 
     /// Sends a burst and captures the frames that match the filter.
@@ -266,7 +266,7 @@ impl Tap {
             }
             if copies.is_full() {
                 Counts::add_one(&self.counts.missed, side);
-            } else if let Some(copy) = self.copy((side, true), now, buf.bytes()) {
+            } else if let Some(copy) = self.copy(side, true, now, buf.bytes()) {
                 copies.push((at, copy));
             }
         }

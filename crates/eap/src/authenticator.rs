@@ -329,7 +329,7 @@ impl Authenticator {
             (Stage::Certificate { is_begun }, packet::TLS) => self.ask_tls(response, *is_begun),
             (Stage::Password { challenge, wrong }, packet::MSCHAPV2) => {
                 let (challenge, wrong) = (*challenge, *wrong);
-                self.password(packet.data, (challenge, wrong), users, random)
+                self.password(packet.data, challenge, wrong, users, random)
             }
             (Stage::Proven { user, msk }, packet::MSCHAPV2) => match packet.data.first() {
                 Some(&SUCCESS) => Reply::Success(Box::new(Success {
@@ -439,7 +439,7 @@ impl Authenticator {
             Offer::Passwords | Offer::PasswordsOrRelay => {
                 self.stage = Stage::Password { challenge: random, wrong: 0 };
                 let data = [&[16][..], &random, OUR_NAME].concat();
-                self.mschapv2((CHALLENGE, self.identifier.wrapping_add(1)), &data, 0)
+                self.mschapv2(CHALLENGE, self.identifier.wrapping_add(1), &data, 0)
             }
             Offer::Relay => self.relay(random),
             Offer::Certificates => {
@@ -519,12 +519,7 @@ impl Authenticator {
                 let name = Response::parse(response.data).ok().and_then(|it| it.name());
                 match (name.and_then(users), relay.challenge) {
                     (Some(user), Some(challenge)) => {
-                        return self.password(
-                            response.data,
-                            (challenge, 0),
-                            |_| Some(user),
-                            random,
-                        );
+                        return self.password(response.data, challenge, 0, |_| Some(user), random);
                     }
                     (Some(_), None) => return self.fail(Failure::Password),
                     (None, _) => {}
@@ -563,7 +558,7 @@ impl Authenticator {
 
     /// Returns an EAP-MSCHAPv2 request with this opcode and MS-CHAPv2-ID
     /// (draft-kamath-pppext-eap-mschapv2-00 section 2).
-    fn mschapv2(&mut self, (opcode, id): (u8, u8), data: &[u8], wait_ms: u64) -> Reply {
+    fn mschapv2(&mut self, opcode: u8, id: u8, data: &[u8], wait_ms: u64) -> Reply {
         self.identifier = self.identifier.wrapping_add(1);
         let len = u16::try_from(data.len()).unwrap_or(u16::MAX).saturating_add(4);
         let [high, low] = len.to_be_bytes();
@@ -574,7 +569,8 @@ impl Authenticator {
     fn password(
         &mut self,
         data: &[u8],
-        (ours, wrong): ([u8; 16], u8),
+        ours: [u8; 16],
+        wrong: u8,
         users: impl FnOnce(&str) -> Option<User>,
         random: [u8; 16],
     ) -> Reply {
@@ -599,7 +595,7 @@ impl Authenticator {
             let proof = user.password.authenticator_response(response.nt_response, challenge);
             let msk = user.password.msk(response.nt_response);
             self.stage = Stage::Proven { user: user.name, msk };
-            return self.mschapv2((SUCCESS, response.id), format!("{proof} M=OK").as_bytes(), 0);
+            return self.mschapv2(SUCCESS, response.id, format!("{proof} M=OK").as_bytes(), 0);
         }
         let wrong = wrong.saturating_add(1);
         self.stage = Stage::Password { challenge: random, wrong };
@@ -609,6 +605,6 @@ impl Authenticator {
         // Android requires every field of the Failure message.
         let challenge = u128::from_be_bytes(random);
         let text = format!("E=691 R=1 C={challenge:032X} V=3 M=Wrong name or password");
-        self.mschapv2((FAILURE, response.id), text.as_bytes(), WRONG_PASSWORD_MS)
+        self.mschapv2(FAILURE, response.id, text.as_bytes(), WRONG_PASSWORD_MS)
     }
 }

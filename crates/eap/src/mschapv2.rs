@@ -114,7 +114,7 @@ impl PasswordHash {
             .chain_update(challenge)
             .chain_update(b"Pad to make it do more than one iteration")
             .finalize();
-        digest.iter().fold("S=".to_owned(), |text, octet| text + &format!("{octet:02X}"))
+        format!("S={}", hex::encode_upper(digest))
     }
 
     /// Derives the MSK: the server's receive key, its send key, and zero padding (RFC 3079 section

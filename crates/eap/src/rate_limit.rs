@@ -170,7 +170,7 @@ impl Guesses {
             return None;
         }
         if known.is_none() {
-            self.charge_site(now, (name, site), line.total, is_right)?;
+            self.charge_site(now, name, site, line.total, is_right)?;
             wait_ms = wait_ms.max(self.wait_for_name(now, name, is_right));
         }
         if is_right {
@@ -192,7 +192,8 @@ impl Guesses {
     fn charge_site(
         &mut self,
         now: Nanos,
-        (name, prefix): (Name, Prefix),
+        name: Name,
+        prefix: Prefix,
         total: u32,
         is_right: bool,
     ) -> Option<()> {

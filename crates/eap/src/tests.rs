@@ -323,7 +323,8 @@ fn success_and_failure_repeat_the_mschapv2_id_of_the_response() {
 fn log_in(
     (mut ours, mut request): (Authenticator, Vec<u8>),
     mut peer: Peer,
-    (user_name, terms): (Option<&str>, &Terms),
+    user_name: Option<&str>,
+    terms: &Terms,
 ) -> Result<Box<Success>, Failure> {
     let mut server = None;
     let accept =
@@ -393,7 +394,7 @@ fn every_offer_runs_to_success_with_the_right_kind_of_proof() {
             let (ours, request) = Authenticator::begin(offer, "", 0);
             let ours = ours.or(other);
             assert_eq!(ours.save().as_bytes()[0], 1, "older members can read it");
-            let outcome = log_in((ours, request), peer, (None, &Terms::default()));
+            let outcome = log_in((ours, request), peer, None, &Terms::default());
             assert_eq!(outcome.map(|success| success.proof), wanted, "{offer:?}, {other:?}");
         }
     }
@@ -420,7 +421,7 @@ fn user_name_counts_as_proven_only_if_the_radius_accept_is_tied_to_it() {
         let terms = Terms { trusts_user_name, ..Terms::default() };
         let case = format!("{} accepted as {user_name:?}", peer.identity);
         let begun = (ours.routed(Routing::LocalFirst), request);
-        let success = log_in(begun, peer, (user_name, &terms)).unwrap();
+        let success = log_in(begun, peer, user_name, &terms).unwrap();
         let terms = Terms { is_name_unproven: is_unproven, ..Terms::default() };
         assert_eq!((success.identity, success.terms), (identity, terms), "{case}");
     }

@@ -87,7 +87,7 @@ fn relayed(server: &Server, peer: &mut Peer) -> Result<Box<Success>, Failure> {
         let mut reply = ours.handle(&peer.answer(&request), |_| None, [0; 16]);
         if let Reply::Ask(question) = reply {
             let origin = Origin { calling_station: "198.51.100.7".into(), session_id: "1".into() };
-            client.ask(Nanos::ZERO, 1, (question, origin), [round; 16]).expect("it is asked");
+            client.ask(Nanos::ZERO, 1, question, origin, [round; 16]).expect("it is asked");
             exchange(&mut client, &socket);
             let answer = client.poll_answer().map(|(_, answer)| answer);
             reply = ours.answered(answer.unwrap_or_else(|| panic!("{:?}", client.counters())));

@@ -63,7 +63,7 @@ pub fn eap(octets: &[u8]) {
             reply = ours.answered(answer);
         } else if let Reply::Ask(question) = reply {
             let origin = Origin { calling_station: String::new(), session_id: String::new() };
-            let _too_long = client.ask(Nanos::ZERO, 0, (question, origin), random);
+            let _too_long = client.ask(Nanos::ZERO, 0, question, origin, random);
             reply = ours.answered(Answer::Reject);
         }
         match reply {

@@ -297,8 +297,8 @@ impl Addresses {
     /// the outside network, otherwise the gateway.
     #[must_use]
     pub fn next_hop(&self, own: IpAddr, peer: IpAddr) -> Option<IpAddr> {
-        let first = (&self.outside_prefix, self.gateway);
-        next_hop((own, peer), first, self.outside_v6.as_ref(), &self.further_commons)
+        let v6 = self.outside_v6.as_ref();
+        next_hop(own, peer, &self.outside_prefix, self.gateway, v6, &self.further_commons)
     }
 
     /// Returns the common address that is the local end of an IKE datagram.

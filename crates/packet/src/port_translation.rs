@@ -103,7 +103,7 @@ fn changed(packet: &mut [u8], end: End, change: impl Fn(IpAddr, u16) -> Option<u
     let old = u16_at(payload, end.port_at());
     let new = change(carried.address(end), old)?;
     put(payload, end.port_at(), &new.to_be_bytes());
-    correct(payload, checksum_at, (old, new), carried.protocol == ipv4::PROTOCOL_UDP);
+    correct(payload, checksum_at, old, new, carried.protocol == ipv4::PROTOCOL_UDP);
     Some(())
 }
 
@@ -127,12 +127,12 @@ fn quoted(
     put(quote, at, &new.to_be_bytes());
     // The quoted packet's own checksum is not updated. Receivers do not verify it, because the
     // quoted packet may be truncated.
-    correct(head, 2, (old, new), false);
+    correct(head, 2, old, new, false);
     Some(())
 }
 
 /// Updates a checksum after one word has changed. An absent (zero) UDP checksum stays zero.
-fn correct(header: &mut [u8], at: usize, (old, new): (u16, u16), is_udp: bool) {
+fn correct(header: &mut [u8], at: usize, old: u16, new: u16, is_udp: bool) {
     let before = u16_at(header, at);
     if is_udp && before == 0 {
         return;

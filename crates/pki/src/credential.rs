@@ -145,7 +145,7 @@ impl Credential {
     /// # Errors
     /// [`PkiError::Method`] if the peer supports no signature scheme for this key.
     pub fn sign(&self, hashes: Hashes, octets: &[u8]) -> Result<AuthData, PkiError> {
-        sign((&self.key, self.kind), hashes, octets)
+        sign(&self.key, self.kind, hashes, octets)
     }
 }
 
@@ -163,7 +163,7 @@ impl Credential {
     /// # Errors
     /// [`PkiError::Method`] if `scheme` is not one of [`Self::tls_schemes`].
     pub fn sign_for_tls(&self, scheme: u16, octets: &[u8]) -> Result<Vec<u8>, PkiError> {
-        sign_for_tls((&self.key, self.kind), scheme, octets)
+        sign_for_tls(&self.key, self.kind, scheme, octets)
     }
 }
 

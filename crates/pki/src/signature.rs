@@ -252,7 +252,8 @@ pub(crate) const fn of_tls(kind: Kind) -> &'static [u16] {
 
 /// Signs `octets` with the TLS signature scheme `number`.
 pub(crate) fn sign_for_tls(
-    (key, kind): (&PKeyRef<Private>, Kind),
+    key: &PKeyRef<Private>,
+    kind: Kind,
     number: u16,
     octets: &[u8],
 ) -> Result<Vec<u8>, PkiError> {
@@ -281,7 +282,8 @@ pub(crate) fn can_sign(kind: Kind, hashes: Hashes) -> bool {
 
 /// Signs for a peer that announced these hashes.
 pub(crate) fn sign(
-    (key, kind): (&PKeyRef<Private>, Kind),
+    key: &PKeyRef<Private>,
+    kind: Kind,
     hashes: Hashes,
     octets: &[u8],
 ) -> Result<AuthData, PkiError> {

@@ -352,7 +352,7 @@ impl Eq for Trust {}
 
 /// Returns the hexadecimal SHA-256 fingerprint of a certificate or a CRL.
 pub(crate) fn digest(der: &[u8]) -> String {
-    sha256(der).iter().map(|octet| format!("{octet:02x}")).collect()
+    hex::encode(sha256(der))
 }
 
 /// A certificate with its verified path. Only the names and the key of such a certificate may be

@@ -204,7 +204,7 @@ unsafe fn alike<'k, W: Lockstep, J: Keyed<'k>>(
     let Some(alike) = SameSaRun::of(a) else { return 0 };
     match half::<W>(a.key_ref()) {
         // SAFETY: a `HalfKey` only exists on a CPU that supports the 512-bit kernels.
-        Some(half) => unsafe { halves::run_alike(room, (half, &alike), class.layout, jobs) },
+        Some(half) => unsafe { halves::run_alike(room, half, &alike, class.layout, jobs) },
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
         None => unsafe { W::run_alike(&alike, class.layout, jobs) },
     }
@@ -325,7 +325,7 @@ unsafe fn together<'k, W: Lockstep, J: Keyed<'k>>(
     ) else {
         if W::LANES == Lanes::Wide {
             // SAFETY: the caller guarantees that the CPU supports the required instructions.
-            return unsafe { halves::run_four(room, (class.size, class.layout), jobs) };
+            return unsafe { halves::run_four(room, class.size, class.layout, jobs) };
         }
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
         return jobs.into_iter().for_each(|job| unsafe { alone::<W, J>(room, job, None) });

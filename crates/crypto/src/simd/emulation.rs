@@ -327,7 +327,7 @@ fn second(
         _ => (prefix.width, 0),
     };
     let unit = if prefix.is_evex { len } else { 1 };
-    let (address, said_by) = address(frame, prefix, operands, (unit, behind))?;
+    let (address, said_by) = address(frame, prefix, operands, unit, behind)?;
     let from = std::ptr::with_exposed_provenance::<u8>(address);
     let mut octets = [0; WIDEST];
     // SAFETY: the emulated instruction would read the same memory.
@@ -342,7 +342,8 @@ fn address(
     frame: &Frame<'_>,
     prefix: &Prefix,
     operands: &[u8],
-    (unit, behind): (usize, usize),
+    unit: usize,
+    behind: usize,
 ) -> Option<(usize, usize)> {
     let modes = *operands.first()?;
     let (mode, mut len, mut address) = (modes >> 6, 1, 0_usize);

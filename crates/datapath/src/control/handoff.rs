@@ -180,7 +180,8 @@ impl<B> Handoff<B> {
     #[inline(always)]
     pub(crate) fn give(
         &mut self,
-        (worker, kind): (u32, Kind),
+        worker: u32,
+        kind: Kind,
         generation: u64,
         buf: B,
         finding: Option<Finding>,

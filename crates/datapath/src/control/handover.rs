@@ -354,7 +354,7 @@ impl<P: Port> Nodes<P> {
             return context.drop_packet(DropReason::HoldFull);
         }
         context.counters.add(Metric::Awaiting, 1);
-        kept.await_sa((side, context.now), buf, missing, asked);
+        kept.await_sa(side, context.now, buf, missing, asked);
     }
 
     /// Drops the frames that wait for an SA that the controller has reported as nonexistent.

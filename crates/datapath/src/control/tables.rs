@@ -396,8 +396,8 @@ impl Tables {
     /// Returns the next hop from the common address `own` to `peer`: the peer itself if it is on
     /// the link, otherwise the gateway.
     pub fn next_hop(&self, own: IpAddr, peer: IpAddr) -> Option<IpAddr> {
-        let first = (&self.outside_prefix, self.gateway);
-        next_hop((own, peer), first, self.outside_v6.as_ref(), &self.further_commons)
+        let v6 = self.outside_v6.as_ref();
+        next_hop(own, peer, &self.outside_prefix, self.gateway, v6, &self.further_commons)
     }
 
     /// Returns whether `address` is a common address (cluster VIP).
@@ -444,8 +444,10 @@ impl Tables {
 /// address's subnet, otherwise that subnet's gateway. If `own` is not in `further`, the primary
 /// subnet of the peer's IP version is used.
 pub fn next_hop(
-    (own, peer): (IpAddr, IpAddr),
-    (prefix, gateway): (&Prefix, Option<Ipv4Addr>),
+    own: IpAddr,
+    peer: IpAddr,
+    prefix: &Prefix,
+    gateway: Option<Ipv4Addr>,
     v6: Option<&OutsideV6>,
     further: &[FurtherCommon],
 ) -> Option<IpAddr> {

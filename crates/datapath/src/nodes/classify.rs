@@ -253,7 +253,7 @@ pub(crate) fn from_outside(frame: &[u8], tables: &Tables, lease: LeaseState) -> 
     {
         return FromOutside::Ipv6;
     }
-    let verdict = link(frame, (tables, Side::Outside), lease).and_then(|link| match link {
+    let verdict = link(frame, tables, Side::Outside, lease).and_then(|link| match link {
         Link::Arp => Ok(FromOutside::Arp),
         Link::Probe => Ok(FromOutside::Probe),
         Link::Unleased(reason) => Ok(FromOutside::Unleased(reason)),
@@ -317,7 +317,7 @@ pub(crate) fn from_inside(frame: &[u8], tables: &Tables, lease: LeaseState) -> F
     {
         return FromInside::Ipv6(own);
     }
-    let verdict = link(frame, (tables, Side::Inside), lease).and_then(|link| match link {
+    let verdict = link(frame, tables, Side::Inside, lease).and_then(|link| match link {
         Link::Arp => Ok(FromInside::Arp),
         Link::Probe => Ok(FromInside::Probe),
         Link::Unleased(reason) => Ok(FromInside::Unleased(reason)),
@@ -343,13 +343,11 @@ pub(crate) fn from_local(frame: &[u8], tables: &Tables) -> Result<(), DropReason
     }
     let is_own = match (ethernet.ether_type(), tables.v6) {
         (TYPE_IPV4, _) => checked_packet(ethernet.payload())?.destination() == tables.inside,
-        (TYPE_IPV6, Some(own)) => {
-            match link_v6(frame, (tables, Side::Inside), LeaseState::Valid)? {
-                LinkV6::Packet(packet) => packet.destination() == own.inside,
-                LinkV6::Neighbour(_) => return Err(DropReason::NdpIgnored),
-                LinkV6::Unleased(reason) => return Err(reason),
-            }
-        }
+        (TYPE_IPV6, Some(own)) => match link_v6(frame, tables, Side::Inside, LeaseState::Valid)? {
+            LinkV6::Packet(packet) => packet.destination() == own.inside,
+            LinkV6::Neighbour(_) => return Err(DropReason::NdpIgnored),
+            LinkV6::Unleased(reason) => return Err(reason),
+        },
         (other, _) => return Err(foreign(other)),
     };
     if is_own { Err(DropReason::NotForUs) } else { Ok(()) }
@@ -358,7 +356,8 @@ pub(crate) fn from_local(frame: &[u8], tables: &Tables) -> Result<(), DropReason
 #[inline]
 fn link<'a>(
     frame: &'a [u8],
-    (tables, side): (&Tables, Side),
+    tables: &Tables,
+    side: Side,
     lease: LeaseState,
 ) -> Result<Link<'a>, DropReason> {
     let ethernet = ethernet::View::parse(frame).map_err(|_| DropReason::Runt)?;
@@ -399,7 +398,8 @@ pub(crate) enum LinkV6<'a> {
 /// lease.
 pub(crate) fn link_v6<'a>(
     frame: &'a [u8],
-    (tables, side): (&Tables, Side),
+    tables: &Tables,
+    side: Side,
     lease: LeaseState,
 ) -> Result<LinkV6<'a>, DropReason> {
     let frame = ethernet::View::parse(frame).map_err(|_| DropReason::Runt)?;

@@ -190,9 +190,9 @@ impl<P: Port> Nodes<P> {
             let packets = packets.by_ref().take(len);
             let flow = if has_flow { flows.next() } else { None }.unwrap_or(connection);
             if flow.is_served(context.tables) {
-                count += self.send_on(context, (&flow, &connection), hash, known, packets);
+                count += self.send_on(context, &flow, &connection, hash, known, packets);
             } else {
-                count += self.send_elsewhere(context, (&flow, &connection), packets);
+                count += self.send_elsewhere(context, &flow, &connection, packets);
             }
         }
         courses.clear();
@@ -227,7 +227,8 @@ impl<P: Port> Nodes<P> {
     fn send_on<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        (flow, connection): (&K, &K),
+        flow: &K,
+        connection: &K,
         hash: u64,
         mut known: Option<TargetNumber>,
         mut packets: impl Iterator<Item = P::Buf>,
@@ -240,7 +241,7 @@ impl<P: Port> Nodes<P> {
             known = self.lookup(context, connection, hash);
         }
         while let Some(buf) = left {
-            count += u64::from(self.forward(context, buf, (flow, connection), hash, known));
+            count += u64::from(self.forward(context, buf, flow, connection, hash, known));
             let Connections { flows, hops, .. } = K::parts(self).connections;
             hops.refresh(flows, context.tables);
             // A lookup counts as a further packet of the flow, so there is none after the last
@@ -317,16 +318,17 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         buf: P::Buf,
-        flows: (&K, &K),
+        flow: &K,
+        connection: &K,
         hash: u64,
         known: Option<TargetNumber>,
     ) -> bool {
-        let role = role_of(flows, buf.bytes());
-        let Some(target) = self.choose_target(context, (flows.1, hash), known, role) else {
+        let role = role_of(flow, connection, buf.bytes());
+        let Some(target) = self.choose_target(context, connection, hash, known, role) else {
             context.drop_packet(DropReason::NoTarget);
             return false;
         };
-        match self.address(context, buf, flows, target) {
+        match self.address(context, buf, flow, connection, target) {
             Ok(Delivery::Frame(buf)) => {
                 self.io.send(Side::Inside, buf);
                 true
@@ -346,7 +348,8 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         mut buf: P::Buf,
-        (flow, connection): (&K, &K),
+        flow: &K,
+        connection: &K,
         target: &TargetEntry,
     ) -> Result<Delivery<P::Buf>, DropReason> {
         if flow.protocol() == ipv4::PROTOCOL_TCP && K::may_open(buf.bytes()) {
@@ -405,7 +408,7 @@ pub(crate) fn put_link<K: Inner, B: PacketBuf>(
 
 /// Returns a packet's role in the connection by which it is load-balanced.
 #[inline]
-fn role_of<K: Inner>((flow, connection): (&K, &K), packet: &[u8]) -> Role {
+fn role_of<K: Inner>(flow: &K, connection: &K, packet: &[u8]) -> Role {
     if flow.protocol() != ipv4::PROTOCOL_TCP || connection.protocol() != ipv4::PROTOCOL_TCP {
         return Role::Datagram;
     }
@@ -424,17 +427,18 @@ impl<P: Port> Nodes<P> {
     fn choose_target<'a, K: Inner>(
         &mut self,
         context: &Context<'a>,
-        (connection, hash): (&K, u64),
+        connection: &K,
+        hash: u64,
         known: Option<TargetNumber>,
         role: Role,
     ) -> Option<&'a TargetEntry> {
         let flows = &mut K::parts(self).connections.flows;
         let mut id = known.and_then(|number| flows.target(number));
         if matches!(role, Role::Opens | Role::Closes) {
-            id = id.filter(|_| flows.track((connection, hash), role));
+            id = id.filter(|_| flows.track(connection, hash, role));
         }
         let kept = id.and_then(|id| context.tables.targets.keeping(id, connection.protocol()));
-        kept.or_else(|| self.assign(context, (connection, hash), id, role))
+        kept.or_else(|| self.assign(context, connection, hash, id, role))
     }
 
     /// Assigns a target to a connection and records it in the flow table. `before` is the previous
@@ -443,7 +447,8 @@ impl<P: Port> Nodes<P> {
     fn assign<'a, K: Inner>(
         &mut self,
         context: &Context<'a>,
-        (connection, hash): (&K, u64),
+        connection: &K,
+        hash: u64,
         before: Option<u64>,
         role: Role,
     ) -> Option<&'a TargetEntry> {
@@ -462,7 +467,7 @@ impl<P: Port> Nodes<P> {
             return Some(entry);
         }
         if before.is_some() {
-            flows.redirect((connection, hash), chosen);
+            flows.redirect(connection, hash, chosen);
             counters.add(Metric::FlowsMoved, 1);
             entry.connections.add_one();
             return Some(entry);
@@ -470,7 +475,7 @@ impl<P: Port> Nodes<P> {
         // A peer is recognized by its identity, so more addresses, more Child SAs and rekeys give
         // it no more room.
         let peer = Spread::Identity.hash(&flow, seed, &tables.identities) as u32;
-        let inserted = flows.insert((connection, hash), (peer, role), chosen, now);
+        let inserted = flows.insert(connection, hash, peer, role, chosen, now);
         let loses_established = inserted == Inserted::EvictedEstablished
             || (inserted == Inserted::Refused && role == Role::Continues);
         if loses_established && overflows.allows(now, OVERFLOW_INTERVAL_MS) {

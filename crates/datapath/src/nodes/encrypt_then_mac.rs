@@ -63,8 +63,7 @@ impl<P: Port> Nodes<P> {
                         self.largest_through(context, place),
                     );
                 }
-                if let Some(job) = enclose::<K, _>((&composer, outer), numbers, buf, &inner, rules)
-                {
+                if let Some(job) = enclose::<K, _>(&composer, outer, numbers, buf, &inner, rules) {
                     jobs.push(job);
                     verdicts.push(sealed);
                 }
@@ -83,7 +82,8 @@ impl<P: Port> Nodes<P> {
 /// 5.1.2.1). Returns the encryption job, or `None` if the buffer has no room.
 #[inline]
 fn enclose<'a, K: Inner, B: PacketBuf>(
-    (composer, outer): (&EtmEncapsulator<'a>, &Outer),
+    composer: &EtmEncapsulator<'a>,
+    outer: &Outer,
     numbers: &mut SequenceRange,
     buf: &'a mut B,
     inner: &InnerPacket,

@@ -119,7 +119,7 @@ impl<P: Port> Nodes<P> {
         }
         let segment_max = self.largest_through(context, Some(place));
         let Some(outbound) = self.sad.outbound_mut(place) else { return };
-        let begun = begin::<K, _>(context, outbound, buf, &inner, (fit, segment_max));
+        let begun = begin::<K, _>(context, outbound, buf, &inner, fit, segment_max);
         let refused = begun.as_ref().err().copied();
         outbound.note_one(refused, context.now, &mut self.events, context.counters);
         match begun {
@@ -274,7 +274,8 @@ fn begin<K: Inner, B: PacketBuf>(
     Outbound { sa, outer, .. }: &mut Outbound,
     buf: &mut B,
     inner: &InnerPacket,
-    (fit, segment_max): (Fit, usize),
+    fit: Fit,
+    segment_max: usize,
 ) -> Result<Sealing, DropReason> {
     buf.narrow(ethernet::HEADER_LEN, usize::from(inner.len));
     let (traits, label) = (K::traits(buf.bytes()), K::flow_label(buf.bytes()));
@@ -297,7 +298,7 @@ fn begin<K: Inner, B: PacketBuf>(
     }
     if outer.is_v6() {
         let label = rules.flow_label.of(sa.spi(), label);
-        outer.write_v6(sa, buf.bytes_mut(), per_packet, (label, hops));
+        outer.write_v6(sa, buf.bytes_mut(), per_packet, label, hops);
     } else {
         outer.write(buf.bytes_mut(), per_packet);
         if sa.is_transport() {

@@ -59,7 +59,7 @@ impl<P: Port> Nodes<P> {
     /// Queues an ESP frame for the worker that has its SA.
     #[inline(always)]
     pub(crate) fn hand_on_esp(&mut self, context: &Context<'_>, worker: u32, frame: P::Buf) {
-        self.handoff.give((worker, Kind::Esp), context.tables.generation, frame, None);
+        self.handoff.give(worker, Kind::Esp, context.tables.generation, frame, None);
     }
 
     /// Hands packets from inside off to the workers that have their SAs, and encrypts the remaining
@@ -81,7 +81,7 @@ impl<P: Port> Nodes<P> {
                 let (inner, Some(buf)) = (packet.inner(), packet.buf.take()) else { continue };
                 if let Some(SaRef { worker, spi }) = others {
                     let finding = Some(Finding { spi, inner });
-                    self.handoff.give((worker, kind), generation, buf, finding);
+                    self.handoff.give(worker, kind, generation, buf, finding);
                 } else {
                     own_named.extend(sa, 1);
                     staying.push(Leaving::new(buf, inner));

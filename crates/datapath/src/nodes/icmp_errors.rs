@@ -87,7 +87,7 @@ impl<P: Port> Nodes<P> {
     ) {
         let Ok(link) = ethernet::View::parse(frame) else { return };
         let station = link.source();
-        let error = self.error(context, (Side::Inside, station), link.payload(), obstacle);
+        let error = self.error(context, Side::Inside, station, link.payload(), obstacle);
         let Some(error) = error else { return };
         if self.io.local_mac() == Some(station) {
             self.io.send_local(error);
@@ -106,7 +106,7 @@ impl<P: Port> Nodes<P> {
         obstacle: Obstacle,
     ) {
         let own = context.tables.inside_mac;
-        if let Some(error) = self.error(context, (Side::Outside, own), packet, obstacle) {
+        if let Some(error) = self.error(context, Side::Outside, own, packet, obstacle) {
             self.inside(context, &mut ArrayVec::from_iter([error]), Origin::Port);
         }
     }
@@ -116,13 +116,16 @@ impl<P: Port> Nodes<P> {
     fn error(
         &mut self,
         context: &Context<'_>,
-        way: (Side, MacAddr),
+        side: Side,
+        station: MacAddr,
         packet: &[u8],
         obstacle: Obstacle,
     ) -> Option<P::Buf> {
         let error = match ipv4::View::parse(packet) {
-            Ok(packet) => self.error_v4(context, way, &packet, obstacle),
-            Err(_) => self.error_v6(context, way, &ipv6::View::parse(packet).ok()?, obstacle),
+            Ok(packet) => self.error_v4(context, side, station, &packet, obstacle),
+            Err(_) => {
+                self.error_v6(context, side, station, &ipv6::View::parse(packet).ok()?, obstacle)
+            }
         }?;
         let metric = match obstacle {
             Obstacle::TooBig(_) => Metric::TooBigReported,
@@ -136,7 +139,8 @@ impl<P: Port> Nodes<P> {
     fn error_v4(
         &mut self,
         context: &Context<'_>,
-        (side, station): (Side, MacAddr),
+        side: Side,
+        station: MacAddr,
         packet: &ipv4::View<'_>,
         obstacle: Obstacle,
     ) -> Option<P::Buf> {
@@ -169,7 +173,8 @@ impl<P: Port> Nodes<P> {
     fn error_v6(
         &mut self,
         context: &Context<'_>,
-        (side, station): (Side, MacAddr),
+        side: Side,
+        station: MacAddr,
         packet: &ipv6::View<'_>,
         obstacle: Obstacle,
     ) -> Option<P::Buf> {

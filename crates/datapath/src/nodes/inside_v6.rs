@@ -40,7 +40,7 @@ fn classify(
     own: &AddressesV6,
     lease: LeaseState,
 ) -> Result<FromInside, DropReason> {
-    let packet = match link_v6(frame, (tables, Side::Inside), lease)? {
+    let packet = match link_v6(frame, tables, Side::Inside, lease)? {
         LinkV6::Neighbour(message) => return Ok(FromInside::Neighbour(message)),
         LinkV6::Unleased(reason) => return Ok(FromInside::Unleased(reason)),
         LinkV6::Packet(packet) => packet,

@@ -280,7 +280,7 @@ impl<P: Port> Nodes<P> {
                     bytes += u64::from(packet.len);
                 }
             }
-            numbers.push(self.take_numbers(context, place, packets, (count, bytes)));
+            numbers.push(self.take_numbers(context, place, packets, count, bytes));
         }
     }
 
@@ -292,7 +292,8 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         place: Place,
         packets: &mut [Leaving<P::Buf>],
-        (count, bytes): (u64, u64),
+        count: u64,
+        bytes: u64,
     ) -> SequenceRange {
         let Some(outbound) = self.sad.outbound_mut(place) else { return SequenceRange::empty() };
         if outbound.sa.remaining() < count || outbound.asks_within(count, context.now) {

@@ -280,7 +280,8 @@ impl Outer {
         sa: &OutboundSa,
         frame: &mut [u8],
         packet: PerPacket,
-        (flow_label, hop_limit): (u32, u8),
+        flow_label: u32,
+        hop_limit: u8,
     ) {
         let (IpAddr::V6(local), IpAddr::V6(remote)) = (sa.local(), sa.remote()) else { return };
         let Some((front, rest)) = frame.split_first_chunk_mut() else { return };

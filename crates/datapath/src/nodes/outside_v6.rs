@@ -38,7 +38,7 @@ enum FromOutsideV6 {
 }
 
 fn classify(frame: &[u8], tables: &Tables, lease: LeaseState) -> Result<FromOutsideV6, DropReason> {
-    let packet = match link_v6(frame, (tables, Side::Outside), lease)? {
+    let packet = match link_v6(frame, tables, Side::Outside, lease)? {
         LinkV6::Neighbour(message) => return Ok(FromOutsideV6::Neighbour(message)),
         LinkV6::Unleased(reason) => return Ok(FromOutsideV6::Unleased(reason)),
         LinkV6::Packet(packet) => packet,

@@ -195,7 +195,7 @@ impl<P: Port> Nodes<P> {
             }
         };
         if let Some(worker) = worker_of(&name).filter(|worker| *worker != self.handoff.own()) {
-            self.handoff.give((worker, kind), context.tables.generation, piece.buf, None);
+            self.handoff.give(worker, kind, context.tables.generation, piece.buf, None);
             return None;
         }
         self.make_room(context, &name);

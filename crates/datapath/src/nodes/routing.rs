@@ -50,15 +50,16 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn send_elsewhere<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        flows: (&K, &K),
+        flow: &K,
+        connection: &K,
         packets: impl Iterator<Item = P::Buf>,
     ) -> u64 {
-        let (_, destination) = flows.0.into_flow().addresses();
+        let (_, destination) = flow.into_flow().addresses();
         let station = self.station_inside(context, destination);
         let mut count = 0;
         for buf in packets {
             let went = match station {
-                Ok(station) => self.route(context, buf, flows, station),
+                Ok(station) => self.route(context, buf, flow, connection, station),
                 Err(reason) => self.refuse(context, &buf, reason),
             };
             match went {
@@ -91,7 +92,8 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         mut buf: P::Buf,
-        (flow, connection): (&K, &K),
+        flow: &K,
+        connection: &K,
         station: MacAddr,
     ) -> Result<bool, DropReason> {
         if flow.protocol() == ipv4::PROTOCOL_TCP && K::may_open(buf.bytes()) {

@@ -345,8 +345,10 @@ impl<K: Key> FlowTable<K> {
     /// Remembers `target` for a flow of `peer` that [`lookup`](Self::lookup) did not find.
     pub(crate) fn insert(
         &mut self,
-        (key, hash): (&K, u64),
-        (peer, role): (u32, Role),
+        key: &K,
+        hash: u64,
+        peer: u32,
+        role: Role,
         target: u64,
         now: Nanos,
     ) -> Inserted {
@@ -399,7 +401,7 @@ impl<K: Key> FlowTable<K> {
     }
 
     /// Gives a known flow another target.
-    pub(crate) fn redirect(&mut self, (key, hash): (&K, u64), target: u64) {
+    pub(crate) fn redirect(&mut self, key: &K, hash: u64, target: u64) {
         let (number, at) = (self.number_of(target), self.index(hash));
         if let Some(set) = self.sets.get_mut(at)
             && let Some(way) = set.find(tag_of(hash), key.words())
@@ -412,7 +414,7 @@ impl<K: Key> FlowTable<K> {
     /// Records a SYN, FIN or RST of a known connection. Returns false for a SYN after the end of
     /// the connection: it opens a new connection with the same ports, which is to be
     /// [inserted](Self::insert).
-    pub(crate) fn track(&mut self, (key, hash): (&K, u64), role: Role) -> bool {
+    pub(crate) fn track(&mut self, key: &K, hash: u64, role: Role) -> bool {
         let at = self.index(hash);
         let Some(set) = self.sets.get_mut(at) else { return false };
         let Some(way) = set.find(tag_of(hash), key.words()) else { return false };
@@ -496,7 +498,7 @@ mod tests {
         target: u64,
         now: Nanos,
     ) -> Inserted {
-        table.insert((&key, hash), (0, Role::Continues), target, now)
+        table.insert(&key, hash, 0, Role::Continues, target, now)
     }
 
     fn key(port: u16, protocol: u8) -> PackedFlow {
@@ -539,14 +541,14 @@ mod tests {
     #[test]
     fn a_half_closed_connection_is_established_while_its_download_goes_on() {
         let mut table = full_set();
-        assert!(table.track((&key(0, 6), 0), Role::Closes));
+        assert!(table.track(&key(0, 6), 0, Role::Closes));
         let is_brief = |table: &FlowTable, now| table.peek(0, &key(0, 6), now).unwrap().is_brief;
         let (soon, later) = (Nanos::from_ms(600), Nanos::from_secs(10));
         target(&mut table, 0, &key(0, 6), soon);
         assert!(is_brief(&table, later), "that was the last ACK");
         target(&mut table, 0, &key(0, 6), later);
         assert!(!is_brief(&table, later));
-        assert_eq!(table.insert((&key(99, 6), 99), (0, Role::Opens), 2, later), Inserted::Refused);
+        assert_eq!(table.insert(&key(99, 6), 99, 0, Role::Opens, 2, later), Inserted::Refused);
         assert!(is_brief(&table, later.plus_secs(QUIET_S + 1)));
     }
 
@@ -554,7 +556,7 @@ mod tests {
     fn a_redirected_flow_keeps_its_slot_and_its_state() {
         let mut table = FlowTable::new(8);
         insert(&mut table, 1, key(1, 6), 5, Nanos::ZERO);
-        table.redirect((&key(1, 6), 1), 6);
+        table.redirect(&key(1, 6), 1, 6);
         let mut flows = Vec::with_capacity(FLOWS_LISTED_MAX);
         table.list(0, Nanos::ZERO, &mut flows);
         assert!(matches!(flows[..], [FlowInfo { target: 6, is_brief: false, .. }]), "{flows:?}");

@@ -181,7 +181,8 @@ impl<B> Kept<B> {
     /// The caller must check [`Self::may_await`] first.
     pub(crate) fn await_sa(
         &mut self,
-        (side, since): (Side, Nanos),
+        side: Side,
+        since: Nanos,
         buf: B,
         missing: Missing,
         asked: bool,

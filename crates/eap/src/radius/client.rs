@@ -185,7 +185,8 @@ impl Client {
         &mut self,
         now: Nanos,
         ticket: u64,
-        (question, origin): (Question, Origin),
+        question: Question,
+        origin: Origin,
         random: [u8; 16],
     ) -> Result<(), EapError> {
         let server = question.conversation.as_ref().map(|conversation| conversation.server);
@@ -351,7 +352,7 @@ impl Client {
             self.open.entry(slot).and_modify(|open| open.has_invalid_answer = true);
             return;
         }
-        let answer = read(&packet, (open.server, authenticator), server);
+        let answer = read(&packet, open.server, authenticator, server);
         self.counters.answered += 1;
         self.preferred = open.server;
         self.due.remove(&(open.due, slot));
@@ -433,7 +434,8 @@ impl Client {
 /// Converts a verified response into an [`Answer`].
 fn read(
     packet: &Packet<'_>,
-    (server, request): (u8, &[u8; 16]),
+    server: u8,
+    request: &[u8; 16],
     Server { secret, trust_user_name, .. }: &Server,
 ) -> Option<Answer> {
     let text = |value: &[u8]| String::from_utf8(value.to_vec()).ok();

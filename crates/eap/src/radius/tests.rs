@@ -23,10 +23,13 @@ fn client() -> Client {
     Client::new("gateway", vec![server(1), server(2)])
 }
 
-fn question(eap: &[u8], conversation: Option<Conversation>) -> (Question, Origin) {
-    let origin = Origin { calling_station: "198.51.100.7".into(), session_id: "5e55".into() };
+fn question(eap: &[u8], conversation: Option<Conversation>) -> Question {
     let (user_name, eap) = ("eve".to_owned(), eap.to_vec());
-    (Question { user_name, eap, conversation, is_for_tls: false }, origin)
+    Question { user_name, eap, conversation, is_for_tls: false }
+}
+
+fn origin() -> Origin {
+    Origin { calling_station: "198.51.100.7".into(), session_id: "5e55".into() }
 }
 
 fn sent(client: &mut Client) -> Vec<Datagram> {
@@ -64,7 +67,7 @@ fn access_request_has_the_expected_attributes_and_a_message_authenticator() {
     let mut client = client();
     let eap: Vec<u8> = (0..=255).cycle().take(600).collect();
     let conversation = Conversation { server: 1, state: b"note".to_vec() };
-    client.ask(Nanos::ZERO, 7, question(&eap, Some(conversation)), RANDOM).unwrap();
+    client.ask(Nanos::ZERO, 7, question(&eap, Some(conversation)), origin(), RANDOM).unwrap();
     let request = sent(&mut client).remove(0);
     assert_eq!(request.server, server(2).access, "who remembers the conversation");
     let packet = Packet::parse(&request.payload).unwrap();
@@ -93,7 +96,7 @@ fn access_request_has_the_expected_attributes_and_a_message_authenticator() {
     });
     assert_eq!(pieces.copied().collect::<Vec<u8>>(), eap);
     let long = question(&[0; 4_096], None);
-    assert_eq!(client.ask(Nanos::ZERO, 8, long, RANDOM), Err(EapError::Malformed));
+    assert_eq!(client.ask(Nanos::ZERO, 8, long, origin(), RANDOM), Err(EapError::Malformed));
 }
 
 /// CVE-2024-3596: a response with a valid Response Authenticator but no Message-Authenticator may
@@ -101,7 +104,7 @@ fn access_request_has_the_expected_attributes_and_a_message_authenticator() {
 #[test]
 fn forged_misdirected_and_duplicate_radius_responses_are_ignored() {
     let mut client = client();
-    client.ask(Nanos::ZERO, 7, question(b"eap", None), RANDOM).unwrap();
+    client.ask(Nanos::ZERO, 7, question(b"eap", None), origin(), RANDOM).unwrap();
     let request = sent(&mut client).remove(0);
     let attributes: [(u8, &[u8]); 3] =
         [(EAP_MESSAGE, b"ask"), (STATE, b"note"), (EAP_MESSAGE, b"ed")];
@@ -140,7 +143,7 @@ fn transmissions(client: &mut Client) -> Vec<(u64, Datagram)> {
 #[test]
 fn client_fails_over_to_the_next_radius_server_except_within_a_conversation() {
     let mut client = client();
-    client.ask(Nanos::ZERO, 7, question(b"eap", None), RANDOM).unwrap();
+    client.ask(Nanos::ZERO, 7, question(b"eap", None), origin(), RANDOM).unwrap();
     let all = transmissions(&mut client);
     let places: Vec<(u64, SocketAddr)> = all.iter().map(|(at, sent)| (*at, sent.server)).collect();
     let [a, b] = [server(1).access, server(2).access];
@@ -152,19 +155,19 @@ fn client_fails_over_to_the_next_radius_server_except_within_a_conversation() {
     assert_eq!(client.counters().silent, 1);
 
     let conversation = Some(Conversation { server: 0, state: Vec::new() });
-    client.ask(Nanos::ZERO, 8, question(b"eap", conversation), RANDOM).unwrap();
+    client.ask(Nanos::ZERO, 8, question(b"eap", conversation), origin(), RANDOM).unwrap();
     let all = transmissions(&mut client);
     assert!(all.len() == 15 && all.iter().all(|(_, sent)| sent.server == a), "{all:?}");
 
     // The server that responded last is tried first.
-    client.ask(Nanos::ZERO, 9, question(b"eap", None), RANDOM).unwrap();
+    client.ask(Nanos::ZERO, 9, question(b"eap", None), origin(), RANDOM).unwrap();
     client.handle_timeout(Nanos::from_ms(2_000));
     client.handle_timeout(Nanos::from_ms(4_000));
     let to_b = sent(&mut client).pop().unwrap();
     client.handle_datagram(&answer(&to_b, ACCESS_REJECT, 2, &[], true));
     assert!(client.poll_answer().is_some_and(|answer| answer == (8, Answer::Silent)));
     assert_eq!(client.poll_answer(), Some((9, Answer::Reject)));
-    client.ask(Nanos::ZERO, 10, question(b"eap", None), RANDOM).unwrap();
+    client.ask(Nanos::ZERO, 10, question(b"eap", None), origin(), RANDOM).unwrap();
     assert_eq!(sent(&mut client)[0].server, b);
 }
 
@@ -175,7 +178,7 @@ fn a_server_that_has_answered_gets_its_timeout_and_identical_retransmissions() {
         let mut client = Client::new("gateway", vec![first, server(2)]);
         for ticket in [7, 8] {
             let asked = question(b"eap", Some(Conversation::default()));
-            client.ask(Nanos::ZERO, ticket, asked, RANDOM).unwrap();
+            client.ask(Nanos::ZERO, ticket, asked, origin(), RANDOM).unwrap();
         }
         let (requests, end) = (sent(&mut client), Nanos::from_secs(timeout_s.into()));
         while let Some(at) = client.poll_timeout().filter(|at| *at < end) {
@@ -188,7 +191,7 @@ fn a_server_that_has_answered_gets_its_timeout_and_identical_retransmissions() {
         assert_eq!((client.poll_answer(), client.poll_timeout()), (Some((7, accept)), Some(end)));
         client.handle_timeout(end);
         assert_eq!(client.poll_answer(), Some((8, Answer::Silent)));
-        client.ask(end, 9, question(b"eap", None), RANDOM).unwrap();
+        client.ask(end, 9, question(b"eap", None), origin(), RANDOM).unwrap();
         assert_eq!(sent(&mut client)[0].server, server(1).access, "it is still asked first");
     }
 }
@@ -198,7 +201,7 @@ fn unverifiable_responses_are_reported_as_invalid_instead_of_as_a_timeout() {
     // The first answer has another secret, and the second has no Message-Authenticator.
     for (secret_of, proves) in [(2, true), (1, false)] {
         let mut client = client();
-        client.ask(Nanos::ZERO, 7, question(b"eap", None), RANDOM).unwrap();
+        client.ask(Nanos::ZERO, 7, question(b"eap", None), origin(), RANDOM).unwrap();
         let request = sent(&mut client).remove(0);
         client.handle_datagram(&answer(&request, ACCESS_REJECT, secret_of, &[], proves));
         assert_eq!(transmissions(&mut client).len(), 3, "a forger cannot end the request");
@@ -210,9 +213,12 @@ fn unverifiable_responses_are_reported_as_invalid_instead_of_as_a_timeout() {
 fn pending_requests_are_limited_by_the_number_of_radius_identifiers() {
     let mut client = client();
     for ticket in 0..2_304 {
-        client.ask(Nanos::ZERO, ticket, question(b"eap", None), RANDOM).unwrap();
+        client.ask(Nanos::ZERO, ticket, question(b"eap", None), origin(), RANDOM).unwrap();
     }
-    assert_eq!(client.ask(Nanos::ZERO, 0, question(b"eap", None), RANDOM), Err(EapError::Busy));
+    assert_eq!(
+        client.ask(Nanos::ZERO, 0, question(b"eap", None), origin(), RANDOM),
+        Err(EapError::Busy)
+    );
     let requests = sent(&mut client);
     let mut slots: Vec<_> = requests.iter().map(|sent| (sent.socket, sent.payload[1])).collect();
     slots.sort_unstable();
@@ -220,12 +226,15 @@ fn pending_requests_are_limited_by_the_number_of_radius_identifiers() {
     assert_eq!((slots.len(), slots.last()), (2_304, Some(&(8, 255))));
     client.handle_datagram(&answer(&requests[500], ACCESS_REJECT, 1, &[], true));
     assert_eq!(client.poll_answer(), Some((500, Answer::Reject)));
-    assert_eq!(client.ask(Nanos::ZERO, 0, question(b"eap", None), RANDOM), Ok(()));
+    assert_eq!(client.ask(Nanos::ZERO, 0, question(b"eap", None), origin(), RANDOM), Ok(()));
     client.cancel(7);
     assert_eq!(client.poll_answer(), Some((7, Answer::Silent)));
-    assert_eq!(client.ask(Nanos::ZERO, 7, question(b"eap", None), RANDOM), Ok(()));
+    assert_eq!(client.ask(Nanos::ZERO, 7, question(b"eap", None), origin(), RANDOM), Ok(()));
     let nobody = &mut Client::new("gateway", Vec::new());
-    assert_eq!(nobody.ask(Nanos::ZERO, 0, question(b"eap", None), RANDOM), Err(EapError::NoServer));
+    assert_eq!(
+        nobody.ask(Nanos::ZERO, 0, question(b"eap", None), origin(), RANDOM),
+        Err(EapError::NoServer)
+    );
 }
 
 /// Encrypts an MPPE key as a server does (RFC 2548 section 2.4.2).
@@ -247,7 +256,7 @@ fn hidden(kind: u8, key: &[u8]) -> Vec<u8> {
 
 fn accepted(attributes: &[(u8, &[u8])]) -> Answer {
     let mut client = client();
-    client.ask(Nanos::ZERO, 7, question(b"eap", None), RANDOM).unwrap();
+    client.ask(Nanos::ZERO, 7, question(b"eap", None), origin(), RANDOM).unwrap();
     let request = sent(&mut client).remove(0);
     client.handle_datagram(&answer(&request, ACCESS_ACCEPT, 1, attributes, true));
     client.poll_answer().expect("an answer").1

@@ -221,7 +221,8 @@ fn edges(range: &AddressRange) -> [IpAddr; 4] {
 
 /// Returns the lookup results of the database and the model for a packet to `dst`.
 fn found<'a>(
-    (spd, model): (&'a Spd<usize>, &'a Model),
+    spd: &'a Spd<usize>,
+    model: &'a Model,
     dst: IpAddr,
     (protocol, dst_port): (u8, u16),
 ) -> [Option<&'a usize>; 2] {
@@ -270,7 +271,7 @@ proptest! {
             prop_assert_eq!(spd.len(), model.len());
             for dst in ranges.iter().flat_map(edges) {
                 for ports in [(6, 80), (6, 443), (17, 80)] {
-                    let [found, best] = found((spd, model), dst, ports);
+                    let [found, best] = found(spd, model, dst, ports);
                     prop_assert_eq!(found, best, "to {} {:?}", dst, ports);
                 }
             }

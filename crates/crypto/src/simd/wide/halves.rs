@@ -127,7 +127,8 @@ pub(in crate::simd) fn run_one<J: Job>(
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_alike<J: Job>(
     room: &mut Room,
-    (half, alike): (HalfKey<'_>, &SameSaRun<'_, J::Key>),
+    half: HalfKey<'_>,
+    alike: &SameSaRun<'_, J::Key>,
     layout: u8,
     jobs: &mut [J],
 ) -> usize {
@@ -144,7 +145,8 @@ pub(in crate::simd) fn run_alike<J: Job>(
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_four<'k, J: Keyed<'k>>(
     room: &mut Room,
-    (size, layout): (Size, u8),
+    size: Size,
+    layout: u8,
     jobs: [&mut J; LOCKSTEP],
 ) {
     match layout {
@@ -152,7 +154,7 @@ pub(in crate::simd) fn run_four<'k, J: Keyed<'k>>(
         AND_A_BLOCK => run_short::<J, 2, false>(size, jobs),
         AND_TWO_BLOCKS => run_short::<J, 3, false>(size, jobs),
         PART_OF_ONE => run_short::<J, 1, true>(size, jobs),
-        _ => run_unfolded(room, (size, layout), jobs),
+        _ => run_unfolded(room, size, layout, jobs),
     }
 }
 
@@ -180,7 +182,8 @@ fn run_short<'k, J: Keyed<'k>, const SHARED: usize, const PART: bool>(
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn run_unfolded<'k, J: Keyed<'k>>(
     room: &mut Room,
-    (size, layout): (Size, u8),
+    size: Size,
+    layout: u8,
     jobs: [&mut J; LOCKSTEP],
 ) {
     let mut found = [None; LOCKSTEP];

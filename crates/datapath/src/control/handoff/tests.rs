@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicUsize;
 type Worker = Handoff<(u32, usize)>;
 
 fn give(from: &mut Worker, to: u32, numbers: Range<usize>) -> Sent {
-    numbers.for_each(|number| from.give((to, Kind::Esp), 1, (from.own, number), None));
+    numbers.for_each(|number| from.give(to, Kind::Esp, 1, (from.own, number), None));
     from.flush()
 }
 
@@ -69,7 +69,7 @@ fn a_worker_never_has_more_than_its_bound_in_flight() {
 fn stopped_workers_do_not_hinder_the_others() {
     let mut mesh = Worker::mesh(32);
     // Worker 1 stops between queuing a packet and ringing the doorbell. Worker 2 never polls.
-    mesh[1].give((31, Kind::Esp), 1, (1, 0), None);
+    mesh[1].give(31, Kind::Esp, 1, (1, 0), None);
     for _ in 0..100 {
         give(&mut mesh[0], 2, 0..BURST);
         assert_eq!(give(&mut mesh[0], 31, 0..TAKEN_PER_POLL).refused, 0);
