@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-holdfast_packet::counted! {
+holdfast_packet::counter_enum! {
     /// The reason why a connection from or to a member or target was refused or closed.
     pub enum Refusal {
         ForeignCertificate, "foreign_certificate", "The remote certificate was not issued by this cluster's CA.";

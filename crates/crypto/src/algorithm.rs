@@ -1,6 +1,6 @@
 //! AEAD algorithm identifiers and the length constants that keys, jobs and SIMD kernels share.
 
-use crate::composition::Composition;
+use crate::etm_suite::Composition;
 
 /// The nonce length in bytes: a 4-byte salt and an 8-byte IV, both in ESP (RFC 4106 section 4, RFC
 /// 7634 section 2, RFC 4543 section 3.2) and in IKE (RFC 5282 section 4).

@@ -17,7 +17,7 @@ use sha2::{Sha256, Sha384, Sha512};
 use subtle::ConstantTimeEq;
 
 use crate::block::{BLOCK_LEN, BlockCipher};
-use crate::composition::{CTR_NONCE_LEN, Composition, Parts};
+use crate::etm_suite::{CTR_NONCE_LEN, Composition, Parts};
 #[cfg(target_arch = "x86_64")]
 use crate::simd;
 use crate::{CbcKey, CryptoError, IntegrityAlgorithm, Level, SecretBytes};
@@ -27,7 +27,7 @@ use crate::{CbcKey, CryptoError, IntegrityAlgorithm, Level, SecretBytes};
 const IV_KEY_LABEL: &[u8] = b"IVs of AES-CBC";
 
 /// An encrypt-then-MAC packet to encrypt or decrypt in place, with its cipher and HMAC keys.
-pub type ComposedPacket<'a> = crate::composition::ComposedPacket<'a, ComposedKey>;
+pub type ComposedPacket<'a> = crate::etm_suite::ComposedPacket<'a, ComposedKey>;
 
 /// The expanded cipher and HMAC keys for encrypt-then-MAC, wiped when dropped.
 pub struct ComposedKey {

@@ -46,9 +46,9 @@ pub mod aead;
 mod algorithm;
 mod block;
 pub mod cbc;
-mod composition;
 mod encrypt_then_mac;
 mod error;
+mod etm_suite;
 pub mod exchange;
 mod gmac;
 pub mod integrity;
@@ -56,10 +56,7 @@ mod jobs;
 mod kem;
 mod level;
 mod modp;
-mod nist;
 pub mod prf;
-#[cfg(test)]
-mod reference_gcm;
 mod secret;
 mod selection;
 mod self_test;
@@ -69,9 +66,9 @@ mod simd;
 pub use aead::AeadKey;
 pub use algorithm::{AeadAlgorithm, DATA_LEN_MAX, NONCE_LEN, TAG_LEN};
 pub use cbc::CbcKey;
-pub use composition::{BlockMode, Composition};
 pub use encrypt_then_mac::{ComposedKey, ComposedPacket};
 pub use error::CryptoError;
+pub use etm_suite::{BlockMode, Composition};
 pub use exchange::{Group, PrivateKey, SharedSecret};
 pub use integrity::IntegrityAlgorithm;
 pub use jobs::{AeadBurst, OpenJob, Portable, SealJob};
@@ -116,10 +113,4 @@ pub fn prefetch_to_write<T>(value: &T, offset: isize) {
 }
 
 #[cfg(test)]
-mod known_answers;
-#[cfg(test)]
-mod oracle;
-#[cfg(test)]
-mod properties;
-#[cfg(test)]
-mod wycheproof;
+mod tests;

@@ -24,7 +24,6 @@
 //! and on which packets share a key. Values left in registers and on the stack are not wiped.
 #![allow(unsafe_code, reason = "vector instructions; each block says why it is sound")]
 
-mod alike;
 mod assembly;
 mod blocks;
 mod burst;
@@ -33,12 +32,13 @@ mod counters;
 #[cfg(test)]
 mod emulation;
 mod encrypt_then_mac;
+mod gcm_key;
 mod header;
 mod job;
 mod keys;
 mod multi_buffer;
 mod narrow;
-mod own_key;
+mod same_sa_run;
 mod schedule;
 mod single;
 mod upcoming;
@@ -49,8 +49,8 @@ mod words;
 pub(crate) use blocks::{ask_for, prefetch_for_write, prefetch_l2};
 pub(crate) use chacha::ChaChaKey;
 pub(crate) use encrypt_then_mac::{CbcHmac, Vectors, run as run_composed};
+pub(crate) use gcm_key::GcmKey;
 pub(crate) use job::{Expanded, Job, Keyed};
-pub(crate) use own_key::GcmKey;
 pub(crate) use width::{HalfKey, Key, Narrow, Single, Wide, Width};
 
 use crate::Level;

@@ -2,8 +2,8 @@
 //! tables, the ownership lease, and SAs and sequence number grants (over a ring). It returns
 //! counters and events.
 
+pub(crate) mod affinity;
 pub(crate) mod aggregation;
-pub(crate) mod alone;
 pub(crate) mod command;
 pub(crate) mod counters;
 pub(crate) mod events;
@@ -19,5 +19,5 @@ pub(crate) mod punts;
 pub(crate) mod ring;
 pub(crate) mod routes;
 pub(crate) mod siblings;
-pub(crate) mod spread;
+pub(crate) mod single_worker;
 pub(crate) mod tables;

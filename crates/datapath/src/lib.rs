@@ -63,9 +63,9 @@ pub use capture::{
     COPIES_PER_BURST, CaptureCount, CaptureFate, CaptureFilter, CaptureProtocol, CaptureReader,
     Captured, Tap, tap,
 };
+pub use control::affinity::{PeerIdentity, Spread};
 #[cfg(any(test, feature = "testing"))]
 pub use control::aggregation::set_frame_packets;
-pub use control::alone::Controls;
 pub use control::command::{Refused, Retired, SaInfo, StoppedSa, WorkerCommand, WorkerEvent};
 pub use control::counters::{COUNTERS_LEN, Counters, CountersView, Metric};
 pub use control::events::{EventReceiver, EventSender, event_rings};
@@ -82,7 +82,7 @@ pub use control::punts::PuntClass;
 pub use control::ring::{COMMAND_RING, EVENT_RING, RingReceiver, RingSender, ring};
 pub use control::routes::InsideRoutes;
 pub use control::siblings::Siblings;
-pub use control::spread::{PeerIdentity, Spread};
+pub use control::single_worker::Controls;
 pub use control::tables::{
     AddressesV6, ConnectionCount, DontFragment, FlowLabel, FurtherCommon, Keeps, OutsideV6,
     PortMacs, Prefix, SaRef, Tables, TablesPublisher, TablesReader, TargetEntry, TargetTable,

@@ -4,21 +4,19 @@
 //! ```text
 //!   outside --> inbound --> distribute --> io        from peers to targets, and elsewhere inside
 //!   inside  --> outbound ----------------> io        from targets to peers
-//!      |---- handing: to the worker that has the SA
-//!      '---- classify, answer: answered here, or for the controller
+//!      |---- handoff: to the worker that has the SA
+//!      '---- classify, arp_and_echo: answered here, or for the controller
 //! ```
 
 pub(crate) mod acquire;
-pub(crate) mod answer;
+pub(crate) mod arp_and_echo;
 pub(crate) mod backlog;
 pub(crate) mod classify;
 pub(crate) mod distribute;
 pub(crate) mod encrypt_then_mac;
 pub(crate) mod fragmentation;
 pub(crate) mod fragments;
-pub(crate) mod general;
 pub(crate) mod handoff;
-pub(crate) mod hops;
 pub(crate) mod horizon_queue;
 pub(crate) mod icmp_errors;
 pub(crate) mod inbound;
@@ -37,7 +35,9 @@ pub(crate) mod probes;
 mod punt;
 pub(crate) mod reassembly;
 pub(crate) mod routing;
+pub(crate) mod slow_path;
 pub(crate) mod source_check;
+pub(crate) mod target_headers;
 pub(crate) mod too_big;
 pub(crate) mod transport;
 pub(crate) mod transport_fast_path;

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-holdfast_packet::counted! {
+holdfast_packet::counter_enum! {
     /// The reason why a packet was dropped. The discriminant is an index into a table of
     /// [`DropReason::COUNT`] counters.
     #[non_exhaustive]

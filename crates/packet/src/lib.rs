@@ -28,7 +28,7 @@
 pub mod arp;
 mod buffer;
 pub mod checksum;
-mod counted;
+mod counter_enum;
 pub mod esp;
 pub mod ethernet;
 mod fast_path;

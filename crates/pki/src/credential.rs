@@ -1,7 +1,7 @@
 //! The local certificate chain and private key, with which the gateway authenticates.
 
 use crate::certificate::Certificate;
-use crate::distinguished::text_of;
+use crate::distinguished_name::text_of;
 use crate::key::{Kind, kind_of};
 use crate::signature::{can_sign, of_tls, sign, sign_for_tls};
 use crate::{AuthData, CaStore, Hashes, Name, PkiError, trust};

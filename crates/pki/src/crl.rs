@@ -5,7 +5,7 @@
 
 use crate::PkiError;
 use crate::certificate::{Certificate, point_names};
-use crate::distinguished::text_of;
+use crate::distinguished_name::text_of;
 use crate::record::{IssuerHint, serial_of};
 use crate::trust::{digest, is_der};
 use openssl::pkey::PKey;

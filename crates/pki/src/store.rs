@@ -8,7 +8,7 @@
 use crate::PkiError;
 use crate::certificate::Certificate;
 use crate::crl::Crl;
-use crate::distinguished::text_of;
+use crate::distinguished_name::text_of;
 use crate::record::{IssuerHint, KeyHash, LINKS_MAX, Link};
 use crate::trust::read_certificates;
 use std::collections::{BTreeMap, BTreeSet};

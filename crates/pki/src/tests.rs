@@ -1,13 +1,13 @@
 //! Tests with generated certificates and with published test vectors.
 
+mod certificate_info;
 mod credential;
-mod forms;
+mod formats;
 mod hostile;
 mod names;
 mod paths;
 mod record;
 mod revocation;
-mod shown;
 mod users;
 mod vectors;
 

@@ -2,7 +2,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
 use super::*;
-use crate::oracle::is_emulated;
+use crate::tests::oracle::is_emulated;
 use crate::{AeadBurst, BlockMode, Engine};
 
 /// The number of bytes before the IV.

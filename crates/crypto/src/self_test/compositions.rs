@@ -1,8 +1,8 @@
 //! Self-test of AES-CBC with HMAC bursts against the portable crates.
 
 use super::check;
-use crate::composition::Composition;
 use crate::encrypt_then_mac::{self, ComposedKey, ComposedPacket};
+use crate::etm_suite::Composition;
 use crate::{CryptoError, Level};
 
 /// The burst size, which is greater than any kernel's lane count and not a multiple of it.

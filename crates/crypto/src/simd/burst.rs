@@ -8,11 +8,11 @@
 
 use std::mem;
 
-use super::alike::SameSaRun;
 use super::job::{Expanded, Job, Keyed};
+use super::same_sa_run::SameSaRun;
 use super::schedule::{Schedule, Size};
 use super::upcoming::{Upcoming, prefetch_head};
-use super::wide::halves::{self, Room};
+use super::wide::compact_keys::{self, Room};
 use super::width::{HalfKey, Lanes, Width};
 use crate::algorithm::DATA_LEN_MAX;
 
@@ -204,7 +204,7 @@ unsafe fn alike<'k, W: Lockstep, J: Keyed<'k>>(
     let Some(alike) = SameSaRun::of(a) else { return 0 };
     match half::<W>(a.key_ref()) {
         // SAFETY: a `HalfKey` only exists on a CPU that supports the 512-bit kernels.
-        Some(half) => unsafe { halves::run_alike(room, half, &alike, class.layout, jobs) },
+        Some(half) => unsafe { compact_keys::run_alike(room, half, &alike, class.layout, jobs) },
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
         None => unsafe { W::run_alike(&alike, class.layout, jobs) },
     }
@@ -300,7 +300,7 @@ unsafe fn alone<'k, W: Lockstep, J: Keyed<'k>>(
         unsafe { W::run_one(job, upcoming) }
     } else if let Some(half) = half::<W>(job.key_ref()) {
         // SAFETY: a `HalfKey` only exists on a CPU that supports the 512-bit kernels.
-        unsafe { halves::run_one(room, half, job, upcoming) }
+        unsafe { compact_keys::run_one(room, half, job, upcoming) }
     } else {
         job.run_alone();
     }
@@ -325,7 +325,7 @@ unsafe fn together<'k, W: Lockstep, J: Keyed<'k>>(
     ) else {
         if W::LANES == Lanes::Wide {
             // SAFETY: the caller guarantees that the CPU supports the required instructions.
-            return unsafe { halves::run_four(room, class.size, class.layout, jobs) };
+            return unsafe { compact_keys::run_four(room, class.size, class.layout, jobs) };
         }
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
         return jobs.into_iter().for_each(|job| unsafe { alone::<W, J>(room, job, None) });

@@ -33,7 +33,7 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 use super::blocks::prefetch_l2;
 use super::schedule::{RoundKeys, expand};
 use super::width::{Lanes, Wide, Width, has_vector_aes};
-use crate::composition::{ComposedPacket, Composition};
+use crate::etm_suite::{ComposedPacket, Composition};
 use crate::{IntegrityAlgorithm, Level};
 use decrypt::decrypt;
 use encrypt::{Pairs, Singles, encrypt};

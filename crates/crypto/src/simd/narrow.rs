@@ -27,10 +27,10 @@ use std::arch::x86_64::*;
 use keys::Keys;
 use packet::Packet;
 
-use super::alike::SameSaRun;
 use super::blocks::store_block;
 use super::burst::{self, LOCKSTEP, Lockstep};
 use super::job::{Expanded, Job, Keyed, finish};
+use super::same_sa_run::SameSaRun;
 use super::schedule::Size;
 use super::width::{Key, Lanes, Narrow, Width, has_vector_aes};
 use crate::algorithm::{NONCE_LEN, TAG_LEN};

@@ -13,11 +13,11 @@ use lockstep::Four;
 use single_packet::Header;
 use vector::VECTOR;
 
-use super::alike::SameSaRun;
 use super::blocks::store_block;
 use super::burst::{self, LOCKSTEP, Lockstep};
 use super::header::{last_of_other_aad, lengths};
 use super::job::{Expanded, Job, Keyed, finish};
+use super::same_sa_run::SameSaRun;
 use super::schedule::{Schedule, Size};
 use super::width::{Key, Lanes, Wide, Width, has_vector_aes};
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
@@ -69,7 +69,7 @@ macro_rules! for_layout {
 }
 
 // Declared here because the module uses the macro above.
-pub(super) mod halves;
+pub(super) mod compact_keys;
 
 /// The lockstep layouts. Four longer packets would not fit in the registers.
 const ONE_VECTOR: u8 = 0;

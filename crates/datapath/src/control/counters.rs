@@ -9,7 +9,7 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::Side;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-holdfast_packet::counted! {
+holdfast_packet::counter_enum! {
     /// Everything counted that is not a drop.
     pub enum Metric {
         OutsideRxPackets, "outside_rx_packets", "Packets received on the outside port.";

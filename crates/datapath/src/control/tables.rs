@@ -1,13 +1,13 @@
 //! The lookup tables that all workers share. Each generation is immutable, and is published and
 //! replaced as a whole.
 
+use crate::control::affinity::{PeerIdentity, Spread};
 use crate::control::ike_spis::IkeSpis;
 use crate::control::mapped_ports::MappedPort;
 use crate::control::member_addresses::MemberAddresses;
 use crate::control::ring::{RingReceiver, RingSender, ring};
 use crate::control::routes::InsideRoutes;
 use crate::control::siblings::Siblings;
-use crate::control::spread::{PeerIdentity, Spread};
 use crate::nodes::source_check::Nested;
 use crate::state::mark::{MARK_OVERHEAD, Marker};
 use crate::state::placement::{Arrival, Placement};

@@ -1,9 +1,9 @@
 //! Nodes: load balancing. Selects the target (backend) for each decrypted packet and forwards the
 //! packet there.
 
+use crate::control::affinity::Spread;
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
-use crate::control::spread::Spread;
 use crate::control::tables::{TargetEntry, Way};
 use crate::nodes::classify::from_local;
 use crate::nodes::fragmentation::TooLong;

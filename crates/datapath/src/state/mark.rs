@@ -164,7 +164,7 @@ fn put_front<const N: usize>(buf: &mut impl PacketBuf, header: &[u8; N]) -> Opti
     Some(())
 }
 
-holdfast_packet::counted! {
+holdfast_packet::counter_enum! {
     /// Why a datagram on the mark's port is not the owner's. Whoever sent it is at fault, or late.
     pub enum MarkRefusal {
         Malformed, "malformed", "The datagram is not a valid authenticated GUE packet, or its inner packet is not for a service address.";

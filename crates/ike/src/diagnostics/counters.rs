@@ -1,6 +1,6 @@
 //! Counters for IKE events and for the reasons why input was refused.
 
-holdfast_packet::counted! {
+holdfast_packet::counter_enum! {
     /// The reason why a datagram, or a request in it, was dropped or refused.
     pub enum Refusal {
         Malformed, "malformed", "The datagram is not a well-formed IKE message.";

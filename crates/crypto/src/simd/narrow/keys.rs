@@ -3,10 +3,10 @@
 use std::arch::x86_64::*;
 
 use super::vector::{broadcast, join};
-use crate::simd::alike::SameSaRun;
 use crate::simd::blocks::load_block;
 use crate::simd::burst::{self, LOCKSTEP};
 use crate::simd::job::Expanded;
+use crate::simd::same_sa_run::SameSaRun;
 use crate::simd::width::Narrow;
 
 pub(super) type Keys<'a, const SAME: bool> = crate::simd::keys::Keys<'a, __m256i, SAME>;

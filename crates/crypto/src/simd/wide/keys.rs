@@ -3,10 +3,10 @@
 use std::arch::x86_64::*;
 
 use super::vector::{broadcast, broadcast_block, broadcast_from_memory, join, spread};
-use crate::simd::alike::SameSaRun;
 use crate::simd::blocks::load_block;
 use crate::simd::burst::LOCKSTEP;
 use crate::simd::job::Expanded;
+use crate::simd::same_sa_run::SameSaRun;
 use crate::simd::schedule::{BLOCKS, Schedule, Size};
 use crate::simd::width::{Key, Wide};
 

@@ -7,7 +7,7 @@
 /// variant can index an array of counters. If the counters are shared with other processes, add new
 /// rows at the end.
 #[macro_export]
-macro_rules! counted {
+macro_rules! counter_enum {
     (
         $(#[$attribute:meta])*
         pub enum $Thing:ident {

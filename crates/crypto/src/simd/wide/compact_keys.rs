@@ -20,9 +20,9 @@ use super::vector::{Products, broadcast, load_blocks, store};
 use super::{
     AND_A_BLOCK, AND_TWO_BLOCKS, ONE_VECTOR, PART_OF_FOUR, PART_OF_ONE, PART_OF_THREE, PART_OF_TWO,
 };
-use crate::simd::alike::SameSaRun;
 use crate::simd::burst::{self, LOCKSTEP, Lockstep};
 use crate::simd::job::{Expanded, Job, Keyed};
+use crate::simd::same_sa_run::SameSaRun;
 use crate::simd::schedule::{HALF_POWERS, HalfSchedule, POWERS, Schedule, Size};
 use crate::simd::upcoming::Upcoming;
 use crate::simd::width::{HalfKey, Key, Wide};

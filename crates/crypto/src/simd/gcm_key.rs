@@ -1,7 +1,7 @@
 //! The owned AES-GCM key that an SA stores.
 
 use super::schedule::{HalfSchedule, Schedule, Size};
-use super::wide::halves::RebuiltSchedule;
+use super::wide::compact_keys::RebuiltSchedule;
 use super::width::{HalfKey, Key, Lanes, Narrow, Single, Wide, Width};
 use crate::Level;
 use crate::algorithm::{AeadAlgorithm, NONCE_LEN, TAG_LEN};
