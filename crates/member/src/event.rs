@@ -492,8 +492,6 @@ pub enum HandoverCause {
     WorkerStalled(u32),
     /// Failback to a preferred member that is healthy again.
     Takeback,
-    /// This member's lease cannot come back in this term.
-    LeaseSuspended,
     /// This member's disk failed.
     StorageFailed,
     /// This member's results show a fault that another member does not have.
@@ -750,9 +748,6 @@ impl fmt::Display for HandoverCause {
             Self::PortDown(side) => write!(f, "the {} port has no link", side.name()),
             Self::WorkerStalled(worker) => write!(f, "worker {worker} has stopped polling"),
             Self::Takeback => f.write_str("failback to a preferred member that is healthy again"),
-            Self::LeaseSuspended => f.write_str(
-                "this member cannot regain the ownership lease without a new leader election",
-            ),
             Self::StorageFailed => {
                 f.write_str("this member cannot write the replicated log to disk")
             }

@@ -210,7 +210,7 @@ impl Member {
                 }
                 // This includes records that some member could not read yet. The peer retries.
                 Err(ProposeError::Codec(_) | ProposeError::Level { .. }) => {
-                    self.exchanges.outbox.spoil()
+                    self.exchanges.outbox.mark_stale()
                 }
                 Err(_) => {
                     self.sas.postpone(&mut self.cx, now);

@@ -9,6 +9,8 @@
 //! A member has no sockets, clock, threads, files or randomness of its own: it takes inputs and the
 //! time, and produces outputs. ESP packets are handled by the workers.
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! ```text
 //!   peers, disk ----> Replica ---Applied--> records --+--> workers: SAs, ranges, horizons
 //!                        ^    ---Lease----> ownership +--> workers: lease, tables; ARP
@@ -40,6 +42,10 @@
 //! (choice of owner, and switchover), `dialling` (initiating connections), `networks`, `targets`
 //! and `operator`.
 //!
+//! A component's methods take the shared `context` (configuration, replica, ownership and output
+//! queue) and the few other components that they need. [`Member`] itself only dispatches inputs and
+//! runs the steps that involve many components, such as taking and giving up the ownership.
+//!
 //! # Contract
 //!
 //! * After every call, drain [`Member::poll_output`] and perform the outputs in order. Call
@@ -56,6 +62,54 @@
 //!   it, and all earlier steps, have been applied under the same ownership.
 //! * Every queue is bounded; see [`limits`].
 //! * The same configuration, seed and inputs produce the same outputs.
+//!
+//! # Example
+//!
+//! A witness (a member that votes but forwards no traffic) starts with an empty disk and runs its
+//! timers once.
+//!
+//! ```
+//! use holdfast_cluster::{Incarnation, MemberId, level};
+//! use holdfast_member::{Input, Member, MemberConfig, Output};
+//! use holdfast_packet::Nanos;
+//! use holdfast_replica::{Recovered, Timing};
+//!
+//! let config = MemberConfig {
+//!     id: MemberId(3),
+//!     members: vec![MemberId(1), MemberId(2), MemberId(3)],
+//!     witnesses: [MemberId(3)].into(),
+//!     traffic: None,
+//!     timing: Timing::DEFAULT,
+//!     // The remaining fields are omitted.
+//! #   incarnation: Incarnation(1),
+//! #   member_addresses: Default::default(),
+//! #   join: false,
+//! #   release: String::new(),
+//! #   epoch_floor: 0,
+//! #   level_max: level::LEVEL,
+//! #   level_by_hand: false,
+//! #   maglev_seed: 1,
+//! #   flow_seed: 2,
+//! #   succession: Default::default(),
+//! #   settings_generation: 0,
+//! #   file_settings: Default::default(),
+//! };
+//! let seed = [7; 32]; // The daemon draws a new random seed at every start.
+//! let mut member = Member::new(config, Recovered::default(), seed, Nanos::ZERO)?;
+//!
+//! let now = member.next_deadline().unwrap_or(Nanos::ZERO);
+//! member.handle_timeout(now);
+//! while let Some(output) = member.poll_output() {
+//!     match output {
+//!         // A real shell reports a batch only after it has written and synced it.
+//!         Output::Persist(batch) => member.handle(now, Input::Persisted(batch.number)),
+//!         Output::Event(event) => println!("{event}"),
+//!         _ => {}
+//!     }
+//! }
+//! assert!(!member.knows_leader());
+//! # Ok::<(), holdfast_member::MemberError>(())
+//! ```
 #![forbid(unsafe_code)]
 
 mod apply;

@@ -81,7 +81,7 @@ impl Member {
         replica_config.join = config.join;
         replica_config.level_max = config.level_max;
         replica_config.level_by_hand = config.level_by_hand;
-        replica_config.process = derive_process_id(&seed);
+        replica_config.process = Self::process_of(&seed);
         replica_config.term_floor = config.epoch_floor;
         let replica = Replica::new(replica_config, recovered, now)?;
         let [a, b, c, d, e, f, g, h, ..] = seed;
@@ -96,7 +96,7 @@ impl Member {
             networks: Networks::new(now, &config),
             tables: TablesKeeper::new(&config),
             targets: Targets::new(config.targets(), &seed),
-            succession: Succession::new(now, &config, derive_process_id(&seed)),
+            succession: Succession::new(now, &config, Self::process_of(&seed)),
             operations: Operations::default(),
             settings: SettingsKeeper::new(now, config.settings_generation),
             now,
@@ -158,8 +158,8 @@ impl Member {
                 let asks_for_numbers =
                     matches!(event, WorkerEvent::RangeLow { .. } | WorkerEvent::HorizonLow { .. });
                 self.on_worker(now, worker, event);
-                // These requests are by far the most frequent input. Unless one starts a rekey, they
-                // only join a batch.
+                // These requests are by far the most frequent input. Unless one starts a rekey,
+                // they only join a batch.
                 if asks_for_numbers
                     && !self.ike.has_output()
                     && self.sas_due(now).is_none_or(|due| now < due)
@@ -212,19 +212,19 @@ impl Member {
     /// means immediately.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Nanos> {
-        self.deadline_beside(self.cx.replica.poll_timeout())
+        self.deadline_with(self.cx.replica.poll_timeout())
     }
 
     /// Returns the latest time at which to call [`Self::handle_timeout`]. A standby can wait for
     /// its next heartbeat.
     #[must_use]
     pub fn latest_deadline(&self) -> Option<Nanos> {
-        self.deadline_beside(self.cx.replica.latest_timeout())
+        self.deadline_with(self.cx.replica.latest_timeout())
     }
 
-    fn deadline_beside(&self, of_replica: Option<Nanos>) -> Option<Nanos> {
+    fn deadline_with(&self, replica_due: Option<Nanos>) -> Option<Nanos> {
         let always = [
-            of_replica,
+            replica_due,
             self.networks.due(),
             self.tables.due().filter(|_| !self.cx.config.is_witness()),
             self.targets.due(),
@@ -234,7 +234,7 @@ impl Member {
             self.sas.warming_due(),
             self.tables.reload_due(),
         ];
-        let leading = self.leading_deadline();
+        let leading = self.leader_deadline();
         always.into_iter().flatten().chain(leading).min()
     }
 
@@ -274,10 +274,12 @@ impl Member {
         self.cx.replica.process()
     }
 
-    /// Returns the process ID of a member started with `seed`.
+    /// Returns the process ID of a member started with `seed`. The ID is never zero, and is derived
+    /// with a label that nothing else uses.
     #[must_use]
     pub fn process_of(seed: &[u8; 32]) -> u64 {
-        derive_process_id(seed)
+        let derived = PrfAlgorithm::HmacSha256.prf(seed, &[b"holdfast process"]);
+        derived.as_bytes().first_chunk().map_or(1, |bytes| u64::from_le_bytes(*bytes).max(1))
     }
 
     /// Returns whether `member` has reported that it supports [`Input::MemberDied`].
@@ -320,8 +322,8 @@ impl Member {
         self.sas.load(&mut self.cx, &mut self.ike, &self.tables, now);
         self.succession.review_health(&mut self.cx, &mut self.networks, &self.targets, now);
         for round in 0..limits::SETTLE_ROUNDS_MAX {
-            let news = self.drain_replica(now);
-            if round > 0 && !news {
+            let had_output = self.drain_replica(now);
+            if round > 0 && !had_output {
                 break;
             }
             self.advance_ownership(now);
@@ -344,18 +346,18 @@ impl Member {
         self.release_datagrams(now);
         self.send_bulletins(now);
         let fitness = self.own_fitness();
-        self.cx.replica.set_healthy(
-            fitness.is_fit() && !self.succession.is_less_verified(&self.cx, now, &fitness),
-        );
+        let is_fit = fitness.is_fit() && !self.succession.is_less_verified(&self.cx, now, &fitness);
+        self.cx.replica.set_healthy(is_fit);
     }
 
+    /// Handles all outputs of the replica. Returns whether there were any.
     pub(crate) fn drain_replica(&mut self, now: Nanos) -> bool {
-        let mut news = false;
+        let mut had_output = false;
         while let Some(output) = self.cx.replica.poll_output() {
-            news = true;
+            had_output = true;
             self.on_replica(now, output);
         }
-        news
+        had_output
     }
 
     /// Proposes IKE's pending state changes and the sequence number grants that are due.
@@ -396,7 +398,7 @@ impl Member {
         self.sas.remove_from_workers(&mut self.cx);
     }
 
-    fn leading_deadline(&self) -> Option<Nanos> {
+    fn leader_deadline(&self) -> Option<Nanos> {
         let retry = |wanted: bool| wanted.then_some(self.cx.propose_retry);
         let settling = self.succession.is_settling();
         if !self.cx.is_owner() {
@@ -422,13 +424,6 @@ impl Member {
         self.now = self.now.max(now);
         self.now
     }
-}
-
-/// Derives a unique, non-zero process ID from the startup seed, with a label that nothing else
-/// uses.
-fn derive_process_id(seed: &[u8; 32]) -> u64 {
-    let drawn = PrfAlgorithm::HmacSha256.prf(seed, &[b"holdfast process"]);
-    drawn.as_bytes().first_chunk().map_or(1, |octets| u64::from_le_bytes(*octets).max(1))
 }
 
 fn check(config: &MemberConfig) -> Result<(), MemberError> {

@@ -17,7 +17,7 @@ use holdfast_replica::Continuity;
 
 /// This member's ownership state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stance {
+enum OwnershipState {
     /// This member is not the leader.
     Standby,
     /// This member leads and is not the owner yet.
@@ -41,13 +41,13 @@ enum Stance {
 /// This member's ownership state, and its knowledge of the current owner.
 #[derive(Debug)]
 pub(crate) struct Ownership {
-    stance: Stance,
+    stance: OwnershipState,
     /// The time at which this member learned of the current owner.
     since: Option<Nanos>,
     /// The lease end last published to the workers.
     lease_published: Nanos,
     /// Whether the pending or last applied claim retires all existing keys.
-    claimed_anew: bool,
+    claim_retires_keys: bool,
     suspicion: Suspicion,
     jitter_seed: u64,
 }
@@ -57,10 +57,10 @@ impl Ownership {
     /// be fresh at every start.
     pub(crate) fn new(jitter_seed: u64) -> Self {
         Self {
-            stance: Stance::Standby,
+            stance: OwnershipState::Standby,
             since: None,
             lease_published: Nanos::ZERO,
-            claimed_anew: false,
+            claim_retires_keys: false,
             suspicion: Suspicion::default(),
             jitter_seed,
         }
@@ -69,22 +69,24 @@ impl Ownership {
     /// Returns this member's ownership, if it is the owner.
     pub(crate) const fn owner(&self) -> Option<Owner> {
         match self.stance {
-            Stance::Standby | Stance::Claiming { .. } => None,
-            Stance::Owning { owner, .. } => Some(owner),
+            OwnershipState::Standby | OwnershipState::Claiming { .. } => None,
+            OwnershipState::Owning { owner, .. } => Some(owner),
         }
     }
 
     /// Returns the ownership that this member has or is claiming.
     pub(crate) const fn claim(&self) -> Option<Owner> {
         match self.stance {
-            Stance::Standby => None,
-            Stance::Claiming { owner, .. } | Stance::Owning { owner, .. } => Some(owner),
+            OwnershipState::Standby => None,
+            OwnershipState::Claiming { owner, .. } | OwnershipState::Owning { owner, .. } => {
+                Some(owner)
+            }
         }
     }
 
     /// Returns whether this member's ownership claim still has to be proposed.
     pub(crate) const fn wants_proposal(&self) -> bool {
-        matches!(self.stance, Stance::Claiming { proposed: false, .. })
+        matches!(self.stance, OwnershipState::Claiming { proposed: false, .. })
     }
 
     /// Returns the time at which this member learned of the current owner.
@@ -119,7 +121,8 @@ impl Member {
             return;
         }
         self.relinquish(now, LossCause::Leadership);
-        self.cx.ownership.stance = Stance::Claiming { owner, proposed: false, applied: None };
+        self.cx.ownership.stance =
+            OwnershipState::Claiming { owner, proposed: false, applied: None };
         self.cx.propose_retry = Nanos::ZERO;
     }
 
@@ -127,10 +130,10 @@ impl Member {
     pub(crate) fn on_owner_changed(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>) {
         self.cx.ownership.note_owner(now);
         match &mut self.cx.ownership.stance {
-            Stance::Claiming { owner: claim, applied, .. } if *claim == owner => {
+            OwnershipState::Claiming { owner: claim, applied, .. } if *claim == owner => {
                 *applied = Some(previous);
             }
-            Stance::Owning { owner: ours, .. } if *ours != owner => {
+            OwnershipState::Owning { owner: ours, .. } if *ours != owner => {
                 self.relinquish(now, LossCause::Superseded);
                 self.cx.out.event(MemberEvent::OwnerChanged { owner });
             }
@@ -143,23 +146,24 @@ impl Member {
         self.review_succession(now);
         let lease = self.cx.replica.lease_until(now);
         match self.cx.ownership.stance {
-            Stance::Standby => {}
-            Stance::Claiming { owner, proposed: false, .. } => {
+            OwnershipState::Standby => {}
+            OwnershipState::Claiming { owner, proposed: false, .. } => {
                 propose_claim(&mut self.cx, now, owner)
             }
-            Stance::Claiming { owner, applied, .. } => {
+            OwnershipState::Claiming { owner, applied, .. } => {
                 if let (Some(previous), Some(until)) = (applied, lease) {
                     self.take_ownership(now, owner, previous, until);
                 }
             }
-            Stance::Owning { owner, lapsed } => {
+            OwnershipState::Owning { owner, lapsed } => {
                 if lapsed && lease.is_some() {
                     self.cx.out.event(MemberEvent::LeaseRegained);
                     self.networks.announce_anew(now);
                 } else if !lapsed && lease.is_none() {
                     self.cx.out.event(MemberEvent::LeaseLost);
                 }
-                self.cx.ownership.stance = Stance::Owning { owner, lapsed: lease.is_none() };
+                self.cx.ownership.stance =
+                    OwnershipState::Owning { owner, lapsed: lease.is_none() };
                 self.cx.ownership.publish_lease(&mut self.cx.out, lease.unwrap_or(Nanos::ZERO));
             }
         }
@@ -170,7 +174,7 @@ impl Member {
     ///
     /// A term has at most one ownership, so each granted range goes to a worker only once.
     fn take_ownership(&mut self, now: Nanos, owner: Owner, previous: Option<Owner>, until: Nanos) {
-        self.cx.ownership.stance = Stance::Owning { owner, lapsed: false };
+        self.cx.ownership.stance = OwnershipState::Owning { owner, lapsed: false };
         self.succession.keep_frames();
         let seed = mix(self.cx.ownership.jitter_seed, owner.epoch.0);
         self.sas.take_sas_over(&mut self.cx, &mut self.ike, &self.tables, now, seed);
@@ -189,7 +193,7 @@ impl Member {
         let child_sas = state.children().len();
         self.settings.look_for_forbidden();
         self.cx.out.event(MemberEvent::OwnershipTaken { owner, previous, child_sas });
-        if std::mem::take(&mut self.cx.ownership.claimed_anew) && child_sas > 0 {
+        if std::mem::take(&mut self.cx.ownership.claim_retires_keys) && child_sas > 0 {
             self.cx.out.event(MemberEvent::KeysSpent { child_sas });
         }
     }
@@ -197,12 +201,12 @@ impl Member {
     /// Gives up the ownership or claim: first the lease, then everything that depends on it.
     pub(crate) fn relinquish(&mut self, now: Nanos, cause: LossCause) {
         self.forget_settings_change();
-        let before = std::mem::replace(&mut self.cx.ownership.stance, Stance::Standby);
+        let before = std::mem::replace(&mut self.cx.ownership.stance, OwnershipState::Standby);
         self.cx.ownership.publish_lease(&mut self.cx.out, Nanos::ZERO);
         self.sas.stop_filling(&mut self.cx.out, now);
         let step = self.succession.handover_role_lost(now);
         self.abort_handover_on(now, step);
-        let Stance::Owning { owner, .. } = before else { return };
+        let OwnershipState::Owning { owner, .. } = before else { return };
         self.exchanges.abandon();
         self.end_dialling();
         self.sas.give_sas_up(&mut self.cx, &mut self.ike);
@@ -231,8 +235,8 @@ fn propose_claim(cx: &mut Context, now: Nanos, owner: Owner) {
     };
     match cx.replica.propose(now, &claim) {
         Ok(_) => {
-            cx.ownership.claimed_anew = continuity == Continuity::Broken;
-            cx.ownership.stance = Stance::Claiming { owner, proposed: true, applied: None };
+            cx.ownership.claim_retires_keys = continuity == Continuity::Broken;
+            cx.ownership.stance = OwnershipState::Claiming { owner, proposed: true, applied: None };
         }
         Err(_) => cx.propose_retry = now.plus_ms(limits::PROPOSE_RETRY_MS),
     }

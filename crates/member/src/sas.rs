@@ -5,8 +5,8 @@
 //!
 //! ```text
 //!   standby:  records --> warming
-//!   owner:    loading --> workers --> grants, volume, hearing, accounts, strays
-//!   takeover: records --> loading, carrying
+//!   owner:    loading --> workers --> grants, volume, dpd, accounting, unknown_spi
+//!   takeover: records --> loading, adoption
 //!   ambiguous, old or retired SAs --> renewals --> IKE
 //! ```
 
@@ -41,7 +41,7 @@ use crate::sas::dpd::InboundCounts;
 use crate::sas::grants::Grants;
 use crate::sas::loading::Loading;
 use crate::sas::renewals::{Continuity, RenewalCounts, Renewals};
-use crate::sas::steps::{Step, horizon_packets, narrow, top_up_packets};
+use crate::sas::steps::{Step, horizon_packets, saturating_u32, top_up_packets};
 use crate::sas::unknown_spi::UnknownSpis;
 use crate::sas::volume::{Volumes, Wear, grant_item, numbers_worn};
 use crate::sas::warming::Warming;
@@ -60,18 +60,18 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub(crate) struct Sas {
     loading: Loading,
-    carrying: Adoption,
+    adoption: Adoption,
     /// The SAs that a standby has prepared for a takeover.
     warming: Warming,
     grants: Grants,
     volumes: Volumes,
-    hearing: InboundCounts,
+    inbound_counts: InboundCounts,
     accounts: Accounts,
     renewals: Renewals,
     activity: Activity,
     /// The SAs to remove from the workers once tables without them are published.
     removals: BTreeSet<Spi>,
-    strays: UnknownSpis,
+    unknown_spis: UnknownSpis,
     /// Whether the workers are still being given Child SAs, and so hold frames for unknown SAs.
     filling: bool,
 }
@@ -93,12 +93,12 @@ pub(crate) struct Received {
 impl Sas {
     /// Notes that a log entry of this ownership was applied, or rejected by every replica.
     pub(crate) fn applied(&mut self, id: ProposalId) {
-        self.carrying.applied(id);
+        self.adoption.applied(id);
     }
 
     /// Notes that a record was put on hold, released or deleted.
     pub(crate) fn note_record(&mut self, now: Nanos, record: RecordName, hold: Option<&Hold>) {
-        self.carrying.held(now, record, hold);
+        self.adoption.set_hold(now, record, hold);
     }
 
     /// Notes that a grant was refused, so that it can be requested again.
@@ -123,12 +123,12 @@ impl Sas {
         owner: Owner,
         state: &State,
     ) {
-        self.carrying.set_expected_owners(changes, owner, state);
+        self.adoption.set_expected_owners(changes, owner, state);
     }
 
     /// Notes that a proposed log entry of this ownership changes `records`.
     pub(crate) fn proposed(&mut self, id: ProposalId, records: Vec<RecordName>) {
-        self.carrying.proposed(id, records);
+        self.adoption.proposed(id, records);
     }
 
     /// Delays all proposals and the next batch of grants, because the log accepts none now.
@@ -219,7 +219,7 @@ impl Sas {
     ) {
         self.grants.answered(spi, Direction::Outbound);
         let reserve = || cx.replica.state().child(spi).map_or(0, |child| child.outbound_reserve);
-        if ours && !self.grants.gives_up(now, spi, range.len(), reserve) {
+        if ours && !self.grants.must_skip(now, spi, range.len(), reserve) {
             let worker = spi.worker(cx.config.spi_mask());
             cx.out.command(worker, WorkerCommand::Grant { id: spi, range });
         }
@@ -244,14 +244,14 @@ impl Sas {
 
     /// Forgets all local state of a Child SA whose record was deleted.
     pub(crate) fn on_child_removed(&mut self, cx: &mut Context, now: Nanos, spi: Spi) {
-        self.carrying.held(now, RecordName::Child(spi), None);
+        self.adoption.set_hold(now, RecordName::Child(spi), None);
         self.warming.forget(spi);
-        self.strays.note(now, spi);
+        self.unknown_spis.note(now, spi);
         self.renewals.removed(spi);
         self.activity.forget(spi);
         self.grants.forget(spi);
         self.volumes.forget(spi);
-        self.hearing.forget(spi);
+        self.inbound_counts.forget(spi);
         cx.out.event(MemberEvent::SaRemoved { spi });
     }
 
@@ -287,13 +287,13 @@ impl Sas {
         // Sequence numbers start at 1, and the end of a range is exclusive.
         let granted = child.outbound_high.saturating_sub(1);
         let used = next.saturating_sub(1);
-        let carried = self.volumes.carried(child, Direction::Outbound, (used, bytes));
+        let carried = self.volumes.carried(child, Direction::Outbound, used, bytes);
         let wear = life.wear(&carried, spi).max(numbers_worn(granted, esn));
         let step =
             Step { rate_pps, doublings: self.grants.demand.doublings(now), level: cx.level() };
         let left = granted.saturating_sub(used);
         let refill = u64::from(child.outbound_reserve).saturating_sub(left);
-        let packets = life.grant(&carried, granted, narrow(step.outbound(esn) + refill));
+        let packets = life.grant(&carried, granted, saturating_u32(step.outbound(esn) + refill));
         if let Some(item) = grant_item(cx, spi, Direction::Outbound, life, carried, packets) {
             self.grants.want_item(now, item);
             if step.is_urgent(left) {
@@ -319,8 +319,8 @@ impl Sas {
             return Wear::Fresh;
         }
         let life = cx.config.volume(&child.parameters.connection);
-        let accepted = (right_edge.min(horizon), bytes);
-        let carried = self.volumes.carried(child, Direction::Inbound, accepted);
+        let carried =
+            self.volumes.carried(child, Direction::Inbound, right_edge.min(horizon), bytes);
         let carried = carried.with_ahead(right_edge, waiting.into());
         let usual_ms = self.horizon_ahead_ms(cx);
         let stretched =
@@ -363,7 +363,7 @@ impl Sas {
     pub(crate) fn horizon_shortfalls(&self, cx: &Context, now: Nanos, ms: u64) -> Vec<GrantItem> {
         let shortfall = |(spi, needed): (Spi, u64)| {
             let horizon = cx.replica.state().child(spi)?.horizon;
-            let packets = narrow(needed.saturating_sub(horizon));
+            let packets = saturating_u32(needed.saturating_sub(horizon));
             (packets > 0).then_some(GrantItem {
                 spi,
                 direction: Direction::Inbound,
@@ -412,7 +412,7 @@ impl Sas {
         ours: bool,
         spi: Spi,
     ) {
-        self.carrying.held(now, RecordName::Child(spi), None);
+        self.adoption.set_hold(now, RecordName::Child(spi), None);
         let Some(child) = cx.replica.state().child(spi) else { return };
         let (remote, encapsulation) = (child.parameters.remote, child.parameters.encapsulation);
         if let Some(hop) = cx.config.next_hop(child.parameters.local, remote) {
@@ -459,9 +459,9 @@ impl Sas {
 impl Member {
     /// Returns when the owner next has work to do for its SAs.
     pub(crate) fn sas_due(&self, now: Nanos) -> Option<Nanos> {
-        let Sas { loading, grants, carrying, renewals, .. } = &self.sas;
+        let Sas { loading, grants, adoption, renewals, .. } = &self.sas;
         let settling = self.succession.is_settling();
-        let numbers = [grants.due(), carrying.due(self.cx.propose_retry)];
+        let numbers = [grants.due(), adoption.due(self.cx.propose_retry)];
         let numbers = numbers.into_iter().filter(|_| !settling);
         let renewals = renewals.due().filter(|_| self.may_begin_exchange(now));
         numbers.chain([loading.due(), renewals]).flatten().min()

@@ -45,11 +45,11 @@ const HANDOVER_LAG_MAX: u64 = 256;
 #[derive(Debug)]
 pub(crate) struct Succession {
     health: Health,
-    fellows: OtherMembers,
+    others: OtherMembers,
     handover: Option<Handover>,
     /// The time at which the workers started relaying frames to a successor, if they may still be
     /// doing so.
-    passing_on: Option<Nanos>,
+    relaying_since: Option<Nanos>,
     /// The time until which a lease promise made before the restart may still bind this member.
     quarantine_until: Nanos,
     /// Whether the tables were built and the neighbours resolved at some time since startup. SA
@@ -60,14 +60,14 @@ pub(crate) struct Succession {
     first_checks_until: Nanos,
     awaits_checks: bool,
     /// Whether an owner has sent its list of neighbours.
-    owner_has_told: bool,
+    has_neighbour_list: bool,
     /// The health last reported to the other members, and the time of the next report.
-    fitness_told: Option<Fitness>,
-    next_bulletin: Nanos,
+    fitness_sent: Option<Fitness>,
+    next_status: Nanos,
     /// The differences between this member's configuration and the other members'.
-    agreement: ConfigComparison,
+    configs: ConfigComparison,
     /// The time of the next check whether another member should be the owner.
-    next_succession: Nanos,
+    next_review: Nanos,
     /// The earliest time at which an owner that still serves may hand over, to a preferred member
     /// or for a partial fault.
     next_optional_handover: Nanos,
@@ -82,25 +82,25 @@ pub(crate) struct Succession {
     /// The time since which this leader's disk or replication link has kept it from serving.
     trouble_since: Option<Nanos>,
     /// Whether this owner has logged that no standby could take over.
-    alone: bool,
+    lacks_successor: bool,
 }
 
 impl Succession {
     pub(crate) fn new(now: Nanos, config: &MemberConfig, seed: u64) -> Self {
         Self {
             health: Health::new(now, config, seed),
-            fellows: OtherMembers::default(),
+            others: OtherMembers::default(),
             handover: None,
-            passing_on: None,
+            relaying_since: None,
             quarantine_until: now.plus_ns(config.timing.promise_ns()),
             warm: false,
             first_checks_until: now.plus_ms(limits::FIRST_CHECKS_MS),
             awaits_checks: false,
-            owner_has_told: false,
-            fitness_told: None,
-            next_bulletin: now,
-            agreement: ConfigComparison::new(config),
-            next_succession: Nanos::ZERO,
+            has_neighbour_list: false,
+            fitness_sent: None,
+            next_status: now,
+            configs: ConfigComparison::new(config),
+            next_review: Nanos::ZERO,
             next_optional_handover: Nanos::ZERO,
             failed_handovers: 0,
             traffic_seen: 0,
@@ -108,7 +108,7 @@ impl Succession {
             storage_failure: None,
             failed_successor: None,
             trouble_since: None,
-            alone: false,
+            lacks_successor: false,
         }
     }
 
@@ -118,7 +118,7 @@ impl Succession {
         config: &MemberConfig,
         connections: Option<config_digests::Entries>,
     ) {
-        self.agreement.follow(config, connections);
+        self.configs.follow(config, connections);
     }
 
     /// Records that a worker stopped or resumed polling.
@@ -139,7 +139,7 @@ impl Succession {
 
     /// Records that another member has died, or has failed as the owner.
     pub(crate) fn note_lost(&mut self, now: Nanos, member: MemberId) {
-        if self.fellows.probes(member) {
+        if self.others.probes(member) {
             self.health.losses.lose(now, member);
         }
     }
@@ -153,22 +153,22 @@ impl Succession {
 
     /// Records that an owner has sent its list of neighbours.
     pub(crate) const fn note_neighbours_told(&mut self) {
-        self.owner_has_told = true;
+        self.has_neighbour_list = true;
     }
 
     /// Records another member's status message. Returns true if its MAC addresses are new.
     pub(crate) fn note_bulletin(&mut self, now: Nanos, from: MemberId, news: Bulletin) -> bool {
-        self.fellows.heard(now, from, news)
+        self.others.heard(now, from, news)
     }
 
     /// Schedules an immediate status message to the other members.
     pub(crate) const fn tell_now(&mut self, now: Nanos) {
-        self.next_bulletin = now;
+        self.next_status = now;
     }
 
     /// Records that this member is the owner again, so its workers no longer relay frames.
     pub(crate) const fn keep_frames(&mut self) {
-        self.passing_on = None;
+        self.relaying_since = None;
     }
 
     /// Returns whether a port has a link.
@@ -199,22 +199,22 @@ impl Succession {
 
     /// Returns another member's health, unless its last report is too old.
     pub(crate) fn fitness_of(&self, now: Nanos, member: MemberId) -> Option<Fitness> {
-        self.fellows.fitness(now, member)
+        self.others.fitness(now, member)
     }
 
     /// Returns the number of Child SAs that another member last reported as not yet prepared.
     pub(crate) fn unready_sas_of(&self, member: MemberId) -> u64 {
-        self.fellows.unready_sas(member)
+        self.others.unready_sas(member)
     }
 
     /// Returns whether a member runs a release that does not send its neighbours to the standbys.
     pub(crate) fn is_of_earlier_release(&self, member: MemberId) -> bool {
-        self.fellows.is_of_earlier_release(member)
+        self.others.is_of_earlier_release(member)
     }
 
     /// Returns the MAC addresses of all other members.
     pub(crate) fn stations(&self) -> Vec<PortMacs> {
-        self.fellows.all_stations()
+        self.others.all_stations()
     }
 
     /// Updates this member's probes and its count of lost members from another member's status
@@ -229,8 +229,8 @@ impl Succession {
     ) {
         // An earlier release neither answers probes nor says that it stops on purpose.
         let Some(report) = &more.health else { return };
-        let Succession { health, fellows, .. } = self;
-        let is_new = fellows.is_new(from, news);
+        let health = &mut self.health;
+        let is_new = self.others.is_new(from, news);
         if is_new {
             health.losses.lose(now, from);
         }
@@ -242,7 +242,7 @@ impl Succession {
             health.note_worked_before(*scopes);
         }
         if is_new || report.is_in_doubt {
-            self.health.probe_soon();
+            health.probe_soon();
         }
     }
 
@@ -250,45 +250,47 @@ impl Succession {
     /// as lost.
     pub(crate) fn say_leaving(&mut self, cx: &mut Context) {
         for to in cx.replica.configuration().members() {
-            if self.fellows.probes(to) {
+            if self.others.probes(to) {
                 cx.out.send(to, &MemberMessage::Leaving);
             }
         }
     }
 
-    /// Returns the member to hand over to: `wish` if it is eligible, otherwise the most preferred
-    /// healthy member. A member whose `[addresses]` differ from this owner's is the last choice.
+    /// Returns the member to hand over to: `requested` if it is eligible, otherwise the most
+    /// preferred healthy member. A member whose `[addresses]` differ from this owner's comes last.
     pub(crate) fn successor(
         &self,
         cx: &Context,
         now: Nanos,
-        wish: Option<MemberId>,
+        requested: Option<MemberId>,
     ) -> Result<MemberId, String> {
-        if let Some(wish) = wish.filter(|wish| !cx.replica.configuration().contains(*wish)) {
-            return Err(format!("there is no member {wish}"));
+        if let Some(requested) =
+            requested.filter(|requested| !cx.replica.configuration().contains(*requested))
+        {
+            return Err(format!("there is no member {requested}"));
         }
         let candidates = self.candidates(cx, now);
         let others = || candidates.iter().copied();
         // In a switchover this member keeps answering, so it counts towards the successor's lease.
         let too_far = |id: MemberId| self.too_far_to_own(cx, now, id, None);
-        let hindrance = |id: MemberId| self.unfit_reason(cx, now, id).or_else(|| too_far(id));
-        let fit = others().find(|id| hindrance(*id).is_none());
+        let obstacle = |id: MemberId| self.unfit_reason(cx, now, id).or_else(|| too_far(id));
+        let fit = others().find(|id| obstacle(*id).is_none());
         let able = |id: &MemberId| self.unable_reason(cx, now, *id).is_none();
-        if let Some(wish) = wish {
-            if let Some(reason) = too_far(wish) {
+        if let Some(requested) = requested {
+            if let Some(reason) = too_far(requested) {
                 return Err(format!(
-                    "member {wish} could not keep the ownership lease if it became the owner: {reason}"
+                    "member {requested} could not keep the ownership lease if it became the owner: {reason}"
                 ));
             }
-            return match self.unfit_reason(cx, now, wish) {
-                Some(reason) if fit.is_some() || !able(&wish) => {
-                    Err(format!("member {wish} cannot take over: {reason}"))
+            return match self.unfit_reason(cx, now, requested) {
+                Some(reason) if fit.is_some() || !able(&requested) => {
+                    Err(format!("member {requested} cannot take over: {reason}"))
                 }
-                _ => Ok(wish),
+                _ => Ok(requested),
             };
         }
         fit.or_else(|| others().find(able)).ok_or_else(|| {
-            let reason = |id| Some(format!("member {id}: {}", hindrance(id)?));
+            let reason = |id| Some(format!("member {id}: {}", obstacle(id)?));
             let reasons: Vec<String> = others().filter_map(reason).collect();
             format!("no other member can take over ({})", reasons.join("; "))
         })
@@ -296,7 +298,7 @@ impl Succession {
 
     /// Returns the reason why a member should not take over now, or `None` if it may.
     pub(crate) fn unfit_reason(&self, cx: &Context, now: Nanos, id: MemberId) -> Option<String> {
-        let unfit = || self.fellows.fitness(now, id).filter(|fitness| !fitness.is_fit());
+        let unfit = || self.others.fitness(now, id).filter(|fitness| !fitness.is_fit());
         self.unable_reason(cx, now, id).or_else(|| unfit().map(|fitness| fitness.to_string()))
     }
 
@@ -317,7 +319,7 @@ impl Succession {
         if missing > HANDOVER_LAG_MAX {
             return Some(format!("not up to date, {missing} log entries are missing"));
         }
-        match self.fellows.fitness(now, id) {
+        match self.others.fitness(now, id) {
             None => Some("it has not reported its health".to_owned()),
             Some(fitness) if !fitness.is_able() => Some(fitness.to_string()),
             Some(_) if self.health.is_lagging(id) => {
@@ -332,6 +334,7 @@ impl Succession {
         let policy = &cx.config.succession;
         let hold_down_ms = policy.hold_down_ms;
         let idle = match policy.takeback {
+            _ if now < self.next_optional_handover => return None,
             Takeback::Never => return None,
             Takeback::Idle => now.ms_since(self.last_traffic) >= policy.idle_ms,
             Takeback::Now => true,
@@ -343,7 +346,7 @@ impl Succession {
         }
         by_preference(cx)
             .take_while(|id| *id != cx.config.id)
-            .filter(|id| steadily(self.fellows.fit_since(now, *id)))
+            .filter(|id| steadily(self.others.fit_since(now, *id)))
             .find(|id| self.unfit_reason(cx, now, *id).is_none())
     }
 
@@ -358,11 +361,11 @@ impl Succession {
     /// Returns the next deadline for a switchover, a status message, a health review or the exit
     /// after a disk failure.
     pub(crate) fn succession_due(&self, cx: &Context) -> Option<Nanos> {
-        let Succession { handover, next_bulletin, storage_failure, .. } = self;
+        let Self { handover, next_status, storage_failure, .. } = self;
         let tells = !cx.replica.is_witness(cx.config.id);
         let handover = handover.as_ref().map(Handover::due);
         let end = storage_failure.as_ref().map(|failure| failure.until);
-        [handover, tells.then_some(*next_bulletin), end, Some(self.health.health_due())]
+        [handover, tells.then_some(*next_status), end, Some(self.health.due())]
             .into_iter()
             .flatten()
             .min()
@@ -372,22 +375,21 @@ impl Succession {
 impl Member {
     /// Returns this member's health.
     pub(crate) fn own_fitness(&self) -> Fitness {
+        let health = &self.succession.health;
         Fitness {
-            outside_up: self.succession.health.is_up(Side::Outside),
-            inside_up: self.succession.health.is_up(Side::Inside),
-            stalled_workers: u32::try_from(self.succession.health.stalled().count())
-                .unwrap_or(u32::MAX),
+            outside_up: health.is_up(Side::Outside),
+            inside_up: health.is_up(Side::Inside),
+            stalled_workers: u32::try_from(health.stalled().count()).unwrap_or(u32::MAX),
             warm: self.succession.warm
                 && !self.succession.awaits_checks
                 && self.sas.are_warm()
                 && self.tables.is_whole()
                 && self.settings.is_usable()
-                && !self.succession.health.is_being_verified(),
+                && !health.is_being_verified(),
             addresses_differ: self.succession.differs_from_owner(&self.cx),
-            faults: self.succession.health.faults(),
-            verified: Side::ALL.map(|side| self.succession.health.is_verified(side)),
-            hosts_unverified: Side::ALL
-                .map(|side| self.succession.health.hosts_never_answered(side)),
+            faults: health.faults(),
+            verified: Side::ALL.map(|side| health.is_verified(side)),
+            hosts_unverified: Side::ALL.map(|side| health.hosts_never_answered(side)),
         }
     }
 
@@ -396,27 +398,27 @@ impl Member {
         if self.cx.replica.is_witness(self.cx.config.id) {
             return;
         }
-        if self.succession.next_bulletin <= now && !self.succession.warm {
+        if self.succession.next_status <= now && !self.succession.warm {
             // Without a leader, no list of neighbours will arrive.
-            let told = self.succession.owner_has_told || self.networks.are_warm();
+            let told = self.succession.has_neighbour_list || self.networks.are_warm();
             self.succession.warm = !self.succession.is_quarantined(now)
                 && self.tables.is_published()
                 && (told || self.cx.replica.leader().is_none());
         }
         self.succession.review_first_checks(&self.cx, &self.targets, now);
         let fitness = self.own_fitness();
-        if now < self.succession.next_bulletin && self.succession.fitness_told == Some(fitness) {
+        if now < self.succession.next_status && self.succession.fitness_sent == Some(fitness) {
             return;
         }
-        self.succession.fitness_told = Some(fitness);
-        let is_regular = self.succession.next_bulletin <= now;
-        let tells_neighbours = is_regular && self.cx.speaks(now);
+        self.succession.fitness_sent = Some(fitness);
+        let is_regular = self.succession.next_status <= now;
+        let sends_neighbours = is_regular && self.cx.speaks(now);
         if is_regular {
             self.succession.review_readiness(&mut self.cx, now);
             // In step with the health review, so that an idle member wakes up once for both.
             let warming = now.plus_ms(limits::WARMING_CHECK_MS);
             let review = self.succession.health.next_review();
-            self.succession.next_bulletin = if self.succession.warm { review } else { warming };
+            self.succession.next_status = if self.succession.warm { review } else { warming };
         }
         let stations = PortMacs {
             outside: self.cx.config.mac(Side::Outside),
@@ -424,15 +426,15 @@ impl Member {
         };
         let incarnation = self.cx.config.incarnation;
         let bulletin = Bulletin { incarnation, stations, fitness };
-        let message = MemberMessage::Bulletin(bulletin, self.particulars(now));
-        let neighbours = tells_neighbours.then(|| self.neighbours_to_tell());
+        let message = MemberMessage::Bulletin(bulletin, self.extension(now));
+        let neighbours = sends_neighbours.then(|| self.neighbours_to_tell());
         let neighbours = neighbours.map(MemberMessage::Neighbours);
         let mut others = self.cx.replica.configuration().members();
         others.remove(&self.cx.config.id);
         for to in others {
             self.cx.out.send(to, &message);
             if let Some(neighbours) =
-                neighbours.as_ref().filter(|_| self.succession.fellows.knows_echoes(to))
+                neighbours.as_ref().filter(|_| self.succession.others.knows_echoes(to))
             {
                 self.cx.out.send(to, neighbours);
             }
@@ -440,17 +442,13 @@ impl Member {
     }
 
     /// Returns the extended fields of this member's status message.
-    fn particulars(&self, now: Nanos) -> StatusExtension {
+    fn extension(&self, now: Nanos) -> StatusExtension {
+        let Succession { health, others, .. } = &self.succession;
         StatusExtension {
             sent: Some(now),
-            round_trips_ns: self.succession.fellows.round_trips_ns(now),
+            round_trips_ns: others.round_trips_ns(now),
             deaf: Side::ALL.map(|side| !self.networks.any_answers(side)),
-            health: Some(Box::new(self.succession.health.health_report(
-                &self.cx,
-                &self.targets,
-                &self.succession.fellows,
-                now,
-            ))),
+            health: Some(Box::new(health.report(&self.cx, &self.targets, others, now))),
             placements: self.targets.list_number(),
             verdict: self.settings.verdict().clone(),
             unready_sas: self.sas.left_to_warm() as u64,
@@ -462,17 +460,17 @@ impl Member {
         let known = from != self.cx.config.id && self.cx.replica.configuration().contains(from);
         let message = MemberMessage::decode(bytes).filter(|_| known);
         match message {
-            Some(MemberMessage::Bulletin(bulletin, particulars)) => {
-                self.succession.note_health_of(&self.cx, now, from, &bulletin, &particulars);
-                if let Some(sent) = particulars.sent {
-                    let digests = self.succession.agreement.digests();
+            Some(MemberMessage::Bulletin(bulletin, extension)) => {
+                self.succession.note_health_of(&self.cx, now, from, &bulletin, &extension);
+                if let Some(sent) = extension.sent {
+                    let digests = self.succession.configs.digests();
                     self.cx.out.send(from, &MemberMessage::Echo { sent, digests });
                 }
-                if self.cx.is_owner() && self.succession.fellows.is_new(from, &bulletin) {
+                if self.cx.is_owner() && self.succession.others.is_new(from, &bulletin) {
                     // A member that has just started waits for the owner's status message.
-                    self.succession.next_bulletin = now;
+                    self.succession.next_status = now;
                 }
-                if self.cx.is_owner() && self.succession.fellows.is_back(now, from) {
+                if self.cx.is_owner() && self.succession.others.is_back(now, from) {
                     // The returning member may have announced itself as the owner before it noticed
                     // the failover.
                     self.networks.announce_anew(now);
@@ -480,9 +478,9 @@ impl Member {
                 if self.succession.note_bulletin(now, from, bulletin) {
                     self.tables.touch();
                 }
-                self.on_list_number(now, from, particulars.placements);
-                self.settings.heard(now, from, particulars.verdict.clone());
-                self.succession.fellows.heard_particulars(now, from, particulars);
+                self.on_list_number(now, from, extension.placements);
+                self.settings.heard(now, from, extension.verdict.clone());
+                self.succession.others.note_extension(now, from, extension);
             }
             Some(MemberMessage::AskPlacements(request)) => self.on_ask_placements(from, &request),
             Some(MemberMessage::Placements(part)) => self.on_placements(now, from, part),
@@ -496,17 +494,17 @@ impl Member {
                 self.on_settings_answer(number, (operation, text), next_action);
             }
             Some(MemberMessage::Echo { sent, digests }) => {
-                self.succession.fellows.echoed(now, from, sent);
+                self.succession.others.echoed(now, from, sent);
                 if self.cx.replica.is_witness(from) {
                     self.succession.health.losses.heard(now, from);
                 }
-                for (digest, entries) in self.succession.agreement.heard(now, from, digests) {
+                for (digest, entries) in self.succession.configs.heard(now, from, digests) {
                     self.cx.out.send(from, &MemberMessage::Entries { digest, entries });
                 }
             }
             Some(MemberMessage::Neighbours(told)) => self.on_neighbours_told(now, from, told),
             Some(MemberMessage::Entries { digest, entries }) => {
-                self.succession.agreement.heard_entries(from, digest, entries);
+                self.succession.configs.heard_entries(from, digest, entries);
             }
             Some(MemberMessage::Leaving) => self.succession.health.losses.leaves(now, from),
             Some(MemberMessage::Offer { number }) => {
@@ -529,21 +527,14 @@ impl Member {
         if self.succession.handover.is_some() || self.cx.ownership.claim().is_none() {
             return;
         }
-        self.step_down_if_in_the_way(now);
-        if now < self.succession.next_succession || !self.cx.replica.is_leader() {
+        self.step_down_if_replication_fails(now);
+        if now < self.succession.next_review || !self.cx.replica.is_leader() {
             return;
         }
-        let takeback = || {
-            let is_time = self.succession.next_optional_handover <= now;
-            let to =
-                is_time.then(|| self.succession.preferred_successor(&self.cx, now)).flatten()?;
-            Some((to, HandoverCause::Takeback))
-        };
-        let chosen = self
-            .succession
-            .healthier_member(&self.cx, &self.networks, now, || self.own_fitness())
-            .or_else(takeback);
-        if let Some((to, cause)) = chosen {
+        let (cx, succession) = (&self.cx, &self.succession);
+        let healthier = succession.healthier_member(cx, &self.networks, now, || self.own_fitness());
+        let takeback = || Some((succession.preferred_successor(cx, now)?, HandoverCause::Takeback));
+        if let Some((to, cause)) = healthier.or_else(takeback) {
             let pause_ms = match cause {
                 HandoverCause::Takeback => self.cx.config.succession.hold_down_ms,
                 // Each attempt interrupts the traffic that still passes despite the fault.
@@ -554,7 +545,7 @@ impl Member {
                 _ => limits::UNFIT_RETRY_MS,
             };
             // The long pause must not delay the handover of an owner that stops serving altogether.
-            self.succession.next_succession = now.plus_ms(pause_ms.min(limits::UNFIT_RETRY_MS));
+            self.succession.next_review = now.plus_ms(pause_ms.min(limits::UNFIT_RETRY_MS));
             self.succession.next_optional_handover = now.plus_ms(pause_ms);
             self.begin_handover(now, to, cause, None);
         }
@@ -567,6 +558,5 @@ fn by_preference(cx: &Context) -> impl Iterator<Item = MemberId> {
     let preferred = &cx.config.succession.preference;
     let named = preferred.iter().copied().filter(|id| members.contains(id));
     let rest = members.iter().copied().filter(|id| !preferred.contains(id));
-    let order: Vec<MemberId> = named.chain(rest).collect();
-    order.into_iter()
+    named.chain(rest).collect::<Vec<_>>().into_iter()
 }

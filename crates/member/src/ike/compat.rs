@@ -36,7 +36,7 @@ fn limited(mut connection: Connection, level: u32) -> Connection {
         connection.esp_proposals.retain(|proposal| !proposal.ciphers.is_empty());
     }
     if level < level::CLIENTS {
-        without_those_of_clients(&mut connection);
+        remove_client_algorithms(&mut connection);
     }
     if level < level::HYBRID_CHILDREN {
         connection.esp_proposals.retain_mut(|proposal| {
@@ -53,7 +53,7 @@ fn limited(mut connection: Connection, level: u32) -> Connection {
 }
 
 /// Removes the algorithms that were introduced with [`level::CLIENTS`].
-fn without_those_of_clients(connection: &mut Connection) {
+fn remove_client_algorithms(connection: &mut Connection) {
     let old = [Group::Curve25519, Group::Ecp256, Group::Ecp384, Group::Modp2048];
     connection.rekey_groups.retain(|group| old.contains(group));
     connection.ike_proposals.retain_mut(|proposal| {

@@ -122,7 +122,7 @@ impl Outbox {
         let (mut changes, mut steps, mut octets) = (Vec::new(), 0, 0_usize);
         for step in &self.steps {
             let Stage::Waiting(of_step) = &step.stage else { continue };
-            octets = octets.saturating_add(of_step.iter().map(octets_of).sum());
+            octets = octets.saturating_add(of_step.iter().map(estimated_bytes).sum());
             let is_full = octets > limits::STEPS_ENTRY_BYTES
                 || changes.len() + of_step.len() > holdfast_cluster::limits::CHANGES_MAX;
             if steps > 0 && is_full {
@@ -166,13 +166,13 @@ impl Outbox {
             }
         }
         if refused && is_ours {
-            self.spoil();
+            self.mark_stale();
         }
     }
 
     /// Marks the outbox as stale. IKE has continued from a step that was not committed, so no later
     /// step may be proposed or sent.
-    pub(crate) fn spoil(&mut self) {
+    pub(crate) fn mark_stale(&mut self) {
         self.stale = true;
         self.steps.retain(|step| matches!(step.stage, Stage::Proposed(_)));
         self.steps.iter_mut().for_each(|step| step.datagrams.clear());
@@ -212,7 +212,7 @@ pub(crate) fn bound() -> usize {
 }
 
 /// Returns a generous estimate of a change's encoded size in bytes.
-fn octets_of(change: &StateChange) -> usize {
+fn estimated_bytes(change: &StateChange) -> usize {
     match change {
         StateChange::PutIkeSa { state, .. } => 512 + state.len(),
         StateChange::PutChildSa { parameters, .. } => {

@@ -56,7 +56,7 @@ impl fmt::Display for RefusedPeerReply {
 
 /// The priority of a row when the table is full. The lowest priority is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Worth {
+enum Priority {
     /// The sender did not go on after IKE_SA_INIT, as scanners and spoofed packets do. Such a row
     /// is not logged.
     InitOnly,
@@ -77,12 +77,12 @@ impl RefusedPeerReply {
         }
     }
 
-    fn worth(&self) -> Worth {
+    fn priority(&self) -> Priority {
         let unfinished = [Refusal::HalfOpenTimeout.name(), Refusal::HalfOpenEvicted.name()];
         match self.identity.is_empty() {
-            true if unfinished.contains(&self.reason) => Worth::InitOnly,
-            true => Worth::Nameless,
-            false => Worth::Named,
+            true if unfinished.contains(&self.reason) => Priority::InitOnly,
+            true => Priority::Nameless,
+            false => Priority::Named,
         }
     }
 
@@ -139,7 +139,7 @@ impl RefusedPeers {
             last: now,
         };
         let is_worth_a_line =
-            row.count.is_power_of_two() && row.worth() > Worth::InitOnly && self.may_log(now);
+            row.count.is_power_of_two() && row.priority() > Priority::InitOnly && self.may_log(now);
         let row = self.rows.entry(key).or_insert(row);
         is_worth_a_line.then_some(&*row)
     }
@@ -161,7 +161,7 @@ impl RefusedPeers {
         let rows: Vec<_> = self.rows.iter().collect();
         let sites = rows.chunk_by(|(_, a), (_, b)| a.site() == b.site());
         let ranked = sites.flat_map(|site| site.iter().map(|(key, row)| (*key, *row, site.len())));
-        let oldest = ranked.min_by_key(|(_, row, rows)| (row.worth(), Reverse(*rows), row.last));
+        let oldest = ranked.min_by_key(|(_, row, rows)| (row.priority(), Reverse(*rows), row.last));
         if let Some(key) = oldest.map(|(key, ..)| key.clone()) {
             self.rows.remove(&key);
         }
@@ -194,9 +194,9 @@ impl Exchanges {
                     row.map(|row| MemberEvent::PeerRefused(Box::new(row)))
                 }
                 Remark::TwoPlaces { identity, connection, known, new, replaces } => {
-                    let is_told = self.refused_peers.may_log(now);
+                    let may_log = self.refused_peers.may_log(now);
                     let identity = identity.to_string();
-                    is_told.then_some(MemberEvent::IdentityInTwoPlaces {
+                    may_log.then_some(MemberEvent::IdentityInTwoPlaces {
                         identity,
                         connection,
                         known,

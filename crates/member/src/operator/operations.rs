@@ -104,10 +104,12 @@ impl Member {
             }
             OperatorRequest::Handover { to } => return self.operator_handover(now, id, to),
             OperatorRequest::ChangeMembers { add, remove } => {
-                return self.change_members(now, id, add, remove);
+                return self.operations.change_members(&mut self.cx, now, id, add, remove);
             }
-            OperatorRequest::CancelMemberChange => return self.cancel_member_change(now, id),
-            OperatorRequest::Finalize => return self.finalize(now, id),
+            OperatorRequest::CancelMemberChange => {
+                return self.operations.cancel_member_change(&mut self.cx, now, id);
+            }
+            OperatorRequest::Finalize => return self.operations.finalize(&mut self.cx, now, id),
             OperatorRequest::Settings { with_keys } => {
                 OperatorReply::Settings { reply: Box::new(self.settings_reply()), with_keys }
             }

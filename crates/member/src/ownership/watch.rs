@@ -38,7 +38,7 @@ pub struct ThreadState {
 /// The watchdog of one worker. It does no I/O: the poll count, thread state and time are arguments.
 #[derive(Debug, Clone)]
 pub struct WorkerWatchdog {
-    patience_ns: u64,
+    timeout_ns: u64,
     look_ns_max: u64,
     polls: Option<u64>,
     looked: Nanos,
@@ -54,7 +54,7 @@ impl WorkerWatchdog {
     #[must_use]
     pub const fn new(timing: Timing) -> Self {
         Self {
-            patience_ns: timing.promise_ns(),
+            timeout_ns: timing.promise_ns(),
             look_ns_max: timing.tick_ns().saturating_mul(2),
             polls: None,
             looked: Nanos::ZERO,
@@ -90,7 +90,7 @@ impl WorkerWatchdog {
     /// probes late.
     #[must_use]
     pub const fn is_late(&self) -> bool {
-        self.silent_ns >= LATE_MS * 1_000_000 + self.patience_ns / 2
+        self.silent_ns >= LATE_MS * 1_000_000 + self.timeout_ns / 2
     }
 
     fn cannot_poll(&mut self, thread: Option<ThreadState>) -> bool {
@@ -99,7 +99,7 @@ impl WorkerWatchdog {
         }
         let Some(ThreadState { runnable, cpu_ns }) = thread else { return false };
         let had_ns = cpu_ns.saturating_sub(*self.cpu_ns.get_or_insert(cpu_ns));
-        self.silent_ns >= self.patience_ns && (!runnable || had_ns >= self.patience_ns)
+        self.silent_ns >= self.timeout_ns && (!runnable || had_ns >= self.timeout_ns)
     }
 }
 

@@ -23,7 +23,7 @@ use std::net::IpAddr;
 
 /// The tag in the IDs of accounting queries to the workers. The lower bits are a counter. The IDs
 /// of operator queries count up from 1.
-const QUESTIONS: u64 = 1 << 62;
+const QUERY_TAG: u64 = 1 << 62;
 
 /// The sessions of this ownership.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ pub(crate) struct Accounts {
 /// A session event that is waiting for the workers' counters.
 #[derive(Debug)]
 struct Waiting {
-    news: SessionEvent,
+    event: SessionEvent,
     /// The number of workers that have not answered yet.
     missing: usize,
     counted: Traffic,
@@ -73,19 +73,19 @@ impl Accounts {
         cx: &mut Context,
         engine: &mut Ike,
         now: Nanos,
-        news: SessionEvent,
+        event: SessionEvent,
     ) {
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
-        for spi in &news.children {
+        for spi in &event.children {
             let worker = Spi::worker(*spi, cx.config.spi_mask());
             by_worker.entry(worker).or_default().push(SaInfo::of(*spi));
         }
-        let waiting = Waiting { news, missing: by_worker.len(), counted: Traffic::default() };
-        if by_worker.is_empty() || waiting.news.change == SessionChange::Began {
+        let waiting = Waiting { event, missing: by_worker.len(), counted: Traffic::default() };
+        if by_worker.is_empty() || waiting.event.change == SessionChange::Began {
             return self.conclude_session(cx, engine, now, waiting);
         }
-        self.last = self.last.wrapping_add(1) % QUESTIONS;
-        let question = QUESTIONS | self.last;
+        self.last = self.last.wrapping_add(1) % QUERY_TAG;
+        let question = QUERY_TAG | self.last;
         self.waiting.insert(question, waiting);
         // An unresponsive worker must not block accounting forever.
         let late = match self.waiting.len() > limits::SESSIONS_COUNTED_MAX {
@@ -105,19 +105,19 @@ impl Accounts {
         cx: &mut Context,
         engine: &mut Ike,
         now: Nanos,
-        Waiting { news, counted, .. }: Waiting,
+        Waiting { event, counted, .. }: Waiting,
     ) {
         let gone = &mut self.gone;
-        let before = gone.get(&news.session).copied().unwrap_or_default();
-        let traffic = sum(sum(news.before, before), counted);
-        let time_s = u32::try_from(news.time_s).unwrap_or(u32::MAX);
-        let status = match news.change {
+        let before = gone.get(&event.session).copied().unwrap_or_default();
+        let traffic = sum(sum(event.before, before), counted);
+        let time_s = u32::try_from(event.time_s).unwrap_or(u32::MAX);
+        let status = match event.change {
             SessionChange::ChildGoes => {
-                gone.insert(news.session, sum(before, counted));
+                gone.insert(event.session, sum(before, counted));
                 return;
             }
             SessionChange::Looked { is_interim } => {
-                engine.carried(now, news.ike, traffic, is_interim);
+                engine.carried(now, event.ike, traffic, is_interim);
                 if !is_interim {
                     return;
                 }
@@ -125,22 +125,22 @@ impl Accounts {
             }
             SessionChange::Began => Status::Start,
             SessionChange::Ended(cause) => {
-                gone.remove(&news.session);
+                gone.remove(&event.session);
                 Status::Stop(time_s, cause)
             }
         };
         let mut accounting = Accounting {
             status,
-            session_id: news.session.to_string(),
-            user_name: news.user_name,
-            calling_station: news.peer.to_string(),
-            class: news.class,
+            session_id: event.session.to_string(),
+            user_name: event.user_name,
+            calling_station: event.peer.to_string(),
+            class: event.class,
             address: None,
             address_v6: None,
             traffic,
             delay_s: 0,
         };
-        for address in news.lease {
+        for address in event.lease {
             match address {
                 IpAddr::V4(address) => accounting.address = Some(address),
                 IpAddr::V6(address) => accounting.address_v6 = Some(address),

@@ -48,11 +48,11 @@ pub(crate) struct Adoption {
 impl Adoption {
     /// Creates the state for an ownership that begins now with the records in `state`.
     pub(crate) fn takeover(now: Nanos, state: &State) -> Self {
-        let mut carrying = Self { begun: Some(now), ..Self::default() };
+        let mut adoption = Self { begun: Some(now), ..Self::default() };
         for (record, hold) in state.held() {
-            carrying.expire_at(record, now.plus_ms(hold.keep_ms));
+            adoption.expire_at(record, now.plus_ms(hold.keep_ms));
         }
-        carrying
+        adoption
     }
 
     /// Queues Child SAs for adoption after they were installed on their workers.
@@ -113,16 +113,21 @@ impl Adoption {
                 }
                 StateChange::ReserveNumbers { .. } => {}
                 StateChange::DeleteIkeSa { spi, under } => {
-                    *under = Some(self.meant(RecordName::Ike(*spi), &put, owner, state));
+                    *under = Some(self.expected_owner(RecordName::Ike(*spi), &put, owner, state));
                 }
                 StateChange::DeleteChildSa { inbound_spi, under } => {
-                    *under = Some(self.meant(RecordName::Child(*inbound_spi), &put, owner, state));
+                    *under = Some(self.expected_owner(
+                        RecordName::Child(*inbound_spi),
+                        &put,
+                        owner,
+                        state,
+                    ));
                 }
             }
         }
     }
 
-    fn meant(
+    fn expected_owner(
         &self,
         record: RecordName,
         put: &BTreeSet<RecordName>,
@@ -156,7 +161,7 @@ impl Adoption {
     }
 
     /// Updates a record's expiry after it was put on hold, released or deleted.
-    pub(crate) fn held(&mut self, now: Nanos, record: RecordName, hold: Option<&Hold>) {
+    pub(crate) fn set_hold(&mut self, now: Nanos, record: RecordName, hold: Option<&Hold>) {
         if let Some(at) = self.expiry_of.remove(&record) {
             self.expiry.remove(&(at, record));
         }
@@ -172,7 +177,7 @@ impl Adoption {
 
     fn next_expired(&mut self, now: Nanos) -> Option<RecordName> {
         let (at, record) = self.expiry.first().copied().filter(|(at, _)| *at <= now)?;
-        self.held(at, record, None);
+        self.set_hold(at, record, None);
         Some(record)
     }
 
@@ -199,30 +204,30 @@ impl Sas {
     /// apply them.
     pub(crate) fn adopt_records(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
         self.note_store_current(cx, now, owner);
-        if now < self.carrying.next {
+        if now < self.adoption.next {
             return;
         }
         let mut left = limits::HOLDS_PER_ROUND;
         self.expire_holds(cx, now, owner, &mut left);
-        if self.carrying.batch.is_none() && now >= cx.propose_retry {
+        if self.adoption.batch.is_none() && now >= cx.propose_retry {
             self.hold_failed(cx, now, owner, &mut left);
         }
         if left < limits::HOLDS_PER_ROUND {
-            self.carrying.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
+            self.adoption.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
         }
-        if self.carrying.batch.is_some() || now < cx.propose_retry {
+        if self.adoption.batch.is_some() || now < cx.propose_retry {
             return;
         }
-        for (from, records) in self.carrying.next_batch(owner, cx.replica.state()) {
+        for (from, records) in self.adoption.next_batch(owner, cx.replica.state()) {
             let command = carry_on(owner, from, &records);
             match cx.replica.propose(now, &command) {
                 Ok(id) => {
-                    self.carrying.batch = Some(id);
-                    self.carrying.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
-                    self.carrying.proposed(id, records);
+                    self.adoption.batch = Some(id);
+                    self.adoption.next = now.plus_ms(limits::ADOPT_PAUSE_MS);
+                    self.adoption.proposed(id, records);
                 }
                 Err(_) => {
-                    self.carrying.established.extend(records);
+                    self.adoption.established.extend(records);
                     self.postpone(cx, now);
                 }
             }
@@ -232,12 +237,12 @@ impl Sas {
     /// Puts the records that cannot be adopted on hold.
     fn hold_failed(&mut self, cx: &mut Context, now: Nanos, owner: Owner, left: &mut usize) {
         while *left > 0
-            && let Some((record, reason)) = self.carrying.failed.pop_front()
+            && let Some((record, reason)) = self.adoption.failed.pop_front()
         {
             *left -= 1;
             let hold = Hold::new(HoldKind::Failed, &reason, limits::HOLD_FAILED_MS);
             if !self.propose_hold(cx, now, owner, record, Some(hold)) {
-                self.carrying.failed.push_front((record, reason));
+                self.adoption.failed.push_front((record, reason));
                 return;
             }
         }
@@ -253,10 +258,10 @@ impl Sas {
         record: RecordName,
         hold: Option<Hold>,
     ) -> bool {
-        let under = self.carrying.pending_owner(record, owner, cx.replica.state());
+        let under = self.adoption.pending_owner(record, owner, cx.replica.state());
         match cx.replica.propose(now, &Command::Hold { owner, record, under, hold }) {
             Ok(id) => {
-                self.carrying.proposed(id, vec![record]);
+                self.adoption.proposed(id, vec![record]);
                 true
             }
             Err(_) => {
@@ -270,7 +275,7 @@ impl Sas {
     fn expire_holds(&mut self, cx: &mut Context, now: Nanos, owner: Owner, left: &mut usize) {
         while now >= cx.propose_retry
             && *left > 0
-            && let Some(record) = self.carrying.next_expired(now)
+            && let Some(record) = self.adoption.next_expired(now)
         {
             let state = cx.replica.state();
             let Some(hold) = state.standing(record).and_then(|standing| standing.hold.as_deref())
@@ -286,7 +291,7 @@ impl Sas {
                 HoldKind::Failed => self.propose_deletion(cx, now, owner, record),
             };
             if !taken {
-                self.carrying.expire_at(record, now.plus_ms(limits::PROPOSE_RETRY_MS));
+                self.adoption.expire_at(record, now.plus_ms(limits::PROPOSE_RETRY_MS));
             }
         }
     }
@@ -305,10 +310,10 @@ impl Sas {
             }
         };
         let mut changes = vec![change];
-        self.carrying.set_expected_owners(&mut changes, owner, cx.replica.state());
+        self.adoption.set_expected_owners(&mut changes, owner, cx.replica.state());
         match cx.replica.propose(now, &Command::Ike { owner, changes }) {
             Ok(id) => {
-                self.carrying.proposed(id, vec![record]);
+                self.adoption.proposed(id, vec![record]);
                 true
             }
             Err(_) => {
@@ -321,11 +326,11 @@ impl Sas {
     /// Emits an event, once, when no record of an earlier ownership remains.
     fn note_store_current(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
         let state = cx.replica.state();
-        if self.carrying.begun.is_none() || !self.loading.is_done() || state.inherited() > 0 {
+        if self.adoption.begun.is_none() || !self.loading.is_done() || state.inherited() > 0 {
             return;
         }
         let records = state.records();
-        if let Some(begun) = self.carrying.begun.take() {
+        if let Some(begun) = self.adoption.begun.take() {
             let after_ms = now.ms_since(begun);
             cx.out.event(MemberEvent::StoreCurrent { owner, records, after_ms });
         }

@@ -31,7 +31,7 @@ pub(crate) struct InboundCounts {
 impl InboundCounts {
     /// Returns the time of the previous report, if an SA has accepted packets since then. An SA
     /// that is new to its worker counts from zero again.
-    fn hears(&mut self, now: Nanos, info: &SaInfo) -> Option<Nanos> {
+    fn received_since(&mut self, now: Nanos, info: &SaInfo) -> Option<Nanos> {
         let packets = info.inbound_packets;
         let (before, since) = self.accepted.insert(info.id, (packets, now)).unwrap_or_default();
         (before != packets && packets > 0).then_some(since)
@@ -47,7 +47,7 @@ impl Sas {
     /// Handles a worker's counters by telling IKE which SAs have received traffic.
     pub(crate) fn on_heard(&mut self, engine: &mut Ike, now: Nanos, sas: &[SaInfo]) {
         for info in sas {
-            if let Some(since) = self.hearing.hears(now, info) {
+            if let Some(since) = self.inbound_counts.received_since(now, info) {
                 engine.alive_since(now, info.id, since);
             }
         }
@@ -75,13 +75,15 @@ mod tests {
 
     #[test]
     fn a_peer_is_alive_when_its_inbound_packet_count_increases() {
-        let mut hearing = InboundCounts::default();
+        let mut inbound_counts = InboundCounts::default();
         let spi = Spi::new(0x1000).unwrap();
-        let mut hears = |inbound_packets| {
-            hearing.hears(Nanos::ZERO, &SaInfo { inbound_packets, ..SaInfo::of(spi) }).is_some()
+        let mut received_since = |inbound_packets| {
+            inbound_counts
+                .received_since(Nanos::ZERO, &SaInfo { inbound_packets, ..SaInfo::of(spi) })
+                .is_some()
         };
-        assert!(!hears(0));
-        assert!(hears(3) && !hears(3) && hears(4));
-        assert!(!hears(0) && hears(1), "its worker has it anew");
+        assert!(!received_since(0));
+        assert!(received_since(3) && !received_since(3) && received_since(4));
+        assert!(!received_since(0) && received_since(1), "its worker has it anew");
     }
 }

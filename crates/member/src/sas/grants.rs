@@ -8,7 +8,7 @@
 
 use crate::limits;
 use crate::sas::busy::BusySas;
-use crate::sas::steps::{Demand, OUTBOUND_PACKETS_MIN, narrow};
+use crate::sas::steps::{Demand, OUTBOUND_PACKETS_MIN, saturating_u32};
 use holdfast_cluster::{Direction, GrantItem, Mutation, limits::GRANTS_MAX, mutated};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
@@ -17,7 +17,7 @@ use std::collections::btree_map::Entry;
 
 /// A request that waits for the next batch.
 #[derive(Debug, Clone, Copy)]
-struct Wanted {
+struct QueuedRequest {
     item: GrantItem,
     /// The horizon that the request leads to, if a worker asked for one.
     horizon: Option<u64>,
@@ -25,7 +25,7 @@ struct Wanted {
 
 /// The latest request of an SA that is in the log.
 #[derive(Debug, Clone, Copy)]
-struct Asked {
+struct ProposedRequest {
     at: Nanos,
     /// See [`Wanted::horizon`].
     horizon: Option<u64>,
@@ -34,10 +34,10 @@ struct Asked {
 /// The grant requests that are queued or proposed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grants {
-    wanted: BTreeMap<(Spi, Direction), Wanted>,
-    asked: BTreeMap<(Spi, Direction), Asked>,
+    wanted: BTreeMap<(Spi, Direction), QueuedRequest>,
+    asked: BTreeMap<(Spi, Direction), ProposedRequest>,
     /// The outbound sequence numbers that each SA still has to skip.
-    giving_up: BTreeMap<Spi, u64>,
+    skipping: BTreeMap<Spi, u64>,
     pub(crate) busy: BusySas,
     pub(crate) demand: Demand,
     /// A moving average of the time from proposing a horizon until it is committed.
@@ -56,7 +56,7 @@ impl Grants {
     /// Queues a request, unless the SA already has one in the log for that direction.
     pub(crate) fn want_item(&mut self, now: Nanos, item: GrantItem) {
         if self.pending(now, item.spi, item.direction).is_none() {
-            self.insert(Wanted { item, horizon: None });
+            self.insert(QueuedRequest { item, horizon: None });
         }
     }
 
@@ -65,17 +65,17 @@ impl Grants {
     pub(crate) fn want_horizon(&mut self, now: Nanos, item: GrantItem, horizon: u64) {
         let pending = self.pending(now, item.spi, item.direction);
         if pending.is_none_or(|asked| asked.horizon.is_some()) {
-            self.insert(Wanted { item, horizon: Some(horizon) });
+            self.insert(QueuedRequest { item, horizon: Some(horizon) });
         }
     }
 
-    fn insert(&mut self, wanted: Wanted) {
+    fn insert(&mut self, wanted: QueuedRequest) {
         if !mutated(Mutation::GrantsForgotten) {
             self.wanted.insert((wanted.item.spi, wanted.item.direction), wanted);
         }
     }
 
-    fn pending(&self, now: Nanos, spi: Spi, direction: Direction) -> Option<&Asked> {
+    fn pending(&self, now: Nanos, spi: Spi, direction: Direction) -> Option<&ProposedRequest> {
         let asked = self.asked.get(&(spi, direction));
         asked.filter(|asked| now.ms_since(asked.at) < limits::GRANT_RETRY_MS)
     }
@@ -94,37 +94,37 @@ impl Grants {
 
     /// Schedules `packets` outbound sequence numbers to be skipped, in addition to those that the
     /// worker has.
-    pub(crate) fn count_on(&mut self, now: Nanos, spi: Spi, packets: u64) {
-        let left = self.giving_up.entry(spi).or_insert(0);
+    pub(crate) fn skip_outbound(&mut self, now: Nanos, spi: Spi, packets: u64) {
+        let left = self.skipping.entry(spi).or_insert(0);
         *left = left.saturating_add(packets);
-        let wanted = narrow(*left);
+        let wanted = saturating_u32(*left);
         self.want(now, spi, Direction::Outbound, wanted.max(1));
     }
 
     /// Returns whether newly granted numbers must be skipped, and if so requests the next ones. A
     /// worker discards its remaining numbers when it gets a range after a gap, so the last request
     /// also replaces the SA's `reserve`.
-    pub(crate) fn gives_up(
+    pub(crate) fn must_skip(
         &mut self,
         now: Nanos,
         spi: Spi,
         packets: u64,
         reserve: impl FnOnce() -> u32,
     ) -> bool {
-        let Some(left) = self.giving_up.remove(&spi) else { return false };
+        let Some(left) = self.skipping.remove(&spi) else { return false };
         let left = left.saturating_sub(packets);
         if left > 0 {
-            self.giving_up.insert(spi, left);
+            self.skipping.insert(spi, left);
         }
         let next = left.max(OUTBOUND_PACKETS_MIN) + if left == 0 { reserve().into() } else { 0 };
-        self.want(now, spi, Direction::Outbound, narrow(next));
+        self.want(now, spi, Direction::Outbound, saturating_u32(next));
         true
     }
 
     /// Returns the number of queued requests, proposed requests and pending skips.
     #[cfg(test)]
     pub(crate) fn outstanding(&self) -> usize {
-        self.wanted.len() + self.asked.len() + self.giving_up.len()
+        self.wanted.len() + self.asked.len() + self.skipping.len()
     }
 
     /// Returns when the next batch is due.
@@ -145,7 +145,7 @@ impl Grants {
         for item in batch {
             let key = (item.spi, item.direction);
             let horizon = self.wanted.remove(&key).and_then(|wanted| wanted.horizon);
-            self.asked.insert(key, Asked { at: now, horizon });
+            self.asked.insert(key, ProposedRequest { at: now, horizon });
         }
         self.demand.add(now, batch.len() as u64);
         self.urgent_at = now.plus_us(limits::GRANT_URGENT_PAUSE_US);
@@ -188,7 +188,7 @@ impl Grants {
 
     /// Forgets a deleted SA.
     pub(crate) fn forget(&mut self, spi: Spi) {
-        self.giving_up.remove(&spi);
+        self.skipping.remove(&spi);
         self.busy.note(spi, None);
         for direction in [Direction::Inbound, Direction::Outbound] {
             self.wanted.remove(&(spi, direction));
@@ -234,13 +234,13 @@ mod tests {
             grants.answered(spi(256), Direction::Outbound);
             batch.iter().map(|item| item.packets).sum::<u32>()
         };
-        grants.count_on(Nanos::ZERO, spi(256), 100_000);
+        grants.skip_outbound(Nanos::ZERO, spi(256), 100_000);
         assert_eq!(asks(&mut grants, 10), 100_000, "cut to one grant's bound when applied");
-        assert!(grants.gives_up(Nanos::from_ms(10), spi(256), 65_536, || 5_000));
+        assert!(grants.must_skip(Nanos::from_ms(10), spi(256), 65_536, || 5_000));
         assert_eq!(asks(&mut grants, 20), 34_464);
-        assert!(grants.gives_up(Nanos::from_ms(20), spi(256), 34_464, || 5_000));
+        assert!(grants.must_skip(Nanos::from_ms(20), spi(256), 34_464, || 5_000));
         assert_eq!(asks(&mut grants, 30), 6_024, "numbers behind the gap, to send with");
-        assert!(!grants.gives_up(Nanos::from_ms(30), spi(256), 6_024, || 5_000));
+        assert!(!grants.must_skip(Nanos::from_ms(30), spi(256), 6_024, || 5_000));
     }
 
     #[test]

@@ -122,7 +122,9 @@ impl Member {
         }
         for renewal in self.sas.renewals.next(now) {
             match (renewal.subject, renewal.policy) {
-                (subject, _) if !self.ike_has(subject) => self.sas.renewals.postpone(now, subject),
+                (subject, _) if !self.is_ike_sa_loaded(subject) => {
+                    self.sas.renewals.postpone(now, subject)
+                }
                 (Subject::Child(spi), _) => {
                     self.cx.out.event(MemberEvent::SaRenewing { spi, urgent: renewal.urgent });
                     self.rekey(now, spi);
@@ -143,7 +145,7 @@ impl Member {
     }
 
     /// Returns whether the subject's IKE SA is loaded, or no IKE SA remains to be loaded.
-    fn ike_has(&self, subject: Subject) -> bool {
+    fn is_ike_sa_loaded(&self, subject: Subject) -> bool {
         let ike = match subject {
             Subject::Child(spi) => self.cx.replica.state().child(spi).map(|child| child.ike),
             Subject::Ike(ike) => Some(ike),
@@ -166,8 +168,8 @@ impl Member {
                         self.close_child(now, spi);
                     }
                 }
-                Outcome::Session(news) => {
-                    self.sas.accounts.on_session(&mut self.cx, &mut self.ike, now, *news)
+                Outcome::Session(event) => {
+                    self.sas.accounts.on_session(&mut self.cx, &mut self.ike, now, *event)
                 }
                 Outcome::NoCommonGroup(ike) => {
                     self.sas.renewals.reestablish(&mut self.cx, &mut self.ike, now, IkeSpi(ike.0))
@@ -199,7 +201,9 @@ impl Member {
                 Outcome::CountOn { spi, packets } if packets > limits::COUNT_ON_PACKETS_MAX => {
                     self.rekey(now, spi);
                 }
-                Outcome::CountOn { spi, packets } => self.sas.grants.count_on(now, spi, packets),
+                Outcome::CountOn { spi, packets } => {
+                    self.sas.grants.skip_outbound(now, spi, packets)
+                }
                 Outcome::Reestablished { old, new } => {
                     let (old, new) = (IkeSpi(old.0), IkeSpi(new.0));
                     self.sas.renewals.finished(Subject::Ike(old));
@@ -237,7 +241,8 @@ impl Member {
 
     pub(crate) fn rekey(&mut self, now: Nanos, spi: Spi) {
         // An SA whose IKE SA is not loaded yet keeps its scheduled renewal.
-        if !self.cx.speaks(now) || !self.ike_serves() || !self.ike_has(Subject::Child(spi)) {
+        if !self.cx.speaks(now) || !self.ike_serves() || !self.is_ike_sa_loaded(Subject::Child(spi))
+        {
             return;
         }
         // An error means that the SA is already being replaced or is deleted.

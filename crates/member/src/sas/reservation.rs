@@ -63,7 +63,7 @@ impl Sas {
             return None;
         }
         let life = cx.config.volume(&parameters.connection);
-        let predecessor = replaces.or_else(|| rekeyed_by_us(cx, engine, ike, parameters));
+        let predecessor = replaces.or_else(|| locally_rekeyed_child(cx, engine, ike, parameters));
         let rate_pps = predecessor.and_then(|old| self.grants.busy.rate_pps(now, old));
         let inbound = rate_pps.map_or(0, |rate_pps| {
             // In a steady flow the horizon lies up to two steps ahead, so a failover finds no
@@ -85,7 +85,7 @@ impl Sas {
 
 /// Returns the SA that a new one replaces in a rekey that this side initiated. The change does
 /// not name it.
-fn rekeyed_by_us(
+fn locally_rekeyed_child(
     cx: &Context,
     engine: &Ike,
     ike: IkeSpi,

@@ -117,17 +117,17 @@ impl Step {
 
 /// Returns how many numbers move a `horizon` one `step` ahead of itself and of the `right_edge`.
 pub(crate) fn horizon_packets(step: u64, right_edge: u64, horizon: u64) -> u32 {
-    narrow(right_edge.saturating_sub(horizon).saturating_add(step))
+    saturating_u32(right_edge.saturating_sub(horizon).saturating_add(step))
 }
 
 /// Returns how many numbers to add to a horizon that is `planned` but not committed, while packets
 /// wait for it.
 pub(crate) fn top_up_packets(step: u64, right_edge: u64, planned: u64) -> u32 {
     let missing = right_edge.saturating_add(step).saturating_sub(planned);
-    if missing > step / 2 { narrow(missing) } else { 0 }
+    if missing > step / 2 { saturating_u32(missing) } else { 0 }
 }
 
-pub(crate) fn narrow(packets: u64) -> u32 {
+pub(crate) fn saturating_u32(packets: u64) -> u32 {
     u32::try_from(packets).unwrap_or(u32::MAX)
 }
 

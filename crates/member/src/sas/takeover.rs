@@ -35,7 +35,7 @@ impl Sas {
         cx.out.command_all(|| WorkerCommand::Fill { keep_ms: limits::LOAD_HOLD_MS });
         self.renewals = Renewals::begin(seed);
         self.loading = Loading::everything(cx.replica.state(), self.activity.active(now));
-        self.carrying = Adoption::takeover(now, cx.replica.state());
+        self.adoption = Adoption::takeover(now, cx.replica.state());
         self.warming.end();
         self.load_slice(cx, engine, tables, now);
     }
@@ -125,7 +125,7 @@ impl Sas {
                 engine.note_replacement(child, old);
             }
         }
-        self.carrying.ike_established(&slice, unreadable);
+        self.adoption.ike_established(&slice, unreadable);
     }
 
     fn load_children(
@@ -142,7 +142,7 @@ impl Sas {
             }
         }
         self.plan_renewals(cx, now, slice);
-        self.carrying.children_established(slice);
+        self.adoption.children_established(slice);
     }
 
     /// Schedules the renewal of the SAs that were just loaded. This is done slice by slice because
@@ -200,12 +200,12 @@ impl Sas {
     /// Discards all per-SA state.
     fn discard_sas(&mut self, engine: &mut Ike, out: &mut Outputs) {
         let loading = std::mem::take(&mut self.loading);
-        let carrying = std::mem::take(&mut self.carrying);
+        let adoption = std::mem::take(&mut self.adoption);
         let grants = std::mem::take(&mut self.grants);
-        let volumes = (std::mem::take(&mut self.volumes), std::mem::take(&mut self.hearing));
+        let volumes = (std::mem::take(&mut self.volumes), std::mem::take(&mut self.inbound_counts));
         self.accounts = Accounts::default();
         let renewals = std::mem::take(&mut self.renewals);
-        let all = (engine.clear(), loading, carrying, (grants, volumes), renewals);
+        let all = (engine.clear(), loading, adoption, (grants, volumes), renewals);
         out.push(Output::Discard(Discarded::new("a former ownership", all)));
     }
 

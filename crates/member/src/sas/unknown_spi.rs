@@ -38,7 +38,7 @@ pub(crate) struct UnknownSpis {
     gone: BTreeMap<Spi, Nanos>,
     /// The keys of `gone`, oldest first.
     order: VecDeque<Spi>,
-    told: BTreeMap<IkeSpi, Nanos>,
+    notified: BTreeMap<IkeSpi, Nanos>,
 }
 
 impl UnknownSpis {
@@ -63,15 +63,15 @@ impl UnknownSpis {
     /// notification.
     fn may_notify(&mut self, now: Nanos, ike: IkeSpi) -> bool {
         let recent = |at: Nanos| now.ms_since(at) < limits::STRAY_PAUSE_MS;
-        if self.told.get(&ike).copied().is_some_and(recent) {
+        if self.notified.get(&ike).copied().is_some_and(recent) {
             return false;
         }
-        if self.told.len() >= limits::STRAY_PEERS_MAX {
-            self.told.retain(|_, at| recent(*at));
+        if self.notified.len() >= limits::STRAY_PEERS_MAX {
+            self.notified.retain(|_, at| recent(*at));
         }
-        let room = self.told.len() < limits::STRAY_PEERS_MAX;
+        let room = self.notified.len() < limits::STRAY_PEERS_MAX;
         if room {
-            self.told.insert(ike, now);
+            self.notified.insert(ike, now);
         }
         room
     }
@@ -97,12 +97,12 @@ impl Sas {
         if engine.uses(spi) {
             return engine.recall(now, spi);
         }
-        let gone = self.strays.gone_since(spi);
+        let gone = self.unknown_spis.gone_since(spi);
         if gone.is_some_and(|at| now.ms_since(at) < limits::STRAGGLERS_MS) {
             return;
         }
         let Some(ike) = engine.only_peer_at(source) else { return };
-        if !self.strays.may_notify(now, ike) {
+        if !self.unknown_spis.may_notify(now, ike) {
             return;
         }
         // This fails if the IKE SA is being closed, which the peer learns anyway.
@@ -118,27 +118,31 @@ mod tests {
 
     #[test]
     fn deleted_spis_are_bounded_and_the_oldest_is_evicted_first() {
-        let mut strays = UnknownSpis::default();
+        let mut unknown_spis = UnknownSpis::default();
         let spi = |number: usize| Spi::new(256 + u32::try_from(number).unwrap()).unwrap();
         for number in 0..limits::GONE_SPIS_MAX + 10 {
-            strays.note(Nanos::from_ms(number as u64), spi(number));
+            unknown_spis.note(Nanos::from_ms(number as u64), spi(number));
         }
-        assert_eq!(strays.gone.len(), limits::GONE_SPIS_MAX);
-        assert_eq!(strays.order.len(), limits::GONE_SPIS_MAX);
-        assert!(strays.gone_since(spi(9)).is_none() && strays.gone_since(spi(10)).is_some());
+        assert_eq!(unknown_spis.gone.len(), limits::GONE_SPIS_MAX);
+        assert_eq!(unknown_spis.order.len(), limits::GONE_SPIS_MAX);
+        assert!(
+            unknown_spis.gone_since(spi(9)).is_none() && unknown_spis.gone_since(spi(10)).is_some()
+        );
     }
 
     #[test]
     fn unknown_spi_notifications_are_rate_limited_per_peer_and_in_total() {
-        let mut strays = UnknownSpis::default();
+        let mut unknown_spis = UnknownSpis::default();
         let start = Nanos::from_secs(100);
         for peer in 1..=limits::STRAY_PEERS_MAX as u64 {
-            assert!(strays.may_notify(start, IkeSpi(peer)));
-            assert!(!strays.may_notify(start, IkeSpi(peer)));
+            assert!(unknown_spis.may_notify(start, IkeSpi(peer)));
+            assert!(!unknown_spis.may_notify(start, IkeSpi(peer)));
         }
-        assert!(!strays.may_notify(start, IkeSpi(0)), "too many at a time");
+        assert!(!unknown_spis.may_notify(start, IkeSpi(0)), "too many at a time");
         let later = start.plus_ms(limits::STRAY_PAUSE_MS);
-        assert!(strays.may_notify(later, IkeSpi(0)) && strays.may_notify(later, IkeSpi(1)));
-        assert_eq!(strays.told.len(), 2, "the others are forgotten");
+        assert!(
+            unknown_spis.may_notify(later, IkeSpi(0)) && unknown_spis.may_notify(later, IkeSpi(1))
+        );
+        assert_eq!(unknown_spis.notified.len(), 2, "the others are forgotten");
     }
 }

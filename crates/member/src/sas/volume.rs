@@ -123,8 +123,8 @@ impl VolumeLifetime {
     pub(crate) fn wear(self, carried: &Carried, spi: Spi) -> Wear {
         if self.packets(carried, u64::saturating_sub) == 0 {
             Wear::Spent
-        } else if is_worn(self.packets, carried.packets, spi)
-            || is_worn(self.bytes, carried.bytes, spi)
+        } else if is_past_soft_limit(self.packets, carried.packets, spi)
+            || is_past_soft_limit(self.bytes, carried.bytes, spi)
         {
             Wear::Worn
         } else {
@@ -136,7 +136,7 @@ impl VolumeLifetime {
 /// Returns whether the soft limit is reached. It lies between 80% and 90% of the lifetime,
 /// depending on the SPI, so that SAs with equal traffic are not rekeyed together (RFC 7296 section
 /// 2.8).
-fn is_worn(life: u64, carried: u64, spi: Spi) -> bool {
+fn is_past_soft_limit(life: u64, carried: u64, spi: Spi) -> bool {
     let tenth = life / 10;
     let spread = u64::from(spi.get()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
     let earlier = (tenth >> 16).saturating_mul(spread);
@@ -166,7 +166,8 @@ impl Volumes {
         &self,
         child: &ChildRecord,
         direction: Direction,
-        (last, bytes): (u64, u64),
+        last: u64,
+        bytes: u64,
     ) -> Carried {
         let earlier = self.earlier.get(&child.parameters.inbound_spi);
         let (received, sent) = earlier.copied().unwrap_or_default();
@@ -253,8 +254,9 @@ mod tests {
     #[test]
     fn soft_limit_precedes_the_hard_limit_and_varies_by_spi() {
         let worn_from = |number| {
-            let is_worn = |used: &u64| LIFE.wear(&packets(*used), spi(number)) == Wear::Worn;
-            (0..1_000_000).step_by(1_000).find(is_worn).unwrap()
+            let is_past_soft_limit =
+                |used: &u64| LIFE.wear(&packets(*used), spi(number)) == Wear::Worn;
+            (0..1_000_000).step_by(1_000).find(is_past_soft_limit).unwrap()
         };
         let worn: BTreeSet<u64> = (256..356).map(worn_from).collect();
         assert!(worn.len() > 50, "{worn:?}");

@@ -87,7 +87,7 @@ pub(crate) type Entries = BTreeMap<String, u64>;
 
 /// The digests of one member's configuration.
 #[derive(Debug, Clone, Default)]
-struct Sheet {
+struct ConfigDigests {
     sections: Digests,
     /// The entries of the list sections, keyed by the list's digest because each list is sent
     /// separately.
@@ -97,20 +97,20 @@ struct Sheet {
 /// The configuration digests of this member and of the other members.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ConfigComparison {
-    own: Sheet,
-    others: BTreeMap<MemberId, Sheet>,
+    own: ConfigDigests,
+    others: BTreeMap<MemberId, ConfigDigests>,
     /// The time at which each member was last sent this member's list entries.
     told: BTreeMap<MemberId, Nanos>,
 }
 
 impl ConfigComparison {
     pub(crate) fn new(config: &MemberConfig) -> Self {
-        Self { own: Sheet::of(config, None), ..Self::default() }
+        Self { own: ConfigDigests::of(config, None), ..Self::default() }
     }
 
     /// Recomputes this member's digests after a configuration change.
     pub(crate) fn follow(&mut self, config: &MemberConfig, connections: Option<Entries>) {
-        self.own = Sheet::of(config, connections);
+        self.own = ConfigDigests::of(config, connections);
     }
 
     /// Returns the entries of this member's configuration that member `id` lacks. Returns `None` if
@@ -218,7 +218,7 @@ pub fn connection_digests(
     connections.iter().map(connection).collect()
 }
 
-impl Sheet {
+impl ConfigDigests {
     fn of(config: &MemberConfig, connections: Option<Entries>) -> Self {
         let seeds = [config.maglev_seed, config.flow_seed];
         let digest = digester(seeds);
@@ -310,7 +310,7 @@ impl Succession {
     /// Returns whether this member's `[addresses]` differ from the owner's.
     pub(crate) fn differs_from_owner(&self, cx: &Context) -> bool {
         let owner = cx.replica.state().owner();
-        owner.is_some_and(|owner| self.agreement.addresses_differ(owner.member))
+        owner.is_some_and(|owner| self.configs.addresses_differ(owner.member))
     }
 
     /// Returns the entries of this member's file that the other members' files lack. Returns `None`
@@ -321,7 +321,7 @@ impl Succession {
         let others = others.filter(|id| *id != cx.config.id && !cx.replica.is_witness(*id));
         let lacking = others.map(|id| {
             self.fitness_of(now, id)?;
-            self.agreement.lacking(id)
+            self.configs.lacking(id)
         });
         let lacking: Option<Vec<Vec<String>>> = lacking.collect();
         lacking.map(|all| all.concat())
@@ -330,7 +330,7 @@ impl Succession {
     /// Returns the differences between the running members' configurations and this member's.
     pub(crate) fn configuration_problems(&self, cx: &Context, now: Nanos) -> Vec<String> {
         let members = cx.replica.configuration().members().into_iter();
-        let heard = members.filter(|id| self.fellows.round_trip_ns(now, *id).is_some());
-        heard.flat_map(|id| self.agreement.differences(id)).collect()
+        let heard = members.filter(|id| self.others.round_trip_ns(now, *id).is_some());
+        heard.flat_map(|id| self.configs.differences(id)).collect()
     }
 }

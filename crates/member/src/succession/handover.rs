@@ -112,12 +112,13 @@ impl Handover {
 impl Succession {
     /// Aborts the switchover if the successor was removed from the cluster, because its answer
     /// would be ignored.
-    fn abort_if_successor_removed(&self, cx: &Context) -> Result<(), Abort> {
-        let to = self.handover.as_ref().map(|handover| handover.to);
-        if let Some(to) = to.filter(|to| !cx.replica.configuration().contains(*to)) {
-            return Err(Abort::Resume(format!("member {to} was removed from the cluster")));
+    fn check_successor_is_member(&self, cx: &Context) -> Result<(), Abort> {
+        match &self.handover {
+            Some(Handover { to, .. }) if !cx.replica.configuration().contains(*to) => {
+                Err(Abort::Resume(format!("member {to} was removed from the cluster")))
+            }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Queues or relays an IKE frame during a switchover. Returns false if no switchover is in
@@ -137,7 +138,7 @@ impl Succession {
                 handover.punted.push_back((side, frame.into()));
             }
         } else {
-            transmit_as_received(out, side, frame.into());
+            out.command(0, WorkerCommand::Pass { side, frame: frame.into() });
         }
         true
     }
@@ -175,14 +176,10 @@ impl Succession {
         if !expected {
             return Ok(());
         }
-        match refusal {
-            None => self.suspend(cx, now),
-            Some(reason) => {
-                return Err(Abort::Resume(format!(
-                    "member {from} declined the switchover: {reason}"
-                )));
-            }
+        if let Some(reason) = refusal {
+            return Err(Abort::Resume(format!("member {from} declined the switchover: {reason}")));
         }
+        self.suspend(cx, now);
         Ok(())
     }
 
@@ -190,17 +187,17 @@ impl Succession {
     fn suspend(&mut self, cx: &mut Context, now: Nanos) {
         let workers = 0..cx.config.workers();
         let Some(handover) = &mut self.handover else { return };
-        let Some(to) = self.fellows.stations(handover.to) else { return };
+        let Some(to) = self.others.stations(handover.to) else { return };
         let number = handover.number;
         let phase = Phase::Suspending { missing: workers.collect(), items: Vec::new() };
         handover.enter(phase, now.plus_ms(limits::HANDOVER_SUSPEND_MS));
         handover.suspended = Some(now);
-        self.passing_on = Some(now);
+        self.relaying_since = Some(now);
         let punted = std::mem::take(&mut handover.punted);
         let until = now.plus_ms(limits::MOVING_MS);
         cx.out.command_all(|| WorkerCommand::Suspend { number, to, until });
         for (side, frame) in punted {
-            transmit_as_received(&mut cx.out, side, frame);
+            cx.out.command(0, WorkerCommand::Pass { side, frame });
         }
     }
 
@@ -244,7 +241,7 @@ impl Succession {
         if waiting.is_empty() {
             waiting.push_back(Vec::new());
         }
-        let until = now.plus_ms(election_patience_ms(cx));
+        let until = now.plus_ms(election_wait_ms(cx));
         if let Some(handover) = &mut self.handover {
             handover.enter(Phase::Settling { waiting, last: None }, until);
         }
@@ -294,14 +291,11 @@ impl Succession {
         if settlement != Settlement::Complete {
             cx.out.event(MemberEvent::SettlementVoid);
         }
-        if self.is_settling() {
-            self.transfer(cx, now)?;
-        }
-        Ok(())
+        if self.is_settling() { self.transfer(cx, now) } else { Ok(()) }
     }
 
     fn transfer(&mut self, cx: &mut Context, now: Nanos) -> Result<(), Abort> {
-        let until = now.plus_ms(election_patience_ms(cx));
+        let until = now.plus_ms(election_wait_ms(cx));
         let Some(handover) = &mut self.handover else { return Ok(()) };
         let settling = handover.is_settling();
         handover.enter(Phase::Transferring, until);
@@ -309,7 +303,7 @@ impl Succession {
         match cx.replica.transfer_to(now, to) {
             // Frames that arrive here after the successor has taken over are relayed to it, even by
             // workers that were not told to stop.
-            Ok(()) => self.passing_on = self.passing_on.or(Some(now)),
+            Ok(()) => self.relaying_since = self.relaying_since.or(Some(now)),
             // The sequence numbers are settled, so this ownership must not continue.
             Err(error) if settling => return Err(Abort::Reclaim(error.to_string())),
             Err(error) => return Err(Abort::Fail(error.to_string())),
@@ -317,8 +311,9 @@ impl Succession {
         Ok(())
     }
 
-    fn give_up_phase(&mut self, cx: &mut Context, sas: &Sas, now: Nanos) -> Result<(), Abort> {
-        let Some(handover) = &self.handover else { return Ok(()) };
+    /// Handles the expiry of the current phase's deadline.
+    fn on_phase_timeout(&mut self, cx: &mut Context, sas: &Sas, now: Nanos) -> Result<(), Abort> {
+        let Some(handover) = &mut self.handover else { return Ok(()) };
         match &handover.phase {
             Phase::Draining => {
                 let why = if sas.are_filling() {
@@ -337,26 +332,22 @@ impl Succession {
                 let text = format!("these workers of the owner did not stop in time: {missing:?}");
                 return Err(Abort::Resume(text));
             }
-            Phase::Settling { .. } => return Err(Abort::Reclaim(
-                "the owner's last ESP sequence numbers were not replicated to the standbys in time"
-                    .to_owned(),
-            )),
+            Phase::Settling { .. } => {
+                let why = "the owner's last ESP sequence numbers were not replicated to the \
+                           standbys in time";
+                return Err(Abort::Reclaim(why.to_owned()));
+            }
             Phase::Transferring if cx.replica.is_leader() => {
-                return Err(Abort::Reclaim(
-                    "the chosen standby was not elected leader in time".to_owned(),
-                ));
+                let why = "the chosen standby was not elected leader in time";
+                return Err(Abort::Reclaim(why.to_owned()));
             }
             Phase::Transferring => {
                 // Another member was elected and may be about to become the owner.
                 let until = handover.began.plus_ms(limits::HANDOVER_PATIENCE_MS);
-                match &mut self.handover {
-                    Some(handover) if now < until => handover.until = until,
-                    _ => {
-                        return Err(Abort::Fail(
-                            "no member became the new owner in time".to_owned(),
-                        ));
-                    }
+                if now >= until {
+                    return Err(Abort::Fail("no member became the new owner in time".to_owned()));
                 }
+                handover.until = until;
             }
             Phase::Counting { .. } => self.finish_handover(&mut cx.out),
         }
@@ -405,7 +396,7 @@ impl Succession {
         let until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
         handover.enter(Phase::Counting { owner, missing, frames: 0 }, until);
         for (side, frame) in punted {
-            transmit_as_received(&mut cx.out, side, frame);
+            cx.out.command(0, WorkerCommand::Pass { side, frame });
         }
         cx.out.command_all(|| WorkerCommand::CountForwarded);
         Ok(())
@@ -413,14 +404,14 @@ impl Succession {
 
     /// Makes the workers relay late frames to the new owner for a limited time.
     fn relay_late_frames(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
-        let Some(suspended) = self.passing_on.filter(|_| owner.member != cx.config.id) else {
+        let Some(suspended) = self.relaying_since.filter(|_| owner.member != cx.config.id) else {
             return;
         };
         if now.ms_since(suspended) > limits::MOVING_MS {
-            self.passing_on = None;
+            self.relaying_since = None;
             return;
         }
-        match self.fellows.stations(owner.member) {
+        match self.others.stations(owner.member) {
             Some(to) => {
                 let until = now.plus_ms(limits::MOVING_MS);
                 cx.out.command_all(|| WorkerCommand::Forward { to, until });
@@ -429,6 +420,7 @@ impl Succession {
         }
     }
 
+    /// Handles a worker's count of the frames that it relayed to the successor.
     pub(crate) fn on_forwarded(&mut self, out: &mut Outputs, worker: u32, count: u64) {
         let Some(Handover { phase: Phase::Counting { missing, frames, .. }, .. }) =
             &mut self.handover
@@ -471,6 +463,7 @@ impl Succession {
 }
 
 impl Member {
+    /// Starts a switchover to `to`. `operator` is the ID of the request that waits for the result.
     pub(crate) fn begin_handover(
         &mut self,
         now: Nanos,
@@ -499,7 +492,7 @@ impl Member {
         if stalled
             || unreadable
             || !self.cx.speaks(now)
-            || self.succession.fellows.stations(to).is_none()
+            || self.succession.others.stations(to).is_none()
         {
             let step = self.succession.transfer(&mut self.cx, now);
             self.abort_handover_on(now, step);
@@ -524,13 +517,13 @@ impl Member {
                 self.succession.propose_settlement(&mut self.cx, now)
             }
             Some(Phase::Offered) => {
-                let step = self.succession.abort_if_successor_removed(&self.cx);
+                let step = self.succession.check_successor_is_member(&self.cx);
                 self.abort_handover_on(now, step);
             }
             _ => {}
         }
         if self.succession.handover.as_ref().is_some_and(|handover| handover.until <= now) {
-            let step = self.succession.give_up_phase(&mut self.cx, &self.sas, now);
+            let step = self.succession.on_phase_timeout(&mut self.cx, &self.sas, now);
             self.abort_handover_on(now, step);
         }
     }
@@ -560,7 +553,7 @@ impl Member {
 }
 
 /// Returns two election timeouts, the longest that a commit and an election normally take.
-fn election_patience_ms(cx: &Context) -> u64 {
+fn election_wait_ms(cx: &Context) -> u64 {
     let timing = cx.config.timing;
     timing.tick_ms.saturating_mul(timing.election_ticks).saturating_mul(2)
 }
@@ -569,15 +562,11 @@ fn election_patience_ms(cx: &Context) -> u64 {
 fn all_can_read_a_settlement(cx: &Context) -> bool {
     let members = cx.replica.configuration().members();
     let levels = members.into_iter().filter_map(|id| cx.replica.advertised_version(id));
-    levels.into_iter().all(|(_, told)| told >= level::SETTLEMENT)
+    levels.into_iter().all(|(_, supported)| supported >= level::SETTLEMENT)
 }
 
-fn transmit_as_received(out: &mut Outputs, side: Side, frame: Box<[u8]>) {
-    out.command(0, WorkerCommand::Pass { side, frame });
-}
-
-/// Moves the horizons of busy SAs so far ahead that the successor accepts what arrives until
-/// its own grants are committed. Returns the entry, if one was proposed.
+/// Moves the horizons of busy SAs so far ahead that the successor accepts what arrives until its
+/// own grants are committed. Returns the entry, if one was proposed.
 fn move_horizons_ahead(cx: &mut Context, sas: &Sas, now: Nanos) -> Option<ProposalId> {
     let owner = cx.ownership.owner()?;
     let state = cx.replica.state();

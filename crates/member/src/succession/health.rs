@@ -266,9 +266,8 @@ impl Health {
     }
 
     /// Returns when [`Succession::review_health`] has something to do.
-    pub(super) fn health_due(&self) -> Nanos {
-        let review = self.next_review;
-        self.extra_probes_due().map_or(review, |probes| probes.min(review))
+    pub(super) fn due(&self) -> Nanos {
+        self.extra_probes_due().map_or(self.next_review, |probes| probes.min(self.next_review))
     }
 
     /// Adds up the time in which this member led and had no lease.
@@ -324,18 +323,18 @@ impl Health {
         &mut self,
         cx: &Context,
         targets: &Targets,
-        fellows: &OtherMembers,
+        others: &OtherMembers,
         now: Nanos,
     ) {
         let all_fail = undrained_targets(cx).next().is_some()
             && check_results(cx, targets, now).all(|serves| serves == Some(false));
-        let pass_elsewhere = fellows.reports(now).any(|(_, it)| it.checks_pass);
+        let pass_elsewhere = others.reports(now).any(|(_, it)| it.checks_pass);
         let differ = &mut self.checks_differ;
         *differ = if all_fail && pass_elsewhere { differ.saturating_add(1) } else { 0 };
     }
 
-    pub(super) fn update_faults(&mut self, out: &mut Outputs, fellows: &OtherMembers, now: Nanos) {
-        let bgp_elsewhere = fellows.reports(now).any(|(_, it)| it.has_bgp);
+    pub(super) fn update_faults(&mut self, out: &mut Outputs, others: &OtherMembers, now: Nanos) {
+        let bgp_elsewhere = others.reports(now).any(|(_, it)| it.has_bgp);
         let Resources { queue_stuck: [outside, inside], has_bgp, .. } = self.resources;
         let mut faults = Faults::NONE;
         let of_ports = self.reach.iter().flat_map(Reach::faults);
@@ -359,17 +358,17 @@ impl Health {
         }
     }
 
-    pub(super) fn health_report(
+    pub(super) fn report(
         &self,
         cx: &Context,
         targets: &Targets,
-        fellows: &OtherMembers,
+        others: &OtherMembers,
         now: Nanos,
     ) -> HealthReport {
         let followers = self.leading.followers.keys().copied();
         HealthReport {
             answers: self.reach.each_ref().map(|reach| reach.answers(now)),
-            worked: fellows.worked().clone(),
+            worked: others.worked().clone(),
             is_in_doubt: self.is_in_doubt(),
             has_bgp: self.resources.has_bgp,
             checks_pass: check_results(cx, targets, now).any(|serves| serves == Some(true)),
@@ -389,19 +388,19 @@ impl Succession {
         now: Nanos,
     ) {
         self.health.account_for_lease(cx, now, self.is_handing_over());
-        if now < self.health.health_due() {
+        if now < self.health.due() {
             return;
         }
         let is_regular = self.health.next_review <= now;
         if is_regular {
             self.health.next_review = now.plus_ms(limits::BULLETIN_MS);
             self.health.review_replication(cx, now);
-            self.health.review_checks(cx, targets, &self.fellows, now);
+            self.health.review_checks(cx, targets, &self.others, now);
         }
         if !cx.config.is_witness() {
             self.probe_when_due(cx, networks, now, is_regular);
         }
-        self.health.update_faults(&mut cx.out, &self.fellows, now);
+        self.health.update_faults(&mut cx.out, &self.others, now);
     }
 
     /// Records the shell's resource report. A change is sent to the other members at once, because
@@ -414,14 +413,14 @@ impl Succession {
         }
         self.health.had_bgp |= resources.has_bgp;
         self.health.resources = resources;
-        self.health.update_faults(&mut cx.out, &self.fellows, now);
+        self.health.update_faults(&mut cx.out, &self.others, now);
     }
 
     /// Decides whether this member still warms up because a target has no check result yet. Such a
     /// target counts as healthy, so this member would send connections to a target that the owner
     /// knows to be down.
     pub(super) fn review_first_checks(&mut self, cx: &Context, targets: &Targets, now: Nanos) {
-        let Succession { health, fellows, first_checks_until, .. } = self;
+        let Self { health, others, first_checks_until, .. } = self;
         let has_no_result = |target: &TargetConfig| {
             target.check.is_some()
                 && targets.news(now, target.id).is_some_and(|it| it.serves.is_none())
@@ -434,8 +433,8 @@ impl Succession {
         let is_needed = awaits
             && cx.replica.leader().is_some_and(|leader| {
                 leader == cx.config.id
-                    || (fellows.fitness(now, leader).is_some()
-                        && !fellows.all_fitness(now).any(|(_, it)| it.is_fit()))
+                    || (others.fitness(now, leader).is_some()
+                        && !others.all_fitness(now).any(|(_, it)| it.is_fit()))
             });
         if is_needed {
             self.first_checks_until = now;
@@ -450,8 +449,8 @@ fn undrained_targets(cx: &Context) -> impl Iterator<Item = &TargetConfig> {
     cx.config.targets().iter().filter(move |it| !cx.replica.state().is_draining(it.id))
 }
 
-/// Returns what this member's health checks say of each undrained target; `None` where there is
-/// no check or no result.
+/// Returns what this member's health checks say of each undrained target; `None` where there is no
+/// check or no result.
 fn check_results(
     cx: &Context,
     targets: &Targets,

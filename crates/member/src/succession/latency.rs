@@ -59,13 +59,13 @@ impl Succession {
     ) -> Option<u64> {
         let own = cx.config.id;
         let measured = if one == own {
-            self.fellows.round_trip_ns(now, other)
+            self.others.round_trip_ns(now, other)
         } else if other == own {
-            self.fellows.round_trip_ns(now, one)
+            self.others.round_trip_ns(now, one)
         } else {
             None
         };
-        measured.or_else(|| self.fellows.told_round_trip_ns(now, one, other))
+        measured.or_else(|| self.others.reported_round_trip_ns(now, one, other))
     }
 
     /// Returns the reason why latency would keep `owner` from holding a lease if the member

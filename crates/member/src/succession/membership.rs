@@ -6,7 +6,7 @@ use crate::event::MemberEvent;
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
-use crate::operator::RefusedKind;
+use crate::operator::{Operations, RefusedKind};
 use crate::succession::Succession;
 use holdfast_cluster::{Command, MemberCommand, MemberId, MemberRecord};
 use holdfast_packet::Nanos;
@@ -34,10 +34,11 @@ impl Succession {
     }
 }
 
-impl Member {
+impl Operations {
     /// Starts a membership change. The replica carries out its steps.
     pub(crate) fn change_members(
         &mut self,
+        cx: &mut Context,
         now: Nanos,
         operator: u64,
         add: Option<(MemberId, MemberRecord)>,
@@ -53,41 +54,48 @@ impl Member {
             (None, Some(gone)) => format!("member {gone} is about to leave"),
             (None, None) => "the membership change neither adds nor removes a member".to_owned(),
         };
-        if let Err(message) = refusal_of(&self.cx, add.as_ref().map(|(id, _)| *id), remove) {
+        if let Err(message) = refusal_of(cx, add.as_ref().map(|(id, _)| *id), remove) {
             let next_action = "run `holdfast cluster status` to see the members and any membership change in progress";
-            return self.cx.out.refuse(operator, RefusedKind::Usage, &message, next_action);
+            return cx.out.refuse(operator, RefusedKind::Usage, &message, next_action);
         }
         let command = Command::Members(MemberCommand::Begin { add, remove });
-        self.propose_for(now, operator, &command, text);
+        self.propose_for(cx, now, operator, &command, text);
     }
 
     /// Cancels the membership change in progress.
-    pub(crate) fn cancel_member_change(&mut self, now: Nanos, operator: u64) {
+    pub(crate) fn cancel_member_change(&mut self, cx: &mut Context, now: Nanos, operator: u64) {
         let command = Command::Members(MemberCommand::Cancel);
-        self.propose_for(now, operator, &command, "the membership change is cancelled".to_owned());
+        self.propose_for(
+            cx,
+            now,
+            operator,
+            &command,
+            "the membership change is cancelled".to_owned(),
+        );
     }
 
     /// Finalizes a pending upgrade by raising the feature level. A rollback to the previous release
     /// is then impossible.
-    pub(crate) fn finalize(&mut self, now: Nanos, operator: u64) {
-        if let Some(level) = self.cx.replica.level_held_back() {
+    pub(crate) fn finalize(&mut self, cx: &mut Context, now: Nanos, operator: u64) {
+        if let Some(level) = cx.replica.level_held_back() {
             let command = Command::Members(MemberCommand::RaiseLevel(level));
             return self.propose_for(
+                cx,
                 now,
                 operator,
                 &command,
                 format!("the cluster is now at feature level {level}"),
             );
         }
-        let level = self.cx.level();
-        match self.cx.replica.level_ready() {
-            Some(_) => self.cx.out.refuse(
+        let level = cx.level();
+        match cx.replica.level_ready() {
+            Some(_) => cx.out.refuse(
                 operator,
                 RefusedKind::Usage,
                 &format!("there is no upgrade to finalize: the cluster is at feature level {level}, the highest that all members support"),
                 "run `holdfast cluster status` to see each member's release",
             ),
-            None => self.cx.out.refuse(
+            None => cx.out.refuse(
                 operator,
                 RefusedKind::Degraded,
                 "some members have not reported their feature level",
@@ -96,13 +104,20 @@ impl Member {
         }
     }
 
-    fn propose_for(&mut self, now: Nanos, operator: u64, command: &Command, text: String) {
-        if !self.cx.replica.is_leader() {
-            return self.cx.refuse_not_owner(operator);
+    fn propose_for(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        operator: u64,
+        command: &Command,
+        text: String,
+    ) {
+        if !cx.replica.is_leader() {
+            return cx.refuse_not_owner(operator);
         }
-        match self.cx.replica.propose(now, command) {
-            Ok(id) => self.operations.await_change(now, operator, id, text),
-            Err(error @ ProposeError::Level { .. }) => self.cx.out.refuse(
+        match cx.replica.propose(now, command) {
+            Ok(id) => self.await_change(now, operator, id, text),
+            Err(error @ ProposeError::Level { .. }) => cx.out.refuse(
                 operator,
                 RefusedKind::Degraded,
                 &error.to_string(),
@@ -110,16 +125,13 @@ impl Member {
             ),
             Err(error) => {
                 let message = format!("the cluster cannot accept a change right now: {error}");
-                self.cx.out.refuse(
-                    operator,
-                    RefusedKind::Degraded,
-                    &message,
-                    "try again in a moment",
-                );
+                cx.out.refuse(operator, RefusedKind::Degraded, &message, "try again in a moment");
             }
         }
     }
+}
 
+impl Member {
     /// Halts a member with a failed disk once it is no longer the leader, or its time to hand over
     /// has run out.
     pub(crate) fn end_without_storage(&mut self, now: Nanos) {

@@ -263,7 +263,7 @@ impl MemberMessage {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let body = match self {
-            Self::Bulletin(bulletin, particulars) => Body::Bulletin(bulletin.to_wire(particulars)),
+            Self::Bulletin(bulletin, extension) => Body::Bulletin(bulletin.to_wire(extension)),
             Self::Leaving => Body::Leaving(()),
             Self::Offer { number } => Body::Offer(OfferWire { number: *number }),
             Self::Answer { number, refusal } => {
@@ -359,7 +359,7 @@ impl MemberMessage {
 }
 
 impl Bulletin {
-    fn to_wire(self, particulars: &StatusExtension) -> BulletinWire {
+    fn to_wire(self, extension: &StatusExtension) -> BulletinWire {
         BulletinWire {
             incarnation: self.incarnation.0,
             outside_mac: self.stations.outside.0.to_vec(),
@@ -377,19 +377,19 @@ impl Bulletin {
             outside_verified: self.fitness.is_verified(Side::Outside),
             inside_verified: self.fitness.is_verified(Side::Inside),
             hosts_unverified: self.fitness.hosts_unverified.to_vec(),
-            health: particulars.health.as_ref().map(|report| Box::new(report.to_wire())),
-            sent_ns: particulars.sent.map(|sent| sent.0),
-            round_trips: particulars
+            health: extension.health.as_ref().map(|report| Box::new(report.to_wire())),
+            sent_ns: extension.sent.map(|sent| sent.0),
+            round_trips: extension
                 .round_trips_ns
                 .iter()
                 .map(|(id, ns)| RoundTripWire { member: id.0, ns: *ns })
                 .collect(),
-            outside_deaf: particulars.deaf[0],
-            inside_deaf: particulars.deaf[1],
-            placements: particulars.placements,
-            settings_read: particulars.verdict.proposal,
-            settings_problem: particulars.verdict.problem.clone(),
-            unready_sas: particulars.unready_sas,
+            outside_deaf: extension.deaf[0],
+            inside_deaf: extension.deaf[1],
+            placements: extension.placements,
+            settings_read: extension.verdict.proposal,
+            settings_problem: extension.verdict.problem.clone(),
+            unready_sas: extension.unready_sas,
         }
     }
 
@@ -654,7 +654,7 @@ mod tests {
             PortMacs { outside: MacAddr([2, 0, 0, 0, 0, 1]), inside: MacAddr([2, 0, 0, 0, 0, 2]) };
         let bulletin = Bulletin { incarnation: Incarnation(7), stations, fitness: FIT };
         let round_trips_ns = [(MemberId(2), 90_000), (MemberId(3), 30_000_000)].into();
-        let particulars = StatusExtension {
+        let extension = StatusExtension {
             sent: Some(Nanos(77)),
             round_trips_ns,
             deaf: [false, true],
@@ -670,7 +670,7 @@ mod tests {
         };
         for message in [
             MemberMessage::Bulletin(bulletin, StatusExtension::default()),
-            MemberMessage::Bulletin(bulletin, particulars),
+            MemberMessage::Bulletin(bulletin, extension),
             MemberMessage::Echo { sent: Nanos(77), digests: [(2, 5), (3, u64::MAX)].into() },
             MemberMessage::Neighbours(vec![
                 Neighbour {

@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// One member's latest status message.
 #[derive(Debug, Clone, Copy)]
-struct Fellow {
+struct LatestStatus {
     bulletin: Bulletin,
     heard: Nanos,
     /// The time since which the member has continuously reported being healthy.
     fit_since: Option<Nanos>,
 }
 
-impl Fellow {
+impl LatestStatus {
     fn is_silent(&self, now: Nanos) -> bool {
         now.ms_since(self.heard) > limits::BULLETIN_STALE_MS
     }
@@ -29,10 +29,10 @@ impl Fellow {
 /// The other members, as they describe themselves.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct OtherMembers {
-    known: BTreeMap<MemberId, Fellow>,
+    known: BTreeMap<MemberId, LatestStatus>,
     round_trips: BTreeMap<MemberId, RoundTrips>,
     /// The round-trip times that each member reports to the others, in nanoseconds.
-    told_round_trips: BTreeMap<MemberId, BTreeMap<MemberId, u64>>,
+    reported_round_trips: BTreeMap<MemberId, BTreeMap<MemberId, u64>>,
     /// Each member's latest health report, with its times converted to this member's clock.
     reports: BTreeMap<MemberId, HealthReport>,
     /// The scopes in which each member has ever reported an answer, outside and inside.
@@ -51,7 +51,7 @@ impl OtherMembers {
     /// Records a member's status message. Returns true if its MAC addresses are new.
     pub(crate) fn heard(&mut self, now: Nanos, from: MemberId, bulletin: Bulletin) -> bool {
         let before = self.known.get(&from).copied();
-        let same_boot = |fellow: &Fellow| fellow.bulletin.incarnation == bulletin.incarnation;
+        let same_boot = |fellow: &LatestStatus| fellow.bulletin.incarnation == bulletin.incarnation;
         let unbroken = before.filter(|fellow| same_boot(fellow) && !fellow.is_silent(now));
         let fit_since = bulletin
             .fitness
@@ -62,7 +62,7 @@ impl OtherMembers {
             |fault: &Fault| before.is_none_or(|it| !it.bulletin.fitness.faults.contains(*fault));
         let began = bulletin.fitness.faults.iter().filter(is_new);
         self.faults_began.extend(began.map(|fault| ((from, fault), now)));
-        self.known.insert(from, Fellow { bulletin, heard: now, fit_since });
+        self.known.insert(from, LatestStatus { bulletin, heard: now, fit_since });
         before.is_none_or(|fellow| fellow.bulletin.stations != bulletin.stations)
     }
 
@@ -109,14 +109,14 @@ impl OtherMembers {
     }
 
     /// Records the extended fields of a member's status message.
-    pub(crate) fn heard_particulars(
+    pub(crate) fn note_extension(
         &mut self,
         now: Nanos,
         from: MemberId,
-        particulars: StatusExtension,
+        extension: StatusExtension,
     ) {
-        self.told_round_trips.insert(from, particulars.round_trips_ns);
-        if let (Some(mut report), Some(sent)) = (particulars.health, particulars.sent) {
+        self.reported_round_trips.insert(from, extension.round_trips_ns);
+        if let (Some(mut report), Some(sent)) = (extension.health, extension.sent) {
             // The whole round trip is subtracted, because all of the delay may be in this
             // direction.
             let delay_ns = self.round_trip_ns(now, from).unwrap_or(0);
@@ -129,8 +129,8 @@ impl OtherMembers {
         } else {
             self.reports.remove(&from);
         }
-        self.unready_sas.insert(from, particulars.unready_sas);
-        if particulars.sent.is_some() {
+        self.unready_sas.insert(from, extension.unready_sas);
+        if extension.sent.is_some() {
             self.echoing.insert(from);
         } else {
             self.echoing.remove(&from);
@@ -197,7 +197,7 @@ impl OtherMembers {
     }
 
     /// Returns the round-trip time between two other members, as recently reported by either.
-    pub(crate) fn told_round_trip_ns(
+    pub(crate) fn reported_round_trip_ns(
         &self,
         now: Nanos,
         one: MemberId,
@@ -205,7 +205,7 @@ impl OtherMembers {
     ) -> Option<u64> {
         let told = |by: MemberId, to: MemberId| {
             self.known.get(&by).filter(|fellow| !fellow.is_silent(now))?;
-            self.told_round_trips.get(&by)?.get(&to).copied()
+            self.reported_round_trips.get(&by)?.get(&to).copied()
         };
         told(one, other).or_else(|| told(other, one))
     }
@@ -235,27 +235,27 @@ mod tests {
 
     #[test]
     fn healthy_time_restarts_after_an_unhealthy_report_or_a_reboot() {
-        let mut fellows = OtherMembers::default();
+        let mut others = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
-        assert!(fellows.heard(at(100), id, bulletin(1, true)));
-        assert!(!fellows.heard(at(300), id, bulletin(1, true)));
-        assert_eq!(fellows.fit_since(at(400), id), Some(at(100)));
-        fellows.heard(at(500), id, bulletin(1, false));
-        assert_eq!(fellows.fit_since(at(500), id), None);
-        fellows.heard(at(600), id, bulletin(1, true));
-        fellows.heard(at(700), id, bulletin(2, true));
-        assert_eq!(fellows.fit_since(at(700), id), Some(at(700)), "another boot");
+        assert!(others.heard(at(100), id, bulletin(1, true)));
+        assert!(!others.heard(at(300), id, bulletin(1, true)));
+        assert_eq!(others.fit_since(at(400), id), Some(at(100)));
+        others.heard(at(500), id, bulletin(1, false));
+        assert_eq!(others.fit_since(at(500), id), None);
+        others.heard(at(600), id, bulletin(1, true));
+        others.heard(at(700), id, bulletin(2, true));
+        assert_eq!(others.fit_since(at(700), id), Some(at(700)), "another boot");
     }
 
     #[test]
     fn stale_status_message_is_ignored_except_for_its_mac_addresses() {
-        let mut fellows = OtherMembers::default();
+        let mut others = OtherMembers::default();
         let (id, at) = (MemberId(2), Nanos::from_ms);
-        fellows.heard(at(100), id, bulletin(1, true));
+        others.heard(at(100), id, bulletin(1, true));
         let late = at(101 + limits::BULLETIN_STALE_MS);
-        assert_eq!((fellows.fitness(late, id), fellows.fit_since(late, id)), (None, None));
-        assert!(fellows.stations(id).is_some(), "its ports are still where they were");
-        fellows.heard(late, id, bulletin(1, true));
-        assert_eq!(fellows.fit_since(late, id), Some(late));
+        assert_eq!((others.fitness(late, id), others.fit_since(late, id)), (None, None));
+        assert!(others.stations(id).is_some(), "its ports are still where they were");
+        others.heard(late, id, bulletin(1, true));
+        assert_eq!(others.fit_since(late, id), Some(late));
     }
 }

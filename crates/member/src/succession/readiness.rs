@@ -56,16 +56,16 @@ impl Succession {
     /// Logs when no standby is ready any more, and when one is ready again.
     pub(crate) fn review_readiness(&mut self, cx: &mut Context, now: Nanos) {
         if !cx.is_owner() {
-            self.alone = false;
+            self.lacks_successor = false;
             return;
         }
         let Some(successors) = self.successors(cx, now) else { return };
-        if self.alone == successors.are_missing() {
+        if self.lacks_successor == successors.are_missing() {
             return;
         }
-        self.alone = successors.are_missing();
+        self.lacks_successor = successors.are_missing();
         let address = cx.config.address(Side::Outside);
-        cx.out.event(if self.alone {
+        cx.out.event(if self.lacks_successor {
             MemberEvent::NoSuccessor { address, missing: successors.missing.join("; ") }
         } else {
             MemberEvent::SuccessorReady { address, ready: successors.ready }

@@ -32,7 +32,7 @@ impl Succession {
         }
         let for_fault = |fault: Fault| {
             let found = health.found(fault)?;
-            if now.ms_since(found) < patience_ms(fault, health.cannot_run_checks())? {
+            if now.ms_since(found) < grace_period_ms(fault, health.cannot_run_checks())? {
                 return None;
             }
             if fault.is_partial() && self.failed_handovers > 0 && now < self.next_optional_handover
@@ -95,7 +95,7 @@ impl Succession {
                 && other.covers(own)
                 && !own.covers(&other)
         };
-        self.fellows.all_fitness(now).any(is_better)
+        self.others.all_fitness(now).any(is_better)
     }
 
     /// Returns whether `fault` seems to move with the ownership: `member` had it shortly before
@@ -112,10 +112,10 @@ impl Succession {
         let taken = cx.ownership.since().unwrap_or(Nanos::ZERO);
         let stay_ms =
             if fault.is_partial() { limits::STAY_DEGRADED_MS } else { limits::STAY_DEAD_MS };
-        let had = self.fellows.last_had(member, fault);
+        let had = self.others.last_had(member, fault);
         // A fault that `member` got after the takeover, as in an outage that all members shared,
         // did not come from there.
-        let began = self.fellows.last_began(member, fault);
+        let began = self.others.last_began(member, fault);
         let follows_ms = match fault {
             Fault::Checks | Fault::Bgp if began.is_some_and(|began| began <= taken) => {
                 limits::SLOW_FAULT_FOLLOWS_MS
@@ -135,17 +135,17 @@ impl Succession {
 impl Member {
     /// Steps down if this leader's disk or replication link keeps it from serving and the others
     /// would do better.
-    pub(super) fn step_down_if_in_the_way(&mut self, now: Nanos) {
+    pub(super) fn step_down_if_replication_fails(&mut self, now: Nanos) {
         let health = &self.succession.health;
         let Some(fault) = health.replication_trouble() else {
             self.succession.trouble_since = None;
             return;
         };
         let found = *self.succession.trouble_since.get_or_insert(now);
-        let (own, fellows) = (self.cx.config.id, &self.succession.fellows);
+        let (own, others) = (self.cx.config.id, &self.succession.others);
         let stores = |id: MemberId| {
             let has_disk =
-                !fellows.fitness(now, id).is_some_and(|it| it.faults.contains(Fault::Disk));
+                !others.fitness(now, id).is_some_and(|it| it.faults.contains(Fault::Disk));
             // If this leader's link is bad, every follower looks slow, so only the followers' own
             // reports count then.
             id != own
@@ -155,7 +155,7 @@ impl Member {
         };
         let could_lead = |id: &MemberId| {
             let is_near = |other| {
-                let round_trip_ns = fellows.told_round_trip_ns(now, *id, other);
+                let round_trip_ns = others.reported_round_trip_ns(now, *id, other);
                 other == *id
                     || round_trip_ns
                         .is_some_and(|ns| ns <= self.cx.config.timing.round_trip_ns_max())
@@ -163,14 +163,14 @@ impl Member {
             let helps = |other| (stores(other) && is_near(other)).then_some(());
             self.cx.replica.configuration().is_voter(*id)
                 && stores(*id)
-                && fellows.fitness(now, *id).is_some_and(|it| it.is_able())
+                && others.fitness(now, *id).is_some_and(|it| it.is_able())
                 && self.cx.replica.configuration().reached(helps).is_some()
         };
         if self.cx.replica.configuration().members().iter().any(could_lead) {
             self.cx.out.event(MemberEvent::SteppedDown { fault });
             self.succession.trouble_since = None;
             self.succession.health.note_stepped_down(fault);
-            self.succession.health.update_faults(&mut self.cx.out, &self.succession.fellows, now);
+            self.succession.health.update_faults(&mut self.cx.out, &self.succession.others, now);
             self.send_bulletins(now);
             self.cx.replica.step_down(now);
             self.drain_replica(now);
@@ -184,7 +184,7 @@ impl Member {
 /// Probes and health checks were already compared with other members' results. The other faults may
 /// hit all members a moment apart, as when a router restarts, so the owner waits for the other
 /// members' reports.
-const fn patience_ms(fault: Fault, cannot_run_checks: bool) -> Option<u64> {
+const fn grace_period_ms(fault: Fault, cannot_run_checks: bool) -> Option<u64> {
     match fault {
         Fault::Silent(_) | Fault::HostsSilent(_) | Fault::LargeFramesLost(_) | Fault::Lossy(_) => {
             Some(0)

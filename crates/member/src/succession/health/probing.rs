@@ -64,16 +64,16 @@ impl Health {
         &mut self,
         cx: &mut Context,
         networks: &mut Networks,
-        fellows: &OtherMembers,
+        others: &OtherMembers,
         now: Nanos,
         side: Side,
     ) {
         let is_up = self.can_probe(side);
-        let members = if is_up { fellows.members_to_probe(cx, now, side) } else { Vec::new() };
+        let members = if is_up { others.members_to_probe(cx, now, side) } else { Vec::new() };
         let hosts = if is_up { networks.hosts_to_probe(cx, side) } else { Vec::new() };
         let paths = members.iter().flat_map(|(id, _)| [Path::Small(*id), Path::Large(*id)]);
         let paths: Vec<_> = paths.chain(hosts.first().map(|_| Path::Hosts)).collect();
-        let others = fellows.answers(now, side);
+        let elsewhere = others.answers(now, side);
         let configuration = cx.replica.configuration();
         let (schedule, number) = (self.schedule.clone(), self.schedule.number);
         let reach = self.reach_mut(side);
@@ -84,7 +84,7 @@ impl Health {
         reach.set_paths(now, &paths, exists);
         reach.expire(now.minus_ms(schedule.timeout_ms()));
         let was_silent = reach.faults().next().is_some();
-        reach.judge(now, &others, schedule.fast_ms * limits::HEALTH_PROBES_KEPT as u64);
+        reach.judge(now, &elsewhere, schedule.fast_ms * limits::HEALTH_PROBES_KEPT as u64);
         if was_silent && reach.faults().next().is_none() && cx.is_owner() {
             // Its announcements may have been lost too.
             networks.announce_anew(now);
@@ -156,19 +156,19 @@ impl Succession {
         let was_fast = schedule.is_fast;
         (schedule.last_round, schedule.number) = (now, schedule.number.wrapping_add(1));
         for side in Side::ALL {
-            self.health.probe_side(cx, networks, &self.fellows, now, side);
+            self.health.probe_side(cx, networks, &self.others, now, side);
         }
-        let is_fast = self.health.is_in_doubt() || self.fellows.any_in_doubt(now);
+        let is_fast = self.health.is_in_doubt() || self.others.any_in_doubt(now);
         self.health.schedule.is_fast = is_fast;
         if is_fast || was_fast {
             // The others compare their probes with ours, so they need each outcome.
-            self.fitness_told = None;
+            self.fitness_sent = None;
         }
     }
 
     /// Handles another member's reply to a probe.
     pub(crate) fn on_probe_reply(&mut self, side: Side, from: MacAddr, number: u32) {
-        if let Some(id) = self.fellows.member_at(side, from) {
+        if let Some(id) = self.others.member_at(side, from) {
             let path = if number & LARGE == 0 { Path::Small(id) } else { Path::Large(id) };
             self.health.reach_mut(side).take_reply(path, Some(number));
         }

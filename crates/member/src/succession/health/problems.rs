@@ -38,7 +38,7 @@ impl Succession {
             self.network_problem(cx, now, side, add);
         }
         let mut lost: BTreeMap<MemberId, u32> = self.health.losses.repeated().collect();
-        for (member, times) in self.fellows.reports(now).flat_map(|(_, it)| &it.lost) {
+        for (member, times) in self.others.reports(now).flat_map(|(_, it)| &it.lost) {
             let most = lost.entry(*member).or_default();
             *most = (*most).max(*times);
         }
@@ -73,8 +73,8 @@ impl Succession {
                 "start that member, or check that its management address is reachable",
             );
         }
-        let own_report = self.health.health_report(cx, targets, &self.fellows, now);
-        let of_leader = self.fellows.reports(now).find(|(id, _)| Some(*id) == status.leader);
+        let own_report = self.health.report(cx, targets, &self.others, now);
+        let of_leader = self.others.reports(now).find(|(id, _)| Some(*id) == status.leader);
         let lagging = &of_leader.map_or(&own_report, |(_, report)| report).lagging;
         for member in lagging.iter().filter(|id| !explained.contains(id) && !absent.contains(id)) {
             add(
@@ -96,10 +96,10 @@ impl Succession {
         add: &mut impl FnMut(String, &str),
     ) {
         let (reach, name) = (self.health.reach(side), side.name());
-        let others = self.fellows.answers(now, side);
+        let elsewhere = self.others.answers(now, side);
         let is_silent_for_all = |scope: Scope| {
             let at = Scope::EACH.iter().position(|it| *it == scope).unwrap_or(0);
-            reach.is_silent(scope) && others.iter().all(|answers| answers.get(at) == Some(&None))
+            reach.is_silent(scope) && elsewhere.iter().all(|answers| answers.get(at) == Some(&None))
         };
         let has_gateway = side == Side::Outside
             && cx.config.addresses().is_some_and(|own| own.gateways().next().is_some());
