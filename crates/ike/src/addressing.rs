@@ -6,4 +6,5 @@ pub(crate) mod nat;
 pub(crate) mod nat_rebinding;
 pub(crate) mod pool;
 pub(crate) mod rss;
+pub(crate) mod spi;
 pub(crate) mod transport_mode;

@@ -16,5 +16,6 @@ pub(crate) mod initiate_jobs;
 pub(crate) mod intermediate;
 pub(crate) mod rekey_child;
 pub(crate) mod rekey_ike;
+pub(crate) mod responder;
 pub(crate) mod unknown_spi;
 pub(crate) mod window;

@@ -39,10 +39,12 @@
 //! * The peer's address and port are taken from its latest authenticated, non-replayed message, or
 //!   from its ESP packets as reported to [`Ike::follow`]. Responses go to the source of the request
 //!   (section 2.11).
+
 #![forbid(unsafe_code)]
 
 mod addressing;
 mod codec;
+mod context;
 mod diagnostics;
 mod endpoint;
 mod error;

@@ -216,5 +216,10 @@ pub(crate) struct Step {
     /// The Child SAs whose peer has changed its address or port.
     pub(crate) redirected: BTreeMap<Spi, (IpAddr, Encapsulation)>,
     pub(crate) removed: Vec<Spi>,
+    /// The old and the new SPI of each rekeyed IKE SA. An attempt to replace the old IKE SA then
+    /// replaces the new one.
+    pub(crate) rekeyed: Vec<(IkeSpi, IkeSpi)>,
+    /// The IKE SAs whose peers have reconnected, so that attempts to replace them are abandoned.
+    pub(crate) reconnected: Vec<IkeSpi>,
     pub(crate) datagrams: Vec<Datagram>,
 }

@@ -5,6 +5,7 @@ pub(crate) mod encryption;
 pub(crate) mod half_open;
 pub(crate) mod keys;
 pub(crate) mod reassembly;
+pub(crate) mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -29,7 +30,10 @@ use crate::sa::accounting::Account;
 use crate::sa::encryption::DirectionKeys;
 use crate::sa::keys::IkeKeys;
 use crate::sa::reassembly::Reassembly;
+use crate::sa::table::IndexKeys;
 use crate::{Datagram, IkeSpi};
+
+pub(crate) use table::SaTable;
 
 /// Milliseconds that the caller gets to report ESP traffic before a liveness check is sent.
 const LOOK_MS: u64 = 250;
@@ -98,6 +102,14 @@ pub(crate) enum Phase {
     Replaced,
     /// We are deleting it.
     Closing,
+}
+
+/// Whether an IKE SA is kept after an input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Fate {
+    Keep,
+    Discard,
 }
 
 /// The lifecycle state of a Child SA.
@@ -332,12 +344,7 @@ pub(crate) struct IkeSa {
     pub(crate) contested: Option<(u32, Nanos)>,
     pub(crate) request_fragments: Option<Box<Reassembly>>,
     pub(crate) response_fragments: Option<Box<Reassembly>>,
-    /// The deadline under which this SA is stored in the endpoint's timer index.
-    pub(crate) indexed: Option<Nanos>,
-    /// The address under which this SA is stored in the index of peer addresses.
-    pub(crate) placed: Option<IpAddr>,
-    /// Whether this SA is in the index by connection.
-    pub(crate) is_filed: bool,
+    pub(crate) index_keys: IndexKeys,
 }
 
 /// The initial values of a new IKE SA. All other fields start empty or at zero.
@@ -400,9 +407,7 @@ impl IkeSa {
             contested: None,
             request_fragments: None,
             response_fragments: None,
-            indexed: None,
-            placed: None,
-            is_filed: false,
+            index_keys: IndexKeys::default(),
         }
     }
 

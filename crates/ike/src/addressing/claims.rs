@@ -17,12 +17,13 @@ use std::net::IpAddr;
 use holdfast_ipsec::{AddressRange, Selectors, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 
+use crate::IkeSpi;
 use crate::codec::Payloads;
+use crate::context::{SaContext, Settings};
 use crate::exchanges::child_negotiation::narrowed;
 use crate::exchanges::fast_dpd::{Inquiry, Presence};
 use crate::policy::config::Connection;
-use crate::sa::IkeSa;
-use crate::{Ike, IkeSpi};
+use crate::sa::{IkeSa, SaTable};
 
 /// An index of the inner addresses that each Child SA holds exclusively for its peer.
 #[derive(Debug, Default)]
@@ -123,17 +124,17 @@ struct Holder {
     is_outranked: bool,
 }
 
-impl Ike {
+impl SaTable {
     /// Adds the addresses that a new Child SA claims to the index.
-    pub(crate) fn hold(&mut self, spi: Spi, connection: &Connection, selectors: &Selectors) {
-        self.holdings.put(spi, claims(connection, &selectors.remote));
+    pub(crate) fn add_claims(&mut self, spi: Spi, connection: &Connection, selectors: &Selectors) {
+        self.claims.put(spi, claims(connection, &selectors.remote));
     }
 
     /// Adds the addresses that all Child SAs of an IKE SA claim to the index.
-    pub(crate) fn hold_all(&mut self, sa: &IkeSa) {
-        let Some(connection) = self.connection_of(sa) else { return };
+    pub(crate) fn add_all_claims(&mut self, settings: &Settings, sa: &IkeSa) {
+        let Some(connection) = settings.connection_of(sa) else { return };
         for (spi, child) in &sa.children {
-            self.hold(*spi, &connection, &child.parameters.selectors);
+            self.add_claims(*spi, &connection, &child.parameters.selectors);
         }
     }
 
@@ -142,6 +143,7 @@ impl Ike {
     /// section 2.9.2).
     pub(crate) fn available_selectors(
         &self,
+        settings: &Settings,
         sa: &IkeSa,
         connection: &Connection,
         mut remote: Vec<TrafficSelector>,
@@ -152,8 +154,11 @@ impl Ike {
             let range = &wanted.addresses;
             !claims.contains(range)
                 || known.iter().any(|known| known.addresses == *range)
-                || self.narrower_connection(sa, connection, range).is_none()
-                    && self.holders(sa, connection, range).iter().all(|holder| holder.is_outranked)
+                || settings.narrower_connection(sa, connection, range).is_none()
+                    && self
+                        .holders(settings, sa, connection, range)
+                        .iter()
+                        .all(|holder| holder.is_outranked)
         });
         remote
     }
@@ -162,105 +167,62 @@ impl Ike {
     /// `address`.
     pub(crate) fn held_up_to(&self, address: IpAddr) -> Option<u128> {
         let (is_v6, (number, _)) = (address.is_ipv6(), AddressRange::only(address).ends());
-        let widths = self.holdings.networks.range((is_v6, 0)..=(is_v6, u128::MAX));
+        let widths = self.claims.networks.range((is_v6, 0)..=(is_v6, u128::MAX));
         let ends = widths.filter_map(|((_, span), held)| {
             let (first, _) = held.range(number.saturating_sub(*span)..=number).next_back()?;
             Some(first.saturating_add(*span))
         });
-        ends.max().or_else(|| (!self.holdings.of_host(address).is_empty()).then_some(number))
+        ends.max().or_else(|| (!self.claims.of_host(address).is_empty()).then_some(number))
     }
 
     /// Returns the IKE SA of the peer that holds an address exclusively.
     pub(crate) fn claimant_of(&self, address: IpAddr) -> Option<&IkeSa> {
-        let children = self.holdings.against(&AddressRange::only(address));
-        self.sas.get(self.child_owners.get(children.first()?)?).map(Box::as_ref)
+        let children = self.claims.against(&AddressRange::only(address));
+        self.of_child(*children.first()?)
     }
 
     /// Returns a log message that names the other connection or peer that the requested addresses
     /// belong to, if there is one.
-    pub(crate) fn owner_of(
+    pub(crate) fn describe_conflict(
         &self,
+        settings: &Settings,
         sa: &IkeSa,
         connection: &Connection,
         remote: &[TrafficSelector],
     ) -> Option<String> {
         claims(connection, remote).iter().find_map(|range| {
-            if let Some(other) = self.narrower_connection(sa, connection, range) {
+            if let Some(other) = settings.narrower_connection(sa, connection, range) {
                 return Some(format!("{range} is reserved for connection {}", other.name));
             }
-            let holders = self.holders(sa, connection, range);
-            let holder = self.sas.get(&holders.first()?.ike)?;
+            let holders = self.holders(settings, sa, connection, range);
+            let holder = self.by_spi.get(&holders.first()?.ike)?;
             let (identity, peer) = (holder.authenticated.identity(), holder.path.remote.ip());
             Some(format!("{range} is held by {identity} at {peer}"))
         })
     }
 
-    /// Returns the remote selectors that the peer requests, narrowed to what the connection allows.
-    pub(crate) fn wanted(
-        &self,
-        sa: &IkeSa,
-        connection: &Connection,
-        contents: &Payloads<'_>,
-    ) -> Vec<TrafficSelector> {
-        match self.agree_transport(sa, connection, contents) {
-            Ok(Some((_, selectors))) => selectors.remote,
-            _ => narrowed(connection, contents).map_or(Vec::new(), |selectors| selectors.remote),
-        }
-    }
-
-    /// Returns whether a request for addresses that other peers hold must wait until those peers
-    /// have been probed. `since` stores the start of the probing. A holder that does not respond
-    /// loses the conflicting Child SA.
-    pub(crate) fn waits_for_holders(
-        &mut self,
-        now: Nanos,
-        sa: &IkeSa,
-        connection: &Connection,
-        (wanted, since): (&[TrafficSelector], &mut Option<Nanos>),
-    ) -> bool {
-        // The pool decides about the addresses of such a peer, whatever its selectors ask for.
-        if connection.pool.is_some() && sa.lease.is_empty() {
-            return false;
-        }
-        let ranges = claims(connection, wanted).into_iter();
-        let mine = ranges.filter(|range| self.narrower_connection(sa, connection, range).is_none());
-        let holders: BTreeSet<Holder> =
-            mine.flat_map(|range| self.holders(sa, connection, &range)).collect();
-        let (mut inquiry, mut waits) = (Inquiry::patient(now, since.unwrap_or(now)), false);
-        for holder in holders {
-            *since = Some(inquiry.since);
-            let presence = match holder.is_outranked {
-                true => Presence::Gone,
-                false => self.probe(&mut inquiry, holder.ike),
-            };
-            waits |= presence == Presence::Pending;
-            if presence == Presence::Gone
-                && let Some(mut other) = self.sas.remove(&holder.ike)
-            {
-                self.withdraw_child(&mut other, holder.child);
-                self.start_next(now, &mut other);
-                self.keep(other);
-            }
-        }
-        waits
-    }
-
     /// Returns the Child SAs that hold `range` for other peers, or nothing if this peer holds the
     /// range itself.
-    fn holders(&self, sa: &IkeSa, connection: &Connection, range: &AddressRange) -> Vec<Holder> {
+    fn holders(
+        &self,
+        settings: &Settings,
+        sa: &IkeSa,
+        connection: &Connection,
+        range: &AddressRange,
+    ) -> Vec<Holder> {
         let own_width = width(connection, range);
         let mut holders = Vec::new();
-        for child in self.holdings.against(range) {
+        for child in self.claims.against(range) {
             let Some(ike) = self.child_owners.get(&child).copied() else { continue };
-            let other = self.sas.get(&ike);
-            if ike == sa.local_spi || other.is_some_and(|other| self.is_same_peer(other, sa)) {
+            let other = self.by_spi.get(&ike);
+            if ike == sa.local_spi || other.is_some_and(|other| settings.is_same_peer(other, sa)) {
                 return Vec::new();
             }
             // Hosts behind one NAT share its address, but each host has its own traffic.
             if other.is_some_and(|other| other.is_transport_peer_behind_same_nat(sa, child)) {
                 continue;
             }
-            let theirs = other.and_then(|other| self.connection_of(other));
+            let theirs = other.and_then(|other| settings.connection_of(other));
             // Redundant tunnels to one network may each cover the whole network.
             if theirs.as_ref().is_some_and(|theirs| theirs.is_beside(connection)) {
                 continue;
@@ -271,7 +233,9 @@ impl Ike {
         }
         holders
     }
+}
 
+impl Settings {
     /// Returns another connection that contains `range` in a narrower `remote_ts` and that this
     /// peer cannot use.
     fn narrower_connection(
@@ -296,12 +260,14 @@ impl Ike {
         a.identity() == b.identity()
             && a.connection() == b.connection()
             && (one.path.remote.ip() == other.path.remote.ip()
-                || self.connection_of(one).is_some_and(|connection| self.proves(&connection)))
+                || self
+                    .connection_of(one)
+                    .is_some_and(|connection| self.proves_identity(&connection)))
     }
 
     /// Returns whether authenticating on this connection proves the peer's identity. That is true
     /// unless the connection uses a pre-shared key that several identities can share.
-    pub(crate) fn proves(&self, connection: &Connection) -> bool {
+    pub(crate) fn proves_identity(&self, connection: &Connection) -> bool {
         let shares = |other: &Connection| {
             other.name != connection.name && other.shares_proof_with(connection)
         };
@@ -318,6 +284,58 @@ impl IkeSa {
         let child = self.children.get(&child);
         child.is_some_and(|child| child.parameters.mode.is_transport())
             && self.path.remote.ip() == other.path.remote.ip()
+    }
+
+    /// Returns the remote selectors that the peer requests, narrowed to what the connection allows.
+    pub(crate) fn wanted_selectors(
+        &self,
+        settings: &Settings,
+        sas: &SaTable,
+        connection: &Connection,
+        contents: &Payloads<'_>,
+    ) -> Vec<TrafficSelector> {
+        match self.agree_transport(settings, sas, connection, contents) {
+            Ok(Some((_, selectors))) => selectors.remote,
+            _ => narrowed(connection, contents).map_or(Vec::new(), |selectors| selectors.remote),
+        }
+    }
+
+    /// Returns whether a request for addresses that other peers hold must wait until those peers
+    /// have been probed. `since` stores the start of the probing. A holder that does not respond
+    /// loses the conflicting Child SA.
+    pub(crate) fn waits_for_holders(
+        &self,
+        cx: &mut SaContext<'_>,
+        connection: &Connection,
+        wanted: &[TrafficSelector],
+        since: &mut Option<Nanos>,
+    ) -> bool {
+        // The pool decides about the addresses of such a peer, whatever its selectors ask for.
+        if connection.pool.is_some() && self.lease.is_empty() {
+            return false;
+        }
+        let ranges = claims(connection, wanted).into_iter();
+        let mine = ranges
+            .filter(|range| cx.settings.narrower_connection(self, connection, range).is_none());
+        let holders: BTreeSet<Holder> =
+            mine.flat_map(|range| cx.sas.holders(cx.settings, self, connection, &range)).collect();
+        let (mut inquiry, mut waits) = (Inquiry::patient(cx.now, since.unwrap_or(cx.now)), false);
+        for holder in holders {
+            *since = Some(inquiry.since);
+            let presence = match holder.is_outranked {
+                true => Presence::Gone,
+                false => inquiry.probe(cx, holder.ike),
+            };
+            waits |= presence == Presence::Pending;
+            if presence == Presence::Gone
+                && let Some(mut other) = cx.sas.by_spi.remove(&holder.ike)
+            {
+                other.withdraw_child(cx.out, cx.sas, holder.child);
+                other.start_next(cx);
+                cx.sas.keep(cx.out, other);
+            }
+        }
+        waits
     }
 }
 

@@ -14,10 +14,11 @@ use std::net::SocketAddr;
 
 use holdfast_packet::Nanos;
 
+use crate::Datagram;
 use crate::addressing::nat::{Nat, nat_hash, octets};
 use crate::codec::{Chain, Notify, NotifyType, Payloads};
+use crate::context::{Outbox, Settings};
 use crate::sa::{IkeSa, Path, Task};
-use crate::{Datagram, Ike};
 
 /// The valid lengths, in bytes, of the COOKIE2 data that we echo (section 4.2.5).
 const COOKIE2_LEN: std::ops::RangeInclusive<usize> = 8..=64;
@@ -30,7 +31,7 @@ pub(crate) fn agree(sa: &mut IkeSa, contents: &Payloads<'_>, chain: &mut Chain) 
     }
 }
 
-impl Ike {
+impl Settings {
     /// Returns whether a message carries NO_NATS_ALLOWED although there is a NAT on its path
     /// (section 3.9).
     pub(crate) fn has_forbidden_nat(&self, datagram: &Datagram, contents: &Payloads<'_>) -> bool {
@@ -38,30 +39,35 @@ impl Ike {
         let forbids = contents.notify(NotifyType::NO_NATS_ALLOWED);
         forbids.is_some_and(|notify| notify.data != addresses(datagram.remote, own))
     }
+}
 
+impl IkeSa {
     /// Handles the MOBIKE and NAT detection notifications of an INFORMATIONAL request, and appends
     /// the response payloads.
     pub(crate) fn update_addresses(
         &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
         now: Nanos,
-        sa: &mut IkeSa,
         datagram: &Datagram,
-        (contents, chain): (&Payloads<'_>, &mut Chain),
+        contents: &Payloads<'_>,
+        chain: &mut Chain,
     ) {
-        let own = self.config.local_end(Path::of(datagram));
-        if self.has_forbidden_nat(datagram, contents) {
+        let own = settings.config.local_end(Path::of(datagram));
+        if settings.has_forbidden_nat(datagram, contents) {
             chain.notify(&Notify::new(NotifyType::UNEXPECTED_NAT_DETECTED, &[]));
         } else {
             let detects = contents.notify(NotifyType::NAT_DETECTION_SOURCE_IP).is_some();
             if contents.notify(NotifyType::UPDATE_SA_ADDRESSES).is_some() {
-                let nat = Nat::detect(contents, sa.spi_i(), sa.spi_r(), own, datagram.remote);
-                sa.nat = if detects { nat } else { sa.nat };
-                self.relocate(now, sa, Path::of(datagram));
-                sa.tasks.insert(Task::Liveness);
-                sa.retransmit_now(now);
+                let nat = Nat::detect(contents, self.spi_i(), self.spi_r(), own, datagram.remote);
+                self.nat = if detects { nat } else { self.nat };
+                self.relocate(settings, out, now, Path::of(datagram));
+                self.tasks.insert(Task::Liveness);
+                self.retransmit_now(now);
             }
             if detects {
-                let hash = |at: SocketAddr| nat_hash(sa.spi_i(), sa.spi_r(), at.ip(), at.port());
+                let hash =
+                    |at: SocketAddr| nat_hash(self.spi_i(), self.spi_r(), at.ip(), at.port());
                 let (source, destination) = (hash(own), hash(datagram.remote));
                 chain.notify(&Notify::new(NotifyType::NAT_DETECTION_SOURCE_IP, &source));
                 chain.notify(&Notify::new(NotifyType::NAT_DETECTION_DESTINATION_IP, &destination));

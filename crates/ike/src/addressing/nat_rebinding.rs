@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use holdfast_ipsec::{Encapsulation, Spi};
 use holdfast_packet::Nanos;
 
-use crate::Ike;
+use crate::context::{Outbox, Settings};
 use crate::persist::record::RecordFormat;
 use crate::sa::{ChildPhase, IkeSa, Path, Phase, Task};
 
@@ -22,79 +22,6 @@ use crate::sa::{ChildPhase, IkeSa, Path, Phase, Task};
 /// another address therefore receives the traffic only until the peer's next packet, and cannot
 /// repeat this within the interval.
 const PAUSE_MS: u64 = 10_000;
-
-impl Ike {
-    /// Updates the peer's address to `remote`, the source of an authenticated, UDP-encapsulated
-    /// packet on the Child SA `inbound` with the highest sequence number so far.
-    ///
-    /// Returns whether the address was updated. It is not updated if it is already `remote`, if it
-    /// changed only recently, or if the peer is not behind a NAT. It is also not updated if the
-    /// gateway is behind a NAT, because a single packet resent from another address could then
-    /// break the connection.
-    pub fn follow(&mut self, now: Nanos, inbound: Spi, remote: SocketAddr) -> bool {
-        let Some(owner) = self.child_owners.get(&inbound).copied() else { return false };
-        let Some(sa) = self.sas.get(&owner) else { return false };
-        let Some(child) = sa.children.get(&inbound) else { return false };
-        let Encapsulation::Udp { local_port, .. } = child.parameters.encapsulation else {
-            return false;
-        };
-        let path = Path { local: sa.path.local, local_port, remote };
-        let may = sa.nat.remote && !sa.nat.local;
-        let same_version = sa.path.remote.is_ipv4() == remote.is_ipv4();
-        let too_soon = sa
-            .left
-            .as_deref()
-            .is_some_and(|(at, from)| now.ms_since(*at) < PAUSE_MS && *from != path);
-        if !may || !same_version || too_soon || sa.path == path {
-            return false;
-        }
-        let Some(mut sa) = self.sas.remove(&owner) else { return false };
-        self.heard(now, &mut sa);
-        self.relocate(now, &mut sa, path);
-        sa.retransmit_now(now);
-        self.start_next(now, &mut sa);
-        self.keep(sa);
-        self.flush(now);
-        true
-    }
-
-    /// Moves the IKE SA and its Child SAs to the path of an authenticated, non-replayed message.
-    /// Does nothing if the gateway is behind a NAT, or if the peer uses MOBIKE and so announces
-    /// address changes itself (RFC 4555 section 3.8).
-    pub(crate) fn moved(&mut self, now: Nanos, sa: &mut IkeSa, path: Path) {
-        if !sa.nat.local && !sa.mobike && sa.path != path {
-            self.relocate(now, sa, path);
-        }
-    }
-
-    /// Moves the IKE SA and its Child SAs to `path`.
-    pub(crate) fn relocate(&mut self, now: Nanos, sa: &mut IkeSa, path: Path) {
-        if sa.left.as_deref().is_none_or(|(_, from)| *from != path) {
-            sa.left = Some(Box::new((now, sa.path)));
-        }
-        sa.path = path;
-        let (own, remote) = (self.config.local_end(path).ip(), path.remote.ip());
-        let encapsulation = path.encapsulation(sa.nat, self.config.nat_traversal_port);
-        for (spi, child) in &mut sa.children {
-            let parameters = &mut child.parameters;
-            let (same_own, same_host) = (parameters.local == own, parameters.remote == remote);
-            if same_own && same_host && parameters.encapsulation == encapsulation {
-                continue;
-            }
-            // In transport mode, the selectors contain the peer's address, so a new address needs a
-            // rekey.
-            if self.record_format >= RecordFormat::Sixth
-                && same_own
-                && (same_host || !parameters.mode.is_transport())
-            {
-                (parameters.remote, parameters.encapsulation) = (remote, encapsulation);
-                self.step.redirected.insert(*spi, (remote, encapsulation));
-            } else if child.phase == ChildPhase::Installed {
-                sa.tasks.insert(Task::RekeyChild(*spi));
-            }
-        }
-    }
-}
 
 impl IkeSa {
     /// Retransmits the outstanding request at once, because it was sent to the peer's old address.
@@ -106,6 +33,75 @@ impl IkeSa {
                 outstanding.attempt = 0;
             }
             outstanding.deadline = now;
+        }
+    }
+
+    /// Returns the path to move to after an ESP packet from `remote`, if the move is allowed. See
+    /// [`Ike::follow`].
+    pub(crate) fn rebound_path(
+        &self,
+        now: Nanos,
+        inbound: Spi,
+        remote: SocketAddr,
+    ) -> Option<Path> {
+        let child = self.children.get(&inbound)?;
+        let Encapsulation::Udp { local_port, .. } = child.parameters.encapsulation else {
+            return None;
+        };
+        let path = Path { local: self.path.local, local_port, remote };
+        let may = self.nat.remote && !self.nat.local;
+        let same_version = self.path.remote.is_ipv4() == remote.is_ipv4();
+        let left = self.left.as_deref();
+        let too_soon = left.is_some_and(|(at, from)| now.ms_since(*at) < PAUSE_MS && *from != path);
+        (may && same_version && !too_soon && self.path != path).then_some(path)
+    }
+
+    /// Moves the IKE SA and its Child SAs to the path of an authenticated, non-replayed message.
+    /// Does nothing if the gateway is behind a NAT, or if the peer uses MOBIKE and so announces
+    /// address changes itself (RFC 4555 section 3.8).
+    pub(crate) fn follow_peer(
+        &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
+        now: Nanos,
+        path: Path,
+    ) {
+        if !self.nat.local && !self.mobike && self.path != path {
+            self.relocate(settings, out, now, path);
+        }
+    }
+
+    /// Moves the IKE SA and its Child SAs to `path`.
+    pub(crate) fn relocate(
+        &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
+        now: Nanos,
+        path: Path,
+    ) {
+        if self.left.as_deref().is_none_or(|(_, from)| *from != path) {
+            self.left = Some(Box::new((now, self.path)));
+        }
+        self.path = path;
+        let (own, remote) = (settings.config.local_end(path).ip(), path.remote.ip());
+        let encapsulation = path.encapsulation(self.nat, settings.config.nat_traversal_port);
+        for (spi, child) in &mut self.children {
+            let parameters = &mut child.parameters;
+            let (same_own, same_host) = (parameters.local == own, parameters.remote == remote);
+            if same_own && same_host && parameters.encapsulation == encapsulation {
+                continue;
+            }
+            // In transport mode, the selectors contain the peer's address, so a new address needs a
+            // rekey.
+            if settings.record_format >= RecordFormat::Sixth
+                && same_own
+                && (same_host || !parameters.mode.is_transport())
+            {
+                (parameters.remote, parameters.encapsulation) = (remote, encapsulation);
+                out.step.redirected.insert(*spi, (remote, encapsulation));
+            } else if child.phase == ChildPhase::Installed {
+                self.tasks.insert(Task::RekeyChild(*spi));
+            }
         }
     }
 }

@@ -22,16 +22,18 @@ use std::net::IpAddr;
 use holdfast_ipsec::{AddressRange, TrafficSelector};
 use holdfast_packet::Nanos;
 
+use crate::Refusal;
 use crate::codec::{
     Chain, ConfigurationReply, ConfigurationRequest, Notify, NotifyType, PayloadType, Payloads,
 };
+use crate::context::{Outbox, SaContext};
 use crate::diagnostics::refused::{RefusedPeer, Remark};
 use crate::exchanges::auth::{FAILED, Refused};
 use crate::exchanges::fast_dpd::{Inquiry, Presence};
 use crate::policy::config::Connection;
-use crate::sa::IkeSa;
-use crate::{Ike, Refusal};
+use crate::sa::{IkeSa, SaTable};
 use choice::Choice;
+
 pub use ranges::AddressPool;
 pub(crate) use table::Leases;
 
@@ -94,78 +96,122 @@ impl Connection {
     }
 }
 
-impl Ike {
+impl IkeSa {
     /// Chooses the addresses for a peer that has authenticated. `since` is the time at which the
     /// login began to wait for probes. The outer error refuses the whole login.
-    pub(crate) fn lease(
-        &mut self,
-        now: Nanos,
-        sa: &IkeSa,
+    pub(crate) fn choose_lease(
+        &self,
+        cx: &mut SaContext<'_>,
         connection: &Connection,
-        (contents, since): (&Payloads<'_>, &mut Option<Nanos>),
+        contents: &Payloads<'_>,
+        since: &mut Option<Nanos>,
     ) -> Result<Result<Leased, NoLease>, Refused> {
         // Any address, from a pool or not, may belong to an SA that a new owner has not loaded yet.
-        if self.is_partial {
+        if cx.sas.is_partial {
             return Ok(Ok(Leased::Waits));
         }
         let Some(pool) = &connection.pool else { return Ok(Ok(Leased::Unneeded)) };
-        let login = Login { sa, connection, pool };
-        let mut inquiry = Inquiry::brief(now, since.unwrap_or(now));
-        let (devices, mut gone) = self.check_device_limit(&mut inquiry, &login);
+        let login = Login { sa: self, connection, pool };
+        let mut inquiry = Inquiry::brief(cx.now, since.unwrap_or(cx.now));
+        let (devices, mut gone) = login.check_device_limit(cx, &mut inquiry);
         if devices == Presence::Present {
             return Err((FAILED, Refusal::DeviceLimit));
         }
         let request = contents.configuration().map(Option::unwrap_or_default);
         let wishes = request.iter().flat_map(|it| [it.v4.map(IpAddr::V4), it.v6.map(IpAddr::V6)]);
         let choices: Vec<Choice> =
-            wishes.flatten().map(|wish| self.choose_address(&mut inquiry, &login, wish)).collect();
+            wishes.flatten().map(|wish| login.choose_address(cx, &mut inquiry, wish)).collect();
         if devices == Presence::Pending || choices.contains(&Choice::Pending) {
             *since = Some(inquiry.since);
             return Ok(Ok(Leased::Waits));
         }
         let lease = match request {
             Ok(request) if !request.wants_address() => {
-                self.counters.count(Refusal::AddressNotRequested);
-                self.refused_child(sa, Refusal::AddressNotRequested, contents);
+                cx.out.counters.count(Refusal::AddressNotRequested);
+                self.report_refused_child(cx, Refusal::AddressNotRequested, contents);
                 Err(NotifyType::FAILED_CP_REQUIRED)
             }
-            Ok(request) => self.combine_choices(&login, &choices, contents).map(|lease| {
-                gone.extend(lease.iter().flat_map(|address| self.rivals(sa, *address)));
-                let dns = sa.account.as_ref().map_or(&[][..], |account| account.dns());
+            Ok(request) => login.combine_choices(cx, &choices, contents).map(|lease| {
+                gone.extend(lease.iter().flat_map(|address| cx.sas.other_holders(self, *address)));
+                let dns = self.account.as_ref().map_or(&[][..], |account| account.dns());
                 let dns = if dns.is_empty() { &pool.dns } else { dns };
                 let reply = reply((pool, dns), connection, &lease, &request);
                 Leased::Given(lease, reply)
             }),
             Err(_) => {
-                self.counters.count(Refusal::InvalidSyntax);
+                cx.out.counters.count(Refusal::InvalidSyntax);
                 Err(NotifyType::INVALID_SYNTAX)
             }
         };
         gone.sort_unstable();
         gone.dedup();
         for spi in gone {
-            if let Some(other) = self.sas.remove(&spi) {
-                self.close_replaced(now, other, sa.path);
+            if let Some(other) = cx.sas.by_spi.remove(&spi) {
+                other.close_replaced(cx, self.path);
             }
         }
         Ok(lease)
     }
 
+    /// Reports that a user did not get the address that the RADIUS server or `fixed` assigns.
+    fn report_assignment(
+        &self,
+        out: &mut Outbox,
+        reason: Refusal,
+        address: IpAddr,
+        origin: &str,
+        accepted: String,
+    ) {
+        out.counters.count(reason);
+        out.remark(Remark::Refused(RefusedPeer {
+            peer: self.path.remote,
+            identity: Some(self.authenticated.identity().clone()),
+            connection: self.authenticated.connection().to_owned(),
+            reason,
+            offered: format!("{address}, {origin}"),
+            accepted,
+        }));
+    }
+
+    /// Gives the peer the chosen addresses, and adds the answer to `chain`. Returns `false` if the
+    /// peer lacks the address that it needs for a Child SA (section 3.15.4).
+    pub(crate) fn grant_lease(
+        &mut self,
+        sas: &mut SaTable,
+        lease: Result<Leased, NoLease>,
+        chain: &mut Chain,
+    ) -> bool {
+        match lease {
+            Ok(Leased::Given(lease, reply)) => {
+                sas.take_lease(self, lease);
+                chain.push(PayloadType::CP, reply.into_body());
+                true
+            }
+            Ok(Leased::Unneeded | Leased::Waits) => true,
+            Err(kind) => {
+                chain.notify(&Notify::new(kind, &[]));
+                false
+            }
+        }
+    }
+}
+
+impl Login<'_> {
     /// Combines the choices for both IP versions into a lease, and reports why if there is none.
     fn combine_choices(
-        &mut self,
-        login: &Login<'_>,
+        &self,
+        cx: &mut SaContext<'_>,
         choices: &[Choice],
         contents: &Payloads<'_>,
     ) -> Result<Vec<IpAddr>, NoLease> {
-        let Login { sa, pool, .. } = *login;
+        let Login { sa, pool, .. } = *self;
         let mut lease = Vec::new();
         for choice in choices {
             match *choice {
                 Choice::Address(address) => lease.push(address),
                 Choice::AssignedTaken(address) => {
-                    let owner = self.describe_owner(pool, address);
-                    self.report_assignment(sa, Refusal::AddressTaken, (address, BY_SERVER), owner);
+                    let owner = cx.sas.describe_owner(pool, address);
+                    sa.report_assignment(cx.out, Refusal::AddressTaken, address, BY_SERVER, owner);
                     return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
                 }
                 Choice::FixedTaken { substitute, .. } => lease.extend(substitute),
@@ -183,7 +229,7 @@ impl Ike {
             }
             let mut accepted = format!("an address in pool {}", pool.name);
             accepted.extend(allowed.map(|other| format!("; the user got {other} instead")));
-            self.report_assignment(sa, Refusal::AddressOutsidePool, (address, BY_SERVER), accepted);
+            sa.report_assignment(cx.out, Refusal::AddressOutsidePool, address, BY_SERVER, accepted);
             if allowed.is_none() {
                 return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
             }
@@ -191,19 +237,21 @@ impl Ike {
         // Only now is it certain that the user gets the substitute.
         for choice in choices {
             if let Choice::FixedTaken { fixed, substitute } = *choice {
-                let mut owner = self.describe_owner(pool, fixed);
+                let mut owner = cx.sas.describe_owner(pool, fixed);
                 owner.extend(substitute.map(|other| format!("; the user got {other} instead")));
-                self.report_assignment(sa, Refusal::AddressTaken, (fixed, BY_POOL), owner);
+                sa.report_assignment(cx.out, Refusal::AddressTaken, fixed, BY_POOL, owner);
             }
         }
         if lease.is_empty() {
-            self.counters.count(Refusal::PoolExhausted);
-            self.refused_child(sa, Refusal::PoolExhausted, contents);
+            cx.out.counters.count(Refusal::PoolExhausted);
+            sa.report_refused_child(cx, Refusal::PoolExhausted, contents);
             return Err(NotifyType::INTERNAL_ADDRESS_FAILURE);
         }
         Ok(lease)
     }
+}
 
+impl SaTable {
     /// Describes the peer or the fixed assignment that keeps a pool address from the user to whom
     /// it is assigned.
     fn describe_owner(&self, pool: &AddressPool, address: IpAddr) -> String {
@@ -215,47 +263,6 @@ impl Ike {
             }
             (None, Some((identity, _))) => format!("{address} is fixed for {identity}"),
             (None, None) => format!("{address} is in use"),
-        }
-    }
-
-    /// Reports that a user did not get the address that the RADIUS server or `fixed` assigns.
-    fn report_assignment(
-        &mut self,
-        sa: &IkeSa,
-        reason: Refusal,
-        (address, origin): (IpAddr, &str),
-        accepted: String,
-    ) {
-        self.counters.count(reason);
-        self.remark(Remark::Refused(RefusedPeer {
-            peer: sa.path.remote,
-            identity: Some(sa.authenticated.identity().clone()),
-            connection: sa.authenticated.connection().to_owned(),
-            reason,
-            offered: format!("{address}, {origin}"),
-            accepted,
-        }));
-    }
-
-    /// Gives the peer the chosen addresses, and adds the answer to `chain`. Returns `false` if the
-    /// peer lacks the address that it needs for a Child SA (section 3.15.4).
-    pub(crate) fn grant_lease(
-        &mut self,
-        sa: &mut IkeSa,
-        lease: Result<Leased, NoLease>,
-        chain: &mut Chain,
-    ) -> bool {
-        match lease {
-            Ok(Leased::Given(lease, reply)) => {
-                self.take_lease(sa, lease);
-                chain.push(PayloadType::CP, reply.into_body());
-                true
-            }
-            Ok(Leased::Unneeded | Leased::Waits) => true,
-            Err(kind) => {
-                chain.notify(&Notify::new(kind, &[]));
-                false
-            }
         }
     }
 

@@ -10,8 +10,8 @@
 
 use holdfast_ipsec::{Encapsulation, Spi};
 
-use crate::Ike;
 use crate::addressing::nat::{Nat, octets};
+use crate::context::Settings;
 use crate::sa::{ChildPhase, IkeSa, Path};
 
 /// The RSS key of all members. The first 40 bytes are the key of Microsoft's RSS specification,
@@ -23,10 +23,6 @@ pub const RSS_KEY: [u8; 52] = [
     0x6a, 0x42, 0xb7, 0x3b, 0xbe, 0xac, 0x01, 0xfa, 0x6d, 0x5a, 0x56, 0xda, 0x25, 0x5b, 0x0e, 0xc2,
     0x41, 0x67, 0x25, 0x3d,
 ];
-
-/// The mask of the hash bits that are copied into an SPI. It covers 32 workers, so that the
-/// placement stays correct after a failover to a member with more workers.
-const HASH_BITS: u32 = 31;
 
 /// A set of ESP packet types, by encapsulation and IP version. Arrays have IPv4 first and IPv6
 /// second.
@@ -50,13 +46,7 @@ fn toeplitz(input: &[u8]) -> u32 {
     hash
 }
 
-impl Ike {
-    /// Sets whether a rekeyed Child SA must stay on its worker, because that worker's flow table
-    /// has entries that no other worker could reconstruct.
-    pub const fn pin_children(&mut self, pinned: bool) {
-        self.are_children_pinned = pinned;
-    }
-
+impl Settings {
     /// Returns the hash that the NIC computes for ESP on this path, if that hash chooses the queue.
     pub(crate) fn rss_hash(&self, path: Path, nat: Nat) -> Option<u32> {
         let (kinds, remote) = (self.config.hashed_esp, path.remote.ip());
@@ -75,31 +65,20 @@ impl Ike {
             toeplitz(&input)
         })
     }
+}
 
-    /// Returns a fresh inbound SPI on the worker that packets with this hash reach.
-    pub(crate) fn draw_spi_for_hash(&mut self, hash: u32) -> Spi {
-        self.draw_spi_with(HASH_BITS | self.worker_mask(), hash)
-    }
-
+impl IkeSa {
     /// Returns the RSS hash for placing a Child SA, if the IKE SA has no other Child SA except
     /// `replaced`. Multiple Child SAs of one peer all reach the same queue, but are better spread
     /// over the workers: a hand-off costs less than sharing one CPU.
-    pub(crate) fn hash_of_only_child(&self, sa: &IkeSa, replaced: Option<Spi>) -> Option<u32> {
-        let mut in_use = sa.children.iter().filter(|(_, it)| it.phase == ChildPhase::Installed);
-        self.rss_hash(sa.path, sa.nat).filter(|_| in_use.all(|(spi, _)| Some(*spi) == replaced))
-    }
-
-    /// Returns a fresh inbound SPI for the Child SA that replaces `old`. If the peer's packets now
-    /// reach another queue, the SA moves to that worker, unless it must stay with its flows.
-    pub(crate) fn draw_spi_replacing(&mut self, sa: &IkeSa, old: Spi) -> Spi {
-        let stays = |hash: u32| (hash ^ old.get()) & self.worker_mask() == 0;
-        let may_move = || {
-            !self.are_children_pinned
-                && self.connection_of(sa).is_some_and(|own| !self.has_alternative_tunnels(&own))
-        };
-        match self.hash_of_only_child(sa, Some(old)).filter(|hash| stays(*hash) || may_move()) {
-            Some(hash) => self.draw_spi_for_hash(hash),
-            None => self.allocate_spi_on_same_worker(old),
-        }
+    pub(crate) fn hash_of_only_child(
+        &self,
+        settings: &Settings,
+        replaced: Option<Spi>,
+    ) -> Option<u32> {
+        let mut in_use = self.children.iter().filter(|(_, it)| it.phase == ChildPhase::Installed);
+        settings
+            .rss_hash(self.path, self.nat)
+            .filter(|_| in_use.all(|(spi, _)| Some(*spi) == replaced))
     }
 }

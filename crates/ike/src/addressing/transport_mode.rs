@@ -17,12 +17,12 @@ use std::net::IpAddr;
 use holdfast_ipsec::{AddressRange, Mode, Selectors, TrafficSelector, narrow};
 
 use crate::codec::{Chain, Malformed, Notify, NotifyType, Payloads};
+use crate::context::Settings;
 use crate::exchanges::child_negotiation::proposed;
 use crate::exchanges::rekey_child::{accepted_selectors, within};
 use crate::persist::record::{In, Out, Read};
 use crate::policy::config::Connection;
-use crate::sa::{IkeSa, Path};
-use crate::{Ike, IkeSpi};
+use crate::sa::{IkeSa, Path, SaTable};
 
 /// The mode and the traffic selectors of a Child SA.
 pub(crate) type ModeAndSelectors = (Mode, Selectors);
@@ -55,12 +55,13 @@ impl Side {
     }
 }
 
-impl Ike {
+impl IkeSa {
     /// Negotiates transport mode if the peer requests it, the connection allows it, and the
     /// selectors match the two hosts. Returns `None` if tunnel mode must be used instead.
     pub(crate) fn agree_transport(
         &self,
-        sa: &IkeSa,
+        settings: &Settings,
+        sas: &SaTable,
         connection: &Connection,
         contents: &Payloads<'_>,
     ) -> Result<Option<ModeAndSelectors>, Malformed> {
@@ -68,14 +69,14 @@ impl Ike {
             return Ok(None);
         }
         let (ts_i, ts_r) = contents.selectors()?;
-        let sides = self.sides(sa, &proposed(ts_r)?, &proposed(ts_i)?);
+        let sides = self.sides(settings, &proposed(ts_r)?, &proposed(ts_i)?);
         let Some((mode, told)) = sides else { return Ok(None) };
         let selectors = Selectors {
             local: narrow(&told.local, &connection.local_ts),
             remote: narrow(&told.remote, &connection.remote_ts),
         };
         let nothing = selectors.local.is_empty() || selectors.remote.is_empty();
-        let agreed = !nothing && !self.conflicts_behind_nat(sa, &selectors);
+        let agreed = !nothing && !sas.conflicts_behind_nat(self, &selectors);
         Ok(agreed.then_some((mode, selectors)))
     }
 
@@ -84,21 +85,22 @@ impl Ike {
     /// mode.
     pub(crate) fn accepted_coverage(
         &self,
-        sa: &IkeSa,
+        settings: &Settings,
+        sas: &SaTable,
         connection: &Connection,
         contents: &Payloads<'_>,
         asked: &[TrafficSelector],
     ) -> Result<ModeAndSelectors, Malformed> {
-        let coverage = self.chosen_coverage(sa, connection, contents)?;
+        let coverage = self.chosen_coverage(settings, connection, contents)?;
         // A response with wider or different selectors must not claim another peer's addresses.
         let remote = &coverage.1.remote;
-        let left = self.available_selectors(sa, connection, remote.clone(), asked);
+        let left = sas.available_selectors(settings, self, connection, remote.clone(), asked);
         if left == *remote { Ok(coverage) } else { Err(Malformed::Value) }
     }
 
     fn chosen_coverage(
         &self,
-        sa: &IkeSa,
+        settings: &Settings,
         connection: &Connection,
         contents: &Payloads<'_>,
     ) -> Result<ModeAndSelectors, Malformed> {
@@ -106,7 +108,7 @@ impl Ike {
             return Ok((Mode::Tunnel, accepted_selectors(connection, contents)?));
         }
         let (ts_i, ts_r) = contents.selectors()?;
-        let sides = self.sides(sa, &proposed(ts_i)?, &proposed(ts_r)?);
+        let sides = self.sides(settings, &proposed(ts_i)?, &proposed(ts_r)?);
         let (mode, told) = sides.ok_or(Malformed::Value)?;
         let allowed = within(&told.local, &connection.local_ts)
             && within(&told.remote, &connection.remote_ts);
@@ -117,18 +119,20 @@ impl Ike {
     /// be mapped to a single host.
     fn sides(
         &self,
-        sa: &IkeSa,
+        settings: &Settings,
         local: &[TrafficSelector],
         remote: &[TrafficSelector],
     ) -> Option<ModeAndSelectors> {
-        let peer = sa.path.remote.ip();
-        let seen = [peer, self.config.local_end(sa.path).ip()];
-        let remote = Side::of(remote, sa.nat.remote, seen[0])?;
-        let local = Side::of(local, sa.nat.local, seen[1])?;
+        let peer = self.path.remote.ip();
+        let seen = [peer, settings.config.local_end(self.path).ip()];
+        let remote = Side::of(remote, self.nat.remote, seen[0])?;
+        let local = Side::of(local, self.nat.local, seen[1])?;
         let mode = Mode::transport([remote.meant, local.meant], seen);
         Some((mode, Selectors { local: local.selectors, remote: remote.selectors }))
     }
+}
 
+impl SaTable {
     /// Returns whether another peer behind the same NAT has a transport mode Child SA that overlaps
     /// `wanted`. One of the two peers would then receive the other's replies (RFC 3948 section
     /// 5.2).
@@ -136,11 +140,9 @@ impl Ike {
         let overlap = |a: &[TrafficSelector], b: &[TrafficSelector]| {
             a.iter().any(|a| b.iter().any(|b| a.intersect(b).is_some()))
         };
-        let address = sa.path.remote.ip();
-        let there = self.places.range((address, IkeSpi(0))..=(address, IkeSpi(u64::MAX)));
         sa.nat.remote
-            && there
-                .filter_map(|(_, spi)| self.sas.get(spi))
+            && self
+                .at(sa.path.remote.ip())
                 .filter(|other| other.authenticated.identity() != sa.authenticated.identity())
                 .flat_map(|other| other.children.values())
                 .filter(|child| child.parameters.mode.is_transport())
@@ -149,7 +151,9 @@ impl Ike {
                     overlap(&theirs.local, &wanted.local) && overlap(&theirs.remote, &wanted.remote)
                 })
     }
+}
 
+impl Settings {
     /// Returns whether the selectors cover only the two endpoints of `path`, so that transport mode
     /// can be used.
     pub(crate) fn is_between_hosts(&self, selectors: &Selectors, path: Path) -> bool {

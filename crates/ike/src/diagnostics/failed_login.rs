@@ -8,16 +8,18 @@
 use std::net::SocketAddr;
 
 use holdfast_eap::{CertificateFault, Failure, Progress};
-use holdfast_packet::Nanos;
 
 use crate::codec::{Chain, Header, Payloads};
+use crate::context::{Context, Outbox, Settings};
 use crate::diagnostics::refused::{RefusedPeer, Remark, shortened};
+
 use crate::exchanges::eap::Stage;
+use crate::exchanges::responder::Responder;
 use crate::policy::config::Identity;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::half_open::HalfOpen;
 use crate::sa::{IkeSa, Path, Pending, Phase};
-use crate::{Ike, IkeSpi, Refusal};
+use crate::{IkeSpi, Refusal};
 
 /// The event that ends a login.
 #[derive(Clone, Copy, Debug)]
@@ -52,94 +54,57 @@ const SILENCE: Cause = (
      the IKE_AUTH response may also have been lost, or the client went offline",
 );
 
-impl Ike {
+impl Responder {
     /// Ends a login with a final response, which is kept for retransmissions.
     pub(crate) fn end_auth(
         &mut self,
-        now: Nanos,
-        (path, header): (Path, &Header),
+        cx: &mut Context<'_>,
+        path: Path,
+        header: &Header,
         chain: &Chain,
         ending: Ending<'_>,
     ) {
         let spi = IkeSpi(header.spi_r);
-        self.report_failed_login(spi, Some(path.remote), ending);
+        self.report_failed_login(cx.settings, cx.out, spi, Some(path.remote), ending);
         let Some(half_open) = self.half_open.get_mut(spi) else { return };
         if half_open.is_recorded() {
-            self.step.gone.insert(spi);
+            cx.out.step.gone.insert(spi);
         }
         let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, false);
-        let mut iv = IvSource { counter: &mut half_open.sealed, random: &mut self.random };
+        let mut iv = IvSource { counter: &mut half_open.sealed, random: cx.random };
         let answer = keys.seal(&header.reply(), chain, None, &mut iv).unwrap_or_default();
-        self.step.datagrams.extend(path.carry(&answer));
-        self.half_open.answer(now, spi, answer);
+        cx.out.send(path, &answer);
+        self.half_open.answer(cx.now, spi, answer);
     }
 
     /// Ends a half-open IKE SA without a response.
-    pub(crate) fn drop_half_open(&mut self, spi: IkeSpi, ending: Ending<'_>) {
-        self.report_failed_login(spi, None, ending);
+    pub(crate) fn drop_half_open(
+        &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
+        spi: IkeSpi,
+        ending: Ending<'_>,
+    ) {
+        self.report_failed_login(settings, out, spi, None, ending);
         if self.half_open.abandon(spi) {
-            self.step.gone.insert(spi);
+            out.step.gone.insert(spi);
         }
-    }
-
-    /// Ends the half-open IKE SAs that have timed out.
-    pub(crate) fn expire_half_open(&mut self, now: Nanos) {
-        for spi in self.half_open.expire(now) {
-            self.counters.count(Refusal::HalfOpenTimeout);
-            // A client that waits for a server gets an EAP-Failure.
-            self.server_answered(now, spi, holdfast_eap::radius::Answer::Lost);
-            self.drop_half_open(spi, Ending::Timeout);
-        }
-        self.flush(now);
     }
 
     /// Reports the logins that no new owner can continue, before this member discards them.
-    pub(crate) fn report_unreplicated_logins(&mut self) {
+    pub(crate) fn report_unreplicated_logins(&mut self, settings: &Settings, out: &mut Outbox) {
         let lost = self.half_open.iter().filter(|it| it.claimed.is_some() && !it.is_recorded());
         for spi in lost.map(|half_open| half_open.spi_r).collect::<Vec<_>>() {
-            self.report_failed_login(spi, None, Ending::OwnerChanged);
+            self.report_failed_login(settings, out, spi, None, Ending::OwnerChanged);
         }
-    }
-
-    /// Reports a replicated login that this member must not continue.
-    pub(crate) fn report_stale_login(&mut self, half_open: &HalfOpen) {
-        let row = self.row_of(half_open, half_open.remote, Ending::OwnerChanged);
-        self.count_and_remark(row);
-    }
-
-    /// Reports a client that rejects our AUTH after its IKE SA was established.
-    pub(crate) fn report_distrust(&mut self, sa: &IkeSa) {
-        self.report_established(sa, DISTRUST);
-    }
-
-    /// Reports a client that did not answer our DPD check, if it seems to have discarded our
-    /// IKE_AUTH response.
-    pub(crate) fn report_unconfirmed(&mut self, sa: &IkeSa) {
-        let is_dpd =
-            sa.outstanding.as_ref().is_some_and(|it| matches!(it.pending, Pending::Liveness));
-        // The workers were asked for the ESP counters before the last retransmission. A Child SA
-        // that has ended took its counters with it, so nothing is known about its packets.
-        let is_esp_known = sa.phase == Phase::Established && !sa.children.is_empty();
-        if sa.is_unconfirmed && is_dpd && is_esp_known {
-            self.report_established(sa, SILENCE);
-        }
-    }
-
-    fn report_established(&mut self, sa: &IkeSa, (reason, offered, accepted): Cause) {
-        self.count_and_remark(RefusedPeer {
-            peer: sa.path.remote,
-            identity: Some(sa.authenticated.identity().clone()),
-            connection: sa.authenticated.connection().to_owned(),
-            reason,
-            offered: offered.to_owned(),
-            accepted: accepted.to_owned(),
-        });
     }
 
     /// Reports a failed login, unless it has been reported already. `sender` is the source of its
     /// last request.
     pub(crate) fn report_failed_login(
         &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
         spi: IkeSpi,
         sender: Option<SocketAddr>,
         ending: Ending<'_>,
@@ -150,7 +115,15 @@ impl Ike {
         }
         let Some(half_open) = self.half_open.get(spi) else { return };
         let peer = sender.map_or(half_open.remote, |sender| half_open.verified(sender));
-        let row = self.row_of(half_open, peer, ending);
+        let row = half_open.refusal_row(settings, peer, ending);
+        out.count_and_remark(row);
+    }
+}
+
+impl Outbox {
+    /// Reports a replicated login that this member must not continue.
+    pub(crate) fn report_stale_login(&mut self, settings: &Settings, half_open: &HalfOpen) {
+        let row = half_open.refusal_row(settings, half_open.remote, Ending::OwnerChanged);
         self.count_and_remark(row);
     }
 
@@ -161,29 +134,67 @@ impl Ike {
         }
         self.remark(Remark::Refused(row));
     }
+}
 
-    fn row_of(&self, half_open: &HalfOpen, peer: SocketAddr, ending: Ending<'_>) -> RefusedPeer {
-        let stage = half_open.rounds.as_ref().map(|rounds| &rounds.stage);
+impl IkeSa {
+    /// Reports a client that rejects our AUTH after its IKE SA was established.
+    pub(crate) fn report_distrust(&self, out: &mut Outbox) {
+        self.report_established(out, DISTRUST);
+    }
+
+    /// Reports a client that did not answer our DPD check, if it seems to have discarded our
+    /// IKE_AUTH response.
+    pub(crate) fn report_unconfirmed(&self, out: &mut Outbox) {
+        let is_dpd =
+            self.outstanding.as_ref().is_some_and(|it| matches!(it.pending, Pending::Liveness));
+        // The workers were asked for the ESP counters before the last retransmission. A Child SA
+        // that has ended took its counters with it, so nothing is known about its packets.
+        let is_esp_known = self.phase == Phase::Established && !self.children.is_empty();
+        if self.is_unconfirmed && is_dpd && is_esp_known {
+            self.report_established(out, SILENCE);
+        }
+    }
+
+    fn report_established(&self, out: &mut Outbox, (reason, offered, accepted): Cause) {
+        out.count_and_remark(RefusedPeer {
+            peer: self.path.remote,
+            identity: Some(self.authenticated.identity().clone()),
+            connection: self.authenticated.connection().to_owned(),
+            reason,
+            offered: offered.to_owned(),
+            accepted: accepted.to_owned(),
+        });
+    }
+}
+
+impl HalfOpen {
+    fn refusal_row(
+        &self,
+        settings: &Settings,
+        peer: SocketAddr,
+        ending: Ending<'_>,
+    ) -> RefusedPeer {
+        let stage = self.rounds.as_ref().map(|rounds| &rounds.stage);
         let user = match (stage, ending) {
             (None, Ending::Refused(reason, contents)) => {
-                return self.refused_auth(peer, reason, contents);
+                return settings.refused_auth(peer, reason, contents);
             }
             (None, _) => "",
             (Some(Stage::Talking(talk)), _) => talk.claimed(),
             (Some(Stage::Proven(success)), _) => success.identity.as_str(),
         };
         let identity = match user {
-            "" => half_open.claimed.clone(),
+            "" => self.claimed.clone(),
             user => Some(Identity::named(user)),
         };
-        let tried = self.config.connections.iter().filter(|it| match (stage, &identity) {
+        let tried = settings.config.connections.iter().filter(|it| match (stage, &identity) {
             (Some(_), _) => it.offer().is_some(),
-            (None, identity) => {
-                identity.as_ref().is_some_and(|identity| it.admits(identity, self.record_format))
-            }
+            (None, identity) => identity
+                .as_ref()
+                .is_some_and(|identity| it.admits(identity, settings.record_format)),
         });
         let connection = shortened(tried.map(|it| &*it.name).collect::<Vec<_>>().join(", "));
-        let (reason, offered, accepted) = cause(half_open, ending);
+        let (reason, offered, accepted) = cause(self, ending);
         let (offered, accepted) = (offered.to_owned(), accepted.to_owned());
         RefusedPeer { peer, identity, connection, reason, offered, accepted }
     }

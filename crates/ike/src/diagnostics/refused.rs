@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use holdfast_pki::METHOD_SHARED_KEY;
 
 use crate::codec::{Payloads, Proposal, Transform, TransformType, parse_selectors};
+use crate::context::{Outbox, SaContext, Settings};
 use crate::policy::config::{Connection, Identity};
 use crate::sa::IkeSa;
-use crate::{Ike, IkeProposal, Refusal};
+use crate::{IkeProposal, Refusal};
 
 /// The maximum number of queued remarks. It is large because all half-open IKE SAs can expire at
 /// once.
@@ -53,12 +54,7 @@ pub enum Remark {
     },
 }
 
-impl Ike {
-    /// Returns the next event for the operator. Call this after every input.
-    pub fn poll_remark(&mut self) -> Option<Remark> {
-        self.remarks.pop_front()
-    }
-
+impl Outbox {
     pub(crate) fn remark(&mut self, remark: Remark) {
         if self.remarks.len() < REMARKS_MAX {
             self.remarks.push_back(remark);
@@ -66,11 +62,17 @@ impl Ike {
     }
 
     /// Reports a refused IKE_SA_INIT request.
-    pub(crate) fn refused_init(&mut self, peer: SocketAddr, reason: Refusal, offers: &[Proposal]) {
+    pub(crate) fn report_refused_init(
+        &mut self,
+        settings: &Settings,
+        peer: SocketAddr,
+        reason: Refusal,
+        offers: &[Proposal],
+    ) {
         let accepted = match reason {
             Refusal::NoProposal => {
                 let mut proposals: Vec<&IkeProposal> = Vec::new();
-                for proposal in self.config.connections.iter().flat_map(|c| &c.ike_proposals) {
+                for proposal in settings.config.connections.iter().flat_map(|c| &c.ike_proposals) {
                     if !proposals.contains(&proposal) {
                         proposals.push(proposal);
                     }
@@ -90,7 +92,9 @@ impl Ike {
             accepted: shortened(accepted),
         }));
     }
+}
 
+impl Settings {
     /// Returns the report for a peer whose first IKE_AUTH request is refused.
     pub(crate) fn refused_auth(
         &self,
@@ -125,9 +129,9 @@ impl Ike {
                 "",
                 "an identity that matches the remote_id of a connection at this gateway address",
             ),
-            (Refusal::AuthenticationMethod, None) => ("EAP", self.ways()),
+            (Refusal::AuthenticationMethod, None) => ("EAP", self.authentication_methods()),
             (Refusal::AuthenticationMethod, _) if is_keyed => ("a pre-shared key", "a certificate"),
-            (Refusal::AuthenticationMethod, _) => ("a certificate", self.ways()),
+            (Refusal::AuthenticationMethod, _) => ("a certificate", self.authentication_methods()),
             (Refusal::NatForbidden, _) => (
                 "a NO_NATS_ALLOWED notification (which forbids NAT), although there is a NAT on the path",
                 "a peer that allows NAT traversal",
@@ -149,7 +153,7 @@ impl Ike {
     }
 
     /// Describes the authentication methods that the configured connections accept.
-    fn ways(&self) -> &'static str {
+    fn authentication_methods(&self) -> &'static str {
         let mut keyed = self.config.connections.iter().map(Connection::is_keyed);
         match (keyed.clone().any(|keyed| keyed), keyed.any(|keyed| !keyed)) {
             (true, true) => {
@@ -159,10 +163,17 @@ impl Ike {
             _ => "a pre-shared key",
         }
     }
+}
 
+impl IkeSa {
     /// Reports that a peer was refused a Child SA, or some of the addresses that it requested.
-    pub(crate) fn refused_child(&mut self, sa: &IkeSa, reason: Refusal, contents: &Payloads<'_>) {
-        let connection = self.connection_of(sa);
+    pub(crate) fn report_refused_child(
+        &self,
+        cx: &mut SaContext<'_>,
+        reason: Refusal,
+        contents: &Payloads<'_>,
+    ) {
+        let connection = cx.settings.connection_of(self);
         let connection = connection.as_ref();
         let (offered, accepted) = match reason {
             Refusal::NoProposal => {
@@ -180,7 +191,7 @@ impl Ike {
             Refusal::AddressTaken => {
                 let (ts_i, _) = contents.selectors().unwrap_or_default();
                 let remote = parse_selectors(ts_i).unwrap_or_default();
-                let owner = connection.and_then(|own| self.owner_of(sa, own, &remote));
+                let owner = connection.and_then(|own| cx.sas.describe_conflict(cx.settings, self, own, &remote));
                 (asked(contents), owner)
             }
             Refusal::AddressNotRequested => (
@@ -197,10 +208,10 @@ impl Ike {
             }
             _ => return,
         };
-        self.remark(Remark::Refused(RefusedPeer {
-            peer: sa.path.remote,
-            identity: Some(sa.authenticated.identity().clone()),
-            connection: sa.authenticated.connection().to_owned(),
+        cx.out.remark(Remark::Refused(RefusedPeer {
+            peer: self.path.remote,
+            identity: Some(self.authenticated.identity().clone()),
+            connection: self.authenticated.connection().to_owned(),
             reason,
             offered: shortened(offered),
             accepted: shortened(accepted.unwrap_or_default()),

@@ -4,20 +4,22 @@
 use holdfast_crypto::{CryptoError, PrivateKey, SecretBytes};
 use holdfast_ipsec::{ChildSaParameters, Mode, SaKey, Selectors, Spi, TrafficSelector, narrow};
 use holdfast_packet::Nanos;
+use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
+use crate::Refusal;
 use crate::addressing::transport_mode::{ModeAndSelectors, use_transport};
 use crate::codec::{
     Chain, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads, Proposal,
     emit_selectors, parse_selectors,
 };
+use crate::context::{Outbox, SaContext, Settings};
 use crate::exchanges::intermediate::accept_with;
 use crate::policy::algorithm::{ChildRequest, ChildSuite, choose_child};
 use crate::policy::config::Connection;
 use crate::policy::per_worker::PerWorker;
 use crate::sa::keys::{ChildKeys, Nonces};
-use crate::sa::{Child, IkeSa, Task};
-use crate::{Ike, IkeSpi, Refusal};
+use crate::sa::{Child, IkeSa, SaTable, Task};
 
 /// The maximum number of traffic selectors per side of a Child SA. Each selector costs a comparison
 /// with ours, and every member stores the whole set. A peer that proposes more gets the first ones
@@ -58,6 +60,8 @@ pub(crate) struct Agreed {
     exchange: Option<(Vec<u8>, SecretBytes)>,
     pub(crate) coverage: ModeAndSelectors,
     pub(crate) per_worker: PerWorker,
+    /// The Child SA that is being rekeyed, if any.
+    pub(crate) replaces: Option<Spi>,
 }
 
 impl Agreed {
@@ -97,29 +101,28 @@ impl Agreed {
     }
 }
 
-impl Ike {
+impl IkeSa {
     /// Creates the Child SA that IKE_AUTH requests, or appends an error notification to `chain`.
     /// The IKE SA is established either way (section 1.2).
     pub(crate) fn first_child(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         connection: &Connection,
         contents: &Payloads<'_>,
         nonces: Nonces<'_>,
         chain: &mut Chain,
     ) {
-        match self.agree_child(sa, connection, contents, (None, None)) {
+        match self.agree_child(cx, connection, contents, None, None) {
             Ok(agreed) => {
-                self.answer_child(now, sa, (connection, agreed), nonces, (None, None, chain));
+                self.answer_child(cx, connection, agreed, nonces, None, chain);
             }
             Err(ChildRefusal::Syntax | ChildRefusal::Later) => {
-                self.counters.count(Refusal::Malformed);
+                cx.out.counters.count(Refusal::Malformed);
                 chain.notify(&Notify::new(NotifyType::NO_PROPOSAL_CHOSEN, &[]));
             }
             Err(ChildRefusal::Notify(kind, refusal, data)) => {
-                self.counters.count(refusal);
-                self.refused_child(sa, refusal, contents);
+                cx.out.counters.count(refusal);
+                self.report_refused_child(cx, refusal, contents);
                 chain.notify(&Notify::new(kind, &data));
             }
         }
@@ -129,16 +132,17 @@ impl Ike {
     /// Child SA being rekeyed, if any. `ke` is the KE payload of a CREATE_CHILD_SA request, and
     /// `None` in IKE_AUTH.
     pub(crate) fn agree_child(
-        &mut self,
-        sa: &IkeSa,
+        &self,
+        cx: &mut SaContext<'_>,
         connection: &Connection,
         contents: &Payloads<'_>,
-        (ke, old): (Option<Option<KeyExchange<'_>>>, Option<Spi>),
+        ke: Option<Option<KeyExchange<'_>>>,
+        old: Option<Spi>,
     ) -> Result<Agreed, ChildRefusal> {
         let no_proposal = ChildRefusal::new(NotifyType::NO_PROPOSAL_CHOSEN, Refusal::NoProposal);
         let offers = contents.proposals()?;
         let ke_group = ke.map(|ke| ke.map_or(0, |ke| ke.group));
-        let groups = connection.fallback_pfs_groups(sa.suite.group);
+        let groups = connection.fallback_pfs_groups(self.suite.group);
         let request = ChildRequest { esn: connection.esn, ke_group, groups: &groups };
         let chosen = choose_child(&connection.esp_proposals, &offers, request);
         let (suite, number, outbound_spi) = chosen.ok_or(no_proposal.clone())?;
@@ -152,46 +156,52 @@ impl Ike {
                     let kind = NotifyType::INVALID_KE_PAYLOAD;
                     return Err(ChildRefusal::Notify(kind, Refusal::InvalidKe, wanted));
                 };
-                let private = PrivateKey::generate(group, &mut self.random);
+                let private = PrivateKey::generate(group, cx.random);
                 let Ok(shared) = private.agree(ke.public) else {
-                    self.counters.count(Refusal::PublicValue);
+                    cx.out.counters.count(Refusal::PublicValue);
                     return Err(ChildRefusal::Syntax);
                 };
                 Some((private.public_bytes(), shared))
             }
         };
-        let coverage = self.agree_coverage(sa, connection, contents, old)?;
+        let coverage = self.agree_coverage(cx, connection, contents, old)?;
         let per_worker = PerWorker::asked(connection, contents);
         let answer = accept_with(suite.proposal(number, Vec::new()), &offers, suite.additional);
-        Ok(Agreed { answer, suite, outbound_spi, exchange, coverage, per_worker })
+        Ok(Agreed { answer, suite, outbound_spi, exchange, coverage, per_worker, replaces: old })
     }
 
     /// Chooses the mode and the selectors: the part of the requested traffic that the connection
     /// allows and that no other peer holds.
     fn agree_coverage(
-        &mut self,
-        sa: &IkeSa,
+        &self,
+        cx: &mut SaContext<'_>,
         connection: &Connection,
         contents: &Payloads<'_>,
         old: Option<Spi>,
     ) -> Result<ModeAndSelectors, ChildRefusal> {
-        let known = old.and_then(|old| sa.children.get(&old));
+        let known = old.and_then(|old| self.children.get(&old));
         let known = known.map_or(&[][..], |old| &old.parameters.selectors.remote);
-        if let Some((mode, selectors)) = self.agree_transport(sa, connection, contents)? {
+        if let Some((mode, selectors)) =
+            self.agree_transport(cx.settings, cx.sas, connection, contents)?
+        {
             let remote = selectors.remote.clone();
-            if self.available_selectors(sa, connection, remote, known) == selectors.remote {
+            if cx.sas.available_selectors(cx.settings, self, connection, remote, known)
+                == selectors.remote
+            {
                 return Ok((mode, selectors));
             }
         }
         let Selectors { local, remote } = narrowed(connection, contents)?;
         let allowed = remote.len();
-        let selectors =
-            Selectors { local, remote: self.available_selectors(sa, connection, remote, known) };
+        let selectors = Selectors {
+            local,
+            remote: cx.sas.available_selectors(cx.settings, self, connection, remote, known),
+        };
         if !selectors.share_ip_version() {
             return Err(ChildRefusal::new(NotifyType::TS_UNACCEPTABLE, Refusal::AddressTaken));
         }
         if selectors.remote.len() < allowed {
-            self.refused_child(sa, Refusal::AddressTaken, contents);
+            self.report_refused_child(cx, Refusal::AddressTaken, contents);
         }
         Ok((Mode::Tunnel, selectors))
     }
@@ -200,75 +210,57 @@ impl Ike {
     /// `nonce` is our nonce in CREATE_CHILD_SA.
     pub(crate) fn answer_child(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        (connection, agreed): (&Connection, Agreed),
+        cx: &mut SaContext<'_>,
+        connection: &Connection,
+        agreed: Agreed,
         nonces: Nonces<'_>,
-        (nonce, replaces, chain): (Option<&[u8]>, Option<Spi>, &mut Chain),
+        nonce: Option<&[u8]>,
+        chain: &mut Chain,
     ) -> Option<Spi> {
-        let inbound_spi = self.draw_spi_for(sa, connection, &agreed, replaces);
-        let Ok(keys) = agreed.keys(sa, nonces, &[]) else {
+        let inbound_spi = cx.child_spis().for_agreed(self, connection, &agreed);
+        let Ok(keys) = agreed.keys(self, nonces, &[]) else {
             chain.notify(&Notify::new(NotifyType::NO_PROPOSAL_CHOSEN, &[]));
             return None;
         };
         agreed.write(inbound_spi, nonce, chain);
-        self.install_agreed(now, sa, (connection, agreed), (inbound_spi, keys, replaces));
+        self.install_agreed(cx, connection, agreed, inbound_spi, keys);
         Some(inbound_spi)
     }
 
     /// Installs a negotiated Child SA with its final keys.
     pub(crate) fn install_agreed(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        (connection, agreed): (&Connection, Agreed),
-        (inbound_spi, keys, replaces): (Spi, ChildKeys, Option<Spi>),
-    ) {
-        let spis = (inbound_spi, agreed.outbound_spi);
-        let keys = (keys.from_initiator, keys.from_responder);
-        let terms = (agreed.suite.esn, agreed.coverage);
-        let parameters = self.parameters(sa, connection, spis, keys, terms);
-        self.install(now, sa, connection, (parameters, agreed.suite, replaces));
-    }
-
-    /// Allocates the inbound SPI of a negotiated Child SA, so that the SPI maps to the right
-    /// worker.
-    pub(crate) fn draw_spi_for(
-        &mut self,
-        sa: &IkeSa,
+        cx: &mut SaContext<'_>,
         connection: &Connection,
-        agreed: &Agreed,
-        replaces: Option<Spi>,
-    ) -> Spi {
-        let selectors = &agreed.coverage.1;
-        if let Some(old) = replaces {
-            return self.draw_spi_replacing(sa, old);
-        }
-        if !connection.per_worker
-            && let Some(spi) = self.allocate_spi_for_tunnel_group(connection)
-        {
-            return spi;
-        }
-        match self.hash_of_only_child(sa, None) {
-            Some(hash) => self.draw_spi_for_hash(hash),
-            None if connection.per_worker => {
-                self.allocate_spi_on_least_loaded_worker(sa, selectors)
-            }
-            None => self.allocate_spi_by_peer_hash(sa, selectors),
-        }
+        agreed: Agreed,
+        inbound_spi: Spi,
+        keys: ChildKeys,
+    ) {
+        let spis = [inbound_spi, agreed.outbound_spi];
+        let keys = [keys.from_initiator, keys.from_responder];
+        let parameters = self.child_parameters(
+            cx.settings,
+            connection,
+            spis,
+            keys,
+            agreed.suite.esn,
+            agreed.coverage,
+        );
+        self.install_child(cx, connection, parameters, agreed.suite, agreed.replaces);
     }
 
     /// Builds the parameters of a negotiated Child SA. In the pairs of SPIs and keys, inbound comes
     /// first.
-    pub(crate) fn parameters(
+    pub(crate) fn child_parameters(
         &self,
-        sa: &IkeSa,
+        settings: &Settings,
         connection: &Connection,
-        (inbound_spi, outbound_spi): (Spi, Spi),
-        (inbound_key, outbound_key): (SaKey, SaKey),
-        (esn, (mode, selectors)): (bool, ModeAndSelectors),
+        [inbound_spi, outbound_spi]: [Spi; 2],
+        [inbound_key, outbound_key]: [SaKey; 2],
+        esn: bool,
+        (mode, selectors): ModeAndSelectors,
     ) -> ChildSaParameters {
-        let remote = sa.path.remote.ip();
+        let remote = self.path.remote.ip();
         ChildSaParameters {
             inbound_spi,
             outbound_spi,
@@ -276,9 +268,9 @@ impl Ike {
             outbound_key,
             esn,
             window_packets: connection.replay_window,
-            local: self.config.local_end(sa.path).ip(),
+            local: settings.config.local_end(self.path).ip(),
             remote,
-            encapsulation: sa.path.encapsulation(sa.nat, self.config.nat_traversal_port),
+            encapsulation: self.path.encapsulation(self.nat, settings.config.nat_traversal_port),
             mode,
             selectors,
             connection: connection.name.clone(),
@@ -286,127 +278,51 @@ impl Ike {
     }
 
     /// Adds a Child SA to its IKE SA and to the changes to commit.
-    pub(crate) fn install(
+    pub(crate) fn install_child(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         connection: &Connection,
-        (parameters, suite, replaces): (ChildSaParameters, ChildSuite, Option<Spi>),
+        parameters: ChildSaParameters,
+        suite: ChildSuite,
+        replaces: Option<Spi>,
     ) {
         // An exchange that was under way must not give a peer that was cut off a new Child SA.
-        if sa.is_cut_off() {
+        if self.is_cut_off() {
             return;
         }
-        let moments = self.lifetime(now, connection.child_lifetime_s);
+        let moments = lifetime(cx.random, cx.now, connection.child_lifetime_s);
         let spi = parameters.inbound_spi;
-        self.step.installed.push((sa.local_spi, parameters.clone(), replaces));
-        self.child_owners.insert(spi, sa.local_spi);
-        self.hold(spi, connection, &parameters.selectors);
+        cx.out.step.installed.push((self.local_spi, parameters.clone(), replaces));
+        cx.sas.child_owners.insert(spi, self.local_spi);
+        cx.sas.add_claims(spi, connection, &parameters.selectors);
         let child = Child::new(parameters, (suite.group, suite.additional), moments);
         let child = Child { replaces, ..child };
-        sa.children.insert(spi, Box::new(child));
-        sa.bereft = false;
-        sa.put_off = None;
+        self.children.insert(spi, Box::new(child));
+        self.bereft = false;
+        self.put_off = None;
     }
 
     /// Removes a Child SA from its IKE SA and adds the removal to the changes to commit.
-    pub(crate) fn remove_child(&mut self, sa: &mut IkeSa, spi: Spi) -> Option<Box<Child>> {
-        self.child_of_session_goes(sa, spi);
-        let child = sa.children.remove(&spi)?;
-        sa.tasks.retain(|task| *task != Task::RekeyChild(spi));
-        self.child_owners.remove(&spi);
-        self.holdings.remove(spi, &child.parameters.selectors);
-        self.step.removed.push(spi);
+    pub(crate) fn remove_child(
+        &mut self,
+        out: &mut Outbox,
+        sas: &mut SaTable,
+        spi: Spi,
+    ) -> Option<Box<Child>> {
+        self.report_child_removal(out, spi);
+        let child = self.children.remove(&spi)?;
+        self.tasks.retain(|task| *task != Task::RekeyChild(spi));
+        sas.child_owners.remove(&spi);
+        sas.claims.remove(spi, &child.parameters.selectors);
+        out.step.removed.push(spi);
         Some(child)
-    }
-
-    /// Drops those Child SAs of an IKE SA that the caller knows to have ended, without emitting
-    /// changes or notifying the peer.
-    pub fn forget_children(&mut self, ike: IkeSpi, ended: impl Fn(Spi) -> bool) {
-        let Some(sa) = self.sas.get_mut(&ike) else { return };
-        for (spi, child) in sa.children.extract_if(.., |spi, _| ended(*spi)) {
-            sa.tasks.retain(
-                |task| !matches!(task, Task::RekeyChild(of) | Task::CloseChild(of) if *of == spi),
-            );
-            self.child_owners.remove(&spi);
-            self.holdings.remove(spi, &child.parameters.selectors);
-        }
     }
 
     /// Removes a Child SA at once and queues a Delete for it. The peer may not have the Child SA,
     /// in which case it ignores the Delete.
-    pub(crate) fn withdraw_child(&mut self, sa: &mut IkeSa, spi: Spi) {
-        self.remove_child(sa, spi);
-        sa.tasks.insert(Task::CloseChild(spi));
-    }
-
-    /// Allocates an inbound SPI that maps to any existing worker.
-    pub(crate) fn draw_spi(&mut self) -> Spi {
-        self.draw_spi_with(0, 0)
-    }
-
-    /// Allocates an inbound SPI on the same worker as the SA that it replaces. The worker's state
-    /// for the peer's flows stays useful, and a per-CPU SA stays on its CPU (RFC 9611, section 3).
-    pub(crate) fn allocate_spi_on_same_worker(&mut self, old: Spi) -> Spi {
-        self.draw_spi_on(old.worker(self.worker_mask()) % self.config.workers.max(1))
-    }
-
-    /// Allocates an inbound SPI on a worker that depends only on the peer's identity and selectors.
-    /// A peer that reconnects thus returns to the worker that knows its flows.
-    fn allocate_spi_by_peer_hash(&mut self, sa: &IkeSa, selectors: &Selectors) -> Spi {
-        let identity = sa.authenticated.identity().emit();
-        let ends = selectors.remote.iter().map(|selector| selector.addresses.ends());
-        let octets = ends.flat_map(|(first, last)| [first.to_be_bytes(), last.to_be_bytes()]);
-        self.draw_spi_by(identity.into_iter().chain(octets.flatten()))
-    }
-
-    /// Allocates an inbound SPI on the worker that a hash of these bytes selects. The hash is the
-    /// same on every member.
-    pub(crate) fn draw_spi_by(&mut self, octets: impl Iterator<Item = u8>) -> Spi {
-        // FNV-1a.
-        let hash = octets
-            .fold(0x811c_9dc5, |hash, octet| (hash ^ u32::from(octet)).wrapping_mul(0x0100_0193));
-        self.draw_spi_on(hash % self.config.workers.max(1))
-    }
-
-    /// Allocates an inbound SPI whose low bits select this worker.
-    pub(crate) fn draw_spi_on(&mut self, worker: u32) -> Spi {
-        self.draw_spi_with(self.worker_mask(), worker)
-    }
-
-    /// Allocates an inbound SPI that equals `bits` in the positions set in `mask`.
-    pub(crate) fn draw_spi_with(&mut self, mask: u32, bits: u32) -> Spi {
-        loop {
-            if let Ok(spi) = Spi::new(self.random.next_u32() & !mask | bits & mask)
-                && spi.worker(self.worker_mask()) < self.config.workers.max(1)
-                && !self.child_owners.contains_key(&spi)
-            {
-                return spi;
-            }
-        }
-    }
-
-    /// Returns the mask of the SPI bits that select a worker.
-    pub(crate) fn worker_mask(&self) -> u32 {
-        let workers = self.config.workers.max(1);
-        workers.checked_next_power_of_two().map_or(u32::MAX, |power| power - 1)
-    }
-
-    /// Returns the rekey time and the expiry time of an SA that is created now. The rekey is due at
-    /// 90% of the lifetime, minus a random jitter of up to 10% so that not all SAs are due at once
-    /// (section 2.8).
-    pub(crate) fn lifetime(
-        &mut self,
-        now: Nanos,
-        lifetime_s: u32,
-    ) -> (Option<Nanos>, Option<Nanos>) {
-        if lifetime_s == 0 {
-            return (None, None);
-        }
-        let life_ms = u64::from(lifetime_s) * 1000;
-        let jitter_ms = self.random.next_u64() % (life_ms / 10).max(1);
-        let rekey = now.plus_ms((life_ms / 10 * 9).saturating_sub(jitter_ms));
-        (Some(rekey), Some(now.plus_ms(life_ms)))
+    pub(crate) fn withdraw_child(&mut self, out: &mut Outbox, sas: &mut SaTable, spi: Spi) {
+        self.remove_child(out, sas, spi);
+        self.tasks.insert(Task::CloseChild(spi));
     }
 }
 
@@ -433,4 +349,21 @@ pub(crate) fn proposed(body: &[u8]) -> Result<Vec<TrafficSelector>, Malformed> {
     let mut proposed = parse_selectors(body)?;
     proposed.truncate(PROPOSED_SELECTORS_MAX);
     Ok(proposed)
+}
+
+/// Returns the rekey time and the expiry time of an SA that is created now. The rekey is due at
+/// 90% of the lifetime, minus a random jitter of up to 10% so that not all SAs are due at once
+/// (section 2.8).
+pub(crate) fn lifetime(
+    random: &mut ChaCha20Rng,
+    now: Nanos,
+    lifetime_s: u32,
+) -> (Option<Nanos>, Option<Nanos>) {
+    if lifetime_s == 0 {
+        return (None, None);
+    }
+    let life_ms = u64::from(lifetime_s) * 1000;
+    let jitter_ms = random.next_u64() % (life_ms / 10).max(1);
+    let rekey = now.plus_ms((life_ms / 10 * 9).saturating_sub(jitter_ms));
+    (Some(rekey), Some(now.plus_ms(life_ms)))
 }

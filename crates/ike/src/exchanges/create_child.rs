@@ -5,109 +5,109 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
 use crate::codec::{Chain, Header, Notify, NotifyType, Payloads, Protocol};
-use crate::endpoint::Fate;
+use crate::context::{Outbox, SaContext};
 use crate::exchanges::child_negotiation::ChildRefusal;
+use crate::exchanges::init::draw_nonce;
 use crate::policy::config::Connection;
 use crate::policy::per_worker::MAX_QUEUE;
 use crate::sa::keys::Nonces;
-use crate::sa::{ChildPhase, Collision, IkeSa, Outstanding, Pending, Phase, Task};
-use crate::{Datagram, Ike, Refusal};
+use crate::sa::{ChildPhase, Collision, Fate, IkeSa, Outstanding, Pending, Phase, SaTable, Task};
+use crate::{Datagram, Refusal};
 
 /// The time, in milliseconds, that a peer has to delete the old SA after a rekey before we delete
 /// it. This is longer than peers retransmit a request, because a peer does not know the new SA
 /// until it receives our response.
 pub(crate) const REPLACED_MS: u64 = 300_000;
 
-impl Ike {
-    pub(crate) fn create_child_sa(
+impl IkeSa {
+    pub(crate) fn answer_create_child_sa(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         datagram: &Datagram,
-        (header, contents): (&Header, &Payloads<'_>),
+        header: &Header,
+        contents: &Payloads<'_>,
     ) -> Fate {
         let mut chain = Chain::new();
-        let before = self.step.datagrams.len();
+        let before = cx.out.step.datagrams.len();
         let outcome = match contents.proposals() {
             Err(malformed) => Err(malformed.into()),
             Ok(offers) => {
                 let of_ike = offers.iter().any(|offer| offer.protocol == Some(Protocol::Ike));
-                self.charge_exchange(now, sa, contents, of_ike);
+                cx.sas.charge_exchange(cx.now, self, contents, of_ike);
                 if of_ike {
-                    self.answer_ike_rekey(now, sa, contents, &offers, &mut chain)
+                    self.answer_ike_rekey(cx, contents, &offers, &mut chain)
                 } else {
-                    self.answer_child_request(now, sa, contents, &mut chain)
+                    self.answer_child_request(cx, contents, &mut chain)
                 }
             }
         };
         match outcome {
             Ok(()) => {
-                let early = self.step.datagrams.split_off(before);
-                self.respond(sa, datagram, header, &chain);
+                let early = cx.out.step.datagrams.split_off(before);
+                self.respond(cx, datagram, header, &chain);
                 // A new IKE SA may send a request at once. That request must follow the response
                 // from which the peer learns of the SA.
-                self.step.datagrams.extend(early);
+                cx.out.step.datagrams.extend(early);
                 Fate::Keep
             }
-            Err(ChildRefusal::Syntax) => self.refuse_syntax(sa, datagram, header),
+            Err(ChildRefusal::Syntax) => self.refuse_syntax(cx, datagram, header),
             Err(ChildRefusal::Later) => Fate::Keep,
             Err(ChildRefusal::Notify(kind, refusal, data)) => {
-                self.counters.count(refusal);
-                self.refused_child(sa, refusal, contents);
+                cx.out.counters.count(refusal);
+                self.report_refused_child(cx, refusal, contents);
                 // The SPI the peer asked about goes back in the SPI field (section 2.25).
                 let notify = if kind == NotifyType::CHILD_SA_NOT_FOUND {
                     Notify::about_esp(kind, &data)
                 } else {
                     Notify::new(kind, &data)
                 };
-                self.respond_notify(sa, datagram, header, &notify)
+                self.respond_notify(cx, datagram, header, &notify)
             }
         }
     }
 
     fn answer_child_request(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         contents: &Payloads<'_>,
         chain: &mut Chain,
     ) -> Result<(), ChildRefusal> {
         let nonce_i = contents.nonce()?;
         let ke = contents.key_exchange()?;
-        if sa.phase != Phase::Established || sa.rekeying_ike() {
+        if self.phase != Phase::Established || self.rekeying_ike() {
             return Err(TEMPORARY_FAILURE);
         }
-        let rekeyed = rekeyed_child(sa, contents)?;
-        if rekeyed.is_none() && !sa.has_room() {
+        let rekeyed = rekeyed_child(self, contents)?;
+        if rekeyed.is_none() && !self.has_room() {
             let of_processor = contents.notify(NotifyType::SA_RESOURCE_INFO).is_some();
             let no_more = ChildRefusal::new(NotifyType::NO_ADDITIONAL_SAS, Refusal::SaLimit);
             return Err(if of_processor { MAX_QUEUE } else { no_more });
         }
-        let connection = self.connection_of(sa).ok_or_else(|| {
+        let connection = cx.settings.connection_of(self).ok_or_else(|| {
             ChildRefusal::new(NotifyType::NO_PROPOSAL_CHOSEN, Refusal::NoProposal)
         })?;
-        if rekeyed.is_some_and(|old| sa.is_completing(old)) {
+        if rekeyed.is_some_and(|old| self.is_completing(old)) {
             return Err(TEMPORARY_FAILURE);
         }
-        let is_early = self.is_partial && rekeyed.is_none();
-        if is_early || self.child_waits(now, sa, &connection, contents) {
+        let is_early = cx.sas.is_partial && rekeyed.is_none();
+        if is_early || self.child_waits(cx, &connection, contents) {
             return Err(ChildRefusal::Later);
         }
-        let agreed = self.agree_child(sa, &connection, contents, (Some(ke), rekeyed))?;
+        let agreed = self.agree_child(cx, &connection, contents, Some(ke), rekeyed)?;
         match rekeyed {
-            Some(old) => self.withdraw_replacements(sa, old),
-            None => self.check_siblings(sa, &agreed.coverage.1, agreed.per_worker)?,
+            Some(old) => self.withdraw_replacements(cx.out, cx.sas, old),
+            None => self.check_siblings(cx.settings, &agreed.coverage.1, agreed.per_worker)?,
         }
-        let nonce_r = self.draw_nonce();
+        let nonce_r = draw_nonce(cx.random);
         let nonces = Nonces { i: nonce_i, r: &nonce_r };
         if agreed.suite.additional.is_some() {
-            return self.await_child(now, sa, (&connection, agreed), (nonces, rekeyed), chain);
+            return self.await_child(cx, &connection, agreed, nonces, chain);
         }
-        let answer = (Some(&*nonce_r), rekeyed, &mut *chain);
-        let made = self.answer_child(now, sa, (&connection, agreed), nonces, answer);
+
+        let made = self.answer_child(cx, &connection, agreed, nonces, Some(&nonce_r), chain);
         if let (Some(old), Some(made)) = (rekeyed, made) {
-            self.counters.child_rekeys += 1;
-            note_rekey(now, sa, old, Collision { made, lowest: nonces.lowest().to_vec() });
+            cx.out.counters.child_rekeys += 1;
+            note_rekey(cx.now, self, old, Collision { made, lowest: nonces.lowest().to_vec() });
         }
         Ok(())
     }
@@ -116,26 +116,25 @@ impl Ike {
     /// probed.
     fn child_waits(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         connection: &Connection,
         contents: &Payloads<'_>,
     ) -> bool {
-        let id = sa.expected_request;
-        let mut since = sa.contested.filter(|(of, _)| *of == id).map(|(_, since)| since);
-        let wanted = self.wanted(sa, connection, contents);
-        let waits = self.waits_for_holders(now, sa, connection, (&wanted, &mut since));
-        sa.contested = since.map(|since| (id, since));
+        let id = self.expected_request;
+        let mut since = self.contested.filter(|(of, _)| *of == id).map(|(_, since)| since);
+        let wanted = self.wanted_selectors(cx.settings, cx.sas, connection, contents);
+        let waits = self.waits_for_holders(cx, connection, &wanted, &mut since);
+        self.contested = since.map(|since| (id, since));
         waits
     }
 
     /// Deletes the earlier replacements of a Child SA that the peer is rekeying again. The peer has
     /// abandoned its earlier request and does not know the SA that it created. No traffic was sent
     /// on that SA yet.
-    fn withdraw_replacements(&mut self, sa: &mut IkeSa, old: Spi) {
-        let earlier = sa.children.iter().filter(|(_, child)| child.replaces == Some(old));
+    fn withdraw_replacements(&mut self, out: &mut Outbox, sas: &mut SaTable, old: Spi) {
+        let earlier = self.children.iter().filter(|(_, child)| child.replaces == Some(old));
         for spi in earlier.map(|(spi, _)| *spi).collect::<Vec<_>>() {
-            self.withdraw_child(sa, spi);
+            self.withdraw_child(out, sas, spi);
         }
     }
 }

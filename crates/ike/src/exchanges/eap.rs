@@ -12,23 +12,25 @@
 //! written, the peer has proven only that it is reachable, so replication is limited. Logins beyond
 //! the limits are kept locally like any other half-open IKE SA, and do not survive a failover.
 
-use holdfast_eap::radius::{Answer, TIMEOUT_S_MAX};
-use holdfast_eap::{Authenticator, Failure, Offer, PasswordHash, Reply, Success, User, UserNames};
+use holdfast_eap::radius::TIMEOUT_S_MAX;
+use holdfast_eap::{Authenticator, Failure, Offer, Reply, Success, User};
 use holdfast_packet::Nanos;
 use rand_core::Rng;
 
 use crate::codec::{Chain, Header, NotifyType, PayloadType, Payloads};
+use crate::context::{Context, Outbox, Settings};
 use crate::diagnostics::failed_login::Ending;
-use crate::exchanges::auth::{Refused, Stop, auth_body};
+use crate::exchanges::auth::{Accepted, Refused, Stop, auth_body};
+use crate::exchanges::responder::Responder;
 use crate::overload::fairness::{FairRate, Source};
 use crate::persist::record::RecordFormat;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::RemoteAuth;
 use crate::policy::eap_methods::Offers;
-use crate::sa::Path;
 use crate::sa::encryption::{DirectionKeys, IvSource};
-use crate::sa::half_open::{Fingerprint, HalfOpen};
-use crate::{Datagram, Ike, IkeSpi, Outcome, Refusal};
+use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
+use crate::sa::{Path, SaTable};
+use crate::{Datagram, IkeSpi, Outcome, Refusal};
 
 /// The timeout for the peer's next request, in milliseconds. It restarts in each round.
 const ROUND_MS: u64 = 30_000;
@@ -133,59 +135,45 @@ impl Rounds {
     }
 }
 
-impl Ike {
-    /// Replaces the users and their password hashes. Users who are already connected stay
-    /// connected.
-    pub fn set_users(&mut self, users: impl IntoIterator<Item = (String, PasswordHash)>) {
-        let previous = std::mem::replace(&mut self.config.users, users.into_iter().collect());
-        self.end_logins_with_old_passwords(&previous);
-        self.user_names = UserNames::new(self.config.users.keys());
-    }
-
-    /// Passes in the answer to an [`Outcome::AskServer`].
-    pub fn server_answered(&mut self, now: Nanos, ike: IkeSpi, answer: Answer) {
-        let rounds = self.half_open.get_mut(ike).and_then(|half_open| half_open.rounds.as_mut());
-        if let Some(rounds) = rounds
-            && let Stage::Talking(talk) = &mut rounds.stage
-            && let Some((path, header)) = rounds.waiting.take()
-        {
-            let reply = talk.answered(answer);
-            self.reply(now, (path, &header), reply);
-            self.flush(now);
-        }
-    }
-
+impl Responder {
     /// Returns whether a request starts or continues an EAP login.
-    pub(crate) fn is_round(&self, spi: IkeSpi, contents: &Payloads<'_>) -> bool {
-        let has_eap = || self.config.connections.iter().any(|it| it.offer().is_some());
+    pub(crate) fn is_round(
+        &self,
+        settings: &Settings,
+        spi: IkeSpi,
+        contents: &Payloads<'_>,
+    ) -> bool {
+        let has_eap = || settings.config.connections.iter().any(|it| it.offer().is_some());
         let begun = self.half_open.get(spi).is_some_and(|half_open| half_open.rounds.is_some());
         begun || (contents.auth() == Ok(None) && has_eap())
     }
 
-    /// Answers one request of an EAP login.
-    pub(crate) fn round(
+    /// Answers one request of an EAP login, or returns the peer if the request completes the login.
+    pub(crate) fn handle_round(
         &mut self,
-        now: Nanos,
-        (datagram, header): (&Datagram, &Header),
-        (first, content, contents): (PayloadType, &[u8], &Payloads<'_>),
-    ) -> Result<(), Stop> {
+        cx: &mut Context<'_>,
+        sas: &SaTable,
+        request: &Request,
+        contents: &Payloads<'_>,
+    ) -> Result<Option<Accepted>, Stop> {
+        let Request { datagram, header, .. } = request;
         let mut random = [0; 16];
-        self.random.fill_bytes(&mut random);
+        cx.random.fill_bytes(&mut random);
         let half_open = self.half_open.get_mut(IkeSpi(header.spi_r));
-        let Some(half_open) = half_open else { return Ok(()) };
+        let Some(half_open) = half_open else { return Ok(None) };
         let verified = half_open.remote.ip();
         let Some(rounds) = &mut half_open.rounds else {
-            return self.first_round(now, (datagram, header), (first, content, contents));
+            return self.first_round(cx, sas, request, contents).map(|()| None);
         };
         // This is a retransmission that arrived while a server is being queried.
         if rounds.waiting.is_some() {
-            return Ok(());
+            return Ok(None);
         }
         let Stage::Talking(talk) = &mut rounds.stage else {
-            return self.last_round(now, (datagram, header), contents);
+            return self.last_round(cx.settings, IkeSpi(header.spi_r), contents);
         };
-        let (users, names) = (&self.config.users, &self.user_names);
-        let has_normal_names = self.record_format == RecordFormat::Newest;
+        let (users, names) = (&cx.settings.config.users, &cx.settings.user_names);
+        let has_normal_names = cx.settings.record_format == RecordFormat::Newest;
         let known = |name: &str| {
             let (spelling, password) = names.find(users, name)?;
             let user = User { name: spelling.clone(), password: password.clone() };
@@ -197,32 +185,42 @@ impl Ike {
         let unchecked = talk.fail(Failure::Guesses);
         let mut reply = talk.handle(contents.eap().ok_or(SYNTAX)?, known, random);
         if talk.wrong_passwords() > wrong || talk.is_proven() && !was_proven {
-            match (self.guesses.judge(now, verified, talk.claimed(), talk.is_proven()), &mut reply)
-            {
+            match (
+                self.guesses.judge(cx.now, verified, talk.claimed(), talk.is_proven()),
+                &mut reply,
+            ) {
                 (None, _) => reply = unchecked,
                 (Some(ms), Reply::Request { wait_ms, .. }) => *wait_ms = ms.max(*wait_ms),
                 _ => {}
             }
         }
-        self.reply(now, (Path::of(datagram), header), reply);
-        Ok(())
+        self.apply_eap_reply(cx, Path::of(datagram), header, reply);
+        Ok(None)
     }
 
     /// Answers the first request: authenticates the gateway and starts EAP.
     fn first_round(
         &mut self,
-        now: Nanos,
-        (datagram, header): (&Datagram, &Header),
-        (first, content, contents): (PayloadType, &[u8], &Payloads<'_>),
+        cx: &mut Context<'_>,
+        sas: &SaTable,
+        request: &Request,
+        contents: &Payloads<'_>,
     ) -> Result<(), Stop> {
+        let Request { datagram, header, first, content } = request;
         let identity = contents.id_i().and_then(Identity::parse).map_err(|_| SYNTAX)?;
         let spi = IkeSpi(header.spi_r);
         let Some(source) = self.half_open.source_of(spi) else { return Ok(()) };
-        let is_recorded = content.len() <= FIRST_LEN_MAX && self.may_record(now, source);
-        let [identifier, ..] = self.random.next_u32().to_be_bytes();
-        let unix_s = self.unix_s(now);
+        let is_recorded =
+            content.len() <= FIRST_LEN_MAX && self.may_record(cx.settings, sas, cx.now, source);
+        let [identifier, ..] = cx.random.next_u32().to_be_bytes();
+        let unix_s = cx.settings.unix_s(cx.now);
         let Some(half_open) = self.half_open.get_mut(spi) else { return Ok(()) };
-        let offers = Offers::to(&self.config.connections, half_open, &identity, self.record_format);
+        let offers = Offers::to(
+            &cx.settings.config.connections,
+            half_open,
+            &identity,
+            cx.settings.record_format,
+        );
         let Offers { connection, offer, other, routing, is_tls_only } =
             offers.ok_or((NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden))?;
         // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3
@@ -231,9 +229,9 @@ impl Ike {
             && contents.notify(NotifyType::EAP_ONLY_AUTHENTICATION).is_some()
             && !contents.asks_for_certificate;
         let mut chain = if is_eap_only {
-            half_open.own_id_payload(&self.config, connection, contents, unix_s)?
+            half_open.own_id_payload(&cx.settings.config, connection, contents, unix_s)?
         } else {
-            half_open.own_auth_payloads(&self.config, connection, contents, unix_s)?
+            half_open.own_auth_payloads(&cx.settings.config, connection, contents, unix_s)?
         };
         let id_r = chain.body(PayloadType::ID_R).unwrap_or_default().to_vec();
         let (talk, request) = Authenticator::begin(offer, &identity.plain(), identifier);
@@ -242,7 +240,7 @@ impl Ike {
         half_open.rounds = Some(Box::new(Rounds {
             stage: Stage::Talking(talk),
             connection: connection.name.clone(),
-            first: (first, content.to_vec()),
+            first: (*first, content.clone()),
             id_r,
             next: header.message_id,
             asked_by: None,
@@ -254,26 +252,26 @@ impl Ike {
         }));
         self.half_open.grow(content.len());
         if is_recorded && let Some(evicted) = self.half_open.records.insert(spi, source) {
-            self.stop_recording(evicted);
+            self.stop_recording(cx.out, evicted);
         }
-        self.answer_round(now, (Path::of(datagram), header), &chain, 0);
+        self.answer_round(cx, Path::of(datagram), header, &chain, 0);
         Ok(())
     }
 
     /// Deletes the record of a login, which continues on this member alone. The deletion is
     /// committed before the login's next answer is sent, so no successor can reuse an IV.
-    fn stop_recording(&mut self, spi: IkeSpi) {
+    fn stop_recording(&mut self, out: &mut Outbox, spi: IkeSpi) {
         if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.rounds.as_mut()) {
             rounds.is_recorded = false;
-            self.step.gone.insert(spi);
+            out.step.gone.insert(spi);
         }
     }
 
     /// Returns whether one more login of `source` may be replicated.
-    fn may_record(&self, now: Nanos, source: Source) -> bool {
-        let others = self.config.half_open_limit.saturating_add(RECORDED_MAX);
-        let is_known = self.record_format >= RecordFormat::Seventh;
-        if !is_known || self.sas.len().saturating_add(others) > self.config.ike_sas_max {
+    fn may_record(&self, settings: &Settings, sas: &SaTable, now: Nanos, source: Source) -> bool {
+        let others = settings.config.half_open_limit.saturating_add(RECORDED_MAX);
+        let is_known = settings.record_format >= RecordFormat::Seventh;
+        if !is_known || sas.by_spi.len().saturating_add(others) > settings.config.ike_sas_max {
             return false;
         }
         let records = &self.half_open.records;
@@ -283,16 +281,27 @@ impl Ike {
     }
 
     /// Carries out the next action of the EAP authenticator.
-    fn reply(&mut self, now: Nanos, way: (Path, &Header), reply: Reply) {
-        let (path, header) = way;
+    pub(crate) fn apply_eap_reply(
+        &mut self,
+        cx: &mut Context<'_>,
+        path: Path,
+        header: &Header,
+        reply: Reply,
+    ) {
         let spi = IkeSpi(header.spi_r);
         match reply {
             Reply::Request { packet, wait_ms } => {
-                self.answer_round(now, way, &carrying(packet), wait_ms);
+                self.answer_round(cx, path, header, &carrying(packet), wait_ms);
             }
             Reply::Alert { packet, reason } => {
-                self.report_failed_login(spi, Some(path.remote), Ending::Eap(reason));
-                self.answer_round(now, way, &carrying(packet), 0);
+                self.report_failed_login(
+                    cx.settings,
+                    cx.out,
+                    spi,
+                    Some(path.remote),
+                    Ending::Eap(reason),
+                );
+                self.answer_round(cx, path, header, &carrying(packet), 0);
             }
             Reply::Success(success) => {
                 let chain = carrying(success.packet.clone());
@@ -300,7 +309,7 @@ impl Ike {
                 {
                     rounds.stage = Stage::Proven(success);
                 }
-                self.answer_round(now, way, &chain, 0);
+                self.answer_round(cx, path, header, &chain, 0);
             }
             Reply::Ask(question) => {
                 if let Some(rounds) = self.half_open.get_mut(spi).and_then(|it| it.rounds.as_mut())
@@ -309,18 +318,18 @@ impl Ike {
                 }
                 let may_push = !question.is_for_tls && question.conversation.is_some();
                 self.half_open.extend(
-                    now,
+                    cx.now,
                     spi,
                     if may_push { SECOND_FACTOR_MS } else { QUESTION_MS },
                 );
                 let peer =
                     self.half_open.get(spi).map_or(path.remote, |it| it.verified(path.remote));
                 let question = Box::new(question);
-                self.outcomes.push_back(Outcome::AskServer { ike: spi, peer, question });
+                cx.out.outcomes.push_back(Outcome::AskServer { ike: spi, peer, question });
             }
             // EAP-Failure needs no error notification (section 2.21.2).
             Reply::Failure { packet, reason } => {
-                self.end_auth(now, way, &carrying(packet), Ending::Eap(reason));
+                self.end_auth(cx, path, header, &carrying(packet), Ending::Eap(reason));
             }
         }
     }
@@ -328,40 +337,46 @@ impl Ike {
     /// Sends a response after a delay of `wait_ms`, and restarts the timeout for the next request.
     fn answer_round(
         &mut self,
-        now: Nanos,
-        (path, header): (Path, &Header),
+        cx: &mut Context<'_>,
+        path: Path,
+        header: &Header,
         chain: &Chain,
         wait_ms: u64,
     ) {
         let spi = IkeSpi(header.spi_r);
-        let room = self.room(path.local_port, path.remote.ip());
+        let room = cx.settings.unfragmented_len(path.local_port, path.remote.ip());
         let Some(half_open) = self.half_open.get_mut(spi) else { return };
         let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, false);
-        let mut iv = IvSource { counter: &mut half_open.sealed, random: &mut self.random };
+        let mut iv = IvSource { counter: &mut half_open.sealed, random: cx.random };
         let limit = half_open.fragmentation.then_some(room);
         let Ok(answer) = keys.seal(&header.reply(), chain, limit, &mut iv) else { return };
         let Some(rounds) = &mut half_open.rounds else { return };
         rounds.next = header.message_id.saturating_add(1);
         rounds.asked_by = half_open.asked_by.take();
         if wait_ms == 0 {
-            self.step.datagrams.extend(path.carry(&answer));
+            cx.out.send(path, &answer);
         } else {
             rounds.withheld = Some(path);
-            self.withheld.insert((now.plus_ms(wait_ms), spi));
+            self.withheld.insert((cx.now.plus_ms(wait_ms), spi));
         }
         rounds.answer = answer;
         let is_recorded = rounds.is_recorded;
         if is_recorded {
-            self.step.dirty.insert(spi);
-            self.login_writes.charge(now, half_open.source(), 1);
+            cx.out.step.dirty.insert(spi);
+            self.login_writes.charge(cx.now, half_open.source(), 1);
         }
         let patient = wait_ms > 0 && is_recorded;
-        self.half_open.extend(now, spi, if patient { TYPING_MS } else { ROUND_MS });
+        self.half_open.extend(cx.now, spi, if patient { TYPING_MS } else { ROUND_MS });
     }
 
     /// Retransmits the response to the previous request of an EAP login. Returns `false` if the
     /// message does not have that request's Message ID.
-    pub(crate) fn repeat_round(&mut self, datagram: &Datagram, header: &Header) -> bool {
+    pub(crate) fn repeat_round(
+        &mut self,
+        out: &mut Outbox,
+        datagram: &Datagram,
+        header: &Header,
+    ) -> bool {
         let half_open = self.half_open.get(IkeSpi(header.spi_r));
         let Some(rounds) = half_open.and_then(|half_open| half_open.rounds.as_ref()) else {
             return false;
@@ -371,14 +386,14 @@ impl Ike {
         }
         let is_same = rounds.asked_by == Some(Fingerprint::of(&datagram.payload));
         if is_same && rounds.withheld.is_none() {
-            self.counters.repeated_responses += 1;
-            self.step.datagrams.extend(Path::of(datagram).carry(&rounds.answer));
+            out.counters.repeated_responses += 1;
+            out.send(Path::of(datagram), &rounds.answer);
         }
         true
     }
 
     /// Sends the delayed responses that are due.
-    pub(crate) fn rounds_timeout(&mut self, now: Nanos) {
+    pub(crate) fn send_withheld(&mut self, out: &mut Outbox, now: Nanos) {
         while let Some((at, spi)) = self.withheld.first().copied()
             && at <= now
         {
@@ -388,10 +403,9 @@ impl Ike {
             if let Some(rounds) = rounds
                 && let Some(path) = rounds.withheld.take()
             {
-                self.step.datagrams.extend(path.carry(&rounds.answer));
+                out.send(path, &rounds.answer);
             }
         }
-        self.flush(now);
     }
 }
 

@@ -11,11 +11,11 @@
 //! probe has no timer: a waiting request is processed repeatedly, and each pass advances the probes
 //! that it depends on.
 
-use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
+use crate::context::SaContext;
 use crate::sa::{IkeSa, Phase, Task};
-use crate::{Ike, IkeSpi, Outcome};
+use crate::{IkeSpi, Outcome};
 
 /// Milliseconds in which a holder must show that it is alive.
 const ANSWER_MS: u64 = 2_000;
@@ -34,7 +34,7 @@ pub(crate) const STARTS_MAX: usize = 32;
 /// The latest probe of a peer. It is not replicated: a new owner probes again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Probe {
-    started: Nanos,
+    pub(crate) started: Nanos,
     repeated: Nanos,
 }
 
@@ -73,85 +73,46 @@ impl Inquiry {
     pub(crate) const fn patient(now: Nanos, since: Nanos) -> Self {
         Self { now, since, last_start: Nanos::MAX, pause_ms: 0, starts_left: STARTS_MAX }
     }
-}
 
-impl Ike {
     /// Returns the state of a holder, and starts or advances its probe if the state is not known
     /// yet.
-    pub(crate) fn probe(&mut self, inquiry: &mut Inquiry, holder: IkeSpi) -> Presence {
-        let Inquiry { now, since, .. } = *inquiry;
-        let Some(sa) = self.sas.get(&holder) else { return Presence::Gone };
+    pub(crate) fn probe(&mut self, cx: &mut SaContext<'_>, holder: IkeSpi) -> Presence {
+        let Inquiry { now, since, .. } = *self;
+        let Some(sa) = cx.sas.by_spi.get(&holder) else { return Presence::Gone };
         if sa.phase != Phase::Established || sa.is_silent(now, since) {
             return Presence::Gone;
         }
         if sa.heard_at > since {
             return Presence::Present;
         }
-        let is_paused = sa.probe.is_some_and(|last| now.ms_since(last.started) < inquiry.pause_ms);
+        let is_paused = sa.probe.is_some_and(|last| now.ms_since(last.started) < self.pause_ms);
         let started = match sa.open_probe(since) {
-            Some(probe) if probe.started > inquiry.last_start => return Presence::Present,
+            Some(probe) if probe.started > self.last_start => return Presence::Present,
             Some(probe) if now.ms_since(probe.repeated) < REPEAT_MS => return Presence::Pending,
             Some(probe) => probe.started,
-            None if now > inquiry.last_start => return Presence::Present,
-            None if is_paused || inquiry.starts_left == 0 => return Presence::Pending,
+            None if now > self.last_start => return Presence::Present,
+            None if is_paused || self.starts_left == 0 => return Presence::Pending,
             None => {
-                inquiry.starts_left -= 1;
+                self.starts_left -= 1;
                 now
             }
         };
-        if let Some(mut sa) = self.sas.remove(&holder) {
+        if let Some(mut sa) = cx.sas.by_spi.remove(&holder) {
             sa.probe = Some(Probe { started, repeated: now });
-            self.send_liveness_check(now, &mut sa);
-            self.put_back(sa);
+            sa.send_liveness_check(cx);
+            cx.sas.put_back(sa);
             // Some peers ignore an outstanding rekey request. Only their ESP traffic shows that
             // they are alive.
-            self.outcomes.push_back(Outcome::Silent(holder));
+            cx.out.outcomes.push_back(Outcome::Silent(holder));
         }
         Presence::Pending
-    }
-
-    /// Reports that a Child SA accepted a packet at some time after `since`. This is a sign of life
-    /// as with [`alive`](Self::alive), unless the peer is being probed and the packet may be older
-    /// than the probe.
-    pub fn alive_since(&mut self, now: Nanos, inbound: Spi, since: Nanos) {
-        let sa = self.child_owners.get(&inbound).and_then(|owner| self.sas.get_mut(owner));
-        let Some(sa) = sa else { return };
-        // However old the packet is, it shows that the peer accepted our IKE_AUTH response.
-        sa.is_unconfirmed = false;
-        if sa.open_probe(now).is_none_or(|probe| probe.started <= since) {
-            self.alive(now, inbound);
-        }
-    }
-
-    /// Checks the liveness of a peer without waiting for the result. Peers with a lease are left to
-    /// [`Self::probe`], because thousands of them may share one identity.
-    pub(crate) fn check_liveness_unless_leased(&mut self, now: Nanos, sa: &mut IkeSa) {
-        if sa.lease.is_empty() {
-            self.send_liveness_check(now, sa);
-        }
-    }
-
-    /// Sends an empty request, or retransmits the outstanding request at once.
-    fn send_liveness_check(&mut self, now: Nanos, sa: &mut IkeSa) {
-        match &mut sa.outstanding {
-            Some(outstanding) => {
-                // This does not count against the retransmission limit, because other peers can
-                // trigger it repeatedly.
-                outstanding.attempt = outstanding.attempt.saturating_sub(1);
-                outstanding.deadline = now;
-            }
-            None => {
-                sa.tasks.insert(Task::Liveness);
-                self.start_next(now, sa);
-            }
-        }
     }
 }
 
 impl IkeSa {
     /// Returns the unanswered probe, if it is recent enough for a request that began to wait at
     /// `since`.
-    fn open_probe(&self, since: Nanos) -> Option<Probe> {
+    pub(crate) fn open_probe(&self, since: Nanos) -> Option<Probe> {
         self.probe.filter(|it| self.heard_at <= it.started && since.ms_since(it.started) < VALID_MS)
     }
 
@@ -166,5 +127,29 @@ impl IkeSa {
     /// Returns whether the peer answered a probe that started in the last `ms` milliseconds.
     pub(crate) fn has_answered_probe(&self, now: Nanos, ms: u64) -> bool {
         self.probe.is_some_and(|it| self.heard_at > it.started && now.ms_since(it.started) < ms)
+    }
+
+    /// Checks the liveness of a peer without waiting for the result. Peers with a lease are left to
+    /// [`Self::probe`], because thousands of them may share one identity.
+    pub(crate) fn check_liveness_unless_leased(&mut self, cx: &mut SaContext<'_>) {
+        if self.lease.is_empty() {
+            self.send_liveness_check(cx);
+        }
+    }
+
+    /// Sends an empty request, or retransmits the outstanding request at once.
+    fn send_liveness_check(&mut self, cx: &mut SaContext<'_>) {
+        match &mut self.outstanding {
+            Some(outstanding) => {
+                // This does not count against the retransmission limit, because other peers can
+                // trigger it repeatedly.
+                outstanding.attempt = outstanding.attempt.saturating_sub(1);
+                outstanding.deadline = cx.now;
+            }
+            None => {
+                self.tasks.insert(Task::Liveness);
+                self.start_next(cx);
+            }
+        }
     }
 }

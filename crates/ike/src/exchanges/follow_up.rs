@@ -13,12 +13,13 @@
 
 use holdfast_crypto::{KemKey, PrivateKey, SecretBytes};
 use holdfast_packet::Nanos;
+use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use crate::codec::{
     Chain, ExchangeType, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
 };
-use crate::endpoint::Fate;
+use crate::context::SaContext;
 use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::exchanges::create_child::TEMPORARY_FAILURE;
 use crate::exchanges::follow_up_child::HalfChild;
@@ -26,8 +27,8 @@ use crate::exchanges::rekey_ike::{NewSpis, accepted_spi};
 use crate::persist::record::{In, Out, Read};
 use crate::policy::algorithm::IkeSuite;
 use crate::sa::keys::Nonces;
-use crate::sa::{IkeSa, Pending, Phase, Task};
-use crate::{Datagram, Ike, IkeSpi, Refusal};
+use crate::sa::{Fate, IkeSa, Pending, Phase, Task};
+use crate::{Datagram, IkeSpi, Refusal};
 
 /// The timeout for the peer's IKE_FOLLOWUP_KE request, in milliseconds. RFC 9370 section 2.2.4
 /// suggests 5 to 20 seconds.
@@ -79,127 +80,124 @@ impl IkeSa {
             _ => false,
         }
     }
-}
 
-impl Ike {
     /// Stores what the peer's CREATE_CHILD_SA negotiated, and appends the ADDITIONAL_KEY_EXCHANGE
     /// notification.
     pub(crate) fn await_follow_up(
         &mut self,
+        random: &mut ChaCha20Rng,
         now: Nanos,
-        sa: &mut IkeSa,
         halfway: Halfway,
         chain: &mut Chain,
     ) -> Result<(), ChildRefusal> {
-        if sa.rekeying_ike() {
+        if self.rekeying_ike() {
             return Err(TEMPORARY_FAILURE);
         }
-        let link = self.random.next_u64().to_be_bytes();
+        let link = random.next_u64().to_be_bytes();
         chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, &link));
-        sa.awaited = Some(Box::new(Awaited { halfway, link, until: now.plus_ms(AWAITED_MS) }));
+        self.awaited = Some(Box::new(Awaited { halfway, link, until: now.plus_ms(AWAITED_MS) }));
         Ok(())
     }
 
     /// Answers IKE_FOLLOWUP_KE, and creates the IKE SA or Child SA that it completes.
     pub(crate) fn answer_follow_up(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         datagram: &Datagram,
-        (header, contents): (&Header, &Payloads<'_>),
+        header: &Header,
+        contents: &Payloads<'_>,
     ) -> Fate {
         let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE).map(|notify| notify.data);
-        let awaited = sa.awaited.take();
-        let awaited = awaited.filter(|it| link == Some(it.link.as_slice()) && now <= it.until);
+        let awaited = self.awaited.take();
+        let awaited = awaited.filter(|it| link == Some(it.link.as_slice()) && cx.now <= it.until);
         let Some(awaited) = awaited else {
-            self.counters.count(Refusal::UnexpectedExchange);
+            cx.out.counters.count(Refusal::UnexpectedExchange);
             let notify = Notify::new(NotifyType::STATE_NOT_FOUND, &[]);
-            return self.respond_notify(sa, datagram, header, &notify);
+            return self.respond_notify(cx, datagram, header, &notify);
         };
         let halfway = match awaited.halfway {
             Halfway::Ike(halfway) => halfway,
             Halfway::Child(half) => {
-                let message = (header, contents);
-                return self.answer_child_follow_up(now, sa, datagram, message, *half);
+                return self.answer_child_follow_up(cx, datagram, header, contents, *half);
             }
         };
-        if sa.phase != Phase::Established || sa.changing_children() || sa.rekeying_ike() {
-            self.counters.count(Refusal::TemporaryFailure);
+        if self.phase != Phase::Established || self.changing_children() || self.rekeying_ike() {
+            cx.out.counters.count(Refusal::TemporaryFailure);
             let notify = Notify::new(NotifyType::TEMPORARY_FAILURE, &[]);
-            return self.respond_notify(sa, datagram, header, &notify);
+            return self.respond_notify(cx, datagram, header, &notify);
         }
-        let Ok((mut new, public)) = self.complete_for_peer(now, sa, &halfway, contents) else {
-            return self.refuse_syntax(sa, datagram, header);
+        let Ok((mut new, public)) = self.complete_for_peer(cx, &halfway, contents) else {
+            return self.refuse_syntax(cx, datagram, header);
         };
         let mut chain = Chain::new();
         chain.push(PayloadType::KE, public);
-        self.respond(sa, datagram, header, &chain);
-        self.counters.ike_rekeys += 1;
-        self.inherit(now, sa, &mut new);
-        self.keep(new);
+        self.respond(cx, datagram, header, &chain);
+        cx.out.counters.ike_rekeys += 1;
+        self.hand_over_to(cx, &mut new);
+        cx.sas.keep(cx.out, new);
         Fate::Keep
     }
 
     fn complete_for_peer(
-        &mut self,
-        now: Nanos,
-        sa: &IkeSa,
+        &self,
+        cx: &mut SaContext<'_>,
         halfway: &PendingIkeSa,
         contents: &Payloads<'_>,
-    ) -> Result<(IkeSa, Vec<u8>), Malformed> {
+    ) -> Result<(Self, Vec<u8>), Malformed> {
         let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
         let kem = halfway.suite.additional.filter(|kem| kem.transform_id() == ke.group);
         let kem = kem.ok_or(Malformed::Value)?;
-        let made = kem.encapsulate(ke.public, &mut self.random);
+        let made = kem.encapsulate(ke.public, cx.random);
         let (ciphertext, secret) = made.map_err(|_| Malformed::PublicValue)?;
-        let new = self.rekeyed_sa(now, sa, halfway, (false, &secret))?;
+        let new = self.rekeyed_sa(cx, halfway, false, &secret)?;
         let ke = KeyExchange { group: kem.transform_id(), public: &ciphertext };
         Ok((new, ke.emit()))
     }
 
     fn rekeyed_sa(
-        &mut self,
-        now: Nanos,
-        sa: &IkeSa,
+        &self,
+        cx: &mut SaContext<'_>,
         halfway: &PendingIkeSa,
-        (ours, additional): (bool, &SecretBytes),
-    ) -> Result<IkeSa, Malformed> {
+        ours: bool,
+        additional: &SecretBytes,
+    ) -> Result<Self, Malformed> {
         let spis = NewSpis { local: halfway.local, remote: halfway.remote, ours };
         let nonces = Nonces { i: &halfway.nonce_i, r: &halfway.nonce_r };
-        let secrets = (nonces, &halfway.shared, additional.as_bytes());
-        self.heir(now, sa, halfway.suite, spis, secrets).map_err(|_| Malformed::Value)
+        self.successor(cx, halfway.suite, spis, nonces, &halfway.shared, additional.as_bytes())
+            .map_err(|_| Malformed::Value)
     }
 
     /// Handles the CREATE_CHILD_SA response to our rekey, and starts the additional key exchange.
     pub(crate) fn follow_up(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        (local, nonce, suite, private): (IkeSpi, Vec<u8>, IkeSuite, &PrivateKey),
+        cx: &mut SaContext<'_>,
+        local: IkeSpi,
+        nonce: Vec<u8>,
+        suite: IkeSuite,
+        private: &PrivateKey,
         contents: &Payloads<'_>,
     ) {
         let (halfway, link) = match halfway(local, nonce, suite, private, contents) {
             Ok(agreed) => agreed,
             Err(malformed) => {
-                sa.close_on_invalid_public_value(malformed);
-                return self.ike_rekey_failed(now, sa, contents, None);
+                self.close_on_invalid_public_value(malformed);
+                return self.ike_rekey_failed(cx, contents, None);
             }
         };
         let Some(kem) = suite.additional else { return };
-        let key = KemKey::generate(&mut self.random);
+        let key = KemKey::generate(cx.random);
         let mut chain = Chain::new();
         let ke = KeyExchange { group: kem.transform_id(), public: &key.public_bytes() };
         chain.push(PayloadType::KE, ke.emit());
         chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, link));
         let pending = Pending::FollowUp(Box::new(FollowUp { halfway, key }));
-        self.request(now, sa, (ExchangeType::FollowUpKe, &chain), pending);
+        self.send_request(cx, ExchangeType::FollowUpKe, &chain, pending);
     }
 
     /// Handles the IKE_FOLLOWUP_KE response to our rekey, and creates the new IKE SA.
     pub(crate) fn followed_up(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         under_way: &FollowUp,
         contents: &Payloads<'_>,
     ) {
@@ -208,13 +206,13 @@ impl Ike {
         let ke = contents.key_exchange().ok().flatten();
         let ke = ke.filter(|ke| Some(ke.group) == expected && contents.error().is_none());
         let secret = ke.and_then(|ke| key.decapsulate(ke.public).ok());
-        let new = secret.and_then(|secret| self.rekeyed_sa(now, sa, halfway, (true, &secret)).ok());
-        let Some(mut new) = new else { return self.ike_rekey_failed(now, sa, contents, None) };
-        self.counters.ike_rekeys += 1;
-        self.inherit(now, sa, &mut new);
-        sa.rekey_at = None;
-        sa.tasks.insert(Task::CloseIke);
-        self.keep(new);
+        let new = secret.and_then(|secret| self.rekeyed_sa(cx, halfway, true, &secret).ok());
+        let Some(mut new) = new else { return self.ike_rekey_failed(cx, contents, None) };
+        cx.out.counters.ike_rekeys += 1;
+        self.hand_over_to(cx, &mut new);
+        self.rekey_at = None;
+        self.tasks.insert(Task::CloseIke);
+        cx.sas.keep(cx.out, new);
     }
 }
 

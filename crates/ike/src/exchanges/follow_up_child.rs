@@ -22,7 +22,7 @@ use crate::codec::{
     Chain, ExchangeType, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
     Proposal,
 };
-use crate::endpoint::Fate;
+use crate::context::{SaContext, Settings};
 use crate::exchanges::child_negotiation::{Agreed, ChildRefusal};
 use crate::exchanges::create_child::{mark_replaced, note_rekey};
 use crate::exchanges::follow_up::{AWAITED_MS, Halfway};
@@ -30,8 +30,8 @@ use crate::exchanges::rekey_child::{Answered, accepted_spi};
 use crate::persist::record::{In, Out, Read};
 use crate::policy::config::Connection;
 use crate::sa::keys::Nonces;
-use crate::sa::{ChildPhase, Collision, IkeSa, Outstanding, Pending};
-use crate::{Datagram, Ike, Refusal};
+use crate::sa::{ChildPhase, Collision, Fate, IkeSa, Outstanding, Pending, SaTable};
+use crate::{Datagram, Refusal};
 
 /// A Child SA that the peer's CREATE_CHILD_SA negotiated and that still needs its additional key
 /// exchange.
@@ -41,8 +41,6 @@ pub(crate) struct HalfChild {
     agreed: Agreed,
     nonce_i: Vec<u8>,
     nonce_r: Vec<u8>,
-    /// The Child SA that is being rekeyed, if any.
-    replaces: Option<Spi>,
 }
 
 /// Our outstanding IKE_FOLLOWUP_KE request for a Child SA.
@@ -76,139 +74,146 @@ impl IkeSa {
     pub(crate) fn is_being_replaced(&self, now: Nanos, child: Spi) -> Option<Nanos> {
         let awaited = self.awaited.as_ref().filter(|awaited| now <= awaited.until)?;
         let Halfway::Child(half) = &awaited.halfway else { return None };
-        (half.replaces == Some(child)).then_some(awaited.until)
+        (half.agreed.replaces == Some(child)).then_some(awaited.until)
     }
-}
 
-impl Ike {
     /// Answers a request for a Child SA that needs an additional key exchange.
     pub(crate) fn await_child(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        (connection, agreed): (&Connection, Agreed),
-        (nonces, replaces): (Nonces<'_>, Option<Spi>),
+        cx: &mut SaContext<'_>,
+        connection: &Connection,
+        agreed: Agreed,
+        nonces: Nonces<'_>,
         chain: &mut Chain,
     ) -> Result<(), ChildRefusal> {
-        let inbound = self.draw_spi_for(sa, connection, &agreed, replaces);
+        let inbound = cx.child_spis().for_agreed(self, connection, &agreed);
         agreed.write(inbound, Some(nonces.r), chain);
         if let Some(Outstanding { pending: Pending::RekeyChild { old, collision, .. }, .. }) =
-            sa.outstanding.as_deref_mut()
-            && Some(*old) == replaces
+            self.outstanding.as_deref_mut()
+            && Some(*old) == agreed.replaces
         {
             *collision = Some(Collision { made: inbound, lowest: nonces.lowest().to_vec() });
         }
         let (nonce_i, nonce_r) = (nonces.i.to_vec(), nonces.r.to_vec());
-        let half = HalfChild { inbound, agreed, nonce_i, nonce_r, replaces };
-        self.await_follow_up(now, sa, Halfway::Child(Box::new(half)), chain)
+        let half = HalfChild { inbound, agreed, nonce_i, nonce_r };
+        self.await_follow_up(cx.random, cx.now, Halfway::Child(Box::new(half)), chain)
     }
 
     /// Answers IKE_FOLLOWUP_KE and installs the Child SA.
     pub(crate) fn answer_child_follow_up(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         datagram: &Datagram,
-        (header, contents): (&Header, &Payloads<'_>),
+        header: &Header,
+        contents: &Payloads<'_>,
         half: HalfChild,
     ) -> Fate {
-        let connection = self.connection_of(sa).filter(|known| self.may_complete(sa, known, &half));
+        let connection = cx
+            .settings
+            .connection_of(self)
+            .filter(|known| self.may_complete(cx.settings, cx.sas, known, &half));
         let Some(connection) = connection else {
-            self.counters.count(Refusal::TemporaryFailure);
+            cx.out.counters.count(Refusal::TemporaryFailure);
             let notify = Notify::new(NotifyType::TEMPORARY_FAILURE, &[]);
-            return self.respond_notify(sa, datagram, header, &notify);
+            return self.respond_notify(cx, datagram, header, &notify);
         };
-        let HalfChild { inbound, agreed, nonce_i, nonce_r, replaces } = half;
+        let HalfChild { inbound, agreed, nonce_i, nonce_r } = half;
+        let replaces = agreed.replaces;
         let made = agreed.suite.additional.ok_or(Malformed::Value).and_then(|kem| {
             let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
             let ke = (ke.group == kem.transform_id()).then_some(ke).ok_or(Malformed::Value)?;
-            let made = kem.encapsulate(ke.public, &mut self.random);
+            let made = kem.encapsulate(ke.public, cx.random);
             made.map_err(|_| Malformed::PublicValue).map(|made| (kem, made))
         });
         let Ok((kem, (ciphertext, secret))) = made else {
-            return self.refuse_syntax(sa, datagram, header);
+            return self.refuse_syntax(cx, datagram, header);
         };
         let nonces = Nonces { i: &nonce_i, r: &nonce_r };
-        let Ok(keys) = agreed.keys(sa, nonces, secret.as_bytes()) else {
-            return self.refuse_syntax(sa, datagram, header);
+        let Ok(keys) = agreed.keys(self, nonces, secret.as_bytes()) else {
+            return self.refuse_syntax(cx, datagram, header);
         };
         let mut chain = Chain::new();
         let ke = KeyExchange { group: kem.transform_id(), public: &ciphertext };
         chain.push(PayloadType::KE, ke.emit());
-        self.respond(sa, datagram, header, &chain);
-        self.install_agreed(now, sa, (&connection, agreed), (inbound, keys, replaces));
+        self.respond(cx, datagram, header, &chain);
+        self.install_agreed(cx, &connection, agreed, inbound, keys);
         if let Some(old) = replaces {
-            self.counters.child_rekeys += 1;
+            cx.out.counters.child_rekeys += 1;
             let lowest = nonces.lowest().to_vec();
-            note_rekey(now, sa, old, Collision { made: inbound, lowest });
+            note_rekey(cx.now, self, old, Collision { made: inbound, lowest });
         }
         Fate::Keep
     }
 
     /// Returns whether the negotiated Child SA can still be created. For example, another peer may
     /// have taken its addresses in the meantime.
-    fn may_complete(&self, sa: &IkeSa, connection: &Connection, half: &HalfChild) -> bool {
-        let old = half.replaces.map(|old| sa.children.get(&old));
+    fn may_complete(
+        &self,
+        settings: &Settings,
+        sas: &SaTable,
+        connection: &Connection,
+        half: &HalfChild,
+    ) -> bool {
+        let old = half.agreed.replaces.map(|old| self.children.get(&old));
         let has_place = match &old {
-            None => sa.has_room(),
+            None => self.has_room(),
             Some(old) => old.is_some_and(|old| old.phase != ChildPhase::Closing),
         };
         let known = old.flatten().map_or(&[][..], |old| &old.parameters.selectors.remote);
         let remote = &half.agreed.coverage.1.remote;
         has_place
-            && !sa.rekeying_ike()
-            && !self.child_owners.contains_key(&half.inbound)
-            && self.available_selectors(sa, connection, remote.clone(), known) == *remote
+            && !self.rekeying_ike()
+            && !sas.child_owners.contains_key(&half.inbound)
+            && sas.available_selectors(settings, self, connection, remote.clone(), known) == *remote
     }
 
     /// Handles the response to our CREATE_CHILD_SA request, and starts the additional key exchange.
     pub(crate) fn follow_up_child(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        (asked, kem): (Answered, Kem),
+        cx: &mut SaContext<'_>,
+        asked: Answered,
+        kem: Kem,
         contents: &Payloads<'_>,
     ) {
         if let (Some(rival), Ok(nonce)) = (&asked.collision, contents.nonce())
             && (Nonces { i: &asked.nonce, r: nonce }).lowest() < rival.lowest.as_slice()
         {
-            return yield_to_peer_rekey(now, sa, asked.old, rival.made);
+            return yield_to_peer_rekey(cx.now, self, asked.old, rival.made);
         }
         let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE);
         let is_ours = |offers: Vec<Proposal>| accepted_spi(&asked.suite, &offers).is_ok();
         let link = link.filter(|_| contents.proposals().is_ok_and(is_ours));
         let Some((link, answer)) = link.zip(choice(contents).ok()) else {
-            return self.conclude_child_rekey(now, sa, asked, (contents, Err(Malformed::Value)));
+            return self.conclude_child_rekey(cx, asked, contents, Err(Malformed::Value));
         };
-        let key = KemKey::generate(&mut self.random);
+        let key = KemKey::generate(cx.random);
         let mut chain = Chain::new();
         let ke = KeyExchange { group: kem.transform_id(), public: &key.public_bytes() };
         chain.push(PayloadType::KE, ke.emit());
         chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, link.data));
-        self.child_owners.insert(asked.inbound, sa.local_spi);
+        cx.sas.child_owners.insert(asked.inbound, self.local_spi);
         let answer = (answer.first(), answer.emit());
         let pending = Pending::FollowUpChild(Box::new(ChildFollowUp { asked, answer, key }));
-        self.request(now, sa, (ExchangeType::FollowUpKe, &chain), pending);
+        self.send_request(cx, ExchangeType::FollowUpKe, &chain, pending);
     }
 
     /// Handles the IKE_FOLLOWUP_KE response to our rekey, and installs the new Child SA.
     pub(crate) fn child_followed_up(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         under_way: ChildFollowUp,
         contents: &Payloads<'_>,
     ) {
         let ChildFollowUp { asked, answer: (first, answer), key } = under_way;
-        self.child_owners.remove(&asked.inbound);
+        cx.sas.child_owners.remove(&asked.inbound);
         if let Some(error) = contents.error() {
-            return self.child_rekey_refused(now, sa, &asked, error);
+            return self.child_rekey_refused(cx, &asked, error);
         }
         let expected = asked.suite.additional.map(Kem::transform_id);
         let ke = contents.key_exchange().ok().flatten().filter(|ke| Some(ke.group) == expected);
         let secret = ke.and_then(|ke| key.decapsulate(ke.public).ok()).ok_or(Malformed::Value);
         let answer = Payloads::parse(first, &answer, 0).unwrap_or_default();
-        self.conclude_child_rekey(now, sa, asked, (&answer, secret));
+        self.conclude_child_rekey(cx, asked, &answer, secret);
     }
 }
 

@@ -1,37 +1,36 @@
 //! The responder side of INFORMATIONAL exchanges: Delete payloads and DPD (RFC 7296 section 1.4).
 
 use holdfast_ipsec::Spi;
-use holdfast_packet::Nanos;
 
+use crate::Datagram;
 use crate::codec::{Chain, Delete, Header, NotifyType, PayloadType, Payloads};
-use crate::endpoint::Fate;
-use crate::sa::{IkeSa, Outstanding, Pending, Task};
-use crate::{Datagram, Ike};
+use crate::context::{Outbox, SaContext};
+use crate::sa::{Fate, IkeSa, Outstanding, Pending, SaTable, Task};
 
-impl Ike {
-    pub(crate) fn informational(
+impl IkeSa {
+    pub(crate) fn answer_informational(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         datagram: &Datagram,
-        (header, contents): (&Header, &Payloads<'_>),
+        header: &Header,
+        contents: &Payloads<'_>,
     ) -> Fate {
         // A peer that rejects our AUTH reports that here, and has already deleted the IKE SA
         // (section 2.21.2).
         let rejected = contents.notify(NotifyType::AUTHENTICATION_FAILED).is_some();
         if rejected {
-            self.report_distrust(sa);
+            self.report_distrust(cx.out);
         }
         if rejected || contents.deletes.contains(&Delete::Ike) {
-            self.respond(sa, datagram, header, &Chain::new());
-            self.forget_own_rekey(now, sa);
+            self.respond(cx, datagram, header, &Chain::new());
+            self.forget_own_rekey(cx);
             return Fate::Discard;
         }
-        self.count_on(sa, contents);
+        self.skip_sequence_numbers(cx.out, contents);
         let mut answered = Vec::new();
         for delete in &contents.deletes {
             if let Delete::Esp(spis) = delete {
-                let paired = spis.iter().filter_map(|spi| self.peer_deletes(sa, *spi));
+                let paired = spis.iter().filter_map(|spi| self.peer_deletes(cx.out, cx.sas, *spi));
                 answered.extend(paired.map(Spi::get));
             }
         }
@@ -39,19 +38,19 @@ impl Ike {
         if !answered.is_empty() {
             chain.push(PayloadType::DELETE, Delete::Esp(answered).emit());
         }
-        self.update_addresses(now, sa, datagram, (contents, &mut chain));
-        self.respond(sa, datagram, header, &chain);
+        self.update_addresses(cx.settings, cx.out, cx.now, datagram, contents, &mut chain);
+        self.respond(cx, datagram, header, &chain);
         Fate::Keep
     }
 
     /// Removes a Child SA that the peer deletes, and returns the SPI to list in the response.
     /// Returns `None` if our own Delete for the same SA is outstanding, because the SA must not be
     /// deleted twice (section 1.4.1).
-    fn peer_deletes(&mut self, sa: &mut IkeSa, spi: u32) -> Option<Spi> {
-        let inbound = sa.child_by_outbound(spi)?;
-        self.remove_child(sa, inbound);
-        sa.tasks.remove(&Task::CloseChild(inbound));
-        let crossing = match sa.outstanding.as_deref() {
+    fn peer_deletes(&mut self, out: &mut Outbox, sas: &mut SaTable, spi: u32) -> Option<Spi> {
+        let inbound = self.child_by_outbound(spi)?;
+        self.remove_child(out, sas, inbound);
+        self.tasks.remove(&Task::CloseChild(inbound));
+        let crossing = match self.outstanding.as_deref() {
             Some(Outstanding { pending: Pending::CloseChildren(ours), .. }) => {
                 ours.contains(&inbound)
             }

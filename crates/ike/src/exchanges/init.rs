@@ -6,8 +6,8 @@
 use std::net::SocketAddr;
 
 use holdfast_crypto::PrivateKey;
-use holdfast_packet::Nanos;
 use holdfast_pki::Hashes;
+use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use crate::addressing::nat::{Nat, nat_hash};
@@ -15,16 +15,18 @@ use crate::codec::{
     Chain, HEADER_LEN, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
     Proposal,
 };
+use crate::context::{Context, Outbox, Settings};
 use crate::diagnostics::failed_login::Ending;
 use crate::exchanges::intermediate::{Intermediate, accept, without_additional};
+use crate::exchanges::responder::Responder;
 use crate::overload::fairness::Source;
 use crate::overload::job::{Computed, Exchanged, Work};
 use crate::policy::algorithm::IkeSuite;
 use crate::policy::credentials::announce;
-use crate::sa::Path;
 use crate::sa::half_open::{Admission, HalfOpen, PendingInit, Seen};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed};
-use crate::{Datagram, Ike, IkeSpi, Refusal};
+use crate::sa::{Path, SaTable};
+use crate::{Datagram, IkeSpi, Refusal};
 
 /// The length of our nonces in bytes, which is half the longest PRF key (RFC 7296 section 2.10).
 pub(crate) const NONCE_LEN: usize = 32;
@@ -52,150 +54,177 @@ impl<'a> InitRequest<'a> {
     }
 }
 
-impl Ike {
+impl Responder {
+    /// Checks an IKE_SA_INIT request. Returns the accepted request with its key exchange, which the
+    /// caller adds to the table under a new SPI.
     pub(crate) fn handle_init(
         &mut self,
-        now: Nanos,
+        cx: &mut Context<'_>,
+        sas: &SaTable,
         datagram: &Datagram,
         header: &Header,
         first: PayloadType,
-    ) {
+    ) -> Option<(PendingInit, Work)> {
         if header.response || !header.from_initiator || header.spi_i == 0 {
-            return self.counters.count(Refusal::UnexpectedExchange);
+            cx.out.counters.count(Refusal::UnexpectedExchange);
+            return None;
         }
         if header.spi_r != 0 || header.message_id != 0 {
-            return self.counters.count(Refusal::UnexpectedExchange);
+            cx.out.counters.count(Refusal::UnexpectedExchange);
+            return None;
         }
         match self.half_open.seen(datagram.remote, header.spi_i, &datagram.payload) {
             None => {}
-            Some(Seen::Answered | Seen::Pending) => return,
+            Some(Seen::Answered | Seen::Pending) => return None,
             Some(Seen::Open(known)) => {
                 let response = std::slice::from_ref(&known.response);
-                self.counters.repeated_responses += 1;
-                return self.step.datagrams.extend(Path::of(datagram).carry(response));
+                cx.out.counters.repeated_responses += 1;
+                cx.out.send(Path::of(datagram), response);
+                return None;
             }
         }
         let Ok(request) = InitRequest::parse(first, &datagram.payload) else {
-            return self.counters.count(Refusal::Malformed);
+            cx.out.counters.count(Refusal::Malformed);
+            return None;
         };
         if let Some(kind) = request.contents.unknown_critical {
-            self.counters.count(Refusal::UnknownCritical);
+            cx.out.counters.count(Refusal::UnknownCritical);
             let data = [kind.0];
             let notify = Notify::new(NotifyType::UNSUPPORTED_CRITICAL_PAYLOAD, &data);
-            return self.refuse_init(datagram, header, &notify);
+            cx.out.refuse_init(datagram, header, &notify);
+            return None;
         }
-        if let Some(source) = self.source_of_init(now, datagram, header, &request) {
-            self.choose(now, datagram, header, (&request, source));
-        }
+        let source = self.source_of_init(cx, sas, datagram, header, &request)?;
+        self.choose_suite(cx, datagram, header, &request, source)
     }
 
     /// Returns the source to charge for a request, or `None` if the request is refused. Under load
     /// only a request with a valid cookie gets further.
     fn source_of_init(
         &mut self,
-        now: Nanos,
+        cx: &mut Context<'_>,
+        sas: &SaTable,
         datagram: &Datagram,
         header: &Header,
         request: &InitRequest<'_>,
     ) -> Option<Source> {
-        if self.sas.len() >= self.config.ike_sas_max {
-            self.counters.count(Refusal::SaLimit);
-            self.refused_init(datagram.remote, Refusal::SaLimit, &[]);
+        if sas.by_spi.len() >= cx.settings.config.ike_sas_max {
+            cx.out.counters.count(Refusal::SaLimit);
+            cx.out.report_refused_init(cx.settings, datagram.remote, Refusal::SaLimit, &[]);
             return None;
         }
-        if self.half_open.open() < self.config.half_open_cookie_threshold {
+        if self.half_open.open() < cx.settings.config.half_open_cookie_threshold {
             return Some(Source::UNVERIFIED);
         }
-        self.cookies.refresh(now, &mut self.random);
+        self.cookies.refresh(cx.now, cx.random);
         let (nonce, from, spi_i) = (request.nonce, datagram.remote, header.spi_i);
         let cookie = request.contents.notify(NotifyType::COOKIE);
         if cookie.is_some_and(|cookie| self.cookies.accepts(cookie.data, nonce, from, spi_i)) {
             return Some(Source::verified(from.ip()));
         }
-        self.counters.count(Refusal::CookieDemanded);
+        cx.out.counters.count(Refusal::CookieDemanded);
         let cookie = self.cookies.demand(nonce, from, spi_i);
-        self.refuse_init(datagram, header, &Notify::new(NotifyType::COOKIE, &cookie));
+        cx.out.refuse_init(datagram, header, &Notify::new(NotifyType::COOKIE, &cookie));
         None
     }
 
     /// Makes room for a half-open IKE SA by evicting entries of sources that have more. Returns
     /// `false` if `source` has to wait.
-    fn make_room_for(&mut self, source: Source, datagram: &Datagram) -> bool {
+    fn make_room_for(
+        &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
+        source: Source,
+        datagram: &Datagram,
+    ) -> bool {
         loop {
             match self.half_open.admission(source, datagram.payload.len()) {
                 Admission::Accept => return true,
                 Admission::Evict(spi) => {
-                    self.counters.count(Refusal::HalfOpenEvicted);
-                    self.drop_half_open(spi, Ending::Evicted);
+                    out.counters.count(Refusal::HalfOpenEvicted);
+                    self.drop_half_open(settings, out, spi, Ending::Evicted);
                 }
                 Admission::Refuse => {
-                    self.counters.count(Refusal::HalfOpenLimit);
-                    self.refused_init(datagram.remote, Refusal::HalfOpenLimit, &[]);
+                    out.counters.count(Refusal::HalfOpenLimit);
+                    out.report_refused_init(settings, datagram.remote, Refusal::HalfOpenLimit, &[]);
                     return false;
                 }
             }
         }
     }
 
-    /// Chooses the algorithms and queues the key exchange, or refuses the request.
-    fn choose(
+    /// Chooses the algorithms and prepares the key exchange, or refuses the request.
+    fn choose_suite(
         &mut self,
-        now: Nanos,
+        cx: &mut Context<'_>,
         datagram: &Datagram,
         header: &Header,
-        (request, source): (&InitRequest<'_>, Source),
-    ) {
-        let Some((suite, number)) = self.suites.choose(&request.proposals, request.ke.group) else {
-            self.counters.count(Refusal::NoProposal);
-            self.refused_init(datagram.remote, Refusal::NoProposal, &request.proposals);
+        request: &InitRequest<'_>,
+        source: Source,
+    ) -> Option<(PendingInit, Work)> {
+        let Some((suite, number)) = cx.settings.suites.choose(&request.proposals, request.ke.group)
+        else {
+            cx.out.counters.count(Refusal::NoProposal);
+            cx.out.report_refused_init(
+                cx.settings,
+                datagram.remote,
+                Refusal::NoProposal,
+                &request.proposals,
+            );
             let notify = Notify::new(NotifyType::NO_PROPOSAL_CHOSEN, &[]);
-            return self.refuse_init(datagram, header, &notify);
+            cx.out.refuse_init(datagram, header, &notify);
+            return None;
         };
         let group = suite.group.transform_id();
         if group != request.ke.group {
-            self.counters.count(Refusal::InvalidKe);
+            cx.out.counters.count(Refusal::InvalidKe);
             let wanted = group.to_be_bytes();
             let notify = Notify::new(NotifyType::INVALID_KE_PAYLOAD, &wanted);
-            return self.refuse_init(datagram, header, &notify);
+            cx.out.refuse_init(datagram, header, &notify);
+            return None;
         }
-        if !self.make_room_for(source, datagram) {
-            return;
+        if !self.make_room_for(cx.settings, cx.out, source, datagram) {
+            return None;
         }
-        let private = PrivateKey::generate(suite.group, &mut self.random);
+        let private = PrivateKey::generate(suite.group, cx.random);
         let work = Work::Agree { private: private.into(), public: request.ke.public.to_vec() };
         let (datagram, spi_i) = (datagram.clone(), header.spi_i);
-        let init = PendingInit { datagram, spi_i, suite, number, source, until: now };
-        let spi_r = self.draw_ike_spi();
-        self.half_open.begin(now, spi_r, init, work);
+        let init = PendingInit { datagram, spi_i, suite, number, source, until: cx.now };
+        Some((init, work))
     }
 
     /// Answers IKE_SA_INIT once the key exchange is done, and creates the half-open IKE SA.
-    pub(crate) fn finish_init(&mut self, now: Nanos, spi_r: IkeSpi, exchanged: Exchanged) {
+    pub(crate) fn finish_init(
+        &mut self,
+        cx: &mut Context<'_>,
+        spi_r: IkeSpi,
+        exchanged: Exchanged,
+    ) {
         let Some(init) = self.half_open.take_pending(spi_r) else { return };
         let PendingInit { ref datagram, suite, number, source, .. } = init;
         let Some((public, shared)) = exchanged else {
-            return self.counters.count(Refusal::PublicValue);
+            return cx.out.counters.count(Refusal::PublicValue);
         };
         // The request was parsed successfully before the job started.
         let Ok((header, first)) = Header::parse(&datagram.payload) else { return };
         let Ok(request) = InitRequest::parse(PayloadType(first), &datagram.payload) else { return };
-        let nonce_r = self.draw_nonce();
+        let nonce_r = draw_nonce(cx.random);
         let nonces = Nonces { i: request.nonce, r: &nonce_r };
         let seed = skeyseed(suite.prf, nonces, &shared);
         let Ok(keys) = IkeKeys::derive(&suite, &seed, nonces, header.spi_i, spi_r.0) else {
-            return self.counters.count(Refusal::PublicValue);
+            return cx.out.counters.count(Refusal::PublicValue);
         };
-        let local = self.config.local_end(Path::of(datagram));
+        let local = cx.settings.config.local_end(Path::of(datagram));
         let fragmentation = request.contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some();
         let hashes = request.contents.hashes();
         // Announce our hash algorithms only if the peer announced its own (RFC 7427 section 4).
-        let taken = if hashes == Hashes::NONE { hashes } else { self.announcement.hashes };
+        let taken = if hashes == Hashes::NONE { hashes } else { cx.settings.announcement.hashes };
         let response = init_response(
             &Header { spi_r: spi_r.0, ..header.reply() },
             &accept(&suite, &request.proposals, number, Vec::new()),
             &KeyExchange { group: suite.group.transform_id(), public: &public },
             &nonce_r,
-            self.announcement.request.as_ref(),
+            cx.settings.announcement.request.as_ref(),
             &InitExtras {
                 local,
                 remote: datagram.remote,
@@ -204,10 +233,10 @@ impl Ike {
                 hashes: taken,
             },
         );
-        self.step.datagrams.extend(Path::of(datagram).carry(std::slice::from_ref(&response)));
+        cx.out.send(Path::of(datagram), std::slice::from_ref(&response));
         let nat = Nat::detect(&request.contents, header.spi_i, 0, local, datagram.remote);
         self.half_open.insert(
-            now,
+            cx.now,
             HalfOpen {
                 spi_i: header.spi_i,
                 spi_r,
@@ -229,7 +258,7 @@ impl Ike {
                 proof: None,
                 held: None,
                 intermediate: Intermediate::default(),
-                until: now,
+                until: cx.now,
                 claimed: None,
                 rounds: None,
                 computed: Computed::default(),
@@ -237,33 +266,15 @@ impl Ike {
             source,
         );
     }
+}
 
+impl Outbox {
     /// Sends a stateless error response, in which the responder's SPI is zero (section 2.6).
     fn refuse_init(&mut self, datagram: &Datagram, header: &Header, notify: &Notify<'_>) {
         let mut chain = Chain::new();
         chain.notify(notify);
         let response = plain_message(&header.reply(), &chain);
-        self.step.datagrams.extend(Path::of(datagram).carry(&[response]));
-    }
-
-    /// Returns a random IKE SPI that is not zero and not in use.
-    pub(crate) fn draw_ike_spi(&mut self) -> IkeSpi {
-        loop {
-            let spi = IkeSpi(self.random.next_u64());
-            let taken = self.sas.contains_key(&spi)
-                || self.half_open.contains(spi)
-                || self.initiations.contains_key(&spi);
-            if spi.0 != 0 && !taken && !self.departed.contains_key(&spi) {
-                return spi;
-            }
-        }
-    }
-
-    /// Returns a random nonce.
-    pub(crate) fn draw_nonce(&mut self) -> Vec<u8> {
-        let mut nonce = vec![0; NONCE_LEN];
-        self.random.fill_bytes(&mut nonce);
-        nonce
+        self.send(Path::of(datagram), &[response]);
     }
 }
 
@@ -339,4 +350,11 @@ impl crate::IkeProposal {
             && suite.integrity.is_none_or(|integrity| self.integrity.contains(&integrity))
             && self.additional.contains(&suite.additional)
     }
+}
+
+/// Returns a random nonce.
+pub(crate) fn draw_nonce(random: &mut ChaCha20Rng) -> Vec<u8> {
+    let mut nonce = vec![0; NONCE_LEN];
+    random.fill_bytes(&mut nonce);
+    nonce
 }

@@ -8,13 +8,12 @@
 use std::sync::Arc;
 
 use holdfast_crypto::SecretBytes;
-use holdfast_packet::Nanos;
 use holdfast_pki::{CertificatePath, Trust};
 
-use crate::codec::{HEADER_LEN, Header, PayloadType, Payloads};
-use crate::exchanges::initiate::Initiation;
-use crate::overload::job::{Output, Signature, Work};
-use crate::{Datagram, Ike, IkeSpi, Refusal};
+use crate::codec::PayloadType;
+use crate::exchanges::initiate::{Initiation, Initiator};
+use crate::overload::job::{Signature, Work};
+use crate::{Datagram, IkeSpi, Refusal};
 
 /// A response, and the results of the jobs that have run for it.
 #[derive(Debug)]
@@ -49,7 +48,7 @@ pub(crate) struct Waiting {
     response: Response,
 }
 
-impl Ike {
+impl Initiator {
     /// Queues a job, and keeps the response until its result arrives.
     pub(crate) fn wait_for_job(
         &mut self,
@@ -61,46 +60,15 @@ impl Ike {
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         begun.waiting = Some(Box::new(Waiting { ticket, response }));
-        self.put_initiation(spi, begun);
+        self.insert(spi, begun);
         // This keeps the queue as short as the table of initiations.
-        self.initiator_jobs.retain(|(it, ..)| *it != spi && self.initiations.contains_key(it));
-        self.initiator_jobs.push_back((spi, ticket, work));
+        self.jobs.retain(|(it, ..)| *it != spi && self.by_spi.contains_key(it));
+        self.jobs.push_back((spi, ticket, work));
     }
 
     /// Removes and returns the response that waits for a job, if it still does.
     pub(crate) fn take_waiting(&mut self, spi: IkeSpi, ticket: u64) -> Option<Response> {
-        let waiting = self.initiations.get_mut(&spi)?.waiting.take_if(|it| it.ticket == ticket)?;
+        let waiting = self.by_spi.get_mut(&spi)?.waiting.take_if(|it| it.ticket == ticket)?;
         Some(waiting.response)
-    }
-
-    /// Handles a response again, with one more result.
-    pub(crate) fn resume_response(&mut self, now: Nanos, spi: IkeSpi, ticket: u64, output: Output) {
-        match (self.take_waiting(spi, ticket), output) {
-            (Some(Response::Init(datagram, _)), Output::Agreed(Some((_, shared)))) => {
-                let results = InitResults { shared: Some(shared), signature: None };
-                self.resume_init(now, &datagram, results);
-            }
-            (Some(Response::Init(datagram, results)), Output::Signed(signature)) => {
-                let results = InitResults { signature: Some(signature), ..results };
-                self.resume_init(now, &datagram, results);
-            }
-            (Some(Response::Auth(mut response)), Output::Verified(trust, verdict)) => {
-                response.verdicts.push((trust, verdict));
-                if let Some(begun) = self.take_initiation(spi) {
-                    self.judge_auth_response(now, spi, begun, response);
-                }
-            }
-            // The peer's public value was invalid.
-            (Some(_), _) => self.counters.count(Refusal::BadResponse),
-            (None, _) => {}
-        }
-    }
-
-    fn resume_init(&mut self, now: Nanos, datagram: &Datagram, results: InitResults) {
-        if let Ok((header, first)) = Header::parse(&datagram.payload)
-            && let Ok(outer) = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN)
-        {
-            self.handle_init_response(now, datagram, (&header, &outer), results);
-        }
     }
 }

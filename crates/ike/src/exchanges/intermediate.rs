@@ -11,21 +11,23 @@
 use std::collections::BTreeSet;
 
 use holdfast_crypto::{Kem, PrfAlgorithm, SecretBytes};
-use holdfast_packet::Nanos;
 use rand_core::Rng;
 
 use crate::codec::{
     Chain, HEADER_LEN, Header, KeyExchange, Malformed, NONE, Notify, NotifyType,
     PAYLOAD_HEADER_LEN, PayloadType, Payloads, Proposal, Transform, TransformType, payload_header,
 };
+use crate::context::Context;
 use crate::diagnostics::failed_login::Ending;
+use crate::exchanges::responder::Responder;
 use crate::overload::job::{Exchanged, Work};
 use crate::policy::algorithm::IkeSuite;
 use crate::sa::Path;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed_of_rekey};
-use crate::{Datagram, Ike, IkeSpi, Refusal};
+use crate::sa::reassembly::Protected;
+use crate::{Datagram, IkeSpi, Refusal};
 
 /// Returns the transforms that select `wanted` as the only additional key exchange of an offer, one
 /// for each offered type. Returns `None` if the offer does not allow that.
@@ -157,39 +159,45 @@ impl HalfOpen {
     }
 }
 
-impl Ike {
+impl Responder {
     /// Answers IKE_INTERMEDIATE. The peer stays unauthenticated until IKE_AUTH.
     pub(crate) fn handle_intermediate(
         &mut self,
-        now: Nanos,
+        cx: &mut Context<'_>,
         datagram: &Datagram,
-        (header, outer): (&Header, &Payloads<'_>),
+        header: &Header,
+        outer: &Payloads<'_>,
     ) {
         let spi = IkeSpi(header.spi_r);
         let Some(half_open) = self.half_open.get_mut(spi) else {
-            return self.counters.count(Refusal::UnknownSpi);
+            return cx.out.counters.count(Refusal::UnknownSpi);
         };
         let asked_by = Some(Fingerprint::of(&datagram.payload));
         if half_open.intermediate.asked_by == asked_by && !half_open.intermediate.answer.is_empty()
         {
-            self.counters.repeated_responses += 1;
+            cx.out.counters.repeated_responses += 1;
             let answer = Path::of(datagram).carry(&half_open.intermediate.answer);
-            return self.step.datagrams.extend(answer);
+            return cx.out.step.datagrams.extend(answer);
         }
         let expected = !header.response
             && header.spi_i == half_open.spi_i
             && header.message_id == half_open.intermediate.covered.auth_id()
             && half_open.auth_id().is_none();
         if !expected {
-            return self.counters.count(Refusal::UnexpectedExchange);
+            return cx.out.counters.count(Refusal::UnexpectedExchange);
         }
         if outer.encrypted.as_ref().is_some_and(crate::codec::Encrypted::is_first) {
             half_open.intermediate.asked_by = asked_by;
         }
         let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, true);
-        let opening = (keys, &mut half_open.fragments, false);
-        let message = (&*datagram.payload, header, outer);
-        let opened = Self::open_message(now, &mut self.counters, opening, message);
+        let message = Protected::new(&datagram.payload, header, outer);
+        let opened = keys.open_message(
+            cx.now,
+            &mut cx.out.counters,
+            &mut half_open.fragments,
+            false,
+            message,
+        );
         let Some((first, content)) = opened else { return };
         if half_open.computed.waiting.is_some() {
             return;
@@ -197,9 +205,9 @@ impl Ike {
         let offered = half_open.offered_key(first, &content);
         self.half_open.note_progress(spi);
         let request = Request { datagram: datagram.clone(), header: *header, first, content };
-        let Ok((kem, public)) = offered else { return self.refuse_intermediate(now, &request) };
+        let Ok((kem, public)) = offered else { return self.refuse_intermediate(cx, &request) };
         let mut seed = vec![0; 32];
-        self.random.fill_bytes(&mut seed);
+        cx.random.fill_bytes(&mut seed);
         let work = Work::Encapsulate { kem, public, seed: SecretBytes::new(seed) };
         self.start_job(request, Box::new(work));
     }
@@ -207,23 +215,27 @@ impl Ike {
     /// Answers IKE_INTERMEDIATE once the key exchange is done.
     pub(crate) fn finish_intermediate(
         &mut self,
-        now: Nanos,
+        cx: &mut Context<'_>,
         request: &Request,
         exchanged: Exchanged,
     ) {
         let datagram = &request.datagram;
-        let room = self.room(datagram.local_port, datagram.remote.ip());
+        let room = cx.settings.unfragmented_len(datagram.local_port, datagram.remote.ip());
         let Some(half_open) = self.half_open.get_mut(IkeSpi(request.header.spi_r)) else { return };
-        match half_open.exchange_keys(request, exchanged, room, &mut self.random) {
-            Ok(answer) => self.step.datagrams.extend(Path::of(datagram).carry(&answer)),
-            Err(_) => self.refuse_intermediate(now, request),
+        match half_open.exchange_keys(request, exchanged, room, cx.random) {
+            Ok(answer) => cx.out.send(Path::of(datagram), &answer),
+            Err(_) => self.refuse_intermediate(cx, request),
         }
     }
 
-    fn refuse_intermediate(&mut self, now: Nanos, Request { datagram, header, .. }: &Request) {
+    fn refuse_intermediate(
+        &mut self,
+        cx: &mut Context<'_>,
+        Request { datagram, header, .. }: &Request,
+    ) {
         let notify = Notify::new(NotifyType::INVALID_SYNTAX, &[]);
         let ending = Ending::Refused(Refusal::InvalidSyntax, None);
-        self.refuse_auth(now, (datagram, header), &notify, ending);
+        self.refuse_auth(cx, datagram, header, &notify, ending);
     }
 }
 

@@ -9,13 +9,15 @@ use crate::codec::{
     Chain, ExchangeType, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
     Proposal, emit_selectors, parse_selectors,
 };
+use crate::context::{Outbox, SaContext, Settings};
 use crate::exchanges::create_child::mark_replaced;
 use crate::exchanges::follow_up_child::yield_to_peer_rekey;
+use crate::exchanges::init::draw_nonce;
 use crate::policy::algorithm::{ChildSuite, EspProposal};
 use crate::policy::config::Connection;
 use crate::sa::keys::{ChildKeys, Nonces};
-use crate::sa::{ChildPhase, Collision, IkeSa, Outstanding, Pending, Phase, Task};
-use crate::{Ike, Outcome, Refusal};
+use crate::sa::{ChildPhase, Collision, IkeSa, Outstanding, Pending, Phase, SaTable, Task};
+use crate::{Outcome, Refusal};
 
 /// Milliseconds before retrying a rekey after a temporary failure (RFC 7296 section 2.25).
 pub(crate) const RETRY_TEMPORARY_MS: u64 = 10_000;
@@ -48,327 +50,6 @@ impl Answered {
             return None;
         };
         Some(Self { old, inbound, nonce, suite, private, collision })
-    }
-}
-
-impl Ike {
-    pub(crate) fn start_child_rekey(&mut self, now: Nanos, sa: &mut IkeSa, old: Spi) {
-        let Some(child) = sa.children.get(&old).filter(|c| c.phase == ChildPhase::Installed) else {
-            return;
-        };
-        if let Some(until) = sa.is_being_replaced(now, old) {
-            return self.retry(sa, old, until);
-        }
-        let Some(connection) = self.connection_of(sa) else {
-            // Without a connection, there is no policy for the selectors of the new SA.
-            return self.retry(sa, old, now.plus_ms(RETRY_REFUSED_MS));
-        };
-        let wanted = connection.esp_proposals.first();
-        let additional = child.additional.or(wanted.and_then(EspProposal::demanded));
-        let group = child.group.or(wanted_group(&connection));
-        let suite = ChildSuite {
-            cipher: child.parameters.inbound_key.algorithm(),
-            esn: child.parameters.esn,
-            // An additional key exchange requires a primary key exchange.
-            group: group.or(additional.map(|_| sa.suite.group)),
-            additional,
-        };
-        let coverage = (child.parameters.mode, child.parameters.selectors.clone());
-        let mut chain = Chain::new();
-        if !child.unknown_to_peer {
-            chain.notify(&Notify::about_esp(NotifyType::REKEY_SA, &old.get().to_be_bytes()));
-        }
-        self.extend_lifetime_during_rekey(now, sa, Some(old));
-        self.ask_for_child(now, sa, old, (suite, coverage), chain);
-    }
-
-    /// Sends a request for a Child SA that replaces `old`. The payloads are appended to `chain`.
-    pub(crate) fn ask_for_child(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        old: Spi,
-        (suite, (mode, selectors)): (ChildSuite, ModeAndSelectors),
-        mut chain: Chain,
-    ) {
-        let inbound = self.draw_spi_replacing(sa, old);
-        self.child_owners.insert(inbound, sa.local_spi);
-        let nonce = self.draw_nonce();
-        let private = suite.group.map(|group| PrivateKey::generate(group, &mut self.random));
-        // With PFS, also offer the other allowed groups, so that the peer can ask for one of them.
-        let others = suite.group.map(|_| self.groups_for(sa, suite.cipher)).unwrap_or_default();
-        let proposal = suite.offer(1, inbound.get().to_be_bytes().to_vec(), &others);
-        if mode.is_transport() {
-            use_transport(&mut chain);
-        }
-        chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
-        chain.push(PayloadType::NONCE, nonce.clone());
-        if let Some(private) = &private {
-            let group = private.group().transform_id();
-            let ke = KeyExchange { group, public: &private.public_bytes() };
-            chain.push(PayloadType::KE, ke.emit());
-        }
-        chain.push(PayloadType::TS_I, emit_selectors(&selectors.local));
-        chain.push(PayloadType::TS_R, emit_selectors(&selectors.remote));
-        let pending = Pending::RekeyChild { old, inbound, nonce, suite, private, collision: None };
-        self.request(now, sa, (ExchangeType::CreateChildSa, &chain), pending);
-    }
-
-    /// Handles the peer's response to our Child SA rekey request.
-    pub(crate) fn child_rekeyed(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        pending: Pending,
-        contents: &Payloads<'_>,
-    ) {
-        if let Some(error) = contents.error() {
-            return self.child_not_rekeyed(now, sa, pending, error);
-        }
-        let Some(answered) = self.take_answered(pending) else { return };
-        match answered.suite.additional {
-            Some(kem) => self.follow_up_child(now, sa, (answered, kem), contents),
-            None => {
-                let nothing = Ok(SecretBytes::from(&[][..]));
-                self.conclude_child_rekey(now, sa, answered, (contents, nothing));
-            }
-        }
-    }
-
-    /// Finishes a Child SA request after its last key exchange has succeeded or failed.
-    pub(crate) fn conclude_child_rekey(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        answered: Answered,
-        (contents, additional): (&Payloads<'_>, Result<SecretBytes, Malformed>),
-    ) {
-        let (old, inbound) = (answered.old, answered.inbound);
-        let connection = self.connection_of(sa);
-        let made = additional.and_then(|additional| {
-            let connection = connection.as_ref().ok_or(Malformed::Value)?;
-            let secrets = (contents, additional.as_bytes());
-            let made = self.finish_child_rekey(sa, connection, &answered, secrets)?;
-            Ok((connection, made))
-        });
-        match made {
-            Ok((connection, (parameters, lowest))) => {
-                let replaces_one = sa.children.contains_key(&old);
-                self.counters.child_rekeys += u64::from(replaces_one);
-                self.install(now, sa, connection, (parameters, answered.suite, None));
-                let rival = answered.collision.as_ref();
-                if sa.children.get(&old).is_some_and(|child| child.unknown_to_peer) {
-                    self.remove_child(sa, old);
-                } else if is_closing(sa, old) {
-                    close_with_replacements(
-                        sa,
-                        old,
-                        [Some(inbound), rival.map(|peers| peers.made)],
-                    );
-                } else if rival.is_some_and(|peers| lowest < peers.lowest) {
-                    mark_replaced(now, sa, old);
-                    close(sa, inbound);
-                } else {
-                    close(sa, old);
-                }
-            }
-            Err(malformed) => {
-                // The peer now has an SA that we cannot use, so delete it (RFC 7296 section 2.21).
-                self.counters.count(Refusal::BadResponse);
-                sa.close_on_invalid_public_value(malformed);
-                sa.tasks.insert(Task::CloseChild(inbound));
-                self.retry(sa, old, now.plus_ms(RETRY_REFUSED_MS));
-            }
-        }
-    }
-
-    fn take_answered(&mut self, pending: Pending) -> Option<Answered> {
-        let answered = Answered::of(pending)?;
-        self.child_owners.remove(&answered.inbound);
-        Some(answered)
-    }
-
-    /// Handles the peer's refusal of a Child SA rekey or of an additional Child SA.
-    pub(crate) fn child_not_rekeyed(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        pending: Pending,
-        error: &Notify<'_>,
-    ) {
-        if let Some(answered) = self.take_answered(pending) {
-            self.child_rekey_refused(now, sa, &answered, error);
-        }
-    }
-
-    pub(crate) fn child_rekey_refused(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        answered: &Answered,
-        error: &Notify<'_>,
-    ) {
-        let Answered { old, suite, collision, .. } = answered;
-        if let Some(peers) = collision {
-            // The peer rekeyed the SA at the same time, so its new SA is kept (RFC 7296 section
-            // 2.8.1).
-            if is_closing(sa, *old) {
-                close_with_replacements(sa, *old, [Some(peers.made)]);
-            } else {
-                yield_to_peer_rekey(now, sa, *old, peers.made);
-            }
-            return;
-        }
-        if !sa.children.contains_key(old) {
-            return self.opening_refused(sa, *suite, error);
-        }
-        let tried = suite.group;
-        match error.kind {
-            // STATE_NOT_FOUND can mean that the peer failed over and lost a half-finished rekey.
-            NotifyType::TEMPORARY_FAILURE | NotifyType::STATE_NOT_FOUND => {
-                sa.put_off(now);
-                self.retry(sa, *old, now.plus_ms(RETRY_TEMPORARY_MS));
-            }
-            // The peer requested this SA but has not received our response yet. It will retransmit.
-            NotifyType::CHILD_SA_NOT_FOUND if peer_may_not_know(sa, *old) => {
-                self.retry(sa, *old, now.plus_ms(RETRY_TEMPORARY_MS));
-            }
-            NotifyType::CHILD_SA_NOT_FOUND => {
-                self.counters.count(Refusal::ChildSaNotFound);
-                match sa.children.get_mut(old) {
-                    // Request a new SA without REKEY_SA, and remove the old SA once the new one
-                    // exists.
-                    Some(child) if !child.unknown_to_peer => {
-                        child.unknown_to_peer = true;
-                        sa.tasks.insert(Task::RekeyChild(*old));
-                    }
-                    _ => self.retry(sa, *old, now.plus_ms(RETRY_REFUSED_MS)),
-                }
-            }
-            NotifyType::INVALID_KE_PAYLOAD => {
-                let wanted = error.data.try_into().map(u16::from_be_bytes).ok();
-                let group = wanted.and_then(Group::from_transform_id);
-                let allowed = self.groups_for(sa, suite.cipher);
-                let other = |group: &Group| tried != Some(*group) && allowed.contains(group);
-                self.retry_with_group(now, sa, *old, (group.filter(other), suite.additional));
-            }
-            // Some peers insist on a Diffie-Hellman exchange when rekeying, often in another group
-            // than that of the IKE SA.
-            NotifyType::NO_PROPOSAL_CHOSEN if tried.is_none() => {
-                let allowed = self.groups_for(sa, suite.cipher);
-                let own = allowed.iter().find(|group| **group == sa.suite.group);
-                self.retry_with_group(now, sa, *old, (own.or(allowed.first()).copied(), None));
-            }
-            // Other peers insist on an additional key exchange.
-            NotifyType::NO_PROPOSAL_CHOSEN
-                if suite.additional.is_none()
-                    && self.additional_for(sa, suite.cipher).is_some() =>
-            {
-                let additional = self.additional_for(sa, suite.cipher);
-                self.retry_with_group(now, sa, *old, (tried, additional));
-            }
-            NotifyType::NO_PROPOSAL_CHOSEN => {
-                self.counters.count(Refusal::BadResponse);
-                // The remembered key exchanges no longer work, so the next attempt starts from
-                // scratch.
-                if let Some(child) = sa.children.get_mut(old) {
-                    (child.group, child.additional) = (None, None);
-                }
-                if !self.leave_child_rekey_to_client(now, sa, *old) {
-                    self.retry(sa, *old, now.plus_ms(RETRY_REFUSED_MS));
-                    self.outcomes.push_back(Outcome::NoCommonGroup(sa.local_spi));
-                }
-            }
-            _ => {
-                self.counters.count(Refusal::BadResponse);
-                if !self.leave_child_rekey_to_client(now, sa, *old) {
-                    self.retry(sa, *old, now.plus_ms(RETRY_REFUSED_MS));
-                }
-            }
-        }
-    }
-
-    /// Schedules another rekey attempt for a Child SA.
-    fn retry(&mut self, sa: &mut IkeSa, spi: Spi, at: Nanos) {
-        if let Some(child) = sa.children.get_mut(&spi) {
-            child.rekey_at = Some(at);
-            child.detours = 0;
-            self.outcomes.push_back(Outcome::ChildNotRekeyed(spi));
-        }
-    }
-
-    /// Retries a rekey with other key exchanges, or postpones it if there are none left to try.
-    fn retry_with_group(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        spi: Spi,
-        (group, additional): (Option<Group>, Option<Kem>),
-    ) {
-        let Some(child) = sa.children.get_mut(&spi) else { return };
-        if group.is_none() || child.detours >= DETOURS_MAX {
-            if !self.leave_child_rekey_to_client(now, sa, spi) {
-                self.retry(sa, spi, now.plus_ms(RETRY_REFUSED_MS));
-            }
-            return;
-        }
-        (child.group, child.additional) = (group, additional);
-        child.detours = child.detours.saturating_add(1);
-        sa.tasks.insert(Task::RekeyChild(spi));
-    }
-
-    /// Returns the additional key exchange allowed for rekeying a Child SA with this cipher, if
-    /// any.
-    fn additional_for(&self, sa: &IkeSa, cipher: AeadAlgorithm) -> Option<Kem> {
-        let connection = self.connection_of(sa)?;
-        let mut proposals = connection.esp_proposals.iter();
-        let allowed = proposals.find(|proposal| proposal.ciphers.contains(&cipher))?;
-        allowed.additional.iter().copied().flatten().next()
-    }
-
-    /// Returns the Diffie-Hellman groups allowed for rekeying a Child SA with this cipher.
-    pub(crate) fn groups_for(&self, sa: &IkeSa, cipher: AeadAlgorithm) -> Vec<Group> {
-        let connection = self.connection_of(sa);
-        let proposals = connection.as_ref().map_or(&[][..], |own| own.esp_proposals.as_slice());
-        let mut named = proposals.iter().filter(|proposal| proposal.ciphers.contains(&cipher));
-        let named = named.find(|proposal| !proposal.groups.is_empty());
-        match (named, &connection) {
-            (Some(proposal), _) => proposal.groups.clone(),
-            (None, Some(connection)) => connection.fallback_pfs_groups(sa.suite.group),
-            (None, None) => Vec::new(),
-        }
-    }
-
-    /// Validates the response against our request and derives the keys. Also returns the lower
-    /// nonce.
-    fn finish_child_rekey(
-        &self,
-        sa: &IkeSa,
-        connection: &Connection,
-        answered: &Answered,
-        (contents, additional): (&Payloads<'_>, &[u8]),
-    ) -> Result<(ChildSaParameters, Vec<u8>), Malformed> {
-        let Answered { inbound, nonce, suite, private, .. } = answered;
-        let outbound_spi = accepted_spi(suite, &contents.proposals()?)?;
-        let nonce_r = contents.nonce()?;
-        let shared = match (private, contents.key_exchange()?) {
-            (None, _) => None,
-            (Some(private), Some(ke)) if ke.group == private.group().transform_id() => {
-                Some(private.agree(ke.public).map_err(|_| Malformed::PublicValue)?)
-            }
-            (Some(_), _) => return Err(Malformed::Missing(PayloadType::KE.0)),
-        };
-        let nonces = Nonces { i: nonce, r: nonce_r };
-        let (prf, d) = (sa.suite.prf, &sa.keys.d);
-        let secrets = (shared.as_ref(), additional);
-        let keys = ChildKeys::derive(prf, d, suite.cipher, secrets, nonces)
-            .map_err(|_| Malformed::Value)?;
-        let old = sa.children.get(&answered.old).map(|old| &*old.parameters.selectors.remote);
-        let coverage = self.accepted_coverage(sa, connection, contents, old.unwrap_or_default())?;
-        let terms = (suite.esn, coverage);
-        let (spis, keys) = ((*inbound, outbound_spi), (keys.from_responder, keys.from_initiator));
-        let parameters = self.parameters(sa, connection, spis, keys, terms);
-        Ok((parameters, nonces.lowest().to_vec()))
     }
 }
 
@@ -421,6 +102,327 @@ impl IkeSa {
             self.phase = Phase::Closing;
             self.tasks.insert(Task::CloseIke);
         }
+    }
+
+    pub(crate) fn start_child_rekey(&mut self, cx: &mut SaContext<'_>, old: Spi) {
+        let Some(child) = self.children.get(&old).filter(|c| c.phase == ChildPhase::Installed)
+        else {
+            return;
+        };
+        if let Some(until) = self.is_being_replaced(cx.now, old) {
+            return self.retry_child_rekey(cx.out, old, until);
+        }
+        let Some(connection) = cx.settings.connection_of(self) else {
+            // Without a connection, there is no policy for the selectors of the new SA.
+            return self.retry_child_rekey(cx.out, old, cx.now.plus_ms(RETRY_REFUSED_MS));
+        };
+        let wanted = connection.esp_proposals.first();
+        let additional = child.additional.or(wanted.and_then(EspProposal::demanded));
+        let group = child.group.or(wanted_group(&connection));
+        let suite = ChildSuite {
+            cipher: child.parameters.inbound_key.algorithm(),
+            esn: child.parameters.esn,
+            // An additional key exchange requires a primary key exchange.
+            group: group.or(additional.map(|_| self.suite.group)),
+            additional,
+        };
+        let coverage = (child.parameters.mode, child.parameters.selectors.clone());
+        let mut chain = Chain::new();
+        if !child.unknown_to_peer {
+            chain.notify(&Notify::about_esp(NotifyType::REKEY_SA, &old.get().to_be_bytes()));
+        }
+        self.extend_lifetime_during_rekey(cx.settings, cx.now, Some(old));
+        self.request_child(cx, old, suite, coverage, chain);
+    }
+
+    /// Sends a request for a Child SA that replaces `old`. The payloads are appended to `chain`.
+    pub(crate) fn request_child(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        old: Spi,
+        suite: ChildSuite,
+        (mode, selectors): ModeAndSelectors,
+        mut chain: Chain,
+    ) {
+        let inbound = cx.child_spis().replacing(self, old);
+        cx.sas.child_owners.insert(inbound, self.local_spi);
+        let nonce = draw_nonce(cx.random);
+        let private = suite.group.map(|group| PrivateKey::generate(group, cx.random));
+        // With PFS, also offer the other allowed groups, so that the peer can ask for one of them.
+        let others =
+            suite.group.map(|_| self.groups_for(cx.settings, suite.cipher)).unwrap_or_default();
+        let proposal = suite.offer(1, inbound.get().to_be_bytes().to_vec(), &others);
+        if mode.is_transport() {
+            use_transport(&mut chain);
+        }
+        chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
+        chain.push(PayloadType::NONCE, nonce.clone());
+        if let Some(private) = &private {
+            let group = private.group().transform_id();
+            let ke = KeyExchange { group, public: &private.public_bytes() };
+            chain.push(PayloadType::KE, ke.emit());
+        }
+        chain.push(PayloadType::TS_I, emit_selectors(&selectors.local));
+        chain.push(PayloadType::TS_R, emit_selectors(&selectors.remote));
+        let pending = Pending::RekeyChild { old, inbound, nonce, suite, private, collision: None };
+        self.send_request(cx, ExchangeType::CreateChildSa, &chain, pending);
+    }
+
+    /// Handles the peer's response to our Child SA rekey request.
+    pub(crate) fn child_rekeyed(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        pending: Pending,
+        contents: &Payloads<'_>,
+    ) {
+        if let Some(error) = contents.error() {
+            return self.child_not_rekeyed(cx, pending, error);
+        }
+        let Some(answered) = take_answered(cx.sas, pending) else { return };
+        match answered.suite.additional {
+            Some(kem) => self.follow_up_child(cx, answered, kem, contents),
+            None => {
+                let nothing = Ok(SecretBytes::from(&[][..]));
+                self.conclude_child_rekey(cx, answered, contents, nothing);
+            }
+        }
+    }
+
+    /// Finishes a Child SA request after its last key exchange has succeeded or failed.
+    pub(crate) fn conclude_child_rekey(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        answered: Answered,
+        contents: &Payloads<'_>,
+        additional: Result<SecretBytes, Malformed>,
+    ) {
+        let (old, inbound) = (answered.old, answered.inbound);
+        let connection = cx.settings.connection_of(self);
+        let made = additional.and_then(|additional| {
+            let connection = connection.as_ref().ok_or(Malformed::Value)?;
+            let made = self.finish_child_rekey(
+                cx.settings,
+                cx.sas,
+                connection,
+                &answered,
+                contents,
+                additional.as_bytes(),
+            )?;
+            Ok((connection, made))
+        });
+        match made {
+            Ok((connection, (parameters, lowest))) => {
+                let replaces_one = self.children.contains_key(&old);
+                cx.out.counters.child_rekeys += u64::from(replaces_one);
+                self.install_child(cx, connection, parameters, answered.suite, None);
+                let rival = answered.collision.as_ref();
+                if self.children.get(&old).is_some_and(|child| child.unknown_to_peer) {
+                    self.remove_child(cx.out, cx.sas, old);
+                } else if is_closing(self, old) {
+                    close_with_replacements(
+                        self,
+                        old,
+                        [Some(inbound), rival.map(|peers| peers.made)],
+                    );
+                } else if rival.is_some_and(|peers| lowest < peers.lowest) {
+                    mark_replaced(cx.now, self, old);
+                    close(self, inbound);
+                } else {
+                    close(self, old);
+                }
+            }
+            Err(malformed) => {
+                // The peer now has an SA that we cannot use, so delete it (RFC 7296 section 2.21).
+                cx.out.counters.count(Refusal::BadResponse);
+                self.close_on_invalid_public_value(malformed);
+                self.tasks.insert(Task::CloseChild(inbound));
+                self.retry_child_rekey(cx.out, old, cx.now.plus_ms(RETRY_REFUSED_MS));
+            }
+        }
+    }
+
+    /// Handles the peer's refusal of a Child SA rekey or of an additional Child SA.
+    pub(crate) fn child_not_rekeyed(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        pending: Pending,
+        error: &Notify<'_>,
+    ) {
+        if let Some(answered) = take_answered(cx.sas, pending) {
+            self.child_rekey_refused(cx, &answered, error);
+        }
+    }
+
+    pub(crate) fn child_rekey_refused(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        answered: &Answered,
+        error: &Notify<'_>,
+    ) {
+        let Answered { old, suite, collision, .. } = answered;
+        if let Some(peers) = collision {
+            // The peer rekeyed the SA at the same time, so its new SA is kept (RFC 7296 section
+            // 2.8.1).
+            if is_closing(self, *old) {
+                close_with_replacements(self, *old, [Some(peers.made)]);
+            } else {
+                yield_to_peer_rekey(cx.now, self, *old, peers.made);
+            }
+            return;
+        }
+        if !self.children.contains_key(old) {
+            return self.opening_refused(cx.settings, cx.out, *suite, error);
+        }
+        let tried = suite.group;
+        match error.kind {
+            // STATE_NOT_FOUND can mean that the peer failed over and lost a half-finished rekey.
+            NotifyType::TEMPORARY_FAILURE | NotifyType::STATE_NOT_FOUND => {
+                self.put_off(cx.now);
+                self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_TEMPORARY_MS));
+            }
+            // The peer requested this SA but has not received our response yet. It will retransmit.
+            NotifyType::CHILD_SA_NOT_FOUND if peer_may_not_know(self, *old) => {
+                self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_TEMPORARY_MS));
+            }
+            NotifyType::CHILD_SA_NOT_FOUND => {
+                cx.out.counters.count(Refusal::ChildSaNotFound);
+                match self.children.get_mut(old) {
+                    // Request a new SA without REKEY_SA, and remove the old SA once the new one
+                    // exists.
+                    Some(child) if !child.unknown_to_peer => {
+                        child.unknown_to_peer = true;
+                        self.tasks.insert(Task::RekeyChild(*old));
+                    }
+                    _ => self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_REFUSED_MS)),
+                }
+            }
+            NotifyType::INVALID_KE_PAYLOAD => {
+                let wanted = error.data.try_into().map(u16::from_be_bytes).ok();
+                let group = wanted.and_then(Group::from_transform_id);
+                let allowed = self.groups_for(cx.settings, suite.cipher);
+                let other = |group: &Group| tried != Some(*group) && allowed.contains(group);
+                self.retry_with_group(cx, *old, group.filter(other), suite.additional);
+            }
+            // Some peers insist on a Diffie-Hellman exchange when rekeying, often in another group
+            // than that of the IKE SA.
+            NotifyType::NO_PROPOSAL_CHOSEN if tried.is_none() => {
+                let allowed = self.groups_for(cx.settings, suite.cipher);
+                let own = allowed.iter().find(|group| **group == self.suite.group);
+                self.retry_with_group(cx, *old, own.or(allowed.first()).copied(), None);
+            }
+            // Other peers insist on an additional key exchange.
+            NotifyType::NO_PROPOSAL_CHOSEN
+                if suite.additional.is_none()
+                    && self.additional_for(cx.settings, suite.cipher).is_some() =>
+            {
+                let additional = self.additional_for(cx.settings, suite.cipher);
+                self.retry_with_group(cx, *old, tried, additional);
+            }
+            NotifyType::NO_PROPOSAL_CHOSEN => {
+                cx.out.counters.count(Refusal::BadResponse);
+                // The remembered key exchanges no longer work, so the next attempt starts from
+                // scratch.
+                if let Some(child) = self.children.get_mut(old) {
+                    (child.group, child.additional) = (None, None);
+                }
+                if !self.leave_child_rekey_to_client(cx, *old) {
+                    self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_REFUSED_MS));
+                    cx.out.outcomes.push_back(Outcome::NoCommonGroup(self.local_spi));
+                }
+            }
+            _ => {
+                cx.out.counters.count(Refusal::BadResponse);
+                if !self.leave_child_rekey_to_client(cx, *old) {
+                    self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_REFUSED_MS));
+                }
+            }
+        }
+    }
+
+    /// Schedules another rekey attempt for a Child SA.
+    fn retry_child_rekey(&mut self, out: &mut Outbox, spi: Spi, at: Nanos) {
+        if let Some(child) = self.children.get_mut(&spi) {
+            child.rekey_at = Some(at);
+            child.detours = 0;
+            out.outcomes.push_back(Outcome::ChildNotRekeyed(spi));
+        }
+    }
+
+    /// Retries a rekey with other key exchanges, or postpones it if there are none left to try.
+    fn retry_with_group(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        spi: Spi,
+        group: Option<Group>,
+        additional: Option<Kem>,
+    ) {
+        let Some(child) = self.children.get_mut(&spi) else { return };
+        if group.is_none() || child.detours >= DETOURS_MAX {
+            if !self.leave_child_rekey_to_client(cx, spi) {
+                self.retry_child_rekey(cx.out, spi, cx.now.plus_ms(RETRY_REFUSED_MS));
+            }
+            return;
+        }
+        (child.group, child.additional) = (group, additional);
+        child.detours = child.detours.saturating_add(1);
+        self.tasks.insert(Task::RekeyChild(spi));
+    }
+
+    /// Returns the additional key exchange allowed for rekeying a Child SA with this cipher, if
+    /// any.
+    fn additional_for(&self, settings: &Settings, cipher: AeadAlgorithm) -> Option<Kem> {
+        let connection = settings.connection_of(self)?;
+        let mut proposals = connection.esp_proposals.iter();
+        let allowed = proposals.find(|proposal| proposal.ciphers.contains(&cipher))?;
+        allowed.additional.iter().copied().flatten().next()
+    }
+
+    /// Returns the Diffie-Hellman groups allowed for rekeying a Child SA with this cipher.
+    pub(crate) fn groups_for(&self, settings: &Settings, cipher: AeadAlgorithm) -> Vec<Group> {
+        let connection = settings.connection_of(self);
+        let proposals = connection.as_ref().map_or(&[][..], |own| own.esp_proposals.as_slice());
+        let mut named = proposals.iter().filter(|proposal| proposal.ciphers.contains(&cipher));
+        let named = named.find(|proposal| !proposal.groups.is_empty());
+        match (named, &connection) {
+            (Some(proposal), _) => proposal.groups.clone(),
+            (None, Some(connection)) => connection.fallback_pfs_groups(self.suite.group),
+            (None, None) => Vec::new(),
+        }
+    }
+
+    /// Validates the response against our request and derives the keys. Also returns the lower
+    /// nonce.
+    fn finish_child_rekey(
+        &self,
+        settings: &Settings,
+        sas: &SaTable,
+        connection: &Connection,
+        answered: &Answered,
+        contents: &Payloads<'_>,
+        additional: &[u8],
+    ) -> Result<(ChildSaParameters, Vec<u8>), Malformed> {
+        let Answered { inbound, nonce, suite, private, .. } = answered;
+        let outbound_spi = accepted_spi(suite, &contents.proposals()?)?;
+        let nonce_r = contents.nonce()?;
+        let shared = match (private, contents.key_exchange()?) {
+            (None, _) => None,
+            (Some(private), Some(ke)) if ke.group == private.group().transform_id() => {
+                Some(private.agree(ke.public).map_err(|_| Malformed::PublicValue)?)
+            }
+            (Some(_), _) => return Err(Malformed::Missing(PayloadType::KE.0)),
+        };
+        let nonces = Nonces { i: nonce, r: nonce_r };
+        let (prf, d) = (self.suite.prf, &self.keys.d);
+        let secrets = (shared.as_ref(), additional);
+        let keys = ChildKeys::derive(prf, d, suite.cipher, secrets, nonces)
+            .map_err(|_| Malformed::Value)?;
+        let old = self.children.get(&answered.old).map(|old| &*old.parameters.selectors.remote);
+        let coverage =
+            self.accepted_coverage(settings, sas, connection, contents, old.unwrap_or_default())?;
+        let (spis, keys) = ([*inbound, outbound_spi], [keys.from_responder, keys.from_initiator]);
+        let parameters =
+            self.child_parameters(settings, connection, spis, keys, suite.esn, coverage);
+        Ok((parameters, nonces.lowest().to_vec()))
     }
 }
 
@@ -490,4 +492,10 @@ fn close(sa: &mut IkeSa, spi: Spi) {
         child.rekey_at = None;
         sa.tasks.insert(Task::CloseChild(spi));
     }
+}
+
+fn take_answered(sas: &mut SaTable, pending: Pending) -> Option<Answered> {
+    let answered = Answered::of(pending)?;
+    sas.child_owners.remove(&answered.inbound);
+    Some(answered)
 }

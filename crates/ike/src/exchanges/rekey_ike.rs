@@ -1,20 +1,21 @@
 //! IKE SA rekeys, as initiator and as responder (RFC 7296 sections 1.3.2, 2.8.2 and 2.18).
 
 use holdfast_crypto::{CryptoError, PrivateKey, SecretBytes};
-use holdfast_packet::Nanos;
 
 use crate::codec::{
     Chain, ExchangeType, KeyExchange, Malformed, NotifyType, PayloadType, Payloads, Proposal,
 };
+use crate::context::SaContext;
 use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::exchanges::create_child::{REPLACED_MS, TEMPORARY_FAILURE};
 use crate::exchanges::follow_up::{Halfway, PendingIkeSa};
+use crate::exchanges::init::draw_nonce;
 use crate::exchanges::intermediate::accept;
 use crate::exchanges::rekey_child::{RETRY_REFUSED_MS, RETRY_TEMPORARY_MS};
 use crate::policy::algorithm::{IkeSuite, choose_ike};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed_of_rekey};
 use crate::sa::{Collision, IkeSa, Outstanding, Pending, Phase, Seed, Task};
-use crate::{Ike, IkeSpi, Refusal};
+use crate::{IkeSpi, Refusal};
 
 /// The SPIs of a new IKE SA, and whether we initiated it.
 pub(crate) struct NewSpis {
@@ -23,12 +24,11 @@ pub(crate) struct NewSpis {
     pub(crate) ours: bool,
 }
 
-impl Ike {
+impl IkeSa {
     /// Answers the peer's rekey of an IKE SA.
     pub(crate) fn answer_ike_rekey(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         contents: &Payloads<'_>,
         offers: &[Proposal],
         chain: &mut Chain,
@@ -36,11 +36,11 @@ impl Ike {
         let no_proposal = ChildRefusal::new(NotifyType::NO_PROPOSAL_CHOSEN, Refusal::NoProposal);
         let nonce_i = contents.nonce()?;
         let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
-        let is_busy = sa.changing_children() || sa.rekeying_in_two_steps();
-        if sa.phase != Phase::Established || is_busy {
+        let is_busy = self.changing_children() || self.rekeying_in_two_steps();
+        if self.phase != Phase::Established || is_busy {
             return Err(TEMPORARY_FAILURE);
         }
-        let connection = self.connection_of(sa).ok_or(no_proposal.clone())?;
+        let connection = cx.settings.connection_of(self).ok_or(no_proposal.clone())?;
         let chosen = choose_ike(&connection.ike_proposals, offers, ke.group);
         let (suite, number, spi) = chosen.ok_or(no_proposal.clone())?;
         let remote = spi.as_slice().try_into().map(u64::from_be_bytes).unwrap_or_default();
@@ -53,14 +53,14 @@ impl Ike {
             let kind = NotifyType::INVALID_KE_PAYLOAD;
             return Err(ChildRefusal::Notify(kind, Refusal::InvalidKe, wanted));
         }
-        let private = PrivateKey::generate(suite.group, &mut self.random);
+        let private = PrivateKey::generate(suite.group, cx.random);
         let Ok(shared) = private.agree(ke.public) else {
-            self.counters.count(Refusal::PublicValue);
+            cx.out.counters.count(Refusal::PublicValue);
             return Err(ChildRefusal::Syntax);
         };
-        let nonce_r = self.draw_nonce();
+        let nonce_r = draw_nonce(cx.random);
         let nonces = Nonces { i: nonce_i, r: &nonce_r };
-        let spis = NewSpis { local: self.draw_ike_spi(), remote, ours: false };
+        let spis = NewSpis { local: cx.draw_ike_spi(), remote, ours: false };
         let local = spis.local;
         let proposal = accept(&suite, offers, number, local.0.to_be_bytes().to_vec());
         chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
@@ -70,33 +70,34 @@ impl Ike {
         if suite.additional.is_some() {
             let nonce_i = nonce_i.to_vec();
             let halfway = PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared };
-            return self.await_follow_up(now, sa, Halfway::Ike(halfway), chain);
+            return self.await_follow_up(cx.random, cx.now, Halfway::Ike(halfway), chain);
         }
-        let secrets = (nonces, &shared, &[][..]);
-        let mut new = self.heir(now, sa, suite, spis, secrets).map_err(|_| ChildRefusal::Syntax)?;
-        self.counters.ike_rekeys += 1;
+        let mut new = self
+            .successor(cx, suite, spis, nonces, &shared, &[][..])
+            .map_err(|_| ChildRefusal::Syntax)?;
+        cx.out.counters.ike_rekeys += 1;
         let made = Collision { made: local, lowest: nonces.lowest().to_vec() };
-        match sa.outstanding.as_deref_mut() {
+        match self.outstanding.as_deref_mut() {
             // Simultaneous rekey: the nonces will decide which IKE SA inherits the Child SAs.
             Some(Outstanding { pending: Pending::RekeyIke { collision, .. }, .. }) => {
                 *collision = Some(made);
             }
-            _ => self.inherit(now, sa, &mut new),
+            _ => self.hand_over_to(cx, &mut new),
         }
-        self.keep(new);
+        cx.sas.keep(cx.out, new);
         Ok(())
     }
 
-    pub(crate) fn start_ike_rekey(&mut self, now: Nanos, sa: &mut IkeSa) {
-        if self.connection_of(sa).is_none() {
+    pub(crate) fn start_ike_rekey(&mut self, cx: &mut SaContext<'_>) {
+        if cx.settings.connection_of(self).is_none() {
             // Without a connection, there is no lifetime for the new SA.
-            sa.rekey_at = Some(now.plus_ms(RETRY_REFUSED_MS));
+            self.rekey_at = Some(cx.now.plus_ms(RETRY_REFUSED_MS));
             return;
         }
-        let suite = sa.suite;
-        let spi = self.draw_ike_spi();
-        let nonce = self.draw_nonce();
-        let private = PrivateKey::generate(suite.group, &mut self.random);
+        let suite = self.suite;
+        let spi = cx.draw_ike_spi();
+        let nonce = draw_nonce(cx.random);
+        let private = PrivateKey::generate(suite.group, cx.random);
         let proposal = suite.proposal(1, spi.0.to_be_bytes().to_vec());
         let group = suite.group.transform_id();
         let mut chain = Chain::new();
@@ -104,65 +105,67 @@ impl Ike {
         chain.push(PayloadType::NONCE, nonce.clone());
         let ke = KeyExchange { group, public: &private.public_bytes() };
         chain.push(PayloadType::KE, ke.emit());
-        self.extend_lifetime_during_rekey(now, sa, None);
+        self.extend_lifetime_during_rekey(cx.settings, cx.now, None);
         let pending = Pending::RekeyIke { spi, nonce, suite, private, collision: None };
-        self.request(now, sa, (ExchangeType::CreateChildSa, &chain), pending);
+        self.send_request(cx, ExchangeType::CreateChildSa, &chain, pending);
     }
 
     /// Handles the peer's response to our IKE SA rekey request.
     pub(crate) fn ike_rekeyed(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         pending: Pending,
         contents: &Payloads<'_>,
     ) {
         let Pending::RekeyIke { spi, nonce, suite, private, collision } = pending else { return };
         if suite.additional.is_some() {
-            return self.follow_up(now, sa, (spi, nonce, suite, &private), contents);
+            return self.follow_up(cx, spi, nonce, suite, &private, contents);
         }
-        let new = self.finish_ike_rekey(now, sa, (spi, &nonce, &suite, &private), contents);
+        let new = self.finish_ike_rekey(cx, spi, &nonce, &suite, &private, contents);
         let (mut new, lowest) = match new {
             Ok(new) => new,
             Err(malformed) => {
-                sa.close_on_invalid_public_value(malformed);
-                return self.ike_rekey_failed(now, sa, contents, collision);
+                self.close_on_invalid_public_value(malformed);
+                return self.ike_rekey_failed(cx, contents, collision);
             }
         };
-        self.counters.ike_rekeys += 1;
-        let rival = collision.and_then(|peers| Some((self.sas.remove(&peers.made)?, peers.lowest)));
+        cx.out.counters.ike_rekeys += 1;
+        let rival =
+            collision.and_then(|peers| Some((cx.sas.by_spi.remove(&peers.made)?, peers.lowest)));
         match rival {
             Some((mut rival, peers_lowest)) if lowest < peers_lowest => {
                 // Our new IKE SA is redundant, so we delete it. The peer deletes the old IKE SA.
-                self.inherit(now, sa, &mut rival);
+                self.hand_over_to(cx, &mut rival);
                 new.phase = Phase::Closing;
                 new.tasks.insert(Task::CloseIke);
-                self.start_next(now, &mut new);
-                self.keep(rival);
+                new.start_next(cx);
+                cx.sas.keep(cx.out, rival);
             }
             rival => {
-                self.inherit(now, sa, &mut new);
-                sa.rekey_at = None;
-                sa.tasks.insert(Task::CloseIke);
+                self.hand_over_to(cx, &mut new);
+                self.rekey_at = None;
+                self.tasks.insert(Task::CloseIke);
                 if let Some((mut rival, _)) = rival {
                     // The peer should delete its redundant IKE SA. If it does not, we do so after a
                     // timeout.
                     rival.phase = Phase::Replaced;
-                    rival.rekey_at = Some(now.plus_ms(REPLACED_MS));
-                    self.keep(rival);
+                    rival.rekey_at = Some(cx.now.plus_ms(REPLACED_MS));
+                    cx.sas.keep(cx.out, rival);
                 }
             }
         }
-        self.keep(new);
+        cx.sas.keep(cx.out, new);
     }
 
     fn finish_ike_rekey(
-        &mut self,
-        now: Nanos,
-        sa: &IkeSa,
-        (local, nonce, suite, private): (IkeSpi, &[u8], &IkeSuite, &PrivateKey),
+        &self,
+        cx: &mut SaContext<'_>,
+        local: IkeSpi,
+        nonce: &[u8],
+        suite: &IkeSuite,
+        private: &PrivateKey,
         contents: &Payloads<'_>,
-    ) -> Result<(IkeSa, Vec<u8>), Malformed> {
+    ) -> Result<(Self, Vec<u8>), Malformed> {
         if contents.error().is_some() {
             return Err(Malformed::Value);
         }
@@ -175,62 +178,62 @@ impl Ike {
         let shared = private.agree(ke.public).map_err(|_| Malformed::PublicValue)?;
         let nonces = Nonces { i: nonce, r: nonce_r };
         let spis = NewSpis { local, remote, ours: true };
-        let new = self.heir(now, sa, *suite, spis, (nonces, &shared, &[]));
+        let new = self.successor(cx, *suite, spis, nonces, &shared, &[]);
         Ok((new.map_err(|_| Malformed::Value)?, nonces.lowest().to_vec()))
     }
 
     pub(crate) fn ike_rekey_failed(
         &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
+        cx: &mut SaContext<'_>,
         contents: &Payloads<'_>,
         collision: Option<Collision<IkeSpi>>,
     ) {
-        if let Some(mut rival) = collision.and_then(|peers| self.sas.remove(&peers.made)) {
+        if let Some(mut rival) = collision.and_then(|peers| cx.sas.by_spi.remove(&peers.made)) {
             // Only the peer's rekey succeeded, so the peer deletes the old IKE SA.
-            self.inherit(now, sa, &mut rival);
-            self.keep(rival);
+            self.hand_over_to(cx, &mut rival);
+            cx.sas.keep(cx.out, rival);
             return;
         }
         // STATE_NOT_FOUND can mean that the peer failed over and lost a half-finished rekey.
         let temporary = contents.notify(NotifyType::TEMPORARY_FAILURE).is_some()
             || contents.notify(NotifyType::STATE_NOT_FOUND).is_some();
         if temporary {
-            sa.put_off(now);
+            self.put_off(cx.now);
         } else {
-            self.counters.count(Refusal::BadResponse);
-            if self.leave_ike_rekey_to_client(now, sa) {
+            cx.out.counters.count(Refusal::BadResponse);
+            if self.leave_ike_rekey_to_client(cx.settings, cx.random, cx.now) {
                 return;
             }
         }
         let wait_ms = if temporary { RETRY_TEMPORARY_MS } else { RETRY_REFUSED_MS };
-        sa.rekey_at = Some(now.plus_ms(wait_ms));
+        self.rekey_at = Some(cx.now.plus_ms(wait_ms));
     }
 
     /// Abandons our rekey of an IKE SA that the peer is deleting. If the peer also rekeyed the SA,
     /// its new IKE SA inherits the Child SAs (RFC 7296 section 2.8.2).
-    pub(crate) fn forget_own_rekey(&mut self, now: Nanos, sa: &mut IkeSa) {
+    pub(crate) fn forget_own_rekey(&mut self, cx: &mut SaContext<'_>) {
         let Some(Outstanding { pending: Pending::RekeyIke { collision, .. }, .. }) =
-            sa.outstanding.take().map(|asked| *asked)
+            self.outstanding.take().map(|asked| *asked)
         else {
             return;
         };
-        if let Some(mut rival) = collision.and_then(|peers| self.sas.remove(&peers.made)) {
-            self.inherit(now, sa, &mut rival);
-            self.keep(rival);
+        if let Some(mut rival) = collision.and_then(|peers| cx.sas.by_spi.remove(&peers.made)) {
+            self.hand_over_to(cx, &mut rival);
+            cx.sas.keep(cx.out, rival);
         }
     }
 
     /// Creates the IKE SA that replaces `old` after a rekey. It has no Child SAs yet.
-    pub(crate) fn heir(
-        &mut self,
-        now: Nanos,
-        old: &IkeSa,
+    pub(crate) fn successor(
+        &self,
+        cx: &mut SaContext<'_>,
         suite: IkeSuite,
         spis: NewSpis,
-        (nonces, shared, additional): (Nonces<'_>, &SecretBytes, &[u8]),
-    ) -> Result<IkeSa, CryptoError> {
-        let seed = skeyseed_of_rekey(old.suite.prf, &old.keys.d, nonces, shared, additional);
+        nonces: Nonces<'_>,
+        shared: &SecretBytes,
+        additional: &[u8],
+    ) -> Result<Self, CryptoError> {
+        let seed = skeyseed_of_rekey(self.suite.prf, &self.keys.d, nonces, shared, additional);
         let (spi_i, spi_r) =
             if spis.ours { (spis.local.0, spis.remote) } else { (spis.remote, spis.local.0) };
         let keys = IkeKeys::derive(&suite, &seed, nonces, spi_i, spi_r)?;
@@ -238,16 +241,16 @@ impl Ike {
             local_spi: spis.local,
             remote_spi: spis.remote,
             original_initiator: spis.ours,
-            path: old.path,
-            nat: old.nat,
-            fragmentation: old.fragmentation,
+            path: self.path,
+            nat: self.nat,
+            fragmentation: self.fragmentation,
             suite,
             keys,
         };
-        let mut new = IkeSa::establish(old.authenticated.clone(), seed);
-        (new.sync, new.mobike) = (old.sync, old.mobike);
-        self.take_lease(&mut new, old.lease.clone());
-        self.schedule(now, &mut new);
+        let mut new = Self::establish(self.authenticated.clone(), seed);
+        (new.sync, new.mobike) = (self.sync, self.mobike);
+        cx.sas.take_lease(&mut new, self.lease.clone());
+        new.start_timers(cx.settings, cx.random, cx.now);
         Ok(new)
     }
 
@@ -256,28 +259,28 @@ impl Ike {
     ///
     /// If `old` started closing during the rekey, the peer has still moved its Child SAs to `new`,
     /// so `new` is closed too.
-    pub(crate) fn inherit(&mut self, now: Nanos, old: &mut IkeSa, new: &mut IkeSa) {
-        for (spi, child) in std::mem::take(&mut old.children) {
-            self.child_owners.insert(spi, new.local_spi);
-            self.step.installed.push((new.local_spi, child.parameters.clone(), None));
+    pub(crate) fn hand_over_to(&mut self, cx: &mut SaContext<'_>, new: &mut Self) {
+        for (spi, child) in std::mem::take(&mut self.children) {
+            cx.sas.child_owners.insert(spi, new.local_spi);
+            cx.out.step.installed.push((new.local_spi, child.parameters.clone(), None));
             new.children.insert(spi, child);
         }
-        if old.phase == Phase::Closing {
+        if self.phase == Phase::Closing {
             new.phase = Phase::Closing;
             new.tasks.insert(Task::CloseIke);
         }
         let of_children = |task: &Task| {
             matches!(task, Task::CloseChild(_) | Task::RekeyChild(_) | Task::OpenChild(_))
         };
-        new.tasks.extend(std::mem::take(&mut old.tasks).into_iter().filter(of_children));
-        self.retarget_replacement(old.local_spi, new.local_spi);
-        new.account = old.account.take();
-        old.phase = Phase::Replaced;
-        old.rekey_at = Some(now.plus_ms(REPLACED_MS));
-        old.expire_at = None;
-        old.schedule_liveness_check(now, None);
-        self.step.dirty.extend([old.local_spi, new.local_spi]);
-        self.start_next(now, new);
+        new.tasks.extend(std::mem::take(&mut self.tasks).into_iter().filter(of_children));
+        cx.out.step.rekeyed.push((self.local_spi, new.local_spi));
+        new.account = self.account.take();
+        self.phase = Phase::Replaced;
+        self.rekey_at = Some(cx.now.plus_ms(REPLACED_MS));
+        self.expire_at = None;
+        self.schedule_liveness_check(cx.now, None);
+        cx.out.step.dirty.extend([self.local_spi, new.local_spi]);
+        new.start_next(cx);
     }
 }
 

@@ -1,503 +1,21 @@
 //! Requests and responses on established IKE SAs: the message window, retransmission and queued
 //! tasks (RFC 7296 sections 2.1 to 2.4).
 
-use std::net::IpAddr;
-
 use holdfast_eap::radius::Cause;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
+use rand_chacha::ChaCha20Rng;
 
 use crate::codec::{
     Chain, Delete, ExchangeType, Header, Notify, NotifyType, PayloadType, Payloads,
 };
-use crate::endpoint::Fate;
+use crate::context::{Outbox, SaContext, Settings};
+use crate::exchanges::child_negotiation::lifetime;
 use crate::failover::stale_records::Footing;
 use crate::sa::encryption::IvSource;
-use crate::sa::{ChildPhase, IkeSa, Outstanding, Path, Pending, Phase, Task};
-use crate::{Datagram, Ike, Outcome, Refusal};
-
-const IP_AND_UDP_LEN: usize = 28;
-const IPV6_AND_UDP_LEN: usize = 48;
-const NON_ESP_MARKER_LEN: usize = 4;
-
-impl Ike {
-    /// Handles a request on an established IKE SA.
-    pub(crate) fn handle_request(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        datagram: &Datagram,
-        (header, outer): (&Header, &Payloads<'_>),
-    ) -> Fate {
-        if let Some(fate) = self.answer_sync(now, sa, datagram, (header, outer)) {
-            return fate;
-        }
-        let repeated = header.message_id.checked_add(1) == Some(sa.expected_request)
-            && !sa.last_response.is_empty();
-        // Our record may be stale, so the peer's Message IDs may be ahead of it.
-        let ahead = sa.footing != Footing::Firm && header.message_id > sa.expected_request;
-        if !repeated && !ahead && header.message_id != sa.expected_request {
-            self.counters.count(Refusal::MessageId);
-            return Fate::Keep;
-        }
-        let mut slot = sa.request_fragments.take().map(|slot| *slot);
-        let opened = Self::open_message(
-            now,
-            &mut self.counters,
-            (sa.inbound_keys(), &mut slot, repeated),
-            (&datagram.payload, header, outer),
-        );
-        sa.request_fragments = slot.map(Box::new);
-        let Some((first, content)) = opened else { return Fate::Keep };
-        if repeated {
-            self.repeat_response(sa, datagram);
-            self.disown_repeated(now, sa);
-            return Fate::Keep;
-        }
-        if sa.synchronising() && header.exchange == ExchangeType::CreateChildSa {
-            // Synchronisation makes the peer abandon its outstanding request, so it would never
-            // learn of an SA created now. It sends a new request afterwards (RFC 6311 sections 8.1
-            // and 9). The source of this request does show where the peer is reachable.
-            self.counters.count(Refusal::TemporaryFailure);
-            if sa.path != Path::of(datagram) {
-                self.moved(now, sa, Path::of(datagram));
-                self.repeat_sync_there(now, sa);
-            }
-            return Fate::Keep;
-        }
-        if sa.footing == Footing::Lost {
-            // Respond only once we can send requests too. The peer either retransmits, or closes an
-            // IKE SA that no longer works.
-            self.moved(now, sa, Path::of(datagram));
-            self.probe_soon(now, sa);
-            return Fate::Keep;
-        }
-        self.heard(now, sa);
-        self.moved(now, sa, Path::of(datagram));
-        sa.answers_arrived(now);
-        if header.exchange == ExchangeType::CreateChildSa && sa.is_unanswered() {
-            // A peer that requests a rekey after ignoring ours many times is refusing ours, which
-            // would otherwise block its request.
-            self.take_silence_for_refusal(now, sa);
-        }
-        self.half_open.forget(sa.local_spi);
-        self.step.dirty.insert(sa.local_spi);
-        let fate = self.answer(now, sa, datagram, (header, first, &content));
-        if fate == Fate::Keep {
-            self.start_next(now, sa);
-        }
-        fate
-    }
-
-    /// Answers a new, authenticated request.
-    fn answer(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        datagram: &Datagram,
-        (header, first, content): (&Header, PayloadType, &[u8]),
-    ) -> Fate {
-        match Payloads::parse(first, content, 0) {
-            Err(_) => self.refuse_syntax(sa, datagram, header),
-            Ok(contents) => match (contents.unknown_critical, header.exchange) {
-                (Some(kind), _) => {
-                    self.counters.count(Refusal::UnknownCritical);
-                    let data = [kind.0];
-                    let kind = NotifyType::UNSUPPORTED_CRITICAL_PAYLOAD;
-                    self.respond_notify(sa, datagram, header, &Notify::new(kind, &data))
-                }
-                (None, ExchangeType::Informational) => {
-                    self.informational(now, sa, datagram, (header, &contents))
-                }
-                (None, ExchangeType::CreateChildSa) => {
-                    self.create_child_sa(now, sa, datagram, (header, &contents))
-                }
-                (None, ExchangeType::FollowUpKe) => {
-                    self.answer_follow_up(now, sa, datagram, (header, &contents))
-                }
-                (None, _) => {
-                    self.counters.count(Refusal::UnexpectedExchange);
-                    self.refuse_syntax(sa, datagram, header)
-                }
-            },
-        }
-    }
-
-    /// Handles a request for a closed IKE SA. If it is a retransmission of the last request, the
-    /// response is sent again.
-    pub(crate) fn handle_departed(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        datagram: &Datagram,
-        (header, outer): (&Header, &Payloads<'_>),
-    ) {
-        if header.message_id.checked_add(1) != Some(sa.expected_request) {
-            return self.counters.count(Refusal::UnknownSpi);
-        }
-        let keys = (sa.inbound_keys(), &mut None, true);
-        let message = (&*datagram.payload, header, outer);
-        if Self::open_message(now, &mut self.counters, keys, message).is_some() {
-            self.repeat_response(sa, datagram);
-        }
-    }
-
-    fn repeat_response(&mut self, sa: &IkeSa, datagram: &Datagram) {
-        self.counters.repeated_responses += 1;
-        self.step.datagrams.extend(Path::of(datagram).carry(&sa.last_response));
-    }
-
-    /// Answers a malformed but authenticated request with INVALID_SYNTAX, which closes the IKE SA
-    /// on both sides (section 2.21.3).
-    pub(crate) fn refuse_syntax(
-        &mut self,
-        sa: &mut IkeSa,
-        datagram: &Datagram,
-        header: &Header,
-    ) -> Fate {
-        self.counters.count(Refusal::InvalidSyntax);
-        let notify = Notify::new(NotifyType::INVALID_SYNTAX, &[]);
-        let _kept = self.respond_notify(sa, datagram, header, &notify);
-        Fate::Discard
-    }
-
-    /// Answers with one notification.
-    pub(crate) fn respond_notify(
-        &mut self,
-        sa: &mut IkeSa,
-        datagram: &Datagram,
-        header: &Header,
-        notify: &Notify<'_>,
-    ) -> Fate {
-        let mut chain = Chain::new();
-        chain.notify(notify);
-        self.respond(sa, datagram, header, &chain);
-        Fate::Keep
-    }
-
-    /// Sends the response to a new request, and keeps it for retransmission.
-    pub(crate) fn respond(
-        &mut self,
-        sa: &mut IkeSa,
-        datagram: &Datagram,
-        header: &Header,
-        chain: &Chain,
-    ) {
-        if let Some(messages) = self.seal(sa, &header.reply(), chain, datagram.local_port) {
-            self.step.datagrams.extend(Path::of(datagram).carry(&messages));
-            sa.last_response = messages;
-            sa.told_late = false;
-            sa.expected_request = header.message_id.saturating_add(1);
-            self.step.dirty.insert(sa.local_spi);
-        }
-    }
-
-    pub(crate) fn seal(
-        &mut self,
-        sa: &mut IkeSa,
-        header: &Header,
-        chain: &Chain,
-        local_port: u16,
-    ) -> Option<Vec<Vec<u8>>> {
-        let room = self.room(local_port, sa.path.remote.ip());
-        let mut sealed = sa.sealed;
-        let mut iv = IvSource { counter: &mut sealed, random: &mut self.random };
-        let limit = sa.fragmentation.then_some(room);
-        let messages = sa.outbound_keys().seal(header, chain, limit, &mut iv).ok();
-        sa.sealed = sealed;
-        messages
-    }
-
-    /// Returns the maximum size of an unfragmented message to a peer, in bytes.
-    pub(crate) fn room(&self, local_port: u16, peer: IpAddr) -> usize {
-        let marker = if local_port == 500 { 0 } else { NON_ESP_MARKER_LEN };
-        let headers = if peer.is_ipv4() { IP_AND_UDP_LEN } else { IPV6_AND_UDP_LEN };
-        usize::from(self.config.fragment_size).saturating_sub(headers + marker)
-    }
-
-    /// Sends a request. No other request may be outstanding.
-    pub(crate) fn request(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        (exchange, chain): (ExchangeType, &Chain),
-        pending: Pending,
-    ) {
-        let header = Header {
-            spi_i: sa.spi_i(),
-            spi_r: sa.spi_r(),
-            exchange,
-            from_initiator: sa.original_initiator,
-            response: false,
-            message_id: sa.next_request,
-        };
-        let Some(messages) = self.seal(sa, &header, chain, sa.path.local_port) else { return };
-        self.step.datagrams.extend(sa.path.carry(&messages));
-        let wait_ms = self.config.retransmit.wait_ms(0).unwrap_or_default();
-        sa.outstanding = Some(Box::new(Outstanding {
-            message_id: sa.next_request,
-            messages,
-            attempt: 0,
-            deadline: now.plus_ms(wait_ms),
-            pending,
-        }));
-        sa.next_request = sa.next_request.saturating_add(1);
-        self.step.dirty.insert(sa.local_spi);
-    }
-
-    /// Handles a response on an established IKE SA.
-    pub(crate) fn handle_response(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        datagram: &Datagram,
-        (header, outer): (&Header, &Payloads<'_>),
-    ) -> Fate {
-        let awaited = sa.outstanding.as_ref().is_some_and(|outstanding| {
-            outstanding.message_id == header.message_id
-                && outstanding.pending.exchange() == header.exchange
-        });
-        if !awaited {
-            self.counters.count(Refusal::UnexpectedResponse);
-            return Fate::Keep;
-        }
-        let mut slot = sa.response_fragments.take().map(|slot| *slot);
-        let opened = Self::open_message(
-            now,
-            &mut self.counters,
-            (sa.inbound_keys(), &mut slot, false),
-            (&datagram.payload, header, outer),
-        );
-        sa.response_fragments = slot.map(Box::new);
-        let Some((first, content)) = opened else { return Fate::Keep };
-        if !Self::fits_sync(sa, &Payloads::parse(first, &content, 0).unwrap_or_default()) {
-            self.counters.count(Refusal::UnexpectedResponse);
-            return Fate::Keep;
-        }
-        let Some(outstanding) = sa.outstanding.take() else { return Fate::Keep };
-        if matches!(outstanding.pending, Pending::Search) {
-            self.finish_probing(sa, outstanding.message_id);
-        }
-        self.heard(now, sa);
-        self.moved(now, sa, Path::of(datagram));
-        self.step.dirty.insert(sa.local_spi);
-        // A response with an unknown critical payload is treated like a malformed one (section
-        // 2.5).
-        let contents = Payloads::parse(first, &content, 0).ok();
-        let contents = contents.filter(|contents| contents.unknown_critical.is_none());
-        let contents = contents.unwrap_or_else(|| {
-            self.counters.count(Refusal::BadResponse);
-            Payloads::default()
-        });
-        if contents.notify(NotifyType::INVALID_SYNTAX).is_some() {
-            self.counters.count(Refusal::BadResponse);
-            return Fate::Discard;
-        }
-        let fate = self.answered(now, sa, outstanding.pending, &contents);
-        if fate == Fate::Keep {
-            self.start_next(now, sa);
-        }
-        fate
-    }
-
-    /// Processes the response to our outstanding request.
-    fn answered(
-        &mut self,
-        now: Nanos,
-        sa: &mut IkeSa,
-        pending: Pending,
-        contents: &Payloads<'_>,
-    ) -> Fate {
-        match pending {
-            Pending::Liveness | Pending::Search => Fate::Keep,
-            Pending::Synchronise { delta, .. } => {
-                self.synchronised(sa, delta.as_ref(), contents);
-                Fate::Keep
-            }
-            Pending::CounterSync => {
-                self.synchronised(sa, Some(&Vec::new()), contents);
-                Fate::Keep
-            }
-            Pending::CloseIke => Fate::Discard,
-            Pending::CloseChildren(spis) => {
-                for spi in spis {
-                    self.remove_child(sa, spi);
-                }
-                Fate::Keep
-            }
-            pending @ Pending::RekeyChild { .. } => {
-                self.child_rekeyed(now, sa, pending, contents);
-                sa.close_if_last_child_expired();
-                Fate::Keep
-            }
-            pending @ Pending::RekeyIke { .. } => {
-                self.ike_rekeyed(now, sa, pending, contents);
-                Fate::Keep
-            }
-            Pending::FollowUp(under_way) => {
-                self.followed_up(now, sa, &under_way, contents);
-                Fate::Keep
-            }
-            Pending::FollowUpChild(under_way) => {
-                self.child_followed_up(now, sa, *under_way, contents);
-                sa.close_if_last_child_expired();
-                Fate::Keep
-            }
-        }
-    }
-
-    /// Sends the most urgent queued request, unless a request is outstanding.
-    pub(crate) fn start_next(&mut self, now: Nanos, sa: &mut IkeSa) {
-        sa.close_if_message_ids_exhausted();
-        while sa.outstanding.is_none() {
-            if sa.footing == Footing::Lost && !sa.tasks.is_empty() {
-                return self.search(now, sa);
-            }
-            let Some(task) = sa.tasks.pop_first() else { return };
-            if sa.phase != Phase::Established && task != Task::CloseIke {
-                continue;
-            }
-            match task {
-                Task::CloseIke => {
-                    sa.tasks.clear();
-                    let delete = delete_chain(&Delete::Ike);
-                    self.request(now, sa, (INFORMATIONAL, &delete), Pending::CloseIke);
-                }
-                Task::Synchronise(delta) => self.start_sync(now, sa, delta),
-                Task::CloseChild(spi) => self.close_children(now, sa, spi),
-                Task::RekeyChild(spi) => self.start_child_rekey(now, sa, spi),
-                Task::RekeyIke => self.start_ike_rekey(now, sa),
-                Task::OpenChild(number) => self.open_child(now, sa, number),
-                Task::Disown(stray) => self.send_disowning(now, sa, stray),
-                Task::Liveness => {
-                    self.request(now, sa, (INFORMATIONAL, &Chain::new()), Pending::Liveness);
-                }
-            }
-        }
-    }
-
-    /// Deletes a Child SA, and all others that are queued for deletion, in one exchange.
-    fn close_children(&mut self, now: Nanos, sa: &mut IkeSa, spi: Spi) {
-        let mut spis = vec![spi];
-        while let Some(Task::CloseChild(spi)) = sa.tasks.first().copied() {
-            sa.tasks.pop_first();
-            spis.push(spi);
-        }
-        let delete = Delete::Esp(spis.iter().map(|spi| spi.get()).collect());
-        let chain = delete_chain(&delete);
-        self.request(now, sa, (INFORMATIONAL, &chain), Pending::CloseChildren(spis));
-    }
-
-    /// Records that the peer is alive after a new, authenticated message, and restarts the DPD
-    /// timer (section 2.4).
-    pub(crate) fn heard(&self, now: Nanos, sa: &mut IkeSa) {
-        sa.heard_at = now;
-        sa.is_unconfirmed = false;
-        let name = sa.authenticated.connection();
-        let connection = self.config.connections.iter().find(|c| c.name == name);
-        let after = connection.map_or(Some(LIVENESS_S), |connection| connection.liveness_s);
-        sa.schedule_liveness_check(now, after.map(|after| u64::from(after) * 1000));
-        if sa.nat.local && sa.keepalive_at.is_none() {
-            sa.keepalive_at = Some(now.plus_secs(KEEPALIVE_S));
-        }
-    }
-
-    /// Sets the rekey, expiry and DPD timers of a new IKE SA.
-    pub(crate) fn schedule(&mut self, now: Nanos, sa: &mut IkeSa) {
-        let life_s = self.connection_of(sa).map_or(0, |connection| connection.ike_lifetime_s);
-        (sa.rekey_at, sa.expire_at) = self.lifetime(now, life_s);
-        self.heard(now, sa);
-    }
-
-    /// Retransmits the outstanding request, or gives up on the peer.
-    fn repeat_request(&mut self, now: Nanos, sa: &mut IkeSa) -> Fate {
-        let Some(outstanding) = &mut sa.outstanding else { return Fate::Keep };
-        outstanding.attempt = outstanding.attempt.saturating_add(1);
-        let attempt = outstanding.attempt;
-        let Some(wait_ms) = self.config.retransmit.wait_ms(attempt) else {
-            let lives = self.take_silence_for_refusal(now, sa);
-            if !lives {
-                self.report_unconfirmed(sa);
-            }
-            return if lives { Fate::Keep } else { Fate::Discard };
-        };
-        if self.should_fail_over_to_backup(now, sa) {
-            return Fate::Discard;
-        }
-        if self.config.retransmit.wait_ms(attempt.saturating_add(1)).is_none() {
-            // This is the last retransmission. The caller sees the peer's ESP and may know that the
-            // peer is alive.
-            self.outcomes.push_back(Outcome::Silent(sa.local_spi));
-        }
-        let Some(outstanding) = &mut sa.outstanding else { return Fate::Keep };
-        outstanding.deadline = now.plus_ms(wait_ms);
-        self.counters.retransmissions += 1;
-        if !self.repeat_sync(now, sa, wait_ms)
-            && let Some(outstanding) = &sa.outstanding
-        {
-            self.step.datagrams.extend(sa.path.carry(&outstanding.messages));
-        }
-        Fate::Keep
-    }
-
-    /// Handles the expired timers of one IKE SA.
-    pub(crate) fn sa_timeout(&mut self, now: Nanos, sa: &mut IkeSa) -> Fate {
-        let due = |at: &mut Option<Nanos>| at.take_if(|at| *at <= now).is_some();
-        let is_due = sa.outstanding.as_ref().is_some_and(|asked| asked.deadline <= now);
-        if is_due && sa.footing == Footing::Lost {
-            if self.continue_probing(now, sa).is_none() {
-                self.counters.count(Refusal::PeerUnresponsive);
-                sa.ends_because(Cause::LostCarrier);
-                return Fate::Discard;
-            }
-        } else if is_due && self.repeat_request(now, sa) == Fate::Discard {
-            self.counters.count(Refusal::PeerUnresponsive);
-            sa.ends_because(Cause::LostCarrier);
-            return Fate::Discard;
-        }
-        if sa.phase == Phase::Established {
-            self.session_timeout(now, sa);
-        }
-        if due(&mut sa.expire_at) {
-            for spi in sa.children.keys().copied().collect::<Vec<_>>() {
-                self.remove_child(sa, spi);
-            }
-            sa.phase = Phase::Closing;
-            sa.tasks.insert(Task::CloseIke);
-            self.step.dirty.insert(sa.local_spi);
-        }
-        if due(&mut sa.rekey_at) {
-            let replaced = sa.phase != Phase::Established;
-            sa.tasks.insert(if replaced { Task::CloseIke } else { Task::RekeyIke });
-        }
-        if due(&mut sa.look_at) && sa.outstanding.is_none() && sa.phase == Phase::Established {
-            self.outcomes.push_back(Outcome::Silent(sa.local_spi));
-        }
-        if due(&mut sa.liveness_at) && sa.outstanding.is_none() {
-            sa.tasks.insert(Task::Liveness);
-        }
-        if due(&mut sa.keepalive_at) {
-            sa.keepalive_at = Some(now.plus_secs(KEEPALIVE_S));
-            self.step.datagrams.push(sa.path.keepalive());
-        }
-        let mut expired = Vec::new();
-        for (spi, child) in &mut sa.children {
-            if due(&mut child.expire_at) {
-                sa.bereft |= child.phase == ChildPhase::Installed;
-                expired.push(*spi);
-            } else if due(&mut child.rekey_at) && child.phase == ChildPhase::Installed {
-                sa.tasks.insert(Task::RekeyChild(*spi));
-            }
-        }
-        for spi in expired {
-            self.withdraw_child(sa, spi);
-            self.step.dirty.insert(sa.local_spi);
-        }
-        sa.close_if_last_child_expired();
-        self.start_next(now, sa);
-        Fate::Keep
-    }
-}
+use crate::sa::reassembly::Protected;
+use crate::sa::{ChildPhase, Fate, IkeSa, Outstanding, Path, Pending, Phase, Task};
+use crate::{Datagram, Outcome, Refusal};
 
 /// The DPD interval, in seconds, for an IKE SA whose connection was removed.
 const LIVENESS_S: u32 = 30;
@@ -538,5 +56,496 @@ impl IkeSa {
             Pending::FollowUpChild(under_way) => Some(under_way.asked.inbound),
             _ => None,
         }
+    }
+
+    /// Checks a request against the window and decrypts it. Returns its payloads if it is a new
+    /// request that must be [answered](Self::answer_request).
+    pub(crate) fn accept_request(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        datagram: &Datagram,
+        header: &Header,
+        outer: &Payloads<'_>,
+    ) -> Option<(PayloadType, Vec<u8>)> {
+        if self.answer_sync(cx, datagram, header, outer).is_some() {
+            return None;
+        }
+        let repeated = header.message_id.checked_add(1) == Some(self.expected_request)
+            && !self.last_response.is_empty();
+        // Our record may be stale, so the peer's Message IDs may be ahead of it.
+        let ahead = self.footing != Footing::Firm && header.message_id > self.expected_request;
+        if !repeated && !ahead && header.message_id != self.expected_request {
+            cx.out.counters.count(Refusal::MessageId);
+            return None;
+        }
+        let mut slot = self.request_fragments.take().map(|slot| *slot);
+        let message = Protected::new(&datagram.payload, header, outer);
+        let opened = self.inbound_keys().open_message(
+            cx.now,
+            &mut cx.out.counters,
+            &mut slot,
+            repeated,
+            message,
+        );
+        self.request_fragments = slot.map(Box::new);
+        let request = opened?;
+        if repeated {
+            self.repeat_response(cx.out, datagram);
+            self.disown_repeated(cx);
+            return None;
+        }
+        if self.synchronising() && header.exchange == ExchangeType::CreateChildSa {
+            // Synchronisation makes the peer abandon its outstanding request, so it would never
+            // learn of an SA created now. It sends a new request afterwards (RFC 6311 sections 8.1
+            // and 9). The source of this request does show where the peer is reachable.
+            cx.out.counters.count(Refusal::TemporaryFailure);
+            if self.path != Path::of(datagram) {
+                self.follow_peer(cx.settings, cx.out, cx.now, Path::of(datagram));
+                self.repeat_sync_there(cx);
+            }
+            return None;
+        }
+        if self.footing == Footing::Lost {
+            // Respond only once we can send requests too. The peer either retransmits, or closes an
+            // IKE SA that no longer works.
+            self.follow_peer(cx.settings, cx.out, cx.now, Path::of(datagram));
+            self.probe_soon(cx.out, cx.now);
+            return None;
+        }
+        self.note_alive(cx.settings, cx.now);
+        self.follow_peer(cx.settings, cx.out, cx.now, Path::of(datagram));
+        self.answers_arrived(cx.now);
+        if header.exchange == ExchangeType::CreateChildSa && self.is_unanswered() {
+            // A peer that requests a rekey after ignoring ours many times is refusing ours, which
+            // would otherwise block its request.
+            self.take_silence_for_refusal(cx);
+        }
+        cx.out.step.dirty.insert(self.local_spi);
+        Some(request)
+    }
+
+    /// Answers a new, authenticated request.
+    pub(crate) fn answer_request(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        datagram: &Datagram,
+        header: &Header,
+        first: PayloadType,
+        content: &[u8],
+    ) -> Fate {
+        let fate = match Payloads::parse(first, content, 0) {
+            Err(_) => self.refuse_syntax(cx, datagram, header),
+            Ok(contents) => match (contents.unknown_critical, header.exchange) {
+                (Some(kind), _) => {
+                    cx.out.counters.count(Refusal::UnknownCritical);
+                    let data = [kind.0];
+                    let kind = NotifyType::UNSUPPORTED_CRITICAL_PAYLOAD;
+                    self.respond_notify(cx, datagram, header, &Notify::new(kind, &data))
+                }
+                (None, ExchangeType::Informational) => {
+                    self.answer_informational(cx, datagram, header, &contents)
+                }
+                (None, ExchangeType::CreateChildSa) => {
+                    self.answer_create_child_sa(cx, datagram, header, &contents)
+                }
+                (None, ExchangeType::FollowUpKe) => {
+                    self.answer_follow_up(cx, datagram, header, &contents)
+                }
+                (None, _) => {
+                    cx.out.counters.count(Refusal::UnexpectedExchange);
+                    self.refuse_syntax(cx, datagram, header)
+                }
+            },
+        };
+        if fate == Fate::Keep {
+            self.start_next(cx);
+        }
+        fate
+    }
+
+    /// Handles a request for a closed IKE SA. If it is a retransmission of the last request, the
+    /// response is sent again.
+    pub(crate) fn handle_request_after_close(
+        &mut self,
+        out: &mut Outbox,
+        now: Nanos,
+        datagram: &Datagram,
+        header: &Header,
+        outer: &Payloads<'_>,
+    ) {
+        if header.message_id.checked_add(1) != Some(self.expected_request) {
+            return out.counters.count(Refusal::UnknownSpi);
+        }
+        let message = Protected::new(&datagram.payload, header, outer);
+        if self
+            .inbound_keys()
+            .open_message(now, &mut out.counters, &mut None, true, message)
+            .is_some()
+        {
+            self.repeat_response(out, datagram);
+        }
+    }
+
+    fn repeat_response(&self, out: &mut Outbox, datagram: &Datagram) {
+        out.counters.repeated_responses += 1;
+        out.send(Path::of(datagram), &self.last_response);
+    }
+
+    /// Answers a malformed but authenticated request with INVALID_SYNTAX, which closes the IKE SA
+    /// on both sides (section 2.21.3).
+    pub(crate) fn refuse_syntax(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        datagram: &Datagram,
+        header: &Header,
+    ) -> Fate {
+        cx.out.counters.count(Refusal::InvalidSyntax);
+        let notify = Notify::new(NotifyType::INVALID_SYNTAX, &[]);
+        let _kept = self.respond_notify(cx, datagram, header, &notify);
+        Fate::Discard
+    }
+
+    /// Answers with one notification.
+    pub(crate) fn respond_notify(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        datagram: &Datagram,
+        header: &Header,
+        notify: &Notify<'_>,
+    ) -> Fate {
+        let mut chain = Chain::new();
+        chain.notify(notify);
+        self.respond(cx, datagram, header, &chain);
+        Fate::Keep
+    }
+
+    /// Sends the response to a new request, and keeps it for retransmission.
+    pub(crate) fn respond(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        datagram: &Datagram,
+        header: &Header,
+        chain: &Chain,
+    ) {
+        if let Some(messages) =
+            self.seal(cx.settings, cx.random, &header.reply(), chain, datagram.local_port)
+        {
+            cx.out.send(Path::of(datagram), &messages);
+            self.last_response = messages;
+            self.told_late = false;
+            self.expected_request = header.message_id.saturating_add(1);
+            cx.out.step.dirty.insert(self.local_spi);
+        }
+    }
+
+    pub(crate) fn seal(
+        &mut self,
+        settings: &Settings,
+        random: &mut ChaCha20Rng,
+        header: &Header,
+        chain: &Chain,
+        local_port: u16,
+    ) -> Option<Vec<Vec<u8>>> {
+        let room = settings.unfragmented_len(local_port, self.path.remote.ip());
+        let mut sealed = self.sealed;
+        let mut iv = IvSource { counter: &mut sealed, random };
+        let limit = self.fragmentation.then_some(room);
+        let messages = self.outbound_keys().seal(header, chain, limit, &mut iv).ok();
+        self.sealed = sealed;
+        messages
+    }
+
+    /// Sends a request. No other request may be outstanding.
+    pub(crate) fn send_request(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        exchange: ExchangeType,
+        chain: &Chain,
+        pending: Pending,
+    ) {
+        let header = Header {
+            spi_i: self.spi_i(),
+            spi_r: self.spi_r(),
+            exchange,
+            from_initiator: self.original_initiator,
+            response: false,
+            message_id: self.next_request,
+        };
+        let Some(messages) =
+            self.seal(cx.settings, cx.random, &header, chain, self.path.local_port)
+        else {
+            return;
+        };
+        cx.out.send(self.path, &messages);
+
+        self.outstanding = Some(Box::new(Outstanding {
+            message_id: self.next_request,
+            messages,
+            attempt: 0,
+            deadline: cx.settings.first_retransmission(cx.now),
+            pending,
+        }));
+        self.next_request = self.next_request.saturating_add(1);
+        cx.out.step.dirty.insert(self.local_spi);
+    }
+
+    /// Handles a response on an established IKE SA.
+    pub(crate) fn handle_response(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        datagram: &Datagram,
+        header: &Header,
+        outer: &Payloads<'_>,
+    ) -> Fate {
+        let awaited = self.outstanding.as_ref().is_some_and(|outstanding| {
+            outstanding.message_id == header.message_id
+                && outstanding.pending.exchange() == header.exchange
+        });
+        if !awaited {
+            cx.out.counters.count(Refusal::UnexpectedResponse);
+            return Fate::Keep;
+        }
+        let mut slot = self.response_fragments.take().map(|slot| *slot);
+        let message = Protected::new(&datagram.payload, header, outer);
+        let opened = self.inbound_keys().open_message(
+            cx.now,
+            &mut cx.out.counters,
+            &mut slot,
+            false,
+            message,
+        );
+        self.response_fragments = slot.map(Box::new);
+        let Some((first, content)) = opened else { return Fate::Keep };
+        if !self.fits_sync(&Payloads::parse(first, &content, 0).unwrap_or_default()) {
+            cx.out.counters.count(Refusal::UnexpectedResponse);
+            return Fate::Keep;
+        }
+        let Some(outstanding) = self.outstanding.take() else { return Fate::Keep };
+        if matches!(outstanding.pending, Pending::Search) {
+            self.finish_probing(outstanding.message_id);
+        }
+        self.note_alive(cx.settings, cx.now);
+        self.follow_peer(cx.settings, cx.out, cx.now, Path::of(datagram));
+        cx.out.step.dirty.insert(self.local_spi);
+        // A response with an unknown critical payload is treated like a malformed one (section
+        // 2.5).
+        let contents = Payloads::parse(first, &content, 0).ok();
+        let contents = contents.filter(|contents| contents.unknown_critical.is_none());
+        let contents = contents.unwrap_or_else(|| {
+            cx.out.counters.count(Refusal::BadResponse);
+            Payloads::default()
+        });
+        if contents.notify(NotifyType::INVALID_SYNTAX).is_some() {
+            cx.out.counters.count(Refusal::BadResponse);
+            return Fate::Discard;
+        }
+        let fate = self.process_response(cx, outstanding.pending, &contents);
+        if fate == Fate::Keep {
+            self.start_next(cx);
+        }
+        fate
+    }
+
+    /// Processes the response to our outstanding request.
+    fn process_response(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        pending: Pending,
+        contents: &Payloads<'_>,
+    ) -> Fate {
+        match pending {
+            Pending::Liveness | Pending::Search => Fate::Keep,
+            Pending::Synchronise { delta, .. } => {
+                self.synchronised(cx.out, delta.as_ref(), contents);
+                Fate::Keep
+            }
+            Pending::CounterSync => {
+                self.synchronised(cx.out, Some(&Vec::new()), contents);
+                Fate::Keep
+            }
+            Pending::CloseIke => Fate::Discard,
+            Pending::CloseChildren(spis) => {
+                for spi in spis {
+                    self.remove_child(cx.out, cx.sas, spi);
+                }
+                Fate::Keep
+            }
+            pending @ Pending::RekeyChild { .. } => {
+                self.child_rekeyed(cx, pending, contents);
+                self.close_if_last_child_expired();
+                Fate::Keep
+            }
+            pending @ Pending::RekeyIke { .. } => {
+                self.ike_rekeyed(cx, pending, contents);
+                Fate::Keep
+            }
+            Pending::FollowUp(under_way) => {
+                self.followed_up(cx, &under_way, contents);
+                Fate::Keep
+            }
+            Pending::FollowUpChild(under_way) => {
+                self.child_followed_up(cx, *under_way, contents);
+                self.close_if_last_child_expired();
+                Fate::Keep
+            }
+        }
+    }
+
+    /// Sends the most urgent queued request, unless a request is outstanding.
+    pub(crate) fn start_next(&mut self, cx: &mut SaContext<'_>) {
+        self.close_if_message_ids_exhausted();
+        while self.outstanding.is_none() {
+            if self.footing == Footing::Lost && !self.tasks.is_empty() {
+                return self.start_search(cx.out, cx.now);
+            }
+            let Some(task) = self.tasks.pop_first() else { return };
+            if self.phase != Phase::Established && task != Task::CloseIke {
+                continue;
+            }
+            match task {
+                Task::CloseIke => {
+                    self.tasks.clear();
+                    let delete = delete_chain(&Delete::Ike);
+                    self.send_request(cx, INFORMATIONAL, &delete, Pending::CloseIke);
+                }
+                Task::Synchronise(delta) => self.start_sync(cx, delta),
+                Task::CloseChild(spi) => self.close_children(cx, spi),
+                Task::RekeyChild(spi) => self.start_child_rekey(cx, spi),
+                Task::RekeyIke => self.start_ike_rekey(cx),
+                Task::OpenChild(number) => self.open_child(cx, number),
+                Task::Disown(stray) => self.send_disowning(cx, stray),
+                Task::Liveness => {
+                    self.send_request(cx, INFORMATIONAL, &Chain::new(), Pending::Liveness);
+                }
+            }
+        }
+    }
+
+    /// Deletes a Child SA, and all others that are queued for deletion, in one exchange.
+    fn close_children(&mut self, cx: &mut SaContext<'_>, spi: Spi) {
+        let mut spis = vec![spi];
+        while let Some(Task::CloseChild(spi)) = self.tasks.first().copied() {
+            self.tasks.pop_first();
+            spis.push(spi);
+        }
+        let delete = Delete::Esp(spis.iter().map(|spi| spi.get()).collect());
+        let chain = delete_chain(&delete);
+        self.send_request(cx, INFORMATIONAL, &chain, Pending::CloseChildren(spis));
+    }
+
+    /// Records that the peer is alive after a new, authenticated message, and restarts the DPD
+    /// timer (section 2.4).
+    pub(crate) fn note_alive(&mut self, settings: &Settings, now: Nanos) {
+        self.heard_at = now;
+        self.is_unconfirmed = false;
+        let connection = settings.connection(self.authenticated.connection());
+        let after = connection.map_or(Some(LIVENESS_S), |connection| connection.liveness_s);
+        self.schedule_liveness_check(now, after.map(|after| u64::from(after) * 1000));
+        if self.nat.local && self.keepalive_at.is_none() {
+            self.keepalive_at = Some(now.plus_secs(KEEPALIVE_S));
+        }
+    }
+
+    /// Sets the rekey, expiry and DPD timers of a new IKE SA.
+    pub(crate) fn start_timers(
+        &mut self,
+        settings: &Settings,
+        random: &mut ChaCha20Rng,
+        now: Nanos,
+    ) {
+        let life_s = settings.connection_of(self).map_or(0, |connection| connection.ike_lifetime_s);
+        (self.rekey_at, self.expire_at) = lifetime(random, now, life_s);
+        self.note_alive(settings, now);
+    }
+
+    /// Retransmits the outstanding request, or gives up on the peer.
+    fn repeat_request(&mut self, cx: &mut SaContext<'_>) -> Fate {
+        let Some(outstanding) = &mut self.outstanding else { return Fate::Keep };
+        outstanding.attempt = outstanding.attempt.saturating_add(1);
+        let attempt = outstanding.attempt;
+        let Some(wait_ms) = cx.settings.config.retransmit.wait_ms(attempt) else {
+            let lives = self.take_silence_for_refusal(cx);
+            if !lives {
+                self.report_unconfirmed(cx.out);
+            }
+            return if lives { Fate::Keep } else { Fate::Discard };
+        };
+        if self.should_fail_over_to_backup(cx) {
+            return Fate::Discard;
+        }
+        if cx.settings.config.retransmit.wait_ms(attempt.saturating_add(1)).is_none() {
+            // This is the last retransmission. The caller sees the peer's ESP and may know that the
+            // peer is alive.
+            cx.out.outcomes.push_back(Outcome::Silent(self.local_spi));
+        }
+        let Some(outstanding) = &mut self.outstanding else { return Fate::Keep };
+        outstanding.deadline = cx.now.plus_ms(wait_ms);
+        cx.out.counters.retransmissions += 1;
+        if !self.repeat_sync(cx, wait_ms)
+            && let Some(outstanding) = &self.outstanding
+        {
+            cx.out.send(self.path, &outstanding.messages);
+        }
+        Fate::Keep
+    }
+
+    /// Handles the expired timers of one IKE SA.
+    pub(crate) fn handle_timeout(&mut self, cx: &mut SaContext<'_>) -> Fate {
+        let now = cx.now;
+        let due = |at: &mut Option<Nanos>| at.take_if(|at| *at <= now).is_some();
+        let is_due = self.outstanding.as_ref().is_some_and(|asked| asked.deadline <= cx.now);
+        if is_due && self.footing == Footing::Lost {
+            if self.continue_probing(cx.settings, cx.out, cx.now).is_none() {
+                cx.out.counters.count(Refusal::PeerUnresponsive);
+                self.ends_because(Cause::LostCarrier);
+                return Fate::Discard;
+            }
+        } else if is_due && self.repeat_request(cx) == Fate::Discard {
+            cx.out.counters.count(Refusal::PeerUnresponsive);
+            self.ends_because(Cause::LostCarrier);
+            return Fate::Discard;
+        }
+        if self.phase == Phase::Established {
+            self.session_timeout(cx.settings, cx.out, cx.now);
+        }
+        if due(&mut self.expire_at) {
+            for spi in self.children.keys().copied().collect::<Vec<_>>() {
+                self.remove_child(cx.out, cx.sas, spi);
+            }
+            self.phase = Phase::Closing;
+            self.tasks.insert(Task::CloseIke);
+            cx.out.step.dirty.insert(self.local_spi);
+        }
+        if due(&mut self.rekey_at) {
+            let replaced = self.phase != Phase::Established;
+            self.tasks.insert(if replaced { Task::CloseIke } else { Task::RekeyIke });
+        }
+        if due(&mut self.look_at) && self.outstanding.is_none() && self.phase == Phase::Established
+        {
+            cx.out.outcomes.push_back(Outcome::Silent(self.local_spi));
+        }
+        if due(&mut self.liveness_at) && self.outstanding.is_none() {
+            self.tasks.insert(Task::Liveness);
+        }
+        if due(&mut self.keepalive_at) {
+            self.keepalive_at = Some(cx.now.plus_secs(KEEPALIVE_S));
+            cx.out.step.datagrams.push(self.path.keepalive());
+        }
+        let mut expired = Vec::new();
+        for (spi, child) in &mut self.children {
+            if due(&mut child.expire_at) {
+                self.bereft |= child.phase == ChildPhase::Installed;
+                expired.push(*spi);
+            } else if due(&mut child.rekey_at) && child.phase == ChildPhase::Installed {
+                self.tasks.insert(Task::RekeyChild(*spi));
+            }
+        }
+        for spi in expired {
+            self.withdraw_child(cx.out, cx.sas, spi);
+            cx.out.step.dirty.insert(self.local_spi);
+        }
+        self.close_if_last_child_expired();
+        self.start_next(cx);
+        Fate::Keep
     }
 }

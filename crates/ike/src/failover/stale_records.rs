@@ -30,14 +30,17 @@
 //! probed ID is recorded before the probes are sent. The next owner probes at least that far, so
 //! that none of its later requests shares an ID with a probe that is still in flight.
 
+use std::mem::take;
+
 use holdfast_packet::Nanos;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 
+use crate::Outcome;
 use crate::codec::{Chain, ExchangeType, Header};
+use crate::context::{Outbox, SaContext, Settings};
 use crate::sa::encryption::IvSource;
-use crate::sa::{IkeSa, Outstanding, Pending};
-use crate::{Ike, Outcome};
+use crate::sa::{IkeSa, Outstanding, Pending, SaTable};
 
 /// The state of our knowledge of the Message ID that the peer expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,98 +68,6 @@ const ROUND_MS: u64 = 500;
 /// The label that separates the derivation of probes from other uses of the same secret.
 const PROBE: &[u8] = b"holdfast: where are you?";
 
-impl Ike {
-    /// Prepares an IKE SA for use when its record may be stale.
-    pub(crate) fn mark_stale(&mut self, sa: &mut IkeSa) {
-        sa.sealed = self.random.next_u64();
-        sa.footing = Footing::Lost;
-        let Some(outstanding) = sa.outstanding.take() else { return };
-        // The peer may not have received the outstanding request.
-        if matches!(outstanding.pending, Pending::Synchronise { .. }) {
-            sa.lead = sa.next_request.min(PASSED_OVER);
-            sa.next_request -= sa.lead;
-        } else {
-            sa.next_request = outstanding.message_id;
-        }
-        // The same bytes may be sent again, but different bytes with the same Message ID would be a
-        // different request.
-        if outstanding.pending.exchange() == ExchangeType::Informational
-            && !matches!(outstanding.pending, Pending::Synchronise { .. })
-        {
-            sa.first_probe.clone_from(&outstanding.messages);
-        }
-        sa.outstanding = Some(outstanding);
-        self.ask_anew(sa);
-    }
-
-    /// Starts probing for the Message ID that the peer expects, so that a request can be sent.
-    pub(crate) fn search(&mut self, now: Nanos, sa: &mut IkeSa) {
-        self.search_round(sa, 0);
-        let pending = Pending::Search;
-        let deadline = now.plus_ms(ROUND_MS);
-        let message_id = last_of_round(sa, 0);
-        let messages = Vec::new();
-        let search = Outstanding { message_id, messages, attempt: 0, deadline, pending };
-        sa.outstanding = Some(Box::new(search));
-    }
-
-    /// Starts probing, or moves the next round forward, after the peer has shown that it is
-    /// reachable.
-    pub(crate) fn probe_soon(&mut self, now: Nanos, sa: &mut IkeSa) {
-        let soon = now.plus_ms(ROUND_MS);
-        match &mut sa.outstanding {
-            Some(outstanding) => outstanding.deadline = outstanding.deadline.min(soon),
-            None => self.search(now, sa),
-        }
-    }
-
-    /// Sends the next round of probes after a timeout: more Message IDs, or the same ones again
-    /// after the last round. Returns `None` when it is time to give up.
-    pub(crate) fn continue_probing(&mut self, now: Nanos, sa: &mut IkeSa) -> Option<()> {
-        let attempt = sa.outstanding.as_ref()?.attempt.saturating_add(1);
-        let rounds = u32::try_from(ROUNDS.len()).unwrap_or(u32::MAX);
-        let wait_ms = match attempt.checked_sub(rounds) {
-            None => ROUND_MS,
-            // The path may be down, so follow the normal retransmission schedule.
-            Some(further) => self.config.retransmit.wait_ms(further)?,
-        };
-        if attempt == rounds {
-            self.outcomes.push_back(Outcome::OutOfStep(sa.local_spi));
-        }
-        self.search_round(sa, attempt);
-        let message_id = last_of_round(sa, attempt);
-        if let Some(outstanding) = &mut sa.outstanding {
-            (outstanding.attempt, outstanding.message_id) = (attempt, message_id);
-            outstanding.deadline = now.plus_ms(wait_ms);
-        }
-        Some(())
-    }
-
-    fn search_round(&mut self, sa: &mut IkeSa, attempt: u32) {
-        let (first, last) = (sa.next_request, last_of_round(sa, attempt));
-        if sa.searched.replace(last) != Some(last) {
-            self.step.dirty.insert(sa.local_spi);
-        }
-        let path = sa.path;
-        let known = Some(&sa.first_probe).filter(|messages| !messages.is_empty());
-        if let Some(messages) = known {
-            self.step.datagrams.extend(path.carry(messages));
-        }
-        let rest = if known.is_some() { first.saturating_add(1) } else { first };
-        for message_id in rest..=last {
-            let messages: Vec<_> = probe(sa, message_id).into_iter().collect();
-            self.step.datagrams.extend(path.carry(&messages));
-        }
-    }
-
-    /// Ends probing after the peer has answered the last probe.
-    pub(crate) fn finish_probing(&mut self, sa: &mut IkeSa, message_id: u32) {
-        sa.footing = Footing::Regained;
-        sa.next_request = message_id.saturating_add(1);
-        sa.end_search();
-    }
-}
-
 fn last_of_round(sa: &IkeSa, attempt: u32) -> u32 {
     let round = usize::try_from(attempt).unwrap_or(usize::MAX).min(ROUNDS.len() - 1);
     let ids = ROUNDS.get(round).copied().unwrap_or(1);
@@ -170,6 +81,128 @@ impl IkeSa {
         self.lead = 0;
         self.searched = None;
         self.first_probe.clear();
+    }
+
+    /// Prepares an IKE SA for use when its record may be stale.
+    pub(crate) fn mark_stale(&mut self, random: &mut ChaCha20Rng, sas: &mut SaTable) {
+        self.sealed = random.next_u64();
+        self.footing = Footing::Lost;
+        let Some(outstanding) = self.outstanding.take() else { return };
+        // The peer may not have received the outstanding request.
+        if matches!(outstanding.pending, Pending::Synchronise { .. }) {
+            self.lead = self.next_request.min(PASSED_OVER);
+            self.next_request -= self.lead;
+        } else {
+            self.next_request = outstanding.message_id;
+        }
+        // The same bytes may be sent again, but different bytes with the same Message ID would be a
+        // different request.
+        if outstanding.pending.exchange() == ExchangeType::Informational
+            && !matches!(outstanding.pending, Pending::Synchronise { .. })
+        {
+            self.first_probe.clone_from(&outstanding.messages);
+        }
+        self.outstanding = Some(outstanding);
+        self.requeue_request(sas);
+    }
+
+    /// Starts probing for the Message ID that the peer expects, so that a request can be sent.
+    pub(crate) fn start_search(&mut self, out: &mut Outbox, now: Nanos) {
+        self.search_round(out, 0);
+        let pending = Pending::Search;
+        let deadline = now.plus_ms(ROUND_MS);
+        let message_id = last_of_round(self, 0);
+        let messages = Vec::new();
+        let search = Outstanding { message_id, messages, attempt: 0, deadline, pending };
+        self.outstanding = Some(Box::new(search));
+    }
+
+    /// Starts probing, or moves the next round forward, after the peer has shown that it is
+    /// reachable.
+    pub(crate) fn probe_soon(&mut self, out: &mut Outbox, now: Nanos) {
+        let soon = now.plus_ms(ROUND_MS);
+        match &mut self.outstanding {
+            Some(outstanding) => outstanding.deadline = outstanding.deadline.min(soon),
+            None => self.start_search(out, now),
+        }
+    }
+
+    /// Sends the next round of probes after a timeout: more Message IDs, or the same ones again
+    /// after the last round. Returns `None` when it is time to give up.
+    pub(crate) fn continue_probing(
+        &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
+        now: Nanos,
+    ) -> Option<()> {
+        let attempt = self.outstanding.as_ref()?.attempt.saturating_add(1);
+        let rounds = u32::try_from(ROUNDS.len()).unwrap_or(u32::MAX);
+        let wait_ms = match attempt.checked_sub(rounds) {
+            None => ROUND_MS,
+            // The path may be down, so follow the normal retransmission schedule.
+            Some(further) => settings.config.retransmit.wait_ms(further)?,
+        };
+        if attempt == rounds {
+            out.outcomes.push_back(Outcome::OutOfStep(self.local_spi));
+        }
+        self.search_round(out, attempt);
+        let message_id = last_of_round(self, attempt);
+        if let Some(outstanding) = &mut self.outstanding {
+            (outstanding.attempt, outstanding.message_id) = (attempt, message_id);
+            outstanding.deadline = now.plus_ms(wait_ms);
+        }
+        Some(())
+    }
+
+    fn search_round(&mut self, out: &mut Outbox, attempt: u32) {
+        let (first, last) = (self.next_request, last_of_round(self, attempt));
+        if self.searched.replace(last) != Some(last) {
+            out.step.dirty.insert(self.local_spi);
+        }
+        let path = self.path;
+        let known = Some(&self.first_probe).filter(|messages| !messages.is_empty());
+        if let Some(messages) = known {
+            out.send(path, messages);
+        }
+        let rest = if known.is_some() { first.saturating_add(1) } else { first };
+        for message_id in rest..=last {
+            let messages: Vec<_> = probe(self, message_id).into_iter().collect();
+            out.send(path, &messages);
+        }
+    }
+
+    /// Ends probing after the peer has answered the last probe.
+    pub(crate) fn finish_probing(&mut self, message_id: u32) {
+        self.footing = Footing::Regained;
+        self.next_request = message_id.saturating_add(1);
+        self.end_search();
+    }
+
+    /// Puts a restored IKE SA into the table and starts its timers. `behind` means that its record
+    /// may be stale.
+    pub(crate) fn resume(mut self: Box<Self>, cx: &mut SaContext<'_>, behind: bool) {
+        let spi = self.local_spi;
+        let lease = take(&mut self.lease);
+        cx.sas.take_lease(&mut self, lease);
+        if self.account.is_some() {
+            let random = cx.random.next_u64();
+            self.resume_session(cx.settings, cx.now, random);
+        }
+        self.follow_renamed_connection(cx);
+        cx.sas.add_all_claims(cx.settings, &self);
+        if behind {
+            self.mark_stale(cx.random, cx.sas);
+        }
+        cx.sas.child_owners.extend(self.children.keys().map(|child| (*child, spi)));
+        cx.sas.child_owners.extend(self.reserved_spi().map(|child| (child, spi)));
+        self.note_alive(cx.settings, cx.now);
+        // Add jitter, or all inherited peers would get a DPD check at the same time.
+        if let Some(at) = self.liveness_at {
+            let wait_ms = cx.random.next_u64() % at.ms_since(cx.now).max(1);
+            self.schedule_liveness_check(cx.now, Some(wait_ms.saturating_add(1)));
+        }
+        self.start_next(cx);
+        cx.sas.put_back(self);
     }
 }
 

@@ -4,12 +4,12 @@
 use holdfast_crypto::Group;
 use holdfast_packet::Nanos;
 
+use crate::Datagram;
 use crate::codec::{ExchangeType, Header, Payloads};
 use crate::overload::fairness::{FairRate, Source};
 use crate::overload::job::cost_of;
 use crate::policy::auto_start::peer_hash;
-use crate::sa::IkeSa;
-use crate::{Datagram, Ike};
+use crate::sa::{IkeSa, SaTable};
 
 /// The budget per second for all peers' requests, in the unit of [`cost_of`]. One peer gets half: a
 /// fifth of a core.
@@ -34,20 +34,7 @@ impl IkeSa {
     }
 }
 
-impl Ike {
-    /// Returns the source to charge for the steps that a datagram causes. The source follows from
-    /// the IKE SA and not from the datagram's address, which may be spoofed.
-    #[must_use]
-    pub fn source_of(&self, datagram: &Datagram) -> Source {
-        let header = Header::parse(&datagram.payload).ok().map(|(header, _)| header);
-        let spi = header.filter(|it| it.exchange != ExchangeType::IkeSaInit).map(|it| it.own_spi());
-        let source = spi.and_then(|spi| {
-            let sa = self.sas.get(&spi).or_else(|| self.departed.get(&spi));
-            sa.map(|sa| sa.source()).or_else(|| self.half_open.source_of(spi))
-        });
-        source.unwrap_or(Source::UNVERIFIED)
-    }
-
+impl SaTable {
     /// Charges a peer for the key exchange that its CREATE_CHILD_SA request asks for.
     pub(crate) fn charge_exchange(
         &mut self,

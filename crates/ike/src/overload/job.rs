@@ -13,18 +13,15 @@
 use std::sync::Arc;
 
 use holdfast_crypto::{Group, Kem, PrivateKey, SecretBytes};
-use holdfast_packet::Nanos;
 use holdfast_pki::{AuthData, CertificatePath, Credential, Hashes, Name, Presented, Trust};
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 
 use crate::codec::PayloadType;
+use crate::exchanges::responder::Responder;
 use crate::sa::half_open::Request;
-use crate::{Ike, IkeSpi, Refusal};
+use crate::{IkeSpi, Refusal};
 
-/// The number of jobs that are handed out at a time. It is enough to keep a thread busy while
-/// results travel back, and small enough that a newcomer's job waits behind few others.
-const RUNNING_MAX: usize = 16;
 /// The estimated cost of a signature, and of checking one certificate, in the unit of [`cost_of`].
 const SIGNATURE_COST: u32 = 10;
 
@@ -42,18 +39,18 @@ pub(crate) const fn cost_of(group: Group) -> u32 {
 /// A public-key operation with all its inputs. See [`Ike::offload_jobs`].
 #[derive(Debug)]
 pub struct Job {
-    ike: IkeSpi,
+    pub(crate) ike: IkeSpi,
     /// Set if we are the initiator; see [`crate::exchanges::initiate_jobs`].
-    ticket: Option<u64>,
-    work: Box<Work>,
+    pub(crate) ticket: Option<u64>,
+    pub(crate) work: Box<Work>,
 }
 
 /// The result of a [`Job`], for [`Ike::job_done`].
 #[derive(Debug)]
 pub struct JobResult {
-    ike: IkeSpi,
-    ticket: Option<u64>,
-    output: Box<Output>,
+    pub(crate) ike: IkeSpi,
+    pub(crate) ticket: Option<u64>,
+    pub(crate) output: Box<Output>,
 }
 
 #[derive(Debug)]
@@ -174,69 +171,7 @@ impl Job {
     }
 }
 
-impl Ike {
-    /// Leaves the public-key operations for unauthenticated peers to the caller, who from now on
-    /// calls [`Self::poll_job`] after every input. By default they run within the call that needs
-    /// them.
-    pub const fn offload_jobs(&mut self) {
-        self.offloads_jobs = true;
-    }
-
-    /// Returns the next job to run. Sources take turns. The result of every job must be passed to
-    /// [`Self::job_done`] or [`Self::discard_result`], in any order.
-    pub fn poll_job(&mut self) -> Option<Job> {
-        if self.running_jobs >= RUNNING_MAX {
-            return None;
-        }
-        // Our own initiations are few, and a flood of clients must not delay them.
-        let own = self.initiator_jobs.pop_front().map(|(ike, it, work)| (ike, Some(it), work));
-        let (ike, ticket, work) =
-            own.or_else(|| self.half_open.next_job().map(|(ike, work)| (ike, None, work)))?;
-        self.running_jobs += 1;
-        Some(Job { ike, ticket, work })
-    }
-
-    /// Continues the exchange that waited for a job. Does nothing if its half-open IKE SA is gone.
-    pub fn job_done(&mut self, now: Nanos, result: JobResult) {
-        self.running_jobs = self.running_jobs.saturating_sub(1);
-        let spi = result.ike;
-        if let Some(ticket) = result.ticket {
-            self.resume_response(now, spi, ticket, *result.output);
-            return self.flush(now);
-        }
-        let computed = self.half_open.get_mut(spi).map(|half_open| &mut half_open.computed);
-        let waiting = computed.and_then(|it| it.waiting.take().map(|request| (it, request)));
-        match (*result.output, waiting) {
-            (Output::Agreed(exchanged), _) => self.finish_init(now, spi, exchanged),
-            (_, None) => {}
-            (Output::Encapsulated(exchanged), Some((_, request))) => {
-                self.finish_intermediate(now, &request, exchanged);
-            }
-            (Output::Verified(trust, verdict), Some((computed, request))) => {
-                computed.verdicts.push((trust, verdict));
-                self.answer_auth(now, request);
-            }
-            (Output::Signed(signature), Some((computed, request))) => {
-                computed.signature = Some(signature);
-                self.answer_auth(now, request);
-            }
-        }
-        self.flush(now);
-    }
-
-    /// Drops a result that cannot be used now, for example because this member lacks the ownership
-    /// lease. The peer's retransmission starts a new job.
-    pub fn discard_result(&mut self, result: &JobResult) {
-        self.running_jobs = self.running_jobs.saturating_sub(1);
-        if let Some(ticket) = result.ticket {
-            return drop(self.take_waiting(result.ike, ticket));
-        }
-        self.half_open.take_pending(result.ike);
-        if let Some(half_open) = self.half_open.get_mut(result.ike) {
-            half_open.computed.waiting = None;
-        }
-    }
-
+impl Responder {
     /// Queues a job, and keeps the request until its result arrives.
     pub(crate) fn start_job(&mut self, request: Request, work: Box<Work>) {
         let spi = IkeSpi(request.header.spi_r);
@@ -244,14 +179,5 @@ impl Ike {
         half_open.computed.request = Some((request.first, request.content.clone()));
         half_open.computed.waiting = Some(request);
         self.half_open.queue_job(spi, work);
-    }
-
-    /// Runs all jobs here, unless the caller runs them.
-    pub(crate) fn run_jobs(&mut self, now: Nanos) {
-        while !self.offloads_jobs
-            && let Some(job) = self.poll_job()
-        {
-            self.job_done(now, job.run());
-        }
     }
 }

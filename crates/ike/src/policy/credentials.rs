@@ -24,11 +24,12 @@ use holdfast_pki::{
     Trust,
 };
 
+use crate::Refusal;
 use crate::codec::{Chain, Malformed, Notify, NotifyType, PayloadType, Payloads};
+use crate::context::Settings;
 use crate::exchanges::auth::{FAILED, SignedOctets, Stop};
 use crate::overload::job::{Signature, Work};
 use crate::policy::config::{Connection, Identity, IkeConfig};
-use crate::{Ike, Refusal};
 
 /// "X.509 Certificate - Signature" (section 3.6), the only encoding that is sent and accepted.
 pub(crate) const ENCODING_X509: u8 = 4;
@@ -306,18 +307,7 @@ pub(crate) fn push_auth(auth: &AuthData, chain: &mut Chain) {
     chain.push(PayloadType::AUTH, [&[auth.method, 0, 0, 0], auth.data.as_slice()].concat());
 }
 
-impl Ike {
-    /// Replaces the gateway's certificates. Existing SAs are not affected.
-    pub fn set_credentials(&mut self, credentials: Vec<Arc<Credential>>) {
-        self.config.credentials = credentials;
-    }
-
-    /// Sets the wall-clock time in Unix seconds. Certificates fail validation if the time is not
-    /// set or is wrong.
-    pub const fn set_clock(&mut self, now: Nanos, unix_s: u64) {
-        self.clock = (now, unix_s);
-    }
-
+impl Settings {
     /// Returns whether a connection needs a gateway certificate and none is usable with the hash
     /// algorithms that the peer announced.
     pub(crate) fn lacks_credential(
@@ -327,15 +317,8 @@ impl Ike {
         contents: &Payloads<'_>,
     ) -> bool {
         let at = (contents.hashes(), self.unix_s(now));
-        let known = self.config.connections.iter().find(|known| known.name == connection);
+        let known = self.connection(connection);
         known.is_some_and(|known| self.config.own_proof(known, (None, None), at).is_none())
-    }
-
-    /// Returns the Unix time in seconds, based on [`set_clock`](Self::set_clock).
-    #[must_use]
-    pub fn unix_s(&self, now: Nanos) -> u64 {
-        let (at, unix_s) = self.clock;
-        unix_s.saturating_add(now.ms_since(at) / 1_000)
     }
 }
 

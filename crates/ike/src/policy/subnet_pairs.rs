@@ -8,14 +8,14 @@
 
 use holdfast_crypto::Group;
 use holdfast_ipsec::Selectors;
-use holdfast_packet::Nanos;
 
 use crate::codec::{Chain, Notify, NotifyType};
+use crate::context::{Outbox, SaContext, Settings};
 use crate::exchanges::rekey_child::{wanted_group, within};
 use crate::policy::algorithm::ChildSuite;
 use crate::policy::config::Connection;
-use crate::sa::{CHILDREN_MAX, IkeSa, Phase, Task};
-use crate::{Ike, IkeError, IkeSpi, Outcome, Refusal};
+use crate::sa::{CHILDREN_MAX, IkeSa, Task};
+use crate::{Outcome, Refusal};
 
 /// The maximum number of times that a Child SA request is retried with the Diffie-Hellman group
 /// that the peer wants.
@@ -54,38 +54,25 @@ impl Connection {
     }
 }
 
-impl Ike {
-    /// Requests every Child SA that the connection of an IKE SA should have but is missing. Each
-    /// Child SA that the peer refuses is reported as [`Outcome::NotOpened`].
-    ///
-    /// # Errors
-    /// Returns [`IkeError::NoIkeSa`] if the IKE SA does not exist. Returns [`IkeError::Busy`] if it
-    /// is being replaced or closed, or has no connection or no Child SA to use as a template.
-    pub fn complete(&mut self, now: Nanos, ike: IkeSpi) -> Result<(), IkeError> {
-        let sa = self.sas.get(&ike).ok_or(IkeError::NoIkeSa(ike))?;
-        let connection = self.connection_of(sa).filter(|_| !sa.children.is_empty());
-        let connection = connection.filter(|_| sa.phase == Phase::Established);
-        let coverages = connection.ok_or(IkeError::Busy)?.coverages();
-        let missing = (0..).zip(&coverages).filter(|(_, coverage)| !sa.protects(coverage));
-        let tasks: Vec<Task> = missing.map(|(number, _)| Task::OpenChild(number)).collect();
-        if let Some(mut sa) = self.sas.remove(&ike) {
-            sa.tasks.extend(tasks);
-            self.start_next(now, &mut sa);
-            self.put_back(sa);
-            self.flush(now);
-        }
-        Ok(())
+impl IkeSa {
+    /// Returns whether an existing Child SA has these selectors, or a narrowed subset of them.
+    pub(crate) fn protects(&self, coverage: &Selectors) -> bool {
+        let mut selectors = self.children.values().map(|child| &child.parameters.selectors);
+        selectors
+            .any(|own| within(&own.local, &coverage.local) && within(&own.remote, &coverage.remote))
     }
 
     /// Requests an additional Child SA, unless an existing Child SA already covers its traffic.
-    pub(crate) fn open_child(&mut self, now: Nanos, sa: &mut IkeSa, number: u16) {
-        let Some(connection) = self.connection_of(sa).filter(|_| sa.has_room()) else { return };
+    pub(crate) fn open_child(&mut self, cx: &mut SaContext<'_>, number: u16) {
+        let Some(connection) = cx.settings.connection_of(self).filter(|_| self.has_room()) else {
+            return;
+        };
         let coverage = connection.coverages().into_iter().nth(number.into());
-        let coverage = coverage.filter(|coverage| !sa.protects(coverage));
+        let coverage = coverage.filter(|coverage| !self.protects(coverage));
         // A Child SA that had its own key exchange shows which group the peer wants.
-        let sibling = sa.children.values().max_by_key(|child| child.group.is_some());
+        let sibling = self.children.values().max_by_key(|child| child.group.is_some());
         let Some((selectors, sibling)) = coverage.zip(sibling) else { return };
-        let known = sa.opening.filter(|opening| opening.number == number);
+        let known = self.opening.filter(|opening| opening.number == number);
         let opening = known.unwrap_or(Opening { number, group: None, detours: 0 });
         let suite = ChildSuite {
             cipher: sibling.parameters.inbound_key.algorithm(),
@@ -94,54 +81,46 @@ impl Ike {
             additional: sibling.additional,
         };
         let coverage = (sibling.parameters.mode, selectors);
-        sa.opening = Some(opening);
+        self.opening = Some(opening);
         // This Child SA replaces no other, so pass an unused SPI as the old SPI.
-        let none = self.draw_spi();
-        self.ask_for_child(now, sa, none, (suite, coverage), Chain::new());
+        let none = cx.child_spis().on_any_worker();
+        self.request_child(cx, none, suite, coverage, Chain::new());
     }
 
     /// Handles the peer's refusal of an additional Child SA: retries with another group if that may
     /// help, and otherwise reports the failure.
     pub(crate) fn opening_refused(
         &mut self,
-        sa: &mut IkeSa,
+        settings: &Settings,
+        out: &mut Outbox,
         tried: ChildSuite,
         error: &Notify<'_>,
     ) {
-        let Some(opening) = sa.opening.take() else { return };
-        let allowed = self.groups_for(sa, tried.cipher);
+        let Some(opening) = self.opening.take() else { return };
+        let allowed = self.groups_for(settings, tried.cipher);
         let group = match error.kind {
             NotifyType::INVALID_KE_PAYLOAD => {
                 let wanted = error.data.try_into().map(u16::from_be_bytes).ok();
                 wanted.and_then(Group::from_transform_id)
             }
             // The peer may require perfect forward secrecy (PFS).
-            NotifyType::NO_PROPOSAL_CHOSEN if tried.group.is_none() => Some(sa.suite.group),
+            NotifyType::NO_PROPOSAL_CHOSEN if tried.group.is_none() => Some(self.suite.group),
             _ => None,
         };
         let group = group.filter(|group| allowed.contains(group) && tried.group != Some(*group));
         if group.is_some() && opening.detours < DETOURS_MAX {
-            sa.opening = Some(Opening { group, detours: opening.detours + 1, ..opening });
-            sa.tasks.insert(Task::OpenChild(opening.number));
+            self.opening = Some(Opening { group, detours: opening.detours + 1, ..opening });
+            self.tasks.insert(Task::OpenChild(opening.number));
             return;
         }
         let reason = refusal_of(error.kind);
-        self.counters.count(reason);
-        let coverages = self.connection_of(sa).map(|connection| connection.coverages());
+        out.counters.count(reason);
+        let coverages = settings.connection_of(self).map(|connection| connection.coverages());
         let coverage = coverages.and_then(|all| all.into_iter().nth(opening.number.into()));
         if let Some(selectors) = coverage {
-            let connection = sa.authenticated.connection().to_owned();
-            self.outcomes.push_back(Outcome::NotOpened { connection, selectors, reason });
+            let connection = self.authenticated.connection().to_owned();
+            out.outcomes.push_back(Outcome::NotOpened { connection, selectors, reason });
         }
-    }
-}
-
-impl IkeSa {
-    /// Returns whether an existing Child SA has these selectors, or a narrowed subset of them.
-    pub(crate) fn protects(&self, coverage: &Selectors) -> bool {
-        let mut selectors = self.children.values().map(|child| &child.parameters.selectors);
-        selectors
-            .any(|own| within(&own.local, &coverage.local) && within(&own.remote, &coverage.remote))
     }
 }
 

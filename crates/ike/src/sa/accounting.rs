@@ -18,8 +18,9 @@ use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
 use crate::codec::{Chain, Notify, NotifyType};
+use crate::context::{Outbox, Settings};
 use crate::sa::{IkeSa, Phase};
-use crate::{Ike, IkeSpi, Outcome};
+use crate::{IkeSpi, Outcome};
 
 /// The minimum interval between two polls of a session, in seconds. Each poll queries the workers
 /// and may write a record.
@@ -174,60 +175,71 @@ impl IkeSa {
             change,
         })
     }
-}
 
-impl Ike {
-    fn emit_session_event(&mut self, now: Nanos, sa: &IkeSa, change: SessionChange) {
-        let news = sa.news(self.unix_s(now), change);
-        self.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
+    fn emit_session_event(
+        &self,
+        settings: &Settings,
+        out: &mut Outbox,
+        now: Nanos,
+        change: SessionChange,
+    ) {
+        let news = self.news(settings.unix_s(now), change);
+        out.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
     }
 
     /// Starts the accounting session after a login, and sends the client its authentication
     /// lifetime (RFC 4478).
-    pub(crate) fn begin_session(&mut self, now: Nanos, sa: &mut IkeSa, chain: &mut Chain) {
-        let unix_s = self.unix_s(now);
-        let Some(account) = &mut sa.account else { return };
+    pub(crate) fn begin_session(
+        &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
+        now: Nanos,
+        chain: &mut Chain,
+    ) {
+        let unix_s = settings.unix_s(now);
+        let Some(account) = &mut self.account else { return };
         account.begin((now, unix_s), u64::from(account.interim_s).saturating_mul(1_000));
         if let Some(end) = account.ends_at {
             let seconds = u32::try_from(end.ms_since(now) / 1_000).unwrap_or(u32::MAX);
             chain.notify(&Notify::new(NotifyType::AUTH_LIFETIME, &seconds.to_be_bytes()));
         }
-        self.emit_session_event(now, sa, SessionChange::Began);
+        self.emit_session_event(settings, out, now, SessionChange::Began);
     }
 
     /// Resumes a session that was restored from a record. `random` staggers the interim updates of
     /// all restored sessions.
-    pub(crate) fn resume_session(&self, now: Nanos, sa: &mut IkeSa, random: u64) {
-        let unix_s = self.unix_s(now);
-        if let Some(account) = &mut sa.account {
+    pub(crate) fn resume_session(&mut self, settings: &Settings, now: Nanos, random: u64) {
+        let unix_s = settings.unix_s(now);
+        if let Some(account) = &mut self.account {
             account.before = account.recorded;
             account.begin((now, unix_s), random % RESUMED_WITHIN_MS);
         }
     }
 
     /// Ends the session of an IKE SA that was removed without a replacement.
-    pub(crate) fn end_session(&mut self, now: Nanos, sa: &mut IkeSa) {
-        let Some(account) = &sa.account else { return };
-        let by_us = if sa.phase == Phase::Closing { Cause::AdminReset } else { Cause::UserRequest };
+    pub(crate) fn end_session(&mut self, settings: &Settings, out: &mut Outbox, now: Nanos) {
+        let Some(account) = &self.account else { return };
+        let by_us =
+            if self.phase == Phase::Closing { Cause::AdminReset } else { Cause::UserRequest };
         let cause = account.cause.unwrap_or(by_us);
-        self.emit_session_event(now, sa, SessionChange::Ended(cause));
-        sa.account = None;
+        self.emit_session_event(settings, out, now, SessionChange::Ended(cause));
+        self.account = None;
     }
 
     /// Reports that a Child SA of a session is about to be removed, together with its traffic
     /// counters.
-    pub(crate) fn child_of_session_goes(&mut self, sa: &IkeSa, spi: Spi) {
-        let news = sa.news(0, SessionChange::ChildGoes);
+    pub(crate) fn report_child_removal(&self, out: &mut Outbox, spi: Spi) {
+        let news = self.news(0, SessionChange::ChildGoes);
         let news = news.map(|news| SessionEvent { children: vec![spi], ..news });
-        self.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
+        out.outcomes.extend(news.map(|news| Outcome::Session(Box::new(news))));
     }
 
     /// Handles a session's timers: requests a poll, or expires the IKE SA at the session timeout.
-    pub(crate) fn session_timeout(&mut self, now: Nanos, sa: &mut IkeSa) {
-        let Some(account) = &mut sa.account else { return };
+    pub(crate) fn session_timeout(&mut self, settings: &Settings, out: &mut Outbox, now: Nanos) {
+        let Some(account) = &mut self.account else { return };
         if account.ends_at.take_if(|at| *at <= now).is_some() {
             account.cause = Some(Cause::SessionTimeout);
-            sa.expire_at = Some(now);
+            self.expire_at = Some(now);
             return;
         }
         if account.look_at.take_if(|at| *at <= now).is_none() {
@@ -238,28 +250,6 @@ impl Ike {
             account.interim_at = Some(now.plus_secs(account.interim_s.into()));
         }
         account.schedule_poll(now);
-        self.emit_session_event(now, sa, SessionChange::Looked { is_interim });
-    }
-
-    /// Reports the total traffic of an IKE SA's session, in reply to [`SessionChange::Looked`].
-    /// Ends the session if it has exceeded its idle timeout.
-    pub fn carried(&mut self, now: Nanos, ike: IkeSpi, traffic: Traffic, is_interim: bool) {
-        let Some(mut sa) = self.sas.remove(&ike) else { return };
-        if let Some(account) = &mut sa.account {
-            if account.seen != traffic {
-                (account.seen, account.moved_at) = (traffic, now);
-            }
-            let idle_ms = u64::from(account.idle_s).saturating_mul(1_000);
-            if idle_ms > 0 && now.ms_since(account.moved_at) >= idle_ms {
-                account.cause = Some(Cause::IdleTimeout);
-                sa.expire_at = Some(now);
-            }
-            if is_interim && account.recorded != traffic {
-                account.recorded = traffic;
-                self.step.dirty.insert(ike);
-            }
-        }
-        self.put_back(sa);
-        self.flush(now);
+        self.emit_session_event(settings, out, now, SessionChange::Looked { is_interim });
     }
 }

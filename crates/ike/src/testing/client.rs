@@ -24,7 +24,7 @@ use crate::codec::{
     Payloads, Proposal, Transform, TransformType, emit_selectors,
 };
 use crate::exchanges::auth::{Authenticated, SignedOctets};
-use crate::exchanges::init::{InitExtras, plain_message};
+use crate::exchanges::init::{InitExtras, draw_nonce, plain_message};
 use crate::exchanges::intermediate::{IntAuth, updated_keys};
 use crate::policy::algorithm::{ChildSuite, IkeEncryption, IkeSuite};
 use crate::policy::config::{Connection, Identity, IkeConfig, RetransmitSchedule};
@@ -32,8 +32,10 @@ use crate::policy::credentials::{ENCODING_X509, LocalAuth, PeerProof, RemoteAuth
 use crate::policy::ike_suites::suites_of;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::keys::{ChildKeys, IkeKeys, Nonces, skeyseed};
+use crate::sa::reassembly::Protected;
 use crate::sa::{IkeSa, Path, Pending, Phase, Seed};
 use crate::{Datagram, Ike, IkeSpi, Outcome, Ready, SyncSupport};
+
 pub use farewell::AbortMethod;
 pub use stubborn::Stubborn;
 
@@ -290,8 +292,8 @@ impl Client {
     /// Starts the handshake.
     pub fn connect(&mut self, now: Nanos) {
         self.user.clone_from(&self.config.eap);
-        let spi = self.ike.draw_ike_spi();
-        let nonce = self.ike.draw_nonce();
+        let spi = self.ike.sa_context(now).draw_ike_spi();
+        let nonce = draw_nonce(&mut self.ike.random);
         let private = PrivateKey::generate(self.config.ke_group, &mut self.ike.random);
         let repeat = Repeat::starting(now, self.config.retransmit);
         let mut init = Init { spi, nonce, private, cookie: None, request: Vec::new(), repeat };
@@ -303,7 +305,7 @@ impl Client {
     /// syntax, and ignored if invalid.
     pub fn insist_on(&mut self, proposal: &str) {
         if let (Some(own), Ok(proposal)) =
-            (self.ike.config.connections.first_mut(), proposal.parse())
+            (self.ike.settings.config.connections.first_mut(), proposal.parse())
         {
             own.esp_proposals = vec![proposal];
         }
@@ -311,7 +313,7 @@ impl Client {
 
     /// Sets the traffic selectors that the client requests for its own side from now on.
     pub fn ask_for(&mut self, local_ts: Vec<TrafficSelector>) {
-        for connection in &mut self.ike.config.connections {
+        for connection in &mut self.ike.settings.config.connections {
             connection.local_ts.clone_from(&local_ts);
         }
         self.config.local_ts = local_ts;
@@ -370,8 +372,8 @@ impl Client {
     /// Does nothing while a request is outstanding.
     pub fn add_child(&mut self, now: Nanos) {
         let free = |sa: &IkeSa| sa.phase == Phase::Established && sa.outstanding.is_none();
-        let spi = self.ike.sas.iter().find(|(_, sa)| free(sa)).map(|(spi, _)| *spi);
-        let Some(mut sa) = spi.and_then(|spi| self.ike.sas.remove(&spi)) else { return };
+        let spi = self.ike.sas.by_spi.iter().find(|(_, sa)| free(sa)).map(|(spi, _)| *spi);
+        let Some(mut sa) = spi.and_then(|spi| self.ike.sas.by_spi.remove(&spi)) else { return };
         if let Some(child) = sa.children.values().next() {
             let parameters = &child.parameters;
             let cipher = parameters.inbound_key.algorithm();
@@ -382,10 +384,10 @@ impl Client {
                 chain.notify(&Notify::new(NotifyType::SA_RESOURCE_INFO, &[]));
             }
             // This Child SA replaces no other, so pass an unused SPI as the old SPI.
-            let none = self.ike.draw_spi();
-            self.ike.ask_for_child(now, &mut sa, none, (suite, coverage), chain);
+            let none = self.ike.sa_context(now).child_spis().on_any_worker();
+            sa.request_child(&mut self.ike.sa_context(now), none, suite, coverage, chain);
         }
-        self.ike.put_back(sa);
+        self.ike.sas.put_back(sa);
         self.ike.flush(now);
     }
 
@@ -393,13 +395,18 @@ impl Client {
     /// outstanding.
     pub fn update_sa_addresses(&mut self, now: Nanos) {
         let free = |sa: &IkeSa| sa.outstanding.is_none();
-        let spi = self.ike.sas.iter().find(|(_, sa)| free(sa)).map(|(spi, _)| *spi);
-        let Some(mut sa) = spi.and_then(|spi| self.ike.sas.remove(&spi)) else { return };
+        let spi = self.ike.sas.by_spi.iter().find(|(_, sa)| free(sa)).map(|(spi, _)| *spi);
+        let Some(mut sa) = spi.and_then(|spi| self.ike.sas.by_spi.remove(&spi)) else { return };
         let mut chain = Chain::new();
         chain.notify(&Notify::new(NotifyType::UPDATE_SA_ADDRESSES, &[]));
         chain.notify(&Notify::new(NotifyType::COOKIE2, &[7; 16]));
-        self.ike.request(now, &mut sa, (ExchangeType::Informational, &chain), Pending::Liveness);
-        self.ike.put_back(sa);
+        sa.send_request(
+            &mut self.ike.sa_context(now),
+            ExchangeType::Informational,
+            &chain,
+            Pending::Liveness,
+        );
+        self.ike.sas.put_back(sa);
         self.ike.flush(now);
     }
 
@@ -430,13 +437,18 @@ impl Client {
 
     /// Returns the gateway's SPIs of the IKE SAs on which the client has an outstanding request.
     pub fn waiting(&self) -> impl Iterator<Item = IkeSpi> {
-        let waiting = self.ike.sas.values().filter(|sa| sa.outstanding.is_some());
+        let waiting = self.ike.sas.by_spi.values().filter(|sa| sa.outstanding.is_some());
         waiting.map(|sa| IkeSpi(sa.remote_spi))
     }
 
     /// Returns all Child SAs, from the client's point of view.
     pub fn children(&self) -> impl Iterator<Item = &ChildSaParameters> {
-        self.ike.sas.values().flat_map(|sa| sa.children.values()).map(|child| &child.parameters)
+        self.ike
+            .sas
+            .by_spi
+            .values()
+            .flat_map(|sa| sa.children.values())
+            .map(|child| &child.parameters)
     }
 
     const fn path(&self) -> Path {
@@ -489,7 +501,7 @@ impl Client {
             intermediate: self.config.ike_suites.iter().any(|suite| suite.additional.is_some()),
             hashes: match self.config.signs_as_of_old {
                 true => Hashes::NONE,
-                false => self.ike.announcement.hashes,
+                false => self.ike.settings.announcement.hashes,
             },
         };
         extras.append(&header, &mut chain);
@@ -555,7 +567,7 @@ impl Client {
             response: datagram.payload.clone(),
             covered: IntAuth::default(),
             additional: suite.additional.map(|_| KemKey::generate(&mut self.ike.random)),
-            inbound: self.ike.draw_spi(),
+            inbound: self.ike.sa_context(now).child_spis().on_any_worker(),
             nat: Nat { local: self.config.pretend_nat, remote: false },
             fragmentation: contents.notify(NotifyType::FRAGMENTATION_SUPPORTED).is_some(),
             hashes: contents.hashes(),
@@ -609,9 +621,9 @@ impl Client {
 
     fn auth_request(&mut self, now: Nanos, auth: &mut Auth) -> Option<Vec<Vec<u8>>> {
         let id = self.config.identity.emit();
-        let connection = self.ike.config.connections.first()?;
+        let connection = self.ike.settings.config.connections.first()?;
         let at = (auth.hashes, self.ike.unix_s(now));
-        let own = self.ike.config.own_proof(connection, (Some(&id), None), at)?;
+        let own = self.ike.settings.config.own_proof(connection, (Some(&id), None), at)?;
         let signed = SignedOctets {
             prf: auth.suite.prf,
             p: &auth.keys.pi,
@@ -749,9 +761,8 @@ impl Client {
         }
         let outer = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
         let keys = DirectionKeys::new(&auth.suite, &auth.keys, false);
-        let opening = (keys, &mut auth.fragments, false);
-        let message = (&*datagram.payload, &header, &outer);
-        Ike::open_message(now, &mut self.ike.counters, opening, message)
+        let message = Protected::new(&datagram.payload, &header, &outer);
+        keys.open_message(now, &mut self.ike.out.counters, &mut auth.fragments, false, message)
     }
 
     fn verify_auth(
@@ -769,7 +780,7 @@ impl Client {
             id,
             intermediate: auth.covered.octets(),
         };
-        let connection = self.ike.config.connections.first()?;
+        let connection = self.ike.settings.config.connections.first()?;
         let (identity, unix_s) = (Identity::parse(id).ok()?, self.ike.unix_s(now));
         let mut peer = PeerProof::of(contents, &identity, signed, unix_s).ok()??;
         Authenticated::verify(connection, &mut peer).ok().map(|(proof, _)| proof)
@@ -795,8 +806,8 @@ impl Client {
         };
         if self.config.initial_contact {
             // INITIAL_CONTACT declared that the client has no other IKE SA.
-            for former in std::mem::take(&mut self.ike.sas).into_values() {
-                self.ike.discard(now, former);
+            for former in std::mem::take(&mut self.ike.sas.by_spi).into_values() {
+                self.ike.sas.discard(&self.ike.settings, &mut self.ike.out, now, former);
             }
         }
         let mut sa = IkeSa::establish(proof, seed);
@@ -804,12 +815,12 @@ impl Client {
         sa.next_request = auth.header(ExchangeType::IkeAuth).message_id + 1;
         sa.sync = SyncSupport::asserted(contents).and(self.config.sync);
         if let Some((parameters, suite)) = self.child(auth, &sa, contents)
-            && let Some(connection) = self.ike.config.connections.first().cloned()
+            && let Some(connection) = self.ike.settings.config.connections.first().cloned()
         {
-            self.ike.install(now, &mut sa, &connection, (parameters, suite, None));
+            sa.install_child(&mut self.ike.sa_context(now), &connection, parameters, suite, None);
         }
-        self.ike.schedule(now, &mut sa);
-        self.ike.keep(sa);
+        sa.start_timers(&self.ike.settings, &mut self.ike.random, now);
+        self.ike.sas.keep(&mut self.ike.out, sa);
         self.ike.flush(now);
     }
 
@@ -827,9 +838,11 @@ impl Client {
         let keys =
             ChildKeys::derive(auth.suite.prf, &auth.keys.d, cipher, (None, &[]), nonces).ok()?;
         let outbound = u32::from_be_bytes(chosen.spi.as_slice().try_into().ok()?);
-        let connection = self.ike.config.connections.first()?;
+        let connection = self.ike.settings.config.connections.first()?;
         let asked = &self.config.remote_ts;
-        let (mode, selectors) = self.ike.accepted_coverage(sa, connection, contents, asked).ok()?;
+        let (mode, selectors) = sa
+            .accepted_coverage(&self.ike.settings, &self.ike.sas, connection, contents, asked)
+            .ok()?;
         let parameters = ChildSaParameters {
             inbound_spi: auth.inbound,
             outbound_spi: Spi::new(outbound).ok()?,

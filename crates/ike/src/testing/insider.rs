@@ -1,6 +1,7 @@
 //! A misbehaving authenticated client, which encrypts arbitrary content with valid keys.
 
 use crate::codec::{ExchangeType, HEADER_LEN, Header, PayloadType, Payloads};
+use crate::sa::SaTable;
 use crate::sa::encryption::{FragmentNumber, IvSource};
 use crate::testing::Client;
 use crate::{Ike, IkeSpi};
@@ -17,8 +18,8 @@ impl Client {
         exchange: u8,
         inside: Inside<'_>,
     ) -> Option<Vec<u8>> {
-        let place = place.checked_rem(self.ike().sas.len())?;
-        let sa = self.ike().sas.values_mut().nth(place)?;
+        let place = place.checked_rem(self.ike().sas.by_spi.len())?;
+        let sa = self.ike().sas.by_spi.values_mut().nth(place)?;
         let header = Header {
             spi_i: sa.spi_i(),
             spi_r: sa.spi_r(),
@@ -37,7 +38,7 @@ impl Client {
     pub fn forge_response(&mut self, request: &[u8], inside: Inside<'_>) -> Option<Vec<u8>> {
         let (header, _) = Header::parse(request).ok().filter(|(header, _)| !header.response)?;
         let own = header.own_spi();
-        if let Some(sa) = self.ike().sas.get_mut(&own) {
+        if let Some(sa) = self.ike().sas.by_spi.get_mut(&own) {
             sa.expected_request = sa.expected_request.max(header.message_id.saturating_add(1));
         }
         self.seal_anything(own, &header.reply(), inside, None)
@@ -51,8 +52,8 @@ impl Client {
         let encrypted = outer.encrypted?;
         // `own_spi` returns the receiver's SPI, so the reply header yields the sender's SPI.
         let own = header.reply().own_spi();
-        let Ike { sas, departed, .. } = self.ike();
-        let sa = sas.get(&own).or_else(|| departed.get(&own))?;
+        let SaTable { by_spi, closed, .. } = &self.ike().sas;
+        let sa = by_spi.get(&own).or_else(|| closed.get(&own))?;
         let mut opened = sa.outbound_keys().open(message, &encrypted).ok()?;
         change(&mut opened.content);
         let inside = (encrypted.first.0, &*opened.content);
@@ -66,8 +67,8 @@ impl Client {
         (first, content): Inside<'_>,
         fragment: Option<FragmentNumber>,
     ) -> Option<Vec<u8>> {
-        let Ike { sas, departed, random, .. } = self.ike();
-        let sa = sas.get_mut(&own).or_else(|| departed.get_mut(&own))?;
+        let Ike { sas: SaTable { by_spi, closed, .. }, random, .. } = self.ike();
+        let sa = by_spi.get_mut(&own).or_else(|| closed.get_mut(&own))?;
         let mut sealed = sa.sealed;
         let mut iv = IvSource { counter: &mut sealed, random };
         let keys = sa.outbound_keys();

@@ -161,7 +161,7 @@ fn user_names_match_in_their_normal_form() {
     let client = device(Peer::new(r"OFFICE\Bob", &["builder"]));
     let pair = log_in(gateway(&["radius", r"radius office\BOB"]), client);
     assert_eq!(connection_of(&pair).unwrap(), r"radius office\BOB");
-    let sa = pair.gateway.sas.values().next().unwrap();
+    let sa = pair.gateway.sas.by_spi.values().next().unwrap();
     assert_eq!(sa.authenticated.identity.to_string(), "bob");
     assert_eq!(sa.authenticated.account_name(), r"OFFICE\Bob");
 }
@@ -359,9 +359,9 @@ fn a_peer_that_ignores_the_delete_loses_its_child_sas_at_once_and_cannot_prolong
     assert!(pair.committed.children.is_empty());
     for _ in 0..config().retransmit.patience_ms() / 5_000 + 1 {
         // This is the effect of UPDATE_SA_ADDRESSES on the outstanding Delete.
-        if let Some(mut sa) = pair.gateway.sas.remove(&spi) {
+        if let Some(mut sa) = pair.gateway.sas.by_spi.remove(&spi) {
             sa.retransmit_now(pair.now);
-            pair.gateway.put_back(sa);
+            pair.gateway.sas.put_back(sa);
         }
         pair.run_ms(5_000);
     }

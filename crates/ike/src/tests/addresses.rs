@@ -39,9 +39,9 @@ impl Crowd {
     fn ask_all(&mut self, address: IpAddr, wanted: Vec<TrafficSelector>, rekeys: bool) {
         let now = self.now;
         let ike = self.peers.get_mut(&address).unwrap().ike();
-        ike.config.connections[0].local_ts = vec![network(0)];
-        let spi = *ike.sas.keys().next().unwrap();
-        let mut sa = ike.sas.remove(&spi).unwrap();
+        ike.settings.config.connections[0].local_ts = vec![network(0)];
+        let spi = *ike.sas.by_spi.keys().next().unwrap();
+        let mut sa = ike.sas.by_spi.remove(&spi).unwrap();
         let child = sa.children.values().next().unwrap().parameters.clone();
         let mut chain = Chain::new();
         let old = child.inbound_spi;
@@ -52,8 +52,8 @@ impl Crowd {
         let suite = ChildSuite::plain(child.inbound_key.algorithm(), child.esn);
         let selectors = Selectors { local: wanted, remote: child.selectors.remote.clone() };
         let place = if rekeys { old } else { Spi::new(u32::MAX).unwrap() };
-        ike.ask_for_child(now, &mut sa, place, (suite, (child.mode, selectors)), chain);
-        ike.put_back(sa);
+        sa.request_child(&mut ike.sa_context(now), place, suite, (child.mode, selectors), chain);
+        ike.sas.put_back(sa);
         ike.flush(now);
         self.run_ms(10_000);
     }

@@ -160,7 +160,7 @@ impl Crowd {
             assert!(self.now < end, "{connected} connected: {:?}", self.gateway.counters());
             each_tick(self);
             self.tick();
-            assert!(self.gateway.half_open() <= self.gateway.config.half_open_limit);
+            assert!(self.gateway.half_open() <= self.gateway.settings.config.half_open_limit);
         }
     }
 

@@ -1,11 +1,12 @@
 //! Tests for certificate authentication of the gateway and the peer.
 
-use super::{CLIENT, assert_agreement, client, config, psk, the_child, the_ike_sa};
-use crate::testing::certificates::{self, AUTHORITY, OTHER_AUTHORITY, UNIX_S, credential, trust};
-use crate::testing::{Client, ClientConfig, Pair};
-use crate::{Identity, IkeConfig, LocalAuth, Outcome, Refusal, RefusedPeer, Remark, RemoteAuth};
 use holdfast_crypto::SecretBytes;
 use holdfast_packet::Nanos;
+
+use super::{CLIENT, assert_agreement, client, config, psk, the_child, the_ike_sa};
+use crate::testing::certificates::{AUTHORITY, OTHER_AUTHORITY, UNIX_S, credential, trust};
+use crate::testing::{Client, ClientConfig, Pair, certificates};
+use crate::{Identity, IkeConfig, LocalAuth, Outcome, Refusal, RefusedPeer, Remark, RemoteAuth};
 
 /// Returns a gateway that authenticates with a certificate and requires one from its peers.
 pub(super) fn gateway() -> IkeConfig {
@@ -220,9 +221,9 @@ fn a_certificate_proves_an_identity_but_a_shared_psk_does_not() {
     let connection = config.connections[0].clone();
     assert_eq!(connection.remote_identity, None);
     let pair = Pair::new(config, with(certificates::CLIENT), 15);
-    assert!(pair.gateway.proves(&connection));
+    assert!(pair.gateway.settings.proves_identity(&connection));
     let keyed = Pair::new(super::config(), client(), 16);
-    assert!(!keyed.gateway.proves(&super::config().connections[0]));
+    assert!(!keyed.gateway.settings.proves_identity(&super::config().connections[0]));
 }
 
 #[test]

@@ -452,7 +452,7 @@ fn a_legacy_client_is_rekeyed_with_its_original_group_before_and_after_a_failove
         let mut pair = Pair::new(ours, theirs, seed);
         assert!(pair.connect(), "{text}: {:?}", pair.gateway.counters());
         pair.run_ms(100);
-        pair.client.ike().config.connections[0].ike_proposals = suites;
+        pair.client.ike().settings.config.connections[0].ike_proposals = suites;
         pair.client.insist_on("aes256-sha1");
         for _ in 0..2 {
             let (ike, child) = (the_ike_sa(&pair), the_child(&pair));

@@ -89,13 +89,13 @@ fn a_failed_initiation_reports_its_reason() {
     silent.network = Network { loss_percent: 100, ..Network::GOOD };
     assert_eq!(failure(&mut silent), Refusal::PeerUnresponsive);
     let mut other_key = apart(703);
-    other_key.client.ike().config.connections[0].psk = b"another key"[..].into();
+    other_key.client.ike().settings.config.connections[0].psk = b"another key"[..].into();
     assert_eq!(failure(&mut other_key), Refusal::AuthenticationFailed);
     let mut other_algorithms = apart(704);
-    let mut theirs = other_algorithms.client.ike().config.connections.clone();
+    let mut theirs = other_algorithms.client.ike().settings.config.connections.clone();
     theirs[0].ike_proposals = vec!["aes128-sha512-ecp256".parse::<IkeProposal>().unwrap()];
     other_algorithms.client.ike().set_connections(theirs);
-    other_algorithms.gateway.config.connections[0].ike_proposals =
+    other_algorithms.gateway.settings.config.connections[0].ike_proposals =
         vec!["aes256-sha256-x25519".parse().unwrap()];
     assert_eq!(failure(&mut other_algorithms), Refusal::NoProposal);
 }
@@ -172,7 +172,7 @@ fn initiating_an_unknown_or_incomplete_connection_fails() {
     let mut pair = apart(760);
     let refused = pair.gateway.dial(Nanos::ZERO, "nowhere", CLIENT.into()).unwrap_err();
     assert!(refused.to_string().contains("not configured"), "{refused}");
-    pair.gateway.config.connections[0].local_ts.clear();
+    pair.gateway.settings.config.connections[0].local_ts.clear();
     assert!(pair.gateway.dial(Nanos::ZERO, "road", CLIENT.into()).is_err());
     assert_eq!(Start::ALL.map(Start::name), ["never", "on-traffic", "now"]);
 }
@@ -225,7 +225,7 @@ fn each_pair_of_subnets_gets_a_child_sa() {
 #[test]
 fn refused_subnet_pairs_are_reported_and_the_other_child_sas_are_created() {
     let mut pair = sites();
-    pair.client.ike().config.connections[0].local_ts.pop();
+    pair.client.ike().settings.config.connections[0].local_ts.pop();
     pair.client.insist_on("aes256gcm16-ecp256");
     dial(&mut pair);
     pair.run_ms(1_000);

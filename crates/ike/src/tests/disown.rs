@@ -10,8 +10,8 @@ use crate::{Datagram, IkeError, IkeSpi};
 /// noticing.
 fn forget_child(pair: &mut Pair) -> (IkeSpi, Spi) {
     let (ike, child) = (the_ike_sa(pair), the_child(pair));
-    pair.gateway.sas.get_mut(&ike).unwrap().children.clear();
-    pair.gateway.child_owners.remove(&child);
+    pair.gateway.sas.by_spi.get_mut(&ike).unwrap().children.clear();
+    pair.gateway.sas.child_owners.remove(&child);
     pair.committed.children.remove(&child);
     (ike, child)
 }
@@ -53,7 +53,7 @@ fn an_spi_in_use_is_never_reported_as_invalid_even_if_allocated_later() {
     // The request window is occupied, so the notification is queued.
     pair.gateway.check_liveness(pair.now, ike).unwrap();
     pair.gateway.disown(pair.now, ike, (offered, false)).unwrap();
-    pair.gateway.child_owners.insert(offered, ike);
+    pair.gateway.sas.child_owners.insert(offered, ike);
     pair.run_ms(1_000);
     assert_eq!(pair.gateway.counters().disowned, 0);
 }
@@ -74,7 +74,7 @@ fn lookup_by_peer_address_follows_rekeys_failovers_and_deletes() {
     pair.gateway.delete_ike(pair.now, second).unwrap();
     pair.run_ms(1_000);
     assert_eq!(pair.gateway.only_peer_at(CLIENT.into()), None);
-    assert!(pair.gateway.places.is_empty(), "nothing is kept of it");
+    assert!(pair.gateway.sas.by_address.is_empty(), "nothing is kept of it");
 }
 
 /// Makes the client request another Child SA and loses the response. Returns the request and the

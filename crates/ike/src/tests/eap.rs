@@ -344,8 +344,12 @@ fn debug_output_contains_no_keys_of_an_eap_login() {
     run_to_answer(&mut pair, 5);
     let record = pair.committed.ike_sas.values().next().unwrap().as_bytes().to_vec();
     let text = format!("{:?}", pair.gateway);
-    let half_open =
-        pair.gateway.half_open.get(*pair.committed.ike_sas.keys().next().unwrap()).unwrap();
+    let half_open = pair
+        .gateway
+        .responder
+        .half_open
+        .get(*pair.committed.ike_sas.keys().next().unwrap())
+        .unwrap();
     let crate::exchanges::eap::Stage::Proven(success) = &half_open.rounds.as_ref().unwrap().stage
     else {
         panic!("{half_open:?}");

@@ -11,8 +11,8 @@ fn a_peer_that_lost_a_child_sa_gets_a_new_one() {
     let mut pair = connected(720);
     let child = the_child(&pair);
     let theirs = pair.client.ike();
-    theirs.child_owners.clear();
-    theirs.sas.values_mut().for_each(|sa| sa.children.clear());
+    theirs.sas.child_owners.clear();
+    theirs.sas.by_spi.values_mut().for_each(|sa| sa.children.clear());
     pair.gateway.rekey_child(pair.now, child).unwrap();
     pair.run_ms(1_000);
     assert_eq!(pair.gateway.counters().refused(Refusal::ChildSaNotFound), 1);
@@ -26,7 +26,7 @@ fn the_ike_sa_is_closed_after_five_minutes_of_temporary_rekey_failures() {
         let mut pair = connected(721);
         let (ike, child) = (the_ike_sa(&pair), the_child(&pair));
         // The client behaves as if it were closing the IKE SA, but never deletes it.
-        pair.client.ike().sas.values_mut().for_each(|sa| sa.phase = Phase::Closing);
+        pair.client.ike().sas.by_spi.values_mut().for_each(|sa| sa.phase = Phase::Closing);
         if of_ike {
             pair.gateway.rekey_ike(pair.now, ike).unwrap();
         } else {

@@ -551,7 +551,8 @@ fn a_child_sa_that_cannot_be_rekeyed_expires() {
         assert!(pair.connect());
         let old = the_child(&pair);
         // The peer either refuses every replacement SA, or is silent for less than the DPD timeout.
-        pair.client.ike().config.connections[0].local_ts = vec![TrafficSelector::host(GATEWAY)];
+        pair.client.ike().settings.config.connections[0].local_ts =
+            vec![TrafficSelector::host(GATEWAY)];
         pair.network.loss_percent = if answers { 0 } else { 100 };
         pair.run_ms(99_900);
         assert_eq!(pair.gateway.counters().refused(Refusal::BadResponse), u64::from(answers));

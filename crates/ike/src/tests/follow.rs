@@ -126,7 +126,7 @@ fn esp_source_changes_apply_only_if_the_peer_is_behind_a_nat_and_we_are_not() {
     let mut pair = connected(43);
     let ike = the_ike_sa(&pair);
     let set_local = |pair: &mut Pair, local| {
-        pair.gateway.sas.get_mut(&ike).unwrap().nat.local = local;
+        pair.gateway.sas.by_spi.get_mut(&ike).unwrap().nat.local = local;
     };
     set_local(&mut pair, true);
     assert!(!follow(&mut pair, elsewhere()), "one packet could break the connection");

@@ -190,7 +190,8 @@ fn an_illegal_public_value_ends_the_ike_sa_on_both_sides() {
 
     let (mut pair, _) = target();
     let child = the_child(&pair);
-    pair.gateway.config.connections[0].esp_proposals = vec!["aes256gcm16-x25519".parse().unwrap()];
+    pair.gateway.settings.config.connections[0].esp_proposals =
+        vec!["aes256gcm16-x25519".parse().unwrap()];
     pair.gateway.rekey_child(pair.now, child).unwrap();
     let request = pair.commit_without_sending().remove(0);
     let payload = pair.client.forge_response(&request.payload, inside).unwrap();

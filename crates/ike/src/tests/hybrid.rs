@@ -30,7 +30,7 @@ fn connected(seed: u64) -> Pair {
 fn assert_hybrid(pair: &mut Pair) {
     assert_agreement(pair);
     let ike = the_ike_sa(pair);
-    let suite = pair.gateway.sas[&ike].suite;
+    let suite = pair.gateway.sas.by_spi[&ike].suite;
     assert_eq!((suite.group, suite.additional), (Group::Curve25519, Some(Kem::MlKem768)));
 }
 
@@ -104,11 +104,11 @@ fn a_new_owner_completes_our_half_finished_hybrid_ike_rekey() {
     let mut pair = connected(831);
     let ike = the_ike_sa(&pair);
     pair.gateway.rekey_ike(pair.now, ike).unwrap();
-    while !is_under_way(&pair.gateway.sas[&ike]) {
+    while !is_under_way(&pair.gateway.sas.by_spi[&ike]) {
         pair.run_ms(1);
     }
     pair.take_over();
-    assert!(is_under_way(&pair.gateway.sas[&ike]), "it is in the record");
+    assert!(is_under_way(&pair.gateway.sas.by_spi[&ike]), "it is in the record");
     pair.run_ms(2_000);
     assert_ne!(the_ike_sa(&pair), ike);
     assert_hybrid(&mut pair);
@@ -119,7 +119,7 @@ fn a_peer_restarts_its_half_finished_hybrid_ike_rekey_after_a_failover() {
     let mut pair = connected(832);
     let (ike, theirs) = (the_ike_sa(&pair), pair.client.ike().sas().next().unwrap().spi);
     pair.client.ike().rekey_ike(pair.now, theirs).unwrap();
-    while pair.gateway.sas[&ike].awaited.is_none() {
+    while pair.gateway.sas.by_spi[&ike].awaited.is_none() {
         pair.run_ms(1);
     }
     pair.take_over();

@@ -36,7 +36,7 @@ fn rekey(pair: &mut Pair, by_gateway: bool) {
 fn assert_hybrid(pair: &mut Pair) {
     assert_agreement(pair);
     let child = the_child(pair);
-    let children = pair.gateway.sas.values().flat_map(|sa| &sa.children);
+    let children = pair.gateway.sas.by_spi.values().flat_map(|sa| &sa.children);
     let mut additional = children.filter(|(spi, _)| **spi == child).map(|(_, it)| it.additional);
     assert_eq!(additional.next(), Some(Some(Kem::MlKem768)));
 }
@@ -89,11 +89,11 @@ fn a_new_owner_completes_our_half_finished_hybrid_child_sa_rekey() {
     let mut pair = connected(config(), 1_530);
     let (ike, child) = (super::the_ike_sa(&pair), the_child(&pair));
     rekey(&mut pair, true);
-    while !is_child_under_way(&pair.gateway.sas[&ike]) {
+    while !is_child_under_way(&pair.gateway.sas.by_spi[&ike]) {
         pair.run_ms(1);
     }
     pair.take_over();
-    assert!(is_child_under_way(&pair.gateway.sas[&ike]), "it is in the record");
+    assert!(is_child_under_way(&pair.gateway.sas.by_spi[&ike]), "it is in the record");
     pair.run_ms(500);
     assert_ne!(the_child(&pair), child);
     assert_hybrid(&mut pair);
@@ -127,7 +127,7 @@ fn a_duplicate_request_does_not_break_a_hybrid_child_sa_rekey() {
     pair.run_ms(1_000);
     let child = the_child(&pair);
     rekey(&mut pair, false);
-    while pair.gateway.sas.values().all(|sa| sa.awaited.is_none()) {
+    while pair.gateway.sas.by_spi.values().all(|sa| sa.awaited.is_none()) {
         pair.step();
     }
     let asked = |(of_gateway, it): &&(bool, crate::Datagram)| {

@@ -52,10 +52,10 @@ fn reestablishment_retries_after_cookie_and_invalid_ke_payload() {
     let mut pair = connected(61);
     let old = the_ike_sa(&pair);
     let peer = pair.client.ike();
-    peer.config.half_open_cookie_threshold = 0;
+    peer.settings.config.half_open_cookie_threshold = 0;
     let mut proposals = IkeProposal::defaults();
     proposals.iter_mut().for_each(|proposal| proposal.groups = vec![Group::Ecp384]);
-    let mut connections = peer.config.connections.clone();
+    let mut connections = peer.settings.config.connections.clone();
     connections[0].ike_proposals = proposals;
     peer.set_connections(connections);
     pair.gateway.reestablish(pair.now, old).unwrap();
@@ -145,10 +145,10 @@ fn failed_authentication_during_reestablishment_leaves_only_the_old_ike_sa() {
         let mut pair = connected(64);
         let old = the_ike_sa(&pair);
         if refuse {
-            pair.client.ike().config.connections[0].psk = b"another key"[..].into();
+            pair.client.ike().settings.config.connections[0].psk = b"another key"[..].into();
         } else {
             // The peer has the right key, but a different identity.
-            pair.client.ike().config.local_identity = crate::Identity::Fqdn("else".into());
+            pair.client.ike().settings.config.local_identity = crate::Identity::Fqdn("else".into());
         }
         pair.gateway.reestablish(pair.now, old).unwrap();
         pair.run_ms(3_000);
@@ -212,7 +212,7 @@ fn reestablishment_keeps_the_old_ike_sa_if_the_child_sa_is_refused() {
     let mut pair = connected(65);
     let old = the_ike_sa(&pair);
     let elsewhere = TrafficSelector::host([10, 1, 1, 1].into());
-    pair.client.ike().config.connections[0].local_ts = vec![elsewhere];
+    pair.client.ike().settings.config.connections[0].local_ts = vec![elsewhere];
     pair.gateway.reestablish(pair.now, old).unwrap();
     pair.run_ms(3_000);
     let reason = Refusal::SelectorsUnacceptable;
@@ -253,7 +253,7 @@ fn reestablishment_fails_if_the_connection_is_not_configured() {
     let old = the_ike_sa(&pair);
     let mut no_connection = config();
     no_connection.connections.clear();
-    pair.gateway.config = no_connection;
+    pair.gateway.settings.config = no_connection;
     let refused = pair.gateway.reestablish(pair.now, old).unwrap_err().to_string();
     assert!(refused.contains("not configured"), "{refused}");
 }

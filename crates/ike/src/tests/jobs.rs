@@ -104,7 +104,7 @@ fn a_certificate_is_verified_again_after_the_connections_ca_changes() {
         let mut pair = pair();
         run_jobs(&mut pair, done);
         let job = next_job(&mut pair);
-        let mut connections = pair.gateway.config.connections.clone();
+        let mut connections = pair.gateway.settings.config.connections.clone();
         connections[0].remote_auth = RemoteAuth::Certificate(trust(OTHER_AUTHORITY).unwrap());
         pair.gateway.set_connections(connections);
         pair.gateway.job_done(pair.now, job.run());
@@ -121,7 +121,8 @@ fn a_certificate_verification_result_is_not_reused_for_a_different_request() {
     let signature = next_job(&mut pair).run();
     let spi =
         crate::codec::Header::parse(&pair.sent.last().unwrap().1.payload).unwrap().0.own_spi();
-    let mut request = pair.gateway.half_open.get_mut(spi).unwrap().computed.waiting.take().unwrap();
+    let mut request =
+        pair.gateway.responder.half_open.get_mut(spi).unwrap().computed.waiting.take().unwrap();
     pair.gateway.discard_result(&signature);
     // The first payload is IDi: the peer now claims to be "dlient@example.org".
     request.content[8] += 1;

@@ -115,7 +115,7 @@ impl Scene {
     /// accepted it.
     pub(super) fn log_in(&mut self, limit_ms: u64) -> Option<(String, bool)> {
         self.run(limit_ms, |pair| pair.client.established() || pair.client.failure().is_some());
-        let sa = self.pair.gateway.sas.values().next()?;
+        let sa = self.pair.gateway.sas.by_spi.values().next()?;
         Some((sa.authenticated.identity().to_string(), sa.account.is_some()))
     }
 
@@ -317,7 +317,14 @@ fn a_name_is_unproven_if_the_radius_server_used_a_method_that_hides_it() {
         let mut scene = Scene::new(gateway(&["radius"]), device(peer), Directory::ProposesTls);
         scene.run_to_response(1);
         let spi = scene.spi();
-        let unproven = |pair: &Pair| match &pair.gateway.half_open.get(spi)?.rounds.as_ref()?.stage
+        let unproven = |pair: &Pair| match &pair
+            .gateway
+            .responder
+            .half_open
+            .get(spi)?
+            .rounds
+            .as_ref()?
+            .stage
         {
             Stage::Proven(success) => Some(success.terms.is_name_unproven),
             Stage::Talking(_) => None,
@@ -340,10 +347,11 @@ fn a_login_waits_a_minute_for_a_second_factor() {
 fn no_request_is_processed_during_the_delay_after_a_wrong_password() {
     let guesser = device(Peer::new("alice", &["wrong", "wonderland"]));
     let mut scene = Scene::new(gateway(&["eap"]), guesser, Directory::IsSilent);
-    scene.run(1_000, |pair| !pair.gateway.withheld.is_empty());
+    scene.run(1_000, |pair| !pair.gateway.responder.withheld.is_empty());
     // An attacker can send the next request without the response. The test client needs it, so hand
     // it over early.
-    let rounds = scene.pair.gateway.half_open.get(scene.spi()).unwrap().rounds.as_ref().unwrap();
+    let rounds =
+        scene.pair.gateway.responder.half_open.get(scene.spi()).unwrap().rounds.as_ref().unwrap();
     let (_, last) = scene.pair.sent.iter().rfind(|(of_gateway, _)| *of_gateway).unwrap();
     let early = crate::Datagram { payload: rounds.answer[0].clone(), ..last.clone() };
     scene.pair.client.handle_datagram(scene.pair.now, &early);
@@ -490,11 +498,11 @@ fn a_login_that_expires_while_waiting_for_an_address_is_reported_once() {
         scene.pair.client = Client::new(client, [7; 32]);
         scene.pair.client.connect(scene.pair.now);
         let waiting = |pair: &Pair| {
-            pair.gateway.half_open.iter().find(|it| it.held.is_some()).map(|it| it.spi_r)
+            pair.gateway.responder.half_open.iter().find(|it| it.held.is_some()).map(|it| it.spi_r)
         };
         scene.run(1_000, |pair| waiting(pair).is_some());
         let spi = waiting(&scene.pair).unwrap();
-        scene.pair.gateway.half_open.extend(scene.pair.now, spi, 0);
+        scene.pair.gateway.responder.half_open.extend(scene.pair.now, spi, 0);
         assert_eq!(scene.rows(), [(name.to_owned(), Refusal::AddressContested)]);
     }
 }

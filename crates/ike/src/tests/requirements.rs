@@ -37,7 +37,7 @@ fn parse(message: &[u8]) -> (Header, Payloads<'_>) {
 fn open(pair: &mut Pair, message: &[u8]) -> (PayloadType, Vec<u8>) {
     let (header, outer) = parse(message);
     let encrypted: Encrypted<'_> = outer.encrypted.unwrap();
-    let keys = pair.client.ike().sas[&header.own_spi()].inbound_keys();
+    let keys = pair.client.ike().sas.by_spi[&header.own_spi()].inbound_keys();
     (encrypted.first, keys.open(message, &encrypted).unwrap().content)
 }
 
@@ -104,7 +104,7 @@ fn payloads_are_sent_in_the_order_of_the_rfc() {
         }
     };
     let (header, outer) = parse(&request);
-    let half_open = pair.client.ike().half_open.get(IkeSpi(header.spi_r)).unwrap();
+    let half_open = pair.client.ike().responder.half_open.get(IkeSpi(header.spi_r)).unwrap();
     let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, true);
     let encrypted = outer.encrypted.unwrap();
     let opened = keys.open(&request, &encrypted).unwrap();
@@ -206,11 +206,11 @@ fn an_ike_sa_is_closed_before_its_message_ids_wrap() {
     for of_client in [false, true] {
         let mut pair = connected(1206);
         let near = u32::MAX - 1_001;
-        for sa in pair.gateway.sas.values_mut() {
+        for sa in pair.gateway.sas.by_spi.values_mut() {
             let id = if of_client { &mut sa.expected_request } else { &mut sa.next_request };
             *id = near;
         }
-        for sa in pair.client.ike().sas.values_mut() {
+        for sa in pair.client.ike().sas.by_spi.values_mut() {
             let id = if of_client { &mut sa.next_request } else { &mut sa.expected_request };
             *id = near;
         }

@@ -103,7 +103,7 @@ fn an_ike_sa_record_round_trips_through_restore() {
     let records = before.iter().map(|(spi, state)| (*spi, state.as_bytes()));
     assert_eq!(successor.restore(pair.now, records), vec![]);
     for (spi, state) in &before {
-        let sa = &successor.sas[spi];
+        let sa = &successor.sas.by_spi[spi];
         assert_eq!(
             crate::persist::record::encode(pair.now, sa, crate::RecordFormat::Newest),
             *state
@@ -157,7 +157,7 @@ fn debug_output_contains_no_ike_key_material() {
     pair.gateway.rekey_ike(pair.now, the_ike_sa(&pair)).unwrap();
     let text = format!("{:?}", pair.gateway);
     let record = pair.committed.ike_sas.values().next().unwrap().as_bytes().to_vec();
-    let sa = pair.gateway.sas.values().next().unwrap();
+    let sa = pair.gateway.sas.by_spi.values().next().unwrap();
     for key in [&sa.keys.d, &sa.keys.ei, &sa.keys.er, &sa.keys.pi, &sa.keys.pr] {
         let key = key.as_bytes();
         assert!(record.windows(key.len()).any(|window| window == key), "the record has it");

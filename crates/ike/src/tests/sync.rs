@@ -209,10 +209,10 @@ fn give_up(pair: &mut Pair) {
     let now = pair.now;
     let client = pair.client.ike();
     let spi = client.sas().next().unwrap().spi;
-    let mut sa = client.sas.remove(&spi).unwrap();
-    client.ask_anew(&mut sa);
-    client.start_next(now, &mut sa);
-    client.keep(sa);
+    let mut sa = client.sas.by_spi.remove(&spi).unwrap();
+    sa.requeue_request(&mut client.sas);
+    sa.start_next(&mut client.sa_context(now));
+    client.sas.keep(&mut client.out, sa);
     client.flush(now);
 }
 

@@ -61,7 +61,8 @@ fn no_refusal_is_reported_for_a_client_whose_esp_predates_a_pending_probe() {
     let rows = rows_after_dpd(|crowd| {
         let (spi, child) = crowd.gateway.sas().map(|sa| (sa.spi, sa.children[0])).next().unwrap();
         let mut inquiry = Inquiry::brief(crowd.now, crowd.now);
-        assert_eq!(crowd.gateway.probe(&mut inquiry, spi), Presence::Pending);
+        let cx = &mut crowd.gateway.sa_context(crowd.now);
+        assert_eq!(inquiry.probe(cx, spi), Presence::Pending);
         crowd.gateway.alive_since(crowd.now, child, Nanos::ZERO);
     });
     assert_eq!(rows, []);

@@ -47,10 +47,10 @@ fn connected(stubborn: Stubborn, seed: u64) -> Pair {
     let laptop = ClientConfig { local_ts: gateway().connections[0].remote_ts.clone(), ..laptop };
     let mut pair = Pair::new(gateway(), laptop, seed);
     assert!(pair.connect(), "{:?}", pair.gateway.counters());
-    let of_client = &mut pair.client.ike().config.connections[0];
+    let of_client = &mut pair.client.ike().settings.config.connections[0];
     // Disable the client's own rekeys, which would happen long after the period under test.
     (of_client.child_lifetime_s, of_client.ike_lifetime_s) = (0, 0);
-    for sa in pair.client.ike().sas.values_mut() {
+    for sa in pair.client.ike().sas.by_spi.values_mut() {
         (sa.rekey_at, sa.expire_at) = (None, None);
         sa.children.values_mut().for_each(|it| (it.rekey_at, it.expire_at) = (None, None));
     }

@@ -8,10 +8,11 @@ use holdfast_eap::Offer;
 
 use super::Login;
 use super::ranges::{Ranges, address_of, default_address_hash};
+use crate::IkeSpi;
+use crate::context::{SaContext, Settings};
 use crate::exchanges::fast_dpd::{Inquiry, Presence};
 use crate::policy::config::Connection;
-use crate::sa::IkeSa;
-use crate::{Ike, IkeSpi};
+use crate::sa::{IkeSa, SaTable};
 
 /// The number of obstacles after which the search for a free address gives up. An obstacle is a run
 /// of leases, a fixed address, or a range that a Child SA holds, whatever its size.
@@ -49,18 +50,54 @@ impl IkeSa {
     pub(super) fn assigned(&self, is_v6: bool) -> Option<IpAddr> {
         self.account.as_ref()?.address(is_v6).filter(|address| !address.is_unspecified())
     }
+
+    /// Probes the other holders of an address and returns their liveness. A free address counts as
+    /// [`Presence::Gone`].
+    fn probe_holders(
+        &self,
+        cx: &mut SaContext<'_>,
+        inquiry: &mut Inquiry,
+        address: IpAddr,
+    ) -> Presence {
+        // A peer of a connection without a pool has claimed the address.
+        if cx.sas.holders_of(address).next().is_none() && cx.sas.held_up_to(address).is_some() {
+            return Presence::Present;
+        }
+        let rivals = cx.sas.other_holders(self, address);
+        inquiry.probe_all(cx, &rivals)
+    }
+
+    /// Probes the address holders in a full pool, and chooses the address of a dead peer.
+    fn reclaim(&self, cx: &mut SaContext<'_>, inquiry: &mut Inquiry, dynamic: &Dynamic) -> Choice {
+        // The SPI is random, so in a large pool each attempt to log in looks at other holders.
+        let ranges = dynamic.ranges.starting_at(self.local_spi.0.into());
+        let now = inquiry.now;
+        let leased = cx.sas.leases.within(&ranges).take(HOLDERS_MAX).filter(|address| {
+            cx.sas.is_dynamic(dynamic, *address)
+                && !cx.sas.holders_of(*address).any(|it| it.has_answered_probe(now, REPROBE_MS))
+        });
+        let mut choice = Choice::Exhausted;
+        for address in leased.collect::<Vec<_>>() {
+            match self.probe_holders(cx, inquiry, address) {
+                Presence::Gone => return Choice::Address(address),
+                Presence::Pending => choice = Choice::Pending,
+                Presence::Present => {}
+            }
+        }
+        choice
+    }
 }
 
-impl Ike {
+impl Login<'_> {
     /// Chooses an address of the IP version of `wish`, which is unspecified if the peer has no
     /// preference.
     pub(super) fn choose_address(
-        &mut self,
+        &self,
+        cx: &mut SaContext<'_>,
         inquiry: &mut Inquiry,
-        login: &Login<'_>,
         wish: IpAddr,
     ) -> Choice {
-        let Login { sa, connection, pool } = *login;
+        let Login { sa, connection, pool } = *self;
         let (identity, is_v6) = (sa.authenticated.identity(), wish.is_ipv6());
         let mut candidates = pool.fixed_for(identity, connection.offer().is_some());
         let fixed: BTreeSet<IpAddr> = pool.fixed.iter().map(|(_, address)| *address).collect();
@@ -68,7 +105,7 @@ impl Ike {
             if fixed.contains(&address) && !candidates.contains(&address) {
                 return Choice::AssignedTaken(address);
             }
-            return match self.probe_holders(inquiry, sa, address) {
+            return match sa.probe_holders(cx, inquiry, address) {
                 Presence::Gone => Choice::Address(address),
                 Presence::Pending => Choice::Pending,
                 Presence::Present => Choice::AssignedTaken(address),
@@ -79,12 +116,12 @@ impl Ike {
         let own = candidates.clone();
         let ranges = pool.unreserved(is_v6).starting_at(default_address_hash(identity));
         let dynamic = Dynamic { ranges, fixed };
-        candidates.extend(self.preferred(login, &dynamic, wish));
+        candidates.extend(self.preferred(cx.settings, cx.sas, &dynamic, wish));
         // Continue past a pending candidate, so that all relevant probes run in parallel.
         let mut is_pending = false;
         let mut found = None;
         for address in candidates {
-            match self.probe_holders(inquiry, sa, address) {
+            match sa.probe_holders(cx, inquiry, address) {
                 Presence::Gone => {
                     found = Some(address);
                     break;
@@ -93,9 +130,9 @@ impl Ike {
                 Presence::Present => {}
             }
         }
-        let choice = match found.or_else(|| self.first_free(&dynamic)) {
+        let choice = match found.or_else(|| cx.sas.first_free(&dynamic)) {
             Some(address) => Choice::Address(address),
-            None => self.reclaim(inquiry, sa, &dynamic),
+            None => sa.reclaim(cx, inquiry, &dynamic),
         };
         match (choice, own.first().copied()) {
             _ if is_pending => Choice::Pending,
@@ -109,29 +146,37 @@ impl Ike {
 
     /// Returns the preferred dynamic addresses for a login, best first. No other user holds any of
     /// them.
-    fn preferred(&self, login: &Login<'_>, dynamic: &Dynamic, wish: IpAddr) -> Vec<IpAddr> {
+    fn preferred(
+        &self,
+        settings: &Settings,
+        sas: &SaTable,
+        dynamic: &Dynamic,
+        wish: IpAddr,
+    ) -> Vec<IpAddr> {
         // While its user is offline, a RADIUS-assigned address looks like any free address.
-        let is_wish_safe = self.holders_of(wish).next().is_some() || !self.has_server(login);
-        let mut addresses = self.addresses_of_device(login);
+        let is_wish_safe = sas.holders_of(wish).next().is_some() || !self.has_server(settings);
+        let mut addresses = self.addresses_of_device(sas);
         addresses.extend(is_wish_safe.then_some(wish));
-        addresses.extend(self.addresses_of_user(login));
+        addresses.extend(self.addresses_of_user(sas));
         addresses.extend(dynamic.ranges.first());
         addresses.retain(|address| {
-            self.is_dynamic(dynamic, *address)
-                && self.holders_of(*address).all(|holder| holder.is_same_user(login.sa))
+            sas.is_dynamic(dynamic, *address)
+                && sas.holders_of(*address).all(|holder| holder.is_same_user(self.sa))
         });
         addresses
     }
 
     /// Returns whether a RADIUS server can assign addresses of the login's pool.
-    fn has_server(&self, login: &Login<'_>) -> bool {
+    fn has_server(&self, settings: &Settings) -> bool {
         let asks_server = |connection: &Connection| {
             matches!(connection.offer(), Some(Offer::Relay | Offer::PasswordsOrRelay))
-                && connection.pool.as_ref().is_some_and(|pool| pool.name == login.pool.name)
+                && connection.pool.as_ref().is_some_and(|pool| pool.name == self.pool.name)
         };
-        login.sa.account.is_some() || self.config.connections.iter().any(asks_server)
+        self.sa.account.is_some() || settings.config.connections.iter().any(asks_server)
     }
+}
 
+impl SaTable {
     /// Returns whether an address is neither reserved nor fixed, nor known to have been assigned to
     /// its holder.
     fn is_dynamic(&self, dynamic: &Dynamic, address: IpAddr) -> bool {
@@ -142,24 +187,13 @@ impl Ike {
     }
 
     pub(super) fn holders_of(&self, address: IpAddr) -> impl Iterator<Item = &IkeSa> {
-        self.leases.holders(address).filter_map(|spi| self.sas.get(&spi).map(Box::as_ref))
+        self.leases.holders(address).filter_map(|spi| self.by_spi.get(&spi).map(Box::as_ref))
     }
 
     /// Returns the IKE SAs of other devices that hold an address.
-    pub(super) fn rivals(&self, sa: &IkeSa, address: IpAddr) -> Vec<IkeSpi> {
+    pub(super) fn other_holders(&self, sa: &IkeSa, address: IpAddr) -> Vec<IkeSpi> {
         let others = self.holders_of(address).filter(|holder| !holder.is_same_device(sa));
         others.map(|holder| holder.local_spi).collect()
-    }
-
-    /// Probes the other holders of an address and returns their liveness. A free address counts as
-    /// [`Presence::Gone`].
-    fn probe_holders(&mut self, inquiry: &mut Inquiry, sa: &IkeSa, address: IpAddr) -> Presence {
-        // A peer of a connection without a pool has claimed the address.
-        if self.holders_of(address).next().is_none() && self.held_up_to(address).is_some() {
-            return Presence::Present;
-        }
-        let rivals = self.rivals(sa, address);
-        self.probe_all(inquiry, &rivals)
     }
 
     /// Returns the first free dynamic address.
@@ -176,25 +210,5 @@ impl Ike {
             (next, last) = if end < last { (end + 1, last) } else { ranges.next()? };
         }
         None
-    }
-
-    /// Probes the address holders in a full pool, and chooses the address of a dead peer.
-    fn reclaim(&mut self, inquiry: &mut Inquiry, sa: &IkeSa, dynamic: &Dynamic) -> Choice {
-        // The SPI is random, so in a large pool each attempt to log in looks at other holders.
-        let ranges = dynamic.ranges.starting_at(sa.local_spi.0.into());
-        let now = inquiry.now;
-        let leased = self.leases.within(&ranges).take(HOLDERS_MAX).filter(|address| {
-            self.is_dynamic(dynamic, *address)
-                && !self.holders_of(*address).any(|it| it.has_answered_probe(now, REPROBE_MS))
-        });
-        let mut choice = Choice::Exhausted;
-        for address in leased.collect::<Vec<_>>() {
-            match self.probe_holders(inquiry, sa, address) {
-                Presence::Gone => return Choice::Address(address),
-                Presence::Pending => choice = Choice::Pending,
-                Presence::Present => {}
-            }
-        }
-        choice
     }
 }

@@ -10,32 +10,32 @@ use subtle::ConstantTimeEq;
 
 use super::evidence::{Authenticated, Evidence};
 use super::rules::{Choice, Rules};
-use crate::codec::{Header, NotifyType, Payloads};
+use crate::codec::{NotifyType, Payloads};
+use crate::context::{Outbox, Settings};
 use crate::diagnostics::failed_login::Ending;
-use crate::exchanges::auth::{FAILED, Refused, Stop};
+use crate::exchanges::auth::{Accepted, FAILED, Refused, Stop};
 use crate::exchanges::eap::{SYNTAX, Stage};
+use crate::exchanges::responder::Responder;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::PeerProof;
 use crate::sa::half_open::HalfOpen;
-use crate::{Datagram, Ike, IkeSpi, Refusal};
+use crate::{IkeSpi, Refusal};
 
 const SUITE_FORBIDDEN: Refused = (NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden);
 
-impl Ike {
-    /// Verifies the peer's AUTH payload and establishes the IKE SA. An EAP peer (RFC 7296 section
-    /// 2.16) sends no AUTH in its first request, which is instead passed to [`admit`](Self::admit)
-    /// after EAP has succeeded.
+impl Responder {
+    /// Verifies the peer's AUTH payload and selects its connection. An EAP peer (RFC 7296 section
+    /// 2.16) sends no AUTH in its first request, and is verified after EAP has succeeded.
     pub(crate) fn authenticate(
-        &mut self,
+        &self,
+        settings: &Settings,
         now: Nanos,
         spi: IkeSpi,
-        datagram: &Datagram,
-        header: &Header,
         contents: &Payloads<'_>,
-    ) -> Result<(), Stop> {
+    ) -> Result<Option<Accepted>, Stop> {
         let syntax = (NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax);
-        let unix_s = self.unix_s(now);
-        let Some(half_open) = self.half_open.get(spi) else { return Ok(()) };
+        let unix_s = settings.unix_s(now);
+        let Some(half_open) = self.half_open.get(spi) else { return Ok(None) };
         let id_body = contents.id_i().map_err(|_| syntax)?;
         let identity = Identity::parse(id_body).map_err(|_| syntax)?;
         let signed = half_open.signed_by_peer(id_body);
@@ -44,39 +44,36 @@ impl Ike {
             .map_err(|_| syntax)?
             .ok_or((FAILED, Refusal::AuthenticationMethod))?;
         peer.verdicts.clone_from(&half_open.computed.verdicts);
-        let rules = self.rules();
+        let rules = settings.rules();
         let (proof, connection, key) = by_auth_payload(&rules, half_open, &mut peer)?;
-        let (proof, connection) =
-            (rules.record(proof, Some(half_open.own)), connection.with_key(key));
-        self.admit(now, spi, (datagram, header, contents), (proof, connection, key))
+        let authenticated = rules.record(proof, Some(half_open.own));
+        Ok(Some(Accepted { authenticated, connection: connection.with_key(key), key }))
     }
 
-    /// Verifies that the peer's final AUTH payload was made with the EAP MSK, and then processes
-    /// its first IKE_AUTH request.
+    /// Verifies that the peer's final AUTH payload was made with the EAP MSK, and selects its
+    /// connection.
     pub(crate) fn last_round(
-        &mut self,
-        now: Nanos,
-        (datagram, header): (&Datagram, &Header),
+        &self,
+        settings: &Settings,
+        spi: IkeSpi,
         contents: &Payloads<'_>,
-    ) -> Result<(), Stop> {
-        let spi = IkeSpi(header.spi_r);
+    ) -> Result<Option<Accepted>, Stop> {
         let auth = contents.auth().map_err(|_| SYNTAX)?;
         let (method, data) = auth.ok_or((FAILED, Refusal::AuthenticationMethod))?;
-        let Some(half_open) = self.half_open.get(spi) else { return Ok(()) };
-        let Some(rounds) = &half_open.rounds else { return Ok(()) };
-        let Stage::Proven(success) = &rounds.stage else { return Ok(()) };
-        let (first, content) = rounds.first.clone();
-        let request = Payloads::parse(first, &content, 0).map_err(|_| SYNTAX)?;
+        let Some(half_open) = self.half_open.get(spi) else { return Ok(None) };
+        let Some(rounds) = &half_open.rounds else { return Ok(None) };
+        let Stage::Proven(success) = &rounds.stage else { return Ok(None) };
+        let request = Payloads::parse(rounds.first.0, &rounds.first.1, 0).map_err(|_| SYNTAX)?;
         // AUTH covers the IDi of the first request, not the EAP user name (RFC 7296 section 2.15).
         let signed = half_open.signed_by_peer(request.id_i().map_err(|_| SYNTAX)?);
         let is_right = bool::from(signed.mac(&success.msk).as_bytes().ct_eq(data));
         if method != METHOD_SHARED_KEY || !is_right {
             return Err((FAILED, Refusal::AuthenticationFailed).into());
         }
-        let rules = self.rules();
+        let rules = settings.rules();
         let (proof, connection) = by_eap(&rules, half_open, success)?;
-        let (proof, connection) = (rules.record(proof, Some(half_open.own)), connection.clone());
-        self.admit(now, spi, (datagram, header, &request), (proof, connection, 0))
+        let authenticated = rules.record(proof, Some(half_open.own));
+        Ok(Some(Accepted { authenticated, connection: connection.clone(), key: 0 }))
     }
 
     /// Aborts the unfinished logins of users whose password has changed. Even with the new
@@ -84,10 +81,12 @@ impl Ike {
     /// revision under which it began.
     pub(crate) fn end_logins_with_old_passwords(
         &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
         previous: &BTreeMap<String, PasswordHash>,
     ) {
         let changed =
-            previous.iter().filter(|(name, old)| self.config.users.get(*name) != Some(*old));
+            previous.iter().filter(|(name, old)| settings.config.users.get(*name) != Some(*old));
         let changed: BTreeSet<String> = changed.map(|(name, _)| normal_name(name)).collect();
         let outdated = self.half_open.iter().filter_map(|half_open| {
             let user = match &half_open.rounds.as_ref()?.stage {
@@ -98,7 +97,12 @@ impl Ike {
             changed.contains(&normal_name(user)).then_some(half_open.spi_r)
         });
         for spi in outdated.collect::<Vec<_>>() {
-            self.drop_half_open(spi, Ending::Refused(Refusal::AuthenticationFailed, None));
+            self.drop_half_open(
+                settings,
+                out,
+                spi,
+                Ending::Refused(Refusal::AuthenticationFailed, None),
+            );
         }
     }
 }

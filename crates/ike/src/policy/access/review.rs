@@ -10,11 +10,13 @@ use holdfast_packet::Nanos;
 
 use super::evidence::{Authenticated, Evidence, Login};
 use super::rules::{Choice, ConnectionIndex, Rules, admits};
+use crate::context::SaContext;
 use crate::exchanges::rekey_child::within;
-use crate::persist::record::{self, Record};
+use crate::persist::record;
+use crate::persist::record::Record;
 use crate::policy::config::Connection;
-use crate::sa::{Child, IkeSa, Phase, Task};
-use crate::{Ike, IkeSpi, RecordFormat};
+use crate::sa::{Child, IkeSa, Phase, SaTable};
+use crate::{IkeSpi, RecordFormat};
 
 /// The effect of a configuration on one IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +74,7 @@ impl AccessPolicy {
 }
 
 impl Rules<'_> {
-    fn judge(&self, sa: &IkeSa, has_new_selectors: bool) -> Verdict {
+    pub(crate) fn judge(&self, sa: &IkeSa, has_new_selectors: bool) -> Verdict {
         // An SA that was rekeyed or disconnected no longer grants access.
         if sa.phase != Phase::Established && sa.children.is_empty() {
             return Verdict::Stays;
@@ -184,67 +186,26 @@ impl IkeSa {
     pub(crate) fn is_cut_off(&self) -> bool {
         self.phase == Phase::Closing && self.children.is_empty()
     }
-}
-
-impl Ike {
-    /// Checks an IKE SA against the active configuration. This does not check whether a local user
-    /// was removed, because `--keep-connected` is part of the replicated log.
-    ///
-    /// The selectors of an SA from below cluster level 15 are only compared if `has_new_selectors`.
-    #[must_use]
-    pub fn review(&self, spi: IkeSpi, has_new_selectors: bool) -> Verdict {
-        let sa = self.sas.get(&spi);
-        sa.map_or(Verdict::Stays, |sa| self.rules().judge(sa, has_new_selectors))
-    }
-
-    /// Applies a verdict. Child SAs that must end are removed immediately, without waiting for the
-    /// peer.
-    pub fn enforce(&mut self, now: Nanos, spi: IkeSpi, verdict: Verdict) {
-        // Each new record of a removed user's SA triggers the verdict again, so a repeated verdict
-        // must not write a record.
-        let is_cut_off = self.sas.get(&spi).is_some_and(|sa| sa.is_cut_off());
-        if verdict == Verdict::Stays || is_cut_off {
-            return;
-        }
-        let Some(mut sa) = self.sas.remove(&spi) else { return };
-        match verdict {
-            Verdict::Stays => {}
-            Verdict::Moves(connection) => self.move_to(&mut sa, connection),
-            Verdict::Loses(children) => {
-                children.into_iter().for_each(|child| self.withdraw_child(&mut sa, child));
-            }
-            Verdict::Ends => {
-                for child in sa.children.keys().copied().collect::<Vec<_>>() {
-                    self.remove_child(&mut sa, child);
-                }
-                self.cancel_replacement(now, spi);
-                if std::mem::replace(&mut sa.phase, Phase::Closing) != Phase::Closing {
-                    sa.tasks.insert(Task::CloseIke);
-                }
-            }
-        }
-        self.start_next(now, &mut sa);
-        self.keep(sa);
-        self.flush(now);
-    }
 
     /// Moves a restored IKE SA to its connection's new name if the connection was renamed after the
     /// record was written.
-    pub(crate) fn adopt(&mut self, sa: &mut IkeSa) {
-        let rules = self.rules();
-        if rules.named(sa.authenticated.connection()).is_none()
-            && let Verdict::Moves(connection) = rules.judge(sa, false)
+    pub(crate) fn follow_renamed_connection(&mut self, cx: &mut SaContext<'_>) {
+        let rules = cx.settings.rules();
+        if rules.named(self.authenticated.connection()).is_none()
+            && let Verdict::Moves(connection) = rules.judge(self, false)
         {
-            self.move_to(sa, connection);
+            cx.sas.change_connection(self, connection);
             // Record the new name. Otherwise the next owner could only find the connection by its
             // key, which may have changed by then.
-            if sa.authenticated.login.is_some() {
-                self.step.dirty.insert(sa.local_spi);
+            if self.authenticated.login.is_some() {
+                cx.out.step.dirty.insert(self.local_spi);
             }
         }
     }
+}
 
-    fn move_to(&mut self, sa: &mut IkeSa, connection: String) {
+impl SaTable {
+    pub(crate) fn change_connection(&mut self, sa: &mut IkeSa, connection: String) {
         self.remove_from_indexes(sa);
         sa.authenticated.connection = connection;
     }

@@ -9,9 +9,10 @@ use holdfast_crypto::SecretBytes;
 use holdfast_eap::{Offer, PasswordHash, UserNames, normal_name};
 
 use super::evidence::{Authenticated, Evidence};
+use crate::RecordFormat;
+use crate::context::Settings;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::RemoteAuth;
-use crate::{Ike, RecordFormat};
 
 /// A measure of how many peers a connection matches. The narrowest connection that accepts a peer
 /// wins. The fields are in order of significance.
@@ -120,7 +121,7 @@ pub(crate) struct Rules<'a> {
     pub(super) format: RecordFormat,
 }
 
-impl Ike {
+impl Settings {
     pub(crate) fn rules(&self) -> Rules<'_> {
         Rules {
             connections: &self.config.connections,

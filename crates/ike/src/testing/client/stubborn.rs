@@ -31,13 +31,14 @@ impl Client {
         }
         let Stubborn::Refuses(kind) = stubborn else { return true };
         let own = if header.from_initiator { header.spi_r } else { header.spi_i };
-        let Some(mut sa) = self.ike.sas.remove(&IkeSpi(own)) else { return false };
+        let Some(mut sa) = self.ike.sas.by_spi.remove(&IkeSpi(own)) else { return false };
         let is_new = header.message_id == sa.expected_request;
         if is_new {
             let refusal = Notify::new(NotifyType(kind), &[]);
-            let _kept = self.ike.respond_notify(&mut sa, datagram, &header, &refusal);
+            let _kept =
+                sa.respond_notify(&mut self.ike.sa_context(now), datagram, &header, &refusal);
         }
-        self.ike.put_back(sa);
+        self.ike.sas.put_back(sa);
         self.ike.flush(now);
         is_new
     }

@@ -1,0 +1,165 @@
+//! Allocation of inbound SPIs. The low bits of an SPI select the worker of its Child SA, so the
+//! choice of an SPI places the SA.
+
+use holdfast_ipsec::{Selectors, Spi};
+use rand_chacha::ChaCha20Rng;
+use rand_core::Rng;
+
+use crate::context::Settings;
+use crate::exchanges::child_negotiation::Agreed;
+use crate::policy::config::Connection;
+use crate::policy::per_worker::siblings;
+use crate::sa::{IkeSa, SaTable};
+
+/// The mask of the hash bits that are copied into an SPI. It covers 32 workers, so that the
+/// placement stays correct after a failover to a member with more workers.
+const HASH_BITS: u32 = 31;
+
+/// An allocator of inbound SPIs that no Child SA uses or has reserved.
+pub(crate) struct SpiAllocator<'a> {
+    settings: &'a Settings,
+    random: &'a mut ChaCha20Rng,
+    sas: &'a SaTable,
+}
+
+impl<'a> SpiAllocator<'a> {
+    pub(crate) const fn new(
+        settings: &'a Settings,
+        random: &'a mut ChaCha20Rng,
+        sas: &'a SaTable,
+    ) -> Self {
+        Self { settings, random, sas }
+    }
+
+    /// Allocates the inbound SPI of a negotiated Child SA, so that the SPI maps to the right
+    /// worker.
+    pub(crate) fn for_agreed(
+        &mut self,
+        sa: &IkeSa,
+        connection: &Connection,
+        agreed: &Agreed,
+    ) -> Spi {
+        let selectors = &agreed.coverage.1;
+        if let Some(old) = agreed.replaces {
+            return self.replacing(sa, old);
+        }
+        if !connection.per_worker
+            && let Some(spi) = self.for_tunnel_group(connection)
+        {
+            return spi;
+        }
+        match sa.hash_of_only_child(self.settings, None) {
+            Some(hash) => self.for_rss_hash(hash),
+            None if connection.per_worker => self.on_least_loaded_worker(sa, selectors),
+            None => self.by_peer_hash(sa, selectors),
+        }
+    }
+
+    /// Allocates an inbound SPI that maps to any existing worker.
+    pub(crate) fn on_any_worker(&mut self) -> Spi {
+        self.with_bits(0, 0)
+    }
+
+    /// Returns a fresh inbound SPI for the Child SA that replaces `old`. If the peer's packets now
+    /// reach another queue, the SA moves to that worker, unless it must stay with its flows.
+    pub(crate) fn replacing(&mut self, sa: &IkeSa, old: Spi) -> Spi {
+        let stays = |hash: u32| (hash ^ old.get()) & self.settings.worker_mask() == 0;
+        let may_move = || {
+            !self.settings.are_children_pinned
+                && self
+                    .settings
+                    .connection_of(sa)
+                    .is_some_and(|own| !self.settings.has_alternative_tunnels(&own))
+        };
+        match sa
+            .hash_of_only_child(self.settings, Some(old))
+            .filter(|hash| stays(*hash) || may_move())
+        {
+            Some(hash) => self.for_rss_hash(hash),
+            None => self.on_same_worker(old),
+        }
+    }
+
+    /// Allocates an inbound SPI on the same worker as the SA that it replaces. The worker's state
+    /// for the peer's flows stays useful, and a per-CPU SA stays on its CPU (RFC 9611, section 3).
+    fn on_same_worker(&mut self, old: Spi) -> Spi {
+        self.on_worker(
+            old.worker(self.settings.worker_mask()) % self.settings.config.workers.max(1),
+        )
+    }
+
+    /// Allocates an inbound SPI on a worker that depends only on the peer's identity and selectors.
+    /// A peer that reconnects thus returns to the worker that knows its flows.
+    fn by_peer_hash(&mut self, sa: &IkeSa, selectors: &Selectors) -> Spi {
+        let identity = sa.authenticated.identity().emit();
+        let ends = selectors.remote.iter().map(|selector| selector.addresses.ends());
+        let octets = ends.flat_map(|(first, last)| [first.to_be_bytes(), last.to_be_bytes()]);
+        self.by_hash_of(identity.into_iter().chain(octets.flatten()))
+    }
+
+    /// Returns a fresh inbound SPI on the worker that is shared by all tunnels to this connection's
+    /// remote network, so that flows keep their state when they switch tunnels. Returns `None` if
+    /// there is no other tunnel to that network.
+    pub(crate) fn for_tunnel_group(&mut self, connection: &Connection) -> Option<Spi> {
+        if !self.settings.has_alternative_tunnels(connection) {
+            return None;
+        }
+        let ends = connection.remote_ts.iter().map(|selector| selector.addresses.ends());
+        let octets = ends.flat_map(|(first, last)| [first.to_be_bytes(), last.to_be_bytes()]);
+        Some(self.by_hash_of(octets.flatten()))
+    }
+
+    /// Returns a fresh inbound SPI on the worker that has the fewest SAs with these selectors (RFC
+    /// 9611 section 4).
+    fn on_least_loaded_worker(&mut self, sa: &IkeSa, selectors: &Selectors) -> Spi {
+        let workers: Vec<u32> =
+            siblings(sa, selectors).map(|spi| spi.worker(self.settings.worker_mask())).collect();
+        let load = |worker: &u32| workers.iter().filter(|other| *other == worker).count();
+        // Start at a random worker. Otherwise all peers with few CPUs would share the first
+        // workers.
+        let count = self.settings.config.workers.max(1);
+        let first = self.random.next_u32() % count;
+        let order = (first..count).chain(0..first);
+        let quietest = order.min_by_key(load).unwrap_or(0);
+        self.on_worker(quietest)
+    }
+
+    /// Returns a fresh inbound SPI on the worker that packets with this hash reach.
+    pub(crate) fn for_rss_hash(&mut self, hash: u32) -> Spi {
+        self.with_bits(HASH_BITS | self.settings.worker_mask(), hash)
+    }
+
+    /// Allocates an inbound SPI on the worker that a hash of these bytes selects. The hash is the
+    /// same on every member.
+    fn by_hash_of(&mut self, octets: impl Iterator<Item = u8>) -> Spi {
+        // FNV-1a.
+        let hash = octets
+            .fold(0x811c_9dc5, |hash, octet| (hash ^ u32::from(octet)).wrapping_mul(0x0100_0193));
+        self.on_worker(hash % self.settings.config.workers.max(1))
+    }
+
+    /// Allocates an inbound SPI whose low bits select this worker.
+    fn on_worker(&mut self, worker: u32) -> Spi {
+        self.with_bits(self.settings.worker_mask(), worker)
+    }
+
+    /// Allocates an inbound SPI that equals `bits` in the positions set in `mask`.
+    fn with_bits(&mut self, mask: u32, bits: u32) -> Spi {
+        loop {
+            if let Ok(spi) = Spi::new(self.random.next_u32() & !mask | bits & mask)
+                && spi.worker(self.settings.worker_mask()) < self.settings.config.workers.max(1)
+                && !self.sas.child_owners.contains_key(&spi)
+            {
+                return spi;
+            }
+        }
+    }
+}
+
+impl Settings {
+    /// Returns the mask of the SPI bits that select a worker.
+    fn worker_mask(&self) -> u32 {
+        let workers = self.config.workers.max(1);
+        workers.checked_next_power_of_two().map_or(u32::MAX, |power| power - 1)
+    }
+}

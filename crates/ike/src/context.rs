@@ -1,0 +1,88 @@
+//! The parts of the endpoint that an exchange borrows while it handles one input.
+//!
+//! A handler that needs only one or two of these parts takes them as arguments instead.
+
+mod settings;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use holdfast_packet::Nanos;
+use rand_chacha::ChaCha20Rng;
+use rand_core::Rng;
+
+use crate::addressing::spi::SpiAllocator;
+use crate::diagnostics::refused::Remark;
+use crate::exchanges::initiate::Initiator;
+use crate::ready::Step;
+use crate::sa::half_open::HalfOpenTable;
+use crate::sa::{Path, SaTable};
+use crate::{IkeCounters, IkeSpi, Outcome};
+
+pub(crate) use settings::Settings;
+
+/// The context of a handshake. It gives no access to any other IKE SA.
+pub(crate) struct Context<'a> {
+    pub(crate) now: Nanos,
+    pub(crate) settings: &'a Settings,
+    pub(crate) random: &'a mut ChaCha20Rng,
+    pub(crate) out: &'a mut Outbox,
+}
+
+/// The context of an exchange on an established IKE SA. It includes the other established IKE SAs,
+/// because peers compete for SPIs and inner addresses, and because a rekey creates an IKE SA.
+pub(crate) struct SaContext<'a> {
+    pub(crate) now: Nanos,
+    pub(crate) settings: &'a Settings,
+    pub(crate) random: &'a mut ChaCha20Rng,
+    pub(crate) out: &'a mut Outbox,
+    /// The table, from which the IKE SA of the exchange has been taken out.
+    pub(crate) sas: &'a mut SaTable,
+    pub(crate) handshake_spis: HandshakeSpis<'a>,
+}
+
+/// The local SPIs of the handshakes in progress, which a new IKE SA must not use.
+pub(crate) struct HandshakeSpis<'a>(&'a HalfOpenTable, &'a Initiator);
+
+impl<'a> HandshakeSpis<'a> {
+    pub(crate) const fn new(half_open: &'a HalfOpenTable, initiator: &'a Initiator) -> Self {
+        Self(half_open, initiator)
+    }
+}
+
+impl SaContext<'_> {
+    /// Returns a random IKE SPI that is not zero and not in use.
+    pub(crate) fn draw_ike_spi(&mut self) -> IkeSpi {
+        let HandshakeSpis(half_open, initiator) = self.handshake_spis;
+        loop {
+            let spi = IkeSpi(self.random.next_u64());
+            let is_handshake = half_open.contains(spi) || initiator.by_spi.contains_key(&spi);
+            if spi.0 != 0 && !is_handshake && !self.sas.contains(spi) {
+                return spi;
+            }
+        }
+    }
+
+    /// Returns the allocator for the inbound SPIs of Child SAs.
+    pub(crate) const fn child_spis(&mut self) -> SpiAllocator<'_> {
+        SpiAllocator::new(self.settings, self.random, self.sas)
+    }
+}
+
+/// The changes, datagrams, events and counters that exchanges write.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    pub(crate) step: Step,
+    pub(crate) outcomes: VecDeque<Outcome>,
+    pub(crate) remarks: VecDeque<Remark>,
+    pub(crate) counters: IkeCounters,
+    /// The interpretations of pre-shared keys that were already reported, by connection name. The
+    /// configuration bounds the size of this set.
+    pub(crate) reported_readings: BTreeSet<(String, &'static str)>,
+}
+
+impl Outbox {
+    /// Queues messages, which are sent once the changes of the current step are committed.
+    pub(crate) fn send(&mut self, path: Path, messages: &[Vec<u8>]) {
+        self.step.datagrams.extend(path.carry(messages));
+    }
+}

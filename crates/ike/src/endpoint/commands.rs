@@ -1,0 +1,219 @@
+//! Local commands for established IKE SAs and their Child SAs.
+
+use holdfast_ipsec::Spi;
+use holdfast_packet::Nanos;
+
+use crate::policy::access::Verdict;
+use crate::sa::{ChildPhase, Pending, Phase, Task};
+use crate::{Ike, IkeError, IkeSpi};
+
+impl Ike {
+    /// Rekeys a Child SA as soon as its IKE SA has no outstanding request (RFC 7296 section 1.3.3).
+    /// Does nothing if our rekey request for it is already outstanding.
+    ///
+    /// # Errors
+    /// [`IkeError::NoChildSa`], or [`IkeError::Busy`] if the SA is already being replaced or
+    /// closed.
+    pub fn rekey_child(&mut self, now: Nanos, spi: Spi) -> Result<(), IkeError> {
+        self.child_task(now, spi, Task::RekeyChild(spi))
+    }
+
+    /// Closes a Child SA.
+    ///
+    /// # Errors
+    /// [`IkeError::NoChildSa`], or [`IkeError::Busy`] if the SA is already being closed.
+    pub fn delete_child(&mut self, now: Nanos, spi: Spi) -> Result<(), IkeError> {
+        self.child_task(now, spi, Task::CloseChild(spi))
+    }
+
+    /// Closes a Child SA that has expired and could not be rekeyed. If it is the last Child SA, the
+    /// IKE SA is closed too (RFC 7296 section 2.8), so that the peer reconnects.
+    ///
+    /// # Errors
+    /// [`IkeError::NoChildSa`], or [`IkeError::Busy`] if the SA is already being closed.
+    pub fn expire_child(&mut self, now: Nanos, spi: Spi) -> Result<(), IkeError> {
+        match self.sas.of_child(spi).filter(|sa| sa.children.len() == 1).map(|sa| sa.local_spi) {
+            Some(ike) => self.delete_ike(now, ike),
+            None => self.delete_child(now, spi),
+        }
+    }
+
+    /// Rekeys an IKE SA as soon as it has no outstanding request (RFC 7296 section 1.3.2).
+    ///
+    /// # Errors
+    /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] if the SA is already being replaced or closed.
+    pub fn rekey_ike(&mut self, now: Nanos, spi: IkeSpi) -> Result<(), IkeError> {
+        self.ike_task(now, spi, Task::RekeyIke)
+    }
+
+    /// Asks the peer to delete an IKE SA. The Child SAs carry traffic until the peer answers;
+    /// [`enforce`](Self::enforce) removes them at once.
+    ///
+    /// # Errors
+    /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] when it is being closed already.
+    pub fn delete_ike(&mut self, now: Nanos, spi: IkeSpi) -> Result<(), IkeError> {
+        self.ike_task(now, spi, Task::CloseIke)
+    }
+
+    /// Sends a DPD check (RFC 7296 section 2.4). The IKE SA is closed if the peer does not respond.
+    ///
+    /// # Errors
+    /// [`IkeError::NoIkeSa`], or [`IkeError::Busy`] if the SA is already being replaced or closed.
+    pub fn check_liveness(&mut self, now: Nanos, spi: IkeSpi) -> Result<(), IkeError> {
+        self.ike_task(now, spi, Task::Liveness)
+    }
+
+    fn child_task(&mut self, now: Nanos, spi: Spi, task: Task) -> Result<(), IkeError> {
+        let missing = IkeError::NoChildSa(spi.get());
+        let owner = *self.sas.child_owners.get(&spi).ok_or(missing.clone())?;
+        let sa = self.sas.by_spi.get_mut(&owner).ok_or(missing.clone())?;
+        let free = sa.phase == Phase::Established;
+        let child = sa.children.get_mut(&spi).ok_or(missing)?;
+        let deletes = task == Task::CloseChild(spi);
+        let possible = match child.phase {
+            ChildPhase::Installed => true,
+            ChildPhase::Replaced => deletes,
+            ChildPhase::Closing => false,
+        };
+        if !free || !possible {
+            return Err(IkeError::Busy);
+        }
+        let pending = sa.outstanding.as_ref().map(|outstanding| &outstanding.pending);
+        // Do not queue a second rekey: if the peer refuses the first, it would refuse the second
+        // too.
+        let under_way = match pending {
+            Some(Pending::RekeyChild { old, .. }) => Some(*old),
+            Some(Pending::FollowUpChild(it)) => Some(it.asked.old),
+            _ => None,
+        };
+        if !deletes && under_way == Some(spi) {
+            return Ok(());
+        }
+        if deletes {
+            child.phase = ChildPhase::Closing;
+        }
+        self.add_task(now, owner, task);
+        Ok(())
+    }
+
+    pub(super) fn ike_task(&mut self, now: Nanos, spi: IkeSpi, task: Task) -> Result<(), IkeError> {
+        let sa = self.sas.by_spi.get_mut(&spi).ok_or(IkeError::NoIkeSa(spi))?;
+        match (sa.phase, task) {
+            (Phase::Closing, _) => return Err(IkeError::Busy),
+            (_, Task::CloseIke) => sa.phase = Phase::Closing,
+            (Phase::Replaced, _) => return Err(IkeError::Busy),
+            (Phase::Established, _) => {}
+        }
+        self.add_task(now, spi, task);
+        Ok(())
+    }
+
+    fn add_task(&mut self, now: Nanos, spi: IkeSpi, task: Task) {
+        if let Some(mut sa) = self.sas.by_spi.remove(&spi) {
+            sa.tasks.insert(task);
+            sa.start_next(&mut self.sa_context(now));
+            self.out.step.dirty.insert(spi);
+            self.sas.put_back(sa);
+            self.flush(now);
+        }
+    }
+
+    /// Requests every Child SA that the connection of an IKE SA should have but is missing. Each
+    /// Child SA that the peer refuses is reported as [`Outcome::NotOpened`].
+    ///
+    /// # Errors
+    /// Returns [`IkeError::NoIkeSa`] if the IKE SA does not exist. Returns [`IkeError::Busy`] if it
+    /// is being replaced or closed, or has no connection or no Child SA to use as a template.
+    pub fn complete(&mut self, now: Nanos, ike: IkeSpi) -> Result<(), IkeError> {
+        let sa = self.sas.by_spi.get(&ike).ok_or(IkeError::NoIkeSa(ike))?;
+        let connection = self.settings.connection_of(sa).filter(|_| !sa.children.is_empty());
+        let connection = connection.filter(|_| sa.phase == Phase::Established);
+        let coverages = connection.ok_or(IkeError::Busy)?.coverages();
+        let missing = (0..).zip(&coverages).filter(|(_, coverage)| !sa.protects(coverage));
+        let tasks: Vec<Task> = missing.map(|(number, _)| Task::OpenChild(number)).collect();
+        if let Some(mut sa) = self.sas.by_spi.remove(&ike) {
+            sa.tasks.extend(tasks);
+            sa.start_next(&mut self.sa_context(now));
+            self.sas.put_back(sa);
+            self.flush(now);
+        }
+        Ok(())
+    }
+
+    /// Applies a verdict. Child SAs that must end are removed immediately, without waiting for the
+    /// peer.
+    pub fn enforce(&mut self, now: Nanos, spi: IkeSpi, verdict: Verdict) {
+        // Each new record of a removed user's SA triggers the verdict again, so a repeated verdict
+        // must not write a record.
+        let is_cut_off = self.sas.by_spi.get(&spi).is_some_and(|sa| sa.is_cut_off());
+        if verdict == Verdict::Stays || is_cut_off {
+            return;
+        }
+        let Some(mut sa) = self.sas.by_spi.remove(&spi) else { return };
+        match verdict {
+            Verdict::Stays => {}
+            Verdict::Moves(connection) => self.sas.change_connection(&mut sa, connection),
+            Verdict::Loses(children) => {
+                children
+                    .into_iter()
+                    .for_each(|child| sa.withdraw_child(&mut self.out, &mut self.sas, child));
+            }
+            Verdict::Ends => {
+                for child in sa.children.keys().copied().collect::<Vec<_>>() {
+                    sa.remove_child(&mut self.out, &mut self.sas, child);
+                }
+                self.initiator.cancel_replacement(&mut self.out, now, spi);
+                if std::mem::replace(&mut sa.phase, Phase::Closing) != Phase::Closing {
+                    sa.tasks.insert(Task::CloseIke);
+                }
+            }
+        }
+        sa.start_next(&mut self.sa_context(now));
+        self.sas.keep(&mut self.out, sa);
+        self.flush(now);
+    }
+
+    /// Asks the peer to advance the sequence numbers of each Child SA by `delta` after a failover.
+    /// Message IDs are synchronized too if that was negotiated. Call this at most once per
+    /// failover. The result is reported as [`Outcome::Synchronised`].
+    ///
+    /// A Message ID synchronization makes the peer abandon its outstanding request (RFC 6311
+    /// section 9). If that request created an SA here, the peer would never learn of the SA. Our
+    /// Message IDs are exact anyway, so they are not synchronized while the peer may be waiting for
+    /// such a response. The peer then retransmits its request and gets the response.
+    ///
+    /// [`Ike::restore`] restarts a synchronization that the previous owner left unanswered, because
+    /// the peer may have processed it or may still do so. This call replaces that restarted
+    /// request.
+    ///
+    /// # Errors
+    /// * [`IkeError::NoIkeSa`] if the IKE SA does not exist.
+    /// * [`IkeError::Busy`] if it is being replaced or closed.
+    /// * [`IkeError::CannotSync`] if the peer did not negotiate replay counter synchronization, or
+    ///   if Child SAs with and without ESN are mixed. Message IDs are still synchronized if that
+    ///   was negotiated, unless the peer may be waiting for a new SA.
+    pub fn synchronise(&mut self, now: Nanos, spi: IkeSpi, delta: u64) -> Result<(), IkeError> {
+        let sa = self.sas.by_spi.get(&spi).ok_or(IkeError::NoIkeSa(spi))?;
+        let counters = sa.delta_data(delta).is_some();
+        if sa.phase != Phase::Established {
+            return Err(IkeError::Busy);
+        }
+        if sa.synchronising() {
+            self.synchronise_instead(now, spi, delta);
+        } else if counters || sa.sync.message_id && !sa.made_sa_last() {
+            self.add_task(now, spi, Task::Synchronise(delta));
+        }
+        if counters { Ok(()) } else { Err(IkeError::CannotSync(spi)) }
+    }
+
+    /// Replaces the outstanding synchronization request. No other request may be sent until a
+    /// synchronization is answered, because the peer may expect a different Message ID.
+    fn synchronise_instead(&mut self, now: Nanos, spi: IkeSpi, delta: u64) {
+        if let Some(mut sa) = self.sas.by_spi.remove(&spi) {
+            let data = sa.delta_data(delta);
+            sa.request_sync(&mut self.sa_context(now), data);
+            self.sas.keep(&mut self.out, sa);
+            self.flush(now);
+        }
+    }
+}

@@ -1,0 +1,458 @@
+//! Initiating IKE SAs, and the steps of such a handshake that involve other IKE SAs.
+
+use std::net::IpAddr;
+
+use holdfast_ipsec::{Selectors, TrafficSelector};
+use holdfast_packet::Nanos;
+use holdfast_packet::udp::PORT_IKE;
+
+use crate::codec::{ExchangeType, Header, NotifyType, Payloads};
+use crate::exchanges::auth::{Authenticated, FAILED, SignedOctets, Stop};
+use crate::exchanges::initiate::{
+    Auth, Dial, INITIATION_ATTEMPTS, InitResponse, Initiation, Stage, after_nat_detection,
+};
+use crate::exchanges::initiate_auth::AUTH_ID;
+use crate::exchanges::initiate_jobs::{AuthResponse, InitResults, Response};
+use crate::failover::counter_sync::SyncSupport;
+use crate::failover::stale_records::Footing;
+use crate::policy::config::{Connection, Identity};
+use crate::policy::credentials::PeerProof;
+use crate::policy::subnet_pairs;
+use crate::sa::encryption::DirectionKeys;
+use crate::sa::reassembly::Protected;
+use crate::sa::{IkeSa, Phase, Task};
+use crate::{Datagram, Ike, IkeError, IkeSpi, Refusal};
+
+/// The maximum number of concurrent initiations. The caller's pacing stays far below it.
+const INITIATIONS_MAX: usize = 1_024;
+
+impl Ike {
+    /// Initiates an IKE SA of a connection to the peer at `address`. Does nothing if one is already
+    /// being initiated. [`Outcome::Dialled`](crate::Outcome::Dialled) or
+    /// [`Outcome::NotDialled`](crate::Outcome::NotDialled) reports the result.
+    ///
+    /// # Errors
+    /// [`IkeError::CannotBegin`] with the reason, such as an unknown connection or too many
+    /// concurrent attempts.
+    pub fn dial(&mut self, now: Nanos, connection: &str, address: IpAddr) -> Result<(), IkeError> {
+        let known = self.settings.connection(connection);
+        let known = known.ok_or(IkeError::CannotBegin("the connection is not configured"))?;
+        let nothing = IkeError::CannotBegin(
+            "local_ts and remote_ts of the connection have no IP version in common",
+        );
+        let dial = Dial {
+            connection: known.name.clone(),
+            local: self.settings.config.source_address_for(known, address),
+            local_port: PORT_IKE,
+            peer: (address, PORT_IKE).into(),
+            identity: known
+                .remote_id(self.settings.record_format)
+                .filter(|it| !matches!(it, Identity::Pattern(_)))
+                .cloned(),
+            selectors: known.coverages().into_iter().next().ok_or(nothing)?,
+            replaces: None,
+        };
+        self.begin(now, dial)
+    }
+
+    /// Initiates a new IKE SA to replace one that was inherited in a failover, using the parameters
+    /// in its record. Once the new SA is established, a Delete for the old SA is sent under the old
+    /// keys. [`Outcome::Reestablished`] or [`Outcome::NotReestablished`] reports the result.
+    ///
+    /// # Errors
+    /// [`IkeError::NoIkeSa`], [`IkeError::Busy`] if the old SA is being replaced or closed, or any
+    /// error of [`begin`](Self::begin), for example if there are no traffic selectors.
+    pub fn reestablish(&mut self, now: Nanos, old: IkeSpi) -> Result<(), IkeError> {
+        let sa = self.sas.by_spi.get(&old).ok_or(IkeError::NoIkeSa(old))?;
+        if sa.phase != Phase::Established {
+            return Err(IkeError::Busy);
+        }
+        let mut selectors = Selectors::default();
+        for child in sa.children.values() {
+            join(&mut selectors.local, &child.parameters.selectors.local);
+            join(&mut selectors.remote, &child.parameters.selectors.remote);
+        }
+        if let Some(first) =
+            self.settings.connection_of(sa).and_then(|known| known.first_of_several())
+        {
+            selectors = first;
+        }
+        let dial = Dial {
+            connection: sa.authenticated.connection().to_owned(),
+            local: sa.path.local,
+            local_port: sa.path.local_port,
+            peer: sa.path.remote,
+            identity: Some(sa.authenticated.identity().clone()),
+            selectors,
+            replaces: Some(old),
+        };
+        self.begin(now, dial)
+    }
+
+    /// Initiates a new IKE SA, for example to replace one whose record cannot be decoded (compare
+    /// [`reestablish`](Self::reestablish)). No Delete can be sent for such an SA. If it was the
+    /// only IKE SA with the peer, INITIAL_CONTACT tells the peer that it is gone.
+    ///
+    /// # Errors
+    /// [`IkeError::CannotBegin`] with the reason, such as missing traffic selectors, an unknown
+    /// connection or too many concurrent attempts.
+    pub fn begin(&mut self, now: Nanos, dial: Dial) -> Result<(), IkeError> {
+        self.begin_with(now, dial, 0)
+    }
+
+    /// Initiates a new IKE SA with key number `key` of the connection. See [`begin`](Self::begin).
+    fn begin_with(&mut self, now: Nanos, dial: Dial, key: usize) -> Result<(), IkeError> {
+        if self.initiator.by_spi.values().any(|begun| begun.serves(&dial)) {
+            return Ok(());
+        }
+        let connection = self
+            .settings
+            .connection(&dial.connection)
+            .ok_or(IkeError::CannotBegin("the connection is not configured"))?;
+        if dial.selectors.local.is_empty() || dial.selectors.remote.is_empty() {
+            return Err(IkeError::CannotBegin(
+                "there are no traffic selectors for its first Child SA",
+            ));
+        }
+        if self.initiator.by_spi.len() >= INITIATIONS_MAX
+            || self.sas.by_spi.len() >= self.settings.config.ike_sas_max
+        {
+            return Err(IkeError::CannotBegin(
+                "the gateway has reached its limit on IKE SAs, or on IKE SAs that it initiates at the same time",
+            ));
+        }
+        let old = dial.replaces.and_then(|old| self.sas.by_spi.get(&old));
+        let first = connection.ike_proposals.iter().find(|proposal| proposal.can_initiate());
+        if first.is_none() {
+            return Err(IkeError::CannotBegin(
+                "all ike_proposals of the connection require ML-KEM, which is only supported when the peer initiates; add a proposal without ML-KEM",
+            ));
+        }
+        let first = first.and_then(|proposal| proposal.groups.first()).copied();
+        let group = old.map(|sa| sa.suite.group).or(first);
+        let group = group.ok_or(IkeError::CannotBegin(
+            "the connection has no IKE proposal with a key exchange group",
+        ))?;
+        let spi = self.sa_context(now).draw_ike_spi();
+        self.initiator.start(&mut context!(self, now), spi, dial, key, group);
+        self.flush(now);
+        Ok(())
+    }
+
+    /// Handles a response to our IKE_SA_INIT. The response is not authenticated and an error in it
+    /// may be forged, so the attempt continues until it times out (section 2.21.1).
+    pub(super) fn handle_init_response(
+        &mut self,
+        now: Nanos,
+        datagram: &Datagram,
+        header: &Header,
+        outer: &Payloads<'_>,
+        results: InitResults,
+    ) {
+        let spi = IkeSpi(header.spi_i);
+        let expected = header.message_id == 0 && !header.from_initiator;
+        let Some(mut begun) = expected.then(|| self.initiator.remove(spi)).flatten() else {
+            return self.out.counters.count(Refusal::UnexpectedResponse);
+        };
+        let lacks_credential = self.settings.lacks_credential(now, &begun.dial.connection, outer);
+        let response = InitResponse { datagram, header, contents: outer };
+        let is_first_contact = self.is_first_contact(begun.dial.peer.ip());
+        if let Stage::Init(init) = &mut begun.stage
+            && begun.waiting.is_none()
+        {
+            if header.spi_r == 0 {
+                init.retry(&mut context!(self, now), spi, &begun.dial, begun.path, outer);
+            } else if lacks_credential {
+                self.out.counters.count(Refusal::NoCredential);
+                init.refused = Some(Refusal::NoCredential);
+            } else if let Some(auth) = begun.agree_init(
+                &mut context!(self, now),
+                &mut self.sas,
+                &response,
+                &results,
+                is_first_contact,
+            ) {
+                let auth = match auth {
+                    Ok(auth) => auth,
+                    Err(work) => {
+                        let response = Response::Init(datagram.clone(), results);
+                        return self.initiator.wait_for_job(spi, begun, response, work);
+                    }
+                };
+                let port = self.settings.config.nat_traversal_port;
+                begun.path = after_nat_detection(begun.path, auth.nat, port);
+                self.out.send(begun.path, &auth.messages);
+                begun.attempt = 0;
+                begun.at = self.settings.first_retransmission(now);
+                begun.stage = Stage::Auth(Box::new(auth));
+                self.out.step.dirty.insert(spi);
+            } else {
+                self.out.counters.count(Refusal::BadResponse);
+            }
+        } else {
+            // An earlier response is already being used, so this is a duplicate.
+            self.out.counters.count(Refusal::UnexpectedResponse);
+        }
+        self.initiator.insert(spi, begun);
+    }
+
+    /// Returns whether this is the only IKE SA with the peer, as INITIAL_CONTACT asserts (section
+    /// 2.4). It is not while the old IKE SA is usable, which gets an explicit Delete instead.
+    fn is_first_contact(&self, peer: IpAddr) -> bool {
+        let elsewhere = |begun: &Initiation| !begun.given_up && begun.dial.peer.ip() == peer;
+        let there = |sa: &IkeSa| sa.footing != Footing::Lost && !sa.is_unanswered();
+        !self.sas.at(peer).any(there)
+            && !self.responder.half_open.is_opened_from(peer)
+            && !self.initiator.by_spi.values().any(elsewhere)
+    }
+
+    /// Handles the expired timers of the IKE SAs that we are initiating.
+    pub(super) fn initiations_timeout(&mut self, now: Nanos) {
+        while let Some((at, spi)) = self.initiator.timers.first().copied()
+            && at <= now
+        {
+            let Some(mut begun) = self.initiator.remove(spi) else {
+                self.initiator.timers.remove(&(at, spi));
+                continue;
+            };
+            if begun.given_up {
+                begun.release(&mut self.out, &mut self.sas, spi);
+                self.flush(now);
+                continue;
+            }
+            begun.attempt = begun.attempt.saturating_add(1);
+            let wait_ms = self.settings.config.retransmit.wait_ms(begun.attempt);
+            match wait_ms.filter(|_| begun.attempt <= INITIATION_ATTEMPTS) {
+                Some(wait_ms) => {
+                    begun.at = now.plus_ms(wait_ms);
+                    self.out.counters.retransmissions += 1;
+                    let messages = match &begun.stage {
+                        Stage::Init(init) => std::slice::from_ref(&init.request),
+                        Stage::Auth(auth) => auth.messages.as_slice(),
+                    };
+                    self.out.send(begun.path, messages);
+                    self.initiator.insert(spi, begun);
+                }
+                None => {
+                    let reason = begun.refusal().unwrap_or(Refusal::PeerUnresponsive);
+                    begun.give_up(&mut self.out, &mut self.sas, spi, reason);
+                }
+            }
+            self.flush(now);
+        }
+    }
+
+    /// Handles a protected message for an IKE SA that we are initiating.
+    pub(super) fn handle_auth_response(
+        &mut self,
+        now: Nanos,
+        datagram: &Datagram,
+        header: &Header,
+        outer: &Payloads<'_>,
+    ) {
+        let spi = IkeSpi(header.spi_i);
+        let expected = header.response
+            && header.exchange == ExchangeType::IkeAuth
+            && header.message_id == AUTH_ID;
+        let Some(mut begun) = self.initiator.remove(spi) else { return };
+        let mut opened = None;
+        if let Stage::Auth(auth) = &mut begun.stage
+            && expected
+            && begun.waiting.is_none()
+            && auth.spi_r == header.spi_r
+        {
+            let keys = DirectionKeys::new(&auth.suite, &auth.keys, false);
+            let message = Protected::new(&datagram.payload, header, outer);
+            opened =
+                keys.open_message(now, &mut self.out.counters, &mut auth.fragments, false, message);
+        } else {
+            self.out.counters.count(Refusal::UnexpectedResponse);
+        }
+        let Some((first, content)) = opened else { return self.initiator.insert(spi, begun) };
+        let response =
+            AuthResponse { datagram: datagram.clone(), first, content, verdicts: Vec::new() };
+        self.verify_auth_response(now, spi, begun, response);
+    }
+
+    /// Verifies the peer's proof and acts on it, unless a job must run first.
+    pub(super) fn verify_auth_response(
+        &mut self,
+        now: Nanos,
+        spi: IkeSpi,
+        begun: Initiation,
+        response: AuthResponse,
+    ) {
+        let contents = Payloads::parse(response.first, &response.content, 0).ok();
+        let contents = contents.filter(|it| begun.given_up || it.unknown_critical.is_none());
+        let (Some(contents), Stage::Auth(auth)) = (contents, &begun.stage) else {
+            return begun.give_up(&mut self.out, &mut self.sas, spi, Refusal::BadResponse);
+        };
+        let proof = self.settings.connection(&begun.dial.connection).map(|connection| {
+            let wanted =
+                [begun.dial.identity.as_ref(), connection.remote_id(self.settings.record_format)];
+            verify(auth, connection, wanted, (&response, &contents, self.settings.unix_s(now)))
+        });
+        let proof = match proof {
+            None => Err(Refusal::UnknownIdentity),
+            Some(Ok((proof, key))) => Ok((self.settings.rules().record(proof, None), key)),
+            Some(Err(Stop::Refused((_, refusal)))) => Err(refusal),
+            Some(Err(Stop::Needs(work))) => {
+                drop(contents);
+                return self.initiator.wait_for_job(spi, begun, Response::Auth(response), work);
+            }
+        };
+        if begun.given_up {
+            begun.close_late(
+                &mut self.sa_context(now),
+                spi,
+                &response.datagram,
+                &contents,
+                proof.ok().map(|(proof, _)| proof),
+            );
+        } else {
+            self.conclude_initiation(now, spi, begun, &response.datagram, &contents, proof);
+        }
+    }
+
+    /// Establishes the IKE SA and its Child SA, or reports the failure.
+    fn conclude_initiation(
+        &mut self,
+        now: Nanos,
+        spi: IkeSpi,
+        begun: Initiation,
+        datagram: &Datagram,
+        contents: &Payloads<'_>,
+        proof: Result<(Authenticated, usize), Refusal>,
+    ) {
+        let Some(connection) = self.settings.connection(&begun.dial.connection).cloned() else {
+            return begun.give_up(&mut self.out, &mut self.sas, spi, Refusal::UnknownIdentity);
+        };
+        let Stage::Auth(auth) = &begun.stage else { return };
+        let (proof, key) = match proof {
+            Ok(proven) => proven,
+            Err(unproven) => {
+                let refused = contents.notify(NotifyType::AUTHENTICATION_FAILED).is_some();
+                if refused && self.try_next_key(now, spi, &begun, &connection) {
+                    return;
+                }
+                let refusal = match contents.error() {
+                    _ if refused => Refusal::AuthenticationFailed,
+                    None => unproven,
+                    Some(_) => refusal_of(contents),
+                };
+                auth.send_authentication_failed(
+                    &mut self.random,
+                    &mut self.out,
+                    spi,
+                    datagram,
+                    contents,
+                );
+                return begun.give_up(&mut self.out, &mut self.sas, spi, refusal);
+            }
+        };
+        let mut sa = auth.established(spi, proof, datagram);
+        sa.sync = SyncSupport::asserted(contents).and(connection.sync_support());
+        self.out.counters.established += 1;
+        self.out.report_psk_interpretation(&connection, key);
+        sa.start_timers(&self.settings, &mut self.random, now);
+        let asked = &begun.dial.selectors.remote;
+        // The peer keeps its current pool addresses.
+        let lease = connection.leased_among(asked);
+        let connection = connection.for_lease(&lease);
+        self.sas.take_lease(&mut sa, lease);
+        match auth.accept_first_child(&self.settings, &self.sas, &sa, &connection, contents, asked)
+        {
+            Ok((parameters, suite)) => {
+                sa.install_child(&mut self.sa_context(now), &connection, parameters, suite, None);
+                self.sas.forget_unanswered(
+                    &self.settings,
+                    &mut self.out,
+                    now,
+                    &connection,
+                    sa.authenticated.identity(),
+                );
+                if let Some(old) = begun.dial.replaces {
+                    auth.delete_replaced(&mut self.sa_context(now), old);
+                }
+                self.out.outcomes.push_back(begun.stands(spi));
+            }
+            Err(_) => {
+                // The IKE SA is useless without the Child SA that it was initiated for.
+                let reason = refusal_of(contents);
+                self.out.counters.count(reason);
+                sa.phase = Phase::Closing;
+                sa.tasks.insert(Task::CloseIke);
+                self.out.outcomes.push_back(begun.fails(reason));
+            }
+        }
+        sa.start_next(&mut self.sa_context(now));
+        self.sas.keep(&mut self.out, sa);
+    }
+
+    /// Starts over with the next interpretation of the connection's pre-shared key, after the peer
+    /// rejected the current one. Returns whether a new attempt was started.
+    fn try_next_key(
+        &mut self,
+        now: Nanos,
+        spi: IkeSpi,
+        begun: &Initiation,
+        connection: &Connection,
+    ) -> bool {
+        let key = begun.key.saturating_add(1);
+        if connection.keys().nth(key).is_none() {
+            return false;
+        }
+        begun.release(&mut self.out, &mut self.sas, spi);
+        let is_begun = self.begin_with(now, begun.dial.clone(), key).is_ok();
+        let again = self.initiator.by_spi.values_mut().find(|again| again.serves(&begun.dial));
+        if let Some(again) = again {
+            again.asked_for = begun.asked_for;
+        }
+        is_begun
+    }
+}
+
+/// Adds the selectors of `more` that `all` does not contain yet.
+fn join(all: &mut Vec<TrafficSelector>, more: &[TrafficSelector]) {
+    for selector in more {
+        if !all.contains(selector) {
+            all.push(*selector);
+        }
+    }
+}
+
+/// Verifies that the peer has the expected identity and that its AUTH payload proves it (section
+/// 2.15).
+fn verify(
+    auth: &Auth,
+    connection: &Connection,
+    wanted: [Option<&Identity>; 2],
+    (response, contents, unix_s): (&AuthResponse, &Payloads<'_>, u64),
+) -> Result<(Authenticated, usize), Stop> {
+    let failed = (FAILED, Refusal::AuthenticationFailed);
+    let unproven = |_| failed;
+    let id = contents.id_r().map_err(unproven)?;
+    let identity = Identity::parse(id).map_err(unproven)?;
+    if !wanted.into_iter().flatten().all(|wanted| wanted.matches(&identity)) {
+        return Err(failed.into());
+    }
+    let signed = SignedOctets {
+        prf: auth.suite.prf,
+        p: &auth.keys.pr,
+        message: &auth.response,
+        nonce: &auth.nonce_i,
+        id,
+        intermediate: &[],
+    };
+    let peer = PeerProof::of(contents, &identity, signed, unix_s).map_err(unproven)?;
+    let mut peer = peer.ok_or(failed)?;
+    peer.verdicts.clone_from(&response.verdicts);
+    if let Some(work) = peer.missing_work(connection) {
+        return Err(Stop::Needs(Box::new(work)));
+    }
+    Authenticated::verify(connection, &mut peer).map_err(|refusal| (FAILED, refusal).into())
+}
+
+fn refusal_of(contents: &Payloads<'_>) -> Refusal {
+    contents.error().map_or(Refusal::BadResponse, |error| subnet_pairs::refusal_of(error.kind))
+}

@@ -1,0 +1,119 @@
+//! Handing out [jobs](crate::overload::job), and routing their results to the waiting handshakes.
+
+use holdfast_packet::Nanos;
+
+use crate::codec::{HEADER_LEN, Header, PayloadType, Payloads};
+use crate::exchanges::initiate_jobs::{InitResults, Response};
+use crate::overload::job::{Job, JobResult, Output};
+use crate::{Datagram, Ike, IkeSpi, Refusal};
+
+/// The number of jobs that are handed out at a time. It is enough to keep a thread busy while
+/// results travel back, and small enough that a newcomer's job waits behind few others.
+const RUNNING_MAX: usize = 16;
+
+impl Ike {
+    /// Leaves the public-key operations for unauthenticated peers to the caller, who from now on
+    /// calls [`Self::poll_job`] after every input. By default they run within the call that needs
+    /// them.
+    pub const fn offload_jobs(&mut self) {
+        self.offloads_jobs = true;
+    }
+
+    /// Returns the next job to run. Sources take turns. The result of every job must be passed to
+    /// [`Self::job_done`] or [`Self::discard_result`], in any order.
+    pub fn poll_job(&mut self) -> Option<Job> {
+        if self.running_jobs >= RUNNING_MAX {
+            return None;
+        }
+        // Our own initiations are few, and a flood of clients must not delay them.
+        let own = self.initiator.jobs.pop_front().map(|(ike, it, work)| (ike, Some(it), work));
+        let (ike, ticket, work) = own
+            .or_else(|| self.responder.half_open.next_job().map(|(ike, work)| (ike, None, work)))?;
+        self.running_jobs += 1;
+        Some(Job { ike, ticket, work })
+    }
+
+    /// Continues the exchange that waited for a job. Does nothing if its half-open IKE SA is gone.
+    pub fn job_done(&mut self, now: Nanos, result: JobResult) {
+        self.running_jobs = self.running_jobs.saturating_sub(1);
+        let spi = result.ike;
+        if let Some(ticket) = result.ticket {
+            self.resume_response(now, spi, ticket, *result.output);
+            return self.flush(now);
+        }
+        let computed =
+            self.responder.half_open.get_mut(spi).map(|half_open| &mut half_open.computed);
+        let waiting = computed.and_then(|it| it.waiting.take().map(|request| (it, request)));
+        match (*result.output, waiting) {
+            (Output::Agreed(exchanged), _) => {
+                self.responder.finish_init(&mut context!(self, now), spi, exchanged)
+            }
+            (_, None) => {}
+            (Output::Encapsulated(exchanged), Some((_, request))) => {
+                self.responder.finish_intermediate(&mut context!(self, now), &request, exchanged);
+            }
+            (Output::Verified(trust, verdict), Some((computed, request))) => {
+                computed.verdicts.push((trust, verdict));
+                self.answer_auth(now, request);
+            }
+            (Output::Signed(signature), Some((computed, request))) => {
+                computed.signature = Some(signature);
+                self.answer_auth(now, request);
+            }
+        }
+        self.flush(now);
+    }
+
+    /// Drops a result that cannot be used now, for example because this member lacks the ownership
+    /// lease. The peer's retransmission starts a new job.
+    pub fn discard_result(&mut self, result: &JobResult) {
+        self.running_jobs = self.running_jobs.saturating_sub(1);
+        if let Some(ticket) = result.ticket {
+            return drop(self.initiator.take_waiting(result.ike, ticket));
+        }
+        self.responder.half_open.take_pending(result.ike);
+        if let Some(half_open) = self.responder.half_open.get_mut(result.ike) {
+            half_open.computed.waiting = None;
+        }
+    }
+
+    /// Runs all jobs here, unless the caller runs them.
+    pub(super) fn run_jobs(&mut self, now: Nanos) {
+        while !self.offloads_jobs
+            && let Some(job) = self.poll_job()
+        {
+            self.job_done(now, job.run());
+        }
+    }
+
+    /// Handles a response again, with one more result.
+    fn resume_response(&mut self, now: Nanos, spi: IkeSpi, ticket: u64, output: Output) {
+        match (self.initiator.take_waiting(spi, ticket), output) {
+            (Some(Response::Init(datagram, _)), Output::Agreed(Some((_, shared)))) => {
+                let results = InitResults { shared: Some(shared), signature: None };
+                self.resume_init(now, &datagram, results);
+            }
+            (Some(Response::Init(datagram, results)), Output::Signed(signature)) => {
+                let results = InitResults { signature: Some(signature), ..results };
+                self.resume_init(now, &datagram, results);
+            }
+            (Some(Response::Auth(mut response)), Output::Verified(trust, verdict)) => {
+                response.verdicts.push((trust, verdict));
+                if let Some(begun) = self.initiator.remove(spi) {
+                    self.verify_auth_response(now, spi, begun, response);
+                }
+            }
+            // The peer's public value was invalid.
+            (Some(_), _) => self.out.counters.count(Refusal::BadResponse),
+            (None, _) => {}
+        }
+    }
+
+    fn resume_init(&mut self, now: Nanos, datagram: &Datagram, results: InitResults) {
+        if let Ok((header, first)) = Header::parse(&datagram.payload)
+            && let Ok(outer) = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN)
+        {
+            self.handle_init_response(now, datagram, &header, &outer, results);
+        }
+    }
+}

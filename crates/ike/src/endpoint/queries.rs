@@ -1,0 +1,194 @@
+//! Read-only questions about the state of an endpoint.
+
+use std::net::IpAddr;
+use std::ops::Bound;
+
+use holdfast_ipsec::Spi;
+use holdfast_packet::Nanos;
+
+use crate::codec::{ExchangeType, Header};
+use crate::endpoint::IkeSaSummary;
+use crate::exchanges::rekey_child::is_closing;
+use crate::overload::fairness::Source;
+use crate::policy::access::Verdict;
+use crate::policy::auto_start::{ConnectionState, DuplicateSas};
+use crate::policy::config::{Connection, Unique};
+use crate::sa::half_open::HalfOpen;
+use crate::sa::{IkeSa, Phase};
+use crate::{Datagram, Ike, IkeCounters, IkeSpi};
+
+/// The maximum number of IKE SAs that are examined for one address. Replaced SAs stay for only a
+/// few seconds.
+const LOOKED_AT_MAX: usize = 8;
+
+impl Ike {
+    /// Returns whether this IKE SA exists, was closed recently, or is being initiated by us.
+    #[must_use]
+    pub fn has(&self, spi: IkeSpi) -> bool {
+        self.sas.contains(spi) || self.initiator.by_spi.contains_key(&spi)
+    }
+
+    /// Returns whether a message belongs to a known IKE SA. Use this while IKE SAs are still being
+    /// [restored](Self::restore), when an unknown SPI may belong to an SA that is not restored yet.
+    #[must_use]
+    pub fn knows(&self, datagram: &Datagram) -> bool {
+        let is_recorded =
+            |spi| self.responder.half_open.get(spi).is_some_and(HalfOpen::is_recorded);
+        Header::parse(&datagram.payload)
+            .is_ok_and(|(header, _)| self.has(header.own_spi()) || is_recorded(header.own_spi()))
+    }
+
+    /// Returns whether this side is deleting a Child SA, as it does with the old SA after a rekey
+    /// that it initiated.
+    #[must_use]
+    pub fn is_closing_child(&self, spi: Spi) -> bool {
+        self.sas.of_child(spi).is_some_and(|sa| is_closing(sa, spi))
+    }
+
+    /// Returns the event counters.
+    #[must_use]
+    pub const fn counters(&self) -> &IkeCounters {
+        &self.out.counters
+    }
+
+    /// Returns the current number of half-open IKE SAs.
+    #[must_use]
+    pub fn half_open(&self) -> usize {
+        self.responder.half_open.open()
+    }
+
+    /// Returns the number of IKE SAs that we are initiating.
+    #[must_use]
+    pub fn begun(&self) -> usize {
+        self.initiator.by_spi.values().filter(|begun| !begun.given_up).count()
+    }
+
+    /// Returns all IKE SAs, ordered by local SPI.
+    pub fn sas(&self) -> impl Iterator<Item = IkeSaSummary> + '_ {
+        self.sas_after(None)
+    }
+
+    /// Returns the IKE SAs whose local SPI is greater than `spi`, which need not exist. Returns all
+    /// IKE SAs for `None`.
+    pub fn sas_after(&self, spi: Option<IkeSpi>) -> impl Iterator<Item = IkeSaSummary> + '_ {
+        let first = spi.map_or(Bound::Unbounded, Bound::Excluded);
+        self.sas.by_spi.range((first, Bound::Unbounded)).map(|(_, sa)| IkeSaSummary {
+            spi: sa.local_spi,
+            spi_i: sa.spi_i(),
+            spi_r: sa.spi_r(),
+            connection: sa.authenticated.connection().to_owned(),
+            peer: sa.path.remote,
+            identity: sa.authenticated.identity().clone(),
+            state: match sa.phase {
+                Phase::Established => "established",
+                Phase::Replaced => "replaced",
+                Phase::Closing => "closing",
+            },
+            lease: sa.lease.clone(),
+            children: sa.children.keys().copied().collect(),
+            sync: sa.sync,
+        })
+    }
+
+    /// Returns the established IKE SA with the peer at `address`, if there is exactly one. Several
+    /// peers may share the address of a NAT, in which case the sender is ambiguous.
+    #[must_use]
+    pub fn only_peer_at(&self, address: IpAddr) -> Option<IkeSpi> {
+        let mut there = self.peers_at(address);
+        let only = there.next()?;
+        there.next().is_none().then_some(only)
+    }
+
+    /// Returns the established IKE SAs with peers at `address`. There may be many behind one NAT,
+    /// but only the first few are examined.
+    pub fn peers_at(&self, address: IpAddr) -> impl Iterator<Item = IkeSpi> {
+        self.sas
+            .spis_at(address)
+            .take(LOOKED_AT_MAX)
+            .filter(|spi| self.sas.by_spi.get(spi).is_some_and(|sa| sa.phase == Phase::Established))
+    }
+
+    /// Returns whether an inbound SPI is in use, or was offered in an exchange in progress. The
+    /// peer may send to an offered SPI before its response arrives.
+    #[must_use]
+    pub fn uses(&self, spi: Spi) -> bool {
+        self.sas.child_owners.contains_key(&spi)
+    }
+
+    /// Returns the source to charge for the steps that a datagram causes. The source follows from
+    /// the IKE SA and not from the datagram's address, which may be spoofed.
+    #[must_use]
+    pub fn source_of(&self, datagram: &Datagram) -> Source {
+        let header = Header::parse(&datagram.payload).ok().map(|(header, _)| header);
+        let spi = header.filter(|it| it.exchange != ExchangeType::IkeSaInit).map(|it| it.own_spi());
+        let source = spi.and_then(|spi| {
+            let sa = self.sas.by_spi.get(&spi).or_else(|| self.sas.closed.get(&spi));
+            sa.map(|sa| sa.source()).or_else(|| self.responder.half_open.source_of(spi))
+        });
+        source.unwrap_or(Source::UNVERIFIED)
+    }
+
+    /// Returns the current state of a connection.
+    #[must_use]
+    pub fn connection_state(&self, connection: &str) -> ConnectionState {
+        let is_begun = self.initiator.by_spi.values().any(|begun| begun.is_for(connection));
+        let answering = self.sas.established_of(connection).filter(|sa| !sa.is_unanswered());
+        let Some(sa) = answering.max_by_key(|sa| sa.children.len()) else {
+            return ConnectionState { is_begun, ..ConnectionState::default() };
+        };
+        let known = self.settings.connection(connection);
+        let has_all = |known: &Connection| known.coverages().iter().all(|it| sa.protects(it));
+        ConnectionState {
+            ike: Some(sa.local_spi),
+            has_child: !sa.children.is_empty(),
+            is_complete: known.is_none_or(|known| !known.per_subnet_pair || has_all(known)),
+            is_begun,
+        }
+    }
+
+    /// Returns two IKE SAs of a connection that have the same peer identity and address, unless the
+    /// connection allows duplicates.
+    ///
+    /// Duplicates arise when both ends initiate at once, or when an old SA recovers while its
+    /// replacement is being initiated. They also arise when the peer reauthenticates, in which case
+    /// it soon closes the old SA itself.
+    #[must_use]
+    pub fn double(&self, connection: &str) -> Option<DuplicateSas> {
+        let known = self.settings.connection(connection)?;
+        if known.unique == Unique::Never {
+            return None;
+        }
+        let all: Vec<&IkeSa> = self.sas.established_of(connection).collect();
+        let (one, other) = all.iter().enumerate().find_map(|(place, one)| {
+            let other = all.iter().skip(place + 1).find(|other| other.is_beside(one))?;
+            Some((*one, *other))
+        })?;
+        // Both ends see the same Child SAs and the same SPIs.
+        let rank = |sa: &IkeSa| (sa.children.is_empty(), sa.spis());
+        let (keep, close) = if rank(one) < rank(other) { (one, other) } else { (other, one) };
+        let count = all.iter().filter(|sa| sa.is_beside(keep)).count();
+        Some(DuplicateSas { keep: keep.local_spi, close: close.local_spi, count })
+    }
+
+    /// Returns whether the peer of an IKE SA has been heard from after `since`.
+    #[must_use]
+    pub fn has_heard_since(&self, ike: IkeSpi, since: Nanos) -> bool {
+        self.sas.by_spi.get(&ike).is_some_and(|sa| sa.heard_at > since)
+    }
+
+    /// Returns the Unix time in seconds, based on [`set_clock`](Self::set_clock).
+    #[must_use]
+    pub fn unix_s(&self, now: Nanos) -> u64 {
+        self.settings.unix_s(now)
+    }
+
+    /// Checks an IKE SA against the active configuration. This does not check whether a local user
+    /// was removed, because `--keep-connected` is part of the replicated log.
+    ///
+    /// The selectors of an SA from below cluster level 15 are only compared if `has_new_selectors`.
+    #[must_use]
+    pub fn review(&self, spi: IkeSpi, has_new_selectors: bool) -> Verdict {
+        let sa = self.sas.by_spi.get(&spi);
+        sa.map_or(Verdict::Stays, |sa| self.settings.rules().judge(sa, has_new_selectors))
+    }
+}

@@ -1,0 +1,189 @@
+//! The steps of a responder's handshake that involve established IKE SAs as well as half-open ones.
+
+use holdfast_eap::Proof;
+use holdfast_eap::radius::Answer;
+use holdfast_packet::Nanos;
+
+use crate::addressing::mobike;
+use crate::addressing::pool::Leased;
+use crate::codec::{Header, Notify, NotifyType, Payloads};
+use crate::diagnostics::failed_login::Ending;
+use crate::exchanges::auth::{Accepted, Stop};
+use crate::exchanges::eap::{SYNTAX, Stage};
+use crate::failover::counter_sync::SyncSupport;
+use crate::sa::accounting::Account;
+use crate::sa::half_open::Request;
+use crate::sa::keys::Nonces;
+use crate::sa::{IkeSa, Path, Seed};
+use crate::{Datagram, Ike, IkeSpi, Refusal};
+
+impl Ike {
+    /// Answers an IKE_AUTH request, or holds it while the peer's addresses cannot be decided yet.
+    pub(crate) fn answer_auth(&mut self, now: Nanos, request: Request) {
+        let Request { datagram, header, first, content } = &request;
+        let spi = IkeSpi(header.spi_r);
+        let Some(half_open) = self.responder.half_open.get_mut(spi) else { return };
+        // A retransmission is answered together with the request that waits for a job.
+        if half_open.computed.waiting.is_some() {
+            return;
+        }
+        half_open.computed.retain_for(&request);
+        let inner = Payloads::parse(*first, content, 0);
+        if half_open.claimed.is_none() {
+            half_open.claimed = inner.as_ref().ok().and_then(Payloads::claimed_identity);
+        }
+        let outcome = match &inner {
+            Err(_) => Err((NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax).into()),
+            Ok(contents) => match contents.unknown_critical {
+                Some(kind) => {
+                    return self.responder.refuse_critical(
+                        &mut context!(self, now),
+                        datagram,
+                        header,
+                        contents,
+                        kind,
+                    );
+                }
+                None if self.settings.has_forbidden_nat(datagram, contents) => {
+                    Err((NotifyType::UNEXPECTED_NAT_DETECTED, Refusal::NatForbidden).into())
+                }
+                None if self.responder.is_round(&self.settings, spi, contents) => self
+                    .responder
+                    .handle_round(&mut context!(self, now), &self.sas, &request, contents),
+                None => self.responder.authenticate(&self.settings, now, spi, contents),
+            },
+        };
+        let outcome = match (outcome, &inner) {
+            (Ok(Some(login)), Ok(contents)) => self.admit(now, datagram, header, contents, login),
+            (outcome, _) => outcome.map(drop),
+        };
+        match outcome {
+            // Hold the request only if it is still unanswered and is not waiting for an external
+            // server.
+            Ok(()) if self.responder.half_open.get(spi).is_some_and(|it| it.awaits(header)) => {
+                self.responder.half_open.hold(now, request);
+            }
+            Ok(()) => {}
+            Err(Stop::Needs(work)) => self.responder.start_job(request, work),
+            Err(Stop::Refused((kind, refusal))) => {
+                let ending = Ending::Refused(refusal, inner.as_ref().ok());
+                self.responder.refuse_auth(
+                    &mut context!(self, now),
+                    datagram,
+                    header,
+                    &Notify::new(kind, &[]),
+                    ending,
+                );
+            }
+        }
+    }
+
+    /// Establishes the IKE SA of an authenticated peer, and creates its first Child SA if possible.
+    fn admit(
+        &mut self,
+        now: Nanos,
+        datagram: &Datagram,
+        header: &Header,
+        contents: &Payloads<'_>,
+        login: Accepted,
+    ) -> Result<(), Stop> {
+        let Accepted { authenticated, connection, key } = login;
+        let spi = IkeSpi(header.spi_r);
+        let unix_s = self.settings.unix_s(now);
+        let Some(half_open) = self.responder.half_open.get_mut(spi) else { return Ok(()) };
+        // An EAP peer asked for its addresses and its Child SA in its first request.
+        let first = half_open.rounds.as_ref().map(|rounds| rounds.first.clone());
+        let first = first.as_ref().map(|(first, content)| Payloads::parse(*first, content, 0));
+        let first = first.transpose().map_err(|_| SYNTAX)?;
+        let contents = first.as_ref().unwrap_or(contents);
+        let seed = Seed {
+            local_spi: spi,
+            remote_spi: half_open.spi_i,
+            original_initiator: false,
+            path: Path::of(datagram),
+            nat: half_open.nat,
+            fragmentation: half_open.fragmentation,
+            suite: half_open.suite,
+            keys: half_open.keys.clone(),
+        };
+        let proof = half_open.proof.take().filter(|(of, _)| *of == half_open.asked_by);
+        let mut chain = match (&half_open.rounds, proof) {
+            (_, Some((_, chain))) => chain,
+            (Some(rounds), None) => rounds.last_proof(half_open),
+            (None, None) => {
+                half_open.own_auth_payloads(&self.settings.config, &connection, contents, unix_s)?
+            }
+        };
+        let (nonce_i, nonce_r) = (half_open.nonce_i.clone(), half_open.nonce_r.clone());
+        let mut sa = IkeSa::establish(authenticated, seed);
+        sa.sealed = half_open.sealed;
+        // An EAP client has already accepted our AUTH, or it would not have continued.
+        let is_unconfirmed = half_open.rounds.is_none();
+        let success = half_open.rounds.as_ref().and_then(|rounds| rounds.success());
+        let by_server = success.filter(|success| success.proof == Proof::Server);
+        let account = by_server.map(|success| Account::of(now, unix_s, spi, success));
+        sa.account = account.map(Box::new);
+        let mut since = half_open.contested;
+        let lease =
+            sa.choose_lease(&mut self.sa_context(now), &connection, contents, &mut since)?;
+        let connection = match &lease {
+            Ok(Leased::Given(addresses, _)) => connection.for_lease(addresses),
+            _ => connection,
+        };
+        let wanted = sa.wanted_selectors(&self.settings, &self.sas, &connection, contents);
+        let waits = matches!(lease, Ok(Leased::Waits))
+            || sa.waits_for_holders(&mut self.sa_context(now), &connection, &wanted, &mut since);
+        if waits && let Some(half_open) = self.responder.half_open.get_mut(spi) {
+            half_open.contested = since;
+            half_open.proof = Some((half_open.asked_by, chain));
+            return Ok(());
+        }
+        sa.expected_request = header.message_id;
+        // A responder announces only capabilities that the initiator announced (RFC 6311 section
+        // 5).
+        sa.sync = SyncSupport::asserted(contents).and(connection.sync_support());
+        sa.sync.append(&mut chain);
+        mobike::agree(&mut sa, contents, &mut chain);
+        if contents.notify(NotifyType::INITIAL_CONTACT).is_some() {
+            sa.handle_initial_contact(&mut self.sa_context(now), &connection, since);
+        }
+        self.out.counters.established += 1;
+        self.out.report_psk_interpretation(&connection, key);
+        sa.start_timers(&self.settings, &mut self.random, now);
+        sa.is_unconfirmed = is_unconfirmed;
+        let nonces = Nonces { i: &nonce_i, r: &nonce_r };
+        if sa.grant_lease(&mut self.sas, lease, &mut chain) {
+            sa.first_child(&mut self.sa_context(now), &connection, contents, nonces, &mut chain);
+        }
+        sa.begin_session(&self.settings, &mut self.out, now, &mut chain);
+        self.responder.half_open.answer(now, spi, Vec::new());
+        sa.respond(&mut self.sa_context(now), datagram, header, &chain);
+        self.sas.keep(&mut self.out, sa);
+        Ok(())
+    }
+
+    /// Passes in the answer to an [`Outcome::AskServer`].
+    pub fn server_answered(&mut self, now: Nanos, ike: IkeSpi, answer: Answer) {
+        let rounds =
+            self.responder.half_open.get_mut(ike).and_then(|half_open| half_open.rounds.as_mut());
+        if let Some(rounds) = rounds
+            && let Stage::Talking(talk) = &mut rounds.stage
+            && let Some((path, header)) = rounds.waiting.take()
+        {
+            let reply = talk.answered(answer);
+            self.responder.apply_eap_reply(&mut context!(self, now), path, &header, reply);
+            self.flush(now);
+        }
+    }
+
+    /// Ends the half-open IKE SAs that have timed out.
+    pub(super) fn expire_half_open(&mut self, now: Nanos) {
+        for spi in self.responder.half_open.expire(now) {
+            self.out.counters.count(Refusal::HalfOpenTimeout);
+            // A client that waits for a server gets an EAP-Failure.
+            self.server_answered(now, spi, Answer::Lost);
+            self.responder.drop_half_open(&self.settings, &mut self.out, spi, Ending::Timeout);
+        }
+        self.flush(now);
+    }
+}

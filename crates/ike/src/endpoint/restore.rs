@@ -1,0 +1,106 @@
+//! Restoring IKE SAs from their records after a failover or a restart.
+
+use holdfast_ipsec::Spi;
+use holdfast_packet::Nanos;
+
+use crate::exchanges::initiate::{LATE_MS, Stage};
+use crate::persist::record;
+use crate::persist::record::Record;
+use crate::sa::Task;
+use crate::{Ike, IkeError, IkeSpi};
+
+impl Ike {
+    /// Restores IKE SAs that this instance or a previous owner exported with [`Change::PutIkeSa`].
+    /// Outstanding requests are due for retransmission at once. Returns an error for each record
+    /// that cannot be decoded, and restores the others.
+    pub fn restore<'a>(
+        &mut self,
+        now: Nanos,
+        ike_sas: impl Iterator<Item = (IkeSpi, &'a [u8])>,
+    ) -> Vec<IkeError> {
+        self.restore_records(now, ike_sas, false)
+    }
+
+    /// Restores exported IKE SAs from records that may be stale, for example after a restore from
+    /// backup.
+    ///
+    /// No earlier IV or response is reused, and the Message ID that a peer expects is found by
+    /// probing before any request is sent. [`Outcome::OutOfStep`] reports that probing failed. IKE
+    /// SAs that were still being initiated are abandoned, and deleted at the peer if the peer
+    /// establishes them anyway. Returns an error for each record that cannot be decoded.
+    pub fn restore_behind<'a>(
+        &mut self,
+        now: Nanos,
+        ike_sas: impl Iterator<Item = (IkeSpi, &'a [u8])>,
+    ) -> Vec<IkeError> {
+        self.restore_records(now, ike_sas, true)
+    }
+
+    fn restore_records<'a>(
+        &mut self,
+        now: Nanos,
+        ike_sas: impl Iterator<Item = (IkeSpi, &'a [u8])>,
+        behind: bool,
+    ) -> Vec<IkeError> {
+        let mut errors = Vec::new();
+        for (spi, bytes) in ike_sas {
+            match record::decode(now, spi, bytes) {
+                Ok(Record::Begun(mut begun)) => {
+                    if behind {
+                        (begun.given_up, begun.at) = (true, now.plus_ms(LATE_MS));
+                    }
+                    if let Stage::Auth(auth) = &begun.stage {
+                        self.sas.child_owners.insert(auth.inbound, spi);
+                    }
+                    self.initiator.insert(spi, *begun);
+                }
+                // Drop the login: the IVs used since this record are unknown, and the peer will
+                // soon reconnect.
+                Ok(Record::Rounds(half_open)) if behind => {
+                    self.out.report_stale_login(&self.settings, &half_open);
+                    self.out.step.gone.insert(spi);
+                }
+                Ok(Record::Rounds(mut half_open)) => {
+                    if half_open.own.is_unspecified() {
+                        half_open.own = self.settings.config.address_towards(half_open.remote.ip());
+                    }
+                    self.responder.half_open.restore(*half_open);
+                }
+                Ok(Record::Sa(sa)) => sa.resume(&mut self.sa_context(now), behind),
+                Err(reason) => errors.push(IkeError::Restore(spi, reason)),
+            }
+        }
+        self.flush(now);
+        errors
+    }
+
+    /// Sets whether more IKE SAs remain to be [restored](Self::restore). While that is the case, no
+    /// peer gets addresses that could belong to another peer.
+    pub fn set_partial(&mut self, is_partial: bool) {
+        self.sas.is_partial = is_partial;
+    }
+
+    /// Records that the peer created the Child SA `new` to replace `old`, which still exists, as
+    /// [`Change::PutChildSa`] reported at the time. A new owner calls this after
+    /// [`restore`](Self::restore). If the peer rekeys `old` again, it evidently does not know
+    /// `new`, which is then deleted.
+    pub fn note_replacement(&mut self, new: Spi, old: Spi) {
+        let sa = self.sas.child_owners.get(&new).and_then(|owner| self.sas.by_spi.get_mut(owner));
+        if let Some(child) = sa.and_then(|sa| sa.children.get_mut(&new)) {
+            child.replaces = Some(old);
+        }
+    }
+
+    /// Drops those Child SAs of an IKE SA that the caller knows to have ended, without emitting
+    /// changes or notifying the peer.
+    pub fn forget_children(&mut self, ike: IkeSpi, ended: impl Fn(Spi) -> bool) {
+        let Some(sa) = self.sas.by_spi.get_mut(&ike) else { return };
+        for (spi, child) in sa.children.extract_if(.., |spi, _| ended(*spi)) {
+            sa.tasks.retain(
+                |task| !matches!(task, Task::RekeyChild(of) | Task::CloseChild(of) if *of == spi),
+            );
+            self.sas.child_owners.remove(&spi);
+            self.sas.claims.remove(spi, &child.parameters.selectors);
+        }
+    }
+}

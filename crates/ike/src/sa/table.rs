@@ -1,0 +1,280 @@
+//! The table of established IKE SAs, with its timers and indexes.
+//!
+//! An IKE SA is taken out of the table while it handles an input, so that it can change other IKE
+//! SAs. Its index entries stay until it is put back or discarded.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::take;
+use std::net::IpAddr;
+
+use holdfast_ipsec::Spi;
+use holdfast_packet::Nanos;
+
+use crate::IkeSpi;
+use crate::addressing::claims::AddressClaims;
+use crate::addressing::pool::Leases;
+use crate::context::{Outbox, Settings};
+use crate::overload::fairness::{FairRate, FairTable};
+use crate::policy::auto_start::peer_hash;
+use crate::policy::config::{Connection, Identity};
+use crate::sa::{Fate, IkeSa, Phase};
+
+/// The maximum number of closed IKE SAs that are kept for retransmissions.
+const CLOSED_MAX: usize = 1024;
+
+/// The time, in milliseconds, for which a closed IKE SA still retransmits its last response.
+const CLOSED_MS: u64 = 30_000;
+
+/// The established and the recently closed IKE SAs, and the SPIs and addresses that they use.
+#[derive(Debug)]
+pub(crate) struct SaTable {
+    /// The IKE SAs by local SPI. Insert only with [`put_back`](Self::put_back).
+    pub(crate) by_spi: BTreeMap<IkeSpi, Box<IkeSa>>,
+    timers: BTreeSet<(Nanos, IkeSpi)>,
+    /// IKE SAs by the peer's outer address.
+    pub(crate) by_address: BTreeSet<(IpAddr, IkeSpi)>,
+    /// IKE SAs by connection name.
+    by_connection: BTreeMap<String, BTreeSet<IkeSpi>>,
+    /// IKE SAs by the [hash](peer_hash) of peer identity and connection name.
+    by_peer: BTreeSet<(u64, IkeSpi)>,
+    /// Closed IKE SAs, which only retransmit their last response.
+    pub(crate) closed: BTreeMap<IkeSpi, Box<IkeSa>>,
+    closed_until: VecDeque<(Nanos, IkeSpi)>,
+    closed_sources: FairTable<IkeSpi>,
+    /// The IKE SA of each Child SA, including SPIs that are reserved for exchanges in progress.
+    pub(crate) child_owners: BTreeMap<Spi, IkeSpi>,
+    /// The inner addresses that peers hold exclusively.
+    pub(crate) claims: AddressClaims,
+    /// The assignments of pool addresses.
+    pub(crate) leases: Leases,
+    /// Whether more IKE SAs remain to be restored, so that not all held addresses are known yet.
+    pub(crate) is_partial: bool,
+    /// The budget for requests on established IKE SAs.
+    pub(crate) requests: FairRate,
+}
+
+/// The keys under which an IKE SA is stored in the indexes of the table.
+#[derive(Debug, Default)]
+pub(crate) struct IndexKeys {
+    deadline: Option<Nanos>,
+    address: Option<IpAddr>,
+    /// Whether the IKE SA is in the indexes by connection and by peer.
+    is_by_name: bool,
+}
+
+impl SaTable {
+    pub(crate) fn new() -> Self {
+        Self {
+            by_spi: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            by_address: BTreeSet::new(),
+            by_connection: BTreeMap::new(),
+            by_peer: BTreeSet::new(),
+            closed: BTreeMap::new(),
+            closed_until: VecDeque::new(),
+            closed_sources: FairTable::new(CLOSED_MAX),
+            child_owners: BTreeMap::new(),
+            claims: AddressClaims::default(),
+            leases: Leases::default(),
+            is_partial: false,
+            requests: crate::overload::budget::requests(),
+        }
+    }
+
+    /// Empties the table and returns its contents. The spent budget and `is_partial` are kept.
+    pub(crate) fn clear(&mut self) -> Self {
+        let mut removed = std::mem::replace(self, Self::new());
+        std::mem::swap(&mut self.requests, &mut removed.requests);
+        self.is_partial = removed.is_partial;
+        removed
+    }
+
+    /// Returns whether this IKE SA exists or was closed recently.
+    pub(crate) fn contains(&self, spi: IkeSpi) -> bool {
+        self.by_spi.contains_key(&spi) || self.closed.contains_key(&spi)
+    }
+
+    /// Returns the IKE SA of the Child SA with this inbound SPI.
+    pub(crate) fn of_child(&self, inbound: Spi) -> Option<&IkeSa> {
+        self.by_spi.get(self.child_owners.get(&inbound)?).map(Box::as_ref)
+    }
+
+    /// Returns the SPIs of the IKE SAs whose peers have this outer address.
+    pub(crate) fn spis_at(&self, address: IpAddr) -> impl Iterator<Item = IkeSpi> {
+        let entries = self.by_address.range((address, IkeSpi(0))..=(address, IkeSpi(u64::MAX)));
+        entries.map(|(_, spi)| *spi)
+    }
+
+    /// Returns the IKE SAs whose peers have this outer address.
+    pub(crate) fn at(&self, address: IpAddr) -> impl Iterator<Item = &IkeSa> {
+        self.spis_at(address).filter_map(|spi| self.by_spi.get(&spi).map(Box::as_ref))
+    }
+
+    /// Returns the earliest timer deadline.
+    pub(crate) fn deadline(&self) -> Option<Nanos> {
+        self.timers.first().into_iter().chain(self.closed_until.front()).map(|(at, _)| *at).min()
+    }
+
+    /// Forgets the closed IKE SAs whose peers can no longer be retransmitting.
+    pub(crate) fn expire_closed(&mut self, now: Nanos) {
+        while let Some((at, spi)) = self.closed_until.front().copied()
+            && at <= now
+        {
+            self.closed_until.pop_front();
+            self.closed.remove(&spi);
+            self.closed_sources.remove(spi);
+        }
+    }
+
+    /// Takes out the next IKE SA that has an expired timer.
+    pub(crate) fn take_due(&mut self, now: Nanos) -> Option<Box<IkeSa>> {
+        while let Some((at, spi)) = self.timers.first().copied()
+            && at <= now
+        {
+            self.timers.pop_first();
+            if let Some(mut sa) = self.by_spi.remove(&spi) {
+                sa.index_keys.deadline = None;
+                return Some(sa);
+            }
+        }
+        None
+    }
+
+    /// Returns an IKE SA to the table or discards it, according to `fate`.
+    pub(crate) fn settle(
+        &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
+        now: Nanos,
+        sa: Box<IkeSa>,
+        fate: Fate,
+    ) {
+        match fate {
+            Fate::Keep => self.put_back(sa),
+            Fate::Discard => self.discard(settings, out, now, sa),
+        }
+    }
+
+    /// Inserts an IKE SA into the table and marks it for export.
+    pub(crate) fn keep(&mut self, out: &mut Outbox, sa: impl Into<Box<IkeSa>>) {
+        let sa = sa.into();
+        out.step.dirty.insert(sa.local_spi);
+        self.put_back(sa);
+    }
+
+    /// Inserts an IKE SA into the table, and updates its timer and the indexes.
+    pub(crate) fn put_back(&mut self, mut sa: Box<IkeSa>) {
+        let deadline = sa.deadline();
+        if sa.index_keys.deadline != deadline {
+            if let Some(at) = sa.index_keys.deadline {
+                self.timers.remove(&(at, sa.local_spi));
+            }
+            if let Some(at) = deadline {
+                self.timers.insert((at, sa.local_spi));
+            }
+            sa.index_keys.deadline = deadline;
+        }
+        let place = sa.path.remote.ip();
+        if sa.index_keys.address != Some(place) {
+            self.remove_address(&mut sa);
+            self.by_address.insert((place, sa.local_spi));
+            sa.index_keys.address = Some(place);
+        }
+        self.add_to_indexes(&mut sa);
+        self.by_spi.insert(sa.local_spi, sa);
+    }
+
+    /// Removes an IKE SA and the Child SAs it still has.
+    pub(crate) fn discard(
+        &mut self,
+        settings: &Settings,
+        out: &mut Outbox,
+        now: Nanos,
+        mut sa: Box<IkeSa>,
+    ) {
+        let spi = sa.local_spi;
+        if let Some(at) = sa.index_keys.deadline.take() {
+            self.timers.remove(&(at, spi));
+        }
+        self.remove_address(&mut sa);
+        sa.end_session(settings, out, now);
+        self.end_lease(&mut sa);
+        self.remove_from_indexes(&mut sa);
+        out.step.gone.insert(spi);
+        for (spi, child) in take(&mut sa.children) {
+            self.child_owners.remove(&spi);
+            self.claims.remove(spi, &child.parameters.selectors);
+            out.step.removed.push(spi);
+        }
+        if let Some(reserved) = sa.reserved_spi() {
+            self.child_owners.remove(&reserved);
+        }
+        sa.outstanding = None;
+        sa.tasks.clear();
+        if !sa.last_response.is_empty() && self.closed_sources.admits(sa.source()) {
+            if let Some(evicted) = self.closed_sources.insert(spi, sa.source()) {
+                self.closed.remove(&evicted);
+                self.closed_until.retain(|(_, spi)| *spi != evicted);
+            }
+            self.closed_until.push_back((now.plus_ms(CLOSED_MS), spi));
+            self.closed.insert(spi, sa);
+        }
+    }
+
+    fn remove_address(&mut self, sa: &mut IkeSa) {
+        if let Some(place) = sa.index_keys.address.take() {
+            self.by_address.remove(&(place, sa.local_spi));
+        }
+    }
+
+    /// Adds an IKE SA to the indexes by connection and by peer.
+    fn add_to_indexes(&mut self, sa: &mut IkeSa) {
+        if std::mem::replace(&mut sa.index_keys.is_by_name, true) {
+            return;
+        }
+        let name = sa.authenticated.connection();
+        match self.by_connection.get_mut(name) {
+            Some(filed) => drop(filed.insert(sa.local_spi)),
+            None => drop(self.by_connection.insert(name.to_owned(), [sa.local_spi].into())),
+        }
+        self.by_peer.insert((peer_hash(sa.authenticated.identity(), name), sa.local_spi));
+    }
+
+    /// Removes an IKE SA from the indexes by connection and by peer, because it was deleted or is
+    /// about to change its connection name.
+    pub(crate) fn remove_from_indexes(&mut self, sa: &mut IkeSa) {
+        if !take(&mut sa.index_keys.is_by_name) {
+            return;
+        }
+        let name = sa.authenticated.connection();
+        self.by_peer.remove(&(peer_hash(sa.authenticated.identity(), name), sa.local_spi));
+        if let Some(filed) = self.by_connection.get_mut(name) {
+            filed.remove(&sa.local_spi);
+            if filed.is_empty() {
+                self.by_connection.remove(name);
+            }
+        }
+    }
+
+    pub(crate) fn established_of(&self, connection: &str) -> impl Iterator<Item = &IkeSa> {
+        let filed = self.by_connection.get(connection).into_iter().flatten();
+        let sas = filed.filter_map(|spi| self.by_spi.get(spi).map(Box::as_ref));
+        sas.filter(|sa| sa.phase == Phase::Established)
+    }
+
+    /// Returns all IKE SAs with this peer identity and connection.
+    pub(crate) fn spis_of_peer(&self, identity: &Identity, connection: &Connection) -> Vec<IkeSpi> {
+        self.sas_of_peer(identity, connection).map(|sa| sa.local_spi).collect()
+    }
+
+    pub(crate) fn sas_of_peer(
+        &self,
+        identity: &Identity,
+        connection: &Connection,
+    ) -> impl Iterator<Item = &IkeSa> {
+        let mark = peer_hash(identity, &connection.name);
+        let marked = self.by_peer.range((mark, IkeSpi(0))..=(mark, IkeSpi(u64::MAX)));
+        let sas = marked.filter_map(|(_, spi)| self.by_spi.get(spi).map(Box::as_ref));
+        sas.filter(move |sa| sa.belongs_to(identity, connection))
+    }
+}
