@@ -51,7 +51,7 @@ pub use target::{
 pub(crate) use users::line_of;
 
 use holdfast_datapath::{AddressesV6, MappedPort, OutsideV6, TunnelRules};
-use holdfast_dpdk_wrap::Device;
+use holdfast_dpdk_types::Device;
 use holdfast_eap::PasswordHash;
 use holdfast_eap::radius::Server;
 use holdfast_ike::{Connection, Identity};

@@ -18,7 +18,7 @@ use crate::config::shared::{Document, text_of};
 use crate::config::{MEMBERS_MAX, Prefix};
 use clap::Args;
 use holdfast_cluster::SettingMap;
-use holdfast_dpdk_wrap::Device;
+use holdfast_dpdk_types::Device;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};

@@ -1,7 +1,7 @@
 //! Counters of frames lost at the ports. Workers cannot count these, because the loss happens
 //! before receipt or after transmission.
 
-use holdfast_dpdk_wrap::PortStatistics;
+use holdfast_dpdk_types::PortStatistics;
 
 /// The ports in the order of [`WorkerSet::port_losses`](crate::daemon::worker::WorkerSet::port_losses).
 const PORTS: [&str; 3] = ["outside", "inside", "local"];

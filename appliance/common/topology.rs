@@ -3,7 +3,7 @@
 //! Every function takes the machine's root directory, so tests can use a directory that imitates a
 //! machine.
 
-use holdfast_dpdk_wrap::free_hugepages_mb;
+use holdfast_dpdk_types::free_hugepages_mb;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs;

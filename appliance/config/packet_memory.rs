@@ -16,7 +16,7 @@
 use crate::common::topology;
 use crate::config;
 use holdfast_datapath::{HANDOFF_RING, HELD_PACKETS_MAX, HELD_PACKETS_MIN};
-use holdfast_dpdk_wrap::{Device, DpdkError, EalConfig, MempoolOptions};
+use holdfast_dpdk_types::{BadDevice, Device, MEMORY_MB_DEFAULT, MempoolOptions};
 use holdfast_packet::BURST;
 use std::path::Path;
 
@@ -119,12 +119,12 @@ impl<'a> Demand<'a> {
     /// Collects the demand of some ports.
     ///
     /// # Errors
-    /// Returns [`DpdkError::BadDevice`] if a port does not name a device.
+    /// Returns [`BadDevice`] if a port does not name a device.
     pub(crate) fn new(
         [outside, inside]: [&config::Port; 2],
         local: Option<&config::Local>,
         dpdk: &'a config::Dpdk,
-    ) -> Result<Self, DpdkError> {
+    ) -> Result<Self, BadDevice> {
         let second = (!outside.shares_device_with(inside)).then_some(&inside.device);
         let names = [Some(&outside.device), second, local.map(|local| &local.device)];
         let devices = names.into_iter().flatten().map(|name| name.parse());
@@ -332,7 +332,7 @@ impl<'a> Demand<'a> {
 
     /// Returns the MiB of free hugepages below which the member uses ordinary pages.
     fn hugepages_min_mb(&self) -> u32 {
-        let automatic = || self.needed_mb().next_multiple_of(2).max(EalConfig::MEMORY_MB_DEFAULT);
+        let automatic = || self.needed_mb().next_multiple_of(2).max(MEMORY_MB_DEFAULT);
         self.dpdk.memory_mb.unwrap_or_else(automatic)
     }
 
@@ -343,7 +343,7 @@ impl<'a> Demand<'a> {
             let with_holding = |_| self.in_use(HALVINGS_MAX) + self.holding_wanted(false);
             let buffers = self.dpdk.peak_pps_per_worker.map_or(0, with_holding);
             let bytes = self.pools_bytes(buffers.max(self.buffers_min()), HALVINGS_MAX, false);
-            mebibytes(bytes.div_ceil(3) * 4).max(EalConfig::MEMORY_MB_DEFAULT)
+            mebibytes(bytes.div_ceil(3) * 4).max(MEMORY_MB_DEFAULT)
         })
     }
 

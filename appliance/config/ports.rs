@@ -7,7 +7,7 @@ use super::target::device as interface_name;
 use super::{Dpdk, Hugepages, Idle, Local, Port, QUEUES_MAX, Traffic};
 use holdfast_crypto::Level;
 use holdfast_datapath::FLOWS;
-use holdfast_dpdk_wrap::Device;
+use holdfast_dpdk_types::Device;
 use holdfast_packet::VlanId;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

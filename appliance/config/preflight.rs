@@ -13,7 +13,7 @@ use crate::common::pki::{self, Credentials, PkiError};
 use crate::common::socket_access::find_group;
 use crate::common::store;
 use crate::config::packet_memory::Demand;
-use holdfast_dpdk_wrap::Device;
+use holdfast_dpdk_types::Device;
 use holdfast_pki::Wanted;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;

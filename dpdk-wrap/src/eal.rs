@@ -1,8 +1,8 @@
 //! DPDK's environment abstraction layer (EAL): memory, devices and thread registration.
 
-use crate::Device;
 use crate::error::{DpdkError, Errno, c_string, refused};
 use holdfast_dpdk_sys as sys;
+use holdfast_dpdk_types::{Device, MEMORY_MB_DEFAULT, free_hugepages_mb};
 use rustix::thread::{CpuSet, sched_getaffinity};
 use std::ffi::{CString, c_char, c_int};
 use std::fs;
@@ -56,15 +56,12 @@ pub struct EalConfig {
 }
 
 impl EalConfig {
-    /// The default packet memory in MiB, which is ample for the pools and rings of two ports.
-    pub const MEMORY_MB_DEFAULT: u32 = 64;
-
     /// Creates a configuration for `devices` with default settings.
     pub fn new(devices: Vec<Device>, file_prefix: impl Into<String>) -> Self {
         Self {
             devices,
             hugepages: Hugepages::Auto,
-            memory_mb: Self::MEMORY_MB_DEFAULT,
+            memory_mb: MEMORY_MB_DEFAULT,
             node_memory_mb: Vec::new(),
             avx512: false,
             file_prefix: file_prefix.into(),
@@ -101,7 +98,7 @@ impl EalConfig {
             arguments.push("--in-memory".to_owned());
             // DPDK otherwise keeps a file descriptor for each page, and gigabytes would exceed a
             // container's limit.
-            if self.memory_mb > Self::MEMORY_MB_DEFAULT {
+            if self.memory_mb > MEMORY_MB_DEFAULT {
                 arguments.push("--single-file-segments".to_owned());
             }
         } else {
@@ -285,22 +282,6 @@ fn lock_hugepages(path: &Path) -> Option<fs::File> {
     None
 }
 
-/// Returns the free hugepages of all sizes, in MiB. `folder` is the directory that contains
-/// `hugepages-<size>kB/free_hugepages`.
-pub fn free_hugepages_mb(folder: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(folder) else { return 0 };
-    let free_kb = entries.flatten().filter_map(|entry| {
-        let name = entry.file_name();
-        let size_kb = name.to_str()?.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse::<u64>();
-        let read =
-            |name| fs::read_to_string(entry.path().join(name)).ok()?.trim().parse::<u64>().ok();
-        // Pages that a process has mapped but not touched still count as free. A NUMA node has no such file.
-        let reserved = read("resv_hugepages").unwrap_or(0);
-        size_kb.ok()?.checked_mul(read("free_hugepages")?.saturating_sub(reserved))
-    });
-    free_kb.fold(0, u64::saturating_add) / 1024
-}
-
 /// Returns the online CPUs that the calling thread may use. DPDK rejects the whole list if one CPU
 /// is offline, and the thread's `status` file in /proc often allows many more CPUs than the machine
 /// has.
@@ -385,18 +366,6 @@ mod tests {
         drop(turn);
         assert!(lock_hugepages(&path).is_some());
         fs::remove_file(path).unwrap();
-    }
-
-    #[test]
-    fn hugepages_that_another_process_has_reserved_are_not_free() {
-        let folder = std::env::temp_dir().join(format!("holdfast-reserved-{}", std::process::id()));
-        let size = folder.join("hugepages-2048kB");
-        fs::create_dir_all(&size).unwrap();
-        fs::write(size.join("free_hugepages"), "500\n").unwrap();
-        assert_eq!(free_hugepages_mb(&folder), 1_000);
-        fs::write(size.join("resv_hugepages"), "400\n").unwrap();
-        assert_eq!(free_hugepages_mb(&folder), 200);
-        fs::remove_dir_all(folder).unwrap();
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Errors from setting up DPDK and its ports. The packet path returns no errors.
 
 use holdfast_dpdk_sys as sys;
+use holdfast_dpdk_types::BadDevice;
 use std::ffi::{CStr, c_int};
 use std::fmt;
 
@@ -21,14 +22,8 @@ pub enum DpdkError {
         name: String,
     },
     /// A configured device is neither a virtual device nor a PCI address.
-    #[error(
-        "{text:?} is not a DPDK device; use a PCI address (0000:01:00.0) or a virtual device \
-         (net_af_packet0,iface=eth0)"
-    )]
-    BadDevice {
-        /// The rejected text.
-        text: String,
-    },
+    #[error(transparent)]
+    BadDevice(#[from] BadDevice),
     /// A configured string contains a NUL byte and cannot be passed to DPDK.
     #[error("{text:?} contains a NUL byte, which DPDK does not accept")]
     ZeroByte {

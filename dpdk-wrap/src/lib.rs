@@ -27,7 +27,6 @@
 //!   ([`PortStatistics::rx_too_long`]). Choose the pool's data room to fit the largest frame.
 //! - A thread allocates and frees buffers faster if it is registered ([`RegisteredThread`]).
 
-mod device;
 mod eal;
 mod error;
 mod mbuf;
@@ -36,13 +35,13 @@ mod port;
 mod queue;
 mod sockets;
 
-pub use device::Device;
-pub use eal::{Eal, EalConfig, HugepageTurn, Hugepages, RegisteredThread, free_hugepages_mb};
+pub use eal::{Eal, EalConfig, HugepageTurn, Hugepages, RegisteredThread};
 pub use error::{DpdkError, Errno};
+pub use holdfast_dpdk_types::{Device, MempoolOptions, PortStatistics};
 pub use mbuf::Mbuf;
-pub use mempool::{Mempool, MempoolOptions};
+pub use mempool::Mempool;
 pub use port::{
-    EspRule, Link, MacFilters, Port, PortOptions, PortStatistics, RssInfo, Started, Stopped,
+    EspRule, Link, MacFilters, Port, PortOptions, RssInfo, Started, Stopped,
 };
 pub use queue::{QueuePair, RxQueue, TxQueue};
 pub use sockets::{SocketDrops, packet_sockets};

@@ -1,64 +1,10 @@
 //! Pools of packet buffers.
 
 use crate::error::{DpdkError, Errno, c_string, refused};
-use crate::{Eal, Mbuf};
+use crate::{Eal, Mbuf, MempoolOptions};
 use holdfast_dpdk_sys as sys;
-use holdfast_packet::{LONG_FRAME_MAX, TAILROOM};
 use std::ffi::c_int;
 use std::ptr::NonNull;
-
-/// The size and placement of a pool.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MempoolOptions {
-    /// The number of buffers in the pool. One less than a power of two is optimal.
-    pub buffers: u32,
-    /// The number of buffers that each registered thread caches. It must be at most 512 and less
-    /// than two thirds of `buffers`.
-    pub thread_cache: u32,
-    /// The bytes available for packet data in each buffer, after the headroom.
-    pub data_room_bytes: u16,
-    /// The NUMA node whose memory the pool must use; `None` allows any node.
-    pub numa_node: Option<u16>,
-}
-
-impl MempoolOptions {
-    /// The default data room, which holds an Ethernet frame at an MTU of 1500 bytes, even if a
-    /// driver rounds the size up.
-    pub const DATA_ROOM_BYTES_DEFAULT: u16 = 2048;
-    /// The default cache size: four bursts, which a worker may hold between two polls.
-    pub const THREAD_CACHE_DEFAULT: u32 = 256;
-    /// The bytes that a buffer needs in addition to headroom and data room, for its mbuf and the
-    /// pool's bookkeeping.
-    const OVERHEAD_BYTES: u64 = 192;
-
-    /// Returns options for buffers that hold the longest supported frame ([`LONG_FRAME_MAX`]) plus
-    /// tailroom. There is no per-thread cache, so a few buffers are enough.
-    #[must_use]
-    pub const fn long(buffers: u32) -> Self {
-        // The sum of these constants fits a `u16`.
-        let data_room_bytes = (LONG_FRAME_MAX + TAILROOM) as u16;
-        Self { buffers, thread_cache: 0, data_room_bytes, numa_node: None }
-    }
-
-    /// Returns the memory that the pool needs, in bytes, to within a few percent.
-    pub fn memory_bytes(&self) -> u64 {
-        let headroom = u64::from(sys::RTE_PKTMBUF_HEADROOM);
-        let each = u64::from(self.data_room_bytes) + headroom + Self::OVERHEAD_BYTES;
-        each.saturating_mul(u64::from(self.buffers))
-    }
-}
-
-impl Default for MempoolOptions {
-    /// Returns options for 4095 buffers, which take about 10 MB.
-    fn default() -> Self {
-        Self {
-            buffers: 4095,
-            thread_cache: Self::THREAD_CACHE_DEFAULT,
-            data_room_bytes: Self::DATA_ROOM_BYTES_DEFAULT,
-            numa_node: None,
-        }
-    }
-}
 
 /// A handle to a pool of packet buffers. Copies refer to the same pool, which lasts as long as the
 /// process.
@@ -125,11 +71,8 @@ impl Mempool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     #[test]
-    fn the_default_pool_is_small() {
-        let memory = MempoolOptions::default().memory_bytes();
-        assert!((8_000_000..11_000_000).contains(&memory), "{memory} bytes");
+    fn pool_sizes_are_estimated_with_the_headroom_of_the_installed_dpdk() {
+        assert_eq!(super::sys::RTE_PKTMBUF_HEADROOM as usize, holdfast_packet::HEADROOM);
     }
 }

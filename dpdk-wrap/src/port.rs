@@ -8,7 +8,7 @@ pub use steering::{EspRule, RssInfo};
 
 use crate::error::{DpdkError, c_string, check};
 use crate::queue::{QueuePair, RxQueue, TxQueue};
-use crate::{Eal, Mempool};
+use crate::{Eal, Mempool, PortStatistics};
 use holdfast_dpdk_sys as sys;
 use holdfast_packet::MacAddr;
 use std::collections::BTreeSet;
@@ -81,36 +81,6 @@ pub struct Link {
     pub up: bool,
     /// Speed in Mbit/s; 0 or `u32::MAX` when unknown.
     pub speed_mbps: u32,
-}
-
-/// Counters of a port since it was started.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct PortStatistics {
-    /// Frames received.
-    pub rx_packets: u64,
-    /// Bytes received.
-    pub rx_bytes: u64,
-    /// Frames lost because no receive descriptor was free.
-    pub rx_missed: u64,
-    /// Frames received with errors.
-    pub rx_errors: u64,
-    /// Frames lost because the pool was empty.
-    pub rx_no_buffer: u64,
-    /// Frames lost at each receive queue. DPDK has counters for the first 16 queues, and many
-    /// drivers leave them at zero. The losses of packet sockets come from the kernel and cover all
-    /// queues.
-    pub rx_queue_lost: [u64; 32],
-    /// Multi-segment frames that were copied into one buffer.
-    pub rx_joined: u64,
-    /// Multi-segment frames that were dropped because they did not fit one buffer, or no buffer was
-    /// free.
-    pub rx_too_long: u64,
-    /// Frames sent.
-    pub tx_packets: u64,
-    /// Bytes sent.
-    pub tx_bytes: u64,
-    /// Frames that could not be sent.
-    pub tx_errors: u64,
 }
 
 /// An attached device whose port this process has opened. The port is closed when the last

@@ -4,7 +4,7 @@
 use super::{Member, Plan, Service, Shared, peer};
 use crate::config::shared;
 use holdfast_cluster::SettingMap;
-use holdfast_dpdk_wrap::Device;
+use holdfast_dpdk_types::Device;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use toml::Table;

@@ -2,7 +2,7 @@
 
 use super::in_use::{find_interfaces, interface_in_use, link_name};
 use super::{HostError, Step};
-use holdfast_dpdk_wrap::Device;
+use holdfast_dpdk_types::Device;
 use std::fs;
 use std::path::Path;
 use std::process::Command;

@@ -139,11 +139,11 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let inside = (!is_shared).then(|| device(&plan.inside.device)).transpose()?;
     let local = plan.local.as_ref().map(|local| device(&local.device)).transpose()?;
     let devices = [Some(&outside), inside.as_ref(), local.as_ref()];
-    let demand = Demand::new([&plan.outside, &plan.inside], plan.local.as_ref(), &plan.dpdk)?;
+    let demand = Demand::new([&plan.outside, &plan.inside], plan.local.as_ref(), &plan.dpdk).map_err(DpdkError::from)?;
     demand.check()?;
     // The devices that other devices are built from must come first.
     let below = plan.dpdk.devices.iter().map(|text| text.parse());
-    let mut all: Vec<Device> = below.collect::<Result<_, _>>()?;
+    let mut all: Vec<Device> = below.collect::<Result<_, _>>().map_err(DpdkError::from)?;
     all.extend(devices.into_iter().flatten().cloned());
     let pools = Pools::start(&demand, &plan.dpdk, all)?;
     let Pools { eal, packets: pool, long, layout, .. } = pools;
@@ -192,7 +192,7 @@ fn narrow_mtu(device: &Device) -> Option<u16> {
 /// Parses a device from the configuration. Frames must not wait for a link to come up, because this
 /// member may no longer be the owner when they leave.
 fn device(text: &str) -> Result<Device, DpdkError> {
-    text.parse().map(Device::queued).map(Device::with_long_rings)
+    Ok(text.parse::<Device>()?.queued().with_long_rings())
 }
 
 fn open_port(eal: Eal, device: &Device) -> Result<Port<Stopped>, DpdkError> {

@@ -1,6 +1,5 @@
 //! Parsing of the DPDK device names in the configuration.
 
-use crate::DpdkError;
 use std::fmt;
 use std::str::FromStr;
 
@@ -99,11 +98,21 @@ impl Device {
     }
 }
 
-impl FromStr for Device {
-    type Err = DpdkError;
+/// The error for a text that is neither a virtual device nor a PCI address.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{text:?} is not a DPDK device; use a PCI address (0000:01:00.0) or a virtual device \
+     (net_af_packet0,iface=eth0)"
+)]
+pub struct BadDevice {
+    text: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, DpdkError> {
-        let bad = || DpdkError::BadDevice { text: text.to_owned() };
+impl FromStr for Device {
+    type Err = BadDevice;
+
+    fn from_str(text: &str) -> Result<Self, BadDevice> {
+        let bad = || BadDevice { text: text.to_owned() };
         let (name, arguments) = match text.split_once(',') {
             Some((name, arguments)) => (name, format!(",{arguments}")),
             None => (text, String::new()),
