@@ -1,6 +1,6 @@
 //! The I/O layer of Holdfast, around the sans-I/O state machine [`holdfast_member::Member`].
 //!
-//! This crate contains the configuration, threads, sockets, log files, timers, signals and the
+//! This crate contains the threads, sockets, log files, timers, signals and the
 //! operator's CLI. It contains no protocol logic: all such decisions are made in the lower crates,
 //! where the simulator can run them.
 //!
@@ -31,7 +31,8 @@
 pub mod agent;
 pub mod cli;
 pub mod common;
-pub mod config;
-pub mod convert;
 pub mod daemon;
 pub mod services;
+
+pub use holdfast_config as config;
+pub use holdfast_convert as convert;

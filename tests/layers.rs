@@ -27,7 +27,9 @@ const LAYERS: &[(&str, u32)] = &[
     ("holdfast-ike", 2),
     ("holdfast-replica", 3),
     ("holdfast-member", 4),
-    ("holdfast", 5),
+    ("holdfast-config", 5),
+    ("holdfast-convert", 6),
+    ("holdfast", 7),
     // Development only: namespaces, peers and captures for the tests of the root package.
     ("holdfast-testbed", 5),
     // Development only: clusters in virtual time.
@@ -35,7 +37,7 @@ const LAYERS: &[(&str, u32)] = &[
     // Development only: fuzz targets.
     ("holdfast-fuzz", 3),
     // Development only: unifies the Cargo features of all crates.
-    ("holdfast-features", 6),
+    ("holdfast-features", 8),
 ];
 
 /// Third-party packages that only one crate may depend on, each with that crate.
@@ -140,13 +142,11 @@ fn features_in_tests(packages: &[&str]) -> BTreeSet<String> {
 /// The top-level modules of `appliance/`, each with the others that it may import. The CLI starts
 /// the services, which are commands of `holdfast`.
 const APPLIANCE_IMPORTS: &[(&str, &[&str])] = &[
-    ("daemon", &["common", "config"]),
-    ("cli", &["common", "config", "convert", "services"]),
-    ("agent", &["common", "config"]),
-    ("services", &["common", "config"]),
-    ("convert", &["common", "config"]),
-    ("config", &["common"]),
-    ("common", &["config"]),
+    ("daemon", &["common"]),
+    ("cli", &["common", "services"]),
+    ("agent", &["common"]),
+    ("services", &["common"]),
+    ("common", &[]),
 ];
 
 /// Returns the code of a module and its submodules, without tests and comments.

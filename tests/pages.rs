@@ -2,7 +2,7 @@
 //! names exist.
 //!
 //! Its commands and configuration examples are tested beside their parsers, in `appliance/cli` and
-//! `appliance/config`.
+//! `crates/config`.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 

@@ -246,7 +246,11 @@ fn fields_of_member_components_are_private_to_their_modules() {
 
 #[test]
 fn unsafe_lives_in_the_dpdk_crates_and_one_module_of_crypto_only() {
-    for krate in PURE.iter().chain(&["testbed"]).filter(|krate| **krate != "crypto") {
+    for krate in PURE
+        .iter()
+        .chain(&["config", "convert", "dpdk-types", "testbed"])
+        .filter(|krate| **krate != "crypto")
+    {
         let text = fs::read_to_string(root().join("crates").join(krate).join("src/lib.rs"))
             .expect("each crate has a lib.rs");
         assert!(text.contains("#![forbid(unsafe_code)]"), "{krate} does not forbid unsafe code");

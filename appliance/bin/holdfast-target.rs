@@ -5,10 +5,11 @@ use holdfast::agent::{self, StateFile};
 use holdfast::common::log::Log;
 use holdfast::common::os::forbid_core_dumps;
 use holdfast::common::pki::CredentialFiles;
+use holdfast::common::preflight::{self, Checked};
 use holdfast::common::programs::{
     FAILURE, TargetArguments, TargetCommand, TargetRenewArguments, TargetStatusArguments, USAGE,
 };
-use holdfast::config::{AgentConfig, Checked};
+use holdfast::config::AgentConfig;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -78,7 +79,7 @@ fn renew(arguments: &TargetRenewArguments, config: &AgentConfig) -> ExitCode {
 
 /// Reports faults, warnings and what could not be checked on this machine. A fault is a failure.
 fn check(file: &Path) -> ExitCode {
-    let Checked { findings, unchecked, .. } = match AgentConfig::check(file) {
+    let Checked { findings, unchecked, .. } = match preflight::check_agent(file) {
         Ok(checked) => checked,
         Err(error) => return complain(&error, USAGE),
     };

@@ -7,9 +7,10 @@ use super::request;
 use crate::common::clock;
 use crate::common::pki::{self, PkiError};
 use crate::common::plural::{counted, counted_irregular};
+use crate::common::preflight::{self, Checked};
 use crate::common::stats::{self, Counter, Kind, Segment, StatsError};
 use crate::common::store;
-use crate::config::{Checked, Config, ConfigError, Problem, Warning};
+use crate::config::{Config, ConfigError, Problem, Warning};
 use holdfast_api::DropReasons;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -137,7 +138,7 @@ const FINDINGS_SHOWN: usize = 100;
 /// Reports a configuration file's errors and warnings, and the checks that could not be run on this
 /// machine.
 pub(super) fn check_config(path: &Path) -> Result<Answer, Fault> {
-    let Checked { config, findings, unchecked } = match Config::check(path) {
+    let Checked { config, findings, unchecked } = match preflight::check_member(path) {
         Ok(checked) => checked,
         Err(ConfigError::Invalid { problems, .. }) => {
             let value = verdict(path, &problems, &[]);

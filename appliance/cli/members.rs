@@ -125,7 +125,7 @@ pub(super) fn force_quorum(arguments: &ForceArguments) -> Result<Answer, Fault> 
             "run this command on a member that is not a witness; if only the witness is left, create a new cluster with `holdfast cluster new`",
         ));
     }
-    let forced = store::force_quorum(&config.member.data_dir, &crate::config::replica_config(&config, 0))
+    let forced = store::force_quorum(&config.member.data_dir, &crate::common::replica::replica_config(&config, 0))
         .map_err(|error| {
             Fault::failure(error, "make sure that holdfastd is stopped, and check the Raft log with `holdfast store check`")
         })?;

@@ -317,7 +317,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [file, given, custom] =
             ["holdfast.toml", "given.sock", "custom.sock"].map(|name| folder.path().join(name));
-        let example = include_str!("../config/example.toml");
+        let example = include_str!("../../crates/config/src/example.toml");
         let text = example.replace("/run/holdfast/holdfast.sock", custom.to_str().unwrap());
         std::fs::write(&file, text).unwrap();
         assert!(Config::load(&file).is_err(), "road.psk does not exist");

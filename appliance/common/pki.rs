@@ -19,7 +19,6 @@ pub(crate) mod files;
 mod renewal;
 
 pub use credentials::{Credentials, days_left};
-pub(crate) use files::conversion_remedy;
 pub use renewal::CredentialFiles;
 
 use files::read;

@@ -32,8 +32,8 @@ make_packages() {
     install -t programs "$programs"/{holdfastd,holdfast,holdfast-target}
   )
   copy_manual "$work/holdfast/manual"
-  cp appliance/config/example.toml "$work/holdfast/examples/holdfast.toml"
-  cp appliance/config/target-example.toml "$work/holdfast/examples/target.toml"
+  cp crates/config/src/example.toml "$work/holdfast/examples/holdfast.toml"
+  cp crates/config/src/target-example.toml "$work/holdfast/examples/target.toml"
   "$programs/holdfast" manual "$work/holdfast/man" >/dev/null
   cat >"$work/holdfast/debian/changelog" <<EOF
 holdfast ($version) bookworm; urgency=medium

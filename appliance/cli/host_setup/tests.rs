@@ -52,7 +52,7 @@ fn card(address: &str) -> String {
 /// Returns the example configuration with two PCI NICs, 512 MiB of memory and these lines in
 /// `[dpdk]`.
 fn config(dpdk: &str) -> Config {
-    let text = include_str!("../../config/example.toml")
+    let text = include_str!("../../../crates/config/src/example.toml")
         .replace("psk_file = \"road.psk\"", "psk = \"of no value\"")
         .replace("net_af_packet0,iface=out0", OUTSIDE)
         .replace("net_af_packet1,iface=in0", INSIDE)

@@ -12,7 +12,7 @@ const SECRET: &str = "correct-horse-battery-staple";
 
 /// Returns the example configuration with an added EAP connection.
 fn configuration() -> String {
-    let example = include_str!("../../config/example.toml");
+    let example = include_str!("../../../crates/config/src/example.toml");
     let example = example.replace("psk_file = \"road.psk\"", &format!("psk = \"{SECRET}\""));
     format!(
         "{example}\n[[credential]]\nname = \"gateway\"\ncertificate = '''\n{GATEWAY_RSA}'''\nkey = '''\n{GATEWAY_RSA}'''\n\

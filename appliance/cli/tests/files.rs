@@ -13,7 +13,7 @@ use std::os::unix::fs::PermissionsExt;
 const SECRET: &str = "correct-horse-battery-staple";
 
 fn configuration(folder: &Path, change: impl FnOnce(String) -> String) -> String {
-    let example = include_str!("../../config/example.toml");
+    let example = include_str!("../../../crates/config/src/example.toml");
     let file = folder.join("holdfast.toml");
     let text = example
         .replace("psk_file = \"road.psk\"", &format!("psk = \"{SECRET}\""))

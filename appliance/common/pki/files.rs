@@ -2,9 +2,10 @@
 //! `[[credential]]`.
 
 use super::PkiError;
+use crate::config::conversion_remedy;
 use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
 use crate::config::key::normalize_encoding;
-use holdfast_pki::{PkiError as FormError, Wanted, plain_pem};
+use holdfast_pki::{Wanted, plain_pem};
 use std::path::Path;
 use zeroize::Zeroizing;
 
@@ -25,31 +26,4 @@ pub(super) fn read_all(
 ) -> Result<[Zeroizing<String>; 3], PkiError> {
     let certificates = |path| read(path, Wanted::Certificates);
     Ok([certificates(ca)?, certificates(certificate)?, read(key, Wanted::Keys)?])
-}
-
-/// Returns the fix for a file that [`plain_pem`] cannot convert, with a command that can be pasted
-/// into a shell.
-pub(crate) fn conversion_remedy(error: FormError, path: &Path) -> String {
-    let file = format!("'{}'", path.to_string_lossy().replace('\'', "'\\''"));
-    match error {
-        FormError::Passphrase => format!(
-            "remove the passphrase with `openssl pkey -in {file} -out plain.key`, or for a \
-             PKCS#12 bundle with `openssl pkcs12 -in {file} -nodes -out plain.pem`"
-        ),
-        FormError::ObsoleteCipher => {
-            format!(
-                "convert the bundle with `openssl pkcs12 -legacy -in {file} -nodes -out plain.pem`"
-            )
-        }
-        FormError::Rejected => {
-            format!(
-                "to use the certificate anyway, run `openssl x509 -in {file} -clrreject -out \
-                 plain.pem`"
-            )
-        }
-        FormError::TooManyItems => {
-            "remove the certificates, keys or CRLs that are not needed from the file".to_owned()
-        }
-        _ => "the file is truncated or damaged: copy it again".to_owned(),
-    }
 }

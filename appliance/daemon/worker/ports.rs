@@ -139,7 +139,8 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     let inside = (!is_shared).then(|| device(&plan.inside.device)).transpose()?;
     let local = plan.local.as_ref().map(|local| device(&local.device)).transpose()?;
     let devices = [Some(&outside), inside.as_ref(), local.as_ref()];
-    let demand = Demand::new([&plan.outside, &plan.inside], plan.local.as_ref(), &plan.dpdk).map_err(DpdkError::from)?;
+    let demand = Demand::new([&plan.outside, &plan.inside], plan.local.as_ref(), &plan.dpdk)
+        .map_err(DpdkError::from)?;
     demand.check()?;
     // The devices that other devices are built from must come first.
     let below = plan.dpdk.devices.iter().map(|text| text.parse());

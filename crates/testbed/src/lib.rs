@@ -58,6 +58,7 @@ pub mod peers;
 pub mod picture;
 pub mod probe;
 pub mod process;
+pub mod reference_pages;
 pub mod report;
 pub mod swarm;
 pub mod time;

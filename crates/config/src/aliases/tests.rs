@@ -1,0 +1,255 @@
+//! Tests that both spellings of every alias mean the same, and that only the released one is
+//! replicated.
+
+use super::{ALIASES, Alias};
+use crate::shared::{Document, render, set_options, shown_name, text_of, to_released_spelling};
+use crate::{AgentConfig, Config, Problem};
+use holdfast_api::Setting;
+use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY_RSA, OTHER_AUTHORITY};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use tempfile::TempDir;
+use toml::{Table, Value};
+
+const RELEASED: &str = include_str!("released.toml");
+const RELEASED_TARGET: &str = include_str!("released-target.toml");
+
+fn key_files() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    for name in ["road.psk", "old.psk"] {
+        let path = folder.path().join(name);
+        fs::write(&path, format!("key in {name}\n")).unwrap();
+        fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
+    }
+    folder
+}
+
+fn ca(header: &str, name: &str, pem: &str) -> String {
+    format!("[[{header}]]\nname = \"{name}\"\ncertificate = '''\n{pem}'''\n")
+}
+
+/// Returns a member's file that has every released name and value.
+fn released_file() -> String {
+    let addresses = "[addresses]\ncommon_ipv6 = \"2001:db8::100\"\noutside_prefix_ipv6 = \"2001:db8::/64\"\n\
+                     further_common = [\"198.51.100.101\"]\n";
+    let connection = |name: &str, options: &str| {
+        format!("[[connection]]\nname = \"{name}\"\n{options}\nremote_ts = [\"10.78.0.0/16\"]\n")
+    };
+    [
+        RELEASED
+            .replace("[cluster]\n", "[cluster]\nlevel_max = 6\n")
+            .replace("[addresses]\n", addresses)
+            .replace("delivery = \"clear\"", "delivery = \"marked\""),
+        format!("[[credential]]\nname = \"own\"\ncertificate = '''\n{GATEWAY_RSA}'''\nkey = '''\n{GATEWAY_RSA}'''\n"),
+        ca("authority", "company", AUTHORITY),
+        connection("a", "psk_octets = \"6161\"\nformer_psk = \"old\"\ncommon = \"198.51.100.101\""),
+        connection("b", "psk = \"b\"\nformer_psk_file = \"old.psk\""),
+        connection("c", "psk = \"c\"\nformer_psk_octets = \"6363\""),
+        connection("d", "auth = \"certificate\"\nauthorities = [\"company\"]"),
+    ]
+    .concat()
+}
+
+/// Returns a text with the new spelling of one alias. If `keeps_released`, an option is there under
+/// both names.
+fn with_new(text: &str, alias: &Alias, keeps_released: bool) -> String {
+    let mut section = "";
+    let mut lines = Vec::new();
+    for line in text.lines() {
+        let value = line.strip_prefix(alias.released).and_then(|rest| rest.strip_prefix(" = "));
+        if line.starts_with('[') {
+            section = line.trim_matches(['[', ']']);
+            let is_renamed = alias.section.is_empty() && section == alias.released;
+            lines.push(if is_renamed { line.replace(section, alias.new) } else { line.to_owned() });
+        } else if let Some(value) = value.filter(|_| section == alias.section) {
+            let new = alias.value(value.trim_matches('"')).map(|(_, new)| format!("{new:?}"));
+            lines.push(format!("{} = {}", alias.new, new.as_deref().unwrap_or(value)));
+            lines.extend(keeps_released.then(|| line.to_owned()));
+        } else {
+            lines.push(line.to_owned());
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// Returns the aliases that a member's file can have.
+fn of_member() -> impl Iterator<Item = &'static Alias> {
+    ALIASES.iter().filter(|it| !["marks", "former_psk_digest"].contains(&it.released))
+}
+
+fn meaning(text: &str, folder: &Path) -> String {
+    let config = Config::parse(text, folder).unwrap();
+    let connections = config.carrying().connections.iter();
+    let keys = connections.flat_map(|it| it.other_keys.iter().map(|it| &it.psk).chain([&it.psk]));
+    let keys: Vec<Vec<u8>> = keys.map(|key| key.as_bytes().to_vec()).collect();
+    format!("{keys:?} {:?}", Config { warnings: Vec::new(), ..config })
+}
+
+fn listed(problems: &[Problem]) -> Vec<String> {
+    problems.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn every_alias_gives_the_same_configuration_and_the_same_replicated_settings() {
+    let (files, released) = (key_files(), released_file());
+    let folder = files.path();
+    let expected = meaning(&released, folder);
+    let mut document = Document::parse(&released, folder).unwrap();
+    for alias in of_member() {
+        let new = with_new(&released, alias, false);
+        assert_ne!(new, released, "the file lacks {alias:?}");
+        assert_eq!(meaning(&new, folder), expected, "{alias:?}");
+        let respelled = Document::parse(&new, folder).unwrap();
+        assert_eq!(respelled.settings(), document.settings(), "{alias:?}");
+        assert_eq!(
+            &Document::parse_proposed(&new, folder).unwrap(),
+            document.settings(),
+            "{alias:?}"
+        );
+        assert_eq!(document.follow(&respelled), [""; 0], "{alias:?} needs no restart");
+    }
+    let settings = document.settings();
+    assert_eq!(text_of(&settings["tunnel.spread_by"]), "spread_by = \"connection\"\n");
+    assert!(text_of(&settings["connection.road"]).contains("\nliveness_s = 30\n"));
+    assert!(settings.contains_key("authority.company"));
+}
+
+#[test]
+fn the_agent_reads_gue_and_marks_alike_but_not_both() {
+    let parse = |text: &str| AgentConfig::parse(text, Path::new("/"));
+    let released = parse(RELEASED_TARGET).unwrap();
+    assert!(released.marks.is_some());
+    let new = parse(&RELEASED_TARGET.replace("[marks]", "[gue]")).unwrap();
+    assert_eq!(format!("{new:?}"), format!("{released:?}"));
+    let both = format!("{RELEASED_TARGET}[gue]\nrequire = true\naddress = \"192.0.2.11\"\n");
+    let problems = listed(&parse(&both).unwrap_err());
+    assert!(matches!(&problems[..], [only] if only.contains("both gue and marks")), "{problems:?}");
+}
+
+#[test]
+fn both_names_of_an_option_are_an_error_at_the_line_of_the_alias() {
+    let (files, released) = (key_files(), released_file());
+    for alias in of_member().filter(|it| !it.section.is_empty() && it.new != it.released) {
+        let both = with_new(&released, alias, true);
+        let expected = format!("both {} and {} are set", alias.new, alias.released);
+        let problems = Config::parse(&both, files.path()).unwrap_err();
+        let [problem] = &problems[..] else { panic!("{problems:?}") };
+        assert!(problem.what.starts_with(&expected), "{problem}");
+        let other = if alias.documented == alias.new { alias.released } else { alias.new };
+        assert!(both.lines().nth(problem.line - 1).unwrap().starts_with(other), "{problem}");
+        assert_eq!(Document::parse_proposed(&both, files.path()).unwrap_err(), problems);
+        assert!(Document::parse(&both, files.path()).unwrap_err().what.starts_with(&expected));
+    }
+}
+
+#[test]
+fn ca_and_authority_entries_can_be_mixed_and_keep_their_order() {
+    let files = key_files();
+    let with = |header: &str| {
+        released_file() + &ca(header, "b", OTHER_AUTHORITY) + &ca("authority", "a", AUTHORITY)
+    };
+    let (mixed, released) = (with("ca"), with("authority"));
+    assert_eq!(meaning(&mixed, files.path()), meaning(&released, files.path()));
+    let settings = |text: &str| Document::parse(text, files.path()).unwrap().settings().clone();
+    assert_eq!(settings(&mixed), settings(&released));
+    let many = RELEASED.to_owned() + &"[[ca]]\n[[authority]]\n".repeat(33);
+    let problems = Config::parse(&many, files.path()).unwrap_err();
+    assert!(problems[0].what.contains("66"), "{problems:?}");
+}
+
+#[test]
+fn errors_name_an_option_as_it_was_written_and_suggest_the_documented_name() {
+    let files = key_files();
+    for (line, expected) in [
+        ("liveness_s = -1", "liveness_s: must be"),
+        ("dpd_interval_s = -1", "dpd_interval_s: must be"),
+        ("livenes_s = 1", "did you mean \"dpd_interval_s\"?"),
+        ("dpd_interval = 1", "did you mean \"dpd_interval_s\"?"),
+    ] {
+        let text = RELEASED.replace("liveness_s = 30", line);
+        let problems = Config::parse(&text, files.path()).unwrap_err();
+        assert!(problems[0].to_string().contains(expected), "{problems:?}");
+        assert_eq!(text.lines().nth(problems[0].line - 1), Some(line));
+    }
+    let text = RELEASED.replace("liveness_s = 30", "liveness_s = -1");
+    let document = Document::parse(&text, files.path()).unwrap();
+    let problems = document.config(document.settings()).unwrap_err();
+    assert!(problems[0].what.starts_with("dpd_interval_s: "), "{problems:?}");
+}
+
+#[test]
+fn an_export_has_the_documented_spelling_and_reads_back_identically() {
+    let files = key_files();
+    let document = Document::parse(&released_file(), files.path()).unwrap();
+    let export = render(document.settings());
+    for alias in of_member() {
+        let is_synonym = alias.documented != alias.new;
+        assert!(is_synonym || with_new(&export, alias, false) == *export, "{alias:?}");
+    }
+    assert!(export.contains("\ncommon = ") && !export.contains("\nvip"));
+    assert_eq!(&Document::parse_proposed(&export, files.path()).unwrap(), document.settings());
+    let shown = export.replace("psk_hex", "psk_digest");
+    let wish = Document::parse_proposed(&shown, files.path()).unwrap();
+    assert!(text_of(&wish["connection.c"]).starts_with("former_psk_digest = \"6363\"\n"));
+    assert!(render(&wish).contains("\nprevious_psk_digest = \"6363\"\n"));
+}
+
+#[test]
+fn names_of_settings_are_shown_in_the_documented_spelling() {
+    for (stored, shown) in [
+        ("authority.a.b", "ca.a.b"),
+        ("tunnel.spread_by", "tunnel.affinity"),
+        ("addresses.common", "addresses.common"),
+        ("connection.liveness_s", "connection.liveness_s"),
+    ] {
+        assert_eq!(shown_name(stored), shown);
+    }
+}
+
+#[test]
+fn options_from_the_command_line_replace_their_released_spelling() {
+    let mut entry: Table = toml::from_str("liveness_s = 30").unwrap();
+    let option = |name: &str, value: Value| (name.to_owned(), value);
+    let new = vec![option("dpd_interval_s", 5.into()), option("policy", "rekey".into())];
+    set_options("connection", &mut entry, new).unwrap();
+    assert_eq!(entry.to_string(), "liveness_s = 5\npolicy = \"renew\"\n");
+    let both = vec![option("dpd_interval_s", 5.into()), option("liveness_s", 6.into())];
+    let error = set_options("connection", &mut entry, both).unwrap_err();
+    assert!(error.starts_with("both dpd_interval_s and liveness_s"), "{error}");
+}
+
+#[test]
+fn requests_on_the_socket_get_the_released_spelling() {
+    let setting = |name: &str, text: &str| Setting {
+        name: name.to_owned(),
+        rank: 0,
+        text: Some(text.to_owned()),
+    };
+    let mut request = [
+        setting("ca.a", "name = 'a'\n"),
+        setting("tunnel.affinity", "affinity = 'flow'\n"),
+        setting("connection.a", "psk_hex = '61'\nprevious_psk = 'b'\n"),
+        setting("connection.b", "psk='b'\nliveness_s=1\n"),
+    ];
+    to_released_spelling(&mut request).unwrap();
+    let expected = [
+        setting("authority.a", "name = 'a'\n"),
+        setting("tunnel.spread_by", "spread_by = \"connection\"\n"),
+        setting("connection.a", "former_psk = \"b\"\npsk_octets = \"61\"\n"),
+        setting("connection.b", "psk='b'\nliveness_s=1\n"),
+    ];
+    assert_eq!(request, expected);
+    let error = to_released_spelling(&mut [setting("ca.a", ""), setting("authority.a", "")]);
+    assert!(error.unwrap_err().contains("both ca.a and authority.a"));
+}
+
+#[test]
+fn a_broken_ca_entry_is_not_taken_for_one_of_the_own_sections() {
+    let files = key_files();
+    let path = files.path().join("holdfast.toml");
+    for rest in ["[[ca]]\nname = \"cut", "[[ca]]\nname = \"no certificate\"\n"] {
+        fs::write(&path, format!("{RELEASED}{rest}")).unwrap();
+        assert_eq!(Config::load_own(&path).unwrap().member.id, 1, "{rest}");
+    }
+}

@@ -1,0 +1,368 @@
+//! Parses `[[credential]]` and `[[ca]]`: the certificates that authenticate the gateway, and the
+//! CAs that it trusts to authenticate peers.
+//!
+//! Certificate files are read here. Like pre-shared keys, their content becomes part of the
+//! cluster-wide configuration, so every member has the same certificates after a failover.
+
+pub(super) mod acceptance;
+mod files;
+
+pub use files::conversion_remedy;
+
+pub(super) use files::embed_files;
+
+use super::read::{At, Problems, Section, flag, list, text, word};
+use super::sections::{Origin, is_open};
+use super::{AUTHORITIES_MAX, CREDENTIALS_MAX};
+use files::Content;
+use holdfast_eap::Offer;
+use holdfast_ike::{LocalAuth, RemoteAuth};
+use holdfast_pki::{CaEntry, CaStore, Credential, CrlProblem, PkiError, Trust};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The number of days before a certificate expires at which warnings start.
+const EXPIRY_WARNING_DAYS: u64 = 30;
+const DAY_S: u64 = 24 * 3_600;
+
+/// The option that replaces a private key with its digest in the output of `holdfast config show`.
+pub(crate) const KEY_DIGEST: &str = "key_digest";
+
+/// The gateway's credentials and the CAs that authenticate peers.
+#[derive(Debug, Default)]
+pub(super) struct Certificates {
+    pub(super) credentials: Vec<Arc<Credential>>,
+    /// Whether there is any `[[credential]]`, even one that has only the digest of its key.
+    has_credential: bool,
+    /// Whether a problem has already been reported for a credential or CA.
+    is_faulty: bool,
+    /// The index of each `[[authority]]` in `store`, by name.
+    authorities: BTreeMap<String, usize>,
+    /// All CAs and CRLs, parsed once for all connections.
+    store: Arc<CaStore>,
+    /// The trust anchors for each list of CA names. Connections with the same CAs share one
+    /// instance, so that a peer's certificate is verified only once.
+    trusts: BTreeMap<Vec<String>, Arc<Trust>>,
+    /// The names of the CAs that all EAP-TLS connections must share.
+    of_users: Option<Vec<String>>,
+}
+
+/// The authentication method of a connection's peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Way {
+    Key,
+    Certificate,
+    Eap(Offer),
+    EapTls,
+}
+
+/// The name of a `[[ca]]` entry, and the byte offsets of its certificate and CRL options.
+#[derive(Debug)]
+struct Authority {
+    name: String,
+    certificate: usize,
+    crl: usize,
+}
+
+impl Certificates {
+    pub(super) fn read(file: &Section<'_, '_>, home: Origin<'_>, now_unix_s: u64) -> Self {
+        let mut all = Self::default();
+        let mut names = BTreeSet::new();
+        for section in file.tables("credential", CREDENTIALS_MAX) {
+            all.has_credential = true;
+            match credential(section, home, now_unix_s, &mut names) {
+                Some(credential) => all.credentials.extend(credential),
+                None => all.is_faulty = true,
+            }
+        }
+        names.clear();
+        let mut read = BTreeMap::new();
+        for section in file.tables("ca", AUTHORITIES_MAX) {
+            match authority(section, home, &mut names) {
+                Some((authority, entry)) => {
+                    drop(read.insert(authority.name.clone(), (authority, entry)))
+                }
+                None => all.is_faulty = true,
+            }
+        }
+        let (authorities, entries): (Vec<_>, Vec<_>) = read.into_values().unzip();
+        all.store = Arc::new(CaStore::new(entries));
+        for (index, authority) in authorities.into_iter().enumerate() {
+            authority.check((&all.store, index), now_unix_s, file.problems());
+            all.authorities.insert(authority.name, index);
+        }
+        all
+    }
+
+    /// Reads the local and the remote authentication method of a connection.
+    pub(super) fn of_connection(
+        &mut self,
+        s: &Section<'_, '_>,
+        has_radius: bool,
+    ) -> Option<(LocalAuth, RemoteAuth)> {
+        const WAYS: &[(&str, Way)] = &[
+            ("psk", Way::Key),
+            ("certificate", Way::Certificate),
+            ("eap", Way::Eap(Offer::Passwords)),
+            ("eap-tls", Way::EapTls),
+            ("radius", Way::Eap(Offer::Relay)),
+        ];
+        const OWN_WAYS: &[(&str, bool)] = &[("psk", false), ("certificate", true)];
+        let theirs = s.or("auth", Way::Key, word(WAYS));
+        let as_theirs = match theirs.value {
+            Way::Key => false,
+            Way::Certificate | Way::EapTls => true,
+            Way::Eap(_) => self.has_credential,
+        };
+        let ours = s.or("local_auth", as_theirs, word(OWN_WAYS));
+        let named = s.optional("cas", list(text));
+        let problem = |offset, what: String, remedy| {
+            if !self.is_faulty {
+                s.problems().add(offset, what, remedy);
+            }
+        };
+        let local = if ours.value { LocalAuth::Certificate } else { LocalAuth::Psk };
+        let shows_one = ours.value || theirs.value == Way::EapTls;
+        if shows_one && !self.has_credential {
+            let what = "this connection authenticates the gateway with a certificate, but no certificate is configured".to_owned();
+            problem(ours.offset, what, "add a [[credential]], or set local_auth = \"psk\"");
+            return None;
+        }
+        let is_certified = matches!(theirs.value, Way::Certificate | Way::EapTls);
+        if let (Some(named), false) = (&named, is_certified) {
+            let what =
+                "this connection lists CAs, but its peers do not authenticate with certificates";
+            problem(
+                named.offset,
+                what.to_owned(),
+                "set auth = \"certificate\", or remove the list of CAs",
+            );
+        }
+        match theirs.value {
+            Way::Certificate | Way::EapTls => {}
+            Way::Key => return Some((local, RemoteAuth::Psk)),
+            Way::Eap(Offer::Relay) if !has_radius => {
+                let what =
+                    "this connection has auth = \"radius\", but no RADIUS server is configured"
+                        .to_owned();
+                problem(theirs.offset, what, "add a [[radius]] entry");
+                return None;
+            }
+            // A name that is not a local user may still be known to a RADIUS server.
+            Way::Eap(Offer::Passwords) if has_radius => {
+                return Some((local, RemoteAuth::Eap(Offer::PasswordsOrRelay)));
+            }
+            Way::Eap(offer) => return Some((local, RemoteAuth::Eap(offer))),
+        }
+        let all = || self.authorities.keys().cloned().collect();
+        let At { value: names, offset } =
+            named.unwrap_or_else(|| At { value: all(), offset: theirs.offset });
+        if names.is_empty() {
+            let what =
+                "this connection authenticates peers by certificate, but trusts no CA".to_owned();
+            problem(
+                offset,
+                what,
+                "add a [[ca]] entry for the CA that issues the peers' certificates, and add its name to this \
+                 connection's option cas if that option is set",
+            );
+            return None;
+        }
+        if let Some(unknown) = names.iter().find(|name| !self.authorities.contains_key(*name)) {
+            problem(
+                offset,
+                format!("there is no CA named {unknown:?}"),
+                "add a [[ca]] entry with that name, or correct the name",
+            );
+            return None;
+        }
+        // An EAP-TLS client is identified only after its certificate has been requested.
+        if theirs.value == Way::EapTls && *self.of_users.get_or_insert(names.clone()) != names {
+            let what = "another EAP-TLS connection trusts different CAs".to_owned();
+            problem(
+                offset,
+                what,
+                "list the same CAs in the option cas of all connections with auth = \"eap-tls\"",
+            );
+            return None;
+        }
+        let proven = |trust| match theirs.value {
+            Way::EapTls => RemoteAuth::EapTls(trust),
+            _ => RemoteAuth::Certificate(trust),
+        };
+        if let Some(known) = self.trusts.get(&names) {
+            return Some((local, proven(Arc::clone(known))));
+        }
+        let chosen = names.iter().filter_map(|name| self.authorities.get(name).copied());
+        let trust = Arc::new(Trust::of(&self.store, &chosen.collect::<Vec<_>>()));
+        self.trusts.insert(names, Arc::clone(&trust));
+        Some((local, proven(trust)))
+    }
+}
+
+/// Records the name of an entry, and reports an error if another entry already has that name.
+fn new_name(
+    name: Option<At<String>>,
+    names: &mut BTreeSet<String>,
+    problems: &Problems<'_>,
+) -> Option<String> {
+    let At { value: name, offset } = name?;
+    if !names.insert(name.clone()) {
+        problems.add(
+            offset,
+            format!("the name {name:?} is used twice"),
+            "give each entry its own name",
+        );
+    }
+    Some(name)
+}
+
+/// Reads one certificate and its private key. Returns `Some(None)` if only the key's digest is
+/// given.
+fn credential(
+    s: Section<'_, '_>,
+    home: Origin<'_>,
+    now_unix_s: u64,
+    names: &mut BTreeSet<String>,
+) -> Option<Option<Arc<Credential>>> {
+    let name = s.required("name", text);
+    let passphrase = files::passphrase(&s, home);
+    let passphrase = passphrase.as_deref().map(String::as_str);
+    let certificate = files::CERTIFICATE.read(&s, home, passphrase, true);
+    let is_elsewhere = home.is_wish && s.has(KEY_DIGEST);
+    if is_elsewhere {
+        let _digest = s.optional(KEY_DIGEST, text);
+    }
+    let key = files::KEY.read(&s, home, passphrase, !is_elsewhere);
+    let problems = s.problems();
+    s.finish();
+    let (name, certificate) = (new_name(name, names, problems)?, certificate?);
+    if is_elsewhere {
+        return Some(None);
+    }
+    let key = key?;
+    warn_of_readers(&key, home, problems);
+    let credential = match Credential::from_pem(certificate.pem.as_bytes(), key.pem.as_bytes()) {
+        Ok(credential) => credential,
+        Err(fault) => {
+            let of_key = matches!(fault, PkiError::NoKey | PkiError::Passphrase);
+            let offset = if of_key { key.offset } else { certificate.offset };
+            let remedy = match fault {
+                PkiError::OtherKey => "use the private key that belongs to the certificate",
+                PkiError::Usage => {
+                    "use a certificate that allows digital signatures and is not a CA certificate"
+                }
+                PkiError::WeakKey => "use an RSA key of at least 2048 bits, or an ECDSA key",
+                _ => "provide an X.509 certificate and its private key as PEM, DER or PKCS#12",
+            };
+            problems.add(offset, format!("credential {name:?}: {fault}"), remedy);
+            return None;
+        }
+    };
+    let (since, until) = credential.validity();
+    let whose = format!("credential {name:?}");
+    if now_unix_s < since {
+        let what = format!("{whose}: the certificate is not valid yet");
+        problems.warn(certificate.offset, what, "peers reject the certificate until its validity period begins; check this machine's clock");
+    }
+    warn_of_expiry(problems, certificate.offset, &whose, (until, now_unix_s));
+    Some(Some(Arc::new(credential)))
+}
+
+fn authority(
+    s: Section<'_, '_>,
+    home: Origin<'_>,
+    names: &mut BTreeSet<String>,
+) -> Option<(Authority, CaEntry)> {
+    let name = s.required("name", text);
+    let certificate = files::CERTIFICATE.read(&s, home, None, true);
+    let crl = files::CRL.read(&s, home, None, false);
+    let allow_missing_crl = s.or("allow_missing_crl", false, flag).value;
+    let problems = s.problems();
+    s.finish();
+    let (name, certificate) = (new_name(name, names, problems)?, certificate?);
+    let crl_offset = crl.as_ref().map_or(certificate.offset, |crl| crl.offset);
+    let crls: Vec<&[u8]> = crl.iter().map(|crl| crl.pem.as_bytes()).collect();
+    let error = match CaEntry::new(&[certificate.pem.as_bytes()], &crls, allow_missing_crl) {
+        Ok(entry) => {
+            return Some((
+                Authority { name, certificate: certificate.offset, crl: crl_offset },
+                entry,
+            ));
+        }
+        Err(error) => error,
+    };
+    let (offset, remedy) = match error {
+        PkiError::Crl => (crl_offset, "provide the CA's CRL as PEM or DER"),
+        PkiError::TooManyCrls => (crl_offset, "keep only the newest CRL of each CA"),
+        PkiError::DeltaCrl
+        | PkiError::IndirectCrl
+        | PkiError::PartialCrl
+        | PkiError::CrlExtension => {
+            (crl_offset, "provide only complete (base) CRLs that the CA has signed itself")
+        }
+        _ => (certificate.offset, "provide CA certificates as PEM, DER or PKCS#7"),
+    };
+    problems.add(offset, format!("certificate authority {name:?}: {error}"), remedy);
+    None
+}
+
+impl Authority {
+    /// Reports an expired certificate or CRL, and CRL problems that show only once all CAs are
+    /// known.
+    fn check(&self, (store, index): (&CaStore, usize), now_unix_s: u64, problems: &Problems<'_>) {
+        let whose = format!("certificate authority {:?}", self.name);
+        let (end, next_crl) = store.ends(index);
+        warn_of_expiry(problems, self.certificate, &whose, (end, now_unix_s));
+        if next_crl.is_some_and(|next| next < now_unix_s) {
+            let what = format!("{whose}: its revocation list (CRL) is out of date");
+            problems.fault(self.crl, what, "install a current CRL; until then, peers with certificates from this CA cannot log in");
+        }
+        for problem in store.problems(index) {
+            let offset = if matches!(problem, CrlProblem::Revoked(_) | CrlProblem::Unusable(_)) {
+                self.certificate
+            } else {
+                self.crl
+            };
+            problems.fault(offset, format!("{whose}: {problem}"), problem.remedy());
+        }
+    }
+}
+
+/// Warns if every user can read the private key, because anyone with the key can impersonate the
+/// cluster.
+fn warn_of_readers(key: &Content, home: Origin<'_>, problems: &Problems<'_>) {
+    let (is_readable, remedy) = match &key.file {
+        Some(path) => (
+            std::fs::metadata(path).is_ok_and(|file| is_open(&file)),
+            format!("run `chmod 600 {}`", path.display()),
+        ),
+        None => (
+            home.is_open,
+            "run `chmod 600` on this file, or move the key to a separate file and set key_file"
+                .to_owned(),
+        ),
+    };
+    if is_readable {
+        problems.warn(
+            key.offset,
+            "the private key of this credential is readable by every user of this machine",
+            remedy,
+        );
+    }
+}
+
+fn warn_of_expiry(problems: &Problems<'_>, offset: usize, whose: &str, (until, now): (u64, u64)) {
+    if until < now {
+        let what = format!("{whose}: the certificate has expired");
+        problems.fault(offset, what, "install a renewed certificate");
+    } else if until.saturating_sub(now) < EXPIRY_WARNING_DAYS * DAY_S {
+        let days = until.saturating_sub(now) / DAY_S;
+        let what =
+            format!("{whose}: the certificate expires in {}", crate::plural::counted(days, "day"));
+        problems.warn(offset, what, "install a renewed certificate before then");
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,186 @@
+//! Reads the certificates, keys and CRLs of a `[[credential]]` or `[[ca]]`, given inline or in
+//! files.
+//!
+//! Regardless of the input format, the configuration and the replicated log get plain PEM and no
+//! passphrase.
+
+use crate::files::{
+    CERTIFICATE_BYTES_MAX, CRL_BYTES_MAX, SECRET_BYTES_MAX, read_bounded, read_secret,
+};
+use crate::key::normalize_encoding;
+use crate::read::{At, Section, text};
+use crate::sections::{Origin, path_in};
+use holdfast_pki::{PkiError, Wanted, plain_pem};
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+use zeroize::Zeroizing;
+
+/// A certificate, key or CRL, which an entry gives either inline or as a file name.
+#[derive(Clone, Copy)]
+pub(super) struct Item {
+    as_text: &'static str,
+    in_file: &'static str,
+    wanted: Wanted,
+    max_bytes: u64,
+}
+
+pub(super) const CERTIFICATE: Item = Item {
+    as_text: "certificate",
+    in_file: "certificate_file",
+    wanted: Wanted::Certificates,
+    max_bytes: CERTIFICATE_BYTES_MAX,
+};
+pub(super) const KEY: Item =
+    Item { as_text: "key", in_file: "key_file", wanted: Wanted::Keys, max_bytes: SECRET_BYTES_MAX };
+pub(super) const CRL: Item =
+    Item { as_text: "crl", in_file: "crl_file", wanted: Wanted::Crls, max_bytes: CRL_BYTES_MAX };
+const PASSPHRASE: &str = "passphrase";
+const PASSPHRASE_FILE: &str = "passphrase_file";
+
+/// An item as plain PEM, and where it came from.
+pub(super) struct Content {
+    pub(super) pem: Zeroizing<String>,
+    pub(super) offset: usize,
+    pub(super) file: Option<PathBuf>,
+}
+
+impl Item {
+    fn read_file(self, path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
+        // A key that everybody can read is only a warning, because members have started with such
+        // files.
+        read_bounded(path, self.max_bytes).map(normalize_encoding)
+    }
+
+    /// Reads the item from its section, and reports what is wrong with it.
+    pub(super) fn read(
+        self,
+        s: &Section<'_, '_>,
+        home: Origin<'_>,
+        passphrase: Option<&str>,
+        is_needed: bool,
+    ) -> Option<Content> {
+        let Self { as_text, in_file, wanted, .. } = self;
+        let direct = s.optional(as_text, |value| {
+            text(value).map(|text| (Zeroizing::new(text.into_bytes()), None))
+        });
+        let from_file = s.optional(in_file, |value| {
+            let path = path_in(home.folder)(value)?;
+            Ok((self.read_file(&path)?, Some(path)))
+        });
+        if is_given_twice(s, as_text, in_file) {
+            return None;
+        }
+        if is_needed && !s.has(as_text) && !s.has(in_file) {
+            let remedy = match wanted {
+                Wanted::Keys => "set key_file, which may name the same file as certificate_file",
+                _ => "set certificate_file",
+            };
+            s.problems().add(s.offset(), format!("this entry has no {as_text}"), remedy);
+        }
+        let At { value: (bytes, file), offset } = direct.or(from_file)?;
+        match plain_pem(&bytes, wanted, passphrase) {
+            Ok(pem) => Some(Content { pem, offset, file }),
+            Err(error) => {
+                let name = file.as_ref().map_or_else(|| as_text.into(), |it| it.to_string_lossy());
+                s.problems().add(
+                    offset,
+                    format!("{name}: {error}"),
+                    remedy(error, file.as_deref()),
+                );
+                None
+            }
+        }
+    }
+}
+
+fn is_given_twice(s: &Section<'_, '_>, as_text: &'static str, in_file: &'static str) -> bool {
+    let is_twice = s.has(as_text) && s.has(in_file);
+    if is_twice {
+        let what = format!("both {as_text} and {in_file} are set");
+        s.problems().add(s.offset(), what, "keep only one of them");
+    }
+    is_twice
+}
+
+/// Returns the fix for a file that cannot be converted to plain PEM.
+fn remedy(error: PkiError, file: Option<&Path>) -> String {
+    match error {
+        PkiError::Passphrase => "set passphrase_file in the [[credential]]".to_owned(),
+        PkiError::WrongPassphrase => "correct passphrase or passphrase_file".to_owned(),
+        _ => conversion_remedy(error, file.unwrap_or(Path::new("FILE"))),
+    }
+}
+
+/// Reads the passphrase of a `[[credential]]`, if it has one.
+pub(super) fn passphrase(s: &Section<'_, '_>, home: Origin<'_>) -> Option<Zeroizing<String>> {
+    let direct = s.optional(PASSPHRASE, |value| text(value).map(Zeroizing::new));
+    let from_file =
+        s.optional(PASSPHRASE_FILE, |value| read_passphrase(&path_in(home.folder)(value)?));
+    is_given_twice(s, PASSPHRASE, PASSPHRASE_FILE);
+    if let Some(At { offset, .. }) = direct.as_ref().filter(|_| home.is_open) {
+        let what = "this file contains a passphrase and is readable by every user of this machine";
+        s.problems().warn(*offset, what, "run `chmod 600` on this file, or use passphrase_file");
+    }
+    direct.or(from_file).map(|it| it.value)
+}
+
+/// Returns the first line of a file, as OpenSSL's `-passin file:` does.
+fn read_passphrase(path: &Path) -> Result<Zeroizing<String>, String> {
+    let bytes = normalize_encoding(read_secret(path, SECRET_BYTES_MAX)?);
+    let text =
+        str::from_utf8(&bytes).map_err(|_| format!("{} is not valid UTF-8", path.display()))?;
+    Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
+}
+
+/// Replaces the files that `entry` names by their content as plain PEM, and removes the passphrase.
+///
+/// # Errors
+/// A file cannot be read. Content that cannot be converted is kept, and parsing the entry reports
+/// it with its place.
+pub(crate) fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
+    let mut take = |option: &str| match entry.remove(option) {
+        Some(Value::String(text)) => Some(Zeroizing::new(text)),
+        _ => None,
+    };
+    let (direct, file) = (take(PASSPHRASE), take(PASSPHRASE_FILE));
+    let from_file = file.map(|file| read_passphrase(&folder.join(file.as_str()))).transpose()?;
+    let passphrase = direct.or(from_file);
+    for item in [CERTIFICATE, KEY, CRL] {
+        let bytes = match (entry.remove(item.in_file), entry.get_mut(item.as_text)) {
+            (Some(Value::String(file)), _) => item.read_file(&folder.join(file))?,
+            (_, Some(Value::String(text))) => Zeroizing::new(std::mem::take(text).into_bytes()),
+            _ => continue,
+        };
+        let pem = plain_pem(&bytes, item.wanted, passphrase.as_deref().map(String::as_str));
+        let pem = pem.unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned().into());
+        entry.insert(item.as_text.to_owned(), Value::from(pem.as_str()));
+    }
+    Ok(())
+}
+
+/// Returns the fix for a file that [`plain_pem`] cannot convert, with a command that can be pasted
+/// into a shell.
+pub fn conversion_remedy(error: PkiError, path: &Path) -> String {
+    let file = format!("'{}'", path.to_string_lossy().replace('\'', "'\\''"));
+    match error {
+        PkiError::Passphrase => format!(
+            "remove the passphrase with `openssl pkey -in {file} -out plain.key`, or for a \
+             PKCS#12 bundle with `openssl pkcs12 -in {file} -nodes -out plain.pem`"
+        ),
+        PkiError::ObsoleteCipher => {
+            format!(
+                "convert the bundle with `openssl pkcs12 -legacy -in {file} -nodes -out plain.pem`"
+            )
+        }
+        PkiError::Rejected => {
+            format!(
+                "to use the certificate anyway, run `openssl x509 -in {file} -clrreject -out \
+                 plain.pem`"
+            )
+        }
+        PkiError::TooManyItems => {
+            "remove the certificates, keys or CRLs that are not needed from the file".to_owned()
+        }
+        _ => "the file is truncated or damaged: copy it again".to_owned(),
+    }
+}

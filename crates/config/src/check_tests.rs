@@ -1,0 +1,281 @@
+//! Tests that `config check` finds what keeps a member from starting or a connection from working.
+
+use super::*;
+use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY_RSA};
+
+/// A member's file without connections. It uses null devices, which are available on every machine.
+const MEMBER: &str = include_str!("check_tests/member.toml");
+
+fn connection(name: &str, options: &str) -> String {
+    format!(
+        "[[connection]]\nname = \"{name}\"\nremote_id = \"{name}\"\npsk = \"key of {name}\"\n{options}\n"
+    )
+}
+
+fn site(name: &str, network: &str) -> String {
+    connection(name, &format!("remote_ts = [\"{network}\"]"))
+}
+
+fn pool(name: &str, addresses: &str, options: &str) -> String {
+    let pool = format!("[[pool]]\nname = \"{name}\"\naddresses = [\"{addresses}\"]\n{options}\n");
+    pool + &connection(name, &format!("pool = \"{name}\""))
+}
+
+fn certificates() -> String {
+    format!(
+        "[[credential]]\nname = \"gateway\"\ncertificate = '''\n{GATEWAY_RSA}'''\nkey = '''\n{GATEWAY_RSA}'''\n\
+         [[ca]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n"
+    )
+}
+
+fn described(findings: &[Warning]) -> Vec<String> {
+    let kind = |it: &Warning| if it.is_fault { "fault" } else { "warning" };
+    findings.iter().map(|it| format!("{}: {}", kind(it), it.problem.what)).collect()
+}
+
+/// Returns the findings in the member's file with `more` at its end, with which the member must
+/// still start.
+fn findings(more: &str) -> Vec<String> {
+    described(&Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap().warnings)
+}
+
+#[track_caller]
+fn assert_found(found: &[String], kind: &str, words: &str) {
+    let fits = |it: &String| it.starts_with(kind) && it.contains(words);
+    assert!(found.iter().any(fits), "no {kind} with {words:?} in {found:#?}");
+}
+
+#[test]
+fn pools_that_collide_with_our_hosts_or_with_each_other_are_reported() {
+    let fixed = |address| format!("fixed = {{ ann = \"{address}\" }}");
+    let first = pool("p", "10.9.0.0/24", "");
+    for (more, kind, words) in [
+        (pool("p", "192.0.2.0/28", ""), "fault", "192.0.2.11, which is target \"web1\""),
+        (pool("p", "198.51.100.0/28", ""), "fault", "which is the outside gateway"),
+        (pool("p", "10.99.0.0/24", ""), "fault", "which is member 2"),
+        (pool("p", "10.98.0.0/24", ""), "fault", "which is a RADIUS server"),
+        (pool("p", "10.9.0.0/24", &fixed("10.8.0.1")), "fault", "which is a service address"),
+        (pool("p", "10.9.0.0/24", "dns = [\"10.9.0.1\"]"), "fault", "its own DNS server"),
+        (pool("p", "192.0.2.128/26", ""), "warning", "of the inside network 192.0.2.0/24"),
+        (pool("p", "198.51.100.128/26", ""), "warning", "of the outside network"),
+        (first.clone() + &pool("q", "10.9.0.0/24", ""), "warning", "\"q\" overlaps pool \"p\""),
+        (
+            first.clone() + &pool("q", "10.9.0.0/24\", \"10.9.5.0/24", ""),
+            "warning",
+            "overlaps pool",
+        ),
+        (first.clone() + &pool("q", "10.9.0.254-10.9.1.9", ""), "warning", "in 10.9.0.254"),
+        (first.clone() + &pool("q", "10.9.1.0/24", &fixed("10.9.0.7")), "fault", "in 10.9.0.7"),
+        (first.clone() + &pool("q", "10.9.0.0/25", &fixed("10.9.0.7")), "fault", "in 10.9.0.7,"),
+        (
+            pool("q", "10.9.0.0/16", "reserved = [\"10.9.0.9/32\"]") + &first,
+            "fault",
+            "in 10.9.0.9,",
+        ),
+        (pool("p", "10.99.0.0/24", "reserved = [\"10.99.0.2/32\"]"), "fault", "which is member 3"),
+        (
+            pool(
+                "p",
+                "10.98.0.0/24",
+                &format!("reserved = [\"10.98.0.0/27\"]\n{}", fixed("10.98.0.20")),
+            ),
+            "fault",
+            "a RADIUS server",
+        ),
+        (first + "[[pool]]\nname = \"p\"\naddresses = [\"10.7.0.0/24\"]", "fault", "two [[pool]]"),
+    ] {
+        let found = findings(&more);
+        assert_found(&found, kind, words);
+        assert!(kind == "fault" || found.len() == 1, "{found:?}");
+    }
+}
+
+#[test]
+fn selectors_that_collide_with_our_hosts_or_networks_are_reported() {
+    for (network, kind, words) in [
+        ("192.0.2.0/24", "fault", "remote_ts 192.0.2.0/24 contains 192.0.2.11"),
+        ("10.8.0.1/32", "fault", "which is a service address"),
+        ("198.51.100.1/32", "warning", "which is the outside gateway"),
+        ("10.98.0.20/32", "warning", "which is a RADIUS server"),
+        ("10.0.0.0/8", "warning", "which is a service address"),
+        ("10.99.0.0/24", "warning", "which is member 2"),
+        ("192.0.2.128/26", "warning", "overlaps the inside network"),
+        ("198.51.100.128/26", "warning", "overlaps the outside network"),
+    ] {
+        assert_found(&findings(&site("a", network)), kind, words);
+    }
+}
+
+#[test]
+fn typical_pools_and_selectors_produce_no_findings() {
+    for more in [
+        site("a", "0.0.0.0/0"),
+        pool("p", "10.98.0.0/24", "dns = [\"10.98.0.1\"]\nreserved = [\"10.98.0.0/27\"]"),
+        pool("p", "10.9.0.7/32", "") + "remote_addresses = [\"203.0.113.9\"]\nstart = \"now\"",
+        site("a", "198.51.100.77/32"),
+        connection("a", "local_ts = [\"0.0.0.0/0\"]\nremote_ts = [\"0.0.0.0/1\", \"128.0.0.0/1\"]"),
+        connection("a", "mode = \"transport\"\nremote_ts = [\"198.51.100.0/24\"]"),
+        pool("p", "10.9.0.0/24", "") + &connection("b", "pool = \"p\""),
+        pool("p", "10.9.0.0/24", "") + &pool("q", "10.9.1.0/24", ""),
+    ] {
+        assert_eq!(findings(&more), [""; 0], "{more}");
+    }
+}
+
+#[test]
+fn connections_that_cannot_work_are_reported() {
+    let with =
+        |options: &str| connection("a", &format!("remote_ts = [\"10.7.0.0/24\"]\n{options}"));
+    let initiated = "remote_addresses = [\"203.0.113.9\"]\nstart = \"now\"\n";
+    let unnamed = with(&format!("{initiated}auth = \"certificate\"")).replace("remote_id", "#");
+    for (more, kind, words) in [
+        (with(&format!("{initiated}auth = \"eap\"")), "fault", "only the peer can initiate"),
+        (pool("p", "10.9.0.0/24", "") + initiated, "fault", "gets an address from a pool"),
+        (certificates() + &unnamed, "warning", "has remote_addresses but no remote_id"),
+        (with("esp_proposals = []"), "fault", "an empty list of proposals"),
+        (with("local_ts = [\"10.6.0.0/24\"]"), "warning", "no address to which packets are"),
+        (site(&"n".repeat(256), "10.7.0.0/24"), "fault", "more than 255 bytes"),
+        (with("[targets]\nlisten = \"0.0.0.0:7000\""), "fault", "listens for other members"),
+    ] {
+        assert_found(&findings(&more), kind, words);
+    }
+}
+
+#[test]
+fn a_shadowed_connection_is_a_fault_and_a_reassignment_is_a_warning() {
+    let people = |name: &str, options: &str| {
+        let network = "remote_ts = [\"10.7.0.0/24\"]";
+        format!("[[connection]]\nname = \"{name}\"\nauth = \"radius\"\n{network}\n{options}\n")
+    };
+    let admins = certificates() + &people("admins", "");
+    let found = findings(&format!("{admins}{}", people("guests", "")));
+    assert_found(
+        &found,
+        "fault",
+        "connection \"guests\" is never used: all its peers are assigned to connection \"admins\"",
+    );
+    let found = findings(&format!("{admins}{}", people("guests", "remote_id = \"guest\"")));
+    assert_found(&found, "warning", "below that level they get \"admins\"");
+    assert!(!found.iter().any(|it| it.contains("is never used")), "{found:?}");
+}
+
+#[test]
+fn an_eap_connection_whose_key_never_authenticates_the_gateway_gets_a_warning() {
+    let login = |name: &str, auth: &str, options: &str| {
+        let network = "remote_ts = [\"10.7.0.0/24\"]";
+        format!("[[connection]]\nname = \"{name}\"\nauth = \"{auth}\"\n{network}\n{options}\n")
+    };
+    let key = |key: &str| format!("local_auth = \"psk\"\npsk = \"{key}\"\n");
+    let named = |key: String| key + "remote_id = \"ann\"";
+    let common = "common = \"198.51.100.100\"\n";
+    let only = |proposal: &str| format!("ike_proposals = [\"{proposal}\"]\n");
+    let (gcm, cbc) = (only("aes256gcm16-prfsha256-ecp256"), only("aes256-sha256-ecp256"));
+    for (a, b, expected) in [
+        (
+            key("one"),
+            String::new(),
+            Some(("\"a\": from feature level 15 on", "certificate of connection \"b\"")),
+        ),
+        (String::new(), key("one"), Some(("\"b\": clients", "certificate of connection \"a\""))),
+        (common.to_owned(), key("one"), Some(("\"b\"", "the gateway at 198.51.100.100, because"))),
+        (String::new(), key("one") + common, Some(("\"b\"", "the gateway, because"))),
+        (gcm.clone(), key("one"), Some(("\"b\"", "algorithms that both connections allow"))),
+        (gcm, key("one") + &cbc, None),
+        (key("one"), key("two"), Some(("\"b\"", "pre-shared key of connection \"a\""))),
+        (key("one"), key("one"), None),
+        (String::new(), String::new(), None),
+        (named(key("one")), String::new(), None),
+        (named(key("one")), key("two"), None),
+    ] {
+        let more = certificates() + &login("a", "eap", &a) + &login("b", "radius", &b);
+        let mut found = findings(&more);
+        found.retain(|it| it.contains("before it knows the EAP user"));
+        assert_eq!(found.len(), usize::from(expected.is_some()), "{a}, {b}: {found:?}");
+        if let Some((loser, proof)) = expected {
+            assert_found(&found, &format!("warning: connection {loser}"), proof);
+        }
+    }
+}
+
+#[test]
+fn identities_in_the_notation_of_other_products_are_understood_or_are_faults() {
+    let faults = |more: String| -> Vec<String> {
+        findings(&more).into_iter().filter(|it| it.starts_with("fault")).collect()
+    };
+    let remote = |id: &str| {
+        faults(
+            site("a", "10.7.0.0/24").replace("remote_id = \"a\"", &format!("remote_id = {id:?}")),
+        )
+    };
+    for id in ["%any", "fqdn:a.example", "email:a@example.org", "*@example.org", "a@example.org "] {
+        assert_eq!(remote(id), [""; 0], "{id}");
+    }
+    for id in ["%fromcert", "a*@example.org", "#6869", "10.0.0.0/8", "ipv4net:10.0.0.0/8", "XX=y"] {
+        assert_found(&remote(id), "fault", &format!("remote_id {id:?} is not understood"));
+    }
+    for id in ["*.example.org", "%any", "O=Example, CN=*"] {
+        let more = format!("{}[ike]\nlocal_id = {id:?}", site("a", "10.7.0.0/24"));
+        assert_found(&faults(more), "fault", "is a wildcard");
+    }
+}
+
+#[test]
+fn a_remote_id_that_admits_every_peer_gets_a_warning() {
+    for id in ["%any", "*"] {
+        let more = site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}"));
+        assert_found(&findings(&more), "warning", "in earlier releases it admitted nobody");
+        let config = Config::parse(&format!("{MEMBER}{more}"), Path::new("/")).unwrap();
+        let previous = &config.carrying().connections[0].previous_remote_id;
+        assert_eq!(*previous, Some(Identity::Fqdn(id.to_owned())));
+    }
+}
+
+#[test]
+fn a_remote_id_that_names_another_peer_below_level_15_gets_a_warning() {
+    for (id, is_reported) in
+        [("fqdn:a", true), ("keyid:#1234", true), ("keyid:a", false), ("@a", false)]
+    {
+        let found =
+            findings(&site("a", "10.7.0.0/24").replace("id = \"a\"", &format!("id = {id:?}")));
+        let fits = |it: &String| it.contains("below that level it is compared literally");
+        assert_eq!(found.iter().any(fits), is_reported, "{id}: {found:?}");
+    }
+}
+
+#[test]
+fn a_login_for_a_user_who_does_not_exist_gets_a_warning() {
+    let server = "[[radius]]\nname = \"directory\"\naddress = \"10.98.0.20\"\nsecret = \"hush\"\n";
+    for (id, radius, is_reported) in [
+        ("bob", "", true),
+        ("ANN", "", false),
+        ("*@example.org", "", false),
+        ("bob", server, false),
+    ] {
+        let login =
+            connection(id, "auth = \"eap\"\nlocal_auth = \"psk\"\nremote_ts = [\"10.7.0.0/24\"]");
+        let user = "[[user]]\nname = \"ann\"\npassword = \"hush\"\n";
+        let text = MEMBER.replace(server, radius) + user + &login;
+        let found = described(&Config::parse(&text, Path::new("/")).unwrap().warnings);
+        let fits = |it: &String| it.starts_with("warning") && it.contains("is not a user");
+        assert_eq!(found.iter().any(fits), is_reported, "{id}: {found:?}");
+    }
+}
+
+#[test]
+fn a_list_above_its_limit_is_refused_before_its_entries_are_read() {
+    let addresses = |count| vec!["\"10.8.0.1\""; count].join(",");
+    for (text, expected) in [
+        (MEMBER.to_owned() + &"[[connection]]\n".repeat(1_025), "has 1025 [[connection]] entries"),
+        (MEMBER.to_owned() + &"[[user]]\n".repeat(2_049), "has 2049 [[user]] entries"),
+        (MEMBER.replace("\"10.8.0.1\"", &addresses(32)), "addresses.service has 33 addresses"),
+        ("[".repeat(200_001), "more than 200000 tables and lists"),
+    ] {
+        let wish = shared::Document::parse_proposed(&text, Path::new("/")).unwrap_err();
+        for problems in [Config::parse(&text, Path::new("/")).unwrap_err(), wish] {
+            assert!(
+                matches!(&problems[..], [only] if only.what.contains(expected)),
+                "{problems:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Collects the problems of one configuration text, up to a limit, and converts byte offsets to
+//! lines and columns.
+
+use super::problem::{Problem, Warning};
+use std::cell::{Cell, RefCell};
+
+/// The maximum number of errors that are listed. A file with more is most likely the wrong file.
+const ERRORS_MAX: usize = 100;
+/// The maximum number of faults, and of warnings, that are listed: eight per connection at the
+/// connection limit.
+const WARNINGS_MAX: usize = 8 * super::CONNECTIONS_MAX;
+/// The number of bytes that are kept from each end of a long message, which quotes a long value.
+const MESSAGE_END_BYTES: usize = 500;
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Finding {
+    offset: usize,
+    what: String,
+    remedy: String,
+    is_in_status: bool,
+}
+
+/// The first findings of one kind, and the number of the others.
+#[derive(Debug, Default)]
+struct List {
+    kept: RefCell<Vec<Finding>>,
+    omitted: Cell<usize>,
+}
+
+/// The problems found so far in one text.
+#[derive(Debug)]
+pub struct Problems<'t> {
+    text: &'t str,
+    exceeded: List,
+    errors: List,
+    faults: List,
+    warnings: List,
+    is_in_status: Cell<bool>,
+}
+
+impl<'t> Problems<'t> {
+    /// Creates an empty collection for the problems of `text`.
+    pub fn of(text: &'t str) -> Self {
+        let [exceeded, errors, faults, warnings] = <[List; 4]>::default();
+        Self { text, exceeded, errors, faults, warnings, is_in_status: Cell::new(true) }
+    }
+
+    /// Records an error, with which a member does not start.
+    pub(super) fn add(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
+        self.errors.push(ERRORS_MAX, offset, (what, remedy), false);
+    }
+
+    /// Records that a count limit is exceeded. Reading stops there, so other errors are not
+    /// reported.
+    pub(super) fn exceed(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
+        self.exceeded.push(ERRORS_MAX, offset, (what, remedy), false);
+    }
+
+    /// Records a warning: the value works but may not be what the operator intended.
+    pub(super) fn warn(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
+        self.warnings.push(WARNINGS_MAX, offset, (what, remedy), false);
+    }
+
+    /// Records a fault: a value that is certainly a mistake. `config check` fails and `status`
+    /// reports the fault, but a member still starts.
+    pub fn fault(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
+        self.faults.push(WARNINGS_MAX, offset, (what, remedy), self.is_in_status.get());
+    }
+
+    /// Runs `check` and keeps its faults out of `status`.
+    pub(super) fn outside_status<T>(&self, check: impl FnOnce() -> T) -> T {
+        let before = self.is_in_status.replace(false);
+        let result = check();
+        self.is_in_status.set(before);
+        result
+    }
+
+    /// Returns whether a count limit was exceeded.
+    pub(super) fn is_over_limit(&self) -> bool {
+        !self.exceeded.kept.borrow().is_empty()
+    }
+
+    /// Returns whether further errors are only counted, so that no work should go into their
+    /// messages.
+    pub(super) fn is_full(&self) -> bool {
+        self.errors.kept.borrow().len() >= ERRORS_MAX
+    }
+
+    /// Returns the errors or, if there are none, the faults and warnings, in file order.
+    pub fn into_sorted(self) -> Result<Vec<Warning>, Vec<Problem>> {
+        let errors = if self.is_over_limit() { self.exceeded } else { self.errors };
+        let errors = errors.into_warnings(self.text, true, "errors");
+        if !errors.is_empty() {
+            return Err(errors.into_iter().map(|error| error.problem).collect());
+        }
+        let mut all = self.faults.into_warnings(self.text, true, "faults");
+        all.extend(self.warnings.into_warnings(self.text, false, "warnings"));
+        all.sort();
+        Ok(all)
+    }
+}
+
+impl List {
+    fn push(
+        &self,
+        max: usize,
+        offset: usize,
+        (what, remedy): (impl Into<String>, impl Into<String>),
+        is_in_status: bool,
+    ) {
+        let mut kept = self.kept.borrow_mut();
+        if kept.len() < max {
+            let (what, remedy) = (shortened(what.into()), shortened(remedy.into()));
+            kept.push(Finding { offset, what, remedy, is_in_status });
+        } else {
+            self.omitted.set(self.omitted.get().saturating_add(1));
+        }
+    }
+
+    /// Computes the line and column of all findings in one pass over the text.
+    fn into_warnings(self, text: &str, is_fault: bool, kind: &str) -> Vec<Warning> {
+        let mut findings = self.kept.into_inner();
+        findings.sort();
+        if let (omitted @ 1.., Some(last)) = (self.omitted.get(), findings.last()) {
+            let what = format!("further {kind} that are not listed here: {omitted}");
+            let remedy = "fix the listed problems, then check the file again".to_owned();
+            findings.push(Finding { offset: last.offset, what, remedy, is_in_status: false });
+        }
+        let mut characters = text.char_indices().peekable();
+        let (mut line, mut column) = (1_usize, 1_usize);
+        let placed = findings.into_iter().map(|Finding { offset, what, remedy, is_in_status }| {
+            while let Some((_, character)) = characters.next_if(|(at, _)| *at < offset) {
+                (line, column) = match character {
+                    '\n' => (line.saturating_add(1), 1),
+                    _ => (line, column.saturating_add(1)),
+                };
+            }
+            Warning { problem: Problem { line, column, what, remedy }, is_fault, is_in_status }
+        });
+        placed.collect()
+    }
+}
+
+fn shortened(message: String) -> String {
+    let head = message.floor_char_boundary(MESSAGE_END_BYTES);
+    let tail = message.ceil_char_boundary(message.len().saturating_sub(MESSAGE_END_BYTES));
+    match message.get(..head).zip(message.get(tail..)) {
+        Some((start, end)) if head < tail => format!("{start}...{end}"),
+        _ => message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn findings_are_sorted_and_get_lines_and_columns() {
+        let problems = Problems::of("ab\nçd\n");
+        for offset in [5, 0, 99, 2, 3] {
+            problems.add(offset, "wrong", "");
+        }
+        let errors = problems.into_sorted().unwrap_err();
+        let places: Vec<_> = errors.iter().map(|it| (it.line, it.column)).collect();
+        assert_eq!(places, [(1, 1), (1, 3), (2, 1), (2, 2), (3, 1)]);
+    }
+
+    #[test]
+    fn errors_beyond_the_limit_are_counted_and_long_ones_are_shortened() {
+        let problems = Problems::of("");
+        for _ in 0..ERRORS_MAX + 7 {
+            problems.add(0, format!("name: {} is wrong", "ü".repeat(2_000)), "");
+        }
+        let errors = problems.into_sorted().unwrap_err();
+        assert_eq!(errors.len(), ERRORS_MAX + 1);
+        assert_eq!(errors[ERRORS_MAX].what, "further errors that are not listed here: 7");
+        let first = &errors[0].what;
+        assert!(first.starts_with("name: ü") && first.ends_with("ü is wrong"));
+        assert!(first.len() < 3 * MESSAGE_END_BYTES);
+    }
+}

@@ -1,0 +1,549 @@
+//! Parses and validates a member's TOML configuration file into a [`Config`] or a list of problems.
+//!
+//! ```text
+//!   text --toml--> table with offsets --Section--> values --check--> Config
+//!                                         |                   |
+//!                                         +--- Problem{line, column, what, remedy} ...
+//! ```
+//!
+//! Every [`Config`] has passed validation. All problems of a file are reported at once, each with
+//! its line and column. No message contains a secret.
+//!
+//! This crate is internal to Holdfast and has no stable API.
+//!
+//! ```
+//! use holdfast_config::Config;
+//! use std::path::Path;
+//!
+//! let text = "[member]\nid = \"one\"\n";
+//! let problems = Config::parse(text, Path::new("/etc/holdfast")).unwrap_err();
+//! assert!(problems.iter().any(|problem| problem.line == 2));
+//! ```
+#![forbid(unsafe_code)]
+
+mod aliases;
+mod certificates;
+mod check;
+mod collisions;
+mod commons;
+pub mod durable;
+pub mod files;
+mod findings;
+mod habits;
+pub mod key;
+mod mapped;
+mod overlaps;
+pub mod packet_memory;
+mod peers;
+pub mod plural;
+mod pool;
+mod ports;
+mod prefix;
+mod problem;
+mod psk;
+mod read;
+mod sections;
+pub mod shared;
+mod target;
+pub mod text;
+pub mod topology;
+mod users;
+
+pub use aliases::spellings;
+pub use certificates::conversion_remedy;
+pub use commons::AdditionalVip;
+pub use findings::Problems;
+pub use prefix::Prefix;
+pub use prefix::length_v4;
+pub use problem::{ConfigError, Problem, Warning};
+use sections::Origin;
+pub use sections::SOCKET_DEFAULT;
+pub use sections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
+pub use target::{
+    AgentConfig, GueConfig, HealthChecks, LocalDelivery, Network, STATE_DEFAULT, TargetNetwork,
+};
+pub use users::line_of;
+
+use holdfast_datapath::{AddressesV6, MappedPort, OutsideV6, TunnelRules};
+use holdfast_dpdk_types::Device;
+use holdfast_eap::PasswordHash;
+use holdfast_eap::radius::Server;
+use holdfast_ike::{Connection, Identity};
+use holdfast_ipsec::{AddressRange, TrafficSelector};
+use holdfast_member::{Takeback, TargetConfig};
+use holdfast_packet::VlanId;
+use holdfast_pki::Credential;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// The maximum number of members in a cluster. A larger Raft quorum would only be slower.
+pub const MEMBERS_MAX: usize = 7;
+/// The largest number of connections.
+pub const CONNECTIONS_MAX: usize = 1_024;
+/// The maximum number of gateway certificates (`[[credential]]` entries).
+pub const CREDENTIALS_MAX: usize = 16;
+/// The maximum number of `[[ca]]` entries, each of which may have several certificates.
+pub const AUTHORITIES_MAX: usize = 64;
+/// The maximum number of service addresses. A worker searches them for each flow in a burst.
+pub const SERVICES_MAX: usize = 32;
+/// The maximum number of local users, chosen so that all settings fit into the replicated
+/// configuration. Larger user bases need RADIUS.
+pub const USERS_MAX: usize = 2_048;
+/// The maximum number of RADIUS servers. The second is a fallback, and peers would not wait for a
+/// third.
+pub const RADIUS_MAX: usize = 2;
+/// The maximum number of queues per port. Each queue has its own worker.
+pub const QUEUES_MAX: u16 = holdfast_datapath::WORKERS_MAX as u16;
+
+/// Returns the wall-clock time in Unix seconds, against which certificates are checked.
+pub fn now_unix_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+/// The password hashes of the local users, by user name.
+pub type Users = BTreeMap<String, PasswordHash>;
+
+/// The validated configuration of one member.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The `[member]` section.
+    pub member: Member,
+    /// The `[cluster]` section.
+    pub cluster: Cluster,
+    /// The sections for carrying traffic, or `None` for a witness.
+    pub traffic: Option<Traffic>,
+    /// The logging options.
+    pub log: Log,
+    /// The faults and warnings about values that were accepted but may be mistakes, in file order.
+    pub warnings: Vec<Warning>,
+}
+
+/// The sections of a member that can become the owner (the active node) and carry traffic.
+#[derive(Debug, Clone)]
+pub struct Traffic {
+    /// The failback policy.
+    pub takeover: Takeover,
+    /// The cluster's addresses and networks.
+    pub addresses: Addresses,
+    /// The port towards the peers.
+    pub outside: Port,
+    /// The port towards the targets.
+    pub inside: Port,
+    /// The link to the target on this member's own host, if there is such a target.
+    pub local: Option<Local>,
+    /// The DPDK options.
+    pub dpdk: Dpdk,
+    /// The IKE options that apply to all connections.
+    pub ike: Ike,
+    /// The rules for processing packets that enter or leave a tunnel.
+    pub tunnel: TunnelRules,
+    /// The certificates and private keys that authenticate the gateway to peers.
+    pub credentials: Vec<Arc<Credential>>,
+    /// The IKE connections, which define the peers that may connect.
+    pub connections: Vec<Connection>,
+    /// The local users, who log in with a name and a password.
+    pub users: Users,
+    /// The RADIUS servers, which authenticate other users.
+    pub radius: Vec<Server>,
+    /// The targets (backend servers).
+    pub targets: Vec<TargetConfig>,
+    /// The address on which this member listens for `holdfast-target` agents, or `None` if no
+    /// target runs the agent.
+    pub notice_address: Option<SocketAddr>,
+}
+
+/// The `[member]` section.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Member {
+    /// This member's ID, which is at least 1.
+    pub id: u64,
+    /// The directory that stores the replicated log and the incarnation number.
+    pub data_dir: PathBuf,
+    /// The operator's Unix socket.
+    pub socket: PathBuf,
+    /// The system group, by name or number, whose users may also use the socket.
+    pub socket_group: Option<String>,
+    /// The system group, by name or number, with read-only access to everything except keys and
+    /// packets.
+    pub read_group: Option<String>,
+}
+
+/// The role of a member in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// A member that votes and can become the owner of the common address.
+    Full,
+    /// A member that votes and stores the log but never becomes the owner. It has no ports or
+    /// workers.
+    Witness,
+}
+
+/// The way an upgrade is finalized once every member runs the newer release.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Finalize {
+    /// The cluster finalizes the upgrade automatically.
+    #[default]
+    ByItself,
+    /// An operator runs `holdfast cluster finalize`. Until then, a rollback to the previous release
+    /// is possible.
+    ByHand,
+}
+
+/// The `[cluster]` section.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cluster {
+    /// The speed of failure detection.
+    pub timing: Timing,
+    /// Whether this member was added to a running cluster. Such a member does not vote until it has
+    /// heard from the cluster; afterwards the option has no effect.
+    pub join: bool,
+    /// The highest feature level that the cluster may move to. An upgrade stops at this level.
+    pub level_max: Option<u32>,
+    /// Whether the feature level rises automatically or on an operator's command.
+    pub finalize: Finalize,
+    /// All members, including this one. The list applies to the first start; afterwards the
+    /// replicated log defines the membership.
+    pub members: Vec<ClusterMember>,
+    /// The path of the cluster's CA certificate (PEM).
+    pub ca: PathBuf,
+    /// The path of this member's certificate (PEM).
+    pub certificate: PathBuf,
+    /// The path of this member's private key (PEM).
+    pub key: PathBuf,
+}
+
+/// A preset for how quickly the failure of the owner is detected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Timing {
+    /// At most a few tens of milliseconds, for bare metal with isolated cores.
+    Brisk,
+    /// Tens of milliseconds, for dedicated machines.
+    Default,
+    /// A few hundred milliseconds, for shared or heavily loaded machines.
+    Relaxed,
+}
+
+impl Timing {
+    /// Returns the election timers of this preset.
+    #[must_use]
+    pub const fn election_timing(self) -> holdfast_replica::Timing {
+        match self {
+            Self::Brisk => holdfast_replica::Timing::BRISK,
+            Self::Default => holdfast_replica::Timing::DEFAULT,
+            Self::Relaxed => holdfast_replica::Timing::RELAXED,
+        }
+    }
+}
+
+/// A `[[cluster.member]]` entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClusterMember {
+    /// The member's ID.
+    pub id: u64,
+    /// The address on which the member listens for other members.
+    pub address: SocketAddr,
+    /// The member's address on a second network, which may keep working if the first fails.
+    pub second_address: Option<SocketAddr>,
+    /// The member's role.
+    pub role: Role,
+    /// The member's priority for becoming the owner. The highest value wins, then the lowest ID.
+    pub preference: u8,
+}
+
+/// The `[takeover]` section.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Takeover {
+    /// The policy for failing back to a preferred member.
+    pub takeback: Takeback,
+    /// The time in seconds for which a member must be healthy before a failback to it.
+    pub hold_down_s: u32,
+    /// The time in seconds without a packet after which traffic counts as idle.
+    pub idle_s: u32,
+}
+
+impl Default for Takeover {
+    fn default() -> Self {
+        Self { takeback: Takeback::Never, hold_down_s: 60, idle_s: 10 }
+    }
+}
+
+/// The `[addresses]` section.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Addresses {
+    /// The common address (cluster VIP) on the outside network.
+    pub common: Ipv4Addr,
+    /// The cluster's address on the inside network.
+    pub inside: Ipv4Addr,
+    /// Inner IPv4 addresses that the targets serve.
+    pub service: Vec<Ipv4Addr>,
+    /// The IPv6 inside address and the first IPv6 service address, if tunnels carry IPv6.
+    pub ipv6: Option<AddressesV6>,
+    /// The IPv6 service addresses after the first.
+    pub more_ipv6: Vec<Ipv6Addr>,
+    /// The directly connected outside network.
+    pub outside_prefix: Prefix,
+    /// The default gateway on the outside network.
+    pub outside_gateway: Option<Ipv4Addr>,
+    /// The IPv6 common address with its network and gateway, if peers can connect over IPv6.
+    pub outside_ipv6: Option<OutsideV6>,
+    /// The additional common addresses.
+    pub further: Vec<AdditionalVip>,
+    /// The service ports that are translated to other ports on the targets.
+    pub mapped_ports: Vec<MappedPort>,
+    /// The directly connected inside network.
+    pub inside_prefix: Prefix,
+    /// The directly connected IPv6 inside network. With `None`, every IPv6 address counts as
+    /// directly connected.
+    pub inside_prefix_v6: Option<holdfast_datapath::Prefix>,
+    /// The next hop for packets from peers to destinations beyond the inside network.
+    pub inside_gateway: Option<Ipv4Addr>,
+    /// Whether peers can reach inside hosts that are not targets.
+    pub inside_hosts: bool,
+    /// The virtual router ID (RFC 9568) that determines the virtual MAC addresses of the addresses
+    /// that fail over.
+    pub virtual_router: Option<u8>,
+}
+
+impl Addresses {
+    /// Returns whether `host` is directly reachable on the inside network.
+    pub fn is_inside(&self, host: IpAddr) -> bool {
+        match host {
+            IpAddr::V4(host) => self.inside_prefix.contains(host),
+            IpAddr::V6(_) => self.inside_prefix_v6.is_none_or(|prefix| prefix.contains(host)),
+        }
+    }
+
+    /// Returns one traffic selector for each service address.
+    fn served(&self) -> Vec<TrafficSelector> {
+        self.services().map(|it| TrafficSelector::any_of(AddressRange::only(it))).collect()
+    }
+
+    /// Returns all service addresses, which the targets serve.
+    pub fn services(&self) -> impl Iterator<Item = IpAddr> {
+        let v4 = self.service.iter().copied().map(IpAddr::from);
+        let v6 = self.ipv6.iter().map(|own| own.service).chain(self.more_ipv6.iter().copied());
+        v4.chain(v6.map(IpAddr::from))
+    }
+
+    /// Returns all service addresses except the first of each IP version.
+    pub fn more_services(&self) -> impl Iterator<Item = IpAddr> {
+        let v4 = self.service.iter().skip(1).copied().map(IpAddr::from);
+        v4.chain(self.more_ipv6.iter().copied().map(IpAddr::from))
+    }
+
+    /// Returns whether any service address differs from the first common address of its IP version.
+    /// Phones and Windows send packets for the address that they connected to outside the tunnel.
+    fn serves_phones(&self) -> bool {
+        let common_v6 = self.outside_ipv6.map(|own| IpAddr::from(own.common));
+        self.services().any(|it| it != IpAddr::from(self.common) && Some(it) != common_v6)
+    }
+}
+
+/// The `[outside]` or `[inside]` section.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Port {
+    /// A PCI address, a port's name or a virtual device with its arguments.
+    pub device: String,
+    /// The VLAN ID of the network, or `None` for untagged frames.
+    pub vlan: Option<VlanId>,
+    /// This member's own IPv4 address on the network, which does not fail over.
+    pub address: Option<Ipv4Addr>,
+    /// This member's own IPv6 address on the network.
+    pub address_ipv6: Option<Ipv6Addr>,
+    /// The kernel interface that gets `address`, for use by programs on the host.
+    pub kernel: Option<String>,
+    /// This member's network, if it differs from that of the other members.
+    pub network: Option<Prefix>,
+    /// This member's own router on the network.
+    pub gateway: Option<Ipv4Addr>,
+    /// The number of receive and transmit queues, each with its own worker.
+    pub queues: u16,
+    /// The MTU in bytes, excluding the Ethernet header. `None` uses the device's MTU.
+    pub mtu: Option<u16>,
+}
+
+impl Port {
+    /// Creates an untagged port on which this member has no address of its own.
+    #[must_use]
+    pub fn new(device: impl Into<String>, queues: u16) -> Self {
+        Self {
+            device: device.into(),
+            vlan: None,
+            address: None,
+            address_ipv6: None,
+            kernel: None,
+            network: None,
+            gateway: None,
+            queues,
+            mtu: None,
+        }
+    }
+
+    /// Returns whether the device is a bond of several links.
+    #[must_use]
+    pub fn is_bond(&self) -> bool {
+        self.device.parse::<Device>().is_ok_and(|device| device.links().next().is_some())
+    }
+
+    /// Returns whether both ports use the same device.
+    #[must_use]
+    pub fn shares_device_with(&self, other: &Self) -> bool {
+        let device = |port: &Self| port.device.parse::<Device>().ok();
+        self.device == other.device || device(self).is_some_and(|own| Some(own) == device(other))
+    }
+}
+
+/// The `[local]` section: the link to a target on this member's own host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Local {
+    /// The DPDK end of the link: a port name, or a virtual device with its arguments.
+    pub device: String,
+    /// The host's end of the link: a kernel interface.
+    pub interface: String,
+}
+
+/// The `[dpdk]` section.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Dpdk {
+    /// Virtual devices that the ports are built from, such as the links of a bond.
+    pub devices: Vec<String>,
+    /// Whether to use huge pages.
+    pub hugepages: Hugepages,
+    /// The memory for packets, in MiB. `None` derives it from the rings and the holding buffers.
+    pub memory_mb: Option<u32>,
+    /// The packet rate of one worker that its holding buffers should cover. `None` uses the default
+    /// for the ports.
+    pub peak_pps_per_worker: Option<u32>,
+    /// The commit time that the holding buffers should cover.
+    pub commit_time_ms: u32,
+    /// The size of each worker's flow table, rounded up to a power of two.
+    pub flows: usize,
+    /// The CPU of each worker. An empty list leaves the choice to the scheduler.
+    pub cpus: Vec<usize>,
+    /// The behaviour of a worker that has no packets.
+    pub idle: Idle,
+    /// The size of each receive ring. `None` fits the rings to the memory.
+    pub rx_descriptors: Option<u16>,
+    /// The size of each transmit ring. `None` fits the rings to the memory.
+    pub tx_descriptors: Option<u16>,
+    /// Whether DPDK's telemetry is enabled.
+    pub telemetry: bool,
+    /// The AES-GCM implementation. `None` selects the fastest that this CPU supports.
+    pub aead: Option<holdfast_crypto::Level>,
+}
+
+/// Whether to use huge pages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hugepages {
+    /// Use huge pages if the system has any.
+    Auto,
+    /// Never use huge pages.
+    Off,
+}
+
+/// The behaviour of a worker that has no packets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Idle {
+    /// Keep polling, which gives the lowest latency but uses a whole core.
+    Busy,
+    /// Sleep for increasing intervals, so that several members can share a machine.
+    Adaptive,
+}
+
+/// The `[ike]` section.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ike {
+    /// The gateway's IKE identity.
+    pub local_id: Identity,
+    /// Further identities of the gateway, for peers that request one of them.
+    pub other_local_ids: Vec<Identity>,
+    /// The local UDP port for IKE and ESP with NAT traversal. It is the same on all members.
+    pub nat_traversal_port: u16,
+}
+
+/// Returns the cluster-wide ID of the target `name`. The ID is the FNV-1a hash of the name, so
+/// members agree on it regardless of the order of entries in their files.
+#[must_use]
+pub fn target_id(name: &str) -> u64 {
+    name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+    })
+}
+
+/// The `[log]` section.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Log {
+    /// A log level, or filter directives in the syntax of `tracing`.
+    pub level: String,
+    /// The output format.
+    pub format: LogFormat,
+}
+
+/// The format of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogFormat {
+    /// Human-readable text.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+impl Config {
+    /// Reads and validates a file. Paths in the file are relative to its directory.
+    ///
+    /// # Errors
+    /// Returns every problem in the file, or the reason why it cannot be read.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        Self::of_file(path, &text::read(path)?)
+    }
+
+    /// Validates `text`, which was read from the file at `path`.
+    ///
+    /// # Errors
+    /// Returns every problem in the text.
+    pub fn of_file(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        let folder = path.parent().unwrap_or(Path::new("."));
+        let is_open = std::fs::metadata(path).is_ok_and(|file| sections::is_open(&file));
+        sections::parse(text, Origin { folder, is_open, is_wish: false })
+            .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
+    }
+
+    /// Parses and validates the text of a file. Paths in the text are relative to `folder`.
+    ///
+    /// # Errors
+    /// Returns every problem in the text, in file order.
+    pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Problem>> {
+        sections::parse(text, Origin { folder, is_open: false, is_wish: false })
+    }
+
+    /// Returns whether this member is a witness, which votes but never becomes the owner.
+    #[must_use]
+    pub const fn is_witness(&self) -> bool {
+        self.traffic.is_none()
+    }
+
+    /// Returns this member's address from the member list.
+    #[must_use]
+    pub fn own_address(&self) -> Option<SocketAddr> {
+        self.cluster.members.iter().find(|peer| peer.id == self.member.id).map(|p| p.address)
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Config {
+    /// Returns the traffic sections. Panics for a witness.
+    #[allow(clippy::unwrap_used, reason = "only tests call this")]
+    pub fn carrying(&self) -> &Traffic {
+        self.traffic.as_ref().unwrap()
+    }
+}
+
+#[cfg(test)]
+mod check_tests;
+#[cfg(test)]
+mod reference;
+#[cfg(test)]
+mod tests;

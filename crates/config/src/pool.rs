@@ -1,0 +1,236 @@
+//! Parses `[[pool]]`: the inner addresses that are leased to peers, and the DNS settings that are
+//! sent with them.
+
+use super::prefix::addresses;
+use super::read::{Section, list, number, parsed, text};
+use holdfast_ike::{AddressPool, Identity};
+use holdfast_ipsec::AddressRange;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use toml::de::DeValue;
+
+/// The maximum number of pools. Each group of peers that is distinguished by its addresses needs
+/// one.
+pub(super) const POOLS_MAX: usize = 256;
+/// The maximum length of a domain name in bytes (RFC 1035, 2.3.4).
+const DOMAIN_BYTES_MAX: usize = 253;
+/// The maximum number of DNS servers, and of domains, in a pool, so that a response fits into one
+/// or two datagrams.
+const TOLD_MAX: usize = 16;
+/// The largest `devices_per_user`: one login can probe so many devices.
+const DEVICES_MAX: u64 = 256;
+/// The maximum number of entries in `reserved`. Every login checks all of them.
+const RESERVED_MAX: usize = 64;
+/// The maximum number of entries in `addresses`. A login compares each with every entry of
+/// `reserved`.
+const RANGES_MAX: usize = 65_536;
+const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-10.9.0.99";
+
+/// Reads one pool.
+pub(super) fn pool(s: Section<'_, '_>) -> Option<Arc<AddressPool>> {
+    let name = s.required("name", text);
+    let ranges = s.required("addresses", |value| match few(RANGES_MAX, leased)(value)? {
+        none if none.is_empty() => Err("must contain at least one prefix or range".to_owned()),
+        ranges => Ok(ranges),
+    });
+    let dns = s
+        .or("dns", Vec::new(), few(TOLD_MAX, parsed::<IpAddr>("an IP address such as 10.0.0.53")))
+        .value;
+    let domains = s.or("domains", Vec::new(), few(TOLD_MAX, domain)).value;
+    let fixed = s.or("fixed", Vec::new(), fixed).value;
+    let reserved = s.or("reserved", Vec::new(), few(RESERVED_MAX, range));
+    let devices_per_user = s.or("devices_per_user", 0, number(0, DEVICES_MAX)).value;
+    if let Some(ranges) = &ranges {
+        let is_outside =
+            |part: &&AddressRange| ranges.value.iter().all(|it| it.intersect(part).is_none());
+        for outside in reserved.value.iter().filter(is_outside) {
+            let what = format!("the reserved range {outside} is not part of this pool");
+            s.problems().add(
+                reserved.offset,
+                what,
+                "add the range to addresses as well, or remove it from reserved",
+            );
+        }
+    }
+    s.finish();
+    let (name, ranges, reserved) = (name?.value, ranges?.value, reserved.value);
+    Some(Arc::new(AddressPool { name, ranges, reserved, fixed, devices_per_user, dns, domains }))
+}
+
+/// Reads a range, or all addresses of a prefix.
+fn range(value: &DeValue<'_>) -> Result<AddressRange, String> {
+    let text = text(value)?;
+    if let Some((first, last)) = text.split_once('-') {
+        let form = |_| format!("{text:?} is not {FORM}");
+        let ends = (first.trim().parse().map_err(form)?, last.trim().parse().map_err(form)?);
+        let range = match ends {
+            (IpAddr::V4(first), IpAddr::V4(last)) => AddressRange::V4(first, last),
+            (IpAddr::V6(first), IpAddr::V6(last)) => AddressRange::V6(first, last),
+            _ => return Err(format!("{text:?} mixes an IPv4 and an IPv6 address")),
+        };
+        return if range.is_empty() {
+            Err(format!("the range {text:?} ends before it begins; write the lower address first"))
+        } else {
+            Ok(range)
+        };
+    }
+    addresses(&text)
+}
+
+/// Reads a range, or the addresses of a prefix that hosts can have.
+fn leased(value: &DeValue<'_>) -> Result<AddressRange, String> {
+    Ok(match range(value)? {
+        range if text(value)?.contains('-') => range,
+        // The first and last IPv4 address of a network are not host addresses (RFC 919, 7), nor is
+        // the first IPv6 address (RFC 4291, 2.6.1).
+        AddressRange::V4(first, last) if last.to_bits() - first.to_bits() > 1 => {
+            let (first, last) = (first.to_bits() + 1, last.to_bits() - 1);
+            AddressRange::V4(Ipv4Addr::from_bits(first), Ipv4Addr::from_bits(last))
+        }
+        AddressRange::V6(first, last) if last.to_bits() - first.to_bits() > 1 => {
+            AddressRange::V6(Ipv6Addr::from_bits(first.to_bits() + 1), last)
+        }
+        single => single,
+    })
+}
+
+fn few<'i, T>(
+    most: usize,
+    item: impl Fn(&DeValue<'i>) -> Result<T, String>,
+) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {
+    move |value| match value.as_array().map_or(0, |items| items.len()) {
+        count if count > most => {
+            Err(format!("has {count} entries, but at most {most} are allowed"))
+        }
+        _ => list(&item)(value),
+    }
+}
+
+fn domain(value: &DeValue<'_>) -> Result<String, String> {
+    let name = text(value)?;
+    let is_label = |label: &str| {
+        let is_letter = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+        (1..=63).contains(&label.len()) && label.chars().all(is_letter)
+    };
+    let plain = name.trim_matches('.');
+    if plain.len() > DOMAIN_BYTES_MAX || !plain.split('.').all(is_label) {
+        return Err(format!("{name:?} is not a domain name such as corp.example"));
+    }
+    Ok(plain.to_owned())
+}
+
+/// Reads the table that assigns fixed addresses to identities.
+fn fixed(value: &DeValue<'_>) -> Result<Vec<(Identity, IpAddr)>, String> {
+    const TABLE: &str = "must be a table such as { \"ann@example.org\" = \"10.9.0.7\" }";
+    let table = value.as_table().ok_or(TABLE)?;
+    let address = parsed::<IpAddr>("an IP address such as 10.9.0.7");
+    let own = table.iter().map(|(identity, value)| {
+        let Ok(identity) = identity.get_ref().parse();
+        // A list allows both an IPv4 and an IPv6 address.
+        let addresses = match value.get_ref() {
+            many if many.as_array().is_some() => list(&address)(many)?,
+            one => vec![address(one)?],
+        };
+        Ok(addresses.into_iter().map(move |address| (Identity::clone(&identity), address)))
+    });
+    let own: Vec<_> = own.collect::<Result<_, String>>()?;
+    Ok(own.into_iter().flatten().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Config;
+    use std::path::Path;
+
+    const EXAMPLE: &str = include_str!("example.toml");
+
+    fn with(pool: &str, connection: &str) -> String {
+        let text = EXAMPLE.replace("remote_ts = [", "# remote_ts = [");
+        let text = text.replace("psk_file = \"road.psk\"", &format!("psk = \"abc\"\n{connection}"));
+        format!("{text}\n[[pool]]\n{pool}\n")
+    }
+
+    fn problems(pool: &str, connection: &str) -> String {
+        match Config::parse(&with(pool, connection), Path::new("/")) {
+            Ok(config) => format!("{:?}", config.warnings),
+            Err(problems) => format!("{problems:?}"),
+        }
+    }
+
+    #[test]
+    fn a_connection_gets_the_addresses_of_its_pool() {
+        let pool = "name = \"p\"\naddresses = [\"10.9.0.0/24\", \"10.9.1.5-10.9.1.9\"]\ndns = [\"10.0.0.53\"]\n\
+                    domains = [\"corp.example.\"]\nfixed = { \"ann@example.org\" = \"10.9.2.7\" }";
+        let config = Config::parse(&with(pool, "pool = \"p\""), Path::new("/")).unwrap();
+        let connection = &config.carrying().connections[0];
+        let ranges: Vec<_> =
+            connection.remote_ts.iter().map(|ts| ts.addresses.to_string()).collect();
+        assert_eq!(ranges, ["10.9.0.1-10.9.0.254", "10.9.1.5-10.9.1.9", "10.9.2.7"]);
+        let pool = connection.pool.as_ref().unwrap();
+        assert_eq!(pool.domains, ["corp.example"]);
+        assert_eq!(pool.fixed[0].0, "ann@example.org".parse().unwrap());
+    }
+
+    #[test]
+    fn a_reserved_prefix_includes_its_first_and_last_address() {
+        let pool = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]\nreserved = [\"10.9.0.16/28\"]\ndevices_per_user = 3";
+        let config = Config::parse(&with(pool, "pool = \"p\""), Path::new("/")).unwrap();
+        let pool = config.carrying().connections[0].pool.as_ref().unwrap();
+        assert_eq!(pool.reserved[0].ends(), (0x0a09_0010, 0x0a09_001f));
+        assert_eq!(pool.devices_per_user, 3);
+    }
+
+    #[test]
+    fn too_many_ranges_are_refused_before_they_are_read() {
+        let pool = |count| format!("name = \"p\"\naddresses = [{}]", "0,".repeat(count));
+        assert!(
+            problems(&pool(65_537), "pool = \"p\"").contains("65537 entries, but at most 65536")
+        );
+        assert!(problems(&pool(65_536), "pool = \"p\"").contains("must be a string"));
+    }
+
+    #[test]
+    fn invalid_pool_options_are_reported() {
+        let good = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]";
+        for (pool, connection, what) in [
+            (good, "pool = \"q\"", "there is no [[pool]] named \\\"q\\\""),
+            (good, "pool = \"p\"\nremote_ts = [\"10.0.0.0/8\"]", "has both pool and remote_ts"),
+            (good, "", "remote_ts"),
+            ("name = \"p\"\naddresses = []", "pool = \"p\"", "at least one prefix or range"),
+            ("name = \"p\"\naddresses = [\"10.9.0.9-10.9.0.1\"]", "pool = \"p\"", "ends before"),
+            (
+                "name = \"p\"\naddresses = [\"10.9.0.1-fd00::1\"]",
+                "pool = \"p\"",
+                "mixes an IPv4 and an IPv6 address",
+            ),
+            (
+                &format!("{good}\nreserved = [\"10.9.1.0/28\"]"),
+                "pool = \"p\"",
+                "not part of this pool",
+            ),
+            (&format!("{good}\ndevices_per_user = -1"), "pool = \"p\"", "from 0 to 256"),
+            (&format!("{good}\ndomains = [\"a b\"]"), "pool = \"p\"", "not a domain"),
+            (
+                &format!("{good}\nfixed = {{ ann = \"x\" }}"),
+                "pool = \"p\"",
+                "an IP address such as",
+            ),
+            ("name = \"p\"\naddresses = [\"198.51.100.0/24\"]", "pool = \"p\"", "198.51.100.100"),
+        ] {
+            let found = problems(pool, connection);
+            assert!(found.contains(what), "{what}: {found}");
+        }
+    }
+
+    /// Phones send packets for the address that they connected to outside the tunnel.
+    #[test]
+    fn a_pool_is_reported_if_the_common_address_is_the_only_service_address() {
+        let good = "name = \"p\"\naddresses = [\"10.9.0.0/24\"]";
+        assert!(problems(good, "pool = \"p\"").contains("cannot reach any service"));
+        let text = with(good, "pool = \"p\"")
+            .replace("service = [\"198.51.100.100\"]", "service = [\"10.8.0.1\"]");
+        let text = text.replace("local_ts = [", "# local_ts = [");
+        let config = Config::parse(&text, Path::new("/")).unwrap();
+        assert!(!format!("{:?}", config.warnings).contains("cannot reach any service"));
+    }
+}

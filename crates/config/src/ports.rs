@@ -1,0 +1,252 @@
+//! Parses and checks `[outside]`, `[inside]`, `[local]` and `[dpdk]`: this member's network ports
+//! and DPDK options.
+
+use super::read::{Problems, Section, flag, list, number, parsed, text, word};
+use super::sections::{ADDRESS, Places, explained, prefix};
+use super::target::device as interface_name;
+use super::{Dpdk, Hugepages, Idle, Local, Port, QUEUES_MAX, Traffic};
+use holdfast_crypto::Level;
+use holdfast_datapath::FLOWS;
+use holdfast_dpdk_types::Device;
+use holdfast_packet::VlanId;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// The MTU limits: the minimum that IPv6 requires, and the largest packet that Ethernet NICs
+/// accept.
+const MTU_MIN: u64 = 1_280;
+const MTU_MAX: u64 = 9_600;
+
+/// Reads the outside port, whose network may differ from that of the other members.
+pub(super) fn outside(s: Section<'_, '_>) -> Option<Port> {
+    let network = s.optional("network", prefix).map(|at| at.value);
+    let gateway = s.optional("gateway", parsed::<Ipv4Addr>(ADDRESS)).map(|at| at.value);
+    inside(s).map(|(port, ..)| Port { network, gateway, ..port })
+}
+
+/// Reads the inside port, and returns it with the byte offsets of its `device` and `queues`
+/// options.
+pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
+    let device = s.required("device", |value| {
+        let _known: Device = explained(value)?;
+        text(value)
+    });
+    let address = s.optional("address", parsed::<Ipv4Addr>(ADDRESS));
+    let address_ipv6 =
+        s.optional("address_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as 2001:db8::11"));
+    let kernel = s.optional("kernel", interface_name).map(|at| at.value);
+    let vlan =
+        s.optional("vlan", number((*VlanId::RANGE.start()).into(), (*VlanId::RANGE.end()).into()));
+    let queues = s.or("queues", 1, number(1, u64::from(QUEUES_MAX)));
+    let mtu = s.optional("mtu", number(MTU_MIN, MTU_MAX)).map(|at| at.value);
+    s.finish();
+    let device = device?;
+    let places = (device.offset, queues.offset);
+    let vlan = vlan.and_then(|at| VlanId::new(at.value));
+    let port = Port {
+        device: device.value,
+        vlan,
+        address: address.map(|at| at.value),
+        address_ipv6: address_ipv6.map(|at| at.value),
+        kernel,
+        network: None,
+        gateway: None,
+        queues: queues.value,
+        mtu,
+    };
+    Some((port, places.0, places.1))
+}
+
+/// Reads the link to the target on this host.
+pub(super) fn local(s: Section<'_, '_>) -> Option<Local> {
+    let device = s.required("device", |value| {
+        let _known: Device = explained(value)?;
+        text(value)
+    });
+    let interface = s.required("interface", interface_name);
+    s.finish();
+    Some(Local { device: device?.value, interface: interface?.value })
+}
+
+impl Default for Dpdk {
+    fn default() -> Self {
+        let (hugepages, idle) = (Hugepages::Auto, Idle::Adaptive);
+        Self {
+            devices: Vec::new(),
+            hugepages,
+            memory_mb: Some(64),
+            peak_pps_per_worker: None,
+            commit_time_ms: 5,
+            flows: FLOWS,
+            cpus: Vec::new(),
+            idle,
+            rx_descriptors: Some(512),
+            tx_descriptors: Some(512),
+            telemetry: false,
+            aead: None,
+        }
+    }
+}
+
+/// Returns the defaults of `[dpdk]`. A PCI NIC fills its queues faster than a worker wakes up, and
+/// needs more memory.
+pub(super) fn dpdk_defaults(ports: [&Option<Port>; 2]) -> Dpdk {
+    let is_card =
+        |port: &Port| port.device.parse::<Device>().is_ok_and(|d| d.cards().next().is_some());
+    if !ports.into_iter().flatten().any(is_card) {
+        return Dpdk::default();
+    }
+    let (memory_mb, rx_descriptors, tx_descriptors) = (None, None, None);
+    Dpdk { idle: Idle::Busy, memory_mb, rx_descriptors, tx_descriptors, ..Dpdk::default() }
+}
+
+pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dpdk {
+    const HUGEPAGES: &[(&str, Hugepages)] = &[("auto", Hugepages::Auto), ("off", Hugepages::Off)];
+    const IDLES: &[(&str, Idle)] = &[("busy", Idle::Busy), ("adaptive", Idle::Adaptive)];
+    const AEADS: &[(&str, Option<Level>)] = &[
+        ("auto", None),
+        (Level::Vaes512.name(), Some(Level::Vaes512)),
+        (Level::Vaes256.name(), Some(Level::Vaes256)),
+        (Level::Aesni.name(), Some(Level::Aesni)),
+        (Level::Portable.name(), Some(Level::Portable)),
+    ];
+    let device = |value: &_| {
+        let _known: Device = explained(value)?;
+        text(value)
+    };
+    let devices = s.or("devices", default.devices, list(device)).value;
+    let hugepages = s.or("hugepages", default.hugepages, word(HUGEPAGES)).value;
+    let memory_mb = s.optional("memory_mb", number(32, 1 << 20)).map(|at| at.value);
+    let peak_pps_per_worker =
+        s.optional("peak_pps_per_worker", number(1_000, 100_000_000)).map(|at| at.value);
+    let commit_time_ms = s.or("commit_time_ms", default.commit_time_ms, number(1, 1_000)).value;
+    // A configured packet rate determines the memory size, even with virtual ports.
+    let memory_mb = memory_mb.or(default.memory_mb.filter(|_| peak_pps_per_worker.is_none()));
+    let flows = s.or("flows", default.flows, number(1 << 10, 1 << 24)).value;
+    let cpus = s.or("cpus", default.cpus, list(number(0, 1_023)));
+    let idle = s.or("idle", default.idle, word(IDLES)).value;
+    let descriptors = |option| s.optional(option, number(64, 1 << 15)).map(|at| at.value);
+    let rx_descriptors = descriptors("rx_descriptors").or(default.rx_descriptors);
+    let tx_descriptors = descriptors("tx_descriptors").or(default.tx_descriptors);
+    let telemetry = s.or("telemetry", default.telemetry, flag).value;
+    let aead = s.or("aead", default.aead, word(AEADS)).value;
+    s.finish();
+    places.cpus = cpus.offset;
+    Dpdk {
+        devices,
+        hugepages,
+        memory_mb,
+        peak_pps_per_worker,
+        commit_time_ms,
+        flows,
+        cpus: cpus.value,
+        idle,
+        rx_descriptors,
+        tx_descriptors,
+        telemetry,
+        aead,
+    }
+}
+
+/// Returns whether the port receives its frames from a kernel interface, where checksum offload may
+/// leave checksums incomplete.
+pub(super) fn is_kernel_interface(port: &Port) -> bool {
+    port.device.parse::<Device>().is_ok_and(|device| device.interface().is_some())
+}
+
+pub(super) fn check(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+    if config.outside.shares_device_with(&config.inside) {
+        if config.outside.vlan == config.inside.vlan {
+            let remedy =
+                "use two devices or, on a trunk link, set a different vlan in each section";
+            problems.add(
+                places.inside_device,
+                "[outside] and [inside] use the same device and the same VLAN",
+                remedy,
+            );
+        }
+        if config.outside.mtu != config.inside.mtu {
+            let what = "[outside] and [inside] use the same device but differ in mtu";
+            problems.add(places.inside_device, what, "set the same mtu in both sections");
+        }
+    }
+    if config.outside.queues != config.inside.queues {
+        let what = format!(
+            "outside.queues is {} but inside.queues is {}",
+            config.outside.queues, config.inside.queues
+        );
+        problems.add(
+            places.inside_queues,
+            what,
+            "set both to the same number, because each worker serves one queue of each port",
+        );
+    }
+    if !config.outside.queues.is_power_of_two() {
+        let what = format!("queues is {}, which is not a power of two", config.outside.queues);
+        problems.add(
+            places.inside_queues,
+            what,
+            "use 1, 2, 4, 8, 16 or 32, because the low bits of an SPI select the worker",
+        );
+    }
+    let (cpus, workers) = (config.dpdk.cpus.len(), usize::from(config.outside.queues));
+    if cpus != 0 && cpus < workers {
+        let what = format!(
+            "dpdk.cpus lists {} for {workers} workers",
+            crate::plural::counted(cpus, "CPU")
+        );
+        problems.add(places.cpus, what, "list one CPU for each worker, or leave the list empty");
+    }
+}
+
+/// Checks this member's own addresses, which do not fail over.
+pub(super) fn check_addresses(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+    let shared = &config.addresses;
+    let outside_v6 = shared.outside_ipv6;
+    let taken: Vec<IpAddr> = [Some(shared.inside), shared.outside_gateway, shared.inside_gateway]
+        .into_iter()
+        .flatten()
+        .chain(shared.service.iter().copied())
+        .map(IpAddr::from)
+        .chain(config.targets.iter().map(|target| target.address))
+        .chain(shared.commons())
+        .chain(outside_v6.and_then(|own| own.gateway).map(IpAddr::from))
+        .chain(shared.ipv6.into_iter().flat_map(|own| [own.inside, own.service]).map(IpAddr::from))
+        .collect();
+    let sides = [
+        ("outside", &config.outside, shared.outside_prefix, outside_v6.is_some()),
+        ("inside", &config.inside, shared.inside_prefix, shared.ipv6.is_some()),
+    ];
+    for (side, port, prefix, has_v6) in sides {
+        let problem = |what: String, remedy: &str| problems.add(places.inside_device, what, remedy);
+        let own = [port.address.map(IpAddr::from), port.address_ipv6.map(IpAddr::from)];
+        for address in own.into_iter().flatten().filter(|address| taken.contains(address)) {
+            let what = format!(
+                "the address {address} in [{side}] is already used by the cluster, a router or a target"
+            );
+            problem(what, "choose an address that only this member uses");
+        }
+        let prefix = port.network.unwrap_or(prefix);
+        if let Some(address) = port.address.filter(|address| !prefix.contains(*address)) {
+            let what = format!("{side}.address {address} is not within {prefix}");
+            problem(what, "choose an address in that network");
+        }
+        if port.kernel.is_some() && port.address.is_none() {
+            problem(
+                format!("{side}.kernel is set, but {side}.address is not"),
+                "set address in the same section: the kernel interface needs an IP address",
+            );
+        }
+        if port.gateway.is_some_and(|gateway| !prefix.contains(gateway)) {
+            problem(
+                format!("{side}.gateway is not within {prefix}"),
+                "use a router in that network",
+            );
+        }
+        if port.address_ipv6.is_some() && !has_v6 {
+            let what = format!(
+                "{side}.address_ipv6 is set, but the cluster has no IPv6 address on the {side} network"
+            );
+            problem(what, "first set common_ipv6 (outside) or inside_ipv6 (inside) in [addresses]");
+        }
+    }
+}

@@ -1,0 +1,529 @@
+//! The cluster-wide part of a configuration, in the form that the replicated log stores.
+//!
+//! ```text
+//!   holdfast.toml --Document::load--+--> own part: [member] [cluster] [outside] [inside] [dpdk] [local] [targets] [log]
+//!                                   |
+//!                                   +--> settings: takeover.idle_s     idle_s = 10
+//!                                                  connection.road     name = "road"  remote_ts = [...]  psk = ...
+//!   own part + settings of the log --Document::config--> Config
+//! ```
+//!
+//! A list has one setting per entry, and every other section has one setting per option. Two
+//! operators who change different things therefore do not undo each other's changes.
+//!
+//! Splitting a file into settings and rendering them again preserves the meaning, and preserves
+//! secrets byte for byte. The content of key files (`psk_file`) is embedded. Settings have the
+//! released spelling of every option, regardless of the spelling in the file.
+
+mod own;
+mod spelling;
+
+pub use spelling::to_released_spelling;
+pub use spelling::{set_options, shown_name};
+
+use super::files::{SECRET_BYTES_MAX, read_bounded};
+use super::problem::ConfigError;
+use super::sections::{self, Origin};
+use super::{Config, Problem, aliases, psk, text, users};
+use holdfast_cluster::limits::{
+    SETTING_BYTES_MAX, SETTING_NAME_BYTES_MAX, SETTINGS_BYTES_MAX, SETTINGS_MAX,
+};
+use holdfast_cluster::{Setting, SettingMap};
+use holdfast_crypto::SecretBytes;
+use spelling::{Spelling, respell, respelled, take_entries};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+use zeroize::{Zeroize, Zeroizing};
+
+/// The sections in which each option is a separate setting, in the order in which they are
+/// rendered.
+const SECTIONS: [&str; 4] = ["takeover", "addresses", "ike", "tunnel"];
+/// The lists in which each entry is a separate setting, identified by the entry's name.
+const LISTS: [&str; 7] =
+    ["pool", "credential", "authority", "connection", "user", "radius", "target"];
+/// The gap between the ranks of consecutive list entries, which leaves room to insert others.
+const RANK_STEP: u64 = 1 << 20;
+
+/// Returns every spelling of the sections and lists that all members share.
+pub(super) fn shared_sections() -> impl Iterator<Item = &'static str> {
+    SECTIONS.into_iter().chain(LISTS).flat_map(|name| aliases::spellings("", name))
+}
+
+/// A configuration file, split into the member's own sections and the cluster-wide settings.
+pub struct Document {
+    folder: PathBuf,
+    own: Table,
+    shared: SettingMap,
+}
+
+impl std::fmt::Debug for Document {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Document").field("folder", &self.folder).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Document {
+    fn drop(&mut self) {
+        wipe_table(&mut self.own);
+    }
+}
+
+impl Document {
+    /// Reads a file that [`Config::load`] accepts.
+    ///
+    /// # Errors
+    /// Fails if the file, or a key file that it names, cannot be read or split into settings.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        let text = Zeroizing::new(text::read(path)?);
+        let folder = path.parent().unwrap_or(Path::new("."));
+        Self::parse(&text, folder).map_err(|problem| ConfigError::Invalid {
+            path: path.to_owned(),
+            problems: vec![problem],
+        })
+    }
+
+    /// Splits the text of a file into local sections and cluster-wide settings. Paths are relative
+    /// to `folder`.
+    ///
+    /// # Errors
+    /// Returns the first problem that prevents the split. [`Config::parse`] reports all problems.
+    pub fn parse(text: &str, folder: &Path) -> Result<Self, Problem> {
+        text::check_size(text).map_err(|(offset, what)| problem(text, offset, &what))?;
+        let mut own: Table = toml::from_str(text).map_err(|error| {
+            let offset = error.span().map_or(0, |span| span.start);
+            problem(text, offset, error.message())
+        })?;
+        let release = |section: &str, options: &mut Table| {
+            respell(section, options, Spelling::Released).map_err(|what| problem(text, 0, &what))
+        };
+        if let Some(Value::Table(cluster)) = own.get_mut("cluster") {
+            release("cluster", cluster)?;
+        }
+        let mut shared = SettingMap::new();
+        for section in SECTIONS {
+            let Some(Value::Table(mut keys)) = own.remove(section) else { continue };
+            release(section, &mut keys)?;
+            for (key, value) in keys {
+                let name = format!("{section}.{key}");
+                shared.insert(name, setting(0, Table::from_iter([(key, value)])));
+            }
+        }
+        for list in LISTS {
+            for (place, entry) in (1..).zip(take_entries(&mut own, list, text)) {
+                let Value::Table(mut entry) = entry else { continue };
+                release(list, &mut entry)?;
+                let name = entry.get("name").and_then(Value::as_str).unwrap_or_default();
+                let name = format!("{list}.{name}");
+                embed_files(&mut entry, folder).map_err(|what| problem(text, 0, &what))?;
+                shared.insert(name, setting(RANK_STEP.saturating_mul(place), entry));
+            }
+        }
+        Ok(Self { folder: folder.to_owned(), own, shared })
+    }
+
+    /// Reads the cluster-wide settings that an operator wants to apply. The file is either a
+    /// member's whole file, or the output of `holdfast config show`, in which digests replace
+    /// secrets.
+    ///
+    /// # Errors
+    /// Returns every problem in the file, or the reason why it cannot be read.
+    pub fn load_proposed(path: &Path) -> Result<SettingMap, ConfigError> {
+        let text = Zeroizing::new(text::read(path)?);
+        let folder = path.parent().unwrap_or(Path::new("."));
+        Self::parse_proposed(&text, folder)
+            .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
+    }
+
+    /// Parses a text like [`Self::load_proposed`] does. Paths are relative to `folder`.
+    ///
+    /// # Errors
+    /// Returns every problem in the text.
+    pub fn parse_proposed(text: &str, folder: &Path) -> Result<SettingMap, Vec<Problem>> {
+        // The count limits come first, because splitting the text reads the files of every entry.
+        sections::check_counts(text)?;
+        let document = Self::parse(text, folder);
+        let rest = match &document {
+            Ok(document) if document.own.is_empty() => placeholder_local_sections(&document.shared),
+            // Otherwise the missing local sections would be reported before the real problem.
+            Err(_) if !text.lines().any(|line| line.trim_start().starts_with("[member]")) => {
+                placeholder_local_sections(&SettingMap::new())
+            }
+            _ => String::new(),
+        };
+        // Placeholders are appended, so that line numbers in the text stay correct.
+        let whole = keys_for_digests(&[text, "\n", &rest].concat());
+        sections::parse(&whole, Origin { folder, is_open: false, is_wish: true })?;
+        let mut document = document.map_err(|problem| vec![problem])?;
+        Ok(std::mem::take(&mut document.shared))
+    }
+
+    /// Returns the cluster-wide settings in the file.
+    #[must_use]
+    pub const fn settings(&self) -> &SettingMap {
+        &self.shared
+    }
+
+    /// Returns the limit of the replicated configuration that the shared part exceeds, if any.
+    #[must_use]
+    pub fn excess(&self) -> Option<Problem> {
+        let sizes = self.shared.iter();
+        let sizes = sizes.map(|(name, it)| (name, name.len().saturating_add(it.text().len())));
+        let total: usize = sizes.clone().map(|(_, bytes)| bytes).sum();
+        let longest = self.shared.keys().map(String::len).max()?;
+        let (largest, bytes) = sizes.max_by_key(|(_, bytes)| *bytes)?;
+        let what = if longest > SETTING_NAME_BYTES_MAX {
+            format!(
+                "the name of a configuration entry, including its section (as in connection.NAME), has {longest} \
+                 bytes, and the limit is {SETTING_NAME_BYTES_MAX}"
+            )
+        } else if bytes > SETTING_BYTES_MAX {
+            let largest = shown_name(largest);
+            format!(
+                "the setting {largest:?} has {bytes} bytes including the files it names, and the limit is {SETTING_BYTES_MAX}"
+            )
+        } else if total > SETTINGS_BYTES_MAX {
+            format!(
+                "the cluster-wide configuration has {total} bytes including the files it names, and the limit is {SETTINGS_BYTES_MAX}"
+            )
+        } else if self.shared.len() > SETTINGS_MAX {
+            format!(
+                "the cluster-wide configuration has {} settings (each entry such as a [[connection]] or [[user]], \
+                 and each option of another section, counts as one), and the limit is {SETTINGS_MAX}",
+                self.shared.len()
+            )
+        } else {
+            return None;
+        };
+        let remedy = "make the configuration smaller; until then it is not replicated, and each member uses its own file".to_owned();
+        Some(Problem { line: 1, column: 1, what, remedy })
+    }
+
+    /// Returns this member's configuration with `settings` in place of the file's cluster-wide
+    /// settings.
+    ///
+    /// # Errors
+    /// Returns every problem. The positions refer to a generated text that the operator never sees.
+    pub fn config(&self, settings: &SettingMap) -> Result<Config, Vec<Problem>> {
+        let own = Zeroizing::new(toml::to_string(&self.own).unwrap_or_default());
+        let parse = |spelling| {
+            let shared = render_in(settings, spelling);
+            // Each list or section is in only one of the two parts, so they can be concatenated.
+            let text = Zeroizing::new([own.as_str(), "\n", shared.as_str()].concat());
+            sections::parse(&text, Origin { folder: &self.folder, is_open: false, is_wish: false })
+        };
+        // The stored text decides. The second pass only gives the messages the documented names.
+        parse(Spelling::Released)
+            .map_err(|problems| parse(Spelling::Documented).err().unwrap_or(problems))
+    }
+}
+
+/// Builds a configuration for inspection from cluster-wide settings and placeholder local sections.
+/// Digests may replace secrets; credentials without their private key are omitted.
+///
+/// # Errors
+/// Returns every problem. The positions refer to a generated text that the operator never sees.
+pub fn config_of(settings: &SettingMap) -> Result<Config, Vec<Problem>> {
+    let text = Zeroizing::new(
+        [render(settings).as_str(), "\n", &placeholder_local_sections(settings)].concat(),
+    );
+    let home = Origin { folder: Path::new("."), is_open: false, is_wish: true };
+    sections::parse(&keys_for_digests(&text), home)
+}
+
+/// Renames the digest options in a text, so that the digests are parsed in place of the secrets.
+fn keys_for_digests(text: &str) -> Zeroizing<String> {
+    let text = Zeroizing::new(text.replace("psk_digest", "psk"));
+    users::FILES.into_iter().fold(text, |text, (as_text, _)| {
+        Zeroizing::new(text.replace(&format!("{as_text}_digest"), as_text))
+    })
+}
+
+/// Returns placeholder local sections that are compatible with these settings.
+fn placeholder_local_sections(settings: &SettingMap) -> String {
+    let hosts = settings.iter().filter(|(name, _)| name.starts_with("target."));
+    let hosts = hosts.filter_map(|(_, setting)| {
+        let table: Table = toml::from_str(text_of(setting)).ok()?;
+        table.get("member")?.as_integer()
+    });
+    let hosts: std::collections::BTreeSet<i64> = hosts.collect();
+    let own = (1..).find(|id| !hosts.contains(id)).unwrap_or(1);
+    let mut text = format!(
+        "[member]\nid = {own}\ndata_dir = \"data\"\n\
+         [outside]\ndevice = \"net_null0\"\n[inside]\ndevice = \"net_null1\"\n\
+         [targets]\nlisten = \"127.0.0.1:1\"\n\
+         [cluster]\nca = \"ca\"\ncertificate = \"certificate\"\nkey = \"key\"\n"
+    );
+    // Add three members, because a cluster of two is an error.
+    let more = (1..).filter(|id| !hosts.contains(id)).take(3);
+    for (port, id) in (2..).zip(hosts.iter().copied().chain(more)) {
+        let member = format!("[[cluster.member]]\nid = {id}\naddress = \"127.0.0.1:{port}\"\n");
+        text.push_str(&member);
+    }
+    text
+}
+
+/// Returns settings as the text of a file, in the documented spelling.
+#[must_use]
+pub fn render(settings: &SettingMap) -> Zeroizing<String> {
+    render_in(settings, Spelling::Documented)
+}
+
+/// Returns settings as the text of a file, in the spelling that the log stores and that every
+/// release reads.
+#[must_use]
+pub fn render_as_stored(settings: &SettingMap) -> Zeroizing<String> {
+    render_in(settings, Spelling::Released)
+}
+
+fn render_in(settings: &SettingMap, spelling: Spelling) -> Zeroizing<String> {
+    let bytes = settings.values().map(|setting| setting.text().len().saturating_add(64)).sum();
+    let mut text = Zeroizing::new(String::with_capacity(bytes));
+    let is_respelled = spelling == Spelling::Documented;
+    let append = |text: &mut String, section: &str, setting: &Setting| {
+        let stored = text_of(setting);
+        let new = is_respelled.then(|| respelled(section, stored, spelling).ok()?).flatten();
+        text.push_str(new.as_deref().map_or(stored, String::as_str));
+    };
+    for section in SECTIONS {
+        let keys = of_kind(settings, section);
+        if !keys.is_empty() {
+            let _infallible = writeln!(text, "[{section}]");
+            keys.values().for_each(|setting| append(&mut text, section, setting));
+            text.push('\n');
+        }
+    }
+    for list in LISTS {
+        let header = if is_respelled { aliases::documented("", list) } else { list };
+        for setting in of_kind(settings, list).values() {
+            let _infallible = writeln!(text, "[[{header}]]");
+            append(&mut text, list, setting);
+            text.push('\n');
+        }
+    }
+    text
+}
+
+/// Returns the settings of a section or list, sorted by rank.
+fn of_kind<'a>(settings: &'a SettingMap, kind: &str) -> BTreeMap<(u64, &'a str), &'a Setting> {
+    let entries = settings.iter().filter_map(|(name, setting)| {
+        let (found, rest) = name.split_once('.')?;
+        (found == kind).then_some(((setting.rank(), rest), setting))
+    });
+    entries.collect()
+}
+
+/// Returns the TOML text of a setting. Invalid UTF-8, which this program never writes, gives an
+/// empty string.
+#[must_use]
+pub fn text_of(setting: &Setting) -> &str {
+    std::str::from_utf8(setting.text().as_bytes()).unwrap_or_default()
+}
+
+fn setting(rank: u64, lines: Table) -> Setting {
+    let lines: Vec<Zeroizing<String>> =
+        lines.into_iter().map(|(key, value)| line(key, value)).collect();
+    // Allocate the full size at once, because a growing buffer would leave copies of secrets
+    // behind.
+    let mut bytes = Vec::with_capacity(lines.iter().map(|line| line.len()).sum());
+    lines.iter().for_each(|line| bytes.extend_from_slice(line.as_bytes()));
+    Setting::new(rank, SecretBytes::new(bytes))
+}
+
+/// Renders an option and its value on a single line, because secrets are redacted line by line.
+fn line(key: String, value: Value) -> Zeroizing<String> {
+    let written = |value| {
+        let mut table = Table::from_iter([(key, value)]);
+        let text = Zeroizing::new(toml::to_string(&table).unwrap_or_default());
+        wipe_table(&mut table);
+        text
+    };
+    match value {
+        Value::String(text) if text.contains(['\n', '\r']) => {
+            let text = Zeroizing::new(text);
+            // A JSON string is a valid TOML string, except that TOML requires DEL to be escaped.
+            let quoted = Zeroizing::new(serde_json::to_string(&*text).unwrap_or_default());
+            let quoted = Zeroizing::new(quoted.replace('\u{7f}', "\\u007f"));
+            Zeroizing::new(written(Value::from("")).replace("\"\"", &quoted))
+        }
+        // A table header would capture the options that follow it.
+        table @ Value::Table(_) => {
+            Zeroizing::new(written(Value::from("")).replace("\"\"", &table.to_string()))
+        }
+        value => written(value),
+    }
+}
+
+/// Embeds the files that an entry names: pre-shared keys byte for byte, passwords as text, and
+/// certificates as PEM.
+fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
+    for (as_text, in_file) in users::FILES {
+        let Some(Value::String(file)) = entry.remove(in_file) else { continue };
+        let path = folder.join(file);
+        let fault = |what: &dyn std::fmt::Display| format!("{}: {what}", path.display());
+        let octets = read_bounded(&path, SECRET_BYTES_MAX)?;
+        let line = users::line_of(&octets).map_err(|what| fault(&what))?;
+        entry.insert(as_text.to_owned(), Value::from(line.as_str()));
+    }
+    let mut take = |in_file: &str, as_text: &str, written: fn(&[u8]) -> String| {
+        let Some(Value::String(file)) = entry.remove(in_file) else { return Ok::<_, String>(()) };
+        let octets = read_bounded(&folder.join(file), SECRET_BYTES_MAX)?;
+        entry.insert(as_text.to_owned(), Value::String(written(&octets)));
+        Ok(())
+    };
+    for [_, in_file, as_octets] in [psk::PRESENT, psk::FORMER] {
+        take(in_file, as_octets, to_hex)?;
+    }
+    super::certificates::embed_files(entry, folder)
+}
+
+/// Encodes bytes as lowercase hexadecimal.
+#[must_use]
+pub fn to_hex(octets: &[u8]) -> String {
+    let mut text = String::with_capacity(octets.len().saturating_mul(2));
+    for octet in octets {
+        // Writing to a `String` cannot fail.
+        let _ = write!(text, "{octet:02x}");
+    }
+    text
+}
+
+fn problem(text: &str, offset: usize, what: &str) -> Problem {
+    let (line, column) = super::problem::place(text, offset);
+    Problem { line, column, what: what.to_owned(), remedy: String::new() }
+}
+
+/// Zeroizes all strings in a table. They may be secrets, and tables are not wiped on drop.
+pub(super) fn wipe_table(table: &mut Table) {
+    for (_, value) in table.iter_mut() {
+        wipe(value);
+    }
+}
+
+fn wipe(value: &mut Value) {
+    match value {
+        Value::String(text) => text.zeroize(),
+        Value::Array(items) => items.iter_mut().for_each(wipe),
+        Value::Table(table) => wipe_table(table),
+        _ => {}
+    }
+}
+
+/// Returns whether a change of a cluster-wide setting takes effect only when a member starts.
+pub fn needs_restart(setting: &str) -> bool {
+    setting.starts_with("addresses.") || setting.starts_with("ike.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    const EXAMPLE: &str = include_str!("example.toml");
+
+    fn write_key(folder: &Path, octets: &[u8]) {
+        let key = folder.join("road.psk");
+        fs::write(&key, octets).unwrap();
+        fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
+    }
+
+    #[test]
+    fn splitting_a_file_into_settings_and_rejoining_them_preserves_the_configuration() {
+        let folder = tempfile::tempdir().unwrap();
+        for key in [&b"swordfish-swordfish\n"[..], b"\xff\x00\x01 \n", b" \"0x00ff\" "] {
+            write_key(folder.path(), key);
+            let whole = Config::parse(EXAMPLE, folder.path()).unwrap();
+            let document = Document::parse(EXAMPLE, folder.path()).unwrap();
+            fs::remove_file(folder.path().join("road.psk")).unwrap();
+            let again = document.config(document.settings()).unwrap();
+            let shown = |config: Config| format!("{:?}", Config { warnings: vec![], ..config });
+            let keys = |config: &Config| {
+                let connection = &config.carrying().connections[0];
+                (connection.psk.clone(), connection.other_keys.clone())
+            };
+            assert_eq!(keys(&again), keys(&whole));
+            assert_eq!(shown(again), shown(whole));
+        }
+    }
+
+    #[test]
+    fn each_option_and_each_list_entry_is_a_separate_setting() {
+        let folder = tempfile::tempdir().unwrap();
+        write_key(folder.path(), b"abc\n");
+        let document = Document::parse(EXAMPLE, folder.path()).unwrap();
+        let settings = document.settings();
+        assert_eq!(text_of(&settings["takeover.idle_s"]), "idle_s = 10\n");
+        assert!(text_of(&settings["connection.road"]).contains("psk_octets = \"6162630a\""));
+        assert!(settings["target.web1"].rank() < settings["target.web2"].rank());
+        assert!(!settings.keys().any(|name| name.starts_with("dpdk") || name.starts_with("log")));
+        assert!(!format!("{document:?}").contains("61626"));
+    }
+
+    #[test]
+    fn cluster_wide_settings_can_be_edited_without_the_local_sections() {
+        let folder = tempfile::tempdir().unwrap();
+        write_key(folder.path(), b"abc\n");
+        let text = EXAMPLE
+            .replace("# member = 1 ", "member = 1 ")
+            .replace("delivery = \"clear\"", "delivery = \"gue\"");
+        let document = Document::parse(&text, folder.path()).unwrap();
+        let shown = render(document.settings()).replace("psk_hex", "psk_digest");
+        let wish = Document::parse_proposed(&shown, folder.path()).unwrap();
+        assert_eq!(wish.keys().collect::<Vec<_>>(), document.settings().keys().collect::<Vec<_>>());
+        assert_eq!(text_of(&wish["target.web1"]), text_of(&document.settings()["target.web1"]));
+        let broken = shown.replace("weight = 1", "weight = 0");
+        let problems = Document::parse_proposed(&broken, folder.path()).unwrap_err();
+        let line = broken.lines().position(|line| line == "weight = 0").unwrap() + 1;
+        assert_eq!(problems.iter().map(|problem| problem.line).collect::<Vec<_>>(), [line]);
+    }
+
+    #[test]
+    fn a_pool_with_fixed_addresses_can_be_shared() {
+        let folder = tempfile::tempdir().unwrap();
+        write_key(folder.path(), b"abc\n");
+        let pool = "[[pool]]\nname = \"p\"\naddresses = [\"10.9.0.0/24\"]\n";
+        let text = format!("{EXAMPLE}\n{pool}[pool.fixed]\n\"ann@example.org\" = \"10.9.0.5\"\n");
+        let document = Document::parse(&text, folder.path()).unwrap();
+        assert_eq!(text_of(&document.settings()["pool.p"]).lines().count(), 3);
+        assert_eq!(document.config(document.settings()).err(), None);
+    }
+
+    #[test]
+    fn missing_local_sections_are_not_blamed_on_the_cluster_wide_ones() {
+        let text = "[addresses]\ncommon = '198.51.100.100'\ninside = '192.0.2.100'\n\
+            outside_prefix = '198.51.100.0/24'\ninside_prefix = '192.0.2.0/24'\n\
+            [[connection]]\nname = 'a'\npsk = 'a key of some length'\nremote_ts = ['10.77.0.0/16']\n\
+            [[target]]\nname = 'web1'\naddress = '192.0.2.11'\ncheck = 'tcp:80'\n";
+        let settings = Document::parse_proposed(text, Path::new("/")).unwrap();
+        assert!(config_of(&settings).is_ok());
+
+        let both = text.replace("name = 'a'", "name = 'a'\nliveness_s = 3\ndpd_interval_s = 4");
+        let problems = Document::parse_proposed(&both, Path::new("/")).unwrap_err();
+        assert!(
+            matches!(&problems[..], [only] if only.what.contains("liveness_s")),
+            "{problems:?}"
+        );
+    }
+
+    #[test]
+    fn a_psk_with_line_breaks_is_rendered_on_one_line() {
+        let text = "[[connection]]\nname = \"a\"\npsk = \"one\\ntwo\\u007f\\\"\"\nremote_ts = []\n";
+        let document = Document::parse(text, Path::new("/")).unwrap();
+        let lines: Vec<_> = text_of(&document.settings()["connection.a"]).lines().collect();
+        assert_eq!(lines.len(), 3, "{lines:?}");
+    }
+
+    #[test]
+    fn entry_names_with_special_characters_survive_a_round_trip() {
+        let name = "a.b \"c\"\\ ü #[[x]]";
+        let text = format!(
+            "[[target]]\nname = {name:?}\naddress = \"192.0.2.9\"\n[tunnel]\nflow_label = 'sa'\n"
+        );
+        let document = Document::parse(&text, Path::new("/")).unwrap();
+        let again = Document::parse(&render(document.settings()), Path::new("/")).unwrap();
+        assert_eq!(again.settings(), document.settings());
+        assert!(document.settings().contains_key(&format!("target.{name}")));
+    }
+}

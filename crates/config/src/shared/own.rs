@@ -1,0 +1,237 @@
+//! Reads a member's own sections, which are the sections of its configuration file that the cluster
+//! does not share. Once the replicated log has the shared configuration, a member needs only these
+//! sections to start. The data directory has a copy of them, which is used if the file is truncated
+//! within them.
+
+use super::spelling::{Spelling, respell};
+use super::{Document, shared_sections, wipe};
+use crate::durable;
+use crate::files::{self, CONFIG_BYTES_MAX};
+use crate::sections::{self, Origin};
+use crate::{Config, ConfigError, text};
+use holdfast_cluster::SettingMap;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use toml::{Table, Value};
+use zeroize::Zeroizing;
+
+/// The file in the data directory that has the own sections of the last valid configuration file.
+const COPY: &str = "configuration-own";
+
+/// The number of lines of the own sections that are searched for `data_dir`: several times as many
+/// as the example file has.
+const DATA_DIR_LINES_MAX: usize = 1_000;
+
+/// The number of bytes that are searched, because the beginning is parsed again for each line.
+const DATA_DIR_BYTES_MAX: usize = 32 * 1_024;
+
+/// A placeholder for `[addresses]`, the only shared section that is needed to parse the own
+/// sections.
+const ANY_ADDRESSES: &str = "[addresses]\ncommon = \"198.51.100.1\"\ninside = \"192.0.2.1\"\n\
+                             outside_prefix = \"198.51.100.0/24\"\ninside_prefix = \"192.0.2.0/24\"\n";
+
+impl Config {
+    /// Reads a file for a caller that needs only the member's own sections. If the shared sections
+    /// have a fault, the result has placeholders for them.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::load`] if the own sections are invalid.
+    pub fn load_own(path: &Path) -> Result<Self, ConfigError> {
+        Self::load(path).or_else(|error| {
+            Document::load_own(path).and_then(|own| own.config_with_placeholders()).ok_or(error)
+        })
+    }
+}
+
+impl Document {
+    /// Reads the own sections of a file, whatever state its shared sections are in. If the file has
+    /// only the beginning of the [kept](Self::keep_own) sections, those are read instead. Returns
+    /// `None` if the own sections are not valid TOML.
+    #[must_use]
+    pub fn load_own(path: &Path) -> Option<Self> {
+        let bytes = files::read(path, CONFIG_BYTES_MAX).ok()?;
+        let folder = path.parent().unwrap_or(Path::new(".")).to_owned();
+        let lines = own_lines(&bytes);
+        let mut own =
+            completed(&lines, &folder).or_else(|| table(&bytes)).or_else(|| table(&lines))?;
+        for name in shared_sections() {
+            own.remove(name).iter_mut().for_each(wipe);
+        }
+        if let Some(Value::Table(cluster)) = own.get_mut("cluster") {
+            respell("cluster", cluster, Spelling::Released).ok()?;
+        }
+        Some(Self { folder, own, shared: SettingMap::new() })
+    }
+
+    /// Keeps a copy of the own sections of a valid file in the data directory.
+    ///
+    /// # Errors
+    /// The system's error if the file cannot be read or the copy cannot be written.
+    pub fn keep_own(path: &Path, data_dir: &Path) -> io::Result<()> {
+        let lines = own_lines(&files::read(path, CONFIG_BYTES_MAX)?);
+        let copy = data_dir.join(COPY);
+        if files::read(&copy, CONFIG_BYTES_MAX).is_ok_and(|kept| kept == lines) {
+            return Ok(());
+        }
+        durable::replace(&copy, &copy.with_extension("new"), &lines, 0o600)
+    }
+
+    /// Returns the own sections with placeholders for the shared ones. Each section is checked by
+    /// itself only.
+    #[must_use]
+    pub fn config_with_placeholders(&self) -> Option<Config> {
+        let text = [&toml::to_string(&self.own).ok()?, "\n", ANY_ADDRESSES].concat();
+        let home = Origin { folder: &self.folder, is_open: false, is_wish: false };
+        sections::parse_with(&text, home, |_, _, _| {}).ok()
+    }
+
+    /// Compares the own sections that a member started with to those in a `later` version of its
+    /// file. Returns the sections whose edits need a restart, as they are written: `[inside]`.
+    ///
+    /// Members join and leave while this member runs. That needs no restart, so the member list is
+    /// copied from `later`.
+    pub fn follow(&mut self, later: &Self) -> Vec<String> {
+        if let Some(Value::Table(cluster)) = self.own.get_mut("cluster")
+            && let Some(Value::Table(later)) = later.own.get("cluster")
+        {
+            follow_members(cluster, later);
+        }
+        let names: BTreeSet<&String> = self.own.keys().chain(later.own.keys()).collect();
+        let edited = names.into_iter().filter(|name| self.own.get(*name) != later.own.get(*name));
+        edited.map(|name| format!("[{name}]")).collect()
+    }
+}
+
+fn table(bytes: &[u8]) -> Option<Table> {
+    let text = std::str::from_utf8(bytes).ok()?;
+    text::check_size(text).ok()?;
+    toml::from_str(text).ok()
+}
+
+/// Returns the saved copy of the own sections if `lines` are a prefix of that copy and include
+/// `data_dir`.
+fn completed(lines: &[u8], folder: &Path) -> Option<Table> {
+    let searched = lines.len().min(DATA_DIR_BYTES_MAX);
+    let mut ends = (1..=searched).filter(|end| lines[end - 1] == b'\n').take(DATA_DIR_LINES_MAX);
+    let data_dir = ends.find_map(|end| {
+        Some(folder.join(table(&lines[..end])?.get("member")?.get("data_dir")?.as_str()?))
+    })?;
+    let kept = files::read(&data_dir.join(COPY), CONFIG_BYTES_MAX).ok();
+    table(&kept.filter(|kept| kept.starts_with(lines))?)
+}
+
+/// Gives `[cluster]` the members that `later` lists. Members that both list keep their entries.
+fn follow_members(cluster: &mut Table, later: &Table) {
+    let members =
+        |it: &Table| it.get("member").and_then(Value::as_array).cloned().unwrap_or_default();
+    let known = members(cluster);
+    let entry = |new: Value| {
+        known.iter().find(|old| old.get("id") == new.get("id")).cloned().unwrap_or(new)
+    };
+    cluster.insert(
+        "member".to_owned(),
+        members(later).into_iter().map(entry).collect::<Vec<_>>().into(),
+    );
+    // This option only matters at a member's first start.
+    cluster.remove("join");
+    cluster.extend(later.get("join").map(|join| ("join".to_owned(), join.clone())));
+}
+
+/// Returns the lines of a file that is not valid TOML without those of its shared sections.
+fn own_lines(file: &[u8]) -> Zeroizing<Vec<u8>> {
+    // After a power failure the unwritten end of a file can read as zeroes.
+    let written = file.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let mut own = Zeroizing::new(Vec::with_capacity(written));
+    let mut is_own = true;
+    for line in file[..written].split_inclusive(|byte| *byte == b'\n') {
+        let start = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii_start();
+        if start.starts_with(b"[") {
+            is_own = opens_own_section(&String::from_utf8_lossy(start));
+        }
+        if is_own {
+            own.extend_from_slice(line);
+        }
+    }
+    own
+}
+
+/// Returns whether a header, which may be cut short, opens a section that is not shared. A
+/// misspelled section counts as an own one, so that the member does not start without options that
+/// were meant for it.
+fn opens_own_section(header: &str) -> bool {
+    let name = header.trim_start_matches(['[', ' ', '"', '\'']);
+    let name = name.split([']', '.', ' ', '"', '\'', '\r', '\n']).next().unwrap_or_default();
+    let is_cut_short = !header.contains(']');
+    !shared_sections().any(|it| it == name || is_cut_short && it.starts_with(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OWN: &str = "[member]\nid = 1\ndata_dir = \"data\"\n\
+                       [cluster]\nca = \"ca\"\ncertificate = \"pem\"\nkey = \"key\"\n\
+                       [[cluster.member]]\nid = 1\naddress = \"127.0.0.1:1\"\n\
+                       [outside]\ndevice = \"net_null0\"\n[inside]\ndevice = \"net_null1\"\n";
+    const SHARED: &str = "[[connection]]\nname = \"B\u{fc}ro\"\npsk_file = \"deleted.psk\"\n\
+                          remote_ts = [\n  \"10.77.0.0/16\",\n]\n[[target]]\nname = \"web1\"\n";
+
+    fn load(bytes: &[u8]) -> Result<Config, ConfigError> {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("holdfast.toml");
+        std::fs::write(&path, bytes).unwrap();
+        Config::load_own(&path)
+    }
+
+    #[test]
+    fn the_own_sections_are_read_wherever_the_shared_ones_are_cut_off() {
+        let whole = [OWN, ANY_ADDRESSES, SHARED].concat().into_bytes();
+        for end in OWN.len()..=whole.len() {
+            for zeroes in [&[][..], &[0; 9]] {
+                let config = load(&[&whole[..end], zeroes].concat());
+                assert_eq!(config.unwrap().carrying().inside.device, "net_null1", "{end}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_file_that_ends_within_its_own_sections_is_completed_from_the_data_directory() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, data_dir) = (folder.path().join("holdfast.toml"), folder.path().join("data"));
+        let whole = [OWN, SHARED, "psk = \"hush\"\n[log]\nlevel = \"debug\"\n"].concat();
+        std::fs::create_dir(&data_dir).unwrap();
+        std::fs::write(&path, &whole).unwrap();
+        Document::keep_own(&path, &data_dir).unwrap();
+        assert!(!std::fs::read_to_string(data_dir.join(COPY)).unwrap().contains("hush"));
+        for end in whole.find("[cluster]").unwrap()..whole.len() {
+            std::fs::write(&path, &whole.as_bytes()[..end]).unwrap();
+            assert_eq!(Config::load_own(&path).unwrap().log.level, "debug", "{end}");
+        }
+        std::fs::write(&path, whole.replace("device", "devcie")).unwrap();
+        assert!(Config::load_own(&path).is_err(), "an edit is not a truncation");
+    }
+
+    #[test]
+    fn own_sections_after_a_broken_shared_one_count_and_their_faults_are_refused() {
+        let file = |rest: &str| format!("{OWN}[[connection]]\nname = \"cut\n{rest}").into_bytes();
+        let config = load(&file("[log]\nlevel = \"debug\"\n")).unwrap();
+        assert_eq!(config.log.level, "debug");
+        for rest in ["[log]\nlevel = \"deb", "[log]\nlevle = \"debug\"\n", "[lgo]\n", "[lo"] {
+            assert!(load(&file(rest)).is_err(), "{rest}");
+        }
+    }
+
+    #[test]
+    fn edits_of_own_sections_are_named_but_a_new_member_is_not() {
+        let document = |text: &str| Document::parse(text, Path::new("/")).unwrap();
+        let mut started = document(OWN);
+        let joined = format!("{OWN}[[cluster.member]]\nid = 2\naddress = \"127.0.0.1:2\"\n");
+        assert_eq!(started.follow(&document(&joined)), [""; 0]);
+        assert_eq!(started.config_with_placeholders().unwrap().cluster.members.len(), 2);
+        let edited = joined.replace(":1\"", ":9\"").replace("null1", "null2") + "[log]\n";
+        assert_eq!(started.follow(&document(&edited)), ["[cluster]", "[inside]", "[log]"]);
+        let config = started.config_with_placeholders().unwrap();
+        assert_eq!(config.carrying().inside.device, "net_null1");
+    }
+}

@@ -1,0 +1,152 @@
+//! Converts settings between the released spelling, in which they are replicated, and the
+//! documented one.
+
+use super::{setting, text_of, wipe_table};
+use crate::aliases::{self, ALIASES, Alias};
+use crate::text;
+use holdfast_api::Setting;
+use std::collections::BTreeMap;
+use toml::de::DeTable;
+use toml::{Table, Value};
+use zeroize::{Zeroize, Zeroizing};
+
+/// The spelling that a conversion produces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Spelling {
+    Released,
+    Documented,
+}
+
+/// Respells the options and values of one section, and returns whether any of them changed.
+///
+/// # Errors
+/// Returns a message if the section has both names of an option.
+pub(super) fn respell(section: &str, options: &mut Table, to: Spelling) -> Result<bool, String> {
+    let mut is_changed = false;
+    for alias in ALIASES.iter().filter(|alias| alias.section == section) {
+        let mut given =
+            aliases::spellings(section, alias.new).filter(|it| options.contains_key(*it));
+        let (Some(written), second) = (given.next(), given.next()) else { continue };
+        drop(given);
+        if second.is_some() {
+            return Err(conflict(alias));
+        }
+        let Some(mut value) = options.remove(written) else { continue };
+        if let Some((released, documented)) = value.as_str().and_then(|it| alias.value(it)) {
+            let wanted = if to == Spelling::Released { released } else { documented };
+            is_changed |= value.as_str() != Some(wanted);
+            value = Value::from(wanted);
+        }
+        let wanted = if to == Spelling::Released { alias.released } else { alias.documented };
+        is_changed |= written != wanted;
+        options.insert(wanted.to_owned(), value);
+    }
+    Ok(is_changed)
+}
+
+fn conflict(alias: &Alias) -> String {
+    let (what, remedy) = alias.conflict();
+    format!("{what}; {remedy}")
+}
+
+/// Returns the text of a setting in another spelling, or `None` if it stays as it is. A text that
+/// is not TOML stays, and the parser reports it.
+pub(super) fn respelled(
+    section: &str,
+    text: &str,
+    to: Spelling,
+) -> Result<Option<Zeroizing<String>>, String> {
+    let has_aliases = ALIASES.iter().any(|alias| alias.section == section);
+    if !has_aliases || text::check_size(text).is_err() {
+        return Ok(None);
+    }
+    let Ok(mut options) = toml::from_str::<Table>(text) else { return Ok(None) };
+    let is_changed = respell(section, &mut options, to);
+    if is_changed == Ok(true) {
+        return Ok(Some(Zeroizing::new(text_of(&setting(0, options)).to_owned())));
+    }
+    wipe_table(&mut options);
+    is_changed.map(|_| None)
+}
+
+/// Removes the entries of a list from a file, under either name of the list. They keep the order
+/// that they have in `text`.
+pub(super) fn take_entries(file: &mut Table, list: &str, text: &str) -> Vec<Value> {
+    let mut lists: Vec<(&str, Vec<Value>)> = Vec::new();
+    for name in aliases::spellings("", list) {
+        if let Some(Value::Array(entries)) = file.remove(name) {
+            lists.push((name, entries));
+        }
+    }
+    if lists.len() < 2 {
+        return lists.pop().map(|(_, entries)| entries).unwrap_or_default();
+    }
+    let Ok(placed) = DeTable::parse(text) else { return Vec::new() };
+    let mut by_offset = BTreeMap::new();
+    for (name, entries) in lists {
+        let array = placed.get_ref().get(name).and_then(|it| it.get_ref().as_array());
+        let offsets = array.into_iter().flat_map(|it| it.iter()).map(|it| it.span().start);
+        by_offset.extend(offsets.zip(entries));
+    }
+    by_offset.into_values().collect()
+}
+
+/// Returns the name of a setting as the manual spells it: `ca.company` for `authority.company`.
+#[must_use]
+pub fn shown_name(name: &str) -> String {
+    respelled_name(name, aliases::documented)
+}
+
+fn respelled_name(name: &str, spell: for<'n> fn(&str, &'n str) -> &'n str) -> String {
+    match name.split_once('.') {
+        Some((section, option)) if super::SECTIONS.contains(&section) => {
+            format!("{section}.{}", spell(section, option))
+        }
+        Some((list, entry)) => format!("{}.{entry}", spell("", list)),
+        None => name.to_owned(),
+    }
+}
+
+/// Sets options, which a user gave in either spelling, in an entry of `list` that has the released
+/// spelling.
+///
+/// # Errors
+/// Returns a message if `options` has both names of an option.
+pub fn set_options(
+    list: &str,
+    entry: &mut Table,
+    options: Vec<(String, Value)>,
+) -> Result<(), String> {
+    let mut options = Table::from_iter(options);
+    respell(list, &mut options, Spelling::Released)?;
+    entry.extend(options);
+    Ok(())
+}
+
+/// Gives the settings in a request the released spelling, whichever program sent them.
+///
+/// # Errors
+/// Returns a message if the request has both names of a setting or of an option.
+pub fn to_released_spelling(settings: &mut [Setting]) -> Result<(), String> {
+    let mut written = BTreeMap::new();
+    for Setting { name, text, .. } in settings {
+        let released = respelled_name(name, aliases::released);
+        let other = written.insert(released.clone(), name.clone());
+        if let Some(other) = other.filter(|other| other != name) {
+            return Err(format!(
+                "the configuration change has both \
+                 {other} and {name}, which are two names for one setting; send only one of them"
+            ));
+        }
+        if let Some(text) = text {
+            let section = released.split('.').next().unwrap_or_default();
+            let new = respelled(section, text, Spelling::Released);
+            if let Some(mut new) = new.map_err(|error| format!("{name}: {error}"))? {
+                text.zeroize();
+                *text = std::mem::take(&mut *new);
+            }
+        }
+        *name = released;
+    }
+    Ok(())
+}

@@ -1,0 +1,403 @@
+//! The configuration of `holdfast-target`.
+
+use super::read::{Problems, Section, flag, list, number, parsed, text};
+use super::sections::{self, ADDRESS, ANY_ADDRESS, path_in};
+use super::{ConfigError, Log, MEMBERS_MAX, Problem, Warning, habits, prefix};
+use holdfast_ipsec::AddressRange;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use toml::de::DeValue;
+
+/// The default path of the agent's state file.
+pub const STATE_DEFAULT: &str = "/run/holdfast-target/state.json";
+
+/// The maximum length of a network device name (IFNAMSIZ without the terminating zero).
+const DEVICE_BYTES_MAX: usize = 15;
+
+/// The maximum number of TCP health checks.
+const CHECKS_MAX: usize = 16;
+
+/// The validated configuration of the `holdfast-target` agent.
+#[derive(Debug, Clone)]
+pub struct AgentConfig {
+    /// This target's name, as in the members' configuration.
+    pub name: String,
+    /// The path of the file in which the agent publishes its state.
+    pub state: PathBuf,
+    /// The path of the cluster's CA certificate (PEM).
+    pub ca: PathBuf,
+    /// The path of this target's certificate (PEM).
+    pub certificate: PathBuf,
+    /// The path of this target's private key (PEM).
+    pub key: PathBuf,
+    /// The ID of every member, and the address on which that member listens for targets.
+    pub members: Vec<(u64, SocketAddr)>,
+    /// The host's side of the inside network.
+    pub network: TargetNetwork,
+    /// The options for receiving authenticated GUE packets, or `None` if packets arrive
+    /// unencapsulated.
+    pub marks: Option<GueConfig>,
+    /// The health checks whose results the agent reports to the owner.
+    pub health: HealthChecks,
+    /// The member on this host, if there is one.
+    pub local: Option<LocalDelivery>,
+    /// The logging options.
+    pub log: Log,
+    /// The faults and warnings about values that were accepted but may be mistakes, in file order.
+    pub warnings: Vec<Warning>,
+}
+
+/// The `[network]` section.
+#[derive(Debug, Clone)]
+pub struct TargetNetwork {
+    /// The interface to the inside network.
+    pub interface: String,
+    /// The cluster's inside address, which is the next hop for replies.
+    pub inside: Ipv4Addr,
+    /// This host's IPv4 router, if the inside address is in another network.
+    pub gateway: Option<Ipv4Addr>,
+    /// This host's IPv6 router, if the inside address is in another network.
+    pub gateway_v6: Option<Ipv6Addr>,
+    /// The cluster's IPv6 inside address, which is the next hop for IPv6 replies, if IPv6 is
+    /// served.
+    pub inside_v6: Option<Ipv6Addr>,
+    /// The service addresses of this host, which may include the common address.
+    pub service: Vec<IpAddr>,
+    /// The peers' inner networks. Packets from these networks must arrive through the cluster.
+    pub protected: Vec<Network>,
+}
+
+/// An IPv4 or IPv6 prefix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Network {
+    /// The first address of the network.
+    pub address: IpAddr,
+    /// The prefix length.
+    pub length: u8,
+}
+
+impl Network {
+    /// Returns whether this is an IPv6 network.
+    #[must_use]
+    pub const fn is_v6(&self) -> bool {
+        self.address.is_ipv6()
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.address, self.length)
+    }
+}
+
+/// The `[gue]` section (alias `[marks]`), which configures the reception of authenticated GUE
+/// packets.
+#[derive(Debug, Clone)]
+pub struct GueConfig {
+    /// This host's own address on the inside network, at which GUE packets arrive.
+    pub address: IpAddr,
+    /// The TUN device that delivers decapsulated packets to the host. The agent creates the device.
+    pub device: String,
+}
+
+/// The `[health]` section.
+#[derive(Debug, Clone)]
+pub struct HealthChecks {
+    /// The addresses that must accept a TCP connection.
+    pub tcp: Vec<SocketAddr>,
+    /// The pause between two rounds of checks, in milliseconds.
+    pub interval_ms: u64,
+}
+
+/// The `[local]` section, for a target on a member's host.
+#[derive(Debug, Clone)]
+pub struct LocalDelivery {
+    /// The ID of the member on this host.
+    pub member: u64,
+    /// The device through which that member delivers packets while it is the owner.
+    pub device: String,
+}
+
+impl AgentConfig {
+    /// Reads and validates a file. Paths in the file are relative to its directory.
+    ///
+    /// # Errors
+    /// Returns every problem in the file, or the reason why it cannot be read.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        Self::of_file(path, &super::text::read(path)?)
+    }
+
+    /// Validates `text`, which was read from the file at `path`.
+    ///
+    /// # Errors
+    /// Returns every problem in the text.
+    pub fn of_file(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        let folder = path.parent().unwrap_or(Path::new("."));
+        Self::parse(text, folder)
+            .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
+    }
+
+    /// Parses and validates the text of a file. Paths in the text are relative to `folder`.
+    ///
+    /// # Errors
+    /// Returns every problem in the text, in file order.
+    pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Problem>> {
+        let problems = Problems::of(text);
+        let Some(table) = super::text::tables(text, &problems) else {
+            return Err(problems.into_sorted().err().unwrap_or_default());
+        };
+        habits::check(table.get_ref(), &problems);
+        let config = whole(Section::whole(table.get_ref(), &problems), folder);
+        let warnings = problems.into_sorted()?;
+        config.map(|config| Self { warnings, ..config }).ok_or_else(Vec::new)
+    }
+}
+
+fn whole(file: Section<'_, '_>, folder: &Path) -> Option<AgentConfig> {
+    let target = file.required_table("target").and_then(|s| {
+        let name = s.required("name", text);
+        let state = s.or("state", PathBuf::from(STATE_DEFAULT), path_in(folder)).value;
+        s.finish();
+        Some((name?.value, state))
+    });
+    let cluster = file.required_table("cluster").and_then(|s| cluster(s, folder));
+    let network = file.required_table("network").and_then(network);
+    let marks = file.table("gue").and_then(marks);
+    let health = file.table("health").map_or_else(HealthChecks::default, health);
+    let local = file.table("local").and_then(local);
+    let log = file.table("log").map_or_else(Log::default, sections::log);
+    file.finish();
+    let (name, state) = target?;
+    let (ca, certificate, key, members) = cluster?;
+    let network = network?;
+    Some(AgentConfig {
+        name,
+        state,
+        ca,
+        certificate,
+        key,
+        members,
+        network,
+        marks: marks.flatten(),
+        health,
+        local,
+        log,
+        warnings: Vec::new(),
+    })
+}
+
+type ClusterPart = (PathBuf, PathBuf, PathBuf, Vec<(u64, SocketAddr)>);
+
+fn cluster(s: Section<'_, '_>, folder: &Path) -> Option<ClusterPart> {
+    let ca = s.required("ca", path_in(folder));
+    let certificate = s.required("certificate", path_in(folder));
+    let key = sections::private_key(&s, folder);
+    let offset = s.offset();
+    let mut members: Vec<(u64, SocketAddr)> = Vec::new();
+    let problems = s.problems();
+    for section in s.tables("member", MEMBERS_MAX) {
+        let at = section.offset();
+        let id = section.required("id", number(1, u64::from(u32::MAX)));
+        let form = "an IP address with a port, such as 10.0.0.1:7001";
+        let address = section.required("address", parsed::<SocketAddr>(form));
+        section.finish();
+        let (id, address) = (id?.value, address?.value);
+        if members.iter().any(|(known, other)| *known == id || *other == address) {
+            problems.add(
+                at,
+                format!("member {id} or its address is listed twice"),
+                "give each [[cluster.member]] its own id and address",
+            );
+        }
+        members.push((id, address));
+    }
+    s.finish();
+    if members.is_empty() {
+        let remedy = "add a [[cluster.member]] for every member, with the address from that member's targets.listen";
+        problems.add(
+            offset,
+            "the file has no [[cluster.member]], so the agent cannot connect to the cluster",
+            remedy,
+        );
+    }
+    Some((ca?.value, certificate?.value, key?, members))
+}
+
+fn network(s: Section<'_, '_>) -> Option<TargetNetwork> {
+    let interface = s.required("interface", device);
+    let inside = s.required("inside", parsed::<Ipv4Addr>(ADDRESS));
+    let inside_v6 =
+        s.optional("inside_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd00::100"));
+    let gateway = s.optional("gateway", parsed::<Ipv4Addr>(ADDRESS));
+    let gateway_v6 =
+        s.optional("gateway_ipv6", parsed::<Ipv6Addr>("an IPv6 address such as fd20::1"));
+    if inside_v6.is_some() && gateway.is_some() != gateway_v6.is_some() {
+        let what = "inside_ipv6 is set, but only one of gateway and gateway_ipv6 is set";
+        s.problems().add(s.offset(), what, "set both gateway and gateway_ipv6, or neither");
+    }
+    let service = s.required("service", list(parsed::<IpAddr>(ANY_ADDRESS)));
+    let protected = s.required("protected", list(network_of));
+    for (empty, key) in [
+        (service.as_ref().is_some_and(|at| at.value.is_empty()), "service"),
+        (protected.as_ref().is_some_and(|at| at.value.is_empty()), "protected"),
+    ] {
+        if empty {
+            s.problems().add(
+                s.offset(),
+                format!("network.{key} is empty"),
+                "add at least one entry",
+            );
+        }
+    }
+    let has_v6 = [
+        service.as_ref().is_some_and(|at| at.value.iter().any(IpAddr::is_ipv6)),
+        protected.as_ref().is_some_and(|at| at.value.iter().any(Network::is_v6)),
+    ];
+    if has_v6 != [inside_v6.is_some(); 2] {
+        let what = "IPv6 is only partly configured: it needs three options: service with an IPv6 address, protected \
+            with an IPv6 network, and inside_ipv6";
+        s.problems().add(s.offset(), what, "set all three, or none");
+    }
+    s.finish();
+    Some(TargetNetwork {
+        interface: interface?.value,
+        inside: inside?.value,
+        gateway: gateway.map(|at| at.value),
+        gateway_v6: gateway_v6.map(|at| at.value),
+        inside_v6: inside_v6.map(|at| at.value),
+        service: service?.value,
+        protected: protected?.value,
+    })
+}
+
+fn network_of(value: &DeValue<'_>) -> Result<Network, String> {
+    let range = prefix::addresses(&text(value)?)?;
+    // The range was parsed from a prefix, so it always has a prefix length.
+    let length = range.prefix_length().unwrap_or_default();
+    let address = match range {
+        AddressRange::V4(first, _) => first.into(),
+        AddressRange::V6(first, _) => first.into(),
+    };
+    Ok(Network { address, length })
+}
+
+/// Reads `[gue]`. Returns `Some(None)` if the section has `require = false`.
+fn marks(s: Section<'_, '_>) -> Option<Option<GueConfig>> {
+    let require = s.required("require", flag);
+    let address = s.required("address", parsed::<IpAddr>(ANY_ADDRESS));
+    let device = s.or("device", "holdfast0".to_owned(), device).value;
+    s.finish();
+    let address = address?.value;
+    Some(require?.value.then_some(GueConfig { address, device }))
+}
+
+impl Default for HealthChecks {
+    fn default() -> Self {
+        Self { tcp: Vec::new(), interval_ms: 1_000 }
+    }
+}
+
+fn health(s: Section<'_, '_>) -> HealthChecks {
+    let default = HealthChecks::default();
+    let form = "an IP address with a port, such as 198.51.100.100:80";
+    let tcp = s.or("tcp", default.tcp, list(parsed::<SocketAddr>(form)));
+    let interval_ms = s.or("interval_ms", default.interval_ms, number(100, 60_000)).value;
+    if tcp.value.len() > CHECKS_MAX {
+        s.problems().add(
+            tcp.offset,
+            format!("health.tcp has more than {CHECKS_MAX} addresses"),
+            "remove some of the addresses",
+        );
+    }
+    s.finish();
+    HealthChecks { tcp: tcp.value, interval_ms }
+}
+
+fn local(s: Section<'_, '_>) -> Option<LocalDelivery> {
+    let member = s.required("member", number(1, u64::from(u32::MAX)));
+    let device = s.required("device", device);
+    s.finish();
+    Some(LocalDelivery { member: member?.value, device: device?.value })
+}
+
+/// Parses a network device name, and accepts only names that never need quoting.
+pub(super) fn device(value: &DeValue<'_>) -> Result<String, String> {
+    let name = text(value)?;
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+    let starts_well = name.starts_with(|first: char| first.is_ascii_alphanumeric());
+    if starts_well && name.len() <= DEVICE_BYTES_MAX && name.bytes().all(plain) {
+        Ok(name)
+    } else {
+        Err(format!("{name:?} is not an interface name such as \"eth1\""))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EXAMPLE: &str = include_str!("target-example.toml");
+
+    fn problems_after(from: &str, to: &str) -> Vec<String> {
+        assert!(EXAMPLE.contains(from), "the example does not contain {from:?}");
+        let text = EXAMPLE.replacen(from, to, 1);
+        match AgentConfig::parse(&text, Path::new("/etc/holdfast")) {
+            Ok(_) => Vec::new(),
+            Err(problems) => problems.iter().map(ToString::to_string).collect(),
+        }
+    }
+
+    #[test]
+    fn the_example_agent_configuration_is_valid() {
+        let config = AgentConfig::parse(EXAMPLE, Path::new("/etc/holdfast")).unwrap();
+        assert_eq!((config.name.as_str(), config.members.len()), ("web1", 3));
+        assert_eq!(config.certificate, Path::new("/etc/holdfast/target-web1.pem"));
+        assert_eq!(config.marks.unwrap().device, "holdfast0");
+        assert_eq!(config.health.tcp.len(), 1);
+    }
+
+    #[test]
+    fn omitted_agent_options_get_their_defaults() {
+        let text: Vec<&str> = EXAMPLE.lines().filter(|line| !line.contains("# default")).collect();
+        let config = AgentConfig::parse(&text.join("\n"), Path::new("/")).unwrap();
+        assert_eq!(config.state, Path::new(STATE_DEFAULT));
+        assert_eq!(config.health.interval_ms, 1_000);
+    }
+
+    #[test]
+    fn the_agent_accepts_a_dual_stack_configuration() {
+        let text = EXAMPLE
+            .replacen("# inside_ipv6", "inside_ipv6", 1)
+            .replacen("\"198.51.100.100\"]", "\"198.51.100.100\", \"2001:db8::100\"]", 1)
+            .replacen("\"10.77.0.0/16\"]", "\"10.77.0.0/16\", \"fd77::/64\"]", 1);
+        let network = AgentConfig::parse(&text, Path::new("/")).unwrap().network;
+        assert_eq!(network.inside_v6, Some("fd00::100".parse().unwrap()));
+        assert_eq!(network.service[1].to_string(), "2001:db8::100");
+        assert_eq!(network.protected[1].to_string(), "fd77::/64");
+    }
+
+    #[test]
+    fn invalid_agent_options_are_reported() {
+        for (from, to, expected) in [
+            ("name = \"web1\"", "nam = \"web1\"", "did you mean \"name\"?"),
+            ("interface = \"eth1\"", "interface = \"eth1; rm\"", "is not an interface name"),
+            ("interface = \"eth1\"", "interface = \"-eth1\"", "is not an interface name"),
+            ("id = 2", "id = 1", "member 1 or its address is listed twice"),
+            ("require = true", "require = 1", "must be true or false"),
+            ("protected = [\"10.77.0.0/16\"]", "protected = []", "protected is empty"),
+            ("\"10.77.0.0/16\"", "\"10.77.0.0/16\", \"fd77::/64\"", "set all three, or none"),
+            ("[gue] ", "inside_ipv6 = \"fd00::100\"\n[gue] ", "set all three, or none"),
+            (
+                "[gue] ",
+                "inside_ipv6 = \"fd00::100\"\ngateway = \"10.20.0.1\"\n[gue] ",
+                "both gateway and gateway_ipv6",
+            ),
+            ("tcp = [\"198.51.100.100:80\"]", "tcp = [\"198.51.100.100\"]", "with a port"),
+        ] {
+            let problems = problems_after(from, to);
+            assert!(problems.iter().any(|p| p.contains(expected)), "{expected}: {problems:#?}");
+        }
+        assert_eq!(problems_after("require = true", "require = false"), Vec::<String>::new());
+    }
+}

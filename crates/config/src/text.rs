@@ -1,0 +1,172 @@
+//! Reads the text of a configuration file, and explains encoding and copy-and-paste mistakes.
+
+use super::files::{self, CONFIG_BYTES_MAX};
+use super::key::is_invisible;
+use super::problem::{ConfigError, Problem, place};
+use super::read::Problems;
+use std::path::Path;
+use toml::Spanned;
+use toml::de::DeTable;
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
+
+/// The largest number of tokens in a text. The largest configuration that a cluster can share has
+/// half as many.
+const TOKENS_MAX: usize = 3_000_000;
+/// The largest number of brackets, braces and dots that can open a table or a list. Each costs the
+/// parser up to a KiB.
+const OPENINGS_MAX: usize = 200_000;
+
+/// Reads a file that must be UTF-8.
+///
+/// # Errors
+/// Returns the reason why the file cannot be read, or the position at which it is not UTF-8.
+pub fn read(path: &Path) -> Result<String, ConfigError> {
+    let bytes = files::read_plain(path, CONFIG_BYTES_MAX)
+        .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
+    decode(bytes)
+        .map_err(|problem| ConfigError::Invalid { path: path.to_owned(), problems: vec![problem] })
+}
+
+fn decode(octets: Vec<u8>) -> Result<String, Problem> {
+    let wide = octets.starts_with(b"\xff\xfe") || octets.starts_with(b"\xfe\xff");
+    // In UTF-16, each ASCII character includes a zero byte, which UTF-8 text does not contain.
+    if wide || octets.contains(&0) {
+        return Err(problem((1, 1), "the file is encoded in UTF-16 instead of UTF-8"));
+    }
+    String::from_utf8(octets).map_err(|error| {
+        let valid = error.utf8_error().valid_up_to();
+        let before = error.as_bytes().get(..valid).and_then(|part| std::str::from_utf8(part).ok());
+        problem(place(before.unwrap_or_default(), valid), "this character is not valid UTF-8")
+    })
+}
+
+/// Parses a text as TOML. Errors do not quote the offending line, which may contain a secret.
+pub(super) fn tables<'i>(text: &'i str, problems: &Problems<'_>) -> Option<Spanned<DeTable<'i>>> {
+    if let Err((offset, what)) = check_size(text) {
+        problems.exceed(offset, what, "check that this is a Holdfast configuration file");
+        return None;
+    }
+    let error = match DeTable::parse(text) {
+        Ok(table) => return Some(table),
+        Err(error) => error,
+    };
+    match foreign(text) {
+        Some((offset, what, remedy)) => problems.add(offset, what, remedy),
+        None => problems.add(error.span().map_or(0, |span| span.start), error.message(), ""),
+    }
+    None
+}
+
+/// Refuses a text that would take the parser hundreds of times its size in memory.
+///
+/// # Errors
+/// Returns the offset at which a limit is exceeded, and a message.
+pub(super) fn check_size(text: &str) -> Result<(), (usize, String)> {
+    let mut openings = 0_usize;
+    for (count, token) in Source::new(text).lex().enumerate() {
+        let opens = matches!(
+            token.kind(),
+            TokenKind::Dot | TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket
+        );
+        openings = openings.saturating_add(opens.into());
+        let what = if openings > OPENINGS_MAX {
+            format!("the file has more than {OPENINGS_MAX} tables and lists")
+        } else if count > TOKENS_MAX {
+            format!(
+                "the file has more than {TOKENS_MAX} TOML tokens (words, punctuation marks and line breaks)"
+            )
+        } else {
+            continue;
+        };
+        return Err((token.span().start(), what));
+    }
+    Ok(())
+}
+
+/// Finds an artifact of copying from a web page or of an old editor, which the TOML parser's error
+/// would not explain. Returns the offset, a description and a fix.
+fn foreign(text: &str) -> Option<(usize, &'static str, &'static str)> {
+    if text.contains('\r') && !text.contains('\n') {
+        let what = "the lines of this file end with a carriage return only";
+        return Some((0, what, "save the file with Unix (LF) or Windows (CRLF) line endings"));
+    }
+    let mut offset = 0_usize;
+    for line in text.split_inclusive('\n') {
+        if line.trim_start().starts_with("```") {
+            return Some((
+                offset,
+                "this line is a Markdown code fence, not TOML",
+                "delete the line",
+            ));
+        }
+        // Quoted strings and comments may contain any character.
+        let plain = line.split(['"', '\'', '#']).next().unwrap_or_default();
+        if let Some(at) = plain.find(['“', '”', '„', '‘', '’']) {
+            let what = "this is a typographic (curly) quotation mark, which TOML does not accept";
+            return Some((
+                offset.saturating_add(at),
+                what,
+                "replace it with a straight quotation mark (\")",
+            ));
+        }
+        let is_foreign = |c: char| c != '\t' && c != '\r' && c != '\n' && is_invisible(c);
+        if let Some(at) = plain.find(is_foreign).filter(|at| offset.saturating_add(*at) > 0) {
+            let what = "this is a non-breaking space or an invisible character, probably copied from a web page";
+            return Some((
+                offset.saturating_add(at),
+                what,
+                "delete the character, or replace it with an ordinary space",
+            ));
+        }
+        offset = offset.saturating_add(line.len());
+    }
+    None
+}
+
+fn problem((line, column): (usize, usize), what: &str) -> Problem {
+    let remedy = "save the file as UTF-8".to_owned();
+    Problem { line, column, what: what.to_owned(), remedy }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_is_not_utf_8_is_refused_with_the_position() {
+        let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+        for (octets, expected) in [
+            (wide("\u{feff}[member]"), "1:1: the file is encoded in UTF-16 instead of UTF-8; save"),
+            (wide("[member]"), "1:1: the file is encoded in UTF-16 instead of UTF-8; save"),
+            (b"[member]\n# B\xfcro\n".to_vec(), "2:4: this character is not valid UTF-8; save"),
+        ] {
+            let problem = decode(octets).unwrap_err().to_string();
+            assert!(problem.starts_with(expected), "{problem}");
+        }
+        assert_eq!(decode("# Büro".into()).unwrap(), "# Büro");
+    }
+
+    #[test]
+    fn copy_and_paste_artifacts_get_specific_error_messages() {
+        for (text, expected) in [
+            ("```toml\n[member]\n```\n", "1:1: this line is a Markdown code fence"),
+            (
+                "[member]\nid\u{a0}= 1\n",
+                "2:3: this is a non-breaking space or an invisible character",
+            ),
+            (
+                "[member]\n\u{200b}id = 1\n",
+                "2:1: this is a non-breaking space or an invisible character",
+            ),
+            ("[member]\nsocket = “/run/x”\n", "2:10: this is a typographic (curly) quotation mark"),
+            ("[member]\rid = 1\r", "1:1: the lines of this file end with a carriage return only"),
+            ("\u{feff}[member]\nid = \n", "2:6: "),
+        ] {
+            let problems = Problems::of(text);
+            assert!(tables(text, &problems).is_none());
+            let told = problems.into_sorted().unwrap_err()[0].to_string();
+            assert!(told.starts_with(expected), "{told}");
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Parses `[[user]]` and `[[radius]]`: local users with passwords, and the RADIUS servers that
+//! authenticate other users.
+
+use super::files::{SECRET_BYTES_MAX, read_secret};
+use super::key::normalize_encoding;
+use super::read::{At, Section, flag, number, text};
+use super::sections::{Origin, path_in};
+use super::{RADIUS_MAX, USERS_MAX, Users};
+use holdfast_crypto::SecretBytes;
+use holdfast_eap::radius::{Server, TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX};
+use holdfast_eap::{PasswordHash, normal_name};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use toml::de::DeValue;
+use zeroize::Zeroizing;
+
+/// The secrets that are one line of text, as pairs of the inline option and the file option.
+pub(super) const FILES: [(&str, &str); 2] = [PASSWORD, SECRET];
+const PASSWORD: (&str, &str) = ("password", "password_file");
+const SECRET: (&str, &str) = ("secret", "secret_file");
+
+/// The maximum length of a user name in bytes, which is what EAP peers and RADIUS servers accept.
+const NAME_BYTES_MAX: usize = 253;
+/// The maximum length of a password in characters (RFC 2759 section 4).
+const PASSWORD_CHARS_MAX: usize = 256;
+/// The default RADIUS authentication port. Accounting uses the authentication port + 1.
+const PORT_ACCESS: u16 = 1_812;
+
+/// Reads all users and hashes their passwords.
+pub(super) fn users(file: &Section<'_, '_>, home: Origin<'_>) -> Option<Users> {
+    let mut users = Users::new();
+    let mut spellings = BTreeMap::new();
+    let mut is_whole = true;
+    for section in file.tables("user", USERS_MAX) {
+        let (offset, problems) = (section.offset(), section.problems());
+        match user(section, home) {
+            Some((name, password)) => {
+                if users.insert(name.clone(), password).is_some() {
+                    problems.add(
+                        offset,
+                        format!("the user {name:?} is defined twice"),
+                        "remove or rename one of the [[user]] entries",
+                    );
+                } else if let Some(other) = spellings.insert(normal_name(&name), name.clone()) {
+                    let what = format!("the users {other:?} and {name:?} count as the same name");
+                    let remedy = "remove or rename one of the users, because case and surrounding spaces are ignored";
+                    problems.fault(offset, what, remedy);
+                }
+            }
+            None => is_whole = false,
+        }
+    }
+    is_whole.then_some(users)
+}
+
+fn user(s: Section<'_, '_>, home: Origin<'_>) -> Option<(String, PasswordHash)> {
+    let name = s.required("name", |value| match text(value)? {
+        name if name.contains('\\') => {
+            Err("must not contain a Windows domain; write only the user name, because the \
+            DOMAIN\\ prefix that a client sends is ignored"
+                .to_owned())
+        }
+        name if name.len() > NAME_BYTES_MAX => {
+            Err(format!("is longer than {NAME_BYTES_MAX} bytes"))
+        }
+        name => Ok(name),
+    });
+    let password = line(&s, home, PASSWORD);
+    let problems = s.problems();
+    s.finish();
+    let (name, At { value: password, offset }) = (name?.value, password?);
+    if password.chars().count() > PASSWORD_CHARS_MAX {
+        let what =
+            format!("user {name:?}: the password is longer than {PASSWORD_CHARS_MAX} characters");
+        problems.add(offset, what, "choose a shorter password");
+        return None;
+    }
+    Some((name, PasswordHash::of(&password)))
+}
+
+/// Reads the RADIUS servers, in the order in which they are tried.
+pub(super) fn radius(file: &Section<'_, '_>, home: Origin<'_>) -> Option<Vec<Server>> {
+    let sections = file.tables("radius", RADIUS_MAX).into_iter();
+    sections.map(|section| server(section, home)).collect()
+}
+
+fn server(s: Section<'_, '_>, home: Origin<'_>) -> Option<Server> {
+    let name = s.required("name", text);
+    let address = s.required("address", with_port);
+    let secret = line(&s, home, SECRET);
+    let accounts = s.or("accounting", false, flag).value;
+    let timeout_s = s.or("timeout_s", TIMEOUT_S_DEFAULT, number(1, TIMEOUT_S_MAX.into())).value;
+    let trust_user_name = s.or("trust_user_name", false, flag).value;
+    s.finish();
+    let (_name, access) = (name?, address?.value);
+    let accounting =
+        accounts.then(|| SocketAddr::new(access.ip(), access.port().saturating_add(1)));
+    let secret = SecretBytes::from(secret?.value.as_bytes());
+    Some(Server { access, accounting, secret, timeout_s, trust_user_name })
+}
+
+fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
+    let text = text(value)?;
+    let without = text.parse::<IpAddr>().map(|address| SocketAddr::new(address, PORT_ACCESS));
+    let form = "is not an IP address such as 10.99.0.20 or 10.99.0.20:1812";
+    without.or_else(|_| text.parse()).map_err(|_| format!("{text:?} {form}"))
+}
+
+/// Reads a one-line secret that is given inline or in a file.
+fn line(
+    s: &Section<'_, '_>,
+    home: Origin<'_>,
+    (as_text, in_file): (&'static str, &'static str),
+) -> Option<At<Zeroizing<String>>> {
+    let direct = s.optional(as_text, |value| text(value).map(Zeroizing::new));
+    let from_file = s.optional(in_file, |value| of_file(&path_in(home.folder)(value)?));
+    let remedy = format!("set either {as_text} or {in_file}");
+    match (s.has(as_text), s.has(in_file)) {
+        (true, true) => {
+            s.problems().add(s.offset(), format!("both {as_text} and {in_file} are set"), remedy);
+            return None;
+        }
+        (false, false) => {
+            s.problems().add(s.offset(), format!("this entry has no {as_text}"), remedy)
+        }
+        (true, false) if home.is_open => {
+            let what = format!(
+                "this file contains a {as_text} and is readable by every user of this machine"
+            );
+            let remedy = format!(
+                "run `chmod 600` on this file, or move the {as_text} to a separate file and set {in_file}"
+            );
+            s.problems().warn(s.offset(), what, remedy);
+        }
+        _ => {}
+    }
+    if let Some(line) = from_file.as_ref().filter(|line| line.value.trim() != *line.value) {
+        let what = format!(
+            "the {as_text} in {in_file} begins or ends with whitespace, which counts as part of the {as_text}"
+        );
+        s.problems().warn(line.offset, what, "delete the whitespace unless it is intended");
+    }
+    direct.or(from_file)
+}
+
+fn of_file(path: &Path) -> Result<Zeroizing<String>, String> {
+    let octets = read_secret(path, SECRET_BYTES_MAX)?;
+    line_of(&octets).map_err(|what| format!("{}: {what}", path.display()))
+}
+
+/// Returns the only line of a file, without its line ending.
+///
+/// # Errors
+/// Returns a message, meant to follow the file name, if the file is empty, is not UTF-8 or has
+/// several lines.
+pub fn line_of(octets: &[u8]) -> Result<Zeroizing<String>, &'static str> {
+    let octets = normalize_encoding(Zeroizing::new(octets.to_vec()));
+    let text = std::str::from_utf8(&octets).map_err(|_| "the file is not valid UTF-8")?;
+    let mut lines = text.lines();
+    let line = lines.next().unwrap_or_default();
+    // Trailing blank lines, which editors add, are ignored.
+    let is_alone = lines.all(|line| line.trim().is_empty()) && !line.contains('\r');
+    match line {
+        _ if !is_alone => Err("the file has more than one line"),
+        "" => Err("the file is empty"),
+        line => Ok(Zeroizing::new(line.to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shared::{Document, text_of};
+    use crate::{Config, Problem};
+    use holdfast_eap::Offer;
+    use holdfast_ike::RemoteAuth;
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    const ALICE: &str = "[[user]]\nname = \"alice\"\npassword = \"hush\"\n";
+    const SERVER: &str = "[[radius]]\nname = \"one\"\naddress = \"10.0.0.2\"\nsecret = \"s3\"\n";
+
+    /// Parses the example with the given `auth` method and with `more` appended.
+    fn parse(auth: &str, more: &str) -> Result<Config, Vec<Problem>> {
+        let example =
+            include_str!("example.toml").replace("psk_file = \"road.psk\"", "psk = \"x\"");
+        let text = example.replace("\nauth = \"psk\"", &format!("\nauth = \"{auth}\"")) + more;
+        Config::parse(&text, Path::new("/"))
+    }
+
+    #[test]
+    fn eap_uses_local_passwords_or_radius_depending_on_the_configuration() {
+        let config = parse("eap", ALICE).unwrap();
+        assert_eq!(
+            config.carrying().users,
+            [("alice".to_owned(), PasswordHash::of("hush"))].into()
+        );
+        let way = |auth, more: &str| {
+            parse(auth, more).unwrap().traffic.unwrap().connections.remove(0).remote_auth
+        };
+        assert_eq!(way("psk", ALICE), RemoteAuth::Psk);
+        assert_eq!(way("eap", ALICE), RemoteAuth::Eap(Offer::Passwords));
+        assert_eq!(way("eap", SERVER), RemoteAuth::Eap(Offer::PasswordsOrRelay));
+        assert_eq!(way("radius", SERVER), RemoteAuth::Eap(Offer::Relay));
+        let server = parse("radius", SERVER).unwrap().traffic.unwrap().radius.remove(0);
+        assert_eq!(
+            (server.access.to_string(), server.accounting),
+            ("10.0.0.2:1812".to_owned(), None)
+        );
+        let accounting = format!("{SERVER}accounting = true\n");
+        let server = parse("radius", &accounting).unwrap().traffic.unwrap().radius.remove(0);
+        assert_eq!(server.accounting, "10.0.0.2:1813".parse().ok());
+        let warnings = parse("eap", "").unwrap().warnings;
+        assert!(warnings.iter().any(|it| it.to_string().contains("nobody can log in")));
+    }
+
+    #[test]
+    fn a_radius_server_has_a_timeout_and_may_be_trusted_with_names() {
+        let options = |more: &str| {
+            let config = parse("radius", &format!("{SERVER}{more}")).ok()?;
+            let server = config.traffic?.radius.remove(0);
+            Some((server.timeout_s, server.trust_user_name))
+        };
+        assert_eq!(options(""), Some((60, false)));
+        assert_eq!(options("timeout_s = 300\ntrust_user_name = true"), Some((300, true)));
+        assert_eq!([options("timeout_s = 0"), options("timeout_s = 301")], [None; 2]);
+    }
+
+    #[test]
+    fn two_spellings_of_one_user_name_start_but_are_reported() {
+        let config = parse("eap", &(ALICE.to_owned() + &ALICE.replace("alice", "Alice"))).unwrap();
+        assert_eq!(config.carrying().users.len(), 2);
+        assert!(config.warnings.iter().any(|it| it.to_string().contains("count as the same name")));
+    }
+
+    /// In the example, the gateway authenticates with a pre-shared key.
+    #[test]
+    fn eap_with_a_gateway_psk_gets_an_impersonation_warning() {
+        let warned = |auth| {
+            let warnings = parse(auth, ALICE).unwrap().warnings;
+            warnings.iter().any(|it| it.to_string().contains("can impersonate the gateway"))
+        };
+        assert!(warned("eap") && !warned("psk"));
+    }
+
+    #[test]
+    fn invalid_user_and_radius_entries_are_refused() {
+        for (auth, more, complaint) in [
+            ("eap", ALICE.repeat(2), "the user \"alice\" is defined twice"),
+            ("eap", ALICE.replace("alice", "OFFICE\\\\alice"), "must not contain a Windows domain"),
+            ("eap", ALICE.replace("password", "# password"), "this entry has no password"),
+            ("eap", format!("{ALICE}password_file = \"a\""), "both password and password_file"),
+            ("eap", ALICE.replace("hush", &"x".repeat(257)), "longer than 256 characters"),
+            ("radius", String::new(), "no RADIUS server is configured"),
+            ("radius", SERVER.replace("10.0.0.2", "directory"), "is not an IP address such as"),
+        ] {
+            let problems = parse(auth, &more).unwrap_err();
+            assert!(problems.iter().any(|it| it.to_string().contains(complaint)), "{problems:?}");
+        }
+    }
+
+    #[test]
+    fn a_password_in_a_file_of_its_own_becomes_part_of_the_shared_configuration() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("alice.password");
+        fs::write(&file, "hush hush\n").unwrap();
+        let text = ALICE.replace("password = \"hush\"", "password_file = \"alice.password\"");
+        let document = Document::parse(&text, folder.path()).unwrap();
+        let shown = text_of(&document.settings()["user.alice"]);
+        assert_eq!(shown, "name = \"alice\"\npassword = \"hush hush\"\n");
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(of_file(&file).unwrap_err().contains("chmod 600"));
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
+        assert_eq!(of_file(&file).map(|line| line.to_string()), Ok("hush hush".to_owned()));
+    }
+
+    #[test]
+    fn a_password_file_has_one_line_whose_spaces_are_kept() {
+        let read = |octets: &[u8]| line_of(octets).map(|line| line.to_string());
+        assert_eq!(read(b"hush"), Ok("hush".to_owned()));
+        assert_eq!(read(b" hush \r\n"), Ok(" hush ".to_owned()));
+        let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+        for octets in [&b"\xef\xbb\xbfhush\r\n"[..], b"hush\n\n  \n", &wide("\u{feff}hush\r\n")] {
+            assert_eq!(read(octets), Ok("hush".to_owned()), "{octets:?}");
+        }
+        for octets in [&b"\n"[..], b"", b"a\nb\n", b"\xff"] {
+            assert!(read(octets).is_err(), "{octets:?}");
+        }
+    }
+}

@@ -1,0 +1,443 @@
+//! Translates configurations of strongSwan and libreswan into sections of a Holdfast configuration.
+//!
+//! ```text
+//!   swanctl.conf --settings--> swanctl --+
+//!   ipsec.conf --sections--> sides, ipsec +--> Source --plan--> Section --verify--> write
+//!   secrets, certificates, strongswan.conf --> Estate
+//! ```
+//!
+//! The import does not look at this machine's addresses, uses no network and writes no file.
+//!
+//! Contract:
+//! * every option is translated, listed as harmless in [`options`], or reported;
+//! * every default that differs from Holdfast's is translated or reported (see [`defaults`]);
+//! * whatever is not a comment in the result passes the checks of [`holdfast_config`], with the same
+//!   keys;
+//! * no error and no remark contains a secret, though a section that cannot be used is a comment
+//!   with its key;
+//! * text from the files can neither end a comment nor control a terminal.
+
+mod certificates;
+mod daemon;
+mod defaults;
+mod estate;
+mod files;
+mod identity;
+mod ipsec;
+mod keys;
+mod options;
+mod plan;
+mod proposals;
+mod ranges;
+mod routing;
+mod scanner;
+mod secrets;
+mod sections;
+mod settings;
+mod sides;
+mod source;
+mod swanctl;
+mod text;
+mod verify;
+mod write;
+
+pub use sides::Dialect;
+pub use source::{Obstacle, Reason};
+
+use certificates::{Certificates, Folders};
+use daemon::Daemon;
+use estate::Resources;
+use files::Files;
+use holdfast_config::now_unix_s;
+use holdfast_config::plural::counted;
+use keys::Keys;
+use proposals::unique;
+use scanner::{Scanner, is_blank};
+use sections::Kind;
+use serde::Serialize;
+use source::{Source, Way};
+use std::io;
+use std::path::{Path, PathBuf};
+use zeroize::Zeroizing;
+
+/// The number of connections in the files, including those that are not loaded.
+const SOURCES_MAX: usize = 4 * holdfast_config::CONNECTIONS_MAX;
+/// The maximum size of the sections after expanding `also`, `%default` and references. Each such
+/// line can double the size.
+const EXPANDED_BYTES_MAX: usize = 32 << 20;
+/// The maximum number of notes on global options that are repeated above every section.
+const REPEATED_MAX: usize = 8;
+
+/// The facts about a configuration that only the operator knows.
+#[derive(Debug, Clone, Default)]
+pub struct Choices {
+    /// Whether the file is a peer's, so that its sides are swapped.
+    pub from_peer: bool,
+    /// The program that read the `ipsec.conf`, if it should not be concluded from the file.
+    pub dialect: Option<Dialect>,
+    /// The gateway's end in an `ipsec.conf`: `left`, `right`, or addresses and names of the
+    /// gateway.
+    pub local: Vec<String>,
+}
+
+/// The result of an import.
+#[derive(Debug)]
+pub struct Import {
+    /// The generated Holdfast configuration sections. They contain secrets in plain text.
+    pub text: Zeroizing<String>,
+    /// The outcome for each connection, in file order.
+    pub connections: Vec<Outcome>,
+    /// The number of sections that allow peers more than the original did. Each has a comment with
+    /// the details.
+    pub wider: usize,
+    /// Files, keys and connections that were left out, each with its reason.
+    pub left_out: Vec<String>,
+    /// Remarks on the configuration as a whole.
+    pub notes: Vec<String>,
+    /// The number of connections for which the file leaves open which end is the gateway.
+    pub guessed: usize,
+    /// The program that an `ipsec.conf` was assumed to be for, if the file does not show this
+    /// clearly.
+    pub guessed_dialect: Option<Dialect>,
+    /// Whether the sections use IPv6, which must then be configured in `[addresses]`.
+    pub needs_ipv6: bool,
+}
+
+/// The outcome of importing one connection.
+#[derive(Debug, Clone, Serialize)]
+pub struct Outcome {
+    /// The connection's name in the source file.
+    pub name: String,
+    /// The reasons why the connection cannot be imported. The list is empty on success.
+    pub reasons: Vec<Reason>,
+    /// The names of the sections that were generated from the connection.
+    pub sections: Vec<String>,
+    /// The ways in which its sections allow more than before.
+    pub wider: Vec<String>,
+    /// All other differences.
+    pub remarks: Vec<String>,
+}
+
+impl Outcome {
+    /// Returns the most fundamental obstacle, if there is any.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        self.reasons.iter().map(|reason| reason.kind).min()
+    }
+}
+
+/// The reason why an import produced no result. The operator must fix it.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    /// The file cannot be read.
+    #[error("cannot read {path}: {source}")]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// The I/O error.
+        source: io::Error,
+    },
+    /// The file is valid in neither the `swanctl.conf` nor the `ipsec.conf` format.
+    #[error("{path}:{line}: {what}")]
+    Syntax {
+        /// The file, which may be an included one.
+        path: PathBuf,
+        /// The line number, starting at 1.
+        line: usize,
+        /// The description of the syntax error.
+        what: &'static str,
+    },
+    /// The configuration exceeds a limit.
+    #[error("{path}: the configuration exceeds the limit of {limit}")]
+    TooLarge {
+        /// The file at which the limit was reached.
+        path: PathBuf,
+        /// The limit, with its unit.
+        limit: String,
+    },
+    /// The file contains no connections.
+    #[error("{0}: the file contains no connections")]
+    Empty(PathBuf),
+}
+
+impl Import {
+    /// Returns the number of connections that were imported.
+    #[must_use]
+    pub fn usable(&self) -> usize {
+        self.connections.iter().filter(|connection| connection.reasons.is_empty()).count()
+    }
+
+    /// Returns the number of connections for each obstacle. Each connection is counted only once.
+    #[must_use]
+    pub fn obstacles(&self) -> Vec<(Obstacle, usize)> {
+        let count = |kind| {
+            let all = self.connections.iter().filter_map(Outcome::obstacle);
+            (kind, all.filter(|obstacle| *obstacle == kind).count())
+        };
+        Obstacle::ALL.into_iter().map(count).filter(|(_, count)| *count > 0).collect()
+    }
+
+    /// Returns a line such as "14 of 37 connections imported; not imported: 23 using IKEv1".
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let obstacles = self.obstacles().into_iter();
+        let obstacles: Vec<String> =
+            obstacles.map(|(kind, count)| format!("{count} {}", kind.summary_phrase())).collect();
+        let (usable, all) = (self.usable(), self.connections.len());
+        let mut summary = format!("{usable} of {} imported", counted(all, "connection"));
+        if !obstacles.is_empty() {
+            summary = format!("{summary}; not imported: {}", obstacles.join(", "));
+        }
+        match self.guessed_dialect.map(Dialect::name) {
+            Some(name) => format!("{summary}; the file is assumed to be {name}'s (see --dialect)"),
+            None => summary,
+        }
+    }
+}
+
+/// Imports the configuration of a gateway, or of one of its peers, with all included files.
+///
+/// # Errors
+/// Fails if the file cannot be read or parsed, exceeds a limit, or has no connection.
+pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
+    let mut files = Files::default();
+    let text = files.first(path)?;
+    // Certificates are named by their paths, which must not depend on the working directory.
+    let folder = std::path::absolute(path)
+        .ok()
+        .and_then(|it| it.parent().map(Path::to_owned))
+        .unwrap_or_default();
+    let (estate, all) = (Resources::default(), Source::new(""));
+    let mut reading = Reading { path, folder, files, estate, all, guessed_dialect: None };
+    let sources = match is_ipsec(&text, path) {
+        true => reading.ipsec_conf(&text, choices),
+        false => reading.swanctl_conf(&text),
+    };
+    let Reading { mut files, mut estate, all, guessed_dialect, .. } = reading;
+    files.within_limits()?;
+    let mut sources = sources?;
+    if sources.is_empty() && files.left_out.is_empty() {
+        return Err(ImportError::Empty(path.to_owned()));
+    }
+    for source in &mut sources {
+        if choices.from_peer {
+            source.turn();
+        } else {
+            source.wider.extend(all.wider.iter().take(REPEATED_MAX).cloned());
+            source.report_devices(all.uniqueness.as_ref());
+            source.report_restarts();
+            defaults::report_sha1(source);
+        }
+        source.options.is_never_unique |= all.options.is_never_unique;
+        source.strict_revocation =
+            source.strict_revocation.take().or_else(|| all.strict_revocation.clone());
+        estate.provide(source, &mut files);
+    }
+    files.within_limits()?;
+    let keys = Keys::new(&estate.keys, all.dialect == Some(Dialect::Libreswan));
+    let keys = keys.ok_or_else(|| {
+        too_large(path, keys::PATTERNS_MAX, "pre-shared keys with wildcard identities")
+    })?;
+    let sections = plan::sections(&mut sources, &keys);
+    let mut sections =
+        sections.map_err(|limit| ImportError::TooLarge { path: path.to_owned(), limit })?;
+    let mut notes = all.remarks;
+    notes.extend(
+        all.wider.into_iter().skip(REPEATED_MAX).map(|it| format!("allows more than before: {it}")),
+    );
+    notes.extend(verify::verify(&mut sections, &mut estate, &mut files.left_out));
+    routing::report(&mut sections, &estate);
+    if !choices.from_peer {
+        notes.extend(defaults::paragraph(&sources, all.dialect));
+    }
+    Ok(result(&sources, &sections, &estate, (path, guessed_dialect), [notes, files.left_out]))
+}
+
+fn too_large(path: &Path, limit: usize, unit: &str) -> ImportError {
+    ImportError::TooLarge { path: path.to_owned(), limit: format!("{limit} {unit}") }
+}
+
+fn result(
+    sources: &[Source],
+    sections: &[plan::Section],
+    estate: &Resources,
+    (path, guessed_dialect): (&Path, Option<Dialect>),
+    [mut notes, mut left_out]: [Vec<String>; 2],
+) -> Import {
+    unique(&mut notes);
+    unique(&mut left_out);
+    let usable: Vec<&plan::Section> =
+        sections.iter().filter(|section| section.is_usable()).collect();
+    let needed = estate.needed_by(&usable);
+    let selected = usable.iter().flat_map(|it| it.local_ts.iter().chain(&it.remote_ts));
+    let mut addresses = selected.chain(needed.pools.iter().flat_map(|pool| &pool.addresses));
+    let mut import = Import {
+        text: Zeroizing::default(),
+        wider: usable.iter().filter(|section| !section.wider.is_empty()).count(),
+        guessed: sources.iter().filter(|source| source.is_side_guessed).count(),
+        guessed_dialect,
+        needs_ipv6: addresses.any(|address| address.contains(':')),
+        connections: outcomes(sources, sections),
+        left_out,
+        notes,
+    };
+    import.text = write::text(&import, &path.display().to_string(), (sections, &needed));
+    import
+}
+
+fn outcomes(sources: &[Source], sections: &[plan::Section]) -> Vec<Outcome> {
+    /// The maximum number of notes of each kind that are taken from one section, which may
+    /// represent many connections.
+    const NOTES_MAX: usize = 64;
+    let mut made: Vec<Vec<&plan::Section>> = vec![Vec::new(); sources.len()];
+    for section in sections {
+        for index in &section.sources {
+            made.get_mut(*index).into_iter().for_each(|list| list.push(section));
+        }
+    }
+    let outcome = |(source, made): (&Source, Vec<&plan::Section>)| {
+        let notes = |of: fn(&plan::Section) -> &Vec<String>| {
+            let mut notes =
+                made.iter().flat_map(|it| of(it).iter().take(NOTES_MAX)).cloned().collect();
+            unique(&mut notes);
+            notes
+        };
+        // A connection does not count as imported if any of its peers is left out.
+        let refused = made.iter().find(|it| !it.is_usable());
+        Outcome {
+            name: source.name.clone(),
+            reasons: refused.map(|it| it.reasons.clone()).unwrap_or_default(),
+            sections: made.iter().map(|it| it.name.clone()).collect(),
+            wider: notes(|it| &it.wider),
+            remarks: notes(|it| &it.remarks),
+        }
+    };
+    sources.iter().zip(made).map(outcome).collect()
+}
+
+/// Returns whether the text is an `ipsec.conf`, whose sections have no braces. A file without
+/// sections is classified by its name.
+fn is_ipsec(text: &str, path: &Path) -> bool {
+    let mut text = Scanner::new(text);
+    loop {
+        text.skip_space();
+        let word = text.take_while(|c| !is_blank(c) && !matches!(c, '\n' | '=' | '{' | ':'));
+        let line = text.take_while(|c| c != '\n');
+        match word {
+            "include" | "version" => {}
+            "conn" | "config" | "ca" => return !line.contains(['{', '=']),
+            "" if text.peek().is_none() => {
+                let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
+                return name.is_some_and(|name| name.contains("ipsec"));
+            }
+            _ => return false,
+        }
+    }
+}
+
+/// The state of reading one configuration.
+struct Reading<'a> {
+    path: &'a Path,
+    folder: PathBuf,
+    files: Files,
+    estate: Resources,
+    /// A pseudo-connection that collects the global options.
+    all: Source,
+    guessed_dialect: Option<Dialect>,
+}
+
+impl Reading<'_> {
+    fn swanctl_conf(&mut self, text: &str) -> Result<Vec<Source>, ImportError> {
+        let Self { path, folder, files, estate, all, .. } = self;
+        let root = settings::parse(text, path, files)?;
+        if root.section("connections").is_some_and(|it| it.sections().count() > SOURCES_MAX) {
+            return Err(too_large(path, SOURCES_MAX, "connections"));
+        }
+        let beside = folder.join("strongswan.conf");
+        let daemon = if beside.exists() { beside } else { folder.join("../strongswan.conf") };
+        estate.daemon = Daemon::read(&daemon, files, all);
+        let sources = swanctl::read(&root, estate, all, &mut files.left_out);
+        let named = swanctl::authority_files(&root, &sources);
+        estate.certificates =
+            Certificates::find(&Folders::of_swanctl(folder), &named, now_unix_s(), files);
+        Ok(sources)
+    }
+
+    /// Reads an `ipsec.conf` and the secrets next to it: `ipsec.secrets`, or a `.secrets` file with
+    /// the same stem.
+    fn ipsec_conf(&mut self, text: &str, choices: &Choices) -> Result<Vec<Source>, ImportError> {
+        let Self { path, folder, files, estate, all, guessed_dialect } = self;
+        let sections = sections::parse(text, path, files)?;
+        if sections.count(Kind::Conn) > SOURCES_MAX {
+            return Err(too_large(path, SOURCES_MAX, "connections"));
+        }
+        let known = choices.dialect.or_else(|| Dialect::of(&sections));
+        let dialect = known.unwrap_or_else(|| Dialect::guess(&sections));
+        *guessed_dialect = known.is_none().then_some(dialect);
+        all.dialect = Some(dialect);
+        if choices.dialect.is_none() {
+            let (own, other) = (dialect.name(), dialect.other().name());
+            let option = other.to_lowercase();
+            let doubt = if known.is_none() {
+                ", which is a guess that affects the algorithms, PFS and which side is the gateway"
+            } else {
+                ""
+            };
+            all.remark(format!(
+                "The file is interpreted as a {own} configuration{doubt}; if it comes from {other}, \
+                 import with --dialect {option}."
+            ));
+        }
+        let resolved = |kind| {
+            let resolved = sections.resolved(kind, dialect);
+            resolved.ok_or_else(|| {
+                too_large(
+                    path,
+                    EXPANDED_BYTES_MAX >> 20,
+                    "MiB of options, including inherited ones",
+                )
+            })
+        };
+        let setup: sections::Settings =
+            resolved(Kind::Setup)?.into_iter().flat_map(|it| it.settings).collect();
+        ipsec::setup(&setup, dialect, all, estate);
+        if dialect == Dialect::StrongSwan {
+            estate.daemon = Daemon::read(&folder.join("strongswan.conf"), files, all);
+        }
+        let named = ipsec::authorities(&resolved(Kind::Ca)?, all, estate);
+        estate.certificates =
+            Certificates::find(&Folders::of_ipsec(folder), &named, now_unix_s(), files);
+
+        let beside = path.with_file_name("ipsec.secrets");
+        let configured =
+            setup.get("secretsfile").map(PathBuf::from).or(estate.daemon.secrets_file.take());
+        let mut places = match configured.filter(|place| place.exists()) {
+            Some(place) => vec![place],
+            None => vec![beside.clone(), path.with_extension("secrets")],
+        };
+        places.dedup();
+        for place in places.iter().filter(|place| place.exists()) {
+            if let Some(text) = files.optional(place) {
+                secrets::read(&text, place, 0, files, estate)?;
+            }
+        }
+        let listen = setup.get("listen").map(String::as_str);
+        let reader = ipsec::Reader { dialect, local: &choices.local, listen, estate, files, all };
+        let sources = reader.connections(&resolved(Kind::Conn)?);
+        let needs_key = |source: &Source| [source.local.way, source.remote.way].contains(&Way::Key);
+        if estate.keys.is_empty() && sources.iter().any(needs_key) {
+            files.left_out.push(format!(
+                "{}: no pre-shared key was found, although a connection needs one",
+                beside.display()
+            ));
+        }
+        Ok(sources)
+    }
+}
+
+#[cfg(test)]
+mod default_tests;
+#[cfg(test)]
+mod meaning_tests;
+#[cfg(test)]
+mod tests;

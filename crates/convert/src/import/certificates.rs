@@ -1,0 +1,380 @@
+//! Finds certificates, CRLs and private keys in the directories of strongSwan and libreswan.
+//!
+//! Those programs load whole directories: they trust every CA found there, and pair each private
+//! key with the certificate that it matches.
+
+use super::files::Files;
+use super::identity::Who;
+use holdfast_config::{AUTHORITIES_MAX, CREDENTIALS_MAX};
+use holdfast_ike::Identity;
+use holdfast_pki::{Credential, DistinguishedName, PkiError, Trust, Wanted, plain_pem};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use x509_parser::extensions::GeneralName;
+
+/// The maximum total number of attempts to match a private key with a certificate.
+const KEY_TRIALS_MAX: usize = 1_024;
+
+/// The directories in which a program looks for certificates, keys and CRLs.
+pub(super) struct Folders {
+    /// The directories with end-entity certificates.
+    pub(super) hosts: Vec<PathBuf>,
+    pub(super) keys: Vec<PathBuf>,
+    pub(super) authorities: Vec<PathBuf>,
+    pub(super) crls: Vec<PathBuf>,
+}
+
+impl Folders {
+    /// Returns the standard directories next to a `swanctl.conf`.
+    pub(super) fn of_swanctl(folder: &Path) -> Self {
+        let all = |names: &[&str]| names.iter().map(|name| folder.join(name)).collect();
+        Self {
+            hosts: all(&["x509"]),
+            keys: all(&["private", "rsa", "ecdsa", "pkcs8", "pkcs12"]),
+            authorities: all(&["x509ca"]),
+            crls: all(&["x509crl"]),
+        }
+    }
+
+    /// Returns the standard directories next to an `ipsec.conf`.
+    pub(super) fn of_ipsec(folder: &Path) -> Self {
+        let one = |name: &str| vec![folder.join("ipsec.d").join(name)];
+        Self {
+            hosts: one("certs"),
+            keys: one("private"),
+            authorities: one("cacerts"),
+            crls: one("crls"),
+        }
+    }
+}
+
+/// The names in a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct CertificateNames {
+    pub(super) subject: DistinguishedName,
+    pub(super) issuer: DistinguishedName,
+    /// The subject and the alternative names.
+    pub(super) names: Vec<Identity>,
+}
+
+/// A gateway certificate and its private key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Own {
+    pub(super) name: String,
+    pub(super) certificate: PathBuf,
+    pub(super) key: PathBuf,
+    pub(super) facts: CertificateNames,
+}
+
+/// A trusted CA.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Authority {
+    pub(super) name: String,
+    pub(super) certificate: PathBuf,
+    pub(super) crl: Option<PathBuf>,
+    pub(super) facts: CertificateNames,
+}
+
+/// The certificates, keys and CRLs that were found.
+#[derive(Default)]
+pub(super) struct Certificates {
+    hosts: Vec<PathBuf>,
+    keys: Vec<PathBuf>,
+    pub(super) authorities: Vec<Authority>,
+    /// CRLs that cannot be read or belong to none of the CAs.
+    pub(super) unused_crls: Vec<PathBuf>,
+    /// The gateway certificates that connections use.
+    pub(super) own: Vec<Own>,
+    /// Results by certificate file, so that each file is examined once.
+    facts: BTreeMap<PathBuf, Option<CertificateNames>>,
+    key_of: BTreeMap<PathBuf, Result<PathBuf, String>>,
+    key_trials: usize,
+}
+
+impl Certificates {
+    /// Scans the directories, and loads the CA certificates that the configuration names.
+    pub(super) fn find(
+        folders: &Folders,
+        named: &[String],
+        now_unix_s: u64,
+        files: &mut Files,
+    ) -> Self {
+        let mut all = |folders: &[PathBuf]| -> Vec<PathBuf> {
+            folders.iter().flat_map(|it| files.files_in(it)).collect()
+        };
+        let mut found =
+            Self { hosts: all(&folders.hosts), keys: all(&folders.keys), ..Self::default() };
+        let (mut certificates, crls) = (all(&folders.authorities), all(&folders.crls));
+        certificates.extend(
+            folders
+                .authorities
+                .iter()
+                .flat_map(|folder| named.iter().map(|name| folder.join(name))),
+        );
+        for certificate in certificates {
+            if found.facts.insert(certificate.clone(), None).is_some() {
+                continue;
+            }
+            let Some(octets) = files.octets(&certificate) else { continue };
+            let why = match (Trust::new(&[&octets], &[]), facts_of(&octets)) {
+                (Err(error), _) => error.to_string(),
+                (_, None) => "the subject of this CA certificate cannot be read".to_owned(),
+                (Ok(trust), _) if trust.ends().0 < now_unix_s => {
+                    "this CA certificate has expired".to_owned()
+                }
+                _ if found.authorities.len() >= AUTHORITIES_MAX => {
+                    format!("a configuration can have at most {AUTHORITIES_MAX} CAs")
+                }
+                (Ok(_), Some(facts)) => {
+                    let name =
+                        new_name(&certificate, found.authorities.iter().map(|it| it.name.as_str()));
+                    found.authorities.push(Authority { name, certificate, crl: None, facts });
+                    continue;
+                }
+            };
+            files.left_out.push(format!("{}: {why}", certificate.display()));
+        }
+        found.facts.clear();
+        found.assign(crls, files);
+        found
+    }
+
+    /// Assigns each CA its latest CRL. An outdated CRL is assigned too, since it still revokes
+    /// certificates.
+    fn assign(&mut self, crls: Vec<PathBuf>, files: &mut Files) {
+        let mut crls: Vec<_> = crls
+            .into_iter()
+            .map(|path| (files.octets(&path).and_then(|it| crl_of(&it)), path))
+            .collect();
+        crls.sort();
+        for (crl, path) in crls {
+            let issuer = crl.map(|(_, issuer)| issuer);
+            let mut is_used = false;
+            for authority in &mut self.authorities {
+                if issuer == Some(authority.facts.subject.to_string().to_lowercase()) {
+                    authority.crl = Some(path.clone());
+                    is_used = true;
+                }
+            }
+            self.unused_crls.extend((!is_used).then_some(path));
+        }
+    }
+
+    /// Adds a private key that `ipsec.secrets` names by its full path.
+    pub(super) fn add_key(&mut self, path: &Path) {
+        if path.is_absolute() && path.is_file() {
+            self.keys.push(path.to_owned());
+        }
+    }
+
+    /// Returns whether the private key of a certificate is in the files.
+    pub(super) fn has_key(&mut self, name: &str, files: &mut Files) -> bool {
+        self.place_of(name).is_some_and(|path| self.key_of(&path, files).is_ok())
+    }
+
+    /// Returns the names in the certificate that a connection names.
+    pub(super) fn facts(&mut self, name: &str, files: &mut Files) -> Option<CertificateNames> {
+        let path = self.place_of(name)?;
+        self.facts_at(&path, files).cloned()
+    }
+
+    fn facts_at(&mut self, path: &Path, files: &mut Files) -> Option<&CertificateNames> {
+        self.facts.entry(path.to_owned()).or_insert_with(|| facts_of(&files.octets(path)?)).as_ref()
+    }
+
+    /// Returns the certificate for a connection, which names files or leaves the choice to
+    /// `identity`.
+    pub(super) fn choose(
+        &mut self,
+        named: &[String],
+        identity: Option<&Identity>,
+        files: &mut Files,
+    ) -> Result<Own, String> {
+        let fits = |facts: &CertificateNames| {
+            !named.is_empty() || identity.is_none_or(|it| facts.names.contains(it))
+        };
+        if let Some(own) = self.own.iter().find(|own| named.is_empty() && fits(&own.facts)) {
+            return Ok(own.clone());
+        }
+        let candidates: Vec<PathBuf> = match named {
+            [] => self.hosts.clone(),
+            named => named.iter().filter_map(|name| self.place_of(name)).collect(),
+        };
+        let mut problem = match (named, identity) {
+            ([], Some(identity)) => {
+                format!("no gateway certificate for {identity} was found with its private key")
+            }
+            ([], None) => "no gateway certificate was found with its private key".to_owned(),
+            (named, _) => format!("the gateway certificate {} was not found", named.join(", ")),
+        };
+        for certificate in candidates {
+            if let Some(own) =
+                self.own.iter().find(|own| own.certificate == certificate && fits(&own.facts))
+            {
+                return Ok(own.clone());
+            }
+            let Some(facts) = self.facts_at(&certificate, files).filter(|it| fits(it)).cloned()
+            else {
+                continue;
+            };
+            match self.key_of(&certificate, files) {
+                Ok(_) if self.own.len() >= CREDENTIALS_MAX => {
+                    return Err(format!(
+                        "a configuration can have at most {CREDENTIALS_MAX} gateway certificates"
+                    ));
+                }
+                Ok(key) => {
+                    let name = new_name(&certificate, self.own.iter().map(|it| it.name.as_str()));
+                    let own = Own { name, certificate, key, facts };
+                    self.own.push(own.clone());
+                    return Ok(own);
+                }
+                // A certificate that is chosen by neither name nor identity may well be a peer's.
+                Err(fault) if !named.is_empty() || identity.is_some() => problem = fault,
+                Err(_) => {}
+            }
+        }
+        Err(problem)
+    }
+
+    fn key_of(&mut self, certificate: &Path, files: &mut Files) -> Result<PathBuf, String> {
+        if let Some(known) = self.key_of.get(certificate) {
+            return known.clone();
+        }
+        let key = self.search_key(certificate, files);
+        self.key_of.insert(certificate.to_owned(), key.clone());
+        key
+    }
+
+    fn search_key(&mut self, certificate: &Path, files: &mut Files) -> Result<PathBuf, String> {
+        let place = certificate.display();
+        let octets = files
+            .octets(certificate)
+            .ok_or_else(|| format!("the certificate {place} cannot be read"))?;
+        let mut fault = PkiError::OtherKey;
+        let namesakes = self.keys.iter().filter(|key| key.file_stem() == certificate.file_stem());
+        for key in namesakes.chain(&self.keys) {
+            self.key_trials = self.key_trials.saturating_add(1);
+            if self.key_trials > KEY_TRIALS_MAX {
+                return Err(format!(
+                    "the private key of the certificate {place} was not found before the import reached its limit of \
+                     {KEY_TRIALS_MAX} comparisons of a key file with a certificate"
+                ));
+            }
+            let Some(private) = files.octets(key) else { continue };
+            let pem = plain_pem(&private, Wanted::Keys, None);
+            match pem.and_then(|pem| Credential::from_pem(&octets, pem.as_bytes())) {
+                Ok(_) => return Ok(key.clone()),
+                // An encrypted key cannot be matched without its passphrase, so only other errors
+                // are kept.
+                Err(PkiError::OtherKey | PkiError::NoKey) => {}
+                Err(other) => fault = other,
+            }
+        }
+        Err(match fault {
+            PkiError::OtherKey => {
+                format!("the private key of the certificate {place} was not found")
+            }
+            PkiError::Passphrase => {
+                format!(
+                    "the private key of the certificate {place} may be one that has a passphrase \
+                     (`openssl pkey` removes a passphrase; for PKCS#12, use `openssl pkcs12 -nodes`)"
+                )
+            }
+            PkiError::ObsoleteCipher => {
+                format!(
+                    "the private key of the certificate {place} may be in a PKCS#12 file with an \
+                     obsolete cipher (`openssl pkcs12 -legacy -nodes` converts such a file)"
+                )
+            }
+            fault => format!("the certificate {place} cannot be used: {fault}"),
+        })
+    }
+
+    /// Resolves a certificate name in a connection, as an absolute path or as a file in the
+    /// certificate directories.
+    fn place_of(&self, name: &str) -> Option<PathBuf> {
+        let path = Path::new(name);
+        if path.is_absolute() && path.exists() {
+            return Some(path.to_owned());
+        }
+        let file = path.file_name();
+        self.hosts.iter().find(|known| known.file_name() == file).cloned()
+    }
+
+    /// Returns the CAs that a connection names by file or by subject, and the intermediate CAs
+    /// below them.
+    pub(super) fn authorities(&self, named: &[String]) -> Result<Vec<String>, String> {
+        let mut found: Vec<&Authority> = Vec::new();
+        for name in named {
+            let (file, subject) = (Path::new(name).file_name(), Who::of(name));
+            let fits = |it: &&Authority| {
+                it.certificate.file_name() == file
+                    || it.facts.names.iter().any(|own| subject.exactly() == Some(own))
+            };
+            let mut fitting = self.authorities.iter().filter(fits).peekable();
+            fitting.peek().ok_or_else(|| {
+                format!(
+                    "the CA {name} was not found: add a [[ca]], name it in cas, and uncomment the \
+                     section"
+                )
+            })?;
+            found.extend(fitting.filter(|it| !found.contains(it)).collect::<Vec<_>>());
+        }
+        while let Some(below) = self.authorities.iter().find(|it| {
+            !found.contains(it)
+                && it.facts.issuer != it.facts.subject
+                && found.iter().any(|above| above.facts.subject == it.facts.issuer)
+        }) {
+            found.push(below);
+        }
+        let mut names: Vec<String> = found.iter().map(|it| it.name.clone()).collect();
+        names.sort();
+        Ok(names)
+    }
+}
+
+/// Returns the file name without its extension, with a number appended if that name is taken.
+fn new_name<'a>(path: &Path, known: impl Iterator<Item = &'a str> + Clone) -> String {
+    let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned());
+    let stem = stem.unwrap_or_else(|| "certificate".to_owned());
+    let numbered = (2..).map(|number| format!("{stem}-{number}"));
+    let mut names = std::iter::once(stem.clone()).chain(numbered);
+    names.find(|name| !known.clone().any(|known| known == name)).unwrap_or(stem)
+}
+
+/// Returns the names in the first certificate of a file.
+fn facts_of(octets: &[u8]) -> Option<CertificateNames> {
+    let pem = CertificateDer::from_pem_slice(octets).ok();
+    let der = pem.as_ref().map_or(octets, AsRef::as_ref);
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    let subject = DistinguishedName::from_der(certificate.subject().as_raw())?;
+    let issuer = DistinguishedName::from_der(certificate.issuer().as_raw())?;
+    let extension = certificate.subject_alternative_name().ok().flatten();
+    let others =
+        extension.iter().flat_map(|it| &it.value.general_names).filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some(Identity::Fqdn((*name).to_owned())),
+            GeneralName::RFC822Name(name) => Some(Identity::Email((*name).to_owned())),
+            GeneralName::IPAddress(bytes) => {
+                let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from))
+                    .ok()
+                    .map(Identity::from)
+            }
+            _ => None,
+        });
+    let names = std::iter::once(Identity::Distinguished(subject.clone())).chain(others).collect();
+    Some(CertificateNames { subject, issuer, names })
+}
+
+/// Returns when a CRL was issued, and its issuer in a form that does not depend on the encoding.
+fn crl_of(octets: &[u8]) -> Option<(i64, String)> {
+    let pem = CertificateRevocationListDer::from_pem_slice(octets).ok();
+    let der = pem.as_ref().map_or(octets, AsRef::as_ref);
+    let (_, crl) = x509_parser::parse_x509_crl(der).ok()?;
+    let issuer = DistinguishedName::from_der(crl.issuer().as_raw())?;
+    Some((crl.last_update().timestamp(), issuer.to_string().to_lowercase()))
+}

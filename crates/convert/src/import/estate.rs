@@ -1,0 +1,406 @@
+//! The keys, users, pools, servers and certificates of a configuration, and which of them each
+//! connection needs.
+
+use super::certificates::{Authority, Certificates, Own};
+use super::daemon::Daemon;
+use super::files::Files;
+use super::identity::{self, Who};
+use super::keys::Key;
+use super::plan::Section;
+use super::ranges;
+use super::sides::Dialect;
+use super::source::{Obstacle, Source, Way, items};
+use holdfast_config::USERS_MAX;
+use holdfast_eap::normal_name;
+use holdfast_ike::Identity;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use zeroize::Zeroizing;
+
+/// A user name and its password.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct User {
+    pub(super) name: String,
+    pub(super) password: Zeroizing<String>,
+}
+
+/// A pool of addresses that are leased to peers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Pool {
+    pub(super) name: String,
+    /// Prefixes and ranges.
+    pub(super) addresses: Vec<String>,
+    pub(super) dns: Vec<IpAddr>,
+}
+
+impl Pool {
+    /// Returns the DNS servers whose addresses the pool would otherwise lease to peers.
+    pub(super) fn reserved(&self) -> Vec<String> {
+        let is_leased = |dns: &&IpAddr| self.addresses.iter().any(|it| ranges::leases(it, **dns));
+        self.dns.iter().filter(is_leased).map(IpAddr::to_string).collect()
+    }
+}
+
+/// A RADIUS server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Server {
+    pub(super) name: String,
+    pub(super) address: String,
+    pub(super) secret: Zeroizing<String>,
+    pub(super) accounting: bool,
+}
+
+/// Everything in the source configuration except the connections.
+#[derive(Default)]
+pub(super) struct Resources {
+    pub(super) keys: Vec<Key>,
+    pub(super) users: Vec<User>,
+    /// The index in `users` at which each name, in its normal form, was added.
+    user_names: BTreeMap<String, usize>,
+    pub(super) pools: BTreeMap<String, Pool>,
+    pub(super) daemon: Daemon,
+    pub(super) certificates: Certificates,
+    /// The options with which the other program downloaded CRLs or asked OCSP responders.
+    pub(super) revocation_sources: Vec<String>,
+}
+
+/// The parts that the usable connections need.
+#[derive(Default)]
+pub(super) struct Needed<'a> {
+    pub(super) own: Vec<&'a Own>,
+    pub(super) authorities: Vec<&'a Authority>,
+    pub(super) pools: Vec<Pool>,
+    pub(super) users: &'a [User],
+    pub(super) servers: &'a [Server],
+}
+
+/// Returns a user's name without a Windows domain, which Holdfast ignores.
+fn user_name(identity: &Identity) -> Option<String> {
+    identity::written(identity).and_then(|name| name.rsplit('\\').next().map(str::to_owned))
+}
+
+/// Returns the steps that write a certificate and its key from libreswan's NSS database to a file.
+fn nss_export(nickname: &str) -> String {
+    let nickname = nickname.replace('\'', "'\\''");
+    format!(
+        "libreswan keeps the certificate in its NSS database, so export it with `pk12util -o \
+         gateway.p12 -n '{nickname}' -d sql:/var/lib/ipsec/nss` (sql:/etc/ipsec.d in older \
+         releases), convert it with `openssl pkcs12 -in gateway.p12 -nodes -out gateway.pem`, "
+    )
+}
+
+impl Resources {
+    /// Adds a user for each owner of a secret, or returns which of them are left out and why.
+    pub(super) fn add_users(&mut self, owners: &[Who], secret: &[u8]) -> Result<(), String> {
+        let password =
+            std::str::from_utf8(secret).map_err(|_| "the password is not valid UTF-8")?;
+        let names: Vec<String> =
+            owners.iter().filter_map(Who::exactly).filter_map(user_name).collect();
+        if names.is_empty() {
+            return Err("the password is not assigned to a specific user name (the name is missing or is a \
+                wildcard)".to_owned());
+        }
+        let mut repeated = Vec::new();
+        for name in names {
+            match self.user_names.get(&normal_name(&name)).and_then(|at| self.users.get(*at)) {
+                Some(known) if known.name == name && *known.password == password => {}
+                Some(_) => repeated.push(format!("user {name:?}")),
+                None if self.users.len() >= USERS_MAX => {
+                    let why =
+                        "there are more users than a configuration can have; use a RADIUS server";
+                    return Err(why.to_owned());
+                }
+                None => {
+                    self.user_names.insert(normal_name(&name), self.users.len());
+                    self.users.push(User { name, password: Zeroizing::new(password.to_owned()) });
+                }
+            }
+        }
+        if repeated.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "{}: an earlier user has the same name, apart from case and domain; rename one of the \
+             two",
+            repeated.join(", ")
+        ))
+    }
+
+    /// Finds the credentials of both ends of a connection, and its pool.
+    pub(super) fn provide(&mut self, source: &mut Source, files: &mut Files) {
+        if source.reasons.iter().any(|reason| reason.kind == Obstacle::Ikev1) {
+            return;
+        }
+        if (source.local.way, source.remote.way) == (Way::EapTls, Way::EapTls) {
+            source.local.way = Way::Certificate;
+            source.remark(
+                "the previous gateway authenticated itself with EAP-TLS only; if any Holdfast connection has auth = \
+                 \"eap\" or \"radius\", strongSwan clients must accept the gateway's certificate authentication \
+                 instead, so set auth = pubkey in the remote section of each strongSwan client",
+            );
+        }
+        let mut own = None;
+        if source.local.way.is_eap() {
+            source.stop(
+                Obstacle::Eap,
+                "the gateway authenticates to its peer as an EAP client, which Holdfast does not \
+                 support",
+            );
+        } else if source.local.way == Way::Certificate || source.remote.way == Way::EapTls {
+            own = self.own_certificate(source, files);
+        }
+        match source.remote.way {
+            Way::Key => {}
+            Way::Certificate | Way::EapTls => self.trust(source, own.as_ref(), files),
+            Way::Passwords => self.log_in(source),
+            Way::Relay => self.relay(source),
+        }
+        let unused = source.remote.certificates.iter().chain(&source.remote.authorities);
+        if let Some(name) =
+            unused.into_iter().next().filter(|_| !source.remote.way.has_certificate())
+        {
+            source.dropped.push(format!(
+                "{name} is ignored, because peers of this connection do not authenticate with a \
+                 certificate"
+            ));
+        }
+        for name in source.pools.clone().iter().flat_map(|list| items(list)) {
+            if !self.pools.contains_key(name) {
+                source.stop(
+                    Obstacle::VirtualAddresses,
+                    format!(
+                        "pools = {name}: the pool {name} was not found; add a [[pool]], and \
+                         uncomment the section"
+                    ),
+                );
+            }
+        }
+    }
+
+    fn own_certificate(&mut self, source: &mut Source, files: &mut Files) -> Option<Own> {
+        let own =
+            self.certificates.choose(&source.local.certificates, source.local.who.exactly(), files);
+        let nickname = source
+            .local
+            .certificates
+            .first()
+            .filter(|_| source.dialect == Some(Dialect::Libreswan));
+        let own = own.map_err(|what| {
+            let export = nickname.map(|nickname| nss_export(nickname)).unwrap_or_default();
+            format!("{what}: {export}add a [[credential]], and uncomment the section")
+        });
+        let own = own.map_err(|what| source.stop(Obstacle::Certificates, what)).ok()?;
+        source.own_certificate = Some(own.name.clone());
+        self.report_certificates(source, &own);
+        let is_confirmed =
+            source.local.who.exactly().is_some_and(|id| own.facts.names.contains(id));
+        // strongSwan's starter replaces an identity that the certificate does not contain.
+        let is_replaced =
+            source.local.who.exactly().is_none() || source.dialect == Some(Dialect::StrongSwan);
+        if source.local.way == Way::Certificate && !is_confirmed && is_replaced {
+            if let Some(id) = source.local.who.exactly().filter(|_| source.local.is_named) {
+                source.remark(format!(
+                    "the gateway's certificate does not contain the identity {id}, so the gateway \
+                     uses the certificate's subject"
+                ));
+            }
+            source.local.who = Who::Exactly(Identity::Distinguished(own.facts.subject.clone()));
+            source.also_known_as =
+                own.facts.names.iter().filter_map(identity::written_as_local).collect();
+            if let Some(name) = own.facts.names.iter().find(|name| identity::is_wildcard(name)) {
+                source.remark(format!(
+                    "the gateway's certificate has the wildcard name {name}, \
+                    which cannot be a local_id; set local_id in [ike] to the identity that peers \
+                    expect"
+                ));
+            }
+        }
+        Some(own)
+    }
+
+    /// Reports the certificates that the original gateway could send in addition to `own`.
+    fn report_certificates(&self, source: &mut Source, own: &Own) {
+        if source.local.certificates.len() > 1 {
+            source.remark(format!(
+                "only the gateway certificate {} is imported; add a [[credential]] for each of the \
+                 others",
+                own.name
+            ));
+        }
+        let is_intermediate = |ca: &&Authority| {
+            ca.facts.subject == own.facts.issuer && ca.facts.subject != ca.facts.issuer
+        };
+        if let Some(ca) = self.certificates.authorities.iter().find(is_intermediate) {
+            source.remark(format!(
+                "Holdfast sends only the certificates in the [[credential]]; append the \
+                 intermediate CA {} to its certificate_file unless it is already there",
+                ca.certificate.display()
+            ));
+        }
+    }
+
+    fn log_in(&self, source: &mut Source) {
+        let name = source.remote.who.exactly().and_then(user_name);
+        if self.users.is_empty() {
+            source.stop(
+                Obstacle::NoKey,
+                "no user with a password was found: add a [[user]], and uncomment the section",
+            );
+        } else if let Some(name) =
+            name.filter(|name| !self.user_names.contains_key(&normal_name(name)))
+        {
+            source.stop(
+                Obstacle::NoKey,
+                format!(
+                    "the connection is for the user {name}, whose password was not found: add a \
+                     [[user]], and uncomment the section"
+                ),
+            );
+        }
+    }
+
+    fn relay(&self, source: &mut Source) {
+        let Daemon { servers, unusable_servers, .. } = &self.daemon;
+        match (servers.is_empty(), unusable_servers.first()) {
+            (true, None) => source.stop(
+                Obstacle::Eap,
+                "no RADIUS server was found in strongswan.conf: add a [[radius]] section, and \
+                 uncomment the connection",
+            ),
+            (true, Some(why)) => source.stop(Obstacle::Eap, why),
+            (false, Some(why)) => source.remark(format!("left out: {why}")),
+            (false, None) => {}
+        }
+    }
+
+    /// Finds the CAs that issue the peers' certificates.
+    fn trust(&mut self, source: &mut Source, own: Option<&Own>, files: &mut Files) {
+        if self.certificates.authorities.is_empty() {
+            let what = "no CA certificate for the peers was found: add a [[ca]], and uncomment \
+                the section";
+            return source.stop(Obstacle::Certificates, what);
+        }
+        let mut named = source.remote.authorities.clone();
+        named.extend(
+            own.filter(|_| source.remote.has_our_issuer).map(|own| own.facts.issuer.to_string()),
+        );
+        match self.certificates.authorities(&named) {
+            Ok(names) => source.authorities = names,
+            Err(what) => return source.stop(Obstacle::Certificates, what),
+        }
+        if named.is_empty()
+            && source.dialect == Some(Dialect::Libreswan)
+            && self.certificates.authorities.len() > 1
+        {
+            source.remark(
+                "this connection trusts every imported CA; if libreswan trusted only the \
+                 gateway's own CA, name that CA in cas",
+            );
+        }
+        self.pin(source, files);
+        self.revocation(source);
+    }
+
+    /// Replaces a peer's pinned certificate with the identity in it.
+    fn pin(&mut self, source: &mut Source, files: &mut Files) {
+        let Some(name) = source.remote.certificates.first().cloned() else { return };
+        let list = source.remote.certificates.join(", ");
+        source.dropped.push(format!(
+            "pinned certificate {list}: Holdfast accepts any certificate with the same identity \
+             from a trusted CA"
+        ));
+        if source.remote.certificates.len() > 1 {
+            source.remark(format!(
+                "the original connection lists several peer certificates, but remote_id is taken only from {name}; \
+                 add a connection for each other certificate that has a different identity"
+            ));
+        }
+        let Some(facts) = self.certificates.facts(&name, files) else {
+            if !source.remote.is_named || source.remote.who.exactly().is_none() {
+                let what = format!(
+                    "the peer's certificate {name} was not found: set remote_id to its subject, \
+                     and uncomment the section"
+                );
+                source.stop(Obstacle::Certificates, what);
+            }
+            return;
+        };
+        if !self.certificates.authorities.iter().any(|ca| ca.facts.subject == facts.issuer) {
+            let what = format!(
+                "the CA of the peer's certificate {name} was not found: add a [[ca]], and \
+                 uncomment the section"
+            );
+            source.stop(Obstacle::Certificates, what);
+        }
+        let who = &source.remote.who;
+        let name = facts.names.iter().find(|name| *who != Who::Anybody && who.admits(name));
+        source.remote.who =
+            Who::Exactly(name.cloned().unwrap_or(Identity::Distinguished(facts.subject)));
+    }
+
+    fn revocation(&self, source: &mut Source) {
+        const FIX: &str = "set crl_file in the [[ca]] and keep that file up to date";
+        if let Some(option) = self.revocation_sources.first() {
+            source
+                .wider
+                .push(format!("{option}: Holdfast does not download CRLs or use OCSP; {FIX}"));
+        }
+        if let Some(path) = self.certificates.unused_crls.first() {
+            let path = path.display();
+            source.wider.push(format!(
+                "{path}: this CRL cannot be read or belongs to no imported CA, so the \
+                 certificates that it revokes are accepted"
+            ));
+        }
+        let is_trusted = |ca: &&Authority| {
+            source.authorities.is_empty() || source.authorities.contains(&ca.name)
+        };
+        let Some(Authority { name, .. }) =
+            self.certificates.authorities.iter().filter(is_trusted).find(|ca| ca.crl.is_none())
+        else {
+            return;
+        };
+        match &source.strict_revocation {
+            Some(option) => source.wider.push(format!(
+                "{option}: revoked certificates are accepted until the CA {name} has a crl_file"
+            )),
+            None => source.remark(format!(
+                "revoked certificates are accepted until the CA {name} has a crl_file; Holdfast \
+                 does not use the CRL and OCSP URLs in certificates"
+            )),
+        }
+    }
+
+    /// Returns the pools that a connection names, as the one pool that it can have here.
+    fn pool(&self, list: &str) -> Pool {
+        let parts = || items(list).filter_map(|name| self.pools.get(name));
+        let mut seen = BTreeSet::new();
+        let dns = parts()
+            .flat_map(|it| &it.dns)
+            .chain(&self.daemon.dns)
+            .copied()
+            .filter(|it| seen.insert(*it));
+        Pool {
+            name: list.to_owned(),
+            addresses: parts().flat_map(|it| &it.addresses).cloned().collect(),
+            dns: dns.collect(),
+        }
+    }
+
+    /// Returns what these sections refer to.
+    pub(super) fn needed_by<'a>(&'a self, sections: &[&Section]) -> Needed<'a> {
+        let any = |is: &dyn Fn(&Section) -> bool| sections.iter().any(|section| is(section));
+        let Certificates { own, authorities, .. } = &self.certificates;
+        let pools: BTreeSet<&String> = sections.iter().filter_map(|it| it.pool.as_ref()).collect();
+        Needed {
+            own: own
+                .iter()
+                .filter(|own| any(&|it| it.credential.as_ref() == Some(&own.name)))
+                .collect(),
+            authorities: authorities.iter().filter(|ca| any(&|it| it.trusts(&ca.name))).collect(),
+            pools: pools.into_iter().map(|list| self.pool(list)).collect(),
+            users: if any(&|it| it.ways.1 == Way::Passwords) { &self.users } else { &[] },
+            servers: if any(&|it| it.ways.1 == Way::Relay) { &self.daemon.servers } else { &[] },
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! Reads the main configuration file and the files that it includes, within size limits.
+
+use super::{ImportError, text};
+use holdfast_config::key;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Component, Path, PathBuf};
+use zeroize::Zeroizing;
+
+/// The maximum nesting depth of includes, the same as in strongSwan and libreswan.
+pub(super) const DEPTH_MAX: usize = 10;
+/// The maximum number of files, and of `include` statements. One file per connection is common.
+pub(super) const FILES_MAX: usize = 8_192;
+/// The maximum size of one file. The largest configurations have a few megabytes.
+pub(super) const FILE_BYTES_MAX: u64 = 16 << 20;
+/// The maximum size of all files together. A file that is included twice counts twice.
+const TOTAL_BYTES_MAX: u64 = 64 << 20;
+/// The maximum number of options and sections in all files: 50 for each connection of the largest
+/// configuration.
+const STATEMENTS_MAX: usize = 200_000;
+/// The maximum length of an option or section name, in bytes.
+const NAME_BYTES_MAX: usize = 256;
+/// The maximum total number of directory entries that are examined.
+const ENTRIES_MAX: usize = 1 << 18;
+
+/// A reader of files that remembers which ones it could not read.
+#[derive(Default)]
+pub(super) struct Files {
+    read: usize,
+    includes: usize,
+    statements: usize,
+    entries: usize,
+    bytes: u64,
+    /// The first limit that was exceeded. Nothing is read after that.
+    exceeded: Option<ImportError>,
+    /// The items that were not imported, each with the reason.
+    pub(super) left_out: Vec<String>,
+}
+
+impl Files {
+    /// Reads the file that the operator named, which may be a pipe.
+    pub(super) fn first(&mut self, path: &Path) -> Result<Zeroizing<String>, ImportError> {
+        let text = self.bytes(path).and_then(|bytes| decoded(&bytes));
+        self.within_limits()?;
+        text.map_err(|source| ImportError::Unreadable { path: path.to_owned(), source })
+    }
+
+    /// Returns an error if a limit was exceeded, because the result would then lack an unknown
+    /// part.
+    pub(super) fn within_limits(&mut self) -> Result<(), ImportError> {
+        self.exceeded.take().map_or(Ok(()), Err)
+    }
+
+    /// Counts an option, a section or a secret, and returns the limit that it exceeds.
+    pub(super) fn count_statement(&mut self, name: &str) -> Result<(), &'static str> {
+        self.statements = self.statements.saturating_add(1);
+        match () {
+            () if self.statements > STATEMENTS_MAX => {
+                Err("the files exceed the limit of 200000 options and sections")
+            }
+            () if name.len() > NAME_BYTES_MAX => {
+                Err("an option or section name is longer than the limit of 256 bytes")
+            }
+            () => Ok(()),
+        }
+    }
+
+    fn exceed(&mut self, path: &Path, limit: String) {
+        self.exceeded.get_or_insert_with(|| ImportError::TooLarge { path: path.to_owned(), limit });
+    }
+
+    fn bytes(&mut self, path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
+        let mut bytes = Zeroizing::new(Vec::new());
+        self.read = self.read.saturating_add(1);
+        let mut length = std::fs::metadata(path)?.len();
+        if self.exceeded.is_none() && length <= FILE_BYTES_MAX {
+            let mut file = File::open(path)?.take(FILE_BYTES_MAX.saturating_add(1));
+            length = u64::try_from(file.read_to_end(&mut bytes)?).unwrap_or(u64::MAX);
+        }
+        self.bytes = self.bytes.saturating_add(length);
+        if length > FILE_BYTES_MAX {
+            self.exceed(path, format!("{} MiB in one file", FILE_BYTES_MAX >> 20));
+        } else if self.bytes > TOTAL_BYTES_MAX {
+            self.exceed(path, format!("{} MiB in all files together", TOTAL_BYTES_MAX >> 20));
+        } else if self.read > FILES_MAX {
+            self.exceed(path, format!("{FILES_MAX} files"));
+        }
+        if self.exceeded.is_some() { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(bytes) }
+    }
+
+    /// Reads a file that the configuration refers to, or records why it cannot be read.
+    fn other<T>(
+        &mut self,
+        path: &Path,
+        convert: fn(Zeroizing<Vec<u8>>) -> io::Result<T>,
+    ) -> Option<T> {
+        // Opening a named pipe would wait for a writer.
+        let bytes = match std::fs::metadata(path) {
+            Ok(file) if !file.is_file() => Err(io::Error::other("this is not a regular file")),
+            _ => self.bytes(path),
+        };
+        bytes
+            .and_then(convert)
+            .map_err(|error| self.left_out.push(format!("{}: {error}", path.display())))
+            .ok()
+    }
+
+    /// Reads a certificate, CRL or key, which may be binary.
+    pub(super) fn octets(&mut self, path: &Path) -> Option<Zeroizing<Vec<u8>>> {
+        self.other(path, |bytes| Ok(key::normalize_encoding(bytes)))
+    }
+
+    /// Reads a text file that may be missing.
+    pub(super) fn optional(&mut self, path: &Path) -> Option<Zeroizing<String>> {
+        self.other(path, |bytes| decoded(&bytes))
+    }
+
+    /// Reads the files that an include statement in the file `from` names, `depth` files deep.
+    pub(super) fn included(
+        &mut self,
+        pattern: &str,
+        from: &Path,
+        depth: usize,
+    ) -> Vec<(PathBuf, Zeroizing<String>)> {
+        self.includes = self.includes.saturating_add(1);
+        if self.includes > FILES_MAX {
+            self.exceed(from, format!("{FILES_MAX} include statements"));
+        }
+        if self.exceeded.is_some() {
+            return Vec::new();
+        }
+        let is_absolute = pattern.starts_with('/');
+        let pattern = from.parent().unwrap_or(Path::new(".")).join(pattern);
+        if depth >= DEPTH_MAX {
+            self.left_out.push(format!(
+                "{}: the files include each other, or includes are nested more than {DEPTH_MAX} deep",
+                pattern.display()
+            ));
+            return Vec::new();
+        }
+        let paths = self.matching(&pattern);
+        // The configuration may have been copied from the gateway without these files.
+        if paths.is_empty() && is_absolute {
+            self.left_out.push(format!(
+                "include {}: no file on this machine matches this path",
+                pattern.display()
+            ));
+        }
+        paths.into_iter().filter_map(|path| self.optional(&path).map(|text| (path, text))).collect()
+    }
+
+    /// Returns the files of a directory in order, or none if there is no such directory.
+    pub(super) fn files_in(&mut self, folder: &Path) -> Vec<PathBuf> {
+        let mut files = self.entries(folder, "*");
+        files.retain(|path| path.is_file());
+        if files.len() > FILES_MAX {
+            self.exceed(folder, format!("{FILES_MAX} files"));
+            files.clear();
+        }
+        files
+    }
+
+    /// Returns the files that match `pattern` in sorted order, or the pattern itself if it has no
+    /// wildcard.
+    fn matching(&mut self, pattern: &Path) -> Vec<PathBuf> {
+        let mut found = vec![PathBuf::new()];
+        for part in pattern.components() {
+            let wildcards = match part {
+                Component::Normal(name) => {
+                    name.to_str().filter(|name| name.contains(['*', '?', '[']))
+                }
+                _ => None,
+            };
+            match wildcards {
+                None => found.iter_mut().for_each(|path| path.push(part)),
+                Some(wildcards) => {
+                    found = found.iter().flat_map(|path| self.entries(path, wildcards)).collect()
+                }
+            }
+        }
+        found
+    }
+
+    fn entries(&mut self, folder: &Path, pattern: &str) -> Vec<PathBuf> {
+        let place = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
+        let pattern: Vec<char> = pattern.chars().collect();
+        let mut names = Vec::new();
+        let entries = match std::fs::read_dir(place) {
+            Ok(entries) => entries,
+            Err(error) => {
+                let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+                self.left_out.extend(is_denied.then(|| format!("{}: {error}", place.display())));
+                return Vec::new();
+            }
+        };
+        for entry in entries.flatten() {
+            self.entries = self.entries.saturating_add(1);
+            if self.entries > ENTRIES_MAX {
+                self.exceed(place, format!("{ENTRIES_MAX} directory entries"));
+                return Vec::new();
+            }
+            names.extend(entry.file_name().into_string());
+        }
+        names.retain(|name| !name.starts_with('.') || pattern.first() == Some(&'.'));
+        names.retain(|name| fits(&pattern, &name.chars().collect::<Vec<_>>()));
+        names.sort();
+        names.into_iter().map(|name| folder.join(name)).collect()
+    }
+}
+
+fn decoded(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
+    text::decode(bytes).ok_or_else(|| {
+        io::Error::other("the file is not text, or its encoding is not supported; save it as UTF-8")
+    })
+}
+
+/// Returns whether a name matches a shell glob pattern.
+fn fits(pattern: &[char], name: &[char]) -> bool {
+    let (mut rest, mut left) = (pattern, name);
+    // The pattern after the last `*`, and the rest of the name at that point. After each mismatch
+    // the `*` consumes one more character.
+    let mut star: Option<(&[char], &[char])> = None;
+    loop {
+        match (rest, left) {
+            (['*', after @ ..], _) => {
+                star = Some((after, left));
+                rest = after;
+                continue;
+            }
+            ([], []) => return true,
+            (_, [letter, others @ ..]) => {
+                if let Some(after) = one(rest, *letter) {
+                    (rest, left) = (after, others);
+                    continue;
+                }
+            }
+            _ => {}
+        }
+        let Some((after, [_, others @ ..])) = star else { return false };
+        star = Some((after, others));
+        (rest, left) = (after, others);
+    }
+}
+
+/// Matches one character against the start of a pattern, and returns the rest of the pattern.
+fn one(pattern: &[char], letter: char) -> Option<&[char]> {
+    match pattern {
+        ['?', after @ ..] => Some(after),
+        ['[', set @ ..] if set.iter().skip(1).any(|c| *c == ']') => {
+            let end = set.iter().skip(1).position(|c| *c == ']')?.checked_add(1)?;
+            let (set, after) = set.split_at_checked(end)?;
+            let (inverted, set) = match set {
+                ['!' | '^', set @ ..] => (true, set),
+                _ => (false, set),
+            };
+            let in_range = set.windows(3).any(
+                |range| matches!(range, [first, '-', last] if (first..=last).contains(&&letter)),
+            );
+            ((in_range || set.contains(&letter)) != inverted).then(|| after.get(1..))?
+        }
+        [c, after @ ..] => (*c == letter).then_some(after),
+        [] => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn include_patterns_match_like_shell_globs() {
+        for (pattern, name, expected) in [
+            ("*.conf", "a.conf", true),
+            ("*.conf", "a.conf.old", false),
+            ("a*b*c", "aXbYbZc", true),
+            ("a?c", "abc", true),
+            ("a?c", "ac", false),
+            ("[0-9]*", "10-road.conf", true),
+            ("[!0-9]*", "10-road.conf", false),
+            ("[ab].conf", "b.conf", true),
+            ("[", "[", true),
+            ("*", "", true),
+        ] {
+            let letters = |text: &str| text.chars().collect::<Vec<_>>();
+            assert_eq!(fits(&letters(pattern), &letters(name)), expected, "{pattern} {name}");
+        }
+    }
+
+    #[test]
+    fn includes_are_sorted_and_skip_hidden_files() {
+        let folder = tempfile::tempdir().unwrap();
+        for name in ["b.conf", "a.conf", ".c.conf", "d.txt"] {
+            std::fs::write(folder.path().join(name), name).unwrap();
+        }
+        let mut files = Files::default();
+        let from = folder.path().join("first");
+        let found = files.included("*.conf", &from, 0);
+        let texts: Vec<&str> = found.iter().map(|(_, text)| text.as_str()).collect();
+        assert_eq!(texts, ["a.conf", "b.conf"]);
+        assert!(files.included("missing.conf", &from, 0).is_empty());
+        assert!(files.included("*.conf", &from, DEPTH_MAX).is_empty());
+        assert_eq!(files.left_out.len(), 2);
+    }
+}

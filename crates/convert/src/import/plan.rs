@@ -1,0 +1,470 @@
+//! Turns the connections of strongSwan and libreswan into `[[connection]]` sections.
+//!
+//! In those programs, a connection serves every peer that has any of the pre-shared keys, and one
+//! peer can use several connections. In Holdfast, each key has its own section, and a peer gets
+//! exactly one connection. Connections that served the same peers are therefore merged into one
+//! section, and all others stay separate.
+
+use super::identity::{self, Who};
+use super::keys::{Chosen, Keys};
+use super::proposals::unique;
+use super::ranges::{self, Addresses};
+use super::source::{End, Obstacle, Options, Reason, Source, Way};
+use holdfast_config::CONNECTIONS_MAX;
+use holdfast_crypto::SecretBytes;
+use holdfast_ike::{Identity, Start};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::net::IpAddr;
+
+/// The maximum number of pairs of a connection and one of its peers. There may be far more pairs
+/// than connections.
+const PEERS_MAX: usize = 16 * CONNECTIONS_MAX;
+/// The maximum size of the subnets and comments of all sections, which are repeated for each key of
+/// a connection.
+const TEXT_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of subnet pairs that are compared. Above it, a merge is assumed to add pairs.
+const PAIRS_COMPARED: usize = 4_096;
+
+pub(super) const PAIRS: &str = "the peer may combine any of their local subnets with any of their remote subnets, not only the original pairs";
+pub(super) const ALGORITHMS: &str = "algorithms that were allowed for only some of their subnets are now accepted \
+    for all of them";
+
+/// The local and the remote subnets of one child or connection.
+pub(super) type Tunnel = (BTreeSet<String>, BTreeSet<String>);
+
+/// A `[[connection]]` section to be generated.
+pub(super) struct Section {
+    pub(super) name: String,
+    /// The indexes of the source connections that this section was generated from.
+    pub(super) sources: Vec<usize>,
+    /// The value of `remote_id`. Without it, every peer that authenticates is admitted.
+    pub(super) remote: Option<String>,
+    pub(super) psk: Option<SecretBytes>,
+    /// The authentication methods of the gateway and of its peers.
+    pub(super) ways: (Way, Way),
+    /// The CAs that issue the peers' certificates. An empty list means all of them.
+    pub(super) authorities: Vec<String>,
+    pub(super) credential: Option<String>,
+    pub(super) local_ids: Vec<String>,
+    pub(super) local_addresses: Vec<IpAddr>,
+    /// The pool that takes the place of `remote_ts`.
+    pub(super) pool: Option<String>,
+    /// Prefixes. An empty list means the default.
+    pub(super) local_ts: Vec<String>,
+    pub(super) remote_ts: Vec<String>,
+    pub(super) options: Options,
+    pub(super) remarks: Vec<String>,
+    pub(super) wider: Vec<String>,
+    /// The reasons why the section cannot be used and is written as a comment.
+    pub(super) reasons: Vec<Reason>,
+    /// The conditions by which the other program selected its peers, and which Holdfast does not
+    /// check.
+    dropped: Vec<String>,
+    tunnels: Vec<Tunnel>,
+}
+
+/// Everything by which Holdfast selects a connection for a peer.
+type Audience = (Option<String>, Option<Vec<u8>>, Way, Vec<String>);
+
+impl Section {
+    pub(super) fn is_usable(&self) -> bool {
+        self.reasons.is_empty()
+    }
+
+    pub(super) fn stop(&mut self, kind: Obstacle, what: String) {
+        self.reasons.push(Reason { kind, what });
+    }
+
+    /// Returns whether the section's peers authenticate with certificates from the CA `authority`.
+    pub(super) fn trusts(&self, authority: &str) -> bool {
+        let is_named = self.authorities.iter().any(|name| name == authority);
+        self.ways.1.has_certificate() && (self.authorities.is_empty() || is_named)
+    }
+
+    fn text_bytes(&self) -> usize {
+        let lists = [
+            &self.local_ts,
+            &self.remote_ts,
+            &self.remarks,
+            &self.wider,
+            &self.dropped,
+            &self.options.ike,
+            &self.options.esp,
+        ];
+        lists.into_iter().flatten().chain(&self.pool).map(String::len).sum()
+    }
+
+    fn audience(&self) -> Audience {
+        let psk = self
+            .psk
+            .as_ref()
+            .filter(|_| self.ways.1 == Way::Key)
+            .map(|psk| psk.as_bytes().to_vec());
+        (
+            self.remote.as_ref().map(|id| id.to_lowercase()),
+            psk,
+            self.ways.1,
+            self.authorities.clone(),
+        )
+    }
+
+    /// Returns the dropped conditions without their side, which differs between mirrored
+    /// connections.
+    fn conditions(&self) -> impl Iterator<Item = &str> {
+        self.dropped.iter().map(|it| it.trim_start_matches("left").trim_start_matches("right"))
+    }
+
+    /// Returns whether every peer of one of two sections with the same audience could also use the
+    /// other.
+    fn served_same_peers(&self, other: &Self) -> bool {
+        let is_same_gateway =
+            (&self.local_ids, &self.local_addresses) == (&other.local_ids, &other.local_addresses);
+        (&self.pool, &self.psk, self.ways) == (&other.pool, &other.psk, other.ways)
+            && self.conditions().eq(other.conditions())
+            && self.options.remote_addresses == other.options.remote_addresses
+            && (is_same_gateway || self.tunnels.first() == other.tunnels.first())
+    }
+
+    fn join(&mut self, other: Self) {
+        let name = &other.name;
+        self.remarks.push(format!(
+            "the original connection {name} was merged into this [[connection]], because both served the same peers"
+        ));
+        if self.tunnels.first() != other.tunnels.first() {
+            if (&self.options.ike, &self.options.esp) != (&other.options.ike, &other.options.esp) {
+                self.wider.push(format!("this connection and {name} were merged: {ALGORITHMS}"));
+            }
+            self.options.per_subnet_pair |= !self.options.remote_addresses.is_empty();
+        }
+        // The default of local_ts cannot be combined with explicit subnets.
+        if self.local_ts.is_empty() != other.local_ts.is_empty() {
+            self.remarks.push(OWN_ADDRESS.to_owned());
+        }
+        self.options.join(&other.options);
+        self.sources.extend(other.sources);
+        self.tunnels.extend(other.tunnels);
+        self.local_ids.extend(
+            other
+                .local_ids
+                .into_iter()
+                .filter(|id| !self.local_ids.contains(id))
+                .collect::<Vec<_>>(),
+        );
+        self.local_ts.extend(other.local_ts);
+        self.remote_ts.extend(other.remote_ts);
+        self.remarks.extend(other.remarks);
+        self.wider.extend(other.wider);
+    }
+
+    /// Records that Holdfast cannot distinguish the peers of `later` from the peers of this
+    /// section.
+    fn hide(&mut self, later: &mut Self) {
+        let first = &self.name;
+        let fix = match &self.remote {
+            Some(id) => {
+                format!("they also share the remote_id {id}, so give each peer its own identity")
+            }
+            None => "set a different remote_id in each connection".to_owned(),
+        };
+        self.wider.push(format!(
+            "peers of connection {} are assigned to this connection when they initiate, because both connections \
+             have the same credentials; {fix}",
+            later.name
+        ));
+        let what = format!(
+            "peers that initiate are assigned to connection {first} instead of this connection, because both \
+             connections have the same credentials; {fix}"
+        );
+        if later.options.remote_addresses.is_empty() {
+            later.stop(Obstacle::Identity, what);
+        } else {
+            later.remarks.push(what);
+        }
+    }
+}
+
+const RIVAL_KEY: &str = "psk: several keys match this peer equally well, and only the one that \
+    the original gateway prefers was imported; if the peer uses another key, add it as previous_psk";
+const OWN_ADDRESS: &str = "local_ts: add the gateway's own address if peers still need to reach it";
+
+/// Returns whether the union of all local subnets and the union of all remote subnets form a pair
+/// that no tunnel had.
+pub(super) fn adds_pairs(tunnels: &[Tunnel]) -> bool {
+    let local: BTreeSet<&String> = tunnels.iter().flat_map(|it| &it.0).collect();
+    let remote: BTreeSet<&String> = tunnels.iter().flat_map(|it| &it.1).collect();
+    if tunnels.iter().all(|it| it.0.len() == local.len())
+        || tunnels.iter().all(|it| it.1.len() == remote.len())
+    {
+        return false;
+    }
+    let pairs = tunnels.iter().flat_map(|(local, remote)| {
+        local.iter().flat_map(move |a| remote.iter().map(move |b| (a, b)))
+    });
+    pairs.take(PAIRS_COMPARED).collect::<BTreeSet<_>>().len()
+        < local.len().saturating_mul(remote.len())
+}
+
+/// Returns the gateway's identities in the order of their first use.
+pub(super) fn local_ids(sections: &[&Section]) -> Vec<String> {
+    let mut ids = sections.iter().flat_map(|it| &it.local_ids).cloned().collect();
+    unique(&mut ids);
+    ids
+}
+
+/// Returns the sections in the order in which they have to be written, or the limit that they
+/// exceed.
+pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Section>, String> {
+    let mut sections: Vec<Section> = Vec::new();
+    let mut audiences: HashMap<Audience, Vec<usize>> = HashMap::new();
+    let mut names = BTreeSet::new();
+    let working = sources.iter().filter(|source| source.reasons.is_empty());
+    let known: HashSet<Identity> =
+        working.filter_map(|source| source.remote.who.exactly().cloned()).collect();
+    let (mut peers_left, mut bytes_left) = (PEERS_MAX, TEXT_BYTES_MAX);
+    for (index, source) in sources.iter_mut().enumerate() {
+        let peers = peers(source, keys, &known);
+        peers_left = peers_left
+            .checked_sub(peers.len())
+            .ok_or_else(|| format!("{PEERS_MAX} pairs of a connection and a pre-shared key"))?;
+        if peers.len() > 1 {
+            if source.options.start != Start::Never {
+                source.remark(
+                    "the peer has to initiate, because several pre-shared keys match this connection",
+                );
+            }
+            source.wait_for_peer();
+        }
+        if source.pools.is_some() && source.options.start != Start::Never {
+            source.remark("the peer has to initiate, because it gets its address from a pool");
+            source.options.start = Start::Never;
+        }
+        for (remote, key) in peers {
+            let mut section = section(source, index, remote.as_ref(), key.map(|it| it.psk.clone()));
+            section.remarks.extend(key.filter(|it| it.has_rival).map(|_| RIVAL_KEY.to_owned()));
+            let left = bytes_left.checked_sub(section.text_bytes());
+            bytes_left = left
+                .ok_or_else(|| format!("{} MiB of subnets and comments", TEXT_BYTES_MAX >> 20))?;
+            if let Some(peer) = remote.filter(|_| source.remote.who.exactly().is_none()) {
+                section.name = format!("{} {peer}", source.name);
+            }
+            if section.is_usable() {
+                let same = audiences.entry(section.audience()).or_default();
+                let twin = same
+                    .iter()
+                    .find(|at| sections.get(**at).is_some_and(|it| it.served_same_peers(&section)));
+                if let Some(twin) = twin.and_then(|at| sections.get_mut(*at)) {
+                    twin.join(section);
+                    continue;
+                }
+                if let Some(first) = same.first().and_then(|at| sections.get_mut(*at)) {
+                    first.hide(&mut section);
+                }
+                same.extend(section.is_usable().then_some(sections.len()));
+            }
+            if !names.insert(section.name.clone()) {
+                section.name = format!("{} {}", section.name, sections.len());
+            }
+            sections.push(section);
+        }
+    }
+    // Below feature level 15 a peer gets the first section that matches, so sections without
+    // `remote_id` come last.
+    sections.sort_by_key(|section| section.is_usable() && section.remote.is_none());
+    finish(&mut sections);
+    Ok(sections)
+}
+
+/// Adds the notes that depend on all sections.
+fn finish(sections: &mut [Section]) {
+    let usable: Vec<&Section> = sections.iter().filter(|it| it.is_usable()).collect();
+    let first_id = local_ids(&usable).into_iter().next().unwrap_or_default();
+    let addresses: BTreeSet<IpAddr> =
+        usable.iter().flat_map(|it| &it.local_addresses).copied().collect();
+    for (place, section) in sections.iter_mut().filter(|it| it.is_usable()).enumerate() {
+        if place >= CONNECTIONS_MAX {
+            section.stop(
+                Obstacle::Check,
+                format!("a configuration can have at most {CONNECTIONS_MAX} connections"),
+            );
+        }
+        if adds_pairs(&section.tunnels) {
+            section
+                .wider
+                .push(format!("{} connections were merged: {PAIRS}", section.tunnels.len()));
+        }
+        if let Some(own) = section
+            .local_addresses
+            .first()
+            .filter(|_| section.local_addresses.len() < addresses.len())
+        {
+            section.wider.push(format!(
+                "peers are accepted at every common address, not only at {own}; set the \
+                 connection's option common to restrict them"
+            ));
+        }
+        if section.local_ids.is_empty() && !first_id.is_empty() {
+            section.remarks.push(
+                "the gateway's identity was its IP address; add the common address to local_id in \
+                 [ike]"
+                    .to_owned(),
+            );
+        }
+        if let Some(own) = section.local_ids.first().filter(|own| **own != first_id) {
+            section.remarks.push(format!(
+                "the gateway uses the identity {own} only if the peer asks for it (IDr); other \
+                 peers get the first local_id"
+            ));
+        }
+    }
+    for section in sections {
+        section.wider.append(&mut section.dropped);
+        for texts in [
+            &mut section.local_ts,
+            &mut section.remote_ts,
+            &mut section.remarks,
+            &mut section.wider,
+        ] {
+            unique(texts);
+        }
+    }
+}
+
+type Peer<'a> = (Option<Identity>, Option<Chosen<'a>>);
+
+/// Returns the peers of a connection, except the `known` peers, which have their own connections. A
+/// connection that cannot work gets a single entry.
+fn peers<'a>(source: &mut Source, keys: &Keys<'a>, known: &HashSet<Identity>) -> Vec<Peer<'a>> {
+    for (side, who) in [("local", source.local.who.clone()), ("remote", source.remote.who.clone())]
+    {
+        if let Who::Unusable(why) = who {
+            source.stop(Obstacle::Identity, format!("{side} identity: {why}"));
+        }
+    }
+    let named = source.remote.who.exactly().cloned();
+    if source.local.way != Way::Key && source.remote.way != Way::Key {
+        return vec![(named, None)];
+    }
+    let mut peers = keys.peers(&source.local.who, &source.remote.who, &source.remote.addresses);
+    let is_known = |peer: &Option<Identity>| peer.as_ref().is_some_and(|peer| known.contains(peer));
+    if named.is_none() && !peers.iter().all(|(peer, _)| is_known(peer)) {
+        peers.retain(|(peer, _)| !is_known(peer));
+    }
+    if source.reasons.is_empty() && peers.is_empty() {
+        let whom = named.as_ref().map_or("the peers".to_owned(), ToString::to_string);
+        source.stop(
+            Obstacle::NoKey,
+            format!("no pre-shared key for {whom} was found: add psk, and uncomment the section"),
+        );
+    }
+    let mut peers = peers.into_iter().map(|(remote, key)| (remote, Some(key)));
+    if source.reasons.is_empty() {
+        return peers.collect();
+    }
+    // The keys of other peers do not belong into this comment.
+    vec![peers.next().filter(|_| named.is_some()).unwrap_or((named, None))]
+}
+
+fn section(
+    source: &Source,
+    index: usize,
+    peer: Option<&Identity>,
+    psk: Option<SecretBytes>,
+) -> Section {
+    let own_id = source.local.who.exactly().and_then(identity::written_as_local);
+    let mut section = Section {
+        name: source.name.clone(),
+        sources: vec![index],
+        remote: peer.and_then(identity::written),
+        psk,
+        ways: (source.local.way, source.remote.way),
+        authorities: source.authorities.clone(),
+        credential: source.own_certificate.clone(),
+        local_ids: own_id.into_iter().chain(source.also_known_as.iter().cloned()).collect(),
+        local_addresses: source.local.addresses.clone(),
+        pool: source.pools.clone(),
+        local_ts: Vec::new(),
+        remote_ts: Vec::new(),
+        options: source.options.clone(),
+        remarks: source.remarks.clone(),
+        wider: source.wider.clone(),
+        reasons: source.reasons.clone(),
+        dropped: source.dropped.clone(),
+        tunnels: Vec::new(),
+    };
+    match (&source.remote.who, peer) {
+        (Who::Like(pattern), None) if identity::is_supported(pattern) => {
+            section.remote = Some(pattern.clone())
+        }
+        (Who::Like(pattern), None) => {
+            section.dropped.push(format!(
+                "every peer that authenticates is accepted, because remote_id cannot express the \
+                 pattern {pattern}"
+            ));
+        }
+        (Who::Anybody, Some(peer)) => section.remarks.push(format!(
+            "remote_id is set to {peer}, because the pre-shared key is stored for that identity"
+        )),
+        _ => {}
+    }
+    select(source, peer, &mut section);
+    let set = |prefixes: &[String]| prefixes.iter().cloned().collect();
+    section.tunnels.push((set(&section.local_ts), set(&section.remote_ts)));
+    section
+}
+
+/// Sets `local_ts` and `remote_ts`.
+fn select(source: &Source, peer: Option<&Identity>, section: &mut Section) {
+    let has = |end: &End, is_dynamic| {
+        end.selectors.iter().any(|it| (it.addresses == Addresses::OfEnd) == is_dynamic)
+    };
+    if has(&source.local, false) {
+        section.local_ts = prefixes(&source.local, None);
+        if has(&source.local, true) && source.local.addresses.is_empty() {
+            section.remarks.push(OWN_ADDRESS.to_owned());
+        }
+    } else if !source.options.transport {
+        let what = "local_ts: the original connection let peers reach only the gateway's own address; the imported \
+            connection lets them reach every service address";
+        section.wider.push(what.to_owned());
+    }
+    if section.pool.is_some() {
+        if has(&source.remote, false) {
+            section.remarks.push(
+                "remote_ts is left out, because a peer may use only its address from the pool"
+                    .to_owned(),
+            );
+        }
+        return;
+    }
+    section.remote_ts = prefixes(&source.remote, peer);
+    if source.remote.selectors.is_empty()
+        || has(&source.remote, true) && outer(&source.remote, peer).is_empty()
+    {
+        // A gateway with only IPv6 addresses has only IPv6 peers.
+        let is_v6 = !source.local.addresses.is_empty()
+            && source.local.addresses.iter().all(IpAddr::is_ipv6);
+        section.remote_ts.push(if is_v6 { "::/0" } else { "0.0.0.0/0" }.to_owned());
+        let what = "remote_ts: the original connection let a peer use only its own outer address inside the tunnel; \
+            the imported connection allows any address, so list the peers' addresses if you know them";
+        section.wider.push(what.to_owned());
+    }
+}
+
+/// Returns the inner addresses of an end, as far as they are known.
+fn prefixes(end: &End, identity: Option<&Identity>) -> Vec<String> {
+    let mut outer = outer(end, identity);
+    let of = |selector: &ranges::Selector| match selector.addresses {
+        Addresses::Range(range) => ranges::prefixes(range),
+        Addresses::OfEnd => std::mem::take(&mut outer).iter().map(IpAddr::to_string).collect(),
+    };
+    end.selectors.iter().flat_map(of).collect()
+}
+
+/// Returns the outer addresses of an end: the configured addresses, or else its identity if that is
+/// an address.
+fn outer(end: &End, identity: Option<&Identity>) -> Vec<IpAddr> {
+    match identity.and_then(identity::address_of) {
+        Some(address) if end.addresses.is_empty() => vec![address],
+        _ => end.addresses.clone(),
+    }
+}

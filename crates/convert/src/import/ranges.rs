@@ -1,0 +1,174 @@
+//! Parses the traffic selectors and address pools of strongSwan and libreswan, and converts ranges
+//! to prefixes.
+
+use holdfast_config::length_v4;
+use holdfast_ipsec::AddressRange;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// The addresses of a traffic selector.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Addresses {
+    /// The outer address of the tunnel endpoint (`dynamic`).
+    OfEnd,
+    /// An explicit address range.
+    Range(AddressRange),
+}
+
+/// A traffic selector.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Selector {
+    pub(super) addresses: Addresses,
+    /// Whether the selector is restricted to a protocol or port.
+    pub(super) is_narrow: bool,
+}
+
+impl Selector {
+    pub(super) const OF_END: Self = Self { addresses: Addresses::OfEnd, is_narrow: false };
+
+    /// Reads `10.0.0.0/8[tcp/80]`, `10.0.0.1-10.0.0.9` or `dynamic`.
+    pub(super) fn of(text: &str) -> Option<Self> {
+        let (addresses, limits) = text.split_once('[').unwrap_or((text, ""));
+        let limits = limits.trim_end_matches(']').trim();
+        let addresses = match addresses.trim() {
+            "" | "dynamic" | "%dynamic" => Addresses::OfEnd,
+            text => Addresses::Range(range(text)?),
+        };
+        Some(Self { addresses, is_narrow: is_narrow(limits) })
+    }
+}
+
+/// Returns whether a text such as `tcp/80` selects a protocol or a port.
+pub(super) fn is_narrow(limits: &str) -> bool {
+    !limits.split('/').all(|part| matches!(part, "" | "any" | "%any" | "0"))
+}
+
+/// Returns the addresses of a pool in Holdfast's notation. A prefix with host bits starts at that
+/// address.
+pub(super) fn pool(text: &str) -> Option<String> {
+    let range = range(text)?;
+    let Some((base, _)) = text.split_once('/') else { return Some(text.replace(' ', "")) };
+    Some(match (base.parse().ok()?, range) {
+        (IpAddr::V4(base), AddressRange::V4(first, last)) if base != first => {
+            format!("{base}-{}", Ipv4Addr::from_bits(last.to_bits().saturating_sub(1)).max(base))
+        }
+        (IpAddr::V6(base), AddressRange::V6(first, last)) if base != first => {
+            format!("{base}-{}", Ipv6Addr::from_bits(last.to_bits().saturating_sub(1)).max(base))
+        }
+        _ => prefixes(range).concat(),
+    })
+}
+
+/// Returns whether a pool's prefix or range leases an address. A prefix does not lease its network
+/// and broadcast addresses.
+pub(super) fn leases(pool: &str, address: IpAddr) -> bool {
+    let Some(range) = range(pool) else { return false };
+    let is_end = match range {
+        AddressRange::V4(first, last) => address == first || address == last,
+        AddressRange::V6(first, _) => address == first,
+    };
+    range.contains(address) && !(is_end && pool.contains('/'))
+}
+
+/// Parses a prefix, a single address, or a range written as `first-last`.
+pub(super) fn range(text: &str) -> Option<AddressRange> {
+    if let Some((first, last)) = text.split_once('-') {
+        return match (first.trim().parse().ok()?, last.trim().parse().ok()?) {
+            (IpAddr::V4(first), IpAddr::V4(last)) if first <= last => {
+                Some(AddressRange::V4(first, last))
+            }
+            (IpAddr::V6(first), IpAddr::V6(last)) if first <= last => {
+                Some(AddressRange::V6(first, last))
+            }
+            _ => None,
+        };
+    }
+    let (address, length) = text.split_once('/').map_or((text, None), |(a, l)| (a, Some(l)));
+    match (address.parse().ok()?, length) {
+        (address, None) => Some(AddressRange::only(address)),
+        (IpAddr::V4(address), Some(length)) => {
+            let hosts = u32::MAX.checked_shr(length_v4(length)?.into()).unwrap_or(0);
+            let first = address.to_bits() & !hosts;
+            Some(AddressRange::V4(Ipv4Addr::from_bits(first), Ipv4Addr::from_bits(first | hosts)))
+        }
+        (IpAddr::V6(address), Some(length)) => {
+            let length = length.parse().ok().filter(|length| *length <= 128)?;
+            Some(AddressRange::prefix_v6(address, length))
+        }
+    }
+}
+
+/// Returns the prefixes that cover exactly the addresses of `range`.
+pub(super) fn prefixes(range: AddressRange) -> Vec<String> {
+    let (bits, mut first, last) = match range {
+        AddressRange::V4(first, last) => (32, u128::from(first.to_bits()), last.to_bits().into()),
+        AddressRange::V6(first, last) => (128_u32, first.to_bits(), last.to_bits()),
+    };
+    let mut prefixes = Vec::new();
+    loop {
+        let hosts = |free: u32| u128::MAX.checked_shr(128_u32.saturating_sub(free)).unwrap_or(0);
+        let mut free = first.trailing_zeros().min(bits);
+        // A range needs at most two prefixes per address bit.
+        while free > 0 && first | hosts(free) > last {
+            free = free.saturating_sub(1);
+        }
+        let address: IpAddr = match range {
+            AddressRange::V4(..) => Ipv4Addr::from_bits(first as u32).into(),
+            AddressRange::V6(..) => Ipv6Addr::from_bits(first).into(),
+        };
+        prefixes.push(format!("{address}/{}", bits.saturating_sub(free)));
+        let end = first | hosts(free);
+        match end.checked_add(1) {
+            Some(next) if end < last => first = next,
+            _ => return prefixes,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selectors_become_prefixes() {
+        for (text, expected) in [
+            ("10.1.0.0/16", &["10.1.0.0/16"][..]),
+            ("10.1.2.3/16", &["10.1.0.0/16"]),
+            ("10.1.0.0/255.255.0.0", &["10.1.0.0/16"]),
+            ("10.1.2.3", &["10.1.2.3/32"]),
+            ("10.0.0.1-10.0.0.4", &["10.0.0.1/32", "10.0.0.2/31", "10.0.0.4/32"]),
+            ("0.0.0.0/0", &["0.0.0.0/0"]),
+            ("0.0.0.0-255.255.255.255", &["0.0.0.0/0"]),
+            ("::/0", &["::/0"]),
+            ("fd00::1/64", &["fd00::/64"]),
+            ("fd00::2-fd00::3", &["fd00::2/127"]),
+        ] {
+            assert_eq!(
+                range(text).map(prefixes).as_deref(),
+                Some(expected)
+                    .map(|e| e.iter().map(|p| (*p).to_owned()).collect::<Vec<_>>())
+                    .as_deref(),
+                "{text}"
+            );
+        }
+        for text in [
+            "",
+            "10.0.0.0/33",
+            "fd00::/129",
+            "moon",
+            "10.0.0.9-10.0.0.1",
+            "10.0.0.1-fd00::1",
+            "10.0.0.0/255.0.255.0",
+        ] {
+            assert_eq!(range(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn dynamic_selectors_and_port_restrictions_are_recognized() {
+        let of = |text| Selector::of(text).unwrap();
+        assert_eq!(of("dynamic"), Selector::OF_END);
+        assert_eq!(of("dynamic[tcp/http]"), Selector { is_narrow: true, ..Selector::OF_END });
+        assert!(of("10.0.0.0/8[6/80]").is_narrow && !of("10.0.0.0/8[any]").is_narrow);
+        assert_eq!(Selector::of("moon[tcp]"), None);
+    }
+}

@@ -1,0 +1,665 @@
+//! A format-independent representation of a strongSwan or libreswan connection.
+
+use super::identity::Who;
+use super::proposals::{Esn, Proposals, Protocol, unique};
+use super::ranges::{self, Selector};
+use super::sides::Dialect;
+use holdfast_config::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
+use holdfast_ike::Start;
+use serde::Serialize;
+use std::net::IpAddr;
+
+/// Holdfast's limits for values that the other programs do not limit.
+const LIFETIME_S_MIN: u64 = 60;
+const LIVENESS_S_MAX: u64 = 86_400;
+/// The maximum number of reasons that are listed for one connection.
+const REASONS_MAX: usize = 32;
+/// The maximum number of proposals that merged children or connections keep.
+const PROPOSALS_MAX: usize = 256;
+const WINDOW_DEFAULT: u64 = 1_024;
+const WINDOW_MAX: u64 = 131_072;
+
+/// The reason why a connection cannot be imported. If there are several, the first in this order is
+/// counted, because it would remain even if the others were resolved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Obstacle {
+    /// The connection uses IKEv1.
+    Ikev1,
+    /// The connection does not carry IP traffic in ESP, or needs an unsupported feature.
+    Kind,
+    /// The connection uses XAuth or an unsupported EAP method.
+    Eap,
+    /// A certificate or public key cannot be used, or is not in the files.
+    Certificates,
+    /// The peers get addresses from a pool that is not in the files, or the gateway requests a
+    /// virtual IP address itself.
+    VirtualAddresses,
+    /// None of the connection's proposals is supported.
+    Algorithms,
+    /// An identity cannot be expressed in Holdfast's configuration, or is ambiguous.
+    Identity,
+    /// The files contain no pre-shared key or password for the connection.
+    NoKey,
+    /// `holdfast config check` refuses the generated section.
+    Check,
+}
+
+impl Obstacle {
+    /// Every obstacle.
+    pub const ALL: [Self; 9] = [
+        Self::Ikev1,
+        Self::Kind,
+        Self::Eap,
+        Self::Certificates,
+        Self::VirtualAddresses,
+        Self::Algorithms,
+        Self::Identity,
+        Self::NoKey,
+        Self::Check,
+    ];
+
+    /// Returns the phrase that follows a count of connections in the summary, as in "12 using
+    /// IKEv1".
+    #[must_use]
+    pub const fn summary_phrase(self) -> &'static str {
+        match self {
+            Self::Ikev1 => "using IKEv1",
+            Self::Kind => "using an unsupported feature",
+            Self::Eap => "with an unsupported XAuth, EAP or RADIUS setup",
+            Self::Certificates => "without a usable certificate",
+            Self::VirtualAddresses => "without a usable address pool",
+            Self::Algorithms => "without a supported proposal",
+            Self::Identity => "with an unsupported or ambiguous identity",
+            Self::NoKey => "without a pre-shared key or password",
+            Self::Check => "rejected by config check",
+        }
+    }
+}
+
+/// An obstacle to importing a connection, with its details.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Reason {
+    /// The category of the obstacle.
+    pub kind: Obstacle,
+    /// The explanation, in terms of the source file's options.
+    pub what: String,
+}
+
+/// The settings that have a Holdfast option. `None` or an empty list selects Holdfast's default.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Options {
+    pub(super) transport: bool,
+    pub(super) per_worker: bool,
+    pub(super) is_never_unique: bool,
+    pub(super) ike: Vec<String>,
+    pub(super) esp: Vec<String>,
+    pub(super) esn: Option<Esn>,
+    pub(super) child_lifetime_s: Option<u64>,
+    pub(super) child_lifetime_packets: Option<u64>,
+    pub(super) child_lifetime_bytes: Option<u64>,
+    pub(super) ike_lifetime_s: Option<u64>,
+    pub(super) liveness_s: Option<u64>,
+    pub(super) replay_window: Option<u64>,
+    pub(super) start: Start,
+    /// The peer's addresses, at which the gateway can initiate.
+    pub(super) remote_addresses: Vec<IpAddr>,
+    pub(super) per_subnet_pair: bool,
+}
+
+impl Options {
+    /// Combines the Child SA options of `child` with the IKE SA options of `self`.
+    pub(super) fn add_child(&mut self, child: Self) {
+        let own = std::mem::take(self);
+        *self = Self {
+            is_never_unique: own.is_never_unique,
+            ike: own.ike,
+            ike_lifetime_s: own.ike_lifetime_s,
+            liveness_s: own.liveness_s,
+            remote_addresses: own.remote_addresses,
+            per_subnet_pair: own.per_subnet_pair,
+            ..child
+        };
+    }
+
+    /// Merges the options of another child or connection of the same peer, so that the result
+    /// allows both.
+    pub(super) fn join(&mut self, other: &Self) {
+        let shorter = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
+        self.transport |= other.transport;
+        self.per_worker |= other.per_worker;
+        self.is_never_unique |= other.is_never_unique;
+        join_proposals(&mut self.ike, &other.ike, Protocol::Ike);
+        join_proposals(&mut self.esp, &other.esp, Protocol::Esp);
+        if self.esn != other.esn {
+            self.esn = None;
+        }
+        self.child_lifetime_s = shorter(self.child_lifetime_s, other.child_lifetime_s);
+        self.child_lifetime_packets =
+            shorter(self.child_lifetime_packets, other.child_lifetime_packets);
+        self.child_lifetime_bytes = shorter(self.child_lifetime_bytes, other.child_lifetime_bytes);
+        self.ike_lifetime_s = shorter(self.ike_lifetime_s, other.ike_lifetime_s);
+        self.liveness_s = shorter(self.liveness_s, other.liveness_s);
+        self.replay_window = self.replay_window.max(other.replay_window);
+        self.start = self.start.max(other.start);
+        self.per_subnet_pair |= other.per_subnet_pair;
+    }
+}
+
+fn join_proposals(own: &mut Vec<String>, other: &[String], protocol: Protocol) {
+    if *own == other {
+        return;
+    }
+    let defaults = protocol.defaults().map(str::to_owned);
+    // An empty list stands for the defaults, which the other list may lack.
+    if own.is_empty() {
+        own.extend(defaults.clone());
+    }
+    own.extend(if other.is_empty() { defaults.to_vec() } else { other.to_vec() });
+    unique(own);
+    own.truncate(PROPOSALS_MAX);
+}
+
+/// The remark for a connection that the other program initiated, but whose peer has no known IP
+/// address.
+const BEGINS: &str = "the peer has to initiate, because its IP address is unknown; set \
+    remote_addresses and start to let Holdfast initiate";
+
+/// The explanation for a selector that cannot be read.
+pub(super) const NO_NETWORK: &str = "the value is not an IP address, prefix or range";
+/// The explanation for a connection that uses IKEv1.
+pub(super) const NO_IKEV1: &str = "Holdfast does not support IKEv1";
+/// The remark on a connection that does not select an IKE version.
+pub(super) const IKEV1_TOO: &str = "the original connection may also have accepted IKEv1; only \
+    IKEv2 peers can connect to Holdfast";
+/// The explanation for a policy that discards traffic.
+pub(super) const DROP_POLICY: &str = "this policy discards traffic and cannot be imported, so Holdfast may forward the traffic that the original \
+     gateway discarded";
+
+/// The method by which an end authenticates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Way {
+    Key,
+    Certificate,
+    /// EAP-MSCHAPv2.
+    Passwords,
+    EapTls,
+    /// Any EAP method that a RADIUS server asks for.
+    Relay,
+}
+
+impl Way {
+    pub(super) const fn is_eap(self) -> bool {
+        matches!(self, Self::Passwords | Self::EapTls | Self::Relay)
+    }
+
+    pub(super) const fn has_certificate(self) -> bool {
+        matches!(self, Self::Certificate | Self::EapTls)
+    }
+}
+
+/// One end of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct End {
+    pub(super) who: Who,
+    /// Whether the file gives the identity, rather than leaving it to a default.
+    pub(super) is_named: bool,
+    pub(super) way: Way,
+    /// The files of this end's own certificates.
+    pub(super) certificates: Vec<String>,
+    /// The files or subjects of the CAs of which one must have issued its certificate.
+    pub(super) authorities: Vec<String>,
+    /// Whether its certificate must have the same issuer as the gateway's.
+    pub(super) has_our_issuer: bool,
+    /// Outer addresses, as far as they are known.
+    pub(super) addresses: Vec<IpAddr>,
+    /// Inner addresses.
+    pub(super) selectors: Vec<Selector>,
+}
+
+impl End {
+    pub(super) const fn new(way: Way) -> Self {
+        Self {
+            who: Who::Anybody,
+            is_named: false,
+            way,
+            certificates: Vec::new(),
+            authorities: Vec::new(),
+            has_our_issuer: false,
+            addresses: Vec::new(),
+            selectors: Vec::new(),
+        }
+    }
+}
+
+/// The origin of a policy by which the other program kept one IKE SA for each identity.
+#[derive(Debug, Clone)]
+pub(super) enum Uniqueness {
+    /// The default of `uniqueids` in an `ipsec.conf`.
+    Implied,
+    /// An option of the file, with its value.
+    Written(String),
+}
+
+/// A connection of the file.
+#[derive(Debug, Clone)]
+pub(super) struct Source {
+    pub(super) name: String,
+    pub(super) local: End,
+    pub(super) remote: End,
+    pub(super) options: Options,
+    /// The pools from which peers get their addresses, as the file names them.
+    pub(super) pools: Option<String>,
+    /// The name of the gateway's credential.
+    pub(super) own_certificate: Option<String>,
+    /// The identities in the gateway's certificate, if they replace a missing or unconfirmed local
+    /// identity.
+    pub(super) also_known_as: Vec<String>,
+    /// The CAs that issue the peers' certificates. An empty list means all CAs.
+    pub(super) authorities: Vec<String>,
+    /// Notes for the operator about settings that have no equivalent.
+    pub(super) remarks: Vec<String>,
+    /// The ways in which Holdfast allows peers more than the original gateway did.
+    pub(super) wider: Vec<String>,
+    /// The conditions on peers that the original gateway checked and Holdfast does not.
+    pub(super) dropped: Vec<String>,
+    pub(super) reasons: Vec<Reason>,
+    /// The program whose `ipsec.conf` has the connection, or `None` for `swanctl.conf`.
+    pub(super) dialect: Option<Dialect>,
+    /// Whether the file leaves open which end is the gateway.
+    pub(super) is_side_guessed: bool,
+    /// The option by which peers without a known revocation status were refused.
+    pub(super) strict_revocation: Option<String>,
+    /// The policy by which an identity could have only one device connected.
+    pub(super) uniqueness: Option<Uniqueness>,
+    /// The options that restarted a tunnel after it had ended, each with the equivalent value of
+    /// `start`.
+    restarts: Vec<(String, Start)>,
+}
+
+impl Source {
+    pub(super) fn new(name: &str) -> Self {
+        let end = End::new(Way::Key);
+        Self {
+            name: name.to_owned(),
+            local: end.clone(),
+            remote: end,
+            options: Options::default(),
+            pools: None,
+            own_certificate: None,
+            also_known_as: Vec::new(),
+            authorities: Vec::new(),
+            remarks: Vec::new(),
+            wider: Vec::new(),
+            dropped: Vec::new(),
+            reasons: Vec::new(),
+            dialect: None,
+            is_side_guessed: false,
+            strict_revocation: None,
+            uniqueness: None,
+            restarts: Vec::new(),
+        }
+    }
+
+    /// Converts a connection from a peer's configuration into the matching connection of its
+    /// gateway.
+    pub(super) fn turn(&mut self) {
+        std::mem::swap(&mut self.local, &mut self.remote);
+        // These are the certificates and trusted CAs on the peer's machine.
+        for end in [&mut self.local, &mut self.remote] {
+            end.certificates.clear();
+            end.authorities.clear();
+        }
+        self.dropped.clear();
+        // The peer initiates, so the remark about its unknown address is not needed.
+        self.wait_for_peer();
+        self.remarks.retain(|remark| !remark.ends_with(BEGINS));
+    }
+
+    /// Makes the gateway wait for the peer to initiate.
+    pub(super) fn wait_for_peer(&mut self) {
+        self.options.start = Start::Never;
+        self.options.remote_addresses.clear();
+        self.options.per_subnet_pair = false;
+    }
+
+    /// Copies the peer's known addresses into the options. Without any, the peer must initiate, and
+    /// a remark says so if the option `key` asked the gateway to initiate.
+    pub(super) fn find_peer(&mut self, key: &str) {
+        self.options.remote_addresses.clone_from(&self.remote.addresses);
+        if self.remote.addresses.is_empty() {
+            if self.options.start != Start::Never {
+                self.remark(format!("{key}: {BEGINS}"));
+            }
+            self.wait_for_peer();
+        }
+    }
+
+    pub(super) fn remark(&mut self, what: impl Into<String>) {
+        self.remarks.push(what.into());
+    }
+
+    /// Records the action after a DPD timeout or a Delete.
+    pub(super) fn restart(&mut self, key: &str, action: &str) {
+        let start = match action.to_ascii_lowercase().as_str() {
+            it if it.contains("start") => Start::Now,
+            "hold" | "trap" | "route" => Start::OnTraffic,
+            _ => return,
+        };
+        self.restarts.push((format!("{key} = {action}"), start));
+    }
+
+    /// Reports the recorded actions that `start` does not cover. They are not translated, because
+    /// `start` also initiates a tunnel that was never up.
+    pub(super) fn report_restarts(&mut self) {
+        let lost = || self.restarts.iter().filter(|(_, start)| *start > self.options.start);
+        let Some(start) = lost().map(|(_, start)| *start).max() else { return };
+        let mut options: Vec<String> = lost().map(|(option, _)| option.clone()).collect();
+        unique(&mut options);
+        let what = if self.options.start == Start::OnTraffic {
+            "Holdfast reconnects only when there is traffic; set start = \"now\" to reconnect at once"
+                .to_owned()
+        } else if self.options.remote_addresses.is_empty() || self.pools.is_some() {
+            "Holdfast waits for the peer to reconnect".to_owned()
+        } else {
+            let start = start.name();
+            format!("Holdfast waits for the peer to reconnect, unless you set start = \"{start}\"")
+        };
+        self.remark(format!("{}: {what}", options.join(", ")));
+    }
+
+    /// Reports the uniqueness policy `keep`, which Holdfast does not have.
+    pub(super) fn keep_is_replace(&mut self, key: &str) {
+        self.wider
+            .push(format!("{key} = keep: Holdfast accepts a second IKE SA with the same identity, which the original \
+                gateway refused"));
+    }
+
+    /// Reports that a pool serves several devices of one identity. `global` is the policy of all
+    /// connections.
+    pub(super) fn report_devices(&mut self, global: Option<&Uniqueness>) {
+        const CHANGE: &str = "the original gateway allowed one connected device for each identity, but Holdfast \
+            allows any number; set devices_per_user in the [[pool]] to limit them";
+        match self.uniqueness.as_ref().or(global).filter(|_| self.pools.is_some()) {
+            Some(Uniqueness::Written(option)) => self.wider.push(format!("{option}: {CHANGE}")),
+            Some(Uniqueness::Implied) => {
+                self.remarks.push(format!("uniqueids is yes by default: {CHANGE}"))
+            }
+            None => {}
+        }
+    }
+
+    /// Returns the single addresses in a list of hosts. With `is_restriction`, peers had to come
+    /// from one of the hosts.
+    pub(super) fn addresses(&mut self, key: &str, list: &str, is_restriction: bool) -> Vec<IpAddr> {
+        let is_any = |item: &str| {
+            item.starts_with('%')
+                || item.ends_with("/0")
+                || item.parse().is_ok_and(|it: IpAddr| it.is_unspecified())
+        };
+        if items(list).any(|item| item.starts_with("%group") || item.starts_with("%opportunistic"))
+        {
+            self.stop(
+                Obstacle::Kind,
+                format!("{key} = {list}: opportunistic encryption is not supported"),
+            );
+        }
+        if is_restriction && !items(list).any(is_any) {
+            self.dropped.push(format!(
+                "{key} = {list}: a peer that authenticates is accepted from any address"
+            ));
+        }
+        for name in items(list).filter(|item| !is_any(item) && ranges::range(item).is_none()) {
+            self.remark(format!("{key} = {name}: host names are not resolved; use the IP address"));
+        }
+        items(list).filter(|item| !is_any(item)).filter_map(|item| item.parse().ok()).collect()
+    }
+
+    /// Returns the users of an EAP connection, given its IKE identity as it is written and read,
+    /// and its EAP identity.
+    pub(super) fn user(
+        &mut self,
+        (key, text): (&str, Option<&str>),
+        ike: Option<Who>,
+        eap: Option<Who>,
+    ) -> Who {
+        let Some(ike) = ike.filter(|ike| *ike != Who::Anybody) else {
+            return eap.unwrap_or(Who::Anybody);
+        };
+        let text = text.unwrap_or_default();
+        let Some(eap) = eap else {
+            self.remark(format!(
+                "{key} = {text}: Holdfast compares this value with the EAP user name, not with \
+                 the IKE identity"
+            ));
+            return ike;
+        };
+        self.dropped
+            .push(format!("{key} = {text}: the IKE identity of an EAP client is not checked"));
+        eap
+    }
+
+    pub(super) fn stop(&mut self, kind: Obstacle, what: impl Into<String>) {
+        let reason = Reason { kind, what: what.into() };
+        if self.reasons.len() < REASONS_MAX && !self.reasons.contains(&reason) {
+            self.reasons.push(reason);
+        }
+    }
+
+    /// Reports unsupported algorithms, or records an obstacle if no proposal is usable.
+    pub(super) fn propose(&mut self, key: &str, list: &str, proposals: &Proposals) {
+        if proposals.is_hopeless {
+            let what = format!("{key} = {list}: Holdfast supports none of these proposals");
+            self.stop(Obstacle::Algorithms, what);
+        } else if !proposals.missing.is_empty() {
+            self.remark(format!(
+                "{key}: unsupported algorithms were left out: {}",
+                proposals.missing.join(", ")
+            ));
+        }
+    }
+
+    /// Translates an authentication method, and records an obstacle if Holdfast does not have it.
+    pub(super) fn authenticate(&mut self, key: &str, method: &str, is_peer: bool) -> Way {
+        const SIGNATURES: [&str; 7] =
+            ["pubkey", "rsa", "ecdsa", "eddsa", "ed25519", "ed448", "ike:"];
+        let line = format!("{key} = {method}");
+        let method = method.to_ascii_lowercase();
+        let way = match method.as_str() {
+            "psk" | "secret" => return Way::Key,
+            "pubkey" => return Way::Certificate,
+            "eap-mschapv2" => return Way::Passwords,
+            "eap-tls" => return Way::EapTls,
+            "eap-radius" => return Way::Relay,
+            "eap" | "eap-dynamic" => {
+                self.remark(format!("{line}: only EAP-MSCHAPv2 is imported"));
+                return Way::Passwords;
+            }
+            "any" => {
+                self.remark(format!("{line}: only certificate authentication is imported"));
+                return Way::Certificate;
+            }
+            method if method.starts_with("eap-tls:") => Way::EapTls,
+            method if SIGNATURES.iter().any(|known| method.starts_with(known)) => Way::Certificate,
+            method => {
+                let kind = match method {
+                    "never" | "null" => Obstacle::Kind,
+                    _ if method.starts_with("eap") || method.starts_with("xauth") => Obstacle::Eap,
+                    _ => Obstacle::Certificates,
+                };
+                self.stop(kind, format!("{line}: this authentication method is not supported"));
+                return if method.starts_with("eap") { Way::Passwords } else { Way::Key };
+            }
+        };
+        if is_peer {
+            self.dropped.push(format!(
+                "{line}: this restriction is not imported, so peers may authenticate with every \
+                    supported key type, key size and hash"
+            ));
+        }
+        way
+    }
+
+    /// Returns the first of `keys` that has a valid value, with that value. An invalid value is
+    /// reported.
+    fn first<'k>(
+        &mut self,
+        get: Get<'_>,
+        keys: &[&'k str],
+        read: fn(&str) -> Option<u64>,
+    ) -> Option<(&'k str, u64)> {
+        keys.iter().find_map(|key| {
+            let text = get(key)?;
+            let value = read(text);
+            if value.is_none() {
+                self.remark(format!(
+                    "{key} = {text}: this value cannot be read, so Holdfast's default applies"
+                ));
+            }
+            Some((*key, value?))
+        })
+    }
+
+    /// Returns the DPD interval in seconds.
+    pub(super) fn liveness(&mut self, get: Get<'_>, key: &str) -> Option<u64> {
+        self.first(get, &[key], seconds).map(|(_, delay)| delay.min(LIVENESS_S_MAX))
+    }
+
+    /// Clamps a value to Holdfast's limits, and adds a remark if it changes. 0 means no limit and
+    /// becomes `most`.
+    fn bounded(&mut self, key: &str, value: u64, least: u64, most: u64) -> u64 {
+        let meant = if value == 0 { most } else { value };
+        let taken = meant.clamp(least, most);
+        if taken != value {
+            self.remark(format!(
+                "{key} = {value}: changed to {taken}, the nearest value that Holdfast supports"
+            ));
+        }
+        taken
+    }
+
+    /// Returns the lifetime in seconds from the first of `keys` that has a valid value.
+    pub(super) fn lifetime(&mut self, get: Get<'_>, keys: &[&str]) -> Option<u64> {
+        let (key, value) = self.first(get, keys, seconds)?;
+        Some(self.bounded(key, value, LIFETIME_S_MIN, LIFETIME_S_MAX))
+    }
+
+    /// Reads the Child SA lifetimes and the size of the anti-replay window.
+    pub(super) fn limit_child(&mut self, get: Get<'_>, keys: &Limits, options: &mut Options) {
+        options.child_lifetime_s = self.lifetime(get, keys.time);
+        let mut volumes = |keys, least| {
+            let (key, value) = self.first(get, keys, volume).filter(|(_, value)| *value > 0)?;
+            Some(self.bounded(key, value, least, i64::MAX as u64))
+        };
+        options.child_lifetime_bytes = volumes(keys.bytes, BYTES_MIN);
+        options.child_lifetime_packets = volumes(keys.packets, PACKETS_MIN);
+        // A window smaller than Holdfast's default would only drop more packets.
+        let window =
+            self.first(get, keys.window, volume).filter(|(_, w)| *w == 0 || *w > WINDOW_DEFAULT);
+        options.replay_window =
+            window.map(|(key, window)| self.bounded(key, window, WINDOW_DEFAULT, WINDOW_MAX));
+    }
+}
+
+/// A function that looks up an option in a section of the file.
+type Get<'a> = &'a dyn Fn(&str) -> Option<&'a str>;
+
+/// The option names for each Child SA limit, in order of precedence.
+pub(super) struct Limits {
+    pub(super) time: &'static [&'static str],
+    pub(super) bytes: &'static [&'static str],
+    pub(super) packets: &'static [&'static str],
+    pub(super) window: &'static [&'static str],
+}
+
+/// Parses a duration such as `3600`, `60m`, `1h` or `1d` into seconds.
+pub(super) fn seconds(text: &str) -> Option<u64> {
+    let text = text.trim();
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = match text.get(digits.len()..)?.to_ascii_lowercase().as_str() {
+        "" | "s" | "sec" => 1,
+        "m" | "min" => 60,
+        "h" => 3_600,
+        "d" => 86_400,
+        "w" => 7 * 86_400,
+        _ => return None,
+    };
+    digits.trim().parse::<u64>().ok()?.checked_mul(unit)
+}
+
+/// Parses a count with an optional binary unit: `500000000`, `1G`, `100 M`.
+pub(super) fn volume(text: &str) -> Option<u64> {
+    let text = text.trim();
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = match text.get(digits.len()..)?.to_ascii_lowercase().as_str() {
+        "" | "b" => 1,
+        "k" | "kb" | "kib" => 1 << 10,
+        "m" | "mb" | "mib" => 1 << 20,
+        "g" | "gb" | "gib" => 1 << 30,
+        "t" | "tb" | "tib" => 1_u64 << 40,
+        _ => return None,
+    };
+    digits.trim().parse::<u64>().ok()?.checked_mul(unit)
+}
+
+/// Returns whether the text can be a host name, rather than a keyword such as `%any` or a network.
+pub(super) fn is_name(text: &str) -> bool {
+    text.contains(char::is_alphabetic) && !text.contains(['%', '/', ':'])
+}
+
+/// Returns whether a value disables an option.
+pub(super) fn is_off(value: &str) -> bool {
+    matches!(
+        value.trim().to_ascii_lowercase().as_str(),
+        "" | "000000" | "no" | "0" | "0s" | "off" | "false" | "never" | "none" | "disabled"
+    )
+}
+
+pub(super) fn is_on(value: &str) -> bool {
+    matches!(value.trim().to_ascii_lowercase().as_str(), "yes" | "1" | "on" | "true" | "enabled")
+}
+
+/// Splits a comma-separated list into its non-empty items.
+pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_and_volume_units_are_parsed() {
+        for (text, expected) in [
+            ("3600", Some(3600)),
+            ("60m", Some(3600)),
+            ("1 h", Some(3600)),
+            ("1d", Some(86_400)),
+            ("x", None),
+            ("9", Some(9)),
+            ("1y", None),
+        ] {
+            assert_eq!(seconds(text), expected, "{text}");
+        }
+        assert_eq!((volume("500000000"), volume("1G")), (Some(500_000_000), Some(1 << 30)));
+        assert_eq!(volume("99999999999999999T"), None);
+    }
+
+    #[test]
+    fn merged_options_allow_both_original_connections() {
+        let one = Options {
+            ike: vec!["aes128-sha256-ecp256".to_owned()],
+            child_lifetime_s: Some(600),
+            esn: Some(Esn::Never),
+            ..Options::default()
+        };
+        let mut both =
+            Options { transport: true, child_lifetime_s: Some(900), ..Options::default() };
+        both.join(&one);
+        assert!(both.transport);
+        assert_eq!((both.child_lifetime_s, both.esn, both.ike.len()), (Some(600), None, 3));
+        let mut same = one.clone();
+        same.join(&one);
+        assert_eq!(same, one);
+    }
+}

@@ -1,0 +1,114 @@
+//! Decodes the configuration files of other programs, regardless of the editor that saved them.
+
+use holdfast_config::key;
+use zeroize::Zeroizing;
+
+/// The start of the private-use code points that represent bytes that are not valid UTF-8, one per
+/// byte value. A key in a legacy code page thus keeps its bytes. Real text does not use this range.
+const STRAY: u32 = 0x10_ff00;
+
+/// Decodes a file to text with LF line endings and no byte order mark. Returns `None` for binary
+/// data.
+pub(super) fn decode(octets: &[u8]) -> Option<Zeroizing<String>> {
+    let text = key::wide(octets).unwrap_or_else(|| narrow(octets));
+    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+    (!text.contains('\0')).then(|| Zeroizing::new(text.replace("\r\n", "\n").replace('\r', "\n")))
+}
+
+fn narrow(octets: &[u8]) -> Zeroizing<String> {
+    let mut text = Zeroizing::new(String::with_capacity(octets.len()));
+    for chunk in octets.utf8_chunks() {
+        text.push_str(chunk.valid());
+        let strays = chunk.invalid().iter().map(|octet| STRAY | u32::from(*octet));
+        text.extend(strays.filter_map(char::from_u32));
+    }
+    text
+}
+
+fn stray(c: char) -> Option<u8> {
+    u32::from(c).checked_sub(STRAY).and_then(|octet| u8::try_from(octet).ok())
+}
+
+/// Encodes `text` as UTF-8, and restores any invalid bytes that the file had.
+pub(super) fn octets(text: &str) -> Zeroizing<Vec<u8>> {
+    let mut octets = Zeroizing::new(Vec::with_capacity(text.len()));
+    for c in text.chars() {
+        match stray(c) {
+            Some(octet) => octets.push(octet),
+            None => octets.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+    octets
+}
+
+/// Removes the typographic quotes and invisible characters that web pages and word processors
+/// insert, and replaces whitespace with plain spaces. Only secrets may contain such characters.
+pub(super) fn plain(text: &str) -> String {
+    let typed = |c: char| match c {
+        _ if c.is_whitespace() => Some(' '),
+        '“' | '”' | '„' | '‘' | '’' | '‚' => None,
+        _ => (!key::is_invisible(c)).then_some(c),
+    };
+    text.chars().filter_map(typed).collect()
+}
+
+/// Escapes `text` for display, so that it stays on one line and cannot control a terminal or end a
+/// comment.
+pub(super) fn shown(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            ' '..='~' => shown.push(c),
+            _ if stray(c).is_some() => shown.push(char::REPLACEMENT_CHARACTER),
+            _ if c.is_alphanumeric() => shown.push(c),
+            _ => shown.extend(c.escape_default()),
+        }
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_encodings_and_line_endings_decode_to_the_same_text() {
+        let wide = |text: &str, unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            text.encode_utf16().flat_map(unit).collect()
+        };
+        for octets in [
+            b"a = \xc3\xbc\nb\n".to_vec(),
+            b"\xef\xbb\xbfa = \xc3\xbc\r\nb\r\n".to_vec(),
+            b"a = \xc3\xbc\rb\r".to_vec(),
+            wide("\u{feff}a = ü\r\nb\r\n", u16::to_le_bytes),
+            wide("\u{feff}a = ü\nb\n", u16::to_be_bytes),
+            wide("a = ü\nb\n", u16::to_le_bytes),
+            wide("a = ü\nb\n", u16::to_be_bytes),
+        ] {
+            let text = decode(&octets).unwrap();
+            assert_eq!(*text, "a = ü\nb\n", "{octets:?}");
+        }
+        assert_eq!(decode(b"").as_deref().map(String::as_str), Some(""));
+        assert!(decode(b"\x7fELF\x02\x01\x01\0\0").is_none());
+    }
+
+    #[test]
+    fn bytes_of_a_legacy_code_page_survive_decoding() {
+        let text = decode(b"K\xe4se \xc3\xbc").unwrap();
+        assert_eq!(*octets(&text), b"K\xe4se \xc3\xbc");
+        assert_eq!(shown(&text), "K\u{fffd}se ü");
+    }
+
+    #[test]
+    fn curly_quotes_and_invisible_characters_are_removed() {
+        assert_eq!(
+            plain("„10.1.0.0/16“,\n\u{a0}“moon\u{200b}.example.org”"),
+            "10.1.0.0/16,  moon.example.org"
+        );
+    }
+
+    #[test]
+    fn displayed_text_has_line_breaks_and_control_characters_escaped() {
+        assert_eq!(shown("a\nb\u{1b}[2J\u{85}\u{2028}"), "a\\nb\\u{1b}[2J\\u{85}\\u{2028}");
+    }
+}

@@ -1,0 +1,376 @@
+//! Collects the settings that a client needs to use a connection.
+
+use super::Unusable;
+use super::quote::plain;
+use holdfast_cluster::SettingMap;
+use holdfast_config::Traffic;
+use holdfast_config::shared::{config_of, text_of};
+use holdfast_crypto::SecretBytes;
+use holdfast_ike::{Connection, Identity, LocalAuth, RemoteAuth};
+use holdfast_ipsec::AddressRange;
+use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
+use holdfast_pki::{Name, Shown, to_pem};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use toml::{Table, Value};
+
+/// The operator's choices for a client profile.
+#[derive(Debug, Default)]
+pub struct Wish {
+    /// The server name or address that clients connect to, instead of the one derived from the
+    /// settings.
+    pub server: Option<String>,
+    /// The user whom the profile is for, if the connection serves several users.
+    pub user: Option<String>,
+    /// Whether to include the pre-shared key in the profile.
+    pub with_key: bool,
+}
+
+/// The combination of authentication methods of the client and the gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Way {
+    /// Both sides use the pre-shared key.
+    Key,
+    /// Both sides use certificates.
+    Certificate,
+    /// The gateway uses a certificate, and the user logs in with EAP.
+    Password,
+    /// The gateway uses a certificate, and the user logs in with EAP-TLS.
+    Tls,
+    /// Any other combination.
+    Mixed,
+}
+
+/// The settings that a client needs to use a connection.
+#[derive(Debug)]
+pub struct Access {
+    pub(super) connection: Connection,
+    pub(super) way: Way,
+    /// The name or address that the client connects to.
+    pub(super) server: String,
+    /// The gateway's IKE identity.
+    pub(super) identity: Identity,
+    /// The certificates that the gateway may present for that identity.
+    shown: Vec<Shown>,
+    /// The UDP port for NAT traversal, if it is not 4500.
+    pub(super) port: Option<u16>,
+    /// The user's identity as text, if it is known and has a text form.
+    pub(super) user: Option<String>,
+    /// The user's IKE identity, if it is known.
+    pub(super) who: Option<Identity>,
+    pub(super) key: Option<SecretBytes>,
+    /// The IKE and ESP proposals as the operator wrote them. A list is empty if the option is not
+    /// set.
+    pub(super) ike: Vec<String>,
+    pub(super) esp: Vec<String>,
+    common: Vec<IpAddr>,
+}
+
+impl Access {
+    /// Derives the client settings for the connection `name` from the cluster-wide settings.
+    /// Digests may replace secrets in `settings`, unless the profile is to include the pre-shared
+    /// key.
+    ///
+    /// # Errors
+    /// Fails if there is no such connection, or if no client could connect with the choices in
+    /// `wish`.
+    pub fn new(settings: &SettingMap, name: &str, wish: &Wish) -> Result<Self, Unusable> {
+        let config = config_of(settings).map_err(|problems| {
+            let first = problems.first().map(ToString::to_string).unwrap_or_default();
+            Unusable::new(
+                format!("the configuration is not valid: {first}"),
+                "fix the errors that `holdfast config check` reports",
+            )
+        })?;
+        let Some(config) = config.traffic else {
+            let what = "this member is a witness, which has no connections";
+            return Err(Unusable::new(what, "run the command on a member that is not a witness"));
+        };
+        let connection = find(&config, name)?;
+        for text in [Some(&connection.name), wish.server.as_ref(), wish.user.as_ref()] {
+            plain(text.map_or("", String::as_str))?;
+        }
+        let way = way_of(&connection);
+        let shown = shown(settings, connection.local_auth)?;
+        let (server, identity) = server(&config, &connection, &shown, wish.server.as_deref())?;
+        let shown = shown.into_iter().filter(|it| bears(it, &identity)).collect();
+        let (user, who) = user(&connection, wish.user.as_deref())?;
+        let port = config.ike.nat_traversal_port;
+        if wish.with_key && connection.psk.is_empty() {
+            let what = format!("connection {name:?} has no pre-shared key");
+            return Err(Unusable::new(what, "omit --with-key"));
+        }
+        Ok(Self {
+            way,
+            server,
+            identity,
+            shown,
+            port: (port != PORT_NAT_TRAVERSAL).then_some(port),
+            user,
+            who,
+            key: wish.with_key.then(|| connection.psk.clone()),
+            ike: words(settings, name, "ike_proposals"),
+            esp: words(settings, name, "esp_proposals"),
+            common: config.addresses.commons().collect(),
+            connection,
+        })
+    }
+
+    /// Returns the networks that the client reaches through the tunnel.
+    pub(super) fn networks(&self) -> impl Iterator<Item = AddressRange> {
+        self.connection.local_ts.iter().map(|selector| selector.addresses)
+    }
+
+    /// Returns whether all IPv4 traffic goes through the tunnel.
+    pub(super) fn is_for_everything(&self) -> bool {
+        self.networks().any(|range| matches!(range, AddressRange::V4(..)) && is_everything(&range))
+    }
+
+    /// Returns whether the tunnel leads only to the common addresses, which clients connect to.
+    pub(super) fn reaches_only_the_gateway(&self) -> bool {
+        self.networks().all(|range| range.span() == 0 && self.common.contains(&range.first()))
+    }
+
+    /// Returns whether the user has a certificate.
+    pub(super) const fn is_certified(&self) -> bool {
+        matches!(self.way, Way::Certificate | Way::Tls)
+    }
+
+    /// Returns whether the gateway authenticates with a certificate.
+    pub(super) fn is_shown(&self) -> bool {
+        self.connection.local_auth == LocalAuth::Certificate
+    }
+
+    /// Returns the CA certificates that clients must trust, in DER.
+    pub(super) fn anchors(&self) -> impl Iterator<Item = &[u8]> {
+        let all: BTreeSet<&[u8]> = self.shown.iter().filter_map(Shown::anchor).collect();
+        all.into_iter()
+    }
+
+    pub(super) fn authorities_pem(&self) -> String {
+        self.anchors().map(to_pem).collect()
+    }
+
+    /// Returns the gateway's certificate for clients that support only the classic IKEv2 signature
+    /// methods: RSA if available, otherwise ECDSA, and never Ed25519.
+    pub(super) fn shown_to_old_clients(&self) -> Option<&Shown> {
+        let known = self.shown.iter().filter(|it| it.is_rsa() || it.curve_bits().is_some());
+        known.min_by_key(|it| !it.is_rsa())
+    }
+
+    /// Returns whether a certificate has the server address as a DNS subjectAltName. Windows
+    /// requires this even for an IP address.
+    pub(super) fn is_server_named(&self) -> bool {
+        let name = Name::Dns(self.server.clone());
+        self.shown.iter().any(|it| it.names().contains(&name))
+    }
+
+    /// Returns the server address for a client that also uses it as the gateway's identity. Fails
+    /// if the two differ.
+    pub(super) fn only_name(&self) -> Result<&str, Unusable> {
+        let Ok(dialled) = self.server.parse::<Identity>();
+        if dialled == self.identity {
+            return Ok(&self.server);
+        }
+        let what = format!(
+            "this client expects the gateway's identity to be the server address {:?}, but the \
+             identity is {:?}",
+            self.server,
+            self.identity.to_string()
+        );
+        let remedy = match self.is_shown() {
+            true => {
+                "add the server address to the gateway's certificate, or choose another address \
+                 with --server"
+            }
+            false => {
+                "add the server address to local_id in [ike], or choose another address with --server"
+            }
+        };
+        Err(Unusable::new(what, remedy))
+    }
+
+    /// Returns whether the connection has a pre-shared key that the profile does not include.
+    pub(super) fn lacks_key(&self) -> bool {
+        self.key.is_none() && !self.connection.psk.is_empty()
+    }
+
+    /// Returns the pre-shared key as text, if it is included. Fails if the key is not printable
+    /// text.
+    pub(super) fn typed_key(&self) -> Result<Option<&str>, Unusable> {
+        let Some(key) = &self.key else { return Ok(None) };
+        let text = std::str::from_utf8(key.as_bytes()).ok();
+        let typed = text.filter(|text| !text.chars().any(char::is_control));
+        typed.map(Some).ok_or_else(|| {
+            Unusable::new(
+                "this client cannot use the pre-shared key, because the key is not a single line \
+                 of text",
+                "set a printable key with `holdfast connection key`",
+            )
+        })
+    }
+
+    /// Returns the user's identity for a client that accepts it only as text.
+    pub(super) fn user_text(&self) -> Result<Option<&str>, Unusable> {
+        if self.user.is_none() && self.who.is_some() && !self.is_certified() {
+            return Err(Unusable::new(
+                "this client cannot send the connection's type of remote_id as its identity",
+                "set remote_id to a domain name or an e-mail address",
+            ));
+        }
+        Ok(self.user.as_deref())
+    }
+}
+
+fn find(config: &Traffic, name: &str) -> Result<Connection, Unusable> {
+    let found = config.connections.iter().find(|it| it.name == name);
+    found.cloned().ok_or_else(|| {
+        let names: Vec<&str> = config.connections.iter().map(|it| it.name.as_str()).collect();
+        let what = format!("there is no connection {name:?}");
+        Unusable::new(what, format!("choose a configured connection: {}", names.join(", ")))
+    })
+}
+
+/// Returns whether a range covers all IPv4 or all IPv6 addresses.
+pub(super) fn is_everything(range: &AddressRange) -> bool {
+    range.prefix_length() == Some(0)
+}
+
+const fn way_of(connection: &Connection) -> Way {
+    match (connection.local_auth, &connection.remote_auth) {
+        (LocalAuth::Psk, RemoteAuth::Psk) => Way::Key,
+        (LocalAuth::Certificate, RemoteAuth::Certificate(_)) => Way::Certificate,
+        (LocalAuth::Certificate, RemoteAuth::Eap(_)) => Way::Password,
+        (LocalAuth::Certificate, RemoteAuth::EapTls(_)) => Way::Tls,
+        _ => Way::Mixed,
+    }
+}
+
+/// Returns the string option `key` of every entry of `list` in the settings.
+fn texts(settings: &SettingMap, list: &str, key: &str) -> Vec<String> {
+    let entries = settings.iter().filter(|(name, _)| name.split('.').next() == Some(list));
+    let texts = entries.filter_map(|(_, setting)| {
+        let mut entry: Table = toml::from_str(text_of(setting)).ok()?;
+        match entry.remove(key)? {
+            Value::String(text) => Some(text),
+            _ => None,
+        }
+    });
+    texts.collect()
+}
+
+/// Returns the strings in the list option `key` of the connection `name`.
+fn words(settings: &SettingMap, name: &str, key: &str) -> Vec<String> {
+    let entry = settings.get(&format!("connection.{name}"));
+    let entry: Option<Table> = entry.and_then(|entry| toml::from_str(text_of(entry)).ok());
+    let list = entry.as_ref().and_then(|entry| entry.get(key)).and_then(Value::as_array);
+    list.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+/// Returns every certificate that the gateway may present.
+fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<Shown>, Unusable> {
+    if auth == LocalAuth::Psk {
+        return Ok(Vec::new());
+    }
+    let authorities = texts(settings, "authority", "certificate");
+    let authorities: Vec<&[u8]> = authorities.iter().map(String::as_bytes).collect();
+    let certificates = texts(settings, "credential", "certificate");
+    let all = certificates.iter().map(|text| Shown::new(text.as_bytes(), &authorities));
+    all.collect::<Result<_, _>>().map_err(|fault| {
+        Unusable::new(
+            format!("a certificate of a [[credential]] cannot be used: {fault}"),
+            "replace that certificate; `holdfast config check` names the file",
+        )
+    })
+}
+
+fn bears(shown: &Shown, identity: &Identity) -> bool {
+    let name = match identity {
+        Identity::Fqdn(name) => Name::Dns(name.clone()),
+        Identity::Ipv4(address) => Name::Address((*address).into()),
+        Identity::Ipv6(address) => Name::Address((*address).into()),
+        _ => return false,
+    };
+    shown.names().contains(&name)
+}
+
+/// Returns the server address that clients connect to, and the gateway's identity.
+fn server(
+    config: &Traffic,
+    connection: &Connection,
+    shown: &[Shown],
+    wished: Option<&str>,
+) -> Result<(String, Identity), Unusable> {
+    let wished_identity = wished.map(|text| {
+        let Ok(identity) = text.parse::<Identity>();
+        identity
+    });
+    let own: Vec<&Identity> =
+        std::iter::once(&config.ike.local_id).chain(&config.ike.other_local_ids).collect();
+    let common = connection.common.unwrap_or(config.addresses.common.into());
+    if connection.local_auth == LocalAuth::Psk {
+        let known = wished_identity.as_ref().filter(|it| own.contains(it));
+        let identity =
+            known.or_else(|| own.iter().copied().find(|it| **it == Identity::from(common)));
+        let identity = identity.unwrap_or(&config.ike.local_id).clone();
+        let dialled = wished.map_or_else(|| common.to_string(), str::to_owned);
+        return Ok((dialled, identity));
+    }
+    let is_borne = |identity: &&Identity| shown.iter().any(|it| bears(it, identity));
+    let is_name = |identity: &&Identity| matches!(identity, Identity::Fqdn(_));
+    // Skip wildcard names, because no client can request one.
+    let of_certificates = shown.iter().flat_map(Shown::names).find_map(|name| match name {
+        Name::Dns(name) if !name.contains('*') => Some(Identity::Fqdn(name.clone())),
+        _ => None,
+    });
+    let borne = || own.iter().copied().filter(is_borne);
+    let identity = wished_identity.as_ref().filter(is_borne).or_else(|| borne().find(is_name));
+    let identity = identity.or(of_certificates.as_ref()).or_else(|| borne().next());
+    let identity = identity.cloned().ok_or_else(|| {
+        Unusable::new(
+            "no certificate of a [[credential]] contains a name that clients could connect to",
+            "issue a gateway certificate with the gateway's name as a DNS subjectAltName and the \
+             serverAuth usage",
+        )
+    })?;
+    let dialled = wished.map_or_else(|| plain_name(&identity), str::to_owned);
+    Ok((dialled, identity))
+}
+
+fn plain_name(identity: &Identity) -> String {
+    match identity {
+        Identity::Fqdn(name) | Identity::Email(name) => name.clone(),
+        other => other.to_string(),
+    }
+}
+
+/// Returns the profile's user as text, if there is a text form, and as an identity.
+fn user(
+    connection: &Connection,
+    wished: Option<&str>,
+) -> Result<(Option<String>, Option<Identity>), Unusable> {
+    let wished_identity = wished.map(|text| {
+        let Ok(identity) = text.parse::<Identity>();
+        identity
+    });
+    let own = connection.remote_identity.as_ref();
+    if let (Some(wished), Some(own)) = (&wished_identity, own)
+        && wished != own
+    {
+        let what = format!(
+            "the connection accepts only the identity {:?}, but --user names a different \
+            identity",
+            own.to_string()
+        );
+        return Err(Unusable::new(what, "omit --user, or choose another connection"));
+    }
+    let who = wished_identity.or_else(|| own.cloned());
+    let text = match &who {
+        _ if wished.is_some() => wished.map(str::to_owned),
+        Some(Identity::Fqdn(name) | Identity::Email(name)) => Some(name.clone()),
+        Some(address @ (Identity::Ipv4(_) | Identity::Ipv6(_))) => Some(address.to_string()),
+        _ => None,
+    };
+    plain(text.as_deref().unwrap_or_default())?;
+    Ok((text, who))
+}

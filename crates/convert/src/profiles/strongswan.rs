@@ -1,0 +1,292 @@
+//! Generates profiles for strongSwan: `swanctl.conf` for Linux, the Android app, and the
+//! NetworkManager plugin.
+//!
+//! These clients support all of Holdfast's algorithms except the weak ones, so a profile lists
+//! proposals only if the operator configured some or requires extended sequence numbers.
+
+use super::Unusable;
+use super::access::{Access, Way};
+use super::quote::{certificate, key_file, uuid};
+use crate::swanctl::{self, Peer};
+use holdfast_config::shared::to_hex;
+use holdfast_eap::Offer;
+use holdfast_ike::{Connection, EsnPolicy, Identity, LocalAuth, RemoteAuth};
+use holdfast_ipsec::AddressRange;
+use serde_json::{Map, Value, json};
+use std::fmt::Write;
+use zeroize::Zeroizing;
+
+/// The minimum length of a pre-shared key that NetworkManager's plugin accepts.
+const KEY_LETTERS_MIN: usize = 20;
+
+/// Returns the installation instructions for the top of a `swanctl.conf`.
+fn about(access: &Access, name: &str) -> String {
+    let mut text = format!(
+        "strongSwan configuration for connecting to {}. Save it as \
+         /etc/swanctl/conf.d/{name}.conf.\n",
+        access.server.escape_debug()
+    );
+    if access.anchors().next().is_some() {
+        text.push_str("Copy the CA certificate that came with this file to /etc/swanctl/x509ca.\n");
+    }
+    match access.connection.remote_auth {
+        RemoteAuth::Certificate(_) | RemoteAuth::EapTls(_) => {
+            let _infallible = writeln!(
+                text,
+                "Save your certificate as /etc/swanctl/x509/{name}.pem, and its key in \
+                 /etc/swanctl/private."
+            );
+        }
+        RemoteAuth::Eap(_) => {
+            text.push_str(
+                "Add an `eap` section to `secrets`, with your user name as `id` and your password \
+                 as `secret`.\n",
+            );
+        }
+        RemoteAuth::Psk => {}
+    }
+    if access.lacks_key() {
+        text.push_str("Add an `ike` section to `secrets`, with the pre-shared key as `secret`.\n");
+    }
+    let _infallible = write!(
+        text,
+        "To connect, run `swanctl --load-all` and then: swanctl --initiate --child {name}"
+    );
+    text
+}
+
+/// Returns the client's `swanctl.conf`.
+pub(super) fn swanctl(access: &Access) -> Zeroizing<String> {
+    let Access { connection, server, identity, .. } = access;
+    let name = swanctl::section(&connection.name);
+    let gateway = swanctl::word(&swanctl::identity(identity));
+    let own = access.who.as_ref().map(|who| swanctl::word(&swanctl::identity(who)));
+    let own = own.as_ref().map(|own| own.as_str());
+    let (addresses, port) = (swanctl::word(server), access.port.map(|port| port.to_string()));
+    let (vips, own_networks) =
+        (vips(connection), networks(connection.remote_ts.iter().map(|ts| ts.addresses)));
+    let mut whole = vec![("remote_addrs", addresses.as_str()), ("dpd_delay", "30s")];
+    whole.extend(port.as_ref().map(|port| ("remote_port", port.as_str())));
+    whole.extend(vips.as_ref().map(|vips| ("vips", vips.as_str())));
+    let (ike, esp) = (access.ike.join(", "), esp(access).join(", "));
+    whole.extend((!ike.is_empty()).then_some(("proposals", ike.as_str())));
+    let certificate = format!("{name}.pem");
+    let auth = if connection.local_auth == LocalAuth::Psk { "psk" } else { "pubkey" };
+    let behind = networks(access.networks());
+    let mut child = Vec::new();
+    if connection.pool.is_none() {
+        child.extend([swanctl::OWN_ADDRESS, ("local_ts", own_networks.as_str())]);
+    }
+    child.push(("remote_ts", behind.as_str()));
+    child.extend((!esp.is_empty()).then_some(("esp_proposals", esp.as_str())));
+    let key = access.key.as_ref().map(|key| secret(key.as_bytes()));
+    let mut keys = Vec::new();
+    if let Some(key) = &key {
+        keys.extend([("id-remote", gateway.as_str()), ("secret", key.as_str())]);
+    }
+    swanctl::text(&Peer {
+        about: &about(access, &name),
+        name: &name,
+        connection: &whole,
+        local: &log_in(connection, own, &certificate),
+        remote: &[("auth", auth), ("id", &gateway)],
+        child: &child,
+        secret: &keys,
+    })
+}
+
+/// Returns the options of the `local` section: the user's authentication method and, if known,
+/// identity.
+fn log_in<'a>(
+    connection: &Connection,
+    own: Option<&'a str>,
+    certificate: &'a str,
+) -> Vec<(&'a str, &'a str)> {
+    let id = own.map(|own| ("id", own));
+    match connection.remote_auth {
+        RemoteAuth::Psk => [("auth", "psk")].into_iter().chain(id).collect(),
+        RemoteAuth::Certificate(_) => {
+            [("auth", "pubkey"), ("certs", certificate)].into_iter().chain(id).collect()
+        }
+        RemoteAuth::EapTls(_) => {
+            [("auth", "eap-tls"), ("certs", certificate)].into_iter().chain(id).collect()
+        }
+        RemoteAuth::Eap(offer) => {
+            let method = if offer == Offer::Relay { "eap" } else { "eap-mschapv2" };
+            vec![
+                ("auth", method),
+                own.map_or(("# eap_id = your user name", ""), |own| ("eap_id", own)),
+            ]
+        }
+    }
+}
+
+/// Returns the value of `vips`, which requests an address of each IP version that the pool has.
+fn vips(connection: &Connection) -> Option<String> {
+    let ranges = &connection.pool.as_ref()?.ranges;
+    let has = |is_v4: bool| ranges.iter().any(|it| matches!(it, AddressRange::V4(..)) == is_v4);
+    let all = [(true, "0.0.0.0"), (false, "::")].into_iter().filter(|(is_v4, _)| has(*is_v4));
+    Some(all.map(|(_, any)| any).collect::<Vec<_>>().join(", "))
+}
+
+fn networks(ranges: impl Iterator<Item = AddressRange>) -> String {
+    ranges.map(|range| range.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the client's ESP proposals: the operator's, with `-esn` added if extended sequence
+/// numbers are required. In that case, common proposals are used if the operator listed none.
+fn esp(access: &Access) -> Vec<String> {
+    if access.connection.esn != EsnPolicy::Require {
+        return access.esp.clone();
+    }
+    let usual = ["aes256gcm16-aes128gcm16".to_owned(), "aes256-aes128-sha256".to_owned()];
+    let words = if access.esp.is_empty() { &usual[..] } else { &access.esp };
+    let is_said = |word: &str| word.split('-').any(|part| part == "esn");
+    words
+        .iter()
+        .map(|word| if is_said(word) { word.clone() } else { format!("{word}-esn") })
+        .collect()
+}
+
+/// Formats a pre-shared key so that strongSwan reads exactly the same bytes.
+fn secret(key: &[u8]) -> Zeroizing<String> {
+    let text = std::str::from_utf8(key).ok().filter(|text| {
+        !text.chars().any(char::is_control) && !text.starts_with("0x") && !text.starts_with("0s")
+    });
+    text.map_or_else(|| Zeroizing::new(format!("0x{}", to_hex(key))), swanctl::quoted)
+}
+
+/// Returns the profile for the strongSwan Android app.
+pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
+    let name = &access.connection.name;
+    let mut remote = Map::new();
+    remote.insert("addr".to_owned(), json!(access.server));
+    remote.insert("id".to_owned(), json!(access.identity.to_string()));
+    // The app accepts one CA certificate, on a single line.
+    let anchor = access.anchors().next().map(|der| certificate(der).replace('\n', ""));
+    let mut local = Map::new();
+    let put = |map: &mut Map<String, Value>, key: &str, value: Option<Value>| {
+        if let Some(value) = value {
+            map.insert(key.to_owned(), value);
+        }
+    };
+    put(&mut remote, "cert", anchor.map(Value::from));
+    put(&mut remote, "port", access.port.map(Value::from));
+    let is_certified = access.is_certified();
+    let who = match &access.who {
+        // Without an explicit identity, the app sends the certificate's subject.
+        Some(Identity::Distinguished(_)) if is_certified => None,
+        _ => access.user_text()?,
+    };
+    put(&mut local, if is_certified { "id" } else { "eap_id" }, who.map(Value::from));
+    let mut profile = Map::new();
+    put(&mut profile, "uuid", Some(json!(uuid(&["app", &access.server, name]))));
+    put(&mut profile, "name", Some(json!(name)));
+    let kind = match access.way {
+        Way::Certificate => "ikev2-cert",
+        Way::Tls => "ikev2-eap-tls",
+        _ => "ikev2-eap",
+    };
+    put(&mut profile, "type", Some(json!(kind)));
+    // The app accepts one proposal for each protocol, and then offers no other.
+    put(&mut profile, "ike-proposal", access.ike.first().map(|it| json!(it)));
+    put(&mut profile, "esp-proposal", access.esp.first().map(|it| json!(it)));
+    put(&mut profile, "remote", Some(Value::Object(remote)));
+    put(&mut profile, "local", (!local.is_empty()).then_some(Value::Object(local)));
+    Ok(Zeroizing::new(format!("{:#}\n", Value::Object(profile))))
+}
+
+/// Returns a NetworkManager connection file.
+pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unusable> {
+    let connection = &access.connection;
+    let key = access.typed_key()?;
+    if key.is_some_and(|key| key.chars().count() < KEY_LETTERS_MIN) {
+        return Err(Unusable::new(
+            format!(
+                "NetworkManager requires a pre-shared key of at least {KEY_LETTERS_MIN} characters"
+            ),
+            "set a longer key with `holdfast connection key`",
+        ));
+    }
+    let file = swanctl::section(&connection.name);
+    let has_authority = access.anchors().next().is_some();
+    let authority = has_authority.then(|| format!("/etc/NetworkManager/{file}-ca.pem"));
+    let mut text = Zeroizing::new(installation(access, &file, authority.as_deref()));
+    let mut section = |name: &str, entries: &[(&str, Option<&str>)]| {
+        let _infallible = writeln!(text, "\n[{name}]");
+        for (key, value) in entries {
+            if let Some(value) = value {
+                let _infallible = writeln!(text, "{key}={}", *key_file(value));
+            }
+        }
+    };
+    let id = uuid(&["networkmanager", &access.server, &connection.name]);
+    section(
+        "connection",
+        &[
+            ("id", Some(connection.name.as_str())),
+            ("uuid", Some(id.as_str())),
+            ("type", Some("vpn")),
+            ("autoconnect", Some("false")),
+        ],
+    );
+    let (method, who_key) = match access.way {
+        Way::Key => ("psk", "user"),
+        Way::Certificate => ("cert", "local-identity"),
+        Way::Tls => ("eap-tls", "local-identity"),
+        Way::Password | Way::Mixed => ("eap", "user"),
+    };
+    let who = access.who.as_ref().map(swanctl::identity);
+    let port = access.port.map(|port| port.to_string());
+    let (ike, esp) = (access.ike.join(";"), esp(access).join(";"));
+    let has_words = !(ike.is_empty() && esp.is_empty());
+    // A key that is not in this file is stored in the user's keyring, as passwords are.
+    let secrecy = if key.is_some() { "0" } else { "1" };
+    section(
+        "vpn",
+        &[
+            ("service-type", Some("org.freedesktop.NetworkManager.strongswan")),
+            ("address", Some(access.server.as_str())),
+            ("server-port", port.as_deref()),
+            ("remote-identity", Some(&swanctl::identity(&access.identity))),
+            ("certificate", authority.as_deref()),
+            ("method", Some(method)),
+            (who_key, who.as_deref()),
+            ("password-flags", (!access.is_certified()).then_some(secrecy)),
+            ("virtual", Some(if connection.pool.is_some() { "yes" } else { "no" })),
+            ("proposal", has_words.then_some("yes")),
+            ("ike", has_words.then_some(ike.as_str())),
+            ("esp", has_words.then_some(esp.as_str())),
+        ],
+    );
+    if key.is_some() {
+        section("vpn-secrets", &[("password", key)]);
+    }
+    section("ipv4", &[("method", Some("auto"))]);
+    section("ipv6", &[("method", Some("auto"))]);
+    Ok(text)
+}
+
+/// Returns the installation instructions for the top of a NetworkManager file.
+fn installation(access: &Access, file: &str, authority: Option<&str>) -> String {
+    let mut text = format!(
+        "# To install, run as root: install -m 600 THIS-FILE \
+         /etc/NetworkManager/system-connections/{file}.nmconnection
+# Then run `nmcli connection reload`. The package network-manager-strongswan must be installed.
+"
+    );
+    if let Some(authority) = authority {
+        let _infallible =
+            writeln!(text, "# Save the CA certificate that came with this file as {authority}.");
+    }
+    text.push_str(match access.way {
+        Way::Certificate | Way::Tls => {
+            "# Choose your certificate and its private key in the connection's settings.\n"
+        }
+        Way::Password if access.who.is_none() => {
+            "# Enter your user name in the connection's settings, or add user=NAME to [vpn].\n"
+        }
+        _ => "",
+    });
+    text
+}

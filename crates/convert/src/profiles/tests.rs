@@ -1,0 +1,330 @@
+//! Tests the profile of every client, for every kind of connection and with malicious names.
+
+use super::*;
+use clap::ValueEnum;
+use holdfast_cluster::SettingMap;
+use holdfast_config::shared::Document;
+use holdfast_ike::testing::certificates::{AUTHORITY, GATEWAY, GATEWAY_RSA};
+use std::path::Path;
+
+const KEY: &str = "correct horse battery staple";
+const SHARED: &str = r#"
+[addresses]
+common = "198.51.100.100"
+inside = "192.0.2.100"
+service = ["203.0.113.8", "fd00::8"]
+inside_ipv6 = "fd00::100"
+outside_prefix = "198.51.100.0/24"
+inside_prefix = "192.0.2.0/24"
+
+[ike]
+local_id = ["198.51.100.100", "vpn.example.org"]
+
+[[pool]]
+name = "people"
+addresses = ["10.9.0.0/24"]
+
+[[target]]
+name = "web1"
+address = "192.0.2.11"
+"#;
+
+/// Returns cluster-wide settings with one connection.
+fn settings(name: &str, connection: &str, certificate: &str) -> SettingMap {
+    let name = toml::Value::from(name);
+    let text = format!(
+        "{SHARED}\n[[credential]]\nname = \"gateway\"\ncertificate = '''\n{certificate}'''\nkey = '''\n{certificate}'''\n\
+         [[ca]]\nname = \"company\"\ncertificate = '''\n{AUTHORITY}'''\n\
+         [[connection]]\nname = {name}\n{connection}\n"
+    );
+    Document::parse(&text, Path::new("/")).unwrap().settings().clone()
+}
+
+fn access(connection: &str, wish: &Wish) -> Result<Access, Unusable> {
+    Access::new(&settings("people", connection, GATEWAY_RSA), "people", wish)
+}
+
+fn written(client: Client, connection: &str, wish: &Wish) -> Result<Profile, Unusable> {
+    profile(client, &access(connection, wish)?)
+}
+
+const PEOPLE: &str = "auth = \"eap\"\npool = \"people\"";
+const KEYED: &str = "psk = \"correct horse battery staple\"\npool = \"people\"";
+const CERTIFIED: &str = "auth = \"certificate\"\npool = \"people\"";
+
+/// Returns each tag of an XML document with its text. Panics if the tags are unbalanced.
+fn texts_of(xml: &str) -> Vec<(String, String)> {
+    let (mut open, mut texts) = (Vec::new(), Vec::new());
+    for piece in xml.split('<').skip(1) {
+        let (tag, text) = piece.split_once('>').expect("a tag ends");
+        match tag.strip_prefix('/') {
+            Some(closed) => assert_eq!(open.pop().as_deref(), Some(closed), "{xml}"),
+            None if tag.starts_with(['?', '!']) => {}
+            None => {
+                let name = tag.split(' ').next().unwrap_or_default().to_owned();
+                texts.push((name.clone(), text.trim().to_owned()));
+                open.push(name);
+            }
+        }
+    }
+    assert!(open.is_empty(), "{open:?} are open");
+    texts
+}
+
+/// Returns the value that follows a key in a property list.
+fn value_of(plist: &str, key: &str) -> Option<String> {
+    let texts = texts_of(plist);
+    let place = texts.iter().position(|(tag, text)| tag == "key" && text == key)?;
+    texts.get(place + 1).map(|(_, text)| text.clone())
+}
+
+#[test]
+fn every_eap_profile_has_the_server_and_ca_but_no_private_key() {
+    for client in Client::value_variants() {
+        let wish = Wish { user: Some("alice".to_owned()), ..Wish::default() };
+        let profile = written(*client, PEOPLE, &wish).unwrap();
+        assert!(profile.text.contains("vpn.example.org"), "{}", *profile.text);
+        let is_told = *client != Client::Windows;
+        assert_eq!(profile.text.contains("alice"), is_told, "{}", *profile.text);
+        assert!(!profile.text.contains("PRIVATE") && !profile.authorities.contains("PRIVATE"));
+        let line = AUTHORITY.lines().nth(1).unwrap();
+        let whole = profile.text.replace('\n', "") + &profile.authorities;
+        assert!(whole.contains(line), "{client:?} has no authority: {}", *profile.text);
+        let key = GATEWAY_RSA.split("PRIVATE KEY-----\n").nth(1).unwrap().lines().next().unwrap();
+        assert!(!whole.contains(key));
+        assert!(profile.remarks.is_empty(), "{:?}", profile.remarks);
+    }
+}
+
+#[test]
+fn a_profile_contains_the_psk_only_on_request() {
+    for client in [Client::Apple, Client::Strongswan, Client::Android, Client::Networkmanager] {
+        let without = written(client, KEYED, &Wish::default()).unwrap();
+        assert!(!without.text.contains(KEY), "{}", *without.text);
+        assert!(
+            without.remarks.iter().any(|it| it.contains("--with-key")),
+            "{:?}",
+            without.remarks
+        );
+        let with = written(client, KEYED, &Wish { with_key: true, ..Wish::default() }).unwrap();
+        assert!(with.text.contains(KEY) && with.authorities.is_empty(), "{}", *with.text);
+    }
+    let unkeyed = access(PEOPLE, &Wish { with_key: true, ..Wish::default() }).unwrap_err();
+    assert!(unkeyed.what.contains("no pre-shared key"), "{unkeyed:?}");
+}
+
+#[test]
+fn a_client_that_cannot_connect_is_refused_with_the_remedy() {
+    use Client as C;
+    let with = |more: &str| format!("{PEOPLE}\n{more}");
+    let keyed = |more: &str| format!("{KEYED}\n{more}");
+    for (client, connection, what, remedy) in [
+        (C::Windows, KEYED.to_owned(), "does not support pre-shared keys", "eap"),
+        (C::StrongswanApp, KEYED.to_owned(), "does not support pre-shared keys", "eap"),
+        (C::Apple, CERTIFIED.to_owned(), "private key", "settings"),
+        (
+            C::Apple,
+            "auth = \"eap\"\nremote_ts = [\"10.8.0.0/16\"]".to_owned(),
+            "no pool",
+            "[[pool]]",
+        ),
+        (C::Windows, with("esn = \"require\""), "sequence numbers", "allow"),
+        (C::Apple, with("local_auth = \"psk\"\npsk = \"abc\""), "certificate", "local_auth"),
+        (
+            C::Windows,
+            with("ike_proposals = [\"aes256-sha512-modp4096\"]"),
+            "ike_proposals",
+            "peers.md",
+        ),
+        (C::Apple, with("esp_proposals = [\"aes128gmac\"]"), "esp_proposals", "peers.md"),
+        (
+            C::Android,
+            with("ike_proposals = [\"aes256gcm16-prfsha256-ecp256\"]"),
+            "ike_proposals",
+            "",
+        ),
+        (C::Windows, format!("{CERTIFIED}\nremote_id = \"a.example.org\""), "full subject", "O="),
+        (
+            C::Strongswan,
+            format!("{CERTIFIED}\nremote_id = \"keyid:x\""),
+            "no certificate can contain",
+            "domain",
+        ),
+        (C::Apple, keyed("remote_id = \"keyid:x\""), "remote_id", "domain"),
+    ] {
+        let unusable = written(client, &connection, &Wish::default()).unwrap_err();
+        assert!(unusable.what.contains(what), "{connection}: {unusable:?}");
+        assert!(unusable.remedy.contains(remedy), "{connection}: {unusable:?}");
+    }
+}
+
+#[test]
+fn apple_and_windows_profiles_select_algorithms_that_the_gateway_accepts() {
+    let told = |client, more: &str| {
+        written(client, &format!("{PEOPLE}\n{more}"), &Wish::default()).unwrap().text
+    };
+    let usual = told(Client::Apple, "");
+    assert_eq!(value_of(&usual, "EncryptionAlgorithm").as_deref(), Some("AES-256-GCM"));
+    assert_eq!(value_of(&usual, "EnablePFS").as_deref(), Some("0"));
+    let chosen =
+        "ike_proposals = [\"aes128-sha384-modp2048\"]\nesp_proposals = [\"aes256-sha256-ecp384\"]";
+    let apple = told(Client::Apple, chosen);
+    for (key, value) in [
+        ("EncryptionAlgorithm", "AES-128"),
+        ("IntegrityAlgorithm", "SHA2-384"),
+        ("DiffieHellmanGroup", "14"),
+        ("EnablePFS", "1"),
+    ] {
+        assert_eq!(value_of(&apple, key).as_deref(), Some(value), "{}", *apple);
+    }
+    let windows = told(Client::Windows, chosen);
+    for words in [
+        "-EncryptionMethod AES128 -IntegrityCheckMethod SHA384 -DHGroup Group14",
+        "-CipherTransformConstants AES256 -AuthenticationTransformConstants SHA256128 -PfsGroup ECP384",
+    ] {
+        assert!(windows.contains(words), "{}", *windows);
+    }
+}
+
+#[test]
+fn the_windows_script_adds_routes_for_split_and_full_tunnels() {
+    let script = |more: &str| {
+        written(Client::Windows, &format!("{PEOPLE}\n{more}"), &Wish::default()).unwrap().text
+    };
+    let split = script("");
+    assert!(
+        split.contains(" -SplitTunneling") && split.contains("-DestinationPrefix 203.0.113.8/32")
+    );
+    let whole = script("local_ts = [\"0.0.0.0/0\", \"::/0\"]");
+    assert!(!whole.contains("-SplitTunneling"), "{}", *whole);
+    assert!(whole.contains("-DestinationPrefix 2000::/3") && !whole.contains("0.0.0.0/0"));
+}
+
+/// Names that would break out of a string, a tag, a line or a command in some format.
+const NASTY: &[&str] = &[
+    "</string><key>PayloadContent</key>",
+    "a'; Remove-Item C:\\ -Recurse; '",
+    "b\u{2019}; Remove-Item C:\\; \u{2018}",
+    "c\" } secrets { x { secret = \"y\" } }",
+    "[vpn] address=evil.example",
+    "# $(calc) `calc` & %PATH% \\",
+    " blank in front",
+];
+
+#[test]
+fn malicious_names_are_escaped_in_every_profile_format() {
+    for name in NASTY {
+        let connection = format!("{PEOPLE}\nremote_id = {}", toml::Value::from(*name));
+        let settings = settings(name, &connection, GATEWAY_RSA);
+        let access = Access::new(&settings, name, &Wish::default()).unwrap();
+        let text = |client| profile(client, &access).unwrap().text;
+
+        let apple = text(Client::Apple);
+        let shown = value_of(&apple, "UserDefinedName").unwrap();
+        let shown = shown.replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&");
+        assert_eq!(shown, name.trim());
+        assert_eq!(apple.matches("<key>PayloadContent</key>").count(), 2, "{}", *apple);
+
+        let app: serde_json::Value = serde_json::from_str(&text(Client::StrongswanApp)).unwrap();
+        // Blanks around a `remote_id` are not part of it.
+        assert_eq!((&app["name"], &app["local"]["eap_id"]), (&(*name).into(), &name.trim().into()));
+
+        let script = text(Client::Windows);
+        let line = script.lines().find(|line| line.starts_with("$name = ")).unwrap();
+        let quoted = line.strip_prefix("$name = '").and_then(|line| line.strip_suffix('\''));
+        let is_encoded = line.starts_with("$name = [Text.Encoding]::UTF8.GetString(");
+        assert!(is_encoded || quoted.map(|it| it.replace("''", "'")).as_deref() == Some(name));
+        assert!(script.is_ascii() && !script.replace(line, "").contains("Remove-Item"));
+
+        let file = text(Client::Networkmanager);
+        assert_eq!(file.lines().filter(|line| line.starts_with('[')).count(), 4, "{}", *file);
+        assert_eq!(file.lines().filter(|line| line.starts_with("address=")).count(), 1);
+
+        let swanctl = text(Client::Strongswan);
+        assert!(!swanctl.lines().any(|line| line.trim().starts_with("secrets")), "{}", *swanctl);
+    }
+    let broken = settings("a\nb", PEOPLE, GATEWAY_RSA);
+    let unusable = Access::new(&broken, "a\nb", &Wish::default()).unwrap_err();
+    assert!(unusable.what.contains("control character"), "{unusable:?}");
+}
+
+#[test]
+fn the_server_name_must_be_in_the_certificate_for_android_and_windows() {
+    let wish = |server: &str| Wish { server: Some(server.to_owned()), ..Wish::default() };
+    // This name is in the certificate but not in local_id.
+    let other = written(Client::Android, PEOPLE, &wish("gateway.example.org")).unwrap();
+    assert!(other.text.contains("gateway.example.org"), "{}", *other.text);
+    let alien = written(Client::Android, PEOPLE, &wish("other.example.org")).unwrap_err();
+    assert!(alien.remedy.contains("certificate"), "{alien:?}");
+    let apart = written(Client::Apple, PEOPLE, &wish("other.example.org")).unwrap().text;
+    let told = ["RemoteAddress", "RemoteIdentifier"].map(|key| value_of(&apart, key).unwrap());
+    assert_eq!(told, ["other.example.org", "vpn.example.org"]);
+    let windows = written(Client::Windows, PEOPLE, &wish("198.51.100.100")).unwrap_err();
+    assert!(windows.remedy.contains("even if it is an IP address"), "{windows:?}");
+}
+
+#[test]
+fn the_apple_profile_declares_ecdsa_and_refuses_ed25519_certificates() {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut parameters = rcgen::CertificateParams::new(["vpn.example.org".to_owned()]).unwrap();
+    parameters.distinguished_name.push(rcgen::DnType::CommonName, "itself");
+    let ecdsa = parameters.self_signed(&key).unwrap().pem() + &key.serialize_pem();
+    let told = |certificate: &str| {
+        let settings = settings("people", PEOPLE, certificate);
+        let access = Access::new(&settings, "people", &Wish::default()).unwrap();
+        profile(Client::Apple, &access).map(|profile| profile.text)
+    };
+    let text = told(&ecdsa).unwrap();
+    for (key, value) in
+        [("CertificateType", "ECDSA256"), ("ServerCertificateIssuerCommonName", "itself")]
+    {
+        assert_eq!(value_of(&text, key).as_deref(), Some(value), "{}", *text);
+    }
+    assert_eq!(value_of(&told(GATEWAY_RSA).unwrap(), "CertificateType"), None);
+    let unusable = told(GATEWAY).unwrap_err();
+    assert!(unusable.what.contains("Ed25519") && unusable.remedy.contains("RSA"), "{unusable:?}");
+}
+
+#[test]
+fn the_strongswan_profile_requests_a_virtual_ip_only_with_a_pool() {
+    let text =
+        |connection: &str| written(Client::Strongswan, connection, &Wish::default()).unwrap().text;
+    let leased = text(PEOPLE);
+    assert!(leased.contains("vips = 0.0.0.0\n") && !leased.contains("local_ts"), "{}", *leased);
+    let own = text("psk = \"abc\"\nremote_ts = [\"10.80.0.0/16\"]\nesn = \"require\"");
+    for line in [
+        "remote_addrs = 198.51.100.100",
+        "local_ts = 10.80.0.0/16",
+        "remote_ts = 203.0.113.8, fd00::8",
+        "esp_proposals = aes256gcm16-aes128gcm16-esn, aes256-aes128-sha256-esn",
+    ] {
+        assert!(own.lines().any(|it| it.trim() == line), "{line}: {}", *own);
+    }
+}
+
+#[test]
+fn the_same_settings_make_the_same_profile() {
+    for client in Client::value_variants() {
+        let text = || written(*client, PEOPLE, &Wish::default()).unwrap().text;
+        assert_eq!(text(), text());
+    }
+}
+
+#[test]
+fn eap_tls_has_a_profile_for_every_client_that_can_use_one() {
+    let made = |client| written(client, "auth = \"eap-tls\"\npool = \"people\"", &Wish::default());
+    for (client, expected) in [
+        (
+            Client::Windows,
+            "-AuthenticationMethod Eap -EncryptionLevel Required -SplitTunneling `\n  -EapConfigXmlStream (New-EapConfiguration -Tls -UserCertificate",
+        ),
+        (Client::StrongswanApp, "\"ikev2-eap-tls\""),
+        (Client::Networkmanager, "\nmethod=eap-tls\n"),
+        (Client::Strongswan, "auth = eap-tls"),
+    ] {
+        let text = made(client).unwrap().text;
+        assert!(text.contains(expected) && !text.contains("password"), "{}", *text);
+    }
+    assert!(made(Client::Android).unwrap_err().remedy.contains("strongswan-app"));
+    assert!(made(Client::Apple).unwrap_err().remedy.contains("install the certificate"));
+}
