@@ -116,6 +116,7 @@ impl Member {
         }
     }
 
+    /// Passes a datagram that came from the MAC address `station` to IKE, if IKE may handle it now.
     pub(crate) fn on_ike(&mut self, now: Nanos, datagram: &Datagram, station: MacAddr) {
         let known = self.ike_is_complete() || self.exchanges.ike_runs() && self.ike.knows(datagram);
         if !self.cx.speaks(now) || !known || waits_for_members(&self.cx, &self.ike, now, datagram) {

@@ -216,6 +216,8 @@ impl Member {
     }
 }
 
+/// Proposes this leader's ownership claim. If the log may lack grants of an earlier owner, the
+/// claim retires all existing keys.
 fn propose_claim(cx: &mut Context, now: Nanos, owner: Owner) {
     if now < cx.propose_retry {
         return;

@@ -374,6 +374,7 @@ impl Sas {
         self.grants.busy.forecast(now, ms).filter_map(shortfall).collect()
     }
 
+    /// Handles a new Child SA record: the owner installs the SA, and a standby prepares it.
     pub(crate) fn on_child_installed(
         &mut self,
         cx: &mut Context,

@@ -302,7 +302,8 @@ mod tests {
         let mut outbox = Outbox::default();
         for number in 1..=limits::STEPS_ENTRIES_MAX {
             outbox.push(ready(number as u64, true), ANYBODY);
-            let (changes, steps) = outbox.next_proposal().expect("the first ones do not wait");
+            let (changes, steps) =
+                outbox.next_proposal().expect("the first steps are proposed at once");
             assert_eq!((changes.len(), steps), (1, 1));
             outbox.proposed(id(number as u64), steps);
         }
@@ -316,7 +317,7 @@ mod tests {
         (2..=limits::STEPS_ENTRIES_MAX).for_each(|of| outbox.applied(id(of as u64), false));
         sent(&mut outbox);
         outbox.applied(id(20), false);
-        assert_eq!(sent(&mut outbox), [7, 8, 9], "all of them with their entry");
+        assert_eq!(sent(&mut outbox), [7, 8, 9], "all steps are sent once their entry is applied");
     }
 
     #[test]

@@ -173,7 +173,7 @@ mod tests {
         assert!(!watch.is_stuck(start, 7, || None));
         for second in 1..=2 {
             let now = start.plus_secs(second);
-            assert!(!watch.is_stuck(now, 7, || Some(stopped(0))), "it was away for a second");
+            assert!(!watch.is_stuck(now, 7, || Some(stopped(0))), "the watchdog itself was paused");
         }
     }
 }

@@ -84,6 +84,6 @@ mod tests {
         };
         assert!(!received_since(0));
         assert!(received_since(3) && !received_since(3) && received_since(4));
-        assert!(!received_since(0) && received_since(1), "its worker has it anew");
+        assert!(!received_since(0) && received_since(1), "the SA was installed again");
     }
 }

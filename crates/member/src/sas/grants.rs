@@ -220,7 +220,11 @@ mod tests {
 
         grants.answered(spi(256), Direction::Outbound);
         grants.want(now, spi(256), Direction::Outbound, 1_024);
-        assert_eq!(grants.due(), Some(Nanos::from_ms(12)), "the next batch waits for company");
+        assert_eq!(
+            grants.due(),
+            Some(Nanos::from_ms(12)),
+            "the next batch waits for more requests"
+        );
         assert!(grants.batch(now).is_empty());
     }
 
@@ -235,11 +239,11 @@ mod tests {
             batch.iter().map(|item| item.packets).sum::<u32>()
         };
         grants.skip_outbound(Nanos::ZERO, spi(256), 100_000);
-        assert_eq!(asks(&mut grants, 10), 100_000, "cut to one grant's bound when applied");
+        assert_eq!(asks(&mut grants, 10), 100_000, "the limit per grant is applied later");
         assert!(grants.must_skip(Nanos::from_ms(10), spi(256), 65_536, || 5_000));
         assert_eq!(asks(&mut grants, 20), 34_464);
         assert!(grants.must_skip(Nanos::from_ms(20), spi(256), 34_464, || 5_000));
-        assert_eq!(asks(&mut grants, 30), 6_024, "numbers behind the gap, to send with");
+        assert_eq!(asks(&mut grants, 30), 6_024, "the SA needs numbers after the gap");
         assert!(!grants.must_skip(Nanos::from_ms(30), spi(256), 6_024, || 5_000));
     }
 

@@ -177,7 +177,7 @@ mod tests {
             ike_sas: ike(1..500),
             ..Loading::default()
         };
-        assert_eq!(loading.next_ike_sas(), [], "their Child SAs first");
+        assert_eq!(loading.next_ike_sas(), [], "their Child SAs are loaded first");
         loading.next_children();
         assert_eq!(loading.next_ike_sas(), [IkeSpi(7), IkeSpi(3)]);
         assert_eq!(loading.next_ike_sas(), []);
@@ -194,9 +194,9 @@ mod tests {
         let busy = VecDeque::from([spi(300)]);
         let children = (256..2_000).map(spi).collect();
         let mut loading = Loading { busy, children, ..Loading::default() };
-        assert!(!loading.take(spi(2_000)), "there is none");
+        assert!(!loading.take(spi(2_000)), "the SA does not exist");
         assert!(loading.take(spi(300)) && loading.take(spi(1_999)));
-        assert!(!loading.take(spi(300)), "it is on its way");
+        assert!(!loading.take(spi(300)), "the SA is already being loaded");
         let mut all = Vec::new();
         while !loading.is_done() {
             all.extend(loading.next_children());
@@ -224,7 +224,7 @@ mod tests {
             now = now.plus_us(spent_us);
         }
         assert!(messages_us + 2_000 >= slices_us, "{slices_us} us of {}", now.since(start) / 1_000);
-        assert!(messages_us <= slices_us + slices_us / 10, "and not much less than half");
+        assert!(messages_us <= slices_us + slices_us / 10, "loading gets about half of the time");
     }
 
     #[test]
@@ -234,7 +234,7 @@ mod tests {
         let start = Nanos::from_secs(10);
         assert!(loading.begin_slice(start));
         loading.next_children();
-        assert_eq!(loading.due(), Some(start), "at once: how long did it take?");
+        assert_eq!(loading.due(), Some(start), "the next call measures the slice");
         let late = start.plus_secs(1);
         assert!(!loading.begin_slice(late));
         let due = late.plus_ms(limits::LOAD_PAUSE_MS_MAX);

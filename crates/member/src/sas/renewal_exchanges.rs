@@ -239,6 +239,7 @@ impl Member {
         }
     }
 
+    /// Starts rekeying a Child SA, if IKE may do so now.
     pub(crate) fn rekey(&mut self, now: Nanos, spi: Spi) {
         // An SA whose IKE SA is not loaded yet keeps its scheduled renewal.
         if !self.cx.speaks(now) || !self.ike_serves() || !self.is_ike_sa_loaded(Subject::Child(spi))

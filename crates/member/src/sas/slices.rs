@@ -59,7 +59,7 @@ mod tests {
         let mut now = Nanos::from_secs(1);
         for (took_us, pause_us) in [(100, 2_000), (1_000, 4_000), (50_000, 10_000)] {
             assert!(slices.begin(now, pause, true));
-            assert_eq!(slices.due(), now, "at once: how long did it take?");
+            assert_eq!(slices.due(), now, "the next call measures the slice");
             now = now.plus_us(took_us);
             assert!(!slices.begin(now, pause, true));
             assert_eq!(slices.due(), now.plus_us(pause_us), "{took_us} us");

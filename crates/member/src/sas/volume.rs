@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(LIFE.wear(&bytes(LIFE.bytes - 1_500), spi(256)), Wear::Worn);
         assert_eq!(LIFE.wear(&bytes(LIFE.bytes - 1_499), spi(256)), Wear::Spent);
         let jumbo = Carried::new(1_000, 2_000, 9_000_000, LIFE.bytes - 9_008_999);
-        assert_eq!(LIFE.wear(&jumbo, spi(256)), Wear::Spent, "the next one may be as long");
+        assert_eq!(LIFE.wear(&jumbo, spi(256)), Wear::Spent, "the next packet may be as large");
     }
 
     #[test]
@@ -312,6 +312,6 @@ mod tests {
         assert_eq!(LIFE.grant(&bytes(LIFE.bytes - 15_000), 3, 65_536), 7);
         assert_eq!(LIFE.grant(&packets(0), 0, 1_024), 1_024);
         let outage = LIFE.grant(&packets(10_000), 500, 10_000);
-        assert_eq!(outage, 10_000, "a peer that counted on gets there");
+        assert_eq!(outage, 10_000, "a peer that skipped numbers reaches the horizon");
     }
 }

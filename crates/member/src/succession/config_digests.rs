@@ -194,7 +194,7 @@ fn digester(seeds: [u64; 2]) -> impl Fn(Section, &dyn Debug, &[&SecretBytes]) ->
         let mut parts = vec![section.name().as_bytes(), b"\0", text.as_bytes(), b"\0"];
         parts.extend(secrets.iter().map(|secret| secret.as_bytes()));
         let digest = PrfAlgorithm::HmacSha256.prf(key.as_bytes(), &parts);
-        digest.as_bytes().first_chunk().map_or(0, |octets| u64::from_be_bytes(*octets))
+        digest.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
     }
 }
 

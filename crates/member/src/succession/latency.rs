@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(trips.usual_ns(at(600)), Some(3_000_000));
         assert_eq!(trips.usual_ns(at(504 + limits::BULLETIN_STALE_MS)), None);
         (0..20).for_each(|n| trips.add(at(2_040 + n), at(2_000 + n)));
-        assert_eq!(trips.usual_ns(at(2_100)), Some(40_000_000), "the newest count");
+        assert_eq!(trips.usual_ns(at(2_100)), Some(40_000_000), "only the newest samples count");
         assert_eq!(milliseconds(19_750_000), "19.7 ms");
     }
 }

@@ -244,7 +244,7 @@ mod tests {
         assert_eq!(others.fit_since(at(500), id), None);
         others.heard(at(600), id, bulletin(1, true));
         others.heard(at(700), id, bulletin(2, true));
-        assert_eq!(others.fit_since(at(700), id), Some(at(700)), "another boot");
+        assert_eq!(others.fit_since(at(700), id), Some(at(700)), "the member has restarted");
     }
 
     #[test]
@@ -254,7 +254,7 @@ mod tests {
         others.heard(at(100), id, bulletin(1, true));
         let late = at(101 + limits::BULLETIN_STALE_MS);
         assert_eq!((others.fitness(late, id), others.fit_since(late, id)), (None, None));
-        assert!(others.stations(id).is_some(), "its ports are still where they were");
+        assert!(others.stations(id).is_some(), "its MAC addresses are kept");
         others.heard(late, id, bulletin(1, true));
         assert_eq!(others.fit_since(late, id), Some(late));
     }

@@ -3,7 +3,7 @@
 //! ```text
 //!   status messages --> healthy? --+
 //!   log --------------> lag? ------+--> number of ready standbys (`holdfast cluster status`)
-//!   connections -------------------+    none --> status problem and log warning; recovery is logged
+//!   connections -------------------+    none --> status problem; loss and recovery are logged
 //!   round-trip times -> lease? ----+
 //! ```
 //!

@@ -214,7 +214,7 @@ fn renewals_of_ten_thousand_peers_are_rate_limited_and_all_started() {
         let rate_max = crowd.per_100_ms.values().max().copied().unwrap();
         let rounds = 100 / usize::try_from(limits::RENEWAL_ROUND_MS).unwrap() + 1;
         assert!(rate_max <= rounds * limits::RENEWALS_PER_ROUND_MAX, "{policy:?}: {rate_max}");
-        assert_eq!(crowd.begun.len(), CROWD as usize, "{policy:?}: everybody has a turn");
+        assert_eq!(crowd.begun.len(), CROWD as usize, "{policy:?}: every SA is renewed");
 
         let mut waits: Vec<u64> = crowd
             .begun

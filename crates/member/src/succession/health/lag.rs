@@ -85,7 +85,7 @@ mod tests {
     fn a_slow_queue_stays_slow_between_its_items() {
         for issued_every in [1, 14] {
             let verdicts = verdicts(8, issued_every);
-            let first = verdicts.iter().position(|slow| *slow).expect("it is found");
+            let first = verdicts.iter().position(|slow| *slow).expect("the lag is detected");
             assert!(verdicts[first..].iter().all(|slow| *slow), "{verdicts:?}");
         }
     }
