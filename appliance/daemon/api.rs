@@ -21,16 +21,13 @@
 
 mod capture;
 mod connection;
-mod explain;
-mod list;
 mod reserve;
 mod settings;
-mod store;
-mod translate;
+mod status;
 
-pub use capture::CaptureParams;
-pub use settings::{DigestKeys, settings as shown_settings, wish as settings_wish};
-pub use translate::{Context, Question, question, refusal, reply};
+pub use capture::{CaptureParams, parse_capture};
+pub use settings::{DigestKeys, settings_wish, shown_settings};
+pub use status::{Context, refusal, reply};
 
 use crate::common::clock;
 use crate::common::fair_queue::{FairQueue, Turn};

@@ -45,7 +45,7 @@ use crate::common::transport::{Refusal, TransportEvent, Ways};
 use crate::common::vm_rollback::Rewound;
 use crate::config::Config;
 use crate::daemon::agent_listener::AgentListener;
-use crate::daemon::api::{Context, Question, Server, question, refusal, reply};
+use crate::daemon::api::{Context, Server, parse_capture, reply};
 use crate::daemon::auth::public_key::PublicKeyThreads;
 use crate::daemon::auth::radius::RadiusSockets;
 use crate::daemon::health_checks::Checker;
@@ -59,7 +59,7 @@ use commits::Commits;
 pub use error::ControllerError;
 use events::EventLog;
 pub use foundation::EventLoop;
-use holdfast_api::{FailureKind, ResponseKind, Service};
+use holdfast_api::{Failure, RequestKind, ResponseKind, Service};
 use holdfast_cluster::MemberId;
 use holdfast_datapath::{COUNTERS_LEN, CountersView, LeaseCell, Metric, TablesPublisher};
 use holdfast_member::{
@@ -406,7 +406,7 @@ impl Controller {
     fn begin_shutdown(&mut self) {
         let now = clock::now();
         self.ends = Some(now.plus_ms(FAREWELL_MS));
-        let request = OperatorRequest::Handover { to: None };
+        let request = OperatorRequest::handover(None);
         self.parts.member.handle(now, Input::Operator { id: SHUTDOWN_REQUEST, request });
     }
 
@@ -507,42 +507,42 @@ impl Controller {
 
     fn take_requests(&mut self) -> Result<(), ControllerError> {
         while let Some((id, request)) = self.parts.server.poll_request() {
-            match question(request) {
-                Question::Member(request) => self.handle(Input::Operator { id, request })?,
-                Question::Capture(wish) => {
-                    let answer = self.begin_capture(id, wish);
+            match request {
+                RequestKind::Capture(request) => {
+                    let answer = match parse_capture(&request) {
+                        Ok(params) => self.begin_capture(id, params),
+                        Err(message) => ResponseKind::Failure(Failure::invalid(message)),
+                    };
                     self.parts.server.answer(clock::now(), id, answer);
                 }
-                Question::ChangeSettings(change) => self.change_settings(id, change),
-                Question::ReloadSettings => self.reload_file(Some(id)),
-                Question::TakeCertificates => self.read_certificates(Some(id)),
-                Question::CaptureNext => {
+                RequestKind::ChangeSettings(change) => self.change_settings(id, change),
+                RequestKind::ReloadSettings(_) => self.reload_file(Some(id)),
+                RequestKind::TakeCertificates(_) => self.read_certificates(Some(id)),
+                RequestKind::CaptureNext(_) => {
                     let answer = self.next_captured(id);
                     self.parts.server.answer(clock::now(), id, answer);
                 }
-                Question::Nonsense(message) => {
-                    let next_action = "check the arguments, and use `holdfast` from the same release as holdfastd";
-                    let answer = refusal(FailureKind::Usage, message, next_action);
-                    self.parts.server.answer(clock::now(), id, answer);
-                }
-                Question::Events(wanted) => {
+                RequestKind::Events(wanted) => {
                     self.take_events();
                     let page = self.chronicle.page(&wanted, self.started_unix_ms);
                     self.parts.server.answer(clock::now(), id, ResponseKind::Events(page));
                 }
-                Question::ServiceReport(report) => {
+                RequestKind::ServiceReport(report) => {
                     let answer = self.reports.take(clock::now(), report);
                     self.parts.server.answer(clock::now(), id, answer);
                 }
-                Question::SetLogLevel(wish) => {
+                RequestKind::SetLogLevel(wish) => {
                     let answer = self.set_log_level(&wish);
                     self.parts.server.answer(clock::now(), id, answer);
                 }
-                Question::DropReasons => {
+                RequestKind::DropReasons(_) => {
                     let now = clock::now();
                     self.count();
                     let answer = self.context(now).drop_reasons();
                     self.parts.server.answer(now, id, answer);
+                }
+                request => {
+                    self.handle(Input::Operator { id, request: OperatorRequest::Api(request) })?
                 }
             }
         }

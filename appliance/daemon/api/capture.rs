@@ -19,7 +19,11 @@ pub struct CaptureParams {
     pub snap_len: usize,
 }
 
-pub(super) fn wish(request: &CaptureRequest) -> Result<CaptureParams, &'static str> {
+/// Parses a capture request.
+///
+/// # Errors
+/// Returns the reason why the request is invalid.
+pub fn parse_capture(request: &CaptureRequest) -> Result<CaptureParams, &'static str> {
     let side = match request.side.as_str() {
         "" => None,
         "outside" => Some(Side::Outside),
@@ -88,17 +92,17 @@ mod tests {
             snap_len: 1 << 20,
             ..CaptureRequest::default()
         };
-        let wish = wish(&request).unwrap();
-        assert_eq!((wish.filter.side, wish.snap_len), (Some(Side::Inside), SNAP_LEN_MAX));
-        assert_eq!(wish.filter.host, Some(Prefix { address: [10, 77, 0, 0].into(), length: 16 }));
-        assert_eq!(wish.filter.fate, CaptureFate::DroppedFor(DropReason::Replayed));
+        let params = parse_capture(&request).unwrap();
+        assert_eq!((params.filter.side, params.snap_len), (Some(Side::Inside), SNAP_LEN_MAX));
+        assert_eq!(params.filter.host, Some(Prefix { address: [10, 77, 0, 0].into(), length: 16 }));
+        assert_eq!(params.filter.fate, CaptureFate::DroppedFor(DropReason::Replayed));
         for wrong in [
             CaptureRequest { side: "left".into(), ..request.clone() },
             CaptureRequest { host: "10.77.0.0".into(), ..request.clone() },
             CaptureRequest { port: Some(1 << 16), ..request.clone() },
             CaptureRequest { drop_reason: "boredom".into(), ..request },
         ] {
-            assert!(super::wish(&wrong).is_err(), "{wrong:?}");
+            assert!(parse_capture(&wrong).is_err(), "{wrong:?}");
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::config::shared::{text_of, to_hex};
 use holdfast_api as api;
 use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
-use holdfast_member::{EditKind, RequestedSettings, SettingsPlan, SettingsReply, SettingsRequest};
+use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest};
 use std::collections::BTreeMap;
 
 /// The line prefixes of secret options, each with the prefix of the line that shows its digest
@@ -66,7 +66,7 @@ impl DigestKeys {
 ///
 /// # Errors
 /// Fails if a digest matches no key in the current configuration.
-pub fn wish(
+pub fn settings_wish(
     change: api::ChangeSettings,
     settings: &Settings,
     digests: &DigestKeys,
@@ -84,7 +84,7 @@ pub fn wish(
         })?;
         texts.push((name, rank, text));
     }
-    let wished = match change.back_to {
+    let requested = match change.back_to {
         Some(revision) => RequestedSettings::BackTo(revision),
         None if change.whole => {
             let setting = |(name, rank, text): (String, u64, Option<SecretBytes>)| {
@@ -97,7 +97,7 @@ pub fn wish(
         }
     };
     Ok(SettingsRequest {
-        change: wished,
+        change: requested,
         note: change.note,
         confirm_within_s: change.confirm_within_s,
         spares_users: change.spares_users,
@@ -139,18 +139,18 @@ fn hidden_by(secret: &SecretBytes, name: &str, line: &str) -> String {
 }
 
 fn with_keys(text: &str, keys: &BTreeMap<String, &str>) -> Option<SecretBytes> {
-    let mut octets = Vec::with_capacity(text.len().saturating_mul(2));
+    let mut bytes = Vec::with_capacity(text.len().saturating_mul(2));
     for line in text.split_inclusive('\n') {
         let (mark, rest) = in_parts(line);
         if is_hidden(line) {
             for part in [mark, keys.get(rest.trim_end())?, "\n"] {
-                octets.extend_from_slice(part.as_bytes());
+                bytes.extend_from_slice(part.as_bytes());
             }
         } else {
-            octets.extend_from_slice(line.as_bytes());
+            bytes.extend_from_slice(line.as_bytes());
         }
     }
-    Some(SecretBytes::new(octets))
+    Some(SecretBytes::new(bytes))
 }
 
 /// Returns `text` with each key replaced by its digest.
@@ -169,7 +169,11 @@ fn without_keys(name: &str, text: &str, digests: &DigestKeys) -> String {
 /// Converts the cluster-wide configuration to its API form, with digests in place of keys unless
 /// `with_keys` is set.
 #[must_use]
-pub fn settings(reply: SettingsReply, with_keys: bool, digests: &DigestKeys) -> api::Settings {
+pub fn shown_settings(
+    reply: SettingsReply,
+    with_keys: bool,
+    digests: &DigestKeys,
+) -> api::Settings {
     let SettingsReply { settings, used, problem, at_next_start, of_file } = reply;
     let is_own = settings.generation() == 0;
     let shown = if is_own { &of_file } else { settings.in_force() };
@@ -196,30 +200,6 @@ pub fn settings(reply: SettingsReply, with_keys: bool, digests: &DigestKeys) -> 
         at_next_start,
         settings: shown.collect(),
         revisions: revisions.collect(),
-    }
-}
-
-/// Converts the planned effects of a change to their API form.
-#[must_use]
-pub(super) fn plan(plan: SettingsPlan) -> api::SettingsPlan {
-    let change = |(name, kind): (String, EditKind)| {
-        let kind = match kind {
-            EditKind::Added => api::SettingChangeKind::Added,
-            EditKind::Changed => api::SettingChangeKind::Changed,
-            EditKind::Removed => api::SettingChangeKind::Removed,
-        };
-        api::SettingChange { name, kind: kind.into() }
-    };
-    let ends = |(connection, (peers, children)): (String, (usize, usize))| api::EndingSas {
-        connection,
-        ike_sas: peers as u64,
-        child_sas: children as u64,
-    };
-    api::SettingsPlan {
-        revision: plan.generation,
-        changes: plan.edits.into_iter().map(change).collect(),
-        ends: plan.ends.into_iter().map(ends).collect(),
-        at_next_start: plan.at_next_start,
     }
 }
 
@@ -250,7 +230,7 @@ mod tests {
     }
 
     fn shown(with_keys: bool, secret: u8) -> String {
-        settings(reply(), with_keys, &digests(secret)).settings[0].text.clone().unwrap()
+        shown_settings(reply(), with_keys, &digests(secret)).settings[0].text.clone().unwrap()
     }
 
     fn only(name: &str, text: &str) -> SettingMap {

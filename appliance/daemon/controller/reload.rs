@@ -12,11 +12,8 @@ use crate::common::clock;
 use crate::common::plural::counted;
 use crate::daemon::api::refusal;
 use crate::daemon::settings::{Findings, Names, Removals, Task, Version, in_one_line};
-use holdfast_api::{Done, FailureKind, ResponseKind};
-use holdfast_member::{
-    Input, OperatorReply, OperatorRequest, Problem, RefusedKind, RefusedReply, RequestedSettings,
-    SettingsRequest,
-};
+use holdfast_api::{Done, Failure, FailureKind, Problem, ResponseKind};
+use holdfast_member::{Input, OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
 
 /// The request ID with which the daemon submits edits of its file. The control server numbers its
@@ -245,7 +242,7 @@ impl Controller {
             OperatorReply::Done(done) => {
                 tracing::info!(event = "configuration", "{}", done.text);
                 self.parts.settings.give(Task::FileTaken(version));
-                self.conclude(Ok(Done { operation: done.operation, text: done.text.clone() }));
+                self.conclude(Ok(done.clone()));
             }
             OperatorReply::Refused(refused) => self.take_refusal(refused),
             _ => {}
@@ -253,13 +250,13 @@ impl Controller {
         self.read_file(None);
     }
 
-    fn take_refusal(&mut self, refused: &RefusedReply) {
+    fn take_refusal(&mut self, refused: &Failure) {
         let what = format!(
             "the changes in this member's configuration file have not been applied: {}",
             refused.message
         );
         let problem = Problem { what, next_action: refused.next_action.clone() };
-        if refused.kind == RefusedKind::Usage {
+        if refused.kind() == FailureKind::Usage {
             tracing::error!(event = "configuration", "{}; {}", problem.what, problem.next_action);
             return self.conclude(Err(problem));
         }
@@ -267,7 +264,7 @@ impl Controller {
         self.file_edits.look_later();
         // A member that has just started often finds no owner or no revision yet. `status` already
         // reports that.
-        let is_early = refused.is_temporary() || refused.kind == RefusedKind::Degraded;
+        let is_early = refused.is_temporary() || refused.kind() == FailureKind::Degraded;
         if self.file_edits.reloaded.is_none() && is_early {
             return;
         }

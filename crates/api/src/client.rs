@@ -2,9 +2,10 @@
 
 use crate::{
     Event, EventCursor, FrameError, FrameReader, Request, RequestKind, Response, ResponseKind,
-    encode_frame, readers_socket,
+    encode_frame,
 };
 use prost::Message;
+use std::ffi::OsString;
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -13,6 +14,15 @@ use std::time::Duration;
 /// The maximum number of event pages that one call fetches, which is more than a member keeps.
 /// Further pages are left for the next call.
 const EVENT_PAGES_MAX: usize = 1_000;
+
+/// Returns the path of the read-only socket, which is next to the main socket:
+/// `holdfast.sock.read`.
+#[must_use]
+pub fn readers_socket(socket: &Path) -> PathBuf {
+    let mut name = OsString::from(socket);
+    name.push(".read");
+    PathBuf::from(name)
+}
 
 /// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]

@@ -21,9 +21,28 @@
 //! * Fields are only ever added, and tags are never reused.
 //! * `serde_json` renders every message with stable `snake_case` names. Numbers with more than 53
 //!   significant bits (SPIs) are rendered as hexadecimal strings.
+//!
+//! # Example
+//!
+//! This program drains the target `web1`, as `holdfast target drain web1` does.
+//!
+//! ```no_run
+//! use holdfast_api::{Client, RequestKind, ResponseKind, TargetSet};
+//! use std::path::Path;
+//! use std::time::Duration;
+//!
+//! let socket = Path::new("/run/holdfast/holdfast.sock");
+//! let mut client = Client::connect(socket, Duration::from_secs(30))?;
+//! let drain = TargetSet { name: "web1".to_owned(), draining: true };
+//! match client.call(RequestKind::TargetSet(drain))? {
+//!     ResponseKind::Done(done) => println!("{}", done.text),
+//!     ResponseKind::Failure(failure) => println!("{}: {}", failure.message, failure.next_action),
+//!     other => println!("unexpected response: {other:?}"),
+//! }
+//! # Ok::<(), holdfast_api::ClientError>(())
+//! ```
 #![forbid(unsafe_code)]
 
-mod access;
 mod capture;
 mod client;
 mod dials;
@@ -39,28 +58,16 @@ mod services;
 mod settings;
 mod store;
 
-pub use access::readers_socket;
-pub use capture::{
-    CaptureInterface, CaptureNextRequest, CapturePage, CaptureRequest, CapturedPacket,
-};
-pub use client::{Client, ClientError};
-pub use dials::{Dial, Dials, DialsRequest, StartConnection};
-pub use events::{Event, EventCursor, Events, EventsRequest, SetLogLevel};
-pub use explain::{ExplainRequest, Explanation, Journey, Step};
-pub use frame::{FRAME_BYTES_MAX, FrameError, FrameReader, encode_frame};
-pub use messages::{
-    CancelMemberChange, ChangeMembers, ClusterStatus, ClusterStatusRequest, Done, DropReason,
-    DropReasons, DropReasonsRequest, Failure, FailureKind, Finalize, Flow, FlowList,
-    FlowListRequest, Handover, Health, MemberInfo, NewMember, Ownership, Problem, Refusal, Request,
-    RequestKind, Response, ResponseKind, Role, Status, StatusRequest, TakeCertificates, Target,
-    TargetDrain, TargetList, TargetListRequest, TargetSet,
-};
+pub use capture::*;
+pub use client::*;
+pub use dials::*;
+pub use events::*;
+pub use explain::*;
+pub use frame::*;
+pub use messages::*;
 pub use names::Named;
-pub use refusals::{Refusals, RefusalsRequest, RefusedPeer};
-pub use sas::{ChangeSas, ChangedSas, ChildSa, IkeSa, SaChange, SaList, SaListRequest, Traffic};
-pub use services::{Service, ServiceReport};
-pub use settings::{
-    ChangeSettings, ConfirmSettings, EndingSas, ReloadSettings, Revision, Setting, SettingChange,
-    SettingChangeKind, Settings, SettingsPlan, SettingsRequest,
-};
-pub use store::{RecordKind, RecordReadiness, StoreList, StoreListRequest, StoreRecord};
+pub use refusals::*;
+pub use sas::*;
+pub use services::*;
+pub use settings::*;
+pub use store::*;

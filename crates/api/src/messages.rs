@@ -115,6 +115,62 @@ pub enum RequestKind {
     SetLogLevel(SetLogLevel),
 }
 
+/// The access level of a request, which also determines how long its response may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessLevel {
+    /// The request changes nothing, and its response contains neither keys nor packet contents. The
+    /// read-only socket accepts it.
+    Read,
+    /// The request needs full access, and the member answers it without the other members.
+    Local,
+    /// The request needs full access, and its response may wait for a quorum or for a peer.
+    Change,
+}
+
+impl RequestKind {
+    /// Returns the access level of the request.
+    #[must_use]
+    pub const fn access_level(&self) -> AccessLevel {
+        match self {
+            Self::Status(_)
+            | Self::SaList(_)
+            | Self::FlowList(_)
+            | Self::TargetList(_)
+            | Self::ClusterStatus(_)
+            | Self::DropReasons(_)
+            | Self::StoreList(_)
+            | Self::Explain(_)
+            | Self::Refusals(_)
+            | Self::Dials(_)
+            | Self::Events(_)
+            | Self::Settings(SettingsRequest { with_keys: false }) => AccessLevel::Read,
+            Self::Settings(SettingsRequest { with_keys: true })
+            | Self::Capture(_)
+            | Self::CaptureNext(_)
+            | Self::ServiceReport(_)
+            | Self::SetLogLevel(_)
+            | Self::TakeCertificates(_) => AccessLevel::Local,
+            Self::ChangeMembers(_)
+            | Self::CancelMemberChange(_)
+            | Self::Finalize(_)
+            | Self::TargetSet(_)
+            | Self::TargetDrain(_)
+            | Self::Handover(_)
+            | Self::ChangeSettings(_)
+            | Self::ConfirmSettings(_)
+            | Self::ReloadSettings(_)
+            | Self::ChangeSas(_)
+            | Self::StartConnection(_) => AccessLevel::Change,
+        }
+    }
+
+    /// Returns whether the request is read-only; see [`AccessLevel::Read`].
+    #[must_use]
+    pub const fn only_reads(&self) -> bool {
+        matches!(self.access_level(), AccessLevel::Read)
+    }
+}
+
 /// A command to reload the certificate files with which the member authenticates to the other
 /// members.
 #[derive(Clone, PartialEq, Message)]
@@ -311,6 +367,39 @@ pub struct Failure {
     /// The suggested fix; may be empty.
     #[prost(string, tag = "3")]
     pub next_action: String,
+}
+
+/// The advice that comes with a temporary failure. Members of other releases compare it, so it must
+/// not change.
+const TRY_AGAIN: &str = "try again in a moment";
+
+impl Failure {
+    /// Creates a failure with a description and a suggested fix.
+    #[must_use]
+    pub fn new(kind: FailureKind, message: &str, next_action: &str) -> Self {
+        Self { kind: kind.into(), message: message.to_owned(), next_action: next_action.to_owned() }
+    }
+
+    /// Creates the failure for a request whose fields are invalid.
+    #[must_use]
+    pub fn invalid(message: &str) -> Self {
+        let next_action =
+            "check the arguments, and use `holdfast` from the same release as holdfastd";
+        Self::new(FailureKind::Usage, message, next_action)
+    }
+
+    /// Creates the failure for a request that may succeed if it is repeated soon.
+    #[must_use]
+    pub fn temporary(message: &str) -> Self {
+        Self::new(FailureKind::Degraded, message, TRY_AGAIN)
+    }
+
+    /// Returns whether the request may succeed if it is repeated soon.
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        // An owner's refusal reaches other members without its kind.
+        self.next_action == TRY_AGAIN
+    }
 }
 
 /// Kinds of [`Failure`].

@@ -40,7 +40,7 @@ impl Member {
                         self.relinquish(now, LossCause::Leadership);
                     }
                 }
-                self.operations_role_changed(role == Role::Leader);
+                self.operations.on_role_changed(&mut self.cx.out, role == Role::Leader);
             }
             // The workers get a lease update immediately, because the very next output may be the
             // message that asks a successor to campaign.
@@ -94,9 +94,9 @@ impl Member {
             self.sas.applied(id);
         }
         if let Command::Settings { command, .. } = command {
-            self.on_settings_step(command, refusal);
+            self.settings.on_step(&mut self.cx, command, refusal);
         }
-        self.operations_applied(id, refused);
+        self.operations.on_applied(&mut self.cx.out, id, refused);
     }
 
     fn on_effect(&mut self, now: Nanos, ours: bool, effect: Effect, gone: &mut BTreeSet<Spi>) {
@@ -110,7 +110,7 @@ impl Member {
                 self.tables.note_ike_sa(spi, true);
                 self.sas.note_record(now, RecordName::Ike(spi), None);
                 if ours {
-                    self.check_login(spi);
+                    self.settings.check_login(&self.cx, &self.ike, spi);
                 }
             }
             Effect::IkeRemoved(spi) => {

@@ -3,8 +3,8 @@
 use crate::Fault;
 use crate::ike::refused_peers::RefusedPeerReply;
 use crate::networks::conflicts::AddressConflict;
-use crate::operator::sa_change::SaChange;
 use crate::plural::counted;
+use holdfast_api::SaChange;
 use holdfast_cluster::{
     Epoch, Hold, HoldKind, IkeSpi, MemberId, Owner, RecordName, Refusal, TargetId,
 };

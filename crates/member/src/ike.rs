@@ -201,7 +201,7 @@ impl Member {
     pub(crate) fn propose_steps(&mut self, now: Nanos, owner: Owner) -> bool {
         while let Some((mut changes, steps)) = self.exchanges.outbox.next_proposal() {
             self.sas.set_expected_owners(&mut changes, owner, self.cx.replica.state());
-            self.note_logins(&mut changes);
+            self.settings.note_logins(&self.cx, &mut changes);
             let records = records_of(&changes);
             let changes = self.sas.with_reservations(&self.cx, &self.ike, now, changes);
             match self.cx.replica.propose(now, &Command::Ike { owner, changes }) {

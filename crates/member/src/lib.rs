@@ -148,19 +148,11 @@ pub use ike::refused_peers::RefusedPeerReply;
 pub use io::{Discarded, Input, Output};
 pub use member::Member;
 pub use networks::conflicts::AddressConflict;
-pub use operator::explain::{ExplainReply, FlowName};
-pub use operator::flow_list::FlowQuery;
-pub use operator::sa_change::{SaChange, SaSelection};
-pub use operator::sa_list::SaQuery;
-pub use operator::store_list::{RecordReadiness, RecordReply, StoreListReply};
-pub use operator::{
-    ChildSaReply, ClusterStatusReply, DoneReply, FlowListReply, FlowReply, IkeSaReply, MemberReply,
-    MemberRole, MemberStanding, OperatorReply, OperatorRequest, Problem, RefusedKind, RefusedReply,
-    SaListReply, StatusReply, TakeoverReadiness, TargetListReply, TargetReply,
-};
+pub use operator::status::{ClusterStatusReply, MemberReply, MemberStanding, StatusReply};
+pub use operator::targets::TargetReply;
+pub use operator::{OperatorReply, OperatorRequest};
 pub use ownership::watch::{ThreadState, WorkerWatchdog};
 pub use sas::renewals::Continuity;
-pub use settings::plan::{EditKind, SettingsPlan};
 pub use settings::request::{RequestedSettings, SettingsRequest};
 pub use settings::{ReadingPurpose, SettingsReply};
 pub use succession::config_digests::connection_digests;

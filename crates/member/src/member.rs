@@ -204,7 +204,7 @@ impl Member {
         self.review_networks(now);
         self.sas.warm_some(now, self.cx.replica.state());
         self.tables.reload_some(now, self.cx.replica.state(), self.cx.config.spi_mask());
-        self.expire_operations(now);
+        self.operations.expire(&mut self.cx, now);
         self.settle(now);
     }
 

@@ -200,7 +200,7 @@ impl Member {
 
     /// Gives up the ownership or claim: first the lease, then everything that depends on it.
     pub(crate) fn relinquish(&mut self, now: Nanos, cause: LossCause) {
-        self.forget_settings_change();
+        self.settings.forget_change(&mut self.cx);
         let before = std::mem::replace(&mut self.cx.ownership.stance, OwnershipState::Standby);
         self.cx.ownership.publish_lease(&mut self.cx.out, Nanos::ZERO);
         self.sas.stop_filling(&mut self.cx.out, now);

@@ -19,17 +19,21 @@
 //! and IKE SAs of removed connections. Other SAs stay up.
 
 mod apply;
-pub(crate) mod plan;
+mod plan;
 pub(crate) mod request;
 mod rules;
 
 use crate::config::SharedConfig;
+use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
 use crate::io::Output;
 use crate::limits;
 use crate::member::Member;
-use crate::operator::{DoneReply, OperatorReply, RefusedKind, RefusedReply};
+use crate::operator::OperatorReply;
+use crate::succession::Succession;
+use crate::succession::messages::MemberMessage;
 use apply::Sweep;
+use holdfast_api::{Done, Failure, FailureKind};
 use holdfast_cluster::{
     Command, MemberId, Mutation, Occasion, Refusal, SettingEdit, SettingMap, Settings,
     SettingsCommand, level, mutated,
@@ -62,7 +66,7 @@ pub(crate) struct Verdict {
 
 /// The party that awaits the result of a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Requester {
+enum Requester {
     /// An operator of this member, with a remark that is appended to the answer if the change
     /// succeeds.
     Operator(u64, String),
@@ -70,6 +74,36 @@ pub(crate) enum Requester {
     Member(MemberId, u64),
     /// Nobody, as when the cluster imports the members' local files.
     Nobody,
+}
+
+impl Requester {
+    fn answer(self, out: &mut Outputs, outcome: Result<Done, Failure>) {
+        match (self, outcome) {
+            (Self::Operator(operator, remark), Ok(done)) => {
+                out.reply(
+                    operator,
+                    OperatorReply::Done(Done { text: done.text + &remark, ..done }),
+                );
+            }
+            (Self::Operator(operator, _), Err(failure)) => {
+                out.reply(operator, OperatorReply::Refused(failure));
+            }
+            (Self::Member(to, number), outcome) => {
+                let (operation, text, next_action) = match outcome {
+                    Ok(done) => (done.operation, done.text, None),
+                    Err(failure) => (0, failure.message, Some(failure.next_action)),
+                };
+                out.send(
+                    to,
+                    &MemberMessage::SettingsAnswer { number, operation, text, next_action },
+                );
+            }
+            (Self::Nobody, Ok(_)) => {}
+            (Self::Nobody, Err(failure)) => {
+                out.event(MemberEvent::SettingsRefused { reason: failure.message });
+            }
+        }
+    }
 }
 
 /// A change that this owner is carrying out.
@@ -104,7 +138,7 @@ pub(crate) struct Keeper {
     trial: Option<(u64, Nanos)>,
     /// Revisions that this member saw as a proposal or as the end of a trial, and does not use yet.
     watched: BTreeSet<u64>,
-    orders: request::Orders,
+    forwarded: request::Forwarded,
     plans: plan::Plans,
     sweep: Sweep,
     /// The earliest time at which the local files may be proposed again.
@@ -152,6 +186,7 @@ impl Keeper {
     }
 
     /// Returns the revision that this member uses.
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) const fn used(&self) -> u64 {
         self.used
     }
@@ -160,19 +195,19 @@ impl Keeper {
     pub(crate) fn due(&self) -> Option<Nanos> {
         let waits = self.proposal.is_some() || self.trial.is_some() || self.change.is_some();
         let own = waits.then_some(self.due);
-        [own, self.orders.due(), self.plans.due(), self.sweep.due()].into_iter().flatten().min()
+        [own, self.forwarded.due(), self.plans.due(), self.sweep.due()].into_iter().flatten().min()
     }
 }
 
 impl Member {
     /// Asks the shell to parse new configurations and, on the owner, advances changes in progress.
     pub(crate) fn advance_settings(&mut self, now: Nanos) {
-        self.expire_orders(now);
+        self.settings.expire_forwarded(&mut self.cx, now);
         if self.cx.config.is_witness() {
             return;
         }
-        self.read_settings();
-        self.advance_plans(now);
+        self.settings.read_settings(&mut self.cx);
+        self.settings.plans.advance(&mut self.cx, now);
         self.sweep(now);
         let Some(owner) = self.cx.ownership.owner() else {
             (self.settings.proposal, self.settings.trial) = (None, None);
@@ -182,7 +217,10 @@ impl Member {
             return;
         }
         self.settings.due = now.plus_ms(limits::SETTINGS_LOOK_MS);
-        let steps = [self.end_of_proposal(now), self.end_of_trial(now)];
+        let steps = [
+            self.settings.end_of_proposal(&self.cx, &self.succession, now),
+            self.settings.end_of_trial(&self.cx, now),
+        ];
         for command in steps.into_iter().flatten() {
             let entry = Command::Settings { owner, command };
             if self.cx.replica.propose(now, &entry).is_err() {
@@ -190,32 +228,10 @@ impl Member {
                 self.settings.proposal = None;
             }
         }
-        self.import_local_files(now);
-    }
-
-    /// Asks the shell to parse the active revision and the proposal, if they are new.
-    fn read_settings(&mut self) {
-        let settings = std::sync::Arc::clone(self.cx.replica.state().settings());
-        let generation = settings.generation();
-        if generation != self.settings.asked.0 {
-            self.settings.asked.0 = generation;
-            let purpose = ReadingPurpose::InForce(generation);
-            let settings = settings.in_force().clone();
-            self.cx.out.push(Output::ReadSettings { purpose, settings });
-        }
-        if settings.proposal().is_some() || settings.on_trial_s().is_some() {
-            self.settings.watched.insert(generation.saturating_add(1));
-            if self.settings.watched.len() > holdfast_cluster::limits::REVISIONS_MAX {
-                self.settings.watched.pop_first();
-            }
-        }
-        let proposed = settings.proposal().and_then(|it| it.number);
-        if let Some(number) = proposed.filter(|it| *it != self.settings.asked.1)
-            && let Some(settings) = settings.proposed()
+        if self.settings.may_import(&self.cx, now)
+            && let Some(lacking) = self.succession.lacking_elsewhere(&self.cx, now)
         {
-            self.settings.asked.1 = number;
-            let purpose = ReadingPurpose::Proposal(number);
-            self.cx.out.push(Output::ReadSettings { purpose, settings });
+            self.settings.import_local_files(&mut self.cx, now, &lacking);
         }
     }
 
@@ -227,7 +243,9 @@ impl Member {
         outcome: Result<Box<SharedConfig>, String>,
     ) {
         match purpose {
-            ReadingPurpose::Plan { operator } => self.on_plan_read(operator, outcome),
+            ReadingPurpose::Plan { operator } => {
+                self.settings.plans.on_read(&mut self.cx, operator, outcome)
+            }
             ReadingPurpose::Proposal(proposal) if proposal == self.settings.asked.1 => {
                 let problem = outcome.err().unwrap_or_default();
                 self.settings.verdict = Verdict { proposal, problem };
@@ -250,37 +268,69 @@ impl Member {
             ReadingPurpose::Proposal(_) | ReadingPurpose::InForce(_) => {}
         }
     }
+}
+
+impl Keeper {
+    /// Asks the shell to parse the active revision and the proposal, if they are new.
+    fn read_settings(&mut self, cx: &mut Context) {
+        let settings = std::sync::Arc::clone(cx.replica.state().settings());
+        let generation = settings.generation();
+        if generation != self.asked.0 {
+            self.asked.0 = generation;
+            let purpose = ReadingPurpose::InForce(generation);
+            let settings = settings.in_force().clone();
+            cx.out.push(Output::ReadSettings { purpose, settings });
+        }
+        if settings.proposal().is_some() || settings.on_trial_s().is_some() {
+            self.watched.insert(generation.saturating_add(1));
+            if self.watched.len() > holdfast_cluster::limits::REVISIONS_MAX {
+                self.watched.pop_first();
+            }
+        }
+        let proposed = settings.proposal().and_then(|it| it.number);
+        if let Some(number) = proposed.filter(|it| *it != self.asked.1)
+            && let Some(settings) = settings.proposed()
+        {
+            self.asked.1 = number;
+            let purpose = ReadingPurpose::Proposal(number);
+            cx.out.push(Output::ReadSettings { purpose, settings });
+        }
+    }
 
     /// Returns the command that activates or withdraws the current proposal, once its outcome is
     /// known.
-    fn end_of_proposal(&mut self, now: Nanos) -> Option<SettingsCommand> {
-        let settings = std::sync::Arc::clone(self.cx.replica.state().settings());
+    fn end_of_proposal(
+        &mut self,
+        cx: &Context,
+        succession: &Succession,
+        now: Nanos,
+    ) -> Option<SettingsCommand> {
+        let settings = std::sync::Arc::clone(cx.replica.state().settings());
         let Some(proposal) = settings.proposal() else {
-            self.settings.proposal = None;
+            self.proposal = None;
             return None;
         };
         let (generation, number) = (proposal.generation, proposal.number);
-        let known = self.settings.proposal.filter(|(known, ..)| *known == number);
-        let (_, since, is_ending) =
-            *self.settings.proposal.insert(known.unwrap_or((number, now, false)));
+        let known = self.proposal.filter(|(known, ..)| *known == number);
+        let (_, since, is_ending) = *self.proposal.insert(known.unwrap_or((number, now, false)));
         if is_ending {
             return None;
         }
-        let change = self.settings.change.as_ref();
+        let change = self.change.as_ref();
         let is_led = change.is_some_and(|it| it.generation == generation && it.reason.is_none());
         let judgement = match number {
-            Some(number) => self.judgement(now, number, since)?,
+            Some(number) => self.judgement(cx, succession, now, number, since)?,
             None if is_led => return None,
             None => Err(
                 "the previous owner failed before it had replicated the whole configuration change"
                     .to_owned(),
             ),
         };
-        self.settings.proposal = Some((number, since, true));
+        self.proposal = Some((number, since, true));
         Some(match judgement {
             Ok(()) => SettingsCommand::Activate(generation),
             Err(reason) => {
-                if let Some(change) = &mut self.settings.change {
+                if let Some(change) = &mut self.change {
                     change.reason.get_or_insert(reason);
                 }
                 SettingsCommand::Withdraw(generation)
@@ -290,17 +340,24 @@ impl Member {
 
     /// Returns whether all running members can use a proposal, or `None` while a verdict is
     /// outstanding.
-    fn judgement(&self, now: Nanos, proposal: u64, since: Nanos) -> Option<Result<(), String>> {
+    fn judgement(
+        &self,
+        cx: &Context,
+        succession: &Succession,
+        now: Nanos,
+        proposal: u64,
+        since: Nanos,
+    ) -> Option<Result<(), String>> {
         if mutated(Mutation::SettingsUnread) {
             return Some(Ok(()));
         }
-        let members = self.cx.replica.configuration().members();
+        let members = cx.replica.configuration().members();
         let mut is_waiting = None;
-        for id in members.into_iter().filter(|id| !self.cx.replica.is_witness(*id)) {
-            let verdict = if id == self.cx.config.id {
-                Some(&self.settings.verdict)
-            } else if self.succession.fitness_of(now, id).is_some() {
-                self.settings.verdicts.get(&id)
+        for id in members.into_iter().filter(|id| !cx.replica.is_witness(*id)) {
+            let verdict = if id == cx.config.id {
+                Some(&self.verdict)
+            } else if succession.fitness_of(now, id).is_some() {
+                self.verdicts.get(&id)
             } else {
                 // An absent member reads the configuration when it returns, and is not a successor
                 // until then.
@@ -328,159 +385,175 @@ impl Member {
 
     /// Returns the command that rolls back a revision that was not confirmed in time. A new owner
     /// restarts the timer.
-    fn end_of_trial(&mut self, now: Nanos) -> Option<SettingsCommand> {
-        let settings = self.cx.replica.state().settings();
+    fn end_of_trial(&mut self, cx: &Context, now: Nanos) -> Option<SettingsCommand> {
+        let settings = cx.replica.state().settings();
         let generation = settings.generation();
         let within_s = settings.on_trial_s().filter(|it| *it != Occasion::UNTIL_CONFIRMED);
         let Some(within_s) = within_s else {
-            self.settings.trial = None;
+            self.trial = None;
             return None;
         };
         let end = now.plus_ms(u64::from(within_s).saturating_mul(1_000));
-        let known = self.settings.trial.filter(|(known, _)| *known == generation);
-        let (_, end) = *self.settings.trial.insert(known.unwrap_or((generation, end)));
+        let known = self.trial.filter(|(known, _)| *known == generation);
+        let (_, end) = *self.trial.insert(known.unwrap_or((generation, end)));
         if now < end {
             return None;
         }
         // Retry later in case the command is not committed.
-        self.settings.trial = Some((generation, now.plus_ms(limits::SETTINGS_PATIENCE_MS)));
-        Some(SettingsCommand::Revert { generation, unix_s: self.unix_s(now) })
+        self.trial = Some((generation, now.plus_ms(limits::SETTINGS_PATIENCE_MS)));
+        Some(SettingsCommand::Revert { generation, unix_s: self.unix_s(cx, now) })
+    }
+
+    /// Returns whether it is time to try [`Self::import_local_files`].
+    fn may_import(&self, cx: &Context, now: Nanos) -> bool {
+        let settings = cx.replica.state().settings();
+        settings.generation() == 0
+            && settings.proposal().is_none()
+            && now >= self.files_due
+            && cx.level() >= level::SETTINGS
+            && self.change.is_none()
+            && !cx.config.file_settings.is_empty()
     }
 
     /// Imports the members' local files as the first revision, if they agree. Entries that some
     /// files lack are imported too, because their peers would otherwise lose service at the next
     /// failover. An operator must then confirm the revision.
-    fn import_local_files(&mut self, now: Nanos) {
-        let settings = self.cx.replica.state().settings();
-        let is_first = settings.generation() == 0 && settings.proposal().is_none();
-        if !is_first
-            || now < self.settings.files_due
-            || self.cx.level() < level::SETTINGS
-            || self.settings.change.is_some()
-            || self.cx.config.file_settings.is_empty()
-        {
-            return;
-        }
-        let Some(lacking) = self.succession.lacking_elsewhere(&self.cx, now) else { return };
-        let edits = settings.towards(&self.cx.config.file_settings);
-        self.settings.files_due = now.plus_ms(limits::FILES_AGAIN_MS);
+    fn import_local_files(&mut self, cx: &mut Context, now: Nanos, lacking: &[String]) {
+        let edits = cx.replica.state().settings().towards(&cx.config.file_settings);
+        self.files_due = now.plus_ms(limits::FILES_AGAIN_MS);
         let (note, confirm_within_s) = if lacking.is_empty() {
             ("imported from the members' local files".to_owned(), 0)
         } else {
             let note = format!(
                 "imported from the local file of member {}, although {}",
-                self.cx.config.id,
+                cx.config.id,
                 lacking.join(", ")
             );
             (shortened(note), Occasion::UNTIL_CONFIRMED)
         };
-        let occasion =
-            Occasion { note, unix_s: self.unix_s(now), confirm_within_s, ..Occasion::default() };
-        self.begin_settings_change(now, Requester::Nobody, 1, &edits, occasion);
+        let occasion = Occasion {
+            note,
+            unix_s: self.unix_s(cx, now),
+            confirm_within_s,
+            ..Occasion::default()
+        };
+        self.begin_change(cx, now, Requester::Nobody, 1, &edits, occasion);
     }
 
     /// Proposes a configuration change to the members. Runs on the owner.
-    pub(crate) fn begin_settings_change(
+    fn begin_change(
         &mut self,
+        cx: &mut Context,
         now: Nanos,
         requester: Requester,
         generation: u64,
         edits: &[SettingEdit],
         occasion: Occasion,
     ) {
-        let Some(owner) = self.cx.ownership.owner() else {
-            return self.answer_requester(requester, Err(not_now("this member is not the owner")));
+        let Some(owner) = cx.ownership.owner() else {
+            return requester
+                .answer(&mut cx.out, Err(Failure::temporary("this member is not the owner")));
         };
-        let settings = self.cx.replica.state().settings();
-        if settings.proposal().is_some() || self.settings.change.is_some() {
-            return self.answer_requester(
-                requester,
-                Err(not_now("another configuration change is in progress")),
+        let settings = cx.replica.state().settings();
+        if settings.proposal().is_some() || self.change.is_some() {
+            return requester.answer(
+                &mut cx.out,
+                Err(Failure::temporary("another configuration change is in progress")),
             );
         }
         if settings.generation().saturating_add(1) != generation {
             let why = "someone else changed the configuration while this change was being prepared";
-            return self.answer_requester(requester, Err(not_now(why)));
+            return requester.answer(&mut cx.out, Err(Failure::temporary(why)));
         }
         // A member that is away gives no verdict, and could not parse the option when it comes
         // back.
-        let level = self.cx.level();
+        let level = cx.level();
         let mut written = edits.iter().filter_map(|edit| {
             level::option_above(level, &edit.name, edit.to.as_ref()?.text().as_bytes())
         });
         if let Some((name, needed)) = written.next() {
             // The replicated text keeps the released name of the section.
             let name = name.replace("authority.", "ca.");
-            let refused = RefusedReply {
-                kind: RefusedKind::Degraded,
+            let refused = Failure {
+                kind: FailureKind::Degraded.into(),
                 message: format!("{name} needs feature level {needed}, and the cluster is at feature level {level}"),
                 next_action: "finish the upgrade of all members (see `holdfast cluster status`), or leave the option out".to_owned(),
             };
-            return self.answer_requester(requester, Err(refused));
+            return requester.answer(&mut cx.out, Err(refused));
         }
         let edits = match settings.prepare(edits, &occasion.note) {
             Ok(edits) => edits,
-            Err(refusal) => return self.answer_requester(requester, Err(too_large(&refusal))),
+            Err(refusal) => return requester.answer(&mut cx.out, Err(too_large(&refusal))),
         };
-        let occasion =
-            Occasion { is_tracked: self.cx.level() >= level::SAFE_OPERATIONS, ..occasion };
+        let occasion = Occasion { is_tracked: cx.level() >= level::SAFE_OPERATIONS, ..occasion };
         let parts = in_parts(edits);
         let last = parts.len().saturating_sub(1);
         for (place, edits) in parts.into_iter().enumerate() {
             let (is_last, occasion) = (place == last, occasion.clone());
             let command = SettingsCommand::Propose { generation, edits, is_last, occasion };
-            if let Err(error) = self.cx.replica.propose(now, &Command::Settings { owner, command })
-            {
+            if let Err(error) = cx.replica.propose(now, &Command::Settings { owner, command }) {
                 let why = format!("the cluster cannot accept a change right now: {error}");
                 // The next change must wait until the parts in the log are withdrawn, or it would
                 // complete them.
                 let reason = Some(why.clone());
                 let abandoned = Change { requester: Requester::Nobody, generation, reason };
-                self.settings.change = (place > 0).then_some(abandoned);
-                return self.answer_requester(requester, Err(not_now(&why)));
+                self.change = (place > 0).then_some(abandoned);
+                return requester.answer(&mut cx.out, Err(Failure::temporary(&why)));
             }
         }
-        self.settings.change = Some(Change { requester, generation, reason: None });
+        self.change = Some(Change { requester, generation, reason: None });
     }
 
     /// Proposes the confirmation of a revision on behalf of `requester`. Runs on the owner.
-    fn begin_settings_step(&mut self, now: Nanos, requester: Requester, command: SettingsCommand) {
+    fn begin_confirmation(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        requester: Requester,
+        command: SettingsCommand,
+    ) {
         let (SettingsCommand::Confirm(generation), Some(owner), None) =
-            (&command, self.cx.ownership.owner(), &self.settings.change)
+            (&command, cx.ownership.owner(), &self.change)
         else {
-            return self.answer_requester(
-                requester,
-                Err(not_now("another configuration change is in progress")),
+            return requester.answer(
+                &mut cx.out,
+                Err(Failure::temporary("another configuration change is in progress")),
             );
         };
         let generation = *generation;
-        match self.cx.replica.propose(now, &Command::Settings { owner, command }) {
-            Ok(_) => self.settings.change = Some(Change { requester, generation, reason: None }),
+        match cx.replica.propose(now, &Command::Settings { owner, command }) {
+            Ok(_) => self.change = Some(Change { requester, generation, reason: None }),
             Err(error) => {
-                let refused =
-                    not_now(&format!("the cluster cannot accept a change right now: {error}"));
-                self.answer_requester(requester, Err(refused));
+                let refused = Failure::temporary(&format!(
+                    "the cluster cannot accept a change right now: {error}"
+                ));
+                requester.answer(&mut cx.out, Err(refused));
             }
         }
     }
 
     /// Answers the requester if an applied or refused step ends the change in progress.
-    pub(crate) fn on_settings_step(&mut self, command: &SettingsCommand, refusal: Option<String>) {
-        let Some(change) = &self.settings.change else { return };
+    pub(crate) fn on_step(
+        &mut self,
+        cx: &mut Context,
+        command: &SettingsCommand,
+        refusal: Option<String>,
+    ) {
+        let Some(change) = &self.change else { return };
         let (requester, generation) = (change.requester.clone(), change.generation);
         let outcome = match (command, refusal) {
-            (SettingsCommand::Activate(it), None) if *it == generation => Ok(DoneReply {
+            (SettingsCommand::Activate(it), None) if *it == generation => Ok(Done {
                 operation: generation,
                 text: format!("revision {generation} is in force"),
             }),
-            (SettingsCommand::Confirm(it), None) if *it == generation => Ok(DoneReply {
+            (SettingsCommand::Confirm(it), None) if *it == generation => Ok(Done {
                 operation: generation,
                 text: format!("revision {generation} is confirmed"),
             }),
             (SettingsCommand::Withdraw(it), None) if *it == generation => {
                 let reason = change.reason.clone().unwrap_or_default();
-                Err(RefusedReply {
-                    kind: RefusedKind::Failed,
+                Err(Failure {
+                    kind: FailureKind::Failed.into(),
                     message: format!("nothing has changed: {reason}"),
                     next_action:
                         "fix the configuration or the member named in the message, then try again"
@@ -490,76 +563,44 @@ impl Member {
             (
                 SettingsCommand::Propose { generation: it, .. } | SettingsCommand::Confirm(it),
                 Some(why),
-            ) if *it == generation => Err(not_now(&why)),
+            ) if *it == generation => Err(Failure::temporary(&why)),
             // A rollback also cancels any proposal based on the rolled-back revision.
-            (SettingsCommand::Revert { .. }, None) => Err(not_now(
+            (SettingsCommand::Revert { .. }, None) => Err(Failure::temporary(
                 "this change was cancelled, because the revision on which it was based was not confirmed in time and was rolled back",
             )),
             _ => return,
         };
-        self.settings.change = None;
-        self.answer_requester(requester, outcome);
+        self.change = None;
+        requester.answer(&mut cx.out, outcome);
     }
 
     /// Fails the pending change when this member loses ownership. The next owner decides the
     /// proposal's outcome.
-    pub(crate) fn forget_settings_change(&mut self) {
-        if let Some(change) = self.settings.change.take() {
-            let refused = RefusedReply {
-                kind: RefusedKind::Failed,
+    pub(crate) fn forget_change(&mut self, cx: &mut Context) {
+        if let Some(change) = self.change.take() {
+            let refused = Failure {
+                kind: FailureKind::Failed.into(),
                 message: "the owner changed while the configuration change was in progress"
                     .to_owned(),
                 next_action: "run `holdfast config log` to see whether the change took effect"
                     .to_owned(),
             };
-            self.answer_requester(change.requester, Err(refused));
+            change.requester.answer(&mut cx.out, Err(refused));
         }
     }
 
-    fn answer_requester(&mut self, requester: Requester, outcome: Result<DoneReply, RefusedReply>) {
-        match requester {
-            Requester::Operator(operator, remark) => {
-                let outcome = outcome.map(|done| DoneReply { text: done.text + &remark, ..done });
-                let reply = outcome.map_or_else(OperatorReply::Refused, OperatorReply::Done);
-                self.cx.out.reply(operator, reply);
-            }
-            Requester::Member(to, number) => self.answer_order(to, number, outcome),
-            Requester::Nobody => {
-                if let Err(refused) = outcome {
-                    self.cx.out.event(MemberEvent::SettingsRefused { reason: refused.message });
-                }
-            }
-        }
+    /// Returns the Unix time in seconds, extrapolated from the clock at startup.
+    fn unix_s(&self, cx: &Context, now: Nanos) -> u64 {
+        cx.config.epoch_floor.saturating_add(now.ms_since(self.started) / 1_000)
     }
 }
 
-/// The advice that comes with a temporary refusal. Members of other releases compare it, so it must
-/// not change.
-const TRY_AGAIN: &str = "try again in a moment";
-
-impl RefusedReply {
-    /// Returns whether a change of the shared configuration was refused for a temporary reason.
-    #[must_use]
-    pub fn is_temporary(&self) -> bool {
-        // An owner's refusal reaches other members without its kind.
-        self.next_action == TRY_AGAIN
-    }
-}
-
-fn too_large(refusal: &Refusal) -> RefusedReply {
-    RefusedReply {
-        kind: RefusedKind::Usage,
+fn too_large(refusal: &Refusal) -> Failure {
+    Failure {
+        kind: FailureKind::Usage.into(),
         message: format!("nothing has changed: {refusal}"),
         next_action: "make the configuration smaller; docs/requirements.md lists the limits"
             .to_owned(),
-    }
-}
-
-fn not_now(why: &str) -> RefusedReply {
-    RefusedReply {
-        kind: RefusedKind::Degraded,
-        message: why.to_owned(),
-        next_action: TRY_AGAIN.to_owned(),
     }
 }
 

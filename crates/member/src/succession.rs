@@ -485,13 +485,13 @@ impl Member {
             Some(MemberMessage::AskPlacements(request)) => self.on_ask_placements(from, &request),
             Some(MemberMessage::Placements(part)) => self.on_placements(now, from, part),
             Some(MemberMessage::SettingsOrder { number, order }) => {
-                self.on_settings_order(now, from, (number, &order));
+                self.settings.on_forwarded(&mut self.cx, now, from, number, &order);
             }
             Some(MemberMessage::SettingsPart { number, place, part }) => {
-                self.on_settings_part(now, from, (number, place), &part);
+                self.settings.on_forwarded_part(&mut self.cx, now, from, number, place, &part);
             }
             Some(MemberMessage::SettingsAnswer { number, operation, text, next_action }) => {
-                self.on_settings_answer(number, (operation, text), next_action);
+                self.settings.on_answer(&mut self.cx.out, number, operation, text, next_action);
             }
             Some(MemberMessage::Echo { sent, digests }) => {
                 self.succession.others.echoed(now, from, sent);

@@ -39,10 +39,12 @@ impl Member {
                 self.sas.on_missing(&mut self.cx, &self.tables, now, worker, id)
             }
             WorkerEvent::Flows { question, flows, next } => {
-                self.on_flows(now, (worker, question), &flows, next);
+                if !self.on_looked(now, (worker, question), &flows, next) {
+                    self.operations.on_flows(&mut self.cx, now, worker, question, &flows, next);
+                }
             }
             WorkerEvent::Explained { question, explanation } => {
-                self.on_explained(now, (worker, question), *explanation);
+                self.on_explained(now, worker, question, *explanation);
             }
             WorkerEvent::Moved { spi, source } => self.on_moved(now, spi, source),
             WorkerEvent::Awaited { source, destination } => {
@@ -62,7 +64,9 @@ impl Member {
             WorkerEvent::Counted { question, sas } if accounting::is_question(question) => {
                 self.sas.on_session_counted(&mut self.cx, &mut self.ike, now, question, &sas);
             }
-            WorkerEvent::Counted { question, sas } => self.on_counted(question, &sas),
+            WorkerEvent::Counted { question, sas } => {
+                self.operations.on_counted(&mut self.cx.out, question, &sas)
+            }
             WorkerEvent::Stopped { number, sas, last } => {
                 self.succession.on_stopped(&mut self.cx, now, worker, number, sas, last);
             }

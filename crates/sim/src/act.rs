@@ -98,7 +98,7 @@ impl Run<'_> {
             }
             (Action::Handover(to), _) => {
                 if let Some(owner) = world.owner() {
-                    world.ask(owner, OperatorRequest::Handover { to: *to });
+                    world.ask(owner, OperatorRequest::handover(*to));
                 }
             }
             (Action::Replay, _) => world.replay_recorded(),
@@ -273,8 +273,7 @@ impl Run<'_> {
         }
         self.world.allow_exit(leaving);
         let record = MemberRecord { address: format!("10.99.0.{joining}:7000"), witness: false };
-        let change =
-            OperatorRequest::ChangeMembers { add: Some((joining, record)), remove: Some(leaving) };
+        let change = OperatorRequest::change_members(Some((joining, record)), Some(leaving));
         self.world.ask(owner, change);
     }
 }

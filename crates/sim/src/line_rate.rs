@@ -10,9 +10,10 @@ mod row;
 pub use row::Row;
 
 use crate::world::{DiskHealth, HELD_PACKETS_MAX, Peer, Setup, World};
+use holdfast_api::{ChangeSas, SaChange};
 use holdfast_cluster::{MemberId, level};
 use holdfast_ike::TakeoverPolicy;
-use holdfast_member::{OperatorReply, OperatorRequest, SaChange, SaSelection};
+use holdfast_member::{OperatorReply, OperatorRequest};
 use row::Tally;
 
 /// The times that the members' disks take to sync.
@@ -285,8 +286,8 @@ fn rekey(world: &mut World, by_peer: usize, by_cluster: usize) -> Outcome {
     let old = rekeyed(world);
     world.peers_mut().iter_mut().take(by_peer).for_each(|peer| peer.rekey(now));
     for spi in old.iter().skip(by_peer) {
-        let selection = SaSelection { child_spi: Some(*spi), ..SaSelection::default() };
-        world.ask(owner, OperatorRequest::ChangeSas { change: SaChange::Rekey, selection });
+        let selection = ChangeSas { child_spi: Some(spi.get()), ..ChangeSas::default() };
+        world.ask(owner, OperatorRequest::change_sas(SaChange::Rekey, selection));
     }
     wait(world, "the rekeys", |world| {
         let new = rekeyed(world);
@@ -296,7 +297,7 @@ fn rekey(world: &mut World, by_peer: usize, by_cluster: usize) -> Outcome {
 
 fn switch_over(world: &mut World) -> Outcome {
     let owner = owner(world)?;
-    let question = world.ask(owner, OperatorRequest::Handover { to: None });
+    let question = world.ask(owner, OperatorRequest::handover(None));
     for _ in 0..PATIENCE_MS {
         match world.answer(owner, question) {
             Some(OperatorReply::Done(_)) => return Ok(()),

@@ -325,7 +325,7 @@ fn states_agree(world: &World) -> bool {
 fn log(world: &mut World) -> Vec<String> {
     let ids: Vec<MemberId> = world.nodes().map(|(id, _)| id).collect();
     let ask = |id| {
-        let question = world.ask(id, OperatorRequest::ClusterStatus);
+        let question = world.ask(id, OperatorRequest::CLUSTER_STATUS);
         format!("member {id} says: {:?}", world.answer(id, question))
     };
     let statuses: Vec<String> = ids.into_iter().map(ask).collect();

@@ -1,63 +1,61 @@
 //! Warns about IKE certificates that expire soon, because all peers that depend on a certificate
 //! lose service at once.
 
-use crate::config::Traffic;
+use crate::config::{MemberConfig, Traffic};
 use crate::limits;
-use crate::member::Member;
 use crate::plural::counted;
 use holdfast_ike::{Identity, RemoteAuth};
-use holdfast_packet::Nanos;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const DAY_S: u64 = 24 * 3_600;
-const OVER: &str = "has expired";
+const EXPIRED: &str = "has expired";
 const RENEW_CA: &str =
     "put the renewed CA certificate into its [[ca]] section and run `holdfast config apply FILE`";
 const RENEW_CRL: &str = "put the CA's current CRL into its [[ca]] section and run `holdfast config apply FILE`; until then, new logins with that CA's certificates are refused";
 
-impl Member {
-    pub(super) fn certificate_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
-        let now = self.ike.unix_s(now);
-        let Some(Traffic { ike, .. }) = &self.cx.config.traffic else { return };
-        for credential in &ike.credentials {
-            let (_, end) = credential.validity();
-            if let Some(left) = ending(now, end) {
-                let name = credential.names().first().map(Identity::from);
-                let name = name.map_or_else(String::new, |name| format!(" for {name}"));
-                add(
-                    format!("the gateway's certificate{name} {left}"),
-                    "put a renewed certificate into its [[credential]] section and run `holdfast config apply FILE`",
-                );
-            }
+/// Reports the certificates and CRLs that have expired or expire soon. `now` is in Unix seconds.
+pub(super) fn certificate_problems(
+    config: &MemberConfig,
+    now: u64,
+    add: &mut impl FnMut(String, &str),
+) {
+    let Some(Traffic { ike, .. }) = &config.traffic else { return };
+    for credential in &ike.credentials {
+        let (_, end) = credential.validity();
+        if let Some(left) = ending(now, end) {
+            let name = credential.names().first().map(Identity::from);
+            let name = name.map_or_else(String::new, |name| format!(" for {name}"));
+            add(
+                format!("the gateway's certificate{name} {left}"),
+                "put a renewed certificate into its [[credential]] section and run `holdfast config apply FILE`",
+            );
         }
-        let (mut told, mut seen, mut crl_problems) =
-            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        for connection in &ike.connections {
-            let (RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust)) =
-                &connection.remote_auth
-            else {
-                continue;
-            };
-            // Connections with the same CAs share one value.
-            if !seen.insert(Arc::as_ptr(trust)) {
-                continue;
-            }
-            for problem in trust.problems().into_iter().filter(|it| crl_problems.insert(it.clone()))
-            {
-                add(format!("connection {}: {problem}", connection.name), problem.remedy());
-            }
-            let (authority, crl) = trust.ends();
-            // Warn only after expiry, because a new CRL is normally issued shortly before.
-            let crl = crl.filter(|end| *end < now).map(|_| OVER.to_owned());
-            let ends = [
-                ("a CA certificate", ending(now, authority), RENEW_CA),
-                ("a revocation list (CRL)", crl, RENEW_CRL),
-            ];
-            for (what, left, next_action) in ends {
-                if let Some(left) = left.filter(|left| told.insert((what, left.clone()))) {
-                    add(format!("{what} of connection {} {left}", connection.name), next_action);
-                }
+    }
+    let (mut reported, mut seen, mut crl_problems) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for connection in &ike.connections {
+        let (RemoteAuth::Certificate(trust) | RemoteAuth::EapTls(trust)) = &connection.remote_auth
+        else {
+            continue;
+        };
+        // Connections with the same CAs share one value.
+        if !seen.insert(Arc::as_ptr(trust)) {
+            continue;
+        }
+        for problem in trust.problems().into_iter().filter(|it| crl_problems.insert(it.clone())) {
+            add(format!("connection {}: {problem}", connection.name), problem.remedy());
+        }
+        let (authority, crl) = trust.ends();
+        // Warn only after expiry, because a new CRL is normally issued shortly before.
+        let crl = crl.filter(|end| *end < now).map(|_| EXPIRED.to_owned());
+        let ends = [
+            ("a CA certificate", ending(now, authority), RENEW_CA),
+            ("a revocation list (CRL)", crl, RENEW_CRL),
+        ];
+        for (what, left, next_action) in ends {
+            if let Some(left) = left.filter(|left| reported.insert((what, left.clone()))) {
+                add(format!("{what} of connection {} {left}", connection.name), next_action);
             }
         }
     }
@@ -67,7 +65,7 @@ impl Member {
 fn ending(now: u64, end: u64) -> Option<String> {
     let days = end.saturating_sub(now) / DAY_S;
     match end < now {
-        true => Some(OVER.to_owned()),
+        true => Some(EXPIRED.to_owned()),
         false if days == 0 => Some("expires in less than a day".to_owned()),
         false if days < limits::CERTIFICATE_ENDING_DAYS => {
             Some(format!("expires in {}", counted(days, "day")))

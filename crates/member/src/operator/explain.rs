@@ -1,8 +1,16 @@
 //! Implements `holdfast explain`: asks a worker how it handles a flow, and adds names and context.
 
+mod journey;
+
+use crate::context::{Context, Outputs};
 use crate::limits;
 use crate::member::Member;
-use crate::operator::{ChildSaReply, OperatorReply, RefusedKind, TargetReply};
+use crate::networks::tables::TablesKeeper;
+use crate::operator::Operations;
+use crate::operator::sa_list::child_sa;
+use crate::operator::status::readiness;
+use crate::operator::targets::TargetReply;
+use holdfast_api::{ChildSa, ExplainRequest, Failure, FailureKind, ResponseKind};
 use holdfast_cluster::TargetId;
 use holdfast_datapath::{Explanation, WorkerCommand};
 use holdfast_packet::{Flow, FlowKey, FlowKeyV6, Nanos, ipv4, ipv6};
@@ -10,16 +18,38 @@ use std::net::IpAddr;
 
 /// A flow as the operator specified it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FlowName {
+struct FlowName {
     /// The IP protocol.
-    pub protocol: u8,
+    protocol: u8,
     /// One endpoint, with its port or ICMP echo identifier if known.
-    pub source: (IpAddr, Option<u16>),
+    source: (IpAddr, Option<u16>),
     /// The other endpoint, of the same IP version; `None` for the primary service address.
-    pub destination: Option<(IpAddr, Option<u16>)>,
+    destination: Option<(IpAddr, Option<u16>)>,
 }
 
 impl FlowName {
+    /// Parses the flow that a request names.
+    fn parse(request: &ExplainRequest) -> Result<Self, &'static str> {
+        let port = |port: Option<u32>| match port.map(u16::try_from) {
+            None => Ok(None),
+            Some(Ok(port)) => Ok(Some(port)),
+            Some(Err(_)) => Err("a port number must not exceed 65535"),
+        };
+        let address = |text: &str| {
+            text.parse::<IpAddr>().map_err(|_| "the source or destination is not an IP address")
+        };
+        let destination = match request.destination.as_str() {
+            "" => None,
+            text => Some((address(text)?, port(request.destination_port)?)),
+        };
+        Ok(Self {
+            protocol: u8::try_from(request.protocol)
+                .map_err(|_| "the IP protocol number must not exceed 255")?,
+            source: (address(&request.source)?, port(request.source_port)?),
+            destination,
+        })
+    }
+
     /// Returns the flow in the direction from peer to service, and whether all its ports are known.
     /// Returns `None` if the endpoints have different IP versions.
     fn resolve(self, service: IpAddr, serves: impl Fn(IpAddr) -> bool) -> Option<(Flow, bool)> {
@@ -53,29 +83,28 @@ impl FlowName {
     }
 }
 
-/// An explanation of how a flow is handled.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ExplainReply {
+/// The facts from which the explanation of a flow is written.
+struct Findings {
     /// The flow, from the peer to the service.
-    pub flow: Flow,
+    flow: Flow,
     /// Whether all ports were specified. The choice of target depends on them.
-    pub ports_known: bool,
+    ports_known: bool,
     /// The packet length from the request; 0 if unspecified.
-    pub length: usize,
+    length: usize,
     /// The worker that has its SA.
-    pub worker: u32,
+    worker: u32,
     /// The worker's handling of the flow.
-    pub explanation: Explanation,
+    explanation: Explanation,
     /// The SA that the flow's policy selects.
-    pub child: Option<ChildSaReply>,
+    child: Option<ChildSa>,
     /// The target of its next packet.
-    pub target: Option<TargetReply>,
+    target: Option<TargetReply>,
     /// Whether the target is on this member's own host, so that the flow never uses the inside
     /// network.
-    pub local: bool,
+    local: bool,
     /// The flow's previous target, or the target it would have if all were in service, if different
     /// from `target`.
-    pub passed_over: Option<TargetReply>,
+    passed_over: Option<TargetReply>,
 }
 
 /// A pending query to the worker that has the flow's SA. If several workers have an SA for the same
@@ -94,25 +123,27 @@ pub(super) struct Explaining {
     pub(super) until: Nanos,
 }
 
-impl Member {
-    pub(crate) fn explain(&mut self, now: Nanos, operator: u64, name: FlowName, length: usize) {
-        if !self.cx.is_owner() {
-            return self.cx.refuse_not_owner(operator);
+impl Operations {
+    pub(super) fn explain(
+        &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        now: Nanos,
+        operator: u64,
+        request: &ExplainRequest,
+    ) -> Result<(), Failure> {
+        let name = FlowName::parse(request).map_err(Failure::invalid)?;
+        cx.require_owner()?;
+        if self.explaining.len() >= limits::OPERATOR_PENDING_MAX {
+            return Err(Failure::temporary("too many `holdfast explain` requests are in progress"));
         }
-        if self.operations.explaining.len() >= limits::OPERATOR_PENDING_MAX {
-            let (message, next_action) =
-                ("too many `holdfast explain` requests are in progress", "try again in a moment");
-            return self.cx.out.refuse(operator, RefusedKind::Degraded, message, next_action);
-        }
-        let Some(addresses) = self.cx.config.addresses() else {
-            return self.cx.refuse_not_owner(operator);
-        };
+        let addresses = cx.config.addresses().ok_or_else(|| cx.not_owner())?;
         let service = match (name.source.0, addresses.v6) {
             (IpAddr::V6(_), Some(own)) => own.service.into(),
             (IpAddr::V6(_), None) => {
                 let message = "this cluster has no IPv6 service address";
                 let next_action = "specify an IPv4 flow";
-                return self.cx.out.refuse(operator, RefusedKind::Usage, message, next_action);
+                return Err(Failure::new(FailureKind::Usage, message, next_action));
             }
             (IpAddr::V4(_), _) => addresses.service.into(),
         };
@@ -122,26 +153,41 @@ impl Member {
                 "the source and the destination have different IP versions",
                 "specify two IPv4 addresses or two IPv6 addresses",
             );
-            return self.cx.out.refuse(operator, RefusedKind::Usage, message, next_action);
+            return Err(Failure::new(FailureKind::Usage, message, next_action));
         };
-        let sa = self.tables.policy(&flow.reversed());
-        let workers = sa.map(|sa| self.tables.workers_of(self.cx.replica.state(), sa));
+        let sa = tables.policy(&flow.reversed());
+        let workers = sa.map(|sa| tables.workers_of(cx.replica.state(), sa));
         let workers = workers.unwrap_or_else(|| vec![0]);
         for worker in &workers {
-            self.cx.out.command(*worker, WorkerCommand::explain(operator, flow));
+            cx.out.command(*worker, WorkerCommand::explain(operator, flow));
         }
         let until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
-        let answer = None;
+        let (answer, length) = (None, request.length as usize);
         let question = Explaining { operator, workers, answer, flow, ports_known, length, until };
-        self.operations.explaining.push(question);
+        self.explaining.push(question);
+        Ok(())
     }
 
+    /// Gives up on workers that did not answer in time.
+    pub(super) fn expire_explaining(&mut self, out: &mut Outputs, now: Nanos) {
+        let late = self.explaining.extract_if(.., |asked| asked.until <= now);
+        for Explaining { operator, workers, .. } in late {
+            let workers: Vec<String> = workers.iter().map(u32::to_string).collect();
+            let message = format!("worker {} did not answer in time", workers.join(" and worker "));
+            let next_action = "run `holdfast status` to see whether a worker has stopped polling";
+            out.refuse(operator, FailureKind::Degraded, &message, next_action);
+        }
+    }
+}
+
+impl Member {
     /// Handles a worker's answer. The answer of the worker that knows the flow is used, or else
     /// that of the first worker asked.
     pub(crate) fn on_explained(
         &mut self,
         now: Nanos,
-        (worker, question): (u32, u64),
+        worker: u32,
+        question: u64,
         explanation: Explanation,
     ) {
         let asked = &mut self.operations.explaining;
@@ -159,9 +205,9 @@ impl Member {
         }
         let Explaining { operator, answer, flow, ports_known, length, .. } = asked.swap_remove(at);
         let Some((worker, explanation)) = answer else { return };
-        let readiness = self.readiness();
+        let readiness = readiness(&self.cx);
         let record = explanation.sa.and_then(|sa| self.cx.replica.state().child(sa.spi));
-        let child = record.map(|child| self.child_reply(child, &readiness));
+        let child = record.map(|child| child_sa(&self.cx, &self.sas, child, &readiness));
         let targets = self.target_replies(now);
         let find = |id: u64| targets.iter().find(|target| target.id == TargetId(id)).cloned();
         let had = explanation.known.map(|flow| flow.target);
@@ -169,7 +215,7 @@ impl Member {
         let has_target = ports_known && explanation.via.is_none();
         let passed_over = if has_target { had.or_else(all_serving) } else { None };
         let target = explanation.target.filter(|_| ports_known).and_then(find);
-        let reply = ExplainReply {
+        let findings = Findings {
             flow,
             ports_known,
             length,
@@ -180,20 +226,8 @@ impl Member {
             passed_over: passed_over.filter(|id| explanation.target != Some(*id)).and_then(find),
             explanation,
         };
-        self.cx.out.reply(operator, OperatorReply::Explain(Box::new(reply)));
-    }
-
-    /// Gives up on workers that did not answer in time.
-    pub(crate) fn expire_explaining(&mut self, now: Nanos) {
-        let asked = std::mem::take(&mut self.operations.explaining);
-        let (late, going): (Vec<_>, Vec<_>) = asked.into_iter().partition(|one| one.until <= now);
-        self.operations.explaining = going;
-        for Explaining { operator, workers, .. } in late {
-            let workers: Vec<String> = workers.iter().map(u32::to_string).collect();
-            let message = format!("worker {} did not answer in time", workers.join(" and worker "));
-            let next_action = "run `holdfast status` to see whether a worker has stopped polling";
-            self.cx.out.refuse(operator, RefusedKind::Degraded, &message, next_action);
-        }
+        let response = ResponseKind::Explain(Box::new(journey::explanation(findings)));
+        self.cx.out.respond(operator, response);
     }
 }
 

@@ -1,29 +1,51 @@
-//! Lists flows page by page. The workers are asked in turn, each for a small part of its table,
-//! because packets wait in the meantime.
+//! Implements `holdfast flow list`. The workers are asked in turn, each for a small part of its
+//! table, because packets wait in the meantime.
 
+use crate::config::MemberConfig;
+use crate::context::Context;
 use crate::limits;
-use crate::member::Member;
-use crate::operator::{FlowListReply, FlowReply, OperatorReply, RefusedKind};
+use crate::operator::Operations;
+use crate::operator::sa_list::{limit, protocol};
+use holdfast_api::{Failure, Flow, FlowList, FlowListRequest, ResponseKind};
 use holdfast_datapath::{FlowInfo, WorkerCommand};
 use holdfast_packet::Nanos;
+use std::net::SocketAddr;
 
 /// A cursor into the flow list. Each flow has a fixed position in its worker's table, so a flow
 /// that exists throughout is listed exactly once, whatever changes between pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FlowQuery {
+pub(super) struct FlowQuery {
     /// The worker to start with.
-    pub worker: u32,
+    pub(super) worker: u32,
     /// The position in that worker's table to start at.
-    pub place: u32,
+    pub(super) place: u32,
     /// The maximum number of flows on all pages together. Further flows are only counted.
-    pub limit: usize,
+    pub(super) limit: usize,
     /// The number of flows on earlier pages.
-    pub listed: usize,
+    pub(super) listed: usize,
 }
 
 impl FlowQuery {
-    /// The query for all flows.
-    pub const ALL: Self = Self { worker: 0, place: 0, limit: usize::MAX, listed: 0 };
+    /// Advances to `place` in the same worker's table, or to the next worker.
+    fn advance(&mut self, place: Option<u32>) {
+        (self.worker, self.place) = match place {
+            Some(place) => (self.worker, place),
+            None => (self.worker.saturating_add(1), 0),
+        };
+    }
+}
+
+impl From<&FlowListRequest> for FlowQuery {
+    fn from(request: &FlowListRequest) -> Self {
+        let listed = usize::try_from(request.listed).unwrap_or(usize::MAX);
+        Self { worker: request.worker, place: request.place, limit: limit(request.limit), listed }
+    }
+}
+
+impl From<FlowQuery> for FlowListRequest {
+    fn from(FlowQuery { worker, place, limit, listed }: FlowQuery) -> Self {
+        Self { limit: limit as u64, worker, place, listed: listed as u64 }
+    }
 }
 
 /// A page the workers are filling.
@@ -33,105 +55,101 @@ pub(super) struct FlowPage {
     operator: u64,
     /// The remainder of the query. Its worker has been asked.
     rest: FlowQuery,
-    reply: FlowListReply,
+    reply: FlowList,
     /// The number of flows beyond the limit.
     beyond: usize,
     pub(super) until: Nanos,
 }
 
-impl Member {
-    pub(crate) fn list_flows(&mut self, now: Nanos, operator: u64, query: FlowQuery) {
-        if !self.cx.is_owner() {
-            return self.cx.refuse_not_owner(operator);
+impl FlowPage {
+    fn finish(self, cx: &mut Context) {
+        let Self { operator, mut rest, mut reply, beyond, .. } = self;
+        let is_last = rest.worker >= cx.config.workers();
+        rest.limit = rest.limit.saturating_sub(reply.flows.len());
+        rest.listed = rest.listed.saturating_add(reply.flows.len());
+        reply.truncated = beyond > 0 || !is_last || !reply.silent_workers.is_empty();
+        reply.flows_total = is_last.then_some(rest.listed.saturating_add(beyond) as u64);
+        reply.next = (rest.limit > 0 && !is_last).then(|| rest.into());
+        cx.out.respond(operator, ResponseKind::FlowList(reply));
+    }
+}
+
+impl Operations {
+    pub(super) fn list_flows(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        operator: u64,
+        request: &FlowListRequest,
+    ) -> Result<(), Failure> {
+        cx.require_owner()?;
+        if self.flow_pages.len() >= limits::FLOW_LISTS_MAX {
+            let message = "too many `holdfast flow list` requests are in progress";
+            return Err(Failure::temporary(message));
         }
-        if self.operations.flow_pages.len() >= limits::FLOW_LISTS_MAX {
-            let (message, next_action) =
-                ("too many `holdfast flow list` requests are in progress", "try again in a moment");
-            return self.cx.out.refuse(operator, RefusedKind::Degraded, message, next_action);
-        }
-        let reply = FlowListReply::default();
-        self.go_on_listing(now, FlowPage { operator, rest: query, reply, beyond: 0, until: now });
+        let (rest, reply) = (request.into(), FlowList::default());
+        self.continue_listing(cx, now, FlowPage { operator, rest, reply, beyond: 0, until: now });
+        Ok(())
     }
 
     /// Asks the next worker, or answers when the page is full or no worker is left.
-    fn go_on_listing(&mut self, now: Nanos, mut page: FlowPage) {
+    fn continue_listing(&mut self, cx: &mut Context, now: Nanos, mut page: FlowPage) {
         let FlowQuery { worker, place, limit, .. } = page.rest;
         let listed = page.reply.flows.len();
         let is_full = listed >= limits::FLOW_LIST_MAX && listed < limit;
-        if is_full || worker >= self.cx.config.workers() {
-            return self.finish_flow_page(page);
+        if is_full || worker >= cx.config.workers() {
+            return page.finish(cx);
         }
         page.until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
         let question = page.operator;
-        self.operations.flow_pages.push(page);
-        self.cx.out.command(worker, WorkerCommand::list_flows(question, place));
+        self.flow_pages.push(page);
+        cx.out.command(worker, WorkerCommand::list_flows(question, place));
     }
 
     /// Handles part of a worker's flow table. `next` is the position of the next part.
     pub(crate) fn on_flows(
         &mut self,
+        cx: &mut Context,
         now: Nanos,
-        (worker, question): (u32, u64),
+        worker: u32,
+        question: u64,
         flows: &[FlowInfo],
         next: Option<u32>,
     ) {
-        if self.on_looked(now, (worker, question), flows, next) {
-            return;
-        }
-        let pages = &mut self.operations.flow_pages;
         let asked = |page: &FlowPage| (page.rest.worker, page.operator) == (worker, question);
         // The request may have timed out.
-        let Some(at) = pages.iter().position(asked) else { return };
-        let mut page = pages.swap_remove(at);
+        let Some(at) = self.flow_pages.iter().position(asked) else { return };
+        let mut page = self.flow_pages.swap_remove(at);
         let room = page.rest.limit.saturating_sub(page.reply.flows.len());
-        let wanted = flows.iter().take(room);
-        page.reply.flows.extend(wanted.map(|flow| self.flow_reply(worker, flow)));
+        page.reply.flows.extend(flows.iter().take(room).map(|it| flow(&cx.config, worker, it)));
         page.beyond = page.beyond.saturating_add(flows.len().saturating_sub(room));
-        page.rest.go_on(next);
-        self.go_on_listing(now, page);
-    }
-
-    fn flow_reply(&self, worker: u32, flow: &FlowInfo) -> FlowReply {
-        let target = self.cx.config.targets().iter().find(|target| target.id.0 == flow.target);
-        FlowReply {
-            worker,
-            target: target.map(|target| target.name.clone()).unwrap_or_default(),
-            local: target.is_some_and(|target| target.member == Some(self.cx.config.id)),
-            flow: *flow,
-        }
-    }
-
-    fn finish_flow_page(&mut self, page: FlowPage) {
-        let FlowPage { operator, mut rest, mut reply, beyond, .. } = page;
-        let is_last = rest.worker >= self.cx.config.workers();
-        rest.limit = rest.limit.saturating_sub(reply.flows.len());
-        rest.listed = rest.listed.saturating_add(reply.flows.len());
-        reply.truncated = beyond > 0 || !is_last;
-        reply.total = is_last.then_some(rest.listed.saturating_add(beyond));
-        reply.next = (rest.limit > 0 && !is_last).then_some(rest);
-        self.cx.out.reply(operator, OperatorReply::FlowList(reply));
+        page.rest.advance(next);
+        self.continue_listing(cx, now, page);
     }
 
     /// Gives up on workers that did not answer in time. The next page starts with the following
     /// worker.
-    pub(crate) fn expire_flow_pages(&mut self, now: Nanos) {
-        let pages = std::mem::take(&mut self.operations.flow_pages);
-        let (late, going): (Vec<_>, Vec<_>) = pages.into_iter().partition(|page| page.until <= now);
-        self.operations.flow_pages = going;
-        for mut page in late {
+    pub(super) fn expire_flow_pages(&mut self, cx: &mut Context, now: Nanos) {
+        for mut page in self.flow_pages.extract_if(.., |page| page.until <= now) {
             page.reply.silent_workers.push(page.rest.worker);
-            page.rest.go_on(None);
-            self.finish_flow_page(page);
+            page.rest.advance(None);
+            page.finish(cx);
         }
     }
 }
 
-impl FlowQuery {
-    /// Advances to `place` in the same worker's table, or to the next worker.
-    fn go_on(&mut self, place: Option<u32>) {
-        (self.worker, self.place) = match place {
-            Some(place) => (self.worker, place),
-            None => (self.worker.saturating_add(1), 0),
-        };
+fn flow(config: &MemberConfig, worker: u32, info: &FlowInfo) -> Flow {
+    let target = config.targets().iter().find(|target| target.id.0 == info.target);
+    let is_local = target.is_some_and(|target| target.member == Some(config.id));
+    let (source, destination) = info.key.addresses();
+    let (source_port, destination_port) = info.key.ports();
+    Flow {
+        protocol: protocol(info.key.protocol()),
+        source: SocketAddr::new(source, source_port).to_string(),
+        destination: SocketAddr::new(destination, destination_port).to_string(),
+        target: target.map(|target| target.name.clone()).unwrap_or_default(),
+        idle_ms: info.idle_ms,
+        worker,
+        way: if is_local { "local" } else { "distributed" }.to_owned(),
     }
 }

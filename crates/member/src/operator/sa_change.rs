@@ -2,11 +2,13 @@
 //! searched in batches, the operator is told the count, and then the exchanges are started in
 //! batches.
 
+use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::member::Member;
-use crate::operator::{OperatorReply, RefusedKind};
+use crate::operator::Operations;
 use crate::sas::renewals::Subject;
+use holdfast_api::{ChangeSas, ChangedSas, Failure, FailureKind, ResponseKind, SaChange};
 use holdfast_cluster::IkeSpi;
 use holdfast_ike::{Ike, IkeSaSummary};
 use holdfast_ipsec::Spi;
@@ -14,26 +16,36 @@ use holdfast_packet::Nanos;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 
-/// An action that an operator can request for SAs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SaChange {
-    /// Delete the SAs on both sides.
-    Close,
-    /// Replace each SA with one that has new keys.
-    Rekey,
-}
-
 /// A filter for SAs. An SA must match every field that is set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SaSelection {
+struct SaSelection {
     /// Either side's SPI of the IKE SA.
-    pub ike_spi: Option<u64>,
+    ike_spi: Option<u64>,
     /// Our SPI of the pair of Child SAs.
-    pub child_spi: Option<Spi>,
+    child_spi: Option<Spi>,
     /// The peer's address, with or without its port, or its identity.
-    pub peer: Option<String>,
+    peer: Option<String>,
     /// The connection.
-    pub connection: Option<String>,
+    connection: Option<String>,
+}
+
+/// Returns the action and the selection of a request, or the reason why the request is invalid.
+fn parse(request: ChangeSas) -> Result<(SaChange, SaSelection), &'static str> {
+    let change = SaChange::try_from(request.change)
+        .map_err(|_| "holdfastd does not support the requested operation on SAs")?;
+    let child_spi = request.child_spi.map(Spi::new).transpose();
+    let some = |text: String| (!text.is_empty()).then_some(text);
+    let selection = SaSelection {
+        ike_spi: request.ike_spi,
+        child_spi: child_spi
+            .map_err(|_| "the given SPI is reserved and cannot belong to a Child SA")?,
+        peer: some(request.peer),
+        connection: some(request.connection),
+    };
+    if selection == SaSelection::default() {
+        return Err("the request does not select any SAs: specify an SPI, a peer or a connection");
+    }
+    Ok((change, selection))
 }
 
 impl SaSelection {
@@ -45,12 +57,12 @@ impl SaSelection {
                 || name.parse() == Ok(sa.peer)
                 || *name == sa.identity.to_string()
         };
-        let is_meant = sa.state == "established"
+        let is_selected = sa.state == "established"
             && self.ike_spi.is_none_or(|spi| [sa.spi.0, sa.spi_i, sa.spi_r].contains(&spi))
             && self.child_spi.is_none_or(|spi| sa.children.contains(&spi))
             && self.connection.as_ref().is_none_or(|name| *name == sa.connection)
             && self.peer.as_ref().is_none_or(is_peer);
-        if !is_meant {
+        if !is_selected {
             return Vec::new();
         }
         let ike = Subject::Ike(IkeSpi(sa.spi.0));
@@ -97,7 +109,7 @@ pub(super) struct SaChangeRequest {
     /// The operator who is still waiting for the count.
     operator: Option<u64>,
     /// The IKE SA after which the search continues.
-    behind: Option<holdfast_ike::IkeSpi>,
+    after: Option<holdfast_ike::IkeSpi>,
     /// The numbers of matching IKE SAs and Child SAs.
     found: (usize, usize),
     /// Some non-matching names, as hints in case of a typo.
@@ -108,12 +120,50 @@ pub(super) struct SaChangeRequest {
 }
 
 impl SaChangeRequest {
+    /// Advances the request, and returns false when it is finished. The flags say whether IKE has
+    /// loaded all SAs, and whether it may start exchanges.
+    fn advance(
+        &mut self,
+        cx: &mut Context,
+        ike: &mut Ike,
+        now: Nanos,
+        is_complete: bool,
+        may_begin: bool,
+    ) -> bool {
+        if !cx.is_owner() {
+            if let Some(operator) = self.operator {
+                cx.out.refuse_failed(
+                    operator,
+                    "the owner changed before any SA was closed or rekeyed",
+                );
+            }
+            return false;
+        }
+        if now < self.due {
+            return true;
+        }
+        self.due = now.plus_ms(limits::SWEEP_PAUSE_MS);
+        if let Some(operator) = self.operator {
+            if !is_complete || !self.search(ike) {
+                return true;
+            }
+            self.operator = None;
+            self.answer(&mut cx.out, operator);
+        }
+        let count = if may_begin { self.exchanges_per_round() } else { 0 };
+        for _ in 0..count {
+            let Some(exchange) = self.exchanges.pop_front() else { break };
+            self.begin(ike, now, exchange);
+        }
+        !self.exchanges.is_empty()
+    }
+
     /// Searches the next batch of IKE SAs. Returns true when the search is complete.
-    fn look_on(&mut self, ike: &Ike) -> bool {
+    fn search(&mut self, ike: &Ike) -> bool {
         let mut looked_at = 0;
-        for sa in ike.sas_after(self.behind).take(limits::SA_LIST_MAX) {
+        for sa in ike.sas_after(self.after).take(limits::SA_LIST_MAX) {
             looked_at += 1;
-            self.behind = Some(sa.spi);
+            self.after = Some(sa.spi);
             let exchanges = self.selection.exchanges(self.change, &sa);
             if exchanges.is_empty() && self.others.len() < limits::ALTERNATIVES_MAX {
                 self.others.extend(self.selection.alternative(&sa));
@@ -132,6 +182,40 @@ impl SaChangeRequest {
         looked_at < limits::SA_LIST_MAX
     }
 
+    fn answer(&self, out: &mut Outputs, operator: u64) {
+        if self.exchanges.is_empty() {
+            let message = format!("there is no established SA with {}", self.selection);
+            let others: Vec<&str> = self.others.iter().map(String::as_str).collect();
+            let next_action = match others.as_slice() {
+                [] => "run `holdfast sa list` to see the established SAs".to_owned(),
+                others => format!(
+                    "SAs exist for {}; run `holdfast sa list` to see all SAs",
+                    others.join(", ")
+                ),
+            };
+            return out.refuse(operator, FailureKind::Failed, &message, &next_action);
+        }
+        let (ike_sas, child_sas) = (self.found.0 as u64, self.found.1 as u64);
+        let changed = ChangedSas { change: self.change.into(), ike_sas, child_sas };
+        out.respond(operator, ResponseKind::ChangedSas(changed));
+    }
+
+    fn begin(&self, ike: &mut Ike, now: Nanos, exchange: Subject) {
+        let begun = match (self.change, exchange) {
+            (SaChange::Close, Subject::Child(spi)) => ike.delete_child(now, spi),
+            (SaChange::Close, Subject::Ike(IkeSpi(spi))) => {
+                ike.enforce(now, holdfast_ike::IkeSpi(spi), holdfast_ike::Verdict::Ends);
+                Ok(())
+            }
+            (SaChange::Rekey, Subject::Child(spi)) => ike.rekey_child(now, spi),
+            (SaChange::Rekey, Subject::Ike(IkeSpi(spi))) => {
+                ike.rekey_ike(now, holdfast_ike::IkeSpi(spi))
+            }
+        };
+        // An SA that is already gone, or already being closed or rekeyed, needs no action.
+        drop(begun);
+    }
+
     const fn exchanges_per_round(&self) -> usize {
         match self.change {
             SaChange::Close => limits::CLOSED_PER_ROUND,
@@ -140,115 +224,69 @@ impl SaChangeRequest {
     }
 }
 
-impl Member {
-    /// Starts closing or rekeying SAs. A member that is not the owner refers the operator to the
-    /// owner.
-    pub(crate) fn change_sas(
+impl Operations {
+    /// Starts closing or rekeying SAs. `is_ready` says whether the owner holds its lease, and IKE
+    /// serves all SAs.
+    pub(super) fn change_sas(
         &mut self,
+        cx: &Context,
         now: Nanos,
         operator: u64,
-        change: SaChange,
-        selection: SaSelection,
-    ) {
-        if !self.cx.is_owner() {
-            return self.cx.refuse_not_owner(operator);
-        }
-        let has_room = self.operations.sa_orders.len() < limits::SA_ORDERS_MAX;
-        if !has_room || !self.cx.speaks(now) || !self.ike_serves() || !self.ike_is_complete() {
+        request: ChangeSas,
+        is_ready: bool,
+    ) -> Result<(), Failure> {
+        let (change, selection) = parse(request).map_err(Failure::invalid)?;
+        cx.require_owner()?;
+        if !is_ready || self.sa_changes.len() >= limits::SA_ORDERS_MAX {
             let message = "the owner is busy with a failover, a switchover or other requests to close or rekey SAs";
             let next_action = "try again in a moment; `holdfast status` shows the progress";
-            return self.cx.out.refuse(operator, RefusedKind::Degraded, message, next_action);
+            return Err(Failure::new(FailureKind::Degraded, message, next_action));
         }
-        self.operations.sa_orders.push(SaChangeRequest {
+        self.sa_changes.push(SaChangeRequest {
             change,
             selection,
             operator: Some(operator),
-            behind: None,
+            after: None,
             found: (0, 0),
             others: BTreeSet::new(),
             exchanges: VecDeque::new(),
             due: now,
         });
+        Ok(())
     }
+}
 
+impl Member {
     /// Advances the close and rekey requests that are due.
     pub(crate) fn advance_sa_orders(&mut self, now: Nanos) {
-        for mut order in std::mem::take(&mut self.operations.sa_orders) {
-            if self.advance_sa_order(now, &mut order) {
-                self.operations.sa_orders.push(order);
+        for mut request in std::mem::take(&mut self.operations.sa_changes) {
+            let (is_complete, may_begin) = (self.ike_is_complete(), self.may_begin_exchange(now));
+            if request.advance(&mut self.cx, &mut self.ike, now, is_complete, may_begin) {
+                self.operations.sa_changes.push(request);
                 continue;
             }
-            let (ike_sas, child_sas) = order.found;
+            let (ike_sas, child_sas) = request.found;
             if (ike_sas, child_sas) != (0, 0) {
-                let (change, left) = (order.change, order.exchanges.len());
+                let (change, left) = (request.change, request.exchanges.len());
                 self.cx.out.event(MemberEvent::SasOrdered { change, ike_sas, child_sas, left });
             }
         }
     }
+}
 
-    /// Advances one request. Returns false when the request is finished.
-    fn advance_sa_order(&mut self, now: Nanos, order: &mut SaChangeRequest) -> bool {
-        if !self.cx.is_owner() {
-            if let Some(operator) = order.operator {
-                self.cx.out.refuse_failed(
-                    operator,
-                    "the owner changed before any SA was closed or rekeyed",
-                );
-            }
-            return false;
-        }
-        if now < order.due {
-            return true;
-        }
-        order.due = now.plus_ms(limits::SWEEP_PAUSE_MS);
-        if let Some(operator) = order.operator {
-            if !self.ike_is_complete() || !order.look_on(&self.ike) {
-                return true;
-            }
-            order.operator = None;
-            self.answer_sa_order(operator, order);
-        }
-        for _ in 0..order.exchanges_per_round() {
-            if !self.may_begin_exchange(now) {
-                break;
-            }
-            let Some(exchange) = order.exchanges.pop_front() else { break };
-            self.begin_ordered(now, order.change, exchange);
-        }
-        !order.exchanges.is_empty()
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    fn answer_sa_order(&mut self, operator: u64, order: &SaChangeRequest) {
-        let (ike_sas, child_sas) = order.found;
-        if order.exchanges.is_empty() {
-            let message = format!("there is no established SA with {}", order.selection);
-            let others: Vec<&str> = order.others.iter().map(String::as_str).collect();
-            let next_action = match others.as_slice() {
-                [] => "run `holdfast sa list` to see the established SAs".to_owned(),
-                others => format!(
-                    "SAs exist for {}; run `holdfast sa list` to see all SAs",
-                    others.join(", ")
-                ),
-            };
-            return self.cx.out.refuse(operator, RefusedKind::Failed, &message, &next_action);
-        }
-        let change = order.change;
-        self.cx.out.reply(operator, OperatorReply::SasChanging { change, ike_sas, child_sas });
-    }
-
-    fn begin_ordered(&mut self, now: Nanos, change: SaChange, exchange: Subject) {
-        let begun = match (change, exchange) {
-            (SaChange::Close, Subject::Child(spi)) => self.ike.delete_child(now, spi),
-            (SaChange::Close, Subject::Ike(IkeSpi(spi))) => {
-                self.ike.enforce(now, holdfast_ike::IkeSpi(spi), holdfast_ike::Verdict::Ends);
-                Ok(())
-            }
-            (SaChange::Rekey, Subject::Child(spi)) => self.ike.rekey_child(now, spi),
-            (SaChange::Rekey, Subject::Ike(IkeSpi(spi))) => {
-                self.ike.rekey_ike(now, holdfast_ike::IkeSpi(spi))
-            }
-        };
-        // An SA that is already gone, or already being closed or rekeyed, needs no action.
-        drop(begun);
+    #[test]
+    fn an_sa_command_without_a_selection_is_rejected() {
+        let all = ChangeSas { change: SaChange::Close.into(), ..ChangeSas::default() };
+        assert!(parse(all.clone()).is_err());
+        let newer = ChangeSas { change: 7, connection: "road".into(), ..ChangeSas::default() };
+        assert!(parse(newer).is_err());
+        let one = ChangeSas { connection: "road".into(), ..all };
+        let selection = SaSelection { connection: Some("road".into()), ..SaSelection::default() };
+        let expected = (SaChange::Close, selection);
+        assert_eq!(parse(one), Ok(expected));
     }
 }

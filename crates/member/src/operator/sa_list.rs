@@ -1,39 +1,42 @@
-//! Lists SAs page by page, so that a long list does not block the controller.
+//! Implements `holdfast sa list`. SAs are listed page by page, so that a long list does not block
+//! the controller.
 
+use crate::context::{Context, Outputs};
+use crate::ike::Exchanges;
 use crate::limits;
-use crate::member::Member;
-use crate::operator::{IkeSaReply, OperatorReply, SaListReply, TakeoverReadiness};
-use holdfast_cluster::{IkeRecord, IkeSpi};
+use crate::operator::Operations;
+use crate::operator::status::{TakeoverReadiness, readiness};
+use crate::sas::Sas;
+use holdfast_api::{ChildSa, IkeSa, ResponseKind, SaList, SaListRequest, Traffic};
+use holdfast_cluster::{ChildRecord, IkeSpi};
+use holdfast_crypto::{AeadAlgorithm, Composition};
 use holdfast_datapath::{SaInfo, WorkerCommand};
-use holdfast_ike::IkeSaSummary;
-use holdfast_ipsec::Spi;
+use holdfast_ike::Ike;
+use holdfast_ipsec::{AddressRange, Encapsulation, Spi, TrafficSelector};
 use holdfast_packet::Nanos;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::fmt::Display;
 
 /// A cursor into the SA list. SAs are listed in SPI order, so an SA that exists throughout is
 /// listed exactly once, whatever changes between pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SaQuery {
+pub(super) struct SaQuery {
     /// The SPI after which to list IKE SAs. That SA need not exist any more.
-    pub after_ike: Option<IkeSpi>,
+    pub(super) after_ike: Option<IkeSpi>,
     /// The SPI after which to list Child SAs. That SA need not exist any more.
-    pub after_child: Option<Spi>,
+    pub(super) after_child: Option<Spi>,
     /// The maximum number of SAs of each kind, on all pages together.
-    pub limit: usize,
+    pub(super) limit: usize,
 }
 
 impl SaQuery {
-    /// The query for all SAs.
-    pub const ALL: Self = Self { after_ike: None, after_child: None, limit: usize::MAX };
-
     /// Returns the maximum number of SAs of each kind on the next page.
-    pub(crate) fn page(self) -> usize {
+    pub(super) fn page(self) -> usize {
         self.limit.min(limits::SA_LIST_MAX)
     }
 
     /// Returns the query for the page after one that ended with these SAs.
-    pub(crate) fn after(self, ike: Option<IkeSpi>, child: Option<Spi>) -> Option<Self> {
+    pub(super) fn after(self, ike: Option<IkeSpi>, child: Option<Spi>) -> Option<Self> {
         let rest = Self {
             after_ike: ike.or(self.after_ike),
             after_child: child.or(self.after_child),
@@ -44,9 +47,38 @@ impl SaQuery {
 }
 
 /// Returns the first `count` items, and whether there are more.
-pub(crate) fn first<T>(mut all: impl Iterator<Item = T>, count: usize) -> (Vec<T>, bool) {
+pub(super) fn first<T>(mut all: impl Iterator<Item = T>, count: usize) -> (Vec<T>, bool) {
     let page = all.by_ref().take(count).collect();
     (page, all.next().is_some())
+}
+
+impl From<&SaListRequest> for SaQuery {
+    fn from(request: &SaListRequest) -> Self {
+        Self {
+            after_ike: request.after_ike_spi.map(IkeSpi),
+            // A reserved SPI sorts before all valid SPIs.
+            after_child: request.after_child_spi.and_then(|spi| Spi::new(spi).ok()),
+            limit: limit(request.limit),
+        }
+    }
+}
+
+impl From<SaQuery> for SaListRequest {
+    fn from(query: SaQuery) -> Self {
+        Self {
+            limit: query.limit as u64,
+            after_ike_spi: query.after_ike.map(|spi| spi.0),
+            after_child_spi: query.after_child.map(Spi::get),
+        }
+    }
+}
+
+/// Converts a requested limit, where 0 means unlimited.
+pub(super) fn limit(wanted: u64) -> usize {
+    match wanted {
+        0 => usize::MAX,
+        some => usize::try_from(some).unwrap_or(usize::MAX),
+    }
 }
 
 /// A page that is waiting for traffic counters from the workers.
@@ -56,165 +88,295 @@ pub(super) struct Counting {
     operator: u64,
     /// The number of outstanding answers.
     missing: usize,
-    reply: SaListReply,
+    page: SaList,
     pub(super) until: Nanos,
 }
 
-impl Member {
+impl Operations {
     /// Replies with a page of SAs. The owner first waits, up to a timeout, for the workers' traffic
     /// counters.
-    pub(crate) fn list_sas(&mut self, now: Nanos, operator: u64, query: SaQuery) {
-        let reply = self.sa_list(query);
-        let serves =
-            self.cx.is_owner() && self.operations.counting.len() < limits::OPERATOR_PENDING_MAX;
+    pub(super) fn count_traffic(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        operator: u64,
+        page: SaList,
+    ) {
+        let serves = cx.is_owner() && self.counting.len() < limits::OPERATOR_PENDING_MAX;
         let mut by_worker: BTreeMap<u32, Vec<SaInfo>> = BTreeMap::new();
-        for child in reply.child_sas.iter().filter(|_| serves) {
-            let spi = child.inbound_spi;
-            by_worker
-                .entry(spi.worker(self.cx.config.spi_mask()))
-                .or_default()
-                .push(SaInfo::of(spi));
+        let children = page.child_sas.iter().filter(|_| serves);
+        for spi in children.filter_map(|child| Spi::new(child.inbound_spi).ok()) {
+            by_worker.entry(spi.worker(cx.config.spi_mask())).or_default().push(SaInfo::of(spi));
         }
         let mut missing = 0;
         for (worker, sas) in by_worker {
             for sas in sas.chunks(limits::COUNTED_SAS_MAX) {
                 missing += 1;
                 let (question, sas) = (operator, sas.into());
-                self.cx.out.command(worker, WorkerCommand::CountSas { question, sas });
+                cx.out.command(worker, WorkerCommand::CountSas { question, sas });
             }
         }
         if missing == 0 {
-            return self.cx.out.reply(operator, OperatorReply::SaList(reply));
+            return cx.out.respond(operator, ResponseKind::SaList(page));
         }
         let until = now.plus_ms(limits::FLOW_LIST_PATIENCE_MS);
-        self.operations.counting.push(Counting { operator, missing, reply, until });
+        self.counting.push(Counting { operator, missing, page, until });
     }
 
     /// Adds a worker's traffic counters to a page.
-    pub(crate) fn on_counted(&mut self, question: u64, sas: &[SaInfo]) {
-        let counting = &mut self.operations.counting;
+    pub(crate) fn on_counted(&mut self, out: &mut Outputs, question: u64, sas: &[SaInfo]) {
+        let counting = &mut self.counting;
         // The request may have timed out.
         let Some(at) = counting.iter().position(|asked| asked.operator == question) else { return };
-        let Some(page) = counting.get_mut(at) else { return };
+        let Some(asked) = counting.get_mut(at) else { return };
         for info in sas {
-            let children = &mut page.reply.child_sas;
-            let found = children.binary_search_by_key(&info.id, |child| child.inbound_spi);
+            let children = &mut asked.page.child_sas;
+            let found = children.binary_search_by_key(&info.id.get(), |child| child.inbound_spi);
             if let Some(child) = found.ok().and_then(|at| children.get_mut(at)) {
-                child.traffic = Some(*info);
+                child.traffic = Some(traffic(*info));
             }
         }
-        page.missing = page.missing.saturating_sub(1);
-        if page.missing == 0 {
-            let Counting { operator, reply, .. } = counting.swap_remove(at);
-            self.cx.out.reply(operator, OperatorReply::SaList(reply));
+        asked.missing = asked.missing.saturating_sub(1);
+        if asked.missing == 0 {
+            out.respond(question, ResponseKind::SaList(counting.swap_remove(at).page));
         }
     }
 
     /// Sends the pages whose workers did not answer in time, without the missing counters.
-    pub(crate) fn expire_counting(&mut self, now: Nanos) {
-        let asked = std::mem::take(&mut self.operations.counting);
-        let (late, going): (Vec<_>, Vec<_>) = asked.into_iter().partition(|one| one.until <= now);
-        self.operations.counting = going;
-        for Counting { operator, reply, .. } in late {
-            self.cx.out.reply(operator, OperatorReply::SaList(reply));
-        }
-    }
-
-    fn sa_list(&self, query: SaQuery) -> SaListReply {
-        let state = self.cx.replica.state();
-        let readiness = self.readiness();
-        let (ike_sas, more_ike_sas) = first(self.known_ike_sas(query), query.page());
-        let children = state.children_after(query.after_child);
-        let (children, more_children) = first(children, query.page());
-        let last_child = children.last().map(|child| child.parameters.inbound_spi);
-        let rest = query.after(ike_sas.last().map(|sa| sa.spi), last_child);
-        SaListReply {
-            ike_sas,
-            child_sas: children.iter().map(|child| self.child_reply(child, &readiness)).collect(),
-            ike_sas_total: state.ike_sas().len(),
-            child_sas_total: state.children().len(),
-            next: rest.filter(|_| more_ike_sas || more_children),
-        }
-    }
-
-    /// Returns the next page of IKE SAs plus one, from the replicated records and, on the owner,
-    /// from the IKE state machine.
-    fn known_ike_sas(&self, query: SaQuery) -> impl Iterator<Item = IkeSaReply> {
-        let readiness = self.readiness();
-        let count = query.page().saturating_add(1);
-        let records = self.cx.replica.state().ike_sas_after(query.after_ike).take(count);
-        let recorded = records.map(|(spi, record)| (spi, self.recorded(spi, record, &readiness)));
-        let mut replies: BTreeMap<IkeSpi, IkeSaReply> = recorded.collect();
-        if self.cx.is_owner() {
-            let after = query.after_ike.map(|spi| holdfast_ike::IkeSpi(spi.0));
-            for sa in self.ike.sas_after(after).take(count) {
-                let spi = IkeSpi(sa.spi.0);
-                let reply = replies.entry(spi).or_insert_with(|| self.uncommitted(spi, &sa));
-                add_running(reply, &sa);
-                let refused = self.exchanges.refused_to(sa.peer, &reply.identity);
-                reply.refused = refused.unwrap_or_default();
-            }
-        }
-        replies.into_values()
-    }
-
-    fn recorded(
-        &self,
-        spi: IkeSpi,
-        record: &IkeRecord,
-        readiness: &TakeoverReadiness,
-    ) -> IkeSaReply {
-        IkeSaReply {
-            initiator_spi: None,
-            responder_spi: None,
-            spi,
-            connection: record.connection.to_string(),
-            peer: None,
-            identity: String::new(),
-            state: "replicated".to_owned(),
-            takeover: readiness.clone(),
-            policy: self.cx.config.policy(&record.connection),
-            refused: String::new(),
-            lease: self.recorded_lease(spi, &record.connection),
-        }
-    }
-
-    /// Derives a peer's pool addresses from its Child SAs, for members on which IKE does not run.
-    fn recorded_lease(&self, spi: IkeSpi, connection: &str) -> Vec<IpAddr> {
-        let state = self.cx.replica.state();
-        let connection = self.cx.config.connections().iter().find(|known| known.name == connection);
-        if connection.is_none_or(|connection| connection.pool.is_none()) {
-            return Vec::new();
-        }
-        let children = state.children_of(spi).filter_map(|child| state.child(child));
-        let remote = children.flat_map(|child| &child.parameters.selectors.remote);
-        let hosts = remote.map(|selector| selector.addresses.first());
-        hosts.collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
-    fn uncommitted(&self, spi: IkeSpi, sa: &IkeSaSummary) -> IkeSaReply {
-        IkeSaReply {
-            initiator_spi: None,
-            responder_spi: None,
-            spi,
-            connection: sa.connection.to_string(),
-            peer: None,
-            identity: String::new(),
-            state: String::new(),
-            takeover: TakeoverReadiness { ready: false, reason: "not replicated yet".to_owned() },
-            policy: self.cx.config.policy(&sa.connection),
-            refused: String::new(),
-            lease: Vec::new(),
+    pub(super) fn expire_counting(&mut self, out: &mut Outputs, now: Nanos) {
+        for late in self.counting.extract_if(.., |asked| asked.until <= now) {
+            out.respond(late.operator, ResponseKind::SaList(late.page));
         }
     }
 }
 
-/// Adds the fields that only the running IKE state machine knows.
-fn add_running(reply: &mut IkeSaReply, sa: &IkeSaSummary) {
-    reply.initiator_spi = Some(sa.spi_i);
-    reply.responder_spi = Some(sa.spi_r);
-    reply.peer = Some(sa.peer);
-    reply.identity = sa.identity.to_string();
-    reply.state = sa.state.to_string();
-    reply.lease.clone_from(&sa.lease);
+/// Returns a page of SAs, without their traffic counters.
+pub(super) fn page(
+    cx: &Context,
+    ike: &Ike,
+    exchanges: &Exchanges,
+    sas: &Sas,
+    request: &SaListRequest,
+) -> SaList {
+    let (query, state, readiness) = (SaQuery::from(request), cx.replica.state(), readiness(cx));
+    let known = ike_sas(cx, ike, exchanges, query, readiness.ready);
+    let (ike_sas, more_ike_sas) = first(known.into_iter(), query.page());
+    let (children, more_children) = first(state.children_after(query.after_child), query.page());
+    let last_child = children.last().map(|child| child.parameters.inbound_spi);
+    let rest = query.after(ike_sas.last().map(|(spi, _)| *spi), last_child);
+    SaList {
+        ike_sas: ike_sas.into_iter().map(|(_, sa)| sa).collect(),
+        child_sas: children.iter().map(|child| child_sa(cx, sas, child, &readiness)).collect(),
+        ike_sas_total: state.ike_sas().len() as u64,
+        child_sas_total: state.children().len() as u64,
+        next: rest.filter(|_| more_ike_sas || more_children).map(SaListRequest::from),
+    }
+}
+
+/// Returns the next page of IKE SAs plus one, from the replicated records and, on the owner, from
+/// the IKE state machine.
+fn ike_sas(
+    cx: &Context,
+    ike: &Ike,
+    exchanges: &Exchanges,
+    query: SaQuery,
+    takeover_ready: bool,
+) -> BTreeMap<IkeSpi, IkeSa> {
+    let count = query.page().saturating_add(1);
+    let of_connection = |name: &str| IkeSa {
+        connection: name.to_owned(),
+        policy: cx.config.policy(name).name().to_owned(),
+        ..IkeSa::default()
+    };
+    let mut listed = BTreeMap::new();
+    for (spi, record) in cx.replica.state().ike_sas_after(query.after_ike).take(count) {
+        let sa = IkeSa {
+            responder_spi: spi.0,
+            state: "replicated".to_owned(),
+            takeover_ready,
+            lease: recorded_lease(cx, spi, &record.connection),
+            ..of_connection(&record.connection)
+        };
+        listed.insert(spi, sa);
+    }
+    if cx.is_owner() {
+        let after = query.after_ike.map(|spi| holdfast_ike::IkeSpi(spi.0));
+        for running in ike.sas_after(after).take(count) {
+            // An SA without a record is not replicated yet, so it is not ready for a failover.
+            let entry = listed.entry(IkeSpi(running.spi.0));
+            let sa = entry.or_insert_with(|| of_connection(&running.connection));
+            (sa.initiator_spi, sa.responder_spi) = (running.spi_i, running.spi_r);
+            sa.peer = running.peer.to_string();
+            sa.identity = running.identity.to_string();
+            sa.state = running.state.to_string();
+            sa.lease = running.lease.iter().map(ToString::to_string).collect();
+            sa.refused = exchanges.refused_to(running.peer, &sa.identity).unwrap_or_default();
+        }
+    }
+    listed
+}
+
+/// Derives a peer's pool addresses from its Child SAs, for members on which IKE does not run.
+fn recorded_lease(cx: &Context, spi: IkeSpi, connection: &str) -> Vec<String> {
+    let state = cx.replica.state();
+    let connection = cx.config.connections().iter().find(|known| known.name == connection);
+    if connection.is_none_or(|connection| connection.pool.is_none()) {
+        return Vec::new();
+    }
+    let children = state.children_of(spi).filter_map(|child| state.child(child));
+    let remote = children.flat_map(|child| &child.parameters.selectors.remote);
+    let hosts = remote.map(|selector| selector.addresses.first());
+    hosts.collect::<BTreeSet<_>>().iter().map(ToString::to_string).collect()
+}
+
+/// Describes a pair of Child SAs, without its traffic counters.
+pub(super) fn child_sa(
+    cx: &Context,
+    sas: &Sas,
+    child: &ChildRecord,
+    readiness: &TakeoverReadiness,
+) -> ChildSa {
+    let parameters = &child.parameters;
+    let esn = if parameters.esn { ", ESN" } else { "" };
+    let encapsulation = match parameters.encapsulation {
+        Encapsulation::Esp => "",
+        Encapsulation::Udp { .. } => ", in UDP",
+    };
+    let continuity = if cx.is_owner() { sas.continuity(parameters.inbound_spi).name() } else { "" };
+    ChildSa {
+        inbound_spi: parameters.inbound_spi.get(),
+        outbound_spi: parameters.outbound_spi.get(),
+        ike_spi: child.ike.0,
+        connection: parameters.connection.clone(),
+        peer: parameters.remote.to_string(),
+        suite: format!("{}{esn}{encapsulation}", name_of(parameters.inbound_key.algorithm())),
+        mode: parameters.mode.name().to_owned(),
+        local_ts: parameters.selectors.local.iter().map(selector).collect(),
+        remote_ts: parameters.selectors.remote.iter().map(selector).collect(),
+        outbound_granted_end: child.outbound_high,
+        inbound_floor: child.floor,
+        inbound_horizon: child.horizon,
+        takeover_ready: readiness.ready,
+        takeover_reason: readiness.reason.clone(),
+        policy: cx.config.policy(&parameters.connection).name().to_owned(),
+        continuity: continuity.to_owned(),
+        traffic: None,
+    }
+}
+
+const fn traffic(info: SaInfo) -> Traffic {
+    Traffic {
+        packets_in: info.inbound_packets,
+        octets_in: info.inbound_bytes,
+        packets_out: info.outbound_packets,
+        octets_out: info.outbound_bytes,
+        missing: info.inbound_missing,
+        replayed: info.inbound_refused.replayed,
+        forged: info.inbound_refused.forged,
+        refused: info.inbound_refused.other,
+    }
+}
+
+/// Returns an algorithm's display name. An encrypt-then-MAC suite is named by its cipher and its
+/// integrity algorithm.
+fn name_of(algorithm: AeadAlgorithm) -> String {
+    match algorithm {
+        AeadAlgorithm::Composed(Composition { mode, integrity }) => {
+            format!("Aes{mode:?}-{integrity:?}")
+        }
+        other => format!("{other:?}"),
+    }
+}
+
+fn selector(selector: &TrafficSelector) -> String {
+    let length = selector.addresses.prefix_length();
+    let addresses = match selector.addresses {
+        AddressRange::V4(first, last) => range(&first, &last, length),
+        AddressRange::V6(first, last) => range(&first, &last, length),
+    };
+    let protocol = match selector.protocol {
+        0 => String::new(),
+        number => format!(" {}", protocol(number)),
+    };
+    let ports = match selector.ports {
+        TrafficSelector::ANY_PORT => String::new(),
+        (first, last) if first == last => format!(" port {first}"),
+        (first, last) => format!(" ports {first}-{last}"),
+    };
+    format!("{addresses}{protocol}{ports}")
+}
+
+/// Formats an address range as a single address, a prefix of `length` bits, or `first-last`.
+fn range<A: Display + PartialEq>(first: &A, last: &A, length: Option<u8>) -> String {
+    match length {
+        Some(_) if first == last => first.to_string(),
+        Some(length) => format!("{first}/{length}"),
+        None => format!("{first}-{last}"),
+    }
+}
+
+pub(super) fn protocol(number: u8) -> String {
+    match number {
+        1 => "icmp".to_owned(),
+        6 => "tcp".to_owned(),
+        17 => "udp".to_owned(),
+        58 => "icmpv6".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operator::flow_list::FlowQuery;
+    use crate::operator::store_list::{next_request, query_of};
+    use holdfast_api::FlowListRequest;
+    use holdfast_crypto::{BlockMode, IntegrityAlgorithm};
+
+    #[test]
+    fn list_paging_cursors_round_trip_through_the_api() {
+        let all_sas = SaQuery { after_ike: None, after_child: None, limit: usize::MAX };
+        assert_eq!(SaQuery::from(&SaListRequest::default()), all_sas);
+        let all_flows = FlowQuery { worker: 0, place: 0, limit: usize::MAX, listed: 0 };
+        assert_eq!(FlowQuery::from(&FlowListRequest::default()), all_flows);
+        let query = SaQuery {
+            after_ike: Some(IkeSpi(u64::MAX)),
+            after_child: Spi::new(u32::MAX).ok(),
+            limit: 7,
+        };
+        assert_eq!(SaQuery::from(&SaListRequest::from(query)), query);
+        assert_eq!(query_of(&next_request("198.51.100.100".to_owned(), query)), query);
+        let query = FlowQuery { worker: 3, place: 4_096, limit: usize::MAX, listed: 5 };
+        assert_eq!(FlowQuery::from(&FlowListRequest::from(query)), query);
+    }
+
+    #[test]
+    fn esp_algorithms_have_conventional_display_names() {
+        let (mode, integrity) = (BlockMode::Cbc256, IntegrityAlgorithm::HmacSha256_128);
+        let of_two = AeadAlgorithm::Composed(Composition { mode, integrity });
+        assert_eq!(name_of(of_two), "AesCbc256-HmacSha256_128");
+        assert_eq!(name_of(AeadAlgorithm::Aes256Gcm16), "Aes256Gcm16");
+    }
+
+    #[test]
+    fn traffic_selectors_are_formatted_as_addresses_prefixes_or_ranges() {
+        let any = |first: [u8; 4], last: [u8; 4]| TrafficSelector::range(first.into(), last.into());
+        assert_eq!(selector(&any([10, 0, 0, 1], [10, 0, 0, 1])), "10.0.0.1");
+        assert_eq!(selector(&any([10, 77, 0, 0], [10, 77, 255, 255])), "10.77.0.0/16");
+        assert_eq!(selector(&any([0, 0, 0, 0], [255; 4])), "0.0.0.0/0");
+        assert_eq!(selector(&any([10, 0, 0, 1], [10, 0, 0, 2])), "10.0.0.1-10.0.0.2");
+        assert_eq!(selector(&any([10, 0, 0, 2], [10, 0, 0, 5])), "10.0.0.2-10.0.0.5");
+        let v6 = |text: &str, length| {
+            let addresses = AddressRange::prefix_v6(text.parse().unwrap(), length);
+            selector(&TrafficSelector::any_of(addresses))
+        };
+        assert_eq!(
+            (v6("fd77::", 64), v6("fd77::10", 128)),
+            ("fd77::/64".into(), "fd77::10".into())
+        );
+        assert_eq!(v6("::", 0), "::/0");
+        let web =
+            TrafficSelector { protocol: 6, ports: (80, 80), ..any([10, 0, 0, 1], [10, 0, 0, 1]) };
+        assert_eq!(selector(&web), "10.0.0.1 tcp port 80");
+    }
 }

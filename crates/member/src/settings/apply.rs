@@ -1,8 +1,9 @@
 //! Applies the shared configuration to a running member, and closes the SAs that it forbids.
 
 use super::Keeper;
-use super::rules::{Budget, Index, Withdrawn, is_withdrawn_user, takes_passwords, verdict};
+use super::rules::{Budget, Index, Rules, Withdrawn, is_withdrawn_user, takes_passwords};
 use crate::config::SharedConfig;
+use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::ike::compat::readable;
 use crate::limits;
@@ -31,7 +32,7 @@ pub(super) struct Sweep {
 #[derive(Debug, Default)]
 struct Pass {
     /// The last IKE SA that was looked at.
-    behind: Option<IkeSpi>,
+    after: Option<IkeSpi>,
     /// The index of the connections in use, which the first slice builds.
     index: Option<Index>,
     /// Whether another pass follows, because the configuration changed during this one.
@@ -46,8 +47,8 @@ impl Sweep {
     fn begin(&mut self, withdrawn: Withdrawn) {
         // A running pass is finished first. If every change restarted the pass, a stream of changes
         // would keep it from ever reaching the last SAs.
-        let behind = self.pass.take().and_then(|pass| pass.behind);
-        self.pass = Some(Pass { behind, index: None, is_outdated: behind.is_some() });
+        let after = self.pass.take().and_then(|pass| pass.after);
+        self.pass = Some(Pass { after, index: None, is_outdated: after.is_some() });
         self.withdrawn.selectors.extend(withdrawn.selectors);
         self.withdrawn.users.extend(withdrawn.users);
     }
@@ -60,6 +61,51 @@ impl Sweep {
             true => self.pass.is_some() || !self.condemned.is_empty() || !self.suspects.is_empty(),
             false => self.pass.is_some() && !self.withdrawn.users.is_empty(),
         }
+    }
+
+    fn continue_pass(&mut self, cx: &Context, ike: &mut Ike, now: Nanos, mut budget: Budget) {
+        let is_owner = cx.is_owner();
+        let (state, connections) = (cx.replica.state(), cx.config.connections());
+        let Self { pass: Some(pass), withdrawn, condemned, .. } = self else {
+            return;
+        };
+        let index = pass.index.get_or_insert_with(|| Index::of(connections));
+        let rules = Rules { state, connections, index, withdrawn };
+        for (spi, record) in state.ike_sas_after(pass.after) {
+            if budget.is_spent() {
+                return;
+            }
+            pass.after = Some(spi);
+            let ike_spi = holdfast_ike::IkeSpi(spi.0);
+            // A standby has no SAs to judge, so it only finds withdrawn users.
+            let judge = |has_new_selectors| match is_owner {
+                true => ike.review(ike_spi, has_new_selectors),
+                false => Verdict::Stays,
+            };
+            let found = rules.verdict(spi, record, &mut budget, judge);
+            match &found {
+                Verdict::Stays => continue,
+                Verdict::Loses(children) => {
+                    budget.spend(limits::CLOSING_STEPS.saturating_mul(children.len()));
+                }
+                Verdict::Moves(_) | Verdict::Ends => budget.spend(limits::CLOSING_STEPS),
+            }
+            if is_owner {
+                enforce(ike, now, ike_spi, found);
+            } else {
+                condemned.insert(spi);
+            }
+        }
+        if std::mem::take(&mut pass.is_outdated) {
+            pass.after = None;
+            return;
+        }
+        withdrawn.users.clear();
+        // A standby keeps the changed selectors for the pass that it begins when it takes over.
+        if is_owner {
+            withdrawn.selectors.clear();
+        }
+        self.pass = None;
     }
 }
 
@@ -79,12 +125,66 @@ impl Keeper {
         self.sweep.condemned.remove(&spi);
         self.sweep.suspects.remove(&spi);
     }
+
+    /// Returns the settings that revisions up to `generation` changed without sparing users, where
+    /// the log records no withdrawals: below [`level::SAFE_OPERATIONS`]. Only revisions that this
+    /// member saw coming count. Users may have logged in again since those that it missed.
+    fn untracked_changes(&mut self, cx: &Context, generation: u64) -> BTreeSet<String> {
+        let later = self.watched.split_off(&generation.saturating_add(1));
+        let watched = std::mem::replace(&mut self.watched, later);
+        let revisions = cx.replica.state().settings().revisions();
+        let untracked = revisions.filter(|it| {
+            watched.contains(&it.generation) && !it.occasion.is_tracked && !it.occasion.spares_users
+        });
+        untracked.flat_map(|it| &it.undo).map(|edit| edit.name.clone()).collect()
+    }
+
+    /// Gives each new IKE SA among `changes` the revision under which its peer logs in. An IKE SA
+    /// that a rekey made inherits the revision of its predecessor, which the same exchange records.
+    pub(crate) fn note_logins(&self, cx: &Context, changes: &mut [StateChange]) {
+        if cx.level() < level::SAFE_OPERATIONS {
+            return;
+        }
+        let records = cx.replica.state();
+        let known = changes.iter().filter_map(|change| {
+            let StateChange::PutIkeSa { spi, .. } = change else { return None };
+            let record = records.ike_sa(*spi).filter(|it| it.login_revision < self.used)?;
+            Some((user_of(record.state.as_bytes())?, record.login_revision))
+        });
+        let known: Vec<(String, u64)> = known.collect();
+        for change in changes {
+            if let StateChange::PutIkeSa { spi, state, login_revision, .. } = change
+                && records.ike_sa(*spi).is_none()
+            {
+                let user = user_of(state.as_bytes());
+                let earlier = known.iter().filter(|(name, _)| Some(name) == user.as_ref());
+                let inherited = earlier.map(|(_, revision)| *revision).min();
+                *login_revision = inherited.unwrap_or(self.used);
+            }
+        }
+    }
+
+    /// Checks an IKE SA that this owner has just recorded. A rekey, or a login in progress during a
+    /// change, can give a revoked peer an SA with an SPI that the sweep has already passed.
+    pub(crate) fn check_login(&mut self, cx: &Context, ike: &Ike, spi: IkeSpi) {
+        let state = cx.replica.state();
+        let Some(record) = state.ike_sa(spi) else { return };
+        let mut connections = cx.config.connections().iter();
+        if is_withdrawn_user(state, record, &BTreeSet::new())
+            && takes_passwords(connections.find(|it| it.name == *record.connection))
+        {
+            self.sweep.condemned.insert(spi);
+        } else if self.used > 0 && ike.review(holdfast_ike::IkeSpi(spi.0), false) != Verdict::Stays
+        {
+            self.sweep.suspects.insert(spi);
+        }
+    }
 }
 
 impl Member {
     /// Applies a new revision. The addresses and IKE's own settings change only at the next start.
     pub(super) fn use_settings(&mut self, now: Nanos, generation: u64, shared: SharedConfig) {
-        let untracked = self.untracked_changes(generation);
+        let untracked = self.settings.untracked_changes(&self.cx, generation);
         let counts = |name: &str| untracked.contains(&format!("user.{name}"));
         let level = self.cx.level();
         let Some(traffic) = &mut self.cx.config.traffic else { return };
@@ -108,62 +208,6 @@ impl Member {
         self.settings.at_next_start = shared.at_next_start;
         self.settings.sweep.begin(withdrawn);
         self.cx.out.event(MemberEvent::SettingsUsed { generation });
-    }
-
-    /// Returns the settings that revisions up to `generation` changed without sparing users, where
-    /// the log records no withdrawals: below [`level::SAFE_OPERATIONS`]. Only revisions that this
-    /// member saw coming count. Users may have logged in again since those that it missed.
-    fn untracked_changes(&mut self, generation: u64) -> BTreeSet<String> {
-        let later = self.settings.watched.split_off(&generation.saturating_add(1));
-        let watched = std::mem::replace(&mut self.settings.watched, later);
-        let revisions = self.cx.replica.state().settings().revisions();
-        let untracked = revisions.filter(|it| {
-            watched.contains(&it.generation) && !it.occasion.is_tracked && !it.occasion.spares_users
-        });
-        untracked.flat_map(|it| &it.undo).map(|edit| edit.name.clone()).collect()
-    }
-
-    /// Gives each new IKE SA among `changes` the revision under which its peer logs in. An IKE SA
-    /// that a rekey made inherits the revision of its predecessor, which the same exchange records.
-    pub(crate) fn note_logins(&self, changes: &mut [StateChange]) {
-        if self.cx.level() < level::SAFE_OPERATIONS {
-            return;
-        }
-        let records = self.cx.replica.state();
-        let known = changes.iter().filter_map(|change| {
-            let StateChange::PutIkeSa { spi, .. } = change else { return None };
-            let record =
-                records.ike_sa(*spi).filter(|it| it.login_revision < self.settings.used)?;
-            Some((user_of(record.state.as_bytes())?, record.login_revision))
-        });
-        let known: Vec<(String, u64)> = known.collect();
-        for change in changes {
-            if let StateChange::PutIkeSa { spi, state, login_revision, .. } = change
-                && records.ike_sa(*spi).is_none()
-            {
-                let user = user_of(state.as_bytes());
-                let earlier = known.iter().filter(|(name, _)| Some(name) == user.as_ref());
-                let inherited = earlier.map(|(_, revision)| *revision).min();
-                *login_revision = inherited.unwrap_or(self.settings.used);
-            }
-        }
-    }
-
-    /// Checks an IKE SA that this owner has just recorded. A rekey, or a login in progress during a
-    /// change, can give a revoked peer an SA with an SPI that the sweep has already passed.
-    pub(crate) fn check_login(&mut self, spi: IkeSpi) {
-        let state = self.cx.replica.state();
-        let Some(record) = state.ike_sa(spi) else { return };
-        let mut connections = self.cx.config.connections().iter();
-        if is_withdrawn_user(state, record, &BTreeSet::new())
-            && takes_passwords(connections.find(|it| it.name == *record.connection))
-        {
-            self.settings.sweep.condemned.insert(spi);
-        } else if self.settings.used > 0
-            && self.ike.review(holdfast_ike::IkeSpi(spi.0), false) != Verdict::Stays
-        {
-            self.settings.sweep.suspects.insert(spi);
-        }
     }
 
     /// Closes a batch of the SAs that the configuration forbids, once IKE has loaded all SAs.
@@ -204,56 +248,7 @@ impl Member {
             let found = self.ike.review(spi, false);
             enforce(&mut self.ike, now, spi, found);
         }
-        self.continue_pass(now, is_owner, budget);
-    }
-
-    fn continue_pass(&mut self, now: Nanos, is_owner: bool, mut budget: Budget) {
-        let (state, connections) = (self.cx.replica.state(), self.cx.config.connections());
-        let Sweep { pass: Some(pass), withdrawn, condemned, .. } = &mut self.settings.sweep else {
-            return;
-        };
-        let index = pass.index.get_or_insert_with(|| Index::of(connections));
-        for (spi, record) in state.ike_sas_after(pass.behind) {
-            if budget.is_spent() {
-                return;
-            }
-            pass.behind = Some(spi);
-            let ike = holdfast_ike::IkeSpi(spi.0);
-            // A standby has no SAs to judge, so it only finds withdrawn users.
-            let judge = |has_new_selectors| match is_owner {
-                true => self.ike.review(ike, has_new_selectors),
-                false => Verdict::Stays,
-            };
-            let found = verdict(
-                state,
-                (spi, record),
-                (connections, index),
-                (withdrawn, &mut budget),
-                judge,
-            );
-            match &found {
-                Verdict::Stays => continue,
-                Verdict::Loses(children) => {
-                    budget.spend(limits::CLOSING_STEPS.saturating_mul(children.len()));
-                }
-                Verdict::Moves(_) | Verdict::Ends => budget.spend(limits::CLOSING_STEPS),
-            }
-            if is_owner {
-                enforce(&mut self.ike, now, ike, found);
-            } else {
-                condemned.insert(spi);
-            }
-        }
-        if std::mem::take(&mut pass.is_outdated) {
-            pass.behind = None;
-            return;
-        }
-        withdrawn.users.clear();
-        // A standby keeps the changed selectors for the pass that it begins when it takes over.
-        if is_owner {
-            withdrawn.selectors.clear();
-        }
-        self.settings.sweep.pass = None;
+        self.settings.sweep.continue_pass(&self.cx, &mut self.ike, now, budget);
     }
 }
 

@@ -92,23 +92,34 @@ impl Budget {
     }
 }
 
-/// Returns the verdict on a recorded IKE SA. The log says whether a local user's login was
-/// withdrawn, and `judge` decides everything else. It is told whether the selectors of the
-/// connection have just changed.
-pub(super) fn verdict(
-    state: &State,
-    (ike, record): (IkeSpi, &IkeRecord),
-    (connections, index): (&[Connection], &Index),
-    (withdrawn, budget): (&Withdrawn, &mut Budget),
-    judge: impl FnOnce(bool) -> Verdict,
-) -> Verdict {
-    let connection = index.find(connections, &record.connection);
-    let search = if connection.is_some() { index.pattern_steps } else { index.rename_steps };
-    budget.spend(state.children_of(ike).count().max(1).saturating_add(search));
-    if takes_passwords(connection) && is_withdrawn_user(state, record, &withdrawn.users) {
-        return Verdict::Ends;
+/// A configuration, with the replicated SAs that are judged by it.
+pub(super) struct Rules<'a> {
+    pub(super) state: &'a State,
+    pub(super) connections: &'a [Connection],
+    pub(super) index: &'a Index,
+    pub(super) withdrawn: &'a Withdrawn,
+}
+
+impl Rules<'_> {
+    /// Returns the verdict on a recorded IKE SA. The log says whether a local user's login was
+    /// withdrawn, and `judge` decides everything else. It is told whether the selectors of the
+    /// connection have just changed.
+    pub(super) fn verdict(
+        &self,
+        ike: IkeSpi,
+        record: &IkeRecord,
+        budget: &mut Budget,
+        judge: impl FnOnce(bool) -> Verdict,
+    ) -> Verdict {
+        let Self { state, connections, index, withdrawn } = *self;
+        let connection = index.find(connections, &record.connection);
+        let search = if connection.is_some() { index.pattern_steps } else { index.rename_steps };
+        budget.spend(state.children_of(ike).count().max(1).saturating_add(search));
+        if takes_passwords(connection) && is_withdrawn_user(state, record, &withdrawn.users) {
+            return Verdict::Ends;
+        }
+        judge(withdrawn.selectors.contains(&*record.connection))
     }
-    judge(withdrawn.selectors.contains(&*record.connection))
 }
 
 /// Returns whether peers of a connection may have logged in by password. That is assumed of a

@@ -1,7 +1,10 @@
 //! Pagination of SA and store lists.
 
 use super::*;
-use crate::{OperatorReply, OperatorRequest, SaQuery};
+use crate::{OperatorReply, OperatorRequest};
+use holdfast_api::{
+    RecordKind, RequestKind, ResponseKind, SaListRequest, StoreList, StoreListRequest,
+};
 
 const SAS: u32 = 9_000;
 
@@ -12,6 +15,13 @@ fn answer(member: &mut Member, request: OperatorRequest) -> OperatorReply {
         _ => None,
     });
     replies.last().expect("an answer")
+}
+
+/// Returns the page in a reply with one record for each SA, that is, without the relations.
+fn sa_records(reply: OperatorReply) -> StoreList {
+    let OperatorReply::StoreList { mut list, .. } = reply else { panic!("{reply:?}") };
+    list.records.retain(|record| record.kind() != RecordKind::Relation);
+    *list
 }
 
 /// Returns two members that each lack a different third of the SAs. Querying them alternately
@@ -29,15 +39,19 @@ fn assert_steady_ones_are_there_once(listed: impl Iterator<Item = u32>) {
 #[test]
 fn sa_list_shows_stable_sas_once_although_others_change_between_pages() {
     let mut members = members_with_different_sas();
-    let (mut ike_sas, mut child_sas, mut next) = (Vec::new(), Vec::new(), Some(SaQuery::ALL));
+    let (mut ike_sas, mut child_sas, mut next) =
+        (Vec::new(), Vec::new(), Some(SaListRequest::default()));
     for turn in 0.. {
         let Some(query) = next else { break };
-        let reply = answer(&mut members[turn % 2], OperatorRequest::SaList(query));
-        let OperatorReply::SaList(page) = reply else { panic!("{reply:?}") };
+        let reply =
+            answer(&mut members[turn % 2], OperatorRequest::Api(RequestKind::SaList(query)));
+        let OperatorReply::Response(ResponseKind::SaList(page)) = reply else {
+            panic!("{reply:?}")
+        };
         assert!(page.ike_sas.len().max(page.child_sas.len()) <= limits::SA_LIST_MAX);
-        assert_eq!(page.child_sas_total, SAS as usize * 2 / 3);
-        ike_sas.extend(page.ike_sas.iter().map(|sa| sa.spi.0 as u32 - 1));
-        child_sas.extend(page.child_sas.iter().map(|sa| sa.inbound_spi.get() - 1_000));
+        assert_eq!(page.child_sas_total, u64::from(SAS) * 2 / 3);
+        ike_sas.extend(page.ike_sas.iter().map(|sa| sa.responder_spi as u32 - 1));
+        child_sas.extend(page.child_sas.iter().map(|sa| sa.inbound_spi - 1_000));
         next = page.next;
     }
     assert_steady_ones_are_there_once(ike_sas.into_iter());
@@ -47,32 +61,32 @@ fn sa_list_shows_stable_sas_once_although_others_change_between_pages() {
 #[test]
 fn store_list_shows_stable_records_once_although_others_change_between_pages() {
     let mut members = members_with_different_sas();
-    let (mut listed, mut next) = (Vec::new(), Some(SaQuery::ALL));
+    let (mut listed, mut next) = (Vec::new(), Some(StoreListRequest::default()));
     for turn in 0.. {
         let Some(query) = next else { break };
-        let request = OperatorRequest::StoreList { address: None, query };
+        let request = OperatorRequest::Api(RequestKind::StoreList(query));
         let reply = answer(&mut members[turn % 2], request);
-        let OperatorReply::StoreList(page) = reply else { panic!("{reply:?}") };
+        let page = sa_records(reply);
         assert!(page.records.len() <= 2 * limits::SA_LIST_MAX);
         assert_eq!(page.truncated, page.next.is_some());
         listed.extend(page.records);
         next = page.next;
     }
     let (ike_sas, child_sas): (Vec<_>, Vec<_>) =
-        listed.into_iter().partition(|record| record.child.is_none());
-    assert_steady_ones_are_there_once(ike_sas.iter().map(|record| record.ike_spi.0 as u32 - 1));
-    let spis = child_sas.iter().filter_map(|record| record.child);
-    assert_steady_ones_are_there_once(spis.map(|(spi, ..)| spi.get() - 1_000));
+        listed.into_iter().partition(|record| record.kind() == RecordKind::IkeSa);
+    assert_steady_ones_are_there_once(ike_sas.iter().map(|record| record.ike_spi as u32 - 1));
+    assert_steady_ones_are_there_once(child_sas.iter().map(|record| record.inbound_spi - 1_000));
 }
 
 #[test]
 fn store_list_limit_applies_across_pages() {
     let mut member = member_of(0..SAS);
-    let limit = limits::SA_LIST_MAX + 5;
-    let request = |query| OperatorRequest::StoreList { address: None, query };
-    let reply = answer(&mut member, request(SaQuery { limit, ..SaQuery::ALL }));
-    let OperatorReply::StoreList(page) = reply else { panic!("{reply:?}") };
+    let limit = limits::SA_LIST_MAX as u64 + 5;
+    let request = |query| OperatorRequest::Api(RequestKind::StoreList(query));
+    let reply =
+        answer(&mut member, request(StoreListRequest { limit, ..StoreListRequest::default() }));
+    let page = sa_records(reply);
     let reply = answer(&mut member, request(page.next.expect("five more")));
-    let OperatorReply::StoreList(page) = reply else { panic!("{reply:?}") };
+    let page = sa_records(reply);
     assert_eq!((page.records.len(), page.truncated, page.next), (10, true, None));
 }

@@ -1,7 +1,8 @@
 //! An operator command that closes many SAs.
 
 use super::*;
-use crate::{OperatorReply, OperatorRequest, SaChange, SaSelection};
+use crate::{OperatorReply, OperatorRequest};
+use holdfast_api::{ChangeSas, ChangedSas, ResponseKind, SaChange};
 use holdfast_cluster::{
     Command, Epoch, IkeSpi, Incarnation, Owner, State, StateChange, UnknownFields,
 };
@@ -98,11 +99,9 @@ fn closing_1000_sas_proceeds_in_batches_with_pauses() {
     let closing = |member: &Member| member.ike.sas().filter(|sa| sa.state == "closing").count();
     assert_eq!((member.ike.sas().count(), closing(&member)), (SAS as usize, 0));
 
-    let (change, selection) = (
-        SaChange::Close,
-        SaSelection { connection: Some("road".to_owned()), ..SaSelection::default() },
-    );
-    let request = OperatorRequest::ChangeSas { change, selection };
+    let (change, selection) =
+        (SaChange::Close, ChangeSas { connection: "road".to_owned(), ..ChangeSas::default() });
+    let request = OperatorRequest::change_sas(change, selection);
     member.handle(now, Input::Operator { id: 1, request });
     let (mut begun, mut slices, mut told) = (0, Vec::new(), None);
     while begun < SAS as usize {
@@ -114,7 +113,14 @@ fn closing_1000_sas_proceeds_in_batches_with_pauses() {
         told = go_on(&mut member, &mut now).or(told);
     }
     let sas = SAS as usize;
-    assert_eq!(told, Some(OperatorReply::SasChanging { change, ike_sas: sas, child_sas: sas }));
+    assert_eq!(
+        told,
+        Some(OperatorReply::Response(ResponseKind::ChangedSas(ChangedSas {
+            change: change.into(),
+            ike_sas: sas as u64,
+            child_sas: sas as u64
+        })))
+    );
     assert!(slices.iter().all(|(_, sas)| *sas <= limits::CLOSED_PER_ROUND), "{slices:?}");
     for pair in slices.windows(2) {
         assert!(pair[1].0 >= pair[0].0.plus_ms(limits::SWEEP_PAUSE_MS), "{slices:?}");

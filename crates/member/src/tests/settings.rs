@@ -3,6 +3,7 @@
 use super::*;
 use crate::limits::{PLANS_MAX, SWEEP_PAUSE_MS, SWEEP_STEPS};
 use crate::{OperatorReply, ReadingPurpose, SharedConfig};
+use holdfast_api::ResponseKind;
 
 #[test]
 fn plans_count_many_sas_in_slices_and_are_limited_in_number() {
@@ -18,7 +19,9 @@ fn plans_count_many_sas_in_slices_and_are_limited_in_number() {
         replies.collect::<Vec<_>>()
     };
     for operator in 0..=PLANS_MAX as u64 {
-        member.begin_plan(operator, &[], false);
+        if let Err(failure) = member.settings.begin_plan(&mut member.cx, operator, &[], false) {
+            member.cx.out.reply(operator, OperatorReply::Refused(failure));
+        }
     }
     let refused = replies(&mut member);
     assert!(matches!(&refused[..], [(_, OperatorReply::Refused(it))] if it.is_temporary()));
@@ -38,7 +41,9 @@ fn plans_count_many_sas_in_slices_and_are_limited_in_number() {
     member.handle(now, Input::SettingsRead { purpose, outcome: Ok(Box::new(without_connections)) });
     let mut slices = 1;
     let plan = loop {
-        if let Some((0, OperatorReply::SettingsPlan(plan))) = replies(&mut member).pop() {
+        if let Some((0, OperatorReply::Response(ResponseKind::SettingsPlan(plan)))) =
+            replies(&mut member).pop()
+        {
             break plan;
         }
         slices += 1;
@@ -47,5 +52,6 @@ fn plans_count_many_sas_in_slices_and_are_limited_in_number() {
         member.handle_timeout(now);
     };
     assert!(slices >= SLICES, "{slices} slices");
-    assert_eq!(plan.ends.get("peers"), Some(&(SLICES * SWEEP_STEPS, 0)));
+    let ends = plan.ends.iter().find(|ends| ends.connection == "peers").unwrap();
+    assert_eq!((ends.ike_sas as usize, ends.child_sas), (SLICES * SWEEP_STEPS, 0));
 }

@@ -264,7 +264,7 @@ impl Disturbance {
         let owner = next_owner(world, None)?;
         match self {
             Self::KillOwner => world.kill(owner),
-            Self::Handover => drop(world.ask(owner, OperatorRequest::Handover { to: None })),
+            Self::Handover => drop(world.ask(owner, OperatorRequest::handover(None))),
             Self::RestartAll { power_loss } => {
                 for id in members(world) {
                     let restarted = world.restart(id, power_loss);

@@ -28,10 +28,7 @@ pub(super) fn split_while_joint(world: &mut World, random: &mut Random) -> Resul
     world.join(joining).map_err(|error| error.to_string())?;
     world.allow_exit(leaving);
     let record = MemberRecord { address: format!("10.99.0.{joining}:7000"), witness: false };
-    world.ask(
-        owner,
-        OperatorRequest::ChangeMembers { add: Some((joining, record)), remove: Some(leaving) },
-    );
+    world.ask(owner, OperatorRequest::change_members(Some((joining, record)), Some(leaving)));
     wait(world, "joint configuration", |world| {
         let membership = world.node(owner).map(|node| node.member().state().membership());
         membership.and_then(|it| it.configuration()).is_some_and(|it| it.is_joint())
@@ -53,7 +50,7 @@ pub(super) fn late_death(world: &mut World, random: &mut Random) -> Result<(), S
     let next = next_owner(world, Some(owner))?;
     restart(world, owner)?;
     world.run_for_ms(300);
-    world.ask(next, OperatorRequest::Handover { to: Some(owner) });
+    world.ask(next, OperatorRequest::handover(Some(owner)));
     wait(world, "handover", |world| world.owner() == Some(owner))?;
     world.run_for_us(50_000 + random.below(50_000));
     // The owner must not learn of an election, or it would give its lease up in time.
@@ -71,13 +68,13 @@ pub(super) fn slow_to_load(setup: Setup) -> Setup {
 pub(super) fn handover_while_loading(world: &mut World, random: &mut Random) -> Result<(), String> {
     let mut owner = connect(world, 500)?;
     world.run_for_ms(60);
-    world.ask(owner, OperatorRequest::Handover { to: None });
+    world.ask(owner, OperatorRequest::handover(None));
     for _ in 0..4 {
         // A handover may be refused while its successor is still busy with the previous one.
         let _moved = world.run_until(80, |world| world.owner().is_some_and(|id| id != owner));
         owner = next_owner(world, None)?;
         world.run_for_us(random.below(2_000));
-        world.ask(owner, OperatorRequest::Handover { to: None });
+        world.ask(owner, OperatorRequest::handover(None));
     }
     world.run_for_ms(40);
     world.replay_everything();
@@ -100,7 +97,7 @@ pub(super) fn vote_while_promised(world: &mut World, random: &mut Random) -> Res
                 restart(world, voter)?;
             }
             1 => {
-                world.ask(owner, OperatorRequest::Handover { to: Some(candidate) });
+                world.ask(owner, OperatorRequest::handover(Some(candidate)));
                 let events = |world: &World| world.node(candidate).map(|node| node.events().len());
                 let before = events(world);
                 // The successor's first event is its campaign, of which the owner must not hear.

@@ -177,7 +177,7 @@ impl PartialFailure {
         }
         expect_no_move(world, since)?;
         let owner = world.owner().ok_or("nobody owns")?;
-        let question = world.ask(owner, OperatorRequest::Status);
+        let question = world.ask(owner, OperatorRequest::STATUS);
         let Some(OperatorReply::Status(status)) = world.answer(owner, question) else {
             return Err("the owner gives no status".to_owned());
         };

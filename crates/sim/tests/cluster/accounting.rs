@@ -1,6 +1,7 @@
 //! RADIUS accounting for the sessions of users that a RADIUS server authenticates.
 
 use super::*;
+use holdfast_api::{ChangeSas, ResponseKind, SaChange};
 use holdfast_eap::radius::{Accounting, Cause, Status};
 use holdfast_sim::world::INTERIM_S;
 
@@ -37,12 +38,11 @@ fn radius_accounting_covers_a_session_from_start_to_stop_across_failover() {
     let packets: Vec<u64> = after.iter().map(|it| it.traffic.packets_in).collect();
     assert!(packets.is_sorted() && packets.last() > Some(&55_000), "{packets:?}");
 
-    let selection =
-        holdfast_member::SaSelection { peer: Some("user0".into()), ..Default::default() };
-    let close = OperatorRequest::ChangeSas { change: holdfast_member::SaChange::Close, selection };
+    let selection = ChangeSas { peer: "user0".into(), ..Default::default() };
+    let close = OperatorRequest::change_sas(SaChange::Close, selection);
     let at = owner(&world);
     let reply = ask(&mut world, at, close);
-    assert!(matches!(reply, OperatorReply::SasChanging { .. }), "{reply:?}");
+    assert!(matches!(reply, OperatorReply::Response(ResponseKind::ChangedSas(_))), "{reply:?}");
     world.run_for_ms(1_000);
     let end = accounting_messages(&world, "user0").pop().unwrap();
     assert!(matches!(end.status, Status::Stop(100.., Cause::AdminReset)), "{end:?}");

@@ -3,7 +3,7 @@
 use super::*;
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::{Connection, OtherKey};
-use holdfast_member::{MemberConfig, RefusedReply};
+use holdfast_member::MemberConfig;
 use holdfast_sim::world::traffic_of;
 use std::net::Ipv4Addr;
 
@@ -130,10 +130,8 @@ fn member_with_a_diverged_common_address_takes_over_only_as_a_last_resort() {
         assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(1));
         // The member must count as started, or a rolling restart could not change the addresses.
         assert!(world.node(TWO).unwrap().member().has_taken_its_place());
-        let reply = ask(&mut world, ONE, OperatorRequest::Handover { to: Some(TWO) });
-        let OperatorReply::Refused(RefusedReply { message, .. }) = reply else {
-            panic!("{reply:?}")
-        };
+        let reply = ask(&mut world, ONE, OperatorRequest::handover(Some(TWO)));
+        let OperatorReply::Refused(Failure { message, .. }) = reply else { panic!("{reply:?}") };
         assert!(message.contains("[addresses] differ from the owner's"), "{message}");
         world.kill(ONE);
         takeover_ms(&mut world, ONE);
@@ -150,7 +148,7 @@ fn handover_goes_to_a_diverged_member_if_there_is_no_other_standby() {
     let setup = Setup { witnesses: 1, ..Setup::default() };
     let mut world = edited(setup, &[(TWO, other_address)]);
     assert_eq!(status(&mut world, ONE).cluster.successors_ready, Some(0));
-    let reply = ask(&mut world, ONE, OperatorRequest::Handover { to: None });
+    let reply = ask(&mut world, ONE, OperatorRequest::handover(None));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     assert_eq!(owner(&world), TWO);
 }

@@ -32,7 +32,7 @@ fn dropped(world: &World, reason: DropReason) -> u64 {
 
 fn hand_over(world: &mut World, to: Option<MemberId>) -> OperatorReply {
     let before = owner(world);
-    ask(world, before, OperatorRequest::Handover { to })
+    ask(world, before, OperatorRequest::handover(to))
 }
 
 /// Performs ten handovers with 1000 requests per second on every tunnel, and returns the number of
@@ -139,7 +139,7 @@ fn rekey_at_any_stage_of_a_handover_completes_without_retransmission_or_loss() {
         let before = unanswered(&mut world);
         let question = {
             let member = owner(&world);
-            (member, world.ask(member, OperatorRequest::Handover { to: None }))
+            (member, world.ask(member, OperatorRequest::handover(None)))
         };
         world.run_for_us(after_us);
         let now = world.now();
@@ -186,7 +186,7 @@ fn traffic_resumes_without_a_rekey_if_the_successor_dies_during_a_handover() {
         let (before, rekeys) = (owner(&world), rekeys(&world));
         let start = world.now();
         let to = other_than(before);
-        let question = world.ask(before, OperatorRequest::Handover { to: Some(to) });
+        let question = world.ask(before, OperatorRequest::handover(Some(to)));
         world.run_for_us(after_us);
         world.kill(to);
         world.run_for_ms(2_500);
@@ -241,10 +241,10 @@ fn owner_resumes_in_a_new_epoch_if_the_successor_is_removed_during_a_handover() 
         let (before, rekeys) = (ownership(&world), rekeys(&world));
         let start = world.now();
         let to = other_than(before.member);
-        let remove = OperatorRequest::ChangeMembers { add: None, remove: Some(to) };
+        let remove = OperatorRequest::change_members(None, Some(to));
         world.ask(before.member, remove);
         world.run_for_us(after_us);
-        let question = world.ask(before.member, OperatorRequest::Handover { to: Some(to) });
+        let question = world.ask(before.member, OperatorRequest::handover(Some(to)));
         world.run_for_ms(500);
         assert!(world.answer(before.member, question).is_some(), "{after_us} us: it is told");
         if found_no_successor(&world, to) {
@@ -274,7 +274,7 @@ fn owner_death_during_a_handover_fails_over_without_nonce_reuse_or_replay() {
         let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });
         world.run_for_ms(1_500);
         let before = owner(&world);
-        world.ask(before, OperatorRequest::Handover { to: Some(other_than(before)) });
+        world.ask(before, OperatorRequest::handover(Some(other_than(before))));
         world.run_for_us(after_us);
         world.kill(before);
         world.run_for_ms(300);
@@ -295,7 +295,7 @@ fn partitioning_the_successor_during_a_handover_never_causes_split_brain() {
         world.run_for_ms(1_500);
         let before = owner(&world);
         let to = other_than(before);
-        world.ask(before, OperatorRequest::Handover { to: Some(to) });
+        world.ask(before, OperatorRequest::handover(Some(to)));
         world.run_for_us(after_us);
         world.isolate(to);
         world.run_for_ms(400);
@@ -314,7 +314,7 @@ fn owner_suspended_during_a_handover_sends_nothing_without_a_lease() {
         let mut world = connected(Setup { seed: after_us + 1, ..Setup::default() });
         world.run_for_ms(1_500);
         let before = owner(&world);
-        world.ask(before, OperatorRequest::Handover { to: Some(other_than(before)) });
+        world.ask(before, OperatorRequest::handover(Some(other_than(before))));
         world.run_for_us(after_us);
         world.freeze(before, true);
         world.run_for_ms(400);

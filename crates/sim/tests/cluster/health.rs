@@ -251,7 +251,7 @@ fn standby_without_probe_replies_is_eligible_but_a_verified_standby_is_preferred
         let fitness = status(&mut world, ONE).cluster.members[1].fitness.unwrap();
         assert_eq!((fitness.is_fit(), fitness.verified), (true, [true, false]));
         if is_planned {
-            ask(&mut world, ONE, OperatorRequest::Handover { to: None });
+            ask(&mut world, ONE, OperatorRequest::handover(None));
         } else {
             assert_fast_failover(&mut world);
         }
@@ -417,7 +417,7 @@ fn checks_that_time_out_at_every_owner_do_not_move_the_ownership_back_and_forth(
 #[test]
 fn the_check_of_a_drained_target_neither_causes_nor_prevents_a_failover() {
     let mut world = settled();
-    ask(&mut world, ONE, OperatorRequest::TargetDrain { name: "t3".to_owned(), deadline_s: 600 });
+    ask(&mut world, ONE, OperatorRequest::target_drain("t3", 600));
     for member in ALL {
         report_checks(&mut world, member, &[1, 2], false);
         report_checks(&mut world, member, &[3], member != ONE);

@@ -1,10 +1,9 @@
 //! Connections that the cluster initiates.
 
 use super::*;
+use holdfast_api::{RequestKind, StartConnection};
 use holdfast_ike::Start;
-use holdfast_member::{
-    DialReply, DialState, RefusedKind, RequestedSettings, SettingsRequest, limits,
-};
+use holdfast_member::{DialReply, DialState, RequestedSettings, SettingsRequest, limits};
 
 /// A timeout that covers the longest pause between two attempts and all retransmissions of an
 /// attempt.
@@ -43,7 +42,7 @@ fn assert_one_tunnel(world: &mut World) {
 }
 
 fn the_dial(world: &mut World, member: MemberId) -> DialReply {
-    match ask(world, member, OperatorRequest::Dials) {
+    match ask(world, member, OperatorRequest::DIALS) {
         OperatorReply::Dials(mut dials) if dials.len() == 1 => dials.remove(0),
         other => panic!("{other:?}"),
     }
@@ -160,13 +159,19 @@ fn connection_start_initiates_the_tunnel_and_reports_the_result() {
     let member = owner(&world);
     let standby = world.nodes().map(|(id, _)| id).find(|id| *id != member).expect("another");
     assert_eq!(the_dial(&mut world, member).state, DialState::Down { next: None });
-    let start = |name: &str| OperatorRequest::StartConnection { name: name.to_owned() };
-    for (asked, name, wanted) in [
-        (member, "elsewhere", RefusedKind::Usage),
-        (standby, "site0", RefusedKind::NotOwner { owner: Some(member) }),
-    ] {
+    let start = |name: &str| {
+        OperatorRequest::Api(RequestKind::StartConnection(StartConnection {
+            name: name.to_owned(),
+        }))
+    };
+    for (asked, name, wanted) in
+        [(member, "elsewhere", FailureKind::Usage), (standby, "site0", FailureKind::NotOwner)]
+    {
         match ask(&mut world, asked, start(name)) {
-            OperatorReply::Refused(refused) => assert_eq!(refused.kind, wanted, "{refused:?}"),
+            OperatorReply::Refused(refused) if wanted == FailureKind::NotOwner => {
+                assert_refers_to(&refused, member)
+            }
+            OperatorReply::Refused(refused) => assert_eq!(refused.kind(), wanted, "{refused:?}"),
             other => panic!("{other:?}"),
         }
     }
@@ -185,7 +190,7 @@ fn connection_start_initiates_the_tunnel_and_reports_the_result() {
     assert_eq!(world.peers()[0].sending(), None, "nobody wants it any more");
     match ask(&mut world, member, start("site0")) {
         OperatorReply::Refused(refused) => {
-            assert_eq!(refused.kind, RefusedKind::Failed);
+            assert_eq!(refused.kind(), FailureKind::Failed);
             assert!(refused.message.contains("site0"), "{refused:?}");
         }
         other => panic!("{other:?}"),

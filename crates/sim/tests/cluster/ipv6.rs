@@ -47,7 +47,7 @@ fn handover_loses_no_inner_ipv6_packet() {
     let lost_before = lost(&mut world);
     let first = owner(&world);
     let to = world.nodes().map(|(id, _)| id).find(|id| *id != first).expect("another member");
-    ask(&mut world, first, OperatorRequest::Handover { to: Some(to) });
+    ask(&mut world, first, OperatorRequest::handover(Some(to)));
     world.run_for_ms(500);
     assert_eq!(owner(&world), to);
     assert_eq!(lost(&mut world), lost_before);

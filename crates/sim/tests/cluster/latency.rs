@@ -64,7 +64,7 @@ fn handover_to_a_member_with_excessive_round_trip_time_is_refused() {
         world.set_slow(from, to, 15_000);
     }
     world.run_for_ms(4_000);
-    let refused = ask(&mut world, first, OperatorRequest::Handover { to: Some(far) });
+    let refused = ask(&mut world, first, OperatorRequest::handover(Some(far)));
     let OperatorReply::Refused(refused) = refused else { panic!("{refused:?}") };
     let reason = "member 3 could not keep the ownership lease if it became the owner: its round-trip time to member ";
     assert!(
@@ -72,7 +72,7 @@ fn handover_to_a_member_with_excessive_round_trip_time_is_refused() {
         "{refused:?}"
     );
     assert_eq!(owner(&world), first);
-    let moved = ask(&mut world, first, OperatorRequest::Handover { to: None });
+    let moved = ask(&mut world, first, OperatorRequest::handover(None));
     assert!(matches!(moved, OperatorReply::Done(_)), "{moved:?}");
     assert_eq!(owner(&world), near);
     assert_invariants(&mut world);

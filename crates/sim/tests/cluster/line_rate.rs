@@ -127,7 +127,7 @@ fn a_switchover_under_load_loses_no_packet() {
         let mut world = idle_tunnel(Setup::default(), sync_us);
         send(&mut world, Some(MODERATE_US), 100);
         losses(&mut world, |world| {
-            let reply = ask(world, owner(world), OperatorRequest::Handover { to: None });
+            let reply = ask(world, owner(world), OperatorRequest::handover(None));
             assert!(matches!(reply, OperatorReply::Done(_)), "{sync_us} us: {reply:?}");
             world.run_for_ms(100);
         })

@@ -50,6 +50,7 @@ mod targets;
 mod transport;
 mod volume;
 
+use holdfast_api::{Failure, FailureKind};
 use holdfast_cluster::MemberId;
 use holdfast_ike::TakeoverPolicy;
 use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest, StatusReply, testing};
@@ -144,8 +145,14 @@ fn ask(world: &mut World, member: MemberId, request: OperatorRequest) -> Operato
     panic!("no answer");
 }
 
+/// Asserts that a request was refused because it must be sent to `owner`.
+fn assert_refers_to(refused: &Failure, owner: MemberId) {
+    assert_eq!(refused.kind(), FailureKind::NotOwner, "{refused:?}");
+    assert_eq!(refused.next_action, format!("run the command on member {owner}"));
+}
+
 fn status(world: &mut World, member: MemberId) -> StatusReply {
-    match ask(world, member, OperatorRequest::Status) {
+    match ask(world, member, OperatorRequest::STATUS) {
         OperatorReply::Status(reply) => *reply,
         other => panic!("{other:?}"),
     }

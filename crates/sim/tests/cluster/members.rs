@@ -1,8 +1,9 @@
 //! Membership changes and disk failures while a peer sends traffic.
 
 use super::{ask, assert_invariants, connected, owner, seeds, takeover_ms};
+use holdfast_api::FailureKind;
 use holdfast_cluster::{MemberId, MemberRecord, level};
-use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest, RefusedKind};
+use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest};
 use holdfast_sim::world::{RunState, Setup};
 
 fn others(owner: MemberId) -> Vec<MemberId> {
@@ -59,10 +60,7 @@ fn owner_with_a_failed_disk_exits_even_without_a_successor() {
 
 fn change(add: Option<u64>, remove: Option<u64>) -> OperatorRequest {
     let record = |id: u64| MemberRecord { address: format!("10.99.0.{id}:7000"), witness: false };
-    OperatorRequest::ChangeMembers {
-        add: add.map(|id| (MemberId(id), record(id))),
-        remove: remove.map(MemberId),
-    }
+    OperatorRequest::change_members(add.map(|id| (MemberId(id), record(id))), remove.map(MemberId))
 }
 
 #[test]
@@ -77,7 +75,7 @@ fn removed_member_shows_as_retired_and_its_id_cannot_be_reused() {
     assert!(done.text.contains("is about to leave"), "{}", done.text);
     world.run_for_ms(200);
     let OperatorReply::ClusterStatus(status) =
-        ask(&mut world, before, OperatorRequest::ClusterStatus)
+        ask(&mut world, before, OperatorRequest::CLUSTER_STATUS)
     else {
         panic!("a status");
     };
@@ -88,18 +86,18 @@ fn removed_member_shows_as_retired_and_its_id_cannot_be_reused() {
     else {
         panic!("its id is not used again");
     };
-    assert_eq!(refused.kind, RefusedKind::Usage);
+    assert_eq!(refused.kind(), FailureKind::Usage);
 }
 
 #[test]
 fn manual_upgrade_raises_the_feature_level_only_on_finalize() {
     let mut world = connected(Setup { level_max: level::CONTINUITY, ..Setup::default() });
-    let finalize = OperatorRequest::Finalize;
+    let finalize = OperatorRequest::FINALIZE;
     let before = owner(&world);
     let OperatorReply::Refused(refused) = ask(&mut world, before, finalize.clone()) else {
         panic!("nothing waits");
     };
-    assert_eq!(refused.kind, RefusedKind::Usage);
+    assert_eq!(refused.kind(), FailureKind::Usage);
     for id in [MemberId(1), MemberId(2), MemberId(3)] {
         world.edit(id, |config| (config.level_max, config.level_by_hand) = (u32::MAX, true));
         world.restart(id, false).unwrap();
@@ -109,7 +107,7 @@ fn manual_upgrade_raises_the_feature_level_only_on_finalize() {
     let level = |world: &mut holdfast_sim::world::World| match ask(
         world,
         after,
-        OperatorRequest::ClusterStatus,
+        OperatorRequest::CLUSTER_STATUS,
     ) {
         OperatorReply::ClusterStatus(status) => (status.level, status.level_held_back),
         other => panic!("{other:?}"),
@@ -133,7 +131,7 @@ fn pending_member_replacement_shows_in_status_and_can_be_cancelled() {
     let status = |world: &mut holdfast_sim::world::World| match ask(
         world,
         before,
-        OperatorRequest::ClusterStatus,
+        OperatorRequest::CLUSTER_STATUS,
     ) {
         OperatorReply::ClusterStatus(status) => *status,
         other => panic!("{other:?}"),
@@ -143,7 +141,7 @@ fn pending_member_replacement_shows_in_status_and_can_be_cancelled() {
         change.contains("member 4 replaces") && change.contains("waiting for the new member"),
         "{change}"
     );
-    ask(&mut world, before, OperatorRequest::CancelMemberChange);
+    ask(&mut world, before, OperatorRequest::CANCEL_MEMBER_CHANGE);
     world.run_for_ms(200);
     let now = status(&mut world);
     assert_eq!((now.change, now.members.len()), (None, 3));

@@ -1,7 +1,7 @@
 //! Operator commands and status output.
 
 use super::*;
-use holdfast_member::{FlowQuery, MemberRole, RefusedKind, SaQuery};
+use holdfast_api::{FlowListRequest, RequestKind, ResponseKind, Role, SaListRequest};
 
 #[test]
 fn handover_interrupts_traffic_for_at_most_20_ms() {
@@ -10,7 +10,7 @@ fn handover_interrupts_traffic_for_at_most_20_ms() {
     let before = owner(&world);
     let to = MemberId(if before == MemberId(3) { 1 } else { 3 });
     let start = world.now();
-    let reply = ask(&mut world, before, OperatorRequest::Handover { to: Some(to) });
+    let reply = ask(&mut world, before, OperatorRequest::handover(Some(to)));
     let OperatorReply::Done(done) = reply else { panic!("{reply:?}") };
     println!("{}", done.text);
     assert_eq!(owner(&world), to);
@@ -27,7 +27,7 @@ fn a_handover_back_and_forth_keeps_the_tunnel() {
     for _ in 0..6 {
         world.run_for_ms(300);
         let before = owner(&world);
-        let reply = ask(&mut world, before, OperatorRequest::Handover { to: None });
+        let reply = ask(&mut world, before, OperatorRequest::handover(None));
         assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
         assert_ne!(owner(&world), before);
     }
@@ -43,14 +43,14 @@ fn handover_to_a_dead_member_or_requested_on_a_standby_is_refused() {
         world.nodes().map(|(id, _)| id).filter(|id| *id != before).collect();
     world.kill(others[0]);
     world.run_for_ms(500);
-    let reply = ask(&mut world, before, OperatorRequest::Handover { to: Some(others[0]) });
+    let reply = ask(&mut world, before, OperatorRequest::handover(Some(others[0])));
     let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
-    assert_eq!(refused.kind, RefusedKind::Degraded);
+    assert_eq!(refused.kind(), FailureKind::Degraded);
     assert_eq!(owner(&world), before);
 
-    let reply = ask(&mut world, others[1], OperatorRequest::Handover { to: None });
+    let reply = ask(&mut world, others[1], OperatorRequest::handover(None));
     let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
-    assert_eq!(refused.kind, RefusedKind::NotOwner { owner: Some(before) });
+    assert_refers_to(&refused, before);
     assert_invariants(&mut world);
 }
 
@@ -64,7 +64,7 @@ fn a_handover_that_fails_leaves_an_owner() {
     for id in 1..=3 {
         world.cut(MemberId(id), to);
     }
-    let reply = ask(&mut world, before, OperatorRequest::Handover { to: Some(to) });
+    let reply = ask(&mut world, before, OperatorRequest::handover(Some(to)));
     assert!(matches!(reply, OperatorReply::Refused(_)), "{reply:?}");
     let start = world.now();
     world.run_for_ms(500);
@@ -76,7 +76,7 @@ fn a_handover_that_fails_leaves_an_owner() {
 fn drained_target_gets_no_new_flows_after_failover() {
     let mut world = connected(Setup { targets: 2, ..Setup::default() });
     let first = owner(&world);
-    let request = OperatorRequest::TargetSet { name: "t1".into(), draining: true };
+    let request = OperatorRequest::target_set("t1", true);
     let reply = ask(&mut world, first, request);
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     world.kill(first);
@@ -87,9 +87,9 @@ fn drained_target_gets_no_new_flows_after_failover() {
     assert_eq!(world.targets()[0].received(), before, "flows moved with the owner's table");
 
     let second = owner(&world);
-    let request = OperatorRequest::TargetSet { name: "t9".into(), draining: true };
+    let request = OperatorRequest::target_set("t9", true);
     let OperatorReply::Refused(refused) = ask(&mut world, second, request) else { panic!() };
-    assert_eq!(refused.kind, RefusedKind::Usage);
+    assert_eq!(refused.kind(), FailureKind::Usage);
     assert!(refused.next_action.contains("t1, t2"), "{}", refused.next_action);
     assert_invariants(&mut world);
 }
@@ -98,7 +98,7 @@ fn drained_target_gets_no_new_flows_after_failover() {
 fn log_events_name_a_target_by_its_configured_name() {
     let mut world = connected(Setup::default());
     let first = owner(&world);
-    ask(&mut world, first, OperatorRequest::TargetSet { name: "t1".into(), draining: true });
+    ask(&mut world, first, OperatorRequest::target_set("t1", true));
     world.target_mut(1).unwrap().on = false;
     world.run_for_ms(3_000);
     for start in ["target t1 is up at ", "target t1 is draining", "target t2 is down"] {
@@ -111,32 +111,32 @@ fn status_reports_the_owner_readiness_and_next_actions() {
     let mut world = connected(Setup::default());
     world.run_for_ms(500);
     let first = owner(&world);
-    let OperatorReply::Status(status) = ask(&mut world, first, OperatorRequest::Status) else {
+    let OperatorReply::Status(status) = ask(&mut world, first, OperatorRequest::STATUS) else {
         panic!()
     };
-    assert_eq!(status.role, MemberRole::Owner);
+    assert_eq!(status.role, Role::Owner);
     assert_eq!(status.problems, []);
     assert_eq!(status.cluster.owner.map(|owner| owner.member), Some(first));
     assert_eq!((status.ike_sas, status.child_sas.len()), (1, 1));
-    assert!(status.child_sas[0].takeover.ready, "{:?}", status.child_sas[0].takeover);
+    assert!(status.child_sas[0].takeover_ready, "{:?}", status.child_sas[0]);
 
     let standby = world.nodes().map(|(id, _)| id).find(|id| *id != first).unwrap();
-    let OperatorReply::Status(there) = ask(&mut world, standby, OperatorRequest::Status) else {
+    let OperatorReply::Status(there) = ask(&mut world, standby, OperatorRequest::STATUS) else {
         panic!()
     };
-    assert_eq!(there.role, MemberRole::Standby);
+    assert_eq!(there.role, Role::Standby);
     assert_eq!(there.child_sas.len(), 1);
     assert!(there.targets.iter().all(|target| target.up), "a standby knows its neighbours");
 
     world.kill(standby);
     world.target_mut(1).unwrap().on = false;
     world.run_for_ms(3_000);
-    let OperatorReply::Status(status) = ask(&mut world, first, OperatorRequest::Status) else {
+    let OperatorReply::Status(status) = ask(&mut world, first, OperatorRequest::STATUS) else {
         panic!()
     };
     assert_eq!(status.problems.len(), 2, "{:?}", status.problems);
     assert!(status.problems.iter().all(|problem| !problem.next_action.is_empty()));
-    assert!(!status.child_sas[0].takeover.ready, "two members would be one after a failure");
+    assert!(!status.child_sas[0].takeover_ready, "two members would be one after a failure");
     assert_invariants(&mut world);
 }
 
@@ -145,24 +145,28 @@ fn flows_and_sas_can_be_listed() {
     let mut world = connected(Setup { workers: 2, ..Setup::default() });
     world.run_for_ms(200);
     let first = owner(&world);
-    let OperatorReply::FlowList(list) = ask(
+    let OperatorReply::Response(ResponseKind::FlowList(list)) = ask(
         &mut world,
         first,
-        OperatorRequest::FlowList(FlowQuery { limit: 10, ..FlowQuery::ALL }),
+        OperatorRequest::Api(RequestKind::FlowList(FlowListRequest {
+            limit: 10,
+            ..FlowListRequest::default()
+        })),
     ) else {
         panic!()
     };
     assert_eq!((list.flows.len(), list.truncated, list.silent_workers.len()), (10, true, 0));
     assert_eq!(list.next, None, "no more are wanted");
     assert!(list.flows.iter().all(|flow| flow.target.starts_with('t')));
-    let OperatorReply::SaList(list) = ask(&mut world, first, OperatorRequest::SaList(SaQuery::ALL))
+    let OperatorReply::Response(ResponseKind::SaList(list)) =
+        ask(&mut world, first, OperatorRequest::Api(RequestKind::SaList(SaListRequest::default())))
     else {
         panic!()
     };
     assert_eq!((list.ike_sas.len(), list.child_sas.len()), (1, 1));
     assert_eq!(list.ike_sas[0].identity, "198.51.100.10");
     let traffic = list.child_sas[0].traffic.unwrap();
-    assert!(traffic.inbound_packets > 100 && traffic.outbound_packets > 100, "{traffic:?}");
-    assert_eq!(traffic.inbound_refused.total(), 0);
+    assert!(traffic.packets_in > 100 && traffic.packets_out > 100, "{traffic:?}");
+    assert_eq!((traffic.replayed, traffic.forged, traffic.refused), (0, 0, 0));
     assert_invariants(&mut world);
 }

@@ -1,8 +1,10 @@
 //! Peers with several Child SAs for the same traffic, each on its own worker (RFC 9611).
 
 use super::*;
+use holdfast_api::{ExplainRequest, FlowListRequest, RequestKind, ResponseKind};
 use holdfast_datapath::Metric;
-use holdfast_member::{FlowName, FlowQuery, OperatorReply, OperatorRequest};
+use holdfast_member::{OperatorReply, OperatorRequest};
+use std::net::SocketAddr;
 
 /// Returns a simulation whose peer has one Child SA on each of two workers.
 fn with_two_pairs(seed: u64) -> World {
@@ -50,21 +52,34 @@ fn explain_is_answered_by_the_worker_that_tracks_the_flow() {
     for seed in seeds(4) {
         let mut world = with_two_pairs(seed);
         let member = owner(&world);
-        let reply = ask(&mut world, member, OperatorRequest::FlowList(FlowQuery::ALL));
-        let OperatorReply::FlowList(list) = reply else { panic!("{reply:?}") };
+        let reply = ask(
+            &mut world,
+            member,
+            OperatorRequest::Api(RequestKind::FlowList(FlowListRequest::default())),
+        );
+        let OperatorReply::Response(ResponseKind::FlowList(list)) = reply else {
+            panic!("{reply:?}")
+        };
         assert!(!list.flows.is_empty());
         for listed in list.flows {
-            let key = listed.flow.key;
-            let ((src, dst), (src_port, dst_port)) = (key.addresses(), key.ports());
-            let flow = FlowName {
-                protocol: key.protocol(),
-                source: (src, Some(src_port)),
-                destination: Some((dst, Some(dst_port))),
+            let [source, destination] =
+                [listed.source, listed.destination].map(|end| end.parse::<SocketAddr>().unwrap());
+            let protocols = [("icmp", 1), ("tcp", 6), ("udp", 17)];
+            let request = RequestKind::Explain(ExplainRequest {
+                protocol: protocols.iter().find(|(name, _)| *name == listed.protocol).unwrap().1,
+                source: source.ip().to_string(),
+                source_port: Some(source.port().into()),
+                destination: destination.ip().to_string(),
+                destination_port: Some(destination.port().into()),
+                length: 0,
+            });
+            let reply = ask(&mut world, member, OperatorRequest::Api(request));
+            let OperatorReply::Response(ResponseKind::Explain(told)) = reply else {
+                panic!("{reply:?}")
             };
-            let reply = ask(&mut world, member, OperatorRequest::Explain { flow, length: 0 });
-            let OperatorReply::Explain(told) = reply else { panic!("{reply:?}") };
-            assert!(told.explanation.known.is_some(), "seed {seed}: {told:?}");
-            assert_eq!(told.explanation.sa.map(|sa| sa.worker), Some(told.worker));
+            assert!(told.known, "seed {seed}: {told:?}");
+            // With two workers, the lowest bit of an inbound SPI selects the worker.
+            assert_eq!(told.child_sa.map(|sa| sa.inbound_spi & 1), Some(told.worker));
         }
     }
 }

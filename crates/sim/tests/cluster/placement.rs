@@ -1,11 +1,12 @@
 //! Flow affinity: a flow stays on the same target for its lifetime.
 
 use super::*;
+use holdfast_api::{FlowListRequest, RequestKind, ResponseKind};
 use holdfast_cluster::{TargetId, level};
 use holdfast_datapath::Spread;
 use holdfast_ike::testing::certificates::UNIX_S;
 use holdfast_ipsec::TrafficSelector;
-use holdfast_member::{FlowQuery, RequestedSettings, SettingsRequest, TargetEvent, TargetReport};
+use holdfast_member::{RequestedSettings, SettingsRequest, TargetEvent, TargetReport};
 use holdfast_packet::Side;
 use holdfast_sim::world::RunState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,16 +32,14 @@ fn calling(setup: Setup) -> World {
 /// Returns the target of every flow that the owner knows.
 fn placement(world: &mut World) -> BTreeMap<Client, String> {
     let owner = owner(world);
-    let OperatorReply::FlowList(list) =
-        ask(world, owner, OperatorRequest::FlowList(FlowQuery::ALL))
+    let OperatorReply::Response(ResponseKind::FlowList(list)) =
+        ask(world, owner, OperatorRequest::Api(RequestKind::FlowList(FlowListRequest::default())))
     else {
         panic!("no list")
     };
     assert!(!list.truncated && list.silent_workers.is_empty());
-    let flows = list.flows.into_iter();
-    flows
-        .map(|flow| ((flow.flow.key.addresses().0, flow.flow.key.ports().0), flow.target))
-        .collect()
+    let client = |source: &str| source.parse().map(|it: std::net::SocketAddr| (it.ip(), it.port()));
+    list.flows.into_iter().map(|flow| (client(&flow.source).unwrap(), flow.target)).collect()
 }
 
 fn of_target(placement: &BTreeMap<Client, String>, target: &str) -> usize {
@@ -150,7 +149,7 @@ fn failover_moves_no_flow_of_a_draining_or_unresponsive_target() {
     let mut world = calling(Setup::default());
     let before = placement(&mut world);
     let first = owner(&world);
-    let drain = OperatorRequest::TargetSet { name: "t2".to_owned(), draining: true };
+    let drain = OperatorRequest::target_set("t2", true);
     assert!(matches!(ask(&mut world, first, drain), OperatorReply::Done(_)));
     switch(&mut world, 0, false);
     world.run_for_ms(5_000);
@@ -216,7 +215,7 @@ fn first_target_to_recover_does_not_take_flows_of_targets_that_recover_soon_afte
 
 fn drain_with_deadline(world: &mut World, deadline_s: u32) -> OperatorReply {
     let owner = owner(world);
-    ask(world, owner, OperatorRequest::TargetDrain { name: "t2".to_owned(), deadline_s })
+    ask(world, owner, OperatorRequest::target_drain("t2", deadline_s))
 }
 
 #[test]
@@ -266,7 +265,7 @@ fn drain_deadlines_and_fail_open_are_refused_until_every_member_is_upgraded() {
 fn fail_open_sends_new_flows_to_all_undrained_targets_while_every_check_fails() {
     let mut world = calling(Setup { shared_settings: true, ..Setup::default() });
     let first = owner(&world);
-    ask(&mut world, first, OperatorRequest::TargetSet { name: "t3".to_owned(), draining: true });
+    ask(&mut world, first, OperatorRequest::target_set("t3", true));
     // Returns the targets of the flows that a peer opens now, and whether the status says that the
     // cluster fails open.
     let open_flows = |world: &mut World| {

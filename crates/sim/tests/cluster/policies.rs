@@ -1,8 +1,8 @@
 //! The behavior of each takeover policy after a failover, and how long flows stall.
 
 use super::*;
+use holdfast_api::{RequestKind, ResponseKind, SaListRequest};
 use holdfast_ike::SyncSupport;
-use holdfast_member::SaQuery;
 
 /// Performs a failover while the peer is idle, so that its next sequence number is ambiguous. Also
 /// returns the previous owner.
@@ -166,30 +166,34 @@ fn strict_policy_does_not_rekey_and_reports_sas_in_the_ambiguous_zone() {
     world.peers_mut()[0].set_traffic(now, Some(5_000));
     world.run_for_ms(20);
     let new_owner = owner(&world);
-    let OperatorReply::SaList(list) =
-        ask(&mut world, new_owner, OperatorRequest::SaList(SaQuery::ALL))
-    else {
+    let OperatorReply::Response(ResponseKind::SaList(list)) = ask(
+        &mut world,
+        new_owner,
+        OperatorRequest::Api(RequestKind::SaList(SaListRequest::default())),
+    ) else {
         panic!("another answer")
     };
-    assert_eq!(list.child_sas[0].policy, TakeoverPolicy::Strict);
-    assert_eq!(list.child_sas[0].continuity, Some(holdfast_member::Continuity::Ambiguous));
-    let OperatorReply::Status(status) = ask(&mut world, new_owner, OperatorRequest::Status) else {
+    assert_eq!(list.child_sas[0].policy, TakeoverPolicy::Strict.name());
+    assert_eq!(list.child_sas[0].continuity, holdfast_member::Continuity::Ambiguous.name());
+    let OperatorReply::Status(status) = ask(&mut world, new_owner, OperatorRequest::STATUS) else {
         panic!("another answer")
     };
     let said =
-        |problem: &holdfast_member::Problem| problem.what.contains("dropped as possible replays");
+        |problem: &holdfast_api::Problem| problem.what.contains("dropped as possible replays");
     assert!(status.problems.iter().any(said), "{:?}", status.problems);
     world.run_for_ms(3_000);
     let start = world.now();
     world.run_for_ms(100);
     assert!(world.peers()[0].first_answer_since(start).is_some(), "it counted its way out");
     assert_eq!(world.peers()[0].rekeys(), 0);
-    let OperatorReply::SaList(list) =
-        ask(&mut world, new_owner, OperatorRequest::SaList(SaQuery::ALL))
-    else {
+    let OperatorReply::Response(ResponseKind::SaList(list)) = ask(
+        &mut world,
+        new_owner,
+        OperatorRequest::Api(RequestKind::SaList(SaListRequest::default())),
+    ) else {
         panic!("another answer")
     };
-    assert_eq!(list.child_sas[0].continuity, Some(holdfast_member::Continuity::Certain));
+    assert_eq!(list.child_sas[0].continuity, holdfast_member::Continuity::Certain.name());
     assert_invariants(&mut world);
 }
 

@@ -83,7 +83,7 @@ fn unprepared_standby_takes_over_in_bounded_time_if_no_standby_is_ready() {
 }
 
 fn cluster_status(world: &mut World, member: MemberId) -> ClusterStatusReply {
-    match ask(world, member, OperatorRequest::ClusterStatus) {
+    match ask(world, member, OperatorRequest::CLUSTER_STATUS) {
         OperatorReply::ClusterStatus(reply) => *reply,
         other => panic!("{other:?}"),
     }
@@ -110,7 +110,7 @@ fn lack_of_a_ready_standby_shows_in_status_and_is_logged_once() {
     world.run_for_ms(1_000);
     assert_eq!(cluster_status(&mut world, first).successors_ready, Some(0));
     assert_eq!(alarms(&world), before + 1, "once");
-    let OperatorReply::Status(status) = ask(&mut world, first, OperatorRequest::Status) else {
+    let OperatorReply::Status(status) = ask(&mut world, first, OperatorRequest::STATUS) else {
         panic!("no status")
     };
     let what = status.problems.iter().map(|problem| problem.what.as_str());

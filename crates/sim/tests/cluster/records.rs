@@ -2,8 +2,8 @@
 //! from previous owners.
 
 use super::*;
+use holdfast_api::{RecordKind, RecordReadiness, RequestKind, StoreListRequest, StoreRecord};
 use holdfast_cluster::{Owner, State};
-use holdfast_member::{RecordReadiness, RefusedKind, SaQuery};
 use holdfast_replica::Timing;
 
 /// The time after which all cleanup timers have fired: DPD, retransmissions and rekeys.
@@ -37,7 +37,7 @@ fn current(world: &mut World) -> Owner {
 
 fn hand_over(world: &mut World, to: MemberId) {
     let before = owner(world);
-    let reply = ask(world, before, OperatorRequest::Handover { to: Some(to) });
+    let reply = ask(world, before, OperatorRequest::handover(Some(to)));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     assert_eq!(owner(world), to);
 }
@@ -158,36 +158,42 @@ fn store_list_works_on_any_member_and_reports_how_current_it_is() {
     let members: Vec<MemberId> =
         world.nodes().map(|(id, _)| id).filter(|id| *id != first).collect();
     for member in members {
-        let all = OperatorRequest::StoreList { address: None, query: SaQuery::ALL };
-        let OperatorReply::StoreList(list) = ask(&mut world, member, all) else {
+        let all = OperatorRequest::Api(RequestKind::StoreList(StoreListRequest::default()));
+        let OperatorReply::StoreList { mut list, .. } = ask(&mut world, member, all) else {
             panic!("another answer")
         };
-        assert_eq!((list.owner, list.member, list.follows), (Some(owner), member, true));
-        assert_eq!(list.commit_index, list.applied_index);
+        list.records.retain(|record| record.kind() != RecordKind::Relation);
+        let owner = (owner.member.0, owner.incarnation.0, owner.epoch.0);
+        let listed = list.owner.as_ref().map(|it| (it.member, it.incarnation, it.epoch));
+        assert_eq!((listed, list.member, list.follows), (Some(owner), member.0, true));
+        assert_eq!(list.lag_entries, 0);
         assert_eq!((list.ike_sas, list.inherited, list.truncated), (3, 0, false));
-        assert_eq!(list.records.len(), list.ike_sas + list.child_sas);
-        let ready = |record: &holdfast_member::RecordReply| {
-            record.readiness == RecordReadiness::Ready && record.owner == owner
+        assert_eq!(list.records.len() as u64, list.ike_sas + list.child_sas);
+        let ready = |record: &StoreRecord| {
+            record.readiness() == RecordReadiness::Ready
+                && (record.owner_member, record.owner_incarnation, record.epoch) == owner
         };
         assert!(list.records.iter().all(ready), "{list:?}");
-        let (ike_sas, child_sas) = list.records.split_at(list.ike_sas);
-        assert!(ike_sas.iter().all(|record| record.child.is_none()));
-        let belongs = |child: &holdfast_member::RecordReply| {
-            child.child.is_some() && ike_sas.iter().any(|ike| ike.ike_spi == child.ike_spi)
+        let (ike_sas, child_sas) = list.records.split_at(list.ike_sas as usize);
+        assert!(ike_sas.iter().all(|record| record.kind() == RecordKind::IkeSa));
+        let belongs = |child: &StoreRecord| {
+            child.kind() == RecordKind::ChildSa
+                && ike_sas.iter().any(|ike| ike.ike_spi == child.ike_spi)
         };
         assert!(child_sas.iter().all(belongs), "{list:?}");
 
-        let query = SaQuery { limit: 2, ..SaQuery::ALL };
-        let some = OperatorRequest::StoreList { address: None, query };
-        let OperatorReply::StoreList(list) = ask(&mut world, member, some) else {
+        let query = StoreListRequest { limit: 2, ..StoreListRequest::default() };
+        let some = OperatorRequest::Api(RequestKind::StoreList(query));
+        let OperatorReply::StoreList { mut list, .. } = ask(&mut world, member, some) else {
             panic!("another answer")
         };
+        list.records.retain(|record| record.kind() != RecordKind::Relation);
         assert_eq!((list.records.len(), list.truncated, list.ike_sas), (4, true, 3));
     }
-    let address = Some([10, 0, 0, 1].into());
-    let other = OperatorRequest::StoreList { address, query: SaQuery::ALL };
+    let query = StoreListRequest { address: "10.0.0.1".to_owned(), ..StoreListRequest::default() };
+    let other = OperatorRequest::Api(RequestKind::StoreList(query));
     let OperatorReply::Refused(refused) = ask(&mut world, owner.member, other) else {
         panic!("another answer")
     };
-    assert_eq!(refused.kind, RefusedKind::Usage);
+    assert_eq!(refused.kind(), FailureKind::Usage);
 }

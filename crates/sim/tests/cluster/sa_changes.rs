@@ -1,20 +1,20 @@
 //! Operator commands that close or rekey SAs.
 
 use super::*;
+use holdfast_api::{ChangeSas, ChangedSas, ResponseKind, SaChange};
 use holdfast_ipsec::Spi;
-use holdfast_member::{RefusedKind, SaChange, SaSelection};
 
-fn by_peer(peer: &str) -> SaSelection {
-    SaSelection { peer: Some(peer.to_owned()), ..SaSelection::default() }
+fn by_peer(peer: &str) -> ChangeSas {
+    ChangeSas { peer: peer.to_owned(), ..ChangeSas::default() }
 }
 
-fn by_connection(name: &str) -> SaSelection {
-    SaSelection { connection: Some(name.to_owned()), ..SaSelection::default() }
+fn by_connection(name: &str) -> ChangeSas {
+    ChangeSas { connection: name.to_owned(), ..ChangeSas::default() }
 }
 
-fn order(world: &mut World, change: SaChange, selection: SaSelection) -> OperatorReply {
+fn order(world: &mut World, change: SaChange, selection: ChangeSas) -> OperatorReply {
     let owner = owner(world);
-    ask(world, owner, OperatorRequest::ChangeSas { change, selection })
+    ask(world, owner, OperatorRequest::change_sas(change, selection))
 }
 
 /// Stops the traffic, waits until nothing is in flight, and returns the number of unanswered
@@ -31,7 +31,11 @@ fn sa_close_deletes_the_selected_sas_on_both_sides_and_keeps_the_others() {
     let mut world = connected(Setup { peers: 3, ..Setup::default() });
     world.run_for_ms(500);
     let reply = order(&mut world, SaChange::Close, by_peer("198.51.100.11"));
-    let closing = OperatorReply::SasChanging { change: SaChange::Close, ike_sas: 1, child_sas: 1 };
+    let closing = OperatorReply::Response(ResponseKind::ChangedSas(ChangedSas {
+        change: SaChange::Close.into(),
+        ike_sas: 1,
+        child_sas: 1,
+    }));
     assert_eq!(reply, closing);
     world.run_for_ms(200);
     let there: Vec<bool> = world.peers().iter().map(Peer::is_connected).collect();
@@ -50,9 +54,13 @@ fn sa_close_deletes_the_selected_sas_on_both_sides_and_keeps_the_others() {
     world.peers_mut()[1].connect(now);
     world.run_until(PATIENCE_MS, |world| world.peers()[1].is_connected()).expect("it is back");
     let newest = world.peers()[1].acknowledged().next();
-    let selection = SaSelection { child_spi: newest, ..SaSelection::default() };
+    let selection = ChangeSas { child_spi: newest.map(Spi::get), ..ChangeSas::default() };
     let reply = order(&mut world, SaChange::Close, selection);
-    let closing = OperatorReply::SasChanging { change: SaChange::Close, ike_sas: 0, child_sas: 1 };
+    let closing = OperatorReply::Response(ResponseKind::ChangedSas(ChangedSas {
+        change: SaChange::Close.into(),
+        ike_sas: 0,
+        child_sas: 1,
+    }));
     assert_eq!(reply, closing);
     world.run_for_ms(200);
     assert_eq!(world.peers_mut()[1].ike_sas(), 1);
@@ -77,7 +85,11 @@ fn sa_rekey_replaces_all_sas_of_a_connection_without_packet_loss() {
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, Some(1_000)));
     world.run_for_ms(100);
     let reply = order(&mut world, SaChange::Rekey, by_connection("peers"));
-    let rekeying = OperatorReply::SasChanging { change: SaChange::Rekey, ike_sas: 3, child_sas: 3 };
+    let rekeying = OperatorReply::Response(ResponseKind::ChangedSas(ChangedSas {
+        change: SaChange::Rekey.into(),
+        ike_sas: 3,
+        child_sas: 3,
+    }));
     assert_eq!(reply, rekeying);
     world.run_for_ms(1_000);
     let (new_ike_sas, new_children) = names(&world);
@@ -94,21 +106,21 @@ fn refused_sa_close_names_the_owner_or_the_existing_sas() {
     let first = owner(&world);
     let standby = world.nodes().map(|(id, _)| id).find(|id| *id != first).unwrap();
     let (change, selection) = (SaChange::Close, by_connection("peers"));
-    let reply = ask(&mut world, standby, OperatorRequest::ChangeSas { change, selection });
+    let reply = ask(&mut world, standby, OperatorRequest::change_sas(change, selection));
     let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
-    assert_eq!(refused.kind, RefusedKind::NotOwner { owner: Some(first) });
+    assert_refers_to(&refused, first);
 
     for (selection, hint) in [
         (by_connection("paers"), "SAs exist for peers;"),
         (by_peer("198.51.100.99"), "SAs exist for 198.51.100.10 (198.51.100.10, peers);"),
         (
-            SaSelection { ike_spi: Some(7), ..SaSelection::default() },
+            ChangeSas { ike_spi: Some(7), ..ChangeSas::default() },
             "run `holdfast sa list` to see the established SAs",
         ),
     ] {
         let reply = order(&mut world, SaChange::Close, selection);
         let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
-        assert_eq!(refused.kind, RefusedKind::Failed);
+        assert_eq!(refused.kind(), FailureKind::Failed);
         assert!(refused.next_action.contains(hint), "{refused:?}");
     }
     assert!(world.peers()[0].is_connected());

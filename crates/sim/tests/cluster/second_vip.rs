@@ -9,7 +9,7 @@ fn tunnel_to_a_second_common_address_survives_handover_and_failover() {
     let from = owner(&world);
     let to = world.nodes().map(|(id, _)| id).find(|id| *id != from).expect("another member");
     let answers = world.peers()[0].answers();
-    ask(&mut world, from, OperatorRequest::Handover { to: Some(to) });
+    ask(&mut world, from, OperatorRequest::handover(Some(to)));
     world.run_for_ms(500);
     assert_eq!(owner(&world), to);
     assert!(world.peers()[0].answers() > answers + 400);

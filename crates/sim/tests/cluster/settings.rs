@@ -1,8 +1,9 @@
 //! The cluster-wide configuration, which is changed atomically at runtime.
 
 use super::*;
+use holdfast_api::{ResponseKind, SettingsPlan};
 use holdfast_cluster::{IkeSpi, SettingMap, level};
-use holdfast_member::{RefusedKind, RequestedSettings, SettingsReply, SettingsRequest};
+use holdfast_member::{RequestedSettings, SettingsReply, SettingsRequest};
 use holdfast_sim::world::{RunState, setting, settings_of, traffic_of};
 
 /// Returns a running cluster whose members' files have become revision 1.
@@ -22,7 +23,7 @@ fn all_use(world: &World, generation: u64) -> bool {
 }
 
 fn settings(world: &mut World, member: MemberId) -> SettingsReply {
-    let request = OperatorRequest::Settings { with_keys: false };
+    let request = OperatorRequest::SETTINGS;
     match ask(world, member, request) {
         OperatorReply::Settings { reply, .. } => *reply,
         other => panic!("{other:?}"),
@@ -50,10 +51,16 @@ fn others(world: &World) -> Vec<MemberId> {
 }
 
 fn weight(world: &mut World, member: MemberId) -> u32 {
-    match ask(world, member, OperatorRequest::TargetList) {
-        OperatorReply::TargetList(list) => list.targets[0].weight,
+    match ask(world, member, OperatorRequest::TARGET_LIST) {
+        OperatorReply::TargetList(list) => list[0].weight,
         other => panic!("{other:?}"),
     }
+}
+
+/// Returns the numbers of IKE SAs and further Child SAs of the connection `peers` that a plan ends.
+fn ending_peers(plan: &SettingsPlan) -> Option<(u64, u64)> {
+    let ends = plan.ends.iter().find(|ends| ends.connection == "peers")?;
+    Some((ends.ike_sas, ends.child_sas))
 }
 
 #[test]
@@ -96,8 +103,11 @@ fn narrowing_or_removing_a_connection_closes_only_the_affected_sas() {
     let mut world = configured(Setup { peers: 2, ..Setup::default() });
     let at = others(&world)[0];
     let plan = SettingsRequest { is_plan: true, ..edit("connection.peers", None) };
-    let OperatorReply::SettingsPlan(plan) = change(&mut world, at, plan) else { panic!() };
-    assert_eq!(plan.ends.get("peers"), Some(&(2, 0)));
+    let OperatorReply::Response(ResponseKind::SettingsPlan(plan)) = change(&mut world, at, plan)
+    else {
+        panic!()
+    };
+    assert_eq!(ending_peers(&plan), Some((2, 0)));
     assert!(all_use(&world, 1), "a plan changes nothing");
 
     // The second peer's client has 10.77.0.11.
@@ -129,8 +139,11 @@ fn removing_a_user_or_changing_the_password_disconnects_only_that_user() {
     let at = others(&world)[0];
     let remove = edit("user.user0", None);
     let plan = SettingsRequest { is_plan: true, ..remove.clone() };
-    let OperatorReply::SettingsPlan(plan) = change(&mut world, at, plan) else { panic!() };
-    assert_eq!(plan.ends.get("peers"), Some(&(1, 0)));
+    let OperatorReply::Response(ResponseKind::SettingsPlan(plan)) = change(&mut world, at, plan)
+    else {
+        panic!()
+    };
+    assert_eq!(ending_peers(&plan), Some((1, 0)));
 
     change(&mut world, at, remove);
     world.run_until(1_000, |world| connected_peers(world) == 2).expect("one is cut off");
@@ -255,7 +268,11 @@ fn user_kept_connected_after_revocation_stays_connected_after_failover() {
     for change_of_user in [edit("user.user0", None), edit("user.user1", Some("another one"))] {
         let sparing = SettingsRequest { spares_users: true, ..change_of_user };
         let plan = SettingsRequest { is_plan: true, ..sparing.clone() };
-        let OperatorReply::SettingsPlan(plan) = change(&mut world, at, plan) else { panic!() };
+        let OperatorReply::Response(ResponseKind::SettingsPlan(plan)) =
+            change(&mut world, at, plan)
+        else {
+            panic!()
+        };
         assert!(plan.ends.is_empty(), "{plan:?}");
         let reply = change(&mut world, at, sparing);
         assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
@@ -272,7 +289,11 @@ fn renamed_connection_keeps_its_sas_and_the_plan_says_so() {
     let wish = edit("renamed.peers", Some("guests"));
     for at in [owner(&world), others(&world)[0]] {
         let plan = SettingsRequest { is_plan: true, ..wish.clone() };
-        let OperatorReply::SettingsPlan(plan) = change(&mut world, at, plan) else { panic!() };
+        let OperatorReply::Response(ResponseKind::SettingsPlan(plan)) =
+            change(&mut world, at, plan)
+        else {
+            panic!()
+        };
         assert!(plan.ends.is_empty(), "{:?}", plan.ends);
     }
     let at = owner(&world);
@@ -299,14 +320,14 @@ fn returning_member_cannot_take_over_until_it_can_use_the_current_config() {
     };
     world.run_until(PATIENCE_MS, has_refused).expect("it says so");
     world.run_for_ms(500);
-    let reply = ask(&mut world, at, OperatorRequest::Handover { to: Some(away) });
+    let reply = ask(&mut world, at, OperatorRequest::handover(Some(away)));
     let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
-    assert_eq!(refused.kind, RefusedKind::Degraded);
+    assert_eq!(refused.kind(), FailureKind::Degraded);
 
     change(&mut world, at, edit(&format!("refused.{away}"), None));
     world.run_until(PATIENCE_MS, |world| all_use(world, 3)).expect("all use it");
     world.run_for_ms(500);
-    let reply = ask(&mut world, at, OperatorRequest::Handover { to: Some(away) });
+    let reply = ask(&mut world, at, OperatorRequest::handover(Some(away)));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     assert_invariants(&mut world);
 }
@@ -317,7 +338,7 @@ fn unconfirmed_config_change_is_rolled_back_even_after_failover() {
     let trial = |text| SettingsRequest { confirm_within_s: 2, ..edit("target.t1", Some(text)) };
     let at = others(&world)[0];
     change(&mut world, at, trial("7"));
-    ask(&mut world, at, OperatorRequest::ConfirmSettings);
+    ask(&mut world, at, OperatorRequest::CONFIRM_SETTINGS);
     world.run_for_ms(2_500);
     assert_eq!(weight(&mut world, at), 7, "it was confirmed");
 
@@ -329,10 +350,11 @@ fn unconfirmed_config_change_is_rolled_back_even_after_failover() {
     world.run_for_ms(3_500);
     let at = owner(&world);
     assert_eq!((weight(&mut world, at), settings(&mut world, at).settings.generation()), (7, 4));
-    let OperatorReply::Refused(late) = ask(&mut world, at, OperatorRequest::ConfirmSettings) else {
+    let OperatorReply::Refused(late) = ask(&mut world, at, OperatorRequest::CONFIRM_SETTINGS)
+    else {
         panic!("it is gone");
     };
-    assert_eq!(late.kind, RefusedKind::Usage);
+    assert_eq!(late.kind(), FailureKind::Usage);
 }
 
 #[test]
@@ -379,7 +401,7 @@ fn a_change_whose_middle_part_exceeds_the_limit_is_refused_whole() {
         world.run_for_ms(300);
         assert!(all_use(&world, 1), "a part of it is in force");
         let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
-        assert_eq!(refused.kind, RefusedKind::Usage);
+        assert_eq!(refused.kind(), FailureKind::Usage);
     }
 
     // A change that fits only after its removals is accepted, in whatever order it names them.

@@ -1,8 +1,9 @@
 //! Cluster topologies: a single member, two members with a witness, three members and five members.
 
 use super::{ask, assert_invariants, connected, owner, seeds, takeover_ms};
+use holdfast_api::{FailureKind, Role};
 use holdfast_cluster::MemberId;
-use holdfast_member::{MemberRole, OperatorReply, OperatorRequest, RefusedKind};
+use holdfast_member::{OperatorReply, OperatorRequest};
 use holdfast_sim::world::{Setup, World};
 
 const WITNESS: MemberId = MemberId(3);
@@ -71,17 +72,17 @@ fn two_members_with_a_witness_survive_repeated_failovers() {
 fn witness_reports_its_role_and_a_handover_to_it_is_refused() {
     let mut world = connected(pair_with_witness(1));
     world.run_for_ms(200);
-    let OperatorReply::Status(status) = ask(&mut world, WITNESS, OperatorRequest::Status) else {
+    let OperatorReply::Status(status) = ask(&mut world, WITNESS, OperatorRequest::STATUS) else {
         panic!("a status");
     };
-    assert_eq!(status.role, MemberRole::Witness);
+    assert_eq!(status.role, Role::Witness);
     assert_eq!(status.problems, []);
     let before = owner(&world);
-    let request = OperatorRequest::Handover { to: Some(WITNESS) };
+    let request = OperatorRequest::handover(Some(WITNESS));
     let OperatorReply::Refused(refused) = ask(&mut world, before, request) else {
         panic!("a refusal");
     };
-    assert_eq!(refused.kind, RefusedKind::Degraded);
+    assert_eq!(refused.kind(), FailureKind::Degraded);
     assert!(refused.message.contains("is a witness"), "{}", refused.message);
     assert_eq!(owner(&world), before);
 }
@@ -93,9 +94,9 @@ fn sa_is_not_failover_ready_while_only_the_owner_and_the_witness_run() {
     let other = MemberId(3 - before.0);
     world.kill(other);
     world.run_for_ms(500);
-    let OperatorReply::Status(status) = ask(&mut world, before, OperatorRequest::Status) else {
+    let OperatorReply::Status(status) = ask(&mut world, before, OperatorRequest::STATUS) else {
         panic!("a status");
     };
-    let readiness = &status.child_sas[0].takeover;
-    assert!(!readiness.ready, "{readiness:?}");
+    let sa = &status.child_sas[0];
+    assert!(!sa.takeover_ready, "{sa:?}");
 }

@@ -209,7 +209,7 @@ fn esp_needs_no_handoff_on_a_successor_with_more_workers() {
     let spis = |world: &World| world.peers().iter().map(Peer::sending).collect::<Vec<_>>();
     let before = spis(&world);
     world.run_for_ms(100);
-    ask(&mut world, first, OperatorRequest::Handover { to: None });
+    ask(&mut world, first, OperatorRequest::handover(None));
     world.run_for_ms(200);
     assert_eq!(world.node(owner(&world)).unwrap().counters().count(), 16);
     assert_eq!((esp_handoffs(&mut world), spis(&world)), (0, before));

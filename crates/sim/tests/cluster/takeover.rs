@@ -386,7 +386,7 @@ fn lagging_member_catches_up_by_snapshot_and_can_become_owner() {
     for batch in 0..ENTRIES_BEFORE_A_SNAPSHOT / 50 {
         for _ in 0..50 {
             let draining = batch % 2 == 0;
-            world.ask(first, OperatorRequest::TargetSet { name: "t1".into(), draining });
+            world.ask(first, OperatorRequest::target_set("t1", draining));
         }
         world.run_for_ms(4);
     }
@@ -401,7 +401,7 @@ fn lagging_member_catches_up_by_snapshot_and_can_become_owner() {
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(1_000));
     world.run_for_ms(500);
-    let reply = ask(&mut world, first, OperatorRequest::Handover { to: Some(away) });
+    let reply = ask(&mut world, first, OperatorRequest::handover(Some(away)));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
     let start = world.now();
     world.run_for_ms(200);
@@ -426,7 +426,7 @@ fn owner_failure_is_logged_once_with_its_cause_but_a_handover_is_not() {
     let mut world = connected(Setup::default());
     world.run_for_ms(1_500);
     let first = owner(&world);
-    let done = ask(&mut world, first, OperatorRequest::Handover { to: None });
+    let done = ask(&mut world, first, OperatorRequest::handover(None));
     assert!(matches!(done, OperatorReply::Done(_)), "{done:?}");
     world.run_for_ms(1_000);
     assert_eq!(failures(&world), [], "nobody failed");

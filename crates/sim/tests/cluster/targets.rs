@@ -36,8 +36,8 @@ fn told(world: &World, member: MemberId, start: Nanos) -> Vec<(TargetId, OwnerAn
 }
 
 fn rows(world: &mut World, member: MemberId) -> Vec<TargetReply> {
-    match ask(world, member, OperatorRequest::TargetList) {
-        OperatorReply::TargetList(list) => list.targets,
+    match ask(world, member, OperatorRequest::TARGET_LIST) {
+        OperatorReply::TargetList(list) => list,
         other => panic!("{other:?}"),
     }
 }
@@ -75,7 +75,7 @@ fn new_owner_is_announced_to_every_target_at_once_and_until_acknowledged() {
     let rows = rows(&mut world, second);
     assert_eq!(rows[0].notice, NoticeState::Acknowledged { epoch: now });
     assert!(rows[2].overdue && !rows[1].overdue);
-    let OperatorReply::Status(status) = ask(&mut world, second, OperatorRequest::Status) else {
+    let OperatorReply::Status(status) = ask(&mut world, second, OperatorRequest::STATUS) else {
         panic!("no status")
     };
     let named = |text: &str| status.problems.iter().any(|problem| problem.what.contains(text));

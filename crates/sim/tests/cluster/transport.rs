@@ -1,8 +1,8 @@
 //! Transport mode SAs survive a failover like tunnel mode SAs.
 
 use super::*;
+use holdfast_api::{RecordKind, RequestKind, ResponseKind, SaListRequest, StoreListRequest};
 use holdfast_ipsec::Mode;
-use holdfast_member::SaQuery;
 
 const TRANSPORT: Mode = Mode::Transport { checksum_change: 0 };
 
@@ -13,17 +13,21 @@ fn connected_hosts(policy: TakeoverPolicy) -> World {
 
 /// Returns the modes of all Child SAs that `member` lists, and checks that the store agrees.
 fn modes(world: &mut World, member: MemberId) -> Vec<Mode> {
-    let OperatorReply::SaList(sas) = ask(world, member, OperatorRequest::SaList(SaQuery::ALL))
+    let OperatorReply::Response(ResponseKind::SaList(sas)) =
+        ask(world, member, OperatorRequest::Api(RequestKind::SaList(SaListRequest::default())))
     else {
         panic!("another answer")
     };
-    let records = OperatorRequest::StoreList { address: None, query: SaQuery::ALL };
-    let OperatorReply::StoreList(store) = ask(world, member, records) else {
+    let records = OperatorRequest::Api(RequestKind::StoreList(StoreListRequest::default()));
+    let OperatorReply::StoreList { list: store, .. } = ask(world, member, records) else {
         panic!("another answer")
     };
-    let stored = store.records.iter().filter_map(|record| Some(record.child?.2));
-    let modes: Vec<Mode> = sas.child_sas.iter().map(|sa| sa.mode).collect();
-    assert_eq!(modes, stored.collect::<Vec<_>>());
+    let children = world.node(member).unwrap().member().state().children();
+    let modes: Vec<Mode> = children.map(|child| child.parameters.mode).collect();
+    let names: Vec<&str> = modes.iter().map(|mode| mode.name()).collect();
+    assert_eq!(sas.child_sas.iter().map(|sa| &sa.mode).collect::<Vec<_>>(), names);
+    let stored = store.records.iter().filter(|record| record.kind() == RecordKind::ChildSa);
+    assert_eq!(stored.map(|record| &record.mode).collect::<Vec<_>>(), names);
     modes
 }
 

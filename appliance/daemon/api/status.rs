@@ -1,8 +1,6 @@
-//! Converts between the control API's messages and the member's types.
+//! Completes the member's replies with what only the daemon knows: its connections, certificates
+//! and counters, and the Unix time.
 
-use super::capture::{self, CaptureParams};
-use super::store::store_list;
-use super::{explain, list, settings};
 use crate::common::clock::{self, UnixTimeConverter};
 use crate::common::plural::counted;
 use crate::common::port_losses::port_loss_names;
@@ -11,21 +9,18 @@ use crate::common::transport::Refusal;
 use crate::config::Config;
 use crate::daemon::worker::WorkerSet;
 use holdfast_api as api;
-use holdfast_api::{Health, RequestKind, ResponseKind, Role};
-use holdfast_cluster::{MemberId, MemberRecord, Owner, level};
+use holdfast_api::{Health, Problem, ResponseKind, Role};
+use holdfast_cluster::{MemberId, level};
 use holdfast_crypto::{CryptoError, Level};
-use holdfast_datapath::{CountersView, SaInfo};
+use holdfast_datapath::CountersView;
 use holdfast_ike::IkeCounters;
-use holdfast_ipsec::{AddressRange, DropReason, TrafficSelector};
+use holdfast_ipsec::DropReason;
 use holdfast_member::{
-    ChildSaReply, ClusterStatusReply, Delivery, Fitness, FlowReply, IkeSaReply, MemberReply,
-    MemberRole, MemberStanding, NoticeState, OperatorReply, OperatorRequest, Problem, RefusedKind,
-    RefusedPeerReply, RefusedReply, StatusReply, TargetReply,
+    ClusterStatusReply, Delivery, DialReply, DialState, Fitness, MemberReply, MemberStanding,
+    NoticeState, OperatorReply, RefusedPeerReply, StatusReply, TargetReply,
 };
 use holdfast_packet::{Nanos, Side};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
-use std::net::{Ipv4Addr, SocketAddr};
 
 /// The number of days before expiry from which a certificate is reported as a problem. It leaves a
 /// month to replace it.
@@ -56,9 +51,9 @@ pub struct Context<'a> {
     /// The other members whose guardian is connected to this member.
     pub guardians: BTreeSet<u64>,
     /// The problems of this member's guardian; `None` when no guardian reports.
-    pub own_guardian: Option<&'a [api::Problem]>,
+    pub own_guardian: Option<&'a [Problem]>,
     /// The ownership hooks that fail.
-    pub failing_hooks: &'a [api::Problem],
+    pub failing_hooks: &'a [Problem],
     /// The sum of the workers' counters, in the layout of [`CountersView`].
     pub counters: &'a [u64],
     /// A description of the lack of disk space for the replicated log, if any.
@@ -74,134 +69,19 @@ pub struct Context<'a> {
     pub ike: &'a IkeCounters,
 }
 
-/// An operator's request, classified by the component that handles it.
-#[derive(Debug)]
-pub enum Question {
-    /// A request for the member's state machine.
-    Member(OperatorRequest),
-    /// A request for the drop counters, handled by the daemon alone.
-    DropReasons,
-    /// A request to start a packet capture in the workers.
-    Capture(CaptureParams),
-    /// A request for the next page of captured packets.
-    CaptureNext,
-    /// A configuration change. The daemon replaces digests with keys before it passes the change to
-    /// the member.
-    ChangeSettings(api::ChangeSettings),
-    /// Handled by the daemon first, which rereads the member's file.
-    ReloadSettings,
-    /// A request to reload this member's cluster certificates.
-    TakeCertificates,
-    /// A request for recent events.
-    Events(api::EventsRequest),
-    /// A request to change the log level temporarily.
-    SetLogLevel(api::SetLogLevel),
-    /// Handled by the daemon alone, which stores the report for the status.
-    ServiceReport(api::ServiceReport),
-    /// An invalid request, with the reason.
-    Nonsense(&'static str),
-}
-
-/// Parses an operator's request and determines which component handles it.
-#[must_use]
-pub fn question(request: RequestKind) -> Question {
-    Question::Member(match request {
-        RequestKind::Status(_) => OperatorRequest::Status,
-        RequestKind::SaList(list) => OperatorRequest::SaList(list::sa_query(&list)),
-        RequestKind::ChangeSas(order) => match list::sa_order(order) {
-            Ok(request) => request,
-            Err(what) => return Question::Nonsense(what),
-        },
-        RequestKind::FlowList(list) => OperatorRequest::FlowList(list::flow_query(&list)),
-        RequestKind::Explain(request) => match explain::flow_name(&request) {
-            Ok(flow) => OperatorRequest::Explain { flow, length: request.length as usize },
-            Err(what) => return Question::Nonsense(what),
-        },
-        RequestKind::Capture(request) => {
-            return capture::wish(&request).map_or_else(Question::Nonsense, Question::Capture);
-        }
-        RequestKind::CaptureNext(_) => return Question::CaptureNext,
-        RequestKind::Events(wanted) => return Question::Events(wanted),
-        RequestKind::SetLogLevel(wish) => return Question::SetLogLevel(wish),
-        RequestKind::ServiceReport(report) => return Question::ServiceReport(report),
-        RequestKind::TargetList(_) => OperatorRequest::TargetList,
-        RequestKind::TargetSet(set) => {
-            OperatorRequest::TargetSet { name: set.name, draining: set.draining }
-        }
-        RequestKind::TargetDrain(drain) => {
-            OperatorRequest::TargetDrain { name: drain.name, deadline_s: drain.deadline_s }
-        }
-        RequestKind::StoreList(list) => OperatorRequest::StoreList {
-            query: list::store_query(&list),
-            // Map an unparsable address to 0.0.0.0, which matches no common address.
-            address: (!list.address.is_empty())
-                .then(|| list.address.parse().unwrap_or(Ipv4Addr::UNSPECIFIED)),
-        },
-        RequestKind::Refusals(_) => OperatorRequest::RefusedPeers,
-        RequestKind::Dials(_) => OperatorRequest::Dials,
-        RequestKind::StartConnection(start) => {
-            OperatorRequest::StartConnection { name: start.name }
-        }
-        RequestKind::ClusterStatus(_) => OperatorRequest::ClusterStatus,
-        RequestKind::Handover(handover) => {
-            OperatorRequest::Handover { to: handover.to.map(MemberId) }
-        }
-        RequestKind::ChangeMembers(change) => OperatorRequest::ChangeMembers {
-            add: change.add.map(|add| {
-                (MemberId(add.member), MemberRecord { address: add.address, witness: add.witness })
-            }),
-            remove: change.remove.map(MemberId),
-        },
-        RequestKind::CancelMemberChange(_) => OperatorRequest::CancelMemberChange,
-        RequestKind::Finalize(_) => OperatorRequest::Finalize,
-        RequestKind::DropReasons(_) => return Question::DropReasons,
-        RequestKind::Settings(request) => {
-            OperatorRequest::Settings { with_keys: request.with_keys }
-        }
-        RequestKind::ChangeSettings(change) => return Question::ChangeSettings(change),
-        RequestKind::ConfirmSettings(_) => OperatorRequest::ConfirmSettings,
-        RequestKind::ReloadSettings(_) => return Question::ReloadSettings,
-        RequestKind::TakeCertificates(_) => return Question::TakeCertificates,
-    })
-}
-
 /// Builds the response to a request that was refused or has failed.
 #[must_use]
 pub fn refusal(kind: api::FailureKind, message: &str, next_action: &str) -> ResponseKind {
-    ResponseKind::Failure(api::Failure {
-        kind: kind.into(),
-        message: message.to_owned(),
-        next_action: next_action.to_owned(),
-    })
+    ResponseKind::Failure(api::Failure::new(kind, message, next_action))
 }
 
-/// Converts the member's reply to an API response.
+/// Completes the member's reply, and returns the response for the operator.
 #[must_use]
 pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
     match reply {
         OperatorReply::Status(reply) => ResponseKind::Status(Box::new(status(*reply, context))),
-        OperatorReply::SaList(list) => ResponseKind::SaList(api::SaList {
-            ike_sas: list.ike_sas.into_iter().map(ike_sa).collect(),
-            child_sas: list.child_sas.into_iter().map(child_sa).collect(),
-            ike_sas_total: list.ike_sas_total as u64,
-            child_sas_total: list.child_sas_total as u64,
-            next: list.next.map(list::next_sas),
-        }),
-        OperatorReply::FlowList(list) => ResponseKind::FlowList(api::FlowList {
-            flows: list.flows.into_iter().map(flow).collect(),
-            truncated: list.truncated || !list.silent_workers.is_empty(),
-            silent_workers: list.silent_workers,
-            next: list.next.map(list::next_flows),
-            flows_total: list.total.map(|total| total as u64),
-        }),
-        OperatorReply::SasChanging { change, ike_sas, child_sas } => {
-            ResponseKind::ChangedSas(list::changed_sas(change, ike_sas, child_sas))
-        }
-        OperatorReply::Explain(reply) => {
-            ResponseKind::Explain(Box::new(explain::explanation(*reply)))
-        }
         OperatorReply::TargetList(list) => {
-            ResponseKind::TargetList(api::TargetList { targets: targets(list.targets) })
+            ResponseKind::TargetList(api::TargetList { targets: targets(list) })
         }
         OperatorReply::ClusterStatus(reply) => {
             ResponseKind::ClusterStatus(Box::new(cluster(*reply, context)))
@@ -213,20 +93,21 @@ pub fn reply(reply: OperatorReply, context: &Context<'_>) -> ResponseKind {
             "the configuration cannot be shown",
             "report this as a bug",
         ),
-        OperatorReply::SettingsPlan(plan) => ResponseKind::SettingsPlan(settings::plan(*plan)),
         OperatorReply::Dials(dials) => ResponseKind::Dials(api::Dials {
-            dials: dials.into_iter().map(|dial| list::dial(dial, context.calendar)).collect(),
+            dials: dials.into_iter().map(|it| dial(it, context)).collect(),
         }),
         OperatorReply::RefusedPeers(peers) => ResponseKind::Refusals(api::Refusals {
             refusals: peers.into_iter().map(|peer| refused_peer(peer, context)).collect(),
         }),
-        OperatorReply::StoreList(list) => {
-            ResponseKind::StoreList(Box::new(store_list(*list, context)))
+        OperatorReply::StoreList { mut list, owner_since } => {
+            if let Some(owner) = &mut list.owner {
+                owner.since_unix_ms = context.unix_ms(owner_since);
+            }
+            ResponseKind::StoreList(list)
         }
-        OperatorReply::Done(done) => {
-            ResponseKind::Done(api::Done { operation: done.operation, text: done.text })
-        }
-        OperatorReply::Refused(refused) => ResponseKind::Failure(failure(refused)),
+        OperatorReply::Done(done) => ResponseKind::Done(done),
+        OperatorReply::Refused(failure) => ResponseKind::Failure(failure),
+        OperatorReply::Response(response) => response,
     }
 }
 
@@ -245,6 +126,11 @@ impl Context<'_> {
         ResponseKind::DropReasons(api::DropReasons {
             reasons: self.port_losses().chain(packets).chain(messages).collect(),
         })
+    }
+
+    /// Converts a time to Unix milliseconds, in which 0 stands for no time.
+    fn unix_ms(&self, time: Option<Nanos>) -> u64 {
+        time.map_or(0, |time| self.calendar.unix_ms(time))
     }
 
     fn port_losses(&self) -> impl Iterator<Item = api::DropReason> {
@@ -274,8 +160,7 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
             "free space on that disk, or move `member.data_dir` to a larger disk".to_owned(),
     }));
     reply.problems.extend(ending_certificates(context));
-    let hooks = context.failing_hooks.iter().cloned();
-    reply.problems.extend(hooks.map(|it| Problem { what: it.what, next_action: it.next_action }));
+    reply.problems.extend_from_slice(context.failing_hooks);
     let health = match () {
         () if reply.cluster.leader.is_none() || reply.cluster.owner.is_none() => Health::Failed,
         () if !reply.problems.is_empty() => Health::Degraded,
@@ -285,15 +170,15 @@ fn status(mut reply: StatusReply, context: &Context<'_>) -> api::Status {
     api::Status {
         version: env!("HOLDFAST_VERSION").to_owned(),
         health: health.into(),
-        problems: reply.problems.into_iter().map(problem).collect(),
+        problems: reply.problems,
         common_address: reply.common.to_string(),
         further_common_addresses: reply.further_commons.iter().map(ToString::to_string).collect(),
         inside_address: reply.inside.to_string(),
-        role: role(reply.role).into(),
+        role: reply.role.into(),
         lease_left_us: left / 1_000,
         cluster: Some(cluster(reply.cluster, context)),
         ike_sas: u32::try_from(reply.ike_sas).unwrap_or(u32::MAX),
-        child_sas: reply.child_sas.into_iter().map(child_sa).collect(),
+        child_sas: reply.child_sas,
         child_sas_total: reply.child_sas_total as u64,
         child_sas_ready: reply.child_sas_ready as u64,
         targets: targets(reply.targets),
@@ -377,19 +262,6 @@ fn most_frequent(drops: impl Iterator<Item = api::DropReason>) -> Vec<api::DropR
     drops
 }
 
-pub(super) fn ownership(
-    owner: Owner,
-    since: Option<Nanos>,
-    context: &Context<'_>,
-) -> api::Ownership {
-    api::Ownership {
-        member: owner.member.0,
-        incarnation: owner.incarnation.0,
-        epoch: owner.epoch.0,
-        since_unix_ms: since.map_or(0, |since| context.calendar.unix_ms(since)),
-    }
-}
-
 /// Returns a problem for each certificate that expires soon. After the expiry, members would refuse
 /// each other.
 fn ending_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
@@ -405,7 +277,12 @@ fn ending_certificates(context: &Context<'_>) -> impl Iterator<Item = Problem> {
 }
 
 fn cluster(reply: ClusterStatusReply, context: &Context<'_>) -> api::ClusterStatus {
-    let owner = reply.owner.map(|owner| ownership(owner, reply.owner_since, context));
+    let owner = reply.owner.map(|owner| api::Ownership {
+        member: owner.member.0,
+        incarnation: owner.incarnation.0,
+        epoch: owner.epoch.0,
+        since_unix_ms: context.unix_ms(reply.owner_since),
+    });
     let owner_id = reply.owner.map(|owner| owner.member);
     let refusal = |reason: &str, count, next_action: &str| api::Refusal {
         reason: reason.to_owned(),
@@ -512,32 +389,21 @@ fn unverified(fitness: &Fitness) -> Vec<String> {
     sides.filter_map(name).collect()
 }
 
-const fn role(role: MemberRole) -> Role {
-    match role {
-        MemberRole::Standby => Role::Standby,
-        MemberRole::Candidate => Role::Candidate,
-        MemberRole::Owner => Role::Owner,
-        MemberRole::Quarantined => Role::Quarantined,
-        MemberRole::Witness => Role::Witness,
-    }
-}
-
-fn problem(problem: Problem) -> api::Problem {
-    api::Problem { what: problem.what, next_action: problem.next_action }
-}
-
-fn ike_sa(sa: IkeSaReply) -> api::IkeSa {
-    api::IkeSa {
-        initiator_spi: sa.initiator_spi.unwrap_or(0),
-        responder_spi: sa.responder_spi.unwrap_or(sa.spi.0),
-        connection: sa.connection,
-        peer: sa.peer.map(|peer| peer.to_string()).unwrap_or_default(),
-        identity: sa.identity,
-        state: sa.state,
-        takeover_ready: sa.takeover.ready,
-        policy: sa.policy.name().to_owned(),
-        refused: sa.refused,
-        lease: sa.lease.iter().map(ToString::to_string).collect(),
+/// Converts the state of a connection that the cluster can initiate to its API form.
+fn dial(dial: DialReply, context: &Context<'_>) -> api::Dial {
+    let (state, since, next) = match dial.state {
+        DialState::Up { since } => ("up", Some(since), None),
+        DialState::Dialling { since } => ("dialling", Some(since), None),
+        DialState::Down { next } => ("down", None, next),
+    };
+    api::Dial {
+        connection: dial.connection,
+        start: dial.start.name().to_owned(),
+        state: state.to_owned(),
+        address: dial.address.map(|address| address.to_string()).unwrap_or_default(),
+        since_unix_ms: context.unix_ms(since),
+        next_attempt_unix_ms: context.unix_ms(next),
+        last_refusal: dial.refusal.map_or("", holdfast_ike::Refusal::name).to_owned(),
     }
 }
 
@@ -552,92 +418,6 @@ fn refused_peer(peer: RefusedPeerReply, context: &Context<'_>) -> api::RefusedPe
         count: peer.count,
         first_unix_ms: context.calendar.unix_ms(peer.first),
         last_unix_ms: context.calendar.unix_ms(peer.last),
-    }
-}
-
-pub(super) fn child_sa(sa: ChildSaReply) -> api::ChildSa {
-    api::ChildSa {
-        inbound_spi: sa.inbound_spi.get(),
-        outbound_spi: sa.outbound_spi.get(),
-        ike_spi: sa.ike_spi.0,
-        connection: sa.connection,
-        peer: sa.peer.to_string(),
-        suite: sa.suite,
-        local_ts: sa.local.iter().map(selector).collect(),
-        remote_ts: sa.remote.iter().map(selector).collect(),
-        outbound_granted_end: sa.outbound_granted_end,
-        inbound_floor: sa.inbound_floor,
-        inbound_horizon: sa.inbound_horizon,
-        takeover_ready: sa.takeover.ready,
-        takeover_reason: sa.takeover.reason,
-        policy: sa.policy.name().to_owned(),
-        continuity: sa.continuity.map(|c| c.name().to_owned()).unwrap_or_default(),
-        mode: sa.mode.name().to_owned(),
-        traffic: sa.traffic.map(traffic),
-    }
-}
-
-const fn traffic(info: SaInfo) -> api::Traffic {
-    api::Traffic {
-        packets_in: info.inbound_packets,
-        octets_in: info.inbound_bytes,
-        packets_out: info.outbound_packets,
-        octets_out: info.outbound_bytes,
-        missing: info.inbound_missing,
-        replayed: info.inbound_refused.replayed,
-        forged: info.inbound_refused.forged,
-        refused: info.inbound_refused.other,
-    }
-}
-
-pub(super) fn selector(selector: &TrafficSelector) -> String {
-    let length = selector.addresses.prefix_length();
-    let addresses = match selector.addresses {
-        AddressRange::V4(first, last) => range(&first, &last, length),
-        AddressRange::V6(first, last) => range(&first, &last, length),
-    };
-    let protocol = match selector.protocol {
-        0 => String::new(),
-        number => format!(" {}", protocol(number)),
-    };
-    let ports = match selector.ports {
-        TrafficSelector::ANY_PORT => String::new(),
-        (first, last) if first == last => format!(" port {first}"),
-        (first, last) => format!(" ports {first}-{last}"),
-    };
-    format!("{addresses}{protocol}{ports}")
-}
-
-/// Formats an address range as a single address, a prefix of `length` bits, or `first-last`.
-fn range<A: Display + PartialEq>(first: &A, last: &A, length: Option<u8>) -> String {
-    match length {
-        Some(_) if first == last => first.to_string(),
-        Some(length) => format!("{first}/{length}"),
-        None => format!("{first}-{last}"),
-    }
-}
-
-pub(super) fn protocol(number: u8) -> String {
-    match number {
-        1 => "icmp".to_owned(),
-        6 => "tcp".to_owned(),
-        17 => "udp".to_owned(),
-        58 => "icmpv6".to_owned(),
-        other => other.to_string(),
-    }
-}
-
-fn flow(reply: FlowReply) -> api::Flow {
-    let key = reply.flow.key;
-    let ((source, destination), (source_port, destination_port)) = (key.addresses(), key.ports());
-    api::Flow {
-        protocol: protocol(key.protocol()),
-        source: SocketAddr::new(source, source_port).to_string(),
-        destination: SocketAddr::new(destination, destination_port).to_string(),
-        target: reply.target,
-        idle_ms: reply.flow.idle_ms,
-        worker: reply.worker,
-        way: if reply.local { "local" } else { "distributed" }.to_owned(),
     }
 }
 
@@ -686,16 +466,6 @@ fn target(reply: TargetReply) -> api::Target {
     }
 }
 
-fn failure(refused: RefusedReply) -> api::Failure {
-    let kind = match refused.kind {
-        RefusedKind::Usage => api::FailureKind::Usage,
-        RefusedKind::NotOwner { .. } => api::FailureKind::NotOwner,
-        RefusedKind::Degraded => api::FailureKind::Degraded,
-        RefusedKind::Failed => api::FailureKind::Failed,
-    };
-    api::Failure { kind: kind.into(), message: refused.message, next_action: refused.next_action }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -710,27 +480,5 @@ mod tests {
             CryptoError::SelfTest("a tag")
         );
         assert_eq!(problem.what, what);
-    }
-
-    #[test]
-    fn traffic_selectors_are_formatted_as_addresses_prefixes_or_ranges() {
-        let any = |first: [u8; 4], last: [u8; 4]| TrafficSelector::range(first.into(), last.into());
-        assert_eq!(selector(&any([10, 0, 0, 1], [10, 0, 0, 1])), "10.0.0.1");
-        assert_eq!(selector(&any([10, 77, 0, 0], [10, 77, 255, 255])), "10.77.0.0/16");
-        assert_eq!(selector(&any([0, 0, 0, 0], [255; 4])), "0.0.0.0/0");
-        assert_eq!(selector(&any([10, 0, 0, 1], [10, 0, 0, 2])), "10.0.0.1-10.0.0.2");
-        assert_eq!(selector(&any([10, 0, 0, 2], [10, 0, 0, 5])), "10.0.0.2-10.0.0.5");
-        let v6 = |text: &str, length| {
-            let addresses = AddressRange::prefix_v6(text.parse().unwrap(), length);
-            selector(&TrafficSelector::any_of(addresses))
-        };
-        assert_eq!(
-            (v6("fd77::", 64), v6("fd77::10", 128)),
-            ("fd77::/64".into(), "fd77::10".into())
-        );
-        assert_eq!(v6("::", 0), "::/0");
-        let web =
-            TrafficSelector { protocol: 6, ports: (80, 80), ..any([10, 0, 0, 1], [10, 0, 0, 1]) };
-        assert_eq!(selector(&web), "10.0.0.1 tcp port 80");
     }
 }

@@ -1,55 +1,35 @@
 //! Describes for an operator, step by step, how the packets of a flow are handled.
 
-use super::translate::{child_sa, protocol, selector};
-use crate::common::plural::counted;
-use holdfast_api::{ExplainRequest, Explanation, Journey, Step};
+use super::Findings;
+use crate::Delivery;
+use crate::operator::sa_list::protocol;
+use crate::operator::targets::TargetReply;
+use crate::plural::counted;
+use holdfast_api::{ChildSa, Explanation, Journey, Step};
 use holdfast_ipsec::DropReason;
-use holdfast_member::{ChildSaReply, Delivery, ExplainReply, FlowName, TargetReply};
 use std::net::{IpAddr, SocketAddr};
 
-/// Parses the flow that a request names.
-pub(super) fn flow_name(request: &ExplainRequest) -> Result<FlowName, &'static str> {
-    let port = |port: Option<u32>| match port.map(u16::try_from) {
-        None => Ok(None),
-        Some(Ok(port)) => Ok(Some(port)),
-        Some(Err(_)) => Err("a port number must not exceed 65535"),
-    };
-    let address = |text: &str| {
-        text.parse::<IpAddr>().map_err(|_| "the source or destination is not an IP address")
-    };
-    let destination = match request.destination.as_str() {
-        "" => None,
-        text => Some((address(text)?, port(request.destination_port)?)),
-    };
-    Ok(FlowName {
-        protocol: u8::try_from(request.protocol)
-            .map_err(|_| "the IP protocol number must not exceed 255")?,
-        source: (address(&request.source)?, port(request.source_port)?),
-        destination,
-    })
-}
-
-pub(super) fn explanation(reply: ExplainReply) -> Explanation {
-    let (flow, worker) = (reply.flow, reply.worker);
+pub(super) fn explanation(findings: Findings) -> Explanation {
+    let (flow, worker) = (findings.flow, findings.worker);
     let end = |address: IpAddr, port: u16| match port {
         0 => address.to_string(),
         port => SocketAddr::new(address, port).to_string(),
     };
     let (source, destination) = flow.addresses();
     let (source_port, destination_port) = flow.ports();
-    let row = u64::try_from(reply.explanation.row.0).ok();
+    let row = u64::try_from(findings.explanation.row.0).ok();
     Explanation {
         protocol: protocol(flow.protocol()),
         source: end(source, source_port),
         destination: end(destination, destination_port),
         worker,
-        known: reply.explanation.known.is_some(),
-        idle_ms: reply.explanation.known.map(|flow| flow.idle_ms),
-        row: row.filter(|_| reply.ports_known),
-        target: reply.target.as_ref().map(|target| target.name.clone()).unwrap_or_default(),
-        to_target: Some(to_target(&reply)),
-        to_peer: Some(to_peer(&reply)),
-        child_sa: reply.child.map(child_sa),
+        known: findings.explanation.known.is_some(),
+        idle_ms: findings.explanation.known.map(|flow| flow.idle_ms),
+        row: row.filter(|_| findings.ports_known),
+        target: findings.target.as_ref().map(|target| target.name.clone()).unwrap_or_default(),
+        to_target: Some(to_target(&findings)),
+        to_peer: Some(to_peer(&findings)),
+        child_sa: findings.child,
     }
 }
 
@@ -57,10 +37,10 @@ fn step(what: &str, found: impl Into<String>) -> Step {
     Step { what: what.to_owned(), found: found.into() }
 }
 
-fn to_target(reply: &ExplainReply) -> Journey {
-    let end = &reply.explanation.to_target;
-    let mut steps: Vec<Step> = reply.child.iter().flat_map(sa_steps).collect();
-    if let Some(pair) = reply.explanation.pair.as_ref() {
+fn to_target(findings: &Findings) -> Journey {
+    let end = &findings.explanation.to_target;
+    let mut steps: Vec<Step> = findings.child.iter().flat_map(sa_steps).collect();
+    if let Some(pair) = findings.explanation.pair.as_ref() {
         let found = format!(
             "{} accepted, {} rejected; the highest sequence number so far is {}, and numbers up to {} (the horizon) can be accepted until the next commit",
             counted(pair.inbound_packets, "packet"),
@@ -71,19 +51,19 @@ fn to_target(reply: &ExplainReply) -> Journey {
         steps.push(step("numbers", found));
     }
     if is_before_the_target(end) {
-        return dropped(steps, end, reply);
+        return dropped(steps, end, findings);
     }
-    if let Some(via) = reply.explanation.via {
-        let (_, destination) = reply.flow.addresses();
+    if let Some(via) = findings.explanation.via {
+        let (_, destination) = findings.flow.addresses();
         let found = if destination == via {
             "not load-balanced: delivered directly to a host on the inside network".to_owned()
         } else {
             format!("not load-balanced: routed through the inside gateway {via}")
         };
         steps.push(step("way", found));
-        return finished(steps, end, reply, &via.to_string());
+        return finished(steps, end, findings, &via.to_string());
     }
-    if !reply.ports_known {
+    if !findings.ports_known {
         steps.push(step(
             "target",
             "depends on the source and destination ports (for ping, the ICMP identifier); specify them to see the target",
@@ -94,28 +74,29 @@ fn to_target(reply: &ExplainReply) -> Journey {
             ..Journey::default()
         };
     }
-    steps.push(step("flow", known(reply)));
-    let (row, rows) = reply.explanation.row;
+    steps.push(step("flow", known(findings)));
+    let (row, rows) = findings.explanation.row;
     steps.push(step(
         "row",
         format!("the flow hashes to row {row} of {rows} in the load-balancing table"),
     ));
-    if let Some(target) = &reply.target {
-        steps.push(step("target", format!("{}: {}", target.name, why(reply))));
-        steps.push(step("way", way(target, reply.local)));
+    if let Some(target) = &findings.target {
+        steps.push(step("target", format!("{}: {}", target.name, target_reason(findings))));
+        steps.push(step("way", delivery(target, findings.local)));
     }
-    let arrives = reply.target.as_ref().map_or("", |target| &target.name);
-    finished(steps, end, reply, arrives)
+    let arrives = findings.target.as_ref().map_or("", |target| &target.name);
+    finished(steps, end, findings, arrives)
 }
 
-fn to_peer(reply: &ExplainReply) -> Journey {
-    let end = &reply.explanation.to_peer;
+fn to_peer(findings: &Findings) -> Journey {
+    let end = &findings.explanation.to_peer;
     let mut steps = Vec::new();
-    if let Some(sa) = &reply.child {
-        let found = format!("outbound SPI {} to peer {}, {}", sa.outbound_spi, sa.peer, sa.suite);
+    if let Some(sa) = &findings.child {
+        let found =
+            format!("outbound SPI {:08x} to peer {}, {}", sa.outbound_spi, sa.peer, sa.suite);
         steps.push(step("sa", found));
     }
-    if let Some(pair) = reply.explanation.pair.as_ref() {
+    if let Some(pair) = findings.explanation.pair.as_ref() {
         let found = format!(
             "{} sent; {} left in the range that the cluster has granted to this SA",
             counted(pair.outbound_packets, "packet"),
@@ -123,37 +104,41 @@ fn to_peer(reply: &ExplainReply) -> Journey {
         );
         steps.push(step("numbers", found));
     }
-    let peer = reply.child.as_ref().map(|sa| format!("peer {}", sa.peer)).unwrap_or_default();
-    finished(steps, end, reply, &peer)
+    let peer = findings.child.as_ref().map(|sa| format!("peer {}", sa.peer)).unwrap_or_default();
+    finished(steps, end, findings, &peer)
 }
 
-fn sa_steps(sa: &ChildSaReply) -> [Step; 2] {
-    let join = |selectors: &[_]| selectors.iter().map(selector).collect::<Vec<_>>().join(", ");
-    let readiness = if sa.takeover.ready { "ready for failover" } else { "not ready for failover" };
-    let continuity =
-        sa.continuity.map_or(String::new(), |c| format!(", sequence number state: {}", c.name()));
+fn sa_steps(sa: &ChildSa) -> [Step; 2] {
+    let readiness = if sa.takeover_ready { "ready for failover" } else { "not ready for failover" };
+    let continuity = match sa.continuity.as_str() {
+        "" => String::new(),
+        state => format!(", sequence number state: {state}"),
+    };
     [
-        step("policy", format!("remote {} <> local {}", join(&sa.remote), join(&sa.local))),
+        step(
+            "policy",
+            format!("remote {} <> local {}", sa.remote_ts.join(", "), sa.local_ts.join(", ")),
+        ),
         step(
             "sa",
             format!(
-                "inbound SPI {} of connection {} from peer {}, {readiness}{continuity}",
+                "inbound SPI {:08x} of connection {} from peer {}, {readiness}{continuity}",
                 sa.inbound_spi, sa.connection, sa.peer
             ),
         ),
     ]
 }
 
-fn known(reply: &ExplainReply) -> String {
-    match reply.explanation.known {
+fn known(findings: &Findings) -> String {
+    match findings.explanation.known {
         Some(flow) => format!("in the flow table; its last packet arrived {} ms ago", flow.idle_ms),
         None => "not in the flow table yet; the next packet creates the entry".to_owned(),
     }
 }
 
 /// Returns the reason why the flow goes to its target.
-fn why(reply: &ExplainReply) -> String {
-    match (&reply.passed_over, reply.explanation.known) {
+fn target_reason(findings: &Findings) -> String {
+    match (&findings.passed_over, findings.explanation.known) {
         (None, Some(_)) => "the flow stays with its current target".to_owned(),
         (None, None) => {
             "the flow's row in the load-balancing table belongs to this target".to_owned()
@@ -178,13 +163,13 @@ const fn fault(target: &TargetReply) -> &'static str {
     }
 }
 
-fn way(target: &TargetReply, local: bool) -> String {
-    let station = target.mac.map(|mac| format!(" to MAC address {mac}")).unwrap_or_default();
+fn delivery(target: &TargetReply, local: bool) -> String {
+    let next_hop = target.mac.map(|mac| format!(" to MAC address {mac}")).unwrap_or_default();
     match target.delivery {
         _ if local => "delivered locally on this host, without using the inside network".to_owned(),
-        Delivery::Clear => format!("sent over the inside network{station}, without encapsulation"),
+        Delivery::Clear => format!("sent over the inside network{next_hop}, without encapsulation"),
         Delivery::Marked => {
-            format!("sent over the inside network{station}, GUE-encapsulated and authenticated")
+            format!("sent over the inside network{next_hop}, GUE-encapsulated and authenticated")
         }
     }
 }
@@ -196,11 +181,11 @@ const fn is_before_the_target(end: &Result<usize, DropReason>) -> bool {
 fn finished(
     mut steps: Vec<Step>,
     end: &Result<usize, DropReason>,
-    reply: &ExplainReply,
+    findings: &Findings,
     arrives: &str,
 ) -> Journey {
-    let Ok(whole_max) = end else { return dropped(steps, end, reply) };
-    steps.push(step("length", length(reply.length, *whole_max)));
+    let Ok(whole_max) = end else { return dropped(steps, end, findings) };
+    steps.push(step("length", length(findings.length, *whole_max)));
     Journey {
         steps,
         outcome: format!("Packets go to {arrives}."),
@@ -209,9 +194,9 @@ fn finished(
     }
 }
 
-fn length(meant: usize, whole_max: usize) -> String {
+fn length(requested: usize, whole_max: usize) -> String {
     let longer = "are fragmented if the sender allows it, and otherwise dropped with an ICMP error (too_big)";
-    match meant {
+    match requested {
         0 => {
             format!("packets of up to {whole_max} bytes pass unfragmented; longer packets {longer}")
         }
@@ -222,11 +207,11 @@ fn length(meant: usize, whole_max: usize) -> String {
     }
 }
 
-fn dropped(steps: Vec<Step>, end: &Result<usize, DropReason>, reply: &ExplainReply) -> Journey {
+fn dropped(steps: Vec<Step>, end: &Result<usize, DropReason>, findings: &Findings) -> Journey {
     let reason = end.err();
     let selectors = [DropReason::SelectorMismatch, DropReason::NoPolicy];
     let next_action = match reason {
-        Some(reason) if selectors.contains(&reason) && !reply.ports_known => {
+        Some(reason) if selectors.contains(&reason) && !findings.ports_known => {
             "specify the source and destination ports, because an SA's traffic selectors may cover only some ports"
         }
         Some(reason) => remedy(reason),

@@ -1,0 +1,167 @@
+//! Implements `holdfast target list`, `drain` and `undrain`.
+
+use crate::context::Context;
+use crate::limits;
+use crate::member::Member;
+use crate::operator::Operations;
+use crate::{Delivery, NoticeState, TargetReport};
+use holdfast_api::{Failure, FailureKind, TargetDrain, TargetSet};
+use holdfast_cluster::{Command, MemberId, TargetId, level};
+use holdfast_packet::{MacAddr, Nanos};
+use std::net::IpAddr;
+
+/// One target.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TargetReply {
+    /// The target's ID.
+    pub id: TargetId,
+    /// Its configured name.
+    pub name: String,
+    /// Its address on the inside network.
+    pub address: IpAddr,
+    /// Its configured weight.
+    pub weight: u32,
+    /// Whether the operator is draining the target.
+    pub draining: bool,
+    /// Seconds until the deadline of its drain, if the drain has one; 0 once the deadline has
+    /// passed.
+    pub drain_deadline_s: Option<u64>,
+    /// The target's MAC address, if resolved.
+    pub mac: Option<MacAddr>,
+    /// Whether it answers ARP.
+    pub up: bool,
+    /// The packet delivery method.
+    pub delivery: Delivery,
+    /// The member on whose host the target runs, if any.
+    pub member: Option<MemberId>,
+    /// The state of the owner announcement to the target.
+    pub notice: NoticeState,
+    /// Whether it should have acknowledged by now.
+    pub overdue: bool,
+    /// The number of this member's owner announcements that the target refused.
+    pub refused: u64,
+    /// The target's own health report, if recent.
+    pub report: Option<TargetReport>,
+    /// The result of this member's health check; `None` if there is no check or no result yet.
+    pub serves: Option<bool>,
+    /// Whether the target may get new flows, because of its health and acknowledgement or because
+    /// the cluster fails open.
+    pub open: bool,
+    /// The number of flows assigned to the target since this member became the owner; 0 on other
+    /// members.
+    pub connections: u64,
+}
+
+impl Member {
+    pub(crate) fn target_replies(&self, now: Nanos) -> Vec<TargetReply> {
+        let state = self.cx.replica.state();
+        let reply = |target: &crate::TargetConfig| {
+            let news = self.targets.news(now, target.id);
+            let standing = self.targets.standing(target.id);
+            let deadline = state.drain_deadline(target.id);
+            TargetReply {
+                id: target.id,
+                name: target.name.clone(),
+                address: target.address,
+                weight: target.weight,
+                draining: state.is_draining(target.id),
+                drain_deadline_s: deadline.map(|at| at.saturating_sub(self.ike.unix_s(now))),
+                mac: self.networks.target(target.hop()),
+                up: self.networks.is_target_up(target.hop())
+                    && (target.behind.is_none() || self.targets.has_joined(target.id)),
+                delivery: target.delivery,
+                member: target.member,
+                notice: news.map_or(NoticeState::Absent, |news| news.state),
+                overdue: news.is_some_and(|news| news.overdue),
+                refused: news.map_or(0, |news| news.refused),
+                report: news.and_then(|news| news.report),
+                serves: news.and_then(|news| news.serves),
+                open: standing.follows
+                    && (standing.healthy || self.tables.retention().fails_open()),
+                connections: if self.cx.is_owner() {
+                    self.tables.connections(target.id)
+                } else {
+                    0
+                },
+            }
+        };
+        self.cx.config.targets().iter().map(reply).collect()
+    }
+}
+
+impl Operations {
+    /// Starts or stops draining a target. Either cancels the deadline of an earlier drain.
+    pub(super) fn set_target(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        operator: u64,
+        request: &TargetSet,
+    ) -> Result<(), Failure> {
+        let (name, draining) = (&request.name, request.draining);
+        let target = changeable_target(cx, name)?;
+        let state = match cx.replica.state().drain_deadline(target) {
+            _ if !draining => "accepts new flows",
+            Some(_) => "is draining; its drain deadline is cancelled",
+            None => "is draining",
+        };
+        let command = Command::SetTarget { target, draining };
+        self.propose_target_change(cx, now, operator, &command, format!("target {name} {state}"))
+    }
+
+    /// Drains a target, and moves its remaining flows to other targets at a deadline. `unix_s` is
+    /// the current Unix time.
+    pub(super) fn drain_target(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        unix_s: u64,
+        operator: u64,
+        request: &TargetDrain,
+    ) -> Result<(), Failure> {
+        let (name, in_s) = (&request.name, request.deadline_s);
+        let target = changeable_target(cx, name)?;
+        if cx.level() < level::SAFE_OPERATIONS {
+            let message = format!(
+                "a drain deadline needs feature level {}, and the cluster is at feature level {}",
+                level::SAFE_OPERATIONS,
+                cx.level()
+            );
+            let next_action = "finish the upgrade of all members (see `holdfast cluster status`), or drain without --deadline";
+            return Err(Failure::new(FailureKind::Degraded, &message, next_action));
+        }
+        let command = Command::DrainUntil { target, unix_s: unix_s.saturating_add(in_s.into()) };
+        let text = format!(
+            "target {name} is draining; its remaining flows move to other targets in {in_s} s"
+        );
+        self.propose_target_change(cx, now, operator, &command, text)
+    }
+
+    fn propose_target_change(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        operator: u64,
+        command: &Command,
+        text: String,
+    ) -> Result<(), Failure> {
+        let has_room = self.changes.len() < limits::OPERATOR_PENDING_MAX;
+        let Some(id) = cx.replica.propose(now, command).ok().filter(|_| has_room) else {
+            return Err(Failure::temporary("the cluster cannot accept a change right now"));
+        };
+        self.await_change(now, operator, id, text);
+        Ok(())
+    }
+}
+
+/// Returns the ID of the target `name`, if it exists and this member can propose a change to it.
+fn changeable_target(cx: &Context, name: &str) -> Result<TargetId, Failure> {
+    let targets = cx.config.targets();
+    let Some(target) = targets.iter().find(|target| target.name == name) else {
+        let names: Vec<&str> = targets.iter().map(|target| target.name.as_str()).collect();
+        let next_action = format!("use one of: {}", names.join(", "));
+        let message = format!("there is no target {name:?}");
+        return Err(Failure::new(FailureKind::Usage, &message, &next_action));
+    };
+    if cx.replica.is_leader() { Ok(target.id) } else { Err(cx.not_owner()) }
+}
