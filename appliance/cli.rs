@@ -25,40 +25,17 @@
 mod answer;
 mod arguments;
 pub mod bootstrap;
-mod capture;
-mod client;
+mod commands;
 mod completion;
-mod console;
-mod crls;
-mod events;
-mod exporter;
 mod files;
-mod flow;
-mod guardian;
 mod help;
-mod hooks;
-mod host;
 pub mod host_setup;
-mod import;
-mod key;
-mod leases;
 mod lists;
-mod manual;
-mod members;
-mod new;
 mod pages;
-mod reload;
 mod render;
-mod report;
 mod request;
-mod rolling;
-mod sas;
 mod settings;
 mod stopping;
-mod system;
-mod top;
-mod users;
-mod waiting;
 
 pub use answer::Exit;
 pub use arguments::Arguments;
@@ -71,7 +48,7 @@ use arguments::{
     TargetAction, flow_list_request,
 };
 use clap::Parser;
-use events::LogCommand;
+use commands::events::LogCommand;
 use holdfast_api::{
     CancelMemberChange, ChangeMembers, ClusterStatusRequest, Finalize, RefusalsRequest,
     RequestKind, TargetListRequest,
@@ -154,34 +131,54 @@ fn carry_out(
     let width = if wide { Width::Any } else { width };
     let screen = &mut Screen { out, complaints, json, is_terminal };
     match command {
-        Command::Capture(what) => {
-            capture::run(&socket, &what, json, (&mut *screen.out, &mut *screen.complaints))
-        }
+        Command::Capture(what) => commands::capture::run(
+            &socket,
+            &what,
+            json,
+            (&mut *screen.out, &mut *screen.complaints),
+        ),
         Command::DropReasons(from) => files::drop_reasons(&socket, &from, width),
         Command::Counters(from) => files::counters(&socket, &from, width),
         Command::Config(ConfigCommand::Check { file }) => files::check_config(&file),
         Command::Config(ConfigCommand::Shared(command)) => settings::run(&socket, command, width),
         Command::Connection(command) => settings::connection(&socket, command, width, screen),
-        Command::User(command) => users::run(&socket, command, width, screen),
-        Command::Client(command) => client::run(&socket, command),
-        Command::Config(ConfigCommand::Import(what)) => import::run(&what),
+        Command::User(command) => commands::user::run(&socket, command, width, screen),
+        Command::Client(command) => commands::client::run(&socket, command),
+        Command::Config(ConfigCommand::Import(what)) => commands::config::import::run(&what),
         Command::Store(StoreCommand::List(list)) => {
             lists::show((&socket, &list.request()), (&list.view, width), screen)
         }
         Command::Store(StoreCommand::Check { folder }) => files::check_store(&folder),
-        Command::Cluster(ClusterCommand::New(new)) => new::run(&new),
+        Command::Cluster(ClusterCommand::New(new)) => commands::cluster::new::run(&new),
         Command::Cluster(ClusterCommand::Init(init)) => files::init_cluster(&init),
-        Command::Cluster(ClusterCommand::Certificate(one)) => members::certificate(&one),
-        Command::Cluster(ClusterCommand::Renew(how)) => members::renew(&socket, &how),
-        Command::Cluster(ClusterCommand::Add(add)) => {
-            waiting::change((&socket, width), add.request(None), add.wait, screen)
+        Command::Cluster(ClusterCommand::Certificate(one)) => {
+            commands::cluster::certificates::certificate(&one)
         }
+        Command::Cluster(ClusterCommand::Renew(how)) => {
+            commands::cluster::certificates::renew(&socket, &how)
+        }
+        Command::Cluster(ClusterCommand::Add(add)) => commands::cluster::membership::change(
+            (&socket, width),
+            add.request(None),
+            add.wait,
+            screen,
+        ),
         Command::Cluster(ClusterCommand::Remove { member, wait }) => {
             let change = ChangeMembers { add: None, remove: Some(member) };
-            waiting::change((&socket, width), RequestKind::ChangeMembers(change), wait, screen)
+            commands::cluster::membership::change(
+                (&socket, width),
+                RequestKind::ChangeMembers(change),
+                wait,
+                screen,
+            )
         }
         Command::Cluster(ClusterCommand::Replace { old, add }) => {
-            waiting::change((&socket, width), add.request(Some(old)), add.wait, screen)
+            commands::cluster::membership::change(
+                (&socket, width),
+                add.request(Some(old)),
+                add.wait,
+                screen,
+            )
         }
         Command::Cluster(ClusterCommand::Cancel) => {
             let kind = RequestKind::CancelMemberChange(CancelMemberChange {});
@@ -190,8 +187,12 @@ fn carry_out(
         Command::Cluster(ClusterCommand::Finalize) => {
             request::member(&socket, RequestKind::Finalize(Finalize {}), width)
         }
-        Command::Cluster(ClusterCommand::Upgrade(wanted)) => rolling::run(&wanted, screen),
-        Command::Cluster(ClusterCommand::ForceQuorum(force)) => members::force_quorum(&force),
+        Command::Cluster(ClusterCommand::Upgrade(wanted)) => {
+            commands::cluster::upgrade::run(&wanted, screen)
+        }
+        Command::Cluster(ClusterCommand::ForceQuorum(force)) => {
+            commands::cluster::certificates::force_quorum(&force)
+        }
         Command::Cluster(ClusterCommand::Status(view)) => {
             let kind = RequestKind::ClusterStatus(ClusterStatusRequest {});
             lists::show((&socket, &kind), (&view, width), screen)
@@ -201,18 +202,18 @@ fn carry_out(
             let kind = RequestKind::Refusals(RefusalsRequest {});
             lists::show((&socket, &kind), (&view, width), screen)
         }
-        Command::Events(wanted) => events::run(&socket, &wanted, screen),
-        Command::Log(LogCommand::Level(wish)) => events::set_level(&socket, wish, width),
-        Command::Doctor { config } => host::doctor(&socket, &config),
-        Command::Top(wanted) => top::run(&socket, &wanted, width, screen),
-        Command::Report(wanted) => report::write(&socket, &wanted),
-        Command::Exporter(wanted) => exporter::run(&socket, &wanted),
-        Command::Hooks(wanted) => hooks::run(&socket, &wanted),
-        Command::Guardian(wanted) => guardian::run(&socket, &wanted),
-        Command::Sa(command) => sas::run(&socket, command, width, screen),
+        Command::Events(wanted) => commands::events::run(&socket, &wanted, screen),
+        Command::Log(LogCommand::Level(wish)) => commands::events::set_level(&socket, wish, width),
+        Command::Doctor { config } => commands::host::doctor(&socket, &config),
+        Command::Top(wanted) => commands::top::run(&socket, &wanted, width, screen),
+        Command::Report(wanted) => commands::report::write(&socket, &wanted),
+        Command::Exporter(wanted) => commands::exporter::run(&socket, &wanted),
+        Command::Hooks(wanted) => commands::hooks::run(&socket, &wanted),
+        Command::Guardian(wanted) => commands::guardian::run(&socket, &wanted),
+        Command::Sa(command) => commands::sa::run(&socket, command, width, screen),
         Command::Explain(flow) => request::member(&socket, flow.request()?, width),
         Command::Lease(LeaseCommand::List(view)) => {
-            view.show(screen, || leases::list(&socket, &view, width))
+            view.show(screen, || commands::lease::list(&socket, &view, width))
         }
         Command::Flow(FlowCommand::List(view)) => {
             lists::show((&socket, &flow_list_request(&view)), (&view, width), screen)
@@ -229,12 +230,16 @@ fn carry_out(
             TargetAction::Weigh(name, weight) => settings::weigh_target(&socket, &name, weight),
         },
         Command::Handover(handover) => request::member(&socket, handover.into(), width),
-        Command::Host(HostCommand::Prepare { config, dry_run }) => host::prepare(&config, dry_run),
-        Command::Host(HostCommand::Sockets { config }) => host::sockets(&config),
-        Command::Host(HostCommand::KernelArguments { config }) => host::kernel_arguments(&config),
-        Command::System(command) => system::run(&socket, &command, screen),
-        Command::Console => console::run(&socket, screen),
-        Command::Manual { folder } => manual::write(&folder),
+        Command::Host(HostCommand::Prepare { config, dry_run }) => {
+            commands::host::prepare(&config, dry_run)
+        }
+        Command::Host(HostCommand::Sockets { config }) => commands::host::sockets(&config),
+        Command::Host(HostCommand::KernelArguments { config }) => {
+            commands::host::kernel_arguments(&config)
+        }
+        Command::System(command) => commands::system::run(&socket, &command, screen),
+        Command::Console => commands::console::run(&socket, screen),
+        Command::Manual { folder } => commands::manual::write(&folder),
     }
 }
 

@@ -1,21 +1,21 @@
 //! The command line.
 
-use super::capture::CaptureArguments;
-use super::client::ClientCommand;
-use super::events::{EventsArguments, LogCommand};
-use super::exporter::ExporterArguments;
-use super::flow::ExplainArguments;
-use super::guardian::GuardianArguments;
-use super::hooks::HooksArguments;
-use super::import::ImportArguments;
 use super::lists::View;
-use super::report::ReportArguments;
-use super::rolling::UpgradeArguments;
-use super::sas::SaCommand;
 use super::settings::{ConnectionCommand, NewTarget, SharedCommand};
-use super::system::SystemCommand;
-use super::top::TopArguments;
-use super::users::UserCommand;
+use crate::cli::commands::capture::CaptureArguments;
+use crate::cli::commands::client::ClientCommand;
+use crate::cli::commands::cluster::upgrade::UpgradeArguments;
+use crate::cli::commands::config::import::ImportArguments;
+use crate::cli::commands::events::{EventsArguments, LogCommand};
+use crate::cli::commands::explain::ExplainArguments;
+use crate::cli::commands::exporter::ExporterArguments;
+use crate::cli::commands::guardian::GuardianArguments;
+use crate::cli::commands::hooks::HooksArguments;
+use crate::cli::commands::report::ReportArguments;
+use crate::cli::commands::sa::SaCommand;
+use crate::cli::commands::system::SystemCommand;
+use crate::cli::commands::top::TopArguments;
+use crate::cli::commands::user::UserCommand;
 use crate::common::programs::examples;
 use crate::config::SOCKET_DEFAULT;
 use clap::{Args, Parser, Subcommand};
@@ -348,7 +348,7 @@ pub(super) enum ClusterCommand {
     /// other settings are restored, so peers and targets need no change, except that target agents
     /// need a new certificate. If a member of the previous cluster is still running, two owners
     /// will answer for the common address.
-    New(super::new::NewArguments),
+    New(crate::cli::commands::cluster::new::NewArguments),
     /// Create the cluster's CA and a certificate for each member.
     #[command(after_help = examples![
         "holdfast cluster init --dir pki --members 3",

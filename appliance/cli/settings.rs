@@ -1,12 +1,12 @@
 //! Commands that show, compare and change the cluster-wide configuration.
 
 use super::answer::{Answer, Exit, Fault};
-use super::crls;
 use super::files::unsound;
-use super::key::{self, KeyArguments};
 use super::lists::{Screen, View};
 use super::render::{self, Width, clean};
 use super::request::{Member, misunderstood};
+use crate::cli::commands::config::crls;
+use crate::cli::commands::connection::key::{self, KeyArguments};
 use crate::common::pki::write_private;
 use crate::common::plural::counted;
 use crate::common::programs::examples;
@@ -231,7 +231,7 @@ pub(super) fn run(socket: &Path, command: SharedCommand, width: Width) -> Result
             let notes = crls::warnings_for(socket, &wished);
             Ok(Answer { notes, ..change(socket, whole(&wished), &trial, "apply")? })
         }
-        SharedCommand::Reload => super::reload::run(socket),
+        SharedCommand::Reload => crate::cli::commands::config::reload::run(socket),
         SharedCommand::Confirm => {
             let done = order(socket, RequestKind::ConfirmSettings(ConfirmSettings {}))?;
             Answer::new(clean(&done.text), &done)

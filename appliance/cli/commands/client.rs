@@ -1,0 +1,150 @@
+//! `holdfast client profile`: generates a VPN profile to give to users.
+
+use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::files::unsound;
+use crate::cli::render::clean;
+use crate::cli::settings::{as_map, fetch};
+use crate::common::pki::{write_private, write_public};
+use crate::common::programs::examples;
+use crate::config::Config;
+use crate::config::shared::{Document, config_of};
+use crate::convert::profiles::{Access, Client, Profile, Unusable, Wish, profile};
+use clap::{Args, Subcommand, ValueEnum};
+use holdfast_cluster::SettingMap;
+use serde_json::json;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum ClientCommand {
+    /// Generate a VPN profile for one connection and one kind of client.
+    ///
+    /// The profile contains no password and no private key. See docs/clients.md for how to install
+    /// it on each client.
+    #[command(after_help = examples![
+        "holdfast client profile people --for apple --output people.mobileconfig",
+        "holdfast client profile road --for strongswan --with-key --output road.conf",
+    ])]
+    Profile(ProfileArguments),
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ProfileArguments {
+    /// The connection's name.
+    name: String,
+    /// The kind of VPN client to generate the profile for.
+    #[arg(long = "for", value_name = "CLIENT", value_enum)]
+    client: Client,
+    /// The user name or peer identity to put in the profile. By default, the user enters it on the
+    /// device.
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// The host name or address that the client connects to. The default is the name in the
+    /// gateway's certificate, or the common address.
+    #[arg(long, value_name = "NAME")]
+    server: Option<String>,
+    /// Read this configuration file instead of querying the running daemon.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Write the profile to this new file instead of standard output. If the client needs the CA
+    /// certificate as a separate file, that file is written next to the profile.
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Include the pre-shared key in the profile. Only you can read the file.
+    #[arg(long, requires = "output")]
+    with_key: bool,
+}
+
+/// Writes a profile to standard output or to a file.
+pub(in crate::cli) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault> {
+    let ClientCommand::Profile(arguments) = command;
+    let ProfileArguments { name, client, user, server, config, output, with_key } = arguments;
+    let settings = match &config {
+        Some(file) => of_file(file)?,
+        None => as_map(&fetch(socket, with_key)?),
+    };
+    let access = Access::new(&settings, &name, &Wish { server, user, with_key });
+    let mut written = access.and_then(|access| profile(client, &access)).map_err(refused)?;
+    written.remarks.extend(faults_of(&settings, &name));
+    let kind = client.to_possible_value();
+    let mut value = json!({
+        "client": kind.as_ref().map(|kind| kind.get_name()),
+        "connection": name,
+        "remarks": written.remarks,
+    });
+    let mut remarks = written.remarks.clone();
+    let mut put = |key: &str, content: serde_json::Value| {
+        if let Some(object) = value.as_object_mut() {
+            object.insert(key.to_owned(), content);
+        }
+    };
+    let text = match &output {
+        Some(output) => {
+            let files = write(output, &written, with_key)?;
+            put("files", json!(files));
+            let wrote = |file: &PathBuf| format!("Wrote {}", clean(&file.display().to_string()));
+            files.iter().map(wrote).collect::<Vec<_>>().join("\n")
+        }
+        None => {
+            put("profile", json!(*written.text));
+            put("authorities", json!(written.authorities));
+            if !written.authorities.is_empty() {
+                remarks.push(
+                    "the user also needs the CA certificate; use --output to write it next to the profile"
+                        .to_owned(),
+                );
+            }
+            written.text.to_string()
+        }
+    };
+    let mut answer = Answer::new(text, &value)?;
+    answer.notes = remarks.iter().map(|remark| clean(remark)).collect();
+    Ok(answer)
+}
+
+/// Returns the faults that `config check` finds in a connection, for example that no peer can match
+/// it.
+fn faults_of(settings: &SettingMap, name: &str) -> Vec<String> {
+    let subject = format!("connection {name:?}");
+    let findings = config_of(settings).map(|config| config.warnings).unwrap_or_default();
+    let faults = findings.into_iter().filter(|it| it.is_in_status).map(|it| it.problem);
+    let faults = faults.filter(|fault| fault.what.starts_with(&subject));
+    faults.map(|fault| format!("{}; {}", fault.what, fault.remedy)).collect()
+}
+
+/// Reads the cluster-wide settings from a member's configuration file.
+fn of_file(file: &Path) -> Result<SettingMap, Fault> {
+    // `Config::load` runs first because it reports every problem in the file.
+    Config::load(file).map_err(|error| unsound(&error))?;
+    let document = Document::load(file).map_err(|error| unsound(&error))?;
+    Ok(document.settings().clone())
+}
+
+fn refused(unusable: Unusable) -> Fault {
+    let Unusable { what, remedy } = unusable;
+    Fault { exit: Exit::Failure, message: clean(&what), next_action: clean(&remedy) }
+}
+
+/// Writes the profile and, if needed, the CA certificates next to it. On failure, neither file is
+/// kept.
+fn write(output: &Path, profile: &Profile, is_secret: bool) -> Result<Vec<PathBuf>, Fault> {
+    let fault = |error| {
+        Fault::failure(error, "choose another --output; existing files are never overwritten")
+    };
+    let mut files = vec![output.to_owned()];
+    if !profile.authorities.is_empty() {
+        let mut name = output.file_stem().unwrap_or_default().to_owned();
+        name.push("-ca.pem");
+        let beside = output.with_file_name(name);
+        write_public(&beside, profile.authorities.as_bytes()).map_err(fault)?;
+        files.push(beside);
+    }
+    let write = if is_secret { write_private } else { write_public };
+    write(output, profile.text.as_bytes()).map_err(|error| {
+        for beside in files.iter().skip(1) {
+            let _gone = fs::remove_file(beside);
+        }
+        fault(error)
+    })?;
+    Ok(files)
+}

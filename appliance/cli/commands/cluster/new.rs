@@ -1,0 +1,620 @@
+//! `holdfast cluster new`: generates all files for a new cluster.
+//!
+//! ```text
+//!   arguments --Reading--> Plan --founding--> directories and next steps
+//!                 |
+//!                 '--> all problems in one error; nothing is written
+//! ```
+
+use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::bootstrap::{
+    self, BootstrapError, Connection, InterfaceAddress, Member, Plan, RESERVED, Service, Shared,
+    Target, generate_psk,
+};
+use crate::cli::render;
+use crate::common::pki::PkiError;
+use crate::common::programs::examples;
+use crate::config::shared::{Document, text_of};
+use crate::config::{MEMBERS_MAX, Prefix};
+use clap::Args;
+use holdfast_cluster::SettingMap;
+use holdfast_dpdk_types::Device;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::fmt::{Display, Write};
+use std::fs::File;
+use std::io::{ErrorKind, Read};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use zeroize::Zeroizing;
+
+/// The default port for cluster traffic.
+const PORT_DEFAULT: u16 = 7000;
+/// The maximum length of a name. It fits a DNS label and, with an extension, a file name on most
+/// file systems.
+const NAME_BYTES_MAX: usize = 63;
+/// The read limit for `--psk-file`. It exceeds any key that a peer accepts, and stops reads from an
+/// endless device.
+const KEY_BYTES_MAX: u64 = 1_024;
+
+const HELP: &str = examples![
+    "holdfast cluster new lab \\",
+    "  --member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.99.0.3 \\",
+    "  --common 198.51.100.100/24 --gateway 198.51.100.1 --inside 192.0.2.100/24 \\",
+    "  --ports 0000:41:00.0,0000:41:00.1 --target web1=192.0.2.11 --connection road=10.77.0.0/16",
+    "# Rebuild a lost cluster from a backup",
+    "holdfast cluster new lab2 --from export.toml --ports 0000:41:00.0,0000:41:00.1 \\",
+    "  --member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.99.0.3",
+];
+
+#[derive(Debug, Args)]
+#[command(after_help = HELP)]
+pub(in crate::cli) struct NewArguments {
+    /// The directory to create.
+    #[arg(value_name = "DIR")]
+    folder: PathBuf,
+    /// Restore the addresses, targets and connections from a file written by
+    /// `holdfast config export`.
+    #[arg(long, value_name = "FILE")]
+    #[arg(conflicts_with_all = ["common", "gateway", "inside", "targets", "connections", "psk_files"])]
+    from: Option<PathBuf>,
+    /// A member's name and its address for cluster traffic (default port 7000). Repeat for each
+    /// member.
+    #[arg(long = "member", value_name = "NAME=ADDRESS[:PORT]")]
+    members: Vec<String>,
+    /// Make this member a witness, which votes but never carries traffic and needs no --ports. May
+    /// be repeated.
+    #[arg(long = "witness", value_name = "MEMBER")]
+    witnesses: Vec<String>,
+    /// The common address (cluster VIP) that peers connect to, with its prefix length.
+    #[arg(long, visible_alias = "vip", value_name = "ADDRESS/LENGTH")]
+    common: Option<String>,
+    /// The default gateway on the outside network. Without it, only peers on that network can
+    /// connect.
+    #[arg(long, value_name = "ADDRESS")]
+    gateway: Option<String>,
+    /// The cluster's address on the inside network, with its prefix length. Targets route their
+    /// replies through it.
+    #[arg(long, value_name = "ADDRESS/LENGTH")]
+    inside: Option<String>,
+    /// The outside and inside NICs, as PCI addresses or DPDK virtual devices, for all members or
+    /// for one member.
+    #[arg(long, value_name = "[MEMBER=]OUTSIDE,INSIDE")]
+    ports: Vec<String>,
+    /// A target (backend server) and its address on the inside network. Repeat for each target.
+    #[arg(long = "target", value_name = "NAME=ADDRESS")]
+    targets: Vec<String>,
+    /// A connection and the peer's networks inside the tunnel. Repeat for each connection.
+    #[arg(long = "connection", value_name = "NAME=PREFIX[,PREFIX]")]
+    connections: Vec<String>,
+    /// Read a connection's pre-shared key from a file instead of generating a key. May be repeated.
+    #[arg(long = "psk-file", value_name = "CONNECTION=FILE")]
+    psk_files: Vec<String>,
+    /// The cluster's name. The default is the name of the directory.
+    #[arg(long)]
+    name: Option<String>,
+}
+
+/// Creates the cluster's directory and prints the next steps.
+pub(in crate::cli) fn run(arguments: &NewArguments) -> Result<Answer, Fault> {
+    let mut reading = Reading { words: arguments, problems: Vec::new() };
+    let plan = reading.plan();
+    let Some(plan) = plan.filter(|_| reading.problems.is_empty()) else {
+        let message =
+            format!("invalid arguments; nothing was written\n{}", reading.problems.join("\n"));
+        let next_action =
+            "fix the arguments; see `holdfast cluster new --help` for an example".to_owned();
+        return Err(Fault { exit: Exit::Usage, message, next_action });
+    };
+    let doubts = bootstrap::write(&plan, &arguments.folder).map_err(explain)?;
+    let folder = &arguments.folder;
+    let mut answer = Answer::new(next_steps(&plan, folder), &summary(&plan, folder))?;
+    answer.notes.extend(doubts.iter().map(|doubt| render::clean(doubt)));
+    if let Shared::First(Service { gateway: None, common, .. }) = &plan.shared {
+        let network = common.network;
+        answer.notes.push(format!("without --gateway only peers in {network} can connect"));
+    }
+    Ok(answer)
+}
+
+fn explain(error: BootstrapError) -> Fault {
+    let kind = match &error {
+        BootstrapError::File(PkiError::File { source, .. }) => Some(source.kind()),
+        _ => None,
+    };
+    let next_action = match kind {
+        Some(
+            ErrorKind::AlreadyExists | ErrorKind::DirectoryNotEmpty | ErrorKind::NotADirectory,
+        ) => {
+            "choose another directory or move the existing one away; existing files are never overwritten"
+        }
+        Some(ErrorKind::NotFound) => "create the parent directory first",
+        Some(_) => "choose another directory; nothing was written",
+        None => "fix this error and try again; nothing was written",
+    };
+    Fault::failure(error, next_action)
+}
+
+/// Returns the next steps, with commands that can be pasted into a shell.
+fn next_steps(plan: &Plan, folder: &Path) -> String {
+    let lab = render::shell_word(&folder.display().to_string());
+    let mut text = format!(
+        "Wrote {lab}. Next steps:\n\n1. Copy each member's directory to its host, then start the daemon on each host:\n"
+    );
+    for Member { name, address, .. } in &plan.members {
+        let host = match address.ip() {
+            IpAddr::V4(host) => host.to_string(),
+            IpAddr::V6(host) => format!("[{host}]"),
+        };
+        let _ = writeln!(text, "     scp -r {lab}/{name}/. root@{host}:/etc/holdfast");
+    }
+    text += "     systemctl enable --now --no-block holdfastd\n";
+    text += &match &plan.shared {
+        Shared::First(service) => {
+            let peers = match &service.connections[..] {
+                [one] => format!("{lab}/peers/{}", one.name),
+                _ => format!("each directory in {lab}/peers"),
+            };
+            format!(
+                "2. Copy {lab}/targets.sh to each target and run it there.\n\
+                 3. Give {peers} to the peer's administrator. It contains the pre-shared key.\n"
+            )
+        }
+        Shared::Former(_) => format!(
+            "2. Peers reconnect when they detect that their tunnels are down.\n\
+             3. Targets need no change, but each holdfast-target agent needs a certificate from the new CA:\n     \
+             holdfast target certificate NAME --dir {lab}/authority --cluster {}\n",
+            plan.name
+        ),
+    };
+    let _ = write!(
+        text,
+        "4. Store {lab}/authority safely. Anyone who has this CA can add members.\n\
+         5. Check the cluster on any member: holdfast status\n"
+    );
+    text
+}
+
+fn summary(plan: &Plan, folder: &Path) -> serde_json::Value {
+    let member = |Member { id, name, address, ports }: &Member| {
+        let (folder, witness) = (folder.join(name), ports.is_none());
+        json!({ "id": id, "name": name, "address": address, "witness": witness, "folder": folder })
+    };
+    let peer = |connection: &Connection| {
+        let name = &connection.name;
+        json!({ "connection": name, "folder": folder.join("peers").join(name) })
+    };
+    let (peers, targets) = match &plan.shared {
+        Shared::First(service) => (&service.connections[..], Some(folder.join("targets.sh"))),
+        Shared::Former(_) => (&[][..], None),
+    };
+    json!({
+        "cluster": plan.name,
+        "folder": folder,
+        "members": plan.members.iter().map(member).collect::<Vec<_>>(),
+        "peers": peers.iter().map(peer).collect::<Vec<_>>(),
+        "targets": targets,
+        "authority": folder.join("authority"),
+    })
+}
+
+/// A validator that collects all problems in the arguments.
+struct Reading<'a> {
+    words: &'a NewArguments,
+    problems: Vec<String>,
+}
+
+impl<'a> Reading<'a> {
+    fn problem(&mut self, what: impl Display, remedy: impl Display) {
+        self.problems.push(format!("{what}; {remedy}"));
+    }
+
+    /// Validates all arguments, continuing after errors. Returns `None` only if a problem was
+    /// recorded.
+    fn plan(&mut self) -> Option<Plan> {
+        let name = self.name();
+        let members = self.members();
+        let shared = match &self.words.from {
+            Some(file) => self.former(file).map(Shared::Former),
+            None => self.service().map(Shared::First),
+        };
+        Some(Plan { name: name?, members, shared: shared? })
+    }
+
+    /// Loads the settings of a lost cluster from the export given with `--from`.
+    fn former(&mut self, file: &Path) -> Option<SettingMap> {
+        let settings = match Document::load_proposed(file) {
+            Ok(settings) => settings,
+            Err(error) => {
+                self.problem(error, "use a file written by `holdfast config export`");
+                return None;
+            }
+        };
+        for (name, setting) in &settings {
+            let has = |key: &str| text_of(setting).lines().any(|line| line.starts_with(key));
+            if has("psk_digest") || has("former_psk_digest") {
+                let what = format!(
+                    "--from {}: {name} contains only a digest (hash) of its pre-shared key, not the key itself",
+                    file.display()
+                );
+                self.problem(what, "use a file written by `holdfast config export`");
+            }
+            if name.starts_with("target.") && has("member = ") {
+                let what = format!(
+                    "--from {}: {name} runs on a member of the old cluster (its option `member` is set), so it cannot be restored",
+                    file.display()
+                );
+                let remedy = "remove this target from the file; docs/targets.md explains how to add it to a new member";
+                self.problem(what, remedy);
+            }
+        }
+        Some(settings)
+    }
+
+    /// Reads the addresses, targets and connections of a cluster that is not restored from an
+    /// export.
+    fn service(&mut self) -> Option<Service> {
+        let common = self.located("--common", &self.words.common, "198.51.100.100/24");
+        let gateway = self.gateway(common);
+        let inside = self.located("--inside", &self.words.inside, "192.0.2.100/24");
+        let targets = self.targets(inside);
+        let connections = self.connections();
+        let (common, inside) = (common?, inside?);
+        Some(Service { common, gateway, inside, targets, connections })
+    }
+
+    fn name(&mut self) -> Option<String> {
+        let folder = self.words.folder.file_name().and_then(|name| name.to_str());
+        let name = self.words.name.as_deref().or(folder).unwrap_or_default();
+        if !is_name(name) {
+            let what = format!("{name:?} is not a valid cluster name");
+            self.problem(what, format_args!("set --name to a name of {NAME_FORM}"));
+            return None;
+        }
+        Some(name.to_owned())
+    }
+
+    /// Splits the `NAME=VALUE` arguments of a repeated option, and checks that the names are valid
+    /// and unique.
+    fn named(
+        &mut self,
+        option: &str,
+        words: &'a [String],
+        example: &str,
+    ) -> Vec<(&'a str, &'a str)> {
+        let mut seen = BTreeSet::new();
+        let mut pairs = Vec::new();
+        for word in words {
+            let Some((name, value)) = word.split_once('=') else {
+                self.problem(
+                    format_args!("{option} {word}: the name is missing"),
+                    format_args!("write {example}"),
+                );
+                continue;
+            };
+            if !is_name(name) {
+                let what = format!("{option} {word}: {name:?} is not a valid name");
+                self.problem(what, format_args!("use {NAME_FORM}"));
+            } else if !seen.insert(name) {
+                self.problem(
+                    format_args!("{option} {name} is given twice"),
+                    "use each name only once",
+                );
+            }
+            pairs.push((name, value));
+        }
+        if words.is_empty() {
+            self.problem(
+                format_args!("{option} is required"),
+                format_args!("write {option} {example}"),
+            );
+        }
+        pairs
+    }
+
+    fn members(&mut self) -> Vec<Member> {
+        let named = self.named("--member", &self.words.members, "m1=10.99.0.1");
+        self.count(named.len());
+        let names: Vec<_> = named.iter().map(|(name, _)| *name).collect();
+        let ports = self.ports(&names);
+        let mut addresses = BTreeSet::new();
+        let mut members = Vec::new();
+        for (id, (name, value)) in (1..).zip(named) {
+            if RESERVED.contains(&name) {
+                self.problem(
+                    format_args!("--member {name}: this name is reserved"),
+                    "choose another name",
+                );
+            }
+            let with_port = value.parse::<SocketAddr>();
+            let alone =
+                || value.parse().map(|address: IpAddr| SocketAddr::new(address, PORT_DEFAULT));
+            let Ok(address) = with_port.or_else(|_| alone()) else {
+                let what = format!("--member {name}: {value:?} is not an IP address");
+                self.problem(what, format_args!("write {name}=10.99.0.1 or {name}=10.99.0.1:7000"));
+                continue;
+            };
+            if !addresses.insert(address) {
+                self.problem(
+                    format_args!("--member {name}: another member already uses {address}"),
+                    "give each member its own address",
+                );
+            }
+            let ports = self.ports_of(name, &ports);
+            members.push(Member { id, name: name.to_owned(), address, ports });
+        }
+        members
+    }
+
+    fn count(&mut self, members: usize) {
+        if members == 2 {
+            let remedy =
+                "add a third member, which can be a small machine if you name it with --witness";
+            self.problem(
+                "a cluster of two members loses its quorum when either member fails",
+                remedy,
+            );
+        } else if members > MEMBERS_MAX {
+            let what = format!("{members} members are too many");
+            self.problem(what, format_args!("a cluster has at most {MEMBERS_MAX}"));
+        }
+        let witnesses: BTreeSet<_> = self.words.witnesses.iter().collect();
+        if members > 0 && witnesses.len() >= members {
+            self.problem(
+                "every member is a witness, so no member could carry traffic",
+                "remove at least one --witness",
+            );
+        }
+    }
+
+    /// Parses the `--ports` arguments. Each pair of devices is for one member, or for all members
+    /// (`None`).
+    fn ports(&mut self, members: &[&str]) -> Vec<(Option<&'a str>, [String; 2])> {
+        for witness in &self.words.witnesses {
+            if !members.contains(&witness.as_str()) {
+                self.problem(
+                    format_args!("--witness {witness}: no such member"),
+                    "use a name given with --member",
+                );
+            }
+        }
+        let mut all = Vec::new();
+        for word in &self.words.ports {
+            // In a device string, a colon or comma precedes any `=`, so its start is never a valid
+            // name.
+            let (member, devices) = match word.split_once('=') {
+                Some((member, devices)) if is_name(member) => (Some(member), devices),
+                _ => (None, word.as_str()),
+            };
+            if member.is_some_and(|member| !members.contains(&member)) {
+                self.problem(
+                    format_args!("--ports {word}: no such member"),
+                    "use a name given with --member",
+                );
+            }
+            if all.iter().any(|(other, _)| *other == member) {
+                self.problem(
+                    format_args!("--ports {word}: an earlier --ports already names the NICs for the same members"),
+                    "remove the duplicate --ports",
+                );
+            }
+            match two_devices(devices) {
+                Ok(devices) => all.push((member, devices)),
+                Err(what) => {
+                    let remedy =
+                        "write --ports 0000:41:00.0,0000:41:00.1, with the outside NIC first";
+                    self.problem(format_args!("--ports {word}: {what}"), remedy);
+                    all.push((member, Default::default()));
+                }
+            }
+        }
+        all
+    }
+
+    /// Returns the ports of one member, or `None` for a witness.
+    fn ports_of(
+        &mut self,
+        member: &str,
+        ports: &[(Option<&str>, [String; 2])],
+    ) -> Option<[String; 2]> {
+        let own = ports.iter().find(|(owner, _)| *owner == Some(member));
+        if self.words.witnesses.iter().any(|witness| witness == member) {
+            if own.is_some() {
+                self.problem(
+                    format_args!("--ports {member}=...: a witness has no ports"),
+                    "remove this --ports argument",
+                );
+            }
+            return None;
+        }
+        let found = own.or_else(|| ports.iter().find(|(owner, _)| owner.is_none()));
+        if found.is_none() {
+            let remedy = format!(
+                "write --ports OUTSIDE,INSIDE for all members, or --ports {member}=OUTSIDE,INSIDE"
+            );
+            self.problem(format_args!("member {member} has no ports"), remedy);
+        }
+        found.map(|(_, devices)| devices.clone())
+    }
+
+    fn located(
+        &mut self,
+        option: &str,
+        word: &Option<String>,
+        example: &str,
+    ) -> Option<InterfaceAddress> {
+        let Some(word) = word else {
+            self.problem(
+                format_args!("{option} is required"),
+                format_args!("write {option} {example}"),
+            );
+            return None;
+        };
+        let found = located(word);
+        if found.is_none() {
+            let what =
+                format!("{option} {word}: expected an IPv4 host address with a prefix length");
+            self.problem(what, format_args!("write {option} {example}"));
+        }
+        found
+    }
+
+    fn gateway(&mut self, common: Option<InterfaceAddress>) -> Option<Ipv4Addr> {
+        let word = self.words.gateway.as_ref()?;
+        let Ok(gateway) = word.parse() else {
+            self.problem(
+                format_args!("--gateway {word}: not an IPv4 address"),
+                "write --gateway 198.51.100.1",
+            );
+            return None;
+        };
+        if let Some(InterfaceAddress { address, network }) = common
+            && (gateway == address || !network.contains(gateway))
+        {
+            let remedy = format!("use an address in {network} other than the common address");
+            self.problem(
+                format_args!("--gateway {gateway}: the gateway is not reachable, because it is not another host on the network of --common"),
+                remedy,
+            );
+        }
+        Some(gateway)
+    }
+
+    fn targets(&mut self, inside: Option<InterfaceAddress>) -> Vec<Target> {
+        let mut addresses: BTreeSet<_> = inside.iter().map(|inside| inside.address).collect();
+        let mut targets = Vec::new();
+        for (name, value) in self.named("--target", &self.words.targets, "web1=192.0.2.11") {
+            let Ok(address) = value.parse() else {
+                let what = format!("--target {name}: {value:?} is not an IPv4 address");
+                self.problem(what, format_args!("write {name}=192.0.2.11"));
+                continue;
+            };
+            if !addresses.insert(address) {
+                let what = format!("--target {name}: {address} is already in use");
+                self.problem(what, "give each target its own address, different from --inside");
+            }
+            if let Some(InterfaceAddress { network, .. }) = inside
+                && !network.contains(address)
+            {
+                let what = format!("--target {name}: {address} is not within {network}");
+                self.problem(what, "use the target's address on the --inside network");
+            }
+            targets.push(Target { name: name.to_owned(), address });
+        }
+        targets
+    }
+
+    fn connections(&mut self) -> Vec<Connection> {
+        let named = self.named("--connection", &self.words.connections, "road=10.77.0.0/16");
+        let mut keys = match self.words.psk_files.is_empty() {
+            true => Vec::new(),
+            false => self.named("--psk-file", &self.words.psk_files, "road=road.psk"),
+        };
+        let mut connections = Vec::new();
+        for (name, value) in named {
+            let mut inner = Vec::new();
+            for prefix in value.split(',') {
+                match prefix.parse::<Prefix>() {
+                    Ok(prefix) if prefix.length() == 0 => self.problem(
+                        format_args!(
+                            "--connection {name}: {prefix} would become every target's default route"
+                        ),
+                        "give the peer's networks inside the tunnel",
+                    ),
+                    Ok(prefix) => inner.push(prefix),
+                    Err(_) if prefix.contains(':') => self.problem(
+                        format_args!("--connection {name}: {prefix} is an IPv6 prefix, which this command does not support"),
+                        "omit the prefix here and add it to the generated configuration files, as described in docs/targets.md",
+                    ),
+                    Err(what) => self.problem(
+                        format_args!("--connection {name}: {what}"),
+                        "give the peer's networks inside the tunnel",
+                    ),
+                }
+            }
+            let given = keys.iter().position(|(owner, _)| *owner == name).map(|at| keys.remove(at));
+            if let Some(key) = self.key(name, given.map(|(_, file)| file)) {
+                connections.push(Connection { name: name.to_owned(), inner, key });
+            }
+        }
+        for (name, _) in keys {
+            self.problem(
+                format_args!("--psk-file {name}: no such connection"),
+                "use a name given with --connection",
+            );
+        }
+        connections
+    }
+
+    /// Reads the pre-shared key from `file`, or generates a new key. Error messages never contain
+    /// the key.
+    fn key(&mut self, name: &str, file: Option<&str>) -> Option<Zeroizing<String>> {
+        let key = match file {
+            None => generate_psk().map_err(|error| error.to_string()),
+            Some(file) => {
+                read_key(file).map_err(|what| format!("--psk-file {name}={file}: {what}"))
+            }
+        };
+        key.map_err(|what| self.problem(what, "omit --psk-file to generate a new key")).ok()
+    }
+}
+
+const NAME_FORM: &str =
+    "up to 63 letters, digits, '.', '_' and '-', starting with a letter or digit";
+
+/// Returns whether `text` is valid as the name of a file, a configuration section and a peer.
+fn is_name(text: &str) -> bool {
+    let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    text.len() <= NAME_BYTES_MAX
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(is_part)
+}
+
+/// Parses a host address such as `192.0.2.100/24`. The network and broadcast addresses are
+/// rejected.
+fn located(word: &str) -> Option<InterfaceAddress> {
+    let (address, length) = word.split_once('/')?;
+    let address: Ipv4Addr = address.parse().ok()?;
+    let length: u32 = length.parse().ok().filter(|length| (1..=30).contains(length))?;
+    let first = Ipv4Addr::from_bits(address.to_bits() & (u32::MAX << (32 - length)));
+    let network: Prefix = format!("{first}/{length}").parse().ok()?;
+    (address != first && address != network.last()).then_some(InterfaceAddress { address, network })
+}
+
+/// Parses two comma-separated devices. A virtual device may have its own comma-separated
+/// `key=value` arguments.
+fn two_devices(word: &str) -> Result<[String; 2], String> {
+    let mut devices: Vec<String> = Vec::new();
+    for piece in word.split(',') {
+        match devices.last_mut().filter(|_| piece.contains('=')) {
+            Some(device) => *device = format!("{device},{piece}"),
+            None => devices.push(piece.to_owned()),
+        }
+    }
+    for device in &devices {
+        device.parse::<Device>().map_err(|error| error.to_string())?;
+    }
+    match <[String; 2]>::try_from(devices) {
+        Ok([outside, inside]) if outside == inside => {
+            Err("the outside and inside devices are the same".to_owned())
+        }
+        Ok(devices) => Ok(devices),
+        Err(devices) => Err(format!("expected 2 devices, found {}", devices.len())),
+    }
+}
+
+/// Reads a key that is one line of printable ASCII, which Holdfast, strongSwan and a person typing
+/// it all read the same way.
+fn read_key(path: &str) -> Result<Zeroizing<String>, String> {
+    let mut octets = Zeroizing::new(Vec::new());
+    let file = File::open(path).map_err(|error| error.to_string())?;
+    file.take(KEY_BYTES_MAX).read_to_end(&mut octets).map_err(|error| error.to_string())?;
+    let text = std::str::from_utf8(&octets).unwrap_or_default().trim_end();
+    let is_plain = |c: char| c.is_ascii_graphic() || c == ' ';
+    if text.is_empty() || octets.len() as u64 == KEY_BYTES_MAX || !text.chars().all(is_plain) {
+        return Err(
+            "the key must be one line of printable ASCII, shorter than 1024 bytes".to_owned()
+        );
+    }
+    Ok(Zeroizing::new(text.to_owned()))
+}

@@ -1,0 +1,325 @@
+//! `holdfast cluster upgrade`: a rolling upgrade of all members over SSH.
+//!
+//! ```text
+//!   holdfast cluster status --json --> members --order--> each: copy, install, wait until ready
+//!                                                         the owner last, after a switchover
+//! ```
+//!
+//! Guarantees:
+//! * A member is upgraded only after the previous member is ready again, and the first failure ends
+//!   the upgrade.
+//! * Before each step, the member and the owner must both show that the member may stop.
+
+mod remote;
+
+use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::lists::Screen;
+use crate::cli::stopping::may_stop;
+use clap::Args;
+use remote::{QUICK, Remote, SLOW};
+use serde_json::{Value, json};
+use std::fs::File;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// The polling interval while waiting for a member.
+const PAUSE: Duration = Duration::from_secs(5);
+/// The timeout for a member to become ready. An appliance gives a new release 15 minutes, may boot
+/// twice, and may have slow firmware.
+const PATIENCE: Duration = Duration::from_secs(45 * 60);
+
+/// After a restart or a handover, the members' views of each other may need this long to settle.
+const SETTLE: Duration = Duration::from_secs(30);
+
+const STATUS: &str = "holdfast status --json";
+const SYSTEM_STATUS: &str = "holdfast system status --json";
+/// Restarts the daemon and the other running services, which would otherwise keep running the
+/// previous binary. `try-restart` is not used: it fails for a masked unit before systemd 254, and
+/// masking turns the guardian off.
+const RESTART: &str = "systemctl restart holdfastd && \
+    for unit in holdfast-exporter holdfast-guardian holdfast-hooks; do \
+    if systemctl --quiet is-active $unit; then systemctl restart $unit || exit; fi; done";
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct UpgradeArguments {
+    /// The release to install on every member: a Debian package, or a holdfast.system image for
+    /// appliances.
+    file: PathBuf,
+    /// The SSH login of any member. The other members are reached as the same user at their cluster
+    /// addresses.
+    #[arg(long, value_name = "USER@HOST")]
+    at: String,
+    /// The SSH command to run, with any options.
+    #[arg(long, value_name = "COMMAND", default_value = "ssh")]
+    ssh: String,
+}
+
+/// A member as reported by `holdfast cluster status`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Member {
+    id: u64,
+    host: String,
+    owns: bool,
+}
+
+/// Returns the members in upgrade order, with the owner last.
+fn order(status: &Value) -> Option<Vec<Member>> {
+    let owner = status.pointer("/owner/member")?.as_u64()?;
+    let members = status.get("members")?.as_array()?.iter().map(|member| {
+        let (id, address) = (member.get("member")?.as_u64()?, member.get("address")?.as_str()?);
+        let host = address.parse::<SocketAddr>().ok()?.ip().to_string();
+        Some(Member { id, host, owns: id == owner })
+    });
+    let mut members = members.collect::<Option<Vec<_>>>()?;
+    members.sort_by_key(|member| (member.owns, member.id));
+    Some(members)
+}
+
+/// Returns whether the output of `holdfast status --json` shows a restarted daemon that is serving
+/// or ready to take over.
+fn is_back(status: &Value, started_before: u64) -> bool {
+    let number = |key: &str| status.get(key).and_then(Value::as_u64);
+    let members = status.pointer("/cluster/members").and_then(Value::as_array);
+    let own = members.into_iter().flatten().find(|member| member["this"] == true);
+    let is_fit = own.is_some_and(|own| own["fitness"] == "fit" || own["witness"] == true);
+    number("started_unix_ms").is_some_and(|started| started != started_before)
+        && is_fit
+        && number("child_sas_ready") == number("child_sas_total")
+}
+
+/// Returns whether the installed system `version` was kept or rolled back, according to
+/// `holdfast system status --json`. Returns `None` while that is undecided.
+fn outcome(status: &Value, version: u64) -> Option<bool> {
+    let systems = status.get("systems")?.as_array()?;
+    let new = systems.iter().find(|system| system["version"] == version)?;
+    match new["state"].as_str()? {
+        "kept" => Some(true),
+        "given_up" => Some(false),
+        _ => None,
+    }
+}
+
+/// Returns whether a daemon's version, such as `0.1.0 (1a2b3c4d5e6f)`, is that of a package as
+/// `dpkg-deb --show` prints it.
+fn is_release_of(package: &str, running: &str) -> bool {
+    let Some(("holdfast", version)) = package.trim().split_once('\t') else { return false };
+    let (number, build) = running.split_once(' ').unwrap_or((running, ""));
+    let commit = build.trim_matches(['(', ')']);
+    // A debug build names no commit.
+    version.split('+').next() == Some(number)
+        && (commit == "debug build" || version.contains(commit))
+}
+
+/// Upgrades all members to the given package or system image.
+pub(in crate::cli) fn run(
+    wanted: &UpgradeArguments,
+    screen: &mut Screen<'_>,
+) -> Result<Answer, Fault> {
+    upgrade_all(wanted, SETTLE, screen)
+}
+
+fn upgrade_all(
+    wanted: &UpgradeArguments,
+    settle: Duration,
+    screen: &mut Screen<'_>,
+) -> Result<Answer, Fault> {
+    let name = wanted.file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._+~-".contains(c);
+    if !wanted.file.is_file() || !name.chars().all(is_plain) {
+        let what = format!(
+            "{} is not a file, or its name contains characters other than letters, digits and ._+~-",
+            wanted.file.display()
+        );
+        return Err(Fault::failure(what, "give a Debian package or a holdfast.system image"));
+    }
+    let (user, _) = wanted.at.rsplit_once('@').unwrap_or(("root", ""));
+    let first = Remote { ssh: &wanted.ssh, login: wanted.at.clone() };
+    let members = order(&first.ask("holdfast cluster status --json", QUICK)?);
+    let members = members.filter(|members| !members.is_empty()).ok_or_else(|| {
+        Fault::failure(
+            "the cluster has no owner",
+            "run `holdfast status` on a member, and upgrade once the cluster is healthy",
+        )
+    })?;
+    let upgrade = Upgrade { wanted, name, user, members: &members, settle };
+    let (mut done, mut unchanged) = (Vec::new(), Vec::new());
+    for member in &members {
+        let _closed = writeln!(
+            screen.complaints,
+            "holdfast: upgrading member {} at {}",
+            member.id, member.host
+        );
+        let has_changed = upgrade.member(member, done.is_empty());
+        if !has_changed.map_err(|fault| stopped(&fault, member, &done))? {
+            unchanged.push(member.id);
+        }
+        done.push(member.id);
+    }
+    let mut text = format!("These members now run {name}: {}.", listed(&done));
+    if !unchanged.is_empty() {
+        text += &format!(" These members already ran that release: {}.", listed(&unchanged));
+    }
+    Answer::new(text, &json!({ "upgraded": done, "unchanged": unchanged }))
+}
+
+fn listed(members: &[u64]) -> String {
+    members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+fn stopped(fault: &Fault, member: &Member, done: &[u64]) -> Fault {
+    let before = if done.is_empty() { "none".to_owned() } else { listed(done) };
+    let what =
+        format!("member {}: {}; members upgraded so far: {before}", member.id, fault.message);
+    Fault::failure(
+        what,
+        "fix the cause (see `holdfast status`), then run the command again: the remaining members were not touched",
+    )
+}
+
+/// The state of one rolling upgrade.
+struct Upgrade<'a> {
+    wanted: &'a UpgradeArguments,
+    /// The file name of the package or system image.
+    name: &'a str,
+    user: &'a str,
+    members: &'a [Member],
+    settle: Duration,
+}
+
+impl Upgrade<'_> {
+    fn reach(&self, member: &Member) -> Remote<'_> {
+        Remote { ssh: &self.wanted.ssh, login: format!("{}@{}", self.user, member.host) }
+    }
+
+    /// Returns the member's status if the member may stop. The owner is asked too, because a third
+    /// member may be reachable from this member but not from the owner.
+    fn status_if_it_may_stop(&self, member: &Member) -> Result<Value, Fault> {
+        let status = self.reach(member).ask(STATUS, QUICK)?;
+        may_stop(&status, member.id)?;
+        let owner = self.members.iter().find(|it| status["cluster"]["owner"]["member"] == it.id);
+        let owner = owner.ok_or_else(|| Fault::failure("the cluster has no owner", ""))?;
+        if owner != member {
+            may_stop(&self.reach(owner).ask(STATUS, QUICK)?, member.id)?;
+        }
+        Ok(status)
+    }
+
+    /// Polls until the member may stop, or until the time for the cluster to settle has passed.
+    fn wait_until_it_may_stop(&self, member: &Member) -> Result<Value, Fault> {
+        let start = Instant::now();
+        loop {
+            match self.status_if_it_may_stop(member) {
+                Err(_) if start.elapsed() < self.settle => thread::sleep(PAUSE),
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Upgrades one member, and returns whether its release changed.
+    fn member(&self, member: &Member, is_first: bool) -> Result<bool, Fault> {
+        let (remote, file) = (self.reach(member), &self.wanted.file);
+        let is_package = self.name.ends_with(".deb");
+        if is_first {
+            self.status_if_it_may_stop(member)
+        } else {
+            self.wait_until_it_may_stop(member)
+        }?;
+        if !is_package {
+            refuse_trial(&remote.ask(SYSTEM_STATUS, QUICK)?)?;
+        }
+        let content = File::open(file).map_err(|error| {
+            Fault::failure(
+                format!("cannot read {}: {error}", file.display()),
+                "check the file's permissions",
+            )
+        })?;
+        let there = format!("/var/tmp/{}", self.name);
+        remote.output(&format!("cat >{there}"), content.into(), &[Exit::Ok], SLOW)?;
+        let mut before = self.wait_until_it_may_stop(member)?;
+        // The owner may change at any moment, also between the status and the command.
+        if before["role"] == "owner" {
+            // Earlier releases know the command only by this name.
+            remote.output(
+                "holdfast handover",
+                Stdio::null(),
+                &[Exit::Ok, Exit::NotOwner],
+                QUICK,
+            )?;
+            before = self.wait_until_it_may_stop(member)?;
+        }
+        let package = if is_package {
+            let package = remote.run(&format!("dpkg-deb --show {there}"), QUICK)?;
+            let install = "DEBIAN_FRONTEND=noninteractive apt-get install -q -y";
+            remote.run(&format!("{install} {there} && rm {there}"), SLOW)?;
+            before = self.wait_until_it_may_stop(member)?;
+            remote.run(RESTART, SLOW)?;
+            Some(package)
+        } else {
+            install_system(&remote, &there)?;
+            None
+        };
+        let started = before["started_unix_ms"].as_u64().unwrap_or(0);
+        let back = || remote.ask(STATUS, QUICK).ok().filter(|it| is_back(it, started));
+        let after = wait_for(back).ok_or_else(|| {
+            Fault::failure("the member did not become ready in time after its restart", "")
+        })?;
+        let running = after["version"].as_str().unwrap_or_default();
+        let has_changed = before["version"] != running;
+        // An appliance has already shown that it runs the new system.
+        match package.filter(|package| !has_changed && !is_release_of(package, running)) {
+            Some(package) => {
+                let package = package.trim().replace('\t', " ");
+                let what =
+                    format!("the daemon still runs release {running} after installing {package}");
+                Err(Fault::failure(what, ""))
+            }
+            None => Ok(has_changed),
+        }
+    }
+}
+
+/// Refuses to upgrade a system that is on trial. Older releases lack this check, and would
+/// overwrite their only good system.
+fn refuse_trial(status: &Value) -> Result<(), Fault> {
+    let mut systems = status["systems"].as_array().into_iter().flatten();
+    if systems.any(|system| system["state"] == "trial") {
+        return Err(Fault::failure(
+            "the running system image is still on trial after an earlier upgrade; wait until `holdfast system status` shows it as kept",
+            "",
+        ));
+    }
+    Ok(())
+}
+
+/// Installs a system on an appliance, and waits until that system has passed its trial.
+fn install_system(remote: &Remote<'_>, file: &str) -> Result<(), Fault> {
+    let new = remote.ask(&format!("holdfast system upgrade --json {file}"), SLOW)?;
+    // A refused handover has the same exit code as a degraded cluster.
+    let version = new["version"].as_u64().ok_or_else(|| {
+        Fault::failure(format!("nothing was installed: {}", new["error"]["message"]), "")
+    })?;
+    let decided = || outcome(&remote.ask(SYSTEM_STATUS, QUICK).ok()?, version);
+    if !wait_for(decided).unwrap_or(false) {
+        let what = "the member did not become ready with the new release, or rolled back to the previous release";
+        return Err(Fault::failure(what, ""));
+    }
+    remote.run(&format!("rm -f {file}"), QUICK).map(drop)
+}
+
+/// Polls `look` until it returns a value or `PATIENCE` has elapsed.
+fn wait_for<T>(look: impl Fn() -> Option<T>) -> Option<T> {
+    let start = Instant::now();
+    loop {
+        let found = look();
+        if found.is_some() || start.elapsed() >= PATIENCE {
+            return found;
+        }
+        thread::sleep(PAUSE);
+    }
+}
+
+#[cfg(test)]
+mod tests;

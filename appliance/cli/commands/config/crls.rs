@@ -1,0 +1,141 @@
+//! The warnings about a configuration change that takes back revocations.
+
+use crate::cli::answer::Fault;
+use crate::cli::render::clean;
+use crate::cli::settings::{as_map, fetch};
+use crate::config::shared::text_of;
+use holdfast_cluster::SettingMap;
+use holdfast_pki::{CrlLoss, NewCrls, Trust, Wanted, plain_pem};
+use std::collections::BTreeSet;
+use std::path::Path;
+use toml::Table;
+
+/// Compares the CRLs that were in force `before` a change with those in force now.
+///
+/// A reload and a rollback need this, because only the daemon knows their new configuration in
+/// advance.
+pub(in crate::cli) fn warnings_since(socket: &Path, before: &SettingMap) -> Vec<String> {
+    if crls(before).next().is_none() {
+        return Vec::new();
+    }
+    compare(socket, |now| warnings(before, now))
+}
+
+/// Compares the CRLs in force with those that a change would install.
+pub(in crate::cli) fn warnings_for(socket: &Path, wished: &SettingMap) -> Vec<String> {
+    compare(socket, |in_force| warnings(in_force, wished))
+}
+
+/// Fetches the configuration for a comparison. A failure is only a warning, because it must not
+/// stop the change.
+fn compare(socket: &Path, with: impl FnOnce(&SettingMap) -> Vec<String>) -> Vec<String> {
+    match fetch(socket, false) {
+        Ok(in_force) => with(&as_map(&in_force)),
+        Err(fault) => cannot_compare(&fault),
+    }
+}
+
+/// Returns the warning for a configuration that could not be fetched.
+pub(in crate::cli) fn cannot_compare(fault: &Fault) -> Vec<String> {
+    vec![format!("warning: cannot compare the new CRLs with the previous CRLs: {}", fault.message)]
+}
+
+/// Returns a warning for each `[[authority]]` whose CRL `wished` removes or replaces by an older
+/// one.
+fn warnings(in_force: &SettingMap, wished: &SettingMap) -> Vec<String> {
+    let texts: Vec<String> = crls(wished).map(|(_, _, text)| text).collect();
+    let new = NewCrls::new(&texts);
+    let kept: BTreeSet<_> = entries(wished).flat_map(|(_, entry)| ca_keys(&entry)).collect();
+    let found = crls(in_force).filter_map(|(name, entry, text)| {
+        let what = match new.loss(&text)? {
+            CrlLoss::Older => {
+                "the new CRL is older than the CRL that it replaces, so later revocations no longer apply"
+            }
+            CrlLoss::Removed if ca_keys(&entry).iter().any(|key| kept.contains(key)) => {
+                "the CRL is removed, so its revocations no longer apply"
+            }
+            // The CA is removed together with its CRL.
+            CrlLoss::Removed => return None,
+        };
+        Some(format!("warning: CA \"{}\": {what}", clean(name)))
+    });
+    found.collect()
+}
+
+/// Returns the name and the options of each `[[authority]]`.
+fn entries(settings: &SettingMap) -> impl Iterator<Item = (&str, Table)> {
+    settings.iter().filter_map(|(name, setting)| {
+        Some((name.strip_prefix("authority.")?, toml::from_str(text_of(setting)).ok()?))
+    })
+}
+
+/// Returns the name, the options and the `crl` text of each `[[authority]]` that has a CRL.
+fn crls(settings: &SettingMap) -> impl Iterator<Item = (&str, Table, String)> {
+    entries(settings).filter_map(|(name, entry)| {
+        let text = entry.get("crl")?.as_str()?.to_owned();
+        Some((name, entry, text))
+    })
+}
+
+/// Returns the hashes of the public keys in an entry's certificates, which identify its CAs under
+/// any name.
+fn ca_keys(entry: &Table) -> Vec<[u8; 20]> {
+    let text = entry.get("certificate").and_then(toml::Value::as_str).unwrap_or_default();
+    let pem = plain_pem(text.as_bytes(), Wanted::Certificates, None);
+    let trust = pem.and_then(|pem| Trust::new(&[pem.as_bytes()], &[]));
+    trust.map(|trust| trust.key_hashes()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::shared::Document;
+    use holdfast_ike::testing::certificates::{AUTHORITY, OTHER_AUTHORITY};
+    use rcgen::{CertificateParams, Issuer, KeyPair, date_time_ymd};
+
+    #[test]
+    fn an_older_or_removed_crl_causes_a_warning() {
+        let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
+        let [first, fourth] = [1_u64, 4].map(|number| {
+            let crl = rcgen::CertificateRevocationListParams {
+                this_update: date_time_ymd(2026, 1, 1),
+                next_update: date_time_ymd(2120, 1, 1),
+                crl_number: number.into(),
+                issuing_distribution_point: None,
+                revoked_certs: Vec::new(),
+                key_identifier_method: rcgen::KeyIdMethod::Sha256,
+            };
+            crl.signed_by(&issuer).unwrap().pem().unwrap()
+        });
+        let entry = |name: &str, ca: &str, line: &str| {
+            let text = format!("[[authority]]\nname = {name:?}\ncertificate = {ca:?}\n{line}\n");
+            Document::parse(&text, Path::new("/")).unwrap().settings().clone()
+        };
+        let settings = |line: &str| entry("company", AUTHORITY, line);
+        let (renamed, replaced) =
+            (entry("office", AUTHORITY, ""), entry("company", OTHER_AUTHORITY, ""));
+        let both = format!("{first}{fourth}");
+        let [first, fourth, both] =
+            [first, fourth, both].map(|pem| settings(&format!("crl = {pem:?}")));
+        let (without_crl, without_ca) = (settings(""), SettingMap::new());
+        for (wished, expected) in [
+            (&first, "the new CRL is older"),
+            (&without_crl, "the CRL is removed"),
+            (&renamed, "the CRL is removed"),
+        ] {
+            let said = warnings(&fourth, wished).join("\n");
+            let expected = format!("warning: CA \"company\": {expected}");
+            assert!(said.starts_with(&expected), "{said}");
+        }
+        for (in_force, wished) in [
+            (&first, &fourth),
+            (&fourth, &fourth),
+            (&fourth, &both),
+            (&without_crl, &first),
+            (&fourth, &without_ca),
+            (&fourth, &replaced),
+        ] {
+            assert_eq!(warnings(in_force, wished).join("\n"), "");
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! `holdfast config import`: converts strongSwan and libreswan connections to Holdfast's
+//! configuration format.
+
+use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::render::clean;
+use crate::common::pki::write_private;
+use crate::common::plural::counted;
+use crate::convert::import::{self, Choices, Dialect, Import, ImportError};
+use clap::Args;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ImportArguments {
+    /// The file to convert: a swanctl.conf, or an ipsec.conf of strongSwan or libreswan.
+    file: PathBuf,
+    /// Write the result to this new file, which only you can read, instead of standard output.
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Swap the local and remote sides, because the file is from a peer and not from the gateway
+    /// being replaced.
+    #[arg(long)]
+    from_peer: bool,
+    /// Choose which side of an ipsec.conf is the gateway, if the file is ambiguous: left, right, or
+    /// an address or name of the gateway. May be repeated.
+    #[arg(long, value_name = "SIDE|HOST")]
+    local: Vec<String>,
+    /// Interpret an ipsec.conf as this program does. By default, the program is detected from the
+    /// file's options.
+    #[arg(long, value_name = "PROGRAM")]
+    dialect: Option<Dialect>,
+}
+
+/// Converts the file and writes the result to standard output or to `--output`.
+pub(in crate::cli) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
+    let ImportArguments { file, output, from_peer, local, dialect } = arguments;
+    let choices = Choices { from_peer: *from_peer, dialect: *dialect, local: local.clone() };
+    let import = import::import(file, &choices).map_err(|error| unread(&error))?;
+    if let Some(output) = output {
+        write(output, &import.text)?;
+    }
+    let mut value = json!({
+        "file": file,
+        "usable": import.usable(),
+        "connections": import.connections,
+        "left_out": import.left_out,
+        "notes": import.notes,
+    });
+    let (name, result) = match output {
+        Some(output) => ("output", json!(output)),
+        None => ("configuration", json!(*import.text)),
+    };
+    if let Some(object) = value.as_object_mut() {
+        object.insert(name.to_owned(), result);
+    }
+    let text = match output {
+        Some(output) => format!("Wrote {}", clean(&output.display().to_string())),
+        None => import.text.to_string(),
+    };
+    let mut answer = Answer::new(text, &value)?;
+    answer.notes = notes(&import, output.is_none());
+    // The command fails if no connection is usable, even though it produced output.
+    Ok(if import.usable() == 0 { answer.ending(Exit::Failure) } else { answer })
+}
+
+fn notes(import: &Import, shows_keys: bool) -> Vec<String> {
+    let mut notes: Vec<String> =
+        import.left_out.iter().map(|what| format!("not imported: {}", clean(what))).collect();
+    let has_key = |line: &str| {
+        let line = line.trim_start_matches("# ");
+        ["psk = ", "password = ", "secret = "].iter().any(|key| line.starts_with(key))
+    };
+    if shows_keys && import.text.lines().any(has_key) {
+        notes.push(
+            "the output contains keys in cleartext; use --output to write them to a private file"
+                .to_owned(),
+        );
+    }
+    if import.wider > 0 {
+        let sections = counted(import.wider, "section");
+        notes.push(format!(
+            "{sections} would give peers more access than the original configuration did; see the comments in the output"
+        ));
+    }
+    if import.guessed > 0 {
+        let connections = counted(import.guessed, "connection");
+        notes.push(format!("for {connections} the file does not say whether this gateway is the left or the right side; see the comments in the output, and use --local"));
+    }
+    notes.push(import.summary());
+    notes
+}
+
+/// Writes a new file that only its owner can read. The file is written completely or not at all.
+fn write(path: &Path, text: &str) -> Result<(), Fault> {
+    write_private(path, text.as_bytes()).map_err(|error| {
+        Fault::failure(error, "choose another --output; existing files are never overwritten")
+    })
+}
+
+fn unread(error: &ImportError) -> Fault {
+    let next_action = match error {
+        ImportError::Unreadable { .. } => "check the path and its permissions",
+        ImportError::Syntax { .. } => {
+            "give a swanctl.conf or ipsec.conf that strongSwan or libreswan accepts"
+        }
+        ImportError::TooLarge { .. } => {
+            "check that this is the right file, or split it into smaller files and import each"
+        }
+        ImportError::Empty(_) => "give the file that defines the connections",
+    };
+    Fault::failure(error, next_action)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli;
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    const FILE: &str = "connections { a { local { auth = psk }\n remote { auth = psk\n id = sun }\n\
+                        children { a { remote_ts = 10.8.0.0/16 } } }\n b { children { b { } } } }\n\
+                        secrets { ike { secret = correct-horse\n } }";
+
+    fn holdfast(words: &[&str]) -> (Exit, String, String) {
+        let (mut out, mut complaints) = (Vec::new(), Vec::new());
+        let words = ["holdfast", "config", "import"].iter().chain(words);
+        let exit = cli::run(words, &mut out, &mut complaints);
+        (exit, String::from_utf8(out).unwrap(), String::from_utf8(complaints).unwrap())
+    }
+
+    #[test]
+    fn import_writes_to_stdout_or_to_a_new_private_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let place = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
+        let (file, output) = (place("swanctl.conf"), place("new.toml"));
+        fs::write(&file, FILE).unwrap();
+        let (exit, text, said) = holdfast(&[&file]);
+        assert_eq!(exit, Exit::Ok);
+        assert!(text.contains("psk = \"correct-horse\"\n"), "{text}");
+        assert!(said.contains("contains keys in cleartext"), "{said}");
+        assert!(said.ends_with(
+            "1 of 2 connections imported; not imported: 1 without a usable certificate\n"
+        ));
+
+        let (exit, _, said) = holdfast(&[&file, "--output", &output]);
+        assert_eq!((exit, said.contains("in clear")), (Exit::Ok, false), "{said}");
+        assert_eq!(fs::read_to_string(&output).unwrap().trim_end(), text.trim_end());
+        assert_eq!(fs::metadata(&output).unwrap().permissions().mode() & 0o777, 0o600);
+        let (exit, _, said) = holdfast(&[&file, "--output", &output]);
+        assert_eq!((exit, said.contains("never overwritten")), (Exit::Failure, true));
+    }
+
+    #[test]
+    fn import_json_lists_each_connection_with_the_reasons_it_is_unusable() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("swanctl.conf");
+        fs::write(&file, FILE).unwrap();
+        let (_, json, _) = holdfast(&[file.to_str().unwrap(), "--json"]);
+        let value: serde_json::Value = serde_json::from_str(&json).unwrap();
+        assert_eq!(
+            (&value["usable"], &value["connections"][0]["reasons"]),
+            (&json!(1), &json!([]))
+        );
+        assert_eq!(value["connections"][1]["reasons"][0]["kind"], "certificates");
+        assert!(value["configuration"].as_str().unwrap().contains("[[connection]]"));
+    }
+
+    #[test]
+    fn import_fails_if_no_connection_is_usable() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("swanctl.conf");
+        fs::write(&file, "connections { b { children { b { } } } }").unwrap();
+        let (exit, text, _) = holdfast(&[file.to_str().unwrap()]);
+        assert_eq!(exit, Exit::Failure);
+        assert!(text.contains("# [[connection]]"), "{text}");
+    }
+}

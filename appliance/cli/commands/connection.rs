@@ -1,0 +1,3 @@
+//! `holdfast connection`.
+
+pub(in crate::cli) mod key;

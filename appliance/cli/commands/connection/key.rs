@@ -1,0 +1,119 @@
+//! `holdfast connection key`: rotates a pre-shared key while peers still use the previous key.
+//!
+//! ```text
+//!   key A  --psk-file B-->  key B, previous key A  --forget-previous-->  key B
+//! ```
+//!
+//! This command sees only the new key. The connection's existing keys are represented by their
+//! digests.
+
+use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::render::shell_word;
+use crate::cli::request::misunderstood;
+use crate::cli::settings::{Trial, entry_of, fetch, is_in_force, put, read_key};
+use crate::config::shared::to_hex;
+use clap::Args;
+use std::path::{Path, PathBuf};
+use toml::Table;
+
+/// The options that hold the digests of a connection's current and previous keys.
+const PRESENT: &str = "psk_digest";
+const FORMER: &str = "former_psk_digest";
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct KeyArguments {
+    /// The connection's name.
+    name: String,
+    /// The file that contains the new pre-shared key. Use `-` for standard input.
+    #[arg(long, value_name = "FILE", required_unless_present = "forget_former")]
+    psk_file: Option<PathBuf>,
+    /// Stop accepting the previous key. With --psk-file, accept only the new key from now on.
+    #[arg(long = "forget-previous", alias = "forget-former")]
+    forget_former: bool,
+    #[command(flatten)]
+    trial: Trial,
+}
+
+/// Sets a connection's new key, or removes its previous key.
+pub(in crate::cli) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fault> {
+    let KeyArguments { name, psk_file, forget_former, trial } = arguments;
+    let key = psk_file.as_deref().map(read_key).transpose()?;
+    let settings = fetch(socket, false)?;
+    if settings.revision == 0 {
+        return Err(Fault {
+            exit: Exit::Degraded,
+            message: "there is no cluster-wide configuration yet, because the members have not yet confirmed that their configuration files match".into(),
+            next_action: "run `holdfast status` to see what differs".to_owned(),
+        });
+    }
+    let present = entry_of(&settings, "connection", name)?;
+    let Some(key) = key else {
+        return put(socket, ("connection", name), without_former(present), trial);
+    };
+    let key = to_hex(&key);
+    let replaced = with_key(present.clone(), &key);
+    if *forget_former {
+        return put(socket, ("connection", name), without_former(replaced), trial);
+    }
+    // Running the command twice with the same key must not drop the previous key, which peers still
+    // use.
+    if is_in_force(socket, ("connection", name), &replaced)? {
+        return put(socket, ("connection", name), replaced, trial);
+    }
+    let mut answer = put(socket, ("connection", name), beside(present, name, &key)?, trial)?;
+    let note = "the previous key stays valid; once all peers use the new key, run:";
+    answer
+        .notes
+        .push(format!("{note} holdfast connection key {} --forget-previous", shell_word(name)));
+    Ok(answer)
+}
+
+/// Returns the entry with its current key replaced by `key`.
+pub(in crate::cli) fn with_key(mut entry: Table, key: &str) -> Table {
+    entry.remove(PRESENT);
+    entry.insert("psk_octets".to_owned(), key.into());
+    entry
+}
+
+fn without_former(mut entry: Table) -> Table {
+    entry.remove(FORMER);
+    entry
+}
+
+/// Returns the entry with `key` as its current key and the old key as its previous key. Fails if it
+/// already has a previous key.
+fn beside(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
+    if entry.contains_key(FORMER) {
+        let command = format!("holdfast connection key {} --forget-previous", shell_word(name));
+        return Err(Fault {
+            exit: Exit::Usage,
+            message: format!(
+                "connection {name:?} still has a previous key, and another rotation would lock out peers that use it"
+            ),
+            next_action: format!("once all peers use the current key, run: {command}"),
+        });
+    }
+    let present = entry.get(PRESENT).cloned().ok_or_else(misunderstood)?;
+    let mut entry = with_key(entry, key);
+    entry.insert(FORMER.to_owned(), present);
+    Ok(entry)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn psk_rotation_keeps_the_previous_key_and_refuses_to_overwrite_it() {
+        let entry: Table = toml::from_str("name = \"road\"\npsk_digest = \"aa\"\n").unwrap();
+        let changed = beside(entry, "road", "0102").unwrap();
+        let expected = "former_psk_digest = \"aa\"\nname = \"road\"\npsk_octets = \"0102\"\n";
+        assert_eq!(toml::to_string(&changed).unwrap(), expected);
+
+        let shown = expected.replace("psk_octets = \"0102\"", "psk_digest = \"bb\"");
+        let shown: Table = toml::from_str(&shown).unwrap();
+        assert_eq!(beside(shown.clone(), "road", "03").unwrap_err().exit, Exit::Usage);
+        let rest = without_former(shown);
+        assert_eq!(toml::to_string(&rest).unwrap(), "name = \"road\"\npsk_digest = \"bb\"\n");
+    }
+}

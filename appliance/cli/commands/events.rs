@@ -1,0 +1,137 @@
+//! `holdfast events` and `holdfast log level`: show a member's events and change its log level.
+
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::lists::Screen;
+use crate::cli::render::{Width, clean, rfc3339};
+use crate::cli::request::{self, Member, misunderstood};
+use crate::cli::settings::seconds;
+use crate::common::programs::examples;
+use clap::{Args, Subcommand};
+use holdfast_api::{Event, EventCursor, Events, RequestKind, ResponseKind, SetLogLevel};
+use serde_json::Value;
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+/// The polling interval of `--follow`.
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct EventsArguments {
+    /// Show only the events of this recent period, such as 10m or 1h.
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    since: Option<u32>,
+    /// Keep printing new events until interrupted. With --json, print one object per line.
+    #[arg(long, short)]
+    follow: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum LogCommand {
+    /// Set this member's log level for a limited time, without a restart.
+    #[command(after_help = examples!["holdfast log level debug --for 5m"])]
+    Level(LevelArguments),
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct LevelArguments {
+    /// The log level (error, warn, info, debug or trace), or a filter in the syntax of `log.level`.
+    #[arg(value_name = "LEVEL")]
+    filter: String,
+    /// Return to the configured log level after this time, such as 90s, 5m or 1h.
+    #[arg(long = "for", value_name = "TIME", value_parser = seconds, default_value = "10m")]
+    duration_s: u32,
+}
+
+/// Changes the daemon's log level for a limited time.
+pub(in crate::cli) fn set_level(
+    socket: &Path,
+    wish: LevelArguments,
+    width: Width,
+) -> Result<Answer, Fault> {
+    let wish = SetLogLevel { filter: wish.filter, seconds: wish.duration_s };
+    request::member(socket, RequestKind::SetLogLevel(wish), width)
+}
+
+/// Prints past events and, with `--follow`, new events as they occur.
+pub(in crate::cli) fn run(
+    socket: &Path,
+    wanted: &EventsArguments,
+    screen: &mut Screen<'_>,
+) -> Result<Answer, Fault> {
+    let since_unix_ms = wanted.since.map_or(0, |seconds| {
+        crate::common::clock::unix_ms().saturating_sub(u64::from(seconds).saturating_mul(1_000))
+    });
+    let mut follower = Follower::since(socket, since_unix_ms)?;
+    if !wanted.follow {
+        let mut events = Vec::new();
+        while let Some(event) = follower.next()? {
+            events.push(event);
+        }
+        let text: String = events.iter().map(line).collect();
+        return Answer::new(text, &events);
+    }
+    loop {
+        while let Some(event) = follower.next()? {
+            let shown = if screen.json { format!("{}\n", object(&event)) } else { line(&event) };
+            if screen.out.write_all(shown.as_bytes()).and_then(|()| screen.out.flush()).is_err() {
+                return Answer::new(String::new(), &Value::Null);
+            }
+        }
+        thread::sleep(LOOK_AGAIN);
+    }
+}
+
+/// Formats an event as one line of JSON.
+pub(in crate::cli) fn object(event: &Event) -> String {
+    serde_json::to_string(event).unwrap_or_default()
+}
+
+fn line(event: &Event) -> String {
+    let moment = rfc3339(event.unix_ms).unwrap_or_else(|| "-".to_owned());
+    format!("{moment}  {:5}  {:20}  {}\n", event.level, event.event, clean(&event.message))
+}
+
+/// A reader that returns each event once and in order, even across restarts of the daemon.
+pub(in crate::cli) struct Follower<'a> {
+    socket: &'a Path,
+    member: Option<Member<'a>>,
+    cursor: EventCursor,
+    page: std::vec::IntoIter<Event>,
+}
+
+impl<'a> Follower<'a> {
+    /// Connects to the daemon on `socket` to read events from `since_unix_ms` on. Fails if the
+    /// daemon is unreachable.
+    pub(in crate::cli) fn since(socket: &'a Path, since_unix_ms: u64) -> Result<Self, Fault> {
+        let member = Some(Member::connect(socket)?);
+        let cursor = EventCursor::since(since_unix_ms);
+        Ok(Self { socket, member, cursor, page: Vec::new().into_iter() })
+    }
+
+    /// Returns the next event, or `None` if no new event has occurred yet.
+    pub(in crate::cli) fn next(&mut self) -> Result<Option<Event>, Fault> {
+        if self.page.as_slice().is_empty() {
+            self.page = match self.fetch()? {
+                Some(page) => page.events.into_iter(),
+                // The daemon has restarted, so all of its events are new.
+                None => self.fetch()?.unwrap_or_default().events.into_iter(),
+            };
+        }
+        Ok(self.page.next())
+    }
+
+    fn fetch(&mut self) -> Result<Option<Events>, Fault> {
+        let mut member = match self.member.take() {
+            Some(member) => member,
+            None => Member::connect(self.socket)?,
+        };
+        match member.ask(RequestKind::Events(self.cursor.question()))? {
+            ResponseKind::Events(events) => {
+                self.member = Some(member);
+                Ok(self.cursor.take(events))
+            }
+            _ => Err(misunderstood()),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! `holdfast hooks`: runs the operator's programs for the member's events, for example to move an
+//! address in a cloud.
+//!
+//! ```text
+//!   daemon --events, role--> `watch` (a thread) --> `runner` --> one `queue` per program --> child processes
+//!          <--failing hooks--
+//! ```
+//!
+//! Hooks run outside the daemon, which waits for none of them. Each hook gets an event as one line
+//! of JSON on its standard input. The first event is `state`, which names the current role.
+
+mod queue;
+mod runner;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+use crate::cli::answer::{Answer, Fault};
+use clap::Args;
+use runner::{Message, Runner};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+/// File name endings of the copies that editors and package managers leave behind.
+const LEFTOVER_ENDINGS: [&str; 12] = [
+    "~",
+    ".bak",
+    ".old",
+    ".orig",
+    ".rej",
+    ".swp",
+    ".tmp",
+    ".disabled",
+    ".rpmnew",
+    ".rpmsave",
+    ".rpmorig",
+    ".new",
+];
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct HooksArguments {
+    /// Run every executable file in this directory, except hidden files and backup copies.
+    #[arg(long, value_name = "DIR", default_value = "/etc/holdfast/hooks.d")]
+    dir: PathBuf,
+    /// Kill a hook, with its process group, if it takes longer than this for one event.
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    limit_s: u64,
+}
+
+/// Runs until the process gets a signal. A daemon that does not answer is asked again.
+pub(in crate::cli) fn run(socket: &Path, wanted: &HooksArguments) -> Result<Answer, Fault> {
+    // A mistake on the command line shows at once.
+    programs(&wanted.dir).map_err(|error| {
+        let what = format_args!("cannot read {}: {error}", wanted.dir.display());
+        Fault::failure(what, "create the directory, or choose another with --dir")
+    })?;
+    let failed = |error| {
+        Fault::failure(
+            format_args!("cannot run hooks: {error}"),
+            "restart the holdfast-hooks service",
+        )
+    };
+    let runner = Runner::new(socket, &wanted.dir, Duration::from_secs(wanted.limit_s));
+    // Hooks have their own process groups, so a signal from the terminal does not reach them.
+    let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP]).map_err(failed)?;
+    let inbox = runner.inbox();
+    start("signals", move || {
+        if signals.forever().next().is_some() {
+            let _stopped = inbox.send(Message::Stop);
+        }
+    })
+    .map_err(failed)?;
+    runner.run().map_err(failed)?;
+    Answer::new(String::new(), &serde_json::Value::Null)
+}
+
+/// Returns the hooks in a directory.
+fn programs(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let is_program = |path: &PathBuf| {
+        fs::metadata(path).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+    };
+    let entries = fs::read_dir(folder)?.filter_map(Result::ok);
+    let wanted = entries.filter(|entry| !is_leftover(&entry.file_name().to_string_lossy()));
+    Ok(wanted.map(|entry| entry.path()).filter(is_program).collect())
+}
+
+fn is_leftover(name: &str) -> bool {
+    name.starts_with(['.', '#'])
+        || name.contains(".dpkg-")
+        || name.contains(".ucf-")
+        || LEFTOVER_ENDINGS.iter().any(|ending| name.ends_with(ending))
+}
+
+fn start(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    thread::Builder::new().name(name.to_owned()).spawn(body).map(drop)
+}
+
+fn log(line: &str) {
+    let _closed = writeln!(io::stderr(), "holdfast hooks: {line}");
+}

@@ -1,0 +1,310 @@
+//! Starts and kills the processes of hooks, as their queues decide.
+
+use super::queue::{Lane, Queue, ownership};
+use super::{log, programs, start, watch};
+use crate::cli::commands::events::object;
+use crate::common::clock;
+use crate::common::plural::counted;
+use crossbeam::channel::{Receiver, Sender, bounded};
+use holdfast_api::{Event, Problem};
+use holdfast_packet::Nanos;
+use rustix::io::retry_on_intr;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// The number of messages that wait for the runner. Senders block when there are more.
+const INBOX_LEN: usize = 64;
+/// Time limits and repetitions are checked at least this often.
+const TICK: Duration = Duration::from_millis(200);
+/// A hook may start as the owner only within this time after the daemon's last answer.
+const CONFIRMED_MS: u64 = 200;
+/// A hook that runs as the owner is killed when the daemon has not answered for this long.
+const SILENCE_MS: u64 = 1_000;
+/// A hook that has to end gets this long after SIGTERM to release its locks, and is then killed.
+const GRACE_MS: u64 = 200;
+/// The directory is read, and skipped events are logged, this often.
+const REVIEW_MS: u64 = 1_000;
+
+/// An input of the runner.
+#[derive(Debug)]
+pub(super) enum Message {
+    /// The daemon answered, and these are all of its new events.
+    Events(Vec<Event>),
+    /// The connection to the daemon ended.
+    Disconnected,
+    /// The process of a hook has exited and can be reaped.
+    Exited(PathBuf, Lane),
+    /// The runner has to kill all hooks and return.
+    Stop,
+}
+
+/// The process of one call.
+#[derive(Debug)]
+struct Running {
+    child: Child,
+    event: Arc<Event>,
+    deadline: Nanos,
+    /// The reason for which it was killed.
+    killed: Option<String>,
+}
+
+impl Running {
+    /// Asks the hook to exit, or kills it if it was already asked and its grace period is over.
+    fn end(&mut self, now: Nanos, reason: impl FnOnce() -> String) {
+        if self.killed.is_none() {
+            (self.killed, self.deadline) = (Some(reason()), now.plus_ms(GRACE_MS));
+            self.signal(Signal::TERM);
+        } else if self.deadline <= now {
+            self.kill();
+        }
+    }
+
+    fn kill(&mut self) {
+        self.signal(Signal::KILL);
+        // The child itself may have left the group.
+        let _gone = self.child.kill();
+    }
+
+    fn signal(&self, signal: Signal) {
+        // The child has not been reaped, so no other group can have its number.
+        let _gone = kill_process_group(Pid::from_child(&self.child), signal);
+    }
+
+    /// Reaps the process and returns how it failed, if it did, and whether that failure is
+    /// tolerated.
+    fn reap(mut self) -> Option<(String, bool)> {
+        if self.killed.is_some() {
+            // Its children may have ignored SIGTERM.
+            self.kill();
+        }
+        let status = self.child.wait();
+        // A script that ends in `[ "$HOLDFAST_EVENT" = ownership_taken ] && ...` exits with 1 for
+        // every other role.
+        let is_tolerated = self.killed.is_none()
+            && ownership(&self.event) == Some(false)
+            && status.as_ref().is_ok_and(|status| status.code() == Some(1));
+        let how = match (status, self.killed) {
+            (_, Some(reason)) => reason,
+            (Ok(status), None) if status.success() => return None,
+            (Ok(status), None) => format!("terminated with {status}"),
+            (Err(error), None) => error.to_string(),
+        };
+        Some((format!("{how} while handling event {}", self.event.event), is_tolerated))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Hook {
+    queue: Queue,
+    running: BTreeMap<Lane, Running>,
+    is_removed: bool,
+}
+
+/// The hooks of one directory.
+#[derive(Debug)]
+pub(super) struct Runner {
+    socket: PathBuf,
+    folder: PathBuf,
+    limit: Duration,
+    hooks: BTreeMap<PathBuf, Hook>,
+    inbox: (Sender<Message>, Receiver<Message>),
+    /// The time of the daemon's last answer on the current connection.
+    answered: Option<Nanos>,
+    next_review: Nanos,
+}
+
+impl Runner {
+    pub(super) fn new(socket: &Path, folder: &Path, limit: Duration) -> Self {
+        Self {
+            socket: socket.to_owned(),
+            folder: folder.to_owned(),
+            limit,
+            hooks: BTreeMap::new(),
+            inbox: bounded(INBOX_LEN),
+            answered: None,
+            next_review: Nanos::ZERO,
+        }
+    }
+
+    pub(super) fn inbox(&self) -> Sender<Message> {
+        self.inbox.0.clone()
+    }
+
+    /// Follows the daemon and runs hooks until [`Message::Stop`] arrives.
+    pub(super) fn run(mut self) -> io::Result<()> {
+        let problems = Arc::new(Mutex::new(Vec::new()));
+        let (socket, inbox, shared) = (self.socket.clone(), self.inbox(), Arc::clone(&problems));
+        start("daemon", move || watch::run(&socket, &inbox, &shared))?;
+        loop {
+            let first = self.inbox.1.recv_timeout(TICK).ok();
+            // A role that has already ended must be known before any hook starts for it.
+            let messages: Vec<_> =
+                first.into_iter().chain(self.inbox.1.try_iter().take(INBOX_LEN)).collect();
+            for message in messages {
+                match message {
+                    Message::Events(events) => self.take_events(events),
+                    Message::Disconnected => self.answered = None,
+                    Message::Exited(program, lane) => self.reap(&program, lane),
+                    Message::Stop => {
+                        self.stop();
+                        return Ok(());
+                    }
+                }
+            }
+            self.advance(clock::now());
+            *problems.lock().unwrap_or_else(PoisonError::into_inner) = self.problems();
+        }
+    }
+
+    fn take_events(&mut self, events: Vec<Event>) {
+        self.answered = Some(clock::now());
+        if !events.is_empty() {
+            self.read_directory();
+        }
+        for event in events.into_iter().map(Arc::new) {
+            for hook in self.hooks.values_mut().filter(|hook| !hook.is_removed) {
+                hook.queue.push(Arc::clone(&event));
+            }
+        }
+    }
+
+    fn read_directory(&mut self) {
+        let found = match programs(&self.folder) {
+            Ok(found) => found,
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            Err(error) => return log(&format!("cannot read {}: {error}", self.folder.display())),
+        };
+        self.hooks.retain(|program, hook| {
+            hook.is_removed = !found.contains(program);
+            if hook.is_removed {
+                hook.queue.clear();
+            }
+            !hook.is_removed || !hook.running.is_empty()
+        });
+        for program in found {
+            self.hooks.entry(program).or_default();
+        }
+    }
+
+    fn reap(&mut self, program: &Path, lane: Lane) {
+        let Some(hook) = self.hooks.get_mut(program) else { return };
+        let Some(running) = hook.running.remove(&lane) else { return };
+        let failure = running.reap().and_then(|(how, is_tolerated)| {
+            log(&format!("{}: {how}", program.display()));
+            (!is_tolerated).then_some(how)
+        });
+        hook.queue.finish(clock::now(), lane, failure);
+    }
+
+    /// Kills the calls that are outdated or late, and starts those that are due.
+    fn advance(&mut self, now: Nanos) {
+        if self.next_review <= now {
+            self.next_review = now.plus_ms(REVIEW_MS);
+            self.review();
+        }
+        let answered_within = |ms| self.answered.is_some_and(|at| now < at.plus_ms(ms));
+        let (is_confirmed, is_silent) =
+            (answered_within(CONFIRMED_MS), !answered_within(SILENCE_MS));
+        let limit_s = self.limit.as_secs();
+        for (program, hook) in &mut self.hooks {
+            if is_silent {
+                hook.queue.doubt_ownership();
+            }
+            for (lane, running) in &mut hook.running {
+                if *lane == Lane::Ownership && hook.queue.is_call_outdated() {
+                    running.end(now, || {
+                        "killed because the member's role (owner or standby) changed while the hook ran, or could not be confirmed"
+                            .to_owned()
+                    });
+                } else if running.deadline <= now {
+                    running.end(now, || format!("timed out after {limit_s} s"));
+                }
+            }
+            while let Some((lane, event)) = hook.queue.next(now, is_confirmed) {
+                match spawn(program, &self.socket, &event, lane, &self.inbox.0) {
+                    Ok(child) => {
+                        let deadline = now.plus_secs(limit_s);
+                        hook.running.insert(lane, Running { child, event, deadline, killed: None });
+                    }
+                    Err(error) => {
+                        let how = format!("cannot be started for event {}: {error}", event.event);
+                        log(&format!("{}: {how}", program.display()));
+                        hook.queue.finish(now, lane, Some(how));
+                    }
+                }
+            }
+        }
+    }
+
+    fn review(&mut self) {
+        self.read_directory();
+        for (program, hook) in &mut self.hooks {
+            let skipped = hook.queue.take_skipped();
+            if skipped > 0 {
+                log(&format!(
+                    "{}: skipped {}, because the member's role changed again or the hook's queue was full",
+                    program.display(),
+                    counted(skipped, "event")
+                ));
+            }
+        }
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        let problem = |(program, hook): (&PathBuf, &Hook)| {
+            let name = program.file_name()?.display();
+            Some(Problem {
+                what: format!("hook {name} fails: {}", hook.queue.failure()?),
+                next_action:
+                    "see `journalctl -u holdfast-hooks`; the hook is retried until it exits with 0"
+                        .to_owned(),
+            })
+        };
+        self.hooks.iter().filter_map(problem).collect()
+    }
+
+    fn stop(&mut self) {
+        for running in self.hooks.values_mut().flat_map(|hook| hook.running.values_mut()) {
+            running.kill();
+        }
+    }
+}
+
+/// Starts a hook in a new process group, with a thread that writes its input and reports its exit.
+fn spawn(
+    program: &Path,
+    socket: &Path,
+    event: &Event,
+    lane: Lane,
+    inbox: &Sender<Message>,
+) -> io::Result<Child> {
+    let mut child = Command::new(program)
+        .env("HOLDFAST_EVENT", &event.event)
+        .env("HOLDFAST_EPOCH", event.epoch.to_string())
+        .env("HOLDFAST_SOCKET", socket)
+        .stdin(Stdio::piped())
+        .process_group(0)
+        .spawn()?;
+    let (pid, input, line) = (Pid::from_child(&child), child.stdin.take(), object(event) + "\n");
+    let (exited, inbox) = (Message::Exited(program.to_owned(), lane), inbox.clone());
+    let waiter = start("hook", move || {
+        // A hook does not have to read its input.
+        let _unread = input.map(|mut input| input.write_all(line.as_bytes()));
+        // The runner reaps the child, so that it never signals a process ID that was reused.
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let _reaped = retry_on_intr(|| waitid(WaitId::Pid(pid), options));
+        let _stopped = inbox.send(exited);
+    });
+    if let Err(error) = waiter {
+        let _gone = kill_process_group(pid, Signal::KILL);
+        child.wait()?;
+        return Err(error);
+    }
+    Ok(child)
+}

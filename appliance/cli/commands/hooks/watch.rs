@@ -1,0 +1,144 @@
+//! Fetches the daemon's events and role for the runner, and reports failing hooks back to the
+//! daemon.
+
+use super::log;
+use super::queue::ownership;
+use super::runner::Message;
+use crate::cli::answer::Fault;
+use crate::cli::commands::events::Follower;
+use crate::cli::request::{self, STATUS, misunderstood};
+use crate::common::plural::counted;
+use crossbeam::channel::Sender;
+use holdfast_api::{
+    Event, Named, Problem, RequestKind, ResponseKind, Role, Service, ServiceReport,
+};
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// The pause between two requests for events.
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// The pause between two attempts to reach a daemon that does not answer.
+const CONNECT_AGAIN: Duration = Duration::from_secs(1);
+/// The role is checked, and failing hooks are reported again, this often.
+const CHECK_AGAIN: Duration = Duration::from_secs(2);
+/// The number of events in one batch: twice as many as the daemon keeps.
+const BATCH_MAX: usize = 16_384;
+
+/// Follows the daemon, across its restarts, until the runner has stopped.
+pub(super) fn run(socket: &Path, runner: &Sender<Message>, problems: &Mutex<Vec<Problem>>) {
+    let mut logged = String::new();
+    while let Err(fault) = follow(socket, runner, problems, &mut logged) {
+        if runner.send(Message::Disconnected).is_err() {
+            return;
+        }
+        if fault.message != logged {
+            log(&fault.to_string());
+            logged = fault.message;
+        }
+        thread::sleep(CONNECT_AGAIN);
+    }
+}
+
+/// Follows one connection. `logged` is the last fault in the log, and is cleared once the daemon
+/// answers.
+fn follow(
+    socket: &Path,
+    runner: &Sender<Message>,
+    problems: &Mutex<Vec<Problem>>,
+    logged: &mut String,
+) -> Result<(), Fault> {
+    let mut follower = Follower::since(socket, crate::common::clock::unix_ms())?;
+    let mut events = vec![state(socket)?];
+    logged.clear();
+    let (mut seen, mut checked, mut reported) = (Seen::default(), Instant::now(), Vec::new());
+    loop {
+        let is_check_due = checked.elapsed() >= CHECK_AGAIN;
+        // The role is read before the events, so any ownership event among them is at least as new.
+        let role = is_check_due.then(|| state(socket)).transpose()?;
+        while events.len() < BATCH_MAX
+            && let Some(event) = follower.next()?
+        {
+            events.push(event);
+        }
+        let missed = seen.complete(&mut events, role);
+        if missed > 0 {
+            log(&format!(
+                "missed {} that the daemon had already discarded from its event history; no hook runs for a missed event",
+                counted(missed, "event")
+            ));
+        }
+        if runner.send(Message::Events(std::mem::take(&mut events))).is_err() {
+            return Ok(());
+        }
+        let current = problems.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if current != reported || is_check_due && !current.is_empty() {
+            let report =
+                ServiceReport { service: Service::Hooks.into(), problems: current.clone() };
+            // An older daemon refuses the report, and so does the read-only socket. Hooks run
+            // without it.
+            let _refused = request::call(socket, RequestKind::ServiceReport(report));
+            reported = current;
+        }
+        if is_check_due {
+            checked = Instant::now();
+        }
+        thread::sleep(LOOK_AGAIN);
+    }
+}
+
+/// The position in the daemon's events, and the role that they have named so far.
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    number: u64,
+    owns: Option<bool>,
+}
+
+impl Seen {
+    /// Adds the `state` event to a batch if the event for a change of role was lost. Returns the
+    /// number of events that are missing in or before the batch.
+    pub(super) fn complete(&mut self, events: &mut Vec<Event>, state: Option<Event>) -> u64 {
+        let mut missed = 0;
+        for event in events.iter().filter(|event| event.number > 0) {
+            if self.number > 0 {
+                missed += event.number.saturating_sub(self.number + 1);
+            }
+            self.number = event.number;
+        }
+        if let Some(owns) = events.iter().rev().find_map(ownership) {
+            self.owns = Some(owns);
+        } else if let Some(state) = state.filter(|state| ownership(state) != self.owns) {
+            self.owns = ownership(&state);
+            events.push(state);
+        }
+        missed
+    }
+}
+
+/// Returns the current role as an event, for hooks that have missed the events that led to it.
+fn state(socket: &Path) -> Result<Event, Fault> {
+    let ResponseKind::Status(status) = request::call(socket, STATUS)? else {
+        return Err(misunderstood());
+    };
+    let owner = status.cluster.as_ref().and_then(|cluster| cluster.owner.clone());
+    let role = Role::try_from(status.role).map_or("unknown", Role::name);
+    let member = status.cluster.as_ref().map_or(0, |cluster| cluster.member);
+    let owned_by = owner.as_ref().map_or_else(String::new, |owner| owner.member.to_string());
+    let fields = [
+        ("role", role.to_owned()),
+        ("member", member.to_string()),
+        ("owner", owned_by),
+        ("common_address", status.common_address.clone()),
+        ("further_common_addresses", status.further_common_addresses.join(" ")),
+    ];
+    Ok(Event {
+        unix_ms: status.now_unix_ms,
+        level: "info".to_owned(),
+        event: "state".to_owned(),
+        message: format!("this member's role is {role}"),
+        epoch: owner.map_or(0, |owner| owner.epoch),
+        fields: fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+        ..Event::default()
+    })
+}

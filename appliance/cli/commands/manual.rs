@@ -1,0 +1,96 @@
+//! `holdfast manual DIR`: generates the man pages that the packages ship from the programs' help
+//! text.
+
+use crate::cli::Arguments;
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::help::sections;
+use crate::common::programs::{DaemonArguments, TargetArguments};
+use clap::{Command, CommandFactory};
+use clap_mangen::Man;
+use serde_json::json;
+use std::io::Write;
+use std::path::Path;
+use std::{fs, io};
+
+/// The man section for user commands.
+const COMMANDS: &str = "1";
+/// The man section for daemons.
+const DAEMONS: &str = "8";
+
+/// Writes a man page for each program and each of its subcommands to `folder`.
+pub(in crate::cli) fn write(folder: &Path) -> Result<Answer, Fault> {
+    pages(folder).map_err(|error| {
+        let what = format_args!("cannot write to {}: {error}", folder.display());
+        Fault::failure(what, "choose a writable directory")
+    })?;
+    Answer::new(
+        format!("Wrote the man pages to {}.", folder.display()),
+        &json!({ "folder": folder }),
+    )
+}
+
+fn pages(folder: &Path) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
+    page(Arguments::command(), COMMANDS, folder)?;
+    page(DaemonArguments::command(), DAEMONS, folder)?;
+    page(TargetArguments::command(), DAEMONS, folder)
+}
+
+fn page(command: Command, section: &str, folder: &Path) -> io::Result<()> {
+    let mut command = command.disable_help_subcommand(true);
+    command.build();
+    pages_of(&command, section, folder)
+}
+
+fn pages_of(command: &Command, section: &str, folder: &Path) -> io::Result<()> {
+    for part in command.get_subcommands().filter(|part| !part.is_hide_set()) {
+        pages_of(part, section, folder)?;
+    }
+    // clap_mangen would put all the text that follows the options under the heading EXTRA.
+    let man = Man::new(command.clone().after_help(None::<&str>));
+    let man = man.section(section).source("Holdfast").manual("Holdfast");
+    let mut rendered = Vec::new();
+    man.render(&mut rendered)?;
+    // An option that is hyphenated at the end of a line can be neither searched for nor copied.
+    let rendered = String::from_utf8_lossy(&rendered);
+    let mut page = rendered.replacen(".SH NAME", ".nr HY 0\n.nh\n.SH NAME", 1).into_bytes();
+    for (title, lines) in sections(command) {
+        writeln!(page, ".SH \"{}\"\n.nf", title.to_uppercase())?;
+        for line in lines {
+            let escaped = line.replace('\\', r"\e").replace('-', r"\-").replace('\'', r"\(aq");
+            writeln!(page, r"\&{escaped}")?;
+        }
+        writeln!(page, ".fi")?;
+    }
+    let file = man.get_filename();
+    for alias in command.get_all_aliases() {
+        let link = folder.join(file.replace(command.get_name(), alias));
+        fs::write(link, format!(".so man{section}/{file}\n"))?;
+    }
+    fs::write(folder.join(file), page)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_program_and_subcommand_has_a_man_page() {
+        let folder = tempfile::tempdir().unwrap();
+        write(folder.path()).unwrap();
+        for (page, word) in [
+            ("holdfast.1", "holdfast\\-status(1)"),
+            ("holdfast-sa-list.1", "\\-\\-watch"),
+            ("holdfast.1", ".SH \"EXIT CODES\""),
+            ("holdfast-switchover.1", ".SH \"EXAMPLES\"\n.nf\n\\&holdfast switchover\n"),
+            ("holdfast-handover.1", ".so man1/holdfast-switchover.1"),
+            ("holdfast-connection-key.1", "\n.nh\n"),
+            ("holdfastd.8", "\\-\\-config"),
+            ("holdfast-target-restore.8", "crashed"),
+        ] {
+            let text = fs::read_to_string(folder.path().join(page)).unwrap();
+            assert!(text.contains(word), "{page} lacks {word}: {text}");
+        }
+        assert!(!folder.path().join("holdfast-manual.1").exists(), "hidden");
+    }
+}

@@ -1,0 +1,119 @@
+//! `holdfast report`: collects the state of members and their cluster in one file for
+//! troubleshooting.
+//!
+//! Keys are replaced by digests. The addresses and identities of peers are not redacted.
+
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::request::{self, Member, STATUS};
+use crate::common::pki::write_private;
+use crate::common::plural::counted;
+use clap::Args;
+use holdfast_api::{
+    ClusterStatus, ClusterStatusRequest, DialsRequest, DropReasonsRequest, EventsRequest,
+    RefusalsRequest, RequestKind, ResponseKind, SettingsRequest, TargetListRequest,
+};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ReportArguments {
+    /// The JSON file to create, which only you can read. Use `-` for standard output.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Also query another member through this socket, for example a socket forwarded with `ssh -L`.
+    /// May be repeated.
+    #[arg(long, value_name = "SOCKET")]
+    also: Vec<PathBuf>,
+}
+
+/// Queries the members and writes the report. A failed query is recorded with its error in place of
+/// the response.
+pub(in crate::cli) fn write(socket: &Path, wanted: &ReportArguments) -> Result<Answer, Fault> {
+    // Fail early if the local daemon is not running, because there is nothing to report.
+    drop(Member::connect(socket)?);
+    let sockets = std::iter::once(socket).chain(wanted.also.iter().map(PathBuf::as_path));
+    let mut members = Vec::new();
+    let mut missing = BTreeMap::new();
+    for socket in sockets {
+        let (cluster, parts) = ask_all(socket);
+        missing.extend(cluster.iter().flat_map(others));
+        members.push((cluster.map(|it| it.member), parts));
+    }
+    missing.retain(|member, _| members.iter().all(|(asked, _)| *asked != Some(*member)));
+    let not_asked: Vec<Value> =
+        missing.iter().map(|(member, run)| json!({ "member": member, "run": run })).collect();
+    let count = members.iter().filter(|(member, _)| member.is_some()).count();
+    let report = json!({
+        "version": env!("HOLDFAST_VERSION"),
+        "kernel": read("/proc/version").trim(),
+        "processor": read("/proc/cpuinfo").lines().find(|it| it.starts_with("model name")),
+        "members": members.into_iter().map(|(_, parts)| parts).collect::<Vec<_>>(),
+        "not_asked": not_asked,
+    });
+    let text = format!("{report:#}\n");
+    let mut answer = if wanted.file.as_os_str() == "-" {
+        Answer { json: text.clone(), ..Answer::new(text, &report)? }
+    } else {
+        write_private(&wanted.file, text.as_bytes())
+            .map_err(|error| Fault::failure(&error, "choose a new file in a writable directory"))?;
+        let text = format!(
+            "Wrote a report on {} to {}. It contains no keys, but it does contain the addresses and identities of peers.",
+            counted(count, "member"),
+            wanted.file.display()
+        );
+        Answer::new(
+            text,
+            &json!({ "file": wanted.file, "members": count, "not_asked": not_asked }),
+        )?
+    };
+    answer.notes.extend(missing.iter().map(|(member, run)| {
+        format!("member {member} is not included; to get its report, run: {run}")
+    }));
+    Ok(answer)
+}
+
+/// Runs all queries against the daemon on `socket`. Returns its cluster status, if available, and
+/// all responses as JSON.
+fn ask_all(socket: &Path) -> (Option<ClusterStatus>, Value) {
+    let questions = [
+        ("status", STATUS),
+        ("cluster", RequestKind::ClusterStatus(ClusterStatusRequest {})),
+        ("configuration", RequestKind::Settings(SettingsRequest { with_keys: false })),
+        ("events", RequestKind::Events(EventsRequest::default())),
+        ("refusals", RequestKind::Refusals(RefusalsRequest {})),
+        ("dials", RequestKind::Dials(DialsRequest {})),
+        ("targets", RequestKind::TargetList(TargetListRequest {})),
+        ("drops", RequestKind::DropReasons(DropReasonsRequest {})),
+    ];
+    let mut cluster = None;
+    let mut parts = Map::new();
+    parts.insert("socket".to_owned(), json!(socket));
+    for (name, question) in questions {
+        let answer = match request::call(socket, question) {
+            Ok(answer) => {
+                let value = serde_json::to_value(&answer).unwrap_or(Value::Null);
+                if let ResponseKind::ClusterStatus(status) = answer {
+                    cluster = Some(*status);
+                }
+                value
+            }
+            Err(fault) => json!({ "not_answered": fault.to_string() }),
+        };
+        parts.insert(name.to_owned(), answer);
+    }
+    (cluster, Value::Object(parts))
+}
+
+/// Returns the ID of each other member, with the SSH command that fetches its report.
+fn others(cluster: &ClusterStatus) -> impl Iterator<Item = (u64, String)> {
+    cluster.members.iter().filter(|it| !it.this).map(|it| {
+        let host = it.address.rsplit_once(':').map_or(it.address.as_str(), |(host, _)| host);
+        let member = it.member;
+        (member, format!("ssh root@{host} holdfast report - > report-{member}.json"))
+    })
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}

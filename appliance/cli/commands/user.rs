@@ -1,0 +1,174 @@
+//! `holdfast user`: manages the users who log in with a name and password.
+//!
+//! Passwords are read from a file or standard input, because other users of the machine can see the
+//! command line.
+
+use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::lists::{Screen, View};
+use crate::cli::render::{self, Width};
+use crate::cli::settings::{
+    Trial, change, entry_of, fetch, one, put, read_octets, text_of, written,
+};
+use crate::common::programs::examples;
+use crate::config::line_of;
+use clap::{Args, Subcommand};
+use holdfast_api::{ChangeSettings, Settings};
+use holdfast_eap::normal_name;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+use zeroize::Zeroizing;
+
+const LIST: &str = "user";
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum UserCommand {
+    /// List the configured users.
+    #[command(after_help = examples!["holdfast user list"])]
+    List(View),
+    /// Add a user who can log in to connections with `auth = "eap"`.
+    #[command(after_help = examples!["holdfast user add alice --password-file alice.txt"])]
+    Add(UserArguments),
+    /// Change a user's password and disconnect the user's devices.
+    #[command(after_help = examples!["holdfast user passwd alice --password-file alice.txt --keep-connected"])]
+    Passwd {
+        #[command(flatten)]
+        user: UserArguments,
+        #[command(flatten)]
+        devices: Devices,
+    },
+    /// Remove a user and disconnect the user's devices.
+    #[command(after_help = examples!["holdfast user remove alice"])]
+    Remove {
+        /// The user's name.
+        name: String,
+        #[command(flatten)]
+        devices: Devices,
+        #[command(flatten)]
+        trial: Trial,
+    },
+}
+
+/// What becomes of a user's devices.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Devices {
+    /// Keep the user's devices connected until they next log in, or until you run
+    /// `holdfast sa close`.
+    #[arg(long)]
+    keep_connected: bool,
+}
+
+impl Devices {
+    /// Replaces the user's entry, or removes the user if `entry` is `None`.
+    fn change(
+        &self,
+        socket: &Path,
+        name: &str,
+        entry: Option<&Table>,
+        trial: &Trial,
+    ) -> Result<Answer, Fault> {
+        let setting = format!("{LIST}.{name}");
+        let note = if entry.is_some() { setting.clone() } else { format!("remove {setting}") };
+        let wish = one(setting, entry.map(written).transpose()?);
+        change(socket, ChangeSettings { spares_users: self.keep_connected, ..wish }, trial, &note)
+    }
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct UserArguments {
+    /// The user's name, without a domain.
+    name: String,
+    /// The file that contains the password on one line. Use `-` for standard input.
+    #[arg(long, value_name = "FILE", default_value = "-")]
+    password_file: PathBuf,
+    #[command(flatten)]
+    trial: Trial,
+}
+
+/// One row of `holdfast user list`.
+#[derive(Debug, serde::Serialize)]
+pub(in crate::cli) struct UserRow {
+    pub(in crate::cli) name: String,
+}
+
+/// Runs a `holdfast user` subcommand.
+pub(in crate::cli) fn run(
+    socket: &Path,
+    command: UserCommand,
+    width: Width,
+    screen: &mut Screen<'_>,
+) -> Result<Answer, Fault> {
+    match command {
+        UserCommand::List(view) => view.show(screen, || list(socket, &view, width)),
+        UserCommand::Remove { name, devices, trial } => {
+            let settings = fetch(socket, false)?;
+            let name = spelling(names(&settings), &name).unwrap_or(name);
+            text_of(&settings, LIST, &name)?;
+            devices.change(socket, &name, None, &trial)
+        }
+        UserCommand::Add(UserArguments { name, password_file, trial }) => {
+            if let Some(name) = spelling(names(&fetch(socket, false)?), &name) {
+                return Err(Fault {
+                    exit: Exit::Usage,
+                    message: format!("user {name:?} already exists"),
+                    next_action: "use `holdfast user passwd` to change the password".to_owned(),
+                });
+            }
+            let entry = Table::from_iter([("name".to_owned(), Value::from(name.as_str()))]);
+            put(socket, (LIST, &name), with_password(entry, &password_file)?, &trial)
+        }
+        UserCommand::Passwd { user: UserArguments { name, password_file, trial }, devices } => {
+            let settings = fetch(socket, false)?;
+            let name = spelling(names(&settings), &name).unwrap_or(name);
+            let entry = entry_of(&settings, LIST, &name)?;
+            let entry = with_password(entry, &password_file)?;
+            devices.change(socket, &name, Some(&entry), &trial)
+        }
+    }
+}
+
+fn names(settings: &Settings) -> impl Iterator<Item = &str> {
+    settings.settings.iter().filter_map(|it| it.name.strip_prefix("user."))
+}
+
+/// Returns the configured spelling of the user that `name` means. As in a login, an exact spelling
+/// wins.
+fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<String> {
+    let normal = normal_name(name);
+    let similar = names.filter(|known| normal_name(known) == normal);
+    similar.max_by_key(|known| (*known == name, *known)).map(str::to_owned)
+}
+
+fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
+    let octets: Zeroizing<Vec<u8>> = read_octets(file)?;
+    let password = line_of(&octets).map_err(|what| {
+        Fault::failure(
+            format_args!("{}: {what}", file.display()),
+            "give the password as one line of text; nothing was changed",
+        )
+    })?;
+    entry.remove("password_digest");
+    entry.insert("password".to_owned(), Value::from(password.as_str()));
+    Ok(entry)
+}
+
+fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+    let settings = fetch(socket, false)?;
+    let mut rows: Vec<UserRow> =
+        names(&settings).map(|name| UserRow { name: name.to_owned() }).collect();
+    let picked = view.pick_rows(&mut rows, "user");
+    let answer = Answer::new(render::users(&rows, width), &json!({ "users": rows }))?;
+    Ok(picked.complete(answer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_find_a_user_by_the_normal_form_of_the_name() {
+        let find = |name| spelling(["Alice", "alice", "Bob"].into_iter(), name);
+        let found = ["Alice", "alice", r"OFFICE\bob", "carol"].map(find);
+        assert_eq!(found, [Some("Alice".into()), Some("alice".into()), Some("Bob".into()), None]);
+    }
+}
