@@ -39,7 +39,7 @@
 //! `member` ties everything together, `apply` handles committed log entries, and `workers` handles
 //! worker events. Each of the other components has one struct whose fields are private to its
 //! module: `ownership` (invariant 1), `sas` (invariant 2), `ike` (invariant 3), `succession`
-//! (choice of owner, and switchover), `dialling` (initiating connections), `networks`, `targets`
+//! (choice of owner, and switchover), `initiating`, `networks`, `targets`
 //! and `operator`.
 //!
 //! A component's methods take the shared `context` (configuration, replica, ownership and output
@@ -115,10 +115,10 @@
 mod apply;
 mod config;
 mod context;
-mod dialling;
 mod error;
 mod event;
 mod ike;
+mod initiating;
 mod io;
 pub mod limits;
 mod member;
@@ -141,10 +141,10 @@ pub use config::{
     Addresses, Check, Delivery, MemberConfig, SharedConfig, SuccessionPolicy, Takeback,
     TargetConfig, Traffic,
 };
-pub use dialling::{DialReply, DialState};
 pub use error::MemberError;
 pub use event::{FailureCause, HandoverCause, LossCause, MemberEvent, VacateCause};
 pub use ike::refused_peers::RefusedPeerReply;
+pub use initiating::{DialReply, DialState};
 pub use io::{Discarded, Input, Output};
 pub use member::Member;
 pub use networks::conflicts::AddressConflict;

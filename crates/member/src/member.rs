@@ -2,10 +2,10 @@
 
 use crate::config::MemberConfig;
 use crate::context::{Context, Outputs};
-use crate::dialling::Dialling;
 use crate::error::MemberError;
 use crate::event::MemberEvent;
 use crate::ike::Exchanges;
+use crate::initiating::Dialling;
 use crate::io::{Input, Output};
 use crate::limits;
 use crate::networks::Networks;

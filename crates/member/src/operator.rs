@@ -16,9 +16,9 @@ pub(crate) mod targets;
 mod testing;
 
 use crate::context::{Context, Outputs};
-use crate::dialling::DialReply;
 use crate::event::HandoverCause;
 use crate::ike::refused_peers::RefusedPeerReply;
+use crate::initiating::DialReply;
 use crate::io::Output;
 use crate::member::Member;
 use crate::settings::SettingsReply;
