@@ -210,7 +210,7 @@ const COMPONENTS: &[(&str, &str, &str)] = &[
     ("ownership", "Ownership", "ownership"),
     ("sas", "Sas", "sas"),
     ("exchanges", "Exchanges", "ike"),
-    ("dialling", "Dialling", "initiating"),
+    ("initiator", "Initiator", "initiating"),
     ("succession", "Succession", "succession"),
     ("networks", "Networks", "networks"),
     ("targets", "Targets", "targets"),

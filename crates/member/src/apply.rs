@@ -117,7 +117,7 @@ impl Member {
                 self.settings.forget_ike_sa(spi);
                 self.tables.note_ike_sa(spi, false);
                 self.sas.note_record(now, RecordName::Ike(spi), None);
-                self.dialling.look_soon(now);
+                self.initiator.review_soon(now);
             }
             Effect::ChildMoved { spi, .. } => {
                 self.sas.note_record(now, RecordName::Child(spi), None);
@@ -162,7 +162,7 @@ impl Member {
                 let name = self.cx.config.target_name(target);
                 self.cx.out.event(MemberEvent::TargetDraining { target, name, draining });
             }
-            Effect::MarkSecretSet => self.on_mark_secret(now),
+            Effect::MarkSecretSet => self.targets.on_mark_secret(&self.cx, &mut self.tables, now),
             Effect::SettingsProposed
             | Effect::SettingsWithdrawn
             | Effect::SettingsChanged

@@ -5,7 +5,7 @@ use crate::context::{Context, Outputs};
 use crate::error::MemberError;
 use crate::event::MemberEvent;
 use crate::ike::Exchanges;
-use crate::initiating::Dialling;
+use crate::initiating::Initiator;
 use crate::io::{Input, Output};
 use crate::limits;
 use crate::networks::Networks;
@@ -41,7 +41,7 @@ pub struct Member {
 
     pub(crate) sas: Sas,
     pub(crate) exchanges: Exchanges,
-    pub(crate) dialling: Dialling,
+    pub(crate) initiator: Initiator,
     pub(crate) succession: Succession,
     pub(crate) networks: Networks,
     pub(crate) targets: Targets,
@@ -91,7 +91,7 @@ impl Member {
         let mut member = Self {
             ike,
             exchanges: Exchanges::new(),
-            dialling: Dialling::new(now, config.connections(), jitter_seed),
+            initiator: Initiator::new(now, config.connections(), jitter_seed),
             sas: Sas::default(),
             networks: Networks::new(now, &config),
             tables: TablesKeeper::new(&config),
@@ -179,7 +179,9 @@ impl Member {
             Input::LinksMoved if self.cx.speaks(now) => self.begin_announcing(now),
             Input::LinksMoved => {}
             Input::Traffic { packets } => self.succession.on_traffic(now, packets),
-            Input::Target { target, event } => self.on_target(now, target, event),
+            Input::Target { target, event } => {
+                self.targets.on_event(&mut self.cx, &mut self.tables, now, target, event)
+            }
             Input::SettingsRead { purpose, outcome } => {
                 self.on_settings_read(now, purpose, outcome)
             }
@@ -329,7 +331,10 @@ impl Member {
             self.advance_ownership(now);
             self.advance_handover(now);
             self.begin_renewals(now);
-            self.advance_dialling(now);
+            if self.initiator.is_due(&self.cx, now) {
+                let is_ike_ready = self.may_begin_exchange(now) && self.ike_is_complete();
+                self.initiator.advance(&mut self.cx, &mut self.ike, now, is_ike_ready);
+            }
             self.advance_settings(now);
             self.advance_sa_orders(now);
             self.run_ike();
@@ -340,9 +345,9 @@ impl Member {
         }
         self.end_without_storage(now);
         self.ask_neighbours(now);
-        self.tell_targets(now);
+        self.targets.announce_owner(&mut self.cx, &mut self.tables, now);
         self.publish(now, false);
-        self.look_at_placements(now);
+        self.targets.scan_flows(&mut self.cx, &self.tables, &mut self.ike, now);
         self.release_datagrams(now);
         self.send_bulletins(now);
         let fitness = self.own_fitness();
@@ -372,7 +377,7 @@ impl Member {
         if self.succession.is_settling() {
             return;
         }
-        self.propose_mark_secret(now, owner);
+        self.targets.propose_mark_secret(&mut self.cx, now, owner);
         if self.sas.propose_grants(&mut self.cx, now, owner) {
             self.sas.adopt_records(&mut self.cx, now, owner);
         }
@@ -408,10 +413,10 @@ impl Member {
         [
             retry(self.exchanges.want_proposal() || self.succession.has_unproposed_settlement()),
             self.ike.poll_timeout().filter(|_| self.ike_serves()),
-            self.mark_secret_due().filter(|_| !settling),
+            self.targets.mark_secret_due(&self.cx).filter(|_| !settling),
             self.sas_due(self.now),
-            self.dialling.due(),
-            Some(self.targets.look_due()),
+            self.initiator.due(),
+            Some(self.targets.scan_due()),
             self.networks.announcement_due(),
         ]
         .into_iter()

@@ -117,7 +117,7 @@ impl Member {
             }
             RequestKind::TargetList(_) => OperatorReply::TargetList(self.target_replies(now)),
             RequestKind::Refusals(_) => OperatorReply::RefusedPeers(self.exchanges.refused_peers()),
-            RequestKind::Dials(_) => OperatorReply::Dials(self.dial_replies()),
+            RequestKind::Dials(_) => OperatorReply::Dials(self.initiator.replies(cx)),
             RequestKind::StoreList(request) => operations.list_records(cx, &request)?,
             RequestKind::Settings(request) => {
                 let reply = Box::new(self.settings.reply(cx));
@@ -145,7 +145,7 @@ impl Member {
             }
             RequestKind::ConfirmSettings(_) => return self.settings.request_confirm(cx, now, id),
             RequestKind::StartConnection(request) => {
-                self.start_connection(now, id, request.name);
+                self.initiator.start_connection(cx, now, id, request.name);
                 return Ok(());
             }
             RequestKind::ChangeMembers(request) => {

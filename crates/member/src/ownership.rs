@@ -187,7 +187,7 @@ impl Member {
         // buffered.
         self.sas.serve_when_filled(&mut self.cx.out);
         self.begin_announcing(now);
-        self.begin_dialling(now);
+        self.initiator.begin_ownership(now, self.cx.config.connections());
         self.targets.begin_ownership(now, owner.epoch);
         let state = self.cx.replica.state();
         let child_sas = state.children().len();
@@ -208,7 +208,7 @@ impl Member {
         self.abort_handover_on(now, step);
         let OwnershipState::Owning { owner, .. } = before else { return };
         self.exchanges.abandon();
-        self.end_dialling();
+        self.initiator.end_ownership(&mut self.cx.out);
         self.sas.give_sas_up(&mut self.cx, &mut self.ike);
         self.networks.stop_announcing();
         self.targets.end_ownership();

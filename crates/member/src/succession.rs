@@ -478,12 +478,16 @@ impl Member {
                 if self.succession.note_bulletin(now, from, bulletin) {
                     self.tables.touch();
                 }
-                self.on_list_number(now, from, extension.placements);
+                self.targets.on_list_number(&mut self.cx, now, from, extension.placements);
                 self.settings.heard(now, from, extension.verdict.clone());
                 self.succession.others.note_extension(now, from, extension);
             }
-            Some(MemberMessage::AskPlacements(request)) => self.on_ask_placements(from, &request),
-            Some(MemberMessage::Placements(part)) => self.on_placements(now, from, part),
+            Some(MemberMessage::AskPlacements(request)) => {
+                self.targets.on_ask_placements(&mut self.cx, from, &request)
+            }
+            Some(MemberMessage::Placements(part)) => {
+                self.targets.on_placements(&mut self.cx, &self.tables, now, from, part)
+            }
             Some(MemberMessage::SettingsOrder { number, order }) => {
                 self.settings.on_forwarded(&mut self.cx, now, from, number, &order);
             }

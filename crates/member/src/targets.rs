@@ -63,7 +63,7 @@ impl Targets {
     }
 
     /// Returns the time at which the owner next collects the flow placements.
-    pub(crate) fn look_due(&self) -> Nanos {
+    pub(crate) fn scan_due(&self) -> Nanos {
         self.placements.due()
     }
 

@@ -3,6 +3,7 @@
 use crate::event::MemberEvent;
 use crate::member::Member;
 use crate::sas::{Received, accounting, dpd};
+use crate::targets::placement::is_scan_query;
 use holdfast_datapath::WorkerEvent;
 use holdfast_packet::Nanos;
 
@@ -39,8 +40,11 @@ impl Member {
                 self.sas.on_missing(&mut self.cx, &self.tables, now, worker, id)
             }
             WorkerEvent::Flows { question, flows, next } => {
-                if !self.on_looked(now, (worker, question), &flows, next) {
+                if !is_scan_query(question) {
                     self.operations.on_flows(&mut self.cx, now, worker, question, &flows, next);
+                } else if self.targets.awaits_flows(worker, question) {
+                    let Self { targets, cx, tables, succession, .. } = self;
+                    targets.on_scanned_flows(cx, tables, succession, now, &flows, next);
                 }
             }
             WorkerEvent::Explained { question, explanation } => {
@@ -48,9 +52,11 @@ impl Member {
             }
             WorkerEvent::Moved { spi, source } => self.on_moved(now, spi, source),
             WorkerEvent::Awaited { source, destination } => {
-                self.on_trigger_traffic(now, source, destination);
+                self.initiator.on_trigger_traffic(&self.cx, now, source, destination);
             }
-            WorkerEvent::FlowTableFull => self.on_flow_table_full(now, worker),
+            WorkerEvent::FlowTableFull => {
+                self.targets.on_flow_table_full(&mut self.cx.out, now, worker)
+            }
             WorkerEvent::UnknownSpi { spi, source } => {
                 if self.may_begin_exchange(now) && self.ike_is_complete() {
                     self.sas.on_unknown_spi(&mut self.cx, &mut self.ike, now, spi, source);

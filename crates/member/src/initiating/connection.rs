@@ -38,29 +38,29 @@ pub enum DialState {
 
 /// The initiator state of one connection.
 #[derive(Debug, Clone)]
-pub(super) struct Line {
+pub(super) struct ConnectionInitiator {
     pub(super) start: Start,
     addresses: Vec<IpAddr>,
     state: DialState,
     /// The number of consecutive failed attempts.
     failures: u32,
     /// The remaining attempts requested by traffic or an operator.
-    ordered: u32,
+    requested_attempts: u32,
     refusal: Option<Refusal>,
     /// The time of the last request for missing Child SAs, and the number of requests since the
     /// connection came up.
     completed: Option<(Nanos, u32)>,
     /// The time since which the IKE SA has had no Child SA.
-    bare_since: Option<Nanos>,
+    childless_since: Option<Nanos>,
     /// The number of IKE SAs without a Child SA that were closed since the connection last worked,
     /// and when the last one was.
-    bare_closed: (u32, Nanos),
-    pub(super) doubles: Duplicates,
+    childless_closed: (u32, Nanos),
+    pub(super) duplicates: Duplicates,
     /// The seed for the retry jitter.
     seed: u64,
 }
 
-impl Line {
+impl ConnectionInitiator {
     /// Creates a connection in the down state, or returns `None` if it has no peer address. Each
     /// connection needs a different seed.
     pub(super) fn of(now: Nanos, connection: &Connection, seed: u64) -> Option<Self> {
@@ -70,24 +70,29 @@ impl Line {
             addresses,
             state: DialState::Down { next: Some(now) },
             failures: 0,
-            ordered: 0,
+            requested_attempts: 0,
             refusal: None,
             completed: None,
-            bare_since: None,
-            bare_closed: (0, now),
-            doubles: Duplicates::default(),
+            childless_since: None,
+            childless_closed: (0, now),
+            duplicates: Duplicates::default(),
             seed,
         })
     }
 
     /// Takes over the state from before a configuration change, but resets the failure count.
-    pub(super) fn succeeding(self, before: Option<&Self>) -> Self {
+    pub(super) fn with_state_of(self, before: Option<&Self>) -> Self {
         let Some(before) = before else { return self };
         let state = match before.state {
             DialState::Down { .. } => self.state,
             state => state,
         };
-        Self { state, ordered: before.ordered, doubles: before.doubles.clone(), ..self }
+        Self {
+            state,
+            requested_attempts: before.requested_attempts,
+            duplicates: before.duplicates.clone(),
+            ..self
+        }
     }
 
     /// Returns the connection's state.
@@ -104,8 +109,8 @@ impl Line {
     }
 
     /// Returns whether a requested attempt is pending or in progress.
-    pub(super) const fn is_ordered(&self) -> bool {
-        self.ordered > 0
+    pub(super) const fn is_requested(&self) -> bool {
+        self.requested_attempts > 0
     }
 
     /// Returns the peer address for the next attempt.
@@ -116,13 +121,13 @@ impl Line {
     }
 
     fn is_wanted(&self) -> bool {
-        self.start == Start::Now || self.is_ordered()
+        self.start == Start::Now || self.is_requested()
     }
 
     /// Handles an operator's start request: tries each address immediately, starting with the
     /// first.
-    pub(super) fn order(&mut self, now: Nanos) {
-        self.ordered = self.all_addresses();
+    pub(super) fn request_start(&mut self, now: Nanos) {
+        self.requested_attempts = self.all_addresses();
         if let DialState::Down { next } = &mut self.state {
             (*next, self.failures) = (Some(now), 0);
         }
@@ -131,7 +136,7 @@ impl Line {
     /// Triggers an on-demand connection. Traffic does not shorten the backoff.
     pub(super) fn note_traffic(&mut self) {
         if self.start == Start::OnTraffic && !matches!(self.state, DialState::Up { .. }) {
-            self.ordered = self.ordered.max(self.all_addresses());
+            self.requested_attempts = self.requested_attempts.max(self.all_addresses());
         }
     }
 
@@ -140,7 +145,7 @@ impl Line {
     }
 
     /// Updates the state from IKE's view of the connection. Returns whether to initiate now.
-    pub(super) fn look(&mut self, now: Nanos, seen: ConnectionState) -> bool {
+    pub(super) fn review(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         if seen.ike.is_some() {
             match self.state {
                 DialState::Up { since } if now.ms_since(since) >= limits::DIAL_STEADY_MS => {
@@ -149,10 +154,10 @@ impl Line {
                 DialState::Up { .. } => {}
                 _ => self.state = DialState::Up { since: now },
             }
-            (self.ordered, self.refusal) = (0, None);
+            (self.requested_attempts, self.refusal) = (0, None);
             return false;
         }
-        (self.completed, self.bare_since) = (None, None);
+        (self.completed, self.childless_since) = (None, None);
         if seen.is_begun {
             if !matches!(self.state, DialState::Dialling { .. }) {
                 self.state = DialState::Dialling { since: now };
@@ -173,34 +178,34 @@ impl Line {
 
     /// Returns whether to request the missing Child SAs now. A peer that refused them before may
     /// accept them later.
-    pub(super) fn completes(&mut self, now: Nanos, seen: ConnectionState) -> bool {
+    pub(super) fn should_request_children(&mut self, now: Nanos, seen: ConnectionState) -> bool {
         let asked = self.completed.map_or(0, |(_, asked)| asked);
         let is_due = self.completed.is_none_or(|(at, _)| now.ms_since(at) >= limits::COMPLETE_MS);
-        let completes = seen.has_child && !seen.is_complete && is_due;
-        if completes {
+        let should_request_children = seen.has_child && !seen.is_complete && is_due;
+        if should_request_children {
             self.completed = Some((now, asked.saturating_add(1)));
         }
-        completes
+        should_request_children
     }
 
     /// Returns whether to close the IKE SA of an always-on connection because it has had no Child
     /// SA for some time. That time doubles with each close, because some peers answer every Delete
     /// with another childless IKE SA.
     pub(super) fn should_close_childless(&mut self, now: Nanos, seen: ConnectionState) -> bool {
-        let (closed, closed_at) = self.bare_closed;
-        let since = self.bare_since.take().unwrap_or(now);
+        let (closed, closed_at) = self.childless_closed;
+        let since = self.childless_since.take().unwrap_or(now);
         if self.start != Start::Now || seen.has_child {
             if now.ms_since(closed_at) >= limits::DIAL_STEADY_MS {
-                self.bare_closed = (0, now);
+                self.childless_closed = (0, now);
             }
             return false;
         }
-        let patience_ms = (limits::DIAL_LOOK_MS << closed.min(16)).min(limits::REDIAL_MS_MAX);
-        let is_over = now.ms_since(since) >= patience_ms;
+        let timeout_ms = (limits::DIAL_LOOK_MS << closed.min(16)).min(limits::REDIAL_MS_MAX);
+        let is_over = now.ms_since(since) >= timeout_ms;
         if is_over {
-            self.bare_closed = (closed.saturating_add(1), now);
+            self.childless_closed = (closed.saturating_add(1), now);
         } else {
-            self.bare_since = Some(since);
+            self.childless_since = Some(since);
         }
         is_over
     }
@@ -226,7 +231,7 @@ impl Line {
 
     /// Records a failed attempt. Returns whether the reason changed and should be logged.
     pub(super) fn failed(&mut self, now: Nanos, reason: Refusal) -> bool {
-        self.ordered = self.ordered.saturating_sub(1);
+        self.requested_attempts = self.requested_attempts.saturating_sub(1);
         self.wait(now);
         self.refusal.replace(reason) != Some(reason)
     }
@@ -264,29 +269,29 @@ mod tests {
     const NOTHING: ConnectionState =
         ConnectionState { ike: None, has_child: false, is_complete: false, is_begun: false };
 
-    fn line(start: Start, addresses: u8) -> Line {
+    fn initiator(start: Start, addresses: u8) -> ConnectionInitiator {
         let mut connection = Connection::new("site", b"key"[..].into());
         connection.start = start;
         connection.remote_addresses =
             (1..=addresses).map(|last| [192, 0, 2, last].into()).collect();
-        Line::of(Nanos::ZERO, &connection, 7).expect("addresses")
+        ConnectionInitiator::of(Nanos::ZERO, &connection, 7).expect("addresses")
     }
 
     /// Fails up to `count` attempts. Returns the last byte of each address tried and the delay
     /// before it in milliseconds.
-    fn attempts(line: &mut Line, count: usize) -> Vec<(u8, u64)> {
+    fn attempts(initiator: &mut ConnectionInitiator, count: usize) -> Vec<(u8, u64)> {
         let (mut now, mut before) = (Nanos::ZERO, Nanos::ZERO);
         let mut attempts = Vec::new();
         while attempts.len() < count {
-            let Some(due) = line.due() else { break };
+            let Some(due) = initiator.due() else { break };
             now = now.max(due);
-            assert!(line.look(now, NOTHING));
-            let Some(IpAddr::V4(address)) = line.address() else { panic!("no address") };
+            assert!(initiator.review(now, NOTHING));
+            let Some(IpAddr::V4(address)) = initiator.address() else { panic!("no address") };
             attempts.push((address.octets()[3], now.ms_since(before)));
-            line.begun(now);
-            assert!(!line.look(now, BEGUN));
+            initiator.begun(now);
+            assert!(!initiator.review(now, BEGUN));
             before = now;
-            line.failed(now, Refusal::PeerUnresponsive);
+            initiator.failed(now, Refusal::PeerUnresponsive);
         }
         attempts
     }
@@ -294,7 +299,7 @@ mod tests {
     #[test]
     fn initiator_retries_a_silent_peer_forever_with_exponential_backoff() {
         let waits: Vec<u64> =
-            attempts(&mut line(Start::Now, 1), 12).iter().map(|(_, wait)| *wait).collect();
+            attempts(&mut initiator(Start::Now, 1), 12).iter().map(|(_, wait)| *wait).collect();
         assert_eq!(waits[0], 0);
         for (wait, most) in waits[1..].iter().zip([1, 2, 4, 8, 16, 32, 60, 60, 60, 60, 60]) {
             assert!((most * 500..=most * 1_000).contains(wait), "{wait} ms of {most} s");
@@ -304,7 +309,7 @@ mod tests {
 
     #[test]
     fn initiator_tries_every_peer_address_before_backing_off() {
-        let tried = attempts(&mut line(Start::Now, 3), 7);
+        let tried = attempts(&mut initiator(Start::Now, 3), 7);
         assert_eq!(tried.iter().map(|(last, _)| *last).collect::<Vec<_>>(), [1, 2, 3, 1, 2, 3, 1]);
         assert_eq!([tried[1].1, tried[2].1, tried[4].1], [0; 3]);
         assert!(tried[3].1 >= 500 && tried[6].1 >= 1_000, "{tried:?}");
@@ -312,56 +317,60 @@ mod tests {
 
     #[test]
     fn stable_connection_is_reinitiated_at_once_and_short_lived_one_after_backoff() {
-        let mut line = line(Start::Now, 1);
+        let mut initiator = initiator(Start::Now, 1);
         let long = Nanos::from_ms(limits::DIAL_STEADY_MS);
-        assert!(!line.look(Nanos::ZERO, UP));
-        assert!(!line.look(long, UP));
-        assert!(line.look(long, NOTHING), "at once");
-        assert!(!line.look(long, UP));
+        assert!(!initiator.review(Nanos::ZERO, UP));
+        assert!(!initiator.review(long, UP));
+        assert!(initiator.review(long, NOTHING), "at once");
+        assert!(!initiator.review(long, UP));
         let soon = long.plus_ms(50);
-        assert!(!line.look(soon, NOTHING), "the peer takes it and ends it: not in a loop");
-        assert!(line.due().is_some_and(|due| due > soon && due <= soon.plus_ms(1_000)));
+        assert!(!initiator.review(soon, NOTHING), "the peer takes it and ends it: not in a loop");
+        assert!(initiator.due().is_some_and(|due| due > soon && due <= soon.plus_ms(1_000)));
     }
 
     #[test]
     fn ike_sas_without_a_child_sa_are_closed_more_and_more_rarely() {
-        let mut line = line(Start::Now, 1);
+        let mut initiator = initiator(Start::Now, 1);
         let bare = ConnectionState { has_child: false, ..UP };
-        let closed = (0..200).filter(|s| line.should_close_childless(Nanos::from_secs(*s), bare));
+        let closed =
+            (0..200).filter(|s| initiator.should_close_childless(Nanos::from_secs(*s), bare));
         assert_eq!(closed.collect::<Vec<_>>(), [1, 4, 9, 18, 35, 68, 129, 190]);
-        assert!(!line.should_close_childless(Nanos::from_secs(200), UP));
-        assert!(!line.should_close_childless(Nanos::from_secs(201), bare));
-        assert!(line.should_close_childless(Nanos::from_secs(202), bare), "the connection worked");
+        assert!(!initiator.should_close_childless(Nanos::from_secs(200), UP));
+        assert!(!initiator.should_close_childless(Nanos::from_secs(201), bare));
+        assert!(
+            initiator.should_close_childless(Nanos::from_secs(202), bare),
+            "the connection worked"
+        );
     }
 
     #[test]
     fn manual_and_on_demand_connections_are_initiated_only_when_triggered() {
-        let mut never = line(Start::Never, 2);
+        let mut never = initiator(Start::Never, 2);
         assert_eq!((never.state(), never.due()), (DialState::Down { next: None }, None));
         never.note_traffic();
-        assert!(!never.look(Nanos::ZERO, NOTHING));
-        never.order(Nanos::ZERO);
+        assert!(!never.review(Nanos::ZERO, NOTHING));
+        never.request_start(Nanos::ZERO);
         assert_eq!(attempts(&mut never, 9).len(), 2, "each address once");
-        let mut on_traffic = line(Start::OnTraffic, 1);
-        assert!(!on_traffic.look(Nanos::ZERO, NOTHING));
+        let mut on_traffic = initiator(Start::OnTraffic, 1);
+        assert!(!on_traffic.review(Nanos::ZERO, NOTHING));
         on_traffic.note_traffic();
         assert_eq!(attempts(&mut on_traffic, 9).len(), 1);
         on_traffic.note_traffic();
-        assert!(!on_traffic.look(Nanos::ZERO, NOTHING), "not sooner than after the pause");
-        assert!(on_traffic.look(Nanos::from_secs(1), NOTHING));
+        assert!(!on_traffic.review(Nanos::ZERO, NOTHING), "not sooner than after the pause");
+        assert!(on_traffic.review(Nanos::from_secs(1), NOTHING));
     }
 
     #[test]
     fn operator_start_request_skips_the_backoff() {
-        let mut line = line(Start::Now, 1);
-        attempts(&mut line, 12);
+        let mut initiator = initiator(Start::Now, 1);
+        attempts(&mut initiator, 12);
         let now = Nanos::from_ms(1);
-        assert!(!line.look(now, NOTHING));
-        line.order(now);
-        assert!(line.look(now, NOTHING) && line.is_ordered());
-        line.begun(now);
-        assert!(!line.failed(now, Refusal::PeerUnresponsive), "the same is no news");
-        assert!(line.failed(now, Refusal::NoProposal));
-        assert!(!line.is_ordered());
+        assert!(!initiator.review(now, NOTHING));
+        initiator.request_start(now);
+        assert!(initiator.review(now, NOTHING) && initiator.is_requested());
+        initiator.begun(now);
+        assert!(!initiator.failed(now, Refusal::PeerUnresponsive), "the same is no news");
+        assert!(initiator.failed(now, Refusal::NoProposal));
+        assert!(!initiator.is_requested());
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Duplicates {
 impl Duplicates {
     /// Takes the present pair, if there is one. `has_answered` returns whether an IKE SA was heard
     /// after a given time.
-    pub(super) fn look(
+    pub(super) fn review(
         &mut self,
         now: Nanos,
         double: Option<DuplicateSas>,
@@ -94,49 +94,52 @@ mod tests {
 
     /// Shows a new pair among `count` IKE SAs for 5 s, and then none. Returns whether one of the
     /// pair was closed.
-    fn closes(doubles: &mut Duplicates, at_s: u64, count: usize, both_answer: bool) -> bool {
+    fn closes(duplicates: &mut Duplicates, at_s: u64, count: usize, both_answer: bool) -> bool {
         let double = DuplicateSas { keep: IkeSpi(0), close: IkeSpi(at_s), count };
         let has_answered = |ike, _| both_answer || ike == double.keep;
         let now = Nanos::from_secs(at_s);
-        let first = doubles.look(now, Some(double), has_answered);
+        let first = duplicates.review(now, Some(double), has_answered);
         assert_eq!(first, Some(Action::CheckLiveness([double.keep, double.close])));
         let now = now.plus_ms(limits::DUPLICATE_IKE_SA_MS);
-        let is_closed = doubles.look(now, Some(double), has_answered).is_some();
-        assert_eq!(doubles.kept(), (!is_closed).then_some(count));
-        assert_eq!((doubles.look(now, None, has_answered), doubles.kept()), (None, None));
+        let is_closed = duplicates.review(now, Some(double), has_answered).is_some();
+        assert_eq!(duplicates.kept(), (!is_closed).then_some(count));
+        assert_eq!((duplicates.review(now, None, has_answered), duplicates.kept()), (None, None));
         is_closed
     }
 
     #[test]
     fn a_peer_that_initiates_again_minutes_after_each_delete_keeps_both_ike_sas() {
-        let mut doubles = Duplicates::default();
-        let closed = [1, 300, 600, 900].map(|at_s| closes(&mut doubles, at_s, 2, true));
+        let mut duplicates = Duplicates::default();
+        let closed = [1, 300, 600, 900].map(|at_s| closes(&mut duplicates, at_s, 2, true));
         assert_eq!(closed, [true, true, false, false]);
-        assert!(closes(&mut doubles, 910, 2, false), "an IKE SA that does not answer is not kept");
-        assert!(closes(&mut doubles, 2_000, 2, true), "old rounds are forgotten");
+        assert!(
+            closes(&mut duplicates, 910, 2, false),
+            "an IKE SA that does not answer is not kept"
+        );
+        assert!(closes(&mut duplicates, 2_000, 2, true), "old rounds are forgotten");
     }
 
     #[test]
     fn pairs_that_follow_our_own_initiation_are_always_reduced() {
-        let mut doubles = Duplicates::default();
+        let mut duplicates = Duplicates::default();
         for at_s in [30, 60, 90, 120] {
-            doubles.note_initiation();
-            assert!(closes(&mut doubles, at_s, 2, true), "{at_s}");
+            duplicates.note_initiation();
+            assert!(closes(&mut duplicates, at_s, 2, true), "{at_s}");
         }
     }
 
     #[test]
     fn a_pile_of_ike_sas_is_reduced_to_one_unless_the_peer_refills_it() {
-        let mut doubles = Duplicates::default();
+        let mut duplicates = Duplicates::default();
         assert!((2..=6).rev().all(|count| closes(
-            &mut doubles,
+            &mut duplicates,
             100 - 10 * count as u64,
             count,
             true
         )));
-        let mut doubles = Duplicates::default();
+        let mut duplicates = Duplicates::default();
         let rounds = [(10, 3), (20, 2), (30, 3), (40, 2), (50, 3)];
-        let closed = rounds.map(|(at_s, count)| closes(&mut doubles, at_s, count, true));
+        let closed = rounds.map(|(at_s, count)| closes(&mut duplicates, at_s, count, true));
         assert_eq!(closed, [true, true, true, true, false]);
     }
 }

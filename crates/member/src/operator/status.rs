@@ -296,7 +296,7 @@ impl Member {
         }
         certificate_problems(&self.cx.config, self.ike.unix_s(now), &mut add);
         renewal_problems(&self.sas, &mut add);
-        self.dialling_problems(&mut add);
+        self.initiator.problems(&self.cx, &mut add);
         problems
     }
 
@@ -319,7 +319,7 @@ impl Member {
             add(FAILING_OPEN.to_owned(), "fix the services, or the health check if it is wrong");
         }
         self.conflict_problems(now, add);
-        self.flow_table_problems(now, add);
+        self.targets.flow_table_problems(now, add);
         for target in targets.iter().filter(|target| !target.up) {
             let question = if target.address.is_ipv6() { "ND" } else { "ARP" };
             add(

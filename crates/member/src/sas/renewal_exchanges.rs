@@ -209,12 +209,19 @@ impl Member {
                     self.sas.renewals.finished(Subject::Ike(old));
                     self.cx.out.event(MemberEvent::IkeReestablished { old, new });
                 }
-                Outcome::Dialled { connection, ike } => self.on_dialled(now, connection, ike),
+                Outcome::Dialled { connection, ike } => {
+                    self.initiator.on_established(&mut self.cx.out, now, connection, ike)
+                }
                 Outcome::NotDialled { connection, reason } => {
-                    self.on_not_dialled(now, connection, reason);
+                    self.initiator.on_failed(&mut self.cx.out, now, connection, reason);
                 }
                 Outcome::NotOpened { connection, selectors, reason } => {
-                    self.on_not_opened(connection, &selectors, reason);
+                    self.initiator.on_child_refused(
+                        &mut self.cx.out,
+                        connection,
+                        &selectors,
+                        reason,
+                    );
                 }
                 Outcome::NotReestablished { old, reason } => {
                     self.sas.renewals.not_reestablished(

@@ -198,7 +198,7 @@ impl Member {
         traffic.tunnel = shared.tunnel;
         traffic.targets = shared.targets;
         self.cx.config.succession = shared.succession;
-        self.dialling.follow(now, self.cx.config.connections());
+        self.initiator.follow(now, self.cx.config.connections());
         self.networks.set_targets(now, self.cx.config.targets());
         self.targets.set_targets(now, self.cx.config.targets());
         self.tables.follow(&self.cx.config, self.cx.replica.state());

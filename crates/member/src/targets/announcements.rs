@@ -13,10 +13,12 @@
 //! connects and gets no announcements; it follows gratuitous ARP.
 
 use crate::config::{Addresses, Delivery, TargetConfig};
+use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::io::Output;
 use crate::limits;
-use crate::member::Member;
+use crate::networks::tables::TablesKeeper;
+use crate::targets::Targets;
 use holdfast_cluster::{Command, Epoch, Owner, TargetId};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
 use holdfast_datapath::{MARK_KEY_LEN, MarkKey};
@@ -447,107 +449,116 @@ impl MarkSecret {
     }
 }
 
-impl Member {
-    pub(crate) fn on_target(&mut self, now: Nanos, target: TargetId, event: TargetEvent) {
-        if !self.targets.notices.hear(now, target, event) {
+impl Targets {
+    pub(crate) fn on_event(
+        &mut self,
+        cx: &mut Context,
+        tables: &mut TablesKeeper,
+        now: Nanos,
+        target: TargetId,
+        event: TargetEvent,
+    ) {
+        if !self.notices.hear(now, target, event) {
             return;
         }
         match event {
             TargetEvent::Acknowledged { epoch } => {
-                let name = self.cx.config.target_name(target);
-                self.cx.out.event(MemberEvent::TargetAcknowledged { target, name, epoch });
+                let name = cx.config.target_name(target);
+                cx.out.event(MemberEvent::TargetAcknowledged { target, name, epoch });
             }
             TargetEvent::Refused { epoch, known } => {
-                let name = self.cx.config.target_name(target);
-                self.cx.out.event(MemberEvent::TargetRefused { target, name, epoch, known });
+                let name = cx.config.target_name(target);
+                cx.out.event(MemberEvent::TargetRefused { target, name, epoch, known });
             }
             // The agent's connection is the only sign of life from a target behind a router.
-            TargetEvent::Joined | TargetEvent::Left => self.tables.touch(),
+            TargetEvent::Joined | TargetEvent::Left => tables.touch(),
             TargetEvent::Report(_) | TargetEvent::Checked { .. } => {}
         }
-        self.review_targets(now);
+        self.review(cx, tables, now);
     }
 
     /// Sends the announcements that are due, and applies timeouts.
-    pub(crate) fn tell_targets(&mut self, now: Nanos) {
-        if self.targets.notices.due().is_none_or(|due| now < due) {
+    pub(crate) fn announce_owner(
+        &mut self,
+        cx: &mut Context,
+        tables: &mut TablesKeeper,
+        now: Nanos,
+    ) {
+        if self.notices.due().is_none_or(|due| now < due) {
             return;
         }
-        let speaks = self.cx.speaks(now);
-        if let Some(owner) = self.cx.ownership.owner() {
-            for target in self.targets.notices.due_notices(now) {
+        let speaks = cx.speaks(now);
+        if let Some(owner) = cx.ownership.owner() {
+            for target in self.notices.due_notices(now) {
                 // Without the lease this attempt is skipped, and the next retry is already
                 // scheduled.
                 if speaks {
-                    let notice = Box::new(self.notice(owner, target));
-                    self.cx.out.push(Output::NotifyTarget { target, notice });
+                    let notice = Box::new(announcement(cx, owner, target));
+                    cx.out.push(Output::NotifyTarget { target, notice });
                 }
             }
         }
-        self.review_targets(now);
+        self.review(cx, tables, now);
     }
 
-    fn notice(&self, owner: Owner, target: TargetId) -> OwnerAnnouncement {
-        let marked = self
-            .cx
-            .config
-            .targets()
-            .iter()
-            .any(|config| config.id == target && config.delivery == Delivery::Marked);
-        let secret = self.cx.replica.state().mark_secret().filter(|_| marked);
-        let services = self.cx.config.addresses().into_iter().flat_map(Addresses::services);
-        OwnerAnnouncement {
-            owner,
-            common: self.cx.config.address(Side::Outside),
-            services: services.collect(),
-            inside: self.cx.config.address(Side::Inside),
-            inside_mac: self.cx.config.voice(Side::Inside)[0],
-            key: secret.and_then(|secret| mark_key(secret, owner.epoch, target)),
-        }
-    }
-
-    fn review_targets(&mut self, now: Nanos) {
-        for Change { target, standing } in self.targets.notices.review(now) {
+    fn review(&mut self, cx: &mut Context, tables: &mut TablesKeeper, now: Nanos) {
+        for Change { target, standing } in self.notices.review(now) {
             let (open, quarters) = (standing.is_open(), standing.quarters);
-            self.tables.touch();
-            let name = self.cx.config.target_name(target);
-            self.cx.out.event(MemberEvent::TargetStanding { target, name, open, quarters });
+            tables.touch();
+            let name = cx.config.target_name(target);
+            cx.out.event(MemberEvent::TargetStanding { target, name, open, quarters });
         }
     }
 
     /// Repeats the announcements once the marking secret is set, because the earlier ones carried
     /// no key.
-    pub(crate) fn on_mark_secret(&mut self, now: Nanos) {
-        self.tables.touch();
-        if let Some(owner) = self.cx.ownership.owner() {
-            self.targets.notices.begin(now, owner.epoch);
+    pub(crate) fn on_mark_secret(&mut self, cx: &Context, tables: &mut TablesKeeper, now: Nanos) {
+        tables.touch();
+        if let Some(owner) = cx.ownership.owner() {
+            self.notices.begin(now, owner.epoch);
         }
     }
 
-    fn wants_mark_secret(&self) -> bool {
-        let marked = |target: &TargetConfig| target.delivery == Delivery::Marked;
-        let state = self.cx.replica.state();
-        // The digests that stand for keys in the shared configuration are keyed with this secret
-        // too.
-        let has_settings =
-            state.settings().generation() > 0 || !self.cx.config.file_settings.is_empty();
-        state.mark_secret().is_none()
-            && (has_settings || self.cx.config.targets().iter().any(marked))
+    pub(crate) fn mark_secret_due(&self, cx: &Context) -> Option<Nanos> {
+        wants_mark_secret(cx).then_some(self.mark_secret.next.max(cx.propose_retry))
     }
 
-    pub(crate) fn mark_secret_due(&self) -> Option<Nanos> {
-        self.wants_mark_secret().then_some(self.targets.mark_secret.next.max(self.cx.propose_retry))
-    }
-
-    pub(crate) fn propose_mark_secret(&mut self, now: Nanos, owner: Owner) {
-        if self.mark_secret_due().is_none_or(|due| now < due) {
+    pub(crate) fn propose_mark_secret(&mut self, cx: &mut Context, now: Nanos, owner: Owner) {
+        if self.mark_secret_due(cx).is_none_or(|due| now < due) {
             return;
         }
-        let secret = self.targets.mark_secret.drawn.clone();
+        let secret = self.mark_secret.drawn.clone();
         // Wait before retrying, whether or not the proposal was accepted.
-        let _proposed = self.cx.replica.propose(now, &Command::SetMarkSecret { owner, secret });
-        self.targets.mark_secret.next = now.plus_ms(limits::MARK_SECRET_RETRY_MS);
+        let _proposed = cx.replica.propose(now, &Command::SetMarkSecret { owner, secret });
+        self.mark_secret.next = now.plus_ms(limits::MARK_SECRET_RETRY_MS);
     }
+}
+
+fn announcement(cx: &Context, owner: Owner, target: TargetId) -> OwnerAnnouncement {
+    let marked = cx
+        .config
+        .targets()
+        .iter()
+        .any(|config| config.id == target && config.delivery == Delivery::Marked);
+    let secret = cx.replica.state().mark_secret().filter(|_| marked);
+    let services = cx.config.addresses().into_iter().flat_map(Addresses::services);
+    OwnerAnnouncement {
+        owner,
+        common: cx.config.address(Side::Outside),
+        services: services.collect(),
+        inside: cx.config.address(Side::Inside),
+        inside_mac: cx.config.voice(Side::Inside)[0],
+        key: secret.and_then(|secret| mark_key(secret, owner.epoch, target)),
+    }
+}
+
+fn wants_mark_secret(cx: &Context) -> bool {
+    let marked = |target: &TargetConfig| target.delivery == Delivery::Marked;
+    let state = cx.replica.state();
+    // The digests that stand for keys in the shared configuration are keyed with this secret
+    // too.
+    let has_settings = state.settings().generation() > 0 || !cx.config.file_settings.is_empty();
+    state.mark_secret().is_none() && (has_settings || cx.config.targets().iter().any(marked))
 }
 
 #[cfg(test)]

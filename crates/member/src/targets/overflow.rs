@@ -1,8 +1,9 @@
 //! Reports that a worker's flow table has no room for all established connections.
 
+use crate::context::Outputs;
 use crate::event::MemberEvent;
 use crate::limits;
-use crate::member::Member;
+use crate::targets::Targets;
 use holdfast_packet::Nanos;
 
 /// The recent overflows of this member's flow tables.
@@ -12,18 +13,18 @@ pub(super) struct Overflows {
     next_event: Nanos,
 }
 
-impl Member {
-    pub(crate) fn on_flow_table_full(&mut self, now: Nanos, worker: u32) {
-        let overflows = &mut self.targets.overflows;
+impl Targets {
+    pub(crate) fn on_flow_table_full(&mut self, out: &mut Outputs, now: Nanos, worker: u32) {
+        let overflows = &mut self.overflows;
         overflows.last = Some(now);
         if now >= overflows.next_event {
             overflows.next_event = now.plus_ms(limits::FLOW_TABLE_EVENT_MS);
-            self.cx.out.event(MemberEvent::FlowTableFull { worker });
+            out.event(MemberEvent::FlowTableFull { worker });
         }
     }
 
     pub(crate) fn flow_table_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
-        let ago_ms = self.targets.overflows.last.map(|last| now.ms_since(last));
+        let ago_ms = self.overflows.last.map(|last| now.ms_since(last));
         if let Some(ago_ms) = ago_ms.filter(|ago_ms| *ago_ms < limits::FLOW_TABLE_PROBLEM_MS) {
             add(
                 format!(

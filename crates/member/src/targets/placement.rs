@@ -22,20 +22,28 @@ mod wire;
 pub(crate) use wire::{ListRequest, Part, PartWire, RequestWire};
 
 use crate::config::MemberConfig;
+use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
-use crate::member::Member;
 use crate::networks::tables::TablesKeeper;
+use crate::succession::Succession;
 use crate::succession::messages::MemberMessage;
+use crate::targets::Targets;
 use holdfast_cluster::{Epoch, MemberId, TargetId};
 use holdfast_datapath::{FlowInfo, Placement, TCP_IDLE_S, WorkerCommand};
+use holdfast_ike::Ike;
 use holdfast_maglev::Table;
 use holdfast_packet::{Flow, Nanos};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The bit that distinguishes a scan's worker queries from operators' queries, whose IDs are small.
-const LOOKING: u64 = 1 << 63;
+const SCAN_BIT: u64 = 1 << 63;
+
+/// Returns whether a query to a worker belongs to a scan, and not to an operator's request.
+pub(crate) const fn is_scan_query(query: u64) -> bool {
+    query & SCAN_BIT != 0
+}
 
 /// A flow placement list, as exchanged between members.
 #[derive(Debug, Clone)]
@@ -49,9 +57,9 @@ struct List {
 
 /// A scan of all workers' flow tables.
 #[derive(Debug)]
-struct Look {
+struct Scan {
     /// The ID of this scan's worker queries.
-    question: u64,
+    query: u64,
     /// The worker that is being queried.
     worker: u32,
     /// The deadline for the worker's answer.
@@ -59,11 +67,11 @@ struct Look {
     elsewhere: Vec<(Flow, u64)>,
     /// Closed and half-open connections and single datagrams, which are listed only if room is
     /// left.
-    brief: Vec<(Flow, u64)>,
+    short_lived: Vec<(Flow, u64)>,
     /// The number of flows that did not fit into the list.
     left_out: u64,
     /// The flows inherited from an earlier owner that no worker has seen yet.
-    unmet: BTreeMap<Flow, u64>,
+    unseen: BTreeMap<Flow, u64>,
 }
 
 /// A list that is being fetched from the owner.
@@ -85,16 +93,16 @@ pub(crate) struct Placements {
     table: Arc<Table>,
     /// The version of the retention rules' outcome at the last scan.
     retention: u64,
-    look: Option<Look>,
+    scan: Option<Scan>,
     /// The time of the next scan.
-    next_look: Nanos,
+    next_scan: Nanos,
     /// The earliest time of the first scan.
-    first_look: Nanos,
+    first_scan: Nanos,
     /// The time after which inherited flows that no worker has seen count as ended.
-    unmet_until: Nanos,
+    unseen_until: Nanos,
     /// The number of scans so far.
-    looks: u32,
-    coming: Option<Fetch>,
+    scans: u32,
+    fetch: Option<Fetch>,
 }
 
 impl Default for Placements {
@@ -105,12 +113,12 @@ impl Default for Placements {
             list: List { number: 0, weights: Vec::new(), placement },
             table,
             retention: 0,
-            look: None,
-            next_look: Nanos::MAX,
-            first_look: Nanos::ZERO,
-            unmet_until: Nanos::ZERO,
-            looks: 0,
-            coming: None,
+            scan: None,
+            next_scan: Nanos::MAX,
+            first_scan: Nanos::ZERO,
+            unseen_until: Nanos::ZERO,
+            scans: 0,
+            fetch: None,
         }
     }
 }
@@ -124,16 +132,16 @@ impl Placements {
     /// Returns the target weights and flow placements for a member that becomes the owner, and
     /// schedules its first scan.
     pub(crate) fn inherit(&mut self, now: Nanos) -> (&[(u64, u32)], Arc<Placement>) {
-        (self.look, self.coming) = (None, None);
-        self.first_look = now.plus_ms(limits::FIRST_FLOW_SCAN_MS);
-        self.next_look = self.first_look;
-        self.unmet_until = now.plus_secs(TCP_IDLE_S);
+        (self.scan, self.fetch) = (None, None);
+        self.first_scan = now.plus_ms(limits::FIRST_FLOW_SCAN_MS);
+        self.next_scan = self.first_scan;
+        self.unseen_until = now.plus_secs(TCP_IDLE_S);
         (&self.list.weights, Arc::clone(&self.list.placement))
     }
 
-    /// Returns the time at which [`Member::look_at_placements`] next has work to do.
+    /// Returns the time at which [`Targets::scan_flows`] next has work to do.
     pub(crate) fn due(&self) -> Nanos {
-        self.look.as_ref().map_or(self.next_look, |look| look.until)
+        self.scan.as_ref().map_or(self.next_scan, |scan| scan.until)
     }
 
     /// Returns the requested part, unless the list has been replaced.
@@ -154,7 +162,7 @@ impl Placements {
     }
 }
 
-impl Look {
+impl Scan {
     fn take(&mut self, flow: Flow, target: u64) {
         if self.elsewhere.len() < limits::PLACEMENTS_MAX {
             self.elsewhere.push((flow, target));
@@ -166,190 +174,215 @@ impl Look {
 
 /// Returns whether a flow stays with a target that the table does not name for it. A flow that must
 /// leave its target is not listed, or a successor would send it back there.
-fn stays_elsewhere(
-    (tables, config): (&TablesKeeper, &MemberConfig),
-    flow: &Flow,
-    target: u64,
-) -> bool {
+fn stays_elsewhere(tables: &TablesKeeper, config: &MemberConfig, flow: &Flow, target: u64) -> bool {
     tables.maglev().lookup(tables.spread_hash(config, flow)) != Some(target)
         && tables.retention().keeps(TargetId(target)).includes(flow.protocol())
 }
 
-impl Member {
+impl Targets {
     /// Scans for flows that deviate from the Maglev table. A scan runs soon after the table
     /// changes, and periodically because flows end.
-    pub(crate) fn look_at_placements(&mut self, now: Nanos) {
-        let Some(owner) = self.cx.ownership.owner() else { return };
-        let placements = &mut self.targets.placements;
-        let retention = self.tables.retention().version();
-        if !Arc::ptr_eq(&placements.table, self.tables.maglev())
-            || placements.retention != retention
-        {
+    pub(crate) fn scan_flows(
+        &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        ike: &mut Ike,
+        now: Nanos,
+    ) {
+        let Some(owner) = cx.ownership.owner() else { return };
+        let placements = &mut self.placements;
+        let retention = tables.retention().version();
+        if !Arc::ptr_eq(&placements.table, tables.maglev()) || placements.retention != retention {
             placements.retention = retention;
-            placements.table = Arc::clone(self.tables.maglev());
-            placements.look = None;
-            let soon = now.plus_ms(limits::FLOW_SCAN_DELAY_MS).max(placements.first_look);
-            placements.next_look = placements.next_look.min(soon);
+            placements.table = Arc::clone(tables.maglev());
+            placements.scan = None;
+            let soon = now.plus_ms(limits::FLOW_SCAN_DELAY_MS).max(placements.first_scan);
+            placements.next_scan = placements.next_scan.min(soon);
         }
         // An SA that changes workers leaves its flow entries behind, so its flows would be placed
         // by the table again.
         let list = &placements.list;
-        let is_outdated = list.weights != self.tables.weights();
-        self.ike.pin_children(is_outdated || !list.placement.elsewhere().is_empty());
+        let is_outdated = list.weights != tables.weights();
+        ike.pin_children(is_outdated || !list.placement.elsewhere().is_empty());
         if now < placements.due() {
             return;
         }
-        placements.next_look = now.plus_ms(limits::LOOK_MS);
-        if placements.look.take().is_some() {
+        placements.next_scan = now.plus_ms(limits::LOOK_MS);
+        if placements.scan.take().is_some() {
             // A worker did not answer.
             return;
         }
-        placements.looks = placements.looks.wrapping_add(1);
+        placements.scans = placements.scans.wrapping_add(1);
         let Epoch(epoch) = owner.epoch;
-        let question = LOOKING | (epoch << 32) | u64::from(placements.looks);
-        let inherited = self.tables.inherited().filter(|_| now < placements.unmet_until);
-        placements.look = Some(Look {
-            question,
+        let query = SCAN_BIT | (epoch << 32) | u64::from(placements.scans);
+        let inherited = tables.inherited().filter(|_| now < placements.unseen_until);
+        placements.scan = Some(Scan {
+            query,
             worker: 0,
             until: now,
             elsewhere: Vec::new(),
-            brief: Vec::new(),
+            short_lived: Vec::new(),
             left_out: 0,
-            unmet: inherited
+            unseen: inherited
                 .map(Placement::elsewhere)
                 .unwrap_or_default()
                 .iter()
                 .copied()
                 .collect(),
         });
-        self.look_on(now, 0, 0);
+        self.query_worker(cx, now, 0, 0);
     }
 
-    fn look_on(&mut self, now: Nanos, worker: u32, place: u32) {
-        let Some(look) = &mut self.targets.placements.look else { return };
-        (look.worker, look.until) = (worker, now.plus_ms(limits::FLOW_LIST_PATIENCE_MS));
-        let question = look.question;
-        self.cx.out.command(worker, WorkerCommand::list_flows(question, place));
+    fn query_worker(&mut self, cx: &mut Context, now: Nanos, worker: u32, place: u32) {
+        let Some(scan) = &mut self.placements.scan else { return };
+        (scan.worker, scan.until) = (worker, now.plus_ms(limits::FLOW_LIST_PATIENCE_MS));
+        let query = scan.query;
+        cx.out.command(worker, WorkerCommand::list_flows(query, place));
     }
 
-    /// Handles part of a worker's flow table. Returns false if it answers an operator's query
-    /// rather than a scan.
-    pub(crate) fn on_looked(
+    /// Returns whether the scan in progress waits for this worker's answer to this query. An answer
+    /// may also belong to a scan that was abandoned.
+    pub(crate) fn awaits_flows(&self, worker: u32, query: u64) -> bool {
+        self.placements
+            .scan
+            .as_ref()
+            .is_some_and(|scan| (scan.worker, scan.query) == (worker, query))
+    }
+
+    /// Handles the part of a worker's flow table that the scan [waits for](Self::awaits_flows).
+    pub(crate) fn on_scanned_flows(
         &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        succession: &mut Succession,
         now: Nanos,
-        (worker, question): (u32, u64),
         flows: &[FlowInfo],
         next: Option<u32>,
-    ) -> bool {
-        let placements = &mut self.targets.placements;
-        let asked = |look: &&mut Look| (look.worker, look.question) == (worker, question);
-        let Some(look) = placements.look.as_mut().filter(asked) else {
-            // This may answer a scan that was abandoned.
-            return question & LOOKING != 0;
-        };
+    ) {
+        let Some(scan) = &mut self.placements.scan else { return };
+        let worker = scan.worker;
         for flow in flows {
-            look.unmet.remove(&flow.key);
-            if !stays_elsewhere((&self.tables, &self.cx.config), &flow.key, flow.target) {
+            scan.unseen.remove(&flow.key);
+            if !stays_elsewhere(tables, &cx.config, &flow.key, flow.target) {
                 continue;
             }
             if !flow.is_brief {
-                look.take(flow.key, flow.target);
-            } else if look.brief.len() < limits::PLACEMENTS_MAX {
-                look.brief.push((flow.key, flow.target));
+                scan.take(flow.key, flow.target);
+            } else if scan.short_lived.len() < limits::PLACEMENTS_MAX {
+                scan.short_lived.push((flow.key, flow.target));
             }
         }
         match next {
-            Some(place) => self.look_on(now, worker, place),
-            None if worker.saturating_add(1) < self.cx.config.workers() => {
-                self.look_on(now, worker.saturating_add(1), 0);
+            Some(place) => self.query_worker(cx, now, worker, place),
+            None if worker.saturating_add(1) < cx.config.workers() => {
+                self.query_worker(cx, now, worker.saturating_add(1), 0);
             }
-            None => self.conclude_look(now),
+            None => self.finish_scan(cx, tables, succession, now),
         }
-        true
     }
 
-    fn conclude_look(&mut self, now: Nanos) {
-        let placements = &mut self.targets.placements;
-        let Some(mut look) = placements.look.take().filter(|_| self.cx.ownership.owner().is_some())
+    fn finish_scan(
+        &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        succession: &mut Succession,
+        now: Nanos,
+    ) {
+        let placements = &mut self.placements;
+        let Some(mut scan) = placements.scan.take().filter(|_| cx.ownership.owner().is_some())
         else {
             return;
         };
-        for (flow, target) in std::mem::take(&mut look.unmet) {
-            if stays_elsewhere((&self.tables, &self.cx.config), &flow, target) {
-                look.take(flow, target);
+        for (flow, target) in std::mem::take(&mut scan.unseen) {
+            if stays_elsewhere(tables, &cx.config, &flow, target) {
+                scan.take(flow, target);
             }
         }
-        look.brief.truncate(limits::PLACEMENTS_MAX.saturating_sub(look.elsewhere.len()));
-        look.elsewhere.append(&mut look.brief);
-        let placement = Placement::new(Arc::clone(&placements.table), look.elsewhere);
-        let (weights, list) = (self.tables.weights(), &mut placements.list);
+        scan.short_lived.truncate(limits::PLACEMENTS_MAX.saturating_sub(scan.elsewhere.len()));
+        scan.elsewhere.append(&mut scan.short_lived);
+        let placement = Placement::new(Arc::clone(&placements.table), scan.elsewhere);
+        let (weights, list) = (tables.weights(), &mut placements.list);
         if list.weights == weights && list.placement.elsewhere() == placement.elsewhere() {
             return;
         }
-        let number = look.question & !LOOKING;
+        let number = scan.query & !SCAN_BIT;
         *list = List { number, weights: weights.to_vec(), placement: Arc::new(placement) };
         // Announce the new list to the other members immediately.
-        self.succession.tell_now(now);
-        if look.left_out > 0 {
-            self.cx.out.event(MemberEvent::PlacementsLeftOut { connections: look.left_out });
+        succession.tell_now(now);
+        if scan.left_out > 0 {
+            cx.out.event(MemberEvent::PlacementsLeftOut { connections: scan.left_out });
         }
     }
 
     /// Starts or continues fetching the owner's list if this member does not have the list
     /// `number`.
-    pub(crate) fn on_list_number(&mut self, now: Nanos, from: MemberId, number: u64) {
-        let is_wanted = number != 0 && number != self.targets.placements.number();
-        let from_owner =
-            self.cx.replica.leader() == Some(from) && self.cx.ownership.claim().is_none();
-        if !is_wanted || !from_owner || self.cx.config.is_witness() {
+    pub(crate) fn on_list_number(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        from: MemberId,
+        number: u64,
+    ) {
+        let is_wanted = number != 0 && number != self.placements.number();
+        let from_owner = cx.replica.leader() == Some(from) && cx.ownership.claim().is_none();
+        if !is_wanted || !from_owner || cx.config.is_witness() {
             return;
         }
-        let coming = self.targets.placements.coming.take().filter(|coming| coming.number == number);
-        let waits = |coming: &Fetch| now.ms_since(coming.asked) < limits::LIST_PATIENCE_MS;
-        let is_waiting = coming.as_ref().is_some_and(waits);
-        self.targets.placements.coming = Some(coming.unwrap_or_else(|| Fetch::new(number, now)));
+        let fetch = self.placements.fetch.take().filter(|fetch| fetch.number == number);
+        let waits = |fetch: &Fetch| now.ms_since(fetch.asked) < limits::LIST_PATIENCE_MS;
+        let is_waiting = fetch.as_ref().is_some_and(waits);
+        self.placements.fetch = Some(fetch.unwrap_or_else(|| Fetch::new(number, now)));
         if !is_waiting {
-            self.ask_for_part(now, from);
+            self.request_part(cx, now, from);
         }
     }
 
-    fn ask_for_part(&mut self, now: Nanos, owner: MemberId) {
-        let Some(coming) = &mut self.targets.placements.coming else { return };
-        coming.asked = now;
-        let request = ListRequest { number: coming.number, part: coming.part };
-        self.cx.out.send(owner, &MemberMessage::AskPlacements(request));
+    fn request_part(&mut self, cx: &mut Context, now: Nanos, owner: MemberId) {
+        let Some(fetch) = &mut self.placements.fetch else { return };
+        fetch.asked = now;
+        let request = ListRequest { number: fetch.number, part: fetch.part };
+        cx.out.send(owner, &MemberMessage::AskPlacements(request));
     }
 
     /// Answers another member's request for a part of the list.
-    pub(crate) fn on_ask_placements(&mut self, from: MemberId, request: &ListRequest) {
-        if let Some(part) = self.targets.placements.part(request) {
-            self.cx.out.send(from, &MemberMessage::Placements(part));
+    pub(crate) fn on_ask_placements(
+        &self,
+        cx: &mut Context,
+        from: MemberId,
+        request: &ListRequest,
+    ) {
+        if let Some(part) = self.placements.part(request) {
+            cx.out.send(from, &MemberMessage::Placements(part));
         }
     }
 
     /// Handles a received part of the owner's list.
-    pub(crate) fn on_placements(&mut self, now: Nanos, from: MemberId, part: Part) {
-        let expected = |coming: &Fetch| {
-            (coming.number, coming.part) == (part.number, part.part)
-                && (coming.part as usize) < limits::PLACEMENTS_MAX / limits::PLACEMENTS_PER_PART
+    pub(crate) fn on_placements(
+        &mut self,
+        cx: &mut Context,
+        tables: &TablesKeeper,
+        now: Nanos,
+        from: MemberId,
+        part: Part,
+    ) {
+        let expected = |fetch: &Fetch| {
+            (fetch.number, fetch.part) == (part.number, part.part)
+                && (fetch.part as usize) < limits::PLACEMENTS_MAX / limits::PLACEMENTS_PER_PART
         };
-        if self.cx.ownership.claim().is_some()
-            || !self.targets.placements.coming.as_ref().is_some_and(expected)
-        {
+        if cx.ownership.claim().is_some() || !self.placements.fetch.as_ref().is_some_and(expected) {
             return;
         }
-        let Some(mut coming) = self.targets.placements.coming.take() else { return };
-        coming.weights.extend(part.weights);
-        coming.elsewhere.extend(part.elsewhere);
+        let Some(mut fetch) = self.placements.fetch.take() else { return };
+        fetch.weights.extend(part.weights);
+        fetch.elsewhere.extend(part.elsewhere);
         if !part.last {
-            coming.part = coming.part.saturating_add(1);
-            self.targets.placements.coming = Some(coming);
-            return self.ask_for_part(now, from);
+            fetch.part = fetch.part.saturating_add(1);
+            self.placements.fetch = Some(fetch);
+            return self.request_part(cx, now, from);
         }
-        let table = self.tables.table_of(&self.cx.config, &coming.weights);
-        let placement = Arc::new(Placement::new(table, coming.elsewhere));
-        self.targets.placements.list =
-            List { number: coming.number, weights: coming.weights, placement };
+        let table = tables.table_of(&cx.config, &fetch.weights);
+        let placement = Arc::new(Placement::new(table, fetch.elsewhere));
+        self.placements.list = List { number: fetch.number, weights: fetch.weights, placement };
     }
 }
 
