@@ -128,7 +128,14 @@ impl Member {
                 queue: "the queue of IKE messages that wait for replication",
             });
         }
-        self.learn_next_hop(now, datagram, station);
+        self.networks.learn_next_hop(
+            &mut self.cx,
+            &mut self.tables,
+            &self.succession,
+            now,
+            datagram,
+            station,
+        );
         self.ike.set_partial(!self.ike_is_complete());
         self.ike.handle_datagram(now, datagram);
         self.exchanges.take_steps(&mut self.ike, source);
@@ -250,9 +257,9 @@ fn send_datagram(cx: &mut Context, networks: &mut Networks, now: Nanos, datagram
     let [own, own_v6] = traffic.voice(Side::Outside);
     let own = if hop.is_ipv6() { own_v6 } else { own };
     let station = networks.next_hop(hop);
-    let stations = (own, station.unwrap_or(MacAddr::ZERO));
+    let destination = station.unwrap_or(MacAddr::ZERO);
     let path_mtu = networks.path_mtu(peer);
-    for frame in frames::of_ike(datagram, common, stations, path_mtu) {
+    for frame in frames::of_ike(datagram, common, own, destination, path_mtu) {
         if station.is_some() {
             cx.out.transmit(Side::Outside, frame.into_boxed_slice());
         } else if !networks.hold(now, hop, frame) {

@@ -113,7 +113,7 @@ impl Member {
         member.drain_replica(now);
         member.cx.out.discard_events();
         member.reload_records(now);
-        member.review_next_hops(now);
+        member.networks.review_next_hops(&member.cx, now);
         member.tables.reload_rest(member.cx.replica.state(), member.cx.config.spi_mask());
         // Replayed entries are not recent activity.
         member.sas.forget_activity();
@@ -176,7 +176,9 @@ impl Member {
             }
             Input::Overloaded(side) => self.succession.note_overload(now, side),
             Input::Stopping => self.succession.say_leaving(&mut self.cx),
-            Input::LinksMoved if self.cx.speaks(now) => self.begin_announcing(now),
+            Input::LinksMoved if self.cx.speaks(now) => {
+                self.networks.begin_announcing(&mut self.cx, now)
+            }
             Input::LinksMoved => {}
             Input::Traffic { packets } => self.succession.on_traffic(now, packets),
             Input::Target { target, event } => {
@@ -201,9 +203,9 @@ impl Member {
             if self.ike_serves() && self.ike.poll_timeout().is_some_and(|due| due <= now) {
                 self.ike.handle_timeout(now);
             }
-            self.announce_when_due(now);
+            self.networks.announce_when_due(&mut self.cx, now);
         }
-        self.review_networks(now);
+        self.networks.review(&mut self.cx, &mut self.tables, now);
         self.sas.warm_some(now, self.cx.replica.state());
         self.tables.reload_some(now, self.cx.replica.state(), self.cx.config.spi_mask());
         self.operations.expire(&mut self.cx, now);
@@ -344,7 +346,7 @@ impl Member {
             self.release_datagrams(now);
         }
         self.end_without_storage(now);
-        self.ask_neighbours(now);
+        self.networks.query_neighbours(&mut self.cx, &mut self.tables, &self.succession, now);
         self.targets.announce_owner(&mut self.cx, &mut self.tables, now);
         self.publish(now, false);
         self.targets.scan_flows(&mut self.cx, &self.tables, &mut self.ike, now);
@@ -389,14 +391,11 @@ impl Member {
         if self.cx.config.is_witness() {
             return;
         }
-        let tables = self.tables.publish(
-            (now, self.ike.unix_s(now)),
-            at_once,
-            &self.cx.config,
-            self.cx.replica.state(),
-            (&self.networks, &self.succession, &self.targets),
-            self.cx.ownership.owner(),
-        );
+        if !self.tables.due().is_some_and(|due| at_once || due <= now) {
+            return;
+        }
+        let Self { cx, ike, tables, networks, succession, targets, .. } = self;
+        let tables = tables.publish(cx, networks, succession, targets, now, ike.unix_s(now));
         let Some(tables) = tables else { return };
         self.cx.out.push(Output::PublishTables(tables));
         self.tables.take_events().into_iter().for_each(|event| self.cx.out.event(event));

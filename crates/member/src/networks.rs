@@ -31,7 +31,7 @@ pub(crate) struct Networks {
     announcer: Option<Announcer>,
     defence: Defence,
     /// The time until which further conflicts over this member's own addresses are not reported.
-    double_told_until: Nanos,
+    next_conflict_report: Nanos,
     next_hop_review: Nanos,
     /// The time of the next multicast group membership report.
     groups_due: Nanos,
@@ -46,7 +46,7 @@ impl Networks {
             inside: Neighbours::new(),
             announcer: None,
             defence: Defence::new(),
-            double_told_until: Nanos::ZERO,
+            next_conflict_report: Nanos::ZERO,
             next_hop_review: now.plus_ms(limits::NEXT_HOP_REVIEW_MS),
             groups_due: now,
             paths: Paths::default(),

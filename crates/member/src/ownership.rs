@@ -179,14 +179,20 @@ impl Member {
         let seed = mix(self.cx.ownership.jitter_seed, owner.epoch.0);
         self.sas.take_sas_over(&mut self.cx, &mut self.ike, &self.tables, now, seed);
         self.tables.reload_rest(self.cx.replica.state(), self.cx.config.spi_mask());
-        let inherited = self.targets.inherit_connections(now);
-        self.tables.begin_ownership(now, (&self.cx.config, self.cx.replica.state()), inherited);
+        let (weights, inherited) = self.targets.inherit_connections(now);
+        self.tables.begin_ownership(
+            now,
+            &self.cx.config,
+            self.cx.replica.state(),
+            weights,
+            inherited,
+        );
         self.publish(now, true);
         self.cx.ownership.publish_lease(&mut self.cx.out, until);
         // This must follow the lease, because workers without a lease would drop the frames they
         // buffered.
         self.sas.serve_when_filled(&mut self.cx.out);
-        self.begin_announcing(now);
+        self.networks.begin_announcing(&mut self.cx, now);
         self.initiator.begin_ownership(now, self.cx.config.connections());
         self.targets.begin_ownership(now, owner.epoch);
         let state = self.cx.replica.state();

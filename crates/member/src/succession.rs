@@ -427,7 +427,7 @@ impl Member {
         let incarnation = self.cx.config.incarnation;
         let bulletin = Bulletin { incarnation, stations, fitness };
         let message = MemberMessage::Bulletin(bulletin, self.extension(now));
-        let neighbours = sends_neighbours.then(|| self.neighbours_to_tell());
+        let neighbours = sends_neighbours.then(|| self.networks.neighbour_report(&self.succession));
         let neighbours = neighbours.map(MemberMessage::Neighbours);
         let mut others = self.cx.replica.configuration().members();
         others.remove(&self.cx.config.id);
@@ -506,7 +506,14 @@ impl Member {
                     self.cx.out.send(from, &MemberMessage::Entries { digest, entries });
                 }
             }
-            Some(MemberMessage::Neighbours(told)) => self.on_neighbours_told(now, from, told),
+            Some(MemberMessage::Neighbours(told)) => self.networks.on_neighbour_report(
+                &mut self.cx,
+                &mut self.tables,
+                &mut self.succession,
+                now,
+                from,
+                told,
+            ),
             Some(MemberMessage::Entries { digest, entries }) => {
                 self.succession.configs.heard_entries(from, digest, entries);
             }

@@ -9,9 +9,10 @@
 //! the traffic back as soon as it answers again, unless the rival has shown that the IP address is
 //! configured on it, which an ARP proxy never does.
 
+use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
-use crate::member::Member;
+use crate::networks::Networks;
 use holdfast_packet::{MacAddr, Nanos, Side};
 use std::fmt;
 use std::net::IpAddr;
@@ -192,10 +193,16 @@ impl fmt::Display for AddressConflict {
     }
 }
 
-impl Member {
-    fn conflict(&self, now: Nanos, side: Side, address: IpAddr) -> Option<AddressConflict> {
-        let (used, other, is_other_silent) = self.networks.of(side).conflict(now, address)?;
-        let mut targets = self.cx.config.targets().iter().filter(|_| side == Side::Inside);
+impl Networks {
+    fn conflict(
+        &self,
+        cx: &Context,
+        now: Nanos,
+        side: Side,
+        address: IpAddr,
+    ) -> Option<AddressConflict> {
+        let (used, other, is_other_silent) = self.of(side).conflict(now, address)?;
+        let mut targets = cx.config.targets().iter().filter(|_| side == Side::Inside);
         let neighbour = match targets.find(|target| target.address == address) {
             Some(target) => format!("target {}", target.name),
             None => format!("the {} next hop", side.name()),
@@ -203,16 +210,21 @@ impl Member {
         Some(AddressConflict { neighbour, address, used, other, is_other_silent })
     }
 
-    pub(super) fn on_conflict(&mut self, now: Nanos, side: Side, address: IpAddr) {
-        if let Some(conflict) = self.conflict(now, side, address) {
-            self.cx.out.event(MemberEvent::AddressConflict(conflict));
+    pub(super) fn on_conflict(&self, cx: &mut Context, now: Nanos, side: Side, address: IpAddr) {
+        if let Some(conflict) = self.conflict(cx, now, side, address) {
+            cx.out.event(MemberEvent::AddressConflict(conflict));
         }
     }
 
-    pub(crate) fn conflict_problems(&self, now: Nanos, add: &mut impl FnMut(String, &str)) {
+    pub(crate) fn conflict_problems(
+        &self,
+        cx: &Context,
+        now: Nanos,
+        add: &mut impl FnMut(String, &str),
+    ) {
         let conflicts = [Side::Inside, Side::Outside].into_iter().flat_map(|side| {
-            let contested = self.networks.of(side).in_conflict(now);
-            contested.filter_map(move |address| self.conflict(now, side, address))
+            let contested = self.of(side).in_conflict(now);
+            contested.filter_map(move |address| self.conflict(cx, now, side, address))
         });
         for conflict in conflicts.take(limits::CONFLICTS_SHOWN) {
             let next_action = if conflict.is_other_silent {

@@ -39,11 +39,11 @@ impl Punted {
             }
             ethernet::TYPE_IPV6 => {
                 let packet = ipv6::View::parse(view.payload()).ok();
-                packet.and_then(|packet| over_ipv6(&packet, view.source(), (addresses, esp_port)))
+                packet.and_then(|packet| over_ipv6(&packet, view.source(), addresses, esp_port))
             }
             ethernet::TYPE_IPV4 => {
                 let packet = ipv4::View::parse(view.payload()).ok();
-                packet.and_then(|packet| over_ipv4(&packet, view.source(), (addresses, esp_port)))
+                packet.and_then(|packet| over_ipv4(&packet, view.source(), addresses, esp_port))
             }
             _ => None,
         };
@@ -54,7 +54,8 @@ impl Punted {
 fn over_ipv4(
     packet: &ipv4::View<'_>,
     station: MacAddr,
-    (addresses, esp_port): (&Addresses, u16),
+    addresses: &Addresses,
+    esp_port: u16,
 ) -> Option<Punted> {
     let (source, destination) = (packet.source(), packet.destination());
     let is_ours = addresses.commons().any(|own| own == destination);
@@ -67,7 +68,7 @@ fn over_ipv4(
     let udp = udp::View::parse(packet.payload()).ok()?;
     let is_valid = udp.checksum_is_valid(source, destination);
     let local = Some(destination.into()).filter(|own| addresses.is_further(*own));
-    ike(&udp, (local, source.into()), esp_port)
+    ike(&udp, local, source.into(), esp_port)
         .filter(|_| is_valid)
         .map(|datagram| Punted::Ike(datagram, station))
 }
@@ -75,7 +76,8 @@ fn over_ipv4(
 fn over_ipv6(
     packet: &ipv6::View<'_>,
     station: MacAddr,
-    (addresses, esp_port): (&Addresses, u16),
+    addresses: &Addresses,
+    esp_port: u16,
 ) -> Option<Punted> {
     if ndp::is_message(packet) {
         return ndp::Repr::parse(packet).ok().map(Punted::Neighbour);
@@ -91,14 +93,15 @@ fn over_ipv6(
     let udp = udp::View::parse(packet.payload()).ok()?;
     let is_valid = udp.checksum_is_valid_v6(source, destination);
     let local = Some(destination.into()).filter(|own| addresses.is_further(*own));
-    ike(&udp, (local, source.into()), esp_port)
+    ike(&udp, local, source.into(), esp_port)
         .filter(|_| is_valid)
         .map(|datagram| Punted::Ike(datagram, station))
 }
 
 fn ike(
     datagram: &udp::View<'_>,
-    (local, source): (Option<IpAddr>, IpAddr),
+    local: Option<IpAddr>,
+    source: IpAddr,
     esp_port: u16,
 ) -> Option<Datagram> {
     let local_port = datagram.destination_port();
@@ -123,28 +126,30 @@ const PACKET_MAX: u16 = 1_500;
 pub(crate) fn of_ike(
     datagram: &Datagram,
     common: IpAddr,
-    (own, station): (MacAddr, MacAddr),
+    own: MacAddr,
+    station: MacAddr,
     path_mtu: Option<u16>,
 ) -> Vec<Vec<u8>> {
     let Some(packet) = packet_of_ike(datagram, common) else { return Vec::new() };
-    let most = usize::from(path_mtu.unwrap_or(PACKET_MAX).min(PACKET_MAX));
-    let fragments = if packet.len() > most { cut(&packet, most) } else { Ok(vec![packet]) };
+    let max_len = usize::from(path_mtu.unwrap_or(PACKET_MAX).min(PACKET_MAX));
+    let fragments =
+        if packet.len() > max_len { fragment_packet(&packet, max_len) } else { Ok(vec![packet]) };
     let fragments = fragments.unwrap_or_default().into_iter();
     fragments.map(|packet| frame::ethernet_frame(station, own, &packet)).collect()
 }
 
 /// Splits a packet into IP fragments of at most `most` bytes.
-fn cut(packet: &[u8], most: usize) -> Result<Vec<Vec<u8>>, WireError> {
+fn fragment_packet(packet: &[u8], max_len: usize) -> Result<Vec<Vec<u8>>, WireError> {
     // A message ends in its checksum or other near-random bytes, which make a good fragment ID.
     let name = packet.last_chunk().map_or(0, |end| u32::from_be_bytes(*end));
     if packet.first().is_some_and(|first| first >> 4 == 6) {
-        let pieces = fragment_v6::Pieces::of(&ipv6::View::parse(packet)?, most, name)?;
+        let pieces = fragment_v6::Pieces::of(&ipv6::View::parse(packet)?, max_len, name)?;
         return pieces.map(|it| written(it.buffer_len(), |into| it.emit(into))).collect();
     }
     let view = ipv4::View::parse(packet)?;
     let named = ipv4::Repr { identification: name as u16, ..ipv4::Repr::of(&view) };
     let named = frame::ipv4_packet(&named, view.payload());
-    let pieces = fragment::Pieces::of(&ipv4::View::parse(&named)?, most)?;
+    let pieces = fragment::Pieces::of(&ipv4::View::parse(&named)?, max_len)?;
     pieces.map(|it| written(it.buffer_len(), |into| it.emit(into))).collect()
 }
 
@@ -234,7 +239,7 @@ mod tests {
                 let remote = SocketAddr::new(peer, port);
                 let datagram =
                     Datagram { local: None, local_port, remote, payload: b"answer".to_vec() };
-                let [bytes] = &of_ike(&datagram, common, (OWN, STATION), None)[..] else {
+                let [bytes] = &of_ike(&datagram, common, OWN, STATION, None)[..] else {
                     panic!("not one frame")
                 };
                 let Punted::Ike(read, station) = Punted::parse(bytes, &at_peer, 4500) else {
@@ -246,7 +251,7 @@ mod tests {
         }
         let remote = SocketAddr::new(peer_v6, 500);
         let datagram = Datagram { local: None, local_port: 500, remote, payload: Vec::new() };
-        assert!(of_ike(&datagram, common, (OWN, STATION), None).is_empty());
+        assert!(of_ike(&datagram, common, OWN, STATION, None).is_empty());
     }
 
     #[test]
@@ -257,11 +262,11 @@ mod tests {
             let remote = SocketAddr::new(peer, 4500);
             let datagram =
                 Datagram { local: None, local_port: 4500, remote, payload: message.clone() };
-            for (mtu, most) in [(None, 1_500), (Some(1_300), 1_300), (Some(9_000), 1_500)] {
-                let frames = of_ike(&datagram, common, (OWN, STATION), mtu);
+            for (mtu, max_len) in [(None, 1_500), (Some(1_300), 1_300), (Some(9_000), 1_500)] {
+                let frames = of_ike(&datagram, common, OWN, STATION, mtu);
                 let (mut whole, mut names) = (Vec::new(), BTreeSet::new());
                 for bytes in &frames {
-                    assert!(bytes.len() <= ethernet::HEADER_LEN + most);
+                    assert!(bytes.len() <= ethernet::HEADER_LEN + max_len);
                     let packet = ethernet::View::parse(bytes).unwrap().payload();
                     let (offset, name, payload) = if peer.is_ipv4() {
                         let packet = ipv4::View::parse(packet).unwrap();
@@ -277,7 +282,7 @@ mod tests {
                     whole.extend_from_slice(payload);
                     names.insert(name);
                 }
-                assert_eq!((frames.len(), names.len()), (4_100_usize.div_ceil(most), 1));
+                assert_eq!((frames.len(), names.len()), (4_100_usize.div_ceil(max_len), 1));
                 let udp = udp::View::parse(&whole).unwrap();
                 assert_eq!(udp.payload(), frame::with_non_esp_marker(&message));
             }

@@ -7,28 +7,20 @@ use crate::config::TargetConfig;
 use crate::context::Context;
 use crate::limits;
 use crate::networks::Networks;
-use crate::networks::neighbours::Neighbours;
 use holdfast_packet::{MacAddr, Side, arp, ndp};
 use std::net::IpAddr;
 
 impl Networks {
-    const fn neighbours(&self, side: Side) -> &Neighbours {
-        match side {
-            Side::Outside => &self.outside,
-            Side::Inside => &self.inside,
-        }
-    }
-
     /// Returns whether any gateway, next hop or target on a side answers the owner.
     pub(crate) fn any_answers(&self, side: Side) -> bool {
-        self.neighbours(side).needed_and_up().next().is_some()
+        self.of(side).needed_and_up().next().is_some()
     }
 
     /// Returns a few hosts that are likely to answer: gateways outside, or else peers on the link,
     /// and targets inside.
     pub(crate) fn hosts_to_probe(&self, cx: &Context, side: Side) -> Vec<IpAddr> {
         let Some(addresses) = cx.config.addresses() else { return Vec::new() };
-        let neighbours = self.neighbours(side);
+        let neighbours = self.of(side);
         let mut hosts: Vec<IpAddr> = match side {
             Side::Outside => addresses.gateways().collect(),
             Side::Inside => {
@@ -57,7 +49,7 @@ impl Networks {
     }
 
     pub(crate) fn send_host_probe(&self, cx: &mut Context, side: Side, host: IpAddr) {
-        let (own, station) = (cx.config.mac(side), self.neighbours(side).mac(host));
+        let (own, station) = (cx.config.mac(side), self.of(side).mac(host));
         let frame = match host {
             IpAddr::V4(host) => {
                 let request = arp::Repr::request(own, cx.config.prober_address(side), host);

@@ -34,7 +34,7 @@ pub(crate) enum Interest {
 
 /// The rate at which this member queries its neighbours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Asking {
+pub(crate) enum QueryRate {
     /// No queries, because the owner reports the neighbours.
     Never,
     /// Infrequent queries, by a standby that gets no usable reports from the owner.
@@ -63,7 +63,7 @@ struct Entry {
     mac: Option<MacAddr>,
     /// Whether `mac` is only the source of a datagram, which any answer overrides.
     is_guess: bool,
-    contest: ConflictState,
+    conflicts: ConflictState,
     interest: Interest,
     /// The number of queries since the last answer.
     unanswered: u32,
@@ -85,7 +85,7 @@ impl Entry {
     }
 
     fn conflict(&self, now: Nanos) -> Option<(MacAddr, MacAddr, bool)> {
-        let (other, is_silent) = self.contest.conflict(now)?;
+        let (other, is_silent) = self.conflicts.conflict(now)?;
         Some((self.mac.filter(|_| self.is_probed() && !self.is_down())?, other, is_silent))
     }
 }
@@ -98,7 +98,7 @@ pub(crate) struct Neighbours {
     due: BTreeSet<(Nanos, IpAddr)>,
     held: usize,
     next_round: Nanos,
-    asking: Asking,
+    query_rate: QueryRate,
     /// The last next hop that was reported to the standbys.
     told: Option<IpAddr>,
 }
@@ -110,21 +110,21 @@ impl Neighbours {
             due: BTreeSet::new(),
             held: 0,
             next_round: Nanos::ZERO,
-            asking: Asking::Never,
+            query_rate: QueryRate::Never,
             told: None,
         }
     }
 
     /// Sets the query rate. When queries start, unresolved and doubtful addresses are queried
     /// immediately.
-    pub(crate) fn set_asking(&mut self, now: Nanos, asking: Asking) {
-        if self.asking == asking {
+    pub(crate) fn set_query_rate(&mut self, now: Nanos, query_rate: QueryRate) {
+        if self.query_rate == query_rate {
             return;
         }
-        self.asking = asking;
+        self.query_rate = query_rate;
         let due = |entry: &Entry| match entry.interest {
             Interest::Passive => Nanos::MAX,
-            _ if entry.mac.is_none() || entry.unanswered > 0 || entry.contest.is_open(now) => now,
+            _ if entry.mac.is_none() || entry.unanswered > 0 || entry.conflicts.is_open(now) => now,
             interest => self.next_check(now, interest),
         };
         let all: Vec<_> = self.entries.iter().map(|(address, it)| (*address, due(it))).collect();
@@ -138,7 +138,7 @@ impl Neighbours {
         match interest {
             Interest::Passive | Interest::Wanted => Nanos::MAX,
             Interest::NextHop => now.plus_ms(limits::NEXT_HOP_CHECK_MS),
-            Interest::Target if self.asking == Asking::Often => {
+            Interest::Target if self.query_rate == QueryRate::Often => {
                 now.plus_ms(limits::TARGET_CHECK_MS)
             }
             Interest::Target => now.plus_ms(limits::TARGET_CHECK_STANDBY_MS),
@@ -180,7 +180,7 @@ impl Neighbours {
         let entry = self.entries.entry(address).or_insert_with(|| Entry {
             mac: None,
             is_guess: false,
-            contest: ConflictState::default(),
+            conflicts: ConflictState::default(),
             interest: Interest::Passive,
             unanswered: 0,
             due: Nanos::MAX,
@@ -203,7 +203,8 @@ impl Neighbours {
         &mut self,
         now: Nanos,
         address: IpAddr,
-        (mac, evidence): (MacAddr, Evidence),
+        mac: MacAddr,
+        evidence: Evidence,
         create: bool,
     ) -> Heard {
         if mac.is_group() || mac == MacAddr::ZERO || address.is_unspecified() {
@@ -218,16 +219,16 @@ impl Neighbours {
         let Some(entry) = self.entries.get_mut(&address) else { return Heard::Ignored };
         if let Some(used) = entry.mac.filter(|used| *used != mac && entry.is_probed()) {
             let still_answers = entry.unanswered < limits::UNANSWERED_MAX;
-            if still_answers && !entry.contest.yields_to(now, mac, evidence) {
-                let (is_conflict, probes) = entry.contest.challenge(now, mac, evidence);
+            if still_answers && !entry.conflicts.yields_to(now, mac, evidence) {
+                let (is_conflict, probes) = entry.conflicts.challenge(now, mac, evidence);
                 if probes {
                     self.reschedule(address, now);
                 }
                 return if is_conflict { Heard::Conflict } else { Heard::Known };
             }
-            entry.contest.replace(now, used, mac);
+            entry.conflicts.replace(now, used, mac);
         }
-        entry.contest.defend(now, evidence);
+        entry.conflicts.defend(now, evidence);
         entry.is_guess = false;
         let was_down = entry.is_down();
         let changed = entry.mac != Some(mac);
@@ -264,7 +265,7 @@ impl Neighbours {
     /// Returns the addresses for which two hosts answer. A member that sends no requests returns
     /// none, because it would not learn when a conflict ends.
     pub(crate) fn in_conflict(&self, now: Nanos) -> impl Iterator<Item = IpAddr> {
-        let asked = self.entries.iter().filter(|_| self.asking != Asking::Never);
+        let asked = self.entries.iter().filter(|_| self.query_rate != QueryRate::Never);
         asked.filter_map(move |(address, entry)| entry.conflict(now).map(|_| *address))
     }
 
@@ -383,7 +384,7 @@ impl Neighbours {
 
     /// Returns the addresses to query now, and the targets that have just gone down for not
     /// answering.
-    pub(crate) fn questions(&mut self, now: Nanos) -> (Vec<IpAddr>, Vec<IpAddr>) {
+    pub(crate) fn due_queries(&mut self, now: Nanos) -> (Vec<IpAddr>, Vec<IpAddr>) {
         let (mut ask, mut down) = (Vec::new(), Vec::new());
         if now < self.next_round {
             return (ask, down);
@@ -420,7 +421,7 @@ impl Neighbours {
     }
 
     fn reschedule(&mut self, address: IpAddr, due: Nanos) {
-        let due = if self.asking == Asking::Never { Nanos::MAX } else { due };
+        let due = if self.query_rate == QueryRate::Never { Nanos::MAX } else { due };
         let Some(entry) = self.entries.get_mut(&address) else { return };
         if entry.due != Nanos::MAX {
             self.due.remove(&(entry.due, address));
@@ -459,7 +460,7 @@ fn retry_ms(now: Nanos, entry: &Entry) -> u64 {
     match entry.interest {
         Interest::Target if gone => limits::TARGET_CHECK_MS,
         Interest::NextHop if gone => limits::NEXT_HOP_CHECK_MS,
-        _ if entry.contest.is_open(now) && entry.unanswered < limits::UNANSWERED_MAX => {
+        _ if entry.conflicts.is_open(now) && entry.unanswered < limits::UNANSWERED_MAX => {
             limits::VERIFY_RETRY_MS
         }
         _ => limits::RESOLVE_RETRY_MS,
@@ -477,16 +478,16 @@ mod tests {
     const OWN: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
 
     /// Returns an owner's neighbour cache.
-    fn asking() -> Neighbours {
+    fn query_rate() -> Neighbours {
         let mut neighbours = Neighbours::new();
-        neighbours.set_asking(Nanos::ZERO, Asking::Often);
+        neighbours.set_query_rate(Nanos::ZERO, QueryRate::Often);
         neighbours
     }
 
     fn ask_all(neighbours: &mut Neighbours, until: Nanos) -> (Vec<(u64, IpAddr)>, Vec<IpAddr>) {
         let (mut asked, mut down) = (Vec::new(), Vec::new());
         while let Some(due) = neighbours.next_due().filter(|due| *due <= until) {
-            let (ask, lost) = neighbours.questions(due);
+            let (ask, lost) = neighbours.due_queries(due);
             asked.extend(ask.into_iter().map(|address| (due.ms(), address)));
             down.extend(lost);
         }
@@ -495,12 +496,12 @@ mod tests {
 
     #[test]
     fn target_is_queried_at_once_and_down_after_three_unanswered_queries() {
-        let mut neighbours = asking();
+        let mut neighbours = query_rate();
         neighbours.want(Nanos::ZERO, TARGET, Interest::Target);
-        assert_eq!(neighbours.questions(Nanos::ZERO), (vec![TARGET], vec![]));
+        assert_eq!(neighbours.due_queries(Nanos::ZERO), (vec![TARGET], vec![]));
         assert!(!neighbours.is_up(TARGET));
         assert_eq!(
-            neighbours.heard(Nanos::from_ms(1), TARGET, (MAC, Evidence::Reply), false),
+            neighbours.heard(Nanos::from_ms(1), TARGET, MAC, Evidence::Reply, false),
             Heard::Changed
         );
         assert!(neighbours.is_up(TARGET));
@@ -512,7 +513,7 @@ mod tests {
         );
         assert_eq!(down, [TARGET], "the fourth question finds three unanswered");
         assert_eq!(
-            neighbours.heard(Nanos::from_ms(1_700), TARGET, (MAC, Evidence::Reply), false),
+            neighbours.heard(Nanos::from_ms(1_700), TARGET, MAC, Evidence::Reply, false),
             Heard::Back
         );
         assert!(neighbours.is_up(TARGET));
@@ -523,31 +524,31 @@ mod tests {
     /// Lets `hosts` answer every query for [`PEER`] until `until_ms`. Returns the number of
     /// queries.
     fn answer(neighbours: &mut Neighbours, hosts: &[MacAddr], until_ms: u64) -> usize {
-        let mut questions = 0;
+        let mut due_queries = 0;
         while let Some(due) = neighbours.next_due().filter(|due| due.ms() <= until_ms) {
-            questions += neighbours.questions(due).0.len();
-            assert!(questions < 100, "questions and answers feed each other");
+            due_queries += neighbours.due_queries(due).0.len();
+            assert!(due_queries < 100, "questions and answers feed each other");
             for host in hosts {
-                neighbours.heard(due, PEER, (*host, Evidence::Reply), false);
+                neighbours.heard(due, PEER, *host, Evidence::Reply, false);
             }
         }
-        questions
+        due_queries
     }
 
     /// Returns a table in which [`PEER`] is a gateway at [`MAC`], and [`OTHER`] announces that
     /// address after a second.
-    fn contested_gateway(asking: Asking) -> Neighbours {
+    fn contested_gateway(query_rate: QueryRate) -> Neighbours {
         let mut neighbours = Neighbours::new();
-        neighbours.set_asking(Nanos::ZERO, asking);
+        neighbours.set_query_rate(Nanos::ZERO, query_rate);
         neighbours.want(Nanos::ZERO, PEER, Interest::NextHop);
-        neighbours.heard(Nanos::ZERO, PEER, (MAC, Evidence::Told), false);
-        neighbours.heard(Nanos::from_secs(1), PEER, (OTHER, Evidence::Claim), false);
+        neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::Told, false);
+        neighbours.heard(Nanos::from_secs(1), PEER, OTHER, Evidence::Claim, false);
         neighbours
     }
 
     #[test]
     fn a_gateway_that_announces_a_new_mac_address_is_followed_within_100_ms() {
-        let mut neighbours = contested_gateway(Asking::Often);
+        let mut neighbours = contested_gateway(QueryRate::Often);
         answer(&mut neighbours, &[OTHER], 1_100);
         assert_eq!(neighbours.mac(PEER), Some(OTHER));
         assert_eq!(neighbours.conflict(Nanos::from_ms(1_100), PEER), None);
@@ -560,7 +561,7 @@ mod tests {
     #[test]
     fn a_gateway_keeps_its_traffic_whichever_host_answers_first() {
         for hosts in [[MAC, OTHER], [OTHER, MAC]] {
-            let mut neighbours = contested_gateway(Asking::Often);
+            let mut neighbours = contested_gateway(QueryRate::Often);
             assert_eq!(answer(&mut neighbours, &hosts, 20_000), 4, "one question in five seconds");
             assert_eq!(neighbours.conflict(Nanos::from_secs(20), PEER), Some((MAC, OTHER, false)));
         }
@@ -569,14 +570,14 @@ mod tests {
     #[test]
     fn a_host_that_comes_back_with_a_new_mac_address_takes_its_traffic_from_a_proxy() {
         let new = MacAddr([2, 0, 0, 0, 0, 98]);
-        let mut neighbours = asking();
+        let mut neighbours = query_rate();
         neighbours.want(Nanos::ZERO, PEER, Interest::NextHop);
-        neighbours.heard(Nanos::ZERO, PEER, (MAC, Evidence::Reply), false);
+        neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::Reply, false);
         answer(&mut neighbours, &[MAC, OTHER], 20_000);
         answer(&mut neighbours, &[OTHER], 30_000);
         assert_eq!(neighbours.conflict(Nanos::from_secs(30), PEER), Some((OTHER, MAC, true)));
 
-        neighbours.heard(Nanos::from_secs(30), PEER, (new, Evidence::Claim), false);
+        neighbours.heard(Nanos::from_secs(30), PEER, new, Evidence::Claim, false);
         answer(&mut neighbours, &[OTHER, new], 50_000);
         assert_eq!(neighbours.conflict(Nanos::from_secs(50), PEER), Some((new, OTHER, false)));
     }
@@ -584,10 +585,10 @@ mod tests {
     #[test]
     fn a_standby_believes_the_owner_and_verifies_an_announcement_when_it_takes_over() {
         for (hosts, used) in [(&[OTHER, MAC][..], MAC), (&[OTHER], OTHER)] {
-            let mut standby = contested_gateway(Asking::Never);
-            standby.heard(Nanos::from_ms(1_500), PEER, (MAC, Evidence::Told), false);
+            let mut standby = contested_gateway(QueryRate::Never);
+            standby.heard(Nanos::from_ms(1_500), PEER, MAC, Evidence::Told, false);
             assert_eq!(standby.mac(PEER), Some(MAC));
-            standby.set_asking(Nanos::from_secs(2), Asking::Often);
+            standby.set_query_rate(Nanos::from_secs(2), QueryRate::Often);
             answer(&mut standby, hosts, 2_100);
             assert_eq!(standby.mac(PEER), Some(used));
         }
@@ -595,10 +596,10 @@ mod tests {
 
     #[test]
     fn frames_waiting_for_a_mac_address_are_limited_in_time_and_number() {
-        let mut neighbours = asking();
+        let mut neighbours = query_rate();
         assert!(neighbours.hold(Nanos::ZERO, PEER, vec![0; 60]));
         assert!(neighbours.hold(Nanos::from_ms(400), PEER, vec![1; 60]));
-        neighbours.heard(Nanos::from_ms(600), PEER, (MAC, Evidence::Reply), false);
+        neighbours.heard(Nanos::from_ms(600), PEER, MAC, Evidence::Reply, false);
         let released = neighbours.release(Nanos::from_ms(600), PEER, OWN);
         assert_eq!(released.len(), 1, "the older one was kept too long");
         assert_eq!(ethernet::View::parse(&released[0]).unwrap().destination(), MAC);
@@ -611,90 +612,84 @@ mod tests {
 
     #[test]
     fn unanswered_neighbour_resolution_stops_and_restarts_on_demand() {
-        let mut neighbours = asking();
+        let mut neighbours = query_rate();
         neighbours.want(Nanos::ZERO, PEER, Interest::Wanted);
         let (asked, _) = ask_all(&mut neighbours, Nanos::from_secs(60));
         assert_eq!(asked.len(), limits::UNANSWERED_MAX as usize);
         neighbours.want(Nanos::from_secs(60), PEER, Interest::Wanted);
-        assert_eq!(neighbours.questions(Nanos::from_secs(60)).0, [PEER]);
+        assert_eq!(neighbours.due_queries(Nanos::from_secs(60)).0, [PEER]);
     }
 
     #[test]
     fn mac_address_learned_from_a_datagram_is_verified_and_corrected() {
-        let mut neighbours = asking();
+        let mut neighbours = query_rate();
         let now = Nanos::from_secs(1);
         let [peer, attacker, own] = [[10, 0, 0, 9], [0, 0, 0, 6], [0, 0, 0, 7]];
         let peer = peer.into();
         let mac = |[a, b, c, d]: [u8; 4]| MacAddr([2, 0, a, b, c, d]);
-        neighbours.heard(now, peer, (mac(attacker), Evidence::Reply), true);
+        neighbours.heard(now, peer, mac(attacker), Evidence::Reply, true);
         neighbours.confirm(now, peer);
-        assert_eq!(neighbours.questions(now).0, [peer]);
-        assert_eq!(neighbours.heard(now, peer, (mac(own), Evidence::Reply), false), Heard::Changed);
+        assert_eq!(neighbours.due_queries(now).0, [peer]);
+        assert_eq!(neighbours.heard(now, peer, mac(own), Evidence::Reply, false), Heard::Changed);
         assert_eq!(neighbours.mac(peer), Some(mac(own)));
         assert_eq!(neighbours.next_due(), None, "it is not asked for again");
     }
 
     #[test]
     fn unneeded_neighbours_are_cached_only_if_they_contact_us_and_are_evicted_first() {
-        let mut neighbours = asking();
+        let mut neighbours = query_rate();
         assert_eq!(
-            neighbours.heard(Nanos::ZERO, PEER, (MAC, Evidence::Reply), false),
+            neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::Reply, false),
             Heard::Ignored
         );
-        assert_eq!(
-            neighbours.heard(Nanos::ZERO, PEER, (MAC, Evidence::Reply), true),
-            Heard::Changed
-        );
+        assert_eq!(neighbours.heard(Nanos::ZERO, PEER, MAC, Evidence::Reply, true), Heard::Changed);
         for n in 0..limits::NEIGHBOURS_MAX as u32 {
             let address = Ipv4Addr::from_bits(0x0a00_0000 + n).into();
             neighbours.want(Nanos::from_ms(1), address, Interest::NextHop);
         }
         assert_eq!(neighbours.mac(PEER), None);
         let full = [10, 200, 0, 1].into();
-        assert_eq!(
-            neighbours.heard(Nanos::ZERO, full, (MAC, Evidence::Reply), true),
-            Heard::Ignored
-        );
+        assert_eq!(neighbours.heard(Nanos::ZERO, full, MAC, Evidence::Reply, true), Heard::Ignored);
     }
 
     #[test]
     fn neighbour_queries_are_rate_limited() {
-        let mut neighbours = asking();
+        let mut neighbours = query_rate();
         for n in 0..100 {
             let address = Ipv4Addr::from_bits(0x0a00_0000 + n).into();
             neighbours.want(Nanos::ZERO, address, Interest::NextHop);
         }
-        assert_eq!(neighbours.questions(Nanos::ZERO).0.len(), limits::PROBES_PER_ROUND_MAX);
-        assert_eq!(neighbours.questions(Nanos::ZERO).0.len(), 0);
+        assert_eq!(neighbours.due_queries(Nanos::ZERO).0.len(), limits::PROBES_PER_ROUND_MAX);
+        assert_eq!(neighbours.due_queries(Nanos::ZERO).0.len(), 0);
         assert_eq!(neighbours.next_due(), Some(Nanos::from_ms(limits::PROBE_ROUND_MS)));
     }
 
     #[test]
     fn standby_sends_no_neighbour_queries_and_learns_from_the_owner() {
-        let (now, mut owner, mut standby) = (Nanos::from_secs(9), asking(), Neighbours::new());
+        let (now, mut owner, mut standby) = (Nanos::from_secs(9), query_rate(), Neighbours::new());
         for neighbours in [&mut owner, &mut standby] {
             neighbours.want(now, TARGET, Interest::Target);
             neighbours.want(now, PEER, Interest::NextHop);
         }
         assert_eq!((standby.next_due(), standby.is_warm()), (None, false));
-        owner.heard(now, PEER, (MAC, Evidence::Reply), false);
+        owner.heard(now, PEER, MAC, Evidence::Reply, false);
         assert_eq!(owner.report(), [(TARGET, None), (PEER, Some(MAC))]);
-        standby.heard(now, PEER, (MAC, Evidence::Reply), false);
+        standby.heard(now, PEER, MAC, Evidence::Reply, false);
         assert!(!standby.lose(TARGET), "it was not known to be up");
         assert_eq!((standby.next_due(), standby.is_warm()), (None, true));
         // As the owner, it queries the silent neighbour immediately and the other at the normal
         // interval.
-        standby.set_asking(now, Asking::Often);
-        assert_eq!(standby.questions(now).0, [TARGET]);
+        standby.set_query_rate(now, QueryRate::Often);
+        assert_eq!(standby.due_queries(now).0, [TARGET]);
         let next = now.plus_ms(limits::NEXT_HOP_CHECK_MS);
-        assert_eq!(standby.questions(next).0, [TARGET, PEER]);
-        standby.set_asking(now, Asking::Never);
+        assert_eq!(standby.due_queries(next).0, [TARGET, PEER]);
+        standby.set_query_rate(now, QueryRate::Never);
         assert_eq!(standby.next_due(), None);
     }
 
     #[test]
     fn next_hops_are_reported_to_standbys_page_by_page() {
-        let mut neighbours = asking();
+        let mut neighbours = query_rate();
         let all = limits::NEXT_HOPS_TOLD * 2 + 5;
         for n in 0..all as u32 {
             let address = Ipv4Addr::from_bits(0x0a00_0000 + n).into();

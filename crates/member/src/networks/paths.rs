@@ -10,10 +10,13 @@
 //! worst limit the packets to one peer to [`limits::PATH_MTU_MIN`] for a while. Path MTUs are not
 //! replicated: a new owner learns them from the first packet that is too big.
 
+use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
-use crate::member::Member;
-use holdfast_ike::IkeSpi;
+use crate::networks::Networks;
+use crate::networks::tables::TablesKeeper;
+use holdfast_cluster::State;
+use holdfast_ike::{Ike, IkeSpi};
 use holdfast_packet::Nanos;
 use holdfast_packet::pmtu::TooNarrow;
 use std::collections::BTreeMap;
@@ -21,7 +24,7 @@ use std::net::IpAddr;
 
 /// A learned path MTU and its expiry time.
 #[derive(Debug, Clone, Copy)]
-struct Narrow {
+struct PathMtu {
     mtu: u16,
     until: Nanos,
 }
@@ -29,20 +32,20 @@ struct Narrow {
 /// The path MTU cache.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Paths {
-    narrow: BTreeMap<IpAddr, Narrow>,
+    reduced: BTreeMap<IpAddr, PathMtu>,
     /// The earliest expiry time.
     due: Option<Nanos>,
 }
 
 impl Paths {
     /// Lowers the path MTU to `remote`. Returns false if the report is ignored.
-    fn narrow(&mut self, now: Nanos, remote: IpAddr, mtu: u16) -> bool {
-        let known = self.narrow.get(&remote).map(|path| path.mtu);
-        let room = known.is_some() || self.narrow.len() < limits::PATHS_MAX;
+    fn lower(&mut self, now: Nanos, remote: IpAddr, mtu: u16) -> bool {
+        let known = self.reduced.get(&remote).map(|path| path.mtu);
+        let room = known.is_some() || self.reduced.len() < limits::PATHS_MAX;
         let news = room && mtu >= limits::PATH_MTU_MIN && known.is_none_or(|known| mtu < known);
         if news {
             let until = now.plus_ms(limits::PATH_MEMORY_MS);
-            self.narrow.insert(remote, Narrow { mtu, until });
+            self.reduced.insert(remote, PathMtu { mtu, until });
             self.due = self.next_due();
         }
         news
@@ -53,13 +56,13 @@ impl Paths {
         if self.due.is_none_or(|due| now < due) {
             return false;
         }
-        self.narrow.retain(|_, path| now < path.until);
+        self.reduced.retain(|_, path| now < path.until);
         self.due = self.next_due();
         true
     }
 
     fn next_due(&self) -> Option<Nanos> {
-        self.narrow.values().map(|path| path.until).min()
+        self.reduced.values().map(|path| path.until).min()
     }
 
     /// Returns the time at which [`Self::expire`] next has work to do.
@@ -69,44 +72,50 @@ impl Paths {
 
     /// Returns the path MTU to a peer, if a reduced value is known.
     pub(crate) fn mtu(&self, peer: IpAddr) -> Option<u16> {
-        self.narrow.get(&peer).map(|path| path.mtu)
+        self.reduced.get(&peer).map(|path| path.mtu)
     }
 
     /// Returns all path MTUs, for the workers' tables.
     pub(crate) fn mtus(&self) -> BTreeMap<IpAddr, u16> {
-        self.narrow.iter().map(|(remote, path)| (*remote, path.mtu)).collect()
+        self.reduced.iter().map(|(remote, path)| (*remote, path.mtu)).collect()
     }
 }
 
-impl Member {
+impl Networks {
     /// Handles an ICMP "too big" message.
-    pub(crate) fn on_packet_too_big(&mut self, now: Nanos, report: &TooNarrow) {
-        let own = self.cx.config.addresses();
+    pub(crate) fn on_packet_too_big(
+        &mut self,
+        cx: &mut Context,
+        tables: &mut TablesKeeper,
+        ike: &Ike,
+        now: Nanos,
+        report: &TooNarrow,
+    ) {
+        let own = cx.config.addresses();
         let ours = own.is_some_and(|own| own.commons().any(|common| common == report.source));
-        if !ours || !self.cx.speaks(now) || !self.is_of_peer(report) {
+        if !ours || !cx.speaks(now) || !is_of_peer(cx.replica.state(), ike, report) {
             return;
         }
         let (peer, mtu) = (report.destination, report.mtu);
-        if self.networks.paths.narrow(now, peer, mtu) {
-            self.tables.touch();
-            self.cx.out.event(MemberEvent::PathNarrow { peer, mtu });
+        if self.paths.lower(now, peer, mtu) {
+            tables.touch();
+            cx.out.event(MemberEvent::PathNarrow { peer, mtu });
         }
     }
+}
 
-    /// Returns whether the quoted packet can be ours: its destination has an IKE SA, and its SPI,
-    /// if any, belongs to one of that peer's Child SAs.
-    fn is_of_peer(&self, report: &TooNarrow) -> bool {
-        let state = self.cx.replica.state();
-        let has_sa = |ike: IkeSpi| {
-            let mut children = state
-                .children_of(holdfast_cluster::IkeSpi(ike.0))
-                .filter_map(|spi| state.child(spi));
-            report
-                .spi
-                .is_none_or(|spi| children.any(|child| child.parameters.outbound_spi.get() == spi))
-        };
-        self.ike.peers_at(report.destination).any(has_sa)
-    }
+/// Returns whether the quoted packet can be ours: its destination has an IKE SA, and its SPI,
+/// if any, belongs to one of that peer's Child SAs.
+fn is_of_peer(state: &State, ike: &Ike, report: &TooNarrow) -> bool {
+    let has_sa = |ike_sa: IkeSpi| {
+        let mut children = state
+            .children_of(holdfast_cluster::IkeSpi(ike_sa.0))
+            .filter_map(|spi| state.child(spi));
+        report
+            .spi
+            .is_none_or(|spi| children.any(|child| child.parameters.outbound_spi.get() == spi))
+    };
+    ike.peers_at(report.destination).any(has_sa)
 }
 
 #[cfg(test)]
@@ -120,10 +129,10 @@ mod tests {
     fn path_mtu_only_decreases_until_it_expires() {
         let mut paths = Paths::default();
         let start = Nanos::from_secs(100);
-        assert!(paths.narrow(start, PEER, 1400));
-        assert!(!paths.narrow(start, PEER, 1400) && !paths.narrow(start, PEER, 1450));
+        assert!(paths.lower(start, PEER, 1400));
+        assert!(!paths.lower(start, PEER, 1400) && !paths.lower(start, PEER, 1450));
         let later = start.plus_ms(1_000);
-        assert!(paths.narrow(later, PEER, 1300));
+        assert!(paths.lower(later, PEER, 1300));
         assert_eq!(paths.mtus(), BTreeMap::from([(PEER, 1300)]));
         let end = later.plus_ms(limits::PATH_MEMORY_MS);
         assert_eq!(paths.due(), Some(end));
@@ -134,11 +143,11 @@ mod tests {
     #[test]
     fn path_mtu_reports_below_the_minimum_or_beyond_the_cache_size_are_ignored() {
         let mut paths = Paths::default();
-        assert!(!paths.narrow(Nanos::ZERO, PEER, limits::PATH_MTU_MIN - 1));
+        assert!(!paths.lower(Nanos::ZERO, PEER, limits::PATH_MTU_MIN - 1));
         for peer in 0..limits::PATHS_MAX {
             let peer = Ipv4Addr::from_bits(u32::try_from(peer).unwrap()).into();
-            assert!(paths.narrow(Nanos::ZERO, peer, 1400));
+            assert!(paths.lower(Nanos::ZERO, peer, 1400));
         }
-        assert!(!paths.narrow(Nanos::ZERO, PEER, 1400));
+        assert!(!paths.lower(Nanos::ZERO, PEER, 1400));
     }
 }

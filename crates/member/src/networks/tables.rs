@@ -1,6 +1,7 @@
 //! Maintains the workers' lookup tables and publishes them.
 
 use crate::config::{Delivery, MemberConfig, TargetConfig, Traffic};
+use crate::context::Context;
 use crate::event::MemberEvent;
 use crate::limits;
 use crate::networks::Networks;
@@ -82,7 +83,7 @@ pub(crate) struct TablesKeeper {
     generation: u64,
     dirty: bool,
     /// Whether a Child SA has come into use since the tables were last published.
-    is_behind: bool,
+    has_unpublished_sas: bool,
     published: Option<Nanos>,
     connections: BTreeMap<TargetId, ConnectionCount>,
     inherited: Option<Arc<Placement>>,
@@ -118,7 +119,7 @@ fn rival(
 }
 
 /// Returns the connections whose peers may have an SA on each worker.
-fn spread_over_workers(config: &MemberConfig) -> BTreeSet<String> {
+fn per_worker_connections(config: &MemberConfig) -> BTreeSet<String> {
     let spread = config.connections().iter().filter(|it| it.per_worker && config.workers() > 1);
     spread.map(|connection| connection.name.clone()).collect()
 }
@@ -148,7 +149,7 @@ fn awaited(config: &MemberConfig) -> Arc<Spd<()>> {
 
 /// Returns the policies that keep packets for this member's own inside addresses out of all
 /// tunnels.
-fn of_this_member(config: &MemberConfig) -> Spd<SaRef> {
+fn own_policies(config: &MemberConfig) -> Spd<SaRef> {
     let mut policies = Spd::new();
     let Some(Traffic { own, .. }) = &config.traffic else { return policies };
     let to = |address: AddressRange, everything: AddressRange| {
@@ -173,9 +174,9 @@ impl TablesKeeper {
     pub(crate) fn new(config: &MemberConfig) -> Self {
         let seed = config.maglev_seed;
         Self {
-            per_worker: spread_over_workers(config),
+            per_worker: per_worker_connections(config),
             spread: BTreeMap::new(),
-            policies: of_this_member(config),
+            policies: own_policies(config),
             newest: 0,
             held_back: Vec::new(),
             selectors: BTreeMap::new(),
@@ -193,7 +194,7 @@ impl TablesKeeper {
             maglev: Arc::new(Table::new(&[], limits::MAGLEV_ROWS, seed)),
             generation: 0,
             dirty: true,
-            is_behind: false,
+            has_unpublished_sas: false,
             published: None,
             connections: BTreeMap::new(),
             inherited: None,
@@ -208,7 +209,7 @@ impl TablesKeeper {
 
     /// Applies a configuration change.
     pub(crate) fn follow(&mut self, config: &MemberConfig, state: &State) {
-        self.per_worker = spread_over_workers(config);
+        self.per_worker = per_worker_connections(config);
         let before = std::mem::replace(&mut self.metrics, metrics(config));
         if before != self.metrics {
             self.begin_reordering(&before, state);
@@ -273,8 +274,10 @@ impl TablesKeeper {
     pub(crate) fn begin_ownership(
         &mut self,
         now: Nanos,
-        (config, state): (&MemberConfig, &State),
-        (weights, inherited): (&[(u64, u32)], Arc<Placement>),
+        config: &MemberConfig,
+        state: &State,
+        weights: &[(u64, u32)],
+        inherited: Arc<Placement>,
     ) {
         self.connections.clear();
         self.retention.begin_ownership();
@@ -367,7 +370,7 @@ impl TablesKeeper {
 
     /// Returns how packets are delivered to a target: locally if it runs on this member's host,
     /// otherwise plain or marked with the current epoch's key, as configured.
-    fn way(
+    fn delivery_method(
         &mut self,
         config: &MemberConfig,
         state: &State,
@@ -424,7 +427,7 @@ impl TablesKeeper {
         let metric = self.metrics.get(&child.parameters.connection).copied().unwrap_or_default();
         match child.replaces.filter(|_| !state.is_known_to_peer(child)) {
             Some(replaces) => self.held_back.push(HeldBack { replaces, sa, metric, selectors }),
-            None => self.use_from_now_on(sa, (metric, Some(age)), selectors),
+            None => self.install_policy(sa, metric, Some(age), selectors),
         }
     }
 
@@ -458,17 +461,18 @@ impl TablesKeeper {
 
     /// Installs the policy of an SA, ordered by metric and age. Without an age, the SA takes
     /// precedence over all others with that metric.
-    fn use_from_now_on(
+    fn install_policy(
         &mut self,
         sa: SaRef,
-        (metric, age): (u8, Option<u64>),
+        metric: u8,
+        age: Option<u64>,
         selectors: Arc<Selectors>,
     ) {
         let age = age.unwrap_or_else(|| self.newest.saturating_add(1));
         self.newest = self.newest.max(age);
         self.policies.insert_with_priority(place(metric, age), Arc::clone(&selectors), sa);
         self.selectors.insert(sa.spi, selectors);
-        (self.dirty, self.is_behind) = (true, true);
+        (self.dirty, self.has_unpublished_sas) = (true, true);
     }
 
     /// Starts sending on a Child SA, because the peer has used it.
@@ -483,7 +487,7 @@ impl TablesKeeper {
 
     fn use_held_back(&mut self, which: impl Fn(&HeldBack) -> bool) {
         for held in self.held_back.extract_if(.., |held| which(held)).collect::<Vec<_>>() {
-            self.use_from_now_on(held.sa, (held.metric, None), held.selectors);
+            self.install_policy(held.sa, held.metric, None, held.selectors);
         }
     }
 
@@ -607,7 +611,7 @@ impl TablesKeeper {
 
     /// Returns whether the published tables include every Child SA that should be used for sending.
     pub(crate) const fn published_all_active_sas(&self) -> bool {
-        !self.is_behind
+        !self.has_unpublished_sas
     }
 
     /// Returns whether tables have been published at least once.
@@ -627,22 +631,19 @@ impl TablesKeeper {
         changed.into_iter().chain(ends.filter(|end| Some(*end) > self.published)).min()
     }
 
-    /// Returns the next generation of the tables, if it is due. `at_once` skips the pause between
-    /// generations.
+    /// Returns the next generation of the tables, or `None` on a witness.
     pub(crate) fn publish(
         &mut self,
-        (now, unix_s): (Nanos, u64),
-        at_once: bool,
-        config: &MemberConfig,
-        state: &State,
-        (networks, succession, targets): (&Networks, &Succession, &Targets),
-        owner: Option<Owner>,
+        cx: &Context,
+        networks: &Networks,
+        succession: &Succession,
+        targets: &Targets,
+        now: Nanos,
+        unix_s: u64,
     ) -> Option<Arc<Tables>> {
-        if !self.due().is_some_and(|due| at_once || due <= now) {
-            return None;
-        }
+        let (config, state) = (&cx.config, cx.replica.state());
         let traffic = config.traffic.as_ref()?;
-        (self.dirty, self.is_behind) = (false, false);
+        (self.dirty, self.has_unpublished_sas) = (false, false);
         self.published = Some(now);
         self.generation = self.generation.saturating_add(1);
         let Traffic { addresses, stations, own, ike, tunnel, .. } = traffic;
@@ -671,12 +672,7 @@ impl TablesKeeper {
             identities: self.identities.policies().clone(),
             siblings: self.siblings(state),
             nested: self.nested.clone(),
-            targets: self.targets(
-                (now, unix_s),
-                (config, state),
-                &networks.inside,
-                (targets, owner),
-            ),
+            targets: self.targets(cx, &networks.inside, targets, now, unix_s),
             neighbours: networks.outside.known(),
             path_mtus: networks.paths.mtus(),
             flow_seed: config.flow_seed,
@@ -700,11 +696,13 @@ impl TablesKeeper {
 
     fn targets(
         &mut self,
-        (now, unix_s): (Nanos, u64),
-        (config, state): (&MemberConfig, &State),
+        cx: &Context,
         inside: &Neighbours,
-        (targets, owner): (&Targets, Option<Owner>),
+        targets: &Targets,
+        now: Nanos,
+        unix_s: u64,
     ) -> TargetTable {
+        let (config, state, owner) = (&cx.config, cx.replica.state(), cx.ownership.owner());
         let conditions = config.targets().iter().map(|target| Condition {
             target,
             // A router's answer says nothing about the target behind it.
@@ -716,7 +714,7 @@ impl TablesKeeper {
         });
         let conditions: Vec<Condition<'_>> = conditions.collect();
         let may_fail_open = config.traffic.as_ref().is_some_and(|traffic| traffic.tunnel.fail_open);
-        self.retention.review((now, self.trusted_until), &conditions, may_fail_open);
+        self.retention.review(now, self.trusted_until, &conditions, may_fail_open);
         let mut by_id = BTreeMap::new();
         let mut distributed = Vec::new();
         for condition in &conditions {
@@ -727,7 +725,7 @@ impl TablesKeeper {
                 mac: inside.mac(target.hop()),
                 draining,
                 keeps: self.retention.keeps(target.id),
-                way: self.way(config, state, target, owner),
+                way: self.delivery_method(config, state, target, owner),
                 connections: self.connections.entry(target.id).or_default().clone(),
             };
             by_id.insert(id, entry);

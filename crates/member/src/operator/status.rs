@@ -318,7 +318,7 @@ impl Member {
         if self.tables.retention().fails_open() {
             add(FAILING_OPEN.to_owned(), "fix the services, or the health check if it is wrong");
         }
-        self.conflict_problems(now, add);
+        self.networks.conflict_problems(&self.cx, now, add);
         self.targets.flow_table_problems(now, add);
         for target in targets.iter().filter(|target| !target.up) {
             let question = if target.address.is_ipv6() { "ND" } else { "ARP" };

@@ -78,7 +78,8 @@ impl Retention {
     /// `trusted_until`.
     pub(crate) fn review(
         &mut self,
-        (now, trusted_until): (Nanos, Nanos),
+        now: Nanos,
+        trusted_until: Nanos,
         conditions: &[Condition<'_>],
         may_fail_open: bool,
     ) {
