@@ -75,7 +75,7 @@ use holdfast_replica::{Lane, Recovered};
 use impairment::Crossing;
 use livelock::Spin;
 use netem::Fate;
-use node::NodeOutputs;
+use node::{NodeOutputs, SentFrame};
 use random::Trace;
 use setup::{COMMON, INSIDE, address_of, inject_mutation, member_config, peer_setup, targets};
 use std::collections::{BTreeMap, BTreeSet};
@@ -232,8 +232,9 @@ impl World {
                 world.inside.attach(Attachment::Member(id));
             }
             let config = world.config_of(id);
-            let disk = (Disk::holding(stored.clone()), children);
-            let node = Node::boot(&config, disk, &world.setup, &mut world.random, world.now)?;
+            let disk = Disk::holding(stored.clone());
+            let node =
+                Node::boot(&config, disk, children, &world.setup, &mut world.random, world.now)?;
             world.nodes.insert(id, node);
         }
         world.schedule(HOUSEKEEPING_US, Event::Housekeeping);
@@ -494,9 +495,9 @@ impl World {
 
     fn run_node(&mut self, id: MemberId) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        let mut wishes = NodeOutputs::default();
+        let mut outputs = NodeOutputs::default();
         let told = node.events().len();
-        node.run(self.now, &mut wishes);
+        node.run(self.now, &mut outputs);
         let boots = node.boots();
         for (at, event) in node.events().iter().skip(told) {
             if let MemberEvent::LeaderChanged { term, leader: Some(leader) } = event
@@ -506,24 +507,26 @@ impl World {
             }
         }
         let sync_us = self.setup.sync_us.saturating_add(node.sync_extra_us());
-        for (to, lane, bytes) in wishes.messages {
+        for (to, lane, bytes) in outputs.messages {
             self.send(id, to, lane, bytes);
         }
-        for number in wishes.writes {
+        for number in outputs.writes {
             self.schedule(sync_us, Event::Synced { member: id, boots, number });
         }
-        for (outbound, pair) in wishes.named {
+        for (outbound, pair) in outputs.named {
             self.checks.named(id, outbound, pair);
         }
-        for sent in wishes.frames {
-            let Some((side, has_lease, frame)) = self.pass_crowd(id, sent) else { continue };
-            self.checks.sent(self.now, id, (side, has_lease), &frame);
+        for sent in outputs.frames {
+            let Some(SentFrame { side, has_lease, frame }) = self.pass_crowd(id, sent) else {
+                continue;
+            };
+            self.checks.sent(self.now, id, side, has_lease, &frame);
             self.forward(side, Attachment::Member(id), frame);
         }
-        wishes.removed.into_iter().for_each(|spi| self.checks.removed(spi));
-        if wishes.halted.is_some() && self.leaving.contains(&id) {
+        outputs.removed.into_iter().for_each(|spi| self.checks.removed(spi));
+        if outputs.halted.is_some() && self.leaving.contains(&id) {
             self.nodes.remove(&id);
-        } else if let Some(reason) = wishes.halted {
+        } else if let Some(reason) = outputs.halted {
             self.checks.report(Violation::Halted { member: id, reason });
         }
     }

@@ -19,8 +19,9 @@ const SEEDS: u64 = 500;
 
 /// Returns the first seed that fails under `mutation` with a failure that `wanted` accepts, and
 /// that failure. Tries `known` first.
-fn first(
-    (mutation, known): (Mutation, u64),
+fn first_failure(
+    mutation: Mutation,
+    known: u64,
     wanted: impl Fn(&str) -> bool,
 ) -> Option<(u64, String)> {
     assert!(known <= SEEDS, "{known} is too far");
@@ -33,8 +34,8 @@ fn first(
 }
 
 /// Asserts that `mutation` is detected, and that the first failure matches an entry of `expected`.
-fn bites(mutation: Mutation, known: u64, expected: &[&str]) {
-    let Some((seed, failure)) = first((mutation, known), |_| true) else {
+fn assert_detected(mutation: Mutation, known: u64, expected: &[&str]) {
+    let Some((seed, failure)) = first_failure(mutation, known, |_| true) else {
         panic!("{mutation:?} went unnoticed over {SEEDS} seeds")
     };
     println!("{mutation:?}: seed {seed}: {failure}");
@@ -44,27 +45,27 @@ fn bites(mutation: Mutation, known: u64, expected: &[&str]) {
 
 /// Asserts that, for some seed, the check `expected` is the first to detect `mutation`, although
 /// another check usually fires earlier.
-fn shows(mutation: Mutation, known: u64, expected: &str) {
-    match first((mutation, known), |failure| failure.contains(expected)) {
+fn assert_detected_as(mutation: Mutation, known: u64, expected: &str) {
+    match first_failure(mutation, known, |failure| failure.contains(expected)) {
         Some((seed, failure)) => println!("{mutation:?}: seed {seed}: {failure}"),
         None => panic!("{mutation:?} was not noticed as {expected} over {SEEDS} seeds"),
     }
 }
 
-macro_rules! bites {
+macro_rules! assert_detected {
     ($($test:ident: $mutation:ident, $known:literal => $expected:expr;)*) => {
         $(#[test]
         fn $test() {
-            bites(Mutation::$mutation, $known, &$expected);
+            assert_detected(Mutation::$mutation, $known, &$expected);
         })*
     };
 }
 
-macro_rules! shows {
+macro_rules! assert_detected_as {
     ($($test:ident: $mutation:ident, $known:literal => $expected:expr;)*) => {
         $(#[test]
         fn $test() {
-            shows(Mutation::$mutation, $known, $expected);
+            assert_detected_as(Mutation::$mutation, $known, $expected);
         })*
     };
 }
@@ -72,7 +73,7 @@ macro_rules! shows {
 /// The text of a liveness failure, which occurs when lost state leaves peers stuck.
 const STUCK: &str = "ms after healing";
 
-bites! {
+assert_detected! {
     // The lease.
     a_lease_without_promises: LeaseIgnored, 4 => ["TwoLeases"];
     a_lease_that_lasts_a_little_longer: LeaseStretched, 93 => ["TwoLeases"];
@@ -132,7 +133,7 @@ bites! {
     a_withdrawal_that_only_asks_the_peer: WithdrawalOnlyAsks, 7 => ["withdrawn peer"];
 }
 
-shows! {
+assert_detected_as! {
     a_floor_one_number_short: FloorOneShort, 37 => "DeliveredTwice";
     a_tunnel_without_selectors: SelectorsIgnored, 2 => "ForeignPacket";
     an_acknowledged_sa_that_is_lost: SentBeforeCommit, 1 => "ForgottenSa";

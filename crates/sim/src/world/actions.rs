@@ -65,8 +65,8 @@ impl World {
         for lan in [&mut self.outside, &mut self.inside] {
             lan.attach(Attachment::Member(id));
         }
-        let disk = (Disk::default(), 0);
-        let node = Node::boot(&config, disk, &self.setup, &mut self.random, self.now)?;
+        let node =
+            Node::boot(&config, Disk::default(), 0, &self.setup, &mut self.random, self.now)?;
         self.nodes.insert(id, node);
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use super::checks::member_mac;
 use super::crowd::{Crowd, CrowdCounts, Schedule};
+use super::node::SentFrame;
 use super::setup::COMMON;
 use super::{Event, World};
 use super::{Peer, Target};
@@ -92,14 +93,12 @@ impl World {
     }
 
     /// Consumes a frame that a member sent if it belongs to the crowd, and returns any other frame.
-    pub(super) fn pass_crowd(
-        &mut self,
-        member: MemberId,
-        sent: (Side, bool, Vec<u8>),
-    ) -> Option<(Side, bool, Vec<u8>)> {
+    pub(super) fn pass_crowd(&mut self, member: MemberId, sent: SentFrame) -> Option<SentFrame> {
         let Some(crowd) = &mut self.crowd else { return Some(sent) };
-        let Some(name) = Crowd::recognize(sent.0, &sent.2) else { return Some(sent) };
-        if let Some(violation) = crowd.receive((self.now, member), name, sent) {
+        let Some((sa, number)) = Crowd::recognize(sent.side, &sent.frame) else {
+            return Some(sent);
+        };
+        if let Some(violation) = crowd.receive(self.now, member, sa, number, sent) {
             self.checks.report(violation);
         }
         None

@@ -324,7 +324,8 @@ impl Checks {
         &mut self,
         at: Nanos,
         member: MemberId,
-        (side, has_lease): (Side, bool),
+        side: Side,
+        has_lease: bool,
         frame: &[u8],
     ) {
         // A frame relayed to another member does not originate from this member.

@@ -7,6 +7,7 @@
 //! delivery.
 
 use super::checks::{Violation, passed_on};
+use super::node::SentFrame;
 use holdfast_cluster::MemberId;
 use holdfast_crypto::{AeadAlgorithm, AeadBurst, OpenJob, Portable, SealJob, TAG_LEN};
 use holdfast_ipsec::{
@@ -185,13 +186,13 @@ impl Crowd {
             let number = tunnel.sent;
             self.counts.offered += 1;
             for (side, to) in Side::ALL.into_iter().zip(to) {
-                self.write(&mut frame, (side, to), sa, number);
+                self.write(&mut frame, side, to, sa, number);
                 deliver(side, sa, &frame);
             }
         }
     }
 
-    fn write(&self, frame: &mut Vec<u8>, (side, to): (Side, MacAddr), sa: u32, number: u32) {
+    fn write(&self, frame: &mut Vec<u8>, side: Side, to: MacAddr, sa: u32, number: u32) {
         let ether_type = ethernet::TYPE_IPV4;
         frame.clear();
         frame.extend_from_slice(
@@ -228,10 +229,13 @@ impl Crowd {
     /// Counts and checks a [recognized](Self::recognize) frame that a member sent.
     pub(super) fn receive(
         &mut self,
-        (at, member): (Nanos, MemberId),
-        (sa, number): (u32, u32),
-        (side, has_lease, frame): (Side, bool, Vec<u8>),
+        at: Nanos,
+        member: MemberId,
+        sa: u32,
+        number: u32,
+        sent: SentFrame,
     ) -> Option<Violation> {
+        let SentFrame { side, has_lease, frame } = sent;
         if passed_on(&frame) {
             self.relayed.push((side, sa, frame));
             return None;
@@ -269,9 +273,15 @@ mod tests {
         let mut crowd = Crowd::new(2, Ipv4Addr::LOCALHOST, vec![Ipv4Addr::LOCALHOST]);
         let mut send = |side, has_lease| {
             let mut frame = Vec::new();
-            crowd.write(&mut frame, (side, SOURCE_MAC), 1, 5);
-            let name = Crowd::recognize(side, &frame).unwrap();
-            crowd.receive((Nanos::ZERO, MemberId(1)), name, (side, has_lease, frame))
+            crowd.write(&mut frame, side, SOURCE_MAC, 1, 5);
+            let (sa, number) = Crowd::recognize(side, &frame).unwrap();
+            crowd.receive(
+                Nanos::ZERO,
+                MemberId(1),
+                sa,
+                number,
+                SentFrame { side, has_lease, frame },
+            )
         };
         assert_eq!([send(Side::Outside, true), send(Side::Inside, true)], [None, None]);
         assert!(matches!(send(Side::Outside, true), Some(Violation::NumberTwice { iv: 5, .. })));

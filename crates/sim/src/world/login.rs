@@ -57,7 +57,8 @@ fn user_at(address: Ipv4Addr) -> String {
 /// connection `all`, for clients in `networks`.
 pub(super) fn admit(
     ike: &mut IkeConfig,
-    (all, networks): (&Connection, impl Fn(u8) -> Vec<TrafficSelector>),
+    all: &Connection,
+    networks: impl Fn(u8) -> Vec<TrafficSelector>,
     peers: impl Iterator<Item = (Login, Ipv4Addr)>,
 ) {
     for (login, address) in peers.filter(|(login, _)| *login != Login::Key) {

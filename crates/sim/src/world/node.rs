@@ -93,7 +93,7 @@ pub(crate) struct NodeOutputs {
     pub(crate) writes: Vec<u64>,
     /// The frames sent, each with whether the node held a lease at the time. The lease may be
     /// withdrawn later in the same instant.
-    pub(crate) frames: Vec<(Side, bool, Vec<u8>)>,
+    pub(crate) frames: Vec<SentFrame>,
     /// The newly installed outbound SPIs, each with the ID of its SA pair.
     pub(crate) named: Vec<(Spi, Spi)>,
     /// Child SAs that were deleted or are about to be.
@@ -148,11 +148,20 @@ impl std::fmt::Debug for Node {
     }
 }
 
+/// A frame that a member sent, and whether the member's workers held a lease at that time.
+#[derive(Debug)]
+pub(crate) struct SentFrame {
+    pub(crate) side: Side,
+    pub(crate) has_lease: bool,
+    pub(crate) frame: Vec<u8>,
+}
+
 impl Node {
     /// Boots a node for the first time, from a disk that holds `children` Child SAs.
     pub(crate) fn boot(
         config: &MemberConfig,
-        (mut disk, children): (Disk, usize),
+        mut disk: Disk,
+        children: usize,
         setup: &Setup,
         random: &mut Random,
         now: Nanos,
@@ -165,7 +174,7 @@ impl Node {
             flows: LIMITS.flows + 4 * crowd,
             held: setup.held_packets / usize::from(setup.frame_packets),
         };
-        let mut node = Self::start(config, (disk, limits), recovered, random, (clock, now), 1)?;
+        let mut node = Self::start(config, disk, limits, recovered, random, clock, now)?;
         node.controller = ControllerTime::new(setup);
         node.set_nic(setup.nic);
         node.aggregation = Aggregation { packets: setup.frame_packets };
@@ -197,9 +206,8 @@ impl Node {
     ) -> Result<Self, MemberError> {
         let mut disk = self.disk;
         let recovered = if power_loss { disk.power_loss() } else { disk.crash() };
-        let boot = (self.clock, now);
-        let disk = (disk, self.limits);
-        let mut node = Self::start(config, disk, recovered, random, boot, self.boots + 1)?;
+        let mut node = Self::start(config, disk, self.limits, recovered, random, self.clock, now)?;
+        node.boots = self.boots + 1;
         node.events = self.events;
         node.accounting = self.accounting;
         node.disk_health = self.disk_health;
@@ -211,11 +219,12 @@ impl Node {
 
     fn start(
         config: &MemberConfig,
-        (mut disk, limits): (Disk, WorkerLimits),
+        mut disk: Disk,
+        limits: WorkerLimits,
         recovered: Recovered,
         random: &mut Random,
-        (clock, now): (Clock, Nanos),
-        boots: u64,
+        clock: Clock,
+        now: Nanos,
     ) -> Result<Self, MemberError> {
         let stations =
             PortMacs { outside: member_mac(config.id, 0), inside: member_mac(config.id, 1) };
@@ -236,7 +245,7 @@ impl Node {
         Ok(Self {
             clock,
             life: RunState::Running,
-            boots,
+            boots: 1,
             config,
             member_due: member.next_deadline(),
             member,
@@ -477,7 +486,7 @@ impl Node {
     }
 
     /// Runs everything that can run at `now` until it is idle.
-    pub(crate) fn run(&mut self, now: Nanos, wishes: &mut NodeOutputs) {
+    pub(crate) fn run(&mut self, now: Nanos, outputs: &mut NodeOutputs) {
         let local = self.clock.read(now);
         if self.life == RunState::Running {
             self.watch_workers(local);
@@ -491,19 +500,19 @@ impl Node {
                 {
                     self.member.handle(local, input);
                     self.member_due = self.member.next_deadline();
-                    self.carry_out(now, wishes);
+                    self.carry_out(now, outputs);
                 }
                 if self.is_free(now) && self.member_due.is_some_and(|due| due <= local) {
                     self.member.handle_timeout(local);
                     self.member_due = self.member.next_deadline();
                 }
-                self.carry_out(now, wishes);
+                self.carry_out(now, outputs);
                 if self.is_free(now) {
-                    self.take_events(now, wishes);
+                    self.take_events(now, outputs);
                 }
             }
             if matches!(self.life, RunState::Running | RunState::ControllerStalled) {
-                idle &= !self.poll_workers(now, wishes);
+                idle &= !self.poll_workers(now, outputs);
             }
             if idle {
                 break;
@@ -513,7 +522,7 @@ impl Node {
 
     /// Takes events from the workers' rings in rotation, until the rings are empty or the turn is
     /// over.
-    fn take_events(&mut self, now: Nanos, wishes: &mut NodeOutputs) {
+    fn take_events(&mut self, now: Nanos, outputs: &mut NodeOutputs) {
         let mut empty_rings = 0;
         while let Some(ring) = self.next_ring
             && self.controller.busy_until < now.plus_us(EVENT_TURN_US)
@@ -525,7 +534,7 @@ impl Node {
                 let input = Input::Worker { worker: ring as u32, event };
                 self.member.handle(self.clock.read(now), input);
                 self.member_due = self.member.next_deadline();
-                self.carry_out(now, wishes);
+                self.carry_out(now, outputs);
             } else {
                 empty_rings += 1;
             }
@@ -534,21 +543,21 @@ impl Node {
         }
     }
 
-    fn carry_out(&mut self, now: Nanos, wishes: &mut NodeOutputs) {
+    fn carry_out(&mut self, now: Nanos, outputs: &mut NodeOutputs) {
         while let Some(output) = self.member.poll_output() {
             match output {
                 Output::SendMember { to, lane, bytes } => {
-                    wishes.messages.push((to, lane, bytes.into_vec()));
+                    outputs.messages.push((to, lane, bytes.into_vec()));
                 }
                 Output::Persist(_) if self.disk_failed => {}
                 Output::Persist(batch) => {
-                    wishes.writes.push(batch.number);
-                    self.note_deletions(&batch, wishes);
+                    outputs.writes.push(batch.number);
+                    self.note_deletions(&batch, outputs);
                     self.disk.write(batch);
                 }
                 Output::Worker { worker, mut command } => {
                     if let WorkerCommand::InstallOutbound { id, sa } = &command {
-                        wishes.named.push((sa.spi(), *id));
+                        outputs.named.push((sa.spi(), *id));
                     }
                     self.controller.charge_command(now, &command);
                     self.aggregation.convert_command(&mut command);
@@ -579,13 +588,13 @@ impl Node {
                 Output::Account(accounting) => self.accounting.push(*accounting),
                 Output::Event(event) => {
                     if let MemberEvent::SaRemoved { spi } = event {
-                        wishes.removed.push(spi);
+                        outputs.removed.push(spi);
                     }
                     self.events.push((now, event));
                 }
                 // Exiting after a disk failure is the expected behavior.
                 Output::Halt { .. } if self.disk_failed => self.set_life(RunState::Dead),
-                Output::Halt { reason } => wishes.halted = Some(reason),
+                Output::Halt { reason } => outputs.halted = Some(reason),
             }
         }
         self.fill_rings();
@@ -593,16 +602,16 @@ impl Node {
 
     /// Records the Child SA deletions in a batch. Any member may apply a logged entry, and at
     /// startup it does so without an event.
-    fn note_deletions(&self, batch: &WriteBatch, wishes: &mut NodeOutputs) {
+    fn note_deletions(&self, batch: &WriteBatch, outputs: &mut NodeOutputs) {
         for entry in &batch.entries {
             let Ok(Command::Ike { changes, .. }) = Command::decode(&entry.data) else { continue };
             for change in changes {
                 match change {
                     StateChange::DeleteChildSa { inbound_spi, .. } => {
-                        wishes.removed.push(inbound_spi)
+                        outputs.removed.push(inbound_spi)
                     }
                     StateChange::DeleteIkeSa { spi, .. } => {
-                        wishes.removed.extend(self.member.state().children_of(spi));
+                        outputs.removed.extend(self.member.state().children_of(spi));
                     }
                     _ => {}
                 }
@@ -623,7 +632,7 @@ impl Node {
     }
 
     /// Polls each worker once and returns whether there is more work.
-    fn poll_workers(&mut self, now: Nanos, wishes: &mut NodeOutputs) -> bool {
+    fn poll_workers(&mut self, now: Nanos, outputs: &mut NodeOutputs) -> bool {
         let mut busy = false;
         let has_lease = self.has_lease(now);
         set_frame_packets(self.aggregation.packets);
@@ -638,7 +647,11 @@ impl Node {
             busy |= polled.packets > 0;
             for side in Side::ALL {
                 let sent = slot.worker.port_mut(side).take_sent();
-                wishes.frames.extend(sent.into_iter().map(|frame| (side, has_lease, frame)));
+                outputs.frames.extend(sent.into_iter().map(|frame| SentFrame {
+                    side,
+                    has_lease,
+                    frame,
+                }));
             }
             if self.controller.meters_events() {
                 if polled.events_pushed || polled.punts_pushed {

@@ -358,7 +358,7 @@ pub(super) fn member_config(setup: &Setup) -> MemberConfig {
         std::iter::once(TrafficSelector::prefix(network, 16)).chain(v6).collect()
     };
     let logins = (0..setup.peers).map(|peer| (login_of(setup, peer), address_of_peer(peer)));
-    admit(&mut ike, (&connection, networks), logins);
+    admit(&mut ike, &connection, networks, logins);
     if setup.users {
         let offer = if setup.by_server { Offer::Relay } else { Offer::Passwords };
         ike.connections.iter_mut().for_each(|it| it.remote_auth = RemoteAuth::Eap(offer));

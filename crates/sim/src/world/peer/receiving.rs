@@ -41,7 +41,7 @@ impl Peer {
         let Ok(ip) = ipv4::View::parse(packet) else { return };
         if (ip.source(), ip.destination()) == (self.common, self.address) {
             let outer = Outer::V4(ipv4::Repr::of(&ip));
-            self.on_payload(now, &outer, (ip.protocol(), ip.payload()));
+            self.on_payload(now, &outer, ip.protocol(), ip.payload());
         }
     }
 
@@ -52,7 +52,7 @@ impl Peer {
         }
         if (IpAddr::V6(ip.destination()), IpAddr::V6(ip.source())) == self.ends() {
             let outer = Outer::V6(ipv6::Repr::of(&ip));
-            self.on_payload(now, &outer, (ip.protocol(), ip.payload()));
+            self.on_payload(now, &outer, ip.protocol(), ip.payload());
         }
     }
 
@@ -75,7 +75,7 @@ impl Peer {
         }
     }
 
-    fn on_payload(&mut self, now: Nanos, outer: &Outer, (protocol, payload): (u8, &[u8])) {
+    fn on_payload(&mut self, now: Nanos, outer: &Outer, protocol: u8, payload: &[u8]) {
         if protocol == ipv4::PROTOCOL_ESP {
             return self.on_esp(now, outer, payload);
         }
