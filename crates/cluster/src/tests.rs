@@ -13,10 +13,10 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-mod anew;
 mod large_grants;
-mod later;
 mod records;
+mod retired_keys;
+mod unknown_fields;
 
 const IKE: IkeSpi = IkeSpi(0x1111_2222_3333_4444);
 const SECRET: u8 = 0xC5;

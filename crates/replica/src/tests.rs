@@ -1,9 +1,9 @@
 //! Tests of whole clusters in virtual time, and of the log on a simulated disk.
 
-mod candidacy;
 mod connections;
-mod copies;
-mod deaths;
+mod crash_reports;
+mod duplicates;
+mod election_order;
 mod failover;
 mod keys;
 mod leases;
