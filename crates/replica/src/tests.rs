@@ -5,6 +5,7 @@ mod crash_reports;
 mod duplicates;
 mod election_order;
 mod failover;
+mod golden;
 mod keys;
 mod leases;
 mod members;

@@ -1,0 +1,151 @@
+//! Restores IKE records that earlier releases wrote, and continues with their peers.
+//!
+//! Each file in `golden/` was written by the commit in its name, which ran its own `testing::Pair`.
+//! Never regenerate these files; add one for each new format. No release writes version 1. A file
+//! has one hexadecimal value on each line:
+//!
+//! * `spi` and `record`: the local SPI and the record that the gateway committed.
+//! * `port` and `message`: the next message that the peer sent, and its UDP port.
+//! * The others: the Child SA from the gateway's point of view, but taken from the peer's state.
+
+#![allow(clippy::expect_used, reason = "a test reports by panicking")]
+
+use holdfast_eap::{Offer, PasswordHash};
+use holdfast_ike::{
+    Change, Connection, Datagram, Identity, Ike, IkeConfig, IkeSpi, RemoteAuth, SyncSupport,
+};
+use holdfast_ipsec::{ChildSaParameters, TrafficSelector};
+use holdfast_packet::Nanos;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
+const PEER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
+const PEER_INSIDE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
+const NOW: Nanos = Nanos::from_ms(1_000);
+
+fn config() -> IkeConfig {
+    let mut connection = Connection::new("road", b"a key of the tests"[..].into());
+    connection.local_ts = vec![TrafficSelector::host(GATEWAY)];
+    connection.remote_ts = vec![TrafficSelector::prefix(PEER_INSIDE, 16)];
+    let mut config = IkeConfig::new(GATEWAY, Identity::Ipv4(GATEWAY));
+    config.connections.push(connection);
+    config
+}
+
+/// The text of a golden file.
+struct Golden(&'static str);
+
+impl Golden {
+    fn bytes(&self, name: &str) -> Vec<u8> {
+        let value = self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        hex::decode(value.expect("the file has the value")).expect("the value is hexadecimal")
+    }
+
+    fn number(&self, name: &str) -> u64 {
+        self.bytes(name).iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    }
+
+    /// Checks the version and the kind of the record, and returns a gateway that has restored it.
+    fn restore(&self, config: IkeConfig, version: u8, kind: u8) -> Ike {
+        let (spi, record) = (IkeSpi(self.number("spi")), self.bytes("record"));
+        assert_eq!(record[..3], [0, version, kind]);
+        let mut gateway = Ike::new(config, [1; 32]);
+        assert_eq!(gateway.restore(NOW, [(spi, &record[..])].into_iter()), []);
+        gateway
+    }
+
+    /// Restores the record of an established IKE SA, and checks its peer and its Child SA.
+    fn restore_established(&self, version: u8) -> Ike {
+        let gateway = self.restore(config(), version, 0);
+        let sa = gateway.sas().next().expect("the IKE SA is restored");
+        assert_eq!((sa.state, sa.connection.as_str()), ("established", "road"));
+        assert_eq!(sa.identity, Identity::Email("client@example.org".to_owned()));
+        assert_eq!(sa.peer.ip(), PEER);
+        let children: Vec<u64> = sa.children.iter().map(|spi| spi.get().into()).collect();
+        assert_eq!(children, [self.number("inbound_spi")]);
+        gateway
+    }
+
+    /// Delivers the peer's next message, and returns the Child SA that the gateway then records
+    /// after checking that it has the peer's keys. The gateway accepts the message only if it has
+    /// restored the SPIs, the keys and the Message IDs of the IKE SA.
+    ///
+    /// For an established IKE SA, the message rekeys it, which moves its Child SA.
+    fn continue_with_peer(&self, gateway: &mut Ike) -> ChildSaParameters {
+        let local_port = self.number("port").try_into().expect("a port has 16 bits");
+        let (remote, payload) = (SocketAddr::new(PEER.into(), local_port), self.bytes("message"));
+        gateway.handle_datagram(NOW, &Datagram { local: None, local_port, remote, payload });
+        let mut changes = std::iter::from_fn(|| gateway.poll_ready()).flat_map(|it| it.changes);
+        let child = changes.find_map(|change| match change {
+            Change::PutChildSa { parameters, .. } => Some(*parameters),
+            _ => None,
+        });
+        let child = child.expect("the gateway records a Child SA");
+        assert_eq!(u64::from(child.outbound_spi.get()), self.number("outbound_spi"));
+        assert_eq!(child.inbound_key.key_and_salt().as_bytes(), self.bytes("inbound_key"));
+        assert_eq!(child.outbound_key.key_and_salt().as_bytes(), self.bytes("outbound_key"));
+        child
+    }
+}
+
+#[test]
+fn records_of_versions_2_5_and_6_resume_a_tunnel() {
+    for (version, golden) in [
+        (2, Golden(include_str!("golden/5a55c69-v2.txt"))),
+        (5, Golden(include_str!("golden/afe1ae7-v5.txt"))),
+        (6, Golden(include_str!("golden/afe1ae7-v6.txt"))),
+    ] {
+        let child = golden.continue_with_peer(&mut golden.restore_established(version));
+        assert!(!child.mode.is_transport());
+        assert_eq!(child.selectors.local, [TrafficSelector::host(GATEWAY)]);
+        assert_eq!(child.selectors.remote, [TrafficSelector::host(PEER_INSIDE)]);
+    }
+}
+
+#[test]
+fn record_of_version_3_resumes_message_id_synchronization() {
+    let golden = Golden(include_str!("golden/5a55c69-v3.txt"));
+    let mut gateway = golden.restore_established(3);
+    assert_eq!(gateway.sas().next().unwrap().sync, SyncSupport::BOTH);
+    gateway.handle_timeout(NOW);
+    let request = gateway.poll_ready().unwrap().datagrams.remove(0).payload;
+    assert_eq!(request[8..16], golden.bytes("spi"));
+    // RFC 6311 section 5.1: an INFORMATIONAL request with Message ID 0.
+    assert_eq!(request[18..24], [37, 0, 0, 0, 0, 0]);
+}
+
+#[test]
+fn record_of_version_4_keeps_transport_mode() {
+    let golden = Golden(include_str!("golden/5a55c69-v4.txt"));
+    let child = golden.continue_with_peer(&mut golden.restore_established(4));
+    assert!(child.mode.is_transport());
+    assert_eq!(child.selectors.remote, [TrafficSelector::host(PEER)]);
+}
+
+#[test]
+fn record_of_version_7_keeps_the_pool_address() {
+    let golden = Golden(include_str!("golden/afe1ae7-v7.txt"));
+    let mut gateway = golden.restore_established(7);
+    let address = Ipv4Addr::new(10, 9, 0, 72);
+    assert_eq!(gateway.sas().next().unwrap().lease, [IpAddr::from(address)]);
+    let child = golden.continue_with_peer(&mut gateway);
+    assert_eq!(child.selectors.remote, [TrafficSelector::host(address)]);
+}
+
+#[test]
+fn record_of_an_initiation_accepts_the_ike_auth_response() {
+    let golden = Golden(include_str!("golden/5a55c69-initiation.txt"));
+    let child = golden.continue_with_peer(&mut golden.restore(config(), 2, 1));
+    assert_eq!(u64::from(child.inbound_spi.get()), golden.number("inbound_spi"));
+}
+
+#[test]
+fn record_of_an_eap_login_accepts_the_last_ike_auth_request() {
+    let golden = Golden(include_str!("golden/afe1ae7-eap-login.txt"));
+    let mut config = config();
+    config.connections[0].remote_auth = RemoteAuth::Eap(Offer::Passwords);
+    config.users = [("alice".to_owned(), PasswordHash::of("wonderland"))].into();
+    let mut gateway = golden.restore(config, 2, 2);
+    golden.continue_with_peer(&mut gateway);
+    assert_eq!(gateway.sas().next().unwrap().identity, Identity::Fqdn("alice".to_owned()));
+}

@@ -1,0 +1,174 @@
+//! Starts a replica from data directories that earlier releases wrote.
+//!
+//! Each directory in `golden/` was written by the commit in its name, which ran a cluster in its
+//! own `testing::Network`. Never regenerate these files; add a directory for each new release.
+//!
+//! Each cluster created and deleted SAs, granted sequence numbers, switched over to member 2 and
+//! added a witness. `entries/` is the disk of a member that still has this history as log entries.
+//! `snapshot/` is the disk of a member that has compacted it. Both must give the same state.
+
+use super::{ONE, THREE, TWO};
+use crate::testing::WAL_KEY;
+use crate::wal::{NamedBytes, WalKey, recover};
+use crate::{Config, Output, Replica, Timing};
+use holdfast_cluster::{
+    Configuration, Hold, HoldKind, IkeSpi, Incarnation, MemberId, SettingMap, State, TargetId,
+};
+use holdfast_crypto::{AeadAlgorithm, BlockMode, Composition, IntegrityAlgorithm};
+use holdfast_ipsec::{
+    AddressRange, ChildSaParameters, Encapsulation, Mode, ReplayEdge, SaKey, Selectors, Spi,
+    TrafficSelector,
+};
+use holdfast_packet::Nanos;
+use std::net::Ipv6Addr;
+
+macro_rules! files {
+    ($directory:literal: $($name:literal),+) => {
+        [$(NamedBytes {
+            name: $name,
+            bytes: include_bytes!(concat!("golden/", $directory, "/", $name)),
+        }),+]
+    };
+}
+
+/// Starts member `id` from its files, and returns its state after it has applied the log.
+fn restart(id: MemberId, files: &[NamedBytes<'_>]) -> State {
+    let recovery = recover(&WalKey::new(&WAL_KEY), files).unwrap();
+    assert!(recovery.torn_tail.is_none());
+    let config = Config::new(id, vec![ONE, TWO, THREE], Timing::DEFAULT, Incarnation(2));
+    let mut replica = Replica::new(config, recovery.recovered, Nanos::ZERO).unwrap();
+    while let Some(output) = replica.poll_output() {
+        assert!(!matches!(output, Output::Halted(_)), "{output:?}");
+    }
+    State::restore(&replica.state().snapshot()).unwrap()
+}
+
+fn spi(value: u32) -> Spi {
+    Spi::new(value).unwrap()
+}
+
+fn tunnel(inbound_spi: u32, algorithm: AeadAlgorithm) -> ChildSaParameters {
+    let key = |first: u8| SaKey::new(algorithm, &Vec::from_iter(first..first + 36)).unwrap();
+    ChildSaParameters {
+        inbound_spi: spi(inbound_spi),
+        outbound_spi: spi(inbound_spi + 1),
+        inbound_key: key(0x10),
+        outbound_key: key(0x80),
+        esn: false,
+        window_packets: 128,
+        local: [198, 51, 100, 100].into(),
+        remote: [198, 51, 100, 10].into(),
+        encapsulation: Encapsulation::Udp { local_port: 4500, remote_port: 61_000 },
+        mode: Mode::Tunnel,
+        selectors: Selectors {
+            local: vec![TrafficSelector::prefix([192, 0, 2, 0].into(), 24)],
+            remote: vec![TrafficSelector::host([10, 77, 0, 10].into())],
+        },
+        connection: "branch".to_owned(),
+    }
+}
+
+fn transport_over_ipv6() -> ChildSaParameters {
+    let [local, remote] = [0x100, 0x10].map(|it| Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, it));
+    let only = |host| vec![TrafficSelector::any_of(AddressRange::V6(host, host))];
+    ChildSaParameters {
+        esn: true,
+        local: local.into(),
+        remote: remote.into(),
+        encapsulation: Encapsulation::Esp,
+        mode: Mode::Transport { checksum_change: 7 },
+        selectors: Selectors { local: only(local), remote: only(remote) },
+        ..tunnel(0x2000, AeadAlgorithm::ChaCha20Poly1305)
+    }
+}
+
+/// Checks the part of the state that both releases wrote.
+fn assert_common_content(state: &State) {
+    let owner = state.owner().unwrap();
+    assert_eq!((owner.member, owner.incarnation), (TWO, Incarnation(1)));
+    let members = state.membership();
+    assert_eq!(members.configuration(), Some(&Configuration::of_voters((1..=4).map(MemberId))));
+    for id in 1..=4 {
+        let record = members.record(MemberId(id)).unwrap();
+        assert_eq!((&record.address, record.witness), (&format!("10.99.0.{id}:7000"), id == 4));
+    }
+    assert_eq!(Vec::from_iter(state.draining()), [TargetId(7), TargetId(9)]);
+    assert_eq!(state.mark_secret().unwrap().as_bytes(), [0x6d; 32]);
+
+    assert_eq!(Vec::from_iter(state.ike_sas().map(|(spi, _)| spi.0)), [0xa, 0xb]);
+    let active = state.ike_sa(IkeSpi(0xa)).unwrap();
+    assert_eq!((&*active.connection, active.state.as_bytes()), ("branch", &b"IKE SA a"[..]));
+    assert_eq!(state.inherited(), 0);
+    let failed = Hold::new(HoldKind::Failed, "no such connection", 60_000);
+    assert_eq!(Vec::from_iter(state.held().map(|(_, hold)| hold)), [&failed]);
+
+    let busy = state.child(spi(0x1000)).unwrap();
+    assert_eq!(*busy.parameters, tunnel(0x1000, AeadAlgorithm::Aes256Gcm16));
+    assert_eq!((busy.ike, busy.outbound_start, busy.outbound_high), (IkeSpi(0xa), 5_000, 14_097));
+    assert_eq!((busy.floor, busy.horizon), (0, 1_128));
+    assert_eq!(busy.edge, ReplayEdge { right_edge: 900, unseen: vec![(880, 882)] });
+    assert_eq!((busy.inbound_bytes, busy.outbound_bytes), (50_000, 700_000));
+    let idle = state.child(spi(0x2000)).unwrap();
+    assert_eq!(*idle.parameters, transport_over_ipv6());
+    assert_eq!((idle.outbound_start, idle.outbound_high, idle.horizon), (1, 4_097, 128));
+    assert!(state.child(spi(0x3000)).is_none(), "this Child SA was deleted");
+}
+
+#[test]
+fn data_directory_of_feature_level_6_is_read_in_full() {
+    let entries =
+        files!("5a55c69/entries": "log-0000000000000002.hfl", "snapshot-0000000000000004.hfs");
+    let snapshot =
+        files!("5a55c69/snapshot": "log-0000000000000003.hfl", "snapshot-0000000000000012.hfs");
+    for state in [restart(ONE, &entries), restart(TWO, &snapshot)] {
+        assert_common_content(&state);
+        assert_eq!((state.applied(), state.membership().level()), (21, 6));
+        assert_eq!(state.owner().unwrap().epoch.0, 3);
+        assert_eq!(state.settings().generation(), 0);
+        assert_eq!(state.hash(), 0xb0e7_677b_158d_167d, "the hash that the old release computed");
+    }
+}
+
+#[test]
+fn data_directory_of_feature_level_13_is_read_in_full() {
+    let entries =
+        files!("afe1ae7/entries": "log-0000000000000002.hfl", "snapshot-0000000000000004.hfs");
+    let snapshot =
+        files!("afe1ae7/snapshot": "log-0000000000000003.hfl", "snapshot-000000000000001b.hfs");
+    for state in [restart(ONE, &entries), restart(TWO, &snapshot)] {
+        assert_common_content(&state);
+        assert_eq!((state.applied(), state.membership().level()), (31, 13));
+        assert_eq!(state.owner().unwrap().epoch.0, 1_008);
+        assert_eq!(state.membership().start(THREE).unwrap().process, 1);
+
+        // The peer created this Child SA by a rekey, and then moved to another address.
+        let moved = state.child(spi(0x4000)).unwrap();
+        let (mode, integrity) = (BlockMode::Cbc128, IntegrityAlgorithm::HmacSha1_96);
+        let expected = ChildSaParameters {
+            remote: [203, 0, 113, 9].into(),
+            encapsulation: Encapsulation::Esp,
+            ..tunnel(0x4000, AeadAlgorithm::Composed(Composition { mode, integrity }))
+        };
+        assert_eq!((&*moved.parameters, moved.replaces), (&expected, Some(spi(0x1000))));
+
+        // Revision 2 replaced one target with another, and awaits confirmation.
+        let settings = state.settings();
+        assert_eq!((settings.generation(), settings.on_trial_s()), (2, Some(60)));
+        let branch = r#"connection.branch 1 name = "branch""#;
+        assert_eq!(lines(settings.in_force()), [branch, r#"target.web2 3 name = "web2""#]);
+        let first = settings.after(&settings.back_to(1).unwrap());
+        assert_eq!(lines(&first), [branch, r#"target.web1 2 name = "web1""#]);
+        let notes = settings.revisions().map(|revision| revision.occasion.note.as_str());
+        assert_eq!(Vec::from_iter(notes), ["first", "replace web1"]);
+        assert_eq!(state.hash(), 0x11a0_df47_2a6d_58f4, "the hash that the old release computed");
+    }
+}
+
+/// Returns the name, rank and text of each setting.
+fn lines(settings: &SettingMap) -> Vec<String> {
+    let lines = settings.iter().map(|(name, setting)| {
+        let text = String::from_utf8_lossy(setting.text().as_bytes());
+        format!("{name} {} {}", setting.rank(), text.trim_end())
+    });
+    lines.collect()
+}
