@@ -1,4 +1,4 @@
-//! The protobuf messages between members and target agents, defined without a `.proto` file. Fields
+//! The protobuf messages between members and target agents, which `agent.proto` describes. Fields
 //! may only be added.
 
 use holdfast_member::{OwnerAnnouncement, TargetReport};

@@ -1,9 +1,5 @@
 //! The snapshot file format. A snapshot has its own file because it is large and is replaced as a
-//! whole.
-//!
-//! ```text
-//!   magic 8 | index 8 | term 8 | nonce 12 | length 8 | crc 4 | encrypted state | tag 16 | crc 4
-//! ```
+//! whole. `docs/formats.md` has the layout.
 
 use super::record::{crc_holds, seal_crc, take};
 use super::{WalError, WalKey, snapshot_name};
