@@ -56,14 +56,14 @@ impl State {
                 RecordName::Child(spi) => Refusal::UnknownChildSa(spi),
             });
         }
-        self.check_standing(record, Some(under))?;
+        self.check_record_owner(record, Some(under))?;
         self.set_ownership(record, Standing { owner, hold: hold.cloned().map(Box::new) });
         Ok(vec![Effect::Held { record, hold: hold.cloned() }])
     }
 
     /// Rejects a change if the record does not belong to the expected owner `under`. A missing
     /// record passes, and so does `None`, which older releases wrote.
-    pub(crate) fn check_standing(
+    pub(crate) fn check_record_owner(
         &self,
         record: RecordName,
         under: Option<Owner>,

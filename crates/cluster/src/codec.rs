@@ -107,7 +107,7 @@ impl State {
         check_version(message.version_major)?;
         let owner = message.owner.take().map(|owner| owner_from_wire(&owner));
         // In older snapshots, records name no owner and belong to the snapshot's owner.
-        let unsaid = owner.unwrap_or(Owner {
+        let default_owner = owner.unwrap_or(Owner {
             member: MemberId(0),
             incarnation: Incarnation(0),
             epoch: Epoch(0),
@@ -118,11 +118,11 @@ impl State {
         state.settings = Arc::new(Settings::from_wire(message.settings.take())?);
         state.settlement = settlement_from_wire(message.settlement)?;
         for ike in std::mem::take(&mut message.ike_sas) {
-            let (spi, record) = ike_from_wire(ike, unsaid)?;
+            let (spi, record) = ike_from_wire(ike, default_owner)?;
             state.set_ike(spi, Some(record));
         }
         for child in std::mem::take(&mut message.children) {
-            let record = child_from_wire(child, unsaid)?;
+            let record = child_from_wire(child, default_owner)?;
             if state.ike_sa(record.ike).is_none() {
                 return Err(CodecError::Invalid("the IKE SA of a Child SA"));
             }
@@ -283,7 +283,7 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
             items: settle.items.into_iter().map(settle_item_from_wire).collect::<Result<_, _>>()?,
             last: settle.last,
         },
-        wire::Body::CarryOn(carry) => carry_on_from_wire(carry)?,
+        wire::Body::CarryOn(carry) => adoption_from_wire(carry)?,
         wire::Body::Hold(set) => hold_command_from_wire(set)?,
         wire::Body::SetTarget(set) => {
             Command::SetTarget { target: TargetId(set.target), draining: set.draining }
@@ -301,7 +301,7 @@ fn body_from_wire(body: wire::Body) -> Result<Command, CodecError> {
     })
 }
 
-fn carry_on_from_wire(carry: wire::CarryOn) -> Result<Command, CodecError> {
+fn adoption_from_wire(carry: wire::CarryOn) -> Result<Command, CodecError> {
     Ok(Command::CarryOn {
         owner: required_owner(carry.owner)?,
         from: required_owner(carry.from)?,
@@ -332,18 +332,18 @@ fn hold_from_wire(hold: wire::Hold) -> Hold {
     Hold { kind, reason: hold.reason, keep_ms: hold.keep_ms }
 }
 
-fn standing_to_wire(standing: &Standing) -> wire::Standing {
+fn ownership_to_wire(standing: &Standing) -> wire::Standing {
     wire::Standing {
         owner: Some(owner_to_wire(standing.owner)),
         hold: standing.hold.as_deref().map(hold_to_wire),
     }
 }
 
-fn standing_from_wire(
+fn ownership_from_wire(
     standing: Option<wire::Standing>,
-    unsaid: Owner,
+    default_owner: Owner,
 ) -> Result<Standing, CodecError> {
-    let Some(standing) = standing else { return Ok(Standing::under(unsaid)) };
+    let Some(standing) = standing else { return Ok(Standing::under(default_owner)) };
     let hold = standing.hold.map(hold_from_wire).map(Box::new);
     Ok(Standing { owner: required_owner(standing.owner)?, hold })
 }
@@ -470,7 +470,7 @@ fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> Kept<wire::IkeSa> {
         spi: spi.0,
         connection: (*record.connection).to_owned(),
         state: Some(secret_to_wire(&record.state)),
-        standing: Some(standing_to_wire(&record.standing)),
+        standing: Some(ownership_to_wire(&record.standing)),
         behind: record.behind,
         login_revision: record.login_revision,
     };
@@ -479,10 +479,10 @@ fn ike_to_wire(spi: IkeSpi, record: &IkeRecord) -> Kept<wire::IkeSa> {
 
 fn ike_from_wire(
     Kept { message: ike, later }: Kept<wire::IkeSa>,
-    unsaid: Owner,
+    default_owner: Owner,
 ) -> Result<(IkeSpi, IkeRecord), CodecError> {
     let state = secret_from_wire(ike.state, "the IKE SA")?;
-    let standing = standing_from_wire(ike.standing, unsaid)?;
+    let standing = ownership_from_wire(ike.standing, default_owner)?;
     let later = UnknownFields::new(later, wire::Secret::default());
     let mut record = IkeRecord::new(&ike.connection, state, later, standing);
     record.behind = ike.behind;
@@ -567,7 +567,7 @@ fn child_to_wire(record: &ChildRecord) -> Kept<wire::ChildSa> {
         horizon: record.horizon,
         edge: (*edge != ReplayEdge::at(record.floor)).then(|| edge_to_wire(edge)),
         settled: settled.map(|settled| settled_to_wire(settled.outbound_next, &settled.edge)),
-        standing: Some(standing_to_wire(&record.standing)),
+        standing: Some(ownership_to_wire(&record.standing)),
         replaces: record.replaces.map(Spi::get),
         order: record.order,
         inbound_bytes: record.inbound_bytes,
@@ -578,7 +578,7 @@ fn child_to_wire(record: &ChildRecord) -> Kept<wire::ChildSa> {
 
 fn child_from_wire(
     Kept { message: child, later }: Kept<wire::ChildSa>,
-    unsaid: Owner,
+    default_owner: Owner,
 ) -> Result<ChildRecord, CodecError> {
     let parameters =
         child.parameters.ok_or(CodecError::Invalid("the parameter set of a Child SA"))?;
@@ -608,7 +608,7 @@ fn child_from_wire(
         settled,
         inbound_bytes: child.inbound_bytes,
         outbound_bytes: child.outbound_bytes,
-        standing: standing_from_wire(child.standing, unsaid)?,
+        standing: ownership_from_wire(child.standing, default_owner)?,
         replaces: child.replaces.map(spi_from_wire).transpose()?,
         order: child.order,
         later,

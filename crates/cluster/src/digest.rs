@@ -45,7 +45,7 @@ impl Mixer {
     pub(crate) fn bytes(self, bytes: &[u8]) -> Self {
         let (words, rest) = bytes.as_chunks::<8>();
         let whole = words.iter().fold(self, |mixer, word| mixer.word(u64::from_le_bytes(*word)));
-        let last = rest.iter().fold(0, |word, octet| word << 8 | u64::from(*octet));
+        let last = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
         whole.word(last).word(bytes.len() as u64)
     }
 
@@ -61,5 +61,5 @@ pub(crate) fn sha256_words(parts: &[&[u8]]) -> u64 {
         hash.update((part.len() as u64).to_le_bytes());
         hash.update(part);
     }
-    hash.finalize().iter().take(8).fold(0, |word, octet| word << 8 | u64::from(*octet))
+    hash.finalize().iter().take(8).fold(0, |word, byte| word << 8 | u64::from(*byte))
 }

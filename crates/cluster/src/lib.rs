@@ -17,6 +17,24 @@
 //!   State::freeze() --encode()--> bytes --> State::restore()     for lagging members
 //! ```
 //!
+//! The crate is internal to Holdfast and has no stable API.
+//!
+//! # Example
+//!
+//! ```
+//! use holdfast_cluster::{Command, State, TargetId};
+//!
+//! // The leader encodes a command as a log entry, and every member applies that entry.
+//! let entry = Command::SetTarget { target: TargetId(7), draining: true }.encode()?;
+//! let mut state = State::new();
+//! state.apply(1, &Command::decode(&entry)?);
+//! assert!(state.is_draining(TargetId(7)));
+//!
+//! // A member that lags behind gets a snapshot instead, and reaches the same state.
+//! assert_eq!(State::restore(&state.snapshot())?.hash(), state.hash());
+//! # Ok::<(), holdfast_cluster::CodecError>(())
+//! ```
+//!
 //! # Guarantees
 //!
 //! * **Deterministic**: states with the same applied index have the same [`State::hash`]. The code

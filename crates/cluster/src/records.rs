@@ -142,7 +142,7 @@ impl Digest<Spi> for ChildRecord {
             later => numbers.bytes(later.record()).bytes(later.parameters()),
         };
         let numbers = match (self.inbound_bytes, self.outbound_bytes) {
-            // Releases below level `VOLUME` compute the same digest.
+            // Releases below level `BYTE_LIFETIMES` compute the same digest.
             (0, 0) => numbers,
             (inbound, outbound) => numbers.word(inbound).word(outbound),
         };

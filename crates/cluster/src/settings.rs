@@ -367,7 +367,7 @@ impl Settings {
             proposal.number.is_some() && proposal.generation == generation
         };
         let proposal = self.proposal.take_if(is_meant).ok_or(Refusal::NoSettingsChange)?;
-        self.put_in_force(&proposal.edits, proposal.occasion);
+        self.apply_edits(&proposal.edits, proposal.occasion);
         Ok(vec![Effect::SettingsChanged])
     }
 
@@ -378,7 +378,7 @@ impl Settings {
 
     fn revert(&mut self, generation: u64, unix_s: u64) -> Result<Vec<Effect>, Refusal> {
         let latest = self.latest_on_trial(generation)?;
-        let (undo, is_tracked) = (self.way_back(latest), latest.occasion.is_tracked);
+        let (undo, is_tracked) = (self.trial_rollback_edits(latest), latest.occasion.is_tracked);
         // The note is part of the replicated state, so every release must write the same text.
         let note = match &self.earlier_trial {
             Some(earlier) => {
@@ -388,12 +388,12 @@ impl Settings {
         };
         // A pending proposal was based on the revision that is rolled back, so discard it.
         self.proposal = None;
-        self.put_in_force(&undo, Occasion { note, unix_s, is_tracked, ..Occasion::default() });
+        self.apply_edits(&undo, Occasion { note, unix_s, is_tracked, ..Occasion::default() });
         Ok(vec![Effect::SettingsChanged])
     }
 
     /// Returns the edits that roll back the whole trial of which `latest` is the last revision.
-    fn way_back(&self, latest: &Revision) -> Vec<SettingEdit> {
+    fn trial_rollback_edits(&self, latest: &Revision) -> Vec<SettingEdit> {
         let earlier = self.earlier_trial.iter().flat_map(|earlier| &earlier.undo);
         let edits = merged(latest.undo.iter().chain(earlier));
         edits.filter(|edit| self.in_force.get(&edit.name) != edit.to.as_ref()).cloned().collect()
@@ -407,11 +407,11 @@ impl Settings {
         let extends = occasion.is_tracked
             && is_timed(occasion.confirm_within_s)
             && is_timed(latest.occasion.confirm_within_s);
-        extends.then(|| EarlierTrial { first, undo: self.way_back(latest) })
+        extends.then(|| EarlierTrial { first, undo: self.trial_rollback_edits(latest) })
     }
 
     /// Records the users whom the active revision has removed or given another password.
-    fn withdraw_users(&mut self, undo: &[SettingEdit]) {
+    fn revoke_logins(&mut self, undo: &[SettingEdit]) {
         for SettingEdit { name, to: before } in undo {
             if let Some((user, before)) = name.strip_prefix(USER).zip(before.as_ref())
                 && self.in_force.get(name).map(Setting::text) != Some(before.text())
@@ -426,7 +426,7 @@ impl Settings {
         }
     }
 
-    fn put_in_force(&mut self, edits: &[SettingEdit], occasion: Occasion) {
+    fn apply_edits(&mut self, edits: &[SettingEdit], occasion: Occasion) {
         let now = edited(&self.in_force, edits);
         let names: BTreeMap<&str, ()> = edits.iter().map(|edit| (edit.name.as_str(), ())).collect();
         let before = |name: &&str| self.in_force.get(*name) != now.get(*name);
@@ -440,15 +440,15 @@ impl Settings {
         self.generation = self.generation.saturating_add(1);
         self.is_on_trial = occasion.confirm_within_s > 0;
         if occasion.is_tracked && !occasion.spares_users {
-            self.withdraw_users(&undo);
+            self.revoke_logins(&undo);
         }
         self.revisions.push_back(Revision { generation: self.generation, occasion, undo });
-        self.forget_the_oldest();
+        self.trim_history();
     }
 
     /// Trims the revision history to its limits. The latest revision always stays, because it may
     /// have to be rolled back.
-    fn forget_the_oldest(&mut self) {
+    fn trim_history(&mut self) {
         let bytes = |revision: &Revision| revision.undo.iter().map(SettingEdit::bytes).sum();
         let mut total: usize = self.revisions.iter().map(bytes).sum();
         while self.revisions.len() > 1

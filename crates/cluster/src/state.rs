@@ -137,7 +137,7 @@ impl State {
                 self.owned_by(*owner).and_then(|()| self.change_settings(index, command))
             }
             Command::SetMarkSecret { owner, secret } => {
-                self.owned_by(*owner).and_then(|()| self.agree_mark_secret(secret))
+                self.owned_by(*owner).and_then(|()| self.init_mark_secret(secret))
             }
         };
         outcome.unwrap_or_else(|refusal| vec![Effect::Refused(refusal)])
@@ -248,11 +248,11 @@ impl State {
                 effects.push(Effect::IkeChanged(*spi));
             }
             StateChange::DeleteIkeSa { spi, under } => {
-                self.check_standing(RecordName::Ike(*spi), *under)?;
+                self.check_record_owner(RecordName::Ike(*spi), *under)?;
                 self.delete_ike(*spi, undo, effects);
             }
             StateChange::PutChildSa { ike, parameters, replaces, later } => {
-                self.put_child(owner, *ike, (parameters, *replaces, later), undo, effects)?;
+                undo.push(self.put_child(owner, *ike, parameters, *replaces, later, effects)?);
             }
             // Numbers for an SA in use must go through a grant, which gives the worker the exact
             // new range. If a later change is rejected, undoing the installation also undoes this.
@@ -265,12 +265,11 @@ impl State {
                 }
             }
             StateChange::RedirectChildSa { inbound_spi, remote, encapsulation } => {
-                let way = (*remote, *encapsulation);
-                undo.push(self.redirect_child(owner, *inbound_spi, way)?);
+                undo.push(self.redirect_child(owner, *inbound_spi, *remote, *encapsulation)?);
                 effects.push(Effect::ChildRedirected(*inbound_spi));
             }
             StateChange::DeleteChildSa { inbound_spi, under } => {
-                self.check_standing(RecordName::Child(*inbound_spi), *under)?;
+                self.check_record_owner(RecordName::Child(*inbound_spi), *under)?;
                 self.delete_child(*inbound_spi, undo, effects);
             }
         }
@@ -300,10 +299,11 @@ impl State {
         &mut self,
         owner: Owner,
         ike: IkeSpi,
-        (parameters, replaces, later): (&ChildSaParameters, Option<Spi>, &UnknownFields),
-        undo: &mut Vec<Undo>,
+        parameters: &ChildSaParameters,
+        replaces: Option<Spi>,
+        later: &UnknownFields,
         effects: &mut Vec<Effect>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Undo, Refusal> {
         check_parameters(parameters)?;
         if !self.ike_sas.contains_key(ike) {
             return Err(Refusal::UnknownIkeSa(ike));
@@ -335,16 +335,16 @@ impl State {
                 (ChildRecord { order, ..record }, Effect::ChildInstalled(spi))
             }
         };
-        undo.push(Undo::Child(spi, self.set_child(spi, Some(record)).map(Box::new)));
         effects.push(effect);
-        Ok(())
+        Ok(Undo::Child(spi, self.set_child(spi, Some(record)).map(Box::new)))
     }
 
     fn redirect_child(
         &mut self,
         owner: Owner,
         spi: Spi,
-        (remote, encapsulation): (IpAddr, Encapsulation),
+        remote: IpAddr,
+        encapsulation: Encapsulation,
     ) -> Result<Undo, Refusal> {
         let existing = self.children.get(spi).ok_or(Refusal::UnknownChildSa(spi))?;
         let parameters = (*existing.parameters).clone();
@@ -392,7 +392,7 @@ impl State {
     /// changes must go through this function.
     pub(crate) fn set_ike(&mut self, spi: IkeSpi, record: Option<IkeRecord>) -> Option<IkeRecord> {
         let added = record.as_ref().map_or(0, |record| record.state.as_bytes().len());
-        self.note_standing(RecordName::Ike(spi), record.as_ref().map(|record| &record.standing));
+        self.track_ownership(RecordName::Ike(spi), record.as_ref().map(|record| &record.standing));
         let previous = match record {
             Some(record) => self.ike_sas.insert(spi, record),
             None => self.ike_sas.remove(spi),
@@ -412,7 +412,10 @@ impl State {
         let parent = record.as_ref().map(|record| record.ike);
         let count = |record: &ChildRecord| count_selectors(&record.parameters);
         let added = record.as_ref().map_or(0, count);
-        self.note_standing(RecordName::Child(spi), record.as_ref().map(|record| &record.standing));
+        self.track_ownership(
+            RecordName::Child(spi),
+            record.as_ref().map(|record| &record.standing),
+        );
         let previous = match record {
             Some(record) => self.children.insert(spi, record),
             None => self.children.remove(spi),
@@ -435,7 +438,7 @@ impl State {
 
     /// Updates the counters and `held`. Must be called before a record's `Standing` becomes
     /// `after`.
-    fn note_standing(&mut self, name: RecordName, after: Option<&Standing>) {
+    fn track_ownership(&mut self, name: RecordName, after: Option<&Standing>) {
         let added = after.is_some_and(|standing| self.stands(standing));
         let removed = self.standing(name).is_some_and(|standing| self.stands(standing));
         let more = self.standing.saturating_add(usize::from(added));
@@ -455,7 +458,7 @@ impl State {
 
     /// Replaces the owner and hold of an existing record.
     pub(crate) fn set_ownership(&mut self, name: RecordName, standing: Standing) {
-        self.note_standing(name, Some(&standing));
+        self.track_ownership(name, Some(&standing));
         let _present = match name {
             RecordName::Ike(spi) => self.ike_sas.update(spi, |ike| ike.standing = standing),
             RecordName::Child(spi) => self.children.update(spi, |child| child.standing = standing),
@@ -491,7 +494,7 @@ impl State {
 
     /// Sets the GUE delivery secret unless it is already set. The first secret must stay, because a
     /// target may already have a key derived from it.
-    fn agree_mark_secret(&mut self, secret: &SecretBytes) -> Result<Vec<Effect>, Refusal> {
+    fn init_mark_secret(&mut self, secret: &SecretBytes) -> Result<Vec<Effect>, Refusal> {
         if secret.len() != limits::MARK_SECRET_BYTES {
             return Err(Refusal::TooLarge("the secret for GUE delivery"));
         }

@@ -29,8 +29,8 @@ fn spi(value: u32) -> Spi {
     Spi::new(value).unwrap()
 }
 
-fn key(octet: u8) -> SaKey {
-    SaKey::new(AeadAlgorithm::Aes256Gcm16, &[octet; 36]).unwrap()
+fn key(byte: u8) -> SaKey {
+    SaKey::new(AeadAlgorithm::Aes256Gcm16, &[byte; 36]).unwrap()
 }
 
 fn parameters(inbound: u32, esn: bool) -> ChildSaParameters {
@@ -116,7 +116,7 @@ impl Log {
     }
 
     fn child(&self, inbound: u32) -> &ChildRecord {
-        self.0.child(spi(inbound)).expect("the Child SA is there")
+        self.0.child(spi(inbound)).expect("the Child SA exists")
     }
 }
 

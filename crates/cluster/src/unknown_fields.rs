@@ -39,8 +39,8 @@ impl UnknownFields {
         if record.bytes.is_empty() && parameters.bytes.is_empty() {
             return Self::NONE;
         }
-        let octets = |mut secret: Secret| SecretBytes::new(std::mem::take(&mut secret.bytes));
-        Self(Some(Arc::new(Parts { record: octets(record), parameters: octets(parameters) })))
+        let bytes = |mut secret: Secret| SecretBytes::new(std::mem::take(&mut secret.bytes));
+        Self(Some(Arc::new(Parts { record: bytes(record), parameters: bytes(parameters) })))
     }
 
     /// Returns the unknown fields of the record itself.

@@ -1,4 +1,5 @@
-//! The wire format of commands and snapshots, as hand-written protobuf messages.
+//! The wire format of commands and snapshots, as hand-written protobuf messages. `proto/log.proto`
+//! describes every field, and a test checks that it matches these types.
 //!
 //! Fields are only ever added, and field numbers are never reused. A change that an older member
 //! must not ignore raises [`VERSION_MAJOR`]. Messages wrapped in [`Kept`] preserve the fields of
@@ -263,7 +264,7 @@ pub(crate) struct GrantItem {
     pub(crate) outbound: bool,
     #[prost(uint32, tag = "3")]
     pub(crate) packets: u32,
-    /// Written from level `VOLUME` on.
+    /// Written from level `BYTE_LIFETIMES` on.
     #[prost(uint64, tag = "70")]
     pub(crate) bytes: u64,
 }
@@ -383,7 +384,7 @@ pub(crate) struct ChildSa {
     pub(crate) replaces: Option<u32>,
     #[prost(message, optional, tag = "40")]
     pub(crate) standing: Option<Standing>,
-    /// This field and `outbound_bytes` are written from level `VOLUME` on.
+    /// This field and `outbound_bytes` are written from level `BYTE_LIFETIMES` on.
     #[prost(uint64, tag = "70")]
     pub(crate) inbound_bytes: u64,
     #[prost(uint64, tag = "71")]

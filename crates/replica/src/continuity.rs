@@ -82,17 +82,17 @@ impl Replica {
     }
 
     /// Returns whether an owner has registered this process in the log.
-    pub(crate) fn is_told(&self) -> bool {
+    pub(crate) fn is_registered(&self) -> bool {
         self.state.membership().start(self.config.id) == Some(self.start())
     }
 
-    pub(crate) fn note_vote(&mut self, envelope: &Envelope) {
+    pub(crate) fn record_vote(&mut self, envelope: &Envelope) {
         let message = &envelope.message;
         if message.get_msg_type() == MessageType::MsgRequestVoteResponse
             && message.term == self.term()
         {
-            self.electors.enter(message.term);
-            self.electors.told.insert(envelope.from, envelope.told && !message.reject);
+            self.vote_responses.enter(message.term);
+            self.vote_responses.told.insert(envelope.from, envelope.told && !message.reject);
         }
     }
 
@@ -103,9 +103,9 @@ impl Replica {
         if mutated(Mutation::ContinuityAssumed) {
             return Continuity::Unbroken;
         }
-        self.electors.enter(term);
+        self.vote_responses.enter(term);
         if self.state.membership().level() < level::CONTINUITY {
-            let asked = *self.electors.asked.get_or_insert(now);
+            let asked = *self.vote_responses.asked.get_or_insert(now);
             let is_early = now.since(asked) < self.config.timing.promise_ns();
             // A log from before an upgrade may be a restored backup, so use the level that the
             // members support now.
@@ -115,20 +115,20 @@ impl Replica {
                 _ => Continuity::Unbroken,
             };
         }
-        let told = self.is_told();
-        self.electors.told.insert(own, told);
-        let answers = &self.electors.told;
+        let told = self.is_registered();
+        self.vote_responses.told.insert(own, told);
+        let answers = &self.vote_responses.told;
         let told = |id: MemberId| answers.get(&id).filter(|told| **told).map(drop);
         let voters = &self.configuration.voters;
-        let untold = voters.iter().filter(|id| told(**id).is_none()).count();
+        let unregistered_processes = voters.iter().filter(|id| told(**id).is_none()).count();
         // With an even number of voters half is enough, because the rest alone cannot commit.
-        let alone = untold <= voters.len() / 2 && !self.configuration.is_joint();
+        let alone = unregistered_processes <= voters.len() / 2 && !self.configuration.is_joint();
         if alone || self.configuration.reached(told).is_some() {
             return Continuity::Unbroken;
         }
         let mut voters = self.configuration.voters.union(&self.configuration.outgoing);
         let answered = voters.all(|id| answers.contains_key(id));
-        let asked = *self.electors.asked.get_or_insert(now);
+        let asked = *self.vote_responses.asked.get_or_insert(now);
         if answered || now.since(asked) >= self.config.timing.promise_ns() {
             Continuity::Broken
         } else {
@@ -155,7 +155,7 @@ impl Replica {
 
     /// Returns the members whose current process this owner has heard from but not yet registered
     /// in the log.
-    pub(crate) fn untold(&self) -> Vec<(MemberId, Start)> {
+    pub(crate) fn unregistered_processes(&self) -> Vec<(MemberId, Start)> {
         let membership = self.state.membership();
         if membership.level() < level::CONTINUITY || self.state.owner() != Some(self.owner_claim())
         {

@@ -66,7 +66,7 @@ impl Deaths {
     }
 
     /// Returns whether any process of `member` died recently.
-    pub(crate) fn bereave(&self, now: Nanos, member: MemberId) -> bool {
+    pub(crate) fn contains_member(&self, now: Nanos, member: MemberId) -> bool {
         self.known.get(&member).is_some_and(|(_, until)| now < *until)
     }
 
@@ -105,7 +105,7 @@ impl Replica {
     /// Returns whether a process of `member` was recently proven dead.
     #[must_use]
     pub fn has_died(&self, now: Nanos, member: MemberId) -> bool {
-        self.deaths.bereave(now, member)
+        self.deaths.contains_member(now, member)
     }
 
     /// Processes the crash reports that a candidate included in its vote request.

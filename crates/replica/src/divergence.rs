@@ -27,15 +27,15 @@ impl Replica {
         match message.get_msg_type() {
             MessageType::MsgAppend => {
                 if let Some(index) = self.first_conflict(message) {
-                    self.astray = true;
+                    self.diverged = true;
                     // From now on, every append is answered with this snapshot request. An older
                     // snapshot would end before the entries that this member has acknowledged, and
                     // the leader continues after those entries.
                     self.node.raft.pending_request_snapshot = index;
                 }
             }
-            MessageType::MsgSnapshot if self.astray => {
-                if let Err(error) = self.start_over(message.get_snapshot()) {
+            MessageType::MsgSnapshot if self.diverged => {
+                if let Err(error) = self.discard_history(message.get_snapshot()) {
                     self.halt(error);
                 }
             }
@@ -58,7 +58,7 @@ impl Replica {
     }
 
     /// Discards this member's own history and continues from the snapshot.
-    fn start_over(&mut self, snapshot: &Snapshot) -> Result<(), ReplicaError> {
+    fn discard_history(&mut self, snapshot: &Snapshot) -> Result<(), ReplicaError> {
         let metadata = snapshot.get_metadata();
         let (index, term) = (metadata.index, metadata.term);
         let data = SnapshotData::received(snapshot.data.clone());
@@ -73,7 +73,7 @@ impl Replica {
             .map_err(|error| ReplicaError::Raft(error.to_string()))?;
         self.configuration = configuration_from_raft(metadata.get_conf_state());
         self.reset_to_snapshot(image, hard_state);
-        (self.astray, self.was_told) = (false, false);
+        (self.diverged, self.was_registered) = (false, false);
         Ok(())
     }
 }

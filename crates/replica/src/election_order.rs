@@ -69,7 +69,8 @@ impl Replica {
         let own = self.config.id;
         let left = || {
             let voters = self.configuration.voters.union(&self.configuration.outgoing);
-            let is_left = |id: &MemberId| *id != silent && !self.deaths.bereave(self.now, *id);
+            let is_left =
+                |id: &MemberId| *id != silent && !self.deaths.contains_member(self.now, *id);
             voters.copied().filter(is_left)
         };
         let witness = self.is_witness(own);
@@ -90,8 +91,8 @@ impl Replica {
         now >= self.quarantine_until
             && self.node.raft.promotable()
             && !self.writes.snapshot_pending()
-            && !self.astray
-            && !self.is_blank()
+            && !self.diverged
+            && !self.awaits_first_snapshot()
     }
 
     /// Returns whether this member lacks an entry that it knows to be committed.

@@ -6,12 +6,7 @@
 //! ```
 //!
 //! All numbers are little-endian. The Raft message has three extension fields, which raft-rs does
-//! not know and older releases ignore:
-//!
-//! * Field 1000 holds the sender's [`MemberInfo`], in heartbeats, heartbeat responses and vote requests.
-//! * Field 1001 identifies the sender's process, in every message.
-//! * Field 1002, optional in a pre-vote response, holds the last term in which the sender does not
-//!   vote.
+//! not know and older releases ignore. `proto/replication.proto` describes them.
 //!
 //! The content of a snapshot comes last, so that it can be sent without being copied into the
 //! message ([`MessageBytes`]). The transport is mutual TLS, so the sender is authenticated, but its
@@ -38,7 +33,7 @@ const FLAG_ECHO: u8 = 1;
 const FLAG_REGISTERED: u8 = 2;
 
 /// The extension field for the sender's `MemberInfo`.
-const NOTE_FIELD: u32 = 1_000;
+const MEMBER_INFO_FIELD: u32 = 1_000;
 /// The extension field for the random number that identifies the sender's process.
 const PROCESS_FIELD: u32 = 1_001;
 
@@ -133,18 +128,18 @@ pub(crate) struct MemberInfo {
 }
 
 impl MemberInfo {
-    /// Returns the identity of the sender's process, if the note contains it.
+    /// Returns the identity of the sender's process, unless its release does not send it.
     pub(crate) fn start(&self) -> Option<Start> {
         let Self { incarnation, process, .. } = *self;
         (process != 0).then_some(Start { incarnation: Incarnation(incarnation), process })
     }
 
     fn put_into(&self, message: &mut Message) {
-        message.unknown_fields.add_length_delimited(NOTE_FIELD, self.encode_to_vec());
+        message.unknown_fields.add_length_delimited(MEMBER_INFO_FIELD, self.encode_to_vec());
     }
 
     fn take_from(fields: &UnknownFields) -> Option<Self> {
-        let values = fields.get(NOTE_FIELD)?;
+        let values = fields.get(MEMBER_INFO_FIELD)?;
         Self::decode(values.length_delimited.first()?.as_slice()).ok()
     }
 }
@@ -356,7 +351,7 @@ mod tests {
         let bytes = sample().encode().unwrap().into_vec();
         let (_, body) = bytes.split_first_chunk::<HEADER_LEN>().unwrap();
         let mut message = Message::parse_from_bytes(body).unwrap();
-        assert!(message.unknown_fields.get(NOTE_FIELD).is_some());
+        assert!(message.unknown_fields.get(MEMBER_INFO_FIELD).is_some());
         message.unknown_fields = UnknownFields::new();
         assert_eq!(message, sample().message);
         // A message without a note, as older releases send it, is accepted.

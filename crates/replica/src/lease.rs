@@ -251,7 +251,8 @@ impl Lease {
         &mut self,
         term: u64,
         now: Nanos,
-        (leader, promise_ns): (MemberId, u64),
+        leader: MemberId,
+        promise_ns: u64,
         configuration: &Configuration,
     ) {
         self.enter(term);
@@ -285,7 +286,7 @@ mod tests {
 
     const D: u64 = 25_000_000;
     const LEASE: u64 = 24_750_000;
-    const OWN: (MemberId, u64) = (MemberId(1), D);
+    const OWN: MemberId = MemberId(1);
 
     fn voters(last: u64) -> Configuration {
         Configuration::of_voters((1..=last).map(MemberId))
@@ -294,11 +295,11 @@ mod tests {
     #[test]
     fn three_member_lease_follows_the_most_recent_follower_echo() {
         let mut lease = Lease::none();
-        lease.renew(7, Nanos::from_ms(100), OWN, &voters(3));
+        lease.renew(7, Nanos::from_ms(100), OWN, D, &voters(3));
         assert_eq!(lease.until(), None, "its own promise alone is no quorum");
         lease.echoed(7, MemberId(2), Nanos::from_ms(90), D);
         lease.echoed(7, MemberId(3), Nanos::from_ms(95), D);
-        lease.renew(7, Nanos::from_ms(100), OWN, &voters(3));
+        lease.renew(7, Nanos::from_ms(100), OWN, D, &voters(3));
         assert_eq!(lease.until(), Some(Nanos::from_ms(95).plus_ns(LEASE)));
     }
 
@@ -308,14 +309,14 @@ mod tests {
         for (member, sent_ms) in [(2, 90), (3, 95), (4, 80), (5, 10)] {
             lease.echoed(1, MemberId(member), Nanos::from_ms(sent_ms), D);
         }
-        lease.renew(1, Nanos::from_ms(100), OWN, &voters(5));
+        lease.renew(1, Nanos::from_ms(100), OWN, D, &voters(5));
         assert_eq!(lease.until(), Some(Nanos::from_ms(90).plus_ns(LEASE)));
     }
 
     #[test]
     fn single_member_holds_a_lease_without_followers() {
         let mut lease = Lease::none();
-        lease.renew(1, Nanos::from_ms(100), OWN, &voters(1));
+        lease.renew(1, Nanos::from_ms(100), OWN, D, &voters(1));
         assert_eq!(lease.until(), Some(Nanos::from_ms(100).plus_ns(LEASE)));
     }
 
@@ -323,7 +324,7 @@ mod tests {
     fn promises_of_an_earlier_term_do_not_count() {
         let mut lease = Lease::none();
         lease.echoed(7, MemberId(2), Nanos::from_ms(99), D);
-        lease.renew(8, Nanos::from_ms(100), OWN, &voters(3));
+        lease.renew(8, Nanos::from_ms(100), OWN, D, &voters(3));
         assert_eq!(lease.until(), None);
     }
 
@@ -331,14 +332,14 @@ mod tests {
     fn suspended_lease_is_not_renewed_until_the_next_term() {
         let mut lease = Lease::none();
         lease.echoed(7, MemberId(2), Nanos::from_ms(90), D);
-        lease.renew(7, Nanos::from_ms(90), OWN, &voters(3));
+        lease.renew(7, Nanos::from_ms(90), OWN, D, &voters(3));
         lease.suspend(7);
         assert_eq!(lease.until(), None);
         lease.echoed(7, MemberId(2), Nanos::from_ms(95), D);
-        lease.renew(7, Nanos::from_ms(95), OWN, &voters(3));
+        lease.renew(7, Nanos::from_ms(95), OWN, D, &voters(3));
         assert_eq!(lease.until(), None);
         lease.echoed(8, MemberId(2), Nanos::from_ms(99), D);
-        lease.renew(8, Nanos::from_ms(99), OWN, &voters(3));
+        lease.renew(8, Nanos::from_ms(99), OWN, D, &voters(3));
         assert!(lease.until().is_some());
     }
 

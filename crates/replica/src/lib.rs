@@ -19,6 +19,33 @@
 //!     '--- wal::WalWriter encrypts and checksums; wal::recover reads the log or rejects it
 //! ```
 //!
+//! The crate is internal to Holdfast and has no stable API.
+//!
+//! # Example
+//!
+//! A cluster of one member elects itself and applies the first entry of its term.
+//!
+//! ```
+//! use holdfast_cluster::{Incarnation, MemberId};
+//! use holdfast_packet::Nanos;
+//! use holdfast_replica::{Config, Output, Recovered, Replica, Role, Timing};
+//!
+//! let config = Config::new(MemberId(1), vec![MemberId(1)], Timing::DEFAULT, Incarnation(1));
+//! let mut replica = Replica::new(config, Recovered::default(), Nanos::ZERO)?;
+//! for now in (0..1_000).map(Nanos::from_ms) {
+//!     replica.handle_timeout(now);
+//!     while let Some(output) = replica.poll_output() {
+//!         // A real caller writes the batch to disk first, and also sends messages.
+//!         if let Output::Persist(batch) = output {
+//!             replica.persisted(now, batch.number);
+//!         }
+//!     }
+//! }
+//! assert_eq!(replica.status().role, Role::Leader);
+//! assert!(replica.state().applied() >= 1);
+//! # Ok::<(), holdfast_replica::ReplicaError>(())
+//! ```
+//!
 //! # Requirements for the caller
 //!
 //! * After every call, drain [`Replica::poll_output`] and perform the outputs in order.

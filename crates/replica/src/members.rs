@@ -44,7 +44,7 @@ enum Step {
 
 impl Replica {
     /// Returns whether this member is joining and has not received the membership yet.
-    pub(crate) fn is_blank(&self) -> bool {
+    pub(crate) fn awaits_first_snapshot(&self) -> bool {
         self.configuration.is_empty()
     }
 
@@ -52,7 +52,7 @@ impl Replica {
         let known = self.notes.get(&from);
         let shown = |note: &MemberInfo| (note.address.clone(), note.hears_deaths);
         if known.is_none_or(|known| shown(known) != shown(&note)) {
-            self.others_due = true;
+            self.members_changed = true;
         }
         // The member restarted, so a snapshot that its previous process had not stored yet is lost.
         if known.is_some_and(|known| known.start() != note.start())
@@ -65,7 +65,7 @@ impl Replica {
 
     /// Takes the next pending membership step. Returns whether a step was taken.
     pub(crate) fn advance_membership(&mut self) -> bool {
-        if !self.may_tend() {
+        if !self.may_propose_membership() {
             return false;
         }
         match self.next_step() {
@@ -77,19 +77,19 @@ impl Replica {
             Step::Propose(command) => {
                 let Ok(data) = command.encode() else { return false };
                 let proposed = self.node.propose(Vec::new(), data.to_vec()).is_ok();
-                self.note_tending(proposed)
+                self.record_membership_proposal(proposed)
             }
             Step::Configure(change) => {
                 let proposed = self.node.propose_conf_change(Vec::new(), change).is_ok();
-                self.note_tending(proposed)
+                self.record_membership_proposal(proposed)
             }
         }
     }
 
-    fn may_tend(&self) -> bool {
+    fn may_propose_membership(&self) -> bool {
         let raft = &self.node.raft;
         let waiting = self
-            .tending
+            .membership_proposal
             .is_some_and(|(term, index)| term == raft.term && self.state.applied() < index);
         self.is_leader()
             && !self.is_witness(self.config.id)
@@ -99,10 +99,10 @@ impl Replica {
             && !waiting
     }
 
-    fn note_tending(&mut self, proposed: bool) -> bool {
+    fn record_membership_proposal(&mut self, proposed: bool) -> bool {
         if proposed {
             let raft = &self.node.raft;
-            self.tending = Some((raft.term, raft.raft_log.last_index()));
+            self.membership_proposal = Some((raft.term, raft.raft_log.last_index()));
         }
         proposed
     }
@@ -157,9 +157,9 @@ impl Replica {
         if membership.configuration().is_none() {
             return Step::Propose(Command::Members(MemberCommand::Record(self.configured())));
         }
-        let untold = self.untold();
-        if !untold.is_empty() {
-            return Step::Propose(Command::Members(MemberCommand::Started(untold)));
+        let unregistered_processes = self.unregistered_processes();
+        if !unregistered_processes.is_empty() {
+            return Step::Propose(Command::Members(MemberCommand::Started(unregistered_processes)));
         }
         if let Some(stray) = self.stray_learner() {
             return Step::Configure(change(&[(ConfChangeType::RemoveNode, stray)], true));
@@ -229,7 +229,7 @@ impl Replica {
         let Some(members) = applied else { return self.state.apply(entry.index, &Command::Noop) };
         self.configuration = configuration_from_raft(&members);
         self.node.mut_store().set_members(members);
-        self.others_due = true;
+        self.members_changed = true;
         self.state.configure(entry.index, self.configuration.clone())
     }
 
@@ -237,11 +237,11 @@ impl Replica {
     /// that the log registers the two alternately. The process with the lower number stops.
     fn has_running_duplicate(&mut self) -> bool {
         let named = self.state.membership().start(self.config.id);
-        let is_told = named == Some(self.start());
-        if self.was_told && !is_told {
+        let is_registered = named == Some(self.start());
+        if self.was_registered && !is_registered {
             self.displaced = self.displaced.saturating_add(1);
         }
-        self.was_told = is_told;
+        self.was_registered = is_registered;
         self.displaced >= DISPLACED_MAX
             && named.is_some_and(|named| named.process > self.config.process)
     }
@@ -249,7 +249,7 @@ impl Replica {
     /// Checks the membership after a membership command was applied. Halts if this process is a
     /// duplicate, or if the recorded members differ from the configured members.
     pub(crate) fn members_applied(&mut self) -> Result<(), ()> {
-        self.others_due = true;
+        self.members_changed = true;
         if self.has_running_duplicate() {
             self.halt(ReplicaError::StartedElsewhere(self.config.id));
             return Err(());
@@ -272,7 +272,7 @@ impl Replica {
     }
 
     /// Halts this member if it was removed from the cluster.
-    pub(crate) fn still_a_member(&mut self) -> Result<(), ()> {
+    pub(crate) fn halt_if_removed(&mut self) -> Result<(), ()> {
         if self.configuration.contains(self.config.id) {
             return Ok(());
         }
@@ -282,7 +282,7 @@ impl Replica {
 
     /// Outputs the other members' addresses if they have changed.
     pub(crate) fn announce_others(&mut self) {
-        if !std::mem::take(&mut self.others_due) {
+        if !std::mem::take(&mut self.members_changed) {
             return;
         }
         let membership = self.state.membership();

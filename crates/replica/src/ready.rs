@@ -195,7 +195,7 @@ impl Replica {
     fn install_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), ()> {
         let metadata = snapshot.get_metadata();
         let configuration = configuration_from_raft(metadata.get_conf_state());
-        if self.is_blank() && configuration.is_voter(self.config.id) {
+        if self.awaits_first_snapshot() && configuration.is_voter(self.config.id) {
             self.halt(ReplicaError::VotedBefore(self.config.id));
             return Err(());
         }
@@ -223,7 +223,7 @@ impl Replica {
         let before = std::mem::replace(&mut self.state, state);
         self.outputs.push_back(Output::Discard(Superseded::state(before)));
         self.snapshot_has_members = self.state.membership().configuration().is_some();
-        self.others_due = true;
+        self.members_changed = true;
         self.outputs.push_back(Output::StateReplaced { index });
         Ok(())
     }
@@ -244,7 +244,7 @@ impl Replica {
             let effects = self.apply_configuration(entry);
             let command = Command::Noop;
             self.outputs.push_back(Output::Applied { index, term, command, effects });
-            return self.still_a_member();
+            return self.halt_if_removed();
         }
         let command = if entry.data.is_empty() {
             Command::Noop
@@ -297,7 +297,8 @@ impl Replica {
                 self.announce_lease();
             }
             MessageType::MsgSnapshot => {
-                self.snapshots_sent.insert(to, SentSnapshot { last_news: now, delivered: false });
+                self.snapshots_sent
+                    .insert(to, SentSnapshot { last_progress: now, delivered: false });
             }
             _ => {}
         }
@@ -316,7 +317,7 @@ impl Replica {
             term: message.term,
             sent: now,
             echo: self.promise.echo(to, message.term).filter(|_| answers),
-            told: kind == MessageType::MsgRequestVoteResponse && self.is_told(),
+            told: kind == MessageType::MsgRequestVoteResponse && self.is_registered(),
             promise_ns: self.config.timing.promise_ns(),
             process: self.config.process,
             forgotten_until: if kind == MessageType::MsgRequestPreVoteResponse {
@@ -324,7 +325,7 @@ impl Replica {
             } else {
                 0
             },
-            note: tells.then(|| self.note_for(now, kind)),
+            note: tells.then(|| self.member_info_for(now, kind)),
             message,
         };
         // Encoding fails only above 4 GiB, which no bounded message reaches.
@@ -355,7 +356,7 @@ impl Replica {
     }
 
     /// Returns how long a deleted key may remain in a file.
-    fn keys_gone_after_ms(&self) -> u64 {
+    fn key_erasure_delay_ms(&self) -> u64 {
         let per_mib_ms = 1_000;
         let size_mib = self.node.store().snapshot_bytes().unwrap_or(0) / (1024 * 1024);
         self.config.compaction.keys_gone_ms.max(size_mib.saturating_mul(per_mib_ms))
@@ -364,7 +365,7 @@ impl Replica {
     /// Returns whether it is time to rewrite the log to remove deleted keys.
     fn is_key_erasure_due(&self, now: Nanos) -> bool {
         let since = self.keys_cleared;
-        since.is_some_and(|since| since.plus_ms(self.keys_gone_after_ms()) <= now)
+        since.is_some_and(|since| since.plus_ms(self.key_erasure_delay_ms()) <= now)
     }
 
     /// Frees the in-memory copy of the snapshot once it is on disk, unless a member needs it.

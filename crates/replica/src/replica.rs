@@ -59,7 +59,7 @@ pub struct MemberProgress {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SentSnapshot {
     /// The time at which the snapshot was sent or delivered.
-    pub(crate) last_news: Nanos,
+    pub(crate) last_progress: Nanos,
     pub(crate) delivered: bool,
 }
 
@@ -101,9 +101,9 @@ pub struct Replica {
     /// The latest information that each other member advertised about itself.
     pub(crate) notes: BTreeMap<MemberId, MemberInfo>,
     /// Whether members or addresses changed since the last `Output::Others`.
-    pub(crate) others_due: bool,
+    pub(crate) members_changed: bool,
     /// The term and index of this leader's latest automatic membership proposal.
-    pub(crate) tending: Option<(u64, u64)>,
+    pub(crate) membership_proposal: Option<(u64, u64)>,
     /// Whether the current snapshot contains the membership.
     pub(crate) snapshot_has_members: bool,
     /// Whether this member reports that it could serve immediately as the owner.
@@ -111,14 +111,14 @@ pub struct Replica {
     /// Whether an election of this member has timed out since it last knew a leader.
     pub(crate) election_timed_out: bool,
     /// Whether this member has committed entries that its leader lacks; see
-    /// [`astray`](crate::divergence).
-    pub(crate) astray: bool,
+    /// [`crate::divergence`].
+    pub(crate) diverged: bool,
     /// Whether this process was registered in the log at the last check.
-    pub(crate) was_told: bool,
+    pub(crate) was_registered: bool,
     /// How often another process with this member's ID replaced this process in the log.
     pub(crate) displaced: u32,
     /// The responses to this member's vote request.
-    pub(crate) electors: VoteResponses,
+    pub(crate) vote_responses: VoteResponses,
     /// The highest term in which a respondent to the pre-vote cannot vote, because it may have
     /// voted in that term before.
     pub(crate) others_forgot_until: u64,
@@ -170,14 +170,14 @@ impl Replica {
         let term = node.raft.term;
         let mut replica = Self {
             lease: Lease::none(),
-            others_due: true,
-            tending: None,
+            members_changed: true,
+            membership_proposal: None,
             fit: true,
             election_timed_out: false,
-            astray: false,
-            was_told: false,
+            diverged: false,
+            was_registered: false,
             displaced: 0,
-            electors: VoteResponses::default(),
+            vote_responses: VoteResponses::default(),
             others_forgot_until: 0,
             commit_heard: 0,
             heard: BTreeMap::new(),
@@ -245,7 +245,7 @@ impl Replica {
         let leading = is_from_leader(&envelope.message);
         let (sent, term, commit) = (envelope.sent, envelope.term, envelope.message.commit);
         let echo = envelope.echo.map(|echo| (echo, envelope.promise_ns));
-        self.note_vote(&envelope);
+        self.record_vote(&envelope);
         self.others_forgot_until = self.others_forgot_until.max(envelope.forgotten_until);
         if self.confirms_snapshot(from, &envelope.message) {
             self.acknowledged(from);
@@ -301,7 +301,7 @@ impl Replica {
                 let transfer = message.context == CAMPAIGN_TRANSFER;
                 // A joining member with an empty log may have made a promise before its disk was
                 // wiped.
-                if self.is_blank() {
+                if self.awaits_first_snapshot() {
                     return true;
                 }
                 let bound =
@@ -309,19 +309,19 @@ impl Replica {
                 let bound = bound && !mutated(Mutation::PromiseIgnored);
                 bound
                     || self.writes.snapshot_pending()
-                    || self.astray
+                    || self.diverged
                     || self.may_have_forgotten(message)
             }
             // raft-rs would panic if it campaigned with a snapshot that is not on disk yet.
             MessageType::MsgTimeoutNow => {
                 now < self.quarantine_until
                     || self.writes.snapshot_pending()
-                    || self.astray
-                    || self.is_blank()
+                    || self.diverged
+                    || self.awaits_first_snapshot()
                     || self.may_have_forgotten(message)
             }
             // A joining member must start from a snapshot, not from the first entry.
-            MessageType::MsgAppend => self.is_blank() && message.index == 0,
+            MessageType::MsgAppend => self.awaits_first_snapshot() && message.index == 0,
             _ => false,
         }
     }
@@ -516,7 +516,7 @@ impl Replica {
             return;
         };
         if delivered {
-            *sent = SentSnapshot { last_news: now, delivered };
+            *sent = SentSnapshot { last_progress: now, delivered };
             return;
         }
         self.snapshots_sent.remove(&member);
@@ -553,7 +553,7 @@ impl Replica {
         let lost: Vec<MemberId> = self
             .snapshots_sent
             .iter()
-            .filter(|(_, sent)| now.ms_since(sent.last_news) >= SNAPSHOT_RETRY_MS)
+            .filter(|(_, sent)| now.ms_since(sent.last_progress) >= SNAPSHOT_RETRY_MS)
             .map(|(id, _)| *id)
             .collect();
         for member in lost {
@@ -596,8 +596,8 @@ impl Replica {
 
     pub(crate) fn refresh_lease(&mut self, now: Nanos) {
         if self.is_leader() && !self.is_witness(self.config.id) {
-            let own = (self.config.id, self.config.timing.promise_ns());
-            self.lease.renew(self.node.raft.term, now, own, &self.configuration);
+            let (id, promise_ns) = (self.config.id, self.config.timing.promise_ns());
+            self.lease.renew(self.node.raft.term, now, id, promise_ns, &self.configuration);
         } else {
             self.lease.withdraw();
         }
@@ -637,7 +637,7 @@ impl Replica {
     pub(crate) fn note(&self) -> MemberInfo {
         MemberInfo {
             release: self.config.release.clone(),
-            level: self.level_shown(),
+            level: self.advertised_level(),
             address: self.config.addresses.get(&self.config.id).cloned().unwrap_or_default(),
             incarnation: self.config.incarnation.0,
             process: self.config.process,
@@ -650,7 +650,7 @@ impl Replica {
 
     /// Returns the note for a message of this kind. A vote request also lists recently crashed
     /// processes, because the receiver may not know yet that it is free to vote.
-    pub(crate) fn note_for(&self, now: Nanos, kind: MessageType) -> MemberInfo {
+    pub(crate) fn member_info_for(&self, now: Nanos, kind: MessageType) -> MemberInfo {
         let asks = matches!(kind, MessageType::MsgRequestPreVote | MessageType::MsgRequestVote);
         let deaths = if asks { self.deaths.recent(now) } else { Vec::new() };
         MemberInfo { deaths, ..self.note() }
@@ -658,7 +658,7 @@ impl Replica {
 
     /// Returns the feature level that this member advertises: that of its release, capped by its
     /// configuration.
-    fn level_shown(&self) -> u32 {
+    fn advertised_level(&self) -> u32 {
         level::LEVEL.min(self.config.level_max)
     }
 
@@ -666,7 +666,7 @@ impl Replica {
     #[must_use]
     pub fn advertised_version(&self, member: MemberId) -> Option<(&str, u32)> {
         if member == self.config.id {
-            return Some((&self.config.release, self.level_shown()));
+            return Some((&self.config.release, self.advertised_level()));
         }
         self.notes.get(&member).map(|note| (note.release.as_str(), note.level))
     }

@@ -35,7 +35,7 @@ impl Replica {
         // it.
         let is_earlier =
             membership.level() < level::CONTINUITY && membership.configuration().is_some();
-        let knows = self.is_told() || is_earlier;
+        let knows = self.is_registered() || is_earlier;
         if knows || mutated(Mutation::TermUsedAgain) { 0 } else { self.config.term_floor }
     }
 

@@ -3,14 +3,8 @@
 //! The module does no I/O. It works on file names and bytes, and the caller creates, appends to,
 //! syncs and deletes the files.
 //!
-//! ```text
-//!   data dir   snapshot-<index>.hfs            one encrypted state
-//!              log-<number>.hfl                segments; the newest is appended to
-//!
-//!   segment    header | record | record | ...
-//!   header     magic 8 | number 8 | random 8 | chain 4 | kind 4 | crc 4
-//!   record     length 4 | kind 1 | zero 3 | count 4 | crc 4 | encrypted payload | chain 4
-//! ```
+//! The log consists of a snapshot file and of segments, of which the newest is appended to. A
+//! segment is a header followed by records. `docs/formats.md` has the layouts.
 //!
 //! * Each payload is encrypted with AES-256-GCM under a key that never leaves this member. The
 //!   nonce consists of the segment's random number and the record's count, so it repeats only if
@@ -147,7 +141,7 @@ fn snapshot_index(name: &str) -> Option<u64> {
 
 fn parse_name(name: &str, prefix: &str, suffix: &str) -> Option<u64> {
     let digits = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
-    let lower_hex = |octet: u8| octet.is_ascii_digit() || (b'a'..=b'f').contains(&octet);
+    let lower_hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
     if digits.len() != 16 || !digits.bytes().all(lower_hex) {
         return None;
     }

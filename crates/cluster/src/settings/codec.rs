@@ -18,7 +18,7 @@ impl SettingsCommand {
                     generation: *generation,
                     edits: edits.iter().map(edit_to_wire).collect(),
                     is_whole: *is_last,
-                    occasion: Some(occasion_to_wire(occasion)),
+                    occasion: Some(metadata_to_wire(occasion)),
                     number: 0,
                 })
             }
@@ -38,7 +38,7 @@ impl SettingsCommand {
                 generation: change.generation,
                 edits: change.edits.into_iter().map(edit_from_wire).collect(),
                 is_last: change.is_whole,
-                occasion: occasion_from_wire(change.occasion)?,
+                occasion: metadata_from_wire(change.occasion)?,
             },
             wire::SettingsStep::Activate(generation) => Self::Activate(generation),
             wire::SettingsStep::Withdraw(generation) => Self::Withdraw(generation),
@@ -89,7 +89,7 @@ impl Settings {
             generation: proposal.generation,
             edits: proposal.edits.iter().map(edit_to_wire).collect(),
             is_whole: proposal.number.is_some(),
-            occasion: Some(occasion_to_wire(&proposal.occasion)),
+            occasion: Some(metadata_to_wire(&proposal.occasion)),
             number: proposal.number.unwrap_or(0),
         });
         let in_force =
@@ -124,7 +124,7 @@ impl Settings {
                 generation: change.generation,
                 edits: change.edits.into_iter().map(edit_from_wire).collect(),
                 number: change.is_whole.then_some(change.number),
-                occasion: occasion_from_wire(change.occasion)?,
+                occasion: metadata_from_wire(change.occasion)?,
             })
         });
         Ok(Self {
@@ -171,7 +171,7 @@ fn edit_from_wire(setting: wire::Setting) -> SettingEdit {
     SettingEdit { name, to: text.map(|text| Setting::new(rank, text)) }
 }
 
-fn occasion_to_wire(occasion: &Occasion) -> wire::Occasion {
+fn metadata_to_wire(occasion: &Occasion) -> wire::Occasion {
     let Occasion { note, unix_s, confirm_within_s, spares_users, is_tracked } = occasion;
     wire::Occasion {
         note: note.clone(),
@@ -182,7 +182,7 @@ fn occasion_to_wire(occasion: &Occasion) -> wire::Occasion {
     }
 }
 
-fn occasion_from_wire(occasion: Option<wire::Occasion>) -> Result<Occasion, CodecError> {
+fn metadata_from_wire(occasion: Option<wire::Occasion>) -> Result<Occasion, CodecError> {
     let wire::Occasion { note, unix_s, confirm_within_s, spares_users, is_tracked } =
         occasion.ok_or(CodecError::Invalid("the description of a configuration change"))?;
     Ok(Occasion { note, unix_s, confirm_within_s, spares_users, is_tracked })
@@ -193,7 +193,7 @@ fn revision_to_wire(revision: &Revision) -> wire::SettingsChange {
         generation: revision.generation,
         edits: revision.undo.iter().map(edit_to_wire).collect(),
         is_whole: true,
-        occasion: Some(occasion_to_wire(&revision.occasion)),
+        occasion: Some(metadata_to_wire(&revision.occasion)),
         number: 0,
     }
 }
@@ -201,7 +201,7 @@ fn revision_to_wire(revision: &Revision) -> wire::SettingsChange {
 fn revision_from_wire(change: wire::SettingsChange) -> Result<Revision, CodecError> {
     Ok(Revision {
         generation: change.generation,
-        occasion: occasion_from_wire(change.occasion)?,
+        occasion: metadata_from_wire(change.occasion)?,
         undo: change.edits.into_iter().map(edit_from_wire).collect(),
     })
 }

@@ -39,7 +39,8 @@ impl Connections {
     pub(super) fn arrival(
         &mut self,
         connection: Connection,
-        (sent_ns, alone_ns): (u64, u64),
+        sent_ns: u64,
+        alone_ns: u64,
         held_up_ns: u64,
     ) -> u64 {
         let earliest = self.0.entry(connection).or_default();

@@ -58,11 +58,7 @@ impl Disk {
     /// Returns all files on the disk.
     #[must_use]
     pub fn files(&self) -> Vec<NamedBytes<'_>> {
-        let named = |(name, file)| {
-            let (name, file): (&String, &StoredFile) = (name, file);
-            NamedBytes { name, bytes: &file.bytes }
-        };
-        self.files.iter().map(named).collect()
+        self.files.iter().map(|(name, file)| NamedBytes { name, bytes: &file.bytes }).collect()
     }
 
     /// Returns a file's bytes, so that a test can corrupt them.

@@ -44,7 +44,7 @@ impl Network {
         let node = self.node_mut(id);
         assert!(node.running.is_none(), "member {id} runs");
         node.disk = disk;
-        self.went_back = true;
+        self.disk_restored = true;
     }
 
     /// Returns whether a member halted because it was removed or found a duplicate of itself.
@@ -59,7 +59,7 @@ impl Network {
         let node = self.node_mut(id);
         assert!(node.running.is_none(), "member {id} runs");
         let key = || WalKey::new(&WAL_KEY);
-        let recovery = recover(&key(), &node.disk.files()).expect("a sound log");
+        let recovery = recover(&key(), &node.disk.files()).expect("the log is intact");
         let checkpoint = force_quorum(&config, &recovery.recovered).expect("a readable log");
         let (mut writer, ops) = WalWriter::start(key(), [7; 32], &recovery).expect("a segment");
         ops.into_iter().for_each(|op| node.disk.carry_out(op));
@@ -70,7 +70,7 @@ impl Network {
             entries: Vec::new(),
             hard_state: None,
         };
-        let ops = writer.write(&batch).expect("a batch that fits");
+        let ops = writer.write(&batch).expect("the batch fits the format");
         ops.into_iter().for_each(|op| node.disk.carry_out(op));
         // This member's history now diverges from that of the others.
         self.hashes.clear();
@@ -82,7 +82,7 @@ impl Network {
     }
 
     fn config_of(&self, id: MemberId) -> Config {
-        let mut members = self.founders.clone();
+        let mut members = self.initial_members.clone();
         let joins = self.node(id).joins;
         if joins && !members.contains(&id) {
             members.push(id);
@@ -114,12 +114,13 @@ impl Network {
     /// quarantine.
     pub fn start_at(&mut self, id: MemberId, local: Nanos) {
         let mut seed = [0; 32];
-        seed.iter_mut().for_each(|octet| *octet = self.prng.next_u64() as u8);
+        seed.iter_mut().for_each(|byte| *byte = self.prng.next_u64() as u8);
         self.node_mut(id).boot += 1;
         let config = self.config_of(id);
         let node = self.node_mut(id);
         assert!(node.running.is_none(), "member {id} runs already");
-        let recovery = recover(&WalKey::new(&WAL_KEY), &node.disk.files()).expect("a sound log");
+        let recovery =
+            recover(&WalKey::new(&WAL_KEY), &node.disk.files()).expect("the log is intact");
         let (writer, ops) =
             WalWriter::start(WalKey::new(&WAL_KEY), seed, &recovery).expect("a new segment");
         ops.into_iter().for_each(|op| node.disk.carry_out(op));

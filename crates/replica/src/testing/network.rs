@@ -58,7 +58,7 @@ pub struct Network {
     sequence: u64,
     events: BTreeMap<(u64, u64), Event>,
     pub(super) nodes: BTreeMap<MemberId, Node>,
-    pub(super) founders: Vec<MemberId>,
+    pub(super) initial_members: Vec<MemberId>,
     cut: BTreeSet<(MemberId, MemberId)>,
     /// The extra delay of every message to or from a member.
     slow_links_ns: BTreeMap<MemberId, u64>,
@@ -66,7 +66,7 @@ pub struct Network {
     pub(super) hashes: BTreeMap<u64, u64>,
     /// Whether a disk was restored, so that committed entries may be lost and histories may
     /// diverge.
-    pub(super) went_back: bool,
+    pub(super) disk_restored: bool,
     lease_overlap_forgiven: bool,
     lease_overlaps: u64,
 }
@@ -92,12 +92,12 @@ impl Network {
             sequence: 0,
             events: BTreeMap::new(),
             nodes: BTreeMap::new(),
-            founders: (1..=members).map(MemberId).collect(),
+            initial_members: (1..=members).map(MemberId).collect(),
             cut: BTreeSet::new(),
             slow_links_ns: BTreeMap::new(),
             connections: Connections::default(),
             hashes: BTreeMap::new(),
-            went_back: false,
+            disk_restored: false,
             lease_overlap_forgiven: false,
             lease_overlaps: 0,
             conditions,
@@ -494,7 +494,7 @@ impl Network {
         if let Some(conditions) = self.conditions.connections {
             let lost = self.prng.chance(conditions.held_up_per_mille);
             let held_up_ns = if lost { conditions.held_up_us * 1_000 } else { 0 };
-            at = self.connections.arrival(connection, (self.now_ns, at), held_up_ns);
+            at = self.connections.arrival(connection, self.now_ns, at, held_up_ns);
         }
         self.at(at, message);
     }
@@ -521,7 +521,7 @@ impl Network {
         if !running.persist {
             return;
         }
-        let mut ops = running.writer.write(batch).expect("a batch that fits");
+        let mut ops = running.writer.write(batch).expect("the batch fits the format");
         let sync = ops.pop_if(|op| matches!(op, FileOp::Sync { .. }));
         ops.into_iter().for_each(|op| node.disk.carry_out(op));
         let done = running.disk_free_at.max(now_ns) + took_ns;
@@ -532,7 +532,7 @@ impl Network {
     fn note_hash(&mut self, id: MemberId, index: u64) {
         let Some(state) = self.replica(id).map(Replica::state) else { return };
         // One call may apply several entries, and the state then reflects only the last entry.
-        if state.applied() != index || self.went_back {
+        if state.applied() != index || self.disk_restored {
             return;
         }
         let hash = state.hash();

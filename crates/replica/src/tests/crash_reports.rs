@@ -6,14 +6,14 @@ use crate::testing::{Conditions, Network, Prng};
 use holdfast_cluster::MemberId;
 
 /// The time that the crash monitor needs to detect a dead process and deliver its report.
-const NEWS_US: u64 = 300;
+const REPORT_US: u64 = 300;
 
-fn tell(network: &mut Network, to: MemberId, (dead, process): (MemberId, u64)) {
+fn report_crash(network: &mut Network, to: MemberId, dead: MemberId, process: u64) {
     network.with_replica(to, |replica, now| replica.process_died(now, dead, process));
 }
 
 fn process_of(network: &Network, id: MemberId) -> u64 {
-    network.replica(id).expect("it runs").process()
+    network.replica(id).expect("the member is running").process()
 }
 
 /// Crashes the owner and reports that to the members in `told`. Returns the successor and the
@@ -22,8 +22,8 @@ fn replaced(network: &mut Network, owner: MemberId, told: &[MemberId]) -> (Membe
     let process = process_of(network, owner);
     network.crash(owner);
     let crashed_ns = network.now_ns();
-    network.run_for_us(NEWS_US);
-    told.iter().for_each(|id| tell(network, *id, (owner, process)));
+    network.run_for_us(REPORT_US);
+    told.iter().for_each(|id| report_crash(network, *id, owner, process));
     let next = network.run_until_owned();
     (next, (network.now_ns() - crashed_ns) / 1_000)
 }
@@ -78,7 +78,7 @@ fn stale_crash_report_does_not_change_the_failover_time() {
         let (mut network, owner) = settled(seed, Conditions::default());
         // Report the death of an earlier process. Such reports can arrive late and repeatedly.
         for id in others(&network, owner) {
-            tell(&mut network, id, (owner, 1_000_000));
+            report_crash(&mut network, id, owner, 1_000_000);
         }
         let (_, us) = replaced(&mut network, owner, &[]);
         assert!((20_000..=38_000).contains(&us), "seed {seed}: {us} us");
@@ -97,13 +97,13 @@ fn crash_report_for_an_earlier_process_does_not_depose_a_restarted_owner() {
         let next = network.run_until_owned();
         if next != owner {
             let handed = network.with_replica(next, |replica, now| replica.transfer_to(now, owner));
-            handed.expect("it runs").expect("a transfer");
+            handed.expect("the member is running").expect("a transfer");
             network.run_until("handed over", 100, |network| network.owner() == Some(owner));
         }
         let term = network.replica(owner).unwrap().term();
         for _ in 0..5 {
             for id in others(&network, owner) {
-                tell(&mut network, id, (owner, before));
+                report_crash(&mut network, id, owner, before);
             }
             network.run_for_ms(7);
         }
@@ -119,7 +119,7 @@ fn running_process_that_was_reported_dead_rejoins_the_quorum() {
         // Simulate a VM rollback with memory: the process was reported dead but is running.
         let process = process_of(&network, standby);
         for id in others(&network, standby) {
-            tell(&mut network, id, (standby, process));
+            report_crash(&mut network, id, standby, process);
         }
         network.run_for_ms(100);
         network.isolate(others(&network, owner)[0]);
@@ -157,7 +157,8 @@ fn crash_reports_under_random_faults_never_cause_overlapping_leases() {
                 network.run_for_us(prng.between(10, 3_000));
                 let Some(latest) = dead.len().checked_sub(1) else { break };
                 let which = latest.saturating_sub(prng.between(0, 3) as usize);
-                tell(&mut network, pick(&mut prng), dead[which]);
+                let (member, process) = dead[which];
+                report_crash(&mut network, pick(&mut prng), member, process);
             }
             network.run_for_us(prng.between(1_000, 40_000));
         }

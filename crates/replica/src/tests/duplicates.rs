@@ -11,7 +11,7 @@ use holdfast_cluster::{Command, MemberCommand, Start};
 fn heard_beside_its_copy(seed: u64, above: bool, times: u32) -> bool {
     let (mut network, owner) = settled(seed, Conditions::default());
     let member = others(&network, owner)[0];
-    let own = network.replica(member).expect("it runs").start();
+    let own = network.replica(member).expect("the member is running").start();
     let process = if above { own.process + 1 } else { own.process - 1 };
     let copy = Command::Members(MemberCommand::Started(vec![(member, Start { process, ..own })]));
     for _ in 0..times {
@@ -20,7 +20,12 @@ fn heard_beside_its_copy(seed: u64, above: bool, times: u32) -> bool {
         if network.has_ended(member) {
             return true;
         }
-        let named = network.replica(owner).expect("it owns").state().membership().start(member);
+        let named = network
+            .replica(owner)
+            .expect("the owner is running")
+            .state()
+            .membership()
+            .start(member);
         assert_eq!(named, Some(own), "seed {seed}: the owner names whom it hears");
     }
     assert_eq!(network.owner(), Some(owner), "seed {seed}");

@@ -13,7 +13,7 @@ fn owned_by(owner: MemberId, members: u64, seed: u64, conditions: Conditions) ->
     if first != owner {
         network
             .with_replica(first, |replica, now| replica.transfer_to(now, owner))
-            .expect("it runs")
+            .expect("the member is running")
             .expect("a transfer");
         network.run_until("handed over", 100, |network| network.owner() == Some(owner));
     }
@@ -86,7 +86,7 @@ fn stalls_of_25_ms_do_not_depose_an_owner_of_any_rank() {
 
 /// Sets whether a member is healthy enough to serve.
 fn set_healthy(network: &mut Network, id: MemberId, fit: bool) {
-    network.with_replica(id, |replica, _| replica.set_healthy(fit)).expect("it runs");
+    network.with_replica(id, |replica, _| replica.set_healthy(fit)).expect("the member is running");
 }
 
 #[test]

@@ -22,12 +22,12 @@ pub(super) fn begin(
 }
 
 fn configuration(network: &Network, id: MemberId) -> &Configuration {
-    network.replica(id).expect("it runs").configuration()
+    network.replica(id).expect("the member is running").configuration()
 }
 
 fn is_over(network: &Network) -> bool {
     network.owner().is_some_and(|owner| {
-        let replica = network.replica(owner).expect("an owner runs");
+        let replica = network.replica(owner).expect("the owner is running");
         let membership = replica.state().membership();
         membership.change().is_none() && !replica.configuration().is_joint()
     })

@@ -5,7 +5,7 @@ use crate::testing::{Conditions, Network};
 use holdfast_cluster::MemberId;
 
 fn term(network: &Network, id: MemberId) -> u64 {
-    network.replica(id).expect("it runs").term()
+    network.replica(id).expect("the member is running").term()
 }
 
 #[test]

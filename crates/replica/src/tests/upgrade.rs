@@ -101,7 +101,7 @@ fn entry_in_a_newer_format_halts_the_member_with_an_upgrade_hint() {
         Output::Halted(error) => Some(error.clone()),
         _ => None,
     });
-    let error = error.expect("it halts");
+    let error = error.expect("the replica halts");
     let newer = CodecError::Newer { found: 2, known: 1 };
     assert_eq!(error, ReplicaError::Entry { index: 1, error: newer });
     assert!(error.to_string().contains("upgrade this member"), "{error}");

@@ -46,8 +46,8 @@ impl Header {
             &self.chain.to_le_bytes(),
             &(self.kind as u32).to_le_bytes(),
         ];
-        for (slot, octet) in bytes.iter_mut().zip(fields.into_iter().flatten()) {
-            *slot = *octet;
+        for (slot, byte) in bytes.iter_mut().zip(fields.into_iter().flatten()) {
+            *slot = *byte;
         }
         seal_crc(&mut bytes, HEADER_CRC_AT, 0);
         bytes
@@ -82,8 +82,8 @@ impl Header {
 
     fn nonce(&self, count: u32) -> [u8; 12] {
         let mut nonce = [0; 12];
-        for (slot, octet) in nonce.iter_mut().zip(self.random.iter().chain(&count.to_le_bytes())) {
-            *slot = *octet;
+        for (slot, byte) in nonce.iter_mut().zip(self.random.iter().chain(&count.to_le_bytes())) {
+            *slot = *byte;
         }
         nonce
     }
@@ -201,8 +201,8 @@ fn encode_head(header: &Header, length: usize, kind: u8, count: u32) -> [u8; HEA
     let length = (length as u32).to_le_bytes();
     let count = count.to_le_bytes();
     let fields: [&[u8]; 4] = [&length, &[kind], &[0; 3], &count];
-    for (slot, octet) in head.iter_mut().zip(fields.into_iter().flatten()) {
-        *slot = *octet;
+    for (slot, byte) in head.iter_mut().zip(fields.into_iter().flatten()) {
+        *slot = *byte;
     }
     seal_crc(&mut head, HEAD_CRC_AT, head_seed(header));
     head
@@ -235,8 +235,8 @@ fn decode_head(header: &Header, bytes: &[u8]) -> Option<Head> {
 
 fn associated(header: &[u8; HEADER_LEN], head: &[u8; HEAD_LEN]) -> [u8; HEADER_LEN + HEAD_LEN] {
     let mut joined = [0; HEADER_LEN + HEAD_LEN];
-    for (slot, octet) in joined.iter_mut().zip(header.iter().chain(head)) {
-        *slot = *octet;
+    for (slot, byte) in joined.iter_mut().zip(header.iter().chain(head)) {
+        *slot = *byte;
     }
     joined
 }
@@ -250,7 +250,7 @@ pub(super) struct Scan {
     /// The offset at which the intact part ends, if that is before the end of the file.
     pub(super) broken_at: Option<usize>,
     /// Whether an intact record header follows the invalid record, which rules out a torn write.
-    pub(super) intact_behind: bool,
+    pub(super) has_later_header: bool,
 }
 
 /// Reads a segment. Fails only on errors that a torn write cannot explain.
@@ -262,13 +262,13 @@ pub(super) fn scan(file: &str, bytes: &[u8], key: &WalKey) -> Result<Scan, WalEr
         header,
         records: Vec::new(),
         broken_at: None,
-        intact_behind: false,
+        has_later_header: false,
     };
     let mut at = HEADER_LEN;
     while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
         let count = scan.records.len() as u32;
         let Some((head_bytes, head, sealed, chain)) = check_record(&scan, rest, count) else {
-            scan.intact_behind = intact_head_behind(&scan.header, rest, count);
+            scan.has_later_header = has_later_header(&scan.header, rest, count);
             scan.broken_at = Some(at);
             break;
         };
@@ -297,7 +297,7 @@ fn check_record<'a>(
 
 /// Returns whether `rest` contains a later record header of this segment, which shows that the
 /// invalid record was once written completely.
-fn intact_head_behind(header: &Header, rest: &[u8], count: u32) -> bool {
+fn has_later_header(header: &Header, rest: &[u8], count: u32) -> bool {
     (0..rest.len()).any(|at| {
         rest.get(at..)
             .and_then(|behind| decode_head(header, behind))
@@ -329,8 +329,8 @@ pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 pub(super) fn seal_crc(bytes: &mut [u8], at: usize, seed: u32) {
     let (covered, crc) = bytes.split_at_mut(at);
     let value = crc32c::crc32c_append(seed, covered).to_le_bytes();
-    for (slot, octet) in crc.iter_mut().zip(value) {
-        *slot = octet;
+    for (slot, byte) in crc.iter_mut().zip(value) {
+        *slot = byte;
     }
 }
 

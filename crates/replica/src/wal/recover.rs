@@ -99,7 +99,7 @@ fn choose_segments(
         let scan = scan(&name, bytes, key)?;
         check_neighbour(&name, *number, &scan, chosen.last())?;
         if let Some(offset) = scan.broken_at {
-            if !last || scan.intact_behind {
+            if !last || scan.has_later_header {
                 let what = "a record fails its integrity check";
                 return Err(WalError::Damaged { file: name, offset: offset as u64, what });
             }

@@ -85,9 +85,9 @@ impl WalWriter {
         let segment = SegmentWriter::begin(header, &mut bytes);
         let (key, files) = (Arc::new(key), recovery.files.clone());
         let mut writer = Self { key, entropy, segment, files };
-        let begin = recovered.snapshot.as_ref().map_or((0, 0), |image| (image.index, image.term));
-        writer.push_checkpoint(begin, &recovered.entries, recovered.hard_state, &mut bytes)?;
-        let keep = recovered.snapshot.as_ref().map(|image| snapshot_name(image.index));
+        let snapshot = recovered.snapshot.as_ref();
+        writer.push_checkpoint(snapshot, &recovered.entries, recovered.hard_state, &mut bytes)?;
+        let keep = snapshot.map(|image| snapshot_name(image.index));
         let mut ops = vec![FileOp::Create { name: segment_name(recovery.next_segment), bytes }];
         ops.extend(writer.retire_files(keep));
         Ok((writer, ops))
@@ -191,9 +191,8 @@ impl WalWriter {
         let Checkpoint { snapshot: image, hard_state, entries } = checkpoint;
         let name = snapshot_name(image.index);
         self.files.insert(segment_name(self.segment.number()));
-        let begin = (image.index, image.term);
         let fill = |writer: &mut Self, bytes: &mut Vec<u8>| {
-            writer.push_checkpoint(begin, entries, *hard_state, bytes)
+            writer.push_checkpoint(Some(image), entries, *hard_state, bytes)
         };
         self.begin_segment(SegmentKind::Checkpoint, 0, fill, ops)?;
         ops.extend(self.retire_files(Some(name)));
@@ -202,11 +201,12 @@ impl WalWriter {
 
     fn push_checkpoint(
         &mut self,
-        (index, term): (u64, u64),
+        snapshot: Option<&SnapshotImage>,
         entries: &[LogEntry],
         hard_state: HardState,
         bytes: &mut Vec<u8>,
     ) -> Result<(), WalError> {
+        let (index, term) = snapshot.map_or((0, 0), |image| (image.index, image.term));
         self.segment.push(&self.key, &Record::CheckpointStart { index, term }, bytes)?;
         for entry in entries {
             self.segment.push(&self.key, &Record::Entry(entry.clone()), bytes)?;
@@ -272,8 +272,8 @@ impl Entropy {
 
     fn twelve(&mut self) -> Result<[u8; 12], WalError> {
         let mut nonce = [0; 12];
-        for (slot, octet) in nonce.iter_mut().zip(self.drawn.to_le_bytes()) {
-            *slot = octet;
+        for (slot, byte) in nonce.iter_mut().zip(self.drawn.to_le_bytes()) {
+            *slot = byte;
         }
         self.drawn = self.drawn.saturating_add(1);
         let mut random = [0; 12];
