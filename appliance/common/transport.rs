@@ -220,9 +220,15 @@ impl Transport {
         registry: Registry,
         first_token: usize,
     ) -> io::Result<Self> {
-        let tokens = (Token(first_token), first_token.saturating_add(DIALLED_TOKENS));
-        let (doors, keys) = (registry.try_clone()?, credentials.clone());
-        let arrivals = IncomingConnections::bind("member", address, tokens, ARRIVALS, keys, doors)?;
+        let arrivals = IncomingConnections::bind(
+            "member",
+            address,
+            Token(first_token),
+            first_token.saturating_add(DIALLED_TOKENS),
+            ARRIVALS,
+            credentials.clone(),
+            registry.try_clone()?,
+        )?;
         arrivals.set_members(members.values().map(SocketAddr::ip).collect());
         let lanes = members.keys().flat_map(|member| LANES.map(|lane| (*member, lane)));
         let dialled = lanes.enumerate().map(|(number, (member, lane))| {

@@ -72,10 +72,15 @@ impl AgentListener {
         registry: Registry,
         first_token: usize,
     ) -> io::Result<Self> {
-        let tokens = (Token(first_token), first_token.saturating_add(1));
-        let shared = registry.try_clone()?;
-        let arrivals =
-            IncomingConnections::bind("target", address, tokens, ARRIVALS, credentials, shared)?;
+        let arrivals = IncomingConnections::bind(
+            "target",
+            address,
+            Token(first_token),
+            first_token.saturating_add(1),
+            ARRIVALS,
+            credentials,
+            registry.try_clone()?,
+        )?;
         Ok(Self {
             own,
             first_token,

@@ -217,7 +217,7 @@ fn assemble(
     let seed = fresh_seed()?;
     let mut ward = ward(&config, Member::process_of(&seed));
     let locks = ward.as_ref().map(GuardianHandle::locks);
-    let workers = start_workers(&config, &foundation, (&lease, locks), &mut tables)?;
+    let workers = start_workers(&config, &foundation, &lease, locks, &mut tables)?;
     if let Some(ward) = &mut ward {
         ward.expect(workers.count());
     }
@@ -336,7 +336,8 @@ fn statistics(config: &Config, workers: &WorkerSet) -> Result<stats::Writer, Dae
 fn start_workers(
     config: &Config,
     foundation: &EventLoop,
-    (lease, locks): (&LeaseCell, Option<&'static LifeLocks>),
+    lease: &LeaseCell,
+    locks: Option<&'static LifeLocks>,
     tables: &mut TablesPublisher,
 ) -> Result<WorkerSet, WorkerError> {
     let Some(traffic) = &config.traffic else { return Ok(WorkerSet::none()) };

@@ -20,7 +20,6 @@ use holdfast_testbed::topology::{CLIENT_INNER, CLIENT_OUTER, COMMON};
 use holdfast_testbed::wait::wait_until;
 use rustix::process::Signal;
 use serde_json::Value;
-use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -139,10 +138,7 @@ impl Recording {
 
 /// Returns the tshark preferences for decrypting the client's ESP packets.
 fn with_key_of_client(scene: &Scene) -> Vec<String> {
-    let key = logged_key(&scene.client).iter().fold(String::new(), |mut text, octet| {
-        let _ = write!(text, "{octet:02x}");
-        text
-    });
+    let key = hex::encode(logged_key(&scene.client));
     vec![
         "esp.enable_encryption_decode:TRUE".to_owned(),
         format!(

@@ -1,5 +1,8 @@
 //! Formatting of timestamps and durations.
 
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
 const MS_PER_S: u64 = 1_000;
 const MS_PER_MIN: u64 = 60 * MS_PER_S;
 const MS_PER_H: u64 = 60 * MS_PER_MIN;
@@ -7,10 +10,6 @@ const MS_PER_D: u64 = 24 * MS_PER_H;
 
 /// 2020-01-01 in Unix milliseconds. A wall clock that shows an earlier time has never been set.
 const CLOCK_SET_MS: u64 = 1_577_836_800_000;
-/// Days from 0000-03-01 to 1970-01-01 in the proleptic Gregorian calendar.
-const DAYS_TO_1970: u64 = 719_468;
-/// The number of days in 400 years, after which the Gregorian calendar repeats.
-const DAYS_PER_ERA: u64 = 146_097;
 
 /// Formats a duration in its two largest units.
 pub(in crate::cli) fn duration(ms: u64) -> String {
@@ -27,33 +26,13 @@ pub(in crate::cli) fn duration(ms: u64) -> String {
 }
 
 /// Formats a timestamp as RFC 3339, in UTC and whole seconds. Returns `None` if the clock was never
-/// set.
+/// set, or after the year 9999, which RFC 3339 cannot represent.
 pub(in crate::cli) fn rfc3339(unix_ms: u64) -> Option<String> {
     if unix_ms < CLOCK_SET_MS {
         return None;
     }
-    let (year, month, day) = date(unix_ms / MS_PER_D);
-    let in_day = unix_ms % MS_PER_D;
-    let (hour, minute) = (in_day / MS_PER_H, in_day % MS_PER_H / MS_PER_MIN);
-    let second = in_day % MS_PER_MIN / MS_PER_S;
-    Some(format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z"))
-}
-
-/// Returns the year, month and day. The calculation starts each year in March, so that the leap day
-/// is the last day of a year.
-fn date(days_since_1970: u64) -> (u64, u64, u64) {
-    let days = days_since_1970.saturating_add(DAYS_TO_1970);
-    let (era, of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
-    // Every fourth year is a leap year, except century years that are not divisible by 400.
-    let leap_days = (of_era / 1_460 + of_era / 146_096).saturating_sub(of_era / 36_524);
-    let year_of_era = of_era.saturating_sub(leap_days) / 365;
-    let before = 365 * year_of_era + year_of_era / 4 - year_of_era / 100;
-    let of_year = of_era.saturating_sub(before);
-    // From March on, month lengths repeat as 31, 30, 31, 30, 31, which is 153 days per five months.
-    let march_month = (5 * of_year + 2) / 153;
-    let day = of_year.saturating_sub((153 * march_month + 2) / 5) + 1;
-    let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
-    (400 * era + year_of_era + u64::from(month <= 2), month, day)
+    let seconds = i64::try_from(unix_ms / MS_PER_S).ok()?;
+    OffsetDateTime::from_unix_timestamp(seconds).ok()?.format(&Rfc3339).ok()
 }
 
 #[cfg(test)]

@@ -241,7 +241,7 @@ fn a_corrupt_system_image_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("holdfast.system");
     let mut file = [b"hsqs".as_slice(), &[7; 36], &96_u64.to_le_bytes(), &[0; 48]].concat();
-    let digest: String = Sha256::digest(&file).iter().map(|octet| format!("{octet:02x}")).collect();
+    let digest = hex::encode(Sha256::digest(&file));
     file.extend(format!("\nholdfast-system 1 0.2.0 96 {digest}\n").bytes());
     fs::write(&path, &file).unwrap();
     assert_eq!(check(&path).unwrap().release, "0.2.0");

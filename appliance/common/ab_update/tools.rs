@@ -2,7 +2,6 @@
 
 use super::SystemError;
 use crate::common::durable;
-use crate::config::shared::to_hex;
 use rustix::fs::{Advice, fadvise};
 use sha2::{Digest, Sha256};
 use std::ffi::OsStr;
@@ -66,7 +65,7 @@ fn pass(
         digest.update(read);
         take(read)?;
     }
-    Ok(to_hex(&digest.finalize()))
+    Ok(hex::encode(digest.finalize()))
 }
 
 /// Returns the SHA-256 digest of the first `length` bytes of a file or partition.

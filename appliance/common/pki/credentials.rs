@@ -74,7 +74,7 @@ fn hint(authority: &CertificateDer<'_>) -> DistinguishedName {
     let digest =
         holdfast_crypto::PrfAlgorithm::HmacSha256.prf(authority.as_ref(), &[b"authority hint"]);
     let digest = digest.as_bytes().get(..HINT_BYTES).unwrap_or_default();
-    let text: String = digest.iter().map(|octet| format!("{octet:02x}")).collect();
+    let text = hex::encode(digest);
     // Every value here is shorter than 128 bytes, so its DER length takes one byte.
     let wrap = |tag: u8, content: &[u8]| {
         let length = u8::try_from(content.len()).unwrap_or(0);

@@ -64,13 +64,14 @@ impl<W: Copy + Eq> IncomingConnections<W> {
     pub(crate) fn bind(
         kind: &'static str,
         address: SocketAddr,
-        (token, tokens_from): (Token, usize),
+        token: Token,
+        tokens_from: usize,
         limits: ArrivalLimits,
         credentials: Credentials,
         registry: Registry,
     ) -> io::Result<Self> {
         let handshakes =
-            Handshakes::start(kind, address, limits, credentials.server(), (&registry, token))?;
+            Handshakes::start(kind, address, limits, credentials.server(), &registry, token)?;
         Ok(Self {
             kind,
             limits,

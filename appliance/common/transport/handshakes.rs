@@ -85,7 +85,8 @@ impl Handshakes {
         address: SocketAddr,
         limits: ArrivalLimits,
         tls: Arc<ServerConfig>,
-        (registry, token): (&Registry, Token),
+        registry: &Registry,
+        token: Token,
     ) -> io::Result<Self> {
         let acceptor = Acceptor::new(kind, address, limits, tls)?;
         let shared = Arc::clone(&acceptor.shared);

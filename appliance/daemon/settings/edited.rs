@@ -12,7 +12,7 @@
 use super::{Edits, Names};
 use crate::common::durable;
 use crate::config::files::{CONFIG_BYTES_MAX, read_text};
-use crate::config::shared::{text_of, to_hex};
+use crate::config::shared::text_of;
 use holdfast_cluster::{Setting, SettingMap};
 use holdfast_crypto::PrfAlgorithm;
 use serde::{Deserialize, Serialize};
@@ -180,7 +180,7 @@ impl Taken {
     fn digest(&self, setting: &Setting) -> String {
         let key = self.seed.to_be_bytes();
         let digest = PrfAlgorithm::HmacSha256.prf(&key, &[setting.text().as_bytes()]);
-        to_hex(digest.as_bytes().get(..DIGEST_BYTES).unwrap_or_default())
+        hex::encode(digest.as_bytes().get(..DIGEST_BYTES).unwrap_or_default())
     }
 }
 

@@ -69,7 +69,9 @@ impl Capture {
         filter: &str,
         file: &Path,
     ) -> Result<Self, TestbedError> {
-        Self::start_with(namespace, (device, direction, filter), file, &[])
+        let mut capture = Self::begin(namespace, device, direction, filter, file, &[])?;
+        capture.wait_until_listening()?;
+        Ok(capture)
     }
 
     /// Starts a capture on `device` that loses no packets when it stops. Intended for short,
@@ -84,16 +86,7 @@ impl Capture {
         filter: &str,
         file: &Path,
     ) -> Result<Self, TestbedError> {
-        Self::start_with(namespace, (device, direction, filter), file, &[IMMEDIATE])
-    }
-
-    fn start_with(
-        namespace: &Namespace,
-        of: (&str, Direction, &str),
-        file: &Path,
-        settings: &[&str],
-    ) -> Result<Self, TestbedError> {
-        let mut capture = Self::begin(namespace, of, file, settings)?;
+        let mut capture = Self::begin(namespace, device, direction, filter, file, &[IMMEDIATE])?;
         capture.wait_until_listening()?;
         Ok(capture)
     }
@@ -114,7 +107,7 @@ impl Capture {
             let file = folder.join(format!("{device}.pcap"));
             let settings = [IMMEDIATE, "-s", WHOLE];
             let settings = if whole(device) { &settings[..] } else { &settings[..1] };
-            Self::begin(namespace, (device, Direction::In, ""), &file, settings)
+            Self::begin(namespace, device, Direction::In, "", &file, settings)
         };
         let mut captures = devices.iter().map(begin).collect::<Result<Vec<_>, _>>()?;
         captures.iter_mut().try_for_each(Self::wait_until_listening)?;
@@ -123,7 +116,9 @@ impl Capture {
 
     fn begin(
         namespace: &Namespace,
-        (device, direction, filter): (&str, Direction, &str),
+        device: &str,
+        direction: Direction,
+        filter: &str,
         file: &Path,
         settings: &[&str],
     ) -> Result<Self, TestbedError> {

@@ -5,7 +5,7 @@ use crate::namespace::Namespace;
 use crate::probe::longest_gap;
 use crate::time::Wall;
 use crate::topology::{COMMON, HTTP_PORT};
-use crate::web::{LARGE_FILE, WHO, hexadecimal};
+use crate::web::{LARGE_FILE, WHO};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
@@ -153,7 +153,7 @@ fn fetch_large(
     log.target = head.target;
     let mut digest = Sha256::new();
     let result = read_body(&mut stream, &early, shared, log, &mut digest);
-    log.sha256 = hexadecimal(&digest.finalize());
+    log.sha256 = hex::encode(digest.finalize());
     result
 }
 

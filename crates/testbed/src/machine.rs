@@ -55,8 +55,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Builds the disk image for member `number` and boots it in that member's place. `source`
-    /// holds the root of the source tree and the directory of the Holdfast binaries. The VM has a
+    /// Builds the disk image for member `number` and boots it in that member's place. `root` is
+    /// the source tree, and `programs` is the directory of the Holdfast binaries. The VM has a
     /// pair of each NIC model in `cards`, and serves traffic through the first pair.
     ///
     /// # Errors
@@ -66,9 +66,10 @@ impl Machine {
         cluster: &Cluster,
         number: u8,
         cards: &[Card],
-        source: (&Path, &Path),
+        root: &Path,
+        programs: &Path,
     ) -> Result<Self, TestbedError> {
-        Self::start_with(bed, cluster, number, cards, source, |_| Ok(()))
+        Self::start_with(bed, cluster, number, cards, root, programs, |_| Ok(()))
     }
 
     /// Like [`Self::start`], but calls `change` on the disk image before booting.
@@ -80,7 +81,8 @@ impl Machine {
         cluster: &Cluster,
         number: u8,
         cards: &[Card],
-        (root, programs): (&Path, &Path),
+        root: &Path,
+        programs: &Path,
         change: impl FnOnce(&Path) -> Result<(), TestbedError>,
     ) -> Result<Self, TestbedError> {
         let folder = bed.folder(&format!("machine-{number}"));

@@ -202,31 +202,6 @@ impl Cluster {
         Self::prepare_with(bed, options, &[], None)
     }
 
-    /// Like [`Self::prepare`], but makes member `witness` a witness, which does not use its data
-    /// ports.
-    ///
-    /// # Errors
-    /// Fails if the `holdfast` CLI fails.
-    pub fn prepare_with_witness(
-        bed: &Testbed,
-        options: ClusterOptions,
-        witness: u8,
-    ) -> Result<Self, TestbedError> {
-        Self::prepare_with(bed, options, &[witness], None)
-    }
-
-    /// Like [`Self::prepare`], for targets that run [`crate::follower::TargetAgents`].
-    ///
-    /// # Errors
-    /// Fails if the `holdfast` CLI fails.
-    pub fn prepare_with_followers(
-        bed: &Testbed,
-        options: ClusterOptions,
-        delivery: Delivery,
-    ) -> Result<Self, TestbedError> {
-        Self::prepare_with(bed, options, &[], Some(delivery))
-    }
-
     /// Like [`Self::prepare`], but with any number of witnesses. If `delivery` is set, the members
     /// are configured for targets that run [`crate::follower::TargetAgents`].
     ///

@@ -5,6 +5,7 @@ use crate::leftovers::clean_up_own;
 use serde::Serialize;
 use std::fs;
 use std::path::Path;
+use std::process::ExitCode;
 
 /// Installs a panic hook that removes everything this process created. The release profile aborts
 /// on panic, so drop guards would not run.
@@ -14,6 +15,18 @@ pub fn clean_up_on_panic() {
         previous(panic);
         clean_up_own();
     }));
+}
+
+/// Returns a testbed program's exit code: 0 if all checks passed, 1 if a check failed, 130 after a
+/// signal, and 2 after any other error. Errors are printed to standard error.
+pub fn exit_code(program: &str, passed: Result<bool, TestbedError>) -> ExitCode {
+    match passed {
+        Ok(passed) => ExitCode::from(u8::from(!passed)),
+        Err(error) => {
+            eprintln!("{program}: {error}");
+            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
+        }
+    }
 }
 
 /// Returns "1 kill" or "2 kills".

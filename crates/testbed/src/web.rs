@@ -64,12 +64,7 @@ fn write_noise(path: &Path, bytes: u64) -> io::Result<String> {
         left -= length as u64;
     }
     file.flush()?;
-    Ok(hexadecimal(&digest.finalize()))
-}
-
-/// Formats `bytes` as lower-case hexadecimal.
-pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
+    Ok(hex::encode(digest.finalize()))
 }
 
 /// The nginx and UDP echo servers of one target.
@@ -252,7 +247,7 @@ mod tests {
         let written = fs::read(folder.path().join(LARGE_FILE)).expect("the file");
         let second = Content::generate(folder.path(), 100_001).expect("a file");
         assert_eq!(written.len(), 100_001);
-        assert_eq!(first.sha256, hexadecimal(&Sha256::digest(&written)));
+        assert_eq!(first.sha256, hex::encode(Sha256::digest(&written)));
         assert_eq!(first, second);
     }
 }

@@ -31,7 +31,7 @@ pub(crate) fn run(build: &Path, options: &Options, tsc: Tsc) {
     for (direction, load) in cases().filter(|(direction, load)| options.wants(&direction.row(load)))
     {
         let vpp = Vpp::start(build, direction, &load, cpu);
-        let measured = measure(&vpp, (direction, &load), cpu, options, tsc);
+        let measured = measure(&vpp, direction, &load, cpu, options, tsc);
         measured.iter().for_each(|row| println!("{row}"));
         rows.extend(measured);
     }
@@ -57,7 +57,8 @@ fn cases() -> impl Iterator<Item = (Direction, Load)> {
 /// Returns one row for Holdfast and one for each VPP crypto engine.
 fn measure(
     vpp: &Vpp,
-    (direction, load): (Direction, &Load),
+    direction: Direction,
+    load: &Load,
     cpu: usize,
     options: &Options,
     tsc: Tsc,

@@ -97,10 +97,12 @@ impl Lab {
             host.links(&format!("addr add {address} nodad\n")).expect("an address");
         }
         let programs = programs().holdfastd;
-        let source = (Path::new(env!("CARGO_MANIFEST_DIR")), programs.parent().expect("a folder"));
+        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let programs = programs.parent().expect("a directory");
         println!("the machine starts");
-        let mut machine = Machine::start(&scene.bed, &scene.cluster, MACHINE, cards, source)
-            .expect("it is switched on");
+        let mut machine =
+            Machine::start(&scene.bed, &scene.cluster, MACHINE, cards, root, programs)
+                .expect("it is switched on");
         machine
             .wait_until_up(&scene.bed)
             .inspect_err(|_| println!("{}", machine.last_words(40)))

@@ -40,9 +40,11 @@ fn a_machine_started_from_the_image_serves_as_owner_and_its_loss_is_survived() {
         .expect("two members serve");
     scene.connect_all().expect("the tunnel comes up");
     let programs = programs().holdfastd;
-    let source = (Path::new(env!("CARGO_MANIFEST_DIR")), programs.parent().expect("a folder"));
-    let mut machine = Machine::start(&scene.bed, &scene.cluster, MACHINE, &[Card::Virtio], source)
-        .expect("it is switched on");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let programs = programs.parent().expect("a directory");
+    let mut machine =
+        Machine::start(&scene.bed, &scene.cluster, MACHINE, &[Card::Virtio], root, programs)
+            .expect("it is switched on");
     machine
         .wait_until_up(&scene.bed)
         .inspect_err(|_| explain(&scene, &machine))
@@ -110,10 +112,12 @@ fn an_appliance_takes_a_release_and_returns_from_a_bad_one_by_itself() {
         .expect("two members serve");
     scene.connect_all().expect("the tunnel comes up");
     let programs = programs().holdfastd;
-    let source = (Path::new(env!("CARGO_MANIFEST_DIR")), programs.parent().expect("a folder"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let programs = programs.parent().expect("a directory");
     let (bed, cluster, cards) = (&scene.bed, &scene.cluster, &[Card::Virtio]);
-    let machine = Machine::start_with(bed, cluster, MACHINE, cards, source, with_one_system)
-        .expect("it is switched on");
+    let machine =
+        Machine::start_with(bed, cluster, MACHINE, cards, root, programs, with_one_system)
+            .expect("it is switched on");
     wait_until_fit(&scene, &machine);
     let release = scene.bed.folder("disks").join("holdfast.system");
     machine.send(&scene.bed, &release, FILE).expect("it has room");
@@ -161,9 +165,10 @@ fn a_cluster_is_upgraded_member_by_member_until_one_does_not_come_back() {
     let scene = plan.build_with(start).expect("two members serve");
     scene.connect_all().expect("the tunnel comes up");
     let programs = plan.programs.holdfastd.parent().expect("a folder");
-    let source = (Path::new(env!("CARGO_MANIFEST_DIR")), programs);
-    let machine = Machine::start(&scene.bed, &scene.cluster, MACHINE, &[Card::Virtio], source)
-        .expect("it is switched on");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let machine =
+        Machine::start(&scene.bed, &scene.cluster, MACHINE, &[Card::Virtio], root, programs)
+            .expect("it is switched on");
     wait_until_fit(&scene, &machine);
 
     let prober = scene.bed.start_prober().expect("a prober");

@@ -1,7 +1,7 @@
 //! One combination of ESP parameters, with methods that encrypt and decrypt in both Holdfast and
 //! scapy.
 
-use crate::scapy::{Scapy, hex, unhex};
+use crate::scapy::Scapy;
 use holdfast_crypto::{AeadAlgorithm, IntegrityAlgorithm};
 use holdfast_ipsec::{
     AddressRange, ChildSaParameters, DropReason, Encapsulation, InboundSa, Mode, OutboundSa, SaKey,
@@ -163,8 +163,8 @@ impl Case {
         let keymat = self.key_and_salt();
         let (key, integrity_key) = keymat.split_at(keymat.len() - integrity_len(self.algorithm));
         json!({
-            "op": op, "algorithm": scapy_name(self.algorithm), "key_salt": hex(key), "spi": SPI,
-            "integrity": scapy_integrity(self.algorithm), "integrity_key": hex(integrity_key),
+            "op": op, "algorithm": scapy_name(self.algorithm), "key_salt": hex::encode(key), "spi": SPI,
+            "integrity": scapy_integrity(self.algorithm), "integrity_key": hex::encode(integrity_key),
             "sequence": sequence, "esn": self.esn, "transport": self.shape.is_transport(),
         })
     }
@@ -172,8 +172,9 @@ impl Case {
     /// Encrypts `inner` into an ESP packet with scapy.
     pub(crate) fn sealed_by(&self, scapy: &mut Scapy, sequence: u64, inner: &[u8]) -> Vec<u8> {
         let mut question = self.question("seal", sequence);
-        question["inner"] = hex(inner).into();
-        unhex(scapy.ask(&question)["esp"].as_str().expect("scapy answers with a packet"))
+        question["inner"] = hex::encode(inner).into();
+        let answer = scapy.ask(&question);
+        hex::decode(answer["esp"].as_str().expect("scapy answers with a packet")).expect("hex")
     }
 
     /// Decrypts an ESP packet with scapy, or returns `None` if scapy rejects it. `inner` is the
@@ -182,16 +183,17 @@ impl Case {
         &self,
         scapy: &mut Scapy,
         sequence: u64,
-        (esp, inner): (&[u8], &[u8]),
+        esp: &[u8],
+        inner: &[u8],
     ) -> Option<Vec<u8>> {
         let mut question = self.question("open", sequence);
-        question["esp"] = hex(esp).into();
+        question["esp"] = hex::encode(esp).into();
         if self.shape.is_transport() {
             let len = if self.shape.is_v6() { ipv6::HEADER_LEN } else { ipv4::HEADER_LEN };
-            question["header"] = hex(&inner[..len]).into();
+            question["header"] = hex::encode(&inner[..len]).into();
         }
         let answer = scapy.ask(&question);
-        answer["inner"].as_str().map(unhex)
+        answer["inner"].as_str().map(|inner| hex::decode(inner).expect("hex"))
     }
 }
 

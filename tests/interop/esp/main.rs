@@ -52,7 +52,7 @@ fn scapy_decrypts_our_esp_packets() {
         {
             let inner = case.inner(len, false);
             let sealed = case.seal(sequence, &inner);
-            let opened = case.opened_by(&mut scapy, sequence, (&sealed, &inner));
+            let opened = case.opened_by(&mut scapy, sequence, &sealed, &inner);
             assert_eq!(opened.as_ref(), Some(&inner), "{case:?}, {len} octets, number {sequence}");
         }
     }
@@ -115,7 +115,7 @@ fn one_flipped_bit_anywhere_is_refused_by_both() {
     for bit in (64..sealed.len() * 8).step_by(7) {
         let mut forged = sealed.clone();
         forged[bit / 8] ^= 1 << (bit % 8);
-        assert_eq!(case.opened_by(&mut scapy, sequence, (&forged, &inner)), None, "bit {bit}");
+        assert_eq!(case.opened_by(&mut scapy, sequence, &forged, &inner), None, "bit {bit}");
         let ours = case.open(&mut inbound(&case, sequence), &forged, &inner);
         assert_eq!(ours, Err(DropReason::IcvMismatch), "bit {bit}");
     }

@@ -41,14 +41,3 @@ impl Drop for Scapy {
         let _ = self.process.wait();
     }
 }
-
-/// Encodes bytes as lowercase hexadecimal.
-pub(crate) fn hex(octets: &[u8]) -> String {
-    octets.iter().map(|octet| format!("{octet:02x}")).collect()
-}
-
-/// Decodes hexadecimal text.
-pub(crate) fn unhex(text: &str) -> Vec<u8> {
-    let digit_pair = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hex");
-    (0..text.len()).step_by(2).map(digit_pair).collect()
-}

@@ -23,7 +23,7 @@ use holdfast_testbed::probe::Prober;
 use holdfast_testbed::time::Wall;
 use holdfast_testbed::topology::{CLIENT_INNER, CLIENT_OUTER, COMMON, ECHO_PORT};
 use holdfast_testbed::wait::{let_pass, wait_until};
-use scapy::{Scapy, hex, unhex};
+use scapy::Scapy;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
@@ -260,10 +260,11 @@ impl Fixture {
         let key = logged_key(&self.scene.client);
         let mut seal = |number: u32, inner: Vec<u8>| -> Vec<u8> {
             let question = json!({
-                "op": "seal", "algorithm": "AES-GCM", "key_salt": hex(&key), "spi": spi,
-                "sequence": last + number, "esn": false, "inner": hex(&inner),
+                "op": "seal", "algorithm": "AES-GCM", "key_salt": hex::encode(&key), "spi": spi,
+                "sequence": last + number, "esn": false, "inner": hex::encode(&inner),
             });
-            unhex(self.scapy.ask(&question)["esp"].as_str().expect("scapy seals"))
+            let answer = self.scapy.ask(&question);
+            hex::decode(answer["esp"].as_str().expect("scapy seals")).expect("hex")
         };
         let rightful: Vec<Vec<u8>> =
             (1..=20).map(|n| seal(n, inner(CLIENT_INNER, COMMON, RIGHTFUL_PORT, n))).collect();

@@ -4,7 +4,7 @@ use super::*;
 
 /// Returns the encodings in which a secret could appear in text.
 fn forms(secret: &[u8]) -> Vec<String> {
-    let hex: String = secret.iter().map(|octet| format!("{octet:02x}")).collect();
+    let hex = hex::encode(secret);
     let list = secret.iter().map(u8::to_string).collect::<Vec<_>>().join(",");
     let text = std::str::from_utf8(secret).map(str::to_owned);
     let base64 = openssl::base64::encode_block(secret).trim_end_matches('=').to_owned();

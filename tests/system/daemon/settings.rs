@@ -258,7 +258,7 @@ fn psk_rotation_keeps_the_previous_key_until_it_is_forgotten() {
 
     // The output of `config show` contains neither key, but applying it keeps both.
     let shown = cluster.told(owner, &["config", "show"]).unwrap().to_string();
-    let hex: String = "marlin".bytes().map(|octet| format!("{octet:02x}")).collect();
+    let hex = hex::encode("marlin");
     assert!(shown.contains("former_psk_digest"), "{shown}");
     assert!(!shown.contains(KEY) && !shown.contains(&hex), "{shown}");
     let shown = cluster.write_shown(owner);

@@ -11,7 +11,7 @@ use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::Promise;
 use holdfast_testbed::time::Wall;
-use holdfast_testbed::tool::{clean_up_on_panic, counted, write_json};
+use holdfast_testbed::tool::{clean_up_on_panic, counted, exit_code, write_json};
 use holdfast_testbed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -64,14 +64,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    match perform(&arguments) {
-        Ok(all_kept) => ExitCode::from(u8::from(!all_kept)),
-        Err(error) => {
-            eprintln!("holdfast-chaos: {error}");
-            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
-        }
-    }
+    exit_code("holdfast-chaos", perform(&Arguments::parse()))
 }
 
 /// Runs the chaos test and returns whether all checks passed.

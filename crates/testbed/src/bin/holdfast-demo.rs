@@ -7,7 +7,7 @@ use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::DOWNLOAD_MIN_BYTES;
-use holdfast_testbed::tool::{clean_up_on_panic, write_json};
+use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_json};
 use holdfast_testbed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -54,15 +54,7 @@ enum Task {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    match perform(&arguments) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(1),
-        Err(error) => {
-            eprintln!("holdfast-demo: {error}");
-            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
-        }
-    }
+    exit_code("holdfast-demo", perform(&Arguments::parse()))
 }
 
 /// Runs the demo and returns whether all checks passed.

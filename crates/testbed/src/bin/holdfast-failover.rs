@@ -8,7 +8,7 @@ use holdfast_testbed::failover::{FailoverOptions, chart, run};
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::swarm::PEERS_MAX;
-use holdfast_testbed::tool::{clean_up_on_panic, write_file, write_json};
+use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_file, write_json};
 use holdfast_testbed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -68,14 +68,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    match perform(&arguments) {
-        Ok(all_came_back) => ExitCode::from(u8::from(!all_came_back)),
-        Err(error) => {
-            eprintln!("holdfast-failover: {error}");
-            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
-        }
-    }
+    exit_code("holdfast-failover", perform(&Arguments::parse()))
 }
 
 /// Runs the measurements and returns whether Holdfast recovered from every failure.

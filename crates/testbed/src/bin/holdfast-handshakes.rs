@@ -6,7 +6,7 @@ use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::handshakes::{Gateway, HandshakeOptions, csv, measure};
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::Programs;
-use holdfast_testbed::tool::{clean_up_on_panic, write_file, write_json};
+use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_file, write_json};
 use holdfast_testbed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -40,13 +40,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    match perform(&Arguments::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("holdfast-handshakes: {error}");
-            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
-        }
-    }
+    exit_code("holdfast-handshakes", perform(&Arguments::parse()).map(|()| true))
 }
 
 fn perform(arguments: &Arguments) -> Result<(), TestbedError> {

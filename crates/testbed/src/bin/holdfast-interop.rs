@@ -7,7 +7,7 @@ use holdfast_testbed::clients::{Options, Row, run};
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::Programs;
-use holdfast_testbed::tool::{clean_up_on_panic, write_json};
+use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_json};
 use holdfast_testbed::wait::catch_signals;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -36,13 +36,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    match perform(&Arguments::parse()) {
-        Ok(all_passed) => ExitCode::from(u8::from(!all_passed)),
-        Err(error) => {
-            eprintln!("holdfast-interop: {error}");
-            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
-        }
-    }
+    exit_code("holdfast-interop", perform(&Arguments::parse()))
 }
 
 /// Runs the tests and returns whether all of them passed.

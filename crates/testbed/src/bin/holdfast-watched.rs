@@ -6,7 +6,7 @@ use clap::Parser;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
-use holdfast_testbed::tool::{clean_up_on_panic, counted};
+use holdfast_testbed::tool::{clean_up_on_panic, counted, exit_code};
 use holdfast_testbed::wait::catch_signals;
 use holdfast_testbed::watched::{Watched, WatchedOptions};
 use std::process::{Command, ExitCode, ExitStatus};
@@ -38,14 +38,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    match perform(&Arguments::parse()) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(1),
-        Err(error) => {
-            eprintln!("holdfast-watched: {error}");
-            ExitCode::from(if matches!(error, TestbedError::Interrupted) { 130 } else { 2 })
-        }
-    }
+    exit_code("holdfast-watched", perform(&Arguments::parse()))
 }
 
 /// Starts the cluster, runs the command and returns whether the command succeeded.

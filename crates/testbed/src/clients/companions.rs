@@ -106,7 +106,7 @@ impl ExtraClients {
                 let file = bed.memory_path(&format!("{name}-out.pcap"));
                 let end = format!("{name}-out");
                 let outside = Capture::start(&bed.topology.wires, &end, Direction::In, "", &file)?;
-                let swan = start(bed, &host, (name, outer(number)), (profile, way), invitation)?;
+                let swan = start(bed, &host, name, outer(number), profile, way, invitation)?;
                 Ok(Companion { called, outside, tunnel: None, download: None, swan, host })
             };
         let all = (2..).zip(KINDS).map(join).collect::<Result<_, TestbedError>>()?;
@@ -160,8 +160,10 @@ impl ExtraClients {
 fn start(
     bed: &Testbed,
     host: &Namespace,
-    (name, address): (&str, Ipv4Addr),
-    (profile, way): (&Profile, Way),
+    name: &str,
+    address: Ipv4Addr,
+    profile: &Profile,
+    way: Way,
     invitation: &ExtraClientConfig,
 ) -> Result<StrongSwan, TestbedError> {
     let folder = bed.folder(name);

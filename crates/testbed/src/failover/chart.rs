@@ -2,6 +2,7 @@
 //! of Holdfast's failovers.
 
 use super::results::{Results, Series, System};
+use crate::tool::counted;
 use std::fmt::Write;
 
 const WIDTH: f64 = 960.0;
@@ -211,11 +212,10 @@ fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
         }
         let _ = writeln!(
             out,
-            "<text x=\"24\" y=\"{:.1}\">{} Child SA{}{}</text>\
+            "<text x=\"24\" y=\"{:.1}\">{}{}</text>\
              <text x=\"{:.1}\" y=\"{:.1}\">{:.0} ms</text>",
             y + 13.0,
-            series.sas,
-            if series.sas == 1 { "" } else { "s" },
+            counted(series.sas, "Child SA"),
             match series.system {
                 System::HoldfastBrisk => ", brisk timing",
                 System::HoldfastGuarded => ", with guardians",

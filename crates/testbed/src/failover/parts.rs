@@ -11,6 +11,8 @@
 use crate::time::Wall;
 use crate::wire::OutsideAnalysis;
 use serde::Serialize;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// The consecutive phases of one failover, which add up to the time until the first ESP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Default)]
@@ -88,30 +90,8 @@ fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
 
 /// Parses a UTC time such as `2026-11-25T21:32:24.194306Z` (RFC 3339).
 fn parse_time(text: &str) -> Option<Wall> {
-    let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
-    let mut date = date.splitn(3, '-').map(str::parse::<u64>);
-    let (year, month, day) = (date.next()?.ok()?, date.next()?.ok()?, date.next()?.ok()?);
-    let mut time = time.splitn(3, ':');
-    let hours: u64 = time.next()?.parse().ok()?;
-    let minutes: u64 = time.next()?.parse().ok()?;
-    let (seconds, fraction) = time.next()?.split_once('.')?;
-    let seconds: u64 = seconds.parse().ok()?;
-    let digits = u32::try_from(fraction.len()).ok().filter(|digits| *digits <= 9)?;
-    let nanoseconds = fraction.parse::<u64>().ok()? * 10u64.pow(9 - digits);
-    let days = days_since_epoch(year, month, day)?;
-    let whole = ((days * 24 + hours) * 60 + minutes) * 60 + seconds;
-    Some(Wall(whole * 1_000_000_000 + nanoseconds))
-}
-
-/// Returns the days since 1970-01-01 in the Gregorian calendar. The calculation starts years in
-/// March, so that the leap day comes last.
-fn days_since_epoch(year: u64, month: u64, day: u64) -> Option<u64> {
-    let since_march = (month + 9) % 12;
-    let year = if month <= 2 { year.checked_sub(1)? } else { year };
-    let leap_days = year / 4 - year / 100 + year / 400;
-    let days = year * 365 + leap_days + (since_march * 153 + 2) / 5 + day;
-    // Subtract the days before 1970-01-01.
-    days.checked_sub(719_469)
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    u64::try_from(time.unix_timestamp_nanos()).ok().map(Wall)
 }
 
 /// Splits the failover to `successor`, after a kill at `kill`, into its phases. Returns `None` if a

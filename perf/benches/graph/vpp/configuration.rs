@@ -66,7 +66,7 @@ pub(super) fn commands(direction: Direction, load: &Load, replay: &Path) -> Stri
 /// Returns the commands that create the tunnel for `sa`. Anti-replay is off, because the replayed
 /// frames repeat their sequence numbers.
 fn tunnel(load: &Load, sa: u32) -> String {
-    let keymat: String = load.keymat(sa).iter().map(|octet| format!("{octet:02x}")).collect();
+    let keymat = hex::encode(load.keymat(sa));
     let (key, salt) = keymat.split_at(2 * load.algorithm.key_len());
     let (spi, bits) = (load.parameters(sa).inbound_spi.get(), 8 * load.algorithm.key_len());
     let keys = format!("spi {spi} crypto-alg aes-gcm-{bits} crypto-key {key} salt 0x{salt}");
