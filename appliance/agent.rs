@@ -20,10 +20,10 @@
 //! * all changes to the host are undone at exit; after a crash, `holdfast-target restore` undoes
 //!   them.
 
+mod gue;
 mod health;
 mod kernel;
 mod links;
-mod marks;
 mod owner;
 mod state;
 mod system;
@@ -37,10 +37,10 @@ use crate::common::clock;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::signals::Signals;
 use crate::config::AgentConfig;
+use gue::GueReceiver;
 use health::Health;
 use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
-use marks::GueReceiver;
 use mio::{Events, Poll, Token, Waker};
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -401,7 +401,7 @@ impl<'a> Program<'a> {
             healthy: self.is_well(),
             load_percent: self.told.load_percent,
             connections: self.told.connections,
-            marks_refused: counts.map_or(0, marks::MarkCounts::refused_total),
+            marks_refused: counts.map_or(0, gue::MarkCounts::refused_total),
             clear_dropped: self.told.clear_dropped,
             notices_refused: self.book.counts().1,
         };

@@ -1,7 +1,7 @@
 //! The agent's state file, which `holdfast-target status` displays.
 
+use super::gue::MarkCounts;
 use super::health::Health;
-use super::marks::MarkCounts;
 use super::owner::OwnerTracker;
 use crate::common::clock;
 use crate::common::plural::counted;

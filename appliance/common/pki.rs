@@ -16,10 +16,10 @@
 
 mod credentials;
 pub(crate) mod files;
-mod renewal;
+mod rotation;
 
 pub use credentials::{Credentials, days_left};
-pub use renewal::CredentialFiles;
+pub use rotation::CredentialFiles;
 
 use files::read;
 use holdfast_pki::Wanted;
@@ -83,7 +83,7 @@ pub fn init_after(
     members: &[u64],
     before: &Path,
 ) -> Result<Vec<PathBuf>, PkiError> {
-    found(folder, cluster, members, &renewal::origin_of(before)?)
+    found(folder, cluster, members, &rotation::origin_of(before)?)
 }
 
 /// Creates the files of [`init`], and appends `more` to `ca.pem`.

@@ -27,8 +27,8 @@
 //!   owner switches over and exits. A member that forgets its promises must not vote.
 
 mod files;
-pub mod promise;
 mod thread;
+pub mod vote_promise;
 
 pub use thread::{DiskMetrics, StorageThread, Stored};
 

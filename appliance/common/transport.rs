@@ -23,19 +23,19 @@
 //! * The TLS handshakes of incoming connections run on a separate thread.
 //! * Every refused connection is counted under a [`Refusal`].
 
-mod arrivals;
 mod channel;
 mod frame;
 mod greeting;
 mod handshakes;
+mod incoming;
+mod redundant;
 mod refusal;
-mod renewal;
-mod ways;
+mod rotation;
 
-pub(crate) use arrivals::{ArrivalLimits, IncomingConnections};
 pub(crate) use channel::{Channel, Drained, End, QueueLimits};
+pub(crate) use incoming::{ArrivalLimits, IncomingConnections};
+pub use redundant::{Addresses, Ways};
 pub use refusal::{Refusal, RefusalCounters};
-pub use ways::{Addresses, Ways};
 
 use crate::common::pki::{Credentials, belongs_to, days_left, expected_name};
 use greeting::{GREETING_BYTES, Greeting, Purpose};

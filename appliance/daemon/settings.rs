@@ -16,7 +16,7 @@
 //! * Only a reload removes settings that the file lacks. At startup, an edit looks the same as a
 //!   truncated file.
 
-mod edited;
+mod applied_file;
 mod translator;
 
 use crate::common::pki::Credentials;
@@ -24,8 +24,8 @@ use crate::config::shared::needs_restart;
 use crate::config::shared::{Document, shown_name};
 use crate::config::{Config, ConfigError, Problem, Warning};
 use crate::daemon::start::{open_store, shared_config};
+use applied_file::Taken;
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded, unbounded};
-use edited::Taken;
 use holdfast_cluster::SettingMap;
 use holdfast_crypto::SecretBytes;
 use holdfast_member::{ReadingPurpose, SharedConfig, connection_digests};

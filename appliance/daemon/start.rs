@@ -1,14 +1,14 @@
 //! Startup of the daemon. Each step runs only if the previous step succeeded.
 
 use crate::common::clock;
-use crate::common::crash_proof::{GuardianHandle, Proof};
+use crate::common::guardian_files::{GuardianHandle, Proof};
 use crate::common::life_locks::LifeLocks;
 use crate::common::log::Control;
 use crate::common::os::lock_memory;
 use crate::common::pki::{Credentials, PkiError};
 use crate::common::replica::replica_config;
 use crate::common::stats;
-use crate::common::store::{Store, StoreError, promise};
+use crate::common::store::{Store, StoreError, vote_promise};
 use crate::config;
 use crate::config::shared::Document;
 use crate::config::{Config, ConfigError, Finalize};
@@ -146,7 +146,7 @@ pub(crate) fn open_store(config: &Config, credentials: &Credentials) -> Result<S
     let cluster = credentials.cluster_seed("data directory");
     let member = format!("member {} of cluster {cluster:016x}", config.member.id);
     let store = Store::open(&config.member.data_dir, &member)?;
-    promise::wait_for_previous_promise(
+    vote_promise::wait_for_previous_promise(
         &config.member.data_dir,
         &config.cluster.timing.election_timing(),
         store.incarnation,

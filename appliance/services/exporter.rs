@@ -19,15 +19,15 @@
 //!   across a failover.
 //! * User-supplied text, such as the names of connections and targets, is escaped in the page.
 
-mod door;
+mod connections;
 mod history;
 mod http;
+mod listener;
 mod metrics;
 mod page;
-mod places;
 mod sample;
 
-pub use door::{Listener, ListenerError};
+pub use listener::{Listener, ListenerError};
 pub(crate) use sample::{Connection, Sample, Source};
 
 use history::History;

@@ -23,7 +23,7 @@ mod link;
 
 pub use clones::WithoutCloneDetection;
 
-use crate::common::crash_proof::{WatchInfo, locks_beside};
+use crate::common::guardian_files::{WatchInfo, locks_beside};
 use crate::common::life_locks::Watched;
 use crate::common::vm_rollback::KernelLog;
 use clones::CloneCheck;
@@ -218,7 +218,7 @@ fn start(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::common::clock;
-    use crate::common::crash_proof::{GuardianHandle, Proof};
+    use crate::common::guardian_files::{GuardianHandle, Proof};
     use crate::common::pki::{self, Credentials};
     use crate::common::transport::{Transport, TransportEvent};
     use mio::{Events, Poll};

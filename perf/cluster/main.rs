@@ -30,7 +30,7 @@ mod trial;
 
 use case::Case;
 use clap::Parser;
-use holdfast_testbed::leftovers::clean_up_orphans;
+use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::member::Profile;
 use holdfast_testbed::tool::{clean_up_on_panic, write_file};
 use holdfast_testbed::wait::catch_signals;

@@ -9,10 +9,10 @@
 mod common;
 
 use common::{Plan, Scene};
-use holdfast_testbed::bed::Testbed;
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::peer::Connection;
+use holdfast_testbed::testbed::Testbed;
 use holdfast_testbed::topology::{
     CLIENT_INNER, CLIENT_INNER_V6, CLIENT_OUTER, COMMON, INSIDE, Topology,
 };

@@ -10,10 +10,10 @@
 mod common;
 
 use common::{PATIENCE, programs};
-use holdfast_testbed::bed::{Testbed, TestbedOptions};
 use holdfast_testbed::guest::{Guest, Place};
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::process::{Process, run};
+use holdfast_testbed::testbed::{Testbed, TestbedOptions};
 use holdfast_testbed::topology::{COMMON, INSIDE, Size};
 use holdfast_testbed::wait::wait_until;
 use std::fs;

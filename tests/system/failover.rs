@@ -8,7 +8,7 @@ mod common;
 
 use common::{PATIENCE, Plan, Scene, programs};
 use holdfast_testbed::chaos::disk::Disk;
-use holdfast_testbed::chaos::inflict::Faults;
+use holdfast_testbed::chaos::inject::Faults;
 use holdfast_testbed::demo::{DemoOptions, run};
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::impair::{Impairment, Link};

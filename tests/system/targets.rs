@@ -15,13 +15,13 @@ use common::{
     PATIENCE, Plan, Scene, allow_ipv6, forged_marked_packet, pinned_to, programs,
     responding_targets, serve_target_number,
 };
-use holdfast_testbed::bed::Testbed;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::fetch::short_connections;
-use holdfast_testbed::follower::Delivery;
 use holdfast_testbed::hostile::{InsideUnauthenticatedHost, udp_between};
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::process::finish;
+use holdfast_testbed::target_agent::Delivery;
+use holdfast_testbed::testbed::Testbed;
 use holdfast_testbed::topology::{
     CLIENT_INNER, CLIENT_INNER_V6, COMMON, ECHO_PORT, INSIDE, MEMBER_TARGET_DEVICE, SERVICE_V6,
     target_address,

@@ -5,8 +5,8 @@
 //! members' addresses first, and all other addresses in rotation within [`OTHERS_PERCENT`] of its
 //! time.
 
-use super::arrivals::ArrivalLimits;
 use super::channel::{Channel, Drained, End};
+use super::incoming::ArrivalLimits;
 use super::prepare;
 use super::refusal::{Refusal, RefusalCounters};
 use crate::common::clock;

@@ -12,7 +12,7 @@
 //! waits until another has ended. The work is done in [`TlsServer::poll_answer`], which must not
 //! run on the controller thread.
 
-mod parties;
+mod server_config;
 #[cfg(test)]
 mod tests;
 
@@ -110,7 +110,7 @@ impl TlsServer {
             RemoteAuth::EapTls(trust) => Some(Arc::clone(trust)),
             _ => None,
         });
-        self.terms = trust.and_then(|trust| match parties::terms(&trust, credentials, &self.identities) {
+        self.terms = trust.and_then(|trust| match server_config::terms(&trust, credentials, &self.identities) {
             Ok(terms) => Some((trust, Arc::new(terms))),
             Err(error) => {
                 tracing::error!(event = "eap_tls", %error, "cannot set up TLS, so all EAP-TLS logins will fail");
@@ -287,7 +287,7 @@ impl Handshake {
         let certificates: Vec<&[u8]> = certificates.iter().map(|it| it.as_ref()).collect();
         let unix_s = crate::common::clock::unix_ms() / 1_000;
         let user = trust.identify(unix_s, &certificates, &question.user_name);
-        let (user_name, path) = user.map_err(|error| fault_of(&parties::refusal(error)))?;
+        let (user_name, path) = user.map_err(|error| fault_of(&server_config::refusal(error)))?;
         let msk = Some(self.msk().ok_or(CertificateFault::Tls)?);
         let terms = Terms { certificate_path: path.to_bytes(), ..Terms::default() };
         Ok(Answer::Accept { msk, user_name: Some(user_name), terms })

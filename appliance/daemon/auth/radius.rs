@@ -10,14 +10,14 @@
 //! up its share of the outstanding requests, its further requests are queued, and sources take
 //! turns when there is room.
 
-mod ledger;
+mod accounting;
 
+use accounting::AccountingQueue;
 use holdfast_eap::radius::{
     Accounting, Answer, Client, Datagram, Origin, Question, SOCKETS, Server,
 };
 use holdfast_ike::{FairQueue, FairTable, IkeSpi, Source};
 use holdfast_packet::Nanos;
-use ledger::AccountingQueue;
 use mio::net::UdpSocket;
 use mio::{Interest, Registry, Token};
 use std::collections::{BTreeMap, VecDeque};

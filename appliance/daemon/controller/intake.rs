@@ -14,7 +14,7 @@
 //!   Linux stops a real-time thread that has run for 950 ms in one second, and the stop lasts
 //!   longer than a lease.
 
-mod shell;
+mod adapter;
 #[cfg(test)]
 mod tests;
 

@@ -1,6 +1,6 @@
 //! The exporter over sockets on loopback, with a mock daemon.
 
-use super::places::PER_SOURCE_MAX;
+use super::connections::PER_SOURCE_MAX;
 use super::*;
 use crate::common::stats::{Writer, path_beside};
 use holdfast_api::{FrameReader, RequestKind, Response, ResponseKind, Status, encode_frame};

@@ -2,7 +2,7 @@
 //! crash would take too long.
 
 use super::Death;
-use crate::common::crash_proof::Proof;
+use crate::common::guardian_files::Proof;
 use crate::common::pki::{Credentials, expected_name};
 use crate::common::transport::guardians_greeting;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

@@ -14,23 +14,22 @@
 //! member catches up, and every client is served by its existing SAs. A long test is split into
 //! rounds, each with a new cluster, to bound capture sizes and memory use.
 //!
-//! The control run is [`calm`]: no faults, full load, a lossy management network, and no failover
+//! The control run is [`control_run`]: no faults, full load, a lossy management network, and no failover
 //! allowed.
 //!
 //! Members' outgoing packets are captured on their own interfaces, because a capture at the far end
 //! of a link would stop when the link goes down.
 
-pub mod calm;
 pub mod client;
+pub mod control_run;
 pub mod deliveries;
 pub mod disk;
 pub mod fault;
-pub mod inflict;
+pub mod inject;
 pub mod report;
 pub mod resets;
-pub mod speech;
+pub mod split_brain;
 
-use crate::bed::{Testbed, TestbedOptions};
 use crate::capture::{Capture, CaptureFile, Direction};
 use crate::demo::Progress;
 use crate::error::TestbedError;
@@ -39,6 +38,7 @@ use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peers::far_end;
 use crate::probe::Prober;
 use crate::report::Machine;
+use crate::testbed::{Testbed, TestbedOptions};
 use crate::time::{Wall, rounded};
 use crate::topology::{COMMON, ECHO_PORT, Size};
 use crate::wait::{check_interrupt, let_pass, wait_until};
@@ -46,9 +46,9 @@ use crate::wire::{OutsideAnalysis, Sender, Tap};
 use client::{CLIENTS, Client, Seen, Tally, connection_settings};
 use deliveries::Deliveries;
 use fault::{Fault, Plan, Rekey, Turn};
-use inflict::{Faults, restart_if_ended};
+use inject::{Faults, restart_if_ended};
 use report::{FaultRecord, Report};
-use speech::OwnerFrames;
+use split_brain::OwnerFrames;
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -17,18 +17,18 @@
 //! reconnecting. The cluster has an `eap`, an `eap-tls` and a `radius` connection side by side.
 
 mod certificates;
-pub(crate) mod companions;
+pub(crate) mod extra_clients;
 mod host;
 pub mod profiles;
 mod radius;
 mod settings;
 mod software;
 
-use crate::bed::{Testbed, TestbedOptions};
 use crate::error::TestbedError;
 use crate::guest::Place;
 use crate::member::{Cluster, ClusterOptions, Profile as Timing, Programs};
 use crate::process::Process;
+use crate::testbed::{Testbed, TestbedOptions};
 use crate::topology::{COMMON, Size};
 use crate::wait::let_pass;
 use certificates::Certificates;

@@ -9,15 +9,15 @@
 //!
 //! If additional clients are enabled, each runs its own download at the same time.
 
-use crate::bed::{Captures, FinishedCaptures, Testbed, TestbedOptions};
-use crate::clients::companions::{ExtraClientConfig, ExtraClients, OFFICE, Seen};
+use crate::clients::extra_clients::{ExtraClientConfig, ExtraClients, OFFICE, Seen};
+use crate::demo_chart::{Lane, Scene, svg, terminal};
 use crate::error::TestbedError;
 use crate::fetch::{Download, DownloadLog, ShortConnections, short_connections};
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peer::{Connection, StrongSwan};
-use crate::picture::{Lane, Scene, svg, terminal};
 use crate::probe::{ProbeLog, Prober};
 use crate::report::{Baseline, CONNECTIONS_MIN, Client, Kill, Machine, Report};
+use crate::testbed::{Captures, FinishedCaptures, Testbed, TestbedOptions};
 use crate::time::{Wall, rounded};
 use crate::tool::counted;
 use crate::topology::Size;

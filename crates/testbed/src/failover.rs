@@ -12,29 +12,29 @@
 //! An outage is the longest gap between replies to UDP echo probes, which are sent once per
 //! millisecond.
 
+mod baseline;
 pub mod chart;
 mod holdfast;
 mod lab;
-pub mod parts;
+pub mod phases;
 pub mod results;
-mod rival;
 pub mod stats;
-mod swan;
+mod strongswan;
 mod vrrp;
 
+use crate::cleanup::folder_in;
 use crate::demo::Progress;
 use crate::error::TestbedError;
-use crate::leftovers::folder_in;
 use crate::member::{Profile, Programs};
 use crate::report::Machine;
 use crate::time::Wall;
 use crate::tool::counted;
+use baseline::Rival;
 use holdfast::Holdfast;
 use results::{Results, System};
-use rival::Rival;
 use std::path::PathBuf;
 use std::time::Duration;
-use swan::{Gateways, Way};
+use strongswan::{Gateways, Way};
 use vrrp::Keepalived;
 
 /// The number of Holdfast kills per measurement of a slow baseline, whose failover takes seconds.

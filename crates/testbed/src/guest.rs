@@ -15,13 +15,13 @@
 //! Starting a program in the guest is hundreds of times slower than on the host, so everything that
 //! can run on the host does.
 
-use crate::bed::Testbed;
 use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::peer::{
     Connection, Daemon, Esp, client_configuration, daemon_configuration, prepare_folder,
 };
 use crate::process::{Process, finish, run, tail};
+use crate::testbed::Testbed;
 use crate::topology::{PRIVATE, PRIVATE_GATEWAY};
 use crate::wait::wait_until;
 use std::cell::Cell;

@@ -9,12 +9,12 @@
 //! The systems take turns, and each round restarts everything. charon does ESP in user space,
 //! because the kernel here does not support it.
 
-use crate::bed::{Testbed, TestbedOptions};
 use crate::error::TestbedError;
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peer::{Daemon, GATEWAY_IDENTITY, StrongSwan};
 use crate::process::run;
 use crate::swarm::{INNER_PREFIX, Pace, SWARM_KEY, Swarm, connection_table};
+use crate::testbed::{Testbed, TestbedOptions};
 use crate::time::rounded;
 use crate::topology::{COMMON, Size};
 use serde::Serialize;

@@ -8,12 +8,12 @@
 //!                    '-> Overheard: whole frames of the client, for replays and forgeries
 //! ```
 
-use crate::bed::Testbed;
 use crate::capture::read_frames;
 use crate::error::TestbedError;
 use crate::frame::parse_ipv4;
 use crate::namespace::Namespace;
 use crate::process::Process;
+use crate::testbed::Testbed;
 use crate::topology::{CLIENT_OUTER, COMMON, Topology};
 use crate::wait::wait_until;
 use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto, sendto, socket};

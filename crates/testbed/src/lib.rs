@@ -28,43 +28,43 @@
 //! * Holdfast's own crates are not used, except in [`swarm`], which only needs to provide many
 //!   peers.
 //! * Results are computed by pure code with its own tests: [`wire`], [`probe`], [`report`],
-//!   [`failover::parts`], [`failover::stats`], [`chaos::fault`], [`chaos::speech`],
+//!   [`failover::phases`], [`failover::stats`], [`chaos::fault`], [`chaos::split_brain`],
 //!   [`chaos::deliveries`], [`chaos::resets`].
 #![forbid(unsafe_code)]
 
-pub mod bed;
 pub mod capture;
 pub mod chaos;
+pub mod cleanup;
 pub mod clients;
-pub mod cuts;
 pub mod demo;
+pub mod demo_chart;
 pub mod error;
 pub mod failover;
 pub mod fetch;
-pub mod follower;
 pub mod frame;
 pub mod guest;
 pub mod handshakes;
 pub mod hostile;
 pub mod impair;
-pub mod leftovers;
 pub mod links;
 pub mod load;
 pub mod machine;
 pub mod member;
+pub mod monitored;
 pub mod namespace;
+pub mod packet_filter;
 pub mod peer;
 pub mod peers;
-pub mod picture;
 pub mod probe;
 pub mod process;
 pub mod reference_pages;
 pub mod report;
 pub mod swarm;
+pub mod target_agent;
+pub mod testbed;
 pub mod time;
 pub mod tool;
 pub mod topology;
 pub mod wait;
-pub mod watched;
 pub mod web;
 pub mod wire;

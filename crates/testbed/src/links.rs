@@ -4,12 +4,12 @@
 //! Each link is captured at its far end, and only in the direction that its host sends. The
 //! captures therefore hold each frame once, and the port identifies the sender.
 
-use crate::bed::Testbed;
 use crate::capture::{Capture, CaptureFile, read_frames};
 use crate::error::TestbedError;
 use crate::frame::{Content, Frame, Ipv4, parse_ethernet, parse_ipv4};
 use crate::peers::far_end;
 use crate::process::at_once;
+use crate::testbed::Testbed;
 use crate::time::Wall;
 use crate::topology::{COMMON, member_inside_mac};
 use crate::wire::{OutsideAnalysis, Sender, Tap};

@@ -12,13 +12,13 @@
 mod count;
 mod traffic;
 
-use crate::bed::{Testbed, TestbedOptions};
 use crate::capture::read_frames;
 use crate::error::TestbedError;
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::namespace::Namespace;
 use crate::peer::{Connection, StrongSwan};
 use crate::probe::Prober;
+use crate::testbed::{Testbed, TestbedOptions};
 use crate::time::{Wall, rounded};
 use crate::topology::{INSIDE, Size};
 use crate::wait::{let_pass, wait_until};

@@ -7,19 +7,19 @@
 //!                                          ssh, over the management network
 //! ```
 
-mod card;
 mod monitor;
+mod nic;
 
-pub use card::{Card, Side};
+pub use nic::{Card, Side};
 
-use crate::bed::Testbed;
 use crate::error::TestbedError;
 use crate::member::Cluster;
 use crate::namespace::Namespace;
 use crate::process::{Process, finish, run};
+use crate::testbed::Testbed;
 use crate::topology::management_address;
 use crate::wait::wait_until;
-use card::{Slot, slots};
+use nic::{Slot, slots};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -191,7 +191,7 @@ impl Machine {
     /// Fails if QEMU rejects the command.
     pub fn plug(&self, card: Card, side: Side, is_in: bool) -> Result<(), TestbedError> {
         let state = if is_in { "on" } else { "off" };
-        let order = format!("set_link {} {state}", card::wire(card, side));
+        let order = format!("set_link {} {state}", nic::wire(card, side));
         monitor::order(&self.monitor, &order).map(drop)
     }
 

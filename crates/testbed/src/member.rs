@@ -3,10 +3,10 @@
 
 mod configuration;
 
-use crate::bed::Testbed;
 use crate::error::TestbedError;
-use crate::follower::Delivery;
 use crate::process::{Process, finish, finish_with};
+use crate::target_agent::Delivery;
+use crate::testbed::Testbed;
 use crate::time::Wall;
 use crate::wait::wait_until;
 use configuration::Host;
@@ -203,7 +203,7 @@ impl Cluster {
     }
 
     /// Like [`Self::prepare`], but with any number of witnesses. If `delivery` is set, the members
-    /// are configured for targets that run [`crate::follower::TargetAgents`].
+    /// are configured for targets that run [`crate::target_agent::TargetAgents`].
     ///
     /// # Errors
     /// Fails if the `holdfast` CLI fails.

@@ -1,7 +1,7 @@
 //! Creates, enters and reliably removes network namespaces.
 
+use crate::cleanup::remove_namespace;
 use crate::error::TestbedError;
-use crate::leftovers::remove_namespace;
 use crate::process::{run, run_with_input};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;

@@ -1,10 +1,10 @@
 //! Additional strongSwan clients, each with its own host, identity, addresses and connection.
 //! Client 1 is the testbed's default client.
 
-use crate::bed::Testbed;
 use crate::error::TestbedError;
 use crate::namespace::Namespace;
 use crate::peer::{CLIENT_IDENTITY, Connection, Daemon, PRE_SHARED_KEY, StrongSwan};
+use crate::testbed::Testbed;
 use crate::topology::{CLIENT_INNER, CLIENT_OUTER};
 use std::fmt::Write;
 use std::net::Ipv4Addr;

@@ -1,7 +1,7 @@
 //! Utilities for the testbed's binaries: cleanup on panic, and writing results.
 
+use crate::cleanup::clean_up_own;
 use crate::error::TestbedError;
-use crate::leftovers::clean_up_own;
 use serde::Serialize;
 use std::fs;
 use std::path::Path;

@@ -19,7 +19,7 @@ mod bursts;
 mod capture;
 mod ciphers;
 mod cold;
-mod handing;
+mod handoff;
 mod networks;
 mod port;
 mod scale;
@@ -154,7 +154,7 @@ fn main() {
         return cold::run(&options, tsc);
     }
     if options.handing {
-        return handing::run(&options, tsc);
+        return handoff::run(&options, tsc);
     }
     if options.networks {
         return networks::run(&options, tsc);

@@ -10,10 +10,10 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 #![allow(clippy::expect_used, reason = "a bench has nobody to report an impossible setup to")]
 
-mod behind;
 #[path = "../../support/member.rs"]
 mod member;
 mod records;
+mod snapshot_catch_up;
 mod steady;
 #[path = "../../support/mod.rs"]
 #[allow(dead_code, reason = "each bench uses its part of what they share")]
@@ -44,7 +44,7 @@ fn main() {
     for sas in &sizes {
         rows.extend(records::measure(*sas));
         rows.extend(takeover::measure(*sas));
-        rows.extend(behind::measure(*sas));
+        rows.extend(snapshot_catch_up::measure(*sas));
     }
     if let Some(most) = sizes.iter().max() {
         rows.extend(steady::measure(*most));

@@ -6,18 +6,18 @@
     reason = "a test's helper fails its test and tells what was there"
 )]
 
-mod neighbours;
+mod simulated_appliances;
 
 #[path = "../../support/common/mod.rs"]
 mod common;
 
 use common::{PATIENCE, Plan, Scene, programs};
-use holdfast_testbed::bed::Testbed;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::machine::{Card, Machine};
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::probe::Prober;
 use holdfast_testbed::process::run;
+use holdfast_testbed::testbed::Testbed;
 use holdfast_testbed::time::Wall;
 use holdfast_testbed::wait::wait_until;
 use serde_json::{Value, json};
@@ -160,7 +160,9 @@ fn an_appliance_takes_a_release_and_returns_from_a_bad_one_by_itself() {
 fn a_cluster_is_upgraded_member_by_member_until_one_does_not_come_back() {
     let plan = Plan { limit_bytes_per_s: 1 << 20, ..Plan::default() };
     let start = |cluster: &mut Cluster, bed: &Testbed| {
-        [1, 2].into_iter().try_for_each(|n| neighbours::start(cluster, bed, n, &plan.programs))
+        [1, 2]
+            .into_iter()
+            .try_for_each(|n| simulated_appliances::start(cluster, bed, n, &plan.programs))
     };
     let scene = plan.build_with(start).expect("two members serve");
     scene.connect_all().expect("the tunnel comes up");
@@ -215,7 +217,7 @@ fn a_cluster_is_upgraded_member_by_member_until_one_does_not_come_back() {
 
 /// Runs `holdfast cluster upgrade` for all members and returns its JSON output.
 fn upgrade_all(scene: &Scene, machine: &Machine, file: &Path) -> Result<Value, TestbedError> {
-    let visit = neighbours::visit(&scene.bed, machine)?;
+    let visit = simulated_appliances::visit(&scene.bed, machine)?;
     let (holdfast, file) = (programs().holdfast, file.display().to_string());
     let holdfast = holdfast.display().to_string();
     let order = [&holdfast, "--json", "cluster", "upgrade", &file, "--at", "root@10.99.0.1"];

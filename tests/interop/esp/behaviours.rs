@@ -22,8 +22,8 @@ use std::path::Path;
 type Row = (&'static str, &'static str, &'static str);
 
 const ESP: &str = "tests/interop/esp/main.rs";
-const WINDOWS: &str = "tests/interop/esp/windows.rs";
-const EXTENDED: &str = "tests/interop/esp/extended.rs";
+const WINDOWS: &str = "tests/interop/esp/replay_window.rs";
+const EXTENDED: &str = "tests/interop/esp/esn.rs";
 const KERNEL: &str = "tests/interop/kernel.rs";
 const INTEROP: &str = "tests/interop/strongswan/main.rs";
 const INBOUND: &str = "crates/ipsec/src/inbound/tests.rs";

@@ -5,8 +5,8 @@
 //!   Case { algorithm x esn x window x shape }
 //!      Holdfast encrypts, scapy decrypts            this file
 //!      scapy encrypts, Holdfast decrypts            this file
-//!      reordered, replayed and forged packets       windows.rs
-//!      extended (64-bit) sequence numbers           extended.rs
+//!      reordered, replayed and forged packets       replay_window.rs
+//!      extended (64-bit) sequence numbers           esn.rs
 //! ```
 //!
 //! `behaviours.rs` lists the test for each ESP behavior, across all crates.
@@ -17,10 +17,10 @@
 
 mod behaviours;
 mod case;
-mod extended;
+mod esn;
+mod replay_window;
 #[path = "../../support/scapy/mod.rs"]
 mod scapy;
-mod windows;
 
 use case::{Case, Shape};
 use holdfast_crypto::AeadAlgorithm;

@@ -2,7 +2,7 @@
 
 use crate::certificates::{Authority, REVOKED, dns, ecdsa, email, rsa};
 use crate::common::{PATIENCE, Scene};
-use holdfast_testbed::cuts::{Way, cut, lift};
+use holdfast_testbed::packet_filter::{Way, cut, lift};
 use holdfast_testbed::peer::{CLIENT_IDENTITY, Connection, Daemon, GATEWAY_IDENTITY, StrongSwan};
 use holdfast_testbed::topology::{CLIENT_INNER, COMMON};
 use std::fs;

@@ -6,7 +6,7 @@
 
 use holdfast::convert::import::{Choices, Import, Outcome, import};
 use holdfast_ike::testing::certificates::{AUTHORITY, CLIENT, GATEWAY};
-use holdfast_testbed::leftovers::{folder_in, unique_prefix};
+use holdfast_testbed::cleanup::{folder_in, unique_prefix};
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::process::{Process, run};
 use holdfast_testbed::wait::wait_until;

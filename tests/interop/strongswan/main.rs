@@ -14,10 +14,10 @@ mod profiles;
 mod users;
 
 use common::{PATIENCE, Plan, Scene, allow_ipv6, responding_targets, serve_target_number};
-use holdfast_testbed::bed::Testbed;
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::peer::{Connection, Daemon};
 use holdfast_testbed::peers::{Peer, inner};
+use holdfast_testbed::testbed::Testbed;
 use holdfast_testbed::topology::{
     CLIENT_INNER, CLIENT_INNER_V6, CLIENT_OUTER, CLIENT_OUTER_V6, COMMON, COMMON_V6, SERVICE_V6,
 };

@@ -3,10 +3,10 @@
 
 use super::certificates::{Authority, dns, rsa};
 use super::common::{Plan, Scene};
-use holdfast_testbed::bed::Testbed;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::peer::{Daemon, GATEWAY_IDENTITY, StrongSwan};
+use holdfast_testbed::testbed::Testbed;
 use holdfast_testbed::topology::{CLIENT_INNER_V6, COMMON};
 use std::fs;
 

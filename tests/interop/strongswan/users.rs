@@ -1,7 +1,7 @@
 //! User login with name and password, using strongSwan's EAP-MSCHAPv2.
 
 use crate::common::{PATIENCE, Scene};
-use holdfast_testbed::cuts::{Way, cut, lift};
+use holdfast_testbed::packet_filter::{Way, cut, lift};
 use holdfast_testbed::peer::{Connection, Daemon, GATEWAY_IDENTITY, PRE_SHARED_KEY, StrongSwan};
 use holdfast_testbed::process::Process;
 use holdfast_testbed::topology::{CLIENT_INNER, COMMON};

@@ -20,14 +20,14 @@ pub(crate) use records::{Record, Store};
 pub(crate) use takeover::{Takeover, assert_wire_invariants};
 pub(crate) use targets::{MARK_PORT, forged_marked_packet, pinned_to};
 
-use holdfast_testbed::bed::{Testbed, TestbedOptions};
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::fetch::short_connections;
-use holdfast_testbed::follower::{Delivery, TargetAgents};
 use holdfast_testbed::links::{EveryLink, Links};
 use holdfast_testbed::member::{Cluster, ClusterOptions, PROGRAMS_VARIABLE, Profile, Programs};
 use holdfast_testbed::peer::{Connection, Daemon, StrongSwan};
 use holdfast_testbed::peers::{Peer, connection_tables};
+use holdfast_testbed::target_agent::{Delivery, TargetAgents};
+use holdfast_testbed::testbed::{Testbed, TestbedOptions};
 use holdfast_testbed::topology::Size;
 use holdfast_testbed::wait::wait_until;
 use std::path::Path;

@@ -9,8 +9,8 @@ use holdfast_member::{OwnerAnnouncement, TargetEvent};
 use holdfast_packet::{MacAddr, gue};
 use holdfast_testbed::capture::{Capture, Direction, read_frames};
 use holdfast_testbed::fetch::Download;
-use holdfast_testbed::follower::TargetAgents;
 use holdfast_testbed::hostile::{InsideUnauthenticatedHost, udp_between};
+use holdfast_testbed::target_agent::TargetAgents;
 use holdfast_testbed::topology::{
     CLIENT_INNER, COMMON, ECHO_PORT, INSIDE, NOTICE_PORT, management_address, member_inside_mac,
     member_target_address,

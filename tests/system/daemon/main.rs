@@ -5,7 +5,7 @@
 //! and no privileges.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a failing helper fails its test")]
 
-mod authority;
+mod ca_rotation;
 mod cpus;
 mod descriptors;
 mod hooks;

@@ -12,9 +12,9 @@ mod common;
 
 use common::{PATIENCE, programs};
 use holdfast_testbed::member::Profile;
+use holdfast_testbed::monitored::{Watched, WatchedOptions};
 use holdfast_testbed::process::{Process, run};
 use holdfast_testbed::wait::wait_until;
-use holdfast_testbed::watched::{Watched, WatchedOptions};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;

@@ -13,13 +13,13 @@ mod routed;
 
 use common::{PATIENCE, Plan, Scene, assert_wire_invariants};
 use frr::Frr;
-use holdfast_testbed::bed::Testbed;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::fetch::{Download, short_connections};
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::peer::Connection;
 use holdfast_testbed::process::Process;
+use holdfast_testbed::testbed::Testbed;
 use holdfast_testbed::time::Wall;
 use holdfast_testbed::topology::{
     COMMON, HTTP_PORT, INSIDE, RAFT_PORT, management_address, member_outside_mac,

@@ -3,12 +3,12 @@
 use crate::common::{
     PATIENCE, Plan, allow_ipv6, assert_wire_invariants, responding_targets, serve_target_number,
 };
-use holdfast_testbed::bed::Testbed;
 use holdfast_testbed::error::TestbedError;
-use holdfast_testbed::follower::Delivery;
 use holdfast_testbed::member::Cluster;
 use holdfast_testbed::namespace::Namespace;
 use holdfast_testbed::peer::Connection;
+use holdfast_testbed::target_agent::Delivery;
+use holdfast_testbed::testbed::Testbed;
 use holdfast_testbed::topology::{
     CLIENT_INNER, CLIENT_INNER_V6, COMMON, INSIDE, INSIDE_V6, SERVICE_V6, target_address,
 };

@@ -2,12 +2,12 @@
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
-use holdfast_testbed::chaos::calm::{self, ControlOptions};
+use holdfast_testbed::chaos::control_run::{self, ControlOptions};
 use holdfast_testbed::chaos::fault::Fault;
 use holdfast_testbed::chaos::report::Report;
 use holdfast_testbed::chaos::{ChaosOptions, run};
+use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
-use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::Promise;
 use holdfast_testbed::time::Wall;
@@ -109,7 +109,7 @@ fn run_without_faults(
     arguments: &Arguments,
     options: ControlOptions,
 ) -> Result<bool, TestbedError> {
-    let report = calm::run(&options, &mut |line: &str| println!("{line}"))?;
+    let report = control_run::run(&options, &mut |line: &str| println!("{line}"))?;
     println!(
         "\n{} min, {} at {} Mbit/s; {} of {} probes lost, longest gap between replies {} ms\n\nChecks",
         report.minutes,

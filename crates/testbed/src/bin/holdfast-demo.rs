@@ -2,9 +2,9 @@
 #![allow(clippy::print_stdout, reason = "a demonstration talks to the person who runs it")]
 
 use clap::{Parser, Subcommand};
+use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::demo::{DemoOptions, run};
 use holdfast_testbed::error::TestbedError;
-use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::report::DOWNLOAD_MIN_BYTES;
 use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_json};

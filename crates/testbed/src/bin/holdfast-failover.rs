@@ -3,9 +3,9 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::Parser;
+use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::failover::{FailoverOptions, chart, run};
-use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
 use holdfast_testbed::swarm::PEERS_MAX;
 use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_file, write_json};

@@ -2,9 +2,9 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its table")]
 
 use clap::Parser;
+use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::handshakes::{Gateway, HandshakeOptions, csv, measure};
-use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::Programs;
 use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_file, write_json};
 use holdfast_testbed::wait::catch_signals;

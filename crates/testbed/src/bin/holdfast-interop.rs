@@ -2,10 +2,10 @@
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
+use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::clients::profiles::{PROFILES, Profile};
 use holdfast_testbed::clients::{Options, Row, run};
 use holdfast_testbed::error::TestbedError;
-use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::Programs;
 use holdfast_testbed::tool::{clean_up_on_panic, exit_code, write_json};
 use holdfast_testbed::wait::catch_signals;

@@ -3,12 +3,12 @@
 #![allow(clippy::print_stdout, reason = "it talks to the person who runs it")]
 
 use clap::Parser;
+use holdfast_testbed::cleanup::clean_up_orphans;
 use holdfast_testbed::error::TestbedError;
-use holdfast_testbed::leftovers::clean_up_orphans;
 use holdfast_testbed::member::{Profile, Programs};
+use holdfast_testbed::monitored::{Watched, WatchedOptions};
 use holdfast_testbed::tool::{clean_up_on_panic, counted, exit_code};
 use holdfast_testbed::wait::catch_signals;
-use holdfast_testbed::watched::{Watched, WatchedOptions};
 use std::process::{Command, ExitCode, ExitStatus};
 use std::time::Duration;
 

@@ -3,7 +3,6 @@
 
 use super::fault::Rekey;
 use super::resets::{self, Resets};
-use crate::bed::Testbed;
 use crate::capture::{Capture, CaptureFile, Direction};
 use crate::error::TestbedError;
 use crate::fetch::{Download, DownloadLog};
@@ -11,6 +10,7 @@ use crate::namespace::Namespace;
 use crate::peer::{Connection, StrongSwan};
 use crate::peers::{connection_tables, identity, inner, join, key};
 use crate::probe::{ProbeLog, Prober};
+use crate::testbed::Testbed;
 use crate::time::Wall;
 use crate::topology::{COMMON, ECHO_PORT};
 use crate::web::Content;

@@ -3,7 +3,7 @@
 use super::deliveries::Deliveries;
 use super::fault::Fault;
 use super::resets::Resets;
-use super::speech::Owners;
+use super::split_brain::Owners;
 use crate::failover::stats::Summary;
 use crate::impair::Link;
 use crate::report::{Machine, Promise};

@@ -1,8 +1,8 @@
 //! The RADIUS server of the gateway's `radius` connection: FreeRADIUS on the management network.
 
-use crate::bed::Testbed;
 use crate::error::TestbedError;
 use crate::process::Process;
+use crate::testbed::Testbed;
 use crate::topology::{management_address, target_management_address};
 use crate::wait::wait_until;
 use std::ffi::OsStr;

@@ -3,10 +3,10 @@
 use super::certificates::{Certificates, OFFICE, PERSON, called};
 use super::profiles::{Gateway, Inner, Profile, Way};
 use super::radius;
-use crate::bed::Testbed;
 use crate::error::TestbedError;
 use crate::guest::Place;
 use crate::peer::{Daemon, GATEWAY_IDENTITY};
+use crate::testbed::Testbed;
 use crate::topology::COMMON;
 use std::fmt::Write;
 use std::net::Ipv4Addr;

@@ -23,9 +23,9 @@ pub(super) use swanctl::Swanctl;
 
 use super::host::{Host, OperatorFiles, Standing};
 use super::profiles::{Profile, Way};
-use crate::bed::Testbed;
 use crate::error::TestbedError;
 use crate::guest::{Guest, Place};
+use crate::testbed::Testbed;
 use std::fmt::Debug;
 use std::path::Path;
 use std::time::Duration;

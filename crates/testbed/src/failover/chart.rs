@@ -250,7 +250,7 @@ pub fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parts::Parts;
+    use super::super::phases::Parts;
     use super::super::results::Measured;
     use super::*;
 

@@ -1,14 +1,14 @@
 //! Holdfast's part of the failover benchmark: one cluster whose owner is killed repeatedly.
 
-use super::parts::{cut, events};
+use super::baseline::recover;
+use super::phases::{cut, events};
 use super::results::{Measured, Results, System};
-use super::rival::recover;
-use crate::bed::{Captures, Testbed, TestbedOptions};
 use crate::error::TestbedError;
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
 use crate::peer::{Connection, StrongSwan};
 use crate::probe::{ProbeLog, Prober};
 use crate::swarm::{Swarm, connection_table};
+use crate::testbed::{Captures, Testbed, TestbedOptions};
 use crate::time::{Wall, rounded};
 use crate::topology::Size;
 use crate::wait::{let_pass, wait_until};

@@ -7,8 +7,8 @@
 //!                    the shared address is .100
 //! ```
 
+use crate::cleanup::unique_prefix;
 use crate::error::TestbedError;
-use crate::leftovers::unique_prefix;
 use crate::namespace::Namespace;
 use std::net::Ipv4Addr;
 

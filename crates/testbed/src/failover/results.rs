@@ -1,7 +1,7 @@
 //! The results of the failover benchmark: one row per failure and a summary per system, as a table,
 //! CSV and JSON.
 
-use super::parts::Parts;
+use super::phases::Parts;
 use super::stats::Summary;
 use crate::report::Machine;
 use crate::time::{Wall, rounded};

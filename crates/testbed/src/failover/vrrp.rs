@@ -1,9 +1,9 @@
 //! The baseline that moves only an IP address: two keepalived routers with the fastest VRRP timing,
 //! without SAs or a quorum.
 
+use super::baseline::{Rival, recover};
 use super::lab::{Lab, SHARED, Side};
 use super::results::Measured;
-use super::rival::{Rival, recover};
 use crate::error::TestbedError;
 use crate::probe::Prober;
 use crate::process::{Process, run};

@@ -1,9 +1,9 @@
 //! Generates the members' configuration files.
 
 use super::Cluster;
-use crate::bed::Testbed;
 use crate::error::TestbedError;
 use crate::peer::{CLIENT_IDENTITY, GATEWAY_IDENTITY, PRE_SHARED_KEY};
+use crate::testbed::Testbed;
 use crate::topology::{
     CLIENT_INNER, CLIENT_INNER_V6, COMMON, COMMON_V6, INSIDE, INSIDE_V6, LOCAL_DEVICES,
     NOTICE_PORT, RAFT_PORT, SERVICE_V6, management_address, member_target_address, target_address,

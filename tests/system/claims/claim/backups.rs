@@ -3,8 +3,8 @@
 
 use super::{REESTABLISH, c1, expect_one_record_for_each_sa, expect_whole, names, plan};
 use crate::common::{Plan, Scene, assert_wire_invariants};
-use holdfast_testbed::cuts::{Way, cut, lift};
 use holdfast_testbed::links::{Links, Wire};
+use holdfast_testbed::packet_filter::{Way, cut, lift};
 use holdfast_testbed::peer::{CLIENT_IDENTITY, PRE_SHARED_KEY};
 use holdfast_testbed::time::Wall;
 use holdfast_testbed::topology::{RAFT_PORT, Size, management_address};

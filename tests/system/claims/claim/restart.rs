@@ -2,13 +2,13 @@
 
 use super::{c1, expect_one_record_for_each_sa, expect_progress, expect_whole, names, plan};
 use crate::common::{Plan, Scene, Takeover, assert_wire_invariants, programs};
-use holdfast_testbed::cuts::{Way, cut, lift};
 use holdfast_testbed::fetch::short_connections;
 use holdfast_testbed::frame::Ike;
 use holdfast_testbed::hostile::{ClientCapture, Kind, Message, PORT_NAT_TRAVERSAL, Stranger, udp};
 use holdfast_testbed::links::{EveryLink, Links, Wire};
 use holdfast_testbed::member::Programs;
 use holdfast_testbed::namespace::Namespace;
+use holdfast_testbed::packet_filter::{Way, cut, lift};
 use holdfast_testbed::peer::{Connection, Daemon, StrongSwan};
 use holdfast_testbed::peers::{identity, inner, key, outer};
 use holdfast_testbed::time::Wall;

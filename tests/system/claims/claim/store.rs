@@ -7,8 +7,8 @@ use holdfast_cluster::{
     StateChange, UnknownFields,
 };
 use holdfast_crypto::SecretBytes;
-use holdfast_testbed::cuts::{Way, cut};
 use holdfast_testbed::links::Wire;
+use holdfast_testbed::packet_filter::{Way, cut};
 use holdfast_testbed::peer::{
     CLIENT_IDENTITY, Daemon, GATEWAY_IDENTITY, PRE_SHARED_KEY, StrongSwan,
 };

@@ -4,10 +4,10 @@
 use super::{c1, expect_whole, plan};
 use crate::common::{Plan, Scene, Takeover, assert_wire_invariants, pinned_to};
 use holdfast_testbed::capture::Direction;
-use holdfast_testbed::cuts::{Way, cut, lift};
-use holdfast_testbed::follower::Delivery;
 use holdfast_testbed::hostile::{Stranger, udp_between};
 use holdfast_testbed::links::{InnerPacket, Links, Wire};
+use holdfast_testbed::packet_filter::{Way, cut, lift};
+use holdfast_testbed::target_agent::Delivery;
 use holdfast_testbed::topology::{
     CLIENT_INNER, COMMON, ECHO_PORT, NOTICE_PORT, Size, member_target_address,
     target_management_address,

@@ -1,12 +1,12 @@
 //! strongSwan's daemon, controlled by `swanctl`. It runs as itself and emulates other clients.
 
 use super::Software;
-use crate::bed::Testbed;
 use crate::clients::host::{Host, OperatorFiles, Standing};
 use crate::clients::profiles::{Profile, Way};
 use crate::clients::settings::{of_client, of_daemon};
 use crate::error::TestbedError;
 use crate::guest::{Guest, Place};
+use crate::testbed::Testbed;
 use crate::topology::COMMON;
 use std::path::Path;
 

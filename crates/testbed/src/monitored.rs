@@ -6,7 +6,6 @@
 //!   the swarm            any number of tunnels       -->                             ^  metrics clients
 //! ```
 
-use crate::bed::{Testbed, TestbedOptions};
 use crate::error::TestbedError;
 use crate::fetch::{Download, short_connections};
 use crate::member::{Cluster, ClusterOptions, Profile, Programs};
@@ -15,6 +14,7 @@ use crate::peer::{Connection, Daemon, StrongSwan};
 use crate::peers::{Peer, connection_tables};
 use crate::process::Process;
 use crate::swarm::{Swarm, single_connections};
+use crate::testbed::{Testbed, TestbedOptions};
 use crate::topology::Size;
 use crate::wait::{let_pass, wait_until};
 use std::time::{Duration, Instant};

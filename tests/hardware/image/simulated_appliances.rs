@@ -9,10 +9,10 @@
 //! For these members, a release is the binaries in the appliance's release file, and a reboot is a
 //! process restart.
 
-use holdfast_testbed::bed::Testbed;
 use holdfast_testbed::error::TestbedError;
 use holdfast_testbed::machine::Machine;
 use holdfast_testbed::member::{Cluster, Programs};
+use holdfast_testbed::testbed::Testbed;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};

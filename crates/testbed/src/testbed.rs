@@ -1,9 +1,9 @@
 //! The testbed: networks, targets (backend servers) and directories, all removed on drop.
 
 use crate::capture::{Capture, Direction};
+use crate::cleanup::{MEMORY_FOLDER, folder_in, unique_prefix};
 use crate::error::TestbedError;
 use crate::fetch::Download;
-use crate::leftovers::{MEMORY_FOLDER, folder_in, unique_prefix};
 use crate::peer::{Connection, StrongSwan};
 use crate::probe::Prober;
 use crate::topology::{COMMON, ECHO_PORT, Size, Topology};

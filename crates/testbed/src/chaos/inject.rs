@@ -2,13 +2,13 @@
 
 use super::disk::{Disk, Stall};
 use super::fault::Fault;
-use crate::bed::Testbed;
-use crate::cuts::{Way, cut, lift};
+use crate::cleanup::folder_in;
 use crate::error::TestbedError;
 use crate::impair::Link;
-use crate::leftovers::folder_in;
 use crate::member::Cluster;
+use crate::packet_filter::{Way, cut, lift};
 use crate::process::run;
+use crate::testbed::Testbed;
 use crate::time::Wall;
 use crate::wait::let_pass;
 use rustix::process::Signal;
@@ -50,7 +50,7 @@ impl Faults {
     /// # Errors
     /// Fails if a disk cannot be created or mounted.
     pub fn prepare(bed: &Testbed) -> Result<Self, TestbedError> {
-        let images = folder_in(Path::new(crate::leftovers::MEMORY_FOLDER))?;
+        let images = folder_in(Path::new(crate::cleanup::MEMORY_FOLDER))?;
         let mut disks = BTreeMap::new();
         for number in (1..).take(bed.topology.members.len()) {
             let image = images.path().join(format!("m{number}.img"));

@@ -5,7 +5,6 @@
 use super::certificates::Certificates;
 use super::profiles::{PROFILES, Profile, Way};
 use super::settings::{self, SERVICE, of_client, of_daemon};
-use crate::bed::{FinishedCaptures, Testbed};
 use crate::capture::{Capture, CaptureFile, Direction};
 use crate::error::TestbedError;
 use crate::fetch::{Download, DownloadLog};
@@ -14,6 +13,7 @@ use crate::member::Cluster;
 use crate::namespace::Namespace;
 use crate::peer::{StrongSwan, prepare_folder};
 use crate::peers::outer;
+use crate::testbed::{FinishedCaptures, Testbed};
 use crate::topology::{COMMON, HTTP_PORT};
 use crate::wire::{Sender, Tap, tcp_resets};
 use std::net::{Ipv4Addr, SocketAddrV4};

@@ -1,7 +1,7 @@
 //! The exporter's listening sockets: TLS, one thread and one deadline for each connection.
 
+use super::connections::{Places, Stage};
 use super::http::{Answer, Policy, Request, read_head};
-use super::places::{Places, Stage};
 use crate::common::deadline::DeadlineStream;
 use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
 use rustls::{ServerConfig, ServerConnection, StreamOwned};

@@ -4,9 +4,9 @@
 //! The benchmark itself moves the shared address, immediately and without ARP, so the measured
 //! outage is due to IKE and ESP alone.
 
+use super::baseline::{Rival, recover};
 use super::lab::{Lab, SHARED, Side};
 use super::results::Measured;
-use super::rival::{Rival, recover};
 use crate::error::TestbedError;
 use crate::peer::{Daemon, PRE_SHARED_KEY, StrongSwan};
 use crate::probe::Prober;

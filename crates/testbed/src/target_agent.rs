@@ -1,10 +1,10 @@
 //! Runs the `holdfast-target` agent on the targets, as an operator would.
 
-use crate::bed::Testbed;
 use crate::error::TestbedError;
 use crate::member::{Cluster, EXIT_DEGRADED, Programs};
 use crate::namespace::Namespace;
 use crate::process::{Process, finish, finish_with};
+use crate::testbed::Testbed;
 use crate::topology::{
     COMMON, HTTP_PORT, INSIDE, INSIDE_V6, LOCAL_DEVICES, MEMBER_TARGET_DEVICE, NOTICE_PORT,
     SERVICE_V6, management_address, member_target_address, target_address,

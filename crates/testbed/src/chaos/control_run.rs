@@ -12,16 +12,16 @@
 
 use super::client::{CLIENTS, Client, Seen, Tally};
 use super::fault::Rekey;
-use super::inflict::restart_if_ended;
+use super::inject::restart_if_ended;
 use super::prepare_cluster;
-use super::speech::OwnerFrames;
-use crate::bed::{Testbed, TestbedOptions};
+use super::split_brain::OwnerFrames;
 use crate::capture::{Capture, Direction};
-use crate::cuts::{Way, cut};
 use crate::demo::Progress;
 use crate::error::TestbedError;
 use crate::member::{Cluster, Profile, Programs};
+use crate::packet_filter::{Way, cut};
 use crate::report::{Machine, Promise};
+use crate::testbed::{Testbed, TestbedOptions};
 use crate::time::{Wall, rounded};
 use crate::tool::counted;
 use crate::topology::Size;
