@@ -52,7 +52,7 @@ const SIGNALS: Token = Token(1);
 const MARKS: Token = Token(2);
 const LINKS_FIRST: usize = 16;
 
-/// The maximum number of events per poll.
+/// The maximum number of socket events that the agent takes from one poll.
 const EVENTS_MAX: usize = 64;
 
 /// The interval at which the agent reports its health to the members and writes the state file.
@@ -62,7 +62,7 @@ const EVENT_LOOP_FAILED: &str = "cannot set up the event loop";
 /// The reason why the agent failed to start or had to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum TargetError {
-    /// The certificates cannot be used.
+    /// The agent's TLS certificates cannot be used.
     #[error(transparent)]
     Pki(#[from] PkiError),
     /// An operating system call failed.
@@ -111,7 +111,8 @@ struct Program<'a> {
     state: StateFile,
     /// The reason why the latest owner announcement could not be applied, if any.
     unfollowed: Option<String>,
-    /// The reason why the return path or the filter could not be restored, if any.
+    /// The reason why the host's return routes or its nftables filter could not be restored, if
+    /// any.
     lacking: Option<String>,
     next_report: Nanos,
     stop: bool,
@@ -125,14 +126,14 @@ impl<'a> Program<'a> {
         let registry = || poll.registry().try_clone().map_err(io(EVENT_LOOP_FAILED));
         let what = format!("cannot create the directory for {}", config.state.display());
         state::make_folder(&config.state).map_err(io(what))?;
-        let marks = match &config.marks {
-            Some(marks) => {
+        let gue = match &config.marks {
+            Some(gue) => {
                 let served = &config.network.service;
                 let opened =
-                    GueReceiver::open(marks.address, &marks.device, served, &registry()?, MARKS);
+                    GueReceiver::open(gue.address, &gue.device, served, &registry()?, MARKS);
                 let what = format!(
                     "cannot set up GUE reception on address {} with TUN device {}",
-                    marks.address, marks.device
+                    gue.address, gue.device
                 );
                 Some(opened.map_err(io(what))?)
             }
@@ -156,7 +157,7 @@ impl<'a> Program<'a> {
         tracing::info!(
             version = env!("HOLDFAST_VERSION"),
             target = config.name,
-            marked = marks.is_some(),
+            marked = gue.is_some(),
             "holdfast-target started"
         );
         let state = StateFile {
@@ -170,7 +171,7 @@ impl<'a> Program<'a> {
             poll,
             signals,
             links,
-            marks,
+            marks: gue,
             host,
             book: OwnerTracker::default(),
             health,
@@ -298,9 +299,9 @@ impl<'a> Program<'a> {
 
     fn follow(&mut self, notice: &Notice) {
         // Switch the key first, because packets from the new owner are already in flight.
-        if let Some(marks) = &mut self.marks {
+        if let Some(gue) = &mut self.marks {
             let own = self.config.local.as_ref().map(|local| MemberId(local.member));
-            marks.follow(notice, own);
+            gue.follow(notice, own);
         }
         let outcome = match &self.marks {
             Some(_) if notice.key.is_none() => Err(io::Error::other(
@@ -351,19 +352,19 @@ impl<'a> Program<'a> {
         self.keep_host();
     }
 
-    /// Restores the return path and the filter if needed, and reports to the members at once when
-    /// that starts or stops failing.
+    /// Restores the host's return routes and its nftables filter if needed, and reports to the
+    /// members at once when that starts or stops failing.
     fn keep_host(&mut self) {
         let followed = self.book.latest().filter(|_| self.unfollowed.is_none());
         let kept = self
             .host
             .keep(followed)
             .and_then(|()| if self.told.unfiltered { self.host.install_filter() } else { Ok(()) });
-        let lacking = kept.err().map(|error| error.to_string());
-        if self.lacking == lacking {
+        let missing = kept.err().map(|error| error.to_string());
+        if self.lacking == missing {
             return;
         }
-        match &lacking {
+        match &missing {
             Some(problem) => tracing::error!(
                 problem,
                 "cannot restore the return route, neighbour entry or nftables filter; reporting this target as \
@@ -371,7 +372,7 @@ impl<'a> Program<'a> {
             ),
             None => tracing::info!("the return path to the owner works again"),
         }
-        self.lacking = lacking;
+        self.lacking = missing;
         self.next_report = Nanos::ZERO;
     }
 
@@ -415,8 +416,8 @@ impl<'a> Program<'a> {
         self.state.set_health(&self.told);
         self.state.healthy = self.is_well();
         self.state.problem = self.unfollowed.as_ref().or(self.lacking.as_ref()).cloned();
-        if let Some(marks) = &self.marks {
-            self.state.set_marks(marks.counts(), self.told.clear_dropped);
+        if let Some(gue) = &self.marks {
+            self.state.set_marks(gue.counts(), self.told.clear_dropped);
         }
         if let Err(error) = self.state.write(&self.config.state) {
             tracing::warn!(path = %self.config.state.display(), %error, "cannot write the state file; \

@@ -1,5 +1,5 @@
-//! `holdfastd`, the program that runs one cluster member. [`start`] assembles the other modules, and
-//! [`controller`] is the event loop that connects them.
+//! `holdfastd`, the program that runs one cluster member. [`start`] assembles the other modules,
+//! and [`controller`] is the event loop that connects them.
 
 pub mod agent_listener;
 pub mod api;

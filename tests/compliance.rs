@@ -62,7 +62,8 @@ fn entries(table: &str) -> Vec<Entry> {
 /// Returns the sections that contain requirements, from the list below a table.
 fn sections(table: &str) -> BTreeSet<&str> {
     fn name(section: &str) -> &str {
-        let (name, words) = section.split_once(':').expect("a section with its number of words");
+        let (name, words) =
+            section.split_once(':').expect("a section with its count of requirement keywords");
         assert!(words.parse::<u32>().is_ok_and(|words| words > 0), "{section}");
         name
     }
@@ -75,8 +76,8 @@ fn names(cell: &str) -> impl Iterator<Item = &str> {
     cell.split('`').skip(1).step_by(2)
 }
 
-fn rust_sources(folder: &Path, into: &mut String) {
-    for entry in fs::read_dir(folder).expect("a readable folder").flatten() {
+fn rust_sources(dir: &Path, into: &mut String) {
+    for entry in fs::read_dir(dir).expect("a readable directory").flatten() {
         let path = entry.path();
         if path.is_dir() {
             rust_sources(&path, into);
@@ -94,10 +95,10 @@ fn is_source(name: &str) -> bool {
 }
 
 #[test]
-fn every_entry_names_a_source_and_a_test_that_exist_or_a_reason() {
+fn every_rfc_requirement_names_existing_code_and_tests_or_a_reason() {
     let mut sources = String::new();
-    for folder in ["appliance", "crates", "tests"] {
-        rust_sources(&root().join(folder), &mut sources);
+    for dir in ["appliance", "crates", "tests"] {
+        rust_sources(&root().join(dir), &mut sources);
     }
     let is_test = |name: &str| match name.contains('/') {
         true => root().join(name).exists(),
@@ -122,7 +123,7 @@ fn every_entry_names_a_source_and_a_test_that_exist_or_a_reason() {
 }
 
 #[test]
-fn every_section_that_requires_something_has_an_entry() {
+fn every_rfc_section_with_requirements_has_a_compliance_entry() {
     for name in TABLES {
         let table = table(name);
         let (wanted, entries) = (sections(&table), entries(&table));

@@ -18,11 +18,11 @@ fn root() -> PathBuf {
 
 /// Returns every page of the manual below `root`, with its text.
 fn pages(root: &Path) -> Vec<(PathBuf, String)> {
-    let read = |folder| fs::read_dir(root.join(folder)).expect("there is a manual");
+    let read = |dir| fs::read_dir(root.join(dir)).expect("there is a manual");
     let docs = ["docs", "tests/compliance"]
         .into_iter()
         .flat_map(read)
-        .map(|entry| entry.expect("a readable folder").path());
+        .map(|entry| entry.expect("a readable directory").path());
     let others = ["README.md", "perf/README.md", "perf/results/README.md"];
     docs.filter(|path| path.extension().is_some_and(|ending| ending == "md"))
         .chain(others.map(|name| root.join(name)))
@@ -63,7 +63,7 @@ fn assert_links_work(root: &Path) {
             let target = if file.is_empty() {
                 page.clone()
             } else {
-                page.parent().expect("a page is in a folder").join(file)
+                page.parent().expect("a page is in a directory").join(file)
             };
             assert!(target.exists(), "{}: {link}", page.display());
             let is_there = place.is_empty() || anchors(&target).contains(place);
@@ -73,7 +73,7 @@ fn assert_links_work(root: &Path) {
 }
 
 #[test]
-fn every_link_works() {
+fn every_link_in_the_manual_resolves() {
     assert_links_work(&root());
 }
 
@@ -90,7 +90,7 @@ fn every_link_works_in_the_installed_manual() {
 }
 
 #[test]
-fn the_index_links_to_every_page() {
+fn the_manuals_index_links_to_every_page() {
     let docs = root().join("docs");
     let index = fs::read_to_string(docs.join("README.md")).expect("the index");
     let linked: BTreeSet<PathBuf> = links(&index).map(|link| docs.join(link)).collect();
@@ -100,10 +100,10 @@ fn the_index_links_to_every_page() {
 }
 
 #[test]
-fn every_page_that_the_programs_name_exists() {
+fn every_manual_page_named_in_the_source_code_exists() {
     let mut sources = String::new();
-    for folder in ["appliance", "crates"] {
-        rust_sources(&root().join(folder), &mut sources);
+    for dir in ["appliance", "crates"] {
+        rust_sources(&root().join(dir), &mut sources);
     }
     let mut count = 0;
     for rest in sources.split("docs/").skip(1) {
@@ -120,8 +120,8 @@ fn every_page_that_the_programs_name_exists() {
     assert!(count > 10, "{count} links");
 }
 
-fn rust_sources(folder: &Path, into: &mut String) {
-    for entry in fs::read_dir(folder).expect("a readable folder").flatten() {
+fn rust_sources(dir: &Path, into: &mut String) {
+    for entry in fs::read_dir(dir).expect("a readable directory").flatten() {
         let path = entry.path();
         if path.is_dir() {
             rust_sources(&path, into);
@@ -135,8 +135,8 @@ fn rust_sources(folder: &Path, into: &mut String) {
 fn every_guarantee_names_a_test_that_exists() {
     let page = fs::read_to_string(root().join("docs/guarantees.md")).expect("the page");
     let mut sources = String::new();
-    for folder in ["appliance", "crates", "tests"] {
-        rust_sources(&root().join(folder), &mut sources);
+    for dir in ["appliance", "crates", "tests"] {
+        rust_sources(&root().join(dir), &mut sources);
     }
     let (tests, _) = page.split_once("## Checked by commands").expect("the last section");
     let rows = tests.lines().filter(|line| line.starts_with("| ") && line.contains('`'));
@@ -158,16 +158,16 @@ fn every_guarantee_names_a_test_that_exists() {
 fn every_script_in_the_manual_exists_and_is_executable() {
     let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '_' | '-');
     for (page, text) in pages(&root()) {
-        for folder in ["./scripts/", "./perf/"] {
+        for dir in ["./scripts/", "./perf/"] {
             // Skip relative links such as `../scripts/`.
-            let places = text.match_indices(folder).filter(|(at, _)| !text[..*at].ends_with('.'));
+            let places = text.match_indices(dir).filter(|(at, _)| !text[..*at].ends_with('.'));
             for (at, _) in places {
-                let rest = &text[at + folder.len()..];
+                let rest = &text[at + dir.len()..];
                 let name: String = rest.chars().take_while(|c| is_part(*c)).collect();
-                let script = root().join(folder).join(&name);
+                let script = root().join(dir).join(&name);
                 let mode = fs::metadata(&script).map(|file| file.permissions().mode());
                 let runs = mode.is_ok_and(|mode| mode & 0o111 != 0);
-                assert!(runs, "{}: {folder}{name}", page.display());
+                assert!(runs, "{}: {dir}{name}", page.display());
             }
         }
     }

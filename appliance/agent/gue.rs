@@ -27,7 +27,8 @@ const DATAGRAM_BYTES_MAX: usize = 65_535;
 /// The size of the socket's receive buffer, on the order of 100 ms of traffic at 1 Gbit/s.
 const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 
-/// The ownership epoch whose packets are accepted, and its key.
+/// The ownership epoch (the term of one active node) whose GUE packets are accepted, and the key
+/// that authenticates them.
 #[derive(Debug)]
 struct Accepted {
     epoch: u64,
@@ -36,7 +37,7 @@ struct Accepted {
     services: Vec<IpAddr>,
 }
 
-/// The UDP socket, the TUN device and the packet counters.
+/// The receiver of GUE-encapsulated packets: a UDP socket, a TUN device and packet counters.
 #[derive(Debug)]
 pub(super) struct GueReceiver {
     socket: UdpSocket,
@@ -74,9 +75,9 @@ impl MarkCounts {
     }
 }
 
-/// The reason for refusing a packet while the member on this host is the owner.
+/// The reason for refusing a GUE packet while the member on this host is the owner.
 const LOCAL: &str = "local";
-/// The reason for refusing a packet before any owner is known.
+/// The reason for refusing a GUE packet before any owner is known.
 const NO_OWNER: &str = "no_owner";
 
 impl GueReceiver {
@@ -111,8 +112,8 @@ impl GueReceiver {
         Ok(Self { socket, tun, accepted: None, service, local: false, counts, buffer })
     }
 
-    /// Switches to the epoch and key of a new owner. `own` is the member on this host, if there is
-    /// one.
+    /// Accepts GUE packets only with the epoch and key of a new owner (active node) from now on.
+    /// `own` is the member on this host, if there is one.
     pub(super) fn follow(&mut self, notice: &Notice, own: Option<MemberId>) {
         self.local = own == Some(notice.owner.member);
         self.accepted = notice.key.clone().map(|key| Accepted {

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The timeout for a service to accept a connection.
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);
 
-/// The results of the latest round of checks.
+/// The results of the latest health checks of the services on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Health {
     /// Services that did not accept a connection.
@@ -23,7 +23,7 @@ pub(super) struct Health {
     pub(super) clear_dropped: u64,
     /// Whether the nftables filter is required but missing.
     pub(super) unfiltered: bool,
-    /// Whether at least one round of checks has completed.
+    /// Whether at least one round of health checks has completed.
     pub(super) known: bool,
 }
 

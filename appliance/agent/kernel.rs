@@ -39,9 +39,9 @@ pub(super) fn routes() -> io::Result<Vec<Route>> {
 }
 
 /// Returns whether `device` has a permanent neighbour entry that maps `address` to the MAC address
-/// `station`.
-pub(super) fn is_pinned(address: Ipv4Addr, station: MacAddr, device: &str) -> io::Result<bool> {
-    Ok(has_pinned(&fs::read_to_string(NEIGHBOURS)?, address, station, device))
+/// `mac`.
+pub(super) fn is_pinned(address: Ipv4Addr, mac: MacAddr, device: &str) -> io::Result<bool> {
+    Ok(has_pinned(&fs::read_to_string(NEIGHBOURS)?, address, mac, device))
 }
 
 /// Parses `/proc/net/route`. After a header, each line has the interface, destination, gateway,
@@ -136,12 +136,11 @@ fd000000000000000000000000000100 00000400 00000001 00000000 00000003   inside
 
     #[test]
     fn a_neighbour_is_pinned_only_if_permanent_with_the_right_mac_and_device() {
-        let station = |last| MacAddr([2, 0, 0, 0, 2, last]);
+        let mac = |last| MacAddr([2, 0, 0, 0, 2, last]);
         let inside = Ipv4Addr::new(192, 0, 2, 100);
-        let pinned =
-            |address, station, device| has_pinned(NEIGHBOUR_TABLE, address, station, device);
-        assert!(pinned(inside, station(1), "inside"));
-        assert!(!pinned(inside, station(2), "inside") && !pinned(inside, station(1), "hflocal0"));
+        let pinned = |address, mac, device| has_pinned(NEIGHBOUR_TABLE, address, mac, device);
+        assert!(pinned(inside, mac(1), "inside"));
+        assert!(!pinned(inside, mac(2), "inside") && !pinned(inside, mac(1), "hflocal0"));
         let learnt = MacAddr([2, 0, 0, 0, 3, 2]);
         assert!(!pinned(Ipv4Addr::new(192, 0, 2, 12), learnt, "inside"), "it may change");
     }

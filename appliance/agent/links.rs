@@ -34,8 +34,8 @@ enum State {
         channel: Box<Channel>,
         deadline: Nanos,
         greeted: bool,
-        /// The previous connection. It stays open until the new one is established, and is used
-        /// again if the new one fails.
+        /// The previous connection to the member, which stays open until the new one is
+        /// established, and is used again if the new one fails.
         former: Option<Box<Channel>>,
     },
     Up {
@@ -51,7 +51,7 @@ struct Link {
     pause_ms: u64,
 }
 
-/// The connections to all members.
+/// The agent's TLS connections to all cluster members.
 #[derive(Debug)]
 pub(crate) struct Links {
     name: String,
@@ -171,7 +171,7 @@ impl Links {
         }
     }
 
-    fn dial(&mut self, now: Nanos, at: usize, former: Option<Box<Channel>>) -> io::Result<()> {
+    fn dial(&mut self, now: Nanos, at: usize, previous: Option<Box<Channel>>) -> io::Result<()> {
         let Some(link) = self.links.get_mut(at) else { return Ok(()) };
         let name = expected_name(link.member).ok_or(io::ErrorKind::InvalidInput)?;
         let mut stream = TcpStream::connect(link.address)?;
@@ -182,7 +182,7 @@ impl Links {
             ClientConnection::new(self.credentials.client(), name).map_err(io::Error::other)?;
         let channel = Box::new(Channel::new(stream, tls.into(), QUEUE, MESSAGE_BYTES_MAX));
         let deadline = now.plus_ms(CONNECT_MS);
-        link.state = State::Connecting { channel, deadline, greeted: false, former };
+        link.state = State::Connecting { channel, deadline, greeted: false, former: previous };
         Ok(())
     }
 

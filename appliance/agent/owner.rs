@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 /// A well-formed owner announcement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// The owner with its epoch.
+    /// The member that announces itself as the owner (active node), with its ownership epoch.
     pub owner: Owner,
     /// The common address (cluster VIP) that the owner holds.
     pub common: Ipv4Addr,
@@ -37,7 +37,7 @@ impl Notice {
             key => Some(MarkKey::new(key)?),
         };
         let services: Option<Vec<IpAddr>> =
-            message.services.iter().map(|octets| address(octets)).collect();
+            message.services.iter().map(|bytes| address(bytes)).collect();
         let services = services?;
         let right = message.version_major == crate::common::agent_protocol::VERSION_MAJOR
             && message.member == from;
@@ -57,22 +57,22 @@ impl Notice {
 }
 
 /// Parses 4 or 16 bytes as an IP address.
-fn address(octets: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
+fn address(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// The decision about an owner announcement.
+/// The agent's decision about a member's announcement that it is the owner (active node).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The announcement is new: apply it, then acknowledge it.
+    /// The owner announcement is new: apply it, then acknowledge it.
     New,
-    /// The announcement is a repeat: acknowledge it again, because the first acknowledgement may
-    /// have been lost.
+    /// The owner announcement is a repeat: acknowledge it again, because the first acknowledgement
+    /// may have been lost.
     Known,
-    /// The announcement is outdated: reject it, and send the latest epoch to the sender.
+    /// The owner announcement is outdated: reject it, and send the latest epoch to the sender.
     Stale {
-        /// The latest epoch.
+        /// The highest ownership epoch that this agent has accepted.
         known: Epoch,
     },
 }
@@ -121,12 +121,12 @@ impl OwnerTracker {
         verdict
     }
 
-    /// Counts an acknowledgement that was sent.
+    /// Counts an acknowledgement that the agent sent for an owner announcement.
     pub const fn acknowledged(&mut self) {
         self.acknowledged = self.acknowledged.saturating_add(1);
     }
 
-    /// Returns the latest announcement.
+    /// Returns the latest owner announcement that the agent has accepted.
     #[must_use]
     pub const fn latest(&self) -> Option<&Notice> {
         self.latest.as_ref()
@@ -167,35 +167,35 @@ mod tests {
 
     #[test]
     fn the_announcement_with_the_highest_epoch_wins_in_any_arrival_order() {
-        for order in [[2, 3], [3, 2]] {
-            let mut book = OwnerTracker::default();
-            assert_eq!(book.hear(notice(1, 1), 10), Verdict::New);
-            for epoch in order {
-                book.hear(notice(epoch, epoch), 20);
+        for command in [[2, 3], [3, 2]] {
+            let mut tracker = OwnerTracker::default();
+            assert_eq!(tracker.hear(notice(1, 1), 10), Verdict::New);
+            for epoch in command {
+                tracker.hear(notice(epoch, epoch), 20);
             }
-            assert_eq!(book.latest(), Some(&notice(3, 3)));
-            assert_eq!(book.counts().1, u64::from(order == [3, 2]));
+            assert_eq!(tracker.latest(), Some(&notice(3, 3)));
+            assert_eq!(tracker.counts().1, u64::from(command == [3, 2]));
         }
     }
 
     #[test]
     fn a_previous_owners_announcement_is_rejected_with_the_latest_epoch() {
-        let mut book = OwnerTracker::default();
-        book.hear(notice(2, 7), 10);
-        assert_eq!(book.hear(notice(1, 6), 20), Verdict::Stale { known: Epoch(7) });
-        assert_eq!(book.hear(notice(1, 7), 20), Verdict::Stale { known: Epoch(7) });
-        assert_eq!(book.latest(), Some(&notice(2, 7)));
-        assert_eq!((book.counts(), book.since_unix_ms()), ((0, 2), 10));
+        let mut tracker = OwnerTracker::default();
+        tracker.hear(notice(2, 7), 10);
+        assert_eq!(tracker.hear(notice(1, 6), 20), Verdict::Stale { known: Epoch(7) });
+        assert_eq!(tracker.hear(notice(1, 7), 20), Verdict::Stale { known: Epoch(7) });
+        assert_eq!(tracker.latest(), Some(&notice(2, 7)));
+        assert_eq!((tracker.counts(), tracker.since_unix_ms()), ((0, 2), 10));
     }
 
     #[test]
     fn a_repeated_announcement_is_known_unless_it_adds_a_gue_key() {
-        let mut book = OwnerTracker::default();
-        assert_eq!(book.hear(notice(2, 7), 10), Verdict::New);
-        assert_eq!(book.hear(notice(2, 7), 20), Verdict::Known);
+        let mut tracker = OwnerTracker::default();
+        assert_eq!(tracker.hear(notice(2, 7), 10), Verdict::New);
+        assert_eq!(tracker.hear(notice(2, 7), 20), Verdict::Known);
         let with_key = Notice { key: MarkKey::new(&[1; 16]), ..notice(2, 7) };
-        assert_eq!(book.hear(with_key.clone(), 30), Verdict::New);
-        assert_eq!((book.latest(), book.since_unix_ms()), (Some(&with_key), 10));
+        assert_eq!(tracker.hear(with_key.clone(), 30), Verdict::New);
+        assert_eq!((tracker.latest(), tracker.since_unix_ms()), (Some(&with_key), 10));
     }
 
     #[test]

@@ -33,7 +33,8 @@ pub struct StateFile {
     pub notices_acknowledged: u64,
     /// The number of owner announcements that were rejected as stale.
     pub notices_refused_stale: u64,
-    /// The number of messages that were not a valid announcement by their sender.
+    /// The number of messages that were not a valid owner announcement, or that named a member
+    /// other than their sender.
     pub notices_malformed: u64,
     /// The reason why the latest announcement cannot be applied or replies cannot reach the owner,
     /// if any.
@@ -50,16 +51,16 @@ pub struct StateFile {
     pub marks: Option<MarkState>,
 }
 
-/// The owner as the target knows it.
+/// The cluster's owner (active node), as last announced to this target (backend server).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnerState {
     /// The owner's member ID.
     pub member: u64,
     /// The owner's boot counter.
     pub incarnation: u64,
-    /// The ownership epoch.
+    /// The ownership epoch, a number that increases with every change of owner.
     pub epoch: u64,
-    /// The MAC address of the inside address.
+    /// The MAC address that belongs to the cluster's inside IP address, the next hop for replies.
     pub inside_mac: String,
     /// The time at which this owner was first announced, in Unix milliseconds.
     pub since_unix_ms: u64,
@@ -83,14 +84,14 @@ pub struct MarkState {
 }
 
 impl StateFile {
-    pub(super) fn set_owner(&mut self, book: &OwnerTracker, own_member: Option<u64>) {
-        (self.notices_acknowledged, self.notices_refused_stale) = book.counts();
-        self.owner = book.latest().map(|notice| OwnerState {
+    pub(super) fn set_owner(&mut self, tracker: &OwnerTracker, own_member: Option<u64>) {
+        (self.notices_acknowledged, self.notices_refused_stale) = tracker.counts();
+        self.owner = tracker.latest().map(|notice| OwnerState {
             member: notice.owner.member.0,
             incarnation: notice.owner.incarnation.0,
             epoch: notice.owner.epoch.0,
             inside_mac: notice.inside_mac.to_string(),
-            since_unix_ms: book.since_unix_ms(),
+            since_unix_ms: tracker.since_unix_ms(),
             local: own_member == Some(notice.owner.member.0),
         });
     }
@@ -210,8 +211,8 @@ impl StateFile {
             self.load_percent,
             counted(self.connections, "TCP socket")
         ));
-        if let Some(marks) = &self.marks {
-            let reasons = marks.refused.iter().filter(|(_, count)| **count > 0);
+        if let Some(gue) = &self.marks {
+            let reasons = gue.refused.iter().filter(|(_, count)| **count > 0);
             let reasons: Vec<String> = reasons.map(|(name, n)| format!("{name} {n}")).collect();
             let reasons = if reasons.is_empty() {
                 String::new()
@@ -220,7 +221,7 @@ impl StateFile {
             };
             lines.push(format!("GUE       packets: {} accepted, {} rejected{reasons}, {} valid but not taken by the kernel, {} dropped for \
                 arriving without GUE",
-marks.accepted, marks.refused_total, marks.undelivered, marks.clear_dropped
+gue.accepted, gue.refused_total, gue.undelivered, gue.clear_dropped
             ));
         }
         lines.extend(self.problems().into_iter().map(|problem| format!("Problem   {problem}")));
@@ -231,7 +232,7 @@ marks.accepted, marks.refused_total, marks.undelivered, marks.clear_dropped
 /// Creates the directory of the state file.
 pub(super) fn make_folder(path: &Path) -> io::Result<()> {
     match path.parent() {
-        Some(folder) => fs::DirBuilder::new().recursive(true).mode(0o755).create(folder),
+        Some(dir) => fs::DirBuilder::new().recursive(true).mode(0o755).create(dir),
         None => Ok(()),
     }
 }
@@ -242,8 +243,8 @@ mod tests {
 
     #[test]
     fn the_state_file_round_trips_and_an_old_one_is_reported_as_stale() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("state.json");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state.json");
         let mut state = StateFile { name: "web1".into(), ..StateFile::default() };
         state.updated_unix_ms = clock::unix_ms();
         state.write(&path).unwrap();

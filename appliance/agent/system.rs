@@ -43,7 +43,7 @@ impl<'a> Host<'a> {
         Self { config, own_routes: Vec::new(), pinned: None, told: Vec::new() }
     }
 
-    /// Adds the missing return routes, sets up the TUN device and installs the filter.
+    /// Adds the missing return routes, sets up the TUN device and installs the nftables filter.
     pub(super) fn prepare(&mut self) -> io::Result<()> {
         self.complete_routes(None)?;
         self.ready_devices()?;
@@ -57,7 +57,7 @@ impl<'a> Host<'a> {
     /// Fails if an entry cannot be restored, in which case replies cannot reach the owner.
     pub(super) fn keep(&mut self, notice: Option<&Notice>) -> io::Result<()> {
         let device = notice.map(|notice| self.device_towards(notice).to_owned());
-        let mut is_mended = self.complete_routes(device.as_deref())?;
+        let mut is_repaired = self.complete_routes(device.as_deref())?;
         if let Some((notice, device)) = notice.zip(device)
             && self.config.network.gateway.is_none()
             && !kernel::is_pinned(notice.inside, notice.inside_mac, &device)?
@@ -65,9 +65,9 @@ impl<'a> Host<'a> {
             // Whatever removes the IPv4 entry also removes the IPv6 entry, so both are pinned
             // again.
             self.pin(notice, &device)?;
-            is_mended = true;
+            is_repaired = true;
         }
-        if is_mended {
+        if is_repaired {
             tracing::warn!("restored a missing return route or neighbour entry for the owner");
             self.ready_devices()?;
         }
@@ -101,9 +101,9 @@ impl<'a> Host<'a> {
     /// Sets up the devices other than the network interface on which packets from protected
     /// networks arrive.
     fn ready_devices(&self) -> io::Result<()> {
-        if let Some(marks) = &self.config.marks {
-            ip(&["link", "set", &marks.device, "up"])?;
-            self.admit(&marks.device)?;
+        if let Some(gue) = &self.config.marks {
+            ip(&["link", "set", &gue.device, "up"])?;
+            self.admit(&gue.device)?;
         }
         match &self.config.local {
             Some(local) => self.admit(&local.device),
@@ -115,7 +115,7 @@ impl<'a> Host<'a> {
     /// if GUE is required.
     pub(super) fn install_filter(&self) -> io::Result<()> {
         match &self.config.marks {
-            Some(marks) => nft(&self.filter(&marks.device)).map(drop),
+            Some(gue) => nft(&self.filter(&gue.device)).map(drop),
             None => Ok(()),
         }
     }
@@ -160,16 +160,18 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
-    /// Extends the filter, if there is one, to the service addresses that the owner announced.
+    /// Extends the nftables filter, if there is one, to the service addresses that the owner
+    /// announced.
     fn protect(&mut self, services: &[IpAddr]) -> io::Result<()> {
         let own = &self.config.network.service;
-        let told: Vec<_> = services.iter().filter(|told| !own.contains(told)).copied().collect();
-        if told == self.told {
+        let announced: Vec<_> =
+            services.iter().filter(|announced| !own.contains(announced)).copied().collect();
+        if announced == self.told {
             return Ok(());
         }
-        tracing::warn!(services = ?told, "the cluster has service addresses that are missing from `network.service` in the \
+        tracing::warn!(services = ?announced, "the cluster has service addresses that are missing from `network.service` in the \
             agent's configuration");
-        self.told = told;
+        self.told = announced;
         self.install_filter()
     }
 
@@ -237,7 +239,7 @@ impl<'a> Host<'a> {
         }
     }
 
-    /// Reverts all changes, so that the host follows gratuitous ARP again.
+    /// Reverts all of the agent's network changes, so that the host follows gratuitous ARP again.
     pub(super) fn restore(&mut self) {
         let network = &self.config.network;
         if self.config.marks.is_some() {
@@ -314,8 +316,8 @@ fn list(items: impl Iterator<Item = impl ToString>) -> String {
     items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the number of packets that the filter dropped for arriving without GUE, or `None` if
-/// there is no filter.
+/// Returns the number of packets that the nftables filter dropped for arriving without GUE, or
+/// `None` if there is no filter.
 pub(super) fn clear_dropped() -> Option<u64> {
     let listed = run("nft", &["-j", "list", "counter", "inet", TABLE, "clear_dropped"], None);
     let value: serde_json::Value = serde_json::from_str(&listed.ok()?).ok()?;

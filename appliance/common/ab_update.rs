@@ -59,21 +59,22 @@ pub(crate) enum SystemError {
     /// The file is not a system image, or is incomplete or corrupt.
     #[error("{}: {detail}", path.display())]
     Unsound { path: PathBuf, detail: String },
-    /// There is no other system to roll back to.
+    /// The other system partition holds no installed system to roll back to.
     #[error("there is no previous system to roll back to")]
     NoOther,
-    /// The other system was rolled back, or has not passed its trial.
+    /// The system in the other partition was rolled back, or has not passed its trial boot.
     #[error(
         "cannot roll back to the inactive system image ({0}), because it has not passed its trial boot or \
          was itself rolled back"
     )]
     Unproven(String),
-    /// The running system has not been kept, so the other one is the only good system.
+    /// The running system is still in its trial boot, so the other partition holds the only system
+    /// that is known to work.
     #[error(
         "the running system image is still on trial after an upgrade, and another upgrade would overwrite the only image that is known to work"
     )]
     OnTrial,
-    /// The other system's daemon could not read the replicated log.
+    /// The release in the other partition is too old to read the cluster's replicated log.
     #[error(
         "the cluster is at feature level {cluster}, but the inactive system image supports at most feature \
          level {system}, so its daemon would not start"
@@ -130,32 +131,32 @@ impl SystemError {
     }
 }
 
-/// Checks that an installation would not overwrite the only system that has passed its trial.
+/// Checks that an installation would not overwrite the only system that has passed its trial boot.
 pub(crate) fn may_install(boot: &Boot) -> Result<(), SystemError> {
     if boot.is_on_trial()? { Err(SystemError::OnTrial) } else { Ok(()) }
 }
 
 /// Installs the system in `file` beside the running one, for one trial boot. Nothing is restarted.
-/// `running_level` is the highest cluster level that the running system supports, which a later
-/// rollback needs to know.
+/// `running_level` is the highest cluster feature level that the running system supports, which a
+/// later rollback needs to know.
 pub(crate) fn install(
     boot: &Boot,
     file: &Path,
     running_level: u32,
-    tell: &mut dyn FnMut(&str),
+    report: &mut dyn FnMut(&str),
 ) -> Result<Entry, SystemError> {
     may_install(boot)?;
-    tell("verifying the system image");
+    report("verifying the system image");
     let label = check(file)?;
     let new = Mounted::new(file)?;
     let slot = boot.running.other();
     if !partition(slot).exists() {
-        tell("splitting the system partition to make room for a second system");
+        report("splitting the system partition to make room for a second system");
         disk::make_room(boot, &new)?;
     }
     boot.record_level(running_level)?;
     boot.forget(slot)?;
-    tell("writing the new system");
+    report("writing the new system");
     copy(file, label.length, &partition(slot))?;
     if digest(&partition(slot), label.length)? != label.digest {
         return Err(SystemError::Disk(
@@ -177,8 +178,8 @@ pub(crate) fn install(
     Ok(entry)
 }
 
-/// Returns the system that a rollback would boot, if that system has passed its trial and supports
-/// the cluster's level.
+/// Returns the system that a rollback would boot, if that system has passed its trial boot and
+/// supports the cluster's feature level.
 pub(crate) fn previous(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry, SystemError> {
     let entries = boot.entries()?;
     let other = entries.into_iter().find(|entry| entry.slot != boot.running);
@@ -194,7 +195,8 @@ pub(crate) fn previous(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry,
     }
 }
 
-/// Makes the other system the one that boots from now on. Does not reboot the machine.
+/// Makes the machine boot the system in the other A/B partition from now on. Does not reboot the
+/// machine.
 pub(crate) fn roll_back(boot: &Boot, cluster_level: Option<u32>) -> Result<Entry, SystemError> {
     let other = previous(boot, cluster_level)?;
     boot.set_tries(Some((0, 0)))?;
@@ -245,11 +247,11 @@ struct Mounted(PathBuf);
 
 impl Mounted {
     fn new(file: &Path) -> Result<Self, SystemError> {
-        let folder = PathBuf::from(MOUNT);
-        fs::create_dir_all(&folder).map_err(|error| SystemError::file(&folder, error))?;
-        let (from, to) = (file.display().to_string(), folder.display().to_string());
+        let dir = PathBuf::from(MOUNT);
+        fs::create_dir_all(&dir).map_err(|error| SystemError::file(&dir, error))?;
+        let (from, to) = (file.display().to_string(), dir.display().to_string());
         run("mount", &["-t", "squashfs", "-o", "loop,ro", &from, &to])?;
-        Ok(Self(folder))
+        Ok(Self(dir))
     }
 
     fn path(&self, inside: &str) -> PathBuf {

@@ -9,9 +9,10 @@
 //!     Acknowledged | Refused ---------------->
 //! ```
 //!
-//! This module contains the messages only. The member's side is in [`crate::daemon::agent_listener`],
-//! and the target's side is in [`crate::agent`]. The module makes no decisions: the member decides what to announce and
-//! when, and the target decides which owner to accept.
+//! This module contains the messages only. The member's side is in
+//! [`crate::daemon::agent_listener`], and the target's side is in [`crate::agent`]. The module
+//! makes no decisions: the member decides what to announce and when, and the target decides which
+//! owner to accept.
 //!
 //! Guarantees:
 //! * A [`TargetEvent`] comes from the target that its connection's certificate names.

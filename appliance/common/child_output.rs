@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_prints_without_end_is_stopped_at_the_limit() {
+    fn child_process_with_endless_output_is_stopped_at_the_size_limit() {
         let output = run("echo out; echo error >&2").unwrap();
         assert_eq!((output.stdout, output.stderr), (b"out\n".to_vec(), b"error\n".to_vec()));
         assert_eq!(run("exec cat /dev/zero").unwrap_err().kind(), io::ErrorKind::FileTooLarge);

@@ -60,7 +60,8 @@ impl UnixTimeConverter {
         Self { anchor, anchor_unix_ms: unix_ms }
     }
 
-    /// Moves the anchor if the wall clock has been stepped.
+    /// Updates the offset between the boot-time clock and Unix time if the wall clock has been
+    /// stepped.
     pub const fn follow(&mut self, now: Nanos, unix_ms: u64) {
         if self.unix_ms(now).abs_diff(unix_ms) >= WALL_CLOCK_SET_MS {
             *self = Self::new(now, unix_ms);
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_never_goes_back() {
+    fn the_boot_time_clock_is_monotonic() {
         let first = super::now();
         assert!(super::now() >= first);
         assert!(first.0 > 0);

@@ -31,7 +31,8 @@ impl<'a> DeadlineStream<'a> {
     }
 }
 
-/// Linux reports a socket's timeout as `WouldBlock`, which rustls takes as a reason to try again.
+/// Converts `WouldBlock` to `TimedOut`. Linux reports a socket's timeout as `WouldBlock`, which
+/// rustls takes as a reason to try again.
 fn name_timeout(error: io::Error) -> io::Error {
     if error.kind() == ErrorKind::WouldBlock { ErrorKind::TimedOut.into() } else { error }
 }
@@ -49,7 +50,8 @@ impl Write for DeadlineStream<'_> {
         self.stream.write(bytes).map_err(name_timeout)
     }
 
-    /// rustls passes a whole flight of records at once, which should leave in one segment.
+    /// Writes several buffers in one call, because rustls passes a whole flight of TLS records at
+    /// once and they should leave in one TCP segment.
     fn write_vectored(&mut self, pieces: &[io::IoSlice<'_>]) -> io::Result<usize> {
         self.stream.set_write_timeout(self.timeout()?)?;
         self.stream.write_vectored(pieces).map_err(name_timeout)

@@ -23,10 +23,11 @@ use crate::common::clock;
 /// The number of events that can be queued until the controller drains the queue, which it does
 /// several times a second.
 const QUEUE_LEN: usize = 2_048;
-/// The number of slots that stay free, because a push to a full queue may spin. It exceeds the
-/// number of threads.
+/// The number of slots in the event queue that stay free, because a push to a full queue may spin.
+/// It exceeds the number of threads.
 const SPARE: usize = 64;
-/// The number of events kept: enough for days of a quiet cluster, or for a burst from start to end.
+/// The number of events that are kept in memory for `holdfast events`: enough for days of a quiet
+/// cluster, or for a burst from start to end.
 const KEPT: usize = 8_192;
 /// The maximum number of events in one response.
 const PAGE: usize = 512;
@@ -144,42 +145,42 @@ mod tests {
 
     fn happened(count: u64) -> EventHistory {
         let recorder = Recorder::default();
-        let mut chronicle = EventHistory::new(recorder.clone());
+        let mut history = EventHistory::new(recorder.clone());
         let subscriber = tracing_subscriber::registry().with(recorder);
         tracing::subscriber::with_default(subscriber, || {
             for number in 0..count {
                 tracing::warn!(event = "port_lost", number, "port {number}");
                 tracing::info!("a line that is no event");
-                chronicle.take(7);
+                history.take(7);
             }
         });
-        chronicle
+        history
     }
 
     #[test]
     fn log_lines_with_an_event_field_are_stored_and_can_be_filtered() {
-        let chronicle = happened(2);
-        let page = chronicle.page(&EventsRequest::default(), 5);
+        let history = happened(2);
+        let page = history.page(&EventsRequest::default(), 5);
         let [first, second] = page.events.as_slice() else { panic!("{page:?}") };
         assert_eq!((first.number, first.epoch, first.level.as_str()), (1, 7, "warn"));
         assert_eq!((first.event.as_str(), first.message.as_str()), ("port_lost", "port 0"));
         assert_eq!(second.fields, [("number".to_owned(), "1".to_owned())].into());
         assert!(!page.more && page.started_unix_ms == 5);
         let after = EventsRequest { after: 1, since_unix_ms: 0 };
-        assert_eq!(chronicle.page(&after, 5).events.len(), 1);
+        assert_eq!(history.page(&after, 5).events.len(), 1);
         let of_an_earlier_start = EventsRequest { after: 900, since_unix_ms: 0 };
-        assert_eq!(chronicle.page(&of_an_earlier_start, 5).events.len(), 2);
+        assert_eq!(history.page(&of_an_earlier_start, 5).events.len(), 2);
         let later = EventsRequest { after: 0, since_unix_ms: u64::MAX };
-        assert_eq!(chronicle.page(&later, 5).events, []);
+        assert_eq!(history.page(&later, 5).events, []);
     }
 
     #[test]
     fn oldest_events_are_evicted_and_paging_returns_the_rest_in_order() {
-        let chronicle = happened(KEPT as u64 + 3);
+        let history = happened(KEPT as u64 + 3);
         let mut after = 0;
         let mut numbers = Vec::new();
         loop {
-            let page = chronicle.page(&EventsRequest { after, since_unix_ms: 0 }, 0);
+            let page = history.page(&EventsRequest { after, since_unix_ms: 0 }, 0);
             numbers.extend(page.events.iter().map(|event| event.number));
             after = *numbers.last().unwrap();
             if !page.more {

@@ -13,23 +13,26 @@ use holdfast_packet::Nanos;
 use mio::Token;
 use std::collections::{BTreeSet, VecDeque};
 
-/// A listener starts no further step after it has worked this long in one turn.
+/// The time in microseconds that a listener may work in one iteration of the controller's event
+/// loop before it must stop.
 const TURN_US: u64 = 500;
 
-/// The most steps of one listener in one turn.
+/// The maximum number of sockets that one listener serves in one iteration of the controller's
+/// event loop.
 pub(crate) const TURN_STEPS_MAX: usize = 16;
 
-/// The minimum charge for a step. It covers the overhead of the controller's turn around the step.
+/// The minimum CPU time that serving one socket is charged to a queue's share. This covers the
+/// overhead of the surrounding event loop iteration.
 const STEP_COST_MIN_NS: u64 = 25_000;
 
 /// An idle queue saves up its share of this much time, so that occasional work is not delayed.
 const SAVINGS_MS: u64 = 500;
 
-/// The longest pause after a step. A step only seems to cost more when the whole process was
-/// suspended during it.
+/// The longest time for which a queue is paused after serving one socket. Serving only seems to
+/// cost more if the whole process was suspended meanwhile.
 const PAUSE_MS_MAX: u64 = 1_000;
 
-/// The work of one listener in one turn of the controller.
+/// The time and step budget of one listener in one iteration of the controller's event loop.
 #[derive(Debug, Default)]
 pub(crate) struct Turn {
     began: Option<Nanos>,
@@ -37,7 +40,8 @@ pub(crate) struct Turn {
 }
 
 impl Turn {
-    /// Counts a step and returns whether it may begin.
+    /// Counts one step of socket work, and returns whether the budget of this event loop iteration
+    /// still allows it.
     pub(crate) fn allows_step(&mut self, now: Nanos) -> bool {
         self.steps = self.steps.saturating_add(1);
         self.steps <= TURN_STEPS_MAX && now < self.began.get_or_insert(now).plus_us(TURN_US)
@@ -48,9 +52,11 @@ impl Turn {
 #[derive(Debug)]
 pub(crate) struct FairQueue<S> {
     percent: u64,
-    /// The time at which this queue's share of CPU time covers all steps so far.
+    /// The time at which this queue's share of CPU time has paid off all the work done so far, so
+    /// that the next socket may be served.
     paid_at: Nanos,
-    /// The sources in the order of their turns. Each has at least one socket.
+    /// The sources (such as client addresses) in round-robin order. Each source has at least one
+    /// socket.
     sources: VecDeque<(S, VecDeque<Token>)>,
     queued: BTreeSet<Token>,
 }
@@ -92,8 +98,8 @@ impl<S: PartialEq> FairQueue<S> {
         (!self.sources.is_empty()).then(|| self.paid_at.minus_ms(SAVINGS_MS))
     }
 
-    /// Takes the next socket, if the share allows another step. The caller must
-    /// [`charge`](Self::charge) that step.
+    /// Takes the next socket, if the queue's share of CPU time allows another step of work. The
+    /// caller must [`charge`](Self::charge) that step.
     pub(crate) fn pop(&mut self, now: Nanos) -> Option<Token> {
         if self.due()? > now {
             return None;
@@ -107,10 +113,11 @@ impl<S: PartialEq> FairQueue<S> {
         Some(token)
     }
 
-    /// Charges the work between two times to the share.
-    pub(crate) fn charge(&mut self, began: Nanos, ended: Nanos) {
-        let cost_ns = ended.since(began).max(STEP_COST_MIN_NS);
-        let paid_at = self.paid_at.max(began).plus_ns(cost_ns.saturating_mul(100) / self.percent);
+    /// Deducts the work done between two times from the queue's share of CPU time.
+    pub(crate) fn charge(&mut self, started_at: Nanos, ended: Nanos) {
+        let cost_ns = ended.since(started_at).max(STEP_COST_MIN_NS);
+        let paid_at =
+            self.paid_at.max(started_at).plus_ns(cost_ns.saturating_mul(100) / self.percent);
         self.paid_at = paid_at.min(ended.plus_ms(SAVINGS_MS + PAUSE_MS_MAX));
     }
 }
@@ -122,18 +129,18 @@ mod tests {
     const START: Nanos = Nanos::from_secs(100);
 
     #[test]
-    fn a_source_gains_nothing_by_opening_more_sockets() {
+    fn fair_queue_gives_a_source_no_more_turns_for_more_sockets() {
         let mut queue = FairQueue::new(10);
         for (source, token) in [('a', 1), ('a', 2), ('a', 2), ('a', 3), ('b', 4), ('c', 5)] {
             queue.push(source, Token(token));
         }
         queue.retain(|token| token != Token(5));
-        let order: Vec<_> = std::iter::from_fn(|| queue.pop(START)).map(|it| it.0).collect();
-        assert_eq!((order, queue.due()), (vec![1, 4, 2, 3], None));
+        let command: Vec<_> = std::iter::from_fn(|| queue.pop(START)).map(|it| it.0).collect();
+        assert_eq!((command, queue.due()), (vec![1, 4, 2, 3], None));
     }
 
     #[test]
-    fn a_suspended_process_pauses_the_queue_for_one_second_at_most() {
+    fn a_process_suspension_pauses_the_fair_queue_for_one_second_at_most() {
         let mut queue = FairQueue::new(10);
         let resumed = START.plus_secs(60);
         queue.charge(START, resumed);

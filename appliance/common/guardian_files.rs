@@ -1,4 +1,5 @@
-//! The two files, next to the control socket, through which the daemon informs its guardian.
+//! The two files, next to the control socket, through which the daemon informs its guardian (crash
+//! monitor).
 //!
 //! ```text
 //!   daemon  --SOCKET.life---->  guardian   the threads' locks (`locks`); new for each start
@@ -24,12 +25,13 @@ use std::path::{Path, PathBuf};
 pub(crate) struct WatchInfo {
     /// The member ID.
     pub(crate) member: u64,
-    /// The process's random number, in hexadecimal because not every JSON parser supports 64-bit
-    /// integers.
+    /// The random number that identifies this run of the daemon, in hexadecimal because not every
+    /// JSON parser supports 64-bit integers.
     pub(crate) process: String,
-    /// The number of threads that hold a lock.
+    /// The number of daemon threads that hold a lock, whose release proves to the crash monitor
+    /// that the thread is dead.
     pub(crate) locks: u32,
-    /// The files with which the guardian authenticates to the other members.
+    /// The files with which the guardian (crash monitor) authenticates to the other members.
     pub(crate) proof: Proof,
     /// The addresses of the members that support crash reports, by member ID.
     pub(crate) others: BTreeMap<u64, Vec<SocketAddr>>,
@@ -51,13 +53,14 @@ pub struct Proof {
 }
 
 impl WatchInfo {
-    /// Reads the file that the daemon with this control socket has written.
+    /// Reads the information for the crash monitor that the daemon with this control socket has
+    /// written.
     pub(crate) fn read(socket: &Path) -> io::Result<Self> {
         let text = read_plain(&beside(socket, "charge"), STATE_BYTES_MAX)?;
         serde_json::from_slice(&text).map_err(io::Error::from)
     }
 
-    /// Returns the process's random number.
+    /// Returns the random number that identifies this run of the daemon.
     pub(crate) fn number(&self) -> Option<u64> {
         u64::from_str_radix(&self.process, 16).ok()
     }
@@ -81,7 +84,8 @@ fn beside(socket: &Path, kind: &str) -> PathBuf {
 pub struct GuardianHandle {
     locks: &'static LifeLocks,
     socket: PathBuf,
-    /// The number of threads that must hold a lock before the guardian is informed.
+    /// The number of threads that must hold a lock before the guardian (crash monitor) is told to
+    /// watch the process.
     threads: u32,
     told: WatchInfo,
 }
@@ -100,11 +104,12 @@ impl GuardianHandle {
         locks.hold()?;
         let process = format!("{process:x}");
         let kernel_log_from = KernelLog::end().ok();
-        let told = WatchInfo { member, process, proof, kernel_log_from, ..WatchInfo::default() };
-        Ok(Self { locks, socket: socket.to_owned(), threads: 1, told })
+        let info = WatchInfo { member, process, proof, kernel_log_from, ..WatchInfo::default() };
+        Ok(Self { locks, socket: socket.to_owned(), threads: 1, told: info })
     }
 
-    /// Returns the locks, for the other threads to take theirs.
+    /// Returns the locks whose release proves a crash, so that each other thread can take its own
+    /// lock.
     #[must_use]
     pub const fn locks(&self) -> &'static LifeLocks {
         self.locks
@@ -116,7 +121,8 @@ impl GuardianHandle {
         self.threads = others.saturating_add(1);
     }
 
-    /// Writes the members that the guardian must notify, if they have changed.
+    /// Writes the members that the guardian (crash monitor) must notify of a crash, if they have
+    /// changed.
     ///
     /// # Errors
     /// Returns any I/O error. Also fails if a thread holds no lock, because released locks would
@@ -130,12 +136,12 @@ impl GuardianHandle {
         if self.told.others == others && self.told.locks == self.threads {
             return Ok(());
         }
-        let charge = WatchInfo { locks: self.threads, others, ..self.told.clone() };
+        let info = WatchInfo { locks: self.threads, others, ..self.told.clone() };
         let (path, unfinished) =
             (beside(&self.socket, "charge"), beside(&self.socket, "charge-new"));
-        fs::write(&unfinished, serde_json::to_vec(&charge)?)?;
+        fs::write(&unfinished, serde_json::to_vec(&info)?)?;
         fs::rename(&unfinished, &path)?;
-        self.told = charge;
+        self.told = info;
         Ok(())
     }
 }
@@ -146,28 +152,29 @@ mod tests {
 
     #[test]
     fn guardian_file_is_written_once_all_threads_hold_locks_and_on_each_change() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("m.socket");
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("m.socket");
         let others = |ids: &[u64]| {
             let at = vec!["127.0.0.1:7000".parse().unwrap()];
             ids.iter().map(|id| (*id, at.clone())).collect::<BTreeMap<_, _>>()
         };
-        let ward = std::thread::spawn({
+        let guardian = std::thread::spawn({
             let socket = socket.clone();
             move || {
-                let mut ward = GuardianHandle::new(&socket, 3, u64::MAX, Proof::default()).unwrap();
-                ward.expect(1);
-                assert!(ward.tell(others(&[1])).is_err(), "a worker has none yet");
+                let mut guardian =
+                    GuardianHandle::new(&socket, 3, u64::MAX, Proof::default()).unwrap();
+                guardian.expect(1);
+                assert!(guardian.tell(others(&[1])).is_err(), "a worker has none yet");
                 assert!(WatchInfo::read(&socket).is_err());
-                ward.expect(0);
-                ward.tell(others(&[1])).unwrap();
-                ward.tell(others(&[1, 2])).unwrap();
+                guardian.expect(0);
+                guardian.tell(others(&[1])).unwrap();
+                guardian.tell(others(&[1, 2])).unwrap();
             }
         });
-        ward.join().unwrap();
-        let charge = WatchInfo::read(&socket).unwrap();
-        assert_eq!((charge.member, charge.number(), charge.locks), (3, Some(u64::MAX), 1));
-        assert_eq!(charge.others.len(), 2);
+        guardian.join().unwrap();
+        let info = WatchInfo::read(&socket).unwrap();
+        assert_eq!((info.member, info.number(), info.locks), (3, Some(u64::MAX), 1));
+        assert_eq!(info.others.len(), 2);
         // Fields added by a later release are ignored.
         let text = r#"{"member":1,"process":"a","locks":2,"others":{},"more":[1],
             "proof":{"ca":"a","certificate":"b","key":"c"}}"#;

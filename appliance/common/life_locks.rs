@@ -39,7 +39,7 @@ const FILE_BYTES: usize = HEADER_BYTES + LOCK_BYTES * LOCKS_MAX as usize;
 const _: () = assert!(size_of::<libc::pthread_mutex_t>() <= LOCK_BYTES);
 const _: () = assert!(align_of::<libc::pthread_mutex_t>() <= LOCK_BYTES);
 
-/// The mapped lock file, in either the daemon or the guardian.
+/// The mapped lock file, in either the daemon or the guardian (crash monitor).
 #[derive(Debug)]
 struct Mapped(MmapRaw);
 
@@ -64,7 +64,8 @@ impl Mapped {
     }
 }
 
-/// The daemon's view of the lock file.
+/// The daemon's side of a shared file of locks, whose release proves to the crash monitor that the
+/// daemon's threads are dead.
 #[derive(Debug)]
 pub struct LifeLocks {
     mapped: Mapped,
@@ -132,7 +133,8 @@ impl LifeLocks {
     }
 }
 
-/// The guardian's view of the lock file.
+/// The crash monitor's side of a shared file of locks, whose release proves that the daemon's
+/// threads are dead.
 #[derive(Debug)]
 pub struct Watched {
     mapped: Mapped,
@@ -204,7 +206,7 @@ mod tests {
             let thread = thread::spawn(move || {
                 locks.hold().unwrap();
                 ready.send(()).unwrap();
-                let _told = ends.recv();
+                let _sent = ends.recv();
             });
             is_ready.recv().unwrap();
             (end, thread)
@@ -214,28 +216,28 @@ mod tests {
 
     #[test]
     fn crash_is_proved_only_after_the_last_lock_holder_has_exited() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("m.life");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("m.life");
         let locks = LifeLocks::create(&path, PROCESS).unwrap();
         let mut threads = holders(locks, 3);
         assert_eq!(locks.held(), 3);
         let watched = Watched::open(&path, PROCESS, 3).unwrap();
-        let (tell, told) = mpsc::channel();
-        let guardian = thread::spawn(move || tell.send(watched.wait_for_death()).unwrap());
+        let (report, reported) = mpsc::channel();
+        let guardian = thread::spawn(move || report.send(watched.wait_for_death()).unwrap());
         while let Some((end, thread)) = threads.pop() {
-            assert!(told.try_recv().is_err(), "{} threads live", threads.len() + 1);
+            assert!(reported.try_recv().is_err(), "{} threads live", threads.len() + 1);
             drop(end);
             thread.join().unwrap();
         }
-        assert!(told.recv().unwrap());
+        assert!(reported.recv().unwrap());
         guardian.join().unwrap();
         assert!(Watched::open(&path, PROCESS, 3).unwrap().wait_for_death(), "it stays true");
     }
 
     #[test]
     fn an_untaken_lock_or_invalidated_lock_file_does_not_prove_a_crash() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("m.life");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("m.life");
         let locks = LifeLocks::create(&path, PROCESS).unwrap();
         let end_all = |threads: Vec<(mpsc::Sender<()>, thread::JoinHandle<()>)>| {
             for (end, thread) in threads {
@@ -252,8 +254,8 @@ mod tests {
 
     #[test]
     fn a_lock_file_of_another_process_or_with_a_bad_size_is_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("m.life");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("m.life");
         let _first = LifeLocks::create(&path, PROCESS).unwrap();
         let _second = LifeLocks::create(&path, 78).unwrap();
         assert!(Watched::open(&path, PROCESS, 1).is_err());

@@ -31,19 +31,20 @@ use tracing_subscriber::reload::{self, Handle};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 
-/// The maximum number of queued lines: a few seconds of output of a busy member.
+/// The maximum number of queued log lines: a few seconds of output of a busy member.
 const LINES_MAX: usize = 8_192;
-/// The number of slots that stay free; it exceeds the number of threads that log. A push to a full
-/// queue may spin until the reader has finished taking an element. A real-time thread on the
-/// reader's CPU would spin forever.
+/// The number of slots in the queue of log lines that stay free, which exceeds the number of
+/// threads that log. A push to a full queue may spin until the reader has finished taking an
+/// element. A real-time thread on the reader's CPU would spin forever.
 const SPARE: usize = 64;
 
-/// The maximum time to wait for queued lines on exit.
+/// The maximum time to wait for queued log lines on exit.
 const LAST_LINES: Duration = Duration::from_secs(1);
-/// The maximum time to wait for queued lines on panic. It is short because the other members must
-/// see the process exit.
+/// The maximum time to wait for queued log lines on panic. It is short because the other members
+/// must see the process exit.
 const LAST_LINES_OF_A_PANIC: Duration = Duration::from_millis(50);
-/// The polling interval while waiting for queued lines. After a panic it adds to the outage.
+/// The polling interval while waiting for queued log lines to be written. After a panic it adds to
+/// the outage.
 const LOOK_PAUSE: Duration = Duration::from_micros(100);
 
 /// The log of the process. Dropping it waits briefly for queued lines to be written.
@@ -85,7 +86,7 @@ impl Log {
                 "the journal or other reader of holdfastd's log output did not keep up; lines dropped: {lines}"
             )
         };
-        let outlet = LineQueue::new(errors_unlocked(), is_journal(), report);
+        let queue = LineQueue::new(errors_unlocked(), is_journal(), report);
         let filter = EnvFilter::try_new(&log.level).unwrap_or_else(|_| EnvFilter::new("info"));
         let (filter, handle) = reload::Layer::new(filter);
         let recorder = Recorder::default();
@@ -93,7 +94,7 @@ impl Log {
             Control { filter: handle, configured: log.level.clone(), recorder: recorder.clone() };
         let lines = tracing_subscriber::fmt::layer()
             .with_ansi(io::stderr().is_terminal())
-            .with_writer(outlet.clone());
+            .with_writer(queue.clone());
         let lines = match log.format {
             LogFormat::Text => lines.with_target(false).boxed(),
             LogFormat::Json => lines.json().flatten_event(true).boxed(),
@@ -102,12 +103,12 @@ impl Log {
             .with(lines.with_filter(filter))
             .with(recorder.with_filter(LevelFilter::INFO))
             .init();
-        let last_lines = outlet.clone();
+        let last_lines = queue.clone();
         panic::set_hook(Box::new(move |panic| {
             last_lines.push(&Level::ERROR, last_words(panic).as_bytes());
             last_lines.wait(LAST_LINES_OF_A_PANIC);
         }));
-        Self { outlet, control }
+        Self { outlet: queue, control }
     }
 
     /// Returns a handle for controlling the log at run time.
@@ -192,11 +193,11 @@ impl LineQueue {
         self.writer.unpark();
     }
 
-    /// Waits at most `patience` until all lines queued so far are written.
-    fn wait(&self, patience: Duration) {
+    /// Waits at most `timeout` until all lines queued so far are written.
+    fn wait(&self, timeout: Duration) {
         let taken = self.shared.taken.load(Ordering::Acquire);
-        let begun = Instant::now();
-        while self.shared.written.load(Ordering::Acquire) < taken && begun.elapsed() < patience {
+        let started = Instant::now();
+        while self.shared.written.load(Ordering::Acquire) < taken && started.elapsed() < timeout {
             thread::sleep(LOOK_PAUSE);
         }
     }
@@ -302,29 +303,29 @@ mod tests {
         let ((open, opened), (written, lines), (report, reports)) =
             (channel(), channel(), channel());
         let gate = Gate { opened, written };
-        let outlet = LineQueue::new(gate, false, move |lines| report.send(lines).unwrap());
+        let queue = LineQueue::new(gate, false, move |lines| report.send(lines).unwrap());
         let most = u64::try_from(LINES_MAX).unwrap();
         for number in 0..most + 1_000 {
-            outlet.push(&Level::INFO, format!("{number}\n").as_bytes());
+            queue.push(&Level::INFO, format!("{number}\n").as_bytes());
         }
-        outlet.wait(Duration::ZERO);
+        queue.wait(Duration::ZERO);
         drop(open);
-        let left_out = reports.recv().unwrap();
-        outlet.wait(Duration::MAX);
+        let omitted = reports.recv().unwrap();
+        queue.wait(Duration::MAX);
         let lines: Vec<String> = lines.try_iter().collect();
-        assert_eq!(u64::try_from(lines.len()).unwrap() + left_out, most + 1_000);
+        assert_eq!(u64::try_from(lines.len()).unwrap() + omitted, most + 1_000);
         // The writer thread may already have taken one line.
-        assert!((999..=1_000).contains(&left_out), "{left_out}");
+        assert!((999..=1_000).contains(&omitted), "{omitted}");
         assert!((0..most).zip(&lines).all(|(number, line)| *line == format!("{number}\n")));
     }
 
     #[test]
     fn the_journal_gets_each_line_with_its_priority() {
         let ((_, opened), (written, lines)) = (channel(), channel());
-        let outlet = LineQueue::new(Gate { opened, written }, true, |_| {});
+        let queue = LineQueue::new(Gate { opened, written }, true, |_| {});
         let subscriber = tracing_subscriber::fmt()
             .with_max_level(Level::TRACE)
-            .with_writer(outlet.clone())
+            .with_writer(queue.clone())
             .without_time()
             .with_target(false)
             .finish();
@@ -334,7 +335,7 @@ mod tests {
             tracing::info!("c");
             tracing::debug!("d");
         });
-        outlet.wait(Duration::MAX);
+        queue.wait(Duration::MAX);
         let lines: String = lines.try_iter().collect();
         let prefixes: Vec<&str> = lines.lines().filter_map(|line| line.get(..3)).collect();
         assert_eq!(prefixes, ["<3>", "<4>", "<6>", "<7>"], "{lines}");

@@ -1,6 +1,6 @@
 //! Safe wrappers around unsafe system interfaces: memory-mapped counters, TUN and TAP devices,
 //! interface MTUs, socket options and real-time scheduling. The only other unsafe code in this
-//! crate is the locks of `guardian`.
+//! crate is in `life_locks`.
 #![allow(unsafe_code, reason = "mmap, ioctl and sched_setscheduler have no safe interface")]
 
 use holdfast_packet::MacAddr;
@@ -163,11 +163,11 @@ pub fn open_tap(name: &str, address: &TapAddress) -> io::Result<Tap> {
         let outcome = unsafe { libc::ioctl(socket.as_raw_fd(), order, &raw mut request) };
         if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     };
-    let mut station = libc::sockaddr { sa_family: libc::ARPHRD_ETHER, sa_data: [0; 14] };
-    for (to, from) in station.sa_data.iter_mut().zip(address.station.0) {
+    let mut mac = libc::sockaddr { sa_family: libc::ARPHRD_ETHER, sa_data: [0; 14] };
+    for (to, from) in mac.sa_data.iter_mut().zip(address.station.0) {
         *to = libc::c_char::from_ne_bytes([from]);
     }
-    change(libc::SIOCSIFHWADDR, libc::__c_anonymous_ifr_ifru { ifru_hwaddr: station })?;
+    change(libc::SIOCSIFHWADDR, libc::__c_anonymous_ifr_ifru { ifru_hwaddr: mac })?;
     if let Some(mtu) = address.mtu {
         change(libc::SIOCSIFMTU, libc::__c_anonymous_ifr_ifru { ifru_mtu: mtu.into() })?;
     }
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_started_by_a_real_time_thread_is_an_ordinary_one() {
+    fn child_threads_do_not_inherit_real_time_scheduling() {
         let controller = || {
             // Without the privilege, both threads stay ordinary ones.
             let is_real_time = super::schedule_first_in_first_out(1).is_ok();

@@ -64,13 +64,13 @@ pub enum PkiError {
     Tls(String),
 }
 
-/// Creates `folder`, and in it a CA and a certificate for each of `members`. Returns the paths of
+/// Creates `dir`, and in it a CA and a certificate for each of `members`. Returns the paths of
 /// the files, which only their owner can read.
 ///
 /// # Errors
 /// Fails if a file already exists (nothing is overwritten) or cannot be written.
-pub fn init(folder: &Path, cluster: &str, members: &[u64]) -> Result<Vec<PathBuf>, PkiError> {
-    found(folder, cluster, members, "")
+pub fn init(dir: &Path, cluster: &str, members: &[u64]) -> Result<Vec<PathBuf>, PkiError> {
+    found(dir, cluster, members, "")
 }
 
 /// Like [`init`], but creates a CA that is to replace the CA in `before` in a running cluster.
@@ -78,43 +78,37 @@ pub fn init(folder: &Path, cluster: &str, members: &[u64]) -> Result<Vec<PathBuf
 /// # Errors
 /// Fails like [`init`], and if there is no `ca.pem` in `before`.
 pub fn init_after(
-    folder: &Path,
+    dir: &Path,
     cluster: &str,
     members: &[u64],
     before: &Path,
 ) -> Result<Vec<PathBuf>, PkiError> {
-    found(folder, cluster, members, &rotation::origin_of(before)?)
+    found(dir, cluster, members, &rotation::origin_of(before)?)
 }
 
 /// Creates the files of [`init`], and appends `more` to `ca.pem`.
-fn found(
-    folder: &Path,
-    cluster: &str,
-    members: &[u64],
-    more: &str,
-) -> Result<Vec<PathBuf>, PkiError> {
+fn found(dir: &Path, cluster: &str, members: &[u64], more: &str) -> Result<Vec<PathBuf>, PkiError> {
     if members.is_empty() {
         return Err(PkiError::NoMembers);
     }
-    fs::create_dir_all(folder)
-        .map_err(|source| PkiError::File { path: folder.to_owned(), source })?;
-    let authority = Authority::new(cluster)?;
-    let mut files = authority.save(folder, more)?;
+    fs::create_dir_all(dir).map_err(|source| PkiError::File { path: dir.to_owned(), source })?;
+    let ca = Authority::new(cluster)?;
+    let mut files = ca.save(dir, more)?;
     for member in members {
-        files.extend(authority.admit(*member)?.save(folder, &format!("member-{member}"))?);
+        files.extend(ca.admit(*member)?.save(dir, &format!("member-{member}"))?);
     }
     Ok(files)
 }
 
-/// Issues a certificate for the target `name` from the CA that [`init`] created in `folder`.
+/// Issues a certificate for the target `name` from the CA that [`init`] created in `dir`.
 /// Returns the paths of the files, which only their owner can read.
 ///
 /// # Errors
 /// Fails if the CA's files are missing or the target's files already exist.
-pub fn issue_target(folder: &Path, cluster: &str, name: &str) -> Result<Vec<PathBuf>, PkiError> {
-    let issuer = issuer_in(folder)?;
+pub fn issue_target(dir: &Path, cluster: &str, name: &str) -> Result<Vec<PathBuf>, PkiError> {
+    let issuer = issuer_in(dir)?;
     let stem = format!("target-{name}");
-    issue_target_pair(cluster, &issuer, name)?.save(folder, &stem)
+    issue_target_pair(cluster, &issuer, name)?.save(dir, &stem)
 }
 
 fn issue_target_pair(
@@ -135,18 +129,18 @@ fn issue_target_pair(
     Ok(Pair { certificate, key_pem: key.serialize_pem() })
 }
 
-/// Issues a certificate for an additional member from the CA in `folder`.
+/// Issues a certificate for an additional member from the CA in `dir`.
 ///
 /// # Errors
 /// Fails if the CA's files are missing or the member's files already exist.
-pub fn issue(folder: &Path, member: u64) -> Result<Vec<PathBuf>, PkiError> {
-    admit(&issuer_in(folder)?, None, member)?.save(folder, &format!("member-{member}"))
+pub fn issue(dir: &Path, member: u64) -> Result<Vec<PathBuf>, PkiError> {
+    admit(&issuer_in(dir)?, None, member)?.save(dir, &format!("member-{member}"))
 }
 
-/// Loads the CA that [`init`] left in `folder`.
-fn issuer_in(folder: &Path) -> Result<Issuer<'static, KeyPair>, PkiError> {
-    let key = KeyPair::from_pem(&read(&folder.join("ca.key"), Wanted::Keys)?)?;
-    Ok(Issuer::from_ca_cert_pem(&read(&folder.join("ca.pem"), Wanted::Certificates)?, key)?)
+/// Loads the CA that [`init`] left in `dir`.
+fn issuer_in(dir: &Path) -> Result<Issuer<'static, KeyPair>, PkiError> {
+    let key = KeyPair::from_pem(&read(&dir.join("ca.key"), Wanted::Keys)?)?;
+    Ok(Issuer::from_ca_cert_pem(&read(&dir.join("ca.pem"), Wanted::Certificates)?, key)?)
 }
 
 struct Authority {
@@ -174,8 +168,8 @@ impl Authority {
         admit(&self.issuer, Some(&self.cluster), member)
     }
 
-    fn save(&self, folder: &Path, more: &str) -> Result<Vec<PathBuf>, PkiError> {
-        self.own.save_with(folder, "ca", more)
+    fn save(&self, dir: &Path, more: &str) -> Result<Vec<PathBuf>, PkiError> {
+        self.own.save_with(dir, "ca", more)
     }
 }
 
@@ -201,14 +195,14 @@ fn admit(
 }
 
 impl Pair {
-    fn save(&self, folder: &Path, stem: &str) -> Result<Vec<PathBuf>, PkiError> {
-        self.save_with(folder, stem, "")
+    fn save(&self, dir: &Path, stem: &str) -> Result<Vec<PathBuf>, PkiError> {
+        self.save_with(dir, stem, "")
     }
 
     /// Saves the certificate, followed by `more`, and the key.
-    fn save_with(&self, folder: &Path, stem: &str, more: &str) -> Result<Vec<PathBuf>, PkiError> {
-        let certificate = folder.join(format!("{stem}.pem"));
-        let key = folder.join(format!("{stem}.key"));
+    fn save_with(&self, dir: &Path, stem: &str, more: &str) -> Result<Vec<PathBuf>, PkiError> {
+        let certificate = dir.join(format!("{stem}.pem"));
+        let key = dir.join(format!("{stem}.key"));
         write_private(&certificate, format!("{}{more}", self.certificate.pem()).as_bytes())?;
         write_private(&key, self.key_pem.as_bytes())?;
         Ok(vec![certificate, key])
@@ -286,8 +280,8 @@ mod tests {
     use rustls::pki_types::pem::PemObject;
     use std::os::unix::fs::PermissionsExt;
 
-    fn load_member(folder: &Path, member: u64) -> Result<Credentials, PkiError> {
-        let file = |name: String| folder.join(name);
+    fn load_member(dir: &Path, member: u64) -> Result<Credentials, PkiError> {
+        let file = |name: String| dir.join(name);
         Credentials::load(
             &file("ca.pem".into()),
             &file(format!("member-{member}.pem")),
@@ -297,15 +291,15 @@ mod tests {
 
     #[test]
     fn init_creates_private_loadable_certificates_that_name_their_member() {
-        let folder = tempfile::tempdir().unwrap();
-        let files = init(folder.path(), "home", &[1, 2, 3]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let files = init(dir.path(), "home", &[1, 2, 3]).unwrap();
         assert_eq!(files.len(), 8);
         for file in &files {
             assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
         }
-        load_member(folder.path(), 2).unwrap();
+        load_member(dir.path(), 2).unwrap();
 
-        let pem = fs::read(folder.path().join("member-2.pem")).unwrap();
+        let pem = fs::read(dir.path().join("member-2.pem")).unwrap();
         let certificate = CertificateDer::from_pem_slice(&pem).unwrap();
         assert!(belongs_to(&certificate, 2));
         assert!(!belongs_to(&certificate, 1));
@@ -313,44 +307,44 @@ mod tests {
 
     #[test]
     fn an_added_member_gets_a_certificate_from_the_same_ca() {
-        let folder = tempfile::tempdir().unwrap();
-        init(folder.path(), "home", &[1, 2, 3]).unwrap();
-        let files = issue(folder.path(), 4).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        init(dir.path(), "home", &[1, 2, 3]).unwrap();
+        let files = issue(dir.path(), 4).unwrap();
         assert_eq!(files.len(), 2);
-        load_member(folder.path(), 4).unwrap();
-        let pem = fs::read(folder.path().join("member-4.pem")).unwrap();
+        load_member(dir.path(), 4).unwrap();
+        let pem = fs::read(dir.path().join("member-4.pem")).unwrap();
         assert!(belongs_to(&CertificateDer::from_pem_slice(&pem).unwrap(), 4));
-        assert!(matches!(issue(folder.path(), 4), Err(PkiError::File { .. })));
+        assert!(matches!(issue(dir.path(), 4), Err(PkiError::File { .. })));
     }
 
     #[test]
     fn init_does_not_overwrite_existing_certificates() {
-        let folder = tempfile::tempdir().unwrap();
-        init(folder.path(), "home", &[1]).unwrap();
-        assert!(matches!(init(folder.path(), "home", &[1]), Err(PkiError::File { .. })));
+        let dir = tempfile::tempdir().unwrap();
+        init(dir.path(), "home", &[1]).unwrap();
+        assert!(matches!(init(dir.path(), "home", &[1]), Err(PkiError::File { .. })));
     }
 
     #[test]
     fn loading_a_certificate_with_another_members_key_fails() {
-        let folder = tempfile::tempdir().unwrap();
-        init(folder.path(), "home", &[1, 2]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        init(dir.path(), "home", &[1, 2]).unwrap();
         let outcome = Credentials::load(
-            &folder.path().join("ca.pem"),
-            &folder.path().join("member-1.pem"),
-            &folder.path().join("member-2.key"),
+            &dir.path().join("ca.pem"),
+            &dir.path().join("member-1.pem"),
+            &dir.path().join("member-2.key"),
         );
         assert!(matches!(outcome, Err(PkiError::Tls(_))));
     }
 
     #[test]
     fn target_and_member_certificates_are_not_interchangeable() {
-        let folder = tempfile::tempdir().unwrap();
-        init(folder.path(), "home", &[1]).unwrap();
-        let files = issue_target(folder.path(), "home", "web 1").unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        init(dir.path(), "home", &[1]).unwrap();
+        let files = issue_target(dir.path(), "home", "web 1").unwrap();
         assert_eq!(fs::metadata(&files[1]).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(issue_target(folder.path(), "home", "web 1").is_err(), "nothing is overwritten");
+        assert!(issue_target(dir.path(), "home", "web 1").is_err(), "nothing is overwritten");
         let read = |name: &str| {
-            let pem = fs::read(folder.path().join(name)).unwrap();
+            let pem = fs::read(dir.path().join(name)).unwrap();
             CertificateDer::from_pem_slice(&pem).unwrap()
         };
         let (member, target) = (read("member-1.pem"), read("target-web 1.pem"));
@@ -360,9 +354,9 @@ mod tests {
 
     #[test]
     fn days_until_certificate_expiry_are_rounded_down() {
-        let folder = tempfile::tempdir().unwrap();
-        init(folder.path(), "home", &[1]).unwrap();
-        let credentials = load_member(folder.path(), 1).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        init(dir.path(), "home", &[1]).unwrap();
+        let credentials = load_member(dir.path(), 1).unwrap();
         // 2119-12-31T12:00 and 2120-01-02T00:00.
         let (before, after) = (4_733_510_400_000 - 43_200_000, 4_733_510_400_000 + 86_400_000);
         assert_eq!(credentials.own_days_left(before), Some(0));
@@ -384,9 +378,9 @@ mod tests {
 
     #[test]
     fn cluster_files_are_read_with_a_byte_order_mark_indented_or_as_der() {
-        let folder = tempfile::tempdir().unwrap();
-        init(folder.path(), "test", &[1]).unwrap();
-        let paths = ["ca.pem", "member-1.pem", "member-1.key"].map(|name| folder.path().join(name));
+        let dir = tempfile::tempdir().unwrap();
+        init(dir.path(), "test", &[1]).unwrap();
+        let paths = ["ca.pem", "member-1.pem", "member-1.key"].map(|name| dir.path().join(name));
         let load = || Credentials::load(&paths[0], &paths[1], &paths[2]).unwrap();
         let expected = load();
         for path in &paths {

@@ -3,7 +3,8 @@
 
 use holdfast_dpdk_types::PortStatistics;
 
-/// The ports in the order of [`WorkerSet::port_losses`](crate::daemon::worker::WorkerSet::port_losses).
+/// The ports in the order of
+/// [`WorkerSet::port_losses`](crate::daemon::worker::WorkerSet::port_losses).
 const PORTS: [&str; 3] = ["outside", "inside", "local"];
 
 /// A kind of frame loss.

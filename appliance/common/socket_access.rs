@@ -44,17 +44,17 @@ impl Access {
 /// The longest time for which a directory service can delay the start, for each group.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The bytes of a group's entry that are read. The number comes before the list of users, which can
-/// be long.
+/// The maximum number of bytes read from a group's `getent` entry. The group ID comes before the
+/// list of users, which can be long.
 const ENTRY_BYTES_MAX: u64 = 1_024;
 
 /// Returns the group that gets `access`, and whether it is configured rather than the default.
 pub(crate) fn group_of(member: &Member, access: Access) -> (&str, bool) {
-    let wished = match access {
+    let requested = match access {
         Access::Full => &member.socket_group,
         Access::Reading => &member.read_group,
     };
-    (wished.as_deref().unwrap_or(access.default_group()), wished.is_some())
+    (requested.as_deref().unwrap_or(access.default_group()), requested.is_some())
 }
 
 /// Creates the setgid directories from which an unprivileged daemon's sockets inherit their groups.
@@ -67,10 +67,10 @@ pub fn prepare(member: &Member) -> io::Result<()> {
     let groups = [Access::Full, Access::Reading].map(|access| group_of(member, access).0);
     // The daemon repeats the lookup and logs why it failed.
     for group in groups.into_iter().filter_map(|name| find_group(name).ok()) {
-        let folder = member.socket.parent().unwrap_or(Path::new("/"));
-        make_folder(folder)?;
-        open_folder(folder, &member.socket, group)?;
-        let own = folder_of(folder, group);
+        let dir = member.socket.parent().unwrap_or(Path::new("/"));
+        make_folder(dir)?;
+        open_folder(dir, &member.socket, group)?;
+        let own = folder_of(dir, group);
         make_folder(&own)?;
         chown(&own, None, Some(group))?;
         fs::set_permissions(&own, Permissions::from_mode(0o2700))?;
@@ -79,13 +79,13 @@ pub fn prepare(member: &Member) -> io::Result<()> {
 }
 
 /// Creates a directory that only its owner can access, unless it exists.
-pub(crate) fn make_folder(folder: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)
+pub(crate) fn make_folder(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// Returns the path of the setgid directory for `group`.
-fn folder_of(folder: &Path, group: u32) -> PathBuf {
-    folder.join(format!("group-{group}"))
+fn folder_of(dir: &Path, group: u32) -> PathBuf {
+    dir.join(format!("group-{group}"))
 }
 
 /// Listens on `path` with access for `group`, replacing any existing socket.
@@ -94,15 +94,15 @@ fn folder_of(folder: &Path, group: u32) -> PathBuf {
 /// Fails if the socket cannot be created or its group cannot be changed.
 pub(crate) fn bind_for(path: &Path, group: u32) -> io::Result<UnixListener> {
     let own = folder_of(path.parent().unwrap_or(Path::new("/")), group);
-    let made = if own.is_dir() { own.join("new") } else { path.with_added_extension("new") };
+    let created = if own.is_dir() { own.join("new") } else { path.with_added_extension("new") };
     // Remove any leftover from an interrupted start.
-    let _none = fs::remove_file(&made);
-    let listener = UnixListener::bind(&made)?;
-    if fs::metadata(&made)?.gid() != group {
-        chown(&made, None, Some(group))?;
+    let _none = fs::remove_file(&created);
+    let listener = UnixListener::bind(&created)?;
+    if fs::metadata(&created)?.gid() != group {
+        chown(&created, None, Some(group))?;
     }
-    fs::set_permissions(&made, Permissions::from_mode(0o660))?;
-    fs::rename(&made, path)?;
+    fs::set_permissions(&created, Permissions::from_mode(0o660))?;
+    fs::rename(&created, path)?;
     Ok(listener)
 }
 
@@ -163,8 +163,8 @@ pub(crate) fn group_id(group: &str, known: &str) -> Option<u32> {
 
 /// Allows `group` to enter the socket's directory. Fails if a closed directory contains unrelated
 /// files.
-pub(crate) fn open_folder(folder: &Path, socket: &Path, group: u32) -> io::Result<()> {
-    let found = fs::metadata(folder)?;
+pub(crate) fn open_folder(dir: &Path, socket: &Path, group: u32) -> io::Result<()> {
+    let found = fs::metadata(dir)?;
     let passes = found.mode() & 0o001 != 0 || (found.gid() == group && found.mode() & 0o010 != 0);
     if passes {
         return Ok(());
@@ -172,18 +172,18 @@ pub(crate) fn open_folder(folder: &Path, socket: &Path, group: u32) -> io::Resul
     if found.mode() & 0o010 != 0 {
         // Another group already has access. Search permission for all does not allow listing, and
         // each socket has its own group.
-        return fs::set_permissions(folder, Permissions::from_mode(0o711));
+        return fs::set_permissions(dir, Permissions::from_mode(0o711));
     }
     let own = socket.file_name().unwrap_or_default().as_encoded_bytes();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         if !entry?.file_name().as_encoded_bytes().starts_with(own) {
             let what = format!(
                 "the group cannot enter the directory {}, and holdfastd does not change the permissions of a directory that contains other files; put the control socket in a directory of its own",
-                folder.display()
+                dir.display()
             );
             return Err(io::Error::new(ErrorKind::PermissionDenied, what));
         }
     }
-    chown(folder, None, Some(group))?;
-    fs::set_permissions(folder, Permissions::from_mode(0o710))
+    chown(dir, None, Some(group))?;
+    fs::set_permissions(dir, Permissions::from_mode(0o710))
 }

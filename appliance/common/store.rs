@@ -1,5 +1,5 @@
-//! A member's data directory: its incarnation, the key that encrypts its log, and the replicated
-//! log.
+//! A member's data directory: its incarnation (boot counter), the key that encrypts its log, and
+//! the replicated log.
 //!
 //! ```text
 //!   data_dir/  lock          held while a daemon runs
@@ -149,33 +149,33 @@ pub struct Store {
 }
 
 impl Store {
-    /// Creates the directory if necessary, locks it for `member`, increments the incarnation and
-    /// reads the log.
+    /// Creates the directory if necessary, locks it for `member`, increments the incarnation (boot
+    /// counter) and reads the log.
     ///
     /// # Errors
     /// Returns a [`StoreError`] if the directory is unusable. A refused log is left unchanged.
-    pub fn open(folder: &Path, member: &str) -> Result<Self, StoreError> {
+    pub fn open(dir: &Path, member: &str) -> Result<Self, StoreError> {
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(folder)
-            .map_err(StoreError::io(folder))?;
-        let lock = lock(folder)?;
-        remove_unfinished(folder)?;
-        take_for(folder, member)?;
-        let logs = log_files(folder)?;
-        let incarnation = raise_incarnation(folder, !logs.is_empty())?;
-        let key = seal_key(folder, !logs.is_empty())?;
-        let recovery = read_log(folder, &WalKey::new(&key), &logs)?;
-        let mut files = Files::open(folder).map_err(StoreError::io(folder))?;
+            .create(dir)
+            .map_err(StoreError::io(dir))?;
+        let lock = lock(dir)?;
+        remove_unfinished(dir)?;
+        take_for(dir, member)?;
+        let logs = log_files(dir)?;
+        let incarnation = raise_incarnation(dir, !logs.is_empty())?;
+        let key = seal_key(dir, !logs.is_empty())?;
+        let recovery = read_log(dir, &WalKey::new(&key), &logs)?;
+        let mut files = Files::open(dir).map_err(StoreError::io(dir))?;
         let (writer, begin) = WalWriter::start(WalKey::new(&key), *random()?, &recovery)
-            .map_err(|source| StoreError::Log { folder: folder.to_owned(), source })?;
-        files.carry_out(begin).map_err(StoreError::io(folder))?;
+            .map_err(|source| StoreError::Log { folder: dir.to_owned(), source })?;
+        files.carry_out(begin).map_err(StoreError::io(dir))?;
         let Recovery { recovered, torn_tail, .. } = recovery;
         Ok(Self { incarnation, recovered, torn_tail, writer, files, lock })
     }
 
-    /// Hands the directory to a storage thread, which calls `wake` whenever it has a report.
+    /// Hands the data directory to a storage thread, which calls `wake` whenever it has a report.
     ///
     /// # Errors
     /// Fails if a thread cannot be started.
@@ -199,7 +199,7 @@ pub struct Checked {
     pub snapshot_index: u64,
     /// The number of entries after the snapshot.
     pub entries: usize,
-    /// The last write, if it is torn: the next start drops it.
+    /// The last write to the log, if it is incomplete. The next start drops that write.
     pub torn_tail: Option<TornTail>,
 }
 
@@ -208,16 +208,16 @@ pub struct Checked {
 /// # Errors
 /// Returns a [`StoreError`] if the directory is in use, a file is missing or unreadable, or the log
 /// is corrupt.
-pub fn check(folder: &Path) -> Result<Checked, StoreError> {
-    let _lock = lock(folder)?;
-    let logs = log_files(folder)?;
-    let incarnation = read_incarnation(folder)?.unwrap_or(0);
+pub fn check(dir: &Path) -> Result<Checked, StoreError> {
+    let _lock = lock(dir)?;
+    let logs = log_files(dir)?;
+    let incarnation = read_incarnation(dir)?.unwrap_or(0);
     if logs.is_empty() {
         let (files, snapshot_index, entries) = (0, 0, 0);
         return Ok(Checked { incarnation, files, snapshot_index, entries, torn_tail: None });
     }
-    let key = seal_key(folder, true)?;
-    let recovery = read_log(folder, &WalKey::new(&key), &logs)?;
+    let key = seal_key(dir, true)?;
+    let recovery = read_log(dir, &WalKey::new(&key), &logs)?;
     Ok(Checked {
         incarnation,
         files: logs.len(),
@@ -230,7 +230,7 @@ pub fn check(folder: &Path) -> Result<Checked, StoreError> {
 /// The result of [`force_quorum`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct Forced {
-    /// The log index from which the survivor is the only member.
+    /// The log index from which the surviving member is the only member.
     pub index: u64,
     /// The number of times that a quorum has been forced, including this time.
     pub generation: u64,
@@ -244,30 +244,30 @@ pub struct Forced {
 /// # Errors
 /// Returns a [`StoreError`] if the directory is in use, belongs to another member, has no log or
 /// cannot be written, or if the log is corrupt or cannot be read by this release.
-pub fn force_quorum(folder: &Path, config: &Config) -> Result<Forced, StoreError> {
-    let lock = lock(folder)?;
-    expect_member(folder, config.id.0)?;
-    let logs = log_files(folder)?;
+pub fn force_quorum(dir: &Path, config: &Config) -> Result<Forced, StoreError> {
+    let lock = lock(dir)?;
+    expect_member(dir, config.id.0)?;
+    let logs = log_files(dir)?;
     if logs.is_empty() {
-        let (path, what) = (folder.to_owned(), "the directory contains no replicated log");
+        let (path, what) = (dir.to_owned(), "the directory contains no replicated log");
         let remedy = "set `data_dir` to the data directory of the surviving member";
         return Err(StoreError::Unusable { path, what, remedy });
     }
-    let key = seal_key(folder, true)?;
-    let recovery = read_log(folder, &WalKey::new(&key), &logs)?;
+    let key = seal_key(dir, true)?;
+    let recovery = read_log(dir, &WalKey::new(&key), &logs)?;
     let checkpoint = holdfast_replica::force_quorum(config, &recovery.recovered)
-        .map_err(|source| StoreError::Force { folder: folder.to_owned(), source })?;
+        .map_err(|source| StoreError::Force { folder: dir.to_owned(), source })?;
     let state = State::restore(&checkpoint.snapshot.data).map_err(|error| {
         let index = checkpoint.snapshot.index;
         let source = ReplicaError::Snapshot { index, error };
-        StoreError::Force { folder: folder.to_owned(), source }
+        StoreError::Force { folder: dir.to_owned(), source }
     })?;
     let forced = Forced {
         index: checkpoint.snapshot.index,
         generation: state.membership().generation(),
         retired: state.membership().retired().map(|id| id.0).collect(),
     };
-    let refused = |source| StoreError::Log { folder: folder.to_owned(), source };
+    let refused = |source| StoreError::Log { folder: dir.to_owned(), source };
     let (mut writer, mut steps) =
         WalWriter::start(WalKey::new(&key), *random()?, &recovery).map_err(refused)?;
     let batch = WriteBatch {
@@ -278,28 +278,28 @@ pub fn force_quorum(folder: &Path, config: &Config) -> Result<Forced, StoreError
         hard_state: None,
     };
     steps.extend(writer.write(&batch).map_err(refused)?);
-    let mut files = Files::open(folder).map_err(StoreError::io(folder))?;
-    files.carry_out(steps).map_err(StoreError::io(folder))?;
+    let mut files = Files::open(dir).map_err(StoreError::io(dir))?;
+    files.carry_out(steps).map_err(StoreError::io(dir))?;
     drop(lock);
     Ok(forced)
 }
 
-fn lock(folder: &Path) -> Result<File, StoreError> {
-    let path = folder.join(LOCK);
+fn lock(dir: &Path) -> Result<File, StoreError> {
+    let path = dir.join(LOCK);
     let mut options = OpenOptions::new();
     let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
     let file = file.map_err(StoreError::io(&path))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
-        Err(rustix::io::Errno::WOULDBLOCK) => Err(StoreError::Locked(folder.to_owned())),
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(StoreError::Locked(dir.to_owned())),
         Err(error) => Err(StoreError::Io { path, source: error.into() }),
     }
 }
 
 /// Removes temporary files left by a crash. They were never in use, and may contain keys.
-fn remove_unfinished(folder: &Path) -> Result<(), StoreError> {
-    for entry in fs::read_dir(folder).map_err(StoreError::io(folder))? {
-        let path = entry.map_err(StoreError::io(folder))?.path();
+fn remove_unfinished(dir: &Path) -> Result<(), StoreError> {
+    for entry in fs::read_dir(dir).map_err(StoreError::io(dir))? {
+        let path = entry.map_err(StoreError::io(dir))?.path();
         let unfinished = path.file_name().and_then(|name| name.to_str()).is_some_and(|name| {
             let whole = name.strip_suffix(files::UNFINISHED);
             whole.is_some_and(|whole| {
@@ -315,32 +315,32 @@ fn remove_unfinished(folder: &Path) -> Result<(), StoreError> {
 
 /// Refuses another member's directory, claims an unclaimed directory for `member`, and writes the
 /// cache tag.
-fn take_for(folder: &Path, member: &str) -> Result<(), StoreError> {
-    let path = folder.join(MEMBER);
+fn take_for(dir: &Path, member: &str) -> Result<(), StoreError> {
+    let path = dir.join(MEMBER);
     match read_text(&path, STATE_BYTES_MAX) {
         Ok(found) if found.trim_end() == member => {}
         Ok(found) => {
-            let (folder, found) = (folder.display().to_string(), found.trim_end().to_owned());
-            return Err(StoreError::Foreign { folder, found, wanted: member.to_owned() });
+            let (dir, found) = (dir.display().to_string(), found.trim_end().to_owned());
+            return Err(StoreError::Foreign { folder: dir, found, wanted: member.to_owned() });
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            write_durably(folder, MEMBER, format!("{member}\n").as_bytes())?;
+            write_durably(dir, MEMBER, format!("{member}\n").as_bytes())?;
         }
         Err(source) => return Err(StoreError::Io { path, source }),
     }
     let (tag, text) = CACHE_TAG;
-    if folder.join(tag).exists() { Ok(()) } else { write_durably(folder, tag, text.as_bytes()) }
+    if dir.join(tag).exists() { Ok(()) } else { write_durably(dir, tag, text.as_bytes()) }
 }
 
 /// Refuses a directory that belongs to another member ID. The cluster is not compared here.
-pub(crate) fn expect_member(folder: &Path, id: u64) -> Result<(), StoreError> {
-    let path = folder.join(MEMBER);
+pub(crate) fn expect_member(dir: &Path, id: u64) -> Result<(), StoreError> {
+    let path = dir.join(MEMBER);
     let wanted = format!("member {id}");
     match read_text(&path, STATE_BYTES_MAX) {
         Ok(found) if found.starts_with(&format!("{wanted} ")) => Ok(()),
         Ok(found) => {
-            let (folder, found) = (folder.display().to_string(), found.trim_end().to_owned());
-            Err(StoreError::Foreign { folder, found, wanted })
+            let (dir, found) = (dir.display().to_string(), found.trim_end().to_owned());
+            Err(StoreError::Foreign { folder: dir, found, wanted })
         }
         // Earlier releases did not write this file.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -349,10 +349,10 @@ pub(crate) fn expect_member(folder: &Path, id: u64) -> Result<(), StoreError> {
 }
 
 /// Returns the sorted names of the log's files.
-fn log_files(folder: &Path) -> Result<Vec<String>, StoreError> {
+fn log_files(dir: &Path) -> Result<Vec<String>, StoreError> {
     let mut names = Vec::new();
-    for entry in fs::read_dir(folder).map_err(StoreError::io(folder))? {
-        let entry = entry.map_err(StoreError::io(folder))?;
+    for entry in fs::read_dir(dir).map_err(StoreError::io(dir))? {
+        let entry = entry.map_err(StoreError::io(dir))?;
         if let Ok(name) = entry.file_name().into_string()
             && is_wal_file(&name)
         {
@@ -363,21 +363,21 @@ fn log_files(folder: &Path) -> Result<Vec<String>, StoreError> {
     Ok(names)
 }
 
-fn read_log(folder: &Path, key: &WalKey, names: &[String]) -> Result<Recovery, StoreError> {
+fn read_log(dir: &Path, key: &WalKey, names: &[String]) -> Result<Recovery, StoreError> {
     // Read instead of mapping, so that a disk error is reported with its path and does not raise a
     // signal.
     let mut read: Vec<(&str, Vec<u8>)> = Vec::with_capacity(names.len());
     for name in names {
-        let path = folder.join(name);
+        let path = dir.join(name);
         read.push((name, read_plain(&path, BULK_BYTES_MAX).map_err(StoreError::io(&path))?));
     }
     let files: Vec<NamedBytes<'_>> =
         read.iter().map(|(name, bytes)| NamedBytes { name, bytes }).collect();
-    recover(key, &files).map_err(|source| StoreError::Log { folder: folder.to_owned(), source })
+    recover(key, &files).map_err(|source| StoreError::Log { folder: dir.to_owned(), source })
 }
 
-fn read_incarnation(folder: &Path) -> Result<Option<u64>, StoreError> {
-    let path = folder.join(INCARNATION);
+fn read_incarnation(dir: &Path) -> Result<Option<u64>, StoreError> {
+    let path = dir.join(INCARNATION);
     let text = match read_text(&path, STATE_BYTES_MAX) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -392,9 +392,9 @@ fn read_incarnation(folder: &Path) -> Result<Option<u64>, StoreError> {
 }
 
 /// Increments the boot counter, syncs it to disk and returns it.
-fn raise_incarnation(folder: &Path, log_exists: bool) -> Result<u64, StoreError> {
-    let path = folder.join(INCARNATION);
-    let earlier = read_incarnation(folder)?;
+fn raise_incarnation(dir: &Path, log_exists: bool) -> Result<u64, StoreError> {
+    let path = dir.join(INCARNATION);
+    let earlier = read_incarnation(dir)?;
     if earlier.is_none() && log_exists {
         return Err(StoreError::Unusable {
             path,
@@ -403,17 +403,17 @@ fn raise_incarnation(folder: &Path, log_exists: bool) -> Result<u64, StoreError>
         });
     }
     let incarnation = earlier.unwrap_or(0).saturating_add(1);
-    write_durably(folder, INCARNATION, format!("{incarnation}\n").as_bytes())?;
+    write_durably(dir, INCARNATION, format!("{incarnation}\n").as_bytes())?;
     Ok(incarnation)
 }
 
-fn seal_key(folder: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, StoreError> {
-    let path = folder.join(SEAL_KEY);
+fn seal_key(dir: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, StoreError> {
+    let path = dir.join(SEAL_KEY);
     let bytes = match read_plain(&path, STATE_BYTES_MAX) {
         Ok(bytes) => Zeroizing::new(bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound && !log_exists => {
             let key = random()?;
-            write_durably(folder, SEAL_KEY, &*key)?;
+            write_durably(dir, SEAL_KEY, &*key)?;
             return Ok(key);
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -434,9 +434,9 @@ fn seal_key(folder: &Path, log_exists: bool) -> Result<Zeroizing<[u8; 32]>, Stor
 }
 
 /// Writes a file so that a crash leaves either the old content or the new.
-fn write_durably(folder: &Path, name: &str, content: &[u8]) -> Result<(), StoreError> {
-    let path = folder.join(name);
-    let written = folder.join(format!("{name}{}", files::UNFINISHED));
+fn write_durably(dir: &Path, name: &str, content: &[u8]) -> Result<(), StoreError> {
+    let path = dir.join(name);
+    let written = dir.join(format!("{name}{}", files::UNFINISHED));
     durable::replace(&path, &written, content, 0o600).map_err(StoreError::io(&path))
 }
 

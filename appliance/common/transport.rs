@@ -50,7 +50,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The lanes, in the order of their urgency.
+/// The lanes (separate TCP connections to each member, one per class of message), the most urgent
+/// first.
 const LANES: [Lane; 3] = [Lane::Heartbeat, Lane::Append, Lane::Snapshot];
 
 /// The number of poll tokens reserved for outgoing connections. Incoming connections get the tokens
@@ -95,21 +96,21 @@ pub enum TransportEvent {
     Message {
         /// The sender, as authenticated by its certificate.
         from: u64,
-        /// The message.
+        /// The serialized message.
         bytes: Vec<u8>,
     },
-    /// A member's guardian has proved that a daemon process of that member is dead.
+    /// A member's guardian (crash monitor) has proved that a daemon process of that member is dead.
     Died {
         /// The member, as authenticated by the guardian's certificate.
         member: u64,
         /// The random number that identifies the process.
         process: u64,
     },
-    /// All lanes to a member are connected.
+    /// All connections (lanes) to a member are established.
     Up(u64),
     /// A connection with a member broke; messages may be lost.
     Down(u64),
-    /// A message on the snapshot lane was sent completely, or was lost.
+    /// A Raft snapshot was sent completely, or was lost.
     SnapshotSent {
         /// The receiving member.
         to: u64,
@@ -126,7 +127,7 @@ pub struct Transport {
     credentials: Credentials,
     first_token: usize,
     members: BTreeMap<u64, SocketAddr>,
-    /// Ids that were removed from the cluster.
+    /// The IDs of members that were removed from the cluster.
     retired: BTreeSet<u64>,
     dialled: BTreeMap<Token, Dialled>,
     /// The connections with unsent data that no poll event will signal.
@@ -156,7 +157,8 @@ impl Dialled {
         Self { member, lane, state, pause_ms: REDIAL_MS.0, snapshots: 0, replaces }
     }
 
-    /// Returns whether this is its lane's current connection, established or not.
+    /// Returns whether this connection, established or not, is the current one for its member and
+    /// class of messages (lane).
     const fn serves(&self) -> bool {
         self.replaces.is_none() && !matches!(self.state, DialState::Replaced { .. })
     }
@@ -220,7 +222,7 @@ impl Transport {
         registry: Registry,
         first_token: usize,
     ) -> io::Result<Self> {
-        let arrivals = IncomingConnections::bind(
+        let incoming = IncomingConnections::bind(
             "member",
             address,
             Token(first_token),
@@ -229,13 +231,13 @@ impl Transport {
             credentials.clone(),
             registry.try_clone()?,
         )?;
-        arrivals.set_members(members.values().map(SocketAddr::ip).collect());
+        incoming.set_members(members.values().map(SocketAddr::ip).collect());
         let lanes = members.keys().flat_map(|member| LANES.map(|lane| (*member, lane)));
-        let dialled = lanes.enumerate().map(|(number, (member, lane))| {
+        let outgoing = lanes.enumerate().map(|(number, (member, lane))| {
             let token = Token(first_token.saturating_add(1).saturating_add(number));
             (token, Dialled::new(member, lane, None))
         });
-        let dialled = dialled.collect();
+        let outgoing = outgoing.collect();
         Ok(Self {
             own,
             registry,
@@ -243,9 +245,9 @@ impl Transport {
             first_token,
             members,
             retired: BTreeSet::new(),
-            dialled,
+            dialled: outgoing,
             unsent: BTreeSet::new(),
-            arrivals,
+            arrivals: incoming,
             events: VecDeque::new(),
             dropped_messages: 0,
         })
@@ -258,10 +260,10 @@ impl Transport {
     pub fn set_members(&mut self, members: BTreeMap<u64, SocketAddr>, retired: BTreeSet<u64>) {
         let moved = |id: &u64| self.members.get(id) != members.get(id);
         let stale: BTreeSet<u64> = self.members.keys().copied().filter(moved).collect();
-        self.dialled.retain(|_, dialled| !stale.contains(&dialled.member));
+        self.dialled.retain(|_, outgoing| !stale.contains(&outgoing.member));
         self.arrivals.set_members(members.values().map(SocketAddr::ip).collect());
         self.arrivals.retain(|(from, _)| !retired.contains(&from));
-        let known: BTreeSet<u64> = self.dialled.values().map(|dialled| dialled.member).collect();
+        let known: BTreeSet<u64> = self.dialled.values().map(|outgoing| outgoing.member).collect();
         for member in members.keys().copied().filter(|member| !known.contains(member)) {
             for lane in LANES {
                 let Some(token) = self.free_token() else { return };
@@ -277,14 +279,14 @@ impl Transport {
         tokens.into_iter().find(|token| !self.dialled.contains_key(token))
     }
 
-    /// Returns the members to which all lanes are connected.
+    /// Returns the members to which all connections (lanes) are established.
     pub fn connected_members(&self) -> impl Iterator<Item = u64> {
         self.members.keys().copied().filter(|member| self.connected(*member))
     }
 
-    /// Returns the members whose guardian is connected to this member.
+    /// Returns the members whose guardian (crash monitor) is connected to this member.
     pub fn guardians(&self) -> impl Iterator<Item = u64> {
-        let known = self.arrivals.certificates().map(|(who, _)| who);
+        let known = self.arrivals.certificates().map(|(identity, _)| identity);
         known.filter(|(_, purpose)| *purpose == Purpose::Guardian).map(|(member, _)| member)
     }
 
@@ -320,13 +322,14 @@ impl Transport {
         self.arrivals.refusals()
     }
 
-    /// Returns the number of messages dropped because their lane was down or its queue was full.
+    /// Returns the number of messages dropped because their connection was down or its queue was
+    /// full.
     #[must_use]
     pub const fn dropped_messages(&self) -> u64 {
         self.dropped_messages
     }
 
-    /// Returns whether all lanes to `member` are connected.
+    /// Returns whether all connections (lanes) to `member` are established.
     #[must_use]
     pub fn connected(&self, member: u64) -> bool {
         let serves = |dialled: &&Dialled| dialled.member == member && dialled.serves();
@@ -344,14 +347,15 @@ impl Transport {
         }
     }
 
-    /// Sends a copy of a heartbeat on the append lane, if that lane is idle.
+    /// Sends a copy of a heartbeat on the connection for log entries (the append lane), if that
+    /// connection is idle.
     ///
     /// A segment that is lost twice stalls its TCP connection for the minimum retransmission
     /// timeout of 200 ms, which is several leases. The other connection is not affected. Raft
     /// tolerates duplicate and late messages.
     fn send_heartbeat_copy(&mut self, now: Nanos, to: u64, bytes: MessageBytes) {
-        let Some((token, dialled)) = self.serving(to, Lane::Append) else { return };
-        if let DialState::Up { channel } = &mut dialled.state
+        let Some((token, outgoing)) = self.serving(to, Lane::Append) else { return };
+        if let DialState::Up { channel } = &mut outgoing.state
             && channel.is_idle()
         {
             channel.enqueue(bytes);
@@ -363,16 +367,16 @@ impl Transport {
     /// Returns the current connection of `lane` to a member.
     fn serving(&mut self, to: u64, lane: Lane) -> Option<(Token, &mut Dialled)> {
         let serves = |d: &Dialled| d.member == to && d.lane == lane && d.serves();
-        let found = self.dialled.iter_mut().find(|(_, dialled)| serves(dialled));
-        found.map(|(token, dialled)| (*token, dialled))
+        let found = self.dialled.iter_mut().find(|(_, outgoing)| serves(outgoing));
+        found.map(|(token, outgoing)| (*token, outgoing))
     }
 
     fn send_in(&mut self, now: Nanos, to: u64, lane: Lane, bytes: MessageBytes) {
-        let Some((token, dialled)) = self.serving(to, lane) else { return };
-        if let DialState::Up { channel } = &mut dialled.state {
+        let Some((token, outgoing)) = self.serving(to, lane) else { return };
+        if let DialState::Up { channel } = &mut outgoing.state {
             channel.enqueue(bytes);
             if lane == Lane::Snapshot {
-                dialled.snapshots = dialled.snapshots.saturating_add(1);
+                outgoing.snapshots = outgoing.snapshots.saturating_add(1);
             }
             let outcome = channel.flush();
             self.after_write(now, token, outcome);
@@ -416,7 +420,7 @@ impl Transport {
         self.arrivals.has_unread() || !self.unsent.is_empty()
     }
 
-    /// Continues the reads and writes that used up their budget.
+    /// Continues the socket reads and writes that stopped at their per-call byte limit.
     pub fn handle_unfinished(&mut self, now: Nanos) {
         for token in std::mem::take(&mut self.unsent) {
             self.pump_dialled(now, token);
@@ -429,22 +433,22 @@ impl Transport {
     /// Returns the time at which [`Transport::handle_timeout`] must be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Nanos> {
-        let dialled = self.dialled.values().filter_map(|dialled| match dialled.state {
+        let outgoing = self.dialled.values().filter_map(|outgoing| match outgoing.state {
             DialState::Waiting { until } | DialState::Replaced { until, .. } => Some(until),
             DialState::Connecting { deadline, .. } | DialState::Shaking { deadline, .. } => {
                 Some(deadline)
             }
             DialState::Up { .. } => None,
         });
-        dialled.chain(self.arrivals.poll_timeout()).min()
+        outgoing.chain(self.arrivals.poll_timeout()).min()
     }
 
     /// Starts the connection attempts that are due, and closes connections that have timed out.
     pub fn handle_timeout(&mut self, now: Nanos) {
         let due: Vec<Token> = self.dialled.keys().copied().collect();
         for token in due {
-            let Some(dialled) = self.dialled.get(&token) else { continue };
-            match dialled.state {
+            let Some(outgoing) = self.dialled.get(&token) else { continue };
+            match outgoing.state {
                 DialState::Waiting { until } if until <= now => self.dial(now, token),
                 DialState::Replaced { until, .. } if until <= now => {
                     self.dialled.remove(&token);
@@ -462,17 +466,17 @@ impl Transport {
 
     /// Sends a TLS `close_notify` on all established outgoing connections.
     pub fn close(&mut self) {
-        for dialled in self.dialled.values_mut() {
-            if let DialState::Up { channel } = &mut dialled.state {
+        for outgoing in self.dialled.values_mut() {
+            if let DialState::Up { channel } = &mut outgoing.state {
                 channel.close();
             }
         }
     }
 
     fn dial(&mut self, now: Nanos, token: Token) {
-        let Some(dialled) = self.dialled.get_mut(&token) else { return };
-        let Some(address) = self.members.get(&dialled.member) else { return };
-        let Some(name) = expected_name(dialled.member) else { return };
+        let Some(outgoing) = self.dialled.get_mut(&token) else { return };
+        let Some(address) = self.members.get(&outgoing.member) else { return };
+        let Some(name) = expected_name(outgoing.member) else { return };
         let connect = || -> io::Result<Box<Channel>> {
             let mut stream = TcpStream::connect(*address)?;
             prepare(&stream)?;
@@ -480,12 +484,12 @@ impl Transport {
             let tls =
                 ClientConnection::new(self.credentials.client(), name).map_err(io::Error::other)?;
             // No application data is expected on an outgoing connection.
-            Ok(Box::new(Channel::new(stream, tls.into(), queue_limits(dialled.lane), 0)))
+            Ok(Box::new(Channel::new(stream, tls.into(), queue_limits(outgoing.lane), 0)))
         };
         match connect() {
             Ok(channel) => {
                 let deadline = now.plus_ms(CONNECT_MS);
-                dialled.state = DialState::Connecting { channel, deadline };
+                outgoing.state = DialState::Connecting { channel, deadline };
             }
             Err(error) => self.dialled_end(now, token, End::Lost(error)),
         }
@@ -493,19 +497,19 @@ impl Transport {
 
     /// Advances an outgoing connection after a poll event.
     fn progress_dialled(&mut self, now: Nanos, token: Token) {
-        let Some(dialled) = self.dialled.get_mut(&token) else { return };
-        if let DialState::Replaced { channel, .. } = &mut dialled.state {
+        let Some(outgoing) = self.dialled.get_mut(&token) else { return };
+        if let DialState::Replaced { channel, .. } = &mut outgoing.state {
             if channel.read().and_then(|_| channel.flush()).is_err() {
                 self.dialled.remove(&token);
             }
             return;
         }
         let waiting = DialState::Waiting { until: Nanos::MAX };
-        dialled.state = match std::mem::replace(&mut dialled.state, waiting) {
+        outgoing.state = match std::mem::replace(&mut outgoing.state, waiting) {
             DialState::Connecting { mut channel, deadline } => {
                 match is_connected(channel.stream_mut()) {
                     Ok(true) => {
-                        let greeting = Greeting::of_lane(self.own, dialled.member, dialled.lane);
+                        let greeting = Greeting::of_lane(self.own, outgoing.member, outgoing.lane);
                         channel.enqueue(greeting.encode());
                         let deadline = now.plus_ms(GREETING_MS);
                         DialState::Shaking { channel, deadline }
@@ -520,26 +524,26 @@ impl Transport {
     }
 
     fn pump_dialled(&mut self, now: Nanos, token: Token) {
-        let Some(dialled) = self.dialled.get_mut(&token) else { return };
-        let (DialState::Shaking { channel, .. } | DialState::Up { channel }) = &mut dialled.state
+        let Some(outgoing) = self.dialled.get_mut(&token) else { return };
+        let (DialState::Shaking { channel, .. } | DialState::Up { channel }) = &mut outgoing.state
         else {
             return;
         };
         let outcome = channel.read().and_then(|_| channel.flush());
         let stands = outcome.is_ok() && !channel.handshaking();
         let waiting = DialState::Waiting { until: Nanos::MAX };
-        if stands && matches!(dialled.state, DialState::Shaking { .. }) {
+        if stands && matches!(outgoing.state, DialState::Shaking { .. }) {
             if let DialState::Shaking { mut channel, .. } =
-                std::mem::replace(&mut dialled.state, waiting)
+                std::mem::replace(&mut outgoing.state, waiting)
             {
                 // The greeting is not a message.
                 channel.take_completed();
-                dialled.state = DialState::Up { channel };
+                outgoing.state = DialState::Up { channel };
             }
-            dialled.pause_ms = REDIAL_MS.0;
-            let member = dialled.member;
-            if let Some(former) = dialled.replaces.take() {
-                self.end_replaced(now, former);
+            outgoing.pause_ms = REDIAL_MS.0;
+            let member = outgoing.member;
+            if let Some(previous) = outgoing.replaces.take() {
+                self.end_replaced(now, previous);
             } else if self.connected(member) {
                 self.events.push_back(TransportEvent::Up(member));
             }
@@ -548,15 +552,15 @@ impl Transport {
     }
 
     fn after_write(&mut self, now: Nanos, token: Token, outcome: Result<Drained, End>) {
-        if let Some(dialled) = self.dialled.get_mut(&token)
-            && let DialState::Up { channel } = &mut dialled.state
+        if let Some(outgoing) = self.dialled.get_mut(&token)
+            && let DialState::Up { channel } = &mut outgoing.state
         {
             let dropped = channel.take_dropped();
             self.dropped_messages = self.dropped_messages.saturating_add(dropped);
             let completed = channel.take_completed();
-            if dialled.lane == Lane::Snapshot {
-                let to = dialled.member;
-                dialled.snapshots = dialled.snapshots.saturating_sub(completed + dropped);
+            if outgoing.lane == Lane::Snapshot {
+                let to = outgoing.member;
+                outgoing.snapshots = outgoing.snapshots.saturating_sub(completed + dropped);
                 for (count, delivered) in [(completed, true), (dropped, false)] {
                     for _ in 0..count {
                         self.events.push_back(TransportEvent::SnapshotSent { to, delivered });
@@ -572,18 +576,18 @@ impl Transport {
     }
 
     fn dialled_end(&mut self, now: Nanos, token: Token, end: End) {
-        let Some(dialled) = self.dialled.get_mut(&token) else { return };
-        let member = dialled.member;
-        let was_up = matches!(dialled.state, DialState::Up { .. });
-        for _ in 0..std::mem::replace(&mut dialled.snapshots, 0) {
+        let Some(outgoing) = self.dialled.get_mut(&token) else { return };
+        let member = outgoing.member;
+        let was_up = matches!(outgoing.state, DialState::Up { .. });
+        for _ in 0..std::mem::replace(&mut outgoing.snapshots, 0) {
             self.events.push_back(TransportEvent::SnapshotSent { to: member, delivered: false });
         }
-        let until = now.plus_ms(dialled.pause_ms);
-        dialled.state = DialState::Waiting { until };
-        dialled.pause_ms = dialled.pause_ms.saturating_mul(2).min(REDIAL_MS.1);
+        let until = now.plus_ms(outgoing.pause_ms);
+        outgoing.state = DialState::Waiting { until };
+        outgoing.pause_ms = outgoing.pause_ms.saturating_mul(2).min(REDIAL_MS.1);
         match end {
             End::Refused(refusal) => {
-                dialled.state = DialState::Waiting { until: now.plus_ms(REFUSED_REDIAL_MS) };
+                outgoing.state = DialState::Waiting { until: now.plus_ms(REFUSED_REDIAL_MS) };
                 if let Some(count) = self.refusals().add(refusal) {
                     tracing::warn!(
                         member,
@@ -595,7 +599,7 @@ impl Transport {
                 }
             }
             End::Lost(error) if was_up => {
-                tracing::info!(member, lane = ?dialled.lane, %error, "lost a cluster connection to member {member}; \
+                tracing::info!(member, lane = ?outgoing.lane, %error, "lost a cluster connection to member {member}; \
                     reconnecting");
             }
             End::Lost(error) => {
@@ -625,8 +629,8 @@ impl Transport {
     }
 
     fn take_message(&mut self, now: Nanos, token: Token, bytes: Vec<u8>) -> Result<(), Refusal> {
-        let Some(arrived) = self.arrivals.get_mut(token) else { return Ok(()) };
-        match arrived.who {
+        let Some(connection) = self.arrivals.get_mut(token) else { return Ok(()) };
+        match connection.who {
             Some((from, Purpose::Lane(_))) => {
                 self.events.push_back(TransportEvent::Message { from, bytes });
                 return Ok(());
@@ -641,7 +645,7 @@ impl Transport {
             None => {}
         }
         let greeting = Greeting::decode(&bytes).ok_or(Refusal::GreetingMalformed)?;
-        let certificate = arrived.channel.certificate().ok_or(Refusal::NoCertificate)?.clone();
+        let certificate = connection.channel.certificate().ok_or(Refusal::NoCertificate)?.clone();
         let other = greeting.to == self.own && greeting.from != self.own;
         if !other || !belongs_to(&certificate, greeting.from) {
             return Err(Refusal::WrongMember);
@@ -657,19 +661,19 @@ impl Transport {
             }
             return Err(Refusal::RetiredMember);
         }
-        let who = (greeting.from, greeting.purpose);
+        let identity = (greeting.from, greeting.purpose);
         let Purpose::Lane(lane) = greeting.purpose else {
             // A guardian outlives its daemon, so its connection does not show that the member is
             // up.
-            self.arrivals.introduce(token, who);
+            self.arrivals.introduce(token, identity);
             return Ok(());
         };
-        arrived.channel.allow(message_bytes_max(lane));
+        connection.channel.allow(message_bytes_max(lane));
         // First process any messages left on the previous connection.
-        if let Some((former, _)) = self.arrivals.find_mut(who) {
-            self.read_arrived(now, former);
+        if let Some((previous, _)) = self.arrivals.find_mut(identity) {
+            self.read_arrived(now, previous);
         }
-        self.arrivals.introduce(token, who);
+        self.arrivals.introduce(token, identity);
         self.dial_soon(now, greeting.from);
         if self.knows_another_certificate(greeting.from, &certificate) {
             self.replace_lanes(greeting.from);
@@ -679,9 +683,9 @@ impl Transport {
 
     /// Reconnects without delay to a member that has just connected to us, and so must be up.
     fn dial_soon(&mut self, now: Nanos, member: u64) {
-        for dialled in self.dialled.values_mut().filter(|dialled| dialled.member == member) {
-            dialled.pause_ms = REDIAL_MS.0;
-            if let DialState::Waiting { until } = &mut dialled.state {
+        for outgoing in self.dialled.values_mut().filter(|outgoing| outgoing.member == member) {
+            outgoing.pause_ms = REDIAL_MS.0;
+            if let DialState::Waiting { until } = &mut outgoing.state {
                 *until = (*until).min(now);
             }
         }

@@ -18,10 +18,10 @@ const KERNEL_LOG: &str = "/dev/kmsg";
 /// 5.18.
 const RESEEDED: &[u8] = b"random: crng reseeded due to virtual machine fork";
 
-/// A buffer size that exceeds the length of any record.
+/// A buffer size that exceeds the length of any kernel log record.
 const RECORD_LEN_MAX: usize = 8_192;
 
-/// The lowest priority value of records written by user space.
+/// The lowest priority value of kernel log records written by user space.
 const PROGRAMS_PRIORITY_FIRST: u32 = 8;
 
 /// A flag that is set if the machine was rolled back or cloned since the daemon started.
@@ -38,7 +38,7 @@ impl Rewound {
     pub(crate) fn listen(&self, then: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let mut log = File::open(KERNEL_LOG)?;
         log.seek(SeekFrom::End(0))?;
-        let told = Arc::clone(&self.0);
+        let reported = Arc::clone(&self.0);
         let listen = move || {
             // This thread ends the lease, so it needs the controller's priority. The controller
             // logs it if that priority is refused.
@@ -46,7 +46,7 @@ impl Rewound {
                 crate::common::os::CONTROLLER_PRIORITY,
             );
             if wait_for_word(log).is_ok() {
-                told.store(true, Ordering::Release);
+                reported.store(true, Ordering::Release);
                 then();
             }
         };
@@ -54,7 +54,8 @@ impl Rewound {
     }
 }
 
-/// The number of records that one call reads: more than the largest kernel log holds.
+/// The maximum number of kernel log records that one call reads: more than the largest kernel log
+/// holds.
 const RECORDS_MAX: usize = 1 << 21;
 
 /// A reader of the kernel log that never blocks.
@@ -117,7 +118,7 @@ impl KernelLog {
         Err(ErrorKind::TimedOut.into())
     }
 
-    /// Returns a log and the socket to which a test sends its records.
+    /// Returns a mock kernel log and the socket to which a test sends its records.
     #[cfg(test)]
     pub(crate) fn mock(first: u64) -> (Self, std::os::unix::net::UnixDatagram) {
         let (log, kernel) = std::os::unix::net::UnixDatagram::pair().unwrap();
@@ -148,7 +149,7 @@ fn wait_for_word(mut log: impl Read) -> io::Result<()> {
 /// Returns whether a record is the kernel's reseed message. The format is
 /// `PRIORITY,NUMBER,MICROSECONDS,FLAGS;TEXT`.
 fn tells(record: &[u8]) -> bool {
-    let mut parts = record.splitn(2, |octet| *octet == b';');
+    let mut parts = record.splitn(2, |byte| *byte == b';');
     let (head, text) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let priority = std::str::from_utf8(head).ok().and_then(|head| head.split(',').next());
     let is_kernels = priority
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_clone_notice_since_the_daemons_start_counts() {
+    fn vm_clone_records_from_before_the_daemons_start_are_ignored() {
         for (first, counts) in [(812, true), (813, false)] {
             let (mut log, kernel) = KernelLog::mock(first);
             assert!(!log.has_notice().unwrap());

@@ -29,14 +29,16 @@ const ARRIVALS: ArrivalLimits = ArrivalLimits {
     message_bytes: MESSAGE_BYTES_MAX,
 };
 
-/// The most messages of one target that one step takes.
+/// The maximum number of messages that are taken from one target agent before the next socket is
+/// served.
 pub(crate) const MESSAGES_PER_STEP: usize = 16;
 
-/// The most bytes that one step reads.
+/// The maximum number of bytes that are read from one target agent before the next socket is
+/// served.
 const READ_BYTES_PER_STEP: usize = 4_096;
 
-/// The share of the controller's time for the targets, and again for connections that have not said
-/// hello yet.
+/// The percentage of the controller's time that target agents may use. Connections that have not
+/// identified themselves yet get a separate share of the same size.
 const SHARE_PERCENT: u64 = 10;
 
 /// The listening socket and the targets that are connected.
@@ -50,7 +52,8 @@ pub struct AgentListener {
     events: VecDeque<(TargetId, TargetEvent)>,
     /// The ready connections of authenticated targets, by address.
     target_queue: FairQueue<Option<IpAddr>>,
-    /// The other ready connections, and the handshake thread, which has no address.
+    /// The readable connections that have not identified themselves yet, and the TLS handshake
+    /// thread's wake-ups, which have no address.
     stranger_queue: FairQueue<Option<IpAddr>>,
     /// Connections that are out of the poll until they have been drained, because they kept waking
     /// the controller.
@@ -72,7 +75,7 @@ impl AgentListener {
         registry: Registry,
         first_token: usize,
     ) -> io::Result<Self> {
-        let arrivals = IncomingConnections::bind(
+        let incoming = IncomingConnections::bind(
             "target",
             address,
             Token(first_token),
@@ -85,7 +88,7 @@ impl AgentListener {
             own,
             first_token,
             targets,
-            arrivals,
+            arrivals: incoming,
             events: VecDeque::new(),
             target_queue: FairQueue::new(SHARE_PERCENT),
             stranger_queue: FairQueue::new(SHARE_PERCENT),
@@ -109,8 +112,8 @@ impl AgentListener {
     /// replacing.
     pub fn of_former_authority(&self, credentials: &Credentials) -> impl Iterator<Item = &str> {
         let certificates = self.arrivals.certificates();
-        let former = certificates.filter(|(_, it)| credentials.is_from_previous_ca(it));
-        former.filter_map(|(target, _)| {
+        let previous = certificates.filter(|(_, it)| credentials.is_from_previous_ca(it));
+        previous.filter_map(|(target, _)| {
             let named = self.targets.iter().find(|(_, id)| **id == target.0);
             named.map(|(name, _)| name.as_str())
         })
@@ -138,9 +141,9 @@ impl AgentListener {
     /// Sends an owner announcement to a target, if it is connected. The member repeats lost
     /// announcements.
     pub fn send(&mut self, target: TargetId, notice: &OwnerAnnouncement) {
-        let Some((token, arrived)) = self.arrivals.find_mut(target) else { return };
-        arrived.channel.enqueue(notice_message(notice).encode_to_vec());
-        if let Err(end) = arrived.channel.flush_all() {
+        let Some((token, connection)) = self.arrivals.find_mut(target) else { return };
+        connection.channel.enqueue(notice_message(notice).encode_to_vec());
+        if let Err(end) = connection.channel.flush_all() {
             self.end(token, &end);
         }
     }
@@ -149,8 +152,8 @@ impl AgentListener {
     pub fn handle_event(&mut self, _now: Nanos, token: Token) {
         let is_queued = self.target_queue.contains(token) || self.stranger_queue.contains(token);
         match self.arrivals.get_mut(token) {
-            Some(arrived) if is_queued => {
-                if self.registry.deregister(arrived.channel.stream_mut()).is_ok() {
+            Some(connection) if is_queued => {
+                if self.registry.deregister(connection.channel.stream_mut()).is_ok() {
                     self.muted.insert(token);
                 }
             }
@@ -164,7 +167,7 @@ impl AgentListener {
         self.work_due().is_some_and(|due| due <= clock::now())
     }
 
-    /// Serves the sockets that are ready, within the budget of one turn.
+    /// Serves the sockets that are ready, within the time budget of one event loop iteration.
     pub fn handle_unread(&mut self) {
         let (mut turn, mut now) = (Turn::default(), clock::now());
         while turn.allows_step(now) {
@@ -175,10 +178,10 @@ impl AgentListener {
             } else {
                 self.serve(token);
             }
-            let began = std::mem::replace(&mut now, clock::now());
+            let started_at = std::mem::replace(&mut now, clock::now());
             match of_target {
-                Some(_) => self.target_queue.charge(began, now),
-                None => self.stranger_queue.charge(began, now),
+                Some(_) => self.target_queue.charge(started_at, now),
+                None => self.stranger_queue.charge(started_at, now),
             }
         }
     }
@@ -239,10 +242,10 @@ impl AgentListener {
             return Ok(Drained::Partly);
         }
         if self.muted.remove(&token)
-            && let Some(arrived) = self.arrivals.get_mut(token)
+            && let Some(connection) = self.arrivals.get_mut(token)
         {
             let interest = Interest::READABLE | Interest::WRITABLE;
-            self.registry.register(arrived.channel.stream_mut(), token, interest)?;
+            self.registry.register(connection.channel.stream_mut(), token, interest)?;
         }
         Ok(Drained::Wholly)
     }
@@ -258,13 +261,13 @@ impl AgentListener {
 
     fn take_message(&mut self, token: Token, bytes: &[u8]) -> Result<(), Refusal> {
         let message = FromTarget::decode(bytes).map_err(|_| Refusal::GreetingMalformed)?;
-        let Some(arrived) = self.arrivals.get_mut(token) else { return Ok(()) };
-        let event = match (arrived.who, message.body) {
+        let Some(connection) = self.arrivals.get_mut(token) else { return Ok(()) };
+        let event = match (connection.who, message.body) {
             (None, Some(FromTargetBody::Hello(hello))) => {
                 if hello.version_major != VERSION_MAJOR {
                     return Err(Refusal::GreetingMalformed);
                 }
-                let certificate = arrived.channel.certificate().ok_or(Refusal::NoCertificate)?;
+                let certificate = connection.channel.certificate().ok_or(Refusal::NoCertificate)?;
                 let id = self.targets.get(&hello.name).copied();
                 let id = id.filter(|_| hello.member == self.own).ok_or(Refusal::WrongTarget)?;
                 if !belongs_to_target(certificate, &hello.name) {
@@ -287,7 +290,7 @@ impl AgentListener {
             // Ignore a message type from a newer release.
             (_, None) => return Ok(()),
         };
-        if let Some(target) = arrived.who {
+        if let Some(target) = connection.who {
             self.events.push_back((target, event));
         }
         Ok(())

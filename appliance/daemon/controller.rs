@@ -89,22 +89,22 @@ const NOTICE_FIRST: usize = 1 << 40;
 /// The first poll token for RADIUS, far above any token for target agents.
 const RADIUS_FIRST: usize = 1 << 41;
 
-/// The maximum number of poll events per turn.
+/// The maximum number of poll events per iteration of the event loop.
 const EVENTS_MAX: usize = 256;
 
-/// The number of results of the public-key threads that are handled in one turn. Each takes about
-/// 100 µs.
+/// The number of results of the public-key threads that are handled in one iteration of the event
+/// loop. Each takes about 100 µs.
 const PUBLIC_KEY_RESULTS_MAX: usize = 8;
 
 /// The interval of periodic tasks, such as copying the statistics.
 const HOUSEKEEPING_MS: u64 = 100;
 
-/// The duration of a turn, in ticks, above which it is logged. Two more ticks may let the lease
-/// expire.
+/// The duration of an event loop iteration, in heartbeat ticks, above which the iteration is
+/// logged. Two more ticks may let the lease expire.
 const LONG_TURN_TICKS: u64 = 2;
 
 /// The maximum number of ticks between two checks of the workers. A longer gap would not count
-/// fully towards a stall.
+/// fully towards detecting a stalled worker.
 const WORKER_CHECK_TICKS_MAX: u64 = 2;
 
 /// The delay before retrying a worker's full command ring.
@@ -145,7 +145,7 @@ pub struct Parts {
     pub server: Server,
     /// The storage thread.
     pub storage: StorageThread,
-    /// The workers.
+    /// The packet-processing worker threads.
     pub workers: WorkerSet,
     /// The runner of the targets' health checks.
     pub checker: Checker,
@@ -153,9 +153,9 @@ pub struct Parts {
     pub host_watch: crate::daemon::platform::host_monitor::HostWatch,
     /// The kernel interfaces of the data ports.
     pub kernel_ports: KernelPorts,
-    /// The workers' tables.
+    /// The publisher of the forwarding tables that the workers read.
     pub tables: TablesPublisher,
-    /// The workers' lease.
+    /// The ownership lease that the workers read. They forward traffic only until it expires.
     pub lease: LeaseCell,
     /// The statistics file to which the workers' counters are copied.
     pub statistics: crate::common::stats::Writer,
@@ -164,7 +164,7 @@ pub struct Parts {
     /// A number derived from this cluster's CA certificates, used to refuse certificates of another
     /// cluster.
     pub settings_seed: u64,
-    /// The state shared with the guardian, or `None` if it could not be set up.
+    /// The state shared with the guardian (crash monitor), or `None` if it could not be set up.
     pub ward: Option<GuardianHandle>,
     /// The log of the process.
     pub log: Control,
@@ -179,8 +179,8 @@ pub struct Controller {
     service: ServiceManager,
     reports: ServiceReports,
     trial: TrialWatch,
-    /// The other members, kept until the cluster level allows the guardian to connect to all of
-    /// them.
+    /// The other members' addresses, kept until the cluster's feature level allows the guardian
+    /// (crash monitor) to connect to all of them.
     unguarded: Option<BTreeMap<u64, std::net::SocketAddr>>,
     backlog: Backlog,
     intake: Intake,
@@ -352,9 +352,9 @@ impl Controller {
         let due = deadline.is_some_and(|deadline| deadline <= clock::now());
         let unread = parts.notices.as_ref().is_some_and(AgentListener::has_unread);
         let unread = unread || parts.radius.has_unread();
-        let at_once = due || self.hurry || unread || parts.transport.has_unfinished();
-        let timeout = at_once.then_some(Duration::ZERO);
-        if !at_once {
+        let concurrency = due || self.hurry || unread || parts.transport.has_unfinished();
+        let timeout = concurrency.then_some(Duration::ZERO);
+        if !concurrency {
             self.timer.set(deadline)?;
         }
         match parts.foundation.poll.poll(events, timeout) {
@@ -475,8 +475,8 @@ impl Controller {
     }
 
     fn take_targets(&mut self) -> Result<(), ControllerError> {
-        while let Some(said) = self.parts.notices.as_mut().and_then(AgentListener::poll_event) {
-            let (target, event) = said;
+        while let Some(output) = self.parts.notices.as_mut().and_then(AgentListener::poll_event) {
+            let (target, event) = output;
             self.handle(Input::Target { target, event })?;
         }
         Ok(())
@@ -765,9 +765,9 @@ impl Controller {
         self.flush_backlog()
     }
 
-    /// Sets the workers' lease. A new lease is queued behind earlier commands, so that no worker
-    /// uses state from an earlier ownership under it. Extending or ending a lease takes effect at
-    /// once.
+    /// Sets the ownership lease, which allows the workers to forward traffic. A new lease is queued
+    /// behind earlier commands, so that no worker uses state from an earlier ownership under it.
+    /// Extending or ending a lease takes effect at once.
     fn set_lease(&mut self, end: Nanos) {
         // After a VM rollback, this member's sequence numbers may already have been used.
         let end = if self.rewound.is_told() { Nanos::ZERO } else { end };

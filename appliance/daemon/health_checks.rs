@@ -31,13 +31,15 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The pause between two checks. `LIMIT` is the timeout for connecting and for each read or write.
+/// The pause between two health checks of a target. `LIMIT` is the timeout for connecting and for
+/// each read or write.
 const PAUSE: Duration = Duration::from_secs(1);
 const LIMIT: Duration = Duration::from_secs(1);
 /// The time for the whole exchange after connecting, so that a target cannot keep its check open by
 /// answering slowly.
 const EXCHANGE_LIMIT: Duration = Duration::from_secs(2);
-/// The maximum number of threads that the controller restarts in one turn.
+/// The maximum number of health check threads that the controller restarts in one iteration of its
+/// event loop.
 const RESTARTS_PER_TURN: usize = 4;
 /// The number of consecutive results that change a target's health, so that one lost segment is not
 /// an outage.
@@ -71,7 +73,8 @@ pub struct Checker {
     spawn: Spawn,
 }
 
-/// A thread's report, with its target and its token.
+/// A report from a health check thread, with the thread's target and the token that identifies the
+/// thread.
 type Message = (TargetId, Weak<()>, News);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -142,12 +145,12 @@ impl Checker {
     /// Returns the next change in a target's health. Call this in every iteration of the event
     /// loop: it also updates [`Self::local_fault`] and restarts threads.
     pub fn poll(&mut self) -> Option<Finding> {
-        while let Ok((id, token, news)) = self.news.1.try_recv() {
+        while let Ok((id, token, reports)) = self.news.1.try_recv() {
             // A report from a check that has been changed or removed is out of date.
             if token.strong_count() == 0 {
                 continue;
             }
-            match news {
+            match reports {
                 News::Serves(serves) => return Some((id, serves)),
                 News::LocalFault(reason) => self.set_fault(id, reason),
                 News::Ended => {
@@ -194,7 +197,7 @@ impl Checker {
         let body = move || {
             let mut watch = Watch::default();
             while reporter.token.strong_count() > 0 {
-                watch.hear(&name, ask(own, address, &check), |news| reporter.send(news));
+                watch.hear(&name, ask(own, address, &check), |reports| reporter.send(reports));
                 thread::sleep(PAUSE);
             }
         };
@@ -230,9 +233,9 @@ struct Reporter {
 }
 
 impl Reporter {
-    fn send(&self, news: News) {
+    fn send(&self, reports: News) {
         // If the checker is gone, the thread ends in its next iteration.
-        let _sent = self.news.send((self.id, self.token.clone(), news));
+        let _sent = self.news.send((self.id, self.token.clone(), reports));
         (self.wake)();
     }
 }
@@ -243,7 +246,7 @@ impl Drop for Reporter {
     }
 }
 
-/// The state of one target's thread.
+/// The state of the thread that checks the health of one target.
 #[derive(Debug, Default)]
 struct Watch {
     judge: Judge,
@@ -318,8 +321,8 @@ fn ask(own: Ipv4Addr, target: Ipv4Addr, check: &Check) -> Result<(), Failure> {
     }
 }
 
-/// Sends the SYN. Whatever fails before that is local: no descriptor, no source address or port, no
-/// route.
+/// Starts a TCP connection to the target. Any failure before the SYN is sent is this member's
+/// fault: no descriptor, no source address or port, no route.
 fn begin_connecting(own: Ipv4Addr, target: SocketAddr) -> Result<Socket, Failure> {
     let local = |what: String, error: io::Error| {
         Failure::Local(io::Error::new(error.kind(), format!("cannot {what}: {error}")))
@@ -468,15 +471,16 @@ mod tests {
 
     #[test]
     fn target_health_changes_only_after_consecutive_results_or_a_first_success() {
-        let mut judge = Judge::default();
+        let mut debouncer = Judge::default();
         let answers = [true, false, false, true, false, false, false, true, false, true, true];
-        let told: Vec<_> =
-            answers.map(|served| judge.hear(served)).into_iter().enumerate().collect();
-        let told: Vec<_> = told.into_iter().filter_map(|(at, news)| Some((at, news?))).collect();
-        assert_eq!(told, [(0, true), (6, false), (10, true)]);
-        let mut judge = Judge::default();
+        let reported: Vec<_> =
+            answers.map(|served| debouncer.hear(served)).into_iter().enumerate().collect();
+        let reported: Vec<_> =
+            reported.into_iter().filter_map(|(at, reports)| Some((at, reports?))).collect();
+        assert_eq!(reported, [(0, true), (6, false), (10, true)]);
+        let mut debouncer = Judge::default();
         assert_eq!(
-            [false, false, false].map(|served| judge.hear(served)),
+            [false, false, false].map(|served| debouncer.hear(served)),
             [None, None, Some(false)]
         );
     }
@@ -497,14 +501,15 @@ mod tests {
     /// listening port.
     fn serve_tls(names: &[&str], version: &'static rustls::SupportedProtocolVersion) -> u16 {
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();
-        let made = rcgen::generate_simple_self_signed(names).unwrap();
-        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let created = rcgen::generate_simple_self_signed(names).unwrap();
+        let key =
+            rustls::pki_types::PrivateKeyDer::Pkcs8(created.signing_key.serialize_der().into());
         let config =
             rustls::ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
                 .with_protocol_versions(&[version])
                 .unwrap()
                 .with_no_client_auth()
-                .with_single_cert(vec![made.cert.der().clone()], key)
+                .with_single_cert(vec![created.cert.der().clone()], key)
                 .unwrap();
         let listener = TcpListener::bind((HERE, 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -519,7 +524,7 @@ mod tests {
     #[test]
     fn tls_check_passes_only_if_the_certificate_matches_the_name() {
         for version in rustls::ALL_VERSIONS {
-            for (name, is_well) in [
+            for (name, is_healthy) in [
                 ("www.example.org", true),
                 ("a.apps.example.org", true),
                 ("example.org", false),
@@ -527,14 +532,14 @@ mod tests {
             ] {
                 let port = serve_tls(&["www.example.org", "*.apps.example.org"], version);
                 let answer = ask(HERE, HERE, &Check::Tls { port, name: name.into() });
-                assert_eq!(answer.is_ok(), is_well, "{version:?}, {name}: {answer:?}");
+                assert_eq!(answer.is_ok(), is_healthy, "{version:?}, {name}: {answer:?}");
             }
         }
     }
 
     #[test]
     fn http_check_passes_only_on_a_final_2xx_or_3xx_status() {
-        for (answer, is_well) in [
+        for (answer, is_healthy) in [
             ("HTTP/1.1 200 OK\r\n\r\n", true),
             ("HTTP/1.0 302 Found\r\n\r\n", true),
             ("HTTP/1.1 503 Service Unavailable\r\n\r\n", false),
@@ -547,7 +552,7 @@ mod tests {
             ("", false),
         ] {
             let check = Check::Http { port: serve(answer), path: "/health".into() };
-            assert_eq!(ask(HERE, HERE, &check).is_ok(), is_well, "{answer:?}");
+            assert_eq!(ask(HERE, HERE, &check).is_ok(), is_healthy, "{answer:?}");
         }
         // Keep the port bound, or the check could get it as its source port and connect to itself.
         let closed = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
@@ -571,10 +576,10 @@ mod tests {
     #[test]
     fn a_local_failure_is_reported_and_does_not_mark_the_target_down() {
         for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS] {
-            let (mut watch, mut news) = (Watch::default(), Vec::new());
+            let (mut watch, mut reports) = (Watch::default(), Vec::new());
             let mut hear = |errno: Option<Errno>| {
                 let outcome = errno.map_or(Ok(()), |it| Err(io::Error::from(it).into()));
-                watch.hear("web1", outcome, |it| news.push(it));
+                watch.hear("web1", outcome, |it| reports.push(it));
             };
             hear(None);
             (0..2 * FAILURES).for_each(|_| hear(Some(errno)));
@@ -582,7 +587,7 @@ mod tests {
             (0..FAILURES).for_each(|_| hear(Some(Errno::CONNREFUSED)));
             let fault = News::LocalFault(Some(io::Error::from(errno).to_string()));
             let well = || News::LocalFault(None);
-            assert_eq!(news, [well(), News::Serves(true), fault, well(), News::Serves(false)]);
+            assert_eq!(reports, [well(), News::Serves(true), fault, well(), News::Serves(false)]);
         }
     }
 
@@ -602,8 +607,8 @@ mod tests {
         }
     }
 
-    /// Returns a checker with this source address, and a function that waits until its threads have
-    /// news.
+    /// Returns a checker with this source address, and a function that waits until its threads
+    /// report a result.
     fn checker(own: Option<Ipv4Addr>) -> (Checker, impl Fn()) {
         let (wake, woken) = channel();
         let mut checker = Checker::new(None, Arc::new(move || wake.send(()).unwrap_or(())));

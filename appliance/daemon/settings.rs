@@ -36,8 +36,8 @@ use std::sync::Arc;
 use std::thread::Builder;
 pub use translator::{Job, SecretRedactor, Translated};
 
-/// The number of tasks that may wait for the thread: one for each possible plan, and as many for
-/// changes and the file.
+/// The number of tasks that may wait for the settings thread: one for each possible dry run (plan)
+/// of a configuration change, and as many again for real changes and file reads.
 const TASKS_MAX: usize = 2 * holdfast_member::limits::PLANS_MAX;
 
 /// The maximum number of problems listed in one error message.
@@ -54,18 +54,21 @@ pub type Names = BTreeSet<String>;
 pub enum Task {
     /// Parse and validate these settings.
     Read(ReadingPurpose, SettingMap),
-    /// Find the edits in the file since it was last applied.
+    /// Find the edits in the member's configuration file since it was last applied.
     LookAtFile(Removals),
-    /// The edits that were found in this version of the file are in force.
+    /// The edits that were found in this version of the configuration file have been applied by the
+    /// cluster.
     FileTaken(Version),
 }
 
-/// The settings that may be removed, or lose options, because the file lacks them.
+/// The settings that may be removed, or lose options, because the member's configuration file lacks
+/// them.
 #[derive(Debug, Clone)]
 pub enum Removals {
-    /// All of them: an operator has asked for a reload.
+    /// Every setting that the file lacks may be removed, because an operator has asked for a
+    /// reload.
     All,
-    /// Only these, which an earlier reload has found.
+    /// Only these settings may be removed. An earlier reload found them missing from the file.
     Only(Names),
 }
 
@@ -76,24 +79,24 @@ pub enum News {
     Read(ReadingPurpose, Result<Box<SharedConfig>, String>),
     /// The edits in the file, or the reason why the file cannot be used.
     File(Result<Findings, String>),
-    /// The faults of the configuration that is now in force, for `status`.
+    /// The problems found in the active configuration, for `status`.
     Faults(Vec<Problem>),
 }
 
-/// The edits in a valid file.
+/// The edits that were found in a member's valid configuration file.
 #[derive(Debug, Default)]
 pub struct Findings {
     /// The edits of shared sections that are to be applied.
     pub edits: Edits,
     /// The settings among `edits` that are removed or lose options.
     pub removals: Names,
-    /// The file that has these edits.
+    /// The version of the configuration file in which the edits were found.
     pub version: Version,
-    /// Own sections whose edits need a restart.
+    /// The member-specific sections of the configuration file whose edits need a restart.
     pub at_next_start: Vec<String>,
 }
 
-/// The shared sections of the file at one moment.
+/// The cluster-wide sections of a member's configuration file, as read at one moment.
 #[derive(Debug, Default)]
 pub struct Version {
     settings: SettingMap,
@@ -102,7 +105,7 @@ pub struct Version {
     pub held: Names,
 }
 
-/// The controller's end of the thread.
+/// The controller's handle to the thread that parses and validates the configuration.
 #[derive(Debug)]
 pub struct SettingsReader {
     tasks: Sender<Task>,
@@ -116,7 +119,7 @@ pub struct SettingsReader {
 /// The initial state of the settings thread.
 #[derive(Debug)]
 pub struct Origin {
-    /// The member's file.
+    /// The path of the member's configuration file.
     pub path: PathBuf,
     /// The file's content when this process started.
     pub document: Document,
@@ -124,17 +127,18 @@ pub struct Origin {
     pub started: Config,
     /// The cluster-wide settings in `started`.
     pub started_settings: SettingMap,
-    /// The settings in force; `None` while the log has none.
+    /// The active cluster-wide settings, or `None` while the replicated log has none.
     pub in_force: Option<SettingMap>,
-    /// The key of the digests in the data directory, and of those that earlier releases showed.
+    /// The HMAC key for the digests of settings that are stored in the data directory, and for the
+    /// digests that earlier releases showed in place of secrets.
     pub seed: u64,
     /// The seeds for [`connection_digests`].
     pub connection_seeds: [u64; 2],
 }
 
-/// Returns the configuration that the member of a file starts with. If the file is truncated or
-/// only its shared sections have a fault, the log's revision takes their place. The running member
-/// reports the fault in its status.
+/// Returns the configuration with which a member starts. If its file is truncated or only the
+/// cluster-wide sections are invalid, the revision in the replicated log replaces those sections.
+/// The running member reports the fault in its status.
 ///
 /// # Errors
 /// The problems of the file, if its own sections have a fault or the log has no revision that fits
@@ -165,13 +169,13 @@ impl SettingsReader {
         let translator = SecretRedactor::start(origin.seed, wake.clone())?;
         let (tasks, received) = bounded(TASKS_MAX);
         // The channel holds at most two results per task.
-        let (report, news) = unbounded();
+        let (report, reports) = unbounded();
         let thread = Builder::new().name("holdfast-settings".into());
         thread.spawn(move || work(origin, &received, &report, &*wake))?;
-        Ok(Self { tasks, news, overruns: VecDeque::new(), translator })
+        Ok(Self { tasks, news: reports, overruns: VecDeque::new(), translator })
     }
 
-    /// Queues a task for the thread. Never blocks.
+    /// Queues a task for the settings thread. Never blocks.
     pub fn give(&mut self, task: Task) {
         let Err(TrySendError::Full(task)) = self.tasks.try_send(task) else { return };
         let why = "too many configuration changes are waiting; try again in a moment".to_owned();
@@ -194,14 +198,14 @@ fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake:
     let Config { cluster, traffic, .. } = &origin.started;
     let mut used = traffic.as_ref().map(|traffic| shared_config(cluster, traffic, Vec::new()));
     // The send fails only if the daemon is shutting down.
-    let send = |news| {
-        let _ended = report.send(news);
+    let send = |reports| {
+        let _ended = report.send(reports);
         wake();
     };
     let unshared = origin.document.excess().filter(|_| origin.in_force.is_none());
     send(News::Faults(unshared.into_iter().chain(faults(&origin.started.warnings)).collect()));
     while let Ok(task) = tasks.recv() {
-        let news = match task {
+        let reports = match task {
             Task::Read(purpose, settings) => {
                 let config = origin.document.config(&settings);
                 let found = config.as_ref().map(|it| faults(&it.warnings)).unwrap_or_default();
@@ -227,13 +231,13 @@ fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake:
                 None
             }
         };
-        if let Some(news) = news {
-            send(news);
+        if let Some(reports) = reports {
+            send(reports);
         }
     }
 }
 
-/// Returns the findings that `status` reports.
+/// Returns the configuration problems that `holdfast status` reports.
 fn faults(findings: &[Warning]) -> Vec<Problem> {
     findings.iter().filter(|it| it.is_in_status).map(|it| it.problem.clone()).collect()
 }
@@ -289,8 +293,8 @@ fn note(outcome: io::Result<()>) {
     }
 }
 
-/// Returns what this member uses of `config`, which was parsed from `settings`. `used` is what it
-/// has used so far.
+/// Returns the parts of `config` that a running member applies. `config` was parsed from
+/// `settings`, and `used` is the configuration that the member has applied so far.
 fn read(
     origin: &Origin,
     used: Option<&SharedConfig>,

@@ -211,23 +211,22 @@ fn assemble(
 ) -> Result<Parts, DaemonError> {
     let config = shared.config.clone();
     let incarnation = store.incarnation;
-    let foundation = EventLoop::new().map_err(io("cannot create the event loop"))?;
+    let event_loop = EventLoop::new().map_err(io("cannot create the event loop"))?;
     let lease = LeaseCell::new();
     let mut tables = TablesPublisher::new();
     let seed = fresh_seed()?;
     let mut ward = ward(&config, Member::process_of(&seed));
     let locks = ward.as_ref().map(GuardianHandle::locks);
-    let workers = start_workers(&config, &foundation, &lease, locks, &mut tables)?;
+    let workers = start_workers(&config, &event_loop, &lease, locks, &mut tables)?;
     if let Some(ward) = &mut ward {
         ward.expect(workers.count());
     }
-    let stations = PortMacs { outside: workers.outside_mac(), inside: workers.inside_mac() };
-    let kernel_ports = foundation
-        .kernel_ports(&config, stations)
-        .map_err(io("cannot create a kernel interface"))?;
-    let checker = Checker::new(config.traffic.as_ref(), Arc::new(foundation.wake()));
+    let macs = PortMacs { outside: workers.outside_mac(), inside: workers.inside_mac() };
+    let kernel_ports =
+        event_loop.kernel_ports(&config, macs).map_err(io("cannot create a kernel interface"))?;
+    let checker = Checker::new(config.traffic.as_ref(), Arc::new(event_loop.wake()));
     let (recovered, storage) =
-        store.start_thread(foundation.wake()).map_err(io("cannot start the storage thread"))?;
+        store.start_thread(event_loop.wake()).map_err(io("cannot start the storage thread"))?;
     let mut member_config = member_config(&config, incarnation, &workers, &credentials);
     member_config.settings_generation = shared.generation;
     member_config.file_settings = shared.document.settings().clone();
@@ -237,23 +236,24 @@ fn assemble(
     member.offload_jobs();
     let listening =
         config.own_address().map(|address| format!("cannot listen for other members on {address}"));
-    let heard = config.traffic.as_ref().and_then(|traffic| traffic.notice_address);
-    let heard = heard.map(|address| format!("cannot listen for target agents on {address}"));
-    let radius = foundation.radius(&config).map_err(io("cannot set up the RADIUS client"))?;
+    let received = config.traffic.as_ref().and_then(|traffic| traffic.notice_address);
+    let received = received.map(|address| format!("cannot listen for target agents on {address}"));
+    let radius = event_loop.radius(&config).map_err(io("cannot set up the RADIUS client"))?;
     let of_traffic = config.traffic.as_ref();
     let tls = of_traffic.map(|it| {
         let identities = std::iter::once(&it.ike.local_id).chain(&it.ike.other_local_ids);
         TlsServer::new(&it.connections, &it.credentials, identities.cloned().collect())
     });
     let tls = tls.unwrap_or_else(|| TlsServer::new(&[], &[], Vec::new()));
-    let public_key = PublicKeyThreads::start(tls, foundation.wake())
+    let public_key = PublicKeyThreads::start(tls, event_loop.wake())
         .map_err(io("cannot start the threads for public-key operations"))?;
-    let notices =
-        foundation.notices(&config, credentials.clone()).map_err(io(heard.unwrap_or_default()))?;
+    let notices = event_loop
+        .notices(&config, credentials.clone())
+        .map_err(io(received.unwrap_or_default()))?;
     let transport =
-        foundation.transport(&config, credentials).map_err(io(listening.unwrap_or_default()))?;
+        event_loop.transport(&config, credentials).map_err(io(listening.unwrap_or_default()))?;
     let socket = &config.member.socket;
-    let server = foundation
+    let server = event_loop
         .server(&config)
         .map_err(io(format!("cannot create the control socket {}", socket.display())))?;
     let statistics = statistics(&config, &workers)?;
@@ -266,7 +266,7 @@ fn assemble(
         seed: settings_seed,
         connection_seeds: seeds,
     };
-    let settings = SettingsReader::start(origin, foundation.wake())
+    let settings = SettingsReader::start(origin, event_loop.wake())
         .map_err(io("cannot start the configuration thread"))?;
     // A routing daemon can reach the outside network only through that port's kernel interface.
     let outside = config.traffic.as_ref().map(|traffic| &traffic.outside);
@@ -283,7 +283,7 @@ fn assemble(
     );
     Ok(Parts {
         config,
-        foundation,
+        foundation: event_loop,
         member,
         transport,
         notices,
@@ -309,13 +309,13 @@ fn assemble(
 /// when the lease expires.
 fn ward(config: &Config, process: u64) -> Option<GuardianHandle> {
     let config::Cluster { ca, certificate, key, .. } = config.cluster.clone();
-    let ward = GuardianHandle::new(
+    let guardian = GuardianHandle::new(
         &config.member.socket,
         config.member.id,
         process,
         Proof { ca, certificate, key },
     );
-    ward.inspect_err(|error| tracing::warn!(%error, "the guardian (crash monitor) cannot watch this daemon; the other members will take longer to detect a crash")).ok()
+    guardian.inspect_err(|error| tracing::warn!(%error, "the guardian (crash monitor) cannot watch this daemon; the other members will take longer to detect a crash")).ok()
 }
 
 fn fresh_seed() -> Result<Zeroizing<[u8; 32]>, DaemonError> {
@@ -335,7 +335,7 @@ fn statistics(config: &Config, workers: &WorkerSet) -> Result<stats::Writer, Dae
 
 fn start_workers(
     config: &Config,
-    foundation: &EventLoop,
+    event_loop: &EventLoop,
     lease: &LeaseCell,
     locks: Option<&'static LifeLocks>,
     tables: &mut TablesPublisher,
@@ -351,7 +351,7 @@ fn start_workers(
         lease: lease.clone(),
         locks,
         timing: config.cluster.timing.election_timing(),
-        wake: Arc::new(foundation.wake()),
+        wake: Arc::new(event_loop.wake()),
     };
     worker::start(&plan, tables)
 }
@@ -447,9 +447,9 @@ fn addresses_of(traffic: &config::Traffic) -> Addresses {
     let outside_prefix = network(own.network.unwrap_or(addresses.outside_prefix));
     let gateway = own.gateway.or(addresses.outside_gateway);
     let way_v6 = addresses.outside_ipv6.map(|own| (own.prefix, own.gateway.map(IpAddr::from)));
-    let further = addresses.further.iter().filter_map(|further| match further.address {
-        IpAddr::V4(_) => Some(further.resolve((outside_prefix, gateway.map(IpAddr::from)))),
-        IpAddr::V6(_) => Some(further.resolve(way_v6?)),
+    let additional = addresses.further.iter().filter_map(|additional| match additional.address {
+        IpAddr::V4(_) => Some(additional.resolve((outside_prefix, gateway.map(IpAddr::from)))),
+        IpAddr::V6(_) => Some(additional.resolve(way_v6?)),
     });
     Addresses {
         common: addresses.common,
@@ -462,7 +462,7 @@ fn addresses_of(traffic: &config::Traffic) -> Addresses {
         outside_prefix,
         gateway,
         outside_v6: addresses.outside_ipv6,
-        further_commons: further.collect(),
+        further_commons: additional.collect(),
         mapped_ports: addresses.mapped_ports.clone().into(),
     }
 }

@@ -143,8 +143,8 @@ pub enum WorkerError {
 /// The controller's handle to the running workers.
 #[derive(Debug)]
 pub struct WorkerSet {
-    /// Declared before `lookout`, which owns the ports, so that the threads end before their ports
-    /// stop.
+    /// The worker threads. They are declared before the port monitor, which owns the ports, so that
+    /// the threads end before their ports stop.
     threads: Vec<WorkerThread>,
     workers: Vec<Controls>,
     /// The MAC addresses of the outside and inside ports.
@@ -177,21 +177,21 @@ struct Controls {
 pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSet, WorkerError> {
     let Ports { eal, pool, held, outside, inside, local, local_queues, queues } =
         ports::open(plan)?;
-    let station = local.as_ref().map(|(_, station)| *station);
+    let mac = local.as_ref().map(|(_, mac)| *mac);
     let mut local_queues = local_queues.into_iter();
     let count = u32::try_from(queues.len()).unwrap_or(u32::MAX);
-    let stations = [outside.mac, inside.as_ref().map_or(outside.mac, |inside| inside.mac)];
+    let macs = [outside.mac, inside.as_ref().map_or(outside.mac, |inside| inside.mac)];
     let inside_port = usize::from(inside.is_some());
     let hashed_esp = outside.steer(u16::try_from(count).unwrap_or(0), plan.nat_traversal_port);
     let ports = [Some(outside), inside, local.map(|(port, _)| port)];
     // With several workers, packets also arrive from other workers, which no port signals.
     let mut sockets = if count == 1 { ports::sockets(&ports) } else { Vec::new() };
-    let lookout = PortMonitor::start(ports, Arc::clone(&plan.wake)).map_err(WorkerError::Thread)?;
+    let monitor = PortMonitor::start(ports, Arc::clone(&plan.wake)).map_err(WorkerError::Thread)?;
     let mut set = WorkerSet {
-        stations,
+        stations: macs,
         inside_port,
         hashed_esp,
-        lookout: Some(lookout),
+        lookout: Some(monitor),
         dpdk: Some((eal, pool)),
         ..WorkerSet::none()
     };
@@ -201,9 +201,9 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
     for (number, (queues, handoff)) in
         (0..count).zip(queues.into_iter().zip(Handoff::<Mbuf>::mesh(count)))
     {
-        let bells = Arc::new(WakeSignals::new(&plan.wake));
+        let signals = Arc::new(WakeSignals::new(&plan.wake));
         let supplies = WorkerBuilder {
-            local: local_queues.next().zip(station),
+            local: local_queues.next().zip(mac),
             handoff,
             tables: tables.reader(),
             lease: plan.lease.clone(),
@@ -220,15 +220,19 @@ pub fn start(plan: &WorkerPlan, tables: &mut TablesPublisher) -> Result<WorkerSe
         let (thread, ends) = match queues {
             (outside, Some(inside)) if is_plain => {
                 let build = move || supplies.on_ports(outside, inside);
-                WorkerThread::start(eal, options, Arc::clone(&bells), build)
+                WorkerThread::start(eal, options, Arc::clone(&signals), build)
             }
             (outside, inside) => {
                 let build = move || supplies.on_trunks(outside, inside, vlans);
-                WorkerThread::start(eal, options, Arc::clone(&bells), build)
+                WorkerThread::start(eal, options, Arc::clone(&signals), build)
             }
         }?;
         set.threads.push(thread);
-        set.workers.push(Controls { ends, bells, watch: WorkerWatchdog::new(plan.timing) });
+        set.workers.push(Controls {
+            ends,
+            bells: signals,
+            watch: WorkerWatchdog::new(plan.timing),
+        });
     }
     Ok(set)
 }
@@ -243,11 +247,11 @@ const fn idle_policy(idle: config::Idle) -> IdlePolicy {
 impl WorkerSet {
     /// Returns an empty set without ports or DPDK, for a witness.
     pub const fn none() -> Self {
-        let stations = [MacAddr::ZERO; 2];
+        let macs = [MacAddr::ZERO; 2];
         Self {
             threads: Vec::new(),
             workers: Vec::new(),
-            stations,
+            stations: macs,
             inside_port: 1,
             hashed_esp: EspKinds { plain: [false; 2], in_udp: [false; 2] },
             lookout: None,
@@ -262,8 +266,8 @@ impl WorkerSet {
         u32::try_from(self.workers.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns the kinds of ESP for which the outside NIC chooses a worker by a hash that IKE can
-    /// predict.
+    /// Returns the kinds of ESP packets that the outside NIC distributes to workers by a known RSS
+    /// hash, so that an SA can be placed on the worker that receives its packets.
     pub const fn hashed_esp(&self) -> EspKinds {
         self.hashed_esp
     }
@@ -305,24 +309,26 @@ impl WorkerSet {
         self.workers.get(worker as usize).map_or(0, |controls| controls.ends.commands.len())
     }
 
-    /// Takes a worker's oldest event, excluding punted frames.
+    /// Takes a worker's oldest event, excluding the frames that it passes to the controller.
     pub fn receive(&self, worker: u32) -> Option<WorkerEvent> {
         self.workers.get(worker as usize)?.ends.events.pop_event()
     }
 
-    /// Lets the next event wake the controller, and returns whether any waits already.
+    /// Lets the next worker event wake the controller, and returns whether an event is already
+    /// waiting.
     pub fn listen_for_events(&self) -> bool {
         self.workers.iter().for_each(|controls| controls.bells.events.rearm());
         self.workers.iter().any(|controls| controls.ends.events.has_events())
     }
 
-    /// Lets the next punted frame wake the controller, and returns whether any waits already.
+    /// Lets the next frame that a worker passes up (punts) wake the controller, and returns whether
+    /// such a frame is already waiting.
     pub fn listen_for_punts(&self) -> bool {
         self.workers.iter().for_each(|controls| controls.bells.punts.rearm());
         self.workers.iter().any(|controls| controls.ends.events.has_punts())
     }
 
-    /// Takes the oldest frame of a class that a worker has punted.
+    /// Takes the oldest frame of a class that a worker has passed to the controller (punted).
     pub fn receive_punt(&self, worker: u32, class: PuntClass) -> Option<Box<[u8]>> {
         self.workers.get(worker as usize)?.ends.events.pop_punt(class)
     }
@@ -391,8 +397,8 @@ impl WorkerSet {
         if let Some((eal, _)) = self.dpdk {
             eal.run_timers();
         }
-        if let Some(lookout) = &mut self.lookout {
-            lookout.update();
+        if let Some(monitor) = &mut self.lookout {
+            monitor.update();
         }
     }
 
@@ -419,7 +425,7 @@ impl WorkerSet {
     /// Returns whether a port was removed, or reset by the host that provides it. Only a new
     /// process can use such a port again.
     pub fn any_port_lost(&self) -> bool {
-        self.lookout.as_ref().is_some_and(|lookout| lookout.last().any_lost)
+        self.lookout.as_ref().is_some_and(|monitor| monitor.last().any_lost)
     }
 
     /// Returns the counters of a side's port, which are up to 100 ms old. They are zero if the

@@ -40,7 +40,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The time for which a sample is cached.
+/// The time for which the exporter caches the daemon's status and counters.
 const FRESH: Duration = Duration::from_secs(1);
 /// The time for which a probe result is cached. This limits the work that clients without a token
 /// cause in the daemon.
@@ -53,7 +53,7 @@ const POINT: Duration = Duration::from_secs(10);
 struct Exporter {
     socket: PathBuf,
     state: Mutex<State>,
-    /// A sample with the status alone.
+    /// The cached status of the daemon, without counters, from which health probes are answered.
     status: Mutex<Cache>,
 }
 
@@ -62,7 +62,8 @@ struct State {
     source: Source,
     last: Cache,
     history: History,
-    /// The problem with the statistics segment that was logged last, while it lasts.
+    /// The last logged error in reading the daemon's statistics file, kept until the error ends so
+    /// that it is logged only once.
     logged: Option<String>,
 }
 
@@ -70,12 +71,12 @@ struct State {
 #[derive(Debug, Default)]
 struct Cache(Option<(Instant, Result<Arc<Sample>, String>)>);
 
-/// Serves the state of the member at `socket` on the listeners `door` and `probes`, until the
+/// Serves the state of the member at `socket` on the listeners `listener` and `probes`, until the
 /// process is stopped.
 ///
 /// # Errors
 /// When a thread cannot be started.
-pub fn run(socket: &Path, door: &Listener, probes: Option<Listener>) -> io::Result<()> {
+pub fn run(socket: &Path, listener: &Listener, probes: Option<Listener>) -> io::Result<()> {
     let exporter = Arc::new(Exporter::new(socket));
     let observer = Arc::clone(&exporter);
     thread::Builder::new().name("observer".into()).spawn(move || {
@@ -89,7 +90,7 @@ pub fn run(socket: &Path, door: &Listener, probes: Option<Listener>) -> io::Resu
         let answer = answer.clone();
         thread::Builder::new().name("probes".into()).spawn(move || probes.serve(&answer))?;
     }
-    door.serve(&answer)
+    listener.serve(&answer)
 }
 
 /// Locks a mutex and ignores poisoning. A panicked thread leaves a consistent table, or a sample
@@ -105,7 +106,7 @@ impl Exporter {
         Self { socket: socket.to_owned(), state, status: Mutex::default() }
     }
 
-    /// Adds a point to the history.
+    /// Adds the daemon's current counters to the history behind the status page's graphs.
     fn observe(&self) {
         let mut state = lock(&self.state);
         if let Ok(sample) = state.sample(&mut io::stderr()) {

@@ -47,11 +47,12 @@ const LOOK_AGAIN: Duration = Duration::from_millis(200);
 /// crash themselves.
 const TELL: Duration = Duration::from_secs(2);
 
-/// The guardian reports its state to the daemon this often, for `holdfast cluster status`.
+/// The interval at which the guardian (crash monitor) reports its state to the daemon, for
+/// `holdfast cluster status`.
 const REPORT_AGAIN: Duration = Duration::from_secs(2);
 
-/// The guardian's real-time priority. It equals the controller's, so that a crash report does not
-/// wait for a CPU.
+/// The crash monitor's real-time priority. It equals the controller's, so that a crash report does
+/// not wait for a CPU.
 const REAL_TIME_PRIORITY: i32 = 10;
 
 /// The state of watching one daemon process for its death.
@@ -60,7 +61,7 @@ pub(crate) struct Death {
     process: u64,
     /// An eventfd that becomes readable when the death is to be reported.
     signal: OwnedFd,
-    /// The members to notify, with their addresses.
+    /// The members to notify of a crash, with their addresses.
     ways: Mutex<BTreeSet<Way>>,
     /// Whether watching has ended: the process has been dead for a while, or its death cannot be
     /// proved.
@@ -71,8 +72,8 @@ pub(crate) struct Death {
 impl Death {
     fn of(process: u64, clones: CloneCheck) -> io::Result<Self> {
         let signal = eventfd(0, EventfdFlags::CLOEXEC)?;
-        let (ways, over) = (Mutex::default(), AtomicBool::new(false));
-        Ok(Self { process, signal, ways, over, clones: Mutex::new(clones) })
+        let (recipients, stop) = (Mutex::default(), AtomicBool::new(false));
+        Ok(Self { process, signal, ways: recipients, over: stop, clones: Mutex::new(clones) })
     }
 
     fn clones(&self) -> MutexGuard<'_, CloneCheck> {
@@ -87,9 +88,9 @@ impl Death {
         &self.signal
     }
 
-    fn is_awaited(&self, way: Way) -> bool {
-        let ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
-        !self.over.load(Ordering::Relaxed) && ways.contains(&way)
+    fn is_awaited(&self, recipient: Way) -> bool {
+        let recipients = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+        !self.over.load(Ordering::Relaxed) && recipients.contains(&recipient)
     }
 
     /// Waits for the process to die, and signals the threads that notify the members.
@@ -98,7 +99,7 @@ impl Death {
         // The order matters: a clone that is made after the check has a daemon that is dead in both
         // machines.
         if watched.wait_for_death() && self.clones().allows_report() {
-            let _told = rustix::io::write(&self.signal, &1u64.to_ne_bytes());
+            let _sent = rustix::io::write(&self.signal, &1u64.to_ne_bytes());
             tracing::info!(
                 event = "died",
                 process = format!("{:x}", self.process),
@@ -110,10 +111,10 @@ impl Death {
     }
 
     /// Replaces the members to notify, and returns the entries that are new.
-    fn set_ways(&self, ways: BTreeSet<Way>) -> Vec<Way> {
+    fn set_ways(&self, recipients: BTreeSet<Way>) -> Vec<Way> {
         let mut known = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = ways.difference(&known).copied().collect();
-        *known = ways;
+        let new = recipients.difference(&known).copied().collect();
+        *known = recipients;
         new
     }
 }
@@ -127,9 +128,9 @@ pub fn run(socket: &Path, policy: WithoutCloneDetection) -> io::Result<()> {
     let _ordinary = crate::common::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
     let mut awaited: Option<Arc<Death>> = None;
     loop {
-        if let Ok(charge) = WatchInfo::read(socket) {
-            let log = || KernelLog::open(charge.kernel_log_from);
-            look_at(&charge, socket, &mut awaited, || {
+        if let Ok(info) = WatchInfo::read(socket) {
+            let log = || KernelLog::open(info.kernel_log_from);
+            look_at(&info, socket, &mut awaited, || {
                 CloneCheck::new(Path::new("/"), log(), policy)
             })?;
         }
@@ -137,21 +138,21 @@ pub fn run(socket: &Path, policy: WithoutCloneDetection) -> io::Result<()> {
     }
 }
 
-/// Starts watching the process in `charge` if it is new, and updates the connections to the members
+/// Starts watching the process in `info` if it is new, and updates the connections to the members
 /// listed there.
 fn look_at(
-    charge: &WatchInfo,
+    info: &WatchInfo,
     socket: &Path,
     awaited: &mut Option<Arc<Death>>,
     clones: impl FnOnce() -> CloneCheck,
 ) -> io::Result<()> {
-    let Some(process) = charge.number() else { return Ok(()) };
-    let known = awaited.as_ref().filter(|death| death.process == process);
-    let death = if let Some(death) = known {
-        Arc::clone(death)
+    let Some(process) = info.number() else { return Ok(()) };
+    let known = awaited.as_ref().filter(|watch| watch.process == process);
+    let watch = if let Some(watch) = known {
+        Arc::clone(watch)
     } else {
         // If the daemon has restarted in the meantime, it will soon write a new file.
-        let Ok(watched) = Watched::open(&locks_beside(socket), process, charge.locks) else {
+        let Ok(watched) = Watched::open(&locks_beside(socket), process, info.locks) else {
             return Ok(());
         };
         let mut clones = clones();
@@ -160,43 +161,43 @@ fn look_at(
         if let Some(problem) = clones.problem() {
             tracing::warn!(event = "silent", "{}; {}", problem.what, problem.next_action);
         }
-        let death = Arc::new(Death::of(process, clones)?);
-        let (watched_death, path) = (Arc::downgrade(&death), socket.to_owned());
+        let watch = Arc::new(Death::of(process, clones)?);
+        let (watched_death, path) = (Arc::downgrade(&watch), socket.to_owned());
         start("report", move || report(&path, &watched_death))?;
-        let of_thread = Arc::clone(&death);
+        let of_thread = Arc::clone(&watch);
         start("locks", move || of_thread.await_it(watched))?;
         tracing::info!(
             event = "watching",
-            process = charge.process,
-            locks = charge.locks,
+            process = info.process,
+            locks = info.locks,
             "monitoring a new holdfastd process for crashes"
         );
-        *awaited = Some(Arc::clone(&death));
-        death
+        *awaited = Some(Arc::clone(&watch));
+        watch
     };
-    if death.clones().problem().is_some() {
+    if watch.clones().problem().is_some() {
         // Without connections, the other members see that this guardian would not report a crash.
-        death.set_ways(BTreeSet::new());
+        watch.set_ways(BTreeSet::new());
         return Ok(());
     }
-    let from = charge.member;
-    let ways = charge.others.iter().flat_map(|(to, addresses)| {
+    let from = info.member;
+    let recipients = info.others.iter().flat_map(|(to, addresses)| {
         addresses.iter().map(move |address| Way { from, to: *to, address: *address })
     });
-    for way in death.set_ways(ways.collect()) {
-        let (death, proof) = (Arc::clone(&death), charge.proof.clone());
+    for recipient in watch.set_ways(recipients.collect()) {
+        let (watch, proof) = (Arc::clone(&watch), info.proof.clone());
         start("member", move || {
             let _ordinary = crate::common::os::schedule_first_in_first_out(REAL_TIME_PRIORITY);
-            link::keep(way, &proof, &death);
+            link::keep(recipient, &proof, &watch);
         })?;
     }
     Ok(())
 }
 
 /// Reports the guardian's state to the daemon for as long as that process is watched.
-fn report(socket: &Path, death: &Weak<Death>) {
-    while let Some(death) = death.upgrade().filter(|death| !death.over.load(Ordering::Relaxed)) {
-        let problems = death.clones().problem().into_iter().collect();
+fn report(socket: &Path, watch: &Weak<Death>) {
+    while let Some(watch) = watch.upgrade().filter(|watch| !watch.over.load(Ordering::Relaxed)) {
+        let problems = watch.clones().problem().into_iter().collect();
         let report = ServiceReport { service: Service::Guardian.into(), problems };
         // An older daemon refuses the report, and is watched all the same.
         let answer = Client::connect(socket, REPORT_AGAIN)
@@ -204,7 +205,7 @@ fn report(socket: &Path, death: &Weak<Death>) {
         if answer.is_ok() {
             // The daemon is alive and reads the kernel log itself. Catching up now leaves little to
             // read after a crash.
-            death.clones().allows_report();
+            watch.clones().allows_report();
         }
         thread::sleep(REPORT_AGAIN);
     }
@@ -229,8 +230,8 @@ mod tests {
 
     const PROCESS: u64 = 0xfeed_0123_4567_89ab;
 
-    fn proof(folder: &Path, member: u64) -> Proof {
-        let file = |name: String| folder.join(name);
+    fn proof(dir: &Path, member: u64) -> Proof {
+        let file = |name: String| dir.join(name);
         Proof {
             ca: file("ca.pem".to_owned()),
             certificate: file(format!("member-{member}.pem")),
@@ -256,24 +257,24 @@ mod tests {
 
     #[test]
     fn guardian_reports_a_crash_with_the_member_id_and_process_number() {
-        let folder = tempfile::tempdir().unwrap();
-        pki::init(folder.path(), "test", &[1, 2]).unwrap();
-        let socket = folder.path().join("m1.socket");
+        let dir = tempfile::tempdir().unwrap();
+        pki::init(dir.path(), "test", &[1, 2]).unwrap();
+        let socket = dir.path().join("m1.socket");
         // Find an unused port.
         let address: SocketAddr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
 
         let (end, ends) = mpsc::channel::<()>();
         let (ready, is_ready) = mpsc::channel();
-        let (path, own) = (socket.clone(), proof(folder.path(), 1));
+        let (path, own) = (socket.clone(), proof(dir.path(), 1));
         let daemon = thread::spawn(move || {
-            let mut ward = GuardianHandle::new(&path, 1, PROCESS, own).unwrap();
-            ward.tell(BTreeMap::from([(2, vec![address])])).unwrap();
+            let mut guardian = GuardianHandle::new(&path, 1, PROCESS, own).unwrap();
+            guardian.tell(BTreeMap::from([(2, vec![address])])).unwrap();
             ready.send(()).unwrap();
-            let _told = ends.recv();
+            let _sent = ends.recv();
         });
         is_ready.recv().unwrap();
 
-        let Proof { ca, certificate, key } = proof(folder.path(), 2);
+        let Proof { ca, certificate, key } = proof(dir.path(), 2);
         let credentials = Credentials::load(&ca, &certificate, &key).unwrap();
         let mut poll = Poll::new().unwrap();
         let registry = poll.registry().try_clone().unwrap();
@@ -281,9 +282,9 @@ mod tests {
             Transport::new(2, address, BTreeMap::new(), credentials, registry, 100).unwrap();
 
         let mut awaited = None;
-        let charge = WatchInfo::read(&socket).unwrap();
-        look_at(&charge, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
-        look_at(&charge, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
+        let info = WatchInfo::read(&socket).unwrap();
+        look_at(&info, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
+        look_at(&info, &socket, &mut awaited, || CloneCheck::Unchecked).unwrap();
         drop(end);
         daemon.join().unwrap();
         let event = next_event(&mut poll, &mut transport);
@@ -291,18 +292,18 @@ mod tests {
     }
 
     #[test]
-    fn the_guardian_of_a_clone_does_not_report_a_daemon_that_was_killed_before_it_noticed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("m.life");
+    fn guardian_of_a_cloned_vm_reports_no_crash_even_if_the_daemon_missed_the_clone() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("m.life");
         let locks = crate::common::life_locks::LifeLocks::create(&path, PROCESS).unwrap();
         let (log, kernel) = KernelLog::mock(0);
-        let death = Death::of(PROCESS, CloneCheck::Log(log)).unwrap();
-        assert!(death.clones().allows_report());
+        let watch = Death::of(PROCESS, CloneCheck::Log(log)).unwrap();
+        assert!(watch.clones().allows_report());
         kernel.send(b"5,9,1,-;random: crng reseeded due to virtual machine fork\n").unwrap();
         thread::spawn(move || locks.hold().unwrap()).join().unwrap();
-        death.await_it(Watched::open(&path, PROCESS, 1).unwrap());
-        let mut signal = [PollFd::new(death.signal(), PollFlags::IN)];
+        watch.await_it(Watched::open(&path, PROCESS, 1).unwrap());
+        let mut signal = [PollFd::new(watch.signal(), PollFlags::IN)];
         assert_eq!(rustix::event::poll(&mut signal, Some(&Timespec::default())), Ok(0));
-        assert!(death.clones().problem().unwrap().what.contains("was cloned"));
+        assert!(watch.clones().problem().unwrap().what.contains("was cloned"));
     }
 }

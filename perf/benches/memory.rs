@@ -31,8 +31,8 @@ fn main() {
     let mut rows: Vec<Row> = algorithms.into_iter().flat_map(sas).collect();
     rows.extend(places());
     rows.iter().for_each(|row| println!("{row}"));
-    let octets = |row: &Row| format!("{:.0}", row.value.unwrap_or(f64::NAN));
-    let table = report::table(&rows, &["what", "aead", "window"], "unit", octets);
+    let bytes = |row: &Row| format!("{:.0}", row.value.unwrap_or(f64::NAN));
+    let table = report::table(&rows, &["what", "aead", "window"], "unit", bytes);
     let level = Level::chosen();
     report::write("memory", &rows, true, &format!("Keys expanded for {level}.\n\n{table}"));
 }
@@ -71,20 +71,19 @@ fn places() -> Vec<Row> {
         }
         spd
     });
-    let figure =
-        |what, octets: f64| Row::default().counted(what, octets / f64::from(MANY), "octets");
+    let value = |what, bytes: f64| Row::default().counted(what, bytes / f64::from(MANY), "octets");
     vec![
-        figure("place for a pair of SAs in a worker", pairs),
-        figure("place for a flow in a worker", flows),
-        figure("policy for a host", policies),
+        value("place for a pair of SAs in a worker", pairs),
+        value("place for a flow in a worker", flows),
+        value("policy for a host", policies),
     ]
 }
 
 /// Returns the heap bytes retained by the value that `make` returns.
 fn kept<T>(make: impl FnOnce() -> T) -> f64 {
-    let mut made = None;
-    let counted = measure(|| made = Some(make()));
-    drop(made);
+    let mut created = None;
+    let counted = measure(|| created = Some(make()));
+    drop(created);
     counted.bytes_current as f64
 }
 
@@ -99,8 +98,8 @@ fn range() -> SequenceRange {
 }
 
 fn parameters(algorithm: AeadAlgorithm, n: u32, window_packets: u32) -> ChildSaParameters {
-    let octets = vec![7; SaKey::keymat_len(algorithm)];
-    let key = || SaKey::new(algorithm, &octets).expect("the right length");
+    let bytes = vec![7; SaKey::keymat_len(algorithm)];
+    let key = || SaKey::new(algorithm, &bytes).expect("the right length");
     let spi = Spi::new(0x10000 + n).expect("not reserved");
     ChildSaParameters {
         inbound_spi: spi,

@@ -41,8 +41,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 // ---- the tests -----------------------------------------------------------------------------
 
 #[test]
-fn a_ring_gives_back_what_was_sent_in_order() {
-    in_own_process("a_ring_gives_back_what_was_sent_in_order", || {
+fn ring_device_returns_sent_frames_in_order() {
+    in_own_process("ring_device_returns_sent_frames_in_order", || {
         let (pool, _port, mut queue) = one_port("net_ring0");
         let sent: Vec<Vec<u8>> = (0..200u32).map(|i| frame(i, 60 + i as usize)).collect();
         for chunk in sent.chunks(BURST) {
@@ -55,8 +55,8 @@ fn a_ring_gives_back_what_was_sent_in_order() {
 }
 
 #[test]
-fn a_full_device_leaves_the_rest_with_the_sender() {
-    in_own_process("a_full_device_leaves_the_rest_with_the_sender", || {
+fn full_tx_ring_leaves_unsent_frames_with_the_caller() {
+    in_own_process("full_tx_ring_leaves_unsent_frames_with_the_caller", || {
         let (pool, _port, mut queue) = one_port("net_ring0");
         let mut taken = 0;
         let left = loop {
@@ -76,8 +76,8 @@ fn a_full_device_leaves_the_rest_with_the_sender() {
 }
 
 #[test]
-fn a_receive_never_exceeds_the_room_it_is_given() {
-    in_own_process("a_receive_never_exceeds_the_room_it_is_given", || {
+fn rx_burst_never_exceeds_the_callers_capacity() {
+    in_own_process("rx_burst_never_exceeds_the_callers_capacity", || {
         let (_pool, _port, mut queue) = one_port("net_ring0");
         let mut burst: Burst = (0..BURST).filter_map(|_| queue.alloc(60)).collect();
         assert_eq!(queue.tx(&mut burst), BURST);
@@ -108,8 +108,8 @@ fn an_mbuf_behaves_like_the_model_buffer() {
 }
 
 #[test]
-fn a_pool_ends_and_recovers() {
-    in_own_process("a_pool_ends_and_recovers", || {
+fn exhausted_buffer_pool_recovers_when_buffers_are_freed() {
+    in_own_process("exhausted_buffer_pool_recovers_when_buffers_are_freed", || {
         let eal = start(&["net_null0"]);
         let options = MempoolOptions { buffers: 63, thread_cache: 0, ..MempoolOptions::default() };
         let pool = Mempool::new(eal, "small", &options).unwrap();
@@ -123,8 +123,8 @@ fn a_pool_ends_and_recovers() {
 }
 
 #[test]
-fn long_buffers_go_back_to_their_own_pool_whoever_sends_them() {
-    in_own_process("long_buffers_go_back_to_their_own_pool_whoever_sends_them", || {
+fn long_buffers_return_to_their_own_pool_from_any_tx_queue() {
+    in_own_process("long_buffers_return_to_their_own_pool_from_any_tx_queue", || {
         let eal = start(&["net_ring0", "net_null0"]);
         let options = MempoolOptions { thread_cache: 0, ..MempoolOptions::default() };
         let pool = Mempool::new(eal, "packets", &options).unwrap();
@@ -175,8 +175,8 @@ fn a_queue_with_fast_free_gets_buffers_of_its_own_pool_only() {
 }
 
 #[test]
-fn a_driver_takes_an_rss_key_and_table_of_its_own_sizes_and_lacks_filters_silently() {
-    let test = "a_driver_takes_an_rss_key_and_table_of_its_own_sizes_and_lacks_filters_silently";
+fn rss_key_and_table_fit_the_drivers_sizes_and_missing_filters_are_no_error() {
+    let test = "rss_key_and_table_fit_the_drivers_sizes_and_missing_filters_are_no_error";
     in_own_process(test, || {
         let eal = start(&["net_null0"]);
         let pool = Mempool::new(eal, "pool", &MempoolOptions::default()).unwrap();
@@ -200,8 +200,8 @@ fn a_driver_takes_an_rss_key_and_table_of_its_own_sizes_and_lacks_filters_silent
 }
 
 #[test]
-fn registered_threads_share_a_pool() {
-    in_own_process("registered_threads_share_a_pool", || {
+fn threads_registered_with_the_eal_share_a_buffer_pool() {
+    in_own_process("threads_registered_with_the_eal_share_a_buffer_pool", || {
         let eal = start(&["net_null0"]);
         let pool = Mempool::new(eal, "pool", &MempoolOptions::default()).unwrap();
         thread::scope(|scope| {
@@ -220,10 +220,10 @@ fn registered_threads_share_a_pool() {
 }
 
 #[test]
-fn frames_pass_from_file_to_file_unchanged() {
-    in_own_process("frames_pass_from_file_to_file_unchanged", || {
-        let folder = tempfile::tempdir().unwrap();
-        let (input, output) = (folder.path().join("in.pcap"), folder.path().join("out.pcap"));
+fn pcap_device_passes_frames_unchanged() {
+    in_own_process("pcap_device_passes_frames_unchanged", || {
+        let dir = tempfile::tempdir().unwrap();
+        let (input, output) = (dir.path().join("in.pcap"), dir.path().join("out.pcap"));
         let frames: Vec<Vec<u8>> =
             (0..300u32).map(|i| frame(i, 60 + (i as usize * 7) % 1_440)).collect();
         write_pcap(&input, &frames);
@@ -246,8 +246,8 @@ fn frames_pass_from_file_to_file_unchanged() {
 #[test]
 fn a_frame_longer_than_a_buffer_is_refused_and_counted() {
     in_own_process("a_frame_longer_than_a_buffer_is_refused_and_counted", || {
-        let folder = tempfile::tempdir().unwrap();
-        let input = folder.path().join("in.pcap");
+        let dir = tempfile::tempdir().unwrap();
+        let input = dir.path().join("in.pcap");
         write_pcap(&input, &[frame(1, 60), frame(2, 5_000), frame(3, 100)]);
         let (pool, port, mut queue) = one_port(&format!("net_pcap0,rx_pcap={}", input.display()));
         assert_eq!(receive(&mut queue, 2), [frame(1, 60), frame(3, 100)]);
@@ -257,8 +257,8 @@ fn a_frame_longer_than_a_buffer_is_refused_and_counted() {
 }
 
 #[test]
-fn a_frame_in_several_buffers_arrives_in_one() {
-    in_own_process("a_frame_in_several_buffers_arrives_in_one", || {
+fn multi_segment_frame_is_received_in_one_buffer() {
+    in_own_process("multi_segment_frame_is_received_in_one_buffer", || {
         let (pool, port, mut queue) = one_port("net_ring0");
         let whole = frame(1, 1_900);
         let pieces = whole.chunks(700).map(|piece| filled(&mut queue, piece)).collect();
@@ -270,10 +270,10 @@ fn a_frame_in_several_buffers_arrives_in_one() {
 }
 
 #[test]
-fn jumbo_frames_pass_where_buffers_hold_them() {
-    in_own_process("jumbo_frames_pass_where_buffers_hold_them", || {
-        let folder = tempfile::tempdir().unwrap();
-        let (input, output) = (folder.path().join("in.pcap"), folder.path().join("out.pcap"));
+fn jumbo_frames_pass_if_the_buffers_are_large_enough() {
+    in_own_process("jumbo_frames_pass_if_the_buffers_are_large_enough", || {
+        let dir = tempfile::tempdir().unwrap();
+        let (input, output) = (dir.path().join("in.pcap"), dir.path().join("out.pcap"));
         let frames: Vec<Vec<u8>> = (0..100u32).map(|i| frame(i, 60 + i as usize * 90)).collect();
         write_pcap(&input, &frames);
         let files = format!("rx_pcap={},tx_pcap={}", input.display(), output.display());
@@ -295,8 +295,8 @@ fn jumbo_frames_pass_where_buffers_hold_them() {
 }
 
 #[test]
-fn a_device_that_cannot_match_esp_steers_none() {
-    in_own_process("a_device_that_cannot_match_esp_steers_none", || {
+fn esp_steering_fails_on_a_device_without_flow_rules() {
+    in_own_process("esp_steering_fails_on_a_device_without_flow_rules", || {
         let (_, port, _queue) = one_port("net_null0");
         assert!(!port.steer_esp(1, EspRule::default()));
         assert!(!port.steer_esp(1, EspRule { in_udp: true, ..EspRule::default() }));
@@ -305,8 +305,8 @@ fn a_device_that_cannot_match_esp_steers_none() {
 }
 
 #[test]
-fn a_null_device_is_counted() {
-    in_own_process("a_null_device_is_counted", || {
+fn port_statistics_count_rx_and_tx_packets() {
+    in_own_process("port_statistics_count_rx_and_tx_packets", || {
         let (_pool, port, mut queue) = one_port("net_null0");
         let mut burst = Burst::new();
         assert_eq!(queue.rx(&mut burst), BURST);
@@ -319,8 +319,8 @@ fn a_null_device_is_counted() {
 }
 
 #[test]
-fn a_port_has_a_life_and_each_misuse_an_answer() {
-    in_own_process("a_port_has_a_life_and_each_misuse_an_answer", || {
+fn port_restarts_and_each_misuse_returns_an_error() {
+    in_own_process("port_restarts_and_each_misuse_returns_an_error", || {
         let eal = start(&["net_null0", "net_ring0"]);
         let again = Eal::start(&EalConfig::new(Vec::new(), "again"));
         assert!(matches!(again, Err(DpdkError::AlreadyStarted)), "{again:?}");
@@ -353,23 +353,26 @@ fn a_port_has_a_life_and_each_misuse_an_answer() {
 }
 
 #[test]
-fn a_port_that_its_driver_says_was_reset_is_lost() {
-    in_own_process("a_port_that_its_driver_says_was_reset_is_lost", || {
+fn port_is_reported_as_lost_after_a_driver_reset_event() {
+    in_own_process("port_is_reported_as_lost_after_a_driver_reset_event", || {
         let eal = start(&["net_null0", "net_null1"]);
         let pool = Mempool::new(eal, "pool", &MempoolOptions::default()).unwrap();
         let (port, _queue) = started(eal, "net_null0", pool);
         let (other, _other_queue) = started(eal, "net_null1", pool);
         assert!(!port.is_lost());
         assert!(port.simulate_reset());
-        assert!(port.is_lost() && port.link().unwrap().up, "its link says nothing of it");
+        assert!(
+            port.is_lost() && port.link().unwrap().up,
+            "the link state does not show the fault"
+        );
         assert!(!other.is_lost());
         assert_eq!(port.refusals(), []);
     });
 }
 
 #[test]
-fn a_port_is_found_by_its_device_and_its_place_there() {
-    in_own_process("a_port_is_found_by_its_device_and_its_place_there", || {
+fn port_is_opened_by_device_name_and_index() {
+    in_own_process("port_is_opened_by_device_name_and_index", || {
         let eal = start(&["net_null0", "net_null1"]);
         let second = Port::open_of_device(eal, "net_null1", 0).unwrap();
         assert!(matches!(Port::open(eal, "net_null1"), Err(DpdkError::AlreadyOpen { .. })));
@@ -380,8 +383,8 @@ fn a_port_is_found_by_its_device_and_its_place_there() {
 }
 
 #[test]
-fn one_cpu_that_does_not_run_spoils_the_start_and_so_none_is_named_by_default() {
-    let test = "one_cpu_that_does_not_run_spoils_the_start_and_so_none_is_named_by_default";
+fn eal_start_fails_if_a_listed_cpu_is_offline() {
+    let test = "eal_start_fails_if_a_listed_cpu_is_offline";
     in_own_process(test, || {
         let plain = EalConfig::new(vec!["net_null0".parse().unwrap()], "vdev-test");
         let config = EalConfig { hugepages: Hugepages::Off, cpus: vec![0, 500], ..plain };
@@ -404,9 +407,9 @@ fn a_pool_in_hugepages_is_on_the_requested_numa_node_or_is_refused() {
 }
 
 #[test]
-fn frames_cross_the_kernel_on_a_veth_pair() {
+fn af_packet_ports_exchange_frames_over_a_veth_pair() {
     let Some(namespace) = Namespace::with_veths("dw-vdev", &[("dw-a", "dw-b")]) else { return };
-    let name = "frames_cross_the_kernel_on_a_veth_pair";
+    let name = "af_packet_ports_exchange_frames_over_a_veth_pair";
     in_own_process_through(&namespace.prefix(), name, || {
         let eal = start(&["net_af_packet0,iface=dw-a", "net_af_packet1,iface=dw-b"]);
         let pool = Mempool::new(eal, "pool", &MempoolOptions::default()).unwrap();
@@ -426,10 +429,10 @@ fn frames_cross_the_kernel_on_a_veth_pair() {
 }
 
 #[test]
-fn what_a_link_refuses_waits_in_the_ring_unless_the_interface_has_a_queue() {
+fn stale_frames_are_sent_after_link_up_only_with_qdisc_bypass() {
     let pairs = [("dw-a", "dw-b"), ("dw-c", "dw-d")];
     let Some(namespace) = Namespace::with_veths("dw-ring", &pairs) else { return };
-    let name = "what_a_link_refuses_waits_in_the_ring_unless_the_interface_has_a_queue";
+    let name = "stale_frames_are_sent_after_link_up_only_with_qdisc_bypass";
     in_own_process_through(&namespace.prefix(), name, || {
         assert!(succeeds(&["tc", "qdisc", "add", "dev", "dw-a", "root", "pfifo"]), "a queue");
         let queued = "net_af_packet0,iface=dw-a".parse::<Device>().unwrap().queued().to_string();

@@ -41,8 +41,8 @@ const PINGS: u32 = 50;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[test]
-fn three_members_serve_side_by_side_while_they_hold_a_lease() {
-    let test = "three_members_serve_side_by_side_while_they_hold_a_lease";
+fn workers_of_three_members_on_one_host_reply_only_while_they_hold_a_lease() {
+    let test = "workers_of_three_members_on_one_host_reply_only_while_they_hold_a_lease";
     if is_child() {
         return serve_and_fall_silent();
     }
@@ -57,8 +57,8 @@ fn three_members_serve_side_by_side_while_they_hold_a_lease() {
 }
 
 #[test]
-fn two_workers_share_the_ports() {
-    let test = "two_workers_share_the_ports";
+fn two_workers_run_on_the_queues_of_the_same_ports() {
+    let test = "two_workers_run_on_the_queues_of_the_same_ports";
     in_own_process(test, || {
         let plan = |queues, memory_mb| WorkerPlan {
             outside: config::Port::new("net_null0", queues),
@@ -94,8 +94,8 @@ fn two_workers_share_the_ports() {
 }
 
 #[test]
-fn a_worker_that_sleeps_on_purpose_is_not_stuck() {
-    in_own_process("a_worker_that_sleeps_on_purpose_is_not_stuck", || {
+fn sleeping_idle_worker_is_not_reported_as_stuck() {
+    in_own_process("sleeping_idle_worker_is_not_reported_as_stuck", || {
         let plan = WorkerPlan {
             outside: config::Port::new("net_null0,no-rx=1", 1),
             inside: config::Port::new("net_null1,no-rx=1", 1),
@@ -118,8 +118,8 @@ fn a_worker_that_sleeps_on_purpose_is_not_stuck() {
 }
 
 #[test]
-fn two_ports_of_af_xdp_leave_each_other_buffers() {
-    let test = "two_ports_of_af_xdp_leave_each_other_buffers";
+fn two_af_xdp_ports_have_enough_buffers_to_start() {
+    let test = "two_af_xdp_ports_have_enough_buffers_to_start";
     let Some(namespace) = member_namespace("dw-xdp") else { return };
     in_own_process_through(&namespace.prefix(), test, || {
         let port = |device: &str| config::Port::new(device, 1);
@@ -163,9 +163,9 @@ fn serve_and_fall_silent() {
         }),
     };
     let mut publisher = TablesPublisher::new();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut set = worker::start(&plan, &mut publisher).unwrap();
-    println!("started in {:?}", began.elapsed());
+    println!("started in {:?}", started_at.elapsed());
     publisher.publish(Arc::new(tables(&set)));
     assert!(Side::ALL.iter().all(|&side| set.link_up(side)));
 
@@ -195,8 +195,8 @@ fn take_a_burst_asleep(set: &mut WorkerSet) {
     let count = |set: &WorkerSet, metric| set.counters().map(|c| c.metric(metric)).sum::<u64>();
     // A worker that has to poll its ports does so 5000 times per second.
     wait_for("an owner's worker that waits for its ports", set, |set| {
-        let (polls, began) = (count(set, Metric::Polls), Instant::now());
-        while began.elapsed() < Duration::from_millis(200) {
+        let (polls, started_at) = (count(set, Metric::Polls), Instant::now());
+        while started_at.elapsed() < Duration::from_millis(200) {
             thread::yield_now();
         }
         count(set, Metric::Polls) - polls < 50
@@ -204,7 +204,7 @@ fn take_a_burst_asleep(set: &mut WorkerSet) {
     let before = count(set, Metric::InsideRxPackets);
     let socket = UdpSocket::bind("192.0.2.11:0").expect("an address");
     for _ in 0..BURST {
-        socket.send_to(&[0; 32], (INSIDE, 9)).expect("it is sent");
+        socket.send_to(&[0; 32], (INSIDE, 9)).expect("the message is sent");
     }
     wait_for("the whole burst", set, |set| count(set, Metric::InsideRxPackets) >= before + BURST);
 }

@@ -23,7 +23,7 @@ fn clients_connect_with_default_settings_and_survive_a_failover() {
     let named = std::env::var(CLIENTS_VARIABLE).unwrap_or_else(|_| TRIED.to_owned());
     let only = named.split_whitespace().map(str::to_owned).collect();
     let options = Options::new(common::programs(), only);
-    let matrix = run(&options, &mut |row| println!("{row:?}")).expect("the bed stands");
+    let matrix = run(&options, &mut |row| println!("{row:?}")).expect("the testbed starts");
     let failed: Vec<_> = matrix.rows.iter().filter(|row| !row.passed).collect();
     assert!(!matrix.rows.is_empty() && failed.is_empty(), "{failed:#?}");
 }

@@ -39,37 +39,37 @@ fn plan_for(host_ts: &str, large_file_bytes: u64, limit_bytes_per_s: u64) -> Pla
 }
 
 /// Boots the host and gives the targets a return route to it.
-fn boot(scene: &Scene, place: Place, connection: &Connection) -> Guest {
-    for target in &scene.bed.topology.targets {
-        target.links(&format!("route add {HOST}/32 via {INSIDE}\n")).expect("a way back");
+fn boot(setup: &Scene, place: Place, connection: &Connection) -> Guest {
+    for target in &setup.testbed.topology.targets {
+        target.links(&format!("route add {HOST}/32 via {INSIDE}\n")).expect("a return route");
     }
-    Guest::start(&scene.bed, "host", place, connection).expect("the host boots")
+    Guest::start(&setup.testbed, "host", place, connection).expect("the host boots")
 }
 
-fn initiate(scene: &Scene, host: &Guest) {
+fn initiate(setup: &Scene, host: &Guest) {
     let up = host.control("--initiate --child home --timeout 20");
-    up.inspect_err(|_| explain(scene, host)).expect("the SA comes up");
+    up.inspect_err(|_| explain(setup, host)).expect("the SA comes up");
 }
 
 /// Builds a cluster that allows transport mode, and connects the host in that mode.
 fn connected(place: Place) -> (Scene, Guest) {
     let bytes = 8 << 20;
     let plan = plan_for(&format!("\"{HOST}/32\""), bytes, bytes / 12);
-    let scene = plan.build().expect("the bed stands");
+    let setup = plan.build().expect("the testbed starts");
     let connection = Connection {
         child_settings: "mode = transport".to_owned(),
         identity: IDENTITY.to_owned(),
         inner: place.own_address(),
         ..Connection::default()
     };
-    let host = boot(&scene, place, &connection);
-    initiate(&scene, &host);
-    (scene, host)
+    let host = boot(&setup, place, &connection);
+    initiate(&setup, &host);
+    (setup, host)
 }
 
-fn explain(scene: &Scene, host: &Guest) {
+fn explain(setup: &Scene, host: &Guest) {
     println!("host:\n{}", host.last_words(40));
-    scene.explain();
+    setup.explain();
 }
 
 /// Returns a shell script that downloads the large file from a service address and prints its
@@ -92,25 +92,25 @@ fn transport_spis(host: &Guest) -> Vec<String> {
 #[test]
 fn a_download_in_transport_mode_survives_the_kill_of_its_owner() {
     for place in [Place::Outside(HOST), Place::BehindNat(HOST)] {
-        let (mut scene, host) = connected(place);
-        let captures = scene.bed.start_member_captures().expect("captures start");
+        let (mut setup, host) = connected(place);
+        let captures = setup.testbed.start_member_captures().expect("captures start");
         let spis = transport_spis(&host);
         let job = host.begin(&download(COMMON.into())).expect("the download starts");
-        let_pass(Duration::from_secs(4)).expect("it runs");
-        let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-        scene.cluster.kill(before).expect("the owner runs");
-        scene.cluster.bury(before).expect("it is gone");
-        let loaded = host.finish(job, PATIENCE).inspect_err(|_| explain(&scene, &host));
+        let_pass(Duration::from_secs(4)).expect("the wait is not interrupted");
+        let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        setup.cluster.kill(before).expect("the owner runs");
+        setup.cluster.bury(before).expect("the killed member is reaped");
+        let loaded = host.finish(job, PATIENCE).inspect_err(|_| explain(&setup, &host));
         let loaded = loaded.expect("the download ends");
-        assert!(loaded.contains(&scene.bed.content.sha256), "{loaded}");
+        assert!(loaded.contains(&setup.testbed.content.sha256), "{loaded}");
 
         let sas = host.control("--list-sas").expect("swanctl lists");
         assert!(sas.contains("home: #1, ESTABLISHED"), "the first IKE SA still stands: {sas}");
         assert!(sas.contains("INSTALLED, TRANSPORT"), "{sas}");
         let common = transport_spis(&host).iter().filter(|spi| spis.contains(spi)).count();
         println!("{common} of {} SAs go on", spis.len());
-        let owner = scene.cluster.wait_for_owner(PATIENCE).expect("somebody owns");
-        let list = scene.cluster.ask(owner, &["sa", "list"]).expect("the owner lists");
+        let owner = setup.cluster.wait_for_owner(PATIENCE).expect("a member is the owner");
+        let list = setup.cluster.ask(owner, &["sa", "list"]).expect("the owner lists");
         assert_eq!(list.pointer("/child_sas/0/mode"), Some(&"transport".into()), "{list}");
 
         let wires = captures.finish().expect("captures end");
@@ -123,25 +123,25 @@ fn a_download_in_transport_mode_survives_the_kill_of_its_owner() {
 
 #[test]
 fn transport_mode_sas_carry_traffic_after_child_and_ike_rekeys() {
-    let (scene, host) = connected(Place::Outside(HOST));
+    let (setup, host) = connected(Place::Outside(HOST));
     for renewed in ["--rekey --child home", "--rekey --ike home", "--rekey --child home"] {
         let before = transport_spis(&host);
         host.control(renewed).expect("a rekey starts");
         if renewed.contains("child") {
-            scene.wait_for("other SPIs", |_| {
+            setup.wait_for("other SPIs", |_| {
                 transport_spis(&host).iter().all(|spi| !before.contains(spi))
             });
         }
-        assert_answered(&scene, &host);
+        assert_answered(&setup, &host);
     }
 }
 
 /// Asserts that an HTTP request through the SA gets a response.
-fn assert_answered(scene: &Scene, host: &Guest) {
+fn assert_answered(setup: &Scene, host: &Guest) {
     let who = format!(
         "exec 3<>/dev/tcp/{COMMON}/80\nprintf 'GET /who HTTP/1.0\\r\\n\\r\\n' >&3\ncat <&3\n"
     );
-    let answer = host.run(&who).inspect_err(|_| explain(scene, host)).expect("an answer");
+    let answer = host.run(&who).inspect_err(|_| explain(setup, host)).expect("an answer");
     assert!(answer.contains("200 OK"), "{answer}");
 }
 
@@ -251,33 +251,33 @@ fn linux_esp_interoperates_in_every_mode_ip_version_and_cipher_family() {
     let mut plan = plan_for(&host_ts, 300_000, 10 << 20);
     let proposals = iter::once(USUAL).chain(OTHERS).map(|algorithm| algorithm.proposal);
     plan.settings += &format!("esp_proposals = {:?}\n", proposals.collect::<Vec<_>>());
-    let scene = plan.build_with(|cluster, bed| {
+    let setup = plan.build_with(|cluster, testbed| {
         for member in cluster.numbers() {
-            serve_common_v6(&bed.folder(&format!("m{member}")).join("holdfast.toml"));
+            serve_common_v6(&testbed.folder(&format!("m{member}")).join("holdfast.toml"));
         }
-        cluster.start_all(bed)
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the bed stands");
-    for (number, target) in (1..).zip(&scene.bed.topology.targets) {
+    let mut setup = setup.expect("the testbed starts");
+    for (number, target) in (1..).zip(&setup.testbed.topology.targets) {
         let peers = [format!("{HOST_V6}/128"), format!("{INNER_V6}/128")];
         serve_ipv6(target, number, COMMON_V6, &peers.each_ref().map(String::as_str));
     }
     let cases = Case::chosen();
-    let host = boot(&scene, Place::Outside(HOST), &cases[0].connection());
+    let host = boot(&setup, Place::Outside(HOST), &cases[0].connection());
     host.add_ipv6(&[HOST_V6, INNER_V6]).expect("it has IPv6");
     for case in cases {
         host.configure(&case.connection()).expect("charon reads it");
-        initiate(&scene, &host);
+        initiate(&setup, &host);
         case.expect_in(&host);
         let loaded = host.run(&download(case.service()));
-        let loaded = loaded.inspect_err(|_| explain(&scene, &host)).expect("a download");
-        assert!(loaded.contains(&scene.bed.content.sha256), "{case:?}: {loaded}");
+        let loaded = loaded.inspect_err(|_| explain(&setup, &host)).expect("a download");
+        assert!(loaded.contains(&setup.testbed.content.sha256), "{case:?}: {loaded}");
         host.control("--terminate --ike home").expect("a DELETE is answered");
     }
     // Check the drop counters, because TCP retransmissions would hide any loss.
-    let (owner, _) = scene.owner();
+    let (owner, _) = setup.owner();
     for reason in NEVER {
-        assert_eq!(scene.dropped(owner, reason), 0, "{reason}");
+        assert_eq!(setup.dropped(owner, reason), 0, "{reason}");
     }
 }
 

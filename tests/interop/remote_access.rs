@@ -43,10 +43,10 @@ const PORT: u16 = 53;
 /// Starts the members with the extra service addresses, an inside gateway and the address pool.
 fn start(
     cluster: &mut Cluster,
-    bed: &Testbed,
+    testbed: &Testbed,
 ) -> Result<(), holdfast_testbed::error::TestbedError> {
     for number in 1..=3 {
-        let path = bed.folder(&format!("m{number}")).join("holdfast.toml");
+        let path = testbed.folder(&format!("m{number}")).join("holdfast.toml");
         let text = fs::read_to_string(&path).expect("its configuration");
         let [first, second] = SERVICES;
         let served = text.replace(
@@ -61,16 +61,16 @@ fn start(
         assert_ne!(leased, served);
         fs::write(&path, format!("{leased}\n{POOL}")).expect("its configuration");
     }
-    cluster.start_all(bed)
+    cluster.start_all(testbed)
 }
 
-/// Makes a host answer UDP requests at `address` with the byte `name` until `over` is set.
-fn tell(host: &Namespace, address: Ipv4Addr, name: u8, over: &Arc<AtomicBool>) {
-    let over = Arc::clone(over);
+/// Makes a host answer UDP requests at `address` with the byte `name` until `stop` is set.
+fn tell(host: &Namespace, address: Ipv4Addr, name: u8, stop: &Arc<AtomicBool>) {
+    let stop = Arc::clone(stop);
     let serve = move || -> io::Result<()> {
         let socket = UdpSocket::bind(SocketAddrV4::new(address, PORT))?;
         socket.set_read_timeout(Some(Duration::from_millis(100)))?;
-        while !over.load(Ordering::Relaxed) {
+        while !stop.load(Ordering::Relaxed) {
             if let Ok((_, from)) = socket.recv_from(&mut [0; 16]) {
                 socket.send_to(&[name], from)?;
             }
@@ -81,8 +81,8 @@ fn tell(host: &Namespace, address: Ipv4Addr, name: u8, over: &Arc<AtomicBool>) {
 }
 
 /// Returns the only leased address in the output of `lease list`.
-fn leased(scene: &Scene, owner: u8) -> Ipv4Addr {
-    let answer = scene.cluster.ask(owner, &["lease", "list"]).expect("leases");
+fn leased(setup: &Scene, owner: u8) -> Ipv4Addr {
+    let answer = setup.cluster.ask(owner, &["lease", "list"]).expect("leases");
     let leases = answer["leases"].as_array().expect("a list");
     assert_eq!(leases.len(), 1, "{answer}");
     leases[0]["address"].as_str().and_then(|text| text.parse().ok()).expect("an address")
@@ -90,7 +90,7 @@ fn leased(scene: &Scene, owner: u8) -> Ipv4Addr {
 
 /// Sends `calls` UDP requests to `address`, each from its own source port, and returns the names in
 /// the replies.
-fn names(scene: &Scene, own: Ipv4Addr, address: Ipv4Addr, calls: usize) -> BTreeSet<u8> {
+fn names(setup: &Scene, own: Ipv4Addr, address: Ipv4Addr, calls: usize) -> BTreeSet<u8> {
     let call = move |_| -> io::Result<u8> {
         let socket = UdpSocket::bind(SocketAddrV4::new(own, 0))?;
         socket.connect(SocketAddrV4::new(address, PORT))?;
@@ -99,9 +99,12 @@ fn names(scene: &Scene, own: Ipv4Addr, address: Ipv4Addr, calls: usize) -> BTree
         let mut name = [0];
         socket.recv(&mut name).map(|_| name[0])
     };
-    let client = &scene.bed.topology.client;
+    let client = &setup.testbed.topology.client;
     let all = client.spawn("calls", move || (0..calls).filter_map(|n| call(n).ok()).collect());
-    all.expect("a thread starts").join().expect("it ends").expect("in the namespace")
+    all.expect("a thread starts")
+        .join()
+        .expect("the thread does not panic")
+        .expect("in the namespace")
 }
 
 #[test]
@@ -114,15 +117,15 @@ fn full_tunnel_client_reaches_services_dns_and_internet_across_a_failover() {
     };
     let settings = "local_ts = [\"0.0.0.0/0\"]".to_owned();
     let plan = Plan { connection, settings, ..Plan::default() };
-    let mut scene = plan.build_with(start).expect("a cluster");
-    let topology = &scene.bed.topology;
-    let over = Arc::new(AtomicBool::new(false));
+    let mut setup = plan.build_with(start).expect("a cluster");
+    let topology = &setup.testbed.topology;
+    let stop = Arc::new(AtomicBool::new(false));
     for (name, target) in (1..).zip(&topology.targets) {
         for service in SERVICES {
             target.links(&format!("addr add {service}/32 dev lo\n")).expect("an address");
-            tell(target, service, name, &over);
+            tell(target, service, name, &stop);
         }
-        tell(target, COMMON, name, &over);
+        tell(target, COMMON, name, &stop);
     }
     let back = format!("route add 10.77.0.0/16 via {INSIDE}\n");
     let join = |name, address, last| {
@@ -133,51 +136,51 @@ fn full_tunnel_client_reaches_services_dns_and_internet_across_a_failover() {
     };
     let (resolver, router) = (join("dns", RESOLVER, 1), join("gw", ROUTER, 2));
     router.links(&format!("addr add {BEYOND}/32 dev lo\n")).expect("an address");
-    tell(&resolver, RESOLVER, 53, &over);
-    tell(&router, BEYOND, 99, &over);
+    tell(&resolver, RESOLVER, 53, &stop);
+    tell(&router, BEYOND, 99, &stop);
     // As on phones, the route to the gateway takes precedence over the tunnel's routing rules.
     let common = COMMON.to_string();
     let past = ["ip", "rule", "add", "to", &common, "lookup", "main", "priority", "100"];
     topology.client.run(&past).expect("a rule");
-    scene.connect_all().expect("the tunnel comes up");
+    setup.connect_all().expect("the tunnel comes up");
 
-    let (owner, _) = scene.owner();
-    let own = leased(&scene, owner);
+    let (owner, _) = setup.owner();
+    let own = leased(&setup, owner);
     assert_eq!(own.octets()[..3], [10, 77, 1], "from the pool");
     let every_target = BTreeSet::from([1, 2, 3]);
-    let reaches_all = |scene: &Scene| {
-        SERVICES.iter().all(|service| names(scene, own, *service, 40) == every_target)
-            && names(scene, own, RESOLVER, 2) == BTreeSet::from([53])
-            && names(scene, own, BEYOND, 2) == BTreeSet::from([99])
+    let reaches_all = |setup: &Scene| {
+        SERVICES.iter().all(|service| names(setup, own, *service, 40) == every_target)
+            && names(setup, own, RESOLVER, 2) == BTreeSet::from([53])
+            && names(setup, own, BEYOND, 2) == BTreeSet::from([99])
     };
-    scene.wait_for("answers from everybody", reaches_all);
+    setup.wait_for("answers from everybody", reaches_all);
     assert!(
-        names(&scene, own, COMMON, 3).is_empty(),
+        names(&setup, own, COMMON, 3).is_empty(),
         "its packets for that address pass the tunnel by"
     );
 
-    scene.cluster.kill(owner).expect("it runs");
-    let next = scene.wait_for_new_owner(owner);
-    scene.wait_for("answers from everybody through another owner", reaches_all);
-    assert_eq!(leased(&scene, next), own, "it is still the client's");
+    setup.cluster.kill(owner).expect("the member is killed");
+    let next = setup.wait_for_new_owner(owner);
+    setup.wait_for("answers from everybody through another owner", reaches_all);
+    assert_eq!(leased(&setup, next), own, "it is still the client's");
 
     // The client roams to another address in the middle of a TCP connection.
-    topology_of(&scene).targets.iter().for_each(|target| echo(target, SERVICES[0]));
-    let call = Call::begin(&scene, SERVICES[0]);
-    let client = &topology_of(&scene).client;
+    topology_of(&setup).targets.iter().for_each(|target| echo(target, SERVICES[0]));
+    let call = Call::begin(&setup, SERVICES[0]);
+    let client = &topology_of(&setup).client;
     let (old, new) = (CLIENT_OUTER, Ipv4Addr::new(198, 51, 100, 77));
     client
         .links(&format!("addr del {old}/24 dev outside\naddr add {new}/24 dev outside\n"))
         .expect("it moves");
-    call.go_on(&scene);
-    let peers = scene.cluster.ask(next, &["lease", "list"]).expect("leases");
+    call.go_on(&setup);
+    let peers = setup.cluster.ask(next, &["lease", "list"]).expect("leases");
     let peer = peers["leases"][0]["peer"].as_str().expect("its place");
     assert!(peer.starts_with(&format!("{new}:")), "{peer}");
-    over.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
 }
 
-const fn topology_of(scene: &Scene) -> &Topology {
-    &scene.bed.topology
+const fn topology_of(setup: &Scene) -> &Topology {
+    &setup.testbed.topology
 }
 
 /// Runs a TCP echo server for one connection on a host.
@@ -200,30 +203,31 @@ struct Call {
 }
 
 impl Call {
-    fn begin(scene: &Scene, address: Ipv4Addr) -> Self {
-        let ((begun, is_begun), (go_on, may_go_on)) = (channel(), channel());
+    fn begin(setup: &Scene, address: Ipv4Addr) -> Self {
+        let ((started, has_started), (go_on, may_go_on)) = (channel(), channel());
         let call = move || -> io::Result<()> {
             let connected = |_| TcpStream::connect((address, PORT)).ok();
             // Retry until the server listens.
             let mut stream = (0..).find_map(connected).ok_or(io::ErrorKind::NotConnected)?;
             stream.set_read_timeout(Some(Duration::from_secs(20)))?;
-            let mut said = |word: &[u8; 4]| -> io::Result<bool> {
+            let mut output = |word: &[u8; 4]| -> io::Result<bool> {
                 stream.write_all(word)?;
-                let mut heard = [0; 4];
-                stream.read_exact(&mut heard).map(|()| heard == *word)
+                let mut received = [0; 4];
+                stream.read_exact(&mut received).map(|()| received == *word)
             };
-            let _waits = begun.send(said(b"one.")?);
-            let _told = may_go_on.recv();
-            if said(b"two.")? { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
+            let _waits = started.send(output(b"one.")?);
+            let _sent = may_go_on.recv();
+            if output(b"two.")? { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
         };
-        let rest = topology_of(scene).client.spawn("call", call).expect("a thread starts");
-        assert!(is_begun.recv().expect("an answer"));
+        let rest = topology_of(setup).client.spawn("call", call).expect("a thread starts");
+        assert!(has_started.recv().expect("an answer"));
         Self { go_on, rest }
     }
 
-    fn go_on(self, scene: &Scene) {
-        self.go_on.send(()).expect("it waits");
-        let said = self.rest.join().expect("it ends").expect("in the namespace");
-        said.inspect_err(|_| scene.explain()).expect("the same connection answers");
+    fn go_on(self, setup: &Scene) {
+        self.go_on.send(()).expect("the message is sent");
+        let output =
+            self.rest.join().expect("the thread does not panic").expect("in the namespace");
+        output.inspect_err(|_| setup.explain()).expect("the same connection answers");
     }
 }

@@ -30,48 +30,50 @@ const WORDS: &str = "--member m1=10.99.0.1 --member m2=10.99.0.2 --member m3=10.
 
 /// Starts a member from its generated directory. Changes only the settings that three members on
 /// one machine cannot share.
-fn start(bed: &Testbed, lab: &Path, number: u8) -> Process {
-    let folder = lab.join(format!("m{number}"));
-    let file = folder.join("holdfast.toml");
-    let text = fs::read_to_string(&file).expect("it was written");
+fn start(testbed: &Testbed, lab: &Path, number: u8) -> Process {
+    let dir = lab.join(format!("m{number}"));
+    let file = dir.join("holdfast.toml");
+    let text = fs::read_to_string(&file).expect("the file is read");
     let own = "data_dir = \"data\"\nsocket = \"socket\"";
     let text = text.replacen("data_dir = \"/var/lib/holdfast\"", own, 1);
     // The machine may be busy.
     let text = text.replacen("[cluster]\n", "[cluster]\ntiming = \"relaxed\"\n", 1);
-    fs::write(&file, text).expect("it can be changed");
+    fs::write(&file, text).expect("the file is written");
     let program = programs().holdfastd;
     let words = [program.as_os_str(), "--config".as_ref(), file.as_os_str()];
-    let namespace = bed.topology.member(number).expect("a member");
-    Process::start(namespace, "holdfastd", &folder.join("log"), &[], &words).expect("it starts")
+    let namespace = testbed.topology.member(number).expect("a member");
+    Process::start(namespace, "holdfastd", &dir.join("log"), &[], &words)
+        .expect("the program starts")
 }
 
 /// Removes the testbed's own setup from a target and runs the generated setup script instead.
-fn make_target(bed: &Testbed, lab: &Path, number: u8) {
-    let target = bed.topology.target(number).expect("a target");
+fn make_target(testbed: &Testbed, lab: &Path, number: u8) {
+    let target = testbed.topology.target(number).expect("a target");
     let forget = format!("addr del {COMMON}/32 dev lo\nroute del 10.77.0.0/16 via {INSIDE}\n");
-    target.links(&forget).expect("it knew them");
+    target.links(&forget).expect("the ip commands succeed");
     let script = lab.join("targets.sh").display().to_string();
-    target.run(&["sh", &script]).expect("it is a target");
+    target.run(&["sh", &script]).expect("the setup script succeeds");
 }
 
 #[test]
 fn files_generated_by_cluster_new_give_a_working_tunnel() {
     let (size, bytes) = (Size { members: 3, targets: 2 }, 1 << 20);
     let options = TestbedOptions { size, large_file_bytes: bytes, limit_bytes_per_s: bytes };
-    let bed = Testbed::build(&options).expect("the bed stands");
-    let lab = bed.folder("lab");
+    let testbed = Testbed::build(&options).expect("the testbed starts");
+    let lab = testbed.folder("lab");
     let holdfast = programs().holdfast.display().to_string();
-    let folder = lab.display().to_string();
+    let dir = lab.display().to_string();
     let words: Vec<_> =
-        ["cluster", "new", &folder].into_iter().chain(WORDS.split_whitespace()).collect();
+        ["cluster", "new", &dir].into_iter().chain(WORDS.split_whitespace()).collect();
     println!("{}", run(&holdfast, &words).expect("it is written"));
     for member in ["m1", "m2", "m3"] {
         let file = lab.join(member).join("holdfast.toml").display().to_string();
-        let verdict = run(&holdfast, &["config", "check", &file]).expect("it is sound");
+        let verdict =
+            run(&holdfast, &["config", "check", &file]).expect("the configuration is valid");
         assert!(verdict.contains("of 3, 1 connection, 2 targets"), "{verdict}");
     }
-    [1, 2].into_iter().for_each(|number| make_target(&bed, &lab, number));
-    let mut members: Vec<_> = (1..=3).map(|number| start(&bed, &lab, number)).collect();
+    [1, 2].into_iter().for_each(|number| make_target(&testbed, &lab, number));
+    let mut members: Vec<_> = (1..=3).map(|number| start(&testbed, &lab, number)).collect();
     let socket = lab.join("m1/socket").display().to_string();
     wait_until("a cluster that is whole", PATIENCE, || {
         members.iter_mut().try_for_each(Process::expect_running)?;
@@ -87,10 +89,10 @@ fn files_generated_by_cluster_new_give_a_working_tunnel() {
     })
     .expect("the cluster takes the members' files");
 
-    let peer = Guest::start(&bed, "peer", Place::Outside(PEER), &Connection::default());
+    let peer = Guest::start(&testbed, "peer", Place::Outside(PEER), &Connection::default());
     let peer = peer.expect("the peer boots");
-    let file = bed.folder("peer").join("swanctl/swanctl.conf");
-    fs::copy(lab.join("peers/road/swanctl.conf"), file).expect("it is copied");
+    let file = testbed.folder("peer").join("swanctl/swanctl.conf");
+    fs::copy(lab.join("peers/road/swanctl.conf"), file).expect("the file is written");
     peer.run("ip addr add 10.77.0.5/32 dev lo\n").expect("it has an inner address");
     peer.control("--load-all").expect("strongSwan takes it");
     // The first packet triggers the IKE negotiation.
@@ -102,7 +104,7 @@ fn files_generated_by_cluster_new_give_a_working_tunnel() {
         println!("{}", peer.last_words(40));
         members.iter().for_each(|member| println!("{}", member.last_words(20)));
     });
-    assert!(loaded.expect("a download").contains(&bed.content.sha256));
+    assert!(loaded.expect("a download").contains(&testbed.content.sha256));
     let sas = peer.control("--list-sas").expect("swanctl lists");
     assert!(sas.contains("lab: #1, ESTABLISHED") && sas.contains("INSTALLED, TUNNEL"), "{sas}");
 }

@@ -82,20 +82,20 @@ struct Recording {
 }
 
 impl Recording {
-    fn begin(scene: &Scene, member: u8, words: &[&str]) -> Self {
-        let file = scene.bed.memory_path("captured.pcapng");
-        let (program, socket) = (programs().holdfast, scene.cluster.socket(member));
+    fn begin(setup: &Scene, member: u8, words: &[&str]) -> Self {
+        let file = setup.testbed.memory_path("captured.pcapng");
+        let (program, socket) = (programs().holdfast, setup.cluster.socket(member));
         let text = |path: &Path| path.display().to_string();
         let mut command = vec![text(&program), "--socket".to_owned(), text(&socket)];
         command.extend(["capture", "--write"].map(str::to_owned));
         command.push(text(&file));
         command.extend(words.iter().map(|word| (*word).to_owned()));
-        let (wires, since) = (&scene.bed.topology.wires, Wall::now());
+        let (wires, since) = (&setup.testbed.topology.wires, Wall::now());
         // A file from an earlier capture would look as if this capture had started.
         std::fs::remove_file(&file).ok();
         let log = file.with_extension("log");
         let mut tool =
-            Process::start(wires, "holdfast capture", &log, &[], &command).expect("the tool runs");
+            Process::start(wires, "holdfast capture", &log, &[], &command).expect("the CLI runs");
         wait_until("the beginning of a capture", PATIENCE, || {
             tool.expect_running()?;
             Ok(std::fs::metadata(&file).ok().filter(|file| file.len() > 0))
@@ -107,8 +107,8 @@ impl Recording {
     /// Stops the capture with SIGINT, and decodes every frame with tshark and its `preferences`.
     fn finish(mut self, preferences: &[String]) -> Vec<Frame> {
         self.tool.stop(Signal::INT);
-        let said = self.tool.last_words(5);
-        assert!(said.contains("Wrote ") && !said.contains("missed"), "all that came: {said}");
+        let output = self.tool.last_words(5);
+        assert!(output.contains("Wrote ") && !output.contains("missed"), "all that came: {output}");
         let file = self.file.display().to_string();
         let mut arguments = vec!["-n", "-r", &file, "-T", "json"];
         arguments.extend(FIELDS.iter().flat_map(|field| ["-e", field]));
@@ -117,7 +117,7 @@ impl Recording {
         let read = run("tshark", &arguments).expect("tshark reads it");
         let frames: Vec<Value> = serde_json::from_str(&read).expect("JSON");
         let frames: Vec<Frame> = frames.into_iter().map(Frame).collect();
-        assert!(!frames.is_empty(), "{said}");
+        assert!(!frames.is_empty(), "{output}");
         self.expect_sense(&frames);
         frames
     }
@@ -137,8 +137,8 @@ impl Recording {
 }
 
 /// Returns the tshark preferences for decrypting the client's ESP packets.
-fn with_key_of_client(scene: &Scene) -> Vec<String> {
-    let key = hex::encode(logged_key(&scene.client));
+fn with_key_of_client(setup: &Scene) -> Vec<String> {
+    let key = hex::encode(logged_key(&setup.client));
     vec![
         "esp.enable_encryption_decode:TRUE".to_owned(),
         format!(
@@ -150,22 +150,22 @@ fn with_key_of_client(scene: &Scene) -> Vec<String> {
 
 #[test]
 fn wireshark_reads_captures_of_either_side_with_drop_reasons_and_decrypts_them() {
-    let mut scene = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
-    let stranger = Stranger::join(&scene.bed.topology).expect("a further host");
-    log_keys(&scene.client);
-    scene.client.terminate().expect("a DELETE is answered");
-    scene.client.initiate().expect("the tunnel comes up again");
-    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let mut setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
+    let hostile_host = Stranger::join(&setup.testbed.topology).expect("an additional host");
+    log_keys(&setup.client);
+    setup.client.terminate().expect("a DELETE is answered");
+    setup.client.initiate().expect("the tunnel comes up again");
+    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
 
-    let recording = Recording::begin(&scene, owner, &[]);
-    call_and_provoke(&scene, owner, &stranger);
-    let frames = recording.finish(&with_key_of_client(&scene));
+    let recording = Recording::begin(&setup, owner, &[]);
+    call_and_provoke(&setup, owner, &hostile_host);
+    let frames = recording.finish(&with_key_of_client(&setup));
     expect_both_sides(&frames);
     expect_drop(&frames);
 
     let recording =
-        Recording::begin(&scene, owner, &["--side", "inside", "--filter", "tcp port 80"]);
-    call_and_provoke(&scene, owner, &stranger);
+        Recording::begin(&setup, owner, &["--side", "inside", "--filter", "tcp port 80"]);
+    call_and_provoke(&setup, owner, &hostile_host);
     let frames = recording.finish(&[]);
     assert!(frames.iter().any(|frame| !frame.first("http.request.uri").is_empty()));
     for frame in &frames {
@@ -173,22 +173,23 @@ fn wireshark_reads_captures_of_either_side_with_drop_reasons_and_decrypts_them()
         assert!(frame.is_on("inside") && ports.contains(&"80"), "{frame:?}");
     }
 
-    let recording = Recording::begin(&scene, owner, &["--filter", "reason unknown_spi"]);
-    call_and_provoke(&scene, owner, &stranger);
+    let recording = Recording::begin(&setup, owner, &["--filter", "reason unknown_spi"]);
+    call_and_provoke(&setup, owner, &hostile_host);
     let frames = recording.finish(&[]);
     assert_eq!(frames.len(), 1, "{frames:?}");
     expect_drop(&frames);
 }
 
 /// Makes connections through the tunnel, and sends one packet that the owner drops.
-fn call_and_provoke(scene: &Scene, owner: u8, stranger: &Stranger) {
-    let made = short_connections(&scene.bed.topology.client, CONNECTIONS).expect("threads start");
-    assert_eq!(made.failures, Vec::<String>::new());
-    let before = scene.dropped(owner, "unknown_spi");
+fn call_and_provoke(setup: &Scene, owner: u8, hostile_host: &Stranger) {
+    let created =
+        short_connections(&setup.testbed.topology.client, CONNECTIONS).expect("threads start");
+    assert_eq!(created.failures, Vec::<String>::new());
+    let before = setup.dropped(owner, "unknown_spi");
     let mut esp = UNKNOWN_SPI.to_be_bytes().to_vec();
     esp.resize(100, 7);
-    stranger.send(vec![ipv4(STRANGER, PROTOCOL_ESP, &esp)]).expect("it is sent");
-    scene.wait_for("the drop", |scene| scene.dropped(owner, "unknown_spi") > before);
+    hostile_host.send(vec![ipv4(STRANGER, PROTOCOL_ESP, &esp)]).expect("the message is sent");
+    setup.wait_for("the drop", |setup| setup.dropped(owner, "unknown_spi") > before);
 }
 
 /// Asserts that each of the client's segments arrived in ESP on the outside and left in cleartext
@@ -208,8 +209,8 @@ fn expect_both_sides(frames: &[Frame]) {
         assert_eq!(frame.first("frame.protocols").contains(":esp:"), is_outside, "{frame:?}");
         // Received outside, sent inside.
         let direction = if is_outside { 1 } else { 2 };
-        let told = frame.first("frame.packet_flags_direction");
-        assert!(told.ends_with(&direction.to_string()), "{frame:?}");
+        let output = frame.first("frame.packet_flags_direction");
+        assert!(output.ends_with(&direction.to_string()), "{frame:?}");
     }
     let answers = |frame: &&Frame| frame.is_on("inside") && frame.first("tcp.srcport") == "80";
     assert!(frames.iter().filter(answers).count() >= 2 * CONNECTIONS as usize);

@@ -21,8 +21,8 @@ const STORM: Duration = Duration::from_secs(60);
 fn programs() -> Programs {
     let built = Path::new(env!("CARGO_BIN_EXE_holdfastd")).parent();
     let named = std::env::var_os(PROGRAMS_VARIABLE);
-    let folder = named.as_ref().map(Path::new).or(built);
-    Programs::in_folder(folder.expect("a program lies in a folder"))
+    let dir = named.as_ref().map(Path::new).or(built);
+    Programs::in_folder(dir.expect("a program is in a directory"))
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn random_faults_violate_no_guarantee() {
         time: STORM,
         keep: None,
     };
-    let report = run(&options, &mut |line: &str| println!("{line}")).expect("the bed stands");
+    let report = run(&options, &mut |line: &str| println!("{line}")).expect("the testbed starts");
     println!("{}", report.table());
     report.repeats.iter().for_each(|repeat| println!("repeat: {repeat}"));
     report.not_done.iter().for_each(|what| println!("not done: {what}"));

@@ -20,14 +20,14 @@ struct Packet(String, u16, String, u16, u16, bool);
 
 fn run(program: &str, arguments: &[&str]) -> Vec<u8> {
     let output = Command::new(program).args(arguments).output().expect("the program starts");
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{program} {arguments:?}: {complaint}");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{program} {arguments:?}: {error}");
     output.stdout
 }
 
-/// Writes `count` frames of the TRex profile to a pcap file in `folder`.
-fn frames(folder: &Path, count: u64, tunables: &[&str]) -> PathBuf {
-    let file = folder.join(format!("{}.pcap", tunables.join("")));
+/// Writes `count` frames of the TRex profile to a pcap file in `dir`.
+fn frames(dir: &Path, count: u64, tunables: &[&str]) -> PathBuf {
+    let file = dir.join(format!("{}.pcap", tunables.join("")));
     let (count, script) = (count.to_string(), format!("{ROOT}/perf/trex/frames.py"));
     let named = [&script, file.to_str().expect("a path in UTF-8"), &count];
     run(&format!("{ROOT}/perf/trex/python"), &[&named, tunables].concat());
@@ -36,25 +36,25 @@ fn frames(folder: &Path, count: u64, tunables: &[&str]) -> PathBuf {
 
 fn packets(file: &Path) -> Vec<Packet> {
     let script = format!("{ROOT}/tests/support/scapy/load.py");
-    let told = run("/usr/bin/python3", &[&script, file.to_str().expect("a path in UTF-8")]);
-    serde_json::from_slice(&told).expect("JSON of the known form")
+    let output = run("/usr/bin/python3", &[&script, file.to_str().expect("a path in UTF-8")]);
+    serde_json::from_slice(&output).expect("JSON of the known form")
 }
 
 #[test]
 fn trex_profile_generates_valid_packets_of_distinct_flows() {
-    let folder = tempfile::tempdir().expect("a folder");
-    for way in ["answers", "requests"] {
-        let spread = ["--send", way, "--size", "imix", "--peers", "4", "--flows", "700"];
-        let packets = packets(&frames(folder.path(), 1200, &spread));
+    let dir = tempfile::tempdir().expect("a directory");
+    for path in ["answers", "requests"] {
+        let spread = ["--send", path, "--size", "imix", "--peers", "4", "--flows", "700"];
+        let packets = packets(&frames(dir.path(), 1200, &spread));
         let mut flows: BTreeMap<u16, BTreeSet<(String, u16)>> = BTreeMap::new();
-        for Packet(source, from, destination, to, octets, is_sound) in packets {
-            assert!(is_sound, "a length or a checksum is wrong");
-            let (service, peer) = match way {
+        for Packet(source, from, destination, to, bytes, is_valid) in packets {
+            assert!(is_valid, "a length or a checksum is wrong");
+            let (service, peer) = match path {
                 "answers" => ((source, from), (destination, to)),
                 _ => ((destination, to), (source, from)),
             };
             assert_eq!(service, ("198.51.100.100".to_owned(), 9));
-            assert!(flows.entry(octets).or_default().insert(peer), "a flow came twice");
+            assert!(flows.entry(bytes).or_default().insert(peer), "a flow came twice");
         }
         let counts: Vec<(u16, usize)> =
             flows.iter().map(|(size, all)| (*size, all.len())).collect();
@@ -67,15 +67,15 @@ fn trex_profile_generates_valid_packets_of_distinct_flows() {
 
 #[test]
 fn packets_of_the_trex_profile_go_through_the_tunnel_without_loss() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let built = Path::new(env!("CARGO_BIN_EXE_holdfastd")).parent().map(Path::to_owned);
     let programs = std::env::var_os(PROGRAMS_VARIABLE).map(PathBuf::from).or(built);
-    let programs = Programs::in_folder(&programs.expect("a program lies in a folder"));
+    let programs = Programs::in_folder(&programs.expect("a program is in a directory"));
     let mut lab = Lab::build(&programs, Profile::Relaxed).expect("the tunnel comes up");
-    for way in [Way::Answers, Way::Requests] {
-        let frames = frames(folder.path(), 1200, &["--send", way.name(), "--size", "imix"]);
+    for path in [Way::Answers, Way::Requests] {
+        let frames = frames(dir.path(), 1200, &["--send", path.name(), "--size", "imix"]);
         let time = Duration::from_secs(2);
-        let load = Load { way, frames, packets_per_s: 1000, time, kill_owner: false };
+        let load = Load { way: path, frames, packets_per_s: 1000, time, kill_owner: false };
         let outcome = lab.measure(&load).expect("packets come through");
         assert_eq!(outcome.packets_received, outcome.packets_sent, "{outcome:?}");
         assert!(outcome.packets_received >= 1200, "less than the whole file: {outcome:?}");

@@ -20,8 +20,8 @@ use holdfast_testbed::wait::{let_pass, wait_until};
 use std::fs;
 use std::time::Duration;
 
-/// Builds a connected scene in which a download takes about `download_s` seconds.
-fn scene_with_download(settings: &str, download_s: u64) -> Result<Scene, TestbedError> {
+/// Builds a connected test setup in which a download takes about `download_s` seconds.
+fn setup_with_download(settings: &str, download_s: u64) -> Result<Scene, TestbedError> {
     let bytes = 8 << 20;
     Plan {
         large_file_bytes: bytes,
@@ -33,75 +33,76 @@ fn scene_with_download(settings: &str, download_s: u64) -> Result<Scene, Testbed
 }
 
 /// Returns the client's whole log.
-fn client_log(scene: &Scene) -> String {
-    fs::read_to_string(scene.client.log()).expect("the client logs")
+fn client_log(setup: &Scene) -> String {
+    fs::read_to_string(setup.client.log()).expect("the client logs")
 }
 
 /// Kills the owner and waits until the client logs `words`, which must not be in its log before the
 /// kill.
-fn kill_the_owner_and_wait_for(scene: &mut Scene, words: &str) {
-    let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-    assert!(!client_log(scene).contains(words), "{words}: too early");
-    let killed = scene.cluster.kill(before).expect("the owner runs");
-    scene.cluster.bury(before).expect("it is gone");
-    let said = wait_until(words, PATIENCE, || Ok(client_log(scene).contains(words).then_some(())));
-    if said.is_err() {
-        scene.explain();
+fn kill_the_owner_and_wait_for(setup: &mut Scene, words: &str) {
+    let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    assert!(!client_log(setup).contains(words), "{words}: too early");
+    let killed = setup.cluster.kill(before).expect("the owner runs");
+    setup.cluster.bury(before).expect("the killed member is reaped");
+    let output =
+        wait_until(words, PATIENCE, || Ok(client_log(setup).contains(words).then_some(())));
+    if output.is_err() {
+        setup.explain();
     }
-    said.expect(words);
+    output.expect(words);
     println!("{words}: {:.0} ms after the kill", Wall::now().ms_since(killed));
 }
 
 #[test]
 fn reestablish_policy_negotiates_a_new_ike_sa_and_the_download_continues() {
-    let mut scene =
-        scene_with_download("policy = \"reestablish\"", 16).expect("the tunnel comes up");
-    let download = scene.bed.start_download().expect("the download starts");
-    let_pass(Duration::from_secs(4)).expect("it runs");
+    let mut setup =
+        setup_with_download("policy = \"reestablish\"", 16).expect("the tunnel comes up");
+    let download = setup.testbed.start_download().expect("the download starts");
+    let_pass(Duration::from_secs(4)).expect("the wait is not interrupted");
     // Until now, the client has initiated every exchange.
-    kill_the_owner_and_wait_for(&mut scene, "parsed IKE_SA_INIT request 0");
+    kill_the_owner_and_wait_for(&mut setup, "parsed IKE_SA_INIT request 0");
     let replaced = wait_until("the old IKE SA is deleted", PATIENCE, || {
-        Ok(client_log(&scene).contains("received DELETE for IKE_SA home[1]").then_some(()))
+        Ok(client_log(&setup).contains("received DELETE for IKE_SA home[1]").then_some(()))
     });
     if replaced.is_err() {
-        scene.explain();
+        setup.explain();
     }
     replaced.expect("the new owner deletes it with its own keys");
     let done = wait_until("the end of the download", Duration::from_secs(60), || {
         Ok(download.is_done().then_some(()))
     });
     if done.is_err() {
-        scene.explain();
+        setup.explain();
     }
     done.expect("the download ends");
     let log = download.finish().expect("the download is known");
-    assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
-    let sas = scene.client.list().expect("swanctl lists");
+    assert_eq!(log.sha256, setup.testbed.content.sha256, "{:?}", log.failure);
+    let sas = setup.client.list().expect("swanctl lists");
     assert!(sas.contains("home: #2, ESTABLISHED"), "a new IKE SA: {sas}");
     assert!(!sas.contains("home: #1"), "the old one is gone: {sas}");
     let header = sas.lines().find(|line| line.contains("home: #2")).unwrap_or_default();
     assert!(header.trim_end().ends_with("_r*"), "the client is its responder: {header}");
-    scene.expect_traffic();
-    scene.client.rekey_child().expect("a rekey starts");
-    scene.expect_traffic();
+    setup.expect_traffic();
+    setup.client.rekey_child().expect("a rekey starts");
+    setup.expect_traffic();
 }
 
 #[test]
 fn sync_policy_synchronizes_message_ids_with_strongswan() {
-    let mut scene =
+    let mut setup =
         Scene::connected(&Connection::default(), "policy = \"sync\"").expect("the tunnel comes up");
-    scene.expect_traffic();
-    assert!(client_log(&scene).contains("N(MSG_ID_SYN_SUP)"), "both assert it");
-    kill_the_owner_and_wait_for(&mut scene, "parsed INFORMATIONAL request 0 [ N(MSG_ID_SYN) ]");
+    setup.expect_traffic();
+    assert!(client_log(&setup).contains("N(MSG_ID_SYN_SUP)"), "both assert it");
+    kill_the_owner_and_wait_for(&mut setup, "parsed INFORMATIONAL request 0 [ N(MSG_ID_SYN) ]");
     let answered = wait_until("an answer", PATIENCE, || {
         let words = "generating INFORMATIONAL response 0 [ N(MSG_ID_SYN) ]";
-        Ok(client_log(&scene).contains(words).then_some(()))
+        Ok(client_log(&setup).contains(words).then_some(()))
     });
     answered.expect("strongSwan answers it");
-    scene.expect_traffic();
+    setup.expect_traffic();
     // Both sides continue with the synchronized Message IDs.
-    scene.client.rekey_child().expect("a rekey starts");
-    scene.expect_traffic();
-    let sas = scene.client.list().expect("swanctl lists");
+    setup.client.rekey_child().expect("a rekey starts");
+    setup.expect_traffic();
+    let sas = setup.client.list().expect("swanctl lists");
     assert!(sas.contains("home: #1, ESTABLISHED"), "the first IKE SA still stands: {sas}");
 }

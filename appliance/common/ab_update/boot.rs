@@ -13,7 +13,7 @@ const ENTRIES: &str = "loader/entries";
 /// default.
 const SETTINGS: &str = "default holdfast*\ntimeout 3\n";
 
-/// The boot loader's files, and the slot that is running.
+/// The boot loader's files, and the A/B system partition (slot) that is running.
 #[derive(Debug)]
 pub(crate) struct Boot {
     folder: PathBuf,
@@ -38,16 +38,16 @@ impl Boot {
         Some(Self::new(Path::new("/boot"), Slot::of_options(&options)?))
     }
 
-    pub(crate) fn new(folder: &Path, running: Slot) -> Self {
-        Self { folder: folder.to_owned(), running }
+    pub(crate) fn new(dir: &Path, running: Slot) -> Self {
+        Self { folder: dir.to_owned(), running }
     }
 
     /// Returns all Holdfast boot entries.
     pub(crate) fn entries(&self) -> Result<Vec<Entry>, SystemError> {
-        let folder = self.folder.join(ENTRIES);
-        let failed = |source| SystemError::file(&folder, source);
+        let dir = self.folder.join(ENTRIES);
+        let failed = |source| SystemError::file(&dir, source);
         let mut entries = Vec::new();
-        for file in fs::read_dir(&folder).map_err(failed)? {
+        for file in fs::read_dir(&dir).map_err(failed)? {
             let path = file.map_err(failed)?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             if !name.ends_with(".conf") {
@@ -63,36 +63,35 @@ impl Boot {
     /// Returns the boot entry of the running system.
     pub(crate) fn current(&self) -> Result<Entry, SystemError> {
         let mut entries = self.entries()?.into_iter();
-        let folder = || self.folder.join(ENTRIES);
-        entries
-            .find(|entry| entry.slot == self.running)
-            .ok_or_else(|| SystemError::NoEntry(folder()))
+        let dir = || self.folder.join(ENTRIES);
+        entries.find(|entry| entry.slot == self.running).ok_or_else(|| SystemError::NoEntry(dir()))
     }
 
-    /// Returns whether the machine may still fall back automatically to the other system, which has
-    /// passed its trial.
+    /// Returns whether the machine may still fall back automatically to the previous system in the
+    /// other A/B partition, because the running system is still in its trial boot.
     pub(crate) fn is_on_trial(&self) -> Result<bool, SystemError> {
         let entries = self.entries()?;
         let is_kept = |slot| entries.iter().any(|it| it.slot == slot && it.tries.is_none());
         Ok(!is_kept(self.running) && is_kept(self.running.other()))
     }
 
-    /// Records the highest cluster level that the running system supports.
+    /// Records the highest cluster feature level that the running system supports.
     pub(super) fn record_level(&self, level: u32) -> Result<(), SystemError> {
         let (path, name) = self.level_file(&self.current()?);
-        let folder = self.kernel(self.running);
-        fs::create_dir_all(&folder).map_err(|error| SystemError::file(&folder, error))?;
+        let dir = self.kernel(self.running);
+        fs::create_dir_all(&dir).map_err(|error| SystemError::file(&dir, error))?;
         write_synced(&path, format!("{name}{level}\n").as_bytes())
     }
 
-    /// Returns the level that was recorded for a system.
+    /// Returns the highest cluster feature level that was recorded for an installed system.
     pub(super) fn level_of(&self, entry: &Entry) -> Option<u32> {
         let (path, name) = self.level_file(entry);
         read_text(&path, STATE_BYTES_MAX).ok()?.strip_prefix(&name)?.trim().parse().ok()
     }
 
-    /// Returns the file with a system's level, and the text before the number. The text names the
-    /// system, because older releases leave the file in place when they overwrite a partition.
+    /// Returns the file with a system's cluster feature level, and the text before the number. The
+    /// text names the system, because older releases leave the file in place when they overwrite a
+    /// partition.
     fn level_file(&self, entry: &Entry) -> (PathBuf, String) {
         (self.kernel(entry.slot).join("level"), format!("{} {} ", entry.version, entry.release))
     }
@@ -124,12 +123,13 @@ impl Boot {
         sync_folder(&self.folder.join(ENTRIES))
     }
 
-    /// Returns the directory with the kernel of a slot.
+    /// Returns the directory with the kernel of an A/B system partition (slot).
     pub(crate) fn kernel(&self, slot: Slot) -> PathBuf {
         self.folder.join(slot.name())
     }
 
-    /// Configures the boot loader to choose between both slots. Release 0.1 configured only one.
+    /// Configures the boot loader to choose between both A/B system partitions. Release 0.1
+    /// configured only one.
     pub(crate) fn choose_among_all(&self) -> Result<(), SystemError> {
         let path = self.folder.join("loader/loader.conf");
         if read_text(&path, STATE_BYTES_MAX).is_ok_and(|text| text == SETTINGS) {

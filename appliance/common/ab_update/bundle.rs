@@ -7,7 +7,7 @@ use std::str;
 
 /// The number of bytes at the end of the file that are searched for the trailer.
 pub(crate) const LABEL_BYTES_MAX: u64 = 256;
-/// The first two words of the trailer: the file type and the format version.
+/// The first two words of a system image's trailer line: the file type and the format version.
 const KIND: [&str; 2] = ["holdfast-system", "1"];
 /// The magic number of a squashfs.
 const MAGIC: &[u8] = b"hsqs";
@@ -16,14 +16,14 @@ const LENGTH_AT: usize = 40;
 /// The size of the squashfs superblock.
 pub(crate) const SUPERBLOCK_BYTES: usize = 96;
 
-/// The content of the trailer line.
+/// The content of the trailer, the last line of a system image file, which describes the image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Trailer {
     /// The Holdfast release in the image.
     pub(crate) release: String,
-    /// The number of bytes before the trailer.
+    /// The length of the system image in bytes, without its trailer line.
     pub(crate) length: u64,
-    /// The SHA-256 digest of those bytes, in hexadecimal.
+    /// The SHA-256 digest of the system image without its trailer line, in hexadecimal.
     pub(crate) digest: String,
 }
 
@@ -32,7 +32,7 @@ impl Trailer {
     pub(crate) fn parse(tail: &[u8], total: u64) -> Result<Self, &'static str> {
         const FOREIGN: &str = "the file is not a Holdfast system image, or is truncated";
         let text = tail.strip_suffix(b"\n").ok_or(FOREIGN)?;
-        let start = text.iter().rposition(|octet| *octet == b'\n').ok_or(FOREIGN)?;
+        let start = text.iter().rposition(|byte| *byte == b'\n').ok_or(FOREIGN)?;
         let line = text.get(start.saturating_add(1)..).and_then(|line| str::from_utf8(line).ok());
         let words: Vec<&str> = line.ok_or(FOREIGN)?.split(' ').collect();
         let [kind, version, release, length, digest] = words.as_slice() else {

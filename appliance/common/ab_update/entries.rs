@@ -42,7 +42,7 @@ impl Slot {
         }
     }
 
-    /// Returns the slot that a kernel command line names as its root.
+    /// Returns the A/B system partition (slot) that a kernel command line names as its root.
     pub(crate) fn of_options(options: &str) -> Option<Self> {
         let label = options.split_whitespace().find_map(|word| word.strip_prefix(ROOT))?;
         Self::ALL.into_iter().find(|slot| slot.label() == label)
@@ -100,10 +100,10 @@ impl Entry {
 
     pub(crate) fn text(&self) -> String {
         let Self { slot, version, release, options, .. } = self;
-        let folder = slot.name();
+        let dir = slot.name();
         format!(
-            "title {TITLE} {release}\nsort-key holdfast\nversion {version}\nlinux /{folder}/vmlinuz\n\
-             initrd /{folder}/initrd.img\noptions {options}\n"
+            "title {TITLE} {release}\nsort-key holdfast\nversion {version}\nlinux /{dir}/vmlinuz\n\
+             initrd /{dir}/initrd.img\noptions {options}\n"
         )
     }
 

@@ -8,7 +8,7 @@ const MIB: u64 = 2_048;
 /// A new partition table, and the changes that the kernel must be informed of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cut {
-    /// The table as input for sfdisk.
+    /// The new partition table, as input for sfdisk.
     pub(crate) table: String,
     /// The number and the size in sectors of the shrunk partition.
     pub(crate) first: (u32, u64),
@@ -63,7 +63,8 @@ pub(crate) fn cut(dump: &str, system_bytes: u64) -> Result<Cut, String> {
     Ok(Cut { table, first: (old, half), second: (new, second.0, second.1) })
 }
 
-/// Returns the size as it appears in the dump, where sfdisk right-aligns it with spaces.
+/// Returns a partition's size as it appears in the output of `sfdisk --dump`, where sfdisk
+/// right-aligns it with spaces.
 fn spaced(fields: &str, size: u64) -> String {
     let after = fields.split_once("size=").map_or("", |(_, after)| after);
     let spaces = after.len().saturating_sub(after.trim_start().len());

@@ -32,7 +32,7 @@ fn boot_entries_round_trip_and_foreign_entries_are_ignored() {
         (Slot::Second, 1, "holdfast-b+1.conf".into())
     );
     assert!(new.options.contains("root=PARTLABEL=holdfast-system-b rootfstype"), "{}", new.options);
-    assert!(new.options.ends_with("systemd.hostname=m1"), "what is the machine's own stays");
+    assert!(new.options.ends_with("systemd.hostname=m1"), "host-specific settings are kept");
     assert_eq!(Entry::parse(&new.file_name(), &new.text()), Some(new.clone()));
     let tried = started(&new);
     assert_eq!(tried.file_name(), "holdfast-b+0-1.conf");
@@ -42,7 +42,7 @@ fn boot_entries_round_trip_and_foreign_entries_are_ignored() {
 }
 
 #[test]
-fn a_new_system_boots_once_and_again_only_if_it_was_kept() {
+fn upgraded_system_boots_a_second_time_only_if_marked_as_good() {
     let old = earliest();
     let new = old.successor("0.2.0", std::slice::from_ref(&old));
     assert_eq!(next(&[old.clone(), new.clone()]), Some(&new));
@@ -93,8 +93,8 @@ start=641MiB, size=64MiB, type=4D21B016-B534-45C2-A9FB-5C16E091FD2D, name=holdfa
 
 #[test]
 fn adding_the_second_system_partition_preserves_the_data_on_the_disk() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("disk");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("disk");
     let file = fs::File::options().create_new(true).read(true).write(true).open(&path).unwrap();
     file.set_len(706 << 20).unwrap();
     let disk = Disk { path: &path, root: Path::new("/") };
@@ -157,7 +157,7 @@ fn the_image_trailer_identifies_the_release_and_detects_truncation() {
     assert!(read(&later).unwrap_err().contains("does not support"));
 }
 
-/// Returns the time and the verdict of a trial in which the member is ready during the seconds
+/// Returns the time and the verdict of a trial boot in which the member is ready during the seconds
 /// `ready`.
 fn judged(ready: std::ops::Range<u64>) -> (u64, Verdict) {
     let mut trial = Trial::new(Duration::from_secs(600));
@@ -178,24 +178,24 @@ fn a_trial_boot_passes_only_if_the_member_is_ready_in_time_and_stays_ready() {
 
 /// Creates the boot partition of an appliance that runs its first system.
 fn machine() -> (tempfile::TempDir, Boot) {
-    let folder = tempfile::tempdir().unwrap();
-    let entries = folder.path().join("loader/entries");
+    let dir = tempfile::tempdir().unwrap();
+    let entries = dir.path().join("loader/entries");
     fs::create_dir_all(&entries).unwrap();
     fs::write(entries.join("holdfast.conf"), EARLIEST).unwrap();
     fs::write(entries.join("other.conf"), "title something else\n").unwrap();
-    let boot = Boot::new(folder.path(), Slot::First);
-    (folder, boot)
+    let boot = Boot::new(dir.path(), Slot::First);
+    (dir, boot)
 }
 
 #[test]
 fn rollback_requires_a_system_that_passed_its_trial() {
-    let (folder, boot) = machine();
+    let (dir, boot) = machine();
     assert!(matches!(roll_back(&boot, None), Err(SystemError::NoOther)));
     let new = boot.current().unwrap().successor("0.2.0", &boot.entries().unwrap());
     boot.put(&new).unwrap();
     assert!(matches!(roll_back(&boot, None), Err(SystemError::Unproven(_))));
 
-    let after = Boot::new(folder.path(), Slot::Second);
+    let after = Boot::new(dir.path(), Slot::Second);
     after.set_tries(None).unwrap();
     assert_eq!(after.current().unwrap().tries, None);
     assert_eq!(roll_back(&after, None).unwrap(), earliest());
@@ -206,16 +206,16 @@ fn rollback_requires_a_system_that_passed_its_trial() {
 
 /// Returns a machine that runs its second system for the first time.
 fn machine_on_trial() -> (tempfile::TempDir, Boot, Boot) {
-    let (folder, before) = machine();
+    let (dir, before) = machine();
     before.put(&started(&earliest().successor("0.2.0", &[earliest()]))).unwrap();
-    let after = Boot::new(folder.path(), Slot::Second);
-    (folder, before, after)
+    let after = Boot::new(dir.path(), Slot::Second);
+    (dir, before, after)
 }
 
 #[test]
 fn an_upgrade_does_not_overwrite_the_only_good_system() {
-    let (folder, _, boot) = machine_on_trial();
-    let upgrade = || install(&boot, &folder.path().join("missing"), 14, &mut |_| {});
+    let (dir, _, boot) = machine_on_trial();
+    let upgrade = || install(&boot, &dir.path().join("missing"), 14, &mut |_| {});
     assert!(matches!(upgrade(), Err(SystemError::OnTrial)));
     roll_back(&boot, None).unwrap();
     assert!(matches!(upgrade(), Err(SystemError::OnTrial)), "it has not restarted yet");
@@ -238,8 +238,8 @@ fn a_rollback_below_the_cluster_level_is_refused() {
 
 #[test]
 fn a_corrupt_system_image_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("holdfast.system");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("holdfast.system");
     let mut file = [b"hsqs".as_slice(), &[7; 36], &96_u64.to_le_bytes(), &[0; 48]].concat();
     let digest = hex::encode(Sha256::digest(&file));
     file.extend(format!("\nholdfast-system 1 0.2.0 96 {digest}\n").bytes());

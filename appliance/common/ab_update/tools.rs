@@ -43,8 +43,8 @@ pub(super) fn write_synced(path: &Path, content: &[u8]) -> Result<(), SystemErro
     written.map_err(|error| SystemError::file(path, error))
 }
 
-pub(super) fn sync_folder(folder: &Path) -> Result<(), SystemError> {
-    durable::sync_folder(folder).map_err(|error| SystemError::file(folder, error))
+pub(super) fn sync_folder(dir: &Path) -> Result<(), SystemError> {
+    durable::sync_folder(dir).map_err(|error| SystemError::file(dir, error))
 }
 
 /// Passes the first `length` bytes of `from` to `take`, and returns their SHA-256 digest in

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-/// The time for which a member must be continuously ready, so that a member in a crash loop does
-/// not pass.
+/// The time for which a member must be continuously ready, before an upgraded system is kept, so
+/// that a crash loop leads to a rollback.
 const STEADY: Duration = Duration::from_secs(10);
 
-/// The decision about a system on trial.
+/// The decision whether to keep a newly installed system after its first (trial) boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Check again later.
+    /// The trial boot is not decided yet, so the caller must check again later.
     Wait,
     /// Keep the new system.
     Keep,
@@ -25,7 +25,8 @@ pub(crate) struct Trial {
 }
 
 impl Trial {
-    /// Starts a trial in which the member must become ready within `limit`.
+    /// Starts the trial of a newly booted system, in which the member must become ready within
+    /// `limit`.
     pub(crate) const fn new(limit: Duration) -> Self {
         Self { limit, ready_since: None }
     }

@@ -1,5 +1,5 @@
-//! Lets the daemon know whether the appliance's system is on trial, without any file access on the
-//! controller thread.
+//! Lets the daemon know whether the appliance's system is in its trial boot after an upgrade,
+//! without any file access on the controller thread.
 
 use super::Boot;
 use std::sync::{Arc, Weak};
@@ -9,12 +9,14 @@ use std::{io, thread};
 /// The pause between two reads of the boot entries.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
-/// A handle on a thread that ends when the trial does.
+/// A handle on a thread that polls the boot entries and ends once the upgraded system is no longer
+/// in its trial boot.
 #[derive(Debug, Default)]
 pub(crate) struct TrialWatch(Weak<()>);
 
 impl TrialWatch {
-    /// Starts watching if this machine is an appliance whose system is on trial.
+    /// Starts watching if this machine is an appliance whose system is in its trial boot after an
+    /// upgrade.
     pub(crate) fn start() -> io::Result<Self> {
         let on_trial = Boot::without_mounting().filter(|boot| boot.is_on_trial().unwrap_or(false));
         let Some(boot) = on_trial else { return Ok(Self::default()) };

@@ -10,7 +10,7 @@ use zeroize::Zeroize;
 /// ignore.
 pub(crate) const VERSION_MAJOR: u32 = 1;
 
-/// The longest message either end accepts.
+/// The maximum length in bytes of a message between a member and a target agent.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4_096;
 
 /// An owner announcement, which tells a target which member owns the common address.
@@ -101,7 +101,7 @@ pub(crate) enum FromTargetBody {
     Report(Report),
 }
 
-/// The first message of a connection.
+/// The first message that a target agent sends on a connection to a member.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Hello {
     #[prost(uint32, tag = "1")]

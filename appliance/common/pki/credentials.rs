@@ -41,7 +41,7 @@ const HINT_BYTES: usize = 16;
 struct Authorities {
     /// The trusted CAs; at least one.
     trusted: Vec<CertificateDer<'static>>,
-    /// The CA certificate from which the cluster's seeds are derived.
+    /// The CA certificate from which all members derive their common hash seeds.
     origin: CertificateDer<'static>,
 }
 
@@ -49,10 +49,10 @@ impl Authorities {
     fn read(pem: &[u8]) -> Result<Self, rustls::pki_types::pem::Error> {
         let trusted: Vec<_> = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?;
         let text = String::from_utf8_lossy(pem);
-        let former = text.find(&format!("-----BEGIN {FORMER}-----"));
-        let former =
-            former.and_then(|at| text.get(at..)).map(|text| text.replace(FORMER, "CERTIFICATE"));
-        let origin = match (former, trusted.first()) {
+        let previous = text.find(&format!("-----BEGIN {FORMER}-----"));
+        let previous =
+            previous.and_then(|at| text.get(at..)).map(|text| text.replace(FORMER, "CERTIFICATE"));
+        let origin = match (previous, trusted.first()) {
             (_, None) => return Err(rustls::pki_types::pem::Error::NoItemsFound),
             (Some(text), _) => CertificateDer::from_pem_slice(text.as_bytes())?,
             (None, Some(first)) => first.clone(),
@@ -69,10 +69,9 @@ impl Authorities {
 
 /// Returns the hint for a CA: a distinguished name that contains only a digest, and so reveals
 /// nothing to outsiders.
-fn hint(authority: &CertificateDer<'_>) -> DistinguishedName {
+fn hint(ca: &CertificateDer<'_>) -> DistinguishedName {
     const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
-    let digest =
-        holdfast_crypto::PrfAlgorithm::HmacSha256.prf(authority.as_ref(), &[b"authority hint"]);
+    let digest = holdfast_crypto::PrfAlgorithm::HmacSha256.prf(ca.as_ref(), &[b"authority hint"]);
     let digest = digest.as_bytes().get(..HINT_BYTES).unwrap_or_default();
     let text = hex::encode(digest);
     // Every value here is shorter than 128 bytes, so its DER length takes one byte.
@@ -85,7 +84,7 @@ fn hint(authority: &CertificateDer<'_>) -> DistinguishedName {
     DistinguishedName::in_sequence(&wrap(0x31, &attribute))
 }
 
-/// A certificate with its key and the hint of its CA.
+/// A certificate with its key and the digest (hint) that identifies its CA in the TLS handshake.
 #[derive(Debug)]
 struct Proof {
     certificate: CertificateDer<'static>,
@@ -102,10 +101,10 @@ impl OwnCertificates {
     fn new(
         certificates: Vec<CertificateDer<'static>>,
         keys: &[PrivateKeyDer<'static>],
-        authorities: &Authorities,
+        cas: &Authorities,
         provider: &Arc<CryptoProvider>,
     ) -> Result<Self, PkiError> {
-        let mut proofs = Vec::new();
+        let mut own_certificates = Vec::new();
         let mut fault = PkiError::Tls("no certificate matches a private key".to_owned());
         for certificate in certificates {
             let mut found = None;
@@ -120,20 +119,20 @@ impl OwnCertificates {
                 }
             }
             let Some(key) = found else { continue };
-            let signer = authorities.trusted.iter().find(|a| is_signed_by(&certificate, a));
-            proofs.push(Proof { certificate, authority: signer.map(hint), key });
+            let signer = cas.trusted.iter().find(|a| is_signed_by(&certificate, a));
+            own_certificates.push(Proof { certificate, authority: signer.map(hint), key });
         }
-        if proofs.is_empty() { Err(fault) } else { Ok(Self(proofs)) }
+        if own_certificates.is_empty() { Err(fault) } else { Ok(Self(own_certificates)) }
     }
 
     /// Returns the newest certificate whose CA the peer trusts. If no hint matches, as with a
     /// release that sends none, returns the oldest, which the peer has trusted longest.
     fn choose(&self, believed: &[&[u8]]) -> Option<Arc<CertifiedKey>> {
-        let fits = |proof: &&Proof| {
-            proof.authority.as_ref().is_some_and(|name| believed.contains(&name.as_ref()))
+        let fits = |own: &&Proof| {
+            own.authority.as_ref().is_some_and(|name| believed.contains(&name.as_ref()))
         };
-        let proof = self.0.iter().find(fits).or_else(|| self.0.last());
-        proof.map(|proof| Arc::clone(&proof.key))
+        let own = self.0.iter().find(fits).or_else(|| self.0.last());
+        own.map(|own| Arc::clone(&own.key))
     }
 }
 
@@ -154,17 +153,17 @@ impl ResolvesServerCert for OwnCertificates {
     }
 }
 
-/// Returns whether `authority` signed `certificate`, checked at the earliest time when both are
+/// Returns whether `ca` signed `certificate`, checked at the earliest time when both are
 /// valid.
-fn is_signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'static>) -> bool {
+fn is_signed_by(certificate: &CertificateDer<'_>, ca: &CertificateDer<'static>) -> bool {
     let begin = |certificate: &CertificateDer<'_>| {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate.as_ref()).ok()?;
         u64::try_from(parsed.validity().not_before.timestamp()).ok()
     };
-    let Some(from) = begin(certificate).max(begin(authority)) else { return false };
+    let Some(from) = begin(certificate).max(begin(ca)) else { return false };
     let mut roots = RootCertStore::empty();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    roots.add(authority.clone()).is_ok()
+    roots.add(ca.clone()).is_ok()
         && WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build().is_ok_and(
             |verifier| {
                 let at = UnixTime::since_unix_epoch(Duration::from_secs(from));
@@ -295,7 +294,7 @@ impl Credentials {
             path: path.to_owned(),
             what: format!("the file does not contain {what}"),
         };
-        let authorities = Authorities::read(ca_pem).map_err(|_| not(ca, "an X.509 certificate"))?;
+        let cas = Authorities::read(ca_pem).map_err(|_| not(ca, "an X.509 certificate"))?;
         let own: Vec<_> = CertificateDer::pem_slice_iter(certificate_pem)
             .collect::<Result<_, _>>()
             .ok()
@@ -306,19 +305,19 @@ impl Credentials {
             .ok()
             .filter(|keys: &Vec<_>| !keys.is_empty())
             .ok_or_else(|| not(key, "a private key"))?;
-        Self::new(authorities, own, &keys)
+        Self::new(cas, own, &keys)
     }
 
     fn new(
-        authorities: Authorities,
+        cas: Authorities,
         own: Vec<CertificateDer<'static>>,
         keys: &[PrivateKeyDer<'static>],
     ) -> Result<Self, PkiError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let proofs = Arc::new(OwnCertificates::new(own, keys, &authorities, &provider)?);
+        let own_certificates = Arc::new(OwnCertificates::new(own, keys, &cas, &provider)?);
         let mut roots = RootCertStore::empty();
-        for authority in &authorities.trusted {
-            roots.add(authority.clone()).map_err(tls)?;
+        for ca in &cas.trusted {
+            roots.add(ca.clone()).map_err(tls)?;
         }
         let roots = Arc::new(roots);
         let versions = &[&rustls::version::TLS13];
@@ -329,25 +328,30 @@ impl Credentials {
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)
             .map_err(tls)?
-            .with_client_cert_verifier(Arc::new(Judge { hints: authorities.hints(), verifier }))
-            .with_cert_resolver(Arc::clone(&proofs) as Arc<dyn ResolvesServerCert>);
+            .with_client_cert_verifier(Arc::new(Judge { hints: cas.hints(), verifier }))
+            .with_cert_resolver(Arc::clone(&own_certificates) as Arc<dyn ResolvesServerCert>);
         // Resumption would save a millisecond per connection, but skip certificate verification.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
 
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
         let verifier = verifier.build().map_err(tls)?;
-        let mut client = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(versions)
-            .map_err(tls)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Judge {
-                hints: authorities.hints(),
-                verifier,
-            }))
-            .with_client_cert_resolver(Arc::clone(&proofs) as Arc<dyn ResolvesClientCert>);
+        let mut client =
+            ClientConfig::builder_with_provider(provider)
+                .with_protocol_versions(versions)
+                .map_err(tls)?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(Judge { hints: cas.hints(), verifier }))
+                .with_client_cert_resolver(
+                    Arc::clone(&own_certificates) as Arc<dyn ResolvesClientCert>
+                );
         client.resumption = Resumption::disabled();
-        Ok(Self { authorities, proofs, server: Arc::new(server), client: Arc::new(client) })
+        Ok(Self {
+            authorities: cas,
+            proofs: own_certificates,
+            server: Arc::new(server),
+            client: Arc::new(client),
+        })
     }
 
     /// Returns the TLS configuration for incoming connections.
@@ -362,7 +366,8 @@ impl Credentials {
         Arc::clone(&self.client)
     }
 
-    /// Returns whether both have the same CAs and the same certificates of their own.
+    /// Returns whether two sets of credentials have the same CAs and the same certificates of their
+    /// own.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         let own = |it: &Self| -> Vec<_> {
@@ -376,13 +381,13 @@ impl Credentials {
     #[must_use]
     pub fn is_from_previous_ca(&self, certificate: &CertificateDer<'_>) -> bool {
         let mut others = self.authorities.trusted.iter().filter(|one| self.is_former(one));
-        others.any(|authority| is_signed_by(certificate, authority))
+        others.any(|ca| is_signed_by(certificate, ca))
     }
 
-    /// Returns whether `authority` is not the CA of our newest certificate.
-    pub(super) fn is_former(&self, authority: &CertificateDer<'_>) -> bool {
-        let newest = self.proofs.0.first().and_then(|proof| proof.authority.as_ref());
-        newest.is_some_and(|newest| newest.as_ref() != hint(authority).as_ref())
+    /// Returns whether `ca` is not the CA of our newest certificate.
+    pub(super) fn is_former(&self, ca: &CertificateDer<'_>) -> bool {
+        let newest = self.proofs.0.first().and_then(|own| own.authority.as_ref());
+        newest.is_some_and(|newest| newest.as_ref() != hint(ca).as_ref())
     }
 
     /// Returns the days until our newest certificate expires; see [`days_left`].

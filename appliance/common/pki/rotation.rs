@@ -44,31 +44,31 @@ impl CredentialFiles {
         read_all([&self.ca, &self.certificate, &self.key].map(PathBuf::as_path))
     }
 
-    /// Checks that the contents of the three files can be used together.
+    /// Checks that the contents of the CA, certificate and key files can be used together.
     fn check(&self, contents: &[Zeroizing<String>; 3]) -> Result<Credentials, PkiError> {
         let paths = [&self.ca, &self.certificate, &self.key].map(PathBuf::as_path);
         Credentials::from_pem(paths, contents.each_ref().map(|text| text.as_bytes()))
     }
 
-    /// Installs the CA and the certificate and key named `stem` from `folder`, in addition to those
+    /// Installs the CA and the certificate and key named `stem` from `dir`, in addition to those
     /// in use. Returns `false` if all were already installed.
     ///
     /// # Errors
     /// Fails if a file cannot be read, used or written. The credentials in use then remain usable.
-    pub fn take(&self, folder: &Path, stem: &str) -> Result<bool, PkiError> {
+    pub fn take(&self, dir: &Path, stem: &str) -> Result<bool, PkiError> {
         let new = Self {
-            ca: folder.join("ca.pem"),
-            certificate: folder.join(format!("{stem}.pem")),
-            key: folder.join(format!("{stem}.key")),
+            ca: dir.join("ca.pem"),
+            certificate: dir.join(format!("{stem}.pem")),
+            key: dir.join(format!("{stem}.key")),
         };
         let added = new.read()?;
         new.check(&added)?;
         let present = self.read()?;
         let [ca, certificate, key] = &added;
         let known = sections(&present[0]);
-        let authorities = sections(ca).into_iter().filter(|it| label(it) == CERTIFICATE);
-        let authorities = authorities.filter(|one| !known.contains(one));
-        let ca = joined(known.iter().copied().chain(authorities));
+        let cas = sections(ca).into_iter().filter(|it| label(it) == CERTIFICATE);
+        let cas = cas.filter(|one| !known.contains(one));
+        let ca = joined(known.iter().copied().chain(cas));
         // Keep only the newest of the existing pairs, because that is the pair that the other
         // members know.
         let beside = |new: &str, present: &str| {
@@ -95,23 +95,23 @@ impl CredentialFiles {
     pub fn conclude(&self) -> Result<bool, PkiError> {
         let present = self.read()?;
         let credentials = self.check(&present)?;
-        let mut authorities = Vec::new();
+        let mut cas = Vec::new();
         for section in sections(&present[0]) {
-            let former = label(section) != CERTIFICATE;
+            let previous = label(section) != CERTIFICATE;
             let certificate = CertificateDer::from_pem_slice(section.as_bytes());
-            if former || certificate.is_ok_and(|one| !credentials.is_former(&one)) {
-                authorities.push(section.to_owned());
+            if previous || certificate.is_ok_and(|one| !credentials.is_former(&one)) {
+                cas.push(section.to_owned());
             }
         }
-        let had_former = authorities.iter().any(|section| label(section) == FORMER);
+        let had_previous = cas.iter().any(|section| label(section) == FORMER);
         let first = sections(&present[0]).into_iter().next().unwrap_or_default().to_owned();
-        if !had_former && !authorities.contains(&first) {
+        if !had_previous && !cas.contains(&first) {
             // Keep the first CA as an untrusted entry, because the load-balancing hash seeds derive
             // from it.
-            authorities.insert(0, first.replace(CERTIFICATE, FORMER));
+            cas.insert(0, first.replace(CERTIFICATE, FORMER));
         }
         let newest = |text: &str| joined(sections(text).into_iter().take(1));
-        let ca = joined(authorities.iter().map(String::as_str));
+        let ca = joined(cas.iter().map(String::as_str));
         let after = [ca, newest(&present[1]), newest(&present[2])];
         self.check(&after)?;
         let is_new = after.iter().zip(&present).any(|(after, present)| !same(after, present));
@@ -125,14 +125,14 @@ impl CredentialFiles {
     }
 }
 
-/// Returns the certificate from which the cluster's seeds are derived, labelled for the `ca.pem` of
-/// a successor CA.
-pub(super) fn origin_of(folder: &Path) -> Result<String, PkiError> {
-    let path = folder.join("ca.pem");
+/// Returns the certificate from which all members derive their common hash seeds, labelled for the
+/// `ca.pem` of a successor CA.
+pub(super) fn origin_of(dir: &Path) -> Result<String, PkiError> {
+    let path = dir.join("ca.pem");
     let text = read(&path, Wanted::Certificates)?;
     let all = sections(&text);
-    let former = all.iter().find(|section| label(section) == FORMER);
-    let origin = former.or_else(|| all.first()).ok_or_else(|| PkiError::Content {
+    let previous = all.iter().find(|section| label(section) == FORMER);
+    let origin = previous.or_else(|| all.first()).ok_or_else(|| PkiError::Content {
         path,
         what: "the file does not contain an X.509 certificate".to_owned(),
     })?;
@@ -205,8 +205,8 @@ mod tests {
     use super::*;
     use tempfile::TempDir;
 
-    fn files(folder: &TempDir) -> CredentialFiles {
-        let file = |name: &str| folder.path().join(name);
+    fn files(dir: &TempDir) -> CredentialFiles {
+        let file = |name: &str| dir.path().join(name);
         CredentialFiles {
             ca: file("ca.pem"),
             certificate: file("member-1.pem"),
@@ -225,14 +225,14 @@ mod tests {
         init(old.path(), "home", &[1]).unwrap();
         let files = files(&old);
         let seed = load(&files).cluster_seed("flow");
-        let authority = TempDir::new().unwrap();
-        fs::copy(&files.ca, authority.path().join("ca.pem")).unwrap();
-        let mut before = authority.path().to_owned();
+        let ca = TempDir::new().unwrap();
+        fs::copy(&files.ca, ca.path().join("ca.pem")).unwrap();
+        let mut before = ca.path().to_owned();
         let mut last = CertificateDer::from_pem_file(&files.certificate).unwrap();
-        for folder in [&new, &third] {
-            init_after(folder.path(), "home", &[1], &before).unwrap();
-            assert!(files.take(folder.path(), "member-1").unwrap());
-            assert!(!files.take(folder.path(), "member-1").unwrap(), "it is taken already");
+        for dir in [&new, &third] {
+            init_after(dir.path(), "home", &[1], &before).unwrap();
+            assert!(files.take(dir.path(), "member-1").unwrap());
+            assert!(!files.take(dir.path(), "member-1").unwrap(), "it is taken already");
             let both = load(&files);
             assert_eq!(both.cluster_seed("flow"), seed);
             assert!(both.is_from_previous_ca(&last));
@@ -246,12 +246,12 @@ mod tests {
             last = CertificateDer::from_pem_file(&files.certificate).unwrap();
             assert_eq!(sections(&read(&files.key, Wanted::Keys).unwrap()).len(), 1);
             // A member added later derives the same seed from the new CA's directory.
-            issue(folder.path(), 2).unwrap();
-            let file = |name: &str| folder.path().join(name);
+            issue(dir.path(), 2).unwrap();
+            let file = |name: &str| dir.path().join(name);
             let later =
                 Credentials::load(&file("ca.pem"), &file("member-2.pem"), &file("member-2.key"));
             assert_eq!(later.unwrap().cluster_seed("flow"), seed);
-            before = folder.path().to_owned();
+            before = dir.path().to_owned();
         }
     }
 

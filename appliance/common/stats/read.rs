@@ -72,7 +72,7 @@ pub struct Counter {
 /// A snapshot of a statistics segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Segment {
-    /// Number of workers.
+    /// The number of packet-processing worker threads.
     pub workers: usize,
     /// The time of the last update, in Unix milliseconds.
     pub updated_unix_ms: u64,
@@ -80,12 +80,12 @@ pub struct Segment {
     pub created_unix_ms: u64,
     /// The daemon's process id.
     pub process: u64,
-    /// Every counter, in the daemon's order.
+    /// Every counter, in the order in which the daemon wrote them to the statistics file.
     pub counters: Vec<Counter>,
 }
 
 impl Segment {
-    /// Reads the segment at `path`.
+    /// Reads the statistics segment (the daemon's memory-mapped counters file) at `path`.
     ///
     /// # Errors
     /// Fails if the file cannot be read or is not a valid segment of a supported version.

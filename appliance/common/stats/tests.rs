@@ -6,9 +6,9 @@ use std::fs;
 use tempfile::TempDir;
 
 fn segment_file() -> (TempDir, PathBuf) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = path_beside(&folder.path().join("holdfast.sock"));
-    (folder, path)
+    let dir = tempfile::tempdir().unwrap();
+    let path = path_beside(&dir.path().join("holdfast.sock"));
+    (dir, path)
 }
 
 fn values(reason: DropReason, packets: u64) -> [u64; COUNTERS_LEN] {
@@ -63,7 +63,7 @@ fn counter_names_and_descriptions_are_read_from_the_statistics_file() {
     let found = |counter: &Counter| (counter.name.clone(), counter.description.clone());
     let drops = segment.counters.iter().filter(|c| c.kind == Kind::Drop).map(found);
     let reasons = DropReason::ALL.iter().map(|r| (r.name().to_owned(), r.description()));
-    let expected = reasons.chain(port_loss_names()).map(|(name, said)| (name, said.to_owned()));
+    let expected = reasons.chain(port_loss_names()).map(|(name, output)| (name, output.to_owned()));
     assert_eq!(drops.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
     assert_eq!(segment.counters.len(), COUNTERS_LEN + PORT_LOSSES_LEN);
 }

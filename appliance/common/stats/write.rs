@@ -15,13 +15,15 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
-/// The number of values in a worker's row. Only the first row holds the ports' losses.
+/// The number of values in a worker's row of the statistics file. Only the first row holds the
+/// ports' losses.
 const ROW_LEN: usize = COUNTERS_LEN + PORT_LOSSES_LEN;
 
-/// The exporter and both operator groups read the segment. It holds counters only.
+/// The permissions of the statistics file. The file is world-readable because the exporter and both
+/// operator groups read it, and it holds only counters.
 const MODE: u32 = 0o644;
 
-/// The writer that copies the workers' counters into the segment.
+/// The writer that copies the workers' counters into the statistics segment, a memory-mapped file.
 #[derive(Debug)]
 pub struct Writer {
     mapping: MappedCounters,
@@ -30,7 +32,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Creates a segment at `path` with all counters at zero.
+    /// Creates a statistics file at `path` with all counters at zero.
     ///
     /// # Errors
     /// Returns any I/O error, or [`io::ErrorKind::InvalidInput`] for more workers than the format
@@ -54,7 +56,8 @@ impl Writer {
         Ok(Self { mapping, workers, first_value })
     }
 
-    /// Publishes what `worker` has counted so far. Cheap; a few times a second is enough.
+    /// Writes the current counters of `worker` to the statistics file. The call is cheap, and a few
+    /// calls per second are enough.
     pub fn update(&self, worker: usize, values: &[u64; COUNTERS_LEN]) {
         if worker >= self.workers {
             return;
@@ -62,7 +65,7 @@ impl Writer {
         self.store(worker.saturating_mul(ROW_LEN), values);
     }
 
-    /// Publishes what the ports have lost so far.
+    /// Writes the ports' frame loss counters to the statistics file.
     pub fn update_ports(&self, losses: &[u64; PORT_LOSSES_LEN]) {
         if self.workers > 0 {
             self.store(COUNTERS_LEN, losses);
@@ -145,9 +148,9 @@ mod tests {
     use rustix::process::umask;
 
     #[test]
-    fn the_segment_is_readable_by_others_whatever_the_umask() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("holdfast.sock.stats");
+    fn statistics_file_is_world_readable_regardless_of_the_umask() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("holdfast.sock.stats");
         let previous = umask(Mode::from_raw_mode(0o077));
         let created = Writer::create(&path, 1);
         umask(previous);

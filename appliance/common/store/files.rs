@@ -44,9 +44,9 @@ pub(super) struct Room {
 }
 
 impl Files {
-    pub(super) fn open(folder: &Path) -> io::Result<Self> {
-        let folder = Folder { path: folder.to_owned(), directory: File::open(folder)? };
-        Ok(Self { folder, current: None })
+    pub(super) fn open(dir: &Path) -> io::Result<Self> {
+        let dir = Folder { path: dir.to_owned(), directory: File::open(dir)? };
+        Ok(Self { folder: dir, current: None })
     }
 
     /// Returns a handle to the directory for another thread.
@@ -158,9 +158,9 @@ impl Folder {
 
 /// Preallocates a file's space where supported, so that a file that is too large fails at once
 /// instead of using up the log's space.
-fn reserve(file: &File, octets: usize) -> io::Result<()> {
-    let octets = u64::try_from(octets).unwrap_or(u64::MAX);
-    match fallocate(file, FallocateFlags::KEEP_SIZE, 0, octets) {
+fn reserve(file: &File, bytes: usize) -> io::Result<()> {
+    let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+    match fallocate(file, FallocateFlags::KEEP_SIZE, 0, bytes) {
         Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(error.into()),
         // If preallocation is unsupported or the file is empty, the write reports any lack of
         // space.
@@ -177,11 +177,11 @@ const GENTLE_OCTETS: usize = 256 << 10;
 /// longer than the rest of a failover. The pauses leave half of the disk's time to the log.
 fn write_throttled(file: &mut File, bytes: &[u8]) -> io::Result<()> {
     for piece in bytes.chunks(GENTLE_OCTETS) {
-        let begun = Instant::now();
+        let started = Instant::now();
         file.write_all(piece)?;
         if bytes.len() > GENTLE_OCTETS {
             file.sync_data()?;
-            std::thread::sleep(begun.elapsed().min(GENTLE_PAUSE_MAX));
+            std::thread::sleep(started.elapsed().min(GENTLE_PAUSE_MAX));
         }
     }
     Ok(())

@@ -26,11 +26,11 @@ fn batch(number: u64, text: &'static str) -> WriteBatch {
 }
 
 /// Opens the store, writes `batches`, closes it and returns its incarnation.
-fn store(folder: &Path, batches: Vec<WriteBatch>) -> u64 {
-    let store = Store::open(folder, ONE).unwrap();
+fn store(dir: &Path, batches: Vec<WriteBatch>) -> u64 {
+    let store = Store::open(dir, ONE).unwrap();
     let incarnation = store.incarnation;
-    let (bell, rings) = mpsc::channel();
-    let (_, thread) = store.start_thread(move || bell.send(()).unwrap()).unwrap();
+    let (signal, rings) = mpsc::channel();
+    let (_, thread) = store.start_thread(move || signal.send(()).unwrap()).unwrap();
     let last = batches.last().map(|batch| batch.number);
     for batch in batches {
         thread.write(batch);
@@ -38,8 +38,8 @@ fn store(folder: &Path, batches: Vec<WriteBatch>) -> u64 {
     let mut persisted = None;
     while persisted != last {
         rings.recv_timeout(PATIENCE).unwrap();
-        while let Some(news) = thread.poll_report() {
-            match news {
+        while let Some(reports) = thread.poll_report() {
+            match reports {
                 Stored::Persisted(number) => persisted = Some(number),
                 Stored::Failed(error) => panic!("{error}"),
                 Stored::Room(_) => {}
@@ -49,21 +49,21 @@ fn store(folder: &Path, batches: Vec<WriteBatch>) -> u64 {
     incarnation
 }
 
-fn three_entries(folder: &Path) {
-    store(folder, vec![batch(1, "one"), batch(2, "two"), batch(3, "three")]);
+fn three_entries(dir: &Path) {
+    store(dir, vec![batch(1, "one"), batch(2, "two"), batch(3, "three")]);
 }
 
-fn last_segment(folder: &Path) -> PathBuf {
-    let name = log_files(folder).unwrap().into_iter().rfind(|n| n.starts_with("log-")).unwrap();
-    folder.join(name)
+fn last_segment(dir: &Path) -> PathBuf {
+    let name = log_files(dir).unwrap().into_iter().rfind(|n| n.starts_with("log-")).unwrap();
+    dir.join(name)
 }
 
 #[test]
 fn persisted_entries_are_recovered_after_a_restart_with_a_new_incarnation() {
-    let folder = tempfile::tempdir().unwrap();
-    assert_eq!(store(folder.path(), vec![batch(1, "one"), batch(2, "two")]), 1);
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(store(dir.path(), vec![batch(1, "one"), batch(2, "two")]), 1);
 
-    let again = Store::open(folder.path(), ONE).unwrap();
+    let again = Store::open(dir.path(), ONE).unwrap();
     assert_eq!(again.incarnation, 2);
     assert_eq!(again.torn_tail, None);
     let texts: Vec<_> = again.recovered.entries.iter().map(|entry| &entry.data[..]).collect();
@@ -72,131 +72,131 @@ fn persisted_entries_are_recovered_after_a_restart_with_a_new_incarnation() {
 }
 
 #[test]
-fn every_start_is_a_new_incarnation_even_without_any_write() {
-    let folder = tempfile::tempdir().unwrap();
+fn boot_counter_increases_on_every_start_even_without_a_write() {
+    let dir = tempfile::tempdir().unwrap();
     for expected in 1..5 {
-        assert_eq!(Store::open(folder.path(), ONE).unwrap().incarnation, expected);
+        assert_eq!(Store::open(dir.path(), ONE).unwrap().incarnation, expected);
     }
 }
 
 #[test]
 fn another_members_data_directory_is_refused_and_left_unchanged() {
-    let folder = tempfile::tempdir().unwrap();
-    three_entries(folder.path());
-    let message = Store::open(folder.path(), "member 2 of cluster 5f").unwrap_err().to_string();
+    let dir = tempfile::tempdir().unwrap();
+    three_entries(dir.path());
+    let message = Store::open(dir.path(), "member 2 of cluster 5f").unwrap_err().to_string();
     assert!(message.contains(ONE) && message.contains("member 2"), "{message}");
-    assert_eq!(check(folder.path()).unwrap().incarnation, 1, "it has not begun");
+    assert_eq!(check(dir.path()).unwrap().incarnation, 1, "it has not begun");
     // A directory from an earlier release has no member file, and gets one.
-    fs::remove_file(folder.path().join(MEMBER)).unwrap();
-    assert_eq!(Store::open(folder.path(), ONE).unwrap().recovered.entries.len(), 3);
-    assert_eq!(fs::read_to_string(folder.path().join(MEMBER)).unwrap().trim_end(), ONE);
+    fs::remove_file(dir.path().join(MEMBER)).unwrap();
+    assert_eq!(Store::open(dir.path(), ONE).unwrap().recovered.entries.len(), 3);
+    assert_eq!(fs::read_to_string(dir.path().join(MEMBER)).unwrap().trim_end(), ONE);
 }
 
 #[test]
 fn data_directory_has_a_cachedir_tag_to_exclude_it_from_backups() {
-    let folder = tempfile::tempdir().unwrap();
-    three_entries(folder.path());
-    let tag = fs::read_to_string(folder.path().join("CACHEDIR.TAG")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    three_entries(dir.path());
+    let tag = fs::read_to_string(dir.path().join("CACHEDIR.TAG")).unwrap();
     assert!(tag.starts_with("Signature: 8a477f597d28d172789f06886806bc55\n"));
 }
 
 #[test]
 fn data_directory_is_locked_against_a_second_daemon() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = Store::open(folder.path(), ONE).unwrap();
-    assert!(matches!(Store::open(folder.path(), ONE), Err(StoreError::Locked(_))));
+    let dir = tempfile::tempdir().unwrap();
+    let first = Store::open(dir.path(), ONE).unwrap();
+    assert!(matches!(Store::open(dir.path(), ONE), Err(StoreError::Locked(_))));
     drop(first);
-    Store::open(folder.path(), ONE).unwrap();
+    Store::open(dir.path(), ONE).unwrap();
 }
 
 #[test]
-fn a_torn_tail_is_dropped_and_reported() {
-    let folder = tempfile::tempdir().unwrap();
-    three_entries(folder.path());
-    let segment = last_segment(folder.path());
+fn torn_last_write_of_the_log_is_dropped_and_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    three_entries(dir.path());
+    let segment = last_segment(dir.path());
     let length = fs::metadata(&segment).unwrap().len();
     OpenOptions::new().write(true).open(&segment).unwrap().set_len(length - 3).unwrap();
 
-    assert!(check(folder.path()).unwrap().torn_tail.is_some());
-    let opened = Store::open(folder.path(), ONE).unwrap();
+    assert!(check(dir.path()).unwrap().torn_tail.is_some());
+    let opened = Store::open(dir.path(), ONE).unwrap();
     let torn = opened.torn_tail.unwrap();
-    assert_eq!(folder.path().join(torn.segment), segment);
+    assert_eq!(dir.path().join(torn.segment), segment);
     assert!(torn.offset < length);
     assert!(!opened.recovered.entries.is_empty());
 
     drop(opened.lock);
     drop(opened.files);
-    assert_eq!(check(folder.path()).unwrap().torn_tail, None, "the next start finds it whole");
+    assert_eq!(check(dir.path()).unwrap().torn_tail, None, "the next start finds it whole");
 }
 
 #[test]
 fn a_corrupt_log_is_refused_with_file_and_offset_and_left_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    three_entries(folder.path());
-    let segment = last_segment(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    three_entries(dir.path());
+    let segment = last_segment(dir.path());
     let mut bytes = fs::read(&segment).unwrap();
     // Corrupt the first of several records, so that it is not a torn write.
     let middle = bytes.len() / 3;
     bytes[middle] ^= 1;
     fs::write(&segment, &bytes).unwrap();
 
-    let message = Store::open(folder.path(), ONE).unwrap_err().to_string();
+    let message = Store::open(dir.path(), ONE).unwrap_err().to_string();
     let name = segment.file_name().unwrap().to_str().unwrap();
     assert!(message.contains(name), "{message}");
     assert!(message.contains("at byte"), "{message}");
     assert_eq!(fs::read(&segment).unwrap(), bytes);
-    assert!(matches!(check(folder.path()), Err(StoreError::Log { .. })));
+    assert!(matches!(check(dir.path()), Err(StoreError::Log { .. })));
 }
 
 #[test]
-fn a_log_without_its_key_or_its_incarnation_is_refused() {
+fn log_without_its_key_file_or_boot_counter_file_is_refused() {
     for (file, expected) in [
         (SEAL_KEY, "key that decrypts the replicated log is missing"),
         (INCARNATION, "although the directory contains a replicated log"),
     ] {
-        let folder = tempfile::tempdir().unwrap();
-        three_entries(folder.path());
-        fs::remove_file(folder.path().join(file)).unwrap();
-        let message = Store::open(folder.path(), ONE).unwrap_err().to_string();
+        let dir = tempfile::tempdir().unwrap();
+        three_entries(dir.path());
+        fs::remove_file(dir.path().join(file)).unwrap();
+        let message = Store::open(dir.path(), ONE).unwrap_err().to_string();
         assert!(message.contains(expected), "{message}");
-        assert!(!folder.path().join(file).exists(), "nothing is made up in its place");
+        assert!(!dir.path().join(file).exists(), "nothing is made up in its place");
     }
 }
 
 #[test]
 fn a_log_encrypted_with_another_key_is_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    three_entries(folder.path());
-    fs::write(folder.path().join(SEAL_KEY), [7; 32]).unwrap();
-    let error = Store::open(folder.path(), ONE).unwrap_err();
+    let dir = tempfile::tempdir().unwrap();
+    three_entries(dir.path());
+    fs::write(dir.path().join(SEAL_KEY), [7; 32]).unwrap();
+    let error = Store::open(dir.path(), ONE).unwrap_err();
     assert!(matches!(&error, StoreError::Log { source: WalError::Sealed { .. }, .. }), "{error}");
 }
 
 #[test]
 fn log_entries_are_encrypted_on_disk() {
-    let folder = tempfile::tempdir().unwrap();
-    store(folder.path(), vec![batch(1, "a key of a security association")]);
-    for name in log_files(folder.path()).unwrap() {
-        let bytes = fs::read(folder.path().join(name)).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    store(dir.path(), vec![batch(1, "a key of a security association")]);
+    for name in log_files(dir.path()).unwrap() {
+        let bytes = fs::read(dir.path().join(name)).unwrap();
         assert!(!bytes.windows(8).any(|window| window == b"security"));
     }
 }
 
 #[test]
 fn checking_a_valid_data_directory_reports_its_incarnation_and_entries() {
-    let folder = tempfile::tempdir().unwrap();
-    three_entries(folder.path());
-    let checked = check(folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    three_entries(dir.path());
+    let checked = check(dir.path()).unwrap();
     assert_eq!((checked.incarnation, checked.entries), (1, 3));
 }
 
 #[test]
 fn a_disk_failure_is_reported_once_and_nothing_is_acknowledged_after_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     let store = Store::open(&data, ONE).unwrap();
-    let (bell, rings) = mpsc::channel();
-    let (_, thread) = store.start_thread(move || bell.send(()).unwrap()).unwrap();
+    let (signal, rings) = mpsc::channel();
+    let (_, thread) = store.start_thread(move || signal.send(()).unwrap()).unwrap();
     // Remove the directory, so that writing the next snapshot fails.
     fs::remove_dir_all(&data).unwrap();
     let snapshot = SnapshotImage { index: 1, term: 1, data: vec![1].into() };
@@ -207,14 +207,17 @@ fn a_disk_failure_is_reported_once_and_nothing_is_acknowledged_after_it() {
     rings.recv_timeout(PATIENCE).unwrap();
     assert!(matches!(thread.poll_report(), Some(Stored::Failed(_))));
     thread.write(batch(3, "three"));
-    assert!(rings.recv_timeout(PATIENCE).is_err(), "the thread is gone, and says nothing more");
+    assert!(
+        rings.recv_timeout(PATIENCE).is_err(),
+        "the thread has ended and sends no more reports"
+    );
     assert!(thread.poll_report().is_none());
 }
 
 #[test]
 fn a_stalled_disk_never_blocks_the_writer_and_is_reported_as_failed() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = Store::open(folder.path(), ONE).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), ONE).unwrap();
     // Block the storage thread, as a stalled disk would.
     let (go_on, stopped) = mpsc::channel::<()>();
     let (_, thread) = store.start_thread(move || _ = stopped.recv()).unwrap();
@@ -227,7 +230,7 @@ fn a_stalled_disk_never_blocks_the_writer_and_is_reported_as_failed() {
     drop(go_on);
     assert!(thread.poll_report().is_none(), "nothing is acknowledged after that");
     drop(thread);
-    let entries = Store::open(folder.path(), ONE).unwrap().recovered.entries;
+    let entries = Store::open(dir.path(), ONE).unwrap().recovered.entries;
     let stored = u64::try_from(entries.len()).unwrap();
     assert!((most..2 * most).contains(&stored), "{stored}");
     assert!(entries.iter().map(|entry| entry.index).eq(1..=stored), "without a gap");
@@ -235,7 +238,7 @@ fn a_stalled_disk_never_blocks_the_writer_and_is_reported_as_failed() {
 
 #[test]
 fn force_quorum_refuses_an_empty_or_foreign_data_directory() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let members = [1, 2, 3].map(holdfast_cluster::MemberId).to_vec();
     let config = Config::new(
         holdfast_cluster::MemberId(2),
@@ -243,23 +246,23 @@ fn force_quorum_refuses_an_empty_or_foreign_data_directory() {
         holdfast_replica::Timing::DEFAULT,
         holdfast_cluster::Incarnation(1),
     );
-    let refused = force_quorum(folder.path(), &config).unwrap_err().to_string();
+    let refused = force_quorum(dir.path(), &config).unwrap_err().to_string();
     assert!(refused.contains("contains no replicated log"), "{refused}");
     // These entries are not valid commands.
-    three_entries(folder.path());
-    let refused = force_quorum(folder.path(), &config).unwrap_err().to_string();
+    three_entries(dir.path());
+    let refused = force_quorum(dir.path(), &config).unwrap_err().to_string();
     assert!(refused.contains("member 1 of cluster") && refused.contains("member 2"), "{refused}");
-    fs::remove_file(folder.path().join(MEMBER)).unwrap();
-    let refused = force_quorum(folder.path(), &config).unwrap_err().to_string();
+    fs::remove_file(dir.path().join(MEMBER)).unwrap();
+    let refused = force_quorum(dir.path(), &config).unwrap_err().to_string();
     assert!(refused.contains("nothing was changed"), "{refused}");
-    assert_eq!(check(folder.path()).unwrap().entries, 3);
+    assert_eq!(check(dir.path()).unwrap().entries, 3);
 }
 
 const KEY: &[u8] = b"the very key of an SA, 32 octets";
 
 /// Returns the name and content of every file in the data directory.
-fn all_bytes(folder: &Path) -> Vec<(String, Vec<u8>)> {
-    let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
+fn all_bytes(dir: &Path) -> Vec<(String, Vec<u8>)> {
+    let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
     files
         .map(|entry| (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap()))
         .collect()
@@ -270,10 +273,10 @@ fn contains(bytes: &[u8], wanted: &[u8]) -> bool {
 }
 
 /// Returns the log's content, decrypted with the key from the data directory.
-fn opened(folder: &Path) -> Vec<u8> {
-    let key = seal_key(folder, true).unwrap();
-    let names = log_files(folder).unwrap();
-    let recovered = read_log(folder, &WalKey::new(&key), &names).unwrap().recovered;
+fn opened(dir: &Path) -> Vec<u8> {
+    let key = seal_key(dir, true).unwrap();
+    let names = log_files(dir).unwrap();
+    let recovered = read_log(dir, &WalKey::new(&key), &names).unwrap().recovered;
     let mut bytes: Vec<u8> =
         recovered.snapshot.map(|snapshot| snapshot.data.to_vec()).unwrap_or_default();
     recovered.entries.iter().for_each(|entry| bytes.extend_from_slice(&entry.data));
@@ -282,12 +285,12 @@ fn opened(folder: &Path) -> Vec<u8> {
 
 #[test]
 fn an_sa_key_is_encrypted_on_disk_and_gone_after_a_checkpoint_without_it() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut with_key = batch(1, "");
     with_key.entries[0].data = Bytes::from_static(KEY);
-    store(folder.path(), vec![with_key]);
-    assert!(contains(&opened(folder.path()), KEY), "the test finds what is there");
-    for (name, bytes) in all_bytes(folder.path()) {
+    store(dir.path(), vec![with_key]);
+    assert!(contains(&opened(dir.path()), KEY), "the search finds a value that is present");
+    for (name, bytes) in all_bytes(dir.path()) {
         assert!(!contains(&bytes, KEY), "{name}");
     }
 
@@ -302,21 +305,21 @@ fn an_sa_key_is_encrypted_on_disk_and_gone_after_a_checkpoint_without_it() {
         entries: Vec::new(),
         hard_state: None,
     };
-    store(folder.path(), vec![cut]);
-    assert_eq!(opened(folder.path()), b"a state without it");
-    let logs = log_files(folder.path()).unwrap();
+    store(dir.path(), vec![cut]);
+    assert_eq!(opened(dir.path()), b"a state without it");
+    let logs = log_files(dir.path()).unwrap();
     assert_eq!(logs.len(), 2, "one segment, one snapshot, nothing older: {logs:?}");
 }
 
 #[test]
 fn temporary_files_left_by_a_crash_are_removed_at_the_next_start() {
-    let folder = tempfile::tempdir().unwrap();
-    three_entries(folder.path());
-    let half = folder.path().join("snapshot-0000000000000007.hfs.new");
-    let strange = folder.path().join("notes.new");
+    let dir = tempfile::tempdir().unwrap();
+    three_entries(dir.path());
+    let half = dir.path().join("snapshot-0000000000000007.hfs.new");
+    let strange = dir.path().join("notes.new");
     fs::write(&half, b"half a snapshot, keys and all").unwrap();
     fs::write(&strange, b"not ours").unwrap();
-    Store::open(folder.path(), ONE).unwrap();
+    Store::open(dir.path(), ONE).unwrap();
     assert!(strange.exists());
     assert!(!half.exists());
 }
@@ -342,65 +345,65 @@ fn three_entries_and_a_checkpoint() -> Vec<WriteBatch> {
 
 #[test]
 fn entries_written_during_snapshot_encoding_are_kept_in_the_checkpoint() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut batches = three_entries_and_a_checkpoint();
     // Append two more entries, and then overwrite them with another.
     for (number, index, text) in [(5, 4, "old"), (6, 5, "old"), (7, 4, "new")] {
         batches.push(WriteBatch { number, ..batch(index, text) });
     }
-    store(folder.path(), batches);
+    store(dir.path(), batches);
 
-    let recovered = Store::open(folder.path(), ONE).unwrap().recovered;
+    let recovered = Store::open(dir.path(), ONE).unwrap().recovered;
     let snapshot = recovered.snapshot.unwrap();
     assert_eq!((snapshot.index, State::restore(&snapshot.data).unwrap().applied()), (2, 2));
     let texts: Vec<_> = recovered.entries.iter().map(|e| (e.index, &e.data[..])).collect();
     assert_eq!(texts, [(3, &b"three"[..]), (4, b"new")]);
     assert_eq!(recovered.hard_state.commit, 3);
-    assert_eq!(log_files(folder.path()).unwrap().len(), 2, "one snapshot, one segment");
+    assert_eq!(log_files(dir.path()).unwrap().len(), 2, "one snapshot, one segment");
 }
 
 #[test]
 fn a_snapshot_is_postponed_on_a_full_disk_while_appends_continue() {
-    let folder = tempfile::tempdir().unwrap();
-    let Store { files, writer, lock, .. } = Store::open(folder.path(), ONE).unwrap();
-    let (bell, rings) = mpsc::channel();
-    let (make_room, room) = mpsc::channel::<()>();
-    let full = move |folder: &files::Folder, task: &SnapshotTask| match room.try_recv() {
-        Ok(()) => thread::store_snapshot(folder, task),
+    let dir = tempfile::tempdir().unwrap();
+    let Store { files, writer, lock, .. } = Store::open(dir.path(), ONE).unwrap();
+    let (signal, rings) = mpsc::channel();
+    let (make_room, space) = mpsc::channel::<()>();
+    let full = move |dir: &files::Folder, task: &SnapshotTask| match space.try_recv() {
+        Ok(()) => thread::store_snapshot(dir, task),
         Err(_) => Err(io::ErrorKind::StorageFull.into()),
     };
-    let wake = move || bell.send(()).unwrap();
+    let wake = move || signal.send(()).unwrap();
     let thread = StorageThread::start_with(files, writer, lock, wake, full).unwrap();
     let wait_for = |wanted: fn(&Stored) -> bool| loop {
         match thread.poll_report() {
             Some(Stored::Failed(reason)) => panic!("{reason}"),
-            Some(news) if wanted(&news) => break,
+            Some(reports) if wanted(&reports) => break,
             Some(_) => {}
             None => rings.recv_timeout(PATIENCE).unwrap(),
         }
     };
     three_entries_and_a_checkpoint().into_iter().for_each(|batch| thread.write(batch));
     wait_for(
-        |news| matches!(news, Stored::Room(Err(why)) if why.contains("cannot write a snapshot")),
+        |reports| matches!(reports, Stored::Room(Err(why)) if why.contains("cannot write a snapshot")),
     );
     thread.write(WriteBatch { number: 5, ..batch(4, "four") });
-    wait_for(|news| matches!(news, Stored::Persisted(5)));
-    assert!(log_files(folder.path()).unwrap().iter().all(|name| name.starts_with("log-")));
+    wait_for(|reports| matches!(reports, Stored::Persisted(5)));
+    assert!(log_files(dir.path()).unwrap().iter().all(|name| name.starts_with("log-")));
 
     make_room.send(()).unwrap();
-    wait_for(|news| matches!(news, Stored::Room(Ok(()))));
+    wait_for(|reports| matches!(reports, Stored::Room(Ok(()))));
     drop(thread);
-    let recovered = Store::open(folder.path(), ONE).unwrap().recovered;
+    let recovered = Store::open(dir.path(), ONE).unwrap().recovered;
     assert_eq!(recovered.snapshot.unwrap().index, 2);
     assert!(recovered.entries.iter().map(|entry| entry.index).eq(3..=4));
 }
 
 #[test]
 fn a_snapshot_encoder_panic_is_reported_and_loses_no_acknowledged_entry() {
-    let folder = tempfile::tempdir().unwrap();
-    let Store { files, writer, lock, .. } = Store::open(folder.path(), ONE).unwrap();
-    let (bell, rings) = mpsc::channel();
-    let wake = move || bell.send(()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let Store { files, writer, lock, .. } = Store::open(dir.path(), ONE).unwrap();
+    let (signal, rings) = mpsc::channel();
+    let wake = move || signal.send(()).unwrap();
     let panics = |_: &files::Folder, _: &SnapshotTask| panic!("on purpose, by a test");
     let thread = StorageThread::start_with(files, writer, lock, wake, panics).unwrap();
     three_entries_and_a_checkpoint().into_iter().for_each(|batch| thread.write(batch));
@@ -421,7 +424,7 @@ fn a_snapshot_encoder_panic_is_reported_and_loses_no_acknowledged_entry() {
     assert!(persisted >= 4, "the checkpoint itself was taken: {persisted}");
     drop(thread);
 
-    let recovered = Store::open(folder.path(), ONE).unwrap().recovered;
+    let recovered = Store::open(dir.path(), ONE).unwrap().recovered;
     assert!(recovered.snapshot.is_none(), "what it was to shorten is whole");
     let last = recovered.entries.last().unwrap().index;
     assert!(last >= persisted - 1, "{last} is the last entry, {persisted} batches were reported");
@@ -450,15 +453,15 @@ fn snapshot_of_entry_nine() -> Bytes {
 
 #[test]
 fn entries_after_a_received_snapshot_are_acknowledged_only_once_it_is_stored() {
-    let folder = tempfile::tempdir().unwrap();
-    let Store { files, writer, lock, .. } = Store::open(folder.path(), ONE).unwrap();
-    let (bell, rings) = mpsc::channel();
+    let dir = tempfile::tempdir().unwrap();
+    let Store { files, writer, lock, .. } = Store::open(dir.path(), ONE).unwrap();
+    let (signal, rings) = mpsc::channel();
     let (go, gate) = mpsc::channel::<()>();
-    let slow = move |folder: &files::Folder, task: &SnapshotTask| {
+    let slow = move |dir: &files::Folder, task: &SnapshotTask| {
         gate.recv().unwrap();
-        thread::store_snapshot(folder, task)
+        thread::store_snapshot(dir, task)
     };
-    let wake = move || bell.send(()).unwrap();
+    let wake = move || signal.send(()).unwrap();
     let thread = StorageThread::start_with(files, writer, lock, wake, slow).unwrap();
     let batches = one_entry_and_a_received_checkpoint(snapshot_of_entry_nine());
     let data = batches[1].checkpoint.as_ref().unwrap().snapshot.data.clone();
@@ -476,7 +479,7 @@ fn entries_after_a_received_snapshot_are_acknowledged_only_once_it_is_stored() {
         }
     }
     drop(thread);
-    let recovered = Store::open(folder.path(), ONE).unwrap().recovered;
+    let recovered = Store::open(dir.path(), ONE).unwrap().recovered;
     assert_eq!(recovered.snapshot.unwrap().index, 9);
     assert!(recovered.entries.iter().map(|entry| entry.index).eq(10..=11));
     assert_eq!(recovered.hard_state.commit, 10);
@@ -484,10 +487,10 @@ fn entries_after_a_received_snapshot_are_acknowledged_only_once_it_is_stored() {
 
 #[test]
 fn an_unreadable_received_snapshot_and_later_entries_are_not_stored() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = Store::open(folder.path(), ONE).unwrap();
-    let (bell, rings) = mpsc::channel();
-    let (_, thread) = store.start_thread(move || bell.send(()).unwrap()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), ONE).unwrap();
+    let (signal, rings) = mpsc::channel();
+    let (_, thread) = store.start_thread(move || signal.send(()).unwrap()).unwrap();
     let mut newer = snapshot_of_entry_nine().to_vec();
     assert_eq!(newer.get(..2), Some(&[8, 1][..]), "the format is the first field");
     newer[1] = 2;
@@ -503,7 +506,7 @@ fn an_unreadable_received_snapshot_and_later_entries_are_not_stored() {
     };
     assert!(reason.contains("the leader's snapshot") && reason.contains("upgrade"), "{reason}");
     drop(thread);
-    let recovered = Store::open(folder.path(), ONE).unwrap().recovered;
+    let recovered = Store::open(dir.path(), ONE).unwrap().recovered;
     assert!(recovered.snapshot.is_none(), "it could not start with that");
     assert!(recovered.entries.iter().map(|entry| entry.index).eq(1..=1));
 }

@@ -34,16 +34,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
-/// The maximum number of batches that may wait for the disk. A disk that is this far behind has
-/// stalled for seconds and counts as failed. The controller never waits for it.
+/// The maximum number of batches of log writes that may wait for the disk. A disk that is this far
+/// behind has stalled for seconds and counts as failed. The controller never waits for it.
 pub(super) const WAITING_BATCHES_MAX: usize = 4_096;
 
-/// The maximum number of batches that share one sync. Batches that arrive while the disk is busy
-/// are grouped.
+/// The maximum number of batches of log writes that share one fsync. Batches that arrive while the
+/// disk is busy are grouped.
 const GROUP_BATCHES_MAX: usize = 256;
 
-/// The maximum number of reports that may wait for the controller, which takes all of them in each
-/// turn.
+/// The maximum number of storage reports that may wait for the controller, which takes all of them
+/// in each iteration of its event loop.
 const WAITING_NEWS_MAX: usize = 1_024;
 
 /// The delay before retrying when the queue of reports is full.
@@ -67,7 +67,7 @@ const ROOM_EACH_MIN: u64 = 4 << 20;
 pub enum Stored {
     /// Whether the disk has enough free space, or a description of the shortage.
     Room(Result<(), String>),
-    /// The batch of this number and all before it are on the disk.
+    /// The batch of log writes with this number and all earlier batches are on the disk.
     Persisted(u64),
     /// The disk failed; nothing more will be stored.
     Failed(String),
@@ -79,7 +79,8 @@ pub struct DiskMetrics {
     writes: AtomicU64,
     writes_us: AtomicU64,
     free_bytes: AtomicU64,
-    /// The start time of the unfinished sync of an idle disk, or 0 if there is none.
+    /// The start time of the unfinished test sync that probes an idle disk for stalls, or 0 if
+    /// there is none.
     idle_sync_since: AtomicU64,
 }
 
@@ -102,7 +103,8 @@ impl DiskMetrics {
         self.free_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns when the sync of an idle disk began, if it has not finished yet.
+    /// Returns the start time of the test sync that probes an idle disk for stalls, if it has not
+    /// finished yet.
     #[must_use]
     pub fn idle_sync_since(&self) -> Option<Nanos> {
         Some(Nanos(self.idle_sync_since.load(Ordering::Relaxed))).filter(|at| *at != Nanos::ZERO)
@@ -120,8 +122,8 @@ impl DiskMetrics {
 pub struct StorageThread {
     batches: Option<Sender<WriteBatch>>,
     encode: Sender<Task>,
-    /// A ring, because a channel's receiver spins for a sender that it preempted in the middle of
-    /// sending.
+    /// The reports from the storage thread. They pass through a ring buffer, because a channel's
+    /// receiver spins for a sender that it preempted in the middle of sending.
     news: RingReceiver<Stored>,
     overrun: Cell<Overrun>,
     /// The disk metrics.
@@ -158,7 +160,7 @@ impl StorageThread {
         store: impl Fn(&Folder, &SnapshotTask) -> io::Result<u64> + Send + 'static,
     ) -> io::Result<Self> {
         let (batches, received) = bounded(WAITING_BATCHES_MAX);
-        let (report, news) = ring(WAITING_NEWS_MAX);
+        let (report, reports) = ring(WAITING_NEWS_MAX);
         let (encode, encoded) = start_encoder(files.folder()?, store)?;
         let ends = Ends { received, report, encode: encode.clone(), encoded };
         let storage = Storage {
@@ -175,15 +177,22 @@ impl StorageThread {
             writes_seen: 0,
             lock,
         };
-        let figures = Arc::clone(&storage.figures);
+        let metrics = Arc::clone(&storage.figures);
         let thread = Builder::new().name("holdfast-store".into());
         let handle = thread.spawn(move || storage.run())?;
         let overrun = Cell::new(Overrun::No);
-        Ok(Self { batches: Some(batches), encode, news, overrun, figures, handle: Some(handle) })
+        Ok(Self {
+            batches: Some(batches),
+            encode,
+            news: reports,
+            overrun,
+            figures: metrics,
+            handle: Some(handle),
+        })
     }
 
-    /// Queues a batch after all earlier batches. Never blocks: a disk that is too far behind is
-    /// reported as failed.
+    /// Queues a batch of log writes after all earlier batches. Never blocks: a disk that is too far
+    /// behind is reported as failed.
     pub fn write(&self, batch: WriteBatch) {
         if self.overrun.get() != Overrun::No {
             return;
@@ -202,7 +211,7 @@ impl StorageThread {
         let _sent = self.encode.send(Task::Discard(discarded));
     }
 
-    /// Returns the next report, if there is one.
+    /// Returns the storage thread's next report, if there is one.
     pub fn poll_report(&self) -> Option<Stored> {
         match self.overrun.get() {
             Overrun::No => self.news.pop(),
@@ -244,7 +253,7 @@ enum Task {
 struct Encoded {
     /// The log index of the snapshot.
     of: u64,
-    /// The same index if the snapshot was stored, or the error.
+    /// The snapshot's log index if the snapshot was stored, or else the error.
     outcome: io::Result<u64>,
 }
 
@@ -252,15 +261,14 @@ struct Encoded {
 /// second, and votes and commits must not wait for it. The thread ends when its senders are
 /// dropped.
 fn start_encoder(
-    folder: Folder,
+    dir: Folder,
     store: impl Fn(&Folder, &SnapshotTask) -> io::Result<u64> + Send + 'static,
 ) -> io::Result<(Sender<Task>, Receiver<Encoded>)> {
     // The queue stays short: a replica encodes one snapshot at a time, and discards a value for
     // each snapshot it receives.
     let (encode, to_encode) = unbounded::<Task>();
     let (done, encoded) = unbounded();
-    let store =
-        move |task: &SnapshotTask| Encoded { of: task.index(), outcome: store(&folder, task) };
+    let store = move |task: &SnapshotTask| Encoded { of: task.index(), outcome: store(&dir, task) };
     Builder::new().name("holdfast-encode".into()).spawn(move || {
         for task in to_encode {
             match task {
@@ -278,10 +286,10 @@ fn encoder_ended() -> io::Error {
 }
 
 /// Stores the snapshot of a task and returns its log index.
-pub(super) fn store_snapshot(folder: &Folder, task: &SnapshotTask) -> io::Result<u64> {
+pub(super) fn store_snapshot(dir: &Folder, task: &SnapshotTask) -> io::Result<u64> {
     if let FileOp::Replace { name, bytes } = task.seal().map_err(io::Error::other)? {
         tracing::debug!(name, bytes = bytes.len(), "snapshot encoded");
-        folder.replace(&name, &bytes)?;
+        dir.replace(&name, &bytes)?;
     }
     Ok(task.index())
 }
@@ -313,7 +321,8 @@ struct Storage<W> {
     writer: WalWriter,
     ends: Ends,
     wake: W,
-    /// The checkpoint that waits for its snapshot to be stored. Later batches are added to it.
+    /// The checkpoint (a new start of the log at a snapshot) that waits for its snapshot to be
+    /// stored. Later batches are added to it.
     checkpoint: Option<Checkpoint>,
     /// The last batch that exists only in `checkpoint`, if its snapshot came from the leader. The
     /// log on disk ends before that snapshot.
@@ -371,18 +380,18 @@ impl<W: Fn()> Storage<W> {
         outcome
     }
 
-    fn tell(&self, mut news: Stored) {
-        while let Err(untaken) = self.ends.report.push(news) {
+    fn tell(&self, mut reports: Stored) {
+        while let Err(untaken) = self.ends.report.push(reports) {
             if self.ends.report.is_abandoned() {
                 return;
             }
-            news = untaken;
+            reports = untaken;
             std::thread::sleep(NEWS_PAUSE);
         }
         (self.wake)();
     }
 
-    /// Stores a batch together with the batches queued behind it, up to a limit.
+    /// Stores a batch of log writes together with the batches queued behind it, up to a limit.
     fn store_group(&mut self, first: WriteBatch) -> io::Result<()> {
         let mut group = vec![first];
         while group.len() < GROUP_BATCHES_MAX {
@@ -402,18 +411,18 @@ impl<W: Fn()> Storage<W> {
             steps.extend(self.writer.write(&batch).map_err(io::Error::other)?);
             last = Some(batch.number);
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         self.files.carry_out(steps)?;
-        self.figures.note_write(begun.elapsed());
+        self.figures.note_write(started.elapsed());
         if let Some(last) = last {
             self.tell(Stored::Persisted(last));
         }
         Ok(())
     }
 
-    /// Moves a checkpoint out of its batch if its snapshot must still be encoded or decoded. The
-    /// log already holds the content of a local snapshot, but a snapshot from the leader is not
-    /// stored anywhere yet.
+    /// Moves a log checkpoint out of its batch of writes if its snapshot must still be encoded or
+    /// decoded. The log already holds the content of a local snapshot, but a snapshot from the
+    /// leader is not stored anywhere yet.
     fn defer_checkpoint(&mut self, batch: &mut WriteBatch) -> io::Result<()> {
         let takes_time = |checkpoint: &mut Checkpoint| {
             let data = &checkpoint.snapshot.data;
@@ -478,20 +487,20 @@ impl<W: Fn()> Storage<W> {
     /// Reports the state of the disk space if it has changed.
     fn tell_room(&mut self) {
         let found = self.files.room();
-        if let Ok(room) = &found {
-            self.figures.free_bytes.store(room.free_bytes, Ordering::Relaxed);
+        if let Ok(space) = &found {
+            self.figures.free_bytes.store(space.free_bytes, Ordering::Relaxed);
         }
-        let room = match (&self.put_off, found) {
+        let space = match (&self.put_off, found) {
             (Some(reason), _) => {
                 Err(format!("cannot write a snapshot of the replicated log: {reason}"))
             }
-            (None, Ok(room)) => room.verdict(),
+            (None, Ok(space)) => space.verdict(),
             // The next write will report a more specific error.
             (None, Err(_)) => return,
         };
-        if self.room != room {
-            self.room.clone_from(&room);
-            self.tell(Stored::Room(room));
+        if self.room != space {
+            self.room.clone_from(&space);
+            self.tell(Stored::Room(space));
         }
     }
 

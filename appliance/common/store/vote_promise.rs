@@ -12,29 +12,30 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// The name of the file that holds the duration of this member's promises, in nanoseconds.
+/// The name of the file that holds the time for which this member promises a leader not to vote for
+/// another member, in nanoseconds.
 const PROMISE: &str = "promise";
 
-/// Waits until any longer promise of an earlier process has expired, then records the duration of
-/// this process's promises.
+/// Waits until the previous daemon process's promise not to vote for another leader has expired, if
+/// that promise was longer than ours. Then records the duration of this process's promises.
 ///
 /// # Errors
 /// Returns a [`StoreError`] if the file cannot be read or written.
 pub fn wait_for_previous_promise(
-    folder: &Path,
+    dir: &Path,
     timing: &Timing,
     incarnation: u64,
 ) -> Result<(), StoreError> {
-    let noted = noted_ns(folder)?;
+    let noted = noted_ns(dir)?;
     std::thread::sleep(Duration::from_nanos(left_ns(noted, incarnation, timing)));
     if noted == Some(timing.promise_ns()) {
         return Ok(());
     }
-    write_durably(folder, PROMISE, format!("{}\n", timing.promise_ns()).as_bytes())
+    write_durably(dir, PROMISE, format!("{}\n", timing.promise_ns()).as_bytes())
 }
 
-/// Returns the time to wait. The quarantine at startup already covers promises that are no longer
-/// than those of `timing`.
+/// Returns how long to wait for the previous process's promise not to vote. The period without
+/// voting after each start already covers promises that are no longer than those of `timing`.
 fn left_ns(noted: Option<u64>, incarnation: u64, timing: &Timing) -> u64 {
     // Earlier releases did not record the duration.
     let unknown = if incarnation > 1 { Timing::RELAXED.promise_ns() } else { 0 };
@@ -42,8 +43,8 @@ fn left_ns(noted: Option<u64>, incarnation: u64, timing: &Timing) -> u64 {
     if earlier > timing.promise_ns() { earlier } else { 0 }
 }
 
-fn noted_ns(folder: &Path) -> Result<Option<u64>, StoreError> {
-    let path = folder.join(PROMISE);
+fn noted_ns(dir: &Path) -> Result<Option<u64>, StoreError> {
+    let path = dir.join(PROMISE);
     match read_text(&path, STATE_BYTES_MAX) {
         // If the file is corrupt, assume the longest promise.
         Ok(text) => Ok(Some(text.trim_end().parse().unwrap_or(u64::MAX))),
@@ -64,17 +65,17 @@ mod tests {
         assert_eq!(left_ns(noted(usual), 9, &brisk), 25_000_000);
         assert_eq!(left_ns(noted(usual), 9, &usual), 0, "the quarantine is as long");
         assert_eq!(left_ns(noted(usual), 9, &relaxed), 0, "the quarantine is longer");
-        assert_eq!(left_ns(None, 1, &usual), 0, "nobody was before it");
+        assert_eq!(left_ns(None, 1, &usual), 0, "there was no previous owner");
         assert_eq!(left_ns(None, 2, &usual), 180_000_000, "it may have been anything");
         assert_eq!(left_ns(Some(u64::MAX), 2, &usual), 180_000_000);
     }
 
     #[test]
     fn each_start_records_the_duration_of_its_vote_promises() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for (incarnation, timing) in (1..).zip([Timing::RELAXED, Timing::DEFAULT, Timing::BRISK]) {
-            wait_for_previous_promise(folder.path(), &timing, incarnation).unwrap();
-            assert_eq!(noted_ns(folder.path()).unwrap(), Some(timing.promise_ns()));
+            wait_for_previous_promise(dir.path(), &timing, incarnation).unwrap();
+            assert_eq!(noted_ns(dir.path()).unwrap(), Some(timing.promise_ns()));
         }
     }
 }

@@ -16,7 +16,7 @@ pub(super) const READ_BUDGET_BYTES: usize = 1024 * 1024;
 /// receiver would block the controller until a whole snapshot is encrypted.
 const WRITE_BUDGET_BYTES: usize = 256 * 1024;
 
-/// The reason why a channel has ended.
+/// The reason why a TLS connection has ended.
 #[derive(Debug)]
 pub(crate) enum End {
     /// The peer closed the connection, or the network failed.
@@ -58,7 +58,7 @@ pub(crate) struct Channel {
     /// The messages to send. The first may be partly sent.
     queue: VecDeque<MessageBytes>,
     queued_bytes: usize,
-    /// The framing progress of the first message.
+    /// The encoder that splits the first queued message into frames, with its progress.
     frames: Frames,
     limits: QueueLimits,
     dropped: u64,
@@ -205,7 +205,7 @@ impl Channel {
                 Ok(state) => state,
                 Err(error) => {
                     // Send the alert if possible, so that the peer can log the reason too.
-                    let _told = self.tls.write_tls(&mut self.stream);
+                    let _sent = self.tls.write_tls(&mut self.stream);
                     return Err(End::Refused(Refusal::of(&error)));
                 }
             };
@@ -235,6 +235,6 @@ impl Channel {
     /// Sends a TLS `close_notify`, if that is possible without blocking.
     pub(crate) fn close(&mut self) {
         self.tls.send_close_notify();
-        let _told = self.tls.write_tls(&mut self.stream);
+        let _sent = self.tls.write_tls(&mut self.stream);
     }
 }

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_beyond_the_limit_is_refused_before_it_is_stored() {
+    fn oversized_message_is_refused_before_it_is_buffered() {
         let mut assembler = Assembler::new(10);
         assembler.push(&11u32.to_be_bytes());
         assert_eq!(assembler.next_message(), Err(TooLong));

@@ -9,9 +9,9 @@ pub(super) const GREETING_BYTES: usize = 21;
 /// The purpose of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The connection carries one lane of a member's messages.
+    /// The connection carries one class (lane) of a member's messages, such as heartbeats.
     Lane(Lane),
-    /// The connection carries the crash reports of a member's guardian.
+    /// The connection carries the crash reports of a member's guardian (crash monitor).
     Guardian,
 }
 

@@ -30,27 +30,29 @@ use std::time::Duration;
 
 const LISTENER: Token = Token(0);
 
-/// The handshakes of a member's address that do not count when the table is full: three lanes and a
-/// guardian, twice.
+/// The number of TLS handshakes from one member's address that are protected from eviction when the
+/// handshake table is full. A member opens three connections and its crash monitor one, and each
+/// may be replaced once.
 const MEMBER_HANDSHAKES: usize = 8;
 
 /// The share of the thread's time for handshakes from addresses that are not members'.
 const OTHERS_PERCENT: u64 = 50;
 
-/// The connections that the kernel keeps until they are accepted. Beyond that it drops SYNs, also
-/// those of members.
+/// The listen backlog: the number of connections that the kernel keeps until they are accepted.
+/// Beyond that number, the kernel drops SYNs, also those of members.
 const BACKLOG: i32 = 1_024;
 
-/// The most connections that are accepted between two steps of handshakes.
+/// The maximum number of connections that are accepted before the thread continues with its TLS
+/// handshakes.
 const ACCEPTS_PER_TURN: usize = 16;
 
 /// The pause after `accept` has failed, for example for lack of file descriptors.
 const ACCEPT_RETRY_MS: u64 = 100;
 
-/// The most events that one turn takes from the poll.
+/// The maximum number of socket events that the handshake thread takes from one poll.
 const EVENTS_MAX: usize = 256;
 
-/// A connection whose client has not introduced itself yet.
+/// A connection whose client has not sent its first, identifying message yet.
 #[derive(Debug)]
 pub(super) struct Incoming {
     pub(super) channel: Box<Channel>,
@@ -67,13 +69,15 @@ struct Shared {
     /// An eventfd in the controller's poll. That poll is edge-triggered, so the counter need not be
     /// read.
     wake: OwnedFd,
-    /// The newest value of each setting, until the thread takes it.
+    /// The latest TLS configuration and member addresses, held here until the handshake thread
+    /// takes them.
     tls: ArrayQueue<Arc<ServerConfig>>,
     members: ArrayQueue<BTreeSet<IpAddr>>,
     is_closed: AtomicBool,
 }
 
-/// The controller's end of the thread. Dropping it closes the listener and ends the thread.
+/// The controller's handle to the thread that accepts connections and does their TLS handshakes.
+/// Dropping it closes the listener and ends the thread.
 #[derive(Debug)]
 pub(super) struct Handshakes(Arc<Shared>);
 
@@ -108,7 +112,7 @@ impl Handshakes {
         self.0.tls.force_push(tls);
     }
 
-    /// Sets the addresses whose handshakes come first.
+    /// Sets the members' addresses, whose TLS handshakes are served before those of other clients.
     pub(super) fn set_members(&self, members: BTreeSet<IpAddr>) {
         self.0.members.force_push(members);
     }
@@ -127,8 +131,8 @@ impl Drop for Handshakes {
     }
 }
 
-/// Returns the connection that a full table loses: the oldest one of the address that has the most.
-/// `table` lists the connections from the oldest to the newest.
+/// Returns the connection to close when the table of handshakes is full: the oldest one of the
+/// address that has the most. `table` lists the connections from the oldest to the newest.
 pub(super) fn victim(
     table: impl Iterator<Item = (Token, IpAddr)>,
     members: &BTreeSet<IpAddr>,
@@ -144,7 +148,7 @@ pub(super) fn victim(
     ranks.max().map(|(_, Reverse(oldest))| oldest)
 }
 
-/// The state of the thread.
+/// The state of the thread that accepts connections and does their TLS handshakes.
 #[derive(Debug)]
 struct Acceptor {
     kind: &'static str,
@@ -229,7 +233,8 @@ impl Acceptor {
         }
     }
 
-    /// Closes late connections, accepts new ones, and takes one step of one handshake.
+    /// Closes connections that have timed out, accepts new connections, and advances one TLS
+    /// handshake by one step.
     fn turn(&mut self, clock: impl Fn() -> Nanos) {
         let now = clock();
         while let Some((&token, _)) = self.table.iter().next().filter(|(_, it)| it.deadline <= now)
@@ -241,12 +246,12 @@ impl Acceptor {
                 self.accept(now);
             }
         }
-        let began = clock();
-        if let Some(token) = self.member_queue.pop(began) {
+        let started_at = clock();
+        if let Some(token) = self.member_queue.pop(started_at) {
             self.step(token);
-        } else if let Some(token) = self.other_queue.pop(began) {
+        } else if let Some(token) = self.other_queue.pop(started_at) {
             self.step(token);
-            self.other_queue.charge(began, clock());
+            self.other_queue.charge(started_at, clock());
         }
     }
 
@@ -281,12 +286,13 @@ impl Acceptor {
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut stream, token, interest)?;
         let tls = ServerConnection::new(Arc::clone(&self.tls)).map_err(io::Error::other)?;
-        let ArrivalLimits { strangers, introduction_ms, queue, message_bytes } = self.limits;
+        let ArrivalLimits { strangers: unidentified, introduction_ms, queue, message_bytes } =
+            self.limits;
         let channel = Box::new(Channel::new(stream, tls.into(), queue, message_bytes));
         self.table
             .insert(token, Incoming { channel, from, deadline: now.plus_ms(introduction_ms) });
         let sources = self.table.iter().map(|(token, incoming)| (*token, incoming.from.ip()));
-        if self.table.len() > strangers
+        if self.table.len() > unidentified
             && let Some(victim) = victim(sources, &self.members)
         {
             self.refuse(victim, Refusal::TooManyStrangers);
@@ -373,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_client_is_closed_at_its_deadline() {
+    fn client_that_sends_no_tls_handshake_is_closed_at_its_deadline() {
         let mut acceptor = acceptor();
         let mut silent = arrive(&mut acceptor, 2);
         let deadline = START.plus_ms(GREETING_MS);
@@ -384,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_evicts_from_the_address_with_the_most_handshakes_and_spares_a_member() {
+    fn full_handshake_table_evicts_from_the_busiest_address_and_spares_members() {
         let mut acceptor = acceptor();
         let sources = [1, 1, 1, 1, 2].into_iter().chain([3; 100]);
         let mut clients: Vec<_> = sources.map(|host| arrive(&mut acceptor, host)).collect();
@@ -394,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn other_addresses_get_a_share_of_the_time_and_a_member_does_not_wait_for_them() {
+    fn tls_handshakes_of_members_go_before_rate_limited_other_addresses() {
         let mut acceptor = acceptor();
         // By this clock every step takes 400 ms, and a turn begins at the start.
         let turn = |acceptor: &mut Acceptor| {

@@ -20,10 +20,10 @@ use std::net::{IpAddr, SocketAddr};
 /// The limits for incoming connections.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ArrivalLimits {
-    /// The most unfinished TLS handshakes, and also the most authenticated connections without a
-    /// first message.
+    /// The maximum number of unfinished TLS handshakes, and also of authenticated connections
+    /// without a first message.
     pub(crate) strangers: usize,
-    /// The time for the handshake, and again for the first message.
+    /// The timeout for the TLS handshake, and separately for the client's first message.
     pub(crate) introduction_ms: u64,
     /// The limits of each connection's send queue.
     pub(crate) queue: QueueLimits,
@@ -97,7 +97,7 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         self.handshakes.renew(credentials.server());
     }
 
-    /// Sets the addresses whose handshakes come first.
+    /// Sets the members' addresses, whose TLS handshakes are served before those of other clients.
     pub(crate) fn set_members(&self, members: BTreeSet<IpAddr>) {
         self.handshakes.set_members(members);
     }
@@ -107,7 +107,8 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         self.handshakes.refusals()
     }
 
-    /// Takes over one authenticated connection, and returns whether there was one.
+    /// Takes one authenticated connection from the TLS handshake thread, and returns whether there
+    /// was one.
     pub(crate) fn accept_one(&mut self, now: Nanos) -> bool {
         let Some(Incoming { mut channel, from, .. }) = self.handshakes.pop() else {
             return false;
@@ -126,7 +127,7 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         // still starting.
         let deadline = now.plus_ms(self.limits.introduction_ms);
         self.connections.insert(token, Arrived { channel, from, who: None, deadline });
-        let sources = self.strangers().map(|(token, arrived)| (*token, arrived.from.ip()));
+        let sources = self.strangers().map(|(token, connection)| (*token, connection.from.ip()));
         let is_full = self.strangers().count() > self.limits.strangers;
         if let Some(victim) = victim(sources, &BTreeSet::new()).filter(|_| is_full) {
             self.end(victim, &End::Refused(Refusal::TooManyStrangers));
@@ -135,7 +136,7 @@ impl<W: Copy + Eq> IncomingConnections<W> {
     }
 
     fn strangers(&self) -> impl Iterator<Item = (&Token, &Arrived<W>)> {
-        self.connections.iter().filter(|(_, arrived)| arrived.who.is_none())
+        self.connections.iter().filter(|(_, connection)| connection.who.is_none())
     }
 
     pub(crate) fn contains(&self, token: Token) -> bool {
@@ -149,13 +150,14 @@ impl<W: Copy + Eq> IncomingConnections<W> {
     /// Returns each identified client with its certificate.
     pub(crate) fn certificates(&self) -> impl Iterator<Item = (W, &CertificateDer<'static>)> {
         let known = self.connections.values();
-        known.filter_map(|arrived| Some((arrived.who?, arrived.channel.certificate()?)))
+        known.filter_map(|connection| Some((connection.who?, connection.channel.certificate()?)))
     }
 
-    /// Returns the connection of `who`, if there is one.
-    pub(crate) fn find_mut(&mut self, who: W) -> Option<(Token, &mut Arrived<W>)> {
-        let found = self.connections.iter_mut().find(|(_, arrived)| arrived.who == Some(who));
-        found.map(|(token, arrived)| (*token, arrived))
+    /// Returns the connection of `identity`, if there is one.
+    pub(crate) fn find_mut(&mut self, identity: W) -> Option<(Token, &mut Arrived<W>)> {
+        let found =
+            self.connections.iter_mut().find(|(_, connection)| connection.who == Some(identity));
+        found.map(|(token, connection)| (*token, connection))
     }
 
     /// Reads and writes pending data. Received messages are then available from
@@ -166,16 +168,16 @@ impl<W: Copy + Eq> IncomingConnections<W> {
 
     /// Like [`Self::pump`], but stops reading after `bytes`.
     pub(crate) fn pump_some(&mut self, token: Token, bytes: usize) -> Result<Drained, End> {
-        let Some(arrived) = self.connections.get_mut(&token) else { return Ok(Drained::Wholly) };
-        let read = arrived.channel.read_some(bytes)?;
-        let written = arrived.channel.flush()?;
+        let Some(connection) = self.connections.get_mut(&token) else { return Ok(Drained::Wholly) };
+        let read = connection.channel.read_some(bytes)?;
+        let written = connection.channel.flush()?;
         Ok(if written == Drained::Partly { written } else { read })
     }
 
     /// Returns the next complete message of a connection.
     pub(crate) fn next_message(&mut self, token: Token) -> Result<Option<Vec<u8>>, End> {
-        let Some(arrived) = self.connections.get_mut(&token) else { return Ok(None) };
-        arrived.channel.next_message()
+        let Some(connection) = self.connections.get_mut(&token) else { return Ok(None) };
+        connection.channel.next_message()
     }
 
     /// Records that a connection has unread data that no poll event will signal.
@@ -183,29 +185,29 @@ impl<W: Copy + Eq> IncomingConnections<W> {
         self.unread.insert(token);
     }
 
-    /// Returns whether any connection is marked as unread.
+    /// Returns whether any connection has unread data that no poll event will signal.
     pub(crate) fn has_unread(&self) -> bool {
         !self.unread.is_empty()
     }
 
-    /// Returns the connections marked as unread, and clears the marks.
+    /// Returns and forgets the connections that have unread data that no poll event will signal.
     pub(crate) fn take_unread(&mut self) -> BTreeSet<Token> {
         std::mem::take(&mut self.unread)
     }
 
-    /// Identifies a connection as `who`, and closes any earlier connection of `who`.
-    pub(crate) fn introduce(&mut self, token: Token, who: W) {
-        self.retain(|known| known != who);
-        if let Some(arrived) = self.connections.get_mut(&token) {
-            arrived.who = Some(who);
+    /// Identifies a connection as `identity`, and closes any earlier connection of `identity`.
+    pub(crate) fn introduce(&mut self, token: Token, identity: W) {
+        self.retain(|known| known != identity);
+        if let Some(connection) = self.connections.get_mut(&token) {
+            connection.who = Some(identity);
         }
     }
 
     /// Closes the identified connections for which `keep` returns false.
     pub(crate) fn retain(&mut self, keep: impl Fn(W) -> bool) {
         let unread = &mut self.unread;
-        self.connections.retain(|token, arrived| {
-            let kept = arrived.who.is_none_or(&keep);
+        self.connections.retain(|token, connection| {
+            let kept = connection.who.is_none_or(&keep);
             if !kept {
                 unread.remove(token);
             }
@@ -215,14 +217,14 @@ impl<W: Copy + Eq> IncomingConnections<W> {
 
     /// Returns the earliest deadline of an unidentified connection.
     pub(crate) fn poll_timeout(&self) -> Option<Nanos> {
-        self.strangers().map(|(_, arrived)| arrived.deadline).min()
+        self.strangers().map(|(_, connection)| connection.deadline).min()
     }
 
     /// Closes the connections that have not identified themselves in time.
     pub(crate) fn handle_timeout(&mut self, now: Nanos) {
         let late: Vec<Token> = self
             .strangers()
-            .filter(|(_, arrived)| arrived.deadline <= now)
+            .filter(|(_, connection)| connection.deadline <= now)
             .map(|(token, _)| *token)
             .collect();
         for token in late {
@@ -233,10 +235,10 @@ impl<W: Copy + Eq> IncomingConnections<W> {
     /// Closes a connection, counts a refusal, and returns the client's identity if it is known.
     pub(crate) fn end(&mut self, token: Token, end: &End) -> Option<W> {
         self.unread.remove(&token);
-        let Arrived { from, who, .. } = self.connections.remove(&token)?;
+        let Arrived { from, who: identity, .. } = self.connections.remove(&token)?;
         if let End::Refused(refusal) = end {
             self.refusals().report(self.kind, from, *refusal);
         }
-        who
+        identity
     }
 }

@@ -19,10 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 
-/// The first poll token of the second link, far above any token of the first link.
+/// The first poll token of the second, redundant link between members, far above any token of the
+/// first link.
 const SECOND_TOKENS_FROM: usize = 1 << 39;
 
-/// The members' listening addresses on one link.
+/// The members' listening addresses on one of the redundant cluster networks (links).
 #[derive(Debug, Clone, Default)]
 pub struct Addresses {
     /// This member's address.
@@ -31,7 +32,7 @@ pub struct Addresses {
     pub others: BTreeMap<u64, SocketAddr>,
 }
 
-/// The connections to and from all other members, over both links.
+/// The connections to and from all other members, over one or two redundant networks (links).
 #[derive(Debug)]
 pub struct Ways {
     first: Transport,
@@ -66,10 +67,10 @@ impl Ways {
         let no_address = || io::Error::other("this member has no cluster address to listen on");
         let second = second.own.and_then(|address| {
             let (others, keys) = (second.others, credentials.clone());
-            let doors = registry.try_clone().ok()?;
-            let made =
-                Transport::new(own, address, others.clone(), keys, doors, SECOND_TOKENS_FROM);
-            match made {
+            let listeners = registry.try_clone().ok()?;
+            let created =
+                Transport::new(own, address, others.clone(), keys, listeners, SECOND_TOKENS_FROM);
+            match created {
                 Ok(transport) => {
                     Some(Second { transport, addresses: others, reached: BTreeSet::new() })
                 }
@@ -94,7 +95,8 @@ impl Ways {
         std::iter::once(&mut self.first).chain(second)
     }
 
-    /// See [`Transport::set_members`]. `members` holds the addresses on the first link.
+    /// Replaces the members to connect to, like [`Transport::set_members`]. `members` holds the
+    /// addresses on the first link.
     pub fn set_members(&mut self, members: BTreeMap<u64, SocketAddr>, retired: BTreeSet<u64>) {
         if let Some(Second { transport, addresses, .. }) = &mut self.second {
             let there = addresses.iter().filter(|(id, _)| members.contains_key(id));
@@ -108,7 +110,7 @@ impl Ways {
         self.all().flat_map(Transport::connected_members).collect()
     }
 
-    /// Returns the members whose guardian is connected on any link.
+    /// Returns the members whose guardian (crash monitor) is connected on any link.
     pub fn guardians(&self) -> BTreeSet<u64> {
         self.all().flat_map(Transport::guardians).collect()
     }
@@ -119,8 +121,8 @@ impl Ways {
         let mut missing: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
         let with_two = self.second.iter().flat_map(|second| second.transport.members.keys());
         for member in with_two {
-            for (_, way) in self.all().zip(1..).filter(|(way, _)| !way.connected(*member)) {
-                missing.entry(*member).or_default().push(way);
+            for (_, link) in self.all().zip(1..).filter(|(link, _)| !link.connected(*member)) {
+                missing.entry(*member).or_default().push(link);
             }
         }
         missing
@@ -130,7 +132,7 @@ impl Ways {
     #[must_use]
     pub fn certificate_days(&self, now_unix_ms: u64) -> BTreeMap<u64, i64> {
         let mut days = BTreeMap::new();
-        for (member, left) in self.all().flat_map(|way| way.certificate_days(now_unix_ms)) {
+        for (member, left) in self.all().flat_map(|link| link.certificate_days(now_unix_ms)) {
             days.entry(member)
                 .and_modify(|known: &mut i64| *known = left.min(*known))
                 .or_insert(left);
@@ -146,12 +148,12 @@ impl Ways {
 
     /// Returns the numbers of refused connections by reason, separately for each link.
     pub fn refusals(&self) -> impl Iterator<Item = (super::Refusal, u64)> {
-        self.all().flat_map(|way| way.refusals().iter())
+        self.all().flat_map(|link| link.refusals().iter())
     }
 
-    /// See [`Transport::renew`].
+    /// Uses new TLS credentials on both links; see [`Transport::renew`].
     pub fn renew(&mut self, credentials: &Credentials) {
-        self.all_mut().for_each(|way| way.renew(credentials.clone()));
+        self.all_mut().for_each(|link| link.renew(credentials.clone()));
     }
 
     /// Returns this member's credentials.
@@ -192,7 +194,7 @@ impl Ways {
     }
 
     fn is_connected(&self, member: u64) -> bool {
-        self.second.is_some() && self.all().any(|way| way.connected(member))
+        self.second.is_some() && self.all().any(|link| link.connected(member))
     }
 
     /// Handles a poll event.
@@ -233,9 +235,9 @@ impl Ways {
         self.all().any(Transport::has_unfinished)
     }
 
-    /// Continues the reads and writes that used up their budget.
+    /// Continues the socket reads and writes that stopped at their per-call byte limit.
     pub fn handle_unfinished(&mut self, now: Nanos) {
-        self.all_mut().for_each(|way| way.handle_unfinished(now));
+        self.all_mut().for_each(|link| link.handle_unfinished(now));
     }
 
     /// Returns the time at which [`Self::handle_timeout`] must be called.
@@ -246,7 +248,7 @@ impl Ways {
 
     /// Starts the connection attempts that are due, and closes connections that have timed out.
     pub fn handle_timeout(&mut self, now: Nanos) {
-        self.all_mut().for_each(|way| way.handle_timeout(now));
+        self.all_mut().for_each(|link| link.handle_timeout(now));
     }
 
     /// Sends a TLS `close_notify` on all outgoing connections.

@@ -37,39 +37,39 @@ impl Transport {
         let certificates = self.arrivals.certificates();
         // Ignore guardians, which switch to their member's new certificate later.
         let of_lanes = certificates.filter(|((_, purpose), _)| *purpose != Purpose::Guardian);
-        let former = of_lanes.filter(|(_, it)| self.credentials.is_from_previous_ca(it));
-        former.map(|((member, _), _)| member).collect::<BTreeSet<_>>().into_iter()
+        let previous = of_lanes.filter(|(_, it)| self.credentials.is_from_previous_ca(it));
+        previous.map(|((member, _), _)| member).collect::<BTreeSet<_>>().into_iter()
     }
 
-    /// Opens a replacement for each established lane to `member`.
+    /// Opens a replacement for each established connection to `member`.
     pub(super) fn replace_lanes(&mut self, member: u64) {
         let replaced: BTreeSet<Token> = self.dialled.values().filter_map(|d| d.replaces).collect();
-        let standing = self.dialled.iter().filter(|(token, dialled)| {
-            dialled.member == member
-                && matches!(dialled.state, DialState::Up { .. })
+        let standing = self.dialled.iter().filter(|(token, outgoing)| {
+            outgoing.member == member
+                && matches!(outgoing.state, DialState::Up { .. })
                 && !replaced.contains(token)
         });
         let standing: Vec<(Token, Lane)> = standing.map(|(token, d)| (*token, d.lane)).collect();
-        for (former, lane) in standing {
+        for (previous, lane) in standing {
             let Some(token) = self.free_token() else { return };
-            self.dialled.insert(token, Dialled::new(member, lane, Some(former)));
+            self.dialled.insert(token, Dialled::new(member, lane, Some(previous)));
         }
     }
 
     /// Retires a connection whose replacement is established. Its unsent messages are lost.
-    pub(super) fn end_replaced(&mut self, now: Nanos, former: Token) {
-        self.unsent.remove(&former);
-        let Some(dialled) = self.dialled.get_mut(&former) else { return };
-        let to = dialled.member;
-        for _ in 0..std::mem::replace(&mut dialled.snapshots, 0) {
+    pub(super) fn end_replaced(&mut self, now: Nanos, previous: Token) {
+        self.unsent.remove(&previous);
+        let Some(outgoing) = self.dialled.get_mut(&previous) else { return };
+        let to = outgoing.member;
+        for _ in 0..std::mem::replace(&mut outgoing.snapshots, 0) {
             self.events.push_back(TransportEvent::SnapshotSent { to, delivered: false });
         }
         let waiting = DialState::Waiting { until: Nanos::MAX };
-        match std::mem::replace(&mut dialled.state, waiting) {
+        match std::mem::replace(&mut outgoing.state, waiting) {
             DialState::Up { channel } => {
-                dialled.state = DialState::Replaced { channel, until: now.plus_ms(REPLACED_MS) };
+                outgoing.state = DialState::Replaced { channel, until: now.plus_ms(REPLACED_MS) };
             }
-            _ => drop(self.dialled.remove(&former)),
+            _ => drop(self.dialled.remove(&previous)),
         }
     }
 
@@ -80,8 +80,8 @@ impl Transport {
         member: u64,
         certificate: &CertificateDer<'_>,
     ) -> bool {
-        let of_member = self.dialled.values().filter(|dialled| dialled.member == member);
-        let mut shown = of_member.filter_map(|dialled| match &dialled.state {
+        let of_member = self.dialled.values().filter(|outgoing| outgoing.member == member);
+        let mut shown = of_member.filter_map(|outgoing| match &outgoing.state {
             DialState::Up { channel } => channel.certificate(),
             _ => None,
         });

@@ -18,11 +18,11 @@ struct Member {
 }
 
 impl Member {
-    fn new(own: u64, address: SocketAddr, members: &[(u64, SocketAddr)], folder: &Path) -> Self {
+    fn new(own: u64, address: SocketAddr, members: &[(u64, SocketAddr)], dir: &Path) -> Self {
         let poll = Poll::new().unwrap();
         let registry = poll.registry().try_clone().unwrap();
         let members = members.iter().copied().collect();
-        let credentials = credentials(folder, own);
+        let credentials = credentials(dir, own);
         let transport =
             Transport::new(own, address, members, credentials, registry, FIRST_TOKEN).unwrap();
         Self { poll, transport, happened: Vec::new() }
@@ -56,8 +56,8 @@ impl Member {
     }
 }
 
-pub(super) fn credentials(folder: &Path, member: u64) -> Credentials {
-    let file = |name: String| folder.join(name);
+pub(super) fn credentials(dir: &Path, member: u64) -> Credentials {
+    let file = |name: String| dir.join(name);
     Credentials::load(
         &file("ca.pem".into()),
         &file(format!("member-{member}.pem")),
@@ -72,15 +72,15 @@ fn free_address() -> SocketAddr {
 }
 
 pub(super) fn authority(members: &[u64]) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    pki::init(folder.path(), "test", members).unwrap();
-    folder
+    let dir = tempfile::tempdir().unwrap();
+    pki::init(dir.path(), "test", members).unwrap();
+    dir
 }
 
 /// Creates two members that have each other's address.
-fn pair(folder: &Path) -> (Member, Member) {
+fn pair(dir: &Path) -> (Member, Member) {
     let (a, b) = (free_address(), free_address());
-    (Member::new(1, a, &[(2, b)], folder), Member::new(2, b, &[(1, a)], folder))
+    (Member::new(1, a, &[(2, b)], dir), Member::new(2, b, &[(1, a)], dir))
 }
 
 fn run_until(ends: &mut [&mut Member], mut done: impl FnMut(&[&mut Member]) -> bool) {
@@ -99,8 +99,8 @@ fn connect(a: &mut Member, b: &mut Member) {
 
 #[test]
 fn member_messages_arrive_in_order_with_the_authenticated_sender() {
-    let folder = authority(&[1, 2]);
-    let (mut a, mut b) = pair(folder.path());
+    let dir = authority(&[1, 2]);
+    let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     assert!(a.happened.contains(&TransportEvent::Up(2)));
 
@@ -118,8 +118,8 @@ fn member_messages_arrive_in_order_with_the_authenticated_sender() {
 
 #[test]
 fn large_messages_directly_after_the_greeting_are_accepted() {
-    let folder = authority(&[1, 2]);
-    let (mut a, mut b) = pair(folder.path());
+    let dir = authority(&[1, 2]);
+    let (mut a, mut b) = pair(dir.path());
     // With this order, the sender writes as soon as it can, and the receiver reads the greeting and
     // the messages together.
     run_until(&mut [&mut b, &mut a], |ends| ends[1].transport.connected(2));
@@ -135,8 +135,8 @@ fn large_messages_directly_after_the_greeting_are_accepted() {
 
 #[test]
 fn a_multi_frame_snapshot_arrives_intact_and_is_reported_as_delivered() {
-    let folder = authority(&[1, 2]);
-    let (mut a, mut b) = pair(folder.path());
+    let dir = authority(&[1, 2]);
+    let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     let snapshot: Vec<u8> = (0..5_000_000u32).map(|i| (i % 251) as u8).collect();
     a.send(2, Lane::Snapshot, &snapshot);
@@ -147,8 +147,8 @@ fn a_multi_frame_snapshot_arrives_intact_and_is_reported_as_delivered() {
 
 #[test]
 fn a_stopped_member_is_reported_down_and_reconnected_after_its_restart() {
-    let folder = authority(&[1, 2]);
-    let (mut a, mut b) = pair(folder.path());
+    let dir = authority(&[1, 2]);
+    let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     let (address_a, address_b) =
         (a.transport.local_address().unwrap(), b.transport.local_address().unwrap());
@@ -165,7 +165,7 @@ fn a_stopped_member_is_reported_down_and_reconnected_after_its_restart() {
     a.turn();
     assert!(a.happened.contains(&TransportEvent::SnapshotSent { to: 2, delivered: false }));
 
-    let mut b = Member::new(2, address_b, &[(1, address_a)], folder.path());
+    let mut b = Member::new(2, address_b, &[(1, address_a)], dir.path());
     connect(&mut a, &mut b);
     a.send(2, Lane::Append, b"welcome back");
     run_until(&mut [&mut a, &mut b], |ends| !ends[1].received().is_empty());
@@ -192,11 +192,11 @@ fn a_member_with_a_foreign_certificate_is_refused_and_counted_on_both_sides() {
 
 #[test]
 fn a_member_that_claims_to_be_another_is_refused() {
-    let folder = authority(&[1, 2, 3]);
+    let dir = authority(&[1, 2, 3]);
     let (a, b) = (free_address(), free_address());
-    let mut one = Member::new(1, a, &[(2, b), (3, free_address())], folder.path());
+    let mut one = Member::new(1, a, &[(2, b), (3, free_address())], dir.path());
     // Member 3 listens at the address of member 2.
-    let mut three = Member::new(3, b, &[(1, a)], folder.path());
+    let mut three = Member::new(3, b, &[(1, a)], dir.path());
     run_until(&mut [&mut one, &mut three], |ends| {
         ends[0].transport.refusals().count(Refusal::WrongMember) > 0
     });
@@ -205,22 +205,22 @@ fn a_member_that_claims_to_be_another_is_refused() {
 
 #[test]
 fn a_non_tls_client_is_refused_and_members_still_connect() {
-    let folder = authority(&[1, 2]);
-    let (mut a, mut b) = pair(folder.path());
+    let dir = authority(&[1, 2]);
+    let (mut a, mut b) = pair(dir.path());
     let address = a.transport.local_address().unwrap();
-    let mut stranger = StdStream::connect(address).unwrap();
-    stranger.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+    let mut client = StdStream::connect(address).unwrap();
+    client.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
     run_until(&mut [&mut a], |ends| ends[0].transport.refusals().count(Refusal::TlsMalformed) > 0);
-    stranger.read_to_end(&mut Vec::new()).ok();
+    client.read_to_end(&mut Vec::new()).ok();
     connect(&mut a, &mut b);
 }
 
 #[test]
 fn an_authenticated_client_that_sends_no_greeting_is_closed_at_its_deadline() {
-    let folder = authority(&[1, 2]);
-    let (mut a, _) = pair(folder.path());
+    let dir = authority(&[1, 2]);
+    let (mut a, _) = pair(dir.path());
     let mut silent = stranger(1, a.transport.local_address().unwrap());
-    let client = credentials(folder.path(), 2).client();
+    let client = credentials(dir.path(), 2).client();
     let mut tls = ClientConnection::new(client, expected_name(1).unwrap()).unwrap();
     tls.complete_io(&mut silent).unwrap();
     run_until(&mut [&mut a], |ends| ends[0].transport.arrivals.poll_timeout().is_some());
@@ -233,8 +233,8 @@ fn an_authenticated_client_that_sends_no_greeting_is_closed_at_its_deadline() {
 
 #[test]
 fn a_heartbeat_is_duplicated_on_the_append_lane_unless_that_lane_is_busy() {
-    let folder = authority(&[1, 2]);
-    let (mut a, mut b) = pair(folder.path());
+    let dir = authority(&[1, 2]);
+    let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     a.send(2, Lane::Heartbeat, b"first");
     run_until(&mut [&mut a, &mut b], |ends| ends[1].received() == [b"first", b"first"]);
@@ -252,8 +252,8 @@ fn a_heartbeat_is_duplicated_on_the_append_lane_unless_that_lane_is_busy() {
 
 #[test]
 fn only_an_immediately_following_duplicate_message_is_dropped() {
-    let folder = authority(&[1, 2]);
-    let (mut a, _) = pair(folder.path());
+    let dir = authority(&[1, 2]);
+    let (mut a, _) = pair(dir.path());
     let message = |(from, text): (u64, &str)| TransportEvent::Message { from, bytes: text.into() };
     let came = [(2, "beat"), (2, "beat"), (3, "beat"), (2, "beat"), (2, "other")];
     a.transport.events = came.map(message).into();
@@ -262,9 +262,9 @@ fn only_an_immediately_following_duplicate_message_is_dropped() {
 }
 
 #[test]
-fn a_full_queue_loses_its_oldest_messages() {
-    let folder = authority(&[1, 2]);
-    let (mut a, mut b) = pair(folder.path());
+fn full_send_queue_drops_its_oldest_messages() {
+    let dir = authority(&[1, 2]);
+    let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     // Send more than the socket buffers and the queue can hold, while nobody reads.
     let big = vec![0u8; 512 * 1024];
@@ -285,12 +285,12 @@ fn a_full_queue_loses_its_oldest_messages() {
 
 #[test]
 fn an_added_member_is_connected_and_a_removed_member_is_refused_as_retired() {
-    let folder = authority(&[1, 2, 3]);
-    let (mut a, mut b) = pair(folder.path());
+    let dir = authority(&[1, 2, 3]);
+    let (mut a, mut b) = pair(dir.path());
     connect(&mut a, &mut b);
     let (at_a, at_b) = (a.transport.local_address().unwrap(), b.transport.local_address().unwrap());
     let at_c = free_address();
-    let mut c = Member::new(3, at_c, &[(1, at_a), (2, at_b)], folder.path());
+    let mut c = Member::new(3, at_c, &[(1, at_a), (2, at_b)], dir.path());
     // Member 1 does not know member 3 yet, but accepts its certificate.
     run_until(&mut [&mut a, &mut b, &mut c], |ends| ends[2].transport.connected(1));
     let both = |other: u64, address| [(other, address), (3, at_c)].into_iter().collect();
@@ -329,18 +329,22 @@ fn ca_rotation_keeps_all_member_connections_up() {
     let load =
         |it: &pki::CredentialFiles| Credentials::load(&it.ca, &it.certificate, &it.key).unwrap();
     let ((of_a, _a), (of_b, _b)) = (files(1), files(2));
-    let former = |end: &Member| end.transport.of_former_authority().count();
+    let previous = |end: &Member| end.transport.of_former_authority().count();
     let settled = |end: &Member| end.transport.dialled.len() == LANES.len();
 
     of_a.take(new.path(), "member-1").unwrap();
     a.transport.renew(load(&of_a));
     run_until(&mut [&mut a, &mut b], |ends| settled(ends[0]));
-    assert_eq!((former(&a), former(&b)), (1, 0), "the other one has its certificate of before");
+    assert_eq!(
+        (previous(&a), previous(&b)),
+        (1, 0),
+        "the other member still has its previous certificate"
+    );
 
     of_b.take(new.path(), "member-2").unwrap();
     b.transport.renew(load(&of_b));
     run_until(&mut [&mut a, &mut b], |ends| {
-        ends.iter().all(|end| settled(end) && former(end) == 0)
+        ends.iter().all(|end| settled(end) && previous(end) == 0)
     });
 
     // The members stop trusting the old CA, one after the other.
@@ -374,17 +378,17 @@ pub(super) fn stranger(host: u8, to: SocketAddr) -> StdStream {
 }
 
 #[test]
-fn tls_handshakes_need_no_turn_of_the_controller() {
-    let folder = authority(&[1, 2]);
-    let (a, mut b) = pair(folder.path());
+fn tls_handshakes_complete_without_the_controller_thread() {
+    let dir = authority(&[1, 2]);
+    let (a, mut b) = pair(dir.path());
     run_until(&mut [&mut b], |ends| ends[0].transport.connected(1));
     drop(a);
 }
 
 #[test]
 fn a_member_connects_while_many_addresses_fill_the_table_of_handshakes() {
-    let folder = authority(&[1, 2]);
-    let (mut a, mut b) = pair(folder.path());
+    let dir = authority(&[1, 2]);
+    let (mut a, mut b) = pair(dir.path());
     let address = a.transport.local_address().unwrap();
     let _silent: Vec<_> = (1..=100).map(|host| stranger(host, address)).collect();
     connect(&mut a, &mut b);

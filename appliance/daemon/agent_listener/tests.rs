@@ -38,19 +38,19 @@ struct Bench {
 impl Bench {
     /// Creates a testbed whose agent uses the certificate and key files named `stem`.
     fn new(stem: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        pki::init(folder.path(), "test", &[1]).unwrap();
-        pki::issue_target(folder.path(), "test", NAME).unwrap();
-        pki::issue_target(folder.path(), "test", "web 2").unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        pki::init(dir.path(), "test", &[1]).unwrap();
+        pki::issue_target(dir.path(), "test", NAME).unwrap();
+        pki::issue_target(dir.path(), "test", "web 2").unwrap();
         let poll = Poll::new().unwrap();
         let registry = || poll.registry().try_clone().unwrap();
         let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let targets = BTreeMap::from([(NAME.to_owned(), TARGET.0)]);
-        let own = credentials(folder.path(), "member-1");
+        let own = credentials(dir.path(), "member-1");
         let listener =
             AgentListener::new(1, any, targets, own, registry(), LISTENER_FIRST).unwrap();
         let members = [(1, listener.local_address().unwrap())];
-        let shown = credentials(folder.path(), stem);
+        let shown = credentials(dir.path(), stem);
         let links = Links::new(NAME, &members, shown, registry(), LINKS_FIRST);
         Self { poll, listener, links, heard: Vec::new() }
     }
@@ -77,10 +77,10 @@ impl Bench {
     }
 }
 
-fn credentials(folder: &Path, stem: &str) -> Credentials {
-    let file = |name: String| folder.join(name);
+fn credentials(dir: &Path, stem: &str) -> Credentials {
+    let file = |name: String| dir.join(name);
     let (certificate, key) = (file(format!("{stem}.pem")), file(format!("{stem}.key")));
-    Credentials::load(&folder.join("ca.pem"), &certificate, &key).unwrap()
+    Credentials::load(&dir.join("ca.pem"), &certificate, &key).unwrap()
 }
 
 fn notice() -> OwnerAnnouncement {
@@ -157,10 +157,10 @@ impl Bench {
 fn unauthenticated_connections_do_not_wake_the_controller() {
     let mut bench = Bench::new("target-web 1");
     for _ in 0..100 {
-        let mut stranger = bench.stranger();
-        stranger.set_read_timeout(Some(PATIENCE)).unwrap();
-        stranger.write_all(b"this is not TLS").unwrap();
-        stranger.read_to_end(&mut Vec::new()).unwrap();
+        let mut client = bench.stranger();
+        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.write_all(b"this is not TLS").unwrap();
+        client.read_to_end(&mut Vec::new()).unwrap();
     }
     assert_eq!(bench.listener.refusals().count(Refusal::TlsMalformed), 100);
     let mut events = Events::with_capacity(1);
@@ -169,7 +169,7 @@ fn unauthenticated_connections_do_not_wake_the_controller() {
 }
 
 #[test]
-fn one_address_that_fills_the_table_does_not_keep_a_target_out() {
+fn agent_connects_while_another_address_fills_the_handshake_table() {
     let mut bench = Bench::new("target-web 1");
     let _silent: Vec<_> = (0..320).map(|_| bench.stranger()).collect();
     bench.run_until("joined", |bench| bench.heard.contains(&(TARGET, TargetEvent::Joined)));
@@ -177,7 +177,7 @@ fn one_address_that_fills_the_table_does_not_keep_a_target_out() {
 }
 
 #[test]
-fn a_flood_of_messages_from_a_target_arrives_whole_and_a_few_in_each_turn() {
+fn message_flood_from_an_agent_is_read_in_bounded_batches_without_loss() {
     let mut bench = Bench::new("target-web 1");
     bench.run_until("joined", |bench| bench.heard.contains(&(TARGET, TargetEvent::Joined)));
     for epoch in 0..1_000 {

@@ -30,8 +30,8 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The number of handshakes at a time, of which one source gets half. Each takes some tens of
-/// kilobytes.
+/// The maximum number of concurrent EAP-TLS handshakes, of which one source address may use half.
+/// Each handshake takes some tens of kilobytes.
 const HANDSHAKES_MAX: usize = 1_000;
 /// The number of logins that may wait to start a handshake: more than IKE has half-open SAs.
 const WAITING_MAX: usize = 2_048;
@@ -52,15 +52,16 @@ pub struct TlsServer {
     /// The values of `local_id`, by which our certificate is chosen.
     identities: Vec<Identity>,
     handshakes: BTreeMap<IkeSpi, Handshake>,
-    /// The sources of the handshakes, including handshakes whose first request is in `runnable`.
+    /// The source addresses of the handshakes in progress, including handshakes whose first request
+    /// is in `runnable`.
     sources: FairTable<IkeSpi>,
     /// The first requests of new handshakes, which wait for room in `sources`.
     waiting: FairQueue<IkeSpi, Asked>,
-    /// Requests that wait only for their turn. Each has an entry in `sources`, which bounds the
-    /// queue.
+    /// The admitted requests that wait only to be processed. Each request has an entry in
+    /// `sources`, which bounds the queue.
     runnable: FairQueue<IkeSpi, Asked>,
     answers: VecDeque<(IkeSpi, Answer)>,
-    /// The latest time that the caller has given.
+    /// The current time, as most recently passed in by the caller.
     now: Nanos,
 }
 
@@ -74,8 +75,8 @@ struct Asked {
 }
 
 impl TlsServer {
-    /// Creates a server that trusts the CAs of these connections and shows the best of these
-    /// certificates for our identities.
+    /// Creates a server that trusts the CAs of these connections and presents the certificate that
+    /// best matches the gateway's identities.
     #[must_use]
     pub fn new(
         connections: &[Connection],
@@ -111,7 +112,7 @@ impl TlsServer {
             _ => None,
         });
         self.terms = trust.and_then(|trust| match server_config::terms(&trust, credentials, &self.identities) {
-            Ok(terms) => Some((trust, Arc::new(terms))),
+            Ok(config) => Some((trust, Arc::new(config))),
             Err(error) => {
                 tracing::error!(event = "eap_tls", %error, "cannot set up TLS, so all EAP-TLS logins will fail");
                 None
@@ -120,15 +121,15 @@ impl TlsServer {
     }
 
     /// Queues the next step of a peer's handshake; its answer comes from [`Self::poll_answer`].
-    pub fn ask(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, question: &Question) {
+    pub fn ask(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: &Question) {
         self.now = now;
-        let asked = Asked { peer, question: question.clone(), until: now.plus_ms(PATIENCE_MS) };
-        if question.conversation.is_none() {
+        let pending = Asked { peer, question: request.clone(), until: now.plus_ms(PATIENCE_MS) };
+        if request.conversation.is_none() {
             self.expire(now);
-            let dropped = self.waiting.push(ike, Source::verified(peer.ip()), 1, asked);
+            let dropped = self.waiting.push(ike, Source::verified(peer.ip()), 1, pending);
             self.answers.extend(dropped.map(|ike| (ike, Answer::Refuse(CertificateFault::Tls))));
         } else if let Some(source) = self.sources.source_of(ike) {
-            self.schedule(ike, source, asked);
+            self.schedule(ike, source, pending);
         } else {
             // The handshake was evicted, or an earlier owner had it.
             self.answers.push_back((ike, Answer::Refuse(CertificateFault::Interrupted)));
@@ -150,30 +151,30 @@ impl TlsServer {
         !self.handshakes.is_empty()
     }
 
-    /// Runs the handshake step whose turn it is, which can take many milliseconds, and returns its
+    /// Runs the next queued TLS handshake step, which can take many milliseconds, and returns its
     /// answer.
     pub fn poll_answer(&mut self) -> Option<(IkeSpi, Answer)> {
-        while let Some((ike, source, asked)) = self.waiting.pop_if(|it| self.sources.admits(it)) {
-            if asked.until > self.now {
-                self.schedule(ike, source, asked);
+        while let Some((ike, source, pending)) = self.waiting.pop_if(|it| self.sources.admits(it)) {
+            if pending.until > self.now {
+                self.schedule(ike, source, pending);
             }
         }
         if let Some(answer) = self.answers.pop_front() {
             return Some(answer);
         }
-        let (ike, asked) = self.runnable.pop()?;
-        let answer = self.answer(ike, &asked).unwrap_or_else(Answer::Refuse);
+        let (ike, pending) = self.runnable.pop()?;
+        let answer = self.answer(ike, &pending).unwrap_or_else(Answer::Refuse);
         if !matches!(answer, Answer::Challenge { .. } | Answer::Alert { .. }) {
             self.interrupt(ike);
         }
         Some((ike, answer))
     }
 
-    fn schedule(&mut self, ike: IkeSpi, source: Source, asked: Asked) {
+    fn schedule(&mut self, ike: IkeSpi, source: Source, pending: Asked) {
         if let Some(evicted) = self.sources.insert(ike, source) {
             self.interrupt(evicted);
         }
-        self.runnable.push(ike, source, 1, asked);
+        self.runnable.push(ike, source, 1, pending);
     }
 
     /// Drops a handshake, and refuses its request if one is queued.
@@ -185,16 +186,16 @@ impl TlsServer {
         }
     }
 
-    fn answer(&mut self, ike: IkeSpi, asked: &Asked) -> Result<Answer, CertificateFault> {
-        let (trust, terms) = self.terms.as_ref().ok_or(CertificateFault::Tls)?;
-        if asked.question.conversation.is_none() {
+    fn answer(&mut self, ike: IkeSpi, pending: &Asked) -> Result<Answer, CertificateFault> {
+        let (trust, config) = self.terms.as_ref().ok_or(CertificateFault::Tls)?;
+        if pending.question.conversation.is_none() {
             let tls =
-                ServerConnection::new(Arc::clone(terms)).map_err(|_| CertificateFault::Tls)?;
+                ServerConnection::new(Arc::clone(config)).map_err(|_| CertificateFault::Tls)?;
             self.handshakes.insert(ike, Handshake::new(tls));
         }
         let handshake = self.handshakes.get_mut(&ike).ok_or(CertificateFault::Interrupted)?;
         handshake.until = self.now.plus_ms(PATIENCE_MS);
-        handshake.go_on(asked.peer, &asked.question, trust)
+        handshake.go_on(pending.peer, &pending.question, trust)
     }
 }
 
@@ -218,11 +219,11 @@ impl Handshake {
     fn go_on(
         &mut self,
         peer: SocketAddr,
-        question: &Question,
+        request: &Question,
         trust: &Trust,
     ) -> Result<Answer, CertificateFault> {
-        match self.pieces.hear(&question.eap).map_err(|_| CertificateFault::Tls)? {
-            Heard::Nothing if !self.pieces.has_more() => return self.end(question, trust),
+        match self.pieces.hear(&request.eap).map_err(|_| CertificateFault::Tls)? {
+            Heard::Nothing if !self.pieces.has_more() => return self.end(request, trust),
             Heard::Nothing | Heard::Piece => {}
             Heard::Whole(octets) => {
                 if let Some(fault) = self.fault {
@@ -231,7 +232,7 @@ impl Handshake {
                 self.take(peer, &octets)?;
             }
         }
-        let eap = self.pieces.request(&question.eap);
+        let eap = self.pieces.request(&request.eap);
         Ok(match self.fault {
             Some(fault) => Answer::Alert { eap, fault },
             None => Answer::Challenge { eap, conversation: Conversation::default() },
@@ -240,29 +241,29 @@ impl Handshake {
 
     /// Processes TLS data from the peer and queues the reply. Returns an error if there is no reply
     /// to send.
-    fn take(&mut self, peer: SocketAddr, octets: &[u8]) -> Result<(), CertificateFault> {
-        let outcome = self.feed(octets);
+    fn take(&mut self, peer: SocketAddr, bytes: &[u8]) -> Result<(), CertificateFault> {
+        let outcome = self.feed(bytes);
         if let Err(error) = &outcome {
             tracing::info!(event = "eap_tls", %peer, %error, "an EAP-TLS login failed during the TLS handshake");
             self.fault = Some(fault_of(error));
         }
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         while self.tls.wants_write() {
             // Writing to a vector cannot fail.
-            self.tls.write_tls(&mut said).map_err(|_| CertificateFault::Tls)?;
+            self.tls.write_tls(&mut output).map_err(|_| CertificateFault::Tls)?;
         }
         match self.fault {
-            Some(fault) if said.is_empty() => Err(fault),
+            Some(fault) if output.is_empty() => Err(fault),
             _ => {
-                self.pieces.say(said);
+                self.pieces.say(output);
                 Ok(())
             }
         }
     }
 
-    fn feed(&mut self, mut octets: &[u8]) -> Result<(), Error> {
-        while !octets.is_empty() {
-            let read = self.tls.read_tls(&mut octets);
+    fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
+        while !bytes.is_empty() {
+            let read = self.tls.read_tls(&mut bytes);
             read.map_err(|error| Error::General(error.to_string()))?;
             self.tls.process_new_packets()?;
         }
@@ -276,7 +277,7 @@ impl Handshake {
     }
 
     /// Completes the login after the peer's final, empty response.
-    fn end(&self, question: &Question, trust: &Trust) -> Result<Answer, CertificateFault> {
+    fn end(&self, request: &Question, trust: &Trust) -> Result<Answer, CertificateFault> {
         if let Some(fault) = self.fault {
             return Err(fault);
         }
@@ -286,11 +287,11 @@ impl Handshake {
         let certificates = self.tls.peer_certificates().ok_or(CertificateFault::Missing)?;
         let certificates: Vec<&[u8]> = certificates.iter().map(|it| it.as_ref()).collect();
         let unix_s = crate::common::clock::unix_ms() / 1_000;
-        let user = trust.identify(unix_s, &certificates, &question.user_name);
+        let user = trust.identify(unix_s, &certificates, &request.user_name);
         let (user_name, path) = user.map_err(|error| fault_of(&server_config::refusal(error)))?;
         let msk = Some(self.msk().ok_or(CertificateFault::Tls)?);
-        let terms = Terms { certificate_path: path.to_bytes(), ..Terms::default() };
-        Ok(Answer::Accept { msk, user_name: Some(user_name), terms })
+        let config = Terms { certificate_path: path.to_bytes(), ..Terms::default() };
+        Ok(Answer::Accept { msk, user_name: Some(user_name), terms: config })
     }
 
     fn msk(&self) -> Option<SecretBytes> {

@@ -37,12 +37,13 @@ enum ForTls {
     Configure(Vec<Connection>, Vec<Arc<Credential>>),
 }
 
-/// The controller's handle to both threads.
+/// The controller's handle to the two threads that do public-key work for IKE and for EAP-TLS.
 #[derive(Debug)]
 pub struct PublicKeyThreads {
     jobs: Sender<Job>,
     tls: Sender<ForTls>,
-    /// At most one result for each job or question that was sent.
+    /// The results of both threads. There is at most one result for each job or TLS request that
+    /// was sent.
     results: (Sender<Input>, Receiver<Input>),
 }
 
@@ -78,9 +79,8 @@ impl PublicKeyThreads {
     }
 
     /// Queues the next step of a peer's TLS handshake.
-    pub fn ask_tls(&self, ike: IkeSpi, peer: SocketAddr, question: Box<Question>) {
-        if self.tls.len() >= UNREAD_MAX || self.tls.send(ForTls::Ask(ike, peer, question)).is_err()
-        {
+    pub fn ask_tls(&self, ike: IkeSpi, peer: SocketAddr, request: Box<Question>) {
+        if self.tls.len() >= UNREAD_MAX || self.tls.send(ForTls::Ask(ike, peer, request)).is_err() {
             let _sent = self.results.0.send(Input::ServerAnswered { ike, answer: Answer::Silent });
         }
     }

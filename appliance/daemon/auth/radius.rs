@@ -33,9 +33,11 @@ const DATAGRAMS_PER_TURN: usize = 64;
 /// half-open SAs, because each of them may wait for a second factor. Accounting uses the other 256
 /// identifiers.
 const ASKING_MAX: usize = 2_048;
-/// The number of requests that may wait for an identifier: more than IKE has half-open SAs.
+/// The number of requests that may wait for a free RADIUS identifier: more than IKE has half-open
+/// SAs.
 const WAITING_MAX: usize = 2_048;
-/// The time after which a request that still waits for an identifier is given up, in milliseconds.
+/// The time after which a request that still waits for a free RADIUS identifier is given up, in
+/// milliseconds.
 const WAITING_MS: u64 = 30_000;
 
 /// The maximum number of accounting messages sent at a time.
@@ -56,7 +58,7 @@ pub struct RadiusSockets {
     registry: Registry,
     first_token: usize,
     unanswerable: VecDeque<u64>,
-    /// The sources of the outstanding Access-Requests.
+    /// The source addresses of the logins behind the outstanding Access-Requests.
     asking: FairTable<IkeSpi>,
     /// Requests that wait for room in `asking`, each with its deadline.
     waiting: FairQueue<IkeSpi, (Nanos, SocketAddr, Question)>,
@@ -98,21 +100,21 @@ impl RadiusSockets {
     }
 
     /// Sends or queues an Access-Request for a peer that is logging in.
-    pub fn ask(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, question: Question) {
+    pub fn ask(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: Question) {
         // IKE repeats its question after it was reloaded. A second request would cause a second
         // push notification.
         if self.asking.source_of(ike).is_some() {
             return;
         }
-        let waiting = (now.plus_ms(WAITING_MS), peer, question);
+        let waiting = (now.plus_ms(WAITING_MS), peer, request);
         let dropped = self.waiting.push(ike, Source::verified(peer.ip()), 1, waiting);
         self.unanswerable.extend(dropped.map(|ike| ike.0));
         self.ask_waiting(now);
     }
 
-    /// Sends the waiting requests for which there is room.
+    /// Sends queued Access-Requests while the limits on outstanding requests allow.
     fn ask_waiting(&mut self, now: Nanos) {
-        while let Some((ike, source, (until, peer, question))) =
+        while let Some((ike, source, (until, peer, request))) =
             self.waiting.pop_if(|source| self.asking.admits(source))
         {
             if now >= until {
@@ -123,22 +125,22 @@ impl RadiusSockets {
             if let Some(evicted) = self.asking.insert(ike, source) {
                 self.client.cancel(evicted.0);
             }
-            self.ask_now(now, ike, peer, question);
+            self.ask_now(now, ike, peer, request);
         }
     }
 
-    fn ask_now(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, question: Question) {
+    fn ask_now(&mut self, now: Nanos, ike: IkeSpi, peer: SocketAddr, request: Question) {
         // The session ID is the SPI of the replicated IKE SA, so it stays the same after a
         // failover.
         let session_id = ike.to_string();
         let origin = Origin { calling_station: peer.ip().to_string(), session_id };
         let mut random = [0; 16];
-        let asked =
+        let sent =
             getrandom::fill(&mut random).map_err(|error| error.to_string()).and_then(|()| {
-                let asked = self.client.ask(now, ike.0, question, origin, random);
-                asked.map_err(|error| error.to_string())
+                let sent = self.client.ask(now, ike.0, request, origin, random);
+                sent.map_err(|error| error.to_string())
             });
-        if let Err(error) = asked {
+        if let Err(error) = sent {
             tracing::warn!(event = "radius", %error, "cannot create a RADIUS Access-Request, so the user's login \
                 fails");
             self.unanswerable.push_back(ike.0);
@@ -282,11 +284,11 @@ mod tests {
     }
 
     #[test]
-    fn slow_logins_of_large_sources_do_not_keep_a_new_source_from_the_server() {
+    fn slow_radius_logins_of_busy_sources_do_not_block_a_new_source() {
         let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (mut radius, question) = towards(&silent);
+        let (mut radius, request) = towards(&silent);
         let mut ask = |ike, host| {
-            radius.ask(Nanos::ZERO, IkeSpi(ike), ([192, 0, 2, host], 500).into(), question.clone());
+            radius.ask(Nanos::ZERO, IkeSpi(ike), ([192, 0, 2, host], 500).into(), request.clone());
         };
         (0..2_048).for_each(|ike| ask(ike, u8::try_from(ike % 128).unwrap()));
         (0..2).for_each(|_| ask(5_000, 200));
@@ -296,11 +298,11 @@ mod tests {
     }
 
     #[test]
-    fn one_source_cannot_use_all_radius_identifiers_and_its_questions_are_not_lost() {
+    fn one_source_cannot_use_all_radius_identifiers_and_its_requests_are_queued() {
         let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (mut radius, question) = towards(&silent);
+        let (mut radius, request) = towards(&silent);
         for (ike, host) in (0..2_000).map(|ike| (ike, 1)).chain([(5_000, 2)]) {
-            radius.ask(Nanos::ZERO, IkeSpi(ike), ([192, 0, 2, host], 500).into(), question.clone());
+            radius.ask(Nanos::ZERO, IkeSpi(ike), ([192, 0, 2, host], 500).into(), request.clone());
         }
         assert!(radius.client.tickets().any(|ticket| ticket == 5_000));
         assert_eq!(radius.poll_answer(Nanos::ZERO), None, "no question was given up");

@@ -19,10 +19,11 @@ use std::sync::Arc;
 /// cluster makes three commands per SA pair, so a worker that leaves more waiting is broken.
 const WAITING_MAX: usize = 1 << 20;
 
-/// When this many IKE frames wait to be sent, unauthenticated IKE messages are left in their rings.
+/// The number of IKE frames waiting to be sent at which the controller stops taking unauthenticated
+/// IKE messages from the workers.
 const IKE_CONGESTED: usize = 1_024;
 
-/// The worker that sends the frames of the kernel ports.
+/// The worker that transmits the frames that the host's kernel sends through the TAP interfaces.
 const KERNEL_SENDER: u32 = 0;
 
 /// A pending command for the workers.
@@ -41,7 +42,7 @@ pub(super) enum Order {
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     orders: VecDeque<Order>,
-    /// The number of frames among `orders`, by lane.
+    /// The number of frames to transmit among the queued commands, by kind of frame.
     ordered_frames: [usize; 3],
     /// For each worker, the frames that no longer wait for an earlier command.
     frames: BTreeMap<u32, Frames>,
@@ -49,7 +50,7 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Appends a command.
+    /// Appends a command for the workers to the queue.
     pub(super) fn push(&mut self, order: Order) {
         if let Order::Command(_, command) = &order
             && let Some(lane) = lane_of(command)
@@ -71,10 +72,10 @@ impl Backlog {
         self.dropped_frames += u64::from(has_dropped);
     }
 
-    /// Queues the start of a lease after all earlier commands, or updates its expiry time if it is
-    /// already queued.
+    /// Queues the start of an ownership lease after all earlier commands, or updates its expiry
+    /// time if it is already queued.
     pub(super) fn begin_lease(&mut self, end: Nanos) {
-        let waiting = self.orders.iter_mut().find_map(|order| match order {
+        let waiting = self.orders.iter_mut().find_map(|command| match command {
             Order::Lease(end) => Some(end),
             Order::Command(..) | Order::Tables(_) => None,
         });
@@ -84,9 +85,9 @@ impl Backlog {
         }
     }
 
-    /// Cancels the start of a lease that is still queued.
+    /// Cancels the start of an ownership lease that is still queued.
     pub(super) fn end_lease(&mut self) {
-        self.orders.retain(|order| !matches!(order, Order::Lease(_)));
+        self.orders.retain(|command| !matches!(command, Order::Lease(_)));
     }
 
     /// Passes commands to the workers until one is rejected. `untaken` returns the number of

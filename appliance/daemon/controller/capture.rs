@@ -14,7 +14,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const WAITING_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of unread packets per worker.
 const WAITING_PACKETS_MAX: usize = 4_096;
-/// The size of one page of packets in bytes, which takes the controller about 0.1 ms.
+/// The size of one batch (page) of captured packets in bytes. Building a batch takes the controller
+/// about 0.1 ms.
 const PAGE_BYTES: usize = 128 << 10;
 
 /// A running packet capture.
@@ -22,7 +23,7 @@ const PAGE_BYTES: usize = 128 << 10;
 pub(super) struct Capture {
     /// The client that started the capture. The capture ends when this client disconnects.
     client: u64,
-    /// One reader per worker.
+    /// The readers of the captured packets, one per worker.
     readers: Vec<CaptureReader>,
     snap_len: usize,
     /// The offset from the workers' clock to Unix time. It is fixed, so that stepping the wall
@@ -32,7 +33,7 @@ pub(super) struct Capture {
 
 impl Controller {
     /// Starts a capture in all workers and returns its first page.
-    pub(super) fn begin_capture(&mut self, request: u64, wish: CaptureParams) -> ResponseKind {
+    pub(super) fn begin_capture(&mut self, request: u64, params: CaptureParams) -> ResponseKind {
         self.end_capture_without_reader();
         let workers = self.parts.workers.count();
         let Some(client) = self.parts.server.asker(request) else {
@@ -57,19 +58,20 @@ impl Controller {
                 next_action,
             );
         }
-        let room = WAITING_BYTES_MAX / wish.snap_len.max(1) / usize::try_from(workers).unwrap_or(1);
+        let room =
+            WAITING_BYTES_MAX / params.snap_len.max(1) / usize::try_from(workers).unwrap_or(1);
         let slots = room.clamp(1, WAITING_PACKETS_MAX);
         let mut readers = Vec::new();
         for worker in 0..workers {
-            let (tap, reader) = tap(wish.filter, wish.snap_len, slots);
+            let (tap, reader) = tap(params.filter, params.snap_len, slots);
             readers.push(reader);
             let command = WorkerCommand::Capture(Some(Box::new(tap)));
             self.backlog.push(Order::Command(worker, command));
         }
         let unix_offset_ns = unix_ns().saturating_sub(clock::now().0);
-        let snap_len = wish.snap_len;
+        let snap_len = params.snap_len;
         self.capture = Some(Capture { client, readers, snap_len, unix_offset_ns });
-        tracing::info!(filter = ?wish.filter, "a packet capture has begun");
+        tracing::info!(filter = ?params.filter, "a packet capture has begun");
         self.next_captured(request)
     }
 

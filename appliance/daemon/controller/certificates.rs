@@ -8,7 +8,7 @@ use crossbeam::channel::{Receiver, Sender, unbounded};
 use holdfast_api::{Done, FailureKind, ResponseKind};
 use std::thread::Builder;
 
-/// The maximum number of concurrent reloads: enough for a few operators and a signal.
+/// The maximum number of concurrent certificate reloads: enough for a few operators and a signal.
 const READINGS_MAX: usize = 8;
 
 /// The ID of the request that started a reload, if any, and the result of the reload.
@@ -21,28 +21,28 @@ pub(super) struct CertificateReader {
     report: Sender<News>,
     news: Receiver<News>,
     under_way: usize,
-    /// The reason why the files were refused when they were last read.
+    /// The reason why the certificate files were refused when they were last read.
     pub(super) problem: Option<String>,
 }
 
 impl Default for CertificateReader {
     fn default() -> Self {
         // The channel holds at most READINGS_MAX results.
-        let (report, news) = unbounded();
-        Self { report, news, under_way: 0, problem: None }
+        let (report, reports) = unbounded();
+        Self { report, news: reports, under_way: 0, problem: None }
     }
 }
 
 impl Controller {
-    /// Starts a certificate reload for the request `question`, or for SIGHUP if it is `None`.
-    pub(super) fn read_certificates(&mut self, question: Option<u64>) {
+    /// Starts a certificate reload for the request `request_id`, or for SIGHUP if it is `None`.
+    pub(super) fn read_certificates(&mut self, request_id: Option<u64>) {
         let reader = &mut self.certificates;
         let (report, wake) = (reader.report.clone(), self.parts.foundation.wake());
         let cluster = self.parts.config.cluster.clone();
         let read = move || {
             let read = Credentials::load(&cluster.ca, &cluster.certificate, &cluster.key);
             // The send fails only if the daemon is shutting down.
-            let _ended = report.send((question, read));
+            let _ended = report.send((request_id, read));
             wake();
         };
         let thread = Builder::new().name("holdfast-certificates".into());
@@ -50,20 +50,20 @@ impl Controller {
             reader.under_way = reader.under_way.saturating_add(1);
         } else {
             self.tell_of_certificates(
-                question,
+                request_id,
                 Err("too many certificate reloads are in progress, or holdfastd cannot start a thread to read the certificate files"
                     .to_owned()),
             );
         }
     }
 
-    /// Applies the results of finished reloads.
+    /// Applies the results of finished certificate reloads.
     pub(super) fn take_certificates(&mut self) {
-        while let Ok((question, read)) = self.certificates.news.try_recv() {
+        while let Ok((request_id, read)) = self.certificates.news.try_recv() {
             self.certificates.under_way = self.certificates.under_way.saturating_sub(1);
             let outcome = read.map_err(|error| error.to_string()).and_then(|it| self.renew(it));
             self.certificates.problem = outcome.as_ref().err().cloned();
-            self.tell_of_certificates(question, outcome);
+            self.tell_of_certificates(request_id, outcome);
         }
     }
 
@@ -82,7 +82,7 @@ impl Controller {
         Ok("the new certificates are in use on this member")
     }
 
-    fn tell_of_certificates(&mut self, question: Option<u64>, outcome: Result<&str, String>) {
+    fn tell_of_certificates(&mut self, request_id: Option<u64>, outcome: Result<&str, String>) {
         match &outcome {
             Ok(what) => tracing::info!(event = "certificates", "{what}"),
             Err(problem) => tracing::error!(
@@ -90,7 +90,7 @@ impl Controller {
                 "cannot reload this member's certificates, so the previous certificates stay in use: {problem}"
             ),
         }
-        let Some(question) = question else { return };
+        let Some(request_id) = request_id else { return };
         let answer = match outcome {
             Ok(what) => ResponseKind::Done(Done { operation: 0, text: what.to_owned() }),
             Err(problem) => refusal(
@@ -99,6 +99,6 @@ impl Controller {
                 "fix the problem and try again; the previous certificates stay in use",
             ),
         };
-        self.parts.server.answer(clock::now(), question, answer);
+        self.parts.server.answer(clock::now(), request_id, answer);
     }
 }

@@ -29,9 +29,9 @@ impl Commits {
 
     /// Stops timing the entries up to and including `applied`.
     pub(super) fn end(&mut self, now: Nanos, applied: u64) {
-        while let Some((_, begun)) = self.under_way.pop_front_if(|(index, _)| *index <= applied) {
+        while let Some((_, started)) = self.under_way.pop_front_if(|(index, _)| *index <= applied) {
             self.count = self.count.saturating_add(1);
-            self.took_ns = self.took_ns.saturating_add(now.since(begun));
+            self.took_ns = self.took_ns.saturating_add(now.since(started));
         }
     }
 

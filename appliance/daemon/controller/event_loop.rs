@@ -51,10 +51,10 @@ impl EventLoop {
         let socket = &config.member.socket;
         let mut server = Server::new(socket, self.poll.registry().try_clone()?, SERVER_FIRST)?;
         for access in [Access::Full, Access::Reading] {
-            let (group, is_wished) = group_of(&config.member, access);
+            let (group, is_requested) = group_of(&config.member, access);
             match server.admit(group, access) {
                 // The default groups exist only if a package has created them.
-                Err(error) if !is_wished && error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) if !is_requested && error.kind() == io::ErrorKind::NotFound => {}
                 // Root still has access, and running the member matters more than monitoring it.
                 Err(error) => {
                     tracing::warn!(event = "socket_group", group, %error, "cannot give group {group} access to the control socket, so its users cannot run `holdfast` commands");
@@ -82,13 +82,13 @@ impl EventLoop {
         AgentListener::new(own, address, targets, credentials, registry, NOTICE_FIRST).map(Some)
     }
 
-    /// Creates the configured kernel interfaces on the outside and inside networks.
+    /// Creates the configured kernel (TAP) interfaces on the outside and inside networks.
     ///
     /// # Errors
     /// See [`KernelPorts::open`].
-    pub fn kernel_ports(&self, config: &Config, stations: PortMacs) -> io::Result<KernelPorts> {
+    pub fn kernel_ports(&self, config: &Config, macs: PortMacs) -> io::Result<KernelPorts> {
         let Some(traffic) = &config.traffic else { return Ok(KernelPorts::default()) };
-        KernelPorts::open(traffic, stations, self.poll.registry(), KERNEL_FIRST)
+        KernelPorts::open(traffic, macs, self.poll.registry(), KERNEL_FIRST)
     }
 
     /// Creates the RADIUS client. It identifies itself by the cluster's IKE identity, which is the

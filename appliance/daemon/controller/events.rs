@@ -307,14 +307,14 @@ mod tests {
     /// Returns what is logged for `events`, including the summary of omitted events.
     fn logged(log: &mut EventLog, events: Vec<MemberEvent>) -> Vec<Event> {
         let recorder = Recorder::default();
-        let mut chronicle = EventHistory::new(recorder.clone());
+        let mut history = EventHistory::new(recorder.clone());
         tracing::subscriber::with_default(tracing_subscriber::registry().with(recorder), || {
             let now = log.period_ends;
             events.into_iter().for_each(|event| log.write(now, event));
             log.let_time_pass(now.plus_ms(PERIOD_MS));
         });
-        chronicle.take(0);
-        chronicle.page(&EventsRequest::default(), 0).events
+        history.take(0);
+        history.page(&EventsRequest::default(), 0).events
     }
 
     #[test]
@@ -362,8 +362,8 @@ mod tests {
         let written = (1_000..6_000).filter(|&spi| log.has_room_for(&removed(spi))).count();
         assert_eq!(written, 20);
         assert!(log.has_room_for(&MemberEvent::LeaseLost));
-        let left_out: Vec<_> = log.kinds.iter().map(|kind| kind.left_out).collect();
-        assert_eq!((left_out, &log.kinds[0].last), (vec![4_980, 0], &removed(5_999)));
+        let omitted: Vec<_> = log.kinds.iter().map(|kind| kind.left_out).collect();
+        assert_eq!((omitted, &log.kinds[0].last), (vec![4_980, 0], &removed(5_999)));
 
         log.let_time_pass(now.plus_ms(999));
         assert!(!log.has_room_for(&removed(999)), "the same second");

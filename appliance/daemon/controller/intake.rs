@@ -21,43 +21,49 @@ mod tests;
 use holdfast_datapath::PuntClass;
 use holdfast_packet::Nanos;
 
-/// The budget of one turn. The work in progress is finished, so a turn can be longer by one event
-/// and one punt.
+/// The time in microseconds that one iteration of the controller's event loop may spend on input
+/// from the workers. Work in progress is finished, so an iteration can overrun by one event and one
+/// frame.
 const TURN_US: u64 = 1_000;
-/// The part of the budget that events may use. The rest keeps ARP and IKE going while grants are in
-/// demand.
+/// The part of an iteration's time budget that worker events may use. The rest keeps ARP and IKE
+/// going while the workers request many sequence numbers.
 const EVENTS_US: u64 = 750;
-/// The events that are taken from one worker before the next worker is served.
+/// The number of events that are taken from one worker before the next worker is served.
 const EVENTS_PER_VISIT: usize = 8;
-/// The interval at which the controller polls for events, as long as they are less than twice this
-/// far apart.
+/// The interval at which the controller polls for worker events instead of being woken, as long as
+/// events arrive less than two intervals apart.
 const EVENT_POLL_US: u64 = 250;
 
-/// Classes are compared in steps of this much time. A class that needs little therefore always ties
-/// with a flooded class at worst, and wins the tie if it comes earlier in [`PuntClass::ALL`].
+/// The granularity at which the CPU time used by each class of punted frames (frames that workers
+/// pass to the controller) is compared. A class that needs little therefore always ties with a
+/// flooded class at worst, and wins the tie if it comes earlier in [`PuntClass::ALL`].
 const QUANTUM_NS: u64 = 100_000;
 
-/// The share of time that punts get, in percent.
+/// The bounds on the percentage of the controller's time that goes to frames that workers pass up
+/// to it (punts).
 const SHARE_MAX: i64 = 50;
 const SHARE_MIN: i64 = 10;
-/// The share is halved after a window in which the controller thread was busier than this, in
-/// percent. That accounts for work that punts cause later, such as commits, and for the cost of
-/// waking up.
+/// The CPU load of the controller thread, in percent of a measurement window, above which the time
+/// share for punted frames (frames passed up by workers) is halved. This accounts for work that
+/// such frames cause later, such as commits, and for the cost of waking up.
 const BUSY_MAX: u64 = 80;
-/// The share grows by this much after any other window.
+/// The percentage points by which the time share for punted frames grows after a measurement window
+/// in which the controller was not overloaded.
 const SHARE_STEP: i64 = 5;
 const WINDOW_MS: u64 = 50;
-/// The time that punts can save up for a burst, and the most that they can owe after the thread was
-/// descheduled.
+/// The maximum CPU time that the handling of punted frames can save up for a burst, and the most
+/// that it can owe after the thread was descheduled.
 const CREDIT_MAX_NS: i64 = 20_000_000;
-/// The credit at which a pause ends. Punts are then handled in batches, and not with one wake-up
-/// each.
+/// The saved-up CPU time at which the controller resumes handling punted frames after a pause. The
+/// frames are then handled in batches, and not with one wake-up each.
 const RESUME_CREDIT_NS: i64 = 500_000;
 
-/// One queue for each class of punts, and a last one for the frames that the kernel ports send.
+/// The number of input queues: one for each class of frames that workers pass to the controller,
+/// and one for the frames that the host's kernel sends.
 const QUEUES: usize = PuntClass::ALL.len() + 1;
 
-/// The rings that the intake takes work from, and its clocks.
+/// The controller's sources of input (worker events, frames passed up by workers, and kernel
+/// frames), and the clocks that measure the time spent on them.
 trait Work {
     type Error;
 
@@ -67,30 +73,34 @@ trait Work {
     fn workers(&self) -> u32;
     /// Handles one event of a worker, and returns whether there was one.
     fn event(&mut self, worker: u32) -> Result<bool, Self::Error>;
-    /// Lets the next event wake the controller, and returns whether any waits already.
+    /// Lets the next worker event wake the controller, and returns whether an event is already
+    /// waiting.
     fn listen_for_events(&mut self) -> bool;
-    /// Lets the next punt wake the controller, and returns whether any punt or kernel frame waits
-    /// already.
+    /// Lets the next frame that a worker passes up (punts) wake the controller, and returns whether
+    /// such a frame or a kernel frame is already waiting.
     fn listen_for_punts(&mut self) -> bool;
-    /// Handles one punted frame of a worker, and returns whether there was one.
+    /// Handles one frame that a worker has passed to the controller, and returns whether there was
+    /// one.
     fn punt(&mut self, worker: u32, class: PuntClass) -> Result<bool, Self::Error>;
-    /// Passes on a few frames from the kernel ports, and returns whether there were any to look
-    /// for.
+    /// Passes a few frames from the kernel's TAP interfaces to a worker, and returns whether any
+    /// interface was readable.
     fn kernel_frames(&mut self) -> bool;
 }
 
-/// The state that the intake keeps between turns.
+/// The scheduler that divides the controller's time between worker events and the frames that
+/// workers pass up.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Intake {
     /// The worker whose events are served next.
     next_worker: u32,
-    /// The end of the last turn that found events.
+    /// The end of the last event loop iteration that found worker events.
     last_event_at: Option<Nanos>,
     /// The time of the next poll for events, while events do not wake the controller.
     poll_at: Option<Nanos>,
     queues: [Queue; QUEUES],
     allowance: Allowance,
-    /// Work was left over at this time.
+    /// The time at which an event loop iteration ran out of budget with input still waiting, if it
+    /// did.
     unfinished_at: Option<Nanos>,
 }
 
@@ -101,14 +111,14 @@ struct Queue {
     lead_ns: u64,
 }
 
-/// The time that punts may still use.
+/// The CPU time that the controller may still spend on frames that workers pass up to it (punts).
 #[derive(Debug, Clone, Copy)]
 struct Allowance {
     share: i64,
     credit_ns: i64,
     credited_at: Nanos,
     paused_until: Option<Nanos>,
-    /// The start of the current window, and the CPU time at that moment.
+    /// The start of the current load measurement window, and the CPU time at that moment.
     window: (Nanos, Nanos),
 }
 
@@ -131,20 +141,22 @@ impl Intake {
         }
     }
 
-    /// Returns the time at which the controller must take another turn, even if nothing wakes it.
+    /// Returns the time at which the controller must run its event loop again, even if nothing
+    /// wakes it.
     pub(super) fn deadline(&self) -> Option<Nanos> {
         let timers = [self.poll_at, self.allowance.paused_until];
         self.unfinished_at.or(timers.into_iter().flatten().min())
     }
 
-    /// Handles as much work as one turn allows.
+    /// Handles worker events and punted frames until the time budget of one event loop iteration is
+    /// used up.
     fn turn<W: Work>(&mut self, work: &mut W) -> Result<(), W::Error> {
-        let begun = work.now();
+        let started = work.now();
         self.unfinished_at = None;
-        self.take_events(work, begun.plus_us(EVENTS_US))?;
-        self.allowance.refresh(begun, || work.cpu_time());
+        self.take_events(work, started.plus_us(EVENTS_US))?;
+        self.allowance.refresh(started, || work.cpu_time());
         if self.allowance.is_paused() || work.listen_for_punts() {
-            self.take_punts(work, begun.plus_us(TURN_US))?;
+            self.take_punts(work, started.plus_us(TURN_US))?;
         }
         Ok(())
     }
@@ -240,14 +252,15 @@ impl Allowance {
         self.paused_until.is_some()
     }
 
-    /// Credits the time that has passed, and adjusts the share at the end of a window.
+    /// Adds CPU time credit for the time that has passed, and adapts the share for punted frames to
+    /// the controller's load at the end of each measurement window.
     fn refresh(&mut self, now: Nanos, cpu_time: impl FnOnce() -> Nanos) {
         self.credit(now);
         self.paused_until = self.paused_until.filter(|until| now < *until);
-        let (begun, cpu_at_begin) = self.window;
-        if now.ms_since(begun) >= WINDOW_MS {
+        let (started, cpu_at_begin) = self.window;
+        if now.ms_since(started) >= WINDOW_MS {
             let cpu = cpu_time();
-            let is_busy = cpu.since(cpu_at_begin) > now.since(begun) / 100 * BUSY_MAX;
+            let is_busy = cpu.since(cpu_at_begin) > now.since(started) / 100 * BUSY_MAX;
             let share = if is_busy { self.share / 2 } else { self.share + SHARE_STEP };
             self.share = share.clamp(SHARE_MIN, SHARE_MAX);
             self.window = (now, cpu);
@@ -260,7 +273,8 @@ impl Allowance {
         self.credit_ns = self.credit_ns.saturating_add(earned_ns).min(CREDIT_MAX_NS);
     }
 
-    /// Deducts the time that a punt took, and starts a pause when no credit is left.
+    /// Deducts the CPU time that handling one punted frame took, and starts a pause when no credit
+    /// is left.
     fn charge(&mut self, now: Nanos, cost_ns: u64) {
         self.credit_ns = self.credit_ns.saturating_sub(signed(cost_ns));
         self.credit(now);
@@ -276,7 +290,7 @@ fn signed(ns: u64) -> i64 {
     i64::try_from(ns).unwrap_or(i64::MAX)
 }
 
-/// Returns the worker that `next` names, and moves `next` on.
+/// Returns the worker index in `next`, and advances `next` in round-robin order.
 const fn rotate(next: &mut u32, workers: u32) -> u32 {
     let worker = *next % workers;
     *next = worker + 1;

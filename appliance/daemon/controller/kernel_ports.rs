@@ -22,8 +22,8 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 
-/// Frames that are read from one interface at a time, between two checks of the controller's time
-/// budget.
+/// The maximum number of frames that are read from one TAP interface at a time, between two checks
+/// of the controller's time budget.
 const FRAMES_PER_CALL: usize = 16;
 /// The size of the read buffer, which is large enough for jumbo frames.
 const FRAME_MAX: usize = 9_728;
@@ -52,7 +52,7 @@ impl KernelPorts {
     /// Returns the system's error, usually because an interface name is in use.
     pub fn open(
         traffic: &Traffic,
-        stations: PortMacs,
+        macs: PortMacs,
         registry: &Registry,
         first: usize,
     ) -> io::Result<Self> {
@@ -67,9 +67,9 @@ impl KernelPorts {
         ];
         for (side, port, network, moving) in sides {
             let (Some(name), Some(own)) = (&port.kernel, port.address) else { continue };
-            let station = stations.on(side);
+            let mac = macs.on(side);
             let address =
-                TapAddress { station, address: own, length: network.length(), mtu: port.mtu };
+                TapAddress { station: mac, address: own, length: network.length(), mtu: port.mtu };
             let file = open_tap(name, &address).map_err(|error| {
                 io::Error::new(error.kind(), format!("interface {name}: {error}"))
             })?;
@@ -77,7 +77,7 @@ impl KernelPorts {
             registry.register(&mut SourceFd(&file.as_raw_fd()), token, Interest::READABLE)?;
             let route = RouteKeeper::start(moving, name.clone(), (own, network.length()))?;
             if let Some(place) = ports.ports.get_mut(side.index()) {
-                *place = Some(KernelPort { file, own, station, has_more: false, route });
+                *place = Some(KernelPort { file, own, station: mac, has_more: false, route });
             }
         }
         Ok(ports)
@@ -89,9 +89,9 @@ impl KernelPorts {
         self.ports.iter().flatten().for_each(|port| port.route.set(epoch));
     }
 
-    /// Passes a punted frame to the kernel if it is IPv4 or ARP for this member's own address.
-    /// Returns `true` if the frame is only for the kernel, and `false` if the member must also
-    /// process it.
+    /// Passes a frame from a worker to the kernel if it is IPv4 or ARP for this member's own
+    /// address. Returns `true` if the frame is only for the kernel, and `false` if the member must
+    /// also process it.
     pub fn take(&mut self, side: Side, frame: &[u8]) -> bool {
         let Some(Some(port)) = self.ports.get_mut(side.index()) else { return false };
         let Ok(link) = ethernet::View::parse(frame) else { return false };

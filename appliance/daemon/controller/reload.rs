@@ -16,8 +16,8 @@ use holdfast_api::{Done, Failure, FailureKind, Problem, ResponseKind};
 use holdfast_member::{Input, OperatorReply, OperatorRequest, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
 
-/// The request ID with which the daemon submits edits of its file. The control server numbers its
-/// requests from 1.
+/// The request ID with which the daemon submits edits of its configuration file to the cluster. The
+/// control server numbers its requests from 1.
 pub(super) const FILE_EDITS: u64 = u64::MAX;
 
 /// The initial delay before edits that the cluster could not accept are submitted again. It doubles
@@ -33,14 +33,17 @@ const VERDICT_MS: u64 = 20_000;
 /// The number of faults of the configuration that `status` lists.
 const FAULTS_SHOWN: usize = 5;
 
-/// The reason for reading the file. Each variant includes the work of the variants before it.
+/// The reason for reading the member's configuration file. Each variant includes the work of the
+/// variants before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Purpose {
-    /// Find out whether a new revision has resolved a problem, and change nothing.
+    /// Find out whether a new revision of the cluster-wide configuration has resolved a problem
+    /// with the file, and change nothing.
     Review,
-    /// Apply edits without new removals: at the start, and after a refusal.
+    /// Apply the configuration file's edits, but remove no further settings. This is used at
+    /// startup and after the cluster has refused the edits.
     Offer,
-    /// Apply all edits.
+    /// Apply all edits of the configuration file, including removed settings.
     Reload,
 }
 
@@ -50,7 +53,7 @@ enum Stage {
     Idle,
     /// The settings thread is reading the file.
     Reading(Purpose),
-    /// The edits of this version have been submitted to the cluster.
+    /// The edits in this version of the configuration file have been submitted to the cluster.
     Offered(Version),
 }
 
@@ -67,24 +70,26 @@ struct Waiter {
 #[derive(Debug, Default)]
 pub(super) struct FileEdits {
     stage: Stage,
-    /// The purpose of the next read, which starts once the stage is idle.
+    /// The reason for the next read of the configuration file, which starts once the current read
+    /// has been handled.
     next: Option<Purpose>,
     /// The time at which refused edits are submitted again.
     look_at: Option<Nanos>,
     /// The most recent retry delay.
     pause_ms: u64,
-    /// The removals that the last reload found, until they are in force. `None` if no reload is
-    /// unfinished.
+    /// The settings that the last reload found removed from the file, until the cluster has applied
+    /// their removal. `None` if no reload is unfinished.
     reloaded: Option<Names>,
-    /// At most one entry for each client of the operator's socket. Each entry waits for at most
-    /// [`VERDICT_MS`].
+    /// The operators who wait for the result of a reload, at most one per client of the control
+    /// socket. Each operator waits for at most [`VERDICT_MS`].
     waiters: Vec<Waiter>,
     /// The reason why the file, or its edits, were refused.
     refusal: Option<Problem>,
-    /// The removals that wait for an operator.
+    /// The settings that the configuration file lacks, and that are removed only when an operator
+    /// asks for a reload.
     held: Names,
     at_next_start: Vec<String>,
-    /// The faults of the configuration in force.
+    /// The problems found in the active cluster-wide configuration.
     faults: Vec<Problem>,
 }
 
@@ -94,7 +99,7 @@ impl FileEdits {
         &self.at_next_start
     }
 
-    /// Keeps the first faults of the configuration in force for `status`, and counts the others.
+    /// Keeps the first problems of the active configuration for `status`, and counts the others.
     pub(super) fn set_faults(&mut self, faults: Vec<crate::config::Problem>) {
         let omitted = faults.len().saturating_sub(FAULTS_SHOWN);
         let shown = faults.into_iter().take(FAULTS_SHOWN).map(|fault| Problem {
@@ -115,11 +120,12 @@ impl FileEdits {
 }
 
 impl Controller {
-    /// Rereads the member's file, for the operator's request `question` or, if that is `None`, for
-    /// SIGHUP.
-    pub(super) fn reload_file(&mut self, question: Option<u64>) {
+    /// Rereads the member's file, for the operator's request `request_id` or, if that is `None`,
+    /// for SIGHUP.
+    pub(super) fn reload_file(&mut self, request_id: Option<u64>) {
         let until = clock::now().plus_ms(VERDICT_MS);
-        let waiter = question.map(|question| Waiter { question, until, is_served: false });
+        let waiter =
+            request_id.map(|request_id| Waiter { question: request_id, until, is_served: false });
         self.file_edits.waiters.extend(waiter);
         self.file_edits.pause_ms = 0;
         self.read_file(Some(Purpose::Reload));
@@ -131,7 +137,8 @@ impl Controller {
         self.read_file(Some(Purpose::Offer));
     }
 
-    /// Checks whether a problem with the file is left after a new revision.
+    /// Checks whether a problem with the member's configuration file remains after the cluster-wide
+    /// configuration has changed.
     pub(super) fn review_file(&mut self) {
         let FileEdits { stage, refusal, held, .. } = &self.file_edits;
         if refusal.is_some() || !held.is_empty() || matches!(stage, Stage::Reading(_)) {
@@ -157,7 +164,8 @@ impl Controller {
         }
     }
 
-    /// Adds a reason to read the file, and begins the next reading unless one is under way.
+    /// Requests a read of the member's configuration file, and starts it unless a read is in
+    /// progress.
     fn read_file(&mut self, purpose: Option<Purpose>) {
         let edits = &mut self.file_edits;
         edits.next = edits.next.max(purpose);
@@ -224,14 +232,14 @@ impl Controller {
             edits = edits.len(),
             "this member's configuration file was edited; submitting the changes to the cluster"
         );
-        let wish = SettingsRequest {
+        let params = SettingsRequest {
             change: RequestedSettings::Some(edits),
             note: format!("edited in the file of member {}", self.parts.config.member.id),
             confirm_within_s: 0,
             spares_users: false,
             is_plan: false,
         };
-        let request = OperatorRequest::ChangeSettings(Box::new(wish));
+        let request = OperatorRequest::ChangeSettings(Box::new(params));
         self.handle(Input::Operator { id: FILE_EDITS, request })
     }
 
@@ -274,7 +282,8 @@ impl Controller {
         self.file_edits.refusal = Some(problem);
     }
 
-    /// Records the final result for the file, and answers the operators who wait for it.
+    /// Records the final result of applying the configuration file, and answers the operators who
+    /// wait for it.
     fn conclude(&mut self, verdict: Result<Done, Problem>) {
         let file = &mut self.file_edits;
         (file.look_at, file.pause_ms, file.reloaded) = (None, 0, None);

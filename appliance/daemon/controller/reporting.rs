@@ -20,8 +20,8 @@ impl Controller {
         self.chronicle.take(owner.map_or(0, |owner| owner.epoch.0));
     }
 
-    /// Holds the cluster level while the appliance's system is on trial, and updates the guardian
-    /// once the level has risen.
+    /// Keeps the cluster's feature level from rising while an upgraded appliance may still roll
+    /// back, and updates the guardian (crash monitor) once the level has risen.
     pub(super) fn follow_level(&mut self) {
         self.parts.member.set_release_on_trial(self.trial.is_on_trial());
         if self.all_accept_guardians()
@@ -31,18 +31,19 @@ impl Controller {
         }
     }
 
-    /// Returns whether the cluster level guarantees that all members accept guardians. Below that
-    /// level, a guardian connects only to members that have announced support, and standbys do not
-    /// announce it to each other.
+    /// Returns whether the cluster's feature level guarantees that all members accept connections
+    /// from guardians (crash monitors). Below that level, a guardian connects only to members that
+    /// have announced support, and standbys do not announce it to each other.
     fn all_accept_guardians(&self) -> bool {
         self.parts.member.state().membership().level() >= level::SAFE_OPERATIONS
     }
 
-    /// Gives the guardian the members to notify of a crash: all members that support crash reports.
+    /// Gives the guardian (crash monitor) the members to notify of a crash: all members that
+    /// support crash reports.
     pub(super) fn tell_guardian(&mut self, others: &BTreeMap<u64, SocketAddr>) {
         let all_accept = self.all_accept_guardians();
         self.unguarded = (!all_accept).then(|| others.clone());
-        let Some(ward) = &mut self.parts.ward else { return };
+        let Some(guardian) = &mut self.parts.ward else { return };
         let member = &self.parts.member;
         let configured = &self.parts.config.cluster.members;
         let ways = |id: u64, first: SocketAddr| {
@@ -54,22 +55,22 @@ impl Controller {
             .iter()
             .filter(|(id, _)| all_accept || member.supports_crash_reports(MemberId(**id)));
         let others = know.map(|(id, first)| (*id, ways(*id, *first))).collect();
-        if let Err(error) = ward.tell(others) {
+        if let Err(error) = guardian.tell(others) {
             tracing::warn!(%error, "cannot pass the list of members to the guardian (crash monitor); a crash of this daemon may be detected later");
         }
     }
 
     /// Changes the log level temporarily.
-    pub(super) fn set_log_level(&mut self, wish: &SetLogLevel) -> ResponseKind {
-        if let Err(error) = self.parts.log.tell(Some(&wish.filter)) {
+    pub(super) fn set_log_level(&mut self, params: &SetLogLevel) -> ResponseKind {
+        if let Err(error) = self.parts.log.tell(Some(&params.filter)) {
             let next_action = "specify one of these log levels: error, warn, info, debug or trace";
-            let message = format!("cannot set the log level to `{}`: {error}", wish.filter);
+            let message = format!("cannot set the log level to `{}`: {error}", params.filter);
             return refusal(FailureKind::Usage, &message, next_action);
         }
-        let seconds = wish.seconds.min(TALKATIVE_S_MAX);
+        let seconds = params.seconds.min(TALKATIVE_S_MAX);
         self.talkative_until = Some(clock::now().plus_secs(seconds.into()));
-        let text = format!("the log level is {} for the next {seconds} s", wish.filter);
-        tracing::info!(event = "log_level", filter = wish.filter, seconds, "{text}");
+        let text = format!("the log level is {} for the next {seconds} s", params.filter);
+        tracing::info!(event = "log_level", filter = params.filter, seconds, "{text}");
         ResponseKind::Done(Done { operation: 0, text })
     }
 

@@ -6,7 +6,7 @@ use holdfast_datapath::{CountersView, Metric};
 use holdfast_member::{Input, Resources};
 use holdfast_packet::{Nanos, Side};
 
-/// The time limit for a sync of an idle disk.
+/// The time after which an unfinished test sync of an idle disk counts as a stalled disk.
 const IDLE_SYNC_MS: u64 = 1_000;
 
 /// A port's losses count as an overload only if the port received at least this many frames since

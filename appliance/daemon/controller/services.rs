@@ -6,17 +6,20 @@ use holdfast_api::{Done, FailureKind, Problem, ResponseKind, Service, ServiceRep
 use holdfast_packet::Nanos;
 use std::collections::BTreeMap;
 
-/// A report expires after this time. Services repeat theirs every two seconds.
+/// The time after which a status report from the hook runner or the crash monitor expires. Both
+/// repeat their reports every two seconds.
 const REPORT_VALID_MS: u64 = 7_000;
-/// The number of problems that are kept of one report.
+/// The maximum number of problems that are kept from one status report of the hook runner or the
+/// crash monitor.
 const PROBLEMS_MAX: usize = 16;
 
-/// The latest report of each service, with the time at which it expires.
+/// The latest report of each helper service (the hook runner and the crash monitor), with the time
+/// at which it expires.
 #[derive(Debug, Default)]
 pub(super) struct ServiceReports(BTreeMap<Service, (Nanos, Vec<Problem>)>);
 
 impl ServiceReports {
-    /// Stores a report and returns the answer to it.
+    /// Stores a helper service's status report, and returns the response for that service.
     pub(super) fn take(&mut self, now: Nanos, mut report: ServiceReport) -> ResponseKind {
         let Ok(service) = Service::try_from(report.service) else {
             let next_action =

@@ -9,12 +9,12 @@ use holdfast_member::{Input, OperatorRequest, ReadingPurpose, SettingsReply};
 use std::sync::Arc;
 
 impl Controller {
-    /// Takes one result of the threads that read settings. Each may be large, so the next one waits
-    /// for the next turn.
+    /// Takes one result of the threads that read settings. A result may be large, so each iteration
+    /// of the event loop takes only one.
     pub(super) fn take_settings_news(&mut self) -> Result<(), ControllerError> {
-        if let Some(news) = self.parts.settings.poll_report() {
+        if let Some(reports) = self.parts.settings.poll_report() {
             self.hurry = true;
-            return self.take_reading(news);
+            return self.take_reading(reports);
         }
         let Some((id, translated)) = self.parts.settings.translator.poll() else { return Ok(()) };
         self.hurry = true;
@@ -34,8 +34,8 @@ impl Controller {
         Ok(())
     }
 
-    fn take_reading(&mut self, news: News) -> Result<(), ControllerError> {
-        let (purpose, outcome) = match news {
+    fn take_reading(&mut self, reports: News) -> Result<(), ControllerError> {
+        let (purpose, outcome) = match reports {
             News::Read(purpose, outcome) => (purpose, outcome),
             News::File(findings) => return self.take_findings(findings),
             News::Faults(faults) => {

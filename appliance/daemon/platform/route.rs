@@ -39,8 +39,8 @@ use std::time::{Duration, Instant};
 /// The highest metric that routing daemons pass on. FRR reserves the most significant byte.
 const METRIC_MAX: u32 = (1 << 24) - 1;
 
-/// The time after which a dead predecessor's route is gone even without BFD: longer than FRR's
-/// default hold time (180 s) and stale-path time (360 s) together.
+/// The time after which the route of a crashed previous owner is gone even without BFD: longer than
+/// FRR's default hold time (180 s) and stale-path time (360 s) together.
 const SETTLING_TIME: Duration = Duration::from_secs(600);
 
 /// The times after the interface's creation at which its address notification is repeated.
@@ -70,16 +70,18 @@ const LOCAL_ADDRESS: u16 = 2;
 #[derive(Debug)]
 pub(crate) struct RouteKeeper {
     orders: Sender<Order>,
-    /// The address thread ends when this is dropped, and the route thread after it.
+    /// A guard whose drop ends the thread that maintains the address, and then the thread that
+    /// maintains the routes.
     _alive: Sender<()>,
 }
 
 /// A request to the route thread.
 #[derive(Debug, Clone, Copy)]
 enum Order {
-    /// This member owns the addresses in this epoch, or does not own them.
+    /// Install the routes to the cluster VIPs for this ownership epoch, or remove them if there is
+    /// no epoch.
     Own(Option<Epoch>),
-    /// The kernel may have dropped the routes.
+    /// Install the routes again, because the kernel may have dropped them.
     Restore,
 }
 
@@ -94,17 +96,17 @@ impl RouteKeeper {
         interface: String,
         own: (Ipv4Addr, u8),
     ) -> io::Result<Self> {
-        let (orders, taken) = channel();
+        let (commands, taken) = channel();
         let (alive, keeper) = channel();
-        let (name, routes) = (interface.clone(), orders.clone());
+        let (name, routes) = (interface.clone(), commands.clone());
         thread::Builder::new()
             .name("holdfast-address".into())
             .spawn(move || keep_address(&name, own, &keeper, &routes))?;
         let body = move || {
-            keep(&taken, SETTLING_TIME, |order, metric| {
+            keep(&taken, SETTLING_TIME, |command, metric| {
                 for to in &moving {
                     if let Err(error) =
-                        change(&interface, |index| request(order, *to, index, metric))
+                        change(&interface, |index| request(command, *to, index, metric))
                     {
                         tracing::error!(event = "route", common = %to, interface, %error, "cannot update the kernel \
                             route for the common address");
@@ -113,14 +115,14 @@ impl RouteKeeper {
             });
         };
         thread::Builder::new().name("holdfast-route".into()).spawn(body)?;
-        Ok(Self { orders, _alive: alive })
+        Ok(Self { orders: commands, _alive: alive })
     }
 
     /// Installs the routes for ownership in `epoch`, or removes them if `epoch` is `None`. Never
     /// blocks.
     pub(crate) fn set(&self, epoch: Option<Epoch>) {
         // The send fails only if the route thread has ended.
-        let _told = self.orders.send(Order::Own(epoch));
+        let _sent = self.orders.send(Order::Own(epoch));
     }
 }
 
@@ -173,12 +175,12 @@ fn run_periodically(keeper: &Receiver<()>, pause: Duration, mut act: impl FnMut(
     }
 }
 
-/// Follows the ownership until the controller ends. `apply` adds or deletes the routes with a
-/// metric.
-fn keep(orders: &Receiver<Order>, settling_time: Duration, mut apply: impl FnMut(u16, u32)) {
+/// Installs and removes the kernel routes as this member gains and loses the ownership, until the
+/// controller ends. `apply` adds or deletes the routes with a metric.
+fn keep(commands: &Receiver<Order>, settling_time: Duration, mut apply: impl FnMut(u16, u32)) {
     let mut standing = None;
     loop {
-        let wanted = match orders.recv_timeout(settling_time) {
+        let wanted = match commands.recv_timeout(settling_time) {
             Ok(Order::Own(epoch)) => epoch.map(metric),
             Ok(Order::Restore) => standing,
             Err(RecvTimeoutError::Timeout) if standing.is_some_and(|it| it != METRIC_MAX) => {
@@ -198,8 +200,8 @@ fn keep(orders: &Receiver<Order>, settling_time: Duration, mut apply: impl FnMut
     }
 }
 
-/// Returns the metric of a new owner: lower with each epoch as in earlier releases, and always
-/// below that of a settled owner.
+/// Returns the route metric of a new owner. It decreases with each ownership epoch, as in earlier
+/// releases, and is always below the metric to which a long-standing owner changes.
 fn metric(epoch: Epoch) -> u32 {
     METRIC_MAX - ((epoch.0 & u64::from(METRIC_MAX)) as u32).max(1)
 }
@@ -226,13 +228,13 @@ fn answer(kernel: &OwnedFd) -> io::Result<()> {
 }
 
 /// Builds an rtnetlink message that adds or deletes a host route.
-fn request(order: u16, to: Ipv4Addr, index: u32, metric: u32) -> Vec<u8> {
+fn request(command: u16, to: Ipv4Addr, index: u32, metric: u32) -> Vec<u8> {
     let family = AddressFamily::INET.as_raw() as u8;
     let route = [family, 32, 0, 0, MAIN_TABLE, BY_BOOT, SCOPE_LINK, UNICAST, 0, 0, 0, 0];
     let attributes =
         [(TO, to.octets()), (THROUGH, index.to_ne_bytes()), (METRIC, metric.to_ne_bytes())];
-    let flags = if order == DELETE_ROUTE { 0 } else { CREATE_OR_REPLACE };
-    message(order, flags, route.to_vec(), &attributes)
+    let flags = if command == DELETE_ROUTE { 0 } else { CREATE_OR_REPLACE };
+    message(command, flags, route.to_vec(), &attributes)
 }
 
 /// Builds a message that adds an address. If it replaces the address by itself, the kernel only
@@ -243,7 +245,7 @@ fn address_request((address, prefix_length): (Ipv4Addr, u8), index: u32, flags: 
 }
 
 /// Puts the netlink header before `body` and the attributes after it.
-fn message(order: u16, flags: u16, mut body: Vec<u8>, attributes: &[(u16, [u8; 4])]) -> Vec<u8> {
+fn message(command: u16, flags: u16, mut body: Vec<u8>, attributes: &[(u16, [u8; 4])]) -> Vec<u8> {
     let flags = REQUEST_ACK | flags;
     for (kind, value) in attributes {
         body.extend(8_u16.to_ne_bytes());
@@ -252,7 +254,7 @@ fn message(order: u16, flags: u16, mut body: Vec<u8>, attributes: &[(u16, [u8; 4
     }
     let len = u32::try_from(HEADER_LEN + body.len()).unwrap_or(u32::MAX);
     let mut message = len.to_ne_bytes().to_vec();
-    message.extend(order.to_ne_bytes());
+    message.extend(command.to_ne_bytes());
     message.extend(flags.to_ne_bytes());
     message.extend([0; 8]);
     message.extend(body);
@@ -271,33 +273,33 @@ mod tests {
     }
 
     #[test]
-    fn a_settled_owner_loses_to_every_successor_also_when_the_epoch_wraps() {
+    fn route_metric_of_a_new_owner_beats_the_old_owners_even_when_it_wraps() {
         let wrap = 107 << 24;
-        let (orders, taken) = channel();
+        let (commands, taken) = channel();
         let (applied, changes) = channel();
-        orders.send(Order::Own(Some(Epoch(wrap - 6)))).unwrap();
-        let apply = move |order, metric| applied.send((order, metric)).unwrap();
+        commands.send(Order::Own(Some(Epoch(wrap - 6)))).unwrap();
+        let apply = move |command, metric| applied.send((command, metric)).unwrap();
         let keeper = thread::spawn(move || keep(&taken, Duration::from_millis(1), apply));
         let next = || changes.recv_timeout(Duration::from_secs(20)).unwrap();
         assert_eq!(next(), (NEW_ROUTE, 5), "the metric of earlier releases");
-        let (order, settled) = next();
-        assert_eq!((order, next()), (NEW_ROUTE, (DELETE_ROUTE, 5)));
+        let (command, settled) = next();
+        assert_eq!((command, next()), (NEW_ROUTE, (DELETE_ROUTE, 5)));
         for later in [wrap - 5, wrap - 1, wrap, wrap + 1, wrap + 86_400, 2 * wrap] {
             assert!(metric(Epoch(later)) < settled, "{later}");
         }
-        orders.send(Order::Restore).unwrap();
+        commands.send(Order::Restore).unwrap();
         assert_eq!(next(), (NEW_ROUTE, settled));
-        orders.send(Order::Own(None)).unwrap();
+        commands.send(Order::Own(None)).unwrap();
         // A standby has no route to restore.
-        orders.send(Order::Restore).unwrap();
+        commands.send(Order::Restore).unwrap();
         assert_eq!(next(), (DELETE_ROUTE, settled));
-        drop(orders);
+        drop(commands);
         keeper.join().unwrap();
         assert!(changes.try_recv().is_err());
     }
 
     #[test]
-    fn the_address_is_checked_until_the_keeper_is_dropped() {
+    fn interface_address_is_checked_until_the_route_keeper_is_dropped() {
         let (alive, keeper) = channel();
         let (mut alive, mut checks) = (Some(alive), 0);
         run_periodically(&keeper, Duration::ZERO, |_| {

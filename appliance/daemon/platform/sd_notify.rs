@@ -6,9 +6,10 @@ use std::env;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Until the member is ready, the start timeout is extended this often.
+/// The interval at which systemd's start timeout is extended until the member is ready.
 const EXTEND_EVERY_MS: u64 = 10_000;
-/// Each extension gives the controller one more minute. The watchdog only begins after `READY=1`.
+/// The message that extends systemd's start timeout by one minute. The watchdog only begins after
+/// `READY=1`.
 const EXTENSION: &str = "EXTEND_TIMEOUT_USEC=60000000";
 
 /// The connection to the service manager, if there is one.
@@ -96,11 +97,11 @@ mod tests {
         (0..=25).for_each(|second| manager.sign(Nanos::from_secs(second)));
         manager.ready();
         manager.sign(Nanos::from_secs(100));
-        let heard = std::iter::from_fn(|| {
+        let received = std::iter::from_fn(|| {
             let mut word = [0; 64];
             let length = systemd.recv(&mut word).ok()?;
             Some(String::from_utf8_lossy(&word[..length]).into_owned())
         });
-        assert_eq!(heard.collect::<Vec<_>>(), [EXTENSION, EXTENSION, "READY=1"]);
+        assert_eq!(received.collect::<Vec<_>>(), [EXTENSION, EXTENSION, "READY=1"]);
     }
 }

@@ -20,7 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The name of the record in the data directory. It is a TOML file with a digest for each setting.
+/// The name of the file in the data directory that records the last applied configuration file. It
+/// is a TOML file with a digest for each setting.
 const FILE: &str = "configuration-taken";
 /// The number of bytes of a digest that are kept: enough that no edit goes unnoticed.
 const DIGEST_BYTES: usize = 16;
@@ -37,7 +38,7 @@ struct Record {
     in_force: Option<Digests>,
 }
 
-/// The record of the file's settings as they were last applied.
+/// The record of the settings in the member's configuration file, as they were last applied.
 #[derive(Debug)]
 pub(super) struct Taken {
     path: PathBuf,
@@ -54,7 +55,7 @@ impl Taken {
         Self { path, seed, record }
     }
 
-    /// Returns whether a member has ever read its file with this data directory.
+    /// Returns whether a member has ever read its configuration file with this data directory.
     pub(super) fn exists(data_dir: &Path) -> bool {
         data_dir.join(FILE).exists()
     }
@@ -72,8 +73,8 @@ impl Taken {
         all.filter(|(name, to)| in_force.get(name).map(Setting::text) != to.as_ref()).collect()
     }
 
-    /// Returns the edits that a truncated file would show too: settings that are gone, and entries
-    /// that have lost options and gained none.
+    /// Returns the edits that could also result from an accidentally truncated configuration file:
+    /// settings that are gone, and entries that have lost options and gained none.
     pub(super) fn removals(&self, file: &SettingMap, in_force: Option<&SettingMap>) -> Names {
         let is_removal = |name: &String| {
             let Some(after) = file.get(name).map(options) else { return true };
@@ -87,7 +88,8 @@ impl Taken {
             .collect()
     }
 
-    /// Returns the edits that are not in force yet, except those of the `held` settings.
+    /// Returns the edits of the configuration file that the cluster has not applied yet, except
+    /// those of the `held` settings.
     ///
     /// # Errors
     /// Returns the names of edited settings that were also changed cluster-wide, because neither
@@ -207,27 +209,27 @@ mod tests {
 
     #[test]
     fn file_edits_are_the_differences_from_the_last_applied_version() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let first = file(&[("connection.a \"b\"\n", "psk = \"hush\""), ("takeover.idle_s", "1")]);
-        let mut taken = Taken::load(folder.path(), 7);
+        let mut taken = Taken::load(dir.path(), 7);
         assert_eq!(taken.edits_of(&first, None, NONE), Ok(vec![]), "nothing is known yet");
         taken.take(&first, None, NONE).unwrap();
         taken.follow(&first, &first).unwrap();
 
-        let taken = Taken::load(folder.path(), 7);
+        let taken = Taken::load(dir.path(), 7);
         assert_eq!(taken.edits_of(&first, Some(&first), NONE), Ok(vec![]));
         let second = file(&[("takeover.idle_s", "2"), ("target.new", "x")]);
         let edits = taken.edits_of(&second, Some(&first), NONE).unwrap();
         let gone = ("connection.a \"b\"\n", false);
         assert_eq!(names(&edits), [("takeover.idle_s", true), ("target.new", true), gone]);
-        let text = fs::read_to_string(folder.path().join(FILE)).unwrap();
+        let text = fs::read_to_string(dir.path().join(FILE)).unwrap();
         assert!(!text.contains("hush"));
     }
 
     #[test]
     fn a_stale_file_does_not_undo_cluster_wide_changes() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut taken = Taken::load(folder.path(), 7);
+        let dir = tempfile::tempdir().unwrap();
+        let mut taken = Taken::load(dir.path(), 7);
         let first = file(&[("connection.a", "old key"), ("target.x", "1")]);
         taken.take(&first, None, NONE).unwrap();
         taken.follow(&first, &first).unwrap();
@@ -263,8 +265,8 @@ mod tests {
 
     #[test]
     fn editing_a_setting_that_was_already_stale_at_first_start_is_a_conflict() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut taken = Taken::load(folder.path(), 7);
+        let dir = tempfile::tempdir().unwrap();
+        let mut taken = Taken::load(dir.path(), 7);
         let (old, present) = (file(&[("a", "1"), ("b", "1")]), file(&[("a", "2"), ("b", "1")]));
         taken.take(&old, Some(&present), NONE).unwrap();
         assert!(taken.edits_of(&file(&[("a", "3"), ("b", "1")]), Some(&present), NONE).is_err());
@@ -274,8 +276,8 @@ mod tests {
 
     #[test]
     fn removals_in_a_truncated_file_are_held_while_other_edits_are_applied() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut taken = Taken::load(folder.path(), 7);
+        let dir = tempfile::tempdir().unwrap();
+        let mut taken = Taken::load(dir.path(), 7);
         let whole = file(&[("a", "psk = 1"), ("b", "name = 1\nremote_id = 1"), ("c", "name = 1")]);
         taken.take(&whole, Some(&whole), NONE).unwrap();
         let cut = file(&[("a", "psk_octets = 2"), ("b", "name = 1")]);
@@ -287,7 +289,7 @@ mod tests {
         in_force.insert("a".to_owned(), cut["a"].clone());
         taken.follow(&cut, &in_force).unwrap();
         taken.take(&cut, Some(&in_force), &held).unwrap();
-        let taken = Taken::load(folder.path(), 7);
+        let taken = Taken::load(dir.path(), 7);
         assert_eq!(taken.removals(&cut, Some(&in_force)), held, "the next start holds them too");
         let reloaded = taken.edits_of(&cut, Some(&in_force), NONE).unwrap();
         assert_eq!(names(&reloaded), [("b", true), ("c", false)]);

@@ -23,8 +23,8 @@ use std::time::Duration;
 /// The number of jobs that may wait for each socket. Each of its clients has at most one open
 /// request.
 const JOBS_MAX: usize = 64;
-/// The pause after a job is one millisecond, plus one millisecond for each group of this many
-/// settings.
+/// The number of settings for which the pause after redacting a configuration grows by one
+/// millisecond. The minimum pause is one millisecond.
 const SETTINGS_PER_MS: usize = 256;
 
 /// One operator's message about the shared configuration.
@@ -32,12 +32,13 @@ const SETTINGS_PER_MS: usize = 256;
 pub enum Job {
     /// Show the configuration.
     Show {
-        /// The member's answer.
+        /// The member's reply, which contains the configuration to show.
         reply: Box<SettingsReply>,
-        /// Whether keys are shown as they are.
+        /// Whether secrets are shown in clear text instead of as digests.
         with_keys: bool,
     },
-    /// Read a change, whose digests stand for keys in these settings.
+    /// Parse a configuration change, and replace its digests by the matching secrets from these
+    /// settings.
     Change(api::ChangeSettings, Arc<Settings>),
 }
 
@@ -53,7 +54,8 @@ pub enum Translated {
 /// A job with the ID of its request and the cluster's secret.
 type Queued = (u64, Job, Option<SecretBytes>);
 
-/// The controller's end of the thread.
+/// The controller's handle to the thread that replaces secrets by digests in the configuration that
+/// operators see, and restores the secrets in their changes.
 #[derive(Debug)]
 pub struct SecretRedactor {
     full_queue: VecDeque<Queued>,
@@ -142,8 +144,8 @@ fn translate(job: Job, keys: &DigestKeys) -> (Translated, usize) {
         Job::Change(mut change, settings) => {
             let size = change.settings.len().max(settings.in_force().len());
             let released = to_released_spelling(&mut change.settings);
-            let wish = released.and_then(|()| settings_wish(change, &settings, keys));
-            (Translated::Change(wish), size)
+            let params = released.and_then(|()| settings_wish(change, &settings, keys));
+            (Translated::Change(params), size)
         }
     }
 }
@@ -178,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn a_change_goes_before_a_full_queue_of_read_only_requests() {
+    fn configuration_change_goes_before_a_full_queue_of_read_only_requests() {
         let last = JOBS_MAX as u64 + 1;
         let (refused, results) = run((0..=last).chain([ROOT]), |_, _| true, 3);
         assert_eq!((refused, results), (vec![last], vec![0, ROOT, 1]));
     }
 
     #[test]
-    fn the_jobs_of_closed_clients_are_dropped() {
+    fn queued_configuration_requests_of_disconnected_clients_are_dropped() {
         let (refused, results) = run(0..=1_000, |id, newest| id == newest, 2);
         assert_eq!((refused, results), (vec![], vec![0, 1_000]));
     }

@@ -28,7 +28,8 @@ pub(super) struct WorkerBuilder {
     pub(super) lease: LeaseCell,
     /// The capacity of the worker's flow table.
     pub(super) flows: usize,
-    /// The number of the worker's holding buffers.
+    /// The number of buffers in which the worker may hold packets while it waits for a commit or a
+    /// change of owner.
     pub(super) held: usize,
 }
 

@@ -9,8 +9,9 @@ use std::time::Duration;
 const EMPTY_POLLS_BEFORE_SLEEP: u32 = 100;
 /// The time without packets after which an active worker that its ports cannot wake counts as idle.
 const OUT_OF_BUSINESS_MS: u64 = 20;
-/// The factor by which such an idle worker sleeps longer. Only the first packet waits that long,
-/// and the packets that arrive meanwhile must fit into the port's queue.
+/// The factor by which an active worker that must poll its ports sleeps longer once it counts as
+/// idle. Only the first packet waits that long, and the packets that arrive meanwhile must fit into
+/// the port's queue.
 const OUT_OF_BUSINESS_FACTOR: u64 = 4;
 /// The longest sleep of a worker that is woken when it has work: by its ports, or on a standby by
 /// the controller.
@@ -56,7 +57,7 @@ pub(super) enum Pause {
 /// The ability of a worker's ports to wake it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ports {
-    /// The ports must be polled.
+    /// The ports cannot wake a sleeping worker, so the worker must poll them.
     Mute,
     /// The ports end a sleep when a frame arrives.
     Waking,
@@ -71,7 +72,8 @@ pub(super) struct Idle {
     policy: IdlePolicy,
     empty_polls: u32,
     last_packet: Nanos,
-    /// Packets before this time count as part of the stray burst that ended the last silence.
+    /// The time until which arriving packets count as stray traffic, such as health probes, after
+    /// which the worker may sleep again at once.
     strays_until: Nanos,
 }
 
@@ -124,8 +126,8 @@ mod tests {
 
     const ADAPTIVE: IdlePolicy = IdlePolicy::Adaptive { sleep_us: 50 };
 
-    const fn found(packets: usize, is_on_duty: bool) -> PollResult {
-        PollResult { packets, events_pushed: false, punts_pushed: false, is_on_duty }
+    const fn found(packets: usize, is_active: bool) -> PollResult {
+        PollResult { packets, events_pushed: false, punts_pushed: false, is_on_duty: is_active }
     }
 
     fn sleep_us(pause: Pause) -> Option<u128> {
@@ -162,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_without_traffic_sleeps_a_little_longer() {
+    fn worker_of_an_owner_without_traffic_sleeps_a_little_longer() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {
             idle.after_poll(Nanos::ZERO, found(0, true), Ports::Mute);
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_sleeps_long_only_while_its_ports_can_be_trusted_to_wake_it() {
+    fn worker_of_an_owner_sleeps_long_only_if_its_ports_wake_it_reliably() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         let mut pause = |us, ports| idle.after_poll(Nanos::ZERO.plus_us(us), found(0, true), ports);
         for _ in 0..EMPTY_POLLS_BEFORE_SLEEP {
@@ -196,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn stray_frames_cost_one_sleep_and_steady_traffic_is_polled() {
+    fn worker_sleeps_again_after_stray_frames_but_polls_under_steady_traffic() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         let mut pause_after_frame = |ms| {
             let now = Nanos::from_ms(ms);
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_wakes_seldom_even_where_it_hears_broadcasts() {
+    fn worker_of_a_standby_rarely_wakes_even_with_broadcast_traffic() {
         let mut idle = Idle::new(ADAPTIVE, Nanos::ZERO);
         let (mut now, mut next_frame, mut sleeps_us) = (Nanos::ZERO, Nanos::ZERO, Vec::new());
         while now < Nanos::from_secs(1) {

@@ -77,21 +77,21 @@ impl PortMonitor {
         ports: [Option<P>; PORTS],
         wake: Arc<dyn Fn() + Send + Sync>,
     ) -> io::Result<Self> {
-        let (news, sights) = ring(WAITING_SIGHTS_MAX);
+        let (reports, snapshots) = ring(WAITING_SIGHTS_MAX);
         let mut watch = Watch { ports, seen: PortSnapshot::default(), statistics_due: Nanos::ZERO };
         watch.look(clock::now());
         let last = watch.seen;
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = thread::Builder::new().name("holdfast-ports".into());
-        let thread = thread.spawn(move || watch.run(&stopped, &news, &*wake))?;
-        Ok(Self { sights, last, stop, thread: Some(thread) })
+        let thread = thread.spawn(move || watch.run(&stopped, &reports, &*wake))?;
+        Ok(Self { sights: snapshots, last, stop, thread: Some(thread) })
     }
 
     /// Takes the snapshots that arrived since the last call. Never blocks.
     pub(super) fn update(&mut self) {
-        while let Some(sight) = self.sights.pop() {
-            self.last = sight;
+        while let Some(snapshot) = self.sights.pop() {
+            self.last = snapshot;
         }
     }
 
@@ -120,20 +120,20 @@ struct Watch<P> {
 }
 
 impl<P: Ask> Watch<P> {
-    fn run(mut self, stop: &AtomicBool, news: &RingSender<PortSnapshot>, wake: &dyn Fn()) {
-        let mut told = self.seen;
+    fn run(mut self, stop: &AtomicBool, reports: &RingSender<PortSnapshot>, wake: &dyn Fn()) {
+        let mut reported = self.seen;
         while !stop.load(Ordering::Relaxed) {
             thread::park_timeout(LINK_PAUSE);
             self.look(clock::now());
             // If the ring is full, the push is retried after the next query.
-            if self.seen == told || news.push(self.seen).is_err() {
+            if self.seen == reported || reports.push(self.seen).is_err() {
                 continue;
             }
-            let news = |sight: &PortSnapshot| (sight.up, sight.below, sight.any_lost);
-            if news(&self.seen) != news(&told) {
+            let reports = |sight: &PortSnapshot| (sight.up, sight.below, sight.any_lost);
+            if reports(&self.seen) != reports(&reported) {
                 wake();
             }
-            told = self.seen;
+            reported = self.seen;
         }
     }
 
@@ -189,16 +189,16 @@ mod tests {
         let (woken, wakes) = channel();
         answer.send(true).unwrap();
         let wake = Arc::new(move || woken.send(()).unwrap());
-        let mut lookout = PortMonitor::start([Some(outside), None, None], wake).unwrap();
+        let mut monitor = PortMonitor::start([Some(outside), None, None], wake).unwrap();
         // The monitor thread is blocked in the driver, but the controller is not.
-        lookout.update();
-        assert_eq!(lookout.last().up, [true, false, false]);
-        assert_eq!(lookout.last().statistics[0].rx_missed, 7);
+        monitor.update();
+        assert_eq!(monitor.last().up, [true, false, false]);
+        assert_eq!(monitor.last().statistics[0].rx_missed, 7);
 
         answer.send(false).unwrap();
         wakes.recv().unwrap();
-        lookout.update();
-        assert_eq!(lookout.last().up, [false; PORTS], "a change wakes the controller");
+        monitor.update();
+        assert_eq!(monitor.last().up, [false; PORTS], "a change wakes the controller");
         drop(answer);
     }
 }

@@ -58,7 +58,8 @@ pub(super) struct OpenPort {
 struct InterfaceIdentity {
     name: String,
     index: u32,
-    /// A socket sees this process's network namespace, whereas sysfs may show another one.
+    /// A socket for looking up the interface's index. A socket sees this process's network
+    /// namespace, whereas sysfs may show another one.
     socket: UnixDatagram,
 }
 
@@ -69,15 +70,16 @@ impl InterfaceIdentity {
         Some(Self { name: name.to_owned(), index, socket })
     }
 
-    /// Returns whether another interface has the name now. While none has it, a restart would not
-    /// help.
+    /// Returns whether the interface's name now belongs to a different interface. While no
+    /// interface has the name, a restart would not help.
     fn is_replaced(&self) -> bool {
         name_to_index(&self.socket, &self.name).is_ok_and(|index| index != self.index)
     }
 }
 
 impl OpenPort {
-    /// See [`super::steering::steer_esp`].
+    /// Makes the NIC deliver ESP packets to the workers of their SAs; see
+    /// [`super::steering::steer_esp`].
     pub(super) fn steer(&self, workers: u16, udp_port: u16) -> holdfast_ike::EspKinds {
         super::steering::steer_esp(&self.handle, workers, udp_port)
     }
@@ -88,8 +90,8 @@ impl Ask for OpenPort {
         self.handle.is_lost() || self.identity.as_ref().is_some_and(InterfaceIdentity::is_replaced)
     }
 
-    /// Also asks the kernel, because drivers on top of a kernel interface always report the link as
-    /// up.
+    /// Returns whether the link is up according to both the driver and the kernel, because drivers
+    /// on top of a kernel interface always report the link as up.
     fn link_up(&self) -> bool {
         let driver_says = self.handle.link().is_ok_and(|link| link.up);
         driver_says && self.interface.as_deref().is_none_or(kernel_link_up)
@@ -168,10 +170,10 @@ pub(super) fn open(plan: &WorkerPlan) -> Result<Ports, WorkerError> {
     }
     let (mut way, mut local_queues) = (None, Vec::new());
     if let (Some(device), Some(config)) = (&local, &plan.local) {
-        let station = station_of(&config.interface)?;
+        let mac = station_of(&config.interface)?;
         let port = open_port(eal, device)?;
         let (port, queues) = start(port, device, &options_of(None, device), pool)?;
-        (way, local_queues) = (Some((port, station)), queues);
+        (way, local_queues) = (Some((port, mac)), queues);
     }
     let held = pools.holding_buffers(&demand, plan.dpdk.commit_time_ms);
     // Fragments are reassembled in buffers of the outside port.
@@ -236,12 +238,12 @@ fn station_of(interface: &str) -> Result<MacAddr, WorkerError> {
 }
 
 fn parse_mac(text: &str) -> Option<MacAddr> {
-    let mut octets = text.split(':').map(|octet| u8::from_str_radix(octet, 16));
-    let mut station = [0; 6];
-    for octet in &mut station {
-        *octet = octets.next()?.ok()?;
+    let mut bytes = text.split(':').map(|byte| u8::from_str_radix(byte, 16));
+    let mut mac = [0; 6];
+    for byte in &mut mac {
+        *byte = bytes.next()?.ok()?;
     }
-    octets.next().is_none().then_some(MacAddr(station))
+    bytes.next().is_none().then_some(MacAddr(mac))
 }
 
 #[cfg(test)]

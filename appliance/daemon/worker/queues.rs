@@ -16,17 +16,18 @@ mod tests;
 use holdfast_dpdk_wrap::PortStatistics;
 use holdfast_packet::Nanos;
 
-/// A verdict needs evidence in this many intervals...
+/// The number of sampling intervals in which a NIC queue must look dead before it is declared dead.
 const EVIDENCE_MIN: u32 = 3;
-/// ...and this much time between the first and the last. With intervals of 100 ms the queue was
-/// dead for 300 ms.
+/// The minimum time between the first and the last sign that a NIC queue is dead, before it is
+/// declared dead. With intervals of 100 ms the queue was dead for 300 ms.
 const EVIDENCE_SPAN_MS: u64 = 200;
-/// Evidence that has not led to a verdict is forgotten after this time.
+/// The time after which signs of a dead NIC queue are forgotten if the queue was not declared dead.
 const SUSPICION_EXPIRES_MS: u64 = 1_500;
-/// A verdict is withdrawn after this time without new evidence.
+/// The time without new evidence after which a NIC queue no longer counts as dead.
 const VERDICT_EXPIRES_MS: u64 = 10_000;
-/// An overload explains the port's losses for this long. Another thread reads the port's counters,
-/// so they show a loss later than the workers' counters show its cause.
+/// The time after an overload for which a port's frame losses are blamed on the overload and not on
+/// a dead queue. Another thread reads the port's counters, so they show a loss later than the
+/// workers' counters show its cause.
 const OVERLOAD_REMEMBERED_MS: u64 = 500;
 
 /// The counters of one worker for one port, since the start.
@@ -34,7 +35,7 @@ const OVERLOAD_REMEMBERED_MS: u64 = 500;
 pub(super) struct QueueCounts {
     pub(super) polls: u64,
     pub(super) received: u64,
-    /// Grows while frames are queuing for the worker, on any of its ports.
+    /// A counter that grows while frames are queuing for the worker on any of its ports.
     pub(super) busy: u64,
     pub(super) sent: u64,
     pub(super) refused: u64,
@@ -49,14 +50,15 @@ pub(super) struct Sample {
     pub(super) workers: Vec<QueueCounts>,
 }
 
-/// Watches the queues of one port.
+/// The detector of dead receive and transmit queues on one port.
 #[derive(Debug)]
 pub(super) struct QueueWatch {
     last: Option<Sample>,
     /// The transmit and the receive queue of each worker.
     queues: Vec<[Suspicion; 2]>,
     pool: Suspicion,
-    /// Until this time, a worker that was busy or did not run explains the port's losses.
+    /// The time until which the port's frame losses are blamed on a busy or descheduled worker, and
+    /// not on a dead queue.
     overloaded_until: Nanos,
 }
 
@@ -113,7 +115,7 @@ impl QueueWatch {
     }
 }
 
-/// The evidence against one queue since it last worked.
+/// The signs that one NIC queue is dead, collected since the queue last worked.
 #[derive(Debug, Clone, Copy)]
 struct Suspicion {
     intervals: u32,

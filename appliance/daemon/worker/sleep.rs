@@ -94,9 +94,9 @@ mod tests {
             });
             assert!(!sleep.last(FOR_EVER, true));
         });
-        let (began, time) = (Instant::now(), Duration::from_millis(2));
+        let (started_at, time) = (Instant::now(), Duration::from_millis(2));
         sleep.last(time, true);
-        assert!(began.elapsed() >= time, "no call is left");
+        assert!(started_at.elapsed() >= time, "no call is left");
     }
 
     #[test]

@@ -9,7 +9,8 @@ use holdfast_member::steering::{RssLimits, SteeredNic, Steering, steer};
 use holdfast_packet::{MacAddr, Side, ndp};
 use std::net::{IpAddr, Ipv6Addr};
 
-/// The addresses that move with the ownership, as far as a NIC needs filters for them.
+/// The virtual addresses that move to the new owner in a failover, as far as a NIC needs filters
+/// for them.
 #[derive(Debug, Clone, Default)]
 pub struct MovingAddresses {
     virtual_router: Option<u8>,
@@ -20,11 +21,12 @@ impl MovingAddresses {
     /// Takes the addresses from a member's configuration.
     pub fn of(traffic: &config::Traffic) -> Self {
         let addresses = &traffic.addresses;
-        let further = addresses.further.iter().filter_map(|further| match further.address {
-            IpAddr::V4(_) => None,
-            IpAddr::V6(address) => Some(address),
-        });
-        let outside = addresses.outside_ipv6.map(|own| own.common).into_iter().chain(further);
+        let additional =
+            addresses.further.iter().filter_map(|additional| match additional.address {
+                IpAddr::V4(_) => None,
+                IpAddr::V6(address) => Some(address),
+            });
+        let outside = addresses.outside_ipv6.map(|own| own.common).into_iter().chain(additional);
         let inside = addresses.ipv6.map(|own| (Side::Inside, own.inside));
         let ipv6 = outside.map(|address| (Side::Outside, address)).chain(inside).collect();
         Self { virtual_router: addresses.virtual_router, ipv6 }
@@ -37,8 +39,8 @@ impl MovingAddresses {
         let mut ipv6: Vec<_> = moving.map(|(_, address)| *address).collect();
         // A virtual function has few filters, so the virtual MAC address for IPv6 is asked for only
         // if it is used.
-        let stations = self.virtual_router.into_iter().flat_map(VirtualRouter::stations);
-        let unicast = stations.take(if ipv6.is_empty() { 1 } else { 2 }).collect();
+        let macs = self.virtual_router.into_iter().flat_map(VirtualRouter::stations);
+        let unicast = macs.take(if ipv6.is_empty() { 1 } else { 2 }).collect();
         ipv6.extend(own);
         let mut multicast = Vec::new();
         if !ipv6.is_empty() {
@@ -75,7 +77,8 @@ pub(super) fn set_filters(
 }
 
 /// Makes the outside NIC deliver ESP to the workers of its SAs, as far as its driver allows, and
-/// logs the outcome. Returns the kinds of ESP whose SAs must be placed by their RSS hash for that.
+/// logs the outcome. Returns the kinds of ESP packets for which an SA must be placed on the worker
+/// that its RSS hash selects.
 pub(super) fn steer_esp(port: &Port<Started>, workers: u16, udp_port: u16) -> EspKinds {
     let Steering { by_spi, by_hash, refusal } = steer(&mut Nic(port), workers, udp_port);
     if let Some(refusal) = refusal {

@@ -80,8 +80,8 @@ pub(super) struct Bell {
     wake: Arc<dyn Fn() + Send + Sync>,
 }
 
-/// The wake-up signals from one worker. Punts have their own, which is not armed while the
-/// controller has no time for them.
+/// The wake-up signals from one worker. Frames that the worker passes to the controller have their
+/// own signal, which is not armed while the controller has no time for them.
 #[derive(Debug)]
 pub(super) struct WakeSignals {
     pub(super) events: Bell,
@@ -103,7 +103,7 @@ impl WorkerThread {
     pub(super) fn start<P, C>(
         eal: Eal,
         mut options: ThreadOptions,
-        bells: Arc<WakeSignals>,
+        signals: Arc<WakeSignals>,
         build: impl FnOnce() -> (P, C) + Send + 'static,
     ) -> Result<(Self, C), WorkerError>
     where
@@ -125,7 +125,7 @@ impl WorkerThread {
             };
             let (mut polled, for_controller) = build();
             let _ = report.send(Ok((gettid(), for_controller)));
-            run(&mut polled, options.idle, &of_thread, &bells);
+            run(&mut polled, options.idle, &of_thread, &signals);
             // Return the buffers while the thread still has its mempool cache.
             drop(polled);
             drop(identity);
@@ -288,17 +288,17 @@ mod tests {
     }
 
     #[test]
-    fn the_controller_is_woken_once_until_the_bell_is_rearmed() {
+    fn the_controller_is_woken_once_until_the_wake_signal_is_rearmed() {
         let wakes = Arc::new(AtomicU32::new(0));
         let counted = Arc::clone(&wakes);
-        let bell = Bell::new(Arc::new(move || {
+        let signal = Bell::new(Arc::new(move || {
             counted.fetch_add(1, Ordering::Relaxed);
         }));
-        bell.ring();
-        bell.ring();
+        signal.ring();
+        signal.ring();
         assert_eq!(wakes.load(Ordering::Relaxed), 1);
-        bell.rearm();
-        bell.ring();
+        signal.rearm();
+        signal.ring();
         assert_eq!(wakes.load(Ordering::Relaxed), 2);
     }
 
@@ -338,7 +338,7 @@ mod tests {
         let wakes_at = Nanos(shared.wakes_at.load(Ordering::Relaxed));
         assert!(
             before < wakes_at && wakes_at <= clock::now(),
-            "its last sleep was told, and is over"
+            "the last sleep was announced and has ended"
         );
         assert_eq!((polls, wakes.load(Ordering::Relaxed)), (500, 2), "each bell rings once");
     }

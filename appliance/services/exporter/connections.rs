@@ -18,7 +18,7 @@ pub(super) const PER_SOURCE_MAX: usize = 32;
 /// The progress of a connection. Connections are closed in this order to make room.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
-    /// The answer has been sent.
+    /// The HTTP response has been sent, and the connection is closing.
     Closing,
     Reading,
     Writing,
@@ -71,7 +71,8 @@ impl<C> Places<C> {
     }
 }
 
-/// One IPv6 host can use any address of its /64.
+/// Returns the source under which a client's connections are counted: its IPv4 address or its IPv6
+/// /64, because one IPv6 host can use any address of its /64.
 fn source_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -84,38 +85,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_source_at_its_limit_displaces_only_its_own_connections() {
-        let mut places = Places::new();
-        places.admit("::ffff:192.0.2.1".parse().unwrap(), "scraper").unwrap();
+    fn http_client_at_its_connection_limit_evicts_only_its_own_connections() {
+        let mut table = Places::new();
+        table.admit("::ffff:192.0.2.1".parse().unwrap(), "scraper").unwrap();
         for host in 0..1_000 {
             let from = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, host);
-            let (_, evicted) = places.admit(from.into(), "slow").unwrap();
+            let (_, evicted) = table.admit(from.into(), "slow").unwrap();
             assert_eq!(evicted, (usize::from(host) >= PER_SOURCE_MAX).then_some("slow"));
         }
-        assert_eq!(places.taken.len(), PER_SOURCE_MAX + 1);
+        assert_eq!(table.taken.len(), PER_SOURCE_MAX + 1);
     }
 
     #[test]
-    fn in_a_full_table_the_source_with_the_most_connections_loses_one() {
-        let mut places = Places::new();
-        let (scraper, _) = places.admit([192, 0, 2, 200].into(), "scraper").unwrap();
+    fn full_connection_table_evicts_from_the_source_with_the_most_connections() {
+        let mut table = Places::new();
+        let (scraper, _) = table.admit([192, 0, 2, 200].into(), "scraper").unwrap();
         for turn in 0..1_000_u32 {
-            places.admit([192, 0, 2, (turn % 10) as u8].into(), "slow").unwrap();
+            table.admit([192, 0, 2, (turn % 10) as u8].into(), "slow").unwrap();
         }
-        assert_eq!(places.taken.len(), CONNECTIONS_MAX);
-        assert_eq!(places.admit([192, 0, 2, 201].into(), "probe").unwrap().1, Some("slow"));
-        assert!(places.advance(scraper, Stage::Answering));
+        assert_eq!(table.taken.len(), CONNECTIONS_MAX);
+        assert_eq!(table.admit([192, 0, 2, 201].into(), "probe").unwrap().1, Some("slow"));
+        assert!(table.advance(scraper, Stage::Answering));
     }
 
     #[test]
     fn connections_that_wait_for_the_daemon_are_not_evicted() {
-        let (mut places, from) = (Places::new(), IpAddr::from([192, 0, 2, 1]));
+        let (mut table, from) = (Places::new(), IpAddr::from([192, 0, 2, 1]));
         for _ in 0..PER_SOURCE_MAX {
-            let (number, _) = places.admit(from, ()).unwrap();
-            places.advance(number, Stage::Answering);
+            let (number, _) = table.admit(from, ()).unwrap();
+            table.advance(number, Stage::Answering);
         }
-        assert_eq!(places.admit(from, ()), None);
-        places.leave(1);
-        assert!(places.admit(from, ()).is_some());
+        assert_eq!(table.admit(from, ()), None);
+        table.leave(1);
+        assert!(table.admit(from, ()).is_some());
     }
 }

@@ -77,7 +77,7 @@ impl History {
     /// Returns the rates between consecutive points.
     pub(super) fn curves(&self) -> Curves {
         let sides = |point: &Point| {
-            point.octets.iter().map(|(name, octets)| ((*name).to_owned(), *octets)).collect()
+            point.octets.iter().map(|(name, bytes)| ((*name).to_owned(), *bytes)).collect()
         };
         Curves {
             unix_ms: self.points.iter().skip(1).map(|point| point.unix_ms).collect(),
@@ -152,12 +152,12 @@ mod tests {
     use crate::services::exporter::sample::Connection;
     use holdfast_api::DropReason;
 
-    fn sample(second: u64, octets: &[(&str, u64)]) -> Sample {
+    fn sample(second: u64, bytes: &[(&str, u64)]) -> Sample {
         let of = |(name, octets_in): &(&str, u64)| {
             ((*name).to_owned(), Connection { octets_in: *octets_in, ..Connection::default() })
         };
         let mut sample =
-            Sample { connections: octets.iter().map(of).collect(), ..Sample::default() };
+            Sample { connections: bytes.iter().map(of).collect(), ..Sample::default() };
         sample.status.now_unix_ms = second * 1_000;
         sample
     }
@@ -171,12 +171,12 @@ mod tests {
         let curves = history.curves();
         assert_eq!(curves.unix_ms, [10_000, 20_000]);
         let of = |name: &str| curves.connections.iter().find(|it| it.name == name).unwrap();
-        assert_eq!(of("a").values, [800.0, 0.0], "it began anew");
-        assert_eq!(of("b").values, [0.0, 8_000.0], "what it had before is not of this interval");
+        assert_eq!(of("a").values, [800.0, 0.0], "the counter restarted");
+        assert_eq!(of("b").values, [0.0, 8_000.0], "earlier counts do not belong to this interval");
     }
 
     #[test]
-    fn drops_are_counted_from_the_first_point_and_over_a_restart() {
+    fn drop_history_counts_from_its_first_sample_and_across_a_daemon_restart() {
         let mut history = History::default();
         for packets in [1_000, 1_007, 2, 5] {
             let mut sample = sample(packets, &[]);

@@ -27,13 +27,14 @@ pub(super) enum Policy {
     /// Clients that ask for `localhost`, an IP address or one of these names. A web page that has
     /// pointed its own name at 127.0.0.1 (DNS rebinding) asks for that name.
     Hosts(Vec<String>),
-    /// Every client: TLS on loopback, where the certificate defeats DNS rebinding.
+    /// Every client may see everything. This is used for TLS on loopback, where the certificate
+    /// defeats DNS rebinding.
     Anyone,
-    /// No client.
+    /// No client may see more than the status codes of the health probe paths.
     ProbesOnly,
 }
 
-/// The parts of a request that matter.
+/// The parts of an HTTP request that the exporter uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Request {
     method: String,
@@ -176,7 +177,8 @@ pub(super) fn read_head(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Returns `None` while more of the head is to come.
+/// Parses the request line and the headers of an HTTP request. Returns `None` while they are
+/// incomplete.
 fn parse(head: &[u8]) -> Option<Result<Request, String>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
@@ -237,8 +239,8 @@ fn host_name(host: &str) -> String {
     with_port.map_or(host, |(name, _)| name).trim_end_matches('.').to_ascii_lowercase()
 }
 
-/// Returns whether both are equal. It compares digests, so that the timing does not reveal where
-/// they differ.
+/// Returns whether two secrets are equal. The function compares digests, so that the timing does
+/// not reveal where they differ.
 fn same(one: &[u8], other: &[u8]) -> bool {
     let digest = |of: &[u8]| PrfAlgorithm::HmacSha256.prf(b"holdfast exporter", &[of]);
     digest(one).as_bytes() == digest(other).as_bytes()
@@ -332,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_method_is_answered_with_the_allowed_ones() {
+    fn unsupported_http_method_gets_an_allow_header() {
         for (line, allowed) in [("POST /owner", "GET, HEAD, OPTIONS"), ("OPTIONS /", "GET, HEAD")] {
             let refusal = response(&Policy::Anyone, format!("{line} HTTP/1.1\r\n\r\n").as_bytes());
             assert!(refusal.starts_with("HTTP/1.1 405 "), "{refusal}");
@@ -370,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn the_date_has_the_format_of_http() {
+    fn date_header_has_the_http_format() {
         let date = date_field(ASN1Time::from_timestamp(784_111_777).unwrap());
         assert_eq!(date, "Date: Sun, 06 Nov 1994 08:49:37 GMT\r\n");
     }

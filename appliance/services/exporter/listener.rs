@@ -14,14 +14,15 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-/// The time for a whole connection, from the TLS handshake to the end of the answer. Prometheus
-/// waits as long by default.
+/// The timeout for a whole HTTP connection, from the TLS handshake to the end of the answer.
+/// Prometheus waits as long by default.
 const CONNECTION_TIME: Duration = Duration::from_secs(10);
-/// The time for one read or write.
+/// The timeout for one read or write on an HTTP connection.
 const SILENCE: Duration = Duration::from_secs(5);
 /// The pause after `accept` has failed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// The most bytes that are read and discarded after the answer.
+/// The maximum number of request bytes that are read and discarded after the HTTP response has been
+/// sent.
 const DISCARDED_BYTES_MAX: u64 = 64 * 1024;
 /// The minimum token length. Shorter tokens can be guessed.
 const TOKEN_LEN_MIN: usize = 16;
@@ -104,8 +105,8 @@ impl Listener {
     ) -> Result<Self, ListenerError> {
         let listener = TcpListener::bind(address);
         let listener = listener.map_err(|source| ListenerError::Listen { address, source })?;
-        let places = Mutex::new(Places::new());
-        Ok(Self { listener, tls, policy, connection_time: CONNECTION_TIME, places })
+        let table = Mutex::new(Places::new());
+        Ok(Self { listener, tls, policy, connection_time: CONNECTION_TIME, places: table })
     }
 
     /// Returns the listening address.
@@ -130,18 +131,19 @@ impl Listener {
                 let Some((number, evicted)) = admitted else { continue };
                 // This ends the read or write in which the evicted connection's thread waits.
                 let _closed = evicted.map(|stream| stream.shutdown(Shutdown::Both));
-                let place = Place { door: self, number };
+                let slot = Place { door: self, number };
                 // If no thread can be started, only this connection is lost. A client that
                 // disconnects gets no answer.
                 let _started = thread::Builder::new()
                     .name("request".into())
-                    .spawn_scoped(scope, move || drop(place.serve(&stream, answer)));
+                    .spawn_scoped(scope, move || drop(slot.serve(&stream, answer)));
             }
         })
     }
 }
 
-/// A connection's entry in the table, which it holds until it is dropped.
+/// A connection's entry in the listener's table of open connections. Dropping this value removes
+/// the entry.
 struct Place<'a> {
     door: &'a Listener,
     number: u64,
@@ -227,8 +229,8 @@ mod tests {
     fn non_loopback_exporter_requires_tls_and_short_tokens_are_rejected() {
         let address = "192.0.2.1:9179".parse().unwrap();
         assert!(matches!(Listener::new(address, None, None, &[]), Err(ListenerError::Open(_))));
-        let folder = tempfile::tempdir().unwrap();
-        let short = folder.path().join("token");
+        let dir = tempfile::tempdir().unwrap();
+        let short = dir.path().join("token");
         std::fs::write(&short, "abc\n").unwrap();
         let here = "127.0.0.1:0".parse().unwrap();
         let error = Listener::new(here, None, Some(&short), &[]).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! Samples of a member's status and counters.
+//! Takes samples of a member's status and counters.
 
 use crate::common::stats::{Counter, Segment, path_beside};
 use holdfast_api::{

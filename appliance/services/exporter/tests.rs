@@ -22,8 +22,8 @@ struct Daemon {
 
 impl Daemon {
     fn start() -> Self {
-        let (folder, role) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Role::Owner)));
-        let daemon = Self { folder, role, requests: Arc::default() };
+        let (dir, role) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Role::Owner)));
+        let daemon = Self { folder: dir, role, requests: Arc::default() };
         let listener = UnixListener::bind(daemon.socket()).unwrap();
         let (role, requests) = (Arc::clone(&daemon.role), Arc::clone(&daemon.requests));
         thread::spawn(move || {
@@ -47,12 +47,12 @@ impl Daemon {
         self.folder.path().join("holdfast.sock")
     }
 
-    /// Serves `door` in a thread, and returns its address and its exporter.
-    fn export(&self, door: Listener) -> (SocketAddr, Arc<Exporter>) {
+    /// Serves `listener` in a thread, and returns its address and its exporter.
+    fn export(&self, listener: Listener) -> (SocketAddr, Arc<Exporter>) {
         let (address, exporter) =
-            (door.address().unwrap(), Arc::new(Exporter::new(&self.socket())));
+            (listener.address().unwrap(), Arc::new(Exporter::new(&self.socket())));
         let shared = Arc::clone(&exporter);
-        thread::spawn(move || door.serve(&|request| shared.answer(request)));
+        thread::spawn(move || listener.serve(&|request| shared.answer(request)));
         (address, exporter)
     }
 }
@@ -76,13 +76,13 @@ fn get(address: SocketAddr, path: &str) -> (u16, String) {
 }
 
 #[test]
-fn the_probe_port_is_served_beside_the_main_one() {
+fn exporter_serves_its_health_probe_port_beside_the_metrics_port() {
     let daemon = Daemon::start();
-    let door = Listener::new(any_port(), None, None, &[]).unwrap();
+    let listener = Listener::new(any_port(), None, None, &[]).unwrap();
     let probes = Listener::for_probes(any_port()).unwrap();
-    let (main, plain) = (door.address().unwrap(), probes.address().unwrap());
+    let (main, plain) = (listener.address().unwrap(), probes.address().unwrap());
     let socket = daemon.socket();
-    thread::spawn(move || run(&socket, &door, Some(probes)));
+    thread::spawn(move || run(&socket, &listener, Some(probes)));
     assert_eq!(get(plain, "/owner"), (200, String::new()));
     assert_eq!(get(plain, "/metrics").0, 404);
     assert!(get(main, "/owner").1.contains(r#""role":"owner""#));
@@ -95,12 +95,12 @@ fn probes_cost_the_daemon_one_status_request_per_interval_and_follow_its_role() 
     let daemon = Daemon::start();
     let (address, exporter) = daemon.export(Listener::for_probes(any_port()).unwrap());
     let _a_slow_scrape = lock(&exporter.state);
-    let began = Instant::now();
+    let started_at = Instant::now();
     for path in ["/owner", "/ready", "/live", "/metrics"].repeat(25) {
         assert_eq!(get(address, path).0, if path == "/metrics" { 404 } else { 200 });
     }
     let requests = lock(&daemon.requests).clone();
-    let intervals = began.elapsed().div_duration_f64(VERDICT_FRESH) as usize;
+    let intervals = started_at.elapsed().div_duration_f64(VERDICT_FRESH) as usize;
     assert!(requests.len() <= intervals + 1, "{} in {intervals} intervals", requests.len());
     assert!(requests.iter().all(|request| matches!(request, RequestKind::Status(_))));
 
@@ -110,24 +110,24 @@ fn probes_cost_the_daemon_one_status_request_per_interval_and_follow_its_role() 
 }
 
 #[test]
-fn slow_clients_do_not_keep_a_scrape_out_even_from_its_own_address() {
+fn slow_clients_do_not_block_a_scrape_even_from_the_same_address() {
     let daemon = Daemon::start();
     let (address, _) = daemon.export(Listener::new(any_port(), None, None, &[]).unwrap());
     let mut slow: Vec<_> = (0..2 * PER_SOURCE_MAX).map(|_| connect(address)).collect();
     assert_eq!(get(address, "/metrics").0, 200);
     slow[0].set_nonblocking(true).unwrap();
-    assert_eq!(slow[0].read(&mut [0]).unwrap(), 0, "the oldest one has made room");
+    assert_eq!(slow[0].read(&mut [0]).unwrap(), 0, "the oldest entry was evicted");
 }
 
 #[test]
 fn a_tls_record_that_arrives_byte_by_byte_is_cut_off_at_the_deadline() {
     let daemon = Daemon::start();
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let created = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let pem = daemon.folder.path().join("both.pem");
-    fs::write(&pem, made.cert.pem() + &made.signing_key.serialize_pem()).unwrap();
-    let mut door = Listener::new(any_port(), Some((&pem, &pem)), None, &[]).unwrap();
-    door.connection_time = Duration::from_millis(100);
-    let mut stream = connect(daemon.export(door).0);
+    fs::write(&pem, created.cert.pem() + &created.signing_key.serialize_pem()).unwrap();
+    let mut listener = Listener::new(any_port(), Some((&pem, &pem)), None, &[]).unwrap();
+    listener.connection_time = Duration::from_millis(100);
+    let mut stream = connect(daemon.export(listener).0);
     // The header of a handshake record of 16000 bytes, of which at most 400 follow.
     stream.write_all(&[22, 3, 1, 0x3e, 0x80]).unwrap();
     stream.set_read_timeout(Some(Duration::from_millis(10))).unwrap();

@@ -11,7 +11,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-/// The guardian's behaviour on a virtual machine where it could not detect a clone.
+/// The crash monitor's behaviour on a virtual machine where it could not detect a clone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum WithoutCloneDetection {
     /// Report crashes. Use this only if the machine is never cloned with its memory.
@@ -20,20 +20,21 @@ pub enum WithoutCloneDetection {
     Silent,
 }
 
-/// The check that is made before a death is reported.
+/// The check that this machine is not a VM clone, which is made before the daemon's crash is
+/// reported.
 #[derive(Debug)]
 pub(super) enum CloneCheck {
-    /// The kernel log has had no notice so far.
+    /// The kernel log is readable and has not reported a VM clone or rollback so far.
     Log(KernelLog),
     /// The kernel log cannot be read, and this machine is physical or the operator has accepted the
     /// risk.
     Unchecked,
-    /// No death may be reported, for this reason.
+    /// The crash monitor must not report a crash of the daemon, for the given reason.
     Silent(Problem),
 }
 
 impl CloneCheck {
-    /// Chooses the check for the machine whose `/proc` and `/sys` are below `root`.
+    /// Chooses how to detect VM clones on the machine whose `/proc` and `/sys` are below `root`.
     pub(super) fn new(
         root: &Path,
         log: io::Result<KernelLog>,
@@ -59,8 +60,8 @@ impl CloneCheck {
         })
     }
 
-    /// Reads the new records of the kernel log. Returns whether a death that happened before the
-    /// call may be reported.
+    /// Reads the new records of the kernel log. Returns whether a daemon crash before this call may
+    /// be reported, which is not so on a cloned VM.
     pub(super) fn allows_report(&mut self) -> bool {
         let Self::Log(log) = self else { return matches!(self, Self::Unchecked) };
         match log.has_notice() {
@@ -81,7 +82,7 @@ impl CloneCheck {
         false
     }
 
-    /// Returns the reason why no death is reported, if there is one.
+    /// Returns the reason why the crash monitor reports no crashes, if there is one.
     pub(super) fn problem(&self) -> Option<Problem> {
         if let Self::Silent(problem) = self { Some(problem.clone()) } else { None }
     }
@@ -111,9 +112,9 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn the_default_guardian_is_silent_only_where_a_clone_would_go_unnoticed() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path();
+    fn guardian_withholds_crash_reports_only_if_vm_clones_cannot_be_detected() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
         let driver = root.join("sys/bus/acpi/drivers/vmgenid");
         fs::create_dir_all(&driver).unwrap();
         fs::create_dir(root.join("proc")).unwrap();

@@ -1,5 +1,5 @@
-//! The guardian's connection to one member. It is opened in advance, because connecting after a
-//! crash would take too long.
+//! The crash monitor's connection to one member. It is opened in advance, because connecting after
+//! a crash would take too long.
 
 use super::Death;
 use crate::common::guardian_files::Proof;
@@ -21,8 +21,8 @@ const REDIAL_MS: (u64, u64) = (50, 2_000);
 /// The interval at which an open connection checks whether it is still needed.
 const LOOK: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
-/// The number of checks after which the guardian reconnects. Each new connection rereads the
-/// certificates, so this picks up a renewed certificate.
+/// The number of polling intervals after which the crash monitor reconnects to a member. Each new
+/// connection rereads the certificates, so this picks up a renewed certificate.
 const LOOKS_MAX: u32 = 3_600;
 
 /// The local member, and a member to notify at one of its addresses.
@@ -35,25 +35,25 @@ pub(super) struct Way {
 
 /// Keeps a connection to a member until the crash has been reported or the connection is no longer
 /// needed.
-pub(super) fn keep(way: Way, proof: &Proof, death: &Death) {
+pub(super) fn keep(recipient: Way, credentials: &Proof, watch: &Death) {
     let mut pause_ms = REDIAL_MS.0;
-    while death.is_awaited(way) {
-        match connect(way, proof) {
+    while watch.is_awaited(recipient) {
+        match connect(recipient, credentials) {
             Ok(mut connection) => {
                 pause_ms = REDIAL_MS.0;
                 tracing::info!(
                     event = "connected",
-                    member = way.to,
+                    member = recipient.to,
                     "connected to member {}; ready to report a crash of the local daemon",
-                    way.to
+                    recipient.to
                 );
                 // A connection that ends for any other reason proves nothing, so reconnect.
-                if let Ok(true) = connection.attend(way, death) {
+                if let Ok(true) = connection.attend(recipient, watch) {
                     return;
                 }
             }
             Err(error) => {
-                tracing::debug!(member = way.to, %error, "cannot connect to the member");
+                tracing::debug!(member = recipient.to, %error, "cannot connect to the member");
                 pause_ms = pause_ms.saturating_mul(2).min(REDIAL_MS.1);
             }
         }
@@ -66,12 +66,12 @@ struct Connection {
     tls: ClientConnection,
 }
 
-fn connect(way: Way, proof: &Proof) -> io::Result<Connection> {
+fn connect(recipient: Way, proof: &Proof) -> io::Result<Connection> {
     let credentials = Credentials::load(&proof.ca, &proof.certificate, &proof.key);
     let credentials = credentials.map_err(io::Error::other)?;
-    let name = expected_name(way.to).ok_or(ErrorKind::InvalidInput)?;
+    let name = expected_name(recipient.to).ok_or(ErrorKind::InvalidInput)?;
     let tls = ClientConnection::new(credentials.client(), name).map_err(io::Error::other)?;
-    let stream = TcpStream::connect_timeout(&way.address, CONNECT)?;
+    let stream = TcpStream::connect_timeout(&recipient.address, CONNECT)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(CONNECT))?;
     stream.set_write_timeout(Some(CONNECT))?;
@@ -79,7 +79,7 @@ fn connect(way: Way, proof: &Proof) -> io::Result<Connection> {
     while connection.tls.is_handshaking() {
         connection.tls.complete_io(&mut connection.stream)?;
     }
-    connection.write(&guardians_greeting(way.from, way.to))?;
+    connection.write(&guardians_greeting(recipient.from, recipient.to))?;
     Ok(connection)
 }
 
@@ -94,23 +94,23 @@ impl Connection {
     }
 
     /// Waits for the process to die and reports it. Returns whether a report was sent.
-    fn attend(&mut self, way: Way, death: &Death) -> io::Result<bool> {
+    fn attend(&mut self, recipient: Way, watch: &Death) -> io::Result<bool> {
         for _ in 0..LOOKS_MAX {
-            let (is_dead, has_news) = {
+            let (is_dead, has_reports) = {
                 let mut ends = [
-                    PollFd::new(death.signal(), PollFlags::IN),
+                    PollFd::new(watch.signal(), PollFlags::IN),
                     PollFd::from_borrowed_fd(self.stream.as_fd(), PollFlags::IN),
                 ];
                 poll(&mut ends, Some(&LOOK))?;
                 (!ends[0].revents().is_empty(), !ends[1].revents().is_empty())
             };
             if is_dead {
-                return self.tell(death.process()).map(|()| true);
+                return self.tell(watch.process()).map(|()| true);
             }
-            if has_news {
+            if has_reports {
                 self.read()?;
             }
-            if !death.is_awaited(way) {
+            if !watch.is_awaited(recipient) {
                 return Ok(false);
             }
         }

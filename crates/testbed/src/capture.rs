@@ -22,8 +22,9 @@ use std::time::Duration;
 const SNAP_BYTES: &str = "96";
 /// A snap length that covers whole frames on links without segmentation offload.
 const WHOLE: &str = "2048";
-/// Without this option, the kernel delivers frames in blocks, a second apart on a quiet link, and
-/// the last block is lost when the capture stops.
+/// The tcpdump option that delivers each frame at once. Without this option, the kernel delivers
+/// frames in blocks, a second apart on a quiet link, and the last block is lost when the capture
+/// stops.
 const IMMEDIATE: &str = "--immediate-mode";
 /// The kernel buffer of each capture: about one second of traffic on the busiest link.
 const BUFFER_KIB: &str = "16384";
@@ -36,7 +37,7 @@ pub enum Direction {
     In,
     /// Transmitted packets. At the host's end of a link, these are the packets that the host sends.
     Out,
-    /// Both directions.
+    /// Both received and transmitted packets.
     Both,
 }
 
@@ -91,7 +92,7 @@ impl Capture {
         Ok(capture)
     }
 
-    /// Starts one capture per device, each into its own file in `folder`. Each capture records
+    /// Starts one capture per device, each into its own file in `dir`. Each capture records
     /// everything that the link's host sends until the capture stops. Frames are not truncated on
     /// devices for which `whole` returns true.
     ///
@@ -99,12 +100,12 @@ impl Capture {
     /// Fails if a tcpdump does not start listening.
     pub fn start_each(
         namespace: &Namespace,
-        folder: &Path,
+        dir: &Path,
         devices: &[String],
         whole: impl Fn(&str) -> bool,
     ) -> Result<Vec<Self>, TestbedError> {
         let begin = |device: &String| {
-            let file = folder.join(format!("{device}.pcap"));
+            let file = dir.join(format!("{device}.pcap"));
             let settings = [IMMEDIATE, "-s", WHOLE];
             let settings = if whole(device) { &settings[..] } else { &settings[..1] };
             Self::begin(namespace, device, Direction::In, "", &file, settings)

@@ -14,8 +14,8 @@
 //! member catches up, and every client is served by its existing SAs. A long test is split into
 //! rounds, each with a new cluster, to bound capture sizes and memory use.
 //!
-//! The control run is [`control_run`]: no faults, full load, a lossy management network, and no failover
-//! allowed.
+//! The control run is [`control_run`]: no faults, full load, a lossy management network, and no
+//! failover allowed.
 //!
 //! Members' outgoing packets are captured on their own interfaces, because a capture at the far end
 //! of a link would stop when the link goes down.
@@ -57,10 +57,10 @@ use std::time::{Duration, Instant};
 const ROUND_LIMIT: Duration = Duration::from_secs(8 * 60);
 /// The timeout for the cluster to start or recover.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
-/// An SA must carry traffic within this time after a fault ends. strongSwan retransmits an
-/// unanswered request after 4 s, and again after 7 s.
+/// The time after the end of an injected fault within which an SA must carry traffic again.
+/// strongSwan retransmits an unanswered request after 4 s, and again after 7 s.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(15);
-/// A client counts as served if its last probe reply is at most this old.
+/// The maximum age of a client's last probe reply at which its tunnel still counts as working.
 const SERVED: Duration = Duration::from_millis(250);
 /// The time for which packets are recorded before each fault, to be replayed after it.
 const RECORD_BEFORE_FAULT: Duration = Duration::from_millis(200);
@@ -107,23 +107,23 @@ pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report
         ],
         ..Report::default()
     };
-    progress.tell(&format!("Seed {}, {} timing profile", options.seed, report.profile));
+    progress.report_line(&format!("Seed {}, {} timing profile", options.seed, report.profile));
     let mut plan = Plan::new(options.seed, &options.faults, options.profile);
     let begin = Instant::now();
     while begin.elapsed() < options.time {
         let left = options.time.saturating_sub(begin.elapsed()).min(ROUND_LIMIT);
-        let mut storm = Storm::set(options, progress)?;
-        let played = storm.play(&mut plan, left, &mut report, progress);
+        let mut round = Storm::set(options, progress)?;
+        let played = round.play(&mut plan, left, &mut report, progress);
         if played.is_err() {
-            progress.tell(&format!(
+            progress.report_line(&format!(
                 "The test failed. Last log lines of the members:\n{}",
-                storm.cluster.last_words(12)
+                round.cluster.last_words(12)
             ));
         }
-        let kept = options.keep.as_ref().map_or(Ok(()), |folder| storm.keep(folder));
+        let kept = options.keep.as_ref().map_or(Ok(()), |dir| round.keep(dir));
         played?;
         kept?;
-        storm.finish(&mut report)?;
+        round.finish(&mut report)?;
     }
     report.minutes = rounded(begin.elapsed().as_secs_f64() / 60.0);
     report.machine = Machine::this();
@@ -133,24 +133,27 @@ pub fn run(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Report
 
 /// Prepares the cluster with a connection for every client.
 fn prepare_cluster(
-    bed: &Testbed,
+    testbed: &Testbed,
     programs: &Programs,
     profile: Profile,
 ) -> Result<Cluster, TestbedError> {
     let (programs, connection_settings) = (programs.clone(), connection_settings());
-    Cluster::prepare(bed, ClusterOptions { programs, profile, connection_settings })
+    Cluster::prepare(testbed, ClusterOptions { programs, profile, connection_settings })
 }
 
 fn name_of(fault: Option<Fault>) -> String {
     fault.map_or_else(|| "a period without faults".to_owned(), Fault::name)
 }
 
-/// The cluster's reaction to a partial fault, as the healthy members report it.
+/// The cluster's reaction to a partial fault (such as a lossy link or a slow disk), as the healthy
+/// members report it.
 #[derive(Debug, Default)]
 struct Reaction {
-    /// A status was not OK and named the faulty member.
+    /// Whether the `holdfast status` of a healthy member reported a problem that named the faulty
+    /// member.
     reported: bool,
-    /// The time until another member owned the address, or until the fault ended.
+    /// The time from the fault until another member took over the cluster VIP, or until the fault
+    /// ended.
     owned_ms: f64,
 }
 
@@ -158,13 +161,13 @@ struct Reaction {
 struct Storm {
     // Drop order matters: processes must stop before their namespaces are removed.
     captures: Captures,
-    /// Sends large probes through the first client's tunnel.
+    /// The prober that sends large probes through the first client's tunnel.
     service: Prober,
     clients: Vec<Client>,
     stranger: Stranger,
     cluster: Cluster,
     faults: Faults,
-    bed: Testbed,
+    testbed: Testbed,
     profile: Profile,
     begin: Wall,
     episodes: Vec<FaultRecord>,
@@ -178,41 +181,44 @@ struct Captures {
 
 impl Storm {
     fn set(options: &ChaosOptions, progress: &mut dyn Progress) -> Result<Self, TestbedError> {
-        progress.tell("Creating the network, the targets and the disks; starting 3 members ...");
-        let bed = Testbed::build(&TestbedOptions {
+        progress
+            .report_line("Creating the network, the targets and the disks; starting 3 members ...");
+        let testbed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: DOWNLOAD_BYTES,
             limit_bytes_per_s: DOWNLOAD_BYTES_PER_S,
         })?;
-        let mut cluster = prepare_cluster(&bed, &options.programs, options.profile)?;
-        let faults = Faults::prepare(&bed)?;
+        let mut cluster = prepare_cluster(&testbed, &options.programs, options.profile)?;
+        let faults = Faults::prepare(&testbed)?;
         // Capture the members before they start, to record the first owner's announcement. Each
         // client is captured as soon as it exists.
-        let mut captures = Captures::of_members(&bed)?;
-        cluster.start_all(&bed)?;
+        let mut captures = Captures::of_members(&testbed)?;
+        cluster.start_all(&testbed)?;
         cluster.wait_for_owner(SETTLE_LIMIT)?;
-        let stranger = Stranger::join(&bed.topology)?;
+        let hostile_host = Stranger::join(&testbed.topology)?;
         let mut clients = Vec::new();
         for number in 1..=CLIENTS {
-            let folder = bed.folder(&format!("client{number}"));
-            clients.push(Client::connect(&bed, number, folder)?);
-            captures.add_client(&bed, number)?;
+            let dir = testbed.folder(&format!("client{number}"));
+            clients.push(Client::connect(&testbed, number, dir)?);
+            captures.add_client(&testbed, number)?;
         }
-        progress.tell(&format!("{CLIENTS} strongSwan clients are sending probes and downloading"));
+        progress.report_line(&format!(
+            "{CLIENTS} strongSwan clients are sending probes and downloading"
+        ));
         let service =
-            Prober::start_large(&bed.topology.client, SocketAddrV4::new(COMMON, ECHO_PORT))?;
-        let (profile, begin, episodes) = (options.profile, Wall::now(), Vec::new());
+            Prober::start_large(&testbed.topology.client, SocketAddrV4::new(COMMON, ECHO_PORT))?;
+        let (profile, begin, records) = (options.profile, Wall::now(), Vec::new());
         Ok(Self {
             captures,
             service,
             clients,
-            stranger,
+            stranger: hostile_host,
             cluster,
             faults,
-            bed,
+            testbed,
             profile,
             begin,
-            episodes,
+            episodes: records,
         })
     }
 
@@ -251,22 +257,23 @@ impl Storm {
         let others: Vec<u8> = self.cluster.numbers().into_iter().filter(|n| *n != owner).collect();
         let other = others.get(usize::from(turn.choice)).copied().unwrap_or(owner);
         let member = if turn.meets_owner { owner } else { other };
-        let mut overheard = ClientCapture::start(&self.bed)?;
+        let mut client_capture = ClientCapture::start(&self.testbed)?;
         self.wait(RECORD_BEFORE_FAULT)?;
         if let Some(client) = self.clients.get(usize::from(turn.choice)) {
             client.rekey(turn.rekey);
         }
-        let lasts = Duration::from_millis(turn.lasts_ms);
-        let begun = self.faults.begin(&self.bed, &mut self.cluster, member, turn.fault, lasts);
-        let (at, stall) = match begun {
-            Ok(begun) => begun,
+        let duration = Duration::from_millis(turn.lasts_ms);
+        let started =
+            self.faults.begin(&self.testbed, &mut self.cluster, member, turn.fault, duration);
+        let (at, stall) = match started {
+            Ok(started) => started,
             Err(error @ TestbedError::Tool { .. }) => {
                 // This machine cannot inject the fault. Report that once and continue.
                 let words = format!("{}: {error}", turn.fault.name());
                 if !report.not_done.contains(&words) {
                     report.not_done.push(words);
                 }
-                overheard.stop();
+                client_capture.stop();
                 return Ok(true);
             }
             Err(other) => return Err(other),
@@ -277,16 +284,16 @@ impl Storm {
             Fault::Handover => self.hand_over(owner, other, report)?,
             Fault::KillTwice => self.kill_successor(member)?,
             Fault::StuckWorker => {}
-            fault if fault.is_partial() => reaction = self.watch(fault, member, lasts)?,
-            _ => self.wait(lasts)?,
+            fault if fault.is_partial() => reaction = self.watch(fault, member, duration)?,
+            _ => self.wait(duration)?,
         }
         drop(stall);
-        self.faults.end(&self.bed, &mut self.cluster, member, turn.fault)?;
+        self.faults.end(&self.testbed, &mut self.cluster, member, turn.fault)?;
         let ended = Wall::now();
         let is_settled = self.settle(Some(turn.fault), report)?.is_some();
         let end = Wall::now();
-        report.replays_sent += self.replay(&overheard)?;
-        overheard.stop();
+        report.replays_sent += self.replay(&client_capture)?;
+        client_capture.stop();
         if is_settled {
             self.expect_service(end, turn.fault, report, progress)?;
         }
@@ -298,7 +305,7 @@ impl Storm {
         if met_owner && turn.fault == Fault::StalledDisk {
             without_service_ms = without_service_ms.max(reaction.owned_ms);
         }
-        let episode = FaultRecord {
+        let record = FaultRecord {
             fault: turn.fault.name(),
             member,
             met_owner,
@@ -313,12 +320,12 @@ impl Storm {
             at,
             end,
         };
-        progress.tell(&episode.line(turn.lasts_ms));
-        self.episodes.push(episode);
+        progress.report_line(&record.line(turn.lasts_ms));
+        self.episodes.push(record);
         Ok(is_settled)
     }
 
-    /// Waits until every member is fit again after the last fault, and returns whether that
+    /// Waits until every member is healthy again after the last fault, and returns whether that
     /// happened.
     fn wait_until_healthy(&mut self, report: &mut Report) -> Result<bool, TestbedError> {
         let end = Instant::now() + SETTLE_LIMIT;
@@ -341,14 +348,19 @@ impl Storm {
     }
 
     /// Waits while member `sick` has a partial fault, and watches the status of the other members.
-    fn watch(&mut self, fault: Fault, sick: u8, lasts: Duration) -> Result<Reaction, TestbedError> {
+    fn watch(
+        &mut self,
+        fault: Fault,
+        sick: u8,
+        duration: Duration,
+    ) -> Result<Reaction, TestbedError> {
         if let (Fault::SlowDisk | Fault::StalledDisk, Some(client)) = (fault, self.clients.last()) {
             // Only a write can reveal the state of a disk.
             client.rekey(Rekey::Child);
         }
         let begin = Instant::now();
         let (mut reported, mut moved_after) = (false, None);
-        while begin.elapsed() < lasts && !(reported && moved_after.is_some()) {
+        while begin.elapsed() < duration && !(reported && moved_after.is_some()) {
             let healthy = self.cluster.numbers().into_iter().filter(|number| *number != sick);
             for status in healthy.filter_map(|number| self.cluster.status(number).ok()) {
                 reported |= status.blames(sick);
@@ -358,8 +370,8 @@ impl Storm {
             }
             self.wait(STATUS_PAUSE)?;
         }
-        self.wait(lasts.saturating_sub(begin.elapsed()))?;
-        Ok(Reaction { reported, owned_ms: moved_after.unwrap_or(lasts).as_secs_f64() * 1e3 })
+        self.wait(duration.saturating_sub(begin.elapsed()))?;
+        Ok(Reaction { reported, owned_ms: moved_after.unwrap_or(duration).as_secs_f64() * 1e3 })
     }
 
     fn hand_over(&mut self, owner: u8, to: u8, report: &mut Report) -> Result<(), TestbedError> {
@@ -386,7 +398,7 @@ impl Storm {
     /// Restarts the killed member immediately, and kills the member that took over from it.
     fn kill_successor(&mut self, killed: u8) -> Result<(), TestbedError> {
         self.cluster.bury(killed)?;
-        self.cluster.start(&self.bed, killed)?;
+        self.cluster.start(&self.testbed, killed)?;
         let numbers = self.cluster.numbers();
         let found = wait_until("a successor", SUCCESSOR_LIMIT, || {
             let others = numbers.iter().copied().filter(|number| *number != killed);
@@ -402,13 +414,13 @@ impl Storm {
         };
         self.cluster.kill(successor)?;
         self.cluster.bury(successor)?;
-        self.cluster.start(&self.bed, successor)
+        self.cluster.start(&self.testbed, successor)
     }
 
     /// Restarts the clients' finished downloads, then sleeps for `time`.
     fn wait(&mut self, time: Duration) -> Result<(), TestbedError> {
         for client in &mut self.clients {
-            client.keep_busy(&self.bed)?;
+            client.keep_busy(&self.testbed)?;
         }
         let_pass(time)
     }
@@ -424,13 +436,13 @@ impl Storm {
         loop {
             check_interrupt()?;
             for number in self.cluster.numbers() {
-                if restart_if_ended(&self.bed, &mut self.cluster, number)? {
+                if restart_if_ended(&self.testbed, &mut self.cluster, number)? {
                     self.note_end(number, fault, report);
                 }
             }
-            let amiss = match self.agreed_owner() {
+            let problems = match self.agreed_owner() {
                 Ok(owner) => return Ok(Some(owner)),
-                Err(amiss) => amiss,
+                Err(problems) => problems,
             };
             if Instant::now() >= end {
                 report.unsettled += 1;
@@ -438,7 +450,7 @@ impl Storm {
                 let name = name_of(fault);
                 report
                     .troubles
-                    .push(format!("the cluster did not recover after {name}: {amiss}\n{words}"));
+                    .push(format!("the cluster did not recover after {name}: {problems}\n{words}"));
                 return Ok(None);
             }
             self.wait(Duration::from_millis(50))?;
@@ -503,7 +515,7 @@ impl Storm {
         report: &mut Report,
         progress: &mut dyn Progress,
     ) -> Result<(), TestbedError> {
-        let bed = &self.bed;
+        let testbed = &self.testbed;
         for client in &mut self.clients {
             let served = wait_until("service", RECOVERY_LIMIT, || {
                 Ok(client.is_served(SERVED).then_some(()))
@@ -521,31 +533,32 @@ impl Storm {
                 fault.name(),
                 client.last_words()
             );
-            progress.tell(&trouble);
+            progress.report_line(&trouble);
             report.troubles.push(trouble);
             client.begin_anew()?;
-            client.keep_busy(bed)?;
+            client.keep_busy(testbed)?;
         }
         Ok(())
     }
 
     /// Replays an even sample of the ESP packets recorded around the fault, including the newest
     /// packet.
-    fn replay(&self, overheard: &ClientCapture) -> Result<u64, TestbedError> {
-        let heard = overheard.messages(Kind::Esp)?;
-        let step = heard.len().div_ceil(REPLAYS_MAX).max(1);
+    fn replay(&self, client_capture: &ClientCapture) -> Result<u64, TestbedError> {
+        let received = client_capture.messages(Kind::Esp)?;
+        let step = received.len().div_ceil(REPLAYS_MAX).max(1);
         let chosen: Vec<_> =
-            heard.into_iter().rev().step_by(step).map(|message| message.packet).collect();
+            received.into_iter().rev().step_by(step).map(|message| message.packet).collect();
         let count = chosen.len() as u64;
         self.stranger.send(chosen)?;
         Ok(count)
     }
 
-    fn keep(&self, folder: &Path) -> Result<(), TestbedError> {
-        self.bed.save_files(folder)?;
+    fn keep(&self, dir: &Path) -> Result<(), TestbedError> {
+        self.testbed.save_files(dir)?;
         for client in &self.clients {
-            let source = self.bed.folder(&format!("client{}", client.number)).join("charon.log");
-            let copy = folder.join(format!("client{}-charon.log", client.number));
+            let source =
+                self.testbed.folder(&format!("client{}", client.number)).join("charon.log");
+            let copy = dir.join(format!("client{}-charon.log", client.number));
             std::fs::copy(&source, &copy).map_err(|e| TestbedError::file("copy", &source, e))?;
         }
         Ok(())
@@ -557,19 +570,19 @@ impl Storm {
             captures,
             service,
             clients,
-            stranger,
+            stranger: hostile_host,
             mut cluster,
             faults,
-            bed,
+            testbed,
             begin,
-            episodes,
+            episodes: records,
             ..
         } = self;
         service.finish()?;
         let seen: Vec<Seen> = clients.into_iter().map(Client::finish).collect::<Result<_, _>>()?;
         let end = Wall::now();
         cluster.stop();
-        let tally = Tally::of(&seen, &bed.content)?;
+        let tally = Tally::of(&seen, &testbed.content)?;
         report.tcp_resets_by_kind.add(tally.resets);
         report.capture_dropped_frames += tally.capture_dropped_frames;
         report.downloads += tally.downloads;
@@ -577,43 +590,43 @@ impl Storm {
         report.sha256_mismatches += tally.sha256_mismatches;
         let (outside, inside, deliveries) = captures.finish(report)?;
         let wire = OutsideAnalysis::read(&outside)?;
-        let mut speech = OwnerFrames::read(&outside, &inside)?;
+        let mut frames = OwnerFrames::read(&outside, &inside)?;
         let delivered: Vec<&Path> = deliveries.iter().map(|file| file.path.as_path()).collect();
-        report.add_wires(begin, &wire, &speech.owners(), &Deliveries::read(&delivered)?);
+        report.add_wires(begin, &wire, &frames.owners(), &Deliveries::read(&delivered)?);
         report.negotiations += wire.negotiations(begin, end);
         report.rekeys += wire.rekeys();
-        report.episodes.extend(episodes);
-        drop((cluster, stranger, faults, bed));
+        report.episodes.extend(records);
+        drop((cluster, hostile_host, faults, testbed));
         Ok(())
     }
 }
 
 impl Captures {
-    fn of_members(bed: &Testbed) -> Result<Self, TestbedError> {
+    fn of_members(testbed: &Testbed) -> Result<Self, TestbedError> {
         let mut captures = Self { outside: Vec::new(), inside: Vec::new(), deliveries: Vec::new() };
-        for number in (1..).take(bed.topology.members.len()) {
+        for number in (1..).take(testbed.topology.members.len()) {
             let start = |side: &str| {
-                let file = bed.memory_path(&format!("m{number}-{side}.pcap"));
-                let namespace = bed.topology.member(number)?;
+                let file = testbed.memory_path(&format!("m{number}-{side}.pcap"));
+                let namespace = testbed.topology.member(number)?;
                 Capture::start(namespace, side, Direction::Out, "", &file)
             };
             captures.outside.push((Sender::Member(number), start("outside")?));
             captures.inside.push((Sender::Member(number), start("inside")?));
         }
-        for number in (1..).take(bed.topology.targets.len()) {
+        for number in (1..).take(testbed.topology.targets.len()) {
             let end = format!("t{number}-in");
-            let file = bed.memory_path(&format!("{end}.pcap"));
-            let wires = &bed.topology.wires;
+            let file = testbed.memory_path(&format!("{end}.pcap"));
+            let wires = &testbed.topology.wires;
             let filter = "udp dst port 7";
             captures.deliveries.push(Capture::start(wires, &end, Direction::Out, filter, &file)?);
         }
         Ok(captures)
     }
 
-    fn add_client(&mut self, bed: &Testbed, number: u8) -> Result<(), TestbedError> {
+    fn add_client(&mut self, testbed: &Testbed, number: u8) -> Result<(), TestbedError> {
         let end = far_end(number);
-        let file = bed.memory_path(&format!("{end}.pcap"));
-        let capture = Capture::start(&bed.topology.wires, &end, Direction::In, "", &file)?;
+        let file = testbed.memory_path(&format!("{end}.pcap"));
+        let capture = Capture::start(&testbed.topology.wires, &end, Direction::In, "", &file)?;
         self.outside.push((Sender::Client, capture));
         Ok(())
     }

@@ -20,8 +20,8 @@ pub(crate) const MEMORY_FOLDER: &str = "/dev/shm";
 /// Returns a namespace prefix that no other testbed on this machine uses.
 pub fn unique_prefix() -> String {
     static BEDS: AtomicU32 = AtomicU32::new(0);
-    let bed = BEDS.fetch_add(1, Ordering::Relaxed);
-    format!("{NAMESPACE_FAMILY}{}x{bed}-", process::id())
+    let testbed = BEDS.fetch_add(1, Ordering::Relaxed);
+    format!("{NAMESPACE_FAMILY}{}x{testbed}-", process::id())
 }
 
 /// Creates a temporary directory in `parent`, which is removed on drop.
@@ -30,8 +30,8 @@ pub fn unique_prefix() -> String {
 /// Fails if the directory cannot be created.
 pub fn folder_in(parent: &Path) -> Result<TempDir, TestbedError> {
     let prefix = format!("{FOLDER_FAMILY}{}-", process::id());
-    let made = tempfile::Builder::new().prefix(&prefix).tempdir_in(parent);
-    made.map_err(|e| TestbedError::file("create a folder in", parent, e))
+    let created = tempfile::Builder::new().prefix(&prefix).tempdir_in(parent);
+    created.map_err(|e| TestbedError::file("create a folder in", parent, e))
 }
 
 /// Removes the leftovers of testbeds that are no longer running, and returns their names.
@@ -57,10 +57,10 @@ fn clean_up(applies: &dyn Fn(u32) -> bool) -> Result<Vec<String>, TestbedError> 
         remove_namespace(name);
         removed.push(name.to_owned());
     }
-    for folder in folders().into_iter().filter(|path| folder_maker(path).is_some_and(applies)) {
-        unmount_below(&folder);
-        let _ = std::fs::remove_dir_all(&folder);
-        removed.push(folder.display().to_string());
+    for dir in folders().into_iter().filter(|path| folder_maker(path).is_some_and(applies)) {
+        unmount_below(&dir);
+        let _ = std::fs::remove_dir_all(&dir);
+        removed.push(dir.display().to_string());
     }
     Ok(removed)
 }
@@ -78,11 +78,11 @@ pub(crate) fn remove_namespace(name: &str) {
     let _ = run("ip", &["netns", "del", name]);
 }
 
-/// Unmounts everything below `folder`, so that the directory can be removed.
-fn unmount_below(folder: &Path) {
+/// Unmounts everything below `dir`, so that the directory can be removed.
+fn unmount_below(dir: &Path) {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let points = mounts.lines().filter_map(|line| line.split_whitespace().nth(1));
-    for point in points.filter(|point| Path::new(point).starts_with(folder)) {
+    for point in points.filter(|point| Path::new(point).starts_with(dir)) {
         // A process that is blocked on a frozen file system cannot be killed.
         let _ = run("fsfreeze", &["--unfreeze", point]);
         let _ = run("umount", &["-l", point]);
@@ -112,8 +112,8 @@ mod tests {
     fn creator_pid_is_parsed_from_testbed_names_only() {
         assert_eq!(namespace_maker("hf123x0-client"), Some(123));
         assert_eq!(folder_maker(Path::new("/dev/shm/holdfast-bed-77-AbC")), Some(77));
-        for stranger in ["hfmine", "somebody-else", "hf12-client", "hfoxx"] {
-            assert_eq!(namespace_maker(stranger), None, "{stranger}");
+        for hostile_host in ["hfmine", "somebody-else", "hf12-client", "hfoxx"] {
+            assert_eq!(namespace_maker(hostile_host), None, "{hostile_host}");
         }
         assert_eq!(folder_maker(Path::new("/dev/shm/holdfast-other-1-x")), None);
     }
@@ -123,7 +123,7 @@ mod tests {
         let (first, second) = (unique_prefix(), unique_prefix());
         assert_ne!(first, second);
         assert_eq!(namespace_maker(&first), Some(process::id()));
-        let folder = folder_in(&std::env::temp_dir()).expect("a folder");
-        assert_eq!(folder_maker(folder.path()), Some(process::id()));
+        let dir = folder_in(&std::env::temp_dir()).expect("a directory");
+        assert_eq!(folder_maker(dir.path()), Some(process::id()));
     }
 }

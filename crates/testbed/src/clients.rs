@@ -65,7 +65,7 @@ pub struct Options {
     pub programs: Programs,
     /// The directory with the unpacked packages of clients that are not installed on this machine.
     pub packages: PathBuf,
-    /// Name prefixes of the rows to run. If empty, all rows run.
+    /// The name prefixes of the test cases to run. If the list is empty, all cases run.
     pub only: Vec<String>,
 }
 
@@ -82,7 +82,7 @@ impl Options {
 /// The results of the interoperability tests.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Matrix {
-    /// The rows, in the order of the client table.
+    /// The result of each test case, in the order of the client profiles.
     pub rows: Vec<Row>,
 }
 
@@ -104,7 +104,7 @@ pub struct Row {
 struct Case {
     profile: &'static Profile,
     way: Way,
-    /// An index into [`PLACES`].
+    /// The client's network location (with or without NAT), as an index into [`PLACES`].
     place: usize,
 }
 
@@ -117,15 +117,15 @@ impl Case {
     /// Returns the path of the client binary within its unpacked package, or `None` if the client
     /// is installed.
     fn program(self) -> Option<&'static str> {
-        self.profile.software.unpacked()
+        self.profile.software.packaged_program()
     }
 
     fn row(self, result: Result<(), String>) -> Row {
-        let Profile { client, stand_in, .. } = self.profile;
-        let client = if stand_in.is_empty() {
+        let Profile { client, stand_in: emulation_notes, .. } = self.profile;
+        let client = if emulation_notes.is_empty() {
             (*client).to_owned()
         } else {
-            format!("{client} (emulated: {stand_in})")
+            format!("{client} (emulated: {emulation_notes})")
         };
         let (passed, reason) = (result.is_ok(), result.err().unwrap_or_default());
         Row { name: self.name(), client, passed, reason }
@@ -135,23 +135,22 @@ impl Case {
 /// Returns every row whose name starts with a prefix in `only`, or all rows if `only` is empty.
 fn cases(only: &[String]) -> Vec<Case> {
     let all = PROFILES.iter().flat_map(|profile| {
-        let places = if profile.is_dialled { 1 } else { PLACES.len() };
-        profile
-            .ways
-            .iter()
-            .flat_map(move |&(way, _)| (0..places).map(move |place| Case { profile, way, place }))
+        let locations = if profile.is_dialled { 1 } else { PLACES.len() };
+        profile.ways.iter().flat_map(move |&(auth_method, _)| {
+            (0..locations).map(move |location| Case { profile, way: auth_method, place: location })
+        })
     });
     let is_wanted =
         |name: &str| only.is_empty() || only.iter().any(|wanted| name.starts_with(wanted));
     all.filter(|case| is_wanted(&case.name())).collect()
 }
 
-/// Tests the selected clients, and calls `tell` with each row as it finishes.
+/// Tests the selected clients, and calls `report` with each row as it finishes.
 ///
 /// # Errors
 /// Fails if the testbed cannot be built or breaks, or if `only` matches no row. A client that
 /// cannot connect is a failed row, not an error.
-pub fn run(options: &Options, tell: &mut dyn FnMut(&Row)) -> Result<Matrix, TestbedError> {
+pub fn run(options: &Options, report: &mut dyn FnMut(&Row)) -> Result<Matrix, TestbedError> {
     let cases = cases(&options.only);
     if cases.is_empty() {
         let names: Vec<&str> = PROFILES.iter().map(|profile| profile.name).collect();
@@ -166,7 +165,7 @@ pub fn run(options: &Options, tell: &mut dyn FnMut(&Row)) -> Result<Matrix, Test
     let mut matrix = Matrix::default();
     for case in cases {
         let row = case.row(lab.attempt(case)?);
-        tell(&row);
+        report(&row);
         matrix.rows.push(row);
     }
     Ok(matrix)
@@ -180,40 +179,48 @@ struct Lab {
     cluster: Cluster,
     _radius: Process,
     certificates: Certificates,
-    bed: Testbed,
+    testbed: Testbed,
 }
 
 impl Lab {
     fn build(options: &Options, cases: &[Case]) -> Result<Self, TestbedError> {
-        let bed = Testbed::build(&TestbedOptions {
+        let testbed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 2 },
             large_file_bytes: DOWNLOAD_BYTES,
             limit_bytes_per_s: PACE_BYTES_PER_S,
         })?;
-        settings::serve(&bed)?;
-        let places: Vec<Place> = PLACES.into_iter().chain(OWN_PLACES).map(|(_, it)| it).collect();
-        let certificates = Certificates::make(bed.folder("certificates"), &places)?;
-        let radius = radius::start(&bed)?;
+        settings::serve(&testbed)?;
+        let locations: Vec<Place> =
+            PLACES.into_iter().chain(OWN_PLACES).map(|(_, it)| it).collect();
+        let certificates = Certificates::make(testbed.folder("certificates"), &locations)?;
+        let radius = radius::start(&testbed)?;
         let connections = settings::of_members(&certificates, PLACES[0].1.outer_address());
         let cluster = ClusterOptions {
             programs: options.programs.clone(),
             profile: Timing::Relaxed,
             connection_settings: connections + &settings::other_logins(),
         };
-        let mut cluster = Cluster::prepare(&bed, cluster)?;
+        let mut cluster = Cluster::prepare(&testbed, cluster)?;
         cluster.change_settings(|text| settings::for_clients(text, &[settings::SERVICE]))?;
-        cluster.start_all(&bed)?;
-        let boot = |(index, (name, place))| {
+        cluster.start_all(&testbed)?;
+        let boot = |(index, (name, location))| {
             let is_needed = |case: &Case| case.place == index && case.program().is_none();
-            let boot = || Host::boot(&bed, name, place, &Swanctl, &options.packages);
+            let boot = || Host::boot(&testbed, name, location, &Swanctl, &options.packages);
             cases.iter().any(is_needed).then(boot).transpose()
         };
         let hosts = PLACES.into_iter().enumerate().map(boot).collect::<Result<_, _>>()?;
         cluster.wait_for_owner(PATIENCE)?;
-        Ok(Self { hosts, options: options.clone(), cluster, _radius: radius, certificates, bed })
+        Ok(Self {
+            hosts,
+            options: options.clone(),
+            cluster,
+            _radius: radius,
+            certificates,
+            testbed,
+        })
     }
 
-    /// Runs one row. The inner error describes a failure of the row.
+    /// Runs one case of the interoperability matrix. The inner error describes why the case failed.
     fn attempt(&mut self, case: Case) -> Result<Result<(), String>, TestbedError> {
         let own = match case.program() {
             Some(program) if !self.options.packages.join(program).exists() => {
@@ -229,14 +236,14 @@ impl Lab {
         let Some(host) = own.as_ref().or(shared) else {
             return Ok(Err("the testbed has no host for this client".to_owned()));
         };
-        let handed_out = OperatorFiles {
+        let operator_files = OperatorFiles {
             certificates: &self.certificates,
             holdfast: &self.options.programs.holdfast,
             member: self.cluster.settings(1).unwrap_or(Path::new("")),
         };
-        let told = host.become_client(case.profile, case.way, handed_out);
-        let trial = Trial { host, cluster: &mut self.cluster, bed: &self.bed };
-        let result = told
+        let output = host.configure(case.profile, case.way, operator_files);
+        let trial = Trial { host, cluster: &mut self.cluster, testbed: &self.testbed };
+        let result = output
             .map_err(|error| ("the client rejected its configuration", error))
             .and_then(|()| trial.perform(case));
         let ended = host.disconnect();
@@ -244,13 +251,13 @@ impl Lab {
             return Err(TestbedError::Interrupted);
         }
         let result = result.map_err(|(step, error)| {
-            let told = host.complaint().unwrap_or_else(|| first_line(&error));
-            format!("{step}: {told}")
+            let output = host.complaint().unwrap_or_else(|| first_line(&error));
+            format!("{step}: {output}")
         });
         // The next client may have the same address.
-        let place = host.place;
+        let location = host.place;
         if result.is_err() || ended.is_err() {
-            self.forget(place);
+            self.forget(location);
         }
         self.restart_the_dead()?;
         Ok(result)
@@ -258,14 +265,14 @@ impl Lab {
 
     /// Boots a dedicated host for this row's client software.
     fn boot_own(&self, case: Case) -> Result<Host, TestbedError> {
-        let (name, place) = OWN_PLACES[usize::from(case.place > 0)];
-        Host::boot(&self.bed, name, place, case.profile.software, &self.options.packages)
+        let (name, location) = OWN_PLACES[usize::from(case.place > 0)];
+        Host::boot(&self.testbed, name, location, case.profile.software, &self.options.packages)
     }
 
     /// Closes the SAs of a client that may not have disconnected cleanly.
-    fn forget(&mut self, place: Place) {
+    fn forget(&mut self, location: Place) {
         if let Ok(owner) = self.cluster.wait_for_owner(PATIENCE) {
-            let address = place.outer_address().to_string();
+            let address = location.outer_address().to_string();
             // There may be nothing to close.
             let _ = self.cluster.ask(owner, &["sa", "close", "--peer", &address]);
         }
@@ -274,15 +281,15 @@ impl Lab {
     fn restart_the_dead(&mut self) -> Result<(), TestbedError> {
         let running = self.cluster.running();
         let dead = self.cluster.numbers().into_iter().filter(|number| !running.contains(number));
-        dead.into_iter().try_for_each(|number| self.cluster.start(&self.bed, number))
+        dead.into_iter().try_for_each(|number| self.cluster.start(&self.testbed, number))
     }
 }
 
-/// The test of one client.
+/// The interoperability test of one VPN client against the cluster.
 struct Trial<'a> {
     host: &'a Host,
     cluster: &'a mut Cluster,
-    bed: &'a Testbed,
+    testbed: &'a Testbed,
 }
 
 /// The step that failed, and the error.
@@ -330,7 +337,7 @@ impl Trial<'_> {
 
     /// Makes the owner rekey the IKE SA and the Child SA.
     fn be_renewed(&mut self) -> Result<(), TestbedError> {
-        let before = self.host.standing()?;
+        let before = self.host.list_sas()?;
         let owner = self.cluster.wait_for_owner(PATIENCE)?;
         let address = self.host.place.outer_address().to_string();
         self.cluster.ask(owner, &["sa", "rekey", "--peer", &address])?;
@@ -341,16 +348,16 @@ impl Trial<'_> {
     /// reconnect.
     fn survive(&mut self) -> Result<(), TestbedError> {
         let owner = self.cluster.wait_until_ready(PATIENCE)?;
-        let before = self.host.standing()?;
+        let before = self.host.list_sas()?;
         let download = self.host.begin_download()?;
         let_pass(HALF_A_DOWNLOAD)?;
         self.cluster.kill(owner)?;
         self.cluster.bury(owner)?;
         let digest = self.host.finish_download(download)?;
-        if digest != self.bed.content.sha256 {
+        if digest != self.testbed.content.sha256 {
             return Err(unexpected("a download was cut off"));
         }
-        if self.host.standing()?.ike != before.ike {
+        if self.host.list_sas()?.ike != before.ike {
             return Err(unexpected("the client had to reconnect"));
         }
         Ok(())
@@ -375,7 +382,7 @@ mod tests {
         let names: Vec<String> =
             cases(&["windows".to_owned()]).into_iter().map(Case::name).collect();
         let expected = ["certificate", "certificate-nat", "password", "password-nat"];
-        assert_eq!(names, expected.map(|way| format!("windows-{way}")));
+        assert_eq!(names, expected.map(|auth_method| format!("windows-{auth_method}")));
         let all: BTreeSet<String> = cases(&[]).into_iter().map(Case::name).collect();
         let rows = |profile: &Profile| profile.ways.len() * if profile.is_dialled { 1 } else { 2 };
         assert_eq!(all.len(), PROFILES.iter().map(rows).sum::<usize>());

@@ -29,7 +29,8 @@ use std::time::Duration;
 
 /// The length of the measurement window after each kill.
 const AFTER_KILL_MS: u64 = 10_000;
-/// The window starts this long before the kill, so that it includes the start of the outage.
+/// The time by which the measurement window starts before the owner is killed, so that the window
+/// includes the start of the outage.
 const BEFORE_KILL_MS: u64 = 50;
 /// The idle time before the download, used to measure the baseline.
 const BASELINE: Duration = Duration::from_secs(3);
@@ -93,11 +94,11 @@ struct Event {
 /// A receiver for progress messages.
 pub trait Progress {
     /// Reports one line of progress.
-    fn tell(&mut self, line: &str);
+    fn report_line(&mut self, line: &str);
 }
 
 impl<F: FnMut(&str)> Progress for F {
-    fn tell(&mut self, line: &str) {
+    fn report_line(&mut self, line: &str) {
         self(line);
     }
 }
@@ -119,18 +120,20 @@ struct Observed {
 /// Fails if the testbed fails or Holdfast does not start. Violated guarantees are not errors; they
 /// are listed in the report.
 pub fn run(options: &DemoOptions, progress: &mut dyn Progress) -> Result<Report, TestbedError> {
-    progress.tell(INTRODUCTION);
+    progress.report_line(INTRODUCTION);
     let mut stage = Stage::set(options, progress)?;
     let result = stage.perform();
     if result.is_err() {
         let words = stage.cluster.last_words(12);
-        stage.progress.tell(&format!("The demo failed. Last log lines of the members:\n{words}"));
+        stage
+            .progress
+            .report_line(&format!("The demo failed. Last log lines of the members:\n{words}"));
         // Stop the captures cleanly, so that the saved files of a failed run are readable.
         let _ = stage.captures.take().map(Captures::finish);
     }
     let kept = if options.keep { stage.keep() } else { Ok(Vec::new()) };
     let observed = result?;
-    let expected = stage.bed.content.sha256.clone();
+    let expected = stage.testbed.content.sha256.clone();
     let mut report = analyse(options, &observed, &expected, stage.progress)?;
     report.pcap = kept?;
     Ok(report)
@@ -142,7 +145,7 @@ struct Stage<'a> {
     client: StrongSwan,
     companions: Option<ExtraClients>,
     cluster: Cluster,
-    bed: Testbed,
+    testbed: Testbed,
     options: &'a DemoOptions,
     progress: &'a mut dyn Progress,
     events: Vec<Event>,
@@ -153,86 +156,102 @@ impl<'a> Stage<'a> {
     fn set(options: &'a DemoOptions, progress: &'a mut dyn Progress) -> Result<Self, TestbedError> {
         let start = Wall::now();
         let bytes = options.download_bytes;
-        progress.tell("Creating the network and the web servers ...");
-        let bed = Testbed::build(&TestbedOptions {
+        progress.report_line("Creating the network and the web servers ...");
+        let testbed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: bytes,
             limit_bytes_per_s: bytes / options.download_s(),
         })?;
-        let invitation = options.clients.then(|| ExtraClientConfig::write(&bed)).transpose()?;
+        let extra_config =
+            options.clients.then(|| ExtraClientConfig::write(&testbed)).transpose()?;
         let cluster_options = ClusterOptions {
             programs: options.programs.clone(),
             profile: options.profile,
-            connection_settings: invitation
+            connection_settings: extra_config
                 .as_ref()
                 .map(ExtraClientConfig::connections)
                 .unwrap_or_default(),
         };
-        let mut cluster = Cluster::prepare(&bed, cluster_options)?;
-        if let Some(invitation) = &invitation {
-            invitation.hand_in(&cluster)?;
+        let mut cluster = Cluster::prepare(&testbed, cluster_options)?;
+        if let Some(extra_config) = &extra_config {
+            extra_config.hand_in(&cluster)?;
         }
-        let captures = Some(bed.start_captures()?);
-        progress.tell(&format!(
+        let captures = Some(testbed.start_captures()?);
+        progress.report_line(&format!(
             "Starting 3 members and their guardians (crash monitors), {} timing profile ...",
             options.profile.name()
         ));
-        cluster.start_all(&bed)?;
+        cluster.start_all(&testbed)?;
         let owner = cluster.wait_for_owner(SETTLE_LIMIT)?;
-        progress.tell(&format!("Member {owner} is the owner.\n"));
-        cluster.set_guardians(&bed, true, SETTLE_LIMIT)?;
-        let client = bed.start_client(&Connection::default())?;
-        let companions = invitation.map(|it| ExtraClients::join(&bed, &it)).transpose()?;
+        progress.report_line(&format!("Member {owner} is the owner.\n"));
+        cluster.set_guardians(&testbed, true, SETTLE_LIMIT)?;
+        let client = testbed.start_client(&Connection::default())?;
+        let extra_clients = extra_config.map(|it| ExtraClients::join(&testbed, &it)).transpose()?;
         let events = Vec::new();
-        Ok(Self { captures, client, companions, cluster, bed, options, progress, events, start })
+        Ok(Self {
+            captures,
+            client,
+            companions: extra_clients,
+            cluster,
+            testbed,
+            options,
+            progress,
+            events,
+            start,
+        })
     }
 
-    fn tell(&mut self, text: &str) {
+    fn report_line(&mut self, text: &str) {
         self.tell_at(Wall::now(), text);
     }
 
     fn tell_at(&mut self, at: Wall, text: &str) {
-        self.progress.tell(&format!("{:7.2} s  {text}", at.s_since(self.start)));
+        self.progress.report_line(&format!("{:7.2} s  {text}", at.s_since(self.start)));
         self.events.push(Event { at, text: text.to_owned(), is_captured: false });
     }
 
     fn perform(&mut self) -> Result<Observed, TestbedError> {
         self.client.initiate()?;
         if let Some(captures) = &mut self.captures {
-            self.bed.start_tunnel_capture(captures)?;
+            self.testbed.start_tunnel_capture(captures)?;
         }
-        self.tell("tunnel established: strongSwan client, default proposals, ESP in UDP");
-        let mut companions = self.companions.take().unwrap_or_default();
-        companions.connect(&self.bed)?;
-        companions.called().for_each(|called| self.tell(&format!("tunnel established: {called}")));
-        let prober = self.bed.start_prober()?;
+        self.report_line("tunnel established: strongSwan client, default proposals, ESP in UDP");
+        let mut extra_clients = self.companions.take().unwrap_or_default();
+        extra_clients.connect(&self.testbed)?;
+        extra_clients
+            .called()
+            .for_each(|called| self.report_line(&format!("tunnel established: {called}")));
+        let prober = self.testbed.start_prober()?;
         let_pass(BASELINE)?;
-        let download = self.bed.start_download()?;
-        companions.start_downloads()?;
-        let mib = self.bed.content.bytes >> 20;
-        self.tell(&format!("download of {mib} MiB through the tunnel started"));
+        let download = self.testbed.start_download()?;
+        extra_clients.start_downloads()?;
+        let mib = self.testbed.content.bytes >> 20;
+        self.report_line(&format!("download of {mib} MiB through the tunnel started"));
         let mut kills = Vec::new();
         for number in 1..=self.options.kills {
             self.await_turn(number, &download)?;
             let last = number == self.options.kills;
             kills.push(self.kill(&prober, &download, last)?);
         }
-        self.tell("waiting for the download to finish");
+        self.report_line("waiting for the download to finish");
         let limit = Duration::from_secs(self.options.download_s() + 60);
         wait_until("the end of the download", limit, || {
-            Ok((download.is_done() && companions.are_done()).then_some(()))
+            Ok((download.is_done() && extra_clients.are_done()).then_some(()))
         })?;
         let download = download.finish()?;
         let last_kill = kills.last().map_or(self.start, |(at, _)| *at);
         wait_until("the end of the last kill's window", RECOVERY_LIMIT, || {
             Ok((Wall::now() > last_kill.plus_ms(AFTER_KILL_MS)).then_some(()))
         })?;
-        self.tell(&format!("download ended: {} of {mib} MiB received", download.bytes() >> 20));
+        self.report_line(&format!(
+            "download ended: {} of {mib} MiB received",
+            download.bytes() >> 20
+        ));
         let connections = self.connect_often()?;
         let probes = prober.finish()?;
         let captures = self.captures.take().ok_or(TestbedError::Interrupted)?;
         let mut wires = captures.finish()?;
-        let others = companions.finish(&mut wires)?;
+        let others = extra_clients.finish(&mut wires)?;
         let events = std::mem::take(&mut self.events);
         Ok(Observed { download, others, probes, kills, connections, wires, events })
     }
@@ -240,16 +259,22 @@ impl<'a> Stage<'a> {
     fn connect_often(&mut self) -> Result<ShortConnections, TestbedError> {
         let count = CONNECTIONS_MIN;
         let short = u32::try_from(count).unwrap_or(u32::MAX);
-        let connections = short_connections(&self.bed.topology.client, short)?;
+        let connections = short_connections(&self.testbed.topology.client, short)?;
         let shares: Vec<String> = connections
             .per_target
             .iter()
             .map(|(target, served)| format!("{served} to {target}"))
             .collect();
-        self.tell(&format!("load balancing of {count} new TCP flows: {}", shares.join(", ")));
+        self.report_line(&format!(
+            "load balancing of {count} new TCP flows: {}",
+            shares.join(", ")
+        ));
         if let Some(failure) = connections.failures.first() {
             let failed = connections.failures.len();
-            self.tell(&format!("{} failed; first error: {failure}", counted(failed, "TCP flow")));
+            self.report_line(&format!(
+                "{} failed; first error: {failure}",
+                counted(failed, "TCP flow")
+            ));
         }
         Ok(connections)
     }
@@ -257,7 +282,7 @@ impl<'a> Stage<'a> {
     /// Waits until the download has progressed far enough for kill `number`.
     fn await_turn(&mut self, number: u8, download: &Download) -> Result<(), TestbedError> {
         let turns = u64::from(self.options.kills) + 1;
-        let due = self.bed.content.bytes / turns * u64::from(number);
+        let due = self.testbed.content.bytes / turns * u64::from(number);
         let limit = Duration::from_secs(self.options.download_s() + 60);
         wait_until("the download to get on", limit, || {
             Ok((download.bytes() >= due || download.is_done()).then_some(()))
@@ -272,7 +297,7 @@ impl<'a> Stage<'a> {
     ) -> Result<(Wall, Kill), TestbedError> {
         let owner = self.cluster.wait_until_ready(SETTLE_LIMIT)?;
         // The guardian of a new owner may still be connecting.
-        self.cluster.set_guardians(&self.bed, true, SETTLE_LIMIT)?;
+        self.cluster.set_guardians(&self.testbed, true, SETTLE_LIMIT)?;
         let download_bytes = download.bytes();
         let at = self.cluster.kill(owner)?;
         let mib = download_bytes >> 20;
@@ -285,19 +310,19 @@ impl<'a> Stage<'a> {
         match recovered {
             Ok(()) => {}
             Err(TestbedError::Timeout { waited_ms, .. }) => {
-                self.tell(&format!("traffic did not resume within {waited_ms} ms"));
+                self.report_line(&format!("traffic did not resume within {waited_ms} ms"));
             }
             Err(other) => return Err(other),
         }
         let mut kill = Kill { killed: owner, download_bytes, ..Kill::default() };
         let new = self.cluster.wait_for_owner(SETTLE_LIMIT)?;
-        self.tell(&format!("member {new} has taken over as the owner"));
+        self.report_line(&format!("member {new} has taken over as the owner"));
         let_pass(RESTART_AFTER)?;
-        self.cluster.start(&self.bed, owner)?;
-        self.tell(&format!("member {owner} restarted"));
+        self.cluster.start(&self.testbed, owner)?;
+        self.report_line(&format!("member {owner} restarted"));
         self.cluster.wait_until_ready(SETTLE_LIMIT)?;
         kill.rejoined_after_ms = Some(rounded(Wall::now().ms_since(at)));
-        self.tell(&format!(
+        self.report_line(&format!(
             "member {owner} is in sync; the cluster is ready for the next failover"
         ));
         if !is_last {
@@ -310,7 +335,7 @@ impl<'a> Stage<'a> {
 
     /// Copies captures and logs to the output directory, and returns the paths of the captures.
     fn keep(&self) -> Result<Vec<String>, TestbedError> {
-        self.bed.save_files(&self.options.output)
+        self.testbed.save_files(&self.options.output)
     }
 }
 
@@ -320,7 +345,7 @@ fn analyse(
     expected_sha256: &str,
     progress: &mut dyn Progress,
 ) -> Result<Report, TestbedError> {
-    progress.tell("\nAnalysing the packet captures ...");
+    progress.report_line("\nAnalysing the packet captures ...");
     let outside = OutsideAnalysis::read(&observed.wires.outside)?;
     let inside = InsideAnalysis::read(&observed.wires.inside, 3)?;
     let first_probe = observed.probes.sent.first().copied().unwrap_or_default();
@@ -470,10 +495,10 @@ fn tell_timeline(
     }
     events.sort_by_key(|event| event.at);
     let start = observed.probes.sent.first().copied().unwrap_or_default();
-    progress.tell(
+    progress.report_line(
         "\nTimeline (0 s = first probe through the tunnel; * = seen in the packet captures)\n",
     );
-    progress.tell(&format!("{:>11}  {:>10}    event", "time", "after kill"));
+    progress.report_line(&format!("{:>11}  {:>10}    event", "time", "after kill"));
     for Event { at, text, is_captured } in events {
         let kill = kills.iter().rev().find(|(killed_at, _)| *killed_at < at);
         let after_kill = kill
@@ -481,7 +506,8 @@ fn tell_timeline(
             .filter(|ms| is_captured && *ms < 1000.0)
             .map_or(String::new(), |ms| format!("+{ms:.1} ms"));
         let mark = if is_captured { '*' } else { ' ' };
-        progress.tell(&format!("{:9.3} s  {after_kill:>10}  {mark} {text}", at.s_since(start)));
+        progress
+            .report_line(&format!("{:9.3} s  {after_kill:>10}  {mark} {text}", at.s_since(start)));
     }
 }
 
@@ -497,7 +523,7 @@ fn draw(
     let others = observed.others.iter().map(|it| Lane { called: it.called, log: &it.download });
     let first = Lane { called: OFFICE, log: &observed.download };
     let lanes: Vec<Lane<'_>> = std::iter::once(first).chain(others).collect();
-    let scene = Scene {
+    let chart = Scene {
         start: observed.probes.sent.first().copied().unwrap_or_default(),
         end: observed.probes.sent.last().copied().unwrap_or_default(),
         lanes: &lanes,
@@ -505,7 +531,7 @@ fn draw(
         ownership: &ownership,
         kills,
     };
-    progress.tell(&format!("\n{}", terminal(&scene)));
+    progress.report_line(&format!("\n{}", terminal(&chart)));
     let machine = &report.machine;
     let subtitle = format!(
         "Median outage {:.1} ms. Measured with the {} timing profile on {} x {}, Linux {}",
@@ -522,13 +548,13 @@ fn draw(
         }
     };
     let path = options.output.join("holdfast-demo.svg");
-    write_file(&path, &svg(&scene, title, &subtitle))?;
+    write_file(&path, &svg(&chart, title, &subtitle))?;
     Ok(path.display().to_string())
 }
 
 fn write_file(path: &Path, text: &str) -> Result<(), TestbedError> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).map_err(|e| TestbedError::file("create", folder, e))?;
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir).map_err(|e| TestbedError::file("create", dir, e))?;
     }
     fs::write(path, text).map_err(|e| TestbedError::file("write", path, e))
 }

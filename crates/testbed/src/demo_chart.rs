@@ -26,11 +26,11 @@ pub struct Scene<'a> {
     pub end: Wall,
     /// The downloads, one below the other.
     pub lanes: &'a [Lane<'a>],
-    /// The probes.
+    /// The send and reply times of the UDP echo probes.
     pub probes: &'a ProbeLog,
     /// Changes of ownership.
     pub ownership: &'a [Announcement],
-    /// The kills, with their times.
+    /// The times at which the owner was killed, with the details of each kill.
     pub kills: &'a [(Wall, Kill)],
 }
 
@@ -140,37 +140,37 @@ text{fill:currentColor}.quiet{opacity:.65}.title{font-size:17px;font-weight:600}
 @media(prefers-color-scheme:dark){svg{background:#12181f;color:#dbe4ee}}
 </style>";
 
-/// Draws the scene as SVG.
-pub fn svg(scene: &Scene<'_>, title: &str, subtitle: &str) -> String {
+/// Draws the demo's chart as SVG.
+pub fn svg(chart: &Scene<'_>, title: &str, subtitle: &str) -> String {
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" \
          width=\"{WIDTH}\" height=\"{HEIGHT}\" role=\"img\">\n<title>{title}</title>\n{STYLE}\n\
          <text class=\"title\" x=\"{LEFT}\" y=\"28\">{title}</text>\n\
          <text class=\"quiet\" x=\"{LEFT}\" y=\"47\">{subtitle}</text>\n"
     );
-    let (rates, top_rate) = scene.rates(PARTS);
+    let (rates, top_rate) = chart.rates(PARTS);
     let height = (GRAPH_HEIGHT + LANE_GAP) / rates.len().max(1) as f64 - LANE_GAP;
-    for (number, (lane, rates)) in scene.lanes.iter().zip(&rates).enumerate() {
+    for (number, (lane, rates)) in chart.lanes.iter().zip(&rates).enumerate() {
         let band = (TOP + (height + LANE_GAP) * number as f64, height);
-        draw_scale(&mut out, band, top_rate, scene.lanes.len());
+        draw_scale(&mut out, band, top_rate, chart.lanes.len());
         draw_rate(&mut out, band, rates, top_rate);
-        if scene.lanes.len() > 1 {
+        if chart.lanes.len() > 1 {
             let y = band.0 + 14.0;
             let _ =
                 writeln!(out, "<text x=\"{:.1}\" y=\"{y:.1}\">{}</text>", LEFT + 6.0, lane.called);
         }
     }
-    draw_labels(&mut out, scene);
-    draw_probes(&mut out, &scene.answered(PARTS));
-    draw_ownership(&mut out, scene);
-    draw_kills(&mut out, scene);
-    draw_zooms(&mut out, scene);
+    draw_labels(&mut out, chart);
+    draw_probes(&mut out, &chart.answered(PARTS));
+    draw_ownership(&mut out, chart);
+    draw_kills(&mut out, chart);
+    draw_zooms(&mut out, chart);
     out.push_str("</svg>\n");
     out
 }
 
-fn x_of(scene: &Scene<'_>, at: Wall) -> f64 {
-    let share = at.s_since(scene.start) / scene.seconds();
+fn x_of(chart: &Scene<'_>, at: Wall) -> f64 {
+    let share = at.s_since(chart.start) / chart.seconds();
     LEFT + share.clamp(0.0, 1.0) * (WIDTH - LEFT - RIGHT)
 }
 
@@ -194,17 +194,17 @@ fn draw_scale(out: &mut String, (top, height): (f64, f64), top_rate: f64, lanes:
     }
 }
 
-fn draw_labels(out: &mut String, scene: &Scene<'_>) {
-    let step = if scene.seconds() > 90.0 { 20 } else { 10 };
-    for second in (0..=scene.seconds() as u64).step_by(step) {
-        let x = x_of(scene, scene.start.plus_ms(second * 1000));
+fn draw_labels(out: &mut String, chart: &Scene<'_>) {
+    let step = if chart.seconds() > 90.0 { 20 } else { 10 };
+    for second in (0..=chart.seconds() as u64).step_by(step) {
+        let x = x_of(chart, chart.start.plus_ms(second * 1000));
         let _ = writeln!(
             out,
             "<text class=\"quiet\" x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{second} s</text>",
             OWNER_TOP + OWNER_HEIGHT + 20.0
         );
     }
-    let download = if scene.lanes.len() > 1 {
+    let download = if chart.lanes.len() > 1 {
         "Download rate of each client"
     } else {
         "Download rate through the tunnel"
@@ -259,10 +259,10 @@ fn draw_probes(out: &mut String, answered: &[Option<f64>]) {
     out.push('\n');
 }
 
-fn draw_ownership(out: &mut String, scene: &Scene<'_>) {
-    for (i, change) in scene.ownership.iter().enumerate() {
-        let from = x_of(scene, change.at);
-        let to = scene.ownership.get(i + 1).map_or(WIDTH - RIGHT, |next| x_of(scene, next.at));
+fn draw_ownership(out: &mut String, chart: &Scene<'_>) {
+    for (i, change) in chart.ownership.iter().enumerate() {
+        let from = x_of(chart, change.at);
+        let to = chart.ownership.get(i + 1).map_or(WIDTH - RIGHT, |next| x_of(chart, next.at));
         let member = change.member;
         let _ = writeln!(
             out,
@@ -276,9 +276,9 @@ fn draw_ownership(out: &mut String, scene: &Scene<'_>) {
     }
 }
 
-fn draw_kills(out: &mut String, scene: &Scene<'_>) {
-    for (at, kill) in scene.kills {
-        let x = x_of(scene, *at);
+fn draw_kills(out: &mut String, chart: &Scene<'_>) {
+    for (at, kill) in chart.kills {
+        let x = x_of(chart, *at);
         let _ = writeln!(
             out,
             "<line class=\"kill\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"{:.1}\" y2=\"{:.1}\"/>\
@@ -293,13 +293,13 @@ fn draw_kills(out: &mut String, scene: &Scene<'_>) {
     }
 }
 
-fn draw_zooms(out: &mut String, scene: &Scene<'_>) {
-    let shown = scene.kills.len().clamp(1, ZOOMED_KILLS) as f64;
+fn draw_zooms(out: &mut String, chart: &Scene<'_>) {
+    let shown = chart.kills.len().clamp(1, ZOOMED_KILLS) as f64;
     let width = (WIDTH - LEFT - RIGHT - ZOOM_GAP * (shown - 1.0)) / shown;
-    for (index, (at, kill)) in scene.kills.iter().take(ZOOMED_KILLS).enumerate() {
+    for (index, (at, kill)) in chart.kills.iter().take(ZOOMED_KILLS).enumerate() {
         let left = LEFT + index as f64 * (width + ZOOM_GAP);
         let title = format!("Kill {} in detail: probe replies per {ZOOM_BAR_MS} ms", index + 1);
-        draw_zoom(out, scene, *at, (left, width), &title);
+        draw_zoom(out, chart, *at, (left, width), &title);
         let x = left + width * ZOOM_FROM_MS as f64 / ZOOM_SPAN_MS as f64;
         let _ = writeln!(
             out,
@@ -320,10 +320,10 @@ fn draw_zooms(out: &mut String, scene: &Scene<'_>) {
 }
 
 /// Draws a histogram of the probe replies around a kill. `place` is `(left, width)`.
-fn draw_zoom(out: &mut String, scene: &Scene<'_>, kill: Wall, place: (f64, f64), title: &str) {
+fn draw_zoom(out: &mut String, chart: &Scene<'_>, kill: Wall, place: (f64, f64), title: &str) {
     let (left, width) = place;
     let count = (ZOOM_SPAN_MS / ZOOM_BAR_MS) as usize;
-    let answers = scene.answers_after(kill.minus_ms(ZOOM_FROM_MS), ZOOM_BAR_MS, count);
+    let answers = chart.answers_after(kill.minus_ms(ZOOM_FROM_MS), ZOOM_BAR_MS, count);
     let _ = writeln!(
         out,
         "<text class=\"quiet\" x=\"{left:.1}\" y=\"{:.1}\">{title}</text>",
@@ -358,46 +358,46 @@ fn nice_ceiling(value: f64) -> f64 {
 /// Columns and rows of the terminal drawing.
 const COLUMNS: usize = 72;
 const ROWS: usize = 6;
-/// Eighths of a character cell.
+/// The block characters that fill a terminal cell in steps of one eighth, for drawing bars.
 const EIGHTHS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 /// The milliseconds per character in the detail view of a kill.
 const ZOOM_MS: u64 = 5;
 const ZOOM_BEFORE_MS: u64 = 50;
 
-/// Draws the scene with characters, 80 columns wide.
-pub fn terminal(scene: &Scene<'_>) -> String {
-    let (rates, top) = scene.rates(COLUMNS);
+/// Draws the demo's chart with characters, 80 columns wide.
+pub fn terminal(chart: &Scene<'_>) -> String {
+    let (rates, top) = chart.rates(COLUMNS);
     let mut out = String::new();
-    for (lane, rates) in scene.lanes.iter().zip(&rates) {
+    for (lane, rates) in chart.lanes.iter().zip(&rates) {
         let whose =
-            if scene.lanes.len() > 1 { lane.called } else { "Download rate through the tunnel" };
+            if chart.lanes.len() > 1 { lane.called } else { "Download rate through the tunnel" };
         let _ = writeln!(out, "  {whose}, Mbit/s");
-        out += &terminal_rate(rates, top, ROWS / scene.lanes.len().max(1));
+        out += &terminal_rate(rates, top, ROWS / chart.lanes.len().max(1));
     }
-    let parts = scene.answered(COLUMNS);
+    let parts = chart.answered(COLUMNS);
     let probes = parts.iter().map(|share| match share {
         None => ' ',
         Some(share) if *share >= 1.0 => '.',
         Some(_) => 'x',
     });
     let owner = (0..COLUMNS).map(|i| {
-        let owner = scene.owner(scene.at(i + 1, COLUMNS));
+        let owner = chart.owner(chart.at(i + 1, COLUMNS));
         owner.map_or(' ', |member| char::from_digit(u32::from(member), 10).unwrap_or('?'))
     });
-    let kills = kill_marks(scene);
+    let kills = kill_marks(chart);
     let _ = writeln!(out, "kills  {}", kills.trim_end());
     let _ = writeln!(out, "probes {}", probes.collect::<String>());
     let _ = writeln!(out, "owner  {}", owner.collect::<String>());
-    let _ = writeln!(out, "       0 s{:>width$.0} s", scene.seconds(), width = COLUMNS - 5);
+    let _ = writeln!(out, "       0 s{:>width$.0} s", chart.seconds(), width = COLUMNS - 5);
     out.push_str("       ! owner killed   . all probes answered   x some probes lost\n");
-    for (index, (at, kill)) in scene.kills.iter().enumerate() {
+    for (index, (at, kill)) in chart.kills.iter().enumerate() {
         let _ = writeln!(
             out,
             "\n  Kill {} in detail: probe replies per {ZOOM_MS} ms (| member {} killed, · no reply)",
             index + 1,
             kill.killed
         );
-        let _ = writeln!(out, "       {}", zoom(scene, *at));
+        let _ = writeln!(out, "       {}", zoom(chart, *at));
     }
     out
 }
@@ -416,10 +416,10 @@ fn terminal_rate(rates: &[f64], top: f64, rows: usize) -> String {
     out
 }
 
-fn kill_marks(scene: &Scene<'_>) -> String {
+fn kill_marks(chart: &Scene<'_>) -> String {
     let mut marks = vec![' '; COLUMNS];
-    for (at, _) in scene.kills {
-        if let Some(mark) = scene.part(*at, COLUMNS).and_then(|i| marks.get_mut(i)) {
+    for (at, _) in chart.kills {
+        if let Some(mark) = chart.part(*at, COLUMNS).and_then(|i| marks.get_mut(i)) {
             *mark = '!';
         }
     }
@@ -427,8 +427,8 @@ fn kill_marks(scene: &Scene<'_>) -> String {
 }
 
 /// Draws the probe replies around a kill, one character per `ZOOM_MS` milliseconds.
-fn zoom(scene: &Scene<'_>, kill: Wall) -> String {
-    let counts = scene.answers_after(kill.minus_ms(ZOOM_BEFORE_MS), ZOOM_MS, COLUMNS);
+fn zoom(chart: &Scene<'_>, kill: Wall) -> String {
+    let counts = chart.answers_after(kill.minus_ms(ZOOM_BEFORE_MS), ZOOM_MS, COLUMNS);
     let mut drawn: Vec<char> = counts
         .iter()
         .map(|&count| match count {
@@ -483,18 +483,18 @@ mod tests {
 
     #[test]
     fn throughput_and_probe_replies_are_binned_by_interval() {
-        with_scene(|scene| {
-            let rates = scene.throughput_mbit_s(&scene.lanes[0], 10);
+        with_scene(|chart| {
+            let rates = chart.throughput_mbit_s(&chart.lanes[0], 10);
             assert!((7.9..8.1).contains(&rates[2]), "{rates:?}");
-            let answered = scene.answered(10);
+            let answered = chart.answered(10);
             assert_eq!(answered[4], Some(0.95));
             assert_eq!(answered[5], Some(1.0));
         });
     }
 
     #[test]
-    fn the_svg_is_one_element_and_names_kill_and_owners() {
-        let drawn = with_scene(|scene| svg(scene, "title", "subtitle"));
+    fn demo_chart_is_one_svg_element_that_labels_kills_and_owners() {
+        let drawn = with_scene(|chart| svg(chart, "title", "subtitle"));
         assert!(drawn.starts_with("<svg") && drawn.ends_with("</svg>\n"));
         for part in ["member 1 killed: 50 ms outage", ">member 1<", ">member 2<", "class=\"lost\""]
         {
@@ -503,8 +503,8 @@ mod tests {
     }
 
     #[test]
-    fn each_of_several_clients_has_a_lane_with_its_name() {
-        let (svg, text) = with_lanes(3, |scene| (svg(scene, "title", "subtitle"), terminal(scene)));
+    fn demo_chart_has_a_named_graph_for_each_client() {
+        let (svg, text) = with_lanes(3, |chart| (svg(chart, "title", "subtitle"), terminal(chart)));
         assert_eq!(svg.matches("class=\"rate\"").count(), 3);
         assert_eq!((svg.matches(">phone<").count(), text.matches("phone, Mbit/s").count()), (3, 3));
         assert!(!with_scene(terminal).contains("phone"));

@@ -46,9 +46,9 @@ pub enum TestbedError {
     /// A capture file cannot be read.
     #[error("capture {}: {detail}", path.display())]
     Capture {
-        /// The file.
+        /// The path of the capture file.
         path: PathBuf,
-        /// The reason.
+        /// The reason why the capture file cannot be read.
         detail: String,
     },
     /// The user asked to stop.

@@ -43,7 +43,7 @@ const KILLS_PER_SLOW_RIVAL: usize = 8;
 const QUIET: Duration = Duration::from_secs(5);
 /// With this many SAs or more, only a tenth of the rounds run, because each restart is slow.
 const MANY_SAS: u32 = 10_000;
-/// The minimum number of rounds after that reduction.
+/// The minimum number of failover rounds when the rounds are reduced because there are many SAs.
 const FEWEST: usize = 5;
 
 /// Options for the failover benchmark.
@@ -53,13 +53,13 @@ pub struct FailoverOptions {
     pub programs: Programs,
     /// The members' timing profile.
     pub profile: Profile,
-    /// Kills of the owner for each number of SAs.
+    /// The number of times that the owner is killed for each SA count.
     pub kills: usize,
     /// Kills of the owner of a second cluster with one SA and `brisk` timing.
     pub brisk_kills: usize,
-    /// Switchovers for each number of SAs.
+    /// The number of planned switchovers for each SA count.
     pub handovers: usize,
-    /// Numbers of Child SA pairs, ascending.
+    /// The numbers of Child SA pairs to measure with, in ascending order.
     pub sas: Vec<u32>,
     /// Whether each kill is followed by another kill with a guardian (crash monitor) for every
     /// member.
@@ -111,23 +111,23 @@ fn with_cluster(
     progress: &mut dyn Progress,
     what: Scenario,
 ) -> Result<(), TestbedError> {
-    progress.tell(&format!(
+    progress.report_line(&format!(
         "Starting 3 members ({} timing profile), 1 target and a strongSwan client that sends 1000 probes/s ...",
         profile.name()
     ));
     let mut holdfast = Holdfast::start(&options.programs, profile)?;
     let measured = what(options, &mut holdfast, results, progress);
     if measured.is_err() {
-        progress.tell(&format!(
+        progress.report_line(&format!(
             "The benchmark failed. Last log lines of the members:\n{}",
             holdfast.last_words()
         ));
     }
-    if let Some(folder) = &options.keep {
-        holdfast.keep(&folder.join(profile.name()))?;
+    if let Some(dir) = &options.keep {
+        holdfast.keep(&dir.join(profile.name()))?;
     }
     measured?;
-    progress.tell("Analysing the packet captures and logs ...");
+    progress.report_line("Analysing the packet captures and logs ...");
     holdfast.finish(results)
 }
 
@@ -139,7 +139,8 @@ fn perform_brisk(
 ) -> Result<(), TestbedError> {
     for round in 0..options.brisk_kills {
         let outage_ms = holdfast.kill_owner(false, options.by.as_deref())?;
-        progress.tell(&format!("     1 SA, brisk  kill {:>3}: {outage_ms:8.1} ms", round + 1));
+        progress
+            .report_line(&format!("     1 SA, brisk  kill {:>3}: {outage_ms:8.1} ms", round + 1));
     }
     Ok(())
 }
@@ -150,31 +151,31 @@ fn perform(
     results: &mut Results,
     progress: &mut dyn Progress,
 ) -> Result<(), TestbedError> {
-    let folder = folder_in(&std::env::temp_dir())?;
-    let mut rivals = Rivals::default();
+    let dir = folder_in(&std::env::temp_dir())?;
+    let mut baselines = Rivals::default();
     if options.rivals {
         progress
-            .tell("Starting the baselines: keepalived, strongSwan with DPD, strongSwan with the ha plugin ...");
-        rivals = Rivals::start(folder.path())?;
+            .report_line("Starting the baselines: keepalived, strongSwan with DPD, strongSwan with the ha plugin ...");
+        baselines = Rivals::start(dir.path())?;
     }
     results.quiet_gap_ms = holdfast.quiet_gap_ms(QUIET)?;
-    progress.tell(&format!(
+    progress.report_line(&format!(
         "Longest gap between probe replies without any failure: {:.1} ms",
         results.quiet_gap_ms
     ));
     for &sas in &options.sas {
-        match perform_with(options, holdfast, &mut rivals, sas, results, progress) {
+        match perform_with(options, holdfast, &mut baselines, sas, results, progress) {
             Ok(()) => {}
             // Keep the measurements made so far.
             Err(error) if sas >= MANY_SAS && !matches!(error, TestbedError::Interrupted) => {
-                progress.tell(&format!("Cannot measure with {sas} Child SAs: {error}"));
+                progress.report_line(&format!("Cannot measure with {sas} Child SAs: {error}"));
                 results.skipped.push(format!("{sas} SAs: {}", first_line(&error.to_string())));
                 break;
             }
             Err(error) => return Err(error),
         }
         // Measure the baselines only once: their outage does not depend on Holdfast's SA count.
-        rivals = Rivals::default();
+        baselines = Rivals::default();
     }
     Ok(())
 }
@@ -182,28 +183,30 @@ fn perform(
 fn perform_with(
     options: &FailoverOptions,
     holdfast: &mut Holdfast,
-    rivals: &mut Rivals,
+    baselines: &mut Rivals,
     sas: u32,
     results: &mut Results,
     progress: &mut dyn Progress,
 ) -> Result<(), TestbedError> {
     holdfast.grow_to(sas)?;
     let size = counted(sas, "SA");
-    let part = |count: usize| if sas >= MANY_SAS { (count / 10).max(FEWEST) } else { count };
-    for round in 0..part(options.kills) {
+    let phase = |count: usize| if sas >= MANY_SAS { (count / 10).max(FEWEST) } else { count };
+    for round in 0..phase(options.kills) {
         let outage_ms = holdfast.kill_owner(false, options.by.as_deref())?;
-        progress.tell(&format!("{size:>10}  kill {:>3}: {outage_ms:8.1} ms", round + 1));
+        progress.report_line(&format!("{size:>10}  kill {:>3}: {outage_ms:8.1} ms", round + 1));
         if options.guardians {
             let outage_ms = holdfast.kill_owner(true, options.by.as_deref())?;
-            progress.tell(&format!("             with guardians: {outage_ms:8.1} ms"));
+            progress.report_line(&format!("             with guardians: {outage_ms:8.1} ms"));
         }
-        rivals.measure(round, results, progress)?;
+        baselines.measure(round, results, progress)?;
     }
-    for round in 0..part(options.handovers) {
+    for round in 0..phase(options.handovers) {
         let (outage_ms, refused) = holdfast.hand_over()?;
-        progress.tell(&format!("{size:>10}  switchover {:>3}: {outage_ms:.1} ms", round + 1));
+        progress
+            .report_line(&format!("{size:>10}  switchover {:>3}: {outage_ms:.1} ms", round + 1));
         if let Some(refusal) = refused {
-            progress.tell(&format!("            refused: {}", first_line(&refusal.to_string())));
+            progress
+                .report_line(&format!("            refused: {}", first_line(&refusal.to_string())));
         }
     }
     Ok(())
@@ -221,13 +224,10 @@ struct Rivals {
 }
 
 impl Rivals {
-    fn start(folder: &std::path::Path) -> Result<Self, TestbedError> {
-        let gateways = |way, name: &str| Gateways::build(way, &folder.join(name)).map(Box::new);
+    fn start(dir: &std::path::Path) -> Result<Self, TestbedError> {
+        let gateways = |way, name: &str| Gateways::build(way, &dir.join(name)).map(Box::new);
         Ok(Self {
-            fast: vec![(
-                System::Keepalived,
-                Box::new(Keepalived::start(&folder.join("keepalived"))?),
-            )],
+            fast: vec![(System::Keepalived, Box::new(Keepalived::start(&dir.join("keepalived"))?))],
             slow: vec![
                 (System::StrongswanDpd, gateways(Way::DeadPeerDetection, "dpd")?),
                 (System::StrongswanHa, gateways(Way::HaPlugin, "ha")?),
@@ -243,10 +243,10 @@ impl Rivals {
     ) -> Result<(), TestbedError> {
         let slow = round.is_multiple_of(KILLS_PER_SLOW_RIVAL);
         let due = self.fast.iter_mut().chain(self.slow.iter_mut().filter(|_| slow));
-        for (system, rival) in due {
-            let measured = rival.measure()?;
+        for (system, baseline) in due {
+            let measured = baseline.measure()?;
             let title = system.title();
-            progress.tell(&format!("            {title}: {:.1} ms", measured.outage_ms));
+            progress.report_line(&format!("            {title}: {:.1} ms", measured.outage_ms));
             results.add(system.clone(), u32::from(*system != System::Keepalived), measured);
         }
         Ok(())

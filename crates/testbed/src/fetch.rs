@@ -350,12 +350,15 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_stall_is_found_in_its_window_only() {
+    fn longest_download_stall_ignores_stalls_outside_the_time_window() {
         let progress = (0..100).chain(400..500).map(|ms| (at(ms), ms)).collect();
         let log = DownloadLog { progress, ..DownloadLog::default() };
         assert_eq!(log.longest_stall_ms(at(50), at(450)), 301.0);
         assert!(log.longest_stall_ms(at(0), at(90)) <= 1.0);
-        assert!(log.longest_stall_ms(at(450), at(900)) <= 1.0, "the end is no stall");
+        assert!(
+            log.longest_stall_ms(at(450), at(900)) <= 1.0,
+            "the end of the download is not a stall"
+        );
         assert_eq!(log.bytes_at(at(200)), 99);
     }
 
@@ -368,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_one_millisecond_are_merged() {
+    fn download_progress_records_within_one_millisecond_are_merged() {
         let mut progress = Vec::new();
         for ns in [0, 400_000, 900_000, 1_200_000] {
             record(&mut progress, Wall(ns), ns);

@@ -10,7 +10,7 @@ pub enum Frame {
     Arp(Arp),
     /// An IPv4 packet.
     Ipv4(Ipv4),
-    /// Anything else.
+    /// A frame that is neither ARP nor IPv4.
     Other,
 }
 
@@ -53,7 +53,7 @@ pub enum Content {
     Keepalive,
     /// A TCP segment.
     Tcp {
-        /// RST flag.
+        /// Whether the TCP segment has the RST flag set.
         reset: bool,
     },
     /// A UDP datagram on another port.
@@ -71,11 +71,11 @@ pub struct Ike {
     pub initiator_spi: u64,
     /// The responder's SPI, 0 in the first request.
     pub responder_spi: u64,
-    /// Exchange type.
+    /// The IKE exchange type, such as IKE_AUTH.
     pub exchange: u8,
-    /// Whether it is a response.
+    /// Whether the IKE message is a response.
     pub response: bool,
-    /// Message ID.
+    /// The IKE Message ID, which matches a response to its request.
     pub message_id: u32,
 }
 

@@ -83,38 +83,44 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// Boots the client `name` at `place`, and starts charon with one connection to the common
+    /// Boots the client `name` at `location`, and starts charon with one connection to the common
     /// address. The connection is not initiated.
     ///
     /// # Errors
     /// Fails if a system operation fails or the guest does not start.
     pub fn start(
-        bed: &Testbed,
+        testbed: &Testbed,
         name: &str,
-        place: Place,
+        location: Place,
         connection: &Connection,
     ) -> Result<Self, TestbedError> {
-        Self::start_with(bed, name, place, &client_configuration(connection), &Daemon::default())
+        Self::start_with(
+            testbed,
+            name,
+            location,
+            &client_configuration(connection),
+            &Daemon::default(),
+        )
     }
 
-    /// Boots the client `name` at `place`, and starts charon with the given swanctl.conf and daemon
-    /// settings.
+    /// Boots the client `name` at `location`, and starts charon with the given swanctl.conf and
+    /// daemon settings.
     ///
     /// # Errors
     /// Fails if a system operation fails or the guest does not start.
     pub fn start_with(
-        bed: &Testbed,
+        testbed: &Testbed,
         name: &str,
-        place: Place,
+        location: Place,
         swanctl_conf: &str,
         daemon: &Daemon,
     ) -> Result<Self, TestbedError> {
-        let guest = Self::boot(bed, name, place, None)?;
-        let folder = &guest.folder;
-        prepare_folder(folder)?;
-        guest.write("strongswan.conf", &settings(folder, daemon))?;
+        let guest = Self::boot(testbed, name, location, None)?;
+        let dir = &guest.folder;
+        prepare_folder(dir)?;
+        guest.write("strongswan.conf", &settings(dir, daemon))?;
         guest.write("swanctl/swanctl.conf", swanctl_conf)?;
-        let at = folder.display();
+        let at = dir.display();
         guest.run(&format!(
             "export STRONGSWAN_CONF={at}/strongswan.conf SWANCTL_DIR={at}/swanctl\n\
              /usr/sbin/charon-systemd > {at}/stdout 2>&1 &\n"
@@ -125,38 +131,38 @@ impl Guest {
         Ok(guest)
     }
 
-    /// Boots the host `name` at `place`, without starting any client software. The guest has this
-    /// machine's programs, and the programs in `packages`, a directory of unpacked packages.
+    /// Boots the host `name` at `location`, without starting any client software. The guest has
+    /// this machine's programs, and the programs in `packages`, a directory of unpacked packages.
     ///
     /// # Errors
     /// Fails if a system operation fails or the guest does not start.
     pub fn boot(
-        bed: &Testbed,
+        testbed: &Testbed,
         name: &str,
-        place: Place,
+        location: Place,
         packages: Option<&Path>,
     ) -> Result<Self, TestbedError> {
-        let nat = if let Place::BehindNat(address) = place { Some(address) } else { None };
-        let host = bed.topology.join_guest(name, TAP, nat)?;
+        let nat = if let Place::BehindNat(address) = location { Some(address) } else { None };
+        let host = testbed.topology.join_guest(name, TAP, nat)?;
         let [here, _] = CONTROL_ENDS;
         host.links(&format!(
             "tuntap add {CONTROL} mode tap\nlink set {CONTROL} up\naddr add {here}/24 dev {CONTROL}\n"
         ))?;
-        let folder = bed.folder(name);
+        let dir = testbed.folder(name);
         // Remove the files of a previous guest, which would be mistaken for this guest's files.
-        let _ = fs::remove_dir_all(&folder);
-        fs::create_dir_all(&folder).map_err(|e| TestbedError::file("create", &folder, e))?;
-        write(&folder, "init", &init(&folder, place, packages))?;
-        write(&folder, "serve", &serve(&folder))?;
-        write(&folder, "modprobe", MODPROBE)?;
-        let init = folder.join("init");
-        for program in [&init, &folder.join("modprobe")] {
+        let _ = fs::remove_dir_all(&dir);
+        fs::create_dir_all(&dir).map_err(|e| TestbedError::file("create", &dir, e))?;
+        write(&dir, "init", &init(&dir, location, packages))?;
+        write(&dir, "serve", &serve(&dir))?;
+        write(&dir, "modprobe", MODPROBE)?;
+        let init = dir.join("init");
+        for program in [&init, &dir.join("modprobe")] {
             run("chmod", &["755", &program.display().to_string()])?;
         }
-        let arguments = kernel(name, &folder);
-        let log = folder.join("console.log");
+        let arguments = kernel(name, &dir);
+        let log = dir.join("console.log");
         let process = Process::start(&host, "linux.uml", &log, &[], &arguments)?;
-        let mut guest = Self { process, host, folder, jobs: Cell::new(0) };
+        let mut guest = Self { process, host, folder: dir, jobs: Cell::new(0) };
         wait_until("the guest's kernel", PATIENCE, || {
             guest.process.expect_running()?;
             Ok(guest.folder.join("up").exists().then_some(()))
@@ -233,9 +239,9 @@ impl Guest {
     ///
     /// # Errors
     /// Fails if the script exits with a non-zero status or times out.
-    pub fn finish(&self, job: u32, patience: Duration) -> Result<String, TestbedError> {
+    pub fn finish(&self, job: u32, timeout: Duration) -> Result<String, TestbedError> {
         let code = self.folder.join(format!("job-{job}.code"));
-        let code = wait_until("the end of a script in the guest", patience, || {
+        let code = wait_until("the end of a script in the guest", timeout, || {
             Ok(fs::read_to_string(&code).ok().filter(|code| code.ends_with('\n')))
         })?;
         let output = self.folder.join(format!("job-{job}.out"));
@@ -270,8 +276,8 @@ impl Guest {
 }
 
 /// Returns the command line of a guest's kernel.
-fn kernel(name: &str, folder: &Path) -> [String; 14] {
-    let folder = folder.display();
+fn kernel(name: &str, dir: &Path) -> [String; 14] {
+    let dir = dir.display();
     [
         KERNEL.to_owned(),
         "mem=256M".to_owned(),
@@ -282,9 +288,9 @@ fn kernel(name: &str, folder: &Path) -> [String; 14] {
         "con0=null,fd:1".to_owned(),
         "quiet".to_owned(),
         "random.trust_cpu=1".to_owned(),
-        format!("init={folder}/init"),
+        format!("init={dir}/init"),
         format!("umid={name}"),
-        format!("uml_dir={folder}/"),
+        format!("uml_dir={dir}/"),
         format!("vec0:transport=tap,ifname={TAP},depth=128,gro=1,mac=02:68:66:02:99:01"),
         format!("vec1:transport=tap,ifname={CONTROL},depth=128,gro=1"),
     ]
@@ -296,21 +302,21 @@ fn vici() -> String {
     format!("tcp://{there}:4502")
 }
 
-fn settings(folder: &Path, daemon: &Daemon) -> String {
-    settings_of("charon-systemd", folder, daemon)
+fn settings(dir: &Path, daemon: &Daemon) -> String {
+    settings_of("charon-systemd", dir, daemon)
 }
 
-/// Returns the strongswan.conf for a strongSwan `program` in the guest that uses `folder`. The
+/// Returns the strongswan.conf for a strongSwan `program` in the guest that uses `dir`. The
 /// settings let [`Guest::control`] reach the program.
-pub(crate) fn settings_of(program: &str, folder: &Path, daemon: &Daemon) -> String {
+pub(crate) fn settings_of(program: &str, dir: &Path, daemon: &Daemon) -> String {
     // Do not advertise the control interface to peers.
     let ignored = format!("interfaces_ignore = {CONTROL}\n{}", daemon.settings);
     let daemon = Daemon { settings: ignored, ..daemon.clone() };
-    daemon_configuration(program, folder, &vici(), Esp::Kernel, &daemon)
+    daemon_configuration(program, dir, &vici(), Esp::Kernel, &daemon)
 }
 
-fn write(folder: &Path, name: &str, text: &str) -> Result<(), TestbedError> {
-    let path = folder.join(name);
+fn write(dir: &Path, name: &str, text: &str) -> Result<(), TestbedError> {
+    let path = dir.join(name);
     fs::write(&path, text).map_err(|e| TestbedError::file("write", &path, e))
 }
 
@@ -319,21 +325,21 @@ const MODPROBE: &str = "#!/bin/sh\nexec /sbin/modprobe -d /run/modules \"$@\"\n"
 
 /// Returns the guest's init script. The root is read-only, so writes go to `/run`, which is in
 /// memory, or to the directory shared with the host.
-fn init(folder: &Path, place: Place, packages: Option<&Path>) -> String {
-    let (folder, address) = (folder.display(), place.own_address());
+fn init(dir: &Path, location: Place, packages: Option<&Path>) -> String {
+    let (dir, address) = (dir.display(), location.own_address());
     let [_, control] = CONTROL_ENDS;
-    let route = match place {
+    let route = match location {
         Place::Outside(_) => String::new(),
         Place::BehindNat(_) => format!("ip route add default via {PRIVATE_GATEWAY}"),
     };
-    let root = packages.map(|packages| own_root(packages, &folder)).unwrap_or_default();
+    let root = packages.map(|packages| own_root(packages, &dir)).unwrap_or_default();
     format!(
         "#!/bin/bash
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/run TMPDIR=/run
 mount -t proc proc /proc
 mount -t sysfs sys /sys
 mount -t tmpfs run /run
-mount -t hostfs -o {folder} none {folder}
+mount -t hostfs -o {dir} none {dir}
 mount -t tmpfs dev /dev
 for node in null:3 zero:5 random:8 urandom:9; do
   mknod -m 666 /dev/${{node%:*}} c 1 ${{node#*:}}
@@ -342,7 +348,7 @@ done
 mknod -m 666 /dev/tty c 5 0
 mkdir -p /run/modules/lib
 ln -s {MODULES} /run/modules/lib/modules
-echo {folder}/modprobe > /proc/sys/kernel/modprobe
+echo {dir}/modprobe > /proc/sys/kernel/modprobe
 modprobe -d /run/modules ipv6 disable_ipv6=1
 modprobe -d /run/modules -a {WANTED}
 ip link set lo up
@@ -355,14 +361,14 @@ ip link set {CONTROL} up
 ip addr add {control}/24 dev {CONTROL}
 root=/
 {root}
-exec chroot $root /bin/bash {folder}/serve
+exec chroot $root /bin/bash {dir}/serve
 "
     )
 }
 
 /// Returns the script that mounts a writable overlay root, with `packages` on top of the host's
 /// root.
-fn own_root(packages: &Path, folder: &impl Display) -> String {
+fn own_root(packages: &Path, dir: &impl Display) -> String {
     let packages = packages.display();
     format!(
         "modprobe -d /run/modules -a {WANTED_BY_OTHERS}
@@ -377,24 +383,24 @@ root=/run/over/root
 # Where it can be written, NetworkManager expects udev.
 mount -o remount,ro /sys
 for part in proc sys dev run; do mount --rbind /$part $root/$part; done
-mkdir -p $root{folder}
-mount -t hostfs -o {folder} none $root{folder}"
+mkdir -p $root{dir}
+mount -t hostfs -o {dir} none $root{dir}"
     )
 }
 
 /// Returns the script that runs submitted jobs in order.
-fn serve(folder: &Path) -> String {
-    let folder = folder.display();
+fn serve(dir: &Path) -> String {
+    let dir = dir.display();
     format!(
-        "touch {folder}/up
+        "touch {dir}/up
 # What never speaks: waiting for it is a pause that starts no program.
 mkfifo /run/silence
 exec 9<>/run/silence
 job=1
 while :; do
-  if [ -e {folder}/job-$job.sh ]; then
-    bash {folder}/job-$job.sh > {folder}/job-$job.out 2>&1 < /dev/null
-    echo $? > {folder}/job-$job.code
+  if [ -e {dir}/job-$job.sh ]; then
+    bash {dir}/job-$job.sh > {dir}/job-$job.out 2>&1 < /dev/null
+    echo $? > {dir}/job-$job.code
     job=$((job + 1))
   else
     read -t 0.05 -u 9

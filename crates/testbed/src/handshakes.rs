@@ -88,13 +88,13 @@ pub struct HandshakeOptions {
     pub gateways: Vec<Gateway>,
 }
 
-/// Runs all rounds, and calls `tell` with each result.
+/// Runs all rounds, and calls `report` with each result.
 ///
 /// # Errors
 /// Fails if a gateway does not start or stops accepting peers.
 pub fn measure(
     options: &HandshakeOptions,
-    tell: &mut impl FnMut(&Round),
+    report: &mut impl FnMut(&Round),
 ) -> Result<Vec<Round>, TestbedError> {
     let mut rounds = Vec::new();
     for _ in 0..options.rounds {
@@ -104,7 +104,7 @@ pub fn measure(
                 Gateway::HoldfastAlone => holdfast(options, *gateway, 1)?,
                 Gateway::HoldfastThree => holdfast(options, *gateway, 3)?,
             };
-            tell(&round);
+            report(&round);
             rounds.push(round);
         }
     }
@@ -131,7 +131,7 @@ fn holdfast(
     gateway: Gateway,
     members: u8,
 ) -> Result<Round, TestbedError> {
-    let bed = Testbed::build(&TestbedOptions {
+    let testbed = Testbed::build(&TestbedOptions {
         size: Size { members, targets: 1 },
         large_file_bytes: 1 << 10,
         limit_bytes_per_s: 1 << 20,
@@ -141,8 +141,8 @@ fn holdfast(
         profile: Profile::Default,
         connection_settings: connection_table(),
     };
-    let mut cluster = Cluster::prepare(&bed, settings)?;
-    cluster.start_all(&bed)?;
+    let mut cluster = Cluster::prepare(&testbed, settings)?;
+    cluster.start_all(&testbed)?;
     let owner = cluster.wait_for_owner(SETTLE_LIMIT)?;
     let mut processes: Vec<u32> =
         cluster.numbers().into_iter().filter_map(|number| cluster.process_id(number)).collect();
@@ -152,22 +152,22 @@ fn holdfast(
     // Put the owner's process first.
     let answers = cluster.process_id(owner);
     processes.sort_by_key(|process| Some(*process) != answers);
-    let swarm = Swarm::join_at(&bed.topology, Pace { at_once: AT_ONCE, nice: 0 })?;
+    let swarm = Swarm::join_at(&testbed.topology, Pace { at_once: AT_ONCE, nice: 0 })?;
     time(gateway, swarm, &processes, options.peers)
 }
 
 fn charon(options: &HandshakeOptions) -> Result<Round, TestbedError> {
-    let bed = Testbed::build(&TestbedOptions {
+    let testbed = Testbed::build(&TestbedOptions {
         size: Size { members: 0, targets: 0 },
         large_file_bytes: 1 << 10,
         limit_bytes_per_s: 1 << 20,
     })?;
-    let host = bed.topology.join_outside("charon", COMMON, CHARON_MAC)?;
+    let host = testbed.topology.join_outside("charon", COMMON, CHARON_MAC)?;
     let daemon = Daemon { settings: CHARON_SETTINGS.to_owned(), ..Daemon::default() };
     let text = charon_connection();
-    let charon = StrongSwan::start_with(&host, &bed.folder("charon"), &text, &daemon)?;
+    let charon = StrongSwan::start_with(&host, &testbed.folder("charon"), &text, &daemon)?;
     pin(charon.process_id())?;
-    let swarm = Swarm::join_at(&bed.topology, Pace { at_once: AT_ONCE, nice: 0 })?;
+    let swarm = Swarm::join_at(&testbed.topology, Pace { at_once: AT_ONCE, nice: 0 })?;
     time(Gateway::Charon, swarm, &[charon.process_id()], options.peers)
 }
 

@@ -241,8 +241,8 @@ impl ClientCapture {
     ///
     /// # Errors
     /// Fails if tcpdump does not start listening.
-    pub fn start(bed: &Testbed) -> Result<Self, TestbedError> {
-        let file = bed.memory_path("overheard.pcap");
+    pub fn start(testbed: &Testbed) -> Result<Self, TestbedError> {
+        let file = testbed.memory_path("overheard.pcap");
         let path = file.display().to_string();
         let log = file.with_extension("log");
         // Immediate mode writes each frame to the file as soon as it is captured.
@@ -265,7 +265,7 @@ impl ClientCapture {
             &path,
             "ip and not icmp",
         ];
-        let wires = &bed.topology.wires;
+        let wires = &testbed.topology.wires;
         let mut tcpdump = Process::start(wires, "tcpdump", &log, &[], &command)?;
         wait_until("tcpdump to listen", Duration::from_secs(10), || {
             tcpdump.expect_running()?;

@@ -18,11 +18,11 @@ const SLOW_QUEUE: [&str; 7] = ["tbf", "rate", "64kbit", "burst", "2kb", "latency
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Link {
-    /// Towards the peers.
+    /// The link to the outside network, which leads to the IPsec peers.
     Outside,
-    /// Towards the targets.
+    /// The link to the inside network, which leads to the targets (backend servers).
     Inside,
-    /// Between the members.
+    /// The link to the management network, over which the members replicate.
     Management,
 }
 

@@ -19,11 +19,12 @@ use std::net::Ipv4Addr;
 /// One of the testbed's networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wire {
-    /// Towards the peers.
+    /// The outside network, which leads to the IPsec peers.
     Outside,
-    /// Towards the targets.
+    /// The inside network, which leads to the targets (backend servers).
     Inside,
-    /// Between the members, and to the targets' agents.
+    /// The management network, which connects the members with each other and with the targets'
+    /// agents.
     Management,
 }
 
@@ -46,16 +47,16 @@ impl EveryLink {
     ///
     /// # Errors
     /// Fails if a capture does not start.
-    pub fn start(bed: &Testbed, clients: u8) -> Result<Self, TestbedError> {
-        let links = links_of(bed, clients);
+    pub fn start(testbed: &Testbed, clients: u8) -> Result<Self, TestbedError> {
+        let links = links_of(testbed, clients);
         let ends: Vec<String> = links.iter().map(|(.., end)| end.clone()).collect();
-        let folder = bed.memory_path("links");
-        fs::create_dir_all(&folder).map_err(|e| TestbedError::file("create", &folder, e))?;
-        for member in &bed.topology.members {
+        let dir = testbed.memory_path("links");
+        fs::create_dir_all(&dir).map_err(|e| TestbedError::file("create", &dir, e))?;
+        for member in &testbed.topology.members {
             member.run(&["ethtool", "-K", "mgmt", "tso", "off", "gso", "off"])?;
         }
         let whole = |end: &str| end.ends_with("-mgmt");
-        let captures = Capture::start_each(&bed.topology.wires, &folder, &ends, whole)?;
+        let captures = Capture::start_each(&testbed.topology.wires, &dir, &ends, whole)?;
         let named = links.into_iter().zip(captures);
         let captures = named.map(|((wire, sender, _), capture)| (wire, sender, capture));
         Ok(Self { captures: captures.collect() })
@@ -80,17 +81,17 @@ impl EveryLink {
 }
 
 /// Returns the network, sender and far-end device of every link.
-fn links_of(bed: &Testbed, clients: u8) -> Vec<(Wire, Sender, String)> {
+fn links_of(testbed: &Testbed, clients: u8) -> Vec<(Wire, Sender, String)> {
     let clients = (1..=clients).map(|n| (Wire::Outside, Sender::Client, far_end(n)));
-    let members = (1..).take(bed.topology.members.len()).flat_map(|n| {
+    let members = (1..).take(testbed.topology.members.len()).flat_map(|n| {
         let link = |wire, end: &str| (wire, Sender::Member(n), format!("m{n}-{end}"));
         [link(Wire::Outside, "out"), link(Wire::Inside, "in"), link(Wire::Management, "mgmt")]
     });
-    let targets = (1..).take(bed.topology.targets.len()).flat_map(|n| {
+    let targets = (1..).take(testbed.topology.targets.len()).flat_map(|n| {
         let link = |wire, end: &str| (wire, Sender::Target(n), format!("t{n}-{end}"));
         [link(Wire::Inside, "in"), link(Wire::Management, "mgmt")]
     });
-    let serving = bed.member_target().map(|(member, name)| {
+    let serving = testbed.member_target().map(|(member, name)| {
         let number = name.trim_start_matches("target").parse().unwrap_or(0);
         (Wire::Inside, Sender::Target(number), format!("m{member}-target"))
     });

@@ -35,7 +35,8 @@ use traffic::{Generator, pace, prepare_host};
 const PATIENCE: Duration = Duration::from_secs(40);
 /// The number of probe replies after which traffic counts as recovered.
 const RECOVERED_ANSWERS: u64 = 100;
-/// If nothing arrives for this long, no packets are still in flight.
+/// The time without arriving packets after which the load test assumes that none are still in
+/// flight.
 const SILENCE: Duration = Duration::from_millis(300);
 /// A host on the inside network that routes the generator's packets on behalf of the targets.
 const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
@@ -112,7 +113,7 @@ pub struct Lab {
     _client: StrongSwan,
     cluster: Cluster,
     router: Namespace,
-    bed: Testbed,
+    testbed: Testbed,
 }
 
 impl Lab {
@@ -121,56 +122,57 @@ impl Lab {
     /// # Errors
     /// Fails if the testbed fails or Holdfast does not start.
     pub fn build(programs: &Programs, profile: Profile) -> Result<Self, TestbedError> {
-        let bed = Testbed::build(&TestbedOptions {
+        let testbed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: 1 << 20,
             limit_bytes_per_s: 1 << 20,
         })?;
         let connection_settings = String::new();
         let options = ClusterOptions { programs: programs.clone(), profile, connection_settings };
-        let mut cluster = Cluster::prepare(&bed, options)?;
-        cluster.start_all(&bed)?;
-        let router = bed.topology.join_inside("router", ROUTER, ROUTER_MAC)?;
+        let mut cluster = Cluster::prepare(&testbed, options)?;
+        cluster.start_all(&testbed)?;
+        let router = testbed.topology.join_inside("router", ROUTER, ROUTER_MAC)?;
         router.links(&format!("route add 10.77.0.0/16 via {INSIDE}\n"))?;
         cluster.wait_for_owner(PATIENCE)?;
-        let client = bed.start_client(&Connection::default())?;
+        let client = testbed.start_client(&Connection::default())?;
         client.initiate()?;
-        let lab = Self { _client: client, cluster, router, bed };
+        let lab = Self { _client: client, cluster, router, testbed };
         lab.count_everywhere()?;
         [Way::Answers, Way::Requests]
             .into_iter()
-            .try_for_each(|way| prepare_host(lab.sender(way)))?;
+            .try_for_each(|direction| prepare_host(lab.sender(direction)))?;
         Ok(lab)
     }
 
     fn count_everywhere(&self) -> Result<(), TestbedError> {
         let (answer, request) =
             (format!("udp sport {SERVICE_PORT}"), format!("udp dport {SERVICE_PORT}"));
-        let client = &self.bed.topology.client;
+        let client = &self.testbed.topology.client;
         count(&self.router, At::Departure, &format!("oifname inside {answer}"))?;
         count(client, At::Arrival, &format!("iifname ipsec0 {answer}"))?;
         count(client, At::Departure, &format!("oifname ipsec0 {request}"))?;
         let request = format!("iifname inside {request}");
-        self.bed.topology.targets.iter().try_for_each(|host| count(host, At::Arrival, &request))
+        self.testbed.topology.targets.iter().try_for_each(|host| count(host, At::Arrival, &request))
     }
 
-    fn sender(&self, way: Way) -> &Namespace {
-        match way {
+    fn sender(&self, direction: Way) -> &Namespace {
+        match direction {
             Way::Answers => &self.router,
-            Way::Requests => &self.bed.topology.client,
+            Way::Requests => &self.testbed.topology.client,
         }
     }
 
     /// Returns the number of packets received from the tunnel so far, by receiver.
-    fn received(&self, way: Way) -> Result<BTreeMap<String, u64>, TestbedError> {
+    fn received(&self, direction: Way) -> Result<BTreeMap<String, u64>, TestbedError> {
         let count = |name: String, host| Ok((name, counted(host, At::Arrival)?));
-        match way {
+        match direction {
             Way::Answers => {
-                let client = count("client".to_owned(), &self.bed.topology.client)?;
+                let client = count("client".to_owned(), &self.testbed.topology.client)?;
                 Ok(BTreeMap::from([client]))
             }
             Way::Requests => {
-                let targets = self.bed.target_names().into_iter().zip(&self.bed.topology.targets);
+                let targets =
+                    self.testbed.target_names().into_iter().zip(&self.testbed.topology.targets);
                 targets.map(|(name, host)| count(name, host)).collect()
             }
         }
@@ -184,7 +186,7 @@ impl Lab {
         let owner = self.cluster.wait_until_ready(PATIENCE)?;
         let (sent, received) = (self.sent(load.way)?, self.received(load.way)?);
         let dropped = self.drop_reasons();
-        let prober = self.bed.start_prober()?;
+        let prober = self.testbed.start_prober()?;
         let generator = self.start_generator(load)?;
         let (begin, sent_by_then) = (Wall::now(), self.sent(load.way)?);
         let_pass(load.time)?;
@@ -198,7 +200,7 @@ impl Lab {
         let mut drop_reasons = since(&self.drop_reasons(), &dropped);
         drop_reasons.retain(|_, packets| *packets > 0);
         if load.kill_owner {
-            self.cluster.start(&self.bed, owner)?;
+            self.cluster.start(&self.testbed, owner)?;
         }
         let (packets_sent, packets_received) =
             (self.sent(load.way)? - sent, arrived.values().sum());
@@ -225,7 +227,7 @@ impl Lab {
         let _ = host.run(&["ping", "-c", "1", "-W", "1", &INSIDE.to_string()]);
         pace(host, load.packets_per_s * mean_frame_bits(&load.frames)?)?;
         let received = self.received(load.way)?;
-        let log = self.bed.folder("testpmd.log");
+        let log = self.testbed.folder("testpmd.log");
         let mut generator = Generator::start(host, &load.frames, &log)?;
         wait_until("packets of the load to come through", PATIENCE, || {
             generator.expect_running()?;
@@ -234,16 +236,16 @@ impl Lab {
         Ok(generator)
     }
 
-    fn sent(&self, way: Way) -> Result<u64, TestbedError> {
-        counted(self.sender(way), At::Departure)
+    fn sent(&self, direction: Way) -> Result<u64, TestbedError> {
+        counted(self.sender(direction), At::Departure)
     }
 
     /// Waits until packets stop arriving, and returns the received counts.
-    fn wait_for_silence(&self, way: Way) -> Result<BTreeMap<String, u64>, TestbedError> {
+    fn wait_for_silence(&self, direction: Way) -> Result<BTreeMap<String, u64>, TestbedError> {
         wait_until("the last packet", PATIENCE, || {
-            let received = self.received(way)?;
+            let received = self.received(direction)?;
             let_pass(SILENCE)?;
-            Ok((self.received(way)? == received).then_some(received))
+            Ok((self.received(direction)? == received).then_some(received))
         })
     }
 
@@ -281,10 +283,10 @@ fn since(now: &BTreeMap<String, u64>, before: &BTreeMap<String, u64>) -> BTreeMa
 }
 
 fn mean_frame_bits(frames: &Path) -> Result<u64, TestbedError> {
-    let (mut count, mut octets) = (0, 0);
+    let (mut count, mut bytes) = (0, 0);
     read_frames(frames, |_, frame| {
         count += 1;
-        octets += frame.len() as u64;
+        bytes += frame.len() as u64;
     })?;
-    Ok(octets * 8 / count.max(1))
+    Ok(bytes * 8 / count.max(1))
 }

@@ -57,19 +57,19 @@ pub struct Machine {
 impl Machine {
     /// Builds the disk image for member `number` and boots it in that member's place. `root` is
     /// the source tree, and `programs` is the directory of the Holdfast binaries. The VM has a
-    /// pair of each NIC model in `cards`, and serves traffic through the first pair.
+    /// pair of each NIC model in `nics`, and serves traffic through the first pair.
     ///
     /// # Errors
     /// Fails if the image cannot be built or QEMU does not start.
     pub fn start(
-        bed: &Testbed,
+        testbed: &Testbed,
         cluster: &Cluster,
         number: u8,
-        cards: &[Card],
+        nics: &[Card],
         root: &Path,
         programs: &Path,
     ) -> Result<Self, TestbedError> {
-        Self::start_with(bed, cluster, number, cards, root, programs, |_| Ok(()))
+        Self::start_with(testbed, cluster, number, nics, root, programs, |_| Ok(()))
     }
 
     /// Like [`Self::start`], but calls `change` on the disk image before booting.
@@ -77,141 +77,143 @@ impl Machine {
     /// # Errors
     /// Fails if the image cannot be built or changed, or QEMU does not start.
     pub fn start_with(
-        bed: &Testbed,
+        testbed: &Testbed,
         cluster: &Cluster,
         number: u8,
-        cards: &[Card],
+        nics: &[Card],
         root: &Path,
         programs: &Path,
         change: impl FnOnce(&Path) -> Result<(), TestbedError>,
     ) -> Result<Self, TestbedError> {
-        let folder = bed.folder(&format!("machine-{number}"));
-        let slots = slots(cards);
+        let dir = testbed.folder(&format!("machine-{number}"));
+        let slots = slots(nics);
         let [outside, inside] = addresses(&slots, None)?;
-        cluster.configure_machine(bed, number, [&outside, &inside], &folder)?;
-        let key = bed.folder("visitor");
-        write_access(&folder, &key, number)?;
-        let disks = bed.folder("disks");
+        cluster.configure_machine(testbed, number, [&outside, &inside], &dir)?;
+        let key = testbed.folder("visitor");
+        write_access(&dir, &key, number)?;
+        let disks = testbed.folder("disks");
         let mut script = Command::new(root.join("scripts/image"));
         script.args(["--kernel", KERNEL, "--programs"]).arg(programs);
-        finish("scripts/image", script.arg("--output").arg(&disks).arg(&folder), None)?;
+        finish("scripts/image", script.arg("--output").arg(&disks).arg(&dir), None)?;
         let wires = slots.iter().flatten().map(|slot| (slot.side.name(), slot.wire()));
-        bed.topology.join_machine(number, &wires.collect::<Vec<_>>())?;
+        testbed.topology.join_machine(number, &wires.collect::<Vec<_>>())?;
         let disk = disks.join(format!("machine-{number}.img"));
         change(&disk)?;
-        let stick = disks.join("stick");
+        let transfer_disk = disks.join("stick");
         run("truncate", &["-s", DISK, &disk.display().to_string()])?;
-        run("truncate", &["-s", STICK, &stick.display().to_string()])?;
-        let (console, monitor) = (folder.join("console.log"), folder.join("monitor"));
-        let host = bed.topology.member(number)?;
-        let words = command_line(number, [&disk, &stick], &monitor, &slots);
+        run("truncate", &["-s", STICK, &transfer_disk.display().to_string()])?;
+        let (console, monitor) = (dir.join("console.log"), dir.join("monitor"));
+        let host = testbed.topology.member(number)?;
+        let words = command_line(number, [&disk, &transfer_disk], &monitor, &slots);
         let process = Process::start(host, EMULATOR, &console, &[], &words)?;
-        Ok(Self { process, number, key, stick, monitor, words, slots })
+        Ok(Self { process, number, key, stick: transfer_disk, monitor, words, slots })
     }
 
-    /// Restarts the member on the NIC pair of model `card`, with `mtu` if given.
+    /// Restarts the member on the NIC pair of model `nic`, with `mtu` if given.
     ///
     /// # Errors
     /// Fails if the machine has no such NICs or does not run the command.
     pub fn serve_through(
         &self,
-        bed: &Testbed,
+        testbed: &Testbed,
         cluster: &Cluster,
-        card: Card,
+        nic: Card,
         mtu: Option<u16>,
     ) -> Result<(), TestbedError> {
-        let [outside, inside] = addresses(&self.slots, Some(card))?;
-        let text = cluster.machine_configuration(bed, self.number, [&outside, &inside], mtu);
-        let lending = self.pair(card).filter(|_| card.is_virtual_function());
+        let [outside, inside] = addresses(&self.slots, Some(nic))?;
+        let text = cluster.machine_configuration(testbed, self.number, [&outside, &inside], mtu);
+        let lending = self.pair(nic).filter(|_| nic.is_virtual_function());
         let lending: String = lending.map(|slot| slot.lending(self.number)).collect();
-        self.serve_as(bed, &text, &lending)
+        self.serve_as(testbed, &text, &lending)
     }
 
-    /// Restarts its member on the pair of `card`, with this number of queues on each side.
+    /// Restarts the VM's member on the NIC pair of model `nic`, with this number of queues on each
+    /// side.
     ///
     /// # Errors
     /// Fails if the machine has no such NICs or does not run the command.
     pub fn serve_with_queues(
         &self,
-        bed: &Testbed,
+        testbed: &Testbed,
         cluster: &Cluster,
-        card: Card,
+        nic: Card,
         queues: u16,
     ) -> Result<(), TestbedError> {
-        let [outside, inside] = addresses(&self.slots, Some(card))?;
-        let mut text = cluster.machine_configuration(bed, self.number, [&outside, &inside], None);
+        let [outside, inside] = addresses(&self.slots, Some(nic))?;
+        let mut text =
+            cluster.machine_configuration(testbed, self.number, [&outside, &inside], None);
         for table in ["[outside]\n", "[inside]\n"] {
             text = text.replace(table, &format!("{table}queues = {queues}\n"));
         }
-        self.serve_as(bed, &text, "")
+        self.serve_as(testbed, &text, "")
     }
 
-    /// Restarts the member with a bond of `cards` on each side, using the given DPDK bonding
+    /// Restarts the member with a bond of `nics` on each side, using the given DPDK bonding
     /// `options`.
     ///
     /// # Errors
     /// Fails if the machine has no such NICs or does not run the command.
     pub fn serve_through_bonds(
         &self,
-        bed: &Testbed,
+        testbed: &Testbed,
         cluster: &Cluster,
-        cards: [Card; 2],
+        nics: [Card; 2],
         options: &str,
     ) -> Result<(), TestbedError> {
-        let [first, second] = cards.map(|card| addresses(&self.slots, Some(card)));
+        let [first, second] = nics.map(|nic| addresses(&self.slots, Some(nic)));
         let (first, second) = (first?, second?);
         let bond = |side: usize| {
             let (first, second) = (&first[side], &second[side]);
             format!("net_bonding{side},{options},slave={first},slave={second}")
         };
         let (outside, inside) = (bond(0), bond(1));
-        let text = cluster.machine_configuration(bed, self.number, [&outside, &inside], None);
-        self.serve_as(bed, &text, "")
+        let text = cluster.machine_configuration(testbed, self.number, [&outside, &inside], None);
+        self.serve_as(testbed, &text, "")
     }
 
-    /// Restarts the member with `configuration`, after running the script `cards` to prepare the
+    /// Restarts the member with `configuration`, after running the script `nics` to prepare the
     /// NICs.
     fn serve_as(
         &self,
-        bed: &Testbed,
+        testbed: &Testbed,
         configuration: &str,
-        cards: &str,
+        nics: &str,
     ) -> Result<(), TestbedError> {
         // Start without blocking: the unit only counts as started once the member is healthy.
         let script = format!(
             "systemctl stop holdfastd; cat >/etc/holdfast/holdfast.toml <<'END'\n{configuration}\nEND\n\
-             {cards}systemctl restart holdfast-host && systemctl --no-block start holdfastd"
+             {nics}systemctl restart holdfast-host && systemctl --no-block start holdfastd"
         );
-        self.run(bed, &script).map(drop)
+        self.run(testbed, &script).map(drop)
     }
 
     /// Connects or disconnects a NIC's virtual cable.
     ///
     /// # Errors
     /// Fails if QEMU rejects the command.
-    pub fn plug(&self, card: Card, side: Side, is_in: bool) -> Result<(), TestbedError> {
+    pub fn plug(&self, nic: Card, side: Side, is_in: bool) -> Result<(), TestbedError> {
         let state = if is_in { "on" } else { "off" };
-        let order = format!("set_link {} {state}", nic::wire(card, side));
-        monitor::order(&self.monitor, &order).map(drop)
+        let command = format!("set_link {} {state}", nic::wire(nic, side));
+        monitor::order(&self.monitor, &command).map(drop)
     }
 
-    /// Makes the physical functions reset the virtual functions of `card`.
+    /// Makes the physical functions reset the virtual functions of `nic`.
     ///
     /// # Errors
     /// Fails if the machine does not run the command.
-    pub fn reset(&self, bed: &Testbed, card: Card) -> Result<(), TestbedError> {
-        let scripts: Vec<String> = self.pair(card).map(Slot::reset).collect();
-        self.run(bed, &scripts.join("; ")).map(drop)
+    pub fn reset(&self, testbed: &Testbed, nic: Card) -> Result<(), TestbedError> {
+        let scripts: Vec<String> = self.pair(nic).map(Slot::reset).collect();
+        self.run(testbed, &scripts.join("; ")).map(drop)
     }
 
-    /// Returns whether DPDK's driver has received an interrupt from `card` since the member
+    /// Returns whether DPDK's driver has received an interrupt from `nic` since the member
     /// started.
     ///
     /// # Errors
     /// Fails if the machine does not respond.
-    pub fn was_told(&self, bed: &Testbed, card: Card) -> Result<bool, TestbedError> {
-        let interrupts = self.run(bed, "grep vfio /proc/interrupts || true")?;
-        let addresses: Vec<String> = self.pair(card).map(Slot::address).collect();
+    pub fn was_told(&self, testbed: &Testbed, nic: Card) -> Result<bool, TestbedError> {
+        let interrupts = self.run(testbed, "grep vfio /proc/interrupts || true")?;
+        let addresses: Vec<String> = self.pair(nic).map(Slot::address).collect();
         let own = interrupts.lines().filter(|line| addresses.iter().any(|own| line.contains(own)));
         // The IRQ number is followed by one count per CPU.
         let came = |line: &str| {
@@ -221,18 +223,18 @@ impl Machine {
         Ok(own.into_iter().any(came))
     }
 
-    fn pair(&self, card: Card) -> impl Iterator<Item = Slot> {
-        self.slots.iter().flatten().copied().filter(move |slot| slot.card == card)
+    fn pair(&self, nic: Card) -> impl Iterator<Item = Slot> {
+        self.slots.iter().flatten().copied().filter(move |slot| slot.card == nic)
     }
 
     /// Waits until the machine accepts SSH logins.
     ///
     /// # Errors
     /// Fails on timeout, or if QEMU has exited.
-    pub fn wait_until_up(&mut self, bed: &Testbed) -> Result<(), TestbedError> {
+    pub fn wait_until_up(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
         let up = wait_until("the machine to start", PATIENCE, || {
             self.process.expect_running()?;
-            Ok(self.run(bed, "true").ok())
+            Ok(self.run(testbed, "true").ok())
         });
         up.map(drop)
     }
@@ -241,8 +243,8 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the login or the command fails.
-    pub fn run(&self, bed: &Testbed, command: &str) -> Result<String, TestbedError> {
-        let visitor: &Namespace = bed.topology.member(self.number)?;
+    pub fn run(&self, testbed: &Testbed, command: &str) -> Result<String, TestbedError> {
+        let visitor: &Namespace = testbed.topology.member(self.number)?;
         let mut words = self.visit();
         words.push(command.to_owned());
         visitor.run(&words.iter().map(String::as_str).collect::<Vec<_>>())
@@ -253,18 +255,18 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the login fails or there is not enough space.
-    pub fn send(&self, bed: &Testbed, file: &Path, there: &str) -> Result<(), TestbedError> {
+    pub fn send(&self, testbed: &Testbed, file: &Path, there: &str) -> Result<(), TestbedError> {
         const DEVICE: &str = "/dev/disk/by-id/virtio-stick";
         let write = |e| TestbedError::file("write", &self.stick, e);
-        let mut stick = File::options().write(true).open(&self.stick).map_err(write)?;
-        let length = File::open(file).and_then(|mut file| io::copy(&mut file, &mut stick));
+        let mut transfer_disk = File::options().write(true).open(&self.stick).map_err(write)?;
+        let length = File::open(file).and_then(|mut file| io::copy(&mut file, &mut transfer_disk));
         let length = length.map_err(write)?;
         // Flush the guest's cache of the disk's previous contents.
         let script = format!(
             "blockdev --flushbufs {DEVICE} && \
              dd if={DEVICE} of={there} bs=1M iflag=count_bytes count={length} status=none"
         );
-        self.run(bed, &script).map(drop)
+        self.run(testbed, &script).map(drop)
     }
 
     /// Returns the SSH command line for logging in to the machine.
@@ -291,21 +293,21 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if QEMU rejects a command or cannot resume.
-    pub fn rewind(&mut self, bed: &Testbed) -> Result<(), TestbedError> {
+    pub fn rewind(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
         let memory = self.monitor.with_extension("memory");
         let file = memory.display();
         // Raise the bandwidth limit: most of the time is spent writing a gigabyte of memory.
         monitor::order(&self.monitor, "migrate_set_parameter max-bandwidth 4G")?;
         monitor::order(&self.monitor, &format!("migrate -d \"exec:cat >{file}\""))?;
         wait_until("the machine's memory to be stored", PATIENCE, || {
-            let told = monitor::order(&self.monitor, "info migrate")?;
-            Ok(told.contains("status: completed").then_some(()))
+            let output = monitor::order(&self.monitor, "info migrate")?;
+            Ok(output.contains("status: completed").then_some(()))
         })?;
         self.process.kill_now();
         let mut words = self.words.clone();
         words.extend(["-incoming".to_owned(), format!("exec:cat {file}")]);
         let console = self.monitor.with_extension("console.log");
-        let host = bed.topology.member(self.number)?;
+        let host = testbed.topology.member(self.number)?;
         self.process = Process::start(host, EMULATOR, &console, &[], &words)?;
         Ok(())
     }
@@ -322,34 +324,34 @@ impl Machine {
 }
 
 /// Writes the machine's management network configuration and its authorized SSH key.
-fn write_access(folder: &Path, key: &Path, number: u8) -> Result<(), TestbedError> {
+fn write_access(dir: &Path, key: &Path, number: u8) -> Result<(), TestbedError> {
     let path = key.display().to_string();
     run("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &path])?;
     let public = key.with_extension("pub");
-    let write = |e| TestbedError::file("write", folder, e);
-    fs::copy(public, folder.join("authorized_keys")).map_err(write)?;
+    let write = |e| TestbedError::file("write", dir, e);
+    fs::copy(public, dir.join("authorized_keys")).map_err(write)?;
     let address = management_address(number);
     let own = format!("Path=pci-0000:00:{MANAGEMENT_SLOT:02x}.0*");
     let management = format!("[Match]\n{own}\n\n[Network]\nAddress={address}/24\n");
-    fs::write(folder.join("10-management.network"), management).map_err(write)?;
+    fs::write(dir.join("10-management.network"), management).map_err(write)?;
     // Keep the kernel's network manager away from the other NICs.
     let others = "[Match]\nType=ether\n\n[Link]\nUnmanaged=yes\n";
-    fs::write(folder.join("20-others.network"), others).map_err(write)
+    fs::write(dir.join("20-others.network"), others).map_err(write)
 }
 
-/// Returns the PCI addresses of the NIC pair of model `card`, or of the first pair.
-fn addresses(slots: &[[Slot; 2]], card: Option<Card>) -> Result<[String; 2], TestbedError> {
-    let wanted = |pair: &&[Slot; 2]| card.is_none_or(|card| pair.iter().all(|s| s.card == card));
+/// Returns the PCI addresses of the NIC pair of model `nic`, or of the first pair.
+fn addresses(slots: &[[Slot; 2]], nic: Option<Card>) -> Result<[String; 2], TestbedError> {
+    let wanted = |pair: &&[Slot; 2]| nic.is_none_or(|nic| pair.iter().all(|s| s.card == nic));
     let pair = slots.iter().find(wanted).ok_or_else(|| TestbedError::Answer {
         program: EMULATOR.to_owned(),
-        detail: format!("the machine has no card {card:?}"),
+        detail: format!("the machine has no card {nic:?}"),
     })?;
     Ok(pair.map(Slot::address))
 }
 
 /// Returns the QEMU command line: two CPUs (up to four), an IOMMU, the disks and the NICs.
 fn command_line(number: u8, disks: [&Path; 2], monitor: &Path, slots: &[[Slot; 2]]) -> Vec<String> {
-    let ([disk, stick], monitor) = (disks.map(Path::display), monitor.display());
+    let ([disk, transfer_disk], monitor) = (disks.map(Path::display), monitor.display());
     let mut words = [
         EMULATOR.to_owned(),
         "-nodefaults -display none -serial stdio".to_owned(),
@@ -366,7 +368,7 @@ fn command_line(number: u8, disks: [&Path; 2], monitor: &Path, slots: &[[Slot; 2
         format!("-bios {FIRMWARE} -fw_cfg name=opt/ovmf/X-PciMmio64Mb,string=0"),
         format!("-drive file={disk},format=raw,if=none,id=disk -device virtio-blk-pci,drive=disk"),
         format!(
-            "-drive file={stick},format=raw,if=none,id=stick,readonly=on \
+            "-drive file={transfer_disk},format=raw,if=none,id=stick,readonly=on \
              -device virtio-blk-pci,drive=stick,serial=stick,addr=1e"
         ),
         "-netdev tap,id=mgmt,ifname=mgmt-card,script=no,downscript=no".to_owned(),

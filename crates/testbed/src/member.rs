@@ -32,7 +32,7 @@ const ENDING_LIMIT: Duration = Duration::from_secs(10);
 /// The paths of the Holdfast binaries.
 #[derive(Debug, Clone)]
 pub struct Programs {
-    /// The daemon.
+    /// The path of the `holdfastd` daemon.
     pub holdfastd: PathBuf,
     /// The operator's CLI.
     pub holdfast: PathBuf,
@@ -41,21 +41,21 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Returns the paths of the binaries in `folder`.
-    pub fn in_folder(folder: &Path) -> Self {
+    /// Returns the paths of the binaries in `dir`.
+    pub fn in_folder(dir: &Path) -> Self {
         Self {
-            holdfastd: folder.join("holdfastd"),
-            holdfast: folder.join("holdfast"),
-            holdfast_target: folder.join("holdfast-target"),
+            holdfastd: dir.join("holdfastd"),
+            holdfast: dir.join("holdfast"),
+            holdfast_target: dir.join("holdfast-target"),
         }
     }
 
-    /// Returns the binaries in `folder` if it is given, otherwise the result of [`Programs::find`].
+    /// Returns the binaries in `dir` if it is given, otherwise the result of [`Programs::find`].
     ///
     /// # Errors
     /// Fails if no directory is given and the binaries are not found.
-    pub fn in_folder_or_found(folder: Option<&Path>) -> Result<Self, TestbedError> {
-        folder.map_or_else(Self::find, |folder| Ok(Self::in_folder(folder)))
+    pub fn in_folder_or_found(dir: Option<&Path>) -> Result<Self, TestbedError> {
+        dir.map_or_else(Self::find, |dir| Ok(Self::in_folder(dir)))
     }
 
     /// Finds the binaries in the directory named by [`PROGRAMS_VARIABLE`] or, if that is unset,
@@ -67,14 +67,14 @@ impl Programs {
         let named = std::env::var_os(PROGRAMS_VARIABLE).map(PathBuf::from);
         let own = std::env::current_exe().ok();
         let beside = own.and_then(|path| path.parent().map(Path::to_owned));
-        let folder = named.or(beside).unwrap_or_default();
-        let programs = Self::in_folder(&folder);
+        let dir = named.or(beside).unwrap_or_default();
+        let programs = Self::in_folder(&dir);
         if programs.holdfastd.exists() && programs.holdfast.exists() {
             return Ok(programs);
         }
         Err(TestbedError::Answer {
             program: "holdfastd".to_owned(),
-            detail: format!("is not in {}; set {PROGRAMS_VARIABLE}", folder.display()),
+            detail: format!("is not in {}; set {PROGRAMS_VARIABLE}", dir.display()),
         })
     }
 }
@@ -198,8 +198,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the `holdfast` CLI fails.
-    pub fn prepare(bed: &Testbed, options: ClusterOptions) -> Result<Self, TestbedError> {
-        Self::prepare_with(bed, options, &[], None)
+    pub fn prepare(testbed: &Testbed, options: ClusterOptions) -> Result<Self, TestbedError> {
+        Self::prepare_with(testbed, options, &[], None)
     }
 
     /// Like [`Self::prepare`], but with any number of witnesses. If `delivery` is set, the members
@@ -208,18 +208,18 @@ impl Cluster {
     /// # Errors
     /// Fails if the `holdfast` CLI fails.
     pub fn prepare_with(
-        bed: &Testbed,
+        testbed: &Testbed,
         options: ClusterOptions,
         witnesses: &[u8],
         delivery: Option<Delivery>,
     ) -> Result<Self, TestbedError> {
-        let folder = bed.folder("cluster");
-        let members = (1..).take(bed.topology.members.len());
+        let dir = testbed.folder("cluster");
+        let members = (1..).take(testbed.topology.members.len());
         let witnesses = witnesses.to_vec();
-        let mut cluster = Self { options, delivery, folder, members: Vec::new(), witnesses };
-        cluster.make_certificates(bed.topology.members.len())?;
+        let mut cluster = Self { options, delivery, folder: dir, members: Vec::new(), witnesses };
+        cluster.make_certificates(testbed.topology.members.len())?;
         for number in members {
-            let member = cluster.configure(bed, number)?;
+            let member = cluster.configure(testbed, number)?;
             cluster.members.push(member);
         }
         Ok(cluster)
@@ -231,20 +231,20 @@ impl Cluster {
         finish("holdfast cluster init", command.arg(&self.folder), None).map(drop)
     }
 
-    fn configure(&self, bed: &Testbed, number: u8) -> Result<Member, TestbedError> {
-        let folder = bed.folder(&format!("m{number}"));
-        let write = |e| TestbedError::file("prepare", &folder, e);
-        fs::create_dir_all(&folder).map_err(write)?;
-        let config = folder.join("holdfast.toml");
-        let socket = bed.memory_path(&format!("m{number}.socket"));
+    fn configure(&self, testbed: &Testbed, number: u8) -> Result<Member, TestbedError> {
+        let dir = testbed.folder(&format!("m{number}"));
+        let write = |e| TestbedError::file("prepare", &dir, e);
+        fs::create_dir_all(&dir).map_err(write)?;
+        let config = dir.join("holdfast.toml");
+        let socket = testbed.memory_path(&format!("m{number}.socket"));
         let host = Host {
-            data: &folder.join("data"),
+            data: &dir.join("data"),
             socket: &socket,
             certificates: &self.folder,
             devices: ["net_af_packet0,iface=outside", "net_af_packet1,iface=inside"],
             mtu: None,
         };
-        let text = self.configuration(bed, number, &host);
+        let text = self.configuration(testbed, number, &host);
         fs::write(&config, text).map_err(write)?;
         Ok(Member { number, socket, config, process: None, guardian: None })
     }
@@ -272,25 +272,25 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the daemon cannot start.
-    pub fn start(&mut self, bed: &Testbed, number: u8) -> Result<(), TestbedError> {
-        self.start_under(bed, number, &[])
+    pub fn start(&mut self, testbed: &Testbed, number: u8) -> Result<(), TestbedError> {
+        self.start_under(testbed, number, &[])
     }
 
-    /// Starts member `number` through the wrapper command `way`, which must exec the daemon.
+    /// Starts member `number` through the wrapper command `wrapper`, which must exec the daemon.
     ///
     /// # Errors
     /// Fails if the daemon cannot start.
     pub fn start_under(
         &mut self,
-        bed: &Testbed,
+        testbed: &Testbed,
         number: u8,
-        way: &[&str],
+        wrapper: &[&str],
     ) -> Result<(), TestbedError> {
-        let namespace = bed.topology.member(number)?;
+        let namespace = testbed.topology.member(number)?;
         let log = self.log(number);
         let holdfastd = self.options.programs.holdfastd.clone();
         let member = self.member(number)?;
-        let mut arguments: Vec<&OsStr> = way.iter().map(OsStr::new).collect();
+        let mut arguments: Vec<&OsStr> = wrapper.iter().map(OsStr::new).collect();
         arguments.extend([holdfastd.as_os_str(), "--config".as_ref(), member.config.as_os_str()]);
         let name = format!("holdfastd {number}");
         member.process = Some(Process::start(namespace, &name, &log, &[], &arguments)?);
@@ -305,13 +305,13 @@ impl Cluster {
     /// Fails if a guardian cannot start or is not ready within `limit`.
     pub fn set_guardians(
         &mut self,
-        bed: &Testbed,
+        testbed: &Testbed,
         wanted: bool,
         limit: Duration,
     ) -> Result<(), TestbedError> {
         let holdfast = self.options.programs.holdfast.clone();
         for number in self.numbers() {
-            let (namespace, log) = (bed.topology.member(number)?, self.guardian_log(number));
+            let (namespace, log) = (testbed.topology.member(number)?, self.guardian_log(number));
             let member = self.member(number)?;
             if !wanted {
                 member.guardian = None;
@@ -363,9 +363,9 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a daemon cannot start.
-    pub fn start_all(&mut self, bed: &Testbed) -> Result<(), TestbedError> {
+    pub fn start_all(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
         let all = self.numbers();
-        all.into_iter().try_for_each(|number| self.start(bed, number))
+        all.into_iter().try_for_each(|number| self.start(testbed, number))
     }
 
     /// Kills member `number` with SIGKILL and returns the time of the kill.

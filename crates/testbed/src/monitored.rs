@@ -53,10 +53,10 @@ pub struct Watched {
     client: StrongSwan,
     peers: Vec<Peer>,
     swarm: Swarm,
-    /// The members.
+    /// The running Holdfast cluster.
     pub cluster: Cluster,
     /// The testbed that everything runs on.
-    pub bed: Testbed,
+    pub testbed: Testbed,
 }
 
 impl Watched {
@@ -65,13 +65,13 @@ impl Watched {
     /// # Errors
     /// Fails if a system operation fails or a component does not start.
     pub fn build(options: &WatchedOptions) -> Result<Self, TestbedError> {
-        let bed = Testbed::build(&TestbedOptions {
+        let testbed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: FILE_BYTES,
             limit_bytes_per_s: PACE_BYTES_PER_S,
         })?;
         let mut cluster = Cluster::prepare(
-            &bed,
+            &testbed,
             ClusterOptions {
                 programs: options.programs.clone(),
                 profile: options.profile,
@@ -80,27 +80,34 @@ impl Watched {
             },
         )?;
         cluster.change_settings(with_names)?;
-        let client = bed.start_client(&Connection::default())?;
-        let peer = |number| Peer::start(&bed, number, &Connection::default(), &Daemon::default());
+        let client = testbed.start_client(&Connection::default())?;
+        let peer =
+            |number| Peer::start(&testbed, number, &Connection::default(), &Daemon::default());
         let peers: Vec<Peer> = (2..=CLIENTS).map(peer).collect::<Result<_, _>>()?;
-        cluster.start_all(&bed)?;
+        cluster.start_all(&testbed)?;
         cluster.wait_for_owner(PATIENCE)?;
         client.initiate()?;
         peers.iter().try_for_each(|peer| peer.swan.initiate().map(drop))?;
-        let mut swarm = Swarm::join(&bed.topology)?;
+        let mut swarm = Swarm::join(&testbed.topology)?;
         swarm.grow_to(options.tunnels)?;
         cluster.wait_until_warm(PATIENCE)?;
         let exporters = cluster.numbers().into_iter().map(|number| {
-            let (log, port) = (bed.folder(&format!("exporter{number}.log")), port(number));
+            let (log, port) = (testbed.folder(&format!("exporter{number}.log")), port(number));
             let (socket, listen) = (cluster.socket(number), format!("127.0.0.1:{port}"));
             let program = options.programs.holdfast.as_os_str();
             let words = [program, "--socket".as_ref(), socket.as_os_str()];
             let words = [&words[..], &["exporter", "--listen", &listen].map(AsRef::as_ref)];
-            Process::start(bed.topology.member(1)?, "holdfast exporter", &log, &[], &words.concat())
+            Process::start(
+                testbed.topology.member(1)?,
+                "holdfast exporter",
+                &log,
+                &[],
+                &words.concat(),
+            )
         });
         let exporters = exporters.collect::<Result<_, _>>()?;
         let downloads = (0..CLIENTS).map(|_| None).collect();
-        Ok(Self { exporters, downloads, client, peers, swarm, cluster, bed })
+        Ok(Self { exporters, downloads, client, peers, swarm, cluster, testbed })
     }
 
     /// Returns the only namespace from which the exporters are reachable.
@@ -108,7 +115,7 @@ impl Watched {
     /// # Errors
     /// Fails if that namespace does not exist.
     pub fn place(&self) -> Result<&Namespace, TestbedError> {
-        self.bed.topology.member(1)
+        self.testbed.topology.member(1)
     }
 
     /// Returns the listen address of the exporter for member `number`.
@@ -122,20 +129,20 @@ impl Watched {
     /// # Errors
     /// Fails if a download cannot start or an exporter has exited.
     pub fn be_busy(&mut self, time: Duration) -> Result<(), TestbedError> {
-        let begun = Instant::now();
-        while begun.elapsed() < time {
-            let second = begun.elapsed().as_secs();
+        let started = Instant::now();
+        while started.elapsed() < time {
+            let second = started.elapsed().as_secs();
             for (number, download) in (0u8..).zip(&mut self.downloads) {
                 // Clients with higher numbers pause longer.
                 let is_its_turn = second % (u64::from(number) * 20 + 30) < 30;
                 if download.as_ref().is_none_or(Download::is_done) && is_its_turn {
                     let peer = self.peers.iter().find(|peer| peer.number == number + 1);
-                    let host = peer.map_or(&self.bed.topology.client, |peer| &peer.host);
+                    let host = peer.map_or(&self.testbed.topology.client, |peer| &peer.host);
                     *download = Some(Download::start(host)?);
                 }
             }
             let burst = 8 + 6 * u32::try_from(second / 15 % 4).unwrap_or_default();
-            short_connections(&self.bed.topology.client, burst)?;
+            short_connections(&self.testbed.topology.client, burst)?;
             self.exporters.iter_mut().try_for_each(Process::expect_running)?;
             let_pass(Duration::from_secs(1))?;
         }
@@ -155,7 +162,7 @@ impl Watched {
             let owner = others.iter().find_map(|it| self.cluster.status(*it).ok()?.owner());
             Ok(owner.filter(|owner| *owner != killed))
         })?;
-        self.cluster.start(&self.bed, killed)?;
+        self.cluster.start(&self.testbed, killed)?;
         self.cluster.wait_until_warm(PATIENCE)
     }
 

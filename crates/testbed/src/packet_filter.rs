@@ -14,13 +14,13 @@ pub enum Way {
     Out,
 }
 
-/// Starts dropping packets at `host` that go in direction `way` and match an nftables `rule`, such
-/// as `ip daddr 10.99.0.1`. Rules with the same `name` are removed together.
+/// Starts dropping packets at `host` that go in direction `direction` and match an nftables `rule`,
+/// such as `ip daddr 10.99.0.1`. Rules with the same `name` are removed together.
 ///
 /// # Errors
 /// Fails if nft rejects the rule.
-pub fn cut(host: &Namespace, name: &str, way: Way, rule: &str) -> Result<(), TestbedError> {
-    let hook = match way {
+pub fn cut(host: &Namespace, name: &str, direction: Way, rule: &str) -> Result<(), TestbedError> {
+    let hook = match direction {
         Way::In => "input",
         Way::Out => "output",
     };

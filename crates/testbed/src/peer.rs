@@ -96,17 +96,17 @@ pub struct StrongSwan {
 }
 
 impl StrongSwan {
-    /// Starts the client in `namespace`, with its files in `folder`. It has one connection and one
+    /// Starts the client in `namespace`, with its files in `dir`. It has one connection and one
     /// Child SA configured for the common address, but does not initiate them.
     ///
     /// # Errors
     /// Fails if charon does not start or rejects its configuration.
     pub fn start_client(
         namespace: &Namespace,
-        folder: &Path,
+        dir: &Path,
         connection: &Connection,
     ) -> Result<Self, TestbedError> {
-        Self::start_client_with(namespace, folder, connection, &Daemon::default())
+        Self::start_client_with(namespace, dir, connection, &Daemon::default())
     }
 
     /// Like [`Self::start_client`], but with additional daemon settings.
@@ -115,11 +115,11 @@ impl StrongSwan {
     /// Fails if charon does not start or rejects its configuration.
     pub fn start_client_with(
         namespace: &Namespace,
-        folder: &Path,
+        dir: &Path,
         connection: &Connection,
         daemon: &Daemon,
     ) -> Result<Self, TestbedError> {
-        Self::start_with(namespace, folder, &client_configuration(connection), daemon)
+        Self::start_with(namespace, dir, &client_configuration(connection), daemon)
     }
 
     /// Starts charon in `namespace` with the given swanctl.conf.
@@ -128,10 +128,10 @@ impl StrongSwan {
     /// Fails if charon does not start or rejects its configuration.
     pub fn start(
         namespace: &Namespace,
-        folder: &Path,
+        dir: &Path,
         swanctl_conf: &str,
     ) -> Result<Self, TestbedError> {
-        Self::start_with(namespace, folder, swanctl_conf, &Daemon::default())
+        Self::start_with(namespace, dir, swanctl_conf, &Daemon::default())
     }
 
     /// Starts charon in `namespace` with the given swanctl.conf and additional daemon settings.
@@ -140,29 +140,28 @@ impl StrongSwan {
     /// Fails if charon does not start or rejects its configuration.
     pub fn start_with(
         namespace: &Namespace,
-        folder: &Path,
+        dir: &Path,
         swanctl_conf: &str,
         settings: &Daemon,
     ) -> Result<Self, TestbedError> {
-        let io = |e| TestbedError::file("prepare", folder, e);
-        prepare_folder(folder)?;
-        let socket = format!("unix://{}", folder.join("vici.sock").display());
-        let daemon =
-            daemon_configuration("charon-systemd", folder, &socket, Esp::UserSpace, settings);
-        fs::write(folder.join("strongswan.conf"), daemon).map_err(io)?;
-        fs::write(folder.join("swanctl/swanctl.conf"), swanctl_conf).map_err(io)?;
+        let io = |e| TestbedError::file("prepare", dir, e);
+        prepare_folder(dir)?;
+        let socket = format!("unix://{}", dir.join("vici.sock").display());
+        let daemon = daemon_configuration("charon-systemd", dir, &socket, Esp::UserSpace, settings);
+        fs::write(dir.join("strongswan.conf"), daemon).map_err(io)?;
+        fs::write(dir.join("swanctl/swanctl.conf"), swanctl_conf).map_err(io)?;
         // A previous instance's socket would make the daemon look ready.
-        let _ = fs::remove_file(folder.join("vici.sock"));
-        let configuration = folder.join("strongswan.conf");
+        let _ = fs::remove_file(dir.join("vici.sock"));
+        let configuration = dir.join("strongswan.conf");
         let daemon = Process::start(
             namespace,
             "charon-systemd",
-            &folder.join("stdout"),
+            &dir.join("stdout"),
             &[("STRONGSWAN_CONF", configuration.as_os_str())],
             &["/usr/sbin/charon-systemd"],
         )?;
         let mut swan =
-            Self { folder: folder.to_owned(), namespace: namespace.name().to_owned(), daemon };
+            Self { folder: dir.to_owned(), namespace: namespace.name().to_owned(), daemon };
         swan.wait_for_socket()?;
         swan.control(&["--load-all"])?;
         Ok(swan)
@@ -262,10 +261,10 @@ impl StrongSwan {
 }
 
 /// Creates the directories that swanctl reads.
-pub(crate) fn prepare_folder(folder: &Path) -> Result<(), TestbedError> {
+pub(crate) fn prepare_folder(dir: &Path) -> Result<(), TestbedError> {
     for name in SWANCTL_FOLDERS {
-        let made = fs::create_dir_all(folder.join("swanctl").join(name));
-        made.map_err(|e| TestbedError::file("prepare", folder, e))?;
+        let created = fs::create_dir_all(dir.join("swanctl").join(name));
+        created.map_err(|e| TestbedError::file("prepare", dir, e))?;
     }
     Ok(())
 }
@@ -273,12 +272,12 @@ pub(crate) fn prepare_folder(folder: &Path) -> Result<(), TestbedError> {
 /// Returns the strongswan.conf for a strongSwan `program`.
 pub(crate) fn daemon_configuration(
     program: &str,
-    folder: &Path,
+    dir: &Path,
     vici: &str,
     esp: Esp,
     daemon: &Daemon,
 ) -> String {
-    let folder = folder.display();
+    let dir = dir.display();
     let Daemon { plugins, settings, plugin_settings } = daemon;
     // The first loaded plugin that supports ESP is used.
     let first = if esp == Esp::UserSpace { "kernel-libipsec" } else { "" };
@@ -303,7 +302,7 @@ pub(crate) fn daemon_configuration(
   }}
   filelog {{
     log {{
-      path = {folder}/charon.log
+      path = {dir}/charon.log
       time_format = %H:%M:%S
       time_add_ms = yes
       flush_line = yes

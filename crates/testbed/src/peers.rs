@@ -62,9 +62,9 @@ pub fn connection_tables(last: u8, settings: &str) -> String {
 ///
 /// # Errors
 /// Fails if the namespace or link cannot be created.
-pub fn join(bed: &Testbed, number: u8) -> Result<Namespace, TestbedError> {
+pub fn join(testbed: &Testbed, number: u8) -> Result<Namespace, TestbedError> {
     let mac = [0x02, 0x68, 0x66, 0x02, number, 0x01];
-    let host = bed.topology.join_outside(&format!("client{number}"), outer(number), mac)?;
+    let host = testbed.topology.join_outside(&format!("client{number}"), outer(number), mac)?;
     host.links(&format!("addr add {}/32 dev lo\n", inner(number)))?;
     Ok(host)
 }
@@ -89,19 +89,19 @@ impl Peer {
     /// # Errors
     /// Fails if the host cannot be created or strongSwan does not start.
     pub fn start(
-        bed: &Testbed,
+        testbed: &Testbed,
         number: u8,
         connection: &Connection,
         daemon: &Daemon,
     ) -> Result<Self, TestbedError> {
-        let host = join(bed, number)?;
+        let host = join(testbed, number)?;
         let mut connection =
             Connection { identity: identity(number), inner: inner(number), ..connection.clone() };
         if connection.pre_shared_key == PRE_SHARED_KEY {
             connection.pre_shared_key = key(number);
         }
-        let folder = bed.folder(&format!("client{number}"));
-        let swan = StrongSwan::start_client_with(&host, &folder, &connection, daemon)?;
+        let dir = testbed.folder(&format!("client{number}"));
+        let swan = StrongSwan::start_client_with(&host, &dir, &connection, daemon)?;
         Ok(Self { number, swan, host })
     }
 

@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 
 /// Time between two probes.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(1);
-/// A prober this late skips the deadlines it missed instead of sending a burst.
+/// The delay after which the prober skips the send times that it has missed, instead of sending a
+/// burst.
 const LATE_LIMIT: Duration = Duration::from_millis(20);
 /// The length of a probe: its number, followed by padding.
 const PROBE_BYTES: usize = 32;
@@ -22,8 +23,8 @@ const PROBE_BYTES: usize = 32;
 const LARGE_PROBE_BYTES: usize = 1_300;
 /// The time between two large probes.
 const LARGE_PROBE_INTERVAL: Duration = Duration::from_millis(5);
-/// Service means that this many probes in a row are answered, which a path that loses half of its
-/// frames hardly ever does.
+/// The number of consecutive probes that must be answered for the tunnel to count as working, which
+/// a path that loses half of its frames hardly ever does.
 const SERVICE_RUN: usize = 10;
 /// The nice value of the probing threads, so that a busy machine does not delay the measurement.
 const NICENESS: i32 = -10;
@@ -246,7 +247,7 @@ fn probe(
     receiver.join().map_err(|_| io::Error::other("the receiver panicked"))?
 }
 
-/// Sends by absolute deadlines, so a late probe does not delay those after it.
+/// Sends probes at absolute deadlines, so that a late probe does not delay the following probes.
 fn send(shared: &Shared, socket: &UdpSocket, interval: Duration, bytes: usize) {
     let mut deadline = Instant::now();
     let mut number = 0u32;
@@ -352,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_machines_stalls_during_the_outage_are_discounted() {
+    fn only_host_stalls_during_the_outage_are_subtracted_from_it() {
         let mut log = log(400..600);
         log.sent.retain(|sent| {
             !(at(100)..at(190)).contains(sent) && !(at(450)..at(499)).contains(sent)
@@ -361,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn no_answer_at_all_is_one_long_outage() {
+    fn probe_log_without_any_reply_is_one_long_outage() {
         let outage = log(0..1000).outage(at(0), at(900));
         assert_eq!((outage.outage_ms, outage.probes_lost), (900.0, 900));
     }

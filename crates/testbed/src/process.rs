@@ -28,8 +28,8 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<String, TestbedError> {
 /// output.
 ///
 /// # Errors
-/// Returns [`TestbedError::Tool`] if the program cannot start, does not accept the input or exits with
-/// a non-zero status.
+/// Returns [`TestbedError::Tool`] if the program cannot start, does not accept the input or exits
+/// with a non-zero status.
 pub fn run_with_input(
     program: &str,
     arguments: &[&str],
@@ -75,8 +75,8 @@ pub fn finish_with(
     if output.status.code().is_some_and(|code| good_codes.contains(&code)) {
         return Ok(printed);
     }
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    Err(fault(format!("{}: {}{}", output.status, complaint.trim(), printed.trim())))
+    let error = String::from_utf8_lossy(&output.stderr);
+    Err(fault(format!("{}: {}{}", output.status, error.trim(), printed.trim())))
 }
 
 /// Runs `step` for all `items` in parallel, which saves time when the steps mostly wait for the

@@ -30,7 +30,7 @@ pub struct Report {
     pub members: u8,
     /// The number of targets.
     pub targets: u8,
-    /// Each kill of an owner.
+    /// The measurements for each time that the owner (active node) was killed.
     pub kills: Vec<Kill>,
     /// Median of the kills' `outage_ms`.
     pub outage_median_ms: f64,
@@ -84,7 +84,7 @@ pub struct Report {
     pub expectations: Vec<Promise>,
 }
 
-/// One kill of the owner.
+/// The measurements of one failover, which was caused by killing the owner (active node).
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct Kill {
     /// Seconds from the first probe to the kill.
@@ -181,7 +181,7 @@ impl Machine {
         let model = cpu_info.lines().find_map(|line| line.strip_prefix("model name"));
         let model = model.and_then(|rest| rest.split_once(':')).map(|(_, name)| name.trim());
         let load = read("/proc/loadavg");
-        let load = load.split_whitespace().next().and_then(|figure| figure.parse().ok());
+        let load = load.split_whitespace().next().and_then(|value| value.parse().ok());
         Self {
             cpus: std::thread::available_parallelism().map_or(0, usize::from),
             cpu_model: model.unwrap_or("unknown").to_owned(),
@@ -204,8 +204,8 @@ pub struct Promise {
 
 impl Promise {
     /// Creates a check from a guarantee, the measured result and the verdict.
-    pub fn new(promise: impl Into<String>, found: impl Into<String>, kept: bool) -> Self {
-        Self { promise: promise.into(), found: found.into(), kept }
+    pub fn new(check: impl Into<String>, found: impl Into<String>, kept: bool) -> Self {
+        Self { promise: check.into(), found: found.into(), kept }
     }
 
     /// Creates the check that `what` never occurred. It passes if `found` is 0.
@@ -221,7 +221,8 @@ impl Promise {
 }
 
 impl Report {
-    /// Evaluates the measurements, and fills in the derived values, `promises` and `ok`.
+    /// Evaluates the demo's measurements, and fills in the derived values as well as the fields
+    /// `promises` and `ok`.
     pub fn judge(&mut self, expected_kills: usize, expected_bytes: u64) {
         self.outage_median_ms = rounded(median(self.kills.iter().map(|kill| kill.outage_ms)));
         let stalls = self.kills.iter().map(|kill| kill.longest_stall_ms);
@@ -235,15 +236,15 @@ impl Report {
         );
         self.promises.extend(self.wire_promises());
         self.expectations = self.timing();
-        self.ok = self.promises.iter().all(|promise| promise.kept);
+        self.ok = self.promises.iter().all(|check| check.kept);
     }
 
     /// Returns the demo's last output: the failovers, the checks and the overall result.
     pub fn summary(&self) -> String {
         let mut out = self.failover_table();
         out.push_str("\nChecks\n");
-        for promise in &self.promises {
-            let _ = writeln!(out, "{}", promise.line("FAIL"));
+        for check in &self.promises {
+            let _ = writeln!(out, "{}", check.line("FAIL"));
         }
         for repeat in &self.repeats {
             let _ = writeln!(out, "  repeated ESP packet: {repeat}");
@@ -258,7 +259,7 @@ impl Report {
         for path in &self.pcap {
             let _ = writeln!(out, "Packet capture: {path}");
         }
-        let failed = self.promises.iter().filter(|promise| !promise.kept).count();
+        let failed = self.promises.iter().filter(|check| !check.kept).count();
         let result = if self.ok {
             format!(
                 "PASS. The tunnel and the download survived {}; median outage {:.1} ms.",
@@ -467,11 +468,11 @@ mod tests {
         }
     }
 
-    fn broken(spoil: impl FnOnce(&mut Report)) -> Vec<String> {
+    fn broken(mutate: impl FnOnce(&mut Report)) -> Vec<String> {
         let mut report = flawless();
-        spoil(&mut report);
+        mutate(&mut report);
         report.judge(1, DOWNLOAD_MIN_BYTES);
-        assert_eq!(report.ok, report.promises.iter().all(|promise| promise.kept));
+        assert_eq!(report.ok, report.promises.iter().all(|check| check.kept));
         report.promises.into_iter().filter(|p| !p.kept).map(|p| p.promise).collect()
     }
 
@@ -494,8 +495,8 @@ mod tests {
             (|r| r.capture_dropped_frames = 1, "no frame missed by the packet captures"),
             (|r| r.download.sha256_ok = false, "the download is complete and correct"),
         ];
-        for (spoil, promise) in flaws {
-            assert_eq!(broken(spoil), [promise]);
+        for (mutate, promise) in flaws {
+            assert_eq!(broken(mutate), [promise]);
         }
     }
 
@@ -512,10 +513,10 @@ mod tests {
             |it| it.download.failure = Some("reset".to_owned()),
         ];
         assert!(broken(|r| r.clients = vec![phone.clone()]).is_empty());
-        for spoil in flaws {
-            let mut spoilt = phone.clone();
-            spoil(&mut spoilt);
-            assert_eq!(broken(|r| r.clients = vec![spoilt]), ["phone: the download survived"]);
+        for mutate in flaws {
+            let mut mutated = phone.clone();
+            mutate(&mut mutated);
+            assert_eq!(broken(|r| r.clients = vec![mutated]), ["phone: the download survived"]);
         }
     }
 

@@ -53,7 +53,7 @@ const NON_ESP_MARKER: [u8; 4] = [0; 4];
 const IDLE: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
 /// The timeout after which a negotiation restarts. Half-open SAs are lost when their owner dies.
 const PATIENCE_MS: u64 = 5_000;
-/// The swarm fails if it establishes no new SA for this long.
+/// The time without a newly established SA after which the swarm of emulated peers fails.
 const STUCK: Duration = Duration::from_secs(60);
 
 /// Returns the members' `[[connection]]` table for the swarm, to be appended to another
@@ -114,7 +114,7 @@ struct Shared {
 /// A callback that receives a peer's index and the Child SA that the peer now sends with.
 type Observer = Box<dyn FnMut(usize, &ChildSaParameters) + Send>;
 
-/// A running swarm. On drop, its peers stop responding.
+/// A running swarm of emulated IPsec peers on one host. On drop, the peers stop responding.
 #[derive(Debug)]
 pub struct Swarm {
     shared: Arc<Shared>,
@@ -216,7 +216,7 @@ impl Drop for Swarm {
     }
 }
 
-/// All peers and their two sockets.
+/// All emulated IPsec peers, and their shared sockets for UDP ports 500 and 4500.
 struct Peers {
     clients: Vec<Client>,
     established: Vec<bool>,
@@ -242,7 +242,7 @@ struct Peers {
 }
 
 impl Peers {
-    fn new(at_once: usize, observer: Observer) -> io::Result<Self> {
+    fn new(concurrency: usize, observer: Observer) -> io::Result<Self> {
         let bind = |port| {
             let socket = UdpSocket::bind(SocketAddrV4::new(SWARM, port))?;
             socket.set_nonblocking(true)?;
@@ -256,7 +256,7 @@ impl Peers {
             timeout_of: Vec::new(),
             begun: VecDeque::new(),
             under_way: 0,
-            at_once,
+            at_once: concurrency,
             observer,
             successors: HashMap::new(),
             rekeying: BTreeSet::new(),
@@ -269,7 +269,7 @@ impl Peers {
 
     fn serve(mut self, shared: &Shared) -> io::Result<()> {
         while !shared.stop.load(Ordering::Relaxed) {
-            let heard = self.receive()?;
+            let received = self.receive()?;
             self.expire();
             let wanted = shared.wanted.load(Ordering::Relaxed);
             while self.clients.len() < wanted && self.under_way < self.at_once {
@@ -278,7 +278,7 @@ impl Peers {
             self.rekey(&shared.rekeys);
             let established = self.clients.len() - self.under_way;
             shared.established.store(established, Ordering::Relaxed);
-            if !heard {
+            if !received {
                 self.wait()?;
             }
         }
@@ -337,7 +337,7 @@ impl Peers {
 
     /// Processes all pending datagrams, and returns whether there were any.
     fn receive(&mut self) -> io::Result<bool> {
-        let mut heard = false;
+        let mut received = false;
         let mut buffer = [0u8; 4096];
         for port in [PORT_IKE, PORT_NAT] {
             loop {
@@ -349,12 +349,12 @@ impl Peers {
                     Err(e) if crate::probe::is_transient(&e) => continue,
                     Err(e) => return Err(e),
                 };
-                heard = true;
+                received = true;
                 let datagram = buffer.get(..length).unwrap_or_default();
                 self.take(port, from, datagram);
             }
         }
-        Ok(heard)
+        Ok(received)
     }
 
     fn take(&mut self, port: u16, from: SocketAddrV4, datagram: &[u8]) {
@@ -378,7 +378,7 @@ impl Peers {
     fn expire(&mut self) {
         let now = self.now();
         while let Some((_, index)) =
-            self.begun.pop_front_if(|(begun, _)| now >= begun.plus_ms(PATIENCE_MS))
+            self.begun.pop_front_if(|(started, _)| now >= started.plus_ms(PATIENCE_MS))
         {
             if self.established.get(index) == Some(&false) {
                 self.connect(index);

@@ -59,42 +59,42 @@ impl TargetAgents {
     /// # Errors
     /// Fails if the `holdfast` CLI fails.
     pub fn prepare(
-        bed: &Testbed,
+        testbed: &Testbed,
         cluster: &Cluster,
         programs: &Programs,
         delivery: Delivery,
     ) -> Result<Self, TestbedError> {
-        let folder = bed.folder("cluster");
-        let mut followers = Vec::new();
-        for (number, name) in (1..).zip(bed.target_names()) {
+        let dir = testbed.folder("cluster");
+        let mut agents = Vec::new();
+        for (number, name) in (1..).zip(testbed.target_names()) {
             let mut command = Command::new(&programs.holdfast);
-            command.args(["target", "certificate", &name, "--dir"]).arg(&folder);
+            command.args(["target", "certificate", &name, "--dir"]).arg(&dir);
             finish("holdfast target certificate", &mut command, None)?;
-            let config = folder.join(format!("{name}.toml"));
+            let config = dir.join(format!("{name}.toml"));
             let members = cluster.numbers();
             let text = configuration(number, &name, &members, delivery);
             fs::write(&config, text).map_err(|e| TestbedError::file("write", &config, e))?;
-            followers.push(Follower { number, config, process: None });
+            agents.push(Follower { number, config, process: None });
         }
-        if let Some((member, name)) = bed.member_target() {
-            followers.push(Self::on_member(cluster, programs, &folder, member, &name)?);
+        if let Some((member, name)) = testbed.member_target() {
+            agents.push(Self::on_member(cluster, programs, &dir, member, &name)?);
         }
-        Ok(Self { programs: programs.clone(), folder, followers })
+        Ok(Self { programs: programs.clone(), folder: dir, followers: agents })
     }
 
     /// Prepares the agent on a member's host. Its number follows the numbers of the other targets.
     fn on_member(
         cluster: &Cluster,
         programs: &Programs,
-        folder: &Path,
+        dir: &Path,
         member: u8,
         name: &str,
     ) -> Result<Follower, TestbedError> {
         let mut command = Command::new(&programs.holdfast);
-        command.args(["target", "certificate", name, "--dir"]).arg(folder);
+        command.args(["target", "certificate", name, "--dir"]).arg(dir);
         finish("holdfast target certificate", &mut command, None)?;
         let number = name.trim_start_matches("target").parse().unwrap_or(0);
-        let config = folder.join(format!("{name}.toml"));
+        let config = dir.join(format!("{name}.toml"));
         let own = member_target_address(member);
         let device = MEMBER_TARGET_DEVICE;
         let mut text =
@@ -109,21 +109,23 @@ impl TargetAgents {
     ///
     /// # Errors
     /// Fails if there is no such target or the agent cannot start.
-    pub fn start(&mut self, bed: &Testbed, number: u8) -> Result<(), TestbedError> {
-        let targets = bed.topology.targets.len();
-        let namespace = match bed.member_target() {
-            Some((member, _)) if usize::from(number) > targets => bed.topology.member(member)?,
-            _ => bed.topology.target(number)?,
+    pub fn start(&mut self, testbed: &Testbed, number: u8) -> Result<(), TestbedError> {
+        let targets = testbed.topology.targets.len();
+        let namespace = match testbed.member_target() {
+            Some((member, _)) if usize::from(number) > targets => {
+                testbed.topology.member(member)?
+            }
+            _ => testbed.topology.target(number)?,
         };
         self.start_in(namespace, number)
     }
 
     fn start_in(&mut self, namespace: &Namespace, number: u8) -> Result<(), TestbedError> {
         let (program, log) = (self.programs.holdfast_target.clone(), self.log(number));
-        let follower = self.follower(number)?;
-        let arguments = [program.as_os_str(), "--config".as_ref(), follower.config.as_os_str()];
+        let agent = self.follower(number)?;
+        let arguments = [program.as_os_str(), "--config".as_ref(), agent.config.as_os_str()];
         let name = format!("holdfast-target {number}");
-        follower.process = Some(Process::start(namespace, &name, &log, &[], &arguments)?);
+        agent.process = Some(Process::start(namespace, &name, &log, &[], &arguments)?);
         Ok(())
     }
 
@@ -132,9 +134,9 @@ impl TargetAgents {
     ///
     /// # Errors
     /// Fails if there is no such target or the agent cannot start.
-    pub fn serve_ipv6(&mut self, bed: &Testbed, number: u8) -> Result<(), TestbedError> {
-        let follower = self.follower(number)?;
-        let (path, runs) = (follower.config.clone(), follower.process.is_some());
+    pub fn serve_ipv6(&mut self, testbed: &Testbed, number: u8) -> Result<(), TestbedError> {
+        let agent = self.follower(number)?;
+        let (path, runs) = (agent.config.clone(), agent.process.is_some());
         let fault = |e| TestbedError::file("change", &path, e);
         let text = fs::read_to_string(&path).map_err(fault)?;
         let text = text
@@ -147,7 +149,7 @@ impl TargetAgents {
         fs::write(&path, text).map_err(fault)?;
         if runs {
             self.stop(number)?;
-            self.start(bed, number)?;
+            self.start(testbed, number)?;
         }
         Ok(())
     }
@@ -156,9 +158,9 @@ impl TargetAgents {
     ///
     /// # Errors
     /// Fails if an agent does not follow an owner within `limit`.
-    pub fn start_all(&mut self, bed: &Testbed, limit: Duration) -> Result<(), TestbedError> {
+    pub fn start_all(&mut self, testbed: &Testbed, limit: Duration) -> Result<(), TestbedError> {
         for number in self.numbers() {
-            self.start(bed, number)?;
+            self.start(testbed, number)?;
         }
         let followed = wait_until("every target to follow an owner", limit, || {
             self.expect_running()?;
@@ -173,24 +175,24 @@ impl TargetAgents {
     /// # Errors
     /// Fails if there is no such target.
     pub fn stop(&mut self, number: u8) -> Result<(), TestbedError> {
-        let follower = self.follower(number)?;
-        if let Some(mut process) = follower.process.take() {
+        let agent = self.follower(number)?;
+        if let Some(mut process) = agent.process.take() {
             process.stop(Signal::TERM);
         }
         Ok(())
     }
 
-    /// Installs new credentials from `folder` on target `number` without restarting its agent, as
+    /// Installs new credentials from `dir` on target `number` without restarting its agent, as
     /// an operator would.
     ///
     /// # Errors
     /// Fails if there is no such target or the agent rejects the directory.
-    pub fn renew(&mut self, number: u8, folder: &Path) -> Result<(), TestbedError> {
+    pub fn renew(&mut self, number: u8, dir: &Path) -> Result<(), TestbedError> {
         let mut command = Command::new(&self.programs.holdfast_target);
-        let follower = self.follower(number)?;
-        command.arg("renew").arg(folder).arg("--config").arg(&follower.config);
+        let agent = self.follower(number)?;
+        command.arg("renew").arg(dir).arg("--config").arg(&agent.config);
         finish("holdfast-target renew", &mut command, None)?;
-        if let Some(process) = &mut follower.process {
+        if let Some(process) = &mut agent.process {
             process.signal(Signal::HUP);
         }
         Ok(())
@@ -229,15 +231,15 @@ impl TargetAgents {
     /// # Errors
     /// Fails with the last log lines of an agent that has exited.
     pub fn expect_running(&mut self) -> Result<(), TestbedError> {
-        let started = self.followers.iter_mut().filter_map(|follower| follower.process.as_mut());
+        let started = self.followers.iter_mut().filter_map(|agent| agent.process.as_mut());
         started.into_iter().try_for_each(Process::expect_running)
     }
 
     /// Returns the last lines of every agent's log.
     pub fn last_words(&self, lines: usize) -> String {
-        let words = self.followers.iter().map(|follower| {
-            let words = crate::process::tail(&self.log(follower.number), lines);
-            format!("--- target {}\n{words}\n", follower.number)
+        let words = self.followers.iter().map(|agent| {
+            let words = crate::process::tail(&self.log(agent.number), lines);
+            format!("--- target {}\n{words}\n", agent.number)
         });
         words.collect()
     }
@@ -254,7 +256,7 @@ impl TargetAgents {
 
     /// Returns the numbers of all targets.
     pub fn numbers(&self) -> Vec<u8> {
-        self.followers.iter().map(|follower| follower.number).collect()
+        self.followers.iter().map(|agent| agent.number).collect()
     }
 
     /// Returns the path of the agent's log on target `number`.
@@ -267,7 +269,7 @@ impl TargetAgents {
     }
 
     fn follower(&mut self, number: u8) -> Result<&mut Follower, TestbedError> {
-        let found = self.followers.iter_mut().find(|follower| follower.number == number);
+        let found = self.followers.iter_mut().find(|agent| agent.number == number);
         found.ok_or_else(|| TestbedError::Answer {
             program: "bed".to_owned(),
             detail: format!("there is no target {number}"),

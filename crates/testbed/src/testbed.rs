@@ -66,8 +66,8 @@ impl Testbed {
         let content = Content::generate(&files, options.large_file_bytes)?;
         let limit = options.limit_bytes_per_s;
         let start = |number: u8| {
-            let folder = state.path().join(format!("t{number}"));
-            Target::start(topology.target(number)?, number, &files, &folder, limit)
+            let dir = state.path().join(format!("t{number}"));
+            Target::start(topology.target(number)?, number, &files, &dir, limit)
         };
         let targets = (1..=options.size.targets).map(start).collect::<Result<_, _>>()?;
         Ok(Self { targets, member_target: None, content, topology, captures, state })
@@ -86,9 +86,9 @@ impl Testbed {
         self.topology.add_member_target(member)?;
         let number = u8::try_from(self.targets.len()).unwrap_or(u8::MAX).saturating_add(1);
         let files = self.captures.path().join("files");
-        let folder = self.state.path().join(format!("t{number}"));
+        let dir = self.state.path().join(format!("t{number}"));
         let namespace = self.topology.member(member)?;
-        let services = Target::start(namespace, number, &files, &folder, limit_bytes_per_s)?;
+        let services = Target::start(namespace, number, &files, &dir, limit_bytes_per_s)?;
         self.member_target = Some(MemberTarget { member, services });
         Ok(())
     }
@@ -195,19 +195,19 @@ impl Testbed {
         Ok(())
     }
 
-    /// Copies captures and logs to `folder`, and returns the paths of the copied captures.
+    /// Copies captures and logs to `dir`, and returns the paths of the copied captures.
     ///
     /// # Errors
     /// Fails if a file cannot be copied.
-    pub fn save_files(&self, folder: &Path) -> Result<Vec<String>, TestbedError> {
-        fs::create_dir_all(folder).map_err(|e| TestbedError::file("create", folder, e))?;
+    pub fn save_files(&self, dir: &Path) -> Result<Vec<String>, TestbedError> {
+        fs::create_dir_all(dir).map_err(|e| TestbedError::file("create", dir, e))?;
         let logs = ["cluster", "client", "t1", "t2", "t3"].map(|name| self.folder(name));
         let mut captures = Vec::new();
         for source in std::iter::once(self.captures.path()).chain(logs.iter().map(PathBuf::as_path))
         {
             let Ok(entries) = fs::read_dir(source) else { continue };
             for path in entries.flatten().map(|entry| entry.path()) {
-                let Some(copy) = kept_name(source, &path).map(|name| folder.join(name)) else {
+                let Some(copy) = kept_name(source, &path).map(|name| dir.join(name)) else {
                     continue;
                 };
                 fs::copy(&path, &copy).map_err(|e| TestbedError::file("copy", &path, e))?;
@@ -222,12 +222,12 @@ impl Testbed {
 
 /// Returns the name for the saved copy of a file. Only captures and logs are saved, never keys.
 fn kept_name(source: &Path, path: &Path) -> Option<String> {
-    let folder = source.file_name()?.to_str()?;
+    let dir = source.file_name()?.to_str()?;
     let name = path.file_name()?.to_str()?;
     match path.extension()?.to_str()? {
         "pcap" => Some(name.to_owned()),
-        "log" if folder.starts_with("holdfast-bed") => Some(format!("tcpdump-{name}")),
-        "log" => Some(format!("{folder}-{name}")),
+        "log" if dir.starts_with("holdfast-bed") => Some(format!("tcpdump-{name}")),
+        "log" => Some(format!("{dir}-{name}")),
         _ => None,
     }
 }

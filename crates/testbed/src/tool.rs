@@ -57,8 +57,8 @@ pub fn write_json(path: &Path, findings: &impl Serialize) -> Result<(), TestbedE
 /// # Errors
 /// Fails if the file cannot be written.
 pub fn write_file(path: &Path, text: &str) -> Result<(), TestbedError> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).map_err(|e| TestbedError::file("create", folder, e))?;
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir).map_err(|e| TestbedError::file("create", dir, e))?;
     }
     fs::write(path, text).map_err(|e| TestbedError::file("write", path, e))
 }

@@ -235,7 +235,7 @@ impl Topology {
     }
 
     /// Prepares the namespace of member `number` for a virtual machine. Creates the TAP device
-    /// `mgmt-card`, and one for each `(network, device)` in `cards`. The namespace reaches the VM
+    /// `mgmt-card`, and one for each `(network, device)` in `nics`. The namespace reaches the VM
     /// from the [`visitor`] address.
     ///
     /// # Errors
@@ -243,7 +243,7 @@ impl Topology {
     pub(crate) fn join_machine(
         &self,
         number: u8,
-        cards: &[(&str, String)],
+        nics: &[(&str, String)],
     ) -> Result<(), TestbedError> {
         let namespace = self.member(number)?;
         let mut batch = String::new();
@@ -256,10 +256,10 @@ impl Topology {
             );
         }
         let management = ("mgmt", "mgmt-card".to_owned());
-        for (port, card) in cards.iter().chain([&management]) {
+        for (port, nic) in nics.iter().chain([&management]) {
             let _ = write!(
                 batch,
-                "tuntap add {card} mode tap\nlink set {card} master {port}-wire\nlink set {card} up\n"
+                "tuntap add {nic} mode tap\nlink set {nic} master {port}-wire\nlink set {nic} up\n"
             );
         }
         let _ = writeln!(batch, "addr add {}/24 dev mgmt-wire", visitor(number));

@@ -48,8 +48,8 @@ pub fn check_interrupt() -> Result<(), TestbedError> {
 /// Polls `condition` until it returns a value, for at most `limit`.
 ///
 /// # Errors
-/// Returns [`TestbedError::Timeout`] naming `what`, [`TestbedError::Interrupted`], or the condition's own
-/// error.
+/// Returns [`TestbedError::Timeout`] naming `what`, [`TestbedError::Interrupted`], or the
+/// condition's own error.
 pub fn wait_until<T>(
     what: &str,
     limit: Duration,

@@ -32,12 +32,12 @@ pub struct Content {
 }
 
 impl Content {
-    /// Writes the large file into `folder`, with `bytes` bytes of reproducible pseudorandom data.
+    /// Writes the large file into `dir`, with `bytes` bytes of reproducible pseudorandom data.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub fn generate(folder: &Path, bytes: u64) -> Result<Self, TestbedError> {
-        let path = folder.join(LARGE_FILE);
+    pub fn generate(dir: &Path, bytes: u64) -> Result<Self, TestbedError> {
+        let path = dir.join(LARGE_FILE);
         let sha256 =
             write_noise(&path, bytes).map_err(|e| TestbedError::file("write", &path, e))?;
         Ok(Self { bytes, sha256 })
@@ -79,7 +79,7 @@ pub struct Target {
 impl Target {
     /// Starts both services of target `number` in `namespace`. nginx serves the directory `files`,
     /// limits each download of the large file to `limit_bytes_per_s`, and keeps its configuration
-    /// and logs in `folder`.
+    /// and logs in `dir`.
     ///
     /// # Errors
     /// Fails if a service does not start.
@@ -87,24 +87,24 @@ impl Target {
         namespace: &Namespace,
         number: u8,
         files: &Path,
-        folder: &Path,
+        dir: &Path,
         limit_bytes_per_s: u64,
     ) -> Result<Self, TestbedError> {
         let name = format!("target{number}");
-        fs::create_dir_all(folder).map_err(|e| TestbedError::file("create", folder, e))?;
-        let configuration = folder.join("nginx.conf");
-        fs::write(&configuration, nginx_configuration(&name, files, folder, limit_bytes_per_s))
+        fs::create_dir_all(dir).map_err(|e| TestbedError::file("create", dir, e))?;
+        let configuration = dir.join("nginx.conf");
+        fs::write(&configuration, nginx_configuration(&name, files, dir, limit_bytes_per_s))
             .map_err(|e| TestbedError::file("write", &configuration, e))?;
         let command: [&std::ffi::OsStr; 7] = [
             "/usr/sbin/nginx".as_ref(),
             "-e".as_ref(),
             "stderr".as_ref(),
             "-p".as_ref(),
-            folder.as_ref(),
+            dir.as_ref(),
             "-c".as_ref(),
             configuration.as_ref(),
         ];
-        let nginx = Process::start(namespace, "nginx", &folder.join("stdout"), &[], &command)?;
+        let nginx = Process::start(namespace, "nginx", &dir.join("stdout"), &[], &command)?;
         let echo = Echo::start(namespace, SocketAddrV4::new(COMMON, ECHO_PORT))?;
         let mut target = Self { name, nginx, echo };
         target.wait_until_serving(namespace)?;
@@ -135,8 +135,8 @@ impl Drop for Target {
     }
 }
 
-fn nginx_configuration(name: &str, files: &Path, folder: &Path, limit: u64) -> String {
-    let (files, folder) = (files.display(), folder.display());
+fn nginx_configuration(name: &str, files: &Path, dir: &Path, limit: u64) -> String {
+    let (files, dir) = (files.display(), dir.display());
     // Listen on IPv6 for tests that need it, if the machine supports IPv6.
     let has_ipv6 = Path::new("/proc/net/if_inet6").exists();
     let ipv6 =
@@ -145,7 +145,7 @@ fn nginx_configuration(name: &str, files: &Path, folder: &Path, limit: u64) -> S
         "daemon off;
 worker_processes 1;
 user root;
-pid {folder}/nginx.pid;
+pid {dir}/nginx.pid;
 error_log stderr warn;
 events {{ worker_connections 1024; }}
 http {{
@@ -153,11 +153,11 @@ http {{
   sendfile on;
   # Small pieces make the limit a steady stream instead of bursts.
   sendfile_max_chunk 16k;
-  client_body_temp_path {folder}/body;
-  proxy_temp_path {folder}/proxy;
-  fastcgi_temp_path {folder}/fastcgi;
-  uwsgi_temp_path {folder}/uwsgi;
-  scgi_temp_path {folder}/scgi;
+  client_body_temp_path {dir}/body;
+  proxy_temp_path {dir}/proxy;
+  fastcgi_temp_path {dir}/fastcgi;
+  uwsgi_temp_path {dir}/uwsgi;
+  scgi_temp_path {dir}/scgi;
   server {{
     listen {HTTP_PORT};
     {ipv6}
@@ -242,10 +242,10 @@ mod tests {
 
     #[test]
     fn generated_file_is_reproducible_and_matches_its_sha256() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let first = Content::generate(folder.path(), 100_001).expect("a file");
-        let written = fs::read(folder.path().join(LARGE_FILE)).expect("the file");
-        let second = Content::generate(folder.path(), 100_001).expect("a file");
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let first = Content::generate(dir.path(), 100_001).expect("a file");
+        let written = fs::read(dir.path().join(LARGE_FILE)).expect("the file");
+        let second = Content::generate(dir.path(), 100_001).expect("a file");
         assert_eq!(written.len(), 100_001);
         assert_eq!(first.sha256, hex::encode(Sha256::digest(&written)));
         assert_eq!(first, second);

@@ -41,7 +41,7 @@ impl fmt::Display for Sender {
 pub struct Tap {
     /// The sender of the frames.
     pub sender: Sender,
-    /// The capture.
+    /// The finished capture file.
     pub file: CaptureFile,
 }
 
@@ -89,7 +89,7 @@ pub struct OutsideAnalysis {
     /// Frames that one member forwarded to another during a switchover. They originate elsewhere
     /// and were already captured once.
     pub passed_on: u64,
-    /// Frames seen.
+    /// The total number of captured frames.
     pub frames: u64,
 }
 
@@ -107,7 +107,7 @@ impl OutsideAnalysis {
         Ok(wire)
     }
 
-    /// Records one frame.
+    /// Adds one captured frame to the analysis.
     pub fn take(&mut self, at: Wall, sender: Sender, frame: &[u8]) {
         self.frames += 1;
         match parse_ethernet(frame) {
@@ -251,8 +251,8 @@ fn is_passed_on(sender: Sender, frame: &[u8]) -> bool {
 /// network, or it is plain TCP or UDP to or from the common address.
 fn is_clear(packet: &Ipv4) -> bool {
     let hidden = |address: Ipv4Addr| {
-        let octets = address.octets();
-        octets.starts_with(&[10, 77]) || octets.starts_with(&[192, 0, 2])
+        let bytes = address.octets();
+        bytes.starts_with(&[10, 77]) || bytes.starts_with(&[192, 0, 2])
     };
     let bare_service = matches!(packet.content, Content::Tcp { .. } | Content::Udp);
     let with_common = packet.source == COMMON || packet.destination == COMMON;
@@ -292,7 +292,7 @@ impl InsideAnalysis {
         Ok(wire)
     }
 
-    /// Records one frame.
+    /// Adds one captured frame to the analysis.
     pub fn take(&mut self, sender: Sender, frame: &[u8], members: u8) {
         let Some(Frame::Ipv4(packet)) = parse_ethernet(frame) else { return };
         if !packet.destination.octets().starts_with(&[10, 77]) || packet.source == INSIDE {

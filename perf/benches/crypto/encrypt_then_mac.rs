@@ -37,8 +37,8 @@ pub(crate) struct Ours {
 
 impl Ours {
     pub(crate) fn new(level: Level, composition: Composition) -> Self {
-        let rooms = vec![0; BURST * ROOM];
-        Self { level, composition, keys: Vec::new(), images: Vec::new(), rooms }
+        let buffers = vec![0; BURST * ROOM];
+        Self { level, composition, keys: Vec::new(), images: Vec::new(), rooms: buffers }
     }
 
     fn prepare(&mut self, case: Case) {
@@ -56,9 +56,9 @@ impl Ours {
     }
 }
 
-fn packet<'a>(key: &'a AeadKey, octets: &'a mut [u8]) -> ComposedPacket<'a> {
-    let key: &ComposedKey = key.composed().expect("it is one of these");
-    ComposedPacket { key, number: 1, octets, iv_at: BEFORE, behind: None, ok: false }
+fn packet<'a>(key: &'a AeadKey, bytes: &'a mut [u8]) -> ComposedPacket<'a> {
+    let key: &ComposedKey = key.composed().expect("an encrypt-then-MAC key");
+    ComposedPacket { key, number: 1, octets: bytes, iv_at: BEFORE, behind: None, ok: false }
 }
 
 impl Candidate for Ours {
@@ -69,19 +69,19 @@ impl Candidate for Ours {
         }
     }
 
-    fn stretch(&mut self, case: Case) -> Vec<f64> {
+    fn run_round(&mut self, case: Case) -> Vec<f64> {
         if self.keys.is_empty() {
             self.prepare(case);
         }
-        let Self { keys, images, rooms, .. } = self;
+        let Self { keys, images: templates, rooms: buffers, .. } = self;
         let burst = |number: usize| {
-            let rooms = rooms.chunks_mut(ROOM).enumerate();
-            let mut packets: Vec<ComposedPacket<'_>> = rooms
+            let buffers = buffers.chunks_mut(ROOM).enumerate();
+            let mut packets: Vec<ComposedPacket<'_>> = buffers
                 .map(|(at, room)| {
-                    let sa = (number * BURST + at) % images.len();
-                    let octets = &mut room[HEAD..HEAD + images[sa].len()];
-                    octets.copy_from_slice(&images[sa]);
-                    packet(&keys[sa], octets)
+                    let sa = (number * BURST + at) % templates.len();
+                    let bytes = &mut room[HEAD..HEAD + templates[sa].len()];
+                    bytes.copy_from_slice(&templates[sa]);
+                    packet(&keys[sa], bytes)
                 })
                 .collect();
             let elapsed_ns = match case.direction {

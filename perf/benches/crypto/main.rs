@@ -37,10 +37,10 @@ const IPSEC_MB: [(&str, &str); 2] =
     [("ipsec-mb", "HOLDFAST_IPSEC_MB"), ("ipsec-mb-system", "HOLDFAST_SYSTEM_IPSEC_MB")];
 /// The number of packets in a burst.
 const BURST: usize = 64;
-/// The number of consecutive bursts that an implementation runs, called a stretch. This is enough
+/// The number of consecutive bursts that a cipher implementation runs in one round. This is enough
 /// to use each of 1000 SAs once.
 const STRETCH: usize = 16;
-/// The default number of stretches that an implementation runs for one row.
+/// The default number of rounds that each cipher implementation runs for one result.
 const ROUNDS: usize = 40;
 /// The payload sizes in bytes.
 const SIZES: [usize; 6] = [64, 256, 512, 1024, 1420, 9000];
@@ -96,7 +96,7 @@ trait Candidate {
         None
     }
     /// Runs [`STRETCH`] bursts and returns the duration of each in nanoseconds.
-    fn stretch(&mut self, case: Case) -> Vec<f64>;
+    fn run_round(&mut self, case: Case) -> Vec<f64>;
 }
 
 fn key_bytes(algorithm: AeadAlgorithm, index: usize) -> Vec<u8> {
@@ -115,7 +115,7 @@ impl Packets {
     /// Creates a template for each SA. For decryption, `seal` encrypts the template as a peer with
     /// the given key index would.
     fn new(case: Case, seal: impl Fn(usize, &mut [u8], &mut [u8; TAG])) -> Self {
-        let images = (0..case.sas)
+        let templates = (0..case.sas)
             .map(|at| {
                 let mut image = vec![0x5A; case.size + TAG];
                 if case.direction == Direction::Decrypt {
@@ -125,16 +125,16 @@ impl Packets {
                 image
             })
             .collect();
-        Self { rooms: vec![0; BURST * ROOM], images }
+        Self { rooms: vec![0; BURST * ROOM], images: templates }
     }
 
     /// Refills the buffers for burst `number` and returns each packet with the index of its SA.
     fn burst(&mut self, number: usize) -> impl Iterator<Item = (usize, &mut [u8])> {
-        let images = &self.images;
+        let templates = &self.images;
         self.rooms.chunks_mut(ROOM).enumerate().map(move |(at, room)| {
-            let sa = (number * BURST + at) % images.len();
-            let packet = &mut room[HEAD..HEAD + images[sa].len()];
-            packet.copy_from_slice(&images[sa]);
+            let sa = (number * BURST + at) % templates.len();
+            let packet = &mut room[HEAD..HEAD + templates[sa].len()];
+            packet.copy_from_slice(&templates[sa]);
             (sa, packet)
         })
     }
@@ -157,7 +157,7 @@ impl Candidate for Ours {
         }
     }
 
-    fn stretch(&mut self, case: Case) -> Vec<f64> {
+    fn run_round(&mut self, case: Case) -> Vec<f64> {
         let Self { level, keys, packets, .. } = self;
         let packets = packets.get_or_insert_with(|| {
             let key =
@@ -225,7 +225,7 @@ impl Candidate for AwsLc {
         "aws-lc-rs".to_owned()
     }
 
-    fn stretch(&mut self, case: Case) -> Vec<f64> {
+    fn run_round(&mut self, case: Case) -> Vec<f64> {
         let Self { keys, packets } = self;
         let packets = packets.get_or_insert_with(|| {
             let algorithm = match case.algorithm {
@@ -277,23 +277,23 @@ impl IpsecMb {
             .stdout(Stdio::piped())
             .spawn()
             .expect("ipsec-mb's program starts");
-        let orders = process.stdin.take().expect("piped");
+        let commands = process.stdin.take().expect("piped");
         let answers = BufReader::new(process.stdout.take().expect("piped"));
-        Self { name, process, orders, answers }
+        Self { name, process, orders: commands, answers }
     }
 
-    fn ask(&mut self, order: &str) -> Vec<f64> {
-        self.answer(order)
+    fn ask(&mut self, command: &str) -> Vec<f64> {
+        self.answer(command)
             .split_whitespace()
-            .map(|figure| figure.parse().expect("a number"))
+            .map(|value| value.parse().expect("a number"))
             .collect()
     }
 
-    fn answer(&mut self, order: &str) -> String {
-        writeln!(self.orders, "{order}").expect("it listens");
+    fn answer(&mut self, command: &str) -> String {
+        writeln!(self.orders, "{command}").expect("it listens");
         let mut line = String::new();
         self.answers.read_line(&mut line).expect("it answers");
-        assert!(!line.is_empty(), "{} failed at {order}", self.name);
+        assert!(!line.is_empty(), "{} failed at {command}", self.name);
         line.trim().to_owned()
     }
 }
@@ -314,7 +314,7 @@ impl Candidate for IpsecMb {
         Some(self.answer("version 0 0 0 0"))
     }
 
-    fn stretch(&mut self, case: Case) -> Vec<f64> {
+    fn run_round(&mut self, case: Case) -> Vec<f64> {
         let Case { direction, name, size, sas, .. } = case;
         self.ask(&format!("{} {name} {size} {sas} {STRETCH}", direction.name()))
     }
@@ -380,7 +380,7 @@ struct InstructionTimes {
 impl InstructionTimes {
     fn measure(ipsec_mb: &(&'static str, String)) -> Self {
         let answer = IpsecMb::start(ipsec_mb).ask("bound 0 0 0 0");
-        let [aes, product]: [f64; 2] = answer.try_into().expect("two figures");
+        let [aes, product]: [f64; 2] = answer.try_into().expect("two numbers");
         Self { aes_ns: aes / 1000.0, product_ns: product / 1000.0 }
     }
 
@@ -436,7 +436,7 @@ fn measure(case: Case, options: &Options, clock_ns: f64, tsc: Tsc) -> Vec<Row> {
     let mut cycles: Vec<Vec<f64>> = candidates.iter().map(|_| Vec::new()).collect();
     for round in 0..=options.rounds {
         for (candidate, cycles) in candidates.iter_mut().zip(&mut cycles) {
-            let bursts = candidate.stretch(case);
+            let bursts = candidate.run_round(case);
             // The first round warms up.
             if round > 0 {
                 let per_packet = |ns: f64| (ns - clock_ns) * tsc.mhz / 1000.0 / BURST as f64;
@@ -455,7 +455,7 @@ fn measure(case: Case, options: &Options, clock_ns: f64, tsc: Tsc) -> Vec<Row> {
     });
     let mut rows: Vec<Row> = timed.collect();
     let medians = |bursts: &Vec<f64>| -> Vec<f64> {
-        bursts.chunks(STRETCH).map(|stretch| report::median(stretch.to_vec())).collect()
+        bursts.chunks(STRETCH).map(|round| report::median(round.to_vec())).collect()
     };
     let rounds: Vec<Vec<f64>> = cycles.iter().map(medians).collect();
     let ours = rows.iter().position(|row| row.is_of(&format!("holdfast-{}", Level::chosen())));

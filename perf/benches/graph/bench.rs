@@ -83,8 +83,8 @@ impl Bench {
                 aead.name() != "none",
             ),
         };
-        let [outside, inside] = [OUTSIDE_MAC, INSIDE_MAC]
-            .map(|station| LoopPort::new(station).with_bursts_of(load.burst));
+        let [outside, inside] =
+            [OUTSIDE_MAC, INSIDE_MAC].map(|mac| LoopPort::new(mac).with_bursts_of(load.burst));
         let (parts, controls) = setup::parts(outside, inside, load, aead);
         let mut bench = Self {
             worker: Worker::new(parts),
@@ -124,7 +124,7 @@ impl Bench {
         self.capture = Some(reader);
     }
 
-    /// Performs one run and returns the cycles per packet of its median round.
+    /// Performs one benchmark run and returns the cycles per packet of its median round.
     pub(crate) fn run(&mut self, tsc: Tsc) -> f64 {
         let mut rounds: Vec<f64> = (0..ROUNDS_PER_RUN)
             .map(|_| tsc.cycles(self.round()) / PACKETS_PER_ROUND as f64)

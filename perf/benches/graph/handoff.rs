@@ -68,8 +68,8 @@ pub(crate) fn run(options: &Options, tsc: Tsc) {
                 let turn = |_| measure(direction, &load, processors, options.runs, tsc);
                 (0..options.turns).flat_map(turn).collect::<Vec<Cycles>>()
             });
-            let of = |runs: &[Cycles], figure: fn(&Cycles) -> f64| {
-                let [least, median, _] = report::spread(runs.iter().map(figure).collect());
+            let of = |runs: &[Cycles], value: fn(&Cycles) -> f64| {
+                let [least, median, _] = report::spread(runs.iter().map(value).collect());
                 format!("{least:.0} / {median:.0}")
             };
             let handing = |[right, blind, _]: &Cycles| 2.0 * (blind - right);
@@ -109,7 +109,7 @@ fn measure(
             scope.spawn(move || {
                 let mut cpus = CpuSet::new();
                 cpus.set(number);
-                sched_setaffinity(None, &cpus).expect("the processor is ours");
+                sched_setaffinity(None, &cpus).expect("the thread is pinned to the CPU");
                 let halves = places.into_iter().map(|place| Half::new(direction, load, place));
                 let crossing = (0..PACKETS_PER_ROUND).map(|_| PooledBuf::empty()).collect();
                 let mut processor =
@@ -118,7 +118,10 @@ fn measure(
             })
         };
         let threads: Vec<_> = (0..meeting.processors).map(start).collect();
-        threads.into_iter().map(|thread| thread.join().expect("it has worked")).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("the thread does not panic"))
+            .collect()
     });
     let mean = |run: usize, at: usize| {
         each.iter().map(|runs| runs[run][at]).sum::<f64>() / f64::from(processors)
@@ -190,7 +193,7 @@ impl Processor<'_> {
     /// prefetched together.
     fn crossing(&mut self) -> Duration {
         let Meeting { processors, buffers, .. } = self.meeting;
-        let place = |number: usize| buffers[number % processors].lock().expect("nobody panics");
+        let place = |number: usize| buffers[number % processors].lock().expect("no thread panics");
         let pool = &mut self.crossing;
         touch(pool);
         let own = touch(pool);

@@ -72,9 +72,10 @@ fn together(case: &Case, implementation: &str, runs: usize, tsc: Tsc) -> Vec<f64
     let work = &|cpu: usize| {
         let mut cpus = CpuSet::new();
         cpus.set(cpu);
-        sched_setaffinity(None, &cpus).expect("the processor is ours");
+        sched_setaffinity(None, &cpus).expect("the thread is pinned to the CPU");
         let aead = implementations().into_iter().find(|aead| aead.name() == implementation);
-        let mut bench = Bench::new(case.direction, &case.load, aead.expect("it is one"), runs);
+        let mut bench =
+            Bench::new(case.direction, &case.load, aead.expect("a known implementation"), runs);
         (0..runs)
             .map(|_| {
                 barrier.wait();
@@ -87,7 +88,10 @@ fn together(case: &Case, implementation: &str, runs: usize, tsc: Tsc) -> Vec<f64
         // Use the highest-numbered CPUs first, because interrupts tend to go to CPU 0.
         let cpus = (0..processors.max(case.workers)).rev().take(case.workers);
         let threads: Vec<_> = cpus.map(|cpu| scope.spawn(move || work(cpu))).collect();
-        threads.into_iter().map(|thread| thread.join().expect("it has worked")).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().expect("the thread does not panic"))
+            .collect()
     });
     let of_run = |run: usize| each.iter().filter_map(move |runs| runs.get(run)).sum::<f64>();
     (0..runs).map(|run| of_run(run) / case.workers as f64).collect()

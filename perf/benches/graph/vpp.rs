@@ -20,9 +20,10 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use std::path::Path;
 
 const OURS: &str = "holdfast";
-/// The length of one program's turn, in Holdfast runs. A turn takes about 10 ms.
+/// The number of benchmark runs that Holdfast performs before VPP is measured again. Such a turn
+/// takes about 10 ms.
 const RUNS_A_TURN: usize = 4;
-/// The number of packets in one turn.
+/// The number of packets that Holdfast or VPP processes before the other is measured.
 const PACKETS: u64 = (RUNS_A_TURN * ROUNDS_PER_RUN * PACKETS_PER_ROUND) as u64;
 
 pub(crate) fn run(build: &Path, options: &Options, tsc: Tsc) {
@@ -92,7 +93,7 @@ fn measure(
 fn pin_to_cpu(cpu: usize) {
     let mut cpus = CpuSet::new();
     cpus.set(cpu);
-    sched_setaffinity(None, &cpus).expect("the processor is ours");
+    sched_setaffinity(None, &cpus).expect("the thread is pinned to the CPU");
 }
 
 fn markdown(rows: &[Row]) -> String {

@@ -53,7 +53,7 @@ fn main() {
     report::write("controller", &rows, named.is_none(), &markdown(&rows));
 }
 
-/// Renders a table with a line for each result and a column for each number of SAs.
+/// Renders a Markdown table with a line for each result and a column for each number of SAs.
 fn markdown(rows: &[Row]) -> String {
     let value = |row: &Row| format!("{:.1}", row.value.unwrap_or(f64::NAN));
     let table = report::table(rows, &["what", "unit"], "sas", value);

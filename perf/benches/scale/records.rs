@@ -103,15 +103,15 @@ pub(crate) fn resident_bytes() -> f64 {
 }
 
 pub(crate) fn measure(sas: u32) -> Vec<Row> {
-    let figure = |name, value, unit| figure("records", sas, name, value, unit);
+    let row = |name, value, unit| figure("records", sas, name, value, unit);
     let before = resident_bytes();
     let (mut state, index) = state(sas);
     let memory = resident_bytes() - before;
-    let mut figures = vec![figure("memory per SA", memory / f64::from(sas), "bytes")];
+    let mut rows = vec![row("memory per SA", memory / f64::from(sas), "bytes")];
     let mut time = |name, work: &mut dyn FnMut() -> f64| {
         let begin = cpu_ms();
         let found = work();
-        figures.push(figure(name, cpu_ms() - begin, "ms"));
+        rows.push(row(name, cpu_ms() - begin, "ms"));
         found
     };
     time("apply TakeOwnership", &mut || {
@@ -137,6 +137,6 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
         let bytes = snapshot.as_ref().expect("encoded above");
         State::restore(bytes).expect("its own snapshot").records() as f64
     });
-    figures.push(figure("disk per SA (snapshot)", size / f64::from(sas), "bytes"));
-    figures
+    rows.push(row("disk per SA (snapshot)", size / f64::from(sas), "bytes"));
+    rows
 }

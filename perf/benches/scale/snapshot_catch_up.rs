@@ -46,13 +46,13 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
     while pair.now < warm {
         pair.step();
     }
-    let figure = |name, value| figure("far behind", sas, name, value, "ms");
+    let row = |name, value| figure("far behind", sas, name, value, "ms");
     let Longest { received, replaced, other, elsewhere } = pair.longest;
     vec![
-        figure("call that takes the snapshot in", received),
-        figure("another thread restores it", elsewhere),
-        figure("call that replaces the state", replaced),
-        figure("longest other call until every SA is ready", other),
+        row("call that takes the snapshot in", received),
+        row("another thread restores it", elsewhere),
+        row("call that replaces the state", replaced),
+        row("longest other call until every SA is ready", other),
     ]
 }
 

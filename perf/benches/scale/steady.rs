@@ -76,13 +76,13 @@ pub(crate) fn measure(sas: u32) -> Vec<Row> {
     }
     let starved: u64 = known.values().map(|sa| sa.starved).sum();
     let per_second = |count: u64| count as f64 / SECONDS as f64;
-    let figure = |name, value, unit| figure("steady", sas, name, value, unit);
+    let row = |name, value, unit| figure("steady", sas, name, value, unit);
     vec![
-        figure("entries per second", per_second(log.entries), "1/s"),
-        figure("bytes of entries per second", per_second(log.bytes), "bytes/s"),
-        figure("grants per second", per_second(log.items), "1/s"),
-        figure("packets that waited for a number", per_second(starved), "1/s"),
-        figure("controller busy", busy / SECONDS as f64 * 100.0, "% of a core"),
+        row("entries per second", per_second(log.entries), "1/s"),
+        row("bytes of entries per second", per_second(log.bytes), "bytes/s"),
+        row("grants per second", per_second(log.items), "1/s"),
+        row("packets that waited for a number", per_second(starved), "1/s"),
+        row("controller busy", busy / SECONDS as f64 * 100.0, "% of a core"),
     ]
 }
 

@@ -40,9 +40,9 @@ struct Steps {
 /// started.
 pub(crate) fn measure(sas: u32) -> Vec<Row> {
     let slow = Timing { tick_ms: WARM_TICK_MS, ..Timing::DEFAULT };
-    let mut figures = measure_one("warm takeover", sas, MemberConfig { timing: slow, ..config() });
-    figures.extend(measure_one("cold takeover", sas, config()));
-    figures
+    let mut rows = measure_one("warm takeover", sas, MemberConfig { timing: slow, ..config() });
+    rows.extend(measure_one("cold takeover", sas, config()));
+    rows
 }
 
 /// A tick interval so long that the member can prepare every SA during its boot quarantine.
@@ -76,13 +76,13 @@ fn measure_one(part: &str, sas: u32, config: MemberConfig) -> Vec<Row> {
         persisted = drain(&mut member, &mut steps, sas);
         assert!(now < Nanos::from_secs(600), "a takeover ends");
     }
-    let figure = |name, value| figure(part, sas, name, value, "ms");
+    let row = |name, value| figure(part, sas, name, value, "ms");
     vec![
-        figure("start of a member with this disk", started_ms),
-        figure("claim committed to announced", steps.leased.unwrap_or(f64::NAN)),
-        figure("... to every Child SA at its worker", steps.all_installed.unwrap_or(f64::NAN)),
-        figure("... to store current", steps.current.unwrap_or(f64::NAN)),
-        figure("longest call", steps.longest_call_ms),
+        row("start of a member with this disk", started_ms),
+        row("claim committed to announced", steps.leased.unwrap_or(f64::NAN)),
+        row("... to every Child SA at its worker", steps.all_installed.unwrap_or(f64::NAN)),
+        row("... to store current", steps.current.unwrap_or(f64::NAN)),
+        row("longest call", steps.longest_call_ms),
     ]
 }
 

@@ -13,7 +13,7 @@ const LINKS: [Card; 2] = [Card::Virtio, Card::E1000e];
 const SIDES: [Side; 2] = [Side::Outside, Side::Inside];
 
 #[test]
-fn a_member_goes_on_through_the_link_that_its_bond_has_left() {
+fn bonded_member_keeps_serving_when_one_link_fails() {
     let mut lab = Lab::build(&LINKS, Plan { captured: true, ..Plan::default() });
     for side in SIDES {
         // The switch must not forward frames from one link of a bond to the other.
@@ -23,7 +23,7 @@ fn a_member_goes_on_through_the_link_that_its_bond_has_left() {
     let switch = Switch::start(&lab);
     tell(&lab, "LACP", serve_by(&lab, "mode=4,xmit_policy=l34"));
     assert!(switch.was_in_sync(), "the links were bundled");
-    let outside = lab.scene.captured().outside().expect("captures are readable");
+    let outside = lab.setup.captured().outside().expect("captures are readable");
     assert!(outside.esp_of_member.contains_key(&MACHINE), "the capture has what the bonds sent");
     assert_wire_invariants(&outside);
 }
@@ -38,13 +38,13 @@ fn tell(lab: &Lab, what: &str, tried: Tried) {
 
 /// Checks that the machine stays the owner if either link fails, and hands over if both fail.
 fn serve_by(lab: &Lab, options: &str) -> Tried {
-    let (bed, cluster) = (&lab.scene.bed, &lab.scene.cluster);
-    lab.insist(|| lab.machine.serve_through_bonds(bed, cluster, LINKS, options))?;
+    let (testbed, cluster) = (&lab.setup.testbed, &lab.setup.cluster);
+    lab.insist(|| lab.machine.serve_through_bonds(testbed, cluster, LINKS, options))?;
     SIDES.into_iter().for_each(|side| bring_to(lab, side, LINKS[0]));
     lab.wait_until_fit()?;
     lab.own()?;
     lab.expect_connections()?;
-    let download = bed.start_download().map_err(text)?;
+    let download = testbed.start_download().map_err(text)?;
     for side in SIDES {
         for (lost, left) in [(LINKS[0], LINKS[1]), (LINKS[1], LINKS[0])] {
             lab.machine.plug(lost, side, false).map_err(text)?;
@@ -64,7 +64,7 @@ fn serve_by(lab: &Lab, options: &str) -> Tried {
     }
     lab.wait_for("the end of the download", || download.is_done())?;
     let download = download.finish().map_err(text)?;
-    if download.sha256 != bed.content.sha256 {
+    if download.sha256 != testbed.content.sha256 {
         return Err(format!("the download is damaged: {:?}", download.failure));
     }
     LINKS
@@ -80,22 +80,17 @@ fn serve_by(lab: &Lab, options: &str) -> Tried {
 /// Makes the switch flood broadcast, multicast and unknown unicast frames through only one link of
 /// a bond.
 fn bring_to(lab: &Lab, side: Side, link: Card) {
-    for card in LINKS {
-        let flood = if card == link { "on" } else { "off" };
-        set_port(
-            lab,
-            card,
-            side,
-            &format!("flood {flood} mcast_flood {flood} bcast_flood {flood}"),
-        );
+    for nic in LINKS {
+        let flood = if nic == link { "on" } else { "off" };
+        set_port(lab, nic, side, &format!("flood {flood} mcast_flood {flood} bcast_flood {flood}"));
     }
 }
 
-fn set_port(lab: &Lab, card: Card, side: Side, setting: &str) {
-    let device = format!("{}-{}", card.name(), side.name());
-    let order = format!("ip link set {device} type bridge_slave {setting}");
-    let host = lab.scene.bed.topology.member(MACHINE).expect("its namespace");
-    host.run(&order.split(' ').collect::<Vec<_>>()).expect("the switch obeys");
+fn set_port(lab: &Lab, nic: Card, side: Side, setting: &str) {
+    let device = format!("{}-{}", nic.name(), side.name());
+    let command = format!("ip link set {device} type bridge_slave {setting}");
+    let host = lab.setup.testbed.topology.member(MACHINE).expect("its namespace");
+    host.run(&command.split(' ').collect::<Vec<_>>()).expect("the switch is configured");
 }
 
 /// The switch's LACP partners for the two bonds.
@@ -105,11 +100,12 @@ impl Switch {
     fn start(lab: &Lab) -> Self {
         Self(SIDES.map(|side| {
             let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/hardware/cards/lacp.py");
-            let devices = LINKS.map(|card| format!("{}-{}", card.name(), side.name()));
+            let devices = LINKS.map(|nic| format!("{}-{}", nic.name(), side.name()));
             let words = ["/usr/bin/python3", script, &devices[0], &devices[1]];
-            let log = lab.scene.bed.folder(&format!("lacp-{}.log", side.name()));
-            let host = lab.scene.bed.topology.member(MACHINE).expect("its namespace");
-            let process = Process::start(host, "lacp", &log, &[], &words).expect("it starts");
+            let log = lab.setup.testbed.folder(&format!("lacp-{}.log", side.name()));
+            let host = lab.setup.testbed.topology.member(MACHINE).expect("its namespace");
+            let process =
+                Process::start(host, "lacp", &log, &[], &words).expect("the program starts");
             let is_ready = || Ok(says(&log, "ready").then_some(()));
             wait_until("the switch", PATIENCE, is_ready).expect("it is ready");
             (log, process)

@@ -45,29 +45,29 @@ const FAR: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 77);
 const NEAR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 77);
 
 #[test]
-fn a_member_serves_through_every_kind_of_card() {
-    let cards = wanted();
-    let mut lab = Lab::build(&cards, Plan::default());
-    let mut rows: Vec<Row> = cards.iter().map(|&card| lab.look_at(card)).collect();
+fn member_serves_traffic_through_every_nic_model() {
+    let nics = wanted();
+    let mut lab = Lab::build(&nics, Plan::default());
+    let mut rows: Vec<Row> = nics.iter().map(|&nic| lab.look_at(nic)).collect();
     lab.give_other_members_jumbo_ports().expect("the other members restart");
-    for Row(card, [started, _, _, _, jumbo, ..]) in &mut rows {
+    for Row(nic, [started, _, _, _, jumbo, ..]) in &mut rows {
         if *started == Finding::Yes {
-            *jumbo = lab.answer_jumbo(*card).into();
-            println!("{}: jumbo: {jumbo:?}", card.name());
+            *jumbo = lab.answer_jumbo(*nic).into();
+            println!("{}: jumbo: {jumbo:?}", nic.name());
         }
     }
     println!("\n{}\n", Table(&rows));
-    assert!(rows.iter().all(Row::is_well), "a card does not do what it should");
+    assert!(rows.iter().all(Row::is_well), "a NIC failed a check");
 }
 
 fn wanted() -> Vec<Card> {
     let named = std::env::var(CARDS_VARIABLE).unwrap_or_default();
     let of_name = |name: &str| {
-        let card = Card::ALL.into_iter().find(|card| card.name() == name);
-        card.unwrap_or_else(|| panic!("no card {name}: {:?}", Card::ALL.map(Card::name)))
+        let nic = Card::ALL.into_iter().find(|nic| nic.name() == name);
+        nic.unwrap_or_else(|| panic!("no card {name}: {:?}", Card::ALL.map(Card::name)))
     };
-    let cards: Vec<Card> = named.split_whitespace().map(of_name).collect();
-    if cards.is_empty() { Card::ALL.to_vec() } else { cards }
+    let nics: Vec<Card> = named.split_whitespace().map(of_name).collect();
+    if nics.is_empty() { Card::ALL.to_vec() } else { nics }
 }
 
 type Tried = Result<(), String>;
@@ -77,18 +77,20 @@ struct Lab {
     machine: Machine,
     far: Namespace,
     near: Namespace,
-    scene: Scene,
+    setup: Scene,
 }
 
 impl Lab {
-    fn build(cards: &[Card], plan: Plan) -> Self {
+    fn build(nics: &[Card], plan: Plan) -> Self {
         let plan = Plan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..plan };
-        let scene = plan
-            .build_with(|cluster, bed| [1, 2].into_iter().try_for_each(|n| cluster.start(bed, n)))
+        let setup = plan
+            .build_with(|cluster, testbed| {
+                [1, 2].into_iter().try_for_each(|n| cluster.start(testbed, n))
+            })
             .expect("two members serve");
-        scene.connect_all().expect("the tunnel comes up");
-        let far = scene.bed.topology.join_outside("far", FAR, [2, 0x68, 0x66, 2, 0x77, 1]);
-        let near = scene.bed.topology.join_inside("near", NEAR, [2, 0x68, 0x66, 2, 0x77, 2]);
+        setup.connect_all().expect("the tunnel comes up");
+        let far = setup.testbed.topology.join_outside("far", FAR, [2, 0x68, 0x66, 2, 0x77, 1]);
+        let near = setup.testbed.topology.join_inside("near", NEAR, [2, 0x68, 0x66, 2, 0x77, 2]);
         let (far, near) = (far.expect("a host outside"), near.expect("a host inside"));
         for (host, address) in
             [(&far, "2001:db8:1::77/64 dev outside"), (&near, "fd00::77/64 dev inside")]
@@ -101,63 +103,63 @@ impl Lab {
         let programs = programs.parent().expect("a directory");
         println!("the machine starts");
         let mut machine =
-            Machine::start(&scene.bed, &scene.cluster, MACHINE, cards, root, programs)
-                .expect("it is switched on");
+            Machine::start(&setup.testbed, &setup.cluster, MACHINE, nics, root, programs)
+                .expect("the machine boots");
         machine
-            .wait_until_up(&scene.bed)
+            .wait_until_up(&setup.testbed)
             .inspect_err(|_| println!("{}", machine.last_words(40)))
             .expect("it starts");
-        let topology = &scene.bed.topology;
+        let topology = &setup.testbed.topology;
         let member = topology.member(MACHINE).expect("its namespace");
         for host in [&topology.wires, member, &far, &near] {
-            enable_jumbo_frames(host).expect("wires for jumbo frames");
+            enable_jumbo_frames(host).expect("the links accept jumbo frames");
         }
-        Self { machine, far, near, scene }
+        Self { machine, far, near, setup }
     }
 
-    fn look_at(&self, card: Card) -> Row {
-        let tell = |question: &str, tried: Tried| {
-            println!("{}: {question}: {tried:?}", card.name());
+    fn look_at(&self, nic: Card) -> Row {
+        let report = |question: &str, tried: Tried| {
+            println!("{}: {question}: {tried:?}", nic.name());
             Finding::from(tried)
         };
-        let started = tell("started", self.serve_through(card, None));
+        let started = report("started", self.serve_through(nic, None));
         if started != Finding::Yes {
             self.explain();
             let missing = || Finding::NotTried("it did not start");
             return Row(
-                card,
+                nic,
                 std::array::from_fn(|n| if n == 0 { started.clone() } else { missing() }),
             );
         }
         let (served, handed_over) = self.serve_and_hand_over();
-        let served = tell("both directions", served);
-        let handed_over = tell("handed over", handed_over);
-        let ipv6 = tell("IPv6", self.answer_ipv6());
-        let vlan = tell("VLAN id 0", self.answer_tagged());
-        let link = tell("link loss seen", self.lose_links(card));
-        let reset = self.survive_reset(card);
-        println!("{}: reset survived: {reset:?}", card.name());
+        let served = report("both directions", served);
+        let handed_over = report("handed over", handed_over);
+        let ipv6 = report("IPv6", self.answer_ipv6());
+        let vlan = report("VLAN id 0", self.answer_tagged());
+        let link = report("link loss seen", self.lose_links(nic));
+        let reset = self.survive_reset(nic);
+        println!("{}: reset survived: {reset:?}", nic.name());
         let jumbo = Finding::NotTried("the other members have no jumbo ports yet");
-        Row(card, [started, served, ipv6, vlan, jumbo, link, reset, handed_over])
+        Row(nic, [started, served, ipv6, vlan, jumbo, link, reset, handed_over])
     }
 
-    fn serve_through(&self, card: Card, mtu: Option<u16>) -> Tried {
-        let Scene { bed, cluster, .. } = &self.scene;
-        self.insist(|| self.machine.serve_through(bed, cluster, card, mtu))?;
+    fn serve_through(&self, nic: Card, mtu: Option<u16>) -> Tried {
+        let Scene { testbed, cluster, .. } = &self.setup;
+        self.insist(|| self.machine.serve_through(testbed, cluster, nic, mtu))?;
         self.wait_until_fit()
     }
 
     /// Waits until the machine's service is active and its member is eligible to take over.
     fn wait_until_fit(&self) -> Tried {
         self.wait_for("the machine to be fit", || {
-            let active = self.machine.run(&self.scene.bed, "systemctl is-active holdfastd");
+            let active = self.machine.run(&self.setup.testbed, "systemctl is-active holdfastd");
             active.is_ok() && self.fitness().as_deref() == Some("fit")
         })
     }
 
     /// Returns the machine's `fitness` as member 1 reports it.
     fn fitness(&self) -> Option<String> {
-        let status = self.scene.cluster.status(1).ok()?.0;
+        let status = self.setup.cluster.status(1).ok()?.0;
         let mut members = status.pointer("/cluster/members")?.as_array()?.iter();
         let machine = members
             .find(|member| member.get("member").and_then(Value::as_u64) == Some(MACHINE.into()))?;
@@ -165,7 +167,7 @@ impl Lab {
     }
 
     fn owner(&self) -> Option<u8> {
-        self.scene.cluster.status(1).ok()?.owner()
+        self.setup.cluster.status(1).ok()?.owner()
     }
 
     fn own(&self) -> Tried {
@@ -175,14 +177,14 @@ impl Lab {
     /// Hands ownership to `member`. Retries, because the handover is refused until every SA is
     /// ready there, and while the owner is too busy.
     fn hand_over_to(&self, member: u8) -> Tried {
-        let Scene { bed, cluster, .. } = &self.scene;
+        let Scene { testbed, cluster, .. } = &self.setup;
         let to = member.to_string();
         self.wait_for(&format!("member {member} to own"), || {
             let owner = self.owner();
             let _order = match owner {
                 Some(owner) if owner == member => return true,
                 Some(MACHINE) => {
-                    self.machine.run(bed, &format!("holdfast handover --to {to}")).map(drop)
+                    self.machine.run(testbed, &format!("holdfast handover --to {to}")).map(drop)
                 }
                 Some(owner) => cluster.ask(owner, &["handover", "--to", &to]).map(drop),
                 None => Ok(()),
@@ -194,9 +196,9 @@ impl Lab {
     /// Starts a download while the machine is the owner, and finishes it after a switchover.
     /// Returns the results of serving and of the switchover.
     fn serve_and_hand_over(&self) -> (Tried, Tried) {
-        let Scene { bed, .. } = &self.scene;
-        let begun = self.own().and_then(|()| self.expect_connections());
-        let download = match begun.and_then(|()| bed.start_download().map_err(text)) {
+        let Scene { testbed, .. } = &self.setup;
+        let started = self.own().and_then(|()| self.expect_connections());
+        let download = match started.and_then(|()| testbed.start_download().map_err(text)) {
             Ok(download) => download,
             Err(fault) => return (Err(fault.clone()), Err(fault)),
         };
@@ -204,15 +206,15 @@ impl Lab {
         let gone = self.hand_over_to(1);
         let ended = self.wait_for("the end of the download", || download.is_done());
         let whole = download.finish().map_err(text).and_then(|download| {
-            let is_whole = download.sha256 == bed.content.sha256;
+            let is_whole = download.sha256 == testbed.content.sha256;
             download.failure.map_or(Ok(()), Err)?;
             if is_whole { Ok(()) } else { Err("the download is damaged".to_owned()) }
         });
         (served, gone.and(ended).and(whole))
     }
     fn expect_connections(&self) -> Tried {
-        let made = short_connections(&self.scene.bed.topology.client, 10).map_err(text)?;
-        if made.failures.is_empty() { Ok(()) } else { Err(made.failures.join("; ")) }
+        let created = short_connections(&self.setup.testbed.topology.client, 10).map_err(text)?;
+        if created.failures.is_empty() { Ok(()) } else { Err(created.failures.join("; ")) }
     }
 
     /// Checks IPv6. Neighbor solicitations are multicast, which a NIC delivers only if it is
@@ -237,35 +239,35 @@ impl Lab {
 
     /// Checks that the machine hands over when either link goes down, and is eligible again when
     /// the link returns.
-    fn lose_links(&self, card: Card) -> Tried {
+    fn lose_links(&self, nic: Card) -> Tried {
         for side in [Side::Outside, Side::Inside] {
             self.own()?;
-            self.machine.plug(card, side, false).map_err(text)?;
+            self.machine.plug(nic, side, false).map_err(text)?;
             let loss = format!("{} port down", side.name());
             let seen = self.wait_for(&loss, || {
                 self.fitness().is_some_and(|fitness| fitness.contains(&loss))
                     && matches!(self.owner(), Some(1 | 2))
             });
             let served = seen.and_then(|()| self.expect_connections());
-            self.machine.plug(card, side, true).map_err(text)?;
+            self.machine.plug(nic, side, true).map_err(text)?;
             served.and_then(|()| self.wait_until_fit())?;
         }
         Ok(())
     }
 
-    fn survive_reset(&self, card: Card) -> Finding {
-        if !card.is_virtual_function() {
+    fn survive_reset(&self, nic: Card) -> Finding {
+        if !nic.is_virtual_function() {
             return Finding::NotTried("it is no virtual function");
         }
-        if let Err(fault) = self.reset(card) {
+        if let Err(fault) = self.reset(nic) {
             return Finding::No(fault);
         }
-        let mut told = false;
+        let mut output = false;
         let asked = self.insist(|| {
-            told = self.machine.was_told(&self.scene.bed, card)?;
+            output = self.machine.was_told(&self.setup.testbed, nic)?;
             Ok(())
         });
-        match asked.map(|()| told) {
+        match asked.map(|()| output) {
             Ok(true) => self.wait_until_fit().and_then(|()| self.own()).into(),
             Ok(false) => Finding::NotTried(
                 "the emulator did not tell the function: another member took over, and this one waits for a restart",
@@ -275,17 +277,17 @@ impl Lab {
     }
 
     /// Resets the NIC while the machine is the owner, and checks that another member takes over.
-    fn reset(&self, card: Card) -> Tried {
+    fn reset(&self, nic: Card) -> Tried {
         self.own()?;
-        self.insist(|| self.machine.reset(&self.scene.bed, card))?;
+        self.insist(|| self.machine.reset(&self.setup.testbed, nic))?;
         self.wait_for("another owner", || matches!(self.owner(), Some(1 | 2)))?;
         self.expect_connections()
     }
 
-    /// Restarts members 1 and 2 with the jumbo MTU. A member is unhealthy if no other member answers
-    /// its full-size probes.
+    /// Restarts members 1 and 2 with the jumbo MTU. A member is unhealthy if no other member
+    /// answers its full-size probes.
     fn give_other_members_jumbo_ports(&mut self) -> Result<(), TestbedError> {
-        let Scene { bed, cluster, .. } = &mut self.scene;
+        let Scene { testbed, cluster, .. } = &mut self.setup;
         cluster.stop();
         cluster.change_settings(|text| {
             ["outside", "inside"].iter().fold(text.to_owned(), |text, side| {
@@ -297,13 +299,13 @@ impl Lab {
             })
         })?;
         [1, 2].into_iter().try_for_each(|number| {
-            enable_jumbo_frames(bed.topology.member(number)?)?;
-            cluster.start(bed, number)
+            enable_jumbo_frames(testbed.topology.member(number)?)?;
+            cluster.start(testbed, number)
         })
     }
 
-    fn answer_jumbo(&self, card: Card) -> Tried {
-        self.serve_through(card, Some(JUMBO_MTU))?;
+    fn answer_jumbo(&self, nic: Card) -> Tried {
+        self.serve_through(nic, Some(JUMBO_MTU))?;
         self.own()?;
         let whole = ["-M", "do", "-s", JUMBO_PING];
         for (host, address) in [(&self.far, COMMON), (&self.near, INSIDE)] {
@@ -318,10 +320,10 @@ impl Lab {
     }
 
     /// Retries a command until it succeeds, because the machine may be too busy to accept a login.
-    fn insist(&self, mut order: impl FnMut() -> Result<(), TestbedError>) -> Tried {
+    fn insist(&self, mut command: impl FnMut() -> Result<(), TestbedError>) -> Tried {
         let mut last = Ok(());
         let obeyed = self.wait_for("the machine to obey", || {
-            last = order();
+            last = command();
             last.is_ok()
         });
         obeyed.map_err(|fault| last.map_err(text).err().unwrap_or(fault))
@@ -335,8 +337,8 @@ impl Lab {
     fn explain(&self) {
         let journal =
             "journalctl --no-pager -u holdfastd -u holdfast-host | tail -40; dmesg | tail";
-        let journal = self.machine.run(&self.scene.bed, journal);
-        println!("{}\n{}", journal.unwrap_or_else(text), self.scene.cluster.last_words(10));
+        let journal = self.machine.run(&self.setup.testbed, journal);
+        println!("{}\n{}", journal.unwrap_or_else(text), self.setup.cluster.last_words(10));
     }
 }
 

@@ -7,8 +7,8 @@ use holdfast_testbed::machine::Card;
 use holdfast_testbed::topology::COMMON;
 use serde_json::Value;
 
-/// The number of datagrams in one trial. They go to a closed port, so that few replies enter the
-/// counts.
+/// The number of datagrams in one test of RSS distribution. They go to a closed port, so that few
+/// replies enter the counts.
 const DATAGRAMS: u64 = 200;
 
 #[test]
@@ -21,12 +21,13 @@ fn esp_reaches_the_worker_of_its_sa_through_a_nic_with_rss() {
 }
 
 fn serve_without_handoffs(lab: &Lab) -> Tried {
-    let (bed, cluster) = (&lab.scene.bed, &lab.scene.cluster);
-    lab.insist(|| lab.machine.serve_with_queues(bed, cluster, Card::Igb, 2))?;
+    let (testbed, cluster) = (&lab.setup.testbed, &lab.setup.cluster);
+    lab.insist(|| lab.machine.serve_with_queues(testbed, cluster, Card::Igb, 2))?;
     lab.wait_until_fit()?;
     lab.own()?;
     lab.expect_connections()?;
-    let refusals = lab.machine.run(bed, "journalctl -u holdfastd | grep 'refused the RSS' || true");
+    let refusals =
+        lab.machine.run(testbed, "journalctl -u holdfastd | grep 'refused the RSS' || true");
     let refusals = refusals.map_err(text)?;
     if !refusals.trim().is_empty() {
         return Err(refusals);
@@ -34,7 +35,7 @@ fn serve_without_handoffs(lab: &Lab) -> Tried {
     // A member with one worker chose the first SPI, so only a rekey puts the SA where its packets
     // arrive.
     lab.wait_for("a rekeyed SA whose packets need no hand-off", || {
-        lab.machine.run(bed, "holdfast sa rekey --connection bed").is_ok()
+        lab.machine.run(testbed, "holdfast sa rekey --connection bed").is_ok()
             && trial(lab).is_some_and(|[opened, sealed, handed_off]| {
                 // Each reply may need a hand-off, because the inside is not steered.
                 opened >= DATAGRAMS / 2 && handed_off <= sealed && sealed < opened / 2
@@ -47,7 +48,7 @@ fn serve_without_handoffs(lab: &Lab) -> Tried {
 fn trial(lab: &Lab) -> Option<[u64; 3]> {
     let before = counters(lab)?;
     let script = format!("for _ in $(seq {DATAGRAMS}); do echo >/dev/udp/{COMMON}/9; done");
-    lab.scene.bed.topology.client.run(&["bash", "-c", &script]).ok()?;
+    lab.setup.testbed.topology.client.run(&["bash", "-c", &script]).ok()?;
     let after = counters(lab)?;
     Some([0, 1, 2].map(|at| after[at].saturating_sub(before[at])))
 }
@@ -55,7 +56,7 @@ fn trial(lab: &Lab) -> Option<[u64; 3]> {
 /// Returns the numbers of packets that the machine has decrypted, encrypted and handed to another
 /// worker.
 fn counters(lab: &Lab) -> Option<[u64; 3]> {
-    let answer = lab.machine.run(&lab.scene.bed, "holdfast counters --all --json").ok()?;
+    let answer = lab.machine.run(&lab.setup.testbed, "holdfast counters --all --json").ok()?;
     let answer: Value = serde_json::from_str(&answer).ok()?;
     let counters = answer.get("counters")?.as_array()?;
     let value = |name: &str| {

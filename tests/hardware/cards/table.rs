@@ -64,18 +64,18 @@ pub(crate) struct Table<'a>(pub(crate) &'a [Row]);
 impl fmt::Display for Table<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:9}", "driver")?;
-        QUESTIONS.iter().try_for_each(|question| write!(f, "  {question}"))?;
-        for Row(card, findings) in self.0 {
-            write!(f, "\n{:9}", card.name())?;
-            for (finding, question) in findings.iter().zip(QUESTIONS) {
-                write!(f, "  {:1$}", finding.word(), question.len())?;
+        QUESTIONS.iter().try_for_each(|request| write!(f, "  {request}"))?;
+        for Row(nic, findings) in self.0 {
+            write!(f, "\n{:9}", nic.name())?;
+            for (finding, request) in findings.iter().zip(QUESTIONS) {
+                write!(f, "  {:1$}", finding.word(), request.len())?;
             }
         }
         writeln!(f)?;
-        for Row(card, findings) in self.0 {
-            for (finding, question) in findings.iter().zip(QUESTIONS) {
+        for Row(nic, findings) in self.0 {
+            for (finding, request) in findings.iter().zip(QUESTIONS) {
                 let Some(reason) = finding.reason() else { continue };
-                write!(f, "\n{}, {question}: {}, {reason}", card.name(), finding.word())?;
+                write!(f, "\n{}, {request}: {}, {reason}", nic.name(), finding.word())?;
             }
         }
         Ok(())

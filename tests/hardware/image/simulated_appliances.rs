@@ -23,22 +23,22 @@ const FOLDER: &str = "neighbours";
 /// Starts member `number` as a simulated appliance.
 pub(crate) fn start(
     cluster: &mut Cluster,
-    bed: &Testbed,
+    testbed: &Testbed,
     number: u8,
     programs: &Programs,
 ) -> Result<(), TestbedError> {
-    let own = bed.folder(FOLDER).join(number.to_string());
+    let own = testbed.folder(FOLDER).join(number.to_string());
     prepare_dir(&own, &cluster.socket(number), programs)
         .map_err(|error| TestbedError::file("prepare", &own, error))?;
     let keeper = own.join("keeper").display().to_string();
-    cluster.start_under(bed, number, &["sh", &keeper])
+    cluster.start_under(testbed, number, &["sh", &keeper])
 }
 
 fn prepare_dir(own: &Path, socket: &Path, programs: &Programs) -> std::io::Result<()> {
     fs::create_dir_all(own.join("tmp"))?;
     fs::create_dir_all(own.join("release/usr"))?;
-    let folder = programs.holdfastd.parent().unwrap_or(Path::new("/"));
-    symlink(folder, own.join("release/usr/bin"))?;
+    let dir = programs.holdfastd.parent().unwrap_or(Path::new("/"));
+    symlink(dir, own.join("release/usr/bin"))?;
     symlink(socket, own.join("socket"))?;
     fs::copy(source("keeper.sh"), own.join("keeper"))?;
     fs::copy(source("holdfast.sh"), own.join("holdfast")).map(drop)
@@ -46,12 +46,12 @@ fn prepare_dir(own: &Path, socket: &Path, programs: &Programs) -> std::io::Resul
 
 /// Returns the path of a script that replaces the SSH client and reaches these members and
 /// `machine`.
-pub(crate) fn visit(bed: &Testbed, machine: &Machine) -> Result<String, TestbedError> {
-    let folder = bed.folder(FOLDER);
-    let visit = folder.join("visit");
-    let written = fs::write(folder.join("ssh"), machine.ssh())
+pub(crate) fn visit(testbed: &Testbed, machine: &Machine) -> Result<String, TestbedError> {
+    let dir = testbed.folder(FOLDER);
+    let visit = dir.join("visit");
+    let written = fs::write(dir.join("ssh"), machine.ssh())
         .and_then(|()| fs::copy(source("visit.sh"), &visit));
-    written.map_err(|error| TestbedError::file("prepare", &folder, error))?;
+    written.map_err(|error| TestbedError::file("prepare", &dir, error))?;
     Ok(visit.display().to_string())
 }
 

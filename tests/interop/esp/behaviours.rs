@@ -47,7 +47,7 @@ const BEHAVIOURS: &[Row] = &[
     (
         ESP,
         "padding is the least there can be, 1, 2, 3, ...",
-        "padding_is_as_short_as_the_algorithm_allows_and_counts_up",
+        "esp_padding_is_minimal_and_its_bytes_count_up",
     ),
     (
         KERNEL,
@@ -124,14 +124,22 @@ const BEHAVIOURS: &[Row] = &[
     ),
     (OUTBOUND, "numbers of 32 bits stop at their end", "sequence_numbers_do_not_wrap_without_esn"),
     (OUTBOUND, "extended ones go on", "esn_sequence_numbers_continue_past_32_bits"),
-    (WINDOWS, "lost packets are counted", "missing_packets_are_counted_until_they_arrive"),
+    (
+        WINDOWS,
+        "lost packets are counted",
+        "missing_esp_sequence_numbers_count_as_lost_until_they_arrive",
+    ),
     (
         INBOUND,
         "by a successor from where it begins",
         "missing_counter_tracks_lost_and_reordered_packets",
     ),
     // Corrupt and hostile input.
-    (ESP, "one flipped bit anywhere is refused", "one_flipped_bit_anywhere_is_refused_by_both"),
+    (
+        ESP,
+        "one flipped bit anywhere is refused",
+        "esp_with_any_flipped_bit_is_refused_by_holdfast_and_scapy",
+    ),
     (
         WORKER,
         "runts, pad lengths, next headers, dummy packets, unknown SPIs",
@@ -220,15 +228,15 @@ const BEHAVIOURS: &[Row] = &[
 /// Returns the text of a file, or of all files in a directory.
 fn text(path: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
-    let Ok(folder) = std::fs::read_dir(&path) else {
+    let Ok(dir) = std::fs::read_dir(&path) else {
         return std::fs::read_to_string(path).expect("a file named here");
     };
-    let files = folder.map(|entry| entry.expect("an entry").path());
+    let files = dir.map(|entry| entry.expect("an entry").path());
     files.map(|file| std::fs::read_to_string(file).expect("a file of tests")).collect()
 }
 
 #[test]
-fn every_behaviour_has_its_test() {
+fn every_listed_esp_behaviour_names_an_existing_test() {
     for (place, behaviour, test) in BEHAVIOURS {
         let is_there = text(place).contains(&format!("fn {test}("));
         assert!(is_there, "{behaviour}: there is no test {test} in {place}");

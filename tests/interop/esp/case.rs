@@ -171,9 +171,9 @@ impl Case {
 
     /// Encrypts `inner` into an ESP packet with scapy.
     pub(crate) fn sealed_by(&self, scapy: &mut Scapy, sequence: u64, inner: &[u8]) -> Vec<u8> {
-        let mut question = self.question("seal", sequence);
-        question["inner"] = hex::encode(inner).into();
-        let answer = scapy.ask(&question);
+        let mut request = self.question("seal", sequence);
+        request["inner"] = hex::encode(inner).into();
+        let answer = scapy.ask(&request);
         hex::decode(answer["esp"].as_str().expect("scapy answers with a packet")).expect("hex")
     }
 
@@ -186,13 +186,13 @@ impl Case {
         esp: &[u8],
         inner: &[u8],
     ) -> Option<Vec<u8>> {
-        let mut question = self.question("open", sequence);
-        question["esp"] = hex::encode(esp).into();
+        let mut request = self.question("open", sequence);
+        request["esp"] = hex::encode(esp).into();
         if self.shape.is_transport() {
             let len = if self.shape.is_v6() { ipv6::HEADER_LEN } else { ipv4::HEADER_LEN };
-            question["header"] = hex::encode(&inner[..len]).into();
+            request["header"] = hex::encode(&inner[..len]).into();
         }
-        let answer = scapy.ask(&question);
+        let answer = scapy.ask(&request);
         answer["inner"].as_str().map(|inner| hex::decode(inner).expect("hex"))
     }
 }

@@ -14,7 +14,7 @@ use holdfast_packet::FlowKey;
 
 /// The size of a subspace: the sequence numbers that share their high 32 bits.
 const WRAP: u64 = 1 << 32;
-/// The smallest window.
+/// The smallest anti-replay window, in packets.
 const W: u64 = 64;
 /// The largest forward jump that is inferred correctly.
 const JUMP_MAX: u64 = 1 << 31;
@@ -27,11 +27,14 @@ const FORGED: Result<(), DropReason> = Err(DropReason::IcvMismatch);
 /// The highest accepted sequence number, the number that arrives next, and the expected result.
 type Row = (u64, u64, Result<(), DropReason>);
 
-/// The window lies within one subspace, T = 1000.
+/// The highest accepted sequence number T for case A of RFC 4303 appendix A2.2, in which the replay
+/// window lies within one 32-bit subspace: T = 1000.
 const CASE_A: u64 = 5 * WRAP + 1_000;
-/// The window begins in the subspace below, T = 10.
+/// The highest accepted sequence number T for case B of RFC 4303 appendix A2.2, in which the replay
+/// window begins in the previous 32-bit subspace: T = 10.
 const CASE_B: u64 = 5 * WRAP + 10;
-/// T = W - 1: the first window of case A.
+/// The lowest right edge at which the replay window lies within one 32-bit subspace: T = W - 1 (RFC
+/// 4303 appendix A2.2).
 const BOUNDARY: u64 = 5 * WRAP + W - 1;
 
 const ROWS: &[Row] = &[

@@ -11,7 +11,8 @@
 //!
 //! `behaviours.rs` lists the test for each ESP behavior, across all crates.
 //!
-//! `scripts/test` installs Debian's `python3-scapy`. `tests/interop/kernel.rs` tests against Linux's ESP.
+//! `scripts/test` installs Debian's `python3-scapy`. `tests/interop/kernel.rs` tests against
+//! Linux's ESP.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test reports by panicking")]
 
@@ -53,7 +54,7 @@ fn scapy_decrypts_our_esp_packets() {
             let inner = case.inner(len, false);
             let sealed = case.seal(sequence, &inner);
             let opened = case.opened_by(&mut scapy, sequence, &sealed, &inner);
-            assert_eq!(opened.as_ref(), Some(&inner), "{case:?}, {len} octets, number {sequence}");
+            assert_eq!(opened.as_ref(), Some(&inner), "{case:?}, {len} bytes, number {sequence}");
         }
     }
 }
@@ -68,13 +69,13 @@ fn esp_packets_from_scapy_decrypt_and_are_as_long_as_ours() {
             let inner = sender.inner(len, true);
             let sealed = sender.sealed_by(&mut scapy, sequence, &inner);
             let ours = sender.seal(sequence, &inner);
-            assert_eq!(ours.len(), sealed.len(), "{sender:?}, {len} octets");
+            assert_eq!(ours.len(), sealed.len(), "{sender:?}, {len} bytes");
             for case in sender.behind_every_window() {
                 let opened = case.open(&mut inbound(&case, sequence), &sealed, &inner);
                 assert_eq!(
                     opened.as_ref(),
                     Ok(&(sequence, inner.clone())),
-                    "{case:?}, {len} octets"
+                    "{case:?}, {len} bytes"
                 );
             }
         }
@@ -82,7 +83,7 @@ fn esp_packets_from_scapy_decrypt_and_are_as_long_as_ours() {
 }
 
 #[test]
-fn padding_is_as_short_as_the_algorithm_allows_and_counts_up() {
+fn esp_padding_is_minimal_and_its_bytes_count_up() {
     // GMAC does not encrypt, so the padding is visible.
     let case = Case {
         algorithm: AeadAlgorithm::Aes128Gmac,
@@ -95,13 +96,13 @@ fn padding_is_as_short_as_the_algorithm_allows_and_counts_up() {
         let trailer = &sealed[16 + len..sealed.len() - 16];
         let padding = u8::try_from(trailer.len() - 2).expect("short");
         let expected: Vec<u8> = (1..=padding).chain([padding, 4]).collect();
-        assert_eq!(trailer, expected, "{len} octets");
-        assert!(padding < 4 && (len + trailer.len()).is_multiple_of(4), "{len} octets");
+        assert_eq!(trailer, expected, "{len} bytes");
+        assert!(padding < 4 && (len + trailer.len()).is_multiple_of(4), "{len} bytes");
     }
 }
 
 #[test]
-fn one_flipped_bit_anywhere_is_refused_by_both() {
+fn esp_with_any_flipped_bit_is_refused_by_holdfast_and_scapy() {
     let mut scapy = Scapy::start();
     let case = Case {
         algorithm: AeadAlgorithm::Aes256Gcm16,

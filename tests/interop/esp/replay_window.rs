@@ -134,8 +134,8 @@ fn replay_window_matches_the_model_for_packets_from_scapy() {
     }
 }
 
-/// Holdfast encrypts the packets here, because scapy is much slower and `main.rs` shows that the
-/// two agree.
+/// Compares the replay window with the model for every algorithm. Holdfast encrypts the packets
+/// here, because scapy is much slower and `main.rs` shows that the two agree.
 #[test]
 fn replay_window_matches_the_model_for_every_algorithm() {
     for case in Case::all() {
@@ -156,7 +156,7 @@ fn counted() -> impl Iterator<Item = Case> {
 }
 
 #[test]
-fn missing_packets_are_counted_until_they_arrive() {
+fn missing_esp_sequence_numbers_count_as_lost_until_they_arrive() {
     // Pairs of the arriving number and the missing count after it: no gap, a gap of 1, a gap of 50
     // and a jump of 100. A late packet lowers the count if its number is still in the window.
     let arrivals = [(1, 0), (2, 0), (4, 1), (55, 51), (56, 51), (3, 50), (156, 149), (155, 148)];

@@ -43,13 +43,13 @@ pub(super) struct Authority<'a> {
 
 impl<'a> Authority<'a> {
     /// Creates a CA. Writes `company.pem`, and `company.crl`, which revokes one certificate.
-    pub(super) fn new(folder: &'a Path) -> Self {
+    pub(super) fn new(dir: &'a Path) -> Self {
         let mut parameters = named("Company");
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = rsa();
         let own = parameters.self_signed(&key).expect("a certificate");
-        fs::write(folder.join("company.pem"), own.pem()).expect("a file");
+        fs::write(dir.join("company.pem"), own.pem()).expect("a file");
         let issuer = Issuer::new(parameters, key);
         let revoked = RevokedCertParams {
             serial_number: SerialNumber::from(REVOKED),
@@ -66,8 +66,8 @@ impl<'a> Authority<'a> {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let list = list.signed_by(&issuer).expect("a list");
-        fs::write(folder.join("company.crl"), list.der()).expect("a file");
-        Self { folder, issuer }
+        fs::write(dir.join("company.crl"), list.der()).expect("a file");
+        Self { folder: dir, issuer }
     }
 
     /// Issues a certificate and writes `name.pem` and `name.key`.
@@ -94,11 +94,11 @@ pub(super) fn email(name: &str) -> SanType {
 }
 
 /// Restarts strongSwan with the client certificate `own`, expecting the gateway identity `gateway`.
-fn change_client(scene: &mut Scene, certificates: &Path, own: &str, gateway: &str) {
-    scene.client.stop();
-    let folder = scene.bed.folder("client");
-    let private = folder.join("swanctl/private");
-    fs::create_dir_all(&private).expect("a folder");
+fn change_client(setup: &mut Scene, certificates: &Path, own: &str, gateway: &str) {
+    setup.client.stop();
+    let dir = setup.testbed.folder("client");
+    let private = dir.join("swanctl/private");
+    fs::create_dir_all(&private).expect("a directory");
     let key = format!("{own}.key");
     fs::copy(certificates.join(&key), private.join(key)).expect("a key");
     let at = certificates.display();
@@ -127,27 +127,27 @@ fn change_client(scene: &mut Scene, certificates: &Path, own: &str, gateway: &st
 }}
 "
     );
-    let host = &scene.bed.topology.client;
-    let client = StrongSwan::start_with(host, &folder, &configuration, &Daemon::default());
-    scene.client = client.expect("the client starts");
+    let host = &setup.testbed.topology.client;
+    let client = StrongSwan::start_with(host, &dir, &configuration, &Daemon::default());
+    setup.client = client.expect("the client starts");
 }
 
 #[test]
 fn certificate_authentication_survives_failover_and_refuses_bad_certificates() {
-    let certificates = tempfile::tempdir().expect("a folder");
+    let certificates = tempfile::tempdir().expect("a directory");
     let at = certificates.path();
-    let authority = Authority::new(at);
-    authority.issue("gateway", dns(GATEWAY_IDENTITY), &rsa(), 1);
-    authority.issue("gateway-ecdsa", dns(OTHER_GATEWAY), &ecdsa(), 2);
-    authority.issue("client", email(CLIENT_IDENTITY), &rsa(), 3);
-    authority.issue("client-ecdsa", email(CLIENT_IDENTITY), &ecdsa(), 4);
-    authority.issue("client-revoked", email(CLIENT_IDENTITY), &ecdsa(), REVOKED);
-    authority.issue("somebody", email("somebody@holdfast.example"), &ecdsa(), 5);
+    let ca = Authority::new(at);
+    ca.issue("gateway", dns(GATEWAY_IDENTITY), &rsa(), 1);
+    ca.issue("gateway-ecdsa", dns(OTHER_GATEWAY), &ecdsa(), 2);
+    ca.issue("client", email(CLIENT_IDENTITY), &rsa(), 3);
+    ca.issue("client-ecdsa", email(CLIENT_IDENTITY), &ecdsa(), 4);
+    ca.issue("client-revoked", email(CLIENT_IDENTITY), &ecdsa(), REVOKED);
+    ca.issue("somebody", email("somebody@holdfast.example"), &ecdsa(), 5);
     let credential = |name: &str| {
-        let folder = at.display();
+        let dir = at.display();
         format!(
-            "[[credential]]\nname = \"{name}\"\ncertificate_file = \"{folder}/{name}.pem\"\n\
-             key_file = \"{folder}/{name}.key\"\n"
+            "[[credential]]\nname = \"{name}\"\ncertificate_file = \"{dir}/{name}.pem\"\n\
+             key_file = \"{dir}/{name}.key\"\n"
         )
     };
     let settings = format!(
@@ -157,34 +157,34 @@ fn certificate_authentication_survives_failover_and_refuses_bad_certificates() {
         credential("gateway-ecdsa"),
         at.display()
     );
-    let mut scene = Plan { settings, ..Plan::default() }.build().expect("the bed stands");
+    let mut setup = Plan { settings, ..Plan::default() }.build().expect("the testbed starts");
 
     for (own, gateway) in [("client", GATEWAY_IDENTITY), ("client-ecdsa", OTHER_GATEWAY)] {
-        change_client(&mut scene, at, own, gateway);
-        scene.connect_all().expect("the tunnel comes up");
-        scene.expect_traffic();
-        let before = ike_spis(&scene);
-        let (owner, _) = scene.owner();
-        scene.cluster.kill(owner).expect("it runs");
-        scene.wait_for_new_owner(owner);
-        scene.expect_traffic();
-        assert_eq!(ike_spis(&scene), before, "the client has not connected anew");
+        change_client(&mut setup, at, own, gateway);
+        setup.connect_all().expect("the tunnel comes up");
+        setup.expect_traffic();
+        let before = ike_spis(&setup);
+        let (owner, _) = setup.owner();
+        setup.cluster.kill(owner).expect("the member is killed");
+        setup.wait_for_new_owner(owner);
+        setup.expect_traffic();
+        assert_eq!(ike_spis(&setup), before, "the client has not reconnected");
         // The new owner has the certificates too, so it can accept a new connection.
-        scene.client.terminate().expect("a DELETE is answered");
-        scene.client.initiate().expect("the tunnel comes up again");
-        scene.expect_traffic();
-        scene.client.terminate().expect("a DELETE is answered");
-        scene.cluster.bury(owner).expect("it is gone");
-        scene.cluster.start(&scene.bed, owner).expect("it comes back");
+        setup.client.terminate().expect("a DELETE is answered");
+        setup.client.initiate().expect("the tunnel comes up again");
+        setup.expect_traffic();
+        setup.client.terminate().expect("a DELETE is answered");
+        setup.cluster.bury(owner).expect("the killed member is reaped");
+        setup.cluster.start(&setup.testbed, owner).expect("the member starts");
     }
 
     for (own, reason) in
         [("client-revoked", "certificate_revoked"), ("somebody", "certificate_identity")]
     {
-        change_client(&mut scene, at, own, GATEWAY_IDENTITY);
-        scene.client.initiate().expect_err("it must not connect");
-        let (owner, _) = scene.owner();
-        let refused = scene.cluster.ask(owner, &["refusals"]).expect("an answer").to_string();
+        change_client(&mut setup, at, own, GATEWAY_IDENTITY);
+        setup.client.initiate().expect_err("the client must not connect");
+        let (owner, _) = setup.owner();
+        let refused = setup.cluster.ask(owner, &["refusals"]).expect("an answer").to_string();
         assert!(refused.contains(reason), "{refused}");
     }
 }

@@ -19,26 +19,26 @@ fn settings(at: &Path) -> String {
 }
 
 fn issue(at: &Path) {
-    let authority = Authority::new(at);
-    authority.issue("gateway", dns(GATEWAY_IDENTITY), &rsa(), 1);
-    authority.issue("client", email(CLIENT_IDENTITY), &rsa(), 3);
-    authority.issue("client-ecdsa", email(CLIENT_IDENTITY), &ecdsa(), 4);
-    authority.issue("client-revoked", email(CLIENT_IDENTITY), &ecdsa(), REVOKED);
+    let ca = Authority::new(at);
+    ca.issue("gateway", dns(GATEWAY_IDENTITY), &rsa(), 1);
+    ca.issue("client", email(CLIENT_IDENTITY), &rsa(), 3);
+    ca.issue("client-ecdsa", email(CLIENT_IDENTITY), &ecdsa(), 4);
+    ca.issue("client-revoked", email(CLIENT_IDENTITY), &ecdsa(), REVOKED);
 }
 
 /// Restarts strongSwan with the client certificate `own` and TLS `version`. `gateway` is the
 /// gateway's authentication method: `pubkey`, or `eap-tls` for EAP-only authentication.
-fn log_in_with(scene: &mut Scene, at: &Path, own: &str, version: &str, gateway: &str) {
-    scene.client.stop();
-    let folder = scene.bed.folder("client");
-    let private = folder.join("swanctl/private");
-    fs::create_dir_all(&private).expect("a folder");
+fn log_in_with(setup: &mut Scene, at: &Path, own: &str, version: &str, gateway: &str) {
+    setup.client.stop();
+    let dir = setup.testbed.folder("client");
+    let private = dir.join("swanctl/private");
+    fs::create_dir_all(&private).expect("a directory");
     let key = format!("{own}.key");
     fs::copy(at.join(&key), private.join(key)).expect("a key");
     let at = at.display();
     // A client that sends a certificate request makes the gateway authenticate with its certificate
     // in IKE.
-    let (asks, authority) = match gateway {
+    let (asks, ca) = match gateway {
         "pubkey" => ("yes", format!("cacerts = {at}/company.pem")),
         _ => ("no", String::new()),
     };
@@ -55,7 +55,7 @@ fn log_in_with(scene: &mut Scene, at: &Path, own: &str, version: &str, gateway: 
     }}
     remote {{
       auth = {gateway}
-      {authority}
+      {ca}
       id = {GATEWAY_IDENTITY}
     }}
     children {{
@@ -78,17 +78,18 @@ authorities {{
         settings: format!("tls {{\nversion_min = {version}\nversion_max = {version}\n}}"),
         ..Daemon::default()
     };
-    let host = &scene.bed.topology.client;
-    let client = StrongSwan::start_with(host, &folder, &configuration, &daemon);
-    scene.client = client.expect("the client starts");
+    let host = &setup.testbed.topology.client;
+    let client = StrongSwan::start_with(host, &dir, &configuration, &daemon);
+    setup.client = client.expect("the client starts");
 }
 
 #[test]
 fn eap_tls_accepts_valid_certificates_and_refuses_a_revoked_one() {
-    let certificates = tempfile::tempdir().expect("a folder");
+    let certificates = tempfile::tempdir().expect("a directory");
     let at = certificates.path();
     issue(at);
-    let mut scene = Scene::build(&Connection::default(), &settings(at)).expect("the bed stands");
+    let mut setup =
+        Scene::build(&Connection::default(), &settings(at)).expect("the testbed starts");
     // Debian 12's charon crashes in its libtls with TLS 1.3.
     for (own, version, gateway) in [
         ("client", "1.2", "pubkey"),
@@ -96,18 +97,18 @@ fn eap_tls_accepts_valid_certificates_and_refuses_a_revoked_one() {
         // EAP-only authentication: only TLS authenticates the gateway (RFC 5998).
         ("client", "1.2", "eap-tls"),
     ] {
-        log_in_with(&mut scene, at, own, version, gateway);
-        scene.connect_all().expect("the tunnel comes up");
-        scene.expect_traffic();
-        scene.client.terminate().expect("a DELETE is answered");
+        log_in_with(&mut setup, at, own, version, gateway);
+        setup.connect_all().expect("the tunnel comes up");
+        setup.expect_traffic();
+        setup.client.terminate().expect("a DELETE is answered");
     }
-    log_in_with(&mut scene, at, "client-revoked", "1.2", "pubkey");
-    scene.client.initiate().expect_err("it must not connect");
-    let (owner, _) = scene.owner();
+    log_in_with(&mut setup, at, "client-revoked", "1.2", "pubkey");
+    setup.client.initiate().expect_err("the client must not connect");
+    let (owner, _) = setup.owner();
     // This client leaves at the TLS alert, without the response that EAP expects.
-    let refused = scene.cluster.ask(owner, &["refusals"]).expect("an answer").to_string();
+    let refused = setup.cluster.ask(owner, &["refusals"]).expect("an answer").to_string();
     assert!(refused.contains("certificate_revoked"), "{refused}");
-    let log = fs::read_to_string(scene.cluster.log(owner)).expect("a log");
+    let log = fs::read_to_string(setup.cluster.log(owner)).expect("a log");
     assert!(log.contains("invalid peer certificate: Revoked"), "{log}");
 }
 
@@ -117,22 +118,23 @@ const ANSWER_WITHIN_TLS: &str = "udp sport 4500 @th,256,32 4";
 
 #[test]
 fn eap_tls_login_interrupted_by_a_failover_fails_and_the_retry_succeeds() {
-    let certificates = tempfile::tempdir().expect("a folder");
+    let certificates = tempfile::tempdir().expect("a directory");
     let at = certificates.path();
     issue(at);
-    let mut scene = Scene::build(&Connection::default(), &settings(at)).expect("the bed stands");
-    let owner = scene.cluster.wait_for_owner(PATIENCE).expect("an owner");
-    log_in_with(&mut scene, at, "client", "1.2", "pubkey");
-    cut(&scene.bed.topology.client, "answer", Way::In, ANSWER_WITHIN_TLS).expect("a cut");
-    let waited = scene.client.control(&["--initiate", "--child", "home", "--timeout", "1"]);
+    let mut setup =
+        Scene::build(&Connection::default(), &settings(at)).expect("the testbed starts");
+    let owner = setup.cluster.wait_for_owner(PATIENCE).expect("an owner");
+    log_in_with(&mut setup, at, "client", "1.2", "pubkey");
+    cut(&setup.testbed.topology.client, "answer", Way::In, ANSWER_WITHIN_TLS).expect("a drop rule");
+    let waited = setup.client.control(&["--initiate", "--child", "home", "--timeout", "1"]);
     assert!(waited.is_err(), "it got in without the answer");
-    scene.wait_for("the handshake on its way", |scene| {
-        scene.client.last_words(60).contains("IKE_AUTH request 4")
+    setup.wait_for("the handshake on its way", |setup| {
+        setup.client.last_words(60).contains("IKE_AUTH request 4")
     });
-    scene.cluster.kill(owner).expect("the owner runs");
-    scene.cluster.bury(owner).expect("it is gone");
-    lift(&scene.bed.topology.client, "answer").expect("no cut any more");
-    scene.wait_for("the refusal", |scene| scene.client.last_words(60).contains("EAP_FAILURE"));
-    scene.connect_all().expect("the tunnel comes up");
-    scene.expect_traffic();
+    setup.cluster.kill(owner).expect("the owner runs");
+    setup.cluster.bury(owner).expect("the killed member is reaped");
+    lift(&setup.testbed.topology.client, "answer").expect("the drop rules are removed");
+    setup.wait_for("the refusal", |setup| setup.client.last_words(60).contains("EAP_FAILURE"));
+    setup.connect_all().expect("the tunnel comes up");
+    setup.expect_traffic();
 }

@@ -73,14 +73,14 @@ struct Charon {
 }
 
 impl Charon {
-    fn start(folder: &Path) -> Self {
+    fn start(dir: &Path) -> Self {
         let programs = Path::new(env!("CARGO_BIN_EXE_holdfast"))
             .ancestors()
             .nth(2)
             .expect("the build directory");
         let unpacked = programs.join("starter/usr/lib/ipsec");
         assert!(unpacked.exists(), "{} is missing: ./scripts/test unpacks it", unpacked.display());
-        let at = folder.display();
+        let at = dir.display();
         for from in ["/usr/lib/ipsec/.".to_owned(), format!("{}/.", unpacked.display())] {
             run("cp", &["-a", &from, &format!("{at}/lib")]).expect("the programs are copied");
         }
@@ -90,9 +90,9 @@ impl Charon {
              vici {{ socket = unix://{at}/vici }}\n stroke {{ socket = unix://{at}/stroke\n secrets_file = /dev/null }}\n}}\n}}\n\
              swanctl {{ load = pem x509 openssl }}\n"
         );
-        let conf = folder.join("charon.conf");
+        let conf = dir.join("charon.conf");
         fs::write(&conf, settings).expect("the settings are written");
-        fs::write(folder.join("loaded.conf"), format!("conn {LAST}\n\tauto=add\n"))
+        fs::write(dir.join("loaded.conf"), format!("conn {LAST}\n\tauto=add\n"))
             .expect("the file is written");
         let namespace =
             Namespace::create(&format!("{}import", unique_prefix())).expect("a namespace");
@@ -105,12 +105,9 @@ impl Charon {
         let command = ["unshare", "--mount", "sh", "-c", script, &at.to_string()];
         let environment = [("STRONGSWAN_CONF", conf.as_os_str())];
         let starter =
-            Process::start(&namespace, "starter", &folder.join("log"), &environment, &command);
-        let mut charon = Self {
-            starter: starter.expect("starter starts"),
-            namespace,
-            folder: folder.to_owned(),
-        };
+            Process::start(&namespace, "starter", &dir.join("log"), &environment, &command);
+        let mut charon =
+            Self { starter: starter.expect("starter starts"), namespace, folder: dir.to_owned() };
         charon.wait_for(LAST);
         charon
     }
@@ -298,12 +295,12 @@ fn compare(all: &[Theirs<'_>], path: &Path, pool_sizes: Vec<u32>) {
 }
 
 #[test]
-fn imported_connections_mean_what_strongswan_reads_in_the_same_files() {
-    let folder = folder_in(&std::env::temp_dir()).expect("a directory");
+fn config_import_agrees_with_strongswans_reading_of_the_same_files() {
+    let dir = folder_in(&std::env::temp_dir()).expect("a directory");
     let write = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         fs::create_dir_all(path.parent().expect("a parent")).expect("the directory is made");
-        fs::write(&path, text.replace("FOLDER", &folder.path().display().to_string()))
+        fs::write(&path, text.replace("FOLDER", &dir.path().display().to_string()))
             .expect("the file is written");
         path
     };
@@ -312,7 +309,7 @@ fn imported_connections_mean_what_strongswan_reads_in_the_same_files() {
     write("x509ca/ours.pem", AUTHORITY);
     write("private/gateway.pem", GATEWAY);
     write("ipsec.secrets", ": PKCS8 FOLDER/private/gateway.pem\n: PSK key\nann : EAP password\n");
-    let mut charon = Charon::start(folder.path());
+    let mut charon = Charon::start(dir.path());
 
     for (number, text) in IPSEC_FILES.iter().enumerate() {
         let (last, earlier_pools) = (format!("{LAST}-{number}"), charon.stroke_pools());

@@ -13,45 +13,45 @@ use std::fs;
 const PASSWORD: &str = "secrets {\n  eap-ann {\n    id = ann\n    secret = wonderland\n  }\n}\n";
 
 /// Generates a profile with the arguments `words`, and starts strongSwan with it as a user would.
-fn hand_out(scene: &mut Scene, words: &[&str], secrets: &str) {
-    let folder = scene.bed.folder("client");
-    let file = folder.join(format!("{}.conf", words.len()));
+fn hand_out(setup: &mut Scene, words: &[&str], secrets: &str) {
+    let dir = setup.testbed.folder("client");
+    let file = dir.join(format!("{}.conf", words.len()));
     let output = file.to_str().expect("a path in UTF-8");
     let words = [&["client", "profile", "--for", "strongswan", "--output", output], words].concat();
-    let (owner, _) = scene.owner();
-    let said = scene.cluster.ask(owner, &words).expect("a profile");
-    scene.client.stop();
-    if let Some(authority) = said["files"][1].as_str() {
-        let place = folder.join("swanctl/x509ca");
-        fs::create_dir_all(&place).expect("a folder");
-        fs::copy(authority, place.join("gateway.pem")).expect("the authority's certificate");
+    let (owner, _) = setup.owner();
+    let said = setup.cluster.ask(owner, &words).expect("a profile");
+    setup.client.stop();
+    if let Some(ca) = said["files"][1].as_str() {
+        let place = dir.join("swanctl/x509ca");
+        fs::create_dir_all(&place).expect("a directory");
+        fs::copy(ca, place.join("gateway.pem")).expect("the CA certificate");
     }
     let text = fs::read_to_string(&file).expect("the profile") + secrets;
     // gcrypt provides MD4 and DES, which OpenSSL has deprecated.
     let plugins = "eap-identity eap-mschapv2 gcrypt".to_owned();
     let daemon = Daemon { plugins, ..Daemon::default() };
-    let client = StrongSwan::start_with(&scene.bed.topology.client, &folder, &text, &daemon);
-    scene.client = client.expect("the client starts");
+    let client = StrongSwan::start_with(&setup.testbed.topology.client, &dir, &text, &daemon);
+    setup.client = client.expect("the client starts");
 }
 
 /// Starts the members without the client's IPv6 selector. The client's host has no IPv6 address,
 /// and charon installs either all granted selectors or none.
-fn start_without_ipv6(cluster: &mut Cluster, bed: &Testbed) -> Result<(), TestbedError> {
+fn start_without_ipv6(cluster: &mut Cluster, testbed: &Testbed) -> Result<(), TestbedError> {
     for number in 1..=3 {
-        let path = bed.folder(&format!("m{number}")).join("holdfast.toml");
+        let path = testbed.folder(&format!("m{number}")).join("holdfast.toml");
         let text = fs::read_to_string(&path).expect("its configuration");
         let less = text.replace(&format!(", \"{CLIENT_INNER_V6}/128\""), "");
         assert_ne!(less, text);
         fs::write(&path, less).expect("its configuration");
     }
-    cluster.start_all(bed)
+    cluster.start_all(testbed)
 }
 
 #[test]
 fn generated_strongswan_profile_connects() {
-    let certificates = tempfile::tempdir().expect("a folder");
-    let authority = Authority::new(certificates.path());
-    authority.issue("gateway", dns(GATEWAY_IDENTITY), &rsa(), 1);
+    let certificates = tempfile::tempdir().expect("a directory");
+    let ca = Authority::new(certificates.path());
+    ca.issue("gateway", dns(GATEWAY_IDENTITY), &rsa(), 1);
     let at = certificates.path().display();
     let settings = format!(
         "[[credential]]\nname = \"gateway\"\ncertificate_file = \"{at}/gateway.pem\"\nkey_file = \"{at}/gateway.key\"\n\
@@ -61,18 +61,18 @@ fn generated_strongswan_profile_connects() {
          [[connection]]\nname = \"people {{1}}\"\nauth = \"eap\"\npool = \"people\"\n"
     );
     let plan = Plan { settings, ..Plan::default() };
-    let mut scene = plan.build_with(start_without_ipv6).expect("the bed stands");
+    let mut setup = plan.build_with(start_without_ipv6).expect("the testbed starts");
     for (name, more, secrets, child) in [
         ("bed", &["--with-key"][..], "", "bed"),
         ("people {1}", &["--user", "ann", "--server", &COMMON.to_string()], PASSWORD, "people--1-"),
     ] {
-        hand_out(&mut scene, &[&[name], more].concat(), secrets);
-        let made = scene.client.control(&["--initiate", "--child", child, "--timeout", "20"]);
-        made.inspect_err(|_| scene.explain()).expect("the tunnel comes up");
-        let sas = scene.client.list().expect("swanctl lists");
+        hand_out(&mut setup, &[&[name], more].concat(), secrets);
+        let created = setup.client.control(&["--initiate", "--child", child, "--timeout", "20"]);
+        created.inspect_err(|_| setup.explain()).expect("the tunnel comes up");
+        let sas = setup.client.list().expect("swanctl lists");
         assert!(sas.contains("INSTALLED"), "{sas}");
         if child == "bed" {
-            scene.expect_traffic();
+            setup.expect_traffic();
         }
     }
 }

@@ -55,28 +55,28 @@ secrets {{
     )
 }
 
-fn log_in_with(scene: &mut Scene, password: &str) {
-    scene.client.stop();
-    let (host, folder) = (&scene.bed.topology.client, scene.bed.folder("client"));
+fn log_in_with(setup: &mut Scene, password: &str) {
+    setup.client.stop();
+    let (host, dir) = (&setup.testbed.topology.client, setup.testbed.folder("client"));
     // gcrypt provides MD4 and DES, which OpenSSL has deprecated.
     let plugins = "eap-identity eap-mschapv2 gcrypt".to_owned();
     let daemon = Daemon { plugins, ..Daemon::default() };
-    let client = StrongSwan::start_with(host, &folder, &configuration(password), &daemon);
-    scene.client = client.expect("the client starts");
+    let client = StrongSwan::start_with(host, &dir, &configuration(password), &daemon);
+    setup.client = client.expect("the client starts");
 }
 
 #[test]
 fn eap_mschapv2_accepts_only_the_right_password() {
-    let mut scene = Scene::build(&Connection::default(), &settings()).expect("the bed stands");
-    log_in_with(&mut scene, "looking glass");
-    let refusal = scene.client.initiate().expect_err("a wrong password must not connect");
-    let words = scene.client.last_words(40);
+    let mut setup = Scene::build(&Connection::default(), &settings()).expect("the testbed starts");
+    log_in_with(&mut setup, "looking glass");
+    let refusal = setup.client.initiate().expect_err("a wrong password must not connect");
+    let words = setup.client.last_words(40);
     assert!(words.contains("EAP-MS-CHAPv2") || words.contains("EAP_FAILURE"), "{refusal}\n{words}");
-    log_in_with(&mut scene, PASSWORD);
-    scene.connect_all().expect("the tunnel comes up");
-    scene.expect_traffic();
-    scene.client.rekey_ike().expect("a rekey starts");
-    scene.expect_traffic();
+    log_in_with(&mut setup, PASSWORD);
+    setup.connect_all().expect("the tunnel comes up");
+    setup.expect_traffic();
+    setup.client.rekey_ike().expect("a rekey starts");
+    setup.expect_traffic();
 }
 
 /// An nftables match for IKE responses with Message ID 4 (in UDP, after the non-ESP marker), which
@@ -85,24 +85,25 @@ const ANSWER_TO_PASSWORD: &str = "udp sport 4500 @th,256,32 4";
 
 #[test]
 fn eap_mschapv2_login_completes_across_a_failover() {
-    let mut scene = Scene::build(&Connection::default(), &settings()).expect("the bed stands");
-    let owner = scene.cluster.wait_for_owner(PATIENCE).expect("an owner");
-    log_in_with(&mut scene, PASSWORD);
-    cut(&scene.bed.topology.client, "answer", Way::In, ANSWER_TO_PASSWORD).expect("a cut");
+    let mut setup = Scene::build(&Connection::default(), &settings()).expect("the testbed starts");
+    let owner = setup.cluster.wait_for_owner(PATIENCE).expect("an owner");
+    log_in_with(&mut setup, PASSWORD);
+    cut(&setup.testbed.topology.client, "answer", Way::In, ANSWER_TO_PASSWORD)
+        .expect("a drop rule");
     // charon keeps trying after this command times out.
-    let waited = scene.client.control(&["--initiate", "--child", "home", "--timeout", "1"]);
+    let waited = setup.client.control(&["--initiate", "--child", "home", "--timeout", "1"]);
     assert!(waited.is_err(), "it got in without the answer");
-    scene.wait_for("the password on its way", |scene| {
-        scene.client.last_words(60).contains("IKE_AUTH request 4")
+    setup.wait_for("the password on its way", |setup| {
+        setup.client.last_words(60).contains("IKE_AUTH request 4")
     });
-    scene.cluster.kill(owner).expect("the owner runs");
-    scene.cluster.bury(owner).expect("it is gone");
-    lift(&scene.bed.topology.client, "answer").expect("no cut any more");
-    scene.wait_for("the tunnel", |scene| {
-        let sas = scene.client.list();
+    setup.cluster.kill(owner).expect("the owner runs");
+    setup.cluster.bury(owner).expect("the killed member is reaped");
+    lift(&setup.testbed.topology.client, "answer").expect("the drop rules are removed");
+    setup.wait_for("the tunnel", |setup| {
+        let sas = setup.client.list();
         sas.is_ok_and(|sas| sas.contains("home: #1, ESTABLISHED"))
     });
-    scene.expect_traffic();
+    setup.expect_traffic();
 }
 
 /// A minimal FreeRADIUS configuration that accepts any user who has the password.
@@ -112,23 +113,24 @@ const RADIUS: &str = include_str!("../../../crates/eap/tests/radiusd.conf");
 fn radius_authenticates_a_user_who_is_not_in_the_configuration() {
     let settings = "auth = \"radius\"\nlocal_auth = \"psk\"\n\n[[radius]]\nname = \"directory\"\n\
                     address = \"127.0.0.1\"\nsecret = \"of-the-test\"\n";
-    let mut scene = Scene::build(&Connection::default(), settings).expect("the bed stands");
+    let mut setup = Scene::build(&Connection::default(), settings).expect("the testbed starts");
     // The server runs in the owner's namespace, so the owner reaches it on loopback.
-    let owner = scene.cluster.wait_for_owner(PATIENCE).expect("an owner");
-    let folder = scene.bed.folder("radius");
-    fs::create_dir_all(&folder).expect("a folder");
+    let owner = setup.cluster.wait_for_owner(PATIENCE).expect("an owner");
+    let dir = setup.testbed.folder("radius");
+    fs::create_dir_all(&dir).expect("a directory");
     let text = RADIUS.replace("ACCESS", "1812").replace("ACCOUNTING", "1813");
-    fs::write(folder.join("radiusd.conf"), text.replace("clientPass", PASSWORD)).expect("a file");
-    let log = folder.join("log");
-    let (host, place) = (scene.bed.topology.member(owner).expect("it is there"), folder.display());
+    fs::write(dir.join("radiusd.conf"), text.replace("clientPass", PASSWORD)).expect("a file");
+    let log = dir.join("log");
+    let (host, place) = (setup.testbed.topology.member(owner).expect("it is there"), dir.display());
     let words = ["/usr/sbin/freeradius", "-X", "-n", "radiusd", "-d", &place.to_string()];
-    let _server = Process::start(host, "freeradius", &log, &[], &words).expect("it starts");
-    scene.wait_for("the RADIUS server", |_| {
+    let _server =
+        Process::start(host, "freeradius", &log, &[], &words).expect("the program starts");
+    setup.wait_for("the RADIUS server", |_| {
         fs::read_to_string(&log).is_ok_and(|log| log.contains("Ready to process requests"))
     });
-    log_in_with(&mut scene, PASSWORD);
-    scene.connect_all().expect("the tunnel comes up");
-    scene.expect_traffic();
+    log_in_with(&mut setup, PASSWORD);
+    setup.connect_all().expect("the tunnel comes up");
+    setup.expect_traffic();
     let log = fs::read_to_string(&log).expect("its log");
     assert!(log.contains("Sent Access-Accept"), "{log}");
 }

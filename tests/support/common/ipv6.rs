@@ -37,21 +37,25 @@ fn serve_ipv6_on(device: &str, target: &Namespace, number: u8, service: Ipv6Addr
 /// The IPv6 socket address at which each target replies with its number.
 const NAMES: SocketAddrV6 = SocketAddrV6::new(SERVICE_V6, ECHO_PORT, 0, 0);
 
-/// Makes a target answer UDP requests over IPv6 with its number until `over` is set. `device` is
+/// Makes a target answer UDP requests over IPv6 with its number until `stop` is set. `device` is
 /// its interface toward the members.
 pub(crate) fn serve_target_number(
     target: &Namespace,
     device: &str,
     number: u8,
-    over: &Arc<AtomicBool>,
+    stop: &Arc<AtomicBool>,
 ) {
     serve_ipv6_on(device, target, number, SERVICE_V6, &["fd77::/64"]);
-    let over = Arc::clone(over);
+    let stop = Arc::clone(stop);
     let bound = target.spawn("bind", || UdpSocket::bind(NAMES)).expect("a thread starts");
-    let socket = bound.join().expect("it ends").flatten().expect("the target has the address");
+    let socket = bound
+        .join()
+        .expect("the thread does not panic")
+        .flatten()
+        .expect("the target has the address");
     let serve = move || -> io::Result<()> {
         socket.set_read_timeout(Some(Duration::from_millis(100)))?;
-        while !over.load(Ordering::Relaxed) {
+        while !stop.load(Ordering::Relaxed) {
             if let Ok((_, from)) = socket.recv_from(&mut [0; 16]) {
                 socket.send_to(&[number], from)?;
             }
@@ -73,5 +77,8 @@ pub(crate) fn responding_targets(client: &Namespace, calls: usize) -> BTreeSet<u
         socket.recv(&mut name).map(|_| name[0])
     };
     let all = client.spawn("calls", move || (0..calls).filter_map(|n| call(n).ok()).collect());
-    all.expect("a thread starts").join().expect("it ends").expect("in the namespace")
+    all.expect("a thread starts")
+        .join()
+        .expect("the thread does not panic")
+        .expect("in the namespace")
 }

@@ -7,9 +7,9 @@ use std::fs;
 pub(crate) fn log_keys(client: &StrongSwan) {
     let path = client.log().with_file_name("strongswan.conf");
     let text = fs::read_to_string(&path).expect("charon's configuration");
-    let talkative = text.replace("default = 1", "default = 1\n      chd = 4");
-    assert_ne!(text, talkative);
-    fs::write(&path, talkative).expect("charon's configuration");
+    let verbose = text.replace("default = 1", "default = 1\n      chd = 4");
+    assert_ne!(text, verbose);
+    fs::write(&path, verbose).expect("charon's configuration");
     client.control(&["--reload-settings"]).expect("charon reads it again");
 }
 
@@ -20,12 +20,12 @@ pub(crate) fn logged_key(client: &StrongSwan) -> Vec<u8> {
     let (length, rest) = rest.split_once(" bytes").expect("its length");
     let length: usize = length.parse().expect("a number");
     let rows = rest.lines().skip(1).filter_map(|line| line.split_once("[CHD]"));
-    let octets = rows.flat_map(|(_, row)| {
+    let bytes = rows.flat_map(|(_, row)| {
         let (_, row) = row.split_once(": ").expect("a row of a dump");
         let columns = row.get(..48).unwrap_or(row);
-        columns.split_whitespace().map(|octet| u8::from_str_radix(octet, 16))
+        columns.split_whitespace().map(|byte| u8::from_str_radix(byte, 16))
     });
-    let key: Vec<u8> = octets.take(length).map(|octet| octet.expect("hexadecimal")).collect();
+    let key: Vec<u8> = bytes.take(length).map(|byte| byte.expect("hexadecimal")).collect();
     assert_eq!(key.len(), length);
     key
 }

@@ -94,16 +94,16 @@ pub(crate) struct Scene {
     /// Captures of every link.
     pub(crate) links: Option<EveryLink>,
     pub(crate) cluster: Cluster,
-    pub(crate) bed: Testbed,
+    pub(crate) testbed: Testbed,
 }
 
 /// Returns the binaries under test: those that the environment selects, or else those that Cargo
 /// built.
 pub(crate) fn programs() -> Programs {
     let built = Path::new(env!("CARGO_BIN_EXE_holdfastd"));
-    let built = built.parent().expect("a program lies in a folder");
+    let built = built.parent().expect("a program is in a directory");
     let named = std::env::var_os(PROGRAMS_VARIABLE);
-    Programs::in_folder(named.as_ref().map_or(built, |folder| Path::new(folder)))
+    Programs::in_folder(named.as_ref().map_or(built, |dir| Path::new(dir)))
 }
 
 /// Returns the relaxed timing for busy machines, or the default timing if
@@ -116,7 +116,7 @@ fn timing() -> Profile {
 impl Plan {
     /// Builds the testbed and starts the cluster, without connecting any client.
     pub(crate) fn build(&self) -> Result<Scene, TestbedError> {
-        self.build_with(|cluster, bed| cluster.start_all(bed))
+        self.build_with(|cluster, testbed| cluster.start_all(testbed))
     }
 
     /// Builds the testbed and calls `start` to start the members, without connecting any client.
@@ -124,13 +124,13 @@ impl Plan {
         &self,
         start: impl FnOnce(&mut Cluster, &Testbed) -> Result<(), TestbedError>,
     ) -> Result<Scene, TestbedError> {
-        let mut bed = Testbed::build(&TestbedOptions {
+        let mut testbed = Testbed::build(&TestbedOptions {
             size: self.size,
             large_file_bytes: self.large_file_bytes,
             limit_bytes_per_s: self.limit_bytes_per_s,
         })?;
         if let Some((member, pace)) = self.serving {
-            bed.add_member_target(member, pace)?;
+            testbed.add_member_target(member, pace)?;
         }
         let options = ClusterOptions {
             programs: self.programs.clone(),
@@ -141,46 +141,47 @@ impl Plan {
                 connection_tables(self.clients, &self.settings)
             ),
         };
-        let mut cluster = Cluster::prepare_with(&bed, options, &self.witnesses, self.delivery)?;
-        let followers = self
+        let mut cluster = Cluster::prepare_with(&testbed, options, &self.witnesses, self.delivery)?;
+        let agents = self
             .delivery
-            .map(|delivery| TargetAgents::prepare(&bed, &cluster, &self.programs, delivery));
-        let mut followers = followers.transpose()?;
-        let (host, folder) = (&bed.topology.client, bed.folder("client"));
-        let client = StrongSwan::start_client_with(host, &folder, &self.connection, &self.daemon)?;
-        let more = |number| Peer::start(&bed, number, &Connection::default(), &Daemon::default());
+            .map(|delivery| TargetAgents::prepare(&testbed, &cluster, &self.programs, delivery));
+        let mut agents = agents.transpose()?;
+        let (host, dir) = (&testbed.topology.client, testbed.folder("client"));
+        let client = StrongSwan::start_client_with(host, &dir, &self.connection, &self.daemon)?;
+        let more =
+            |number| Peer::start(&testbed, number, &Connection::default(), &Daemon::default());
         let peers = (2..=self.clients).map(more).collect::<Result<_, _>>()?;
-        let links = self.captured.then(|| EveryLink::start(&bed, self.clients)).transpose()?;
-        start(&mut cluster, &bed)?;
+        let links = self.captured.then(|| EveryLink::start(&testbed, self.clients)).transpose()?;
+        start(&mut cluster, &testbed)?;
         cluster.wait_for_owner(PATIENCE)?;
-        if let Some(followers) = &mut followers {
-            followers.start_all(&bed, PATIENCE)?;
+        if let Some(agents) = &mut agents {
+            agents.start_all(&testbed, PATIENCE)?;
         }
-        Ok(Scene { client, peers, followers, links, cluster, bed })
+        Ok(Scene { client, peers, followers: agents, links, cluster, testbed })
     }
 
     /// Builds the testbed, starts the cluster and connects every client.
     pub(crate) fn connected(&self) -> Result<Scene, TestbedError> {
-        let scene = self.build()?;
-        scene.connect_all()?;
-        Ok(scene)
+        let setup = self.build()?;
+        setup.connect_all()?;
+        Ok(setup)
     }
 }
 
 impl Scene {
-    /// Builds a scene with one unconnected client. `settings` are extra lines for the members'
+    /// Builds a test setup with one unconnected client. `settings` are extra lines for the members'
     /// `[[connection]]` table.
     pub(crate) fn build(connection: &Connection, settings: &str) -> Result<Self, TestbedError> {
         let (connection, settings) = (connection.clone(), settings.to_owned());
         Plan { connection, settings, ..Plan::default() }.build()
     }
 
-    /// Builds a scene with one connected client. `settings` are extra lines for the members'
+    /// Builds a test setup with one connected client. `settings` are extra lines for the members'
     /// `[[connection]]` table.
     pub(crate) fn connected(connection: &Connection, settings: &str) -> Result<Self, TestbedError> {
-        let scene = Self::build(connection, settings)?;
-        scene.connect_all()?;
-        Ok(scene)
+        let setup = Self::build(connection, settings)?;
+        setup.connect_all()?;
+        Ok(setup)
     }
 
     /// Connects every client.
@@ -200,11 +201,11 @@ impl Scene {
 
     /// Asserts that TCP connections through the tunnel work.
     pub(crate) fn expect_traffic(&self) {
-        let made = short_connections(&self.bed.topology.client, 30).expect("threads start");
-        if !made.failures.is_empty() {
+        let created = short_connections(&self.testbed.topology.client, 30).expect("threads start");
+        if !created.failures.is_empty() {
             self.explain();
         }
-        assert_eq!(made.failures, Vec::<String>::new());
+        assert_eq!(created.failures, Vec::<String>::new());
     }
 
     /// Polls until `condition` is true. On timeout, prints the logs and fails the test.
@@ -220,10 +221,10 @@ impl Scene {
             println!("client {}:\n{}", peer.number, peer.swan.last_words(15));
         }
         println!("members:\n{}", self.cluster.last_words(25));
-        if let Some(followers) = &self.followers {
-            println!("targets:\n{}", followers.last_words(15));
-            for number in followers.numbers() {
-                println!("target {number}: {:#?}", followers.status(number));
+        if let Some(agents) = &self.followers {
+            println!("targets:\n{}", agents.last_words(15));
+            for number in agents.numbers() {
+                println!("target {number}: {:#?}", agents.status(number));
             }
         }
     }

@@ -105,11 +105,11 @@ impl Scene {
     /// Waits until all running members have the same records and all records belong to `owner`.
     /// Call this before making the owner fail again.
     pub(crate) fn wait_until_current(&mut self, owner: u8) -> Store {
-        self.cluster.expect_running().expect("nobody has ended by itself");
-        self.wait_for("the store to be current", |scene| {
-            let running = scene.cluster.running();
+        self.cluster.expect_running().expect("no member has exited unexpectedly");
+        self.wait_for("the store to be current", |setup| {
+            let running = setup.cluster.running();
             let stores: Result<Vec<Store>, _> =
-                running.iter().map(|member| scene.store(*member)).collect();
+                running.iter().map(|member| setup.store(*member)).collect();
             let Ok(stores) = stores else { return false };
             let Some(first) = stores.first() else { return false };
             let all_of_owner = stores.iter().all(|store| {
@@ -117,7 +117,7 @@ impl Scene {
                 store.inherited == 0 && store.owners.iter().all(of_owner)
             });
             let same = stores.iter().all(|store| store.records == first.records);
-            let owns = scene.cluster.status(owner).is_ok_and(|s| s.owner() == Some(owner));
+            let owns = setup.cluster.status(owner).is_ok_and(|s| s.owner() == Some(owner));
             all_of_owner && same && owns
         });
         self.store(owner).expect("a store")

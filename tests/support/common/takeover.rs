@@ -17,7 +17,7 @@ use std::net::Ipv4Addr;
 /// The time after a failover in which the captures are searched for IKE messages, in milliseconds.
 const AFTER_MS: u64 = 600_000;
 
-/// One failover.
+/// The time of one failover, with the previous and the new owner.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Takeover {
     /// The time at which the previous owner failed.
@@ -39,16 +39,16 @@ impl Scene {
 
     /// Simulates a power failure: kills a member and takes its three links down.
     pub(crate) fn power_off(&mut self, member: u8) -> Wall {
-        let at = self.cluster.kill(member).expect("it runs");
+        let at = self.cluster.kill(member).expect("the member is killed");
         self.plug(member, false);
-        self.cluster.bury(member).expect("it is gone");
+        self.cluster.bury(member).expect("the killed member is reaped");
         at
     }
 
     /// Restarts a powered-off member with its existing data directory.
     pub(crate) fn power_on(&mut self, member: u8) {
         self.plug(member, true);
-        self.cluster.start(&self.bed, member).expect("it starts");
+        self.cluster.start(&self.testbed, member).expect("the member starts");
     }
 
     /// Sets the three links of a member up or down.
@@ -56,8 +56,8 @@ impl Scene {
         let state = if plugged { "up" } else { "down" };
         let links =
             ["outside", "inside", "mgmt"].map(|link| format!("link set {link} {state}\n")).concat();
-        let host = self.bed.topology.member(member).expect("a member");
-        host.links(&links).expect("its links obey");
+        let host = self.testbed.topology.member(member).expect("a member");
+        host.links(&links).expect("the links change state");
     }
 
     /// Waits until the other running members agree on an owner other than `before`, and returns it.
@@ -70,7 +70,7 @@ impl Scene {
             let agreed = owners.first().copied().flatten().filter(|_| owners.len() == 1);
             Ok(agreed.filter(|owner| *owner != before))
         });
-        next.inspect_err(|_| self.explain()).expect("another member owns")
+        next.inspect_err(|_| self.explain()).expect("another member is the owner")
     }
 
     /// Powers the owner off and waits for the new owner.
@@ -90,13 +90,13 @@ impl Scene {
     pub(crate) fn failure_log_line(&self, member: u8, failed: u8) -> String {
         let log = self.log_of(member);
         let of_it = format!(" member={failed} ");
-        let told = log.lines().rev();
-        let mut told = told.filter(|line| line.contains("event=\"owner_failed\""));
-        let line = told.find(|line| format!("{line} ").contains(&of_it));
+        let output = log.lines().rev();
+        let mut output = output.filter(|line| line.contains("event=\"owner_failed\""));
+        let line = output.find(|line| format!("{line} ").contains(&of_it));
         if line.is_none() {
             self.explain();
         }
-        let line = line.expect("the failure is told").to_owned();
+        let line = line.expect("the failure is logged").to_owned();
         println!("{line}");
         line
     }
@@ -148,8 +148,8 @@ impl Scene {
     /// `before`. This is how a completed `reestablish` looks in `swanctl`.
     pub(crate) fn wait_until_reestablished(&self, before: &Before) {
         for (number, old) in before {
-            self.wait_for("a new IKE SA in place of the old one", |scene| {
-                let now = scene.ike_sas(*number);
+            self.wait_for("a new IKE SA in place of the old one", |setup| {
+                let now = setup.ike_sas(*number);
                 let ours = |line: &String| line.contains("ESTABLISHED") && line.ends_with("_r*");
                 now.keys().all(|name| !old.contains(name)) && now.values().any(ours)
             });
@@ -167,12 +167,12 @@ impl Scene {
     /// Asserts that client `number` can open new TCP connections through its tunnel.
     pub(crate) fn expect_traffic_of(&self, number: u8) {
         let peer = self.peers.iter().find(|peer| peer.number == number);
-        let host = peer.map_or(&self.bed.topology.client, |peer| &peer.host);
-        let made = short_connections(host, 5).expect("threads start");
-        if !made.failures.is_empty() {
+        let host = peer.map_or(&self.testbed.topology.client, |peer| &peer.host);
+        let created = short_connections(host, 5).expect("threads start");
+        if !created.failures.is_empty() {
             self.explain();
         }
-        assert_eq!(made.failures, Vec::<String>::new(), "client {number}");
+        assert_eq!(created.failures, Vec::<String>::new(), "client {number}");
     }
 }
 
@@ -180,8 +180,8 @@ impl Scene {
 pub(crate) type Before = BTreeMap<u8, BTreeSet<String>>;
 
 impl Takeover {
-    /// Checks claim 1 (c): for each client, the first IKE message after the failure is an
-    /// `IKE_SA_INIT` request from the new owner.
+    /// Checks that the new owner renegotiates (claim 1 (c)): for each client, the first IKE message
+    /// after the failure is an `IKE_SA_INIT` request from the new owner.
     pub(crate) fn expect_restarted(&self, outside: &OutsideAnalysis, clients: &[u8]) {
         for number in clients {
             let first = self.first_ike(outside, outer(*number)).expect("IKE after the failure");
@@ -207,14 +207,15 @@ impl Takeover {
         behind.find(|message| message.peer == client)
     }
 
-    /// Checks claim 1 (e) in the capture: the new owner sends ESP.
+    /// Checks in the capture that the new owner sends ESP (claim 1 (e)).
     pub(crate) fn expect_esp(&self, outside: &OutsideAnalysis) {
         let first = outside.first_esp_after(self.to, self.at).expect("ESP of the new owner");
         println!("ESP {:.0} ms after the failure", first.ms_since(self.at));
     }
 
-    /// Checks claim 1 (d): after the failover, all traffic between client `number` and its services
-    /// passes through the new owner in both directions, and none appears on another network.
+    /// Checks the routing (claim 1 (d)): after the failover, all traffic between client `number`
+    /// and its services passes through the new owner in both directions, and none appears on
+    /// another network.
     pub(crate) fn expect_routed(&self, links: &Links, number: u8, members: u8) {
         let of_client = |packet: &InnerPacket| packet.client == inner(number);
         let inside = links.inner_packets(Wire::Inside).expect("captures");
@@ -248,10 +249,10 @@ impl Takeover {
 /// no packet that bypasses the members, and no ESP or IKE from a non-owner.
 pub(crate) fn assert_wire_invariants(outside: &OutsideAnalysis) {
     let repeats = &outside.repeats;
-    let told = repeats.told(Wall::default());
-    assert_eq!((repeats.duplicate_numbers, repeats.duplicate_ivs), (0, 0), "{told:#?}");
+    let output = repeats.told(Wall::default());
+    assert_eq!((repeats.duplicate_numbers, repeats.duplicate_ivs), (0, 0), "{output:#?}");
     assert_eq!(outside.clear_packets, 0, "in clear");
     assert_eq!(outside.target_packets, 0, "around the members");
-    assert_eq!(outside.esp_from_non_owner(), 0, "ESP of who does not own");
-    assert_eq!(outside.ike_from_non_owner(), 0, "IKE of who does not own");
+    assert_eq!(outside.esp_from_non_owner(), 0, "ESP from a member that is not the owner");
+    assert_eq!(outside.ike_from_non_owner(), 0, "IKE from a member that is not the owner");
 }

@@ -71,11 +71,11 @@ impl Scene {
     /// Requests a switchover until it succeeds. A member that has just become the owner may not be
     /// ready to hand over yet.
     pub(crate) fn ask_to_hand_over(&self, from: u8, to: u8) {
-        self.wait_for("a handover", |scene| {
-            let moved = scene.cluster.status(to).is_ok_and(|status| status.owner() == Some(to));
+        self.wait_for("a handover", |setup| {
+            let moved = setup.cluster.status(to).is_ok_and(|status| status.owner() == Some(to));
             if !moved {
                 // The member logs the reason for a refusal, and the request is retried.
-                let _ = scene.cluster.ask(from, &["handover", "--to", &to.to_string()]);
+                let _ = setup.cluster.ask(from, &["handover", "--to", &to.to_string()]);
             }
             moved
         });
@@ -88,15 +88,15 @@ impl Scene {
         assert_eq!(owner, to);
     }
 
-    /// Waits until the flow list of `owner` shows the path `way` for every TCP flow to `target`.
+    /// Waits until the flow list of `owner` shows the path `path` for every TCP flow to `target`.
     /// After a failover, the first packets refill the list.
-    pub(crate) fn expect_flow_path(&self, owner: u8, target: &str, way: &str) {
-        self.wait_for("the connection in the flow list", |scene| {
-            let Ok(list) = scene.cluster.ask(owner, &["flow", "list"]) else { return false };
+    pub(crate) fn expect_flow_path(&self, owner: u8, target: &str, path: &str) {
+        self.wait_for("the connection in the flow list", |setup| {
+            let Ok(list) = setup.cluster.ask(owner, &["flow", "list"]) else { return false };
             let flows = list["flows"].as_array().cloned().unwrap_or_default();
             let of_it = |flow: &&Value| flow["target"] == target && flow["protocol"] == "tcp";
             let ways: Vec<&Value> = flows.iter().filter(of_it).map(|flow| &flow["way"]).collect();
-            !ways.is_empty() && ways.iter().all(|found| *found == way)
+            !ways.is_empty() && ways.iter().all(|found| *found == path)
         });
     }
 
@@ -108,8 +108,8 @@ impl Scene {
         filter: &str,
         download: &Download,
     ) -> u64 {
-        let file = self.bed.memory_path("window.pcap");
-        let wires = &self.bed.topology.wires;
+        let file = self.testbed.memory_path("window.pcap");
+        let wires = &self.testbed.topology.wires;
         let capture =
             Capture::start_short(wires, link, direction, filter, &file).expect("a capture");
         let goal = download.bytes() + WINDOW_BYTES;
@@ -123,44 +123,45 @@ impl Scene {
 
     /// Returns the targets' neighbor entries for the inside address, which decide where replies go.
     pub(crate) fn stations(&self) -> BTreeSet<String> {
-        let targets = self.bed.topology.targets.iter();
+        let targets = self.testbed.topology.targets.iter();
         let neighbour = |target: &holdfast_testbed::namespace::Namespace| {
             target.run(&["ip", "neigh", "show", &INSIDE.to_string()]).expect("ip neigh")
         };
         targets.map(neighbour).map(|line| line.trim().to_owned()).collect()
     }
 
-    /// Asserts that target `number`, on the host of the current owner `member`, refuses marked
-    /// packets from the network. A revived owner or an unauthenticated host could send such
-    /// packets.
+    /// Asserts that target `number`, on the host of the current owner `member`, refuses
+    /// GUE-encapsulated packets from the network. A revived owner or an unauthenticated host could
+    /// send such packets.
     pub(crate) fn what_was_distributed_before_is_refused(&self, number: u8, member: u8) {
-        let stranger = InsideUnauthenticatedHost::join(&self.bed.topology).expect("a stranger");
+        let hostile_host = InsideUnauthenticatedHost::join(&self.testbed.topology)
+            .expect("an unauthenticated host");
         let own = member_target_address(member);
         let (_, epoch) = self.followers().owner(number).expect("an owner");
-        let refused = |scene: &Self| scene.followers().count(number, "/marks/refused/local");
+        let refused = |setup: &Self| setup.followers().count(number, "/marks/refused/local");
         let before = refused(self);
         let packets = [epoch - 1, epoch].map(|epoch| forged_marked_packet(epoch, own)).to_vec();
-        stranger.send(own, packets).expect("sent");
-        self.wait_for("both to be refused", |scene| refused(scene) == before + 2);
+        hostile_host.send(own, packets).expect("sent");
+        self.wait_for("both to be refused", |setup| refused(setup) == before + 2);
     }
 
     /// Asserts that every target refuses and counts an announcement that has a dead owner's
     /// certificate and its stale epoch.
     pub(crate) fn a_revived_owner_is_refused(&self, member: u8, epoch: u64) {
-        let folder = self.bed.folder("cluster");
-        let names = self.bed.target_names();
+        let dir = self.testbed.folder("cluster");
+        let names = self.testbed.target_names();
         let wanted = names.len();
         let targets: BTreeMap<String, u64> = names.into_iter().zip(1..).collect();
-        let namespace = self.bed.topology.member(member).expect("a member");
+        let namespace = self.testbed.topology.member(member).expect("a member");
         let revived = namespace
-            .spawn("revived", move || announce_stale_owner(&folder, member, epoch, targets))
+            .spawn("revived", move || announce_stale_owner(&dir, member, epoch, targets))
             .expect("a thread");
         let refusals = revived.join().expect("no panic").expect("entered");
         assert_eq!(refusals.len(), wanted, "every target refused: {refusals:?}");
         assert!(refusals.values().all(|known| known.0 > epoch));
         for number in (1..).take(wanted) {
-            self.wait_for("the refusal to be shown", |scene| {
-                scene.followers().count(number, "/notices_refused_stale") >= 1
+            self.wait_for("the refusal to be shown", |setup| {
+                setup.followers().count(number, "/notices_refused_stale") >= 1
             });
         }
     }
@@ -172,7 +173,7 @@ pub(crate) fn pinned_to(member: u8) -> String {
     format!("{INSIDE} dev inside lladdr {mac} PERMANENT")
 }
 
-/// Builds a marked packet from the inside address with an invalid authentication tag.
+/// Builds a GUE-encapsulated packet from the inside address with an invalid authentication tag.
 pub(crate) fn forged_marked_packet(epoch: u64, target: Ipv4Addr) -> Vec<u8> {
     let from = SocketAddrV4::new(CLIENT_INNER, 5555);
     let inner = udp_between(from, SocketAddrV4::new(COMMON, ECHO_PORT), b"marked by nobody");
@@ -185,15 +186,15 @@ pub(crate) fn forged_marked_packet(epoch: u64, target: Ipv4Addr) -> Vec<u8> {
 /// Announces a stale ownership to every target that connects. Returns the epoch that each target
 /// reports in its refusal.
 fn announce_stale_owner(
-    folder: &Path,
+    dir: &Path,
     member: u8,
     epoch: u64,
     targets: BTreeMap<String, u64>,
 ) -> BTreeMap<TargetId, Epoch> {
     let wanted = targets.len();
-    let file = |end: &str| folder.join(format!("member-{member}.{end}"));
-    let credentials = Credentials::load(&folder.join("ca.pem"), &file("pem"), &file("key"))
-        .expect("certificates");
+    let file = |end: &str| dir.join(format!("member-{member}.{end}"));
+    let credentials =
+        Credentials::load(&dir.join("ca.pem"), &file("pem"), &file("key")).expect("certificates");
     let mut poll = Poll::new().expect("poll");
     let registry = poll.registry().try_clone().expect("registry");
     let at = (management_address(member), NOTICE_PORT).into();

@@ -51,8 +51,9 @@ impl Namespace {
         let quiet = ["all", "default"].map(|of| format!("net.ipv6.conf.{of}.disable_ipv6=1"));
         assert!(namespace.run(&["sysctl", "-qw", &quiet[0], &quiet[1]]), "no IPv6 chatter");
         for (a, b) in pairs {
-            let made = namespace.run(&["ip", "link", "add", a, "type", "veth", "peer", "name", b]);
-            assert!(made, "a veth pair {a} - {b}");
+            let created =
+                namespace.run(&["ip", "link", "add", a, "type", "veth", "peer", "name", b]);
+            assert!(created, "a veth pair {a} - {b}");
             for end in [a, b] {
                 assert!(namespace.run(&["ip", "link", "set", end, "up"]), "{end} up");
             }

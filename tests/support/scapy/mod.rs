@@ -26,11 +26,11 @@ impl Scapy {
         Self { process, questions, answers }
     }
 
-    pub(crate) fn ask(&mut self, question: &Value) -> Value {
-        writeln!(self.questions, "{question}").expect("scapy reads");
+    pub(crate) fn ask(&mut self, request: &Value) -> Value {
+        writeln!(self.questions, "{request}").expect("scapy reads");
         let mut line = String::new();
         self.answers.read_line(&mut line).expect("scapy answers");
-        serde_json::from_str(&line).unwrap_or_else(|_| panic!("scapy failed at {question}"))
+        serde_json::from_str(&line).unwrap_or_else(|_| panic!("scapy failed at {request}"))
     }
 }
 

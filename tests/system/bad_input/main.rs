@@ -55,29 +55,29 @@ const IKE_AUTH: u8 = 35;
 
 #[test]
 fn hostile_input_is_counted_by_drop_reason_and_does_not_disturb_the_tunnel() {
-    let mut siege = Fixture::begin();
-    let associations = siege.associations();
-    let prober = siege.probing();
+    let mut fixture = Fixture::begin();
+    let associations = fixture.associations();
+    let prober = fixture.probing();
     let from = Wall::now();
 
-    siege.noise();
-    siege.broken_ike();
-    siege.wrong_credentials();
-    siege.ike_sa_init_flood();
-    siege.broken_esp();
-    siege.forged_esp();
-    siege.old_replays();
+    fixture.noise();
+    fixture.broken_ike();
+    fixture.wrong_credentials();
+    fixture.ike_sa_init_flood();
+    fixture.broken_esp();
+    fixture.forged_esp();
+    fixture.old_replays();
 
-    siege.expect_undisturbed(prober, from);
-    siege.newest_replays();
-    assert_eq!(siege.associations(), associations, "the same SAs as before");
+    fixture.expect_undisturbed(prober, from);
+    fixture.newest_replays();
+    assert_eq!(fixture.associations(), associations, "the same SAs as before");
 
-    siege.the_clients_key_in_other_hands();
-    assert_eq!(siege.associations(), associations, "still the same SAs");
-    let fallen = siege.replays_after_a_takeover();
-    siege.torn_tail_of(fallen);
-    assert_eq!(siege.associations()[0], associations[0], "still the same IKE SA");
-    siege.expect_only_rightful_deliveries();
+    fixture.the_clients_key_in_other_hands();
+    assert_eq!(fixture.associations(), associations, "still the same SAs");
+    let fallen = fixture.replays_after_a_takeover();
+    fixture.torn_tail_of(fallen);
+    assert_eq!(fixture.associations()[0], associations[0], "still the same IKE SA");
+    fixture.expect_only_rightful_deliveries();
 }
 
 /// A connected client, and a hostile host that can capture its traffic.
@@ -88,7 +88,7 @@ struct Fixture {
     deliveries: Vec<Capture>,
     overheard: ClientCapture,
     stranger: Stranger,
-    scene: Scene,
+    setup: Scene,
 }
 
 type Counts = BTreeMap<String, u64>;
@@ -96,16 +96,24 @@ type Counts = BTreeMap<String, u64>;
 impl Fixture {
     fn begin() -> Self {
         let scapy = Scapy::start();
-        let mut scene = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
-        let stranger = Stranger::join(&scene.bed.topology).expect("a further host");
-        let overheard = ClientCapture::start(&scene.bed).expect("a capture");
-        let deliveries = (1..=3).map(|target| deliveries(&scene, target)).collect();
+        let mut setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
+        let hostile_host = Stranger::join(&setup.testbed.topology).expect("an additional host");
+        let client_capture = ClientCapture::start(&setup.testbed).expect("a capture");
+        let deliveries = (1..=3).map(|target| deliveries(&setup, target)).collect();
         // Reconnect, so that the handshake is captured and the keys are in charon's log.
-        log_keys(&scene.client);
-        scene.client.terminate().expect("a DELETE is answered");
-        scene.client.initiate().expect("the tunnel comes up again");
-        let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-        Self { scapy, random: Random(0x5eed), owner, deliveries, overheard, stranger, scene }
+        log_keys(&setup.client);
+        setup.client.terminate().expect("a DELETE is answered");
+        setup.client.initiate().expect("the tunnel comes up again");
+        let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        Self {
+            scapy,
+            random: Random(0x5eed),
+            owner,
+            deliveries,
+            overheard: client_capture,
+            stranger: hostile_host,
+            setup,
+        }
     }
 
     /// Sends random datagrams.
@@ -148,11 +156,11 @@ impl Fixture {
             (IKE_HEADER_LEN..message.len()).step_by(5).map(|length| &message[..length])
         });
         self.inflict("truncated IKE", cut.clone().map(ike_from_client), &["ike_malformed"]);
-        let consistent = cut.map(|stump| {
-            let mut stump = stump.to_vec();
-            let length = u32::try_from(stump.len()).expect("a short message");
-            stump[24..28].copy_from_slice(&length.to_be_bytes());
-            ike_from_client(&stump)
+        let consistent = cut.map(|truncated| {
+            let mut truncated = truncated.to_vec();
+            let length = u32::try_from(truncated.len()).expect("a short message");
+            truncated[24..28].copy_from_slice(&length.to_be_bytes());
+            ike_from_client(&truncated)
         });
         self.inflict("IKE of a length too small", consistent, &["ike_malformed"]);
 
@@ -169,9 +177,9 @@ impl Fixture {
 
     /// Connects a second client with a wrong key, and then with an unknown identity.
     fn wrong_credentials(&mut self) {
-        let folder = self.scene.bed.folder("stranger");
+        let dir = self.setup.testbed.folder("stranger");
         let configuration = stranger_configuration();
-        let mut swan = StrongSwan::start(&self.stranger.namespace, &folder, &configuration)
+        let mut swan = StrongSwan::start(&self.stranger.namespace, &dir, &configuration)
             .expect("a second strongSwan");
         for (child, reason) in
             [("wrong-key", "ike_authentication_failed"), ("unknown", "ike_unknown_identity")]
@@ -203,9 +211,9 @@ impl Fixture {
     fn broken_esp(&mut self) {
         let newest = self.newest_esp();
         let stumps = || (2..32).map(|length| &newest.content[..length]);
-        let bare = stumps().map(|stump| ipv4(CLIENT_OUTER, PROTOCOL_ESP, stump));
+        let bare = stumps().map(|truncated| ipv4(CLIENT_OUTER, PROTOCOL_ESP, truncated));
         self.inflict("truncated bare ESP", bare, &["esp_malformed"]);
-        let in_udp = stumps().map(|stump| udp(CLIENT, PORT_NAT_TRAVERSAL, stump));
+        let in_udp = stumps().map(|truncated| udp(CLIENT, PORT_NAT_TRAVERSAL, truncated));
         self.inflict("truncated ESP in UDP", in_udp, &["esp_malformed"]);
 
         let (spi, _) = newest.spi_and_sequence().expect("ESP");
@@ -257,22 +265,22 @@ impl Fixture {
     /// replays and packets outside the SA's selectors must be dropped.
     fn the_clients_key_in_other_hands(&mut self) {
         let (spi, last) = self.silence();
-        let key = logged_key(&self.scene.client);
+        let key = logged_key(&self.setup.client);
         let mut seal = |number: u32, inner: Vec<u8>| -> Vec<u8> {
-            let question = json!({
+            let request = json!({
                 "op": "seal", "algorithm": "AES-GCM", "key_salt": hex::encode(&key), "spi": spi,
                 "sequence": last + number, "esn": false, "inner": hex::encode(&inner),
             });
-            let answer = self.scapy.ask(&question);
+            let answer = self.scapy.ask(&request);
             hex::decode(answer["esp"].as_str().expect("scapy seals")).expect("hex")
         };
         let rightful: Vec<Vec<u8>> =
             (1..=20).map(|n| seal(n, inner(CLIENT_INNER, COMMON, RIGHTFUL_PORT, n))).collect();
         let elsewhere = Ipv4Addr::new(192, 0, 2, 11);
-        let stranger = Ipv4Addr::new(10, 77, 0, 11);
+        let hostile_host = Ipv4Addr::new(10, 77, 0, 11);
         let to = (21..=30).map(|n| seal(n, inner(CLIENT_INNER, elsewhere, FORBIDDEN_PORT, n)));
         let mut forbidden: Vec<Vec<u8>> = to.collect();
-        let by = (31..=40).map(|n| seal(n, inner(stranger, COMMON, FORBIDDEN_PORT, n)));
+        let by = (31..=40).map(|n| seal(n, inner(hostile_host, COMMON, FORBIDDEN_PORT, n)));
         forbidden.extend(by);
         let changed = flipped(&seal(41, inner(CLIENT_INNER, COMMON, FORBIDDEN_PORT, 41)), 300);
 
@@ -295,13 +303,13 @@ impl Fixture {
 
         // The client loses the few packets whose sequence numbers scapy used, and then continues.
         drop(self.probing());
-        self.scene.expect_traffic();
+        self.setup.expect_traffic();
     }
 
     /// Waits in the client's namespace for the echoes of twenty different numbers.
     fn answers_at_the_client(&self) -> JoinHandle<io::Result<BTreeSet<u32>>> {
         let (ready, listening) = channel();
-        let listener = self.scene.bed.topology.client.spawn("listener", move || {
+        let listener = self.setup.testbed.topology.client.spawn("listener", move || {
             let socket = UdpSocket::bind((CLIENT_INNER, RIGHTFUL_PORT)).expect("a free port");
             socket.set_read_timeout(Some(ANSWER_LIMIT)).expect("a time limit");
             ready.send(()).expect("the test waits");
@@ -319,8 +327,8 @@ impl Fixture {
     /// Truncates the last write in a member's log, as a power failure would, and checks that the
     /// member recovers.
     fn torn_tail_of(&mut self, member: u8) {
-        let folder = self.scene.bed.folder(&format!("m{member}")).join("data");
-        let segments = fs::read_dir(&folder).expect("a data directory").map(|entry| {
+        let dir = self.setup.testbed.folder(&format!("m{member}")).join("data");
+        let segments = fs::read_dir(&dir).expect("a data directory").map(|entry| {
             let path = entry.expect("an entry").path();
             let is_log = path.extension().is_some_and(|extension| extension == "hfl");
             is_log.then_some(path)
@@ -328,17 +336,17 @@ impl Fixture {
         let newest: PathBuf = segments.flatten().max().expect("a segment of the log");
         let file = fs::File::options().write(true).open(&newest).expect("the segment");
         let length = file.metadata().expect("its length").len();
-        file.set_len(length - 3).expect("cut off");
+        file.set_len(length - 3).expect("the member is partitioned");
         drop(file);
-        self.scene.cluster.start(&self.scene.bed, member).expect("it starts");
-        let back = self.scene.cluster.wait_until_ready(PATIENCE);
+        self.setup.cluster.start(&self.setup.testbed, member).expect("the member starts");
+        let back = self.setup.cluster.wait_until_ready(PATIENCE);
         if back.is_err() {
-            self.scene.explain();
+            self.setup.explain();
         }
-        back.expect("it is one of three again");
-        let log = fs::read_to_string(self.scene.cluster.log(member)).expect("its log");
+        back.expect("the member rejoins the cluster");
+        let log = fs::read_to_string(self.setup.cluster.log(member)).expect("its log");
         assert!(log.contains("discarded an incomplete last write to the replicated log"), "{log}");
-        self.scene.expect_traffic();
+        self.setup.expect_traffic();
     }
 
     /// Asserts that the targets received no probe twice, all of scapy's valid packets, and none of
@@ -394,7 +402,7 @@ impl Fixture {
         });
         println!("{what}: {sent} sent, counted {rose:?}");
         if counted.is_err() {
-            self.scene.explain();
+            self.setup.explain();
         }
         counted.expect("everything sent is counted under its name");
         rose
@@ -402,7 +410,7 @@ impl Fixture {
 
     /// Returns the owner's drop counters from `drop-reasons --all`.
     fn counts(&self) -> Counts {
-        let answer = self.scene.cluster.ask(self.owner, &["drop-reasons", "--all"]);
+        let answer = self.setup.cluster.ask(self.owner, &["drop-reasons", "--all"]);
         let answer = answer.expect("drop reasons");
         let reasons = answer["reasons"].as_array().expect("a list");
         let counts: Counts = reasons
@@ -435,12 +443,12 @@ impl Fixture {
             last = look();
             Ok(quiet.then_some(last))
         })
-        .expect("the client falls silent")
+        .expect("the client stops sending")
     }
 
     /// Starts a prober and waits for its first replies.
     fn probing(&self) -> Prober {
-        let prober = self.scene.bed.start_prober().expect("a prober");
+        let prober = self.setup.testbed.start_prober().expect("a prober");
         self.wait_for_answers(&prober);
         prober
     }
@@ -451,7 +459,7 @@ impl Fixture {
             Ok((prober.answered() >= wanted).then_some(()))
         });
         if answered.is_err() {
-            self.scene.explain();
+            self.setup.explain();
         }
         answered.expect("the tunnel works");
     }
@@ -468,7 +476,7 @@ impl Fixture {
 
     /// Returns the client's IKE and ESP SPIs.
     fn associations(&self) -> Vec<String> {
-        let list = self.scene.client.list().expect("swanctl lists");
+        let list = self.setup.client.list().expect("swanctl lists");
         let spis = list.lines().filter_map(|line| {
             let line = line.trim();
             match line.split_once("IKEv2, ") {
@@ -484,10 +492,10 @@ impl Fixture {
 }
 
 /// Starts a capture of the real and forged probes that reach a target.
-fn deliveries(scene: &Scene, target: u8) -> Capture {
-    let file = scene.bed.memory_path(&format!("delivered-{target}.pcap"));
+fn deliveries(setup: &Scene, target: u8) -> Capture {
+    let file = setup.testbed.memory_path(&format!("delivered-{target}.pcap"));
     let filter = format!("udp and dst port {ECHO_PORT}");
-    let wires = &scene.bed.topology.wires;
+    let wires = &setup.testbed.topology.wires;
     Capture::start(wires, &format!("t{target}-in"), Direction::Both, &filter, &file)
         .expect("a capture")
 }
@@ -556,10 +564,10 @@ fn with_head(esp: &[u8], spi: u32, sequence: u32) -> Vec<u8> {
     [&spi.to_be_bytes(), &sequence.to_be_bytes(), &esp[8..]].concat()
 }
 
-fn flipped(octets: &[u8], bit: usize) -> Vec<u8> {
-    let mut octets = octets.to_vec();
-    octets[bit / 8] ^= 1 << (bit % 8);
-    octets
+fn flipped(bytes: &[u8], bit: usize) -> Vec<u8> {
+    let mut bytes = bytes.to_vec();
+    bytes[bit / 8] ^= 1 << (bit % 8);
+    bytes
 }
 
 /// A deterministic random number generator (xorshift).
@@ -568,9 +576,9 @@ struct Random(u64);
 impl Random {
     /// Returns random bytes that do not start with a non-ESP marker and are not a NAT keepalive.
     fn octets(&mut self, length: usize) -> Vec<u8> {
-        let mut octets: Vec<u8> = (0..length).map(|_| self.octet()).collect();
-        octets[0] |= 1;
-        octets
+        let mut bytes: Vec<u8> = (0..length).map(|_| self.octet()).collect();
+        bytes[0] |= 1;
+        bytes
     }
 
     fn octet(&mut self) -> u8 {

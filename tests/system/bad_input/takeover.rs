@@ -28,22 +28,22 @@ impl Fixture {
     /// within 100 ms and must receive the packets before that. They are authentic, so it can only
     /// count them as `ambiguous`.
     fn taken_over_under(&mut self, packets: &[Vec<u8>]) {
-        let Self { scene, stranger, owner, .. } = self;
-        let over = AtomicBool::new(false);
+        let Self { setup, stranger: hostile_host, owner, .. } = self;
+        let stop = AtomicBool::new(false);
         thread::scope(|scope| {
             // The guard stops the sender if the code below panics, because the scope waits for that
             // thread before it propagates the panic.
-            let _ending = Ending(&over);
+            let _ending = Ending(&stop);
             scope.spawn(|| {
-                while !over.load(Ordering::Relaxed) {
-                    stranger.send(packets.to_vec()).expect("packets are sent");
+                while !stop.load(Ordering::Relaxed) {
+                    hostile_host.send(packets.to_vec()).expect("packets are sent");
                 }
             });
-            let next = scene.cluster.kill(*owner).and_then(|_| {
-                scene.cluster.bury(*owner)?;
-                let next = scene.cluster.wait_for_owner(PATIENCE)?;
+            let next = setup.cluster.kill(*owner).and_then(|_| {
+                setup.cluster.bury(*owner)?;
+                let next = setup.cluster.wait_for_owner(PATIENCE)?;
                 wait_until("packets that are ambiguous", PATIENCE, || {
-                    Ok((scene.dropped(next, "ambiguous") > 0).then_some(next))
+                    Ok((setup.dropped(next, "ambiguous") > 0).then_some(next))
                 })
             });
             *owner = next.expect("the owner dies, is forgotten and has a successor");

@@ -36,33 +36,33 @@ fn plan() -> Plan {
 
 /// Starts flow "c1", a download by the first client from the first target, and waits until it is
 /// running.
-fn c1(scene: &Scene) -> Download {
-    let download = scene.bed.start_download_from("target1").expect("a download");
-    scene.wait_for("the download to run", |_| download.bytes() > 256 << 10);
+fn c1(setup: &Scene) -> Download {
+    let download = setup.testbed.start_download_from("target1").expect("a download");
+    setup.wait_for("the download to run", |_| download.bytes() > 256 << 10);
     download
 }
 
 /// Waits until the download makes progress.
-fn expect_progress(scene: &Scene, download: &Download) {
+fn expect_progress(setup: &Scene, download: &Download) {
     let goal = download.bytes() + (256 << 10);
-    scene.wait_for("the download to go on", |_| download.bytes() > goal);
+    setup.wait_for("the download to go on", |_| download.bytes() > goal);
 }
 
 /// Waits for the download to end, and asserts that it is complete and correct.
-fn expect_whole(scene: &Scene, download: Download) -> DownloadLog {
+fn expect_whole(setup: &Scene, download: Download) -> DownloadLog {
     let log = download.finish().expect("the download ends");
     if log.failure.is_some() {
-        scene.explain();
+        setup.explain();
     }
     assert_eq!(log.failure, None, "the connection was never reset");
-    assert_eq!(log.sha256, scene.bed.content.sha256);
+    assert_eq!(log.sha256, setup.testbed.content.sha256);
     log
 }
 
 /// Asserts that the store has exactly the active Child SAs of `owner`, each with its relation and
 /// its IKE SA.
-fn expect_one_record_for_each_sa(scene: &Scene, owner: u8, store: &Store) {
-    let running = scene.running_sas(owner);
+fn expect_one_record_for_each_sa(setup: &Scene, owner: u8, store: &Store) {
+    let running = setup.running_sas(owner);
     for kind in ["child_sa", "relation"] {
         let recorded: BTreeSet<(String, String)> =
             store.of(kind).into_iter().map(|r| (r.ike_spi.clone(), r.child_spi.clone())).collect();

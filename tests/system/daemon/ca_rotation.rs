@@ -42,23 +42,23 @@ fn cluster_ca_is_rotated_without_a_restart_or_a_lost_connection() {
     let (old, new) = (cluster.path("pki"), cluster.path("new"));
     let [old, new] = [&old, &new].map(|path| path.to_str().unwrap());
     let words = ["cluster", "init", "--dir", new, "--after", old, "--members", "3"];
-    let (code, said) = cluster.tool(owner, &words);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(owner, &words);
+    assert_eq!(code, Some(0), "{output}");
 
     let [second, third] = others(owner)[..] else { panic!("three members") };
     for (done, member) in [owner, second, third].into_iter().enumerate() {
-        let (code, said) = cluster.renew(member, new);
-        assert!(code == Some(0) && said.contains("are in use"), "{code:?} {said}");
+        let (code, output) = cluster.renew(member, new);
+        assert!(code == Some(0) && output.contains("are in use"), "{code:?} {output}");
         cluster.wait_for_former(owner, 2 - done);
         if member != third {
-            let (code, said) = cluster.renew(owner, "--conclude");
-            assert!(code == Some(3) && said.contains(&format!("member {third}")), "{said}");
+            let (code, output) = cluster.renew(owner, "--conclude");
+            assert!(code == Some(3) && output.contains(&format!("member {third}")), "{output}");
         }
     }
     for member in [third, owner, second] {
         cluster.wait_for_former(member, 0);
-        let (code, said) = cluster.renew(member, "--conclude");
-        assert!(code == Some(0) && said.contains("are in use"), "{code:?} {said}");
+        let (code, output) = cluster.renew(member, "--conclude");
+        assert!(code == Some(0) && output.contains("are in use"), "{code:?} {output}");
     }
 
     assert_eq!(cluster.wait_for_owner(&[1, 2, 3]), owner);

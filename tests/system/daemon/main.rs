@@ -50,9 +50,9 @@ impl Cluster {
     /// Prepares three members. `network` must be unique per test, because it selects the loopback
     /// addresses.
     fn new(network: u8) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        holdfast::common::pki::init(&folder.path().join("pki"), "test", &[1, 2, 3]).unwrap();
-        let cluster = Self { folder, network, daemons: [None, None, None, None] };
+        let dir = tempfile::tempdir().unwrap();
+        holdfast::common::pki::init(&dir.path().join("pki"), "test", &[1, 2, 3]).unwrap();
+        let cluster = Self { folder: dir, network, daemons: [None, None, None, None] };
         for member in 1..=3 {
             fs::write(cluster.config(member), cluster.configuration(member, "pki")).unwrap();
         }
@@ -185,9 +185,9 @@ address = "192.0.2.11"
         daemon.wait().unwrap().code()
     }
 
-    fn ask(&self, member: u8, question: RequestKind) -> Option<ResponseKind> {
+    fn ask(&self, member: u8, request: RequestKind) -> Option<ResponseKind> {
         let socket = self.path(&format!("socket-{member}"));
-        Client::connect(&socket, PATIENCE).ok()?.call(question).ok()
+        Client::connect(&socket, PATIENCE).ok()?.call(request).ok()
     }
 
     fn cluster_status(&self, member: u8) -> Option<ClusterStatus> {
@@ -339,15 +339,15 @@ fn explain_works_on_the_owner_and_a_standby_names_the_owner() {
     let cluster = Cluster::started(80);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let words = ["explain", "tcp", "10.77.0.5:40000", "198.51.100.100:443"];
-    let (code, said) = cluster.tool(owner, &words);
-    assert_eq!(code, Some(3), "no peer is connected: {said}");
+    let (code, output) = cluster.tool(owner, &words);
+    assert_eq!(code, Some(3), "no peer is connected: {output}");
     assert!(
-        said.contains("Dropped with reason no_policy") && said.contains("NEXT ACTION"),
-        "{said}"
+        output.contains("Dropped with reason no_policy") && output.contains("NEXT ACTION"),
+        "{output}"
     );
-    let (code, said) = cluster.tool(others(owner)[0], &words);
-    assert_eq!(code, Some(4), "{said}");
-    assert!(said.contains(&format!("run the command on member {owner}")), "{said}");
+    let (code, output) = cluster.tool(others(owner)[0], &words);
+    assert_eq!(code, Some(4), "{output}");
+    assert!(output.contains(&format!("run the command on member {owner}")), "{output}");
 }
 
 /// Returns the interface names, the packet count and the number of statistics blocks of a capture
@@ -378,26 +378,26 @@ fn capture_survives_a_switchover_and_exits_cleanly_on_sigint_or_closed_pipe() {
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let file = cluster.path("arp.pcapng");
     let socket = cluster.path(&format!("socket-{owner}"));
-    let complaints = cluster.path("complaints");
+    let errors = cluster.path("complaints");
     // The owner sends ARP requests for its target, and gratuitous ARP for itself.
     let mut capture = Command::new(TOOL)
         .arg("--socket")
         .arg(&socket)
         .args(["capture", "--filter", "arp", "--write"])
         .arg(&file)
-        .stderr(fs::File::create(&complaints).unwrap())
+        .stderr(fs::File::create(&errors).unwrap())
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
     let packets = || fs::metadata(&file).ok().filter(|file| file.len() > 400);
     cluster.wait("captured packets", packets);
-    let (code, said) = cluster.tool(owner, &["capture", "--write", "/dev/null"]);
-    assert_eq!(code, Some(3), "one at a time: {said}");
+    let (code, output) = cluster.tool(owner, &["capture", "--write", "/dev/null"]);
+    assert_eq!(code, Some(3), "one at a time: {output}");
 
     cluster.wait("a handover", || (cluster.tool(owner, &["handover"]).0 == Some(0)).then_some(()));
     cluster.wait("word of it", || {
-        let said = fs::read_to_string(&complaints).unwrap();
-        said.contains("no longer the owner").then_some(())
+        let output = fs::read_to_string(&errors).unwrap();
+        output.contains("no longer the owner").then_some(())
     });
     kill_process(Pid::from_child(&capture), Signal::INT).unwrap();
     assert_eq!(capture.wait().unwrap().code(), Some(0));
@@ -479,14 +479,14 @@ fn port_drop_appears_in_status_drop_reasons_and_the_statistics_segment() {
     let text = cluster.configuration(1, "pki").replace("net_null1,no-rx=1", &device);
     fs::write(cluster.config(1), text).unwrap();
     cluster.start(1);
-    let told = |arguments: &[&str]| {
-        let (_, said) = cluster.tool(1, arguments);
-        let answer: serde_json::Value = serde_json::from_str(&said).ok()?;
+    let reported = |arguments: &[&str]| {
+        let (_, output) = cluster.tool(1, arguments);
+        let answer: serde_json::Value = serde_json::from_str(&output).ok()?;
         let drops = answer["drops"].as_array().or(answer["reasons"].as_array())?;
         drops.iter().find(|drop| drop["name"] == LOST).map(|drop| drop["packets"].clone())
     };
-    cluster.wait("the loss", || told(&["drop-reasons", "--json"]).filter(|lost| *lost == 1));
-    assert_eq!(told(&["status", "--json"]), Some(1.into()));
+    cluster.wait("the loss", || reported(&["drop-reasons", "--json"]).filter(|lost| *lost == 1));
+    assert_eq!(reported(&["status", "--json"]), Some(1.into()));
     let (_, sheet) = cluster.tool(1, &["status"]);
     assert!(sheet.contains(&format!("Drops           1 {LOST}")), "{sheet}");
 
@@ -579,9 +579,9 @@ fn member_with_a_corrupt_or_lost_raft_log_refuses_to_start() {
     };
     let damaged: Vec<_> = segments.filter_map(damage).collect();
 
-    let (code, complaint) = refused(&cluster.config(victim));
-    assert_eq!(code, Some(1), "{complaint}");
-    assert!(complaint.contains("is damaged at byte"), "{complaint}");
+    let (code, error) = refused(&cluster.config(victim));
+    assert_eq!(code, Some(1), "{error}");
+    assert!(error.contains("is damaged at byte"), "{error}");
     for (segment, bytes) in damaged {
         assert_eq!(fs::read(segment).unwrap(), bytes, "left as it was");
     }
@@ -591,11 +591,11 @@ fn member_with_a_corrupt_or_lost_raft_log_refuses_to_start() {
     // With an empty data directory, the member has forgotten what it acknowledged, which the other
     // members detect.
     fs::remove_dir_all(&data).unwrap();
-    let (code, complaint) = refused(&cluster.config(victim));
-    assert_eq!(code, Some(1), "{complaint}");
-    assert!(complaint.contains("its disk lost data"), "{complaint}");
-    let (left_alone, complaint) = refused_with(&["--final-code", "78"], &cluster.config(victim));
-    assert_eq!(left_alone, Some(78), "a service manager can tell no restart helps: {complaint}");
+    let (code, error) = refused(&cluster.config(victim));
+    assert_eq!(code, Some(1), "{error}");
+    assert!(error.contains("its disk lost data"), "{error}");
+    let (left_alone, error) = refused_with(&["--final-code", "78"], &cluster.config(victim));
+    assert_eq!(left_alone, Some(78), "the exit code shows that a restart will not help: {error}");
     assert_eq!(cluster.wait_for_owner(&rest), owner);
 }
 
@@ -643,7 +643,7 @@ fn member_notifies_systemd_of_readiness_only_after_joining_the_cluster() {
     manager.set_read_timeout(Some(PATIENCE)).unwrap();
     let hear = || {
         let mut word = [0; 64];
-        let length = manager.recv(&mut word).expect("a word in time");
+        let length = manager.recv(&mut word).expect("a report in time");
         String::from_utf8_lossy(&word[..length]).into_owned()
     };
     let witness = Command::new(DAEMON)
@@ -670,16 +670,16 @@ fn invalid_configuration_is_rejected_with_line_and_column() {
     let cluster = Cluster::new(77);
     let text = cluster.configuration(1, "pki").replace("timing =", "timin =");
     fs::write(cluster.config(1), &text).unwrap();
-    let (code, complaint) = refused(&cluster.config(1));
+    let (code, error) = refused(&cluster.config(1));
     assert_eq!(code, Some(2));
     let line = 1 + text.lines().position(|line| line.starts_with("timin")).unwrap();
     let expected =
         format!(":{line}:1: unknown option \"timin\" in [cluster]; did you mean \"timing\"?");
-    assert!(complaint.contains(&expected), "{complaint}");
+    assert!(error.contains(&expected), "{error}");
 }
 
 #[test]
-fn a_member_that_lost_its_machine_is_replaced_under_a_new_id() {
+fn permanently_lost_member_is_replaced_under_a_new_id() {
     let mut cluster = Cluster::started(93);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     cluster.wait("all members to be recorded", || {
@@ -689,10 +689,10 @@ fn a_member_that_lost_its_machine_is_replaced_under_a_new_id() {
     cluster.kill(lost);
     cluster.start_fourth();
     let replacement = format!("4={}", cluster.address(4));
-    let (code, said) =
+    let (code, output) =
         cluster.tool(owner, &["cluster", "replace", &lost.to_string(), &replacement, "--wait"]);
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains(&format!("holdfast: member 4 replaces member {lost}: ")), "{said}");
+    assert_eq!(code, Some(0), "{output}");
+    assert!(output.contains(&format!("holdfast: member 4 replaces member {lost}: ")), "{output}");
     let status = cluster.cluster_status(owner).unwrap();
     let new = status.members.iter().find(|it| it.member == 4).unwrap();
     let new = (new.standing.as_str(), new.fitness.as_str(), status.change.as_str());
@@ -711,9 +711,9 @@ fn a_member_that_lost_its_machine_is_replaced_under_a_new_id() {
         let log = cluster.log(left) + &cluster.log(4);
         log.contains("which was removed from the cluster; to use that machine again").then_some(())
     });
-    let (code, said) = cluster.tool(next, &["cluster", "add", &format!("{lost}=127.0.0.1:1")]);
-    assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("was used before"), "{said}");
+    let (code, output) = cluster.tool(next, &["cluster", "add", &format!("{lost}=127.0.0.1:1")]);
+    assert_eq!(code, Some(2), "{output}");
+    assert!(output.contains("was used before"), "{output}");
 }
 
 #[test]
@@ -722,12 +722,12 @@ fn lone_survivor_becomes_the_owner_only_after_force_quorum() {
     cluster.wait_for_owner(&[1, 2, 3]);
     let config = cluster.config(2).display().to_string();
     let force = ["cluster", "force-quorum", "--config", &config, "--survivor", "2"];
-    let (code, said) = cluster.tool(2, &force);
-    assert_eq!(code, Some(2), "without the confirmation: {said}");
+    let (code, output) = cluster.tool(2, &force);
+    assert_eq!(code, Some(2), "without the confirmation: {output}");
     let sure = [&force[..], &["--i-know-the-others-are-dead"]].concat();
-    let (code, said) = cluster.tool(2, &sure);
-    assert_eq!(code, Some(1), "it runs: {said}");
-    assert!(said.contains("is in use by another process"), "{said}");
+    let (code, output) = cluster.tool(2, &sure);
+    assert_eq!(code, Some(1), "it runs: {output}");
+    assert!(output.contains("is in use by another process"), "{output}");
     for member in 1..=3 {
         cluster.kill(member);
     }
@@ -735,8 +735,8 @@ fn lone_survivor_becomes_the_owner_only_after_force_quorum() {
     let alone = cluster.wait("an answer", || cluster.cluster_status(2));
     assert_eq!(alone.leader, None, "one of three is fenced");
     cluster.kill(2);
-    let (code, said) = cluster.tool(2, &sure);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(2, &sure);
+    assert_eq!(code, Some(0), "{output}");
     cluster.start(2);
     assert_eq!(cluster.wait_for_owner(&[2]), 2);
     let status = cluster.cluster_status(2).unwrap();

@@ -32,11 +32,11 @@ fn support_report_covers_several_members_and_contains_no_secret() {
     let file = cluster.path("report.json");
     let file = file.to_str().unwrap();
     let second = cluster.path("socket-2");
-    let (code, said) = cluster.tool(1, &["report", file, "--also", second.to_str().unwrap()]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(1, &["report", file, "--also", second.to_str().unwrap()]);
+    assert_eq!(code, Some(0), "{output}");
     let run = "ssh root@127.78.7.3 holdfast report - > report-3.json";
-    assert!(said.contains("Wrote a report on 2 members to") && said.contains(run), "{said}");
-    assert!(!said.contains("member 2 is not included"), "{said}");
+    assert!(output.contains("Wrote a report on 2 members to") && output.contains(run), "{output}");
+    assert!(!output.contains("member 2 is not included"), "{output}");
 
     let text = fs::read_to_string(file).unwrap();
     let report: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -47,7 +47,10 @@ fn support_report_covers_several_members_and_contains_no_secret() {
             assert!(answers[part].get("not_answered").is_none(), "{}", answers[part]);
         }
     }
-    assert!(text.contains("alice") && text.contains("road"), "what has keys is told");
+    assert!(
+        text.contains("alice") && text.contains("road"),
+        "the entries that have keys are listed"
+    );
 
     let mut secrets: Vec<Vec<u8>> = [KEY, password, shared].map(|it| it.as_bytes().to_vec()).into();
     for member in 1..=3 {

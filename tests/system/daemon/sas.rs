@@ -8,16 +8,16 @@ fn sa_close_names_the_owner_and_reports_that_no_sa_matches() {
     let cluster = Cluster::started(87);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     let words = ["sa", "close", "--connection", "road"];
-    let (code, said) = cluster.tool(others(owner)[0], &words);
-    assert_eq!(code, Some(4), "{said}");
-    assert!(said.contains(&format!("run the command on member {owner}")), "{said}");
-    let (code, said) = cluster.wait("an answer of the owner", || {
+    let (code, output) = cluster.tool(others(owner)[0], &words);
+    assert_eq!(code, Some(4), "{output}");
+    assert!(output.contains(&format!("run the command on member {owner}")), "{output}");
+    let (code, output) = cluster.wait("an answer of the owner", || {
         // Exit code 3 means that the member has only just become the owner.
         Some(cluster.tool(owner, &words)).filter(|(code, _)| *code != Some(3))
     });
-    assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains("no established SA with connection road"), "{said}");
-    assert!(said.contains("NEXT ACTION"), "{said}");
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("no established SA with connection road"), "{output}");
+    assert!(output.contains("NEXT ACTION"), "{output}");
 }
 
 #[test]

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 impl Cluster {
     /// Runs a command with `--json` against a member and returns the parsed output.
     pub(super) fn told(&self, member: u8, words: &[&str]) -> Option<serde_json::Value> {
-        let (_, said) = self.tool(member, &[words, &["--json"]].concat());
+        let (_, output) = self.tool(member, &[words, &["--json"]].concat());
         // Human-readable notes may follow the JSON value.
-        serde_json::Deserializer::from_str(&said).into_iter().next()?.ok()
+        serde_json::Deserializer::from_str(&output).into_iter().next()?.ok()
     }
 
     /// Returns the revision that a member uses and the cluster's current revision.
@@ -42,8 +42,8 @@ impl Cluster {
     /// Returns the whole configuration, including secrets.
     fn export(&self, member: u8, name: &str) -> String {
         let file = self.path(name);
-        let (code, said) = self.tool(member, &["config", "export", file.to_str().unwrap()]);
-        assert_eq!(code, Some(0), "{said}");
+        let (code, output) = self.tool(member, &["config", "export", file.to_str().unwrap()]);
+        assert_eq!(code, Some(0), "{output}");
         fs::read_to_string(file).unwrap()
     }
 
@@ -75,16 +75,16 @@ fn commands_and_file_reloads_change_the_configuration_on_all_members() {
     let [other, third] = others(owner)[..] else { panic!("three members") };
     cluster.wait_for_revision(1);
 
-    let (code, said) = cluster.tool(other, &["target", "weight", "web1", "3"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(other, &["target", "weight", "web1", "3"]);
+    assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(2);
     assert_eq!([1, 2, 3].map(|member| cluster.weight(member)), [Some(3); 3]);
 
     // The file still has weight 1. That line was not edited, so a reload must not restore it.
     let file = cluster.config(third).display().to_string();
-    let (code, said) = cluster.tool(third, &["config", "diff", &file]);
-    assert_eq!(code, Some(5), "{said}");
-    assert!(said.contains("~ target.web1: takes effect now"), "{said}");
+    let (code, output) = cluster.tool(third, &["config", "diff", &file]);
+    assert_eq!(code, Some(5), "{output}");
+    assert!(output.contains("~ target.web1: takes effect now"), "{output}");
     let lease = "[[connection]]\nname = \"new \\\"office\\\"\"\npsk = \"hush-hush-hush\"\n\
                  remote_ts = [\"10.78.0.0/16\"]\n[[target]]";
     cluster.edit(third, "[[target]]", lease);
@@ -101,8 +101,8 @@ fn commands_and_file_reloads_change_the_configuration_on_all_members() {
     assert_eq!(cluster.told(other, &words).unwrap()["changed"], false);
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("weight = 3", "weight = 0")).unwrap();
-    let (code, said) = cluster.tool(other, &words);
-    assert!(code == Some(1) && said.contains("weight"), "{code:?} {said}");
+    let (code, output) = cluster.tool(other, &words);
+    assert!(code == Some(1) && output.contains("weight"), "{code:?} {output}");
 
     // A member that starts with its old file takes the cluster's configuration.
     cluster.stop(other);
@@ -128,20 +128,20 @@ fn a_damaged_file_is_reported_and_only_a_reload_removes(
         fs::write(cluster.config(member), text).unwrap();
         cluster.stop(member);
         cluster.start(member);
-        cluster.wait(problem, || status(cluster).filter(|said| said.contains(problem)));
+        cluster.wait(problem, || status(cluster).filter(|output| output.contains(problem)));
         cluster.wait_for_revision(3);
     };
     let leftover = whole.replace("psk = \"hush-hush-hush\"", "psk_file = \"deleted.psk\"");
     restart_until(cluster, &leftover, "deleted.psk");
-    let (code, said) = cluster.tool(member, &["config", "reload"]);
-    assert!(code == Some(1) && said.contains("deleted.psk"), "{code:?} {said}");
+    let (code, output) = cluster.tool(member, &["config", "reload"]);
+    assert!(code == Some(1) && output.contains("deleted.psk"), "{code:?} {output}");
     fs::write(cluster.config(member), &whole).unwrap();
     assert_eq!(cluster.tool(member, &["config", "reload"]).0, Some(0));
     assert!(!status(cluster).unwrap().contains("deleted.psk"));
 
     restart_until(cluster, &whole.replace(lease, "[[target]]"), "connection.new");
-    let (code, said) = cluster.tool(member, &["config", "reload"]);
-    assert!(code == Some(0) && said.contains("revision 4 is in force"), "{code:?} {said}");
+    let (code, output) = cluster.tool(member, &["config", "reload"]);
+    assert!(code == Some(0) && output.contains("revision 4 is in force"), "{code:?} {output}");
     assert!(!cluster.tool(member, &["config", "show"]).1.contains("office"));
     assert!(!status(cluster).unwrap().contains("connection.new"));
 }
@@ -153,14 +153,17 @@ fn edits_of_own_sections_wait_for_a_restart(cluster: &Cluster, member: u8) {
     );
     for each in 1..=3 {
         cluster.edit(each, "[dpdk]", &listen);
-        let (code, said) = cluster.tool(each, &["config", "reload"]);
-        assert!(code == Some(0) && said.contains("[targets]"), "{code:?} {said}");
+        let (code, output) = cluster.tool(each, &["config", "reload"]);
+        assert!(code == Some(0) && output.contains("[targets]"), "{code:?} {output}");
     }
     let shown = cluster.told(member, &["config", "show"]).unwrap();
     assert_eq!(shown["at_next_start"], serde_json::json!(["[targets]"]));
     let add = ["target", "add", "web2", "192.0.2.12", "--set", "delivery=marked"];
-    let (code, said) = cluster.tool(member, &add);
-    assert!(code == Some(2) && said.contains("does not listen for that agent"), "{code:?} {said}");
+    let (code, output) = cluster.tool(member, &add);
+    assert!(
+        code == Some(2) && output.contains("does not listen for that agent"),
+        "{code:?} {output}"
+    );
 }
 
 #[test]
@@ -176,8 +179,11 @@ fn unconfirmed_configuration_change_is_rolled_back() {
     let has_fault =
         || cluster.tool(owner, &["status", "--json"]).1.contains("remote_ts 192.0.2.0/24");
     let words = ["config", "apply", file.to_str().unwrap(), "--confirm-within", "1s"];
-    let (code, said) = cluster.tool(others(owner)[0], &words);
-    assert!(code == Some(0) && said.contains("unless you run `holdfast config confirm`"), "{said}");
+    let (code, output) = cluster.tool(others(owner)[0], &words);
+    assert!(
+        code == Some(0) && output.contains("unless you run `holdfast config confirm`"),
+        "{output}"
+    );
     cluster.wait_for_revision(3);
     let (_, shown) = cluster.tool(owner, &["config", "show"]);
     assert!(shown.contains("10.77.0.0/16"), "{shown}");
@@ -187,8 +193,8 @@ fn unconfirmed_configuration_change_is_rolled_back() {
 
     let words = ["config", "apply", file.to_str().unwrap(), "--confirm-within", "1h"];
     assert_eq!(cluster.tool(owner, &words).0, Some(0));
-    let (code, said) = cluster.tool(owner, &words[..3]);
-    assert!(code == Some(0) && said.contains("Revision 4 is still on trial"), "{said}");
+    let (code, output) = cluster.tool(owner, &words[..3]);
+    assert!(code == Some(0) && output.contains("Revision 4 is still on trial"), "{output}");
     cluster.wait("the fault in the status", || has_fault().then_some(()));
 }
 
@@ -207,17 +213,17 @@ fn connection_in_only_one_file_is_replicated_and_flagged_until_confirmed() {
         (owner == 1).then_some(())
     });
     cluster.wait_for_revision(1);
-    let (code, said) = cluster.tool(1, &["status"]);
-    assert_eq!(code, Some(3), "{said}");
+    let (code, output) = cluster.tool(1, &["status"]);
+    assert_eq!(code, Some(3), "{output}");
     assert!(
-        said.contains("connection office is missing from the configuration of member 2"),
-        "{said}"
+        output.contains("connection office is missing from the configuration of member 2"),
+        "{output}"
     );
     for member in [2, 3] {
         assert!(cluster.tool(member, &["config", "show"]).1.contains("\"office\""));
     }
-    let (code, said) = cluster.tool(2, &["config", "confirm"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(2, &["config", "confirm"]);
+    assert_eq!(code, Some(0), "{output}");
     cluster.wait("no more question", || {
         (!cluster.tool(1, &["status"]).1.contains("is missing from the configuration"))
             .then_some(())
@@ -233,8 +239,8 @@ fn psk_rotation_keeps_the_previous_key_until_it_is_forgotten() {
     let file = cluster.path("new.psk");
     fs::write(&file, "marlin-marlin\n").unwrap();
     let change = ["connection", "key", "road", "--psk-file", file.to_str().unwrap()];
-    let (code, said) = cluster.tool(other, &change);
-    assert!(code == Some(0) && said.contains("--forget-previous"), "{said}");
+    let (code, output) = cluster.tool(other, &change);
+    assert!(code == Some(0) && output.contains("--forget-previous"), "{output}");
     cluster.wait_for_revision(2);
     let both = cluster.export(owner, "both");
     assert!(both.contains(&format!("\nformer_psk = \"{KEY}\"\n")), "{both}");
@@ -251,8 +257,8 @@ fn psk_rotation_keeps_the_previous_key_until_it_is_forgotten() {
     // Repeating the command changes nothing, and a third key is refused, so no key is lost.
     assert_eq!(cluster.told(other, &change).unwrap()["changed"], false);
     fs::write(&file, "a third one").unwrap();
-    let (code, said) = cluster.tool(other, &change);
-    assert!(code == Some(2) && said.contains("still has a previous key"), "{said}");
+    let (code, output) = cluster.tool(other, &change);
+    assert!(code == Some(2) && output.contains("still has a previous key"), "{output}");
     let (_, list) = cluster.tool(owner, &["connection", "list"]);
     assert!(list.contains("previous pre-shared key is still valid for: road"), "{list}");
 
@@ -265,8 +271,8 @@ fn psk_rotation_keeps_the_previous_key_until_it_is_forgotten() {
     let apply = ["config", "apply", shown.to_str().unwrap()];
     assert_eq!(cluster.told(other, &apply).unwrap()["changed"], false);
 
-    let (code, said) = cluster.tool(other, &["connection", "key", "road", "--forget-former"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(other, &["connection", "key", "road", "--forget-former"]);
+    assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(3);
     let one = cluster.export(owner, "one");
     assert!(one.contains(&hex) && !one.contains("former"), "{one}");
@@ -277,8 +283,8 @@ fn cluster_is_rebuilt_from_its_export_after_losing_every_member() {
     let mut cluster = Cluster::started(90);
     let owner = cluster.wait_for_owner(&[1, 2, 3]);
     cluster.wait_for_revision(1);
-    let (code, said) = cluster.tool(owner, &["target", "weight", "web1", "3"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(owner, &["target", "weight", "web1", "3"]);
+    assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(2);
     let before = cluster.export(owner, "export.toml");
     for member in 1..=3 {
@@ -294,8 +300,8 @@ fn cluster_is_rebuilt_from_its_export_after_losing_every_member() {
     words.extend(["--from", export.to_str().unwrap()]);
     words.extend(["--ports", "net_null0,no-rx=1,net_null1,no-rx=1"]);
     words.extend(members.iter().flat_map(|member| ["--member", member]));
-    let (code, said) = cluster.tool(1, &words);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(1, &words);
+    assert_eq!(code, Some(0), "{output}");
     for member in 1..=3 {
         cluster.move_in(&lab, member);
         cluster.start(member);

@@ -11,13 +11,13 @@ fn user_commands_apply_to_all_members_and_never_show_passwords() {
     let file = file.to_str().unwrap();
     fs::write(file, "hush hush\n").unwrap();
     let words = |verb| ["user", verb, "alice", "--password-file", file];
-    let (code, said) = cluster.tool(owner, &words("passwd"));
-    assert!(code == Some(2) && said.contains("there is no user \"alice\""), "{said}");
-    let (code, said) = cluster.tool(owner, &words("add"));
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(owner, &words("passwd"));
+    assert!(code == Some(2) && output.contains("there is no user \"alice\""), "{output}");
+    let (code, output) = cluster.tool(owner, &words("add"));
+    assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(2);
-    let (code, said) = cluster.tool(owner, &words("add"));
-    assert!(code == Some(2) && said.contains("holdfast user passwd"), "{said}");
+    let (code, output) = cluster.tool(owner, &words("add"));
+    assert!(code == Some(2) && output.contains("holdfast user passwd"), "{output}");
 
     let (_, shown) = cluster.tool(owner, &["config", "show"]);
     assert!(shown.contains("password_digest") && !shown.contains("hush"), "{shown}");
@@ -28,14 +28,14 @@ fn user_commands_apply_to_all_members_and_never_show_passwords() {
     }
 
     fs::write(file, "another one\n").unwrap();
-    let (code, said) = cluster.tool(owner, &words("passwd"));
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(owner, &words("passwd"));
+    assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(3);
     let users = cluster.told(owner, &["user", "list"]).unwrap();
     assert_eq!(users["users"][0]["name"], "alice");
-    let (code, said) = cluster.tool(owner, &["user", "remove", "alice"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = cluster.tool(owner, &["user", "remove", "alice"]);
+    assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_revision(4);
-    let (_, said) = cluster.tool(owner, &["user", "list"]);
-    assert!(said.contains("No user is configured."), "{said}");
+    let (_, output) = cluster.tool(owner, &["user", "list"]);
+    assert!(output.contains("No user is configured."), "{output}");
 }

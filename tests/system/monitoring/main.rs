@@ -71,8 +71,8 @@ fn queries_of_alerts() -> Vec<(String, String)> {
 
 /// Starts Prometheus with the rules, for the exporters of all members.
 fn start_prometheus(watched: &Watched) -> Process {
-    let folder = watched.bed.folder("prometheus");
-    fs::create_dir_all(&folder).expect("a folder");
+    let dir = watched.testbed.folder("prometheus");
+    fs::create_dir_all(&dir).expect("a directory");
     let members = watched.cluster.numbers().into_iter().map(|it| watched.address(it));
     let members: Vec<String> = members.collect();
     let rules = monitoring("alerts.yml");
@@ -81,16 +81,16 @@ fn start_prometheus(watched: &Watched) -> Process {
          scrape_configs: [{{ job_name: holdfast, static_configs: [{{ targets: {members:?} }}] }}]\n",
         rules.display()
     );
-    let file = folder.join("prometheus.yml");
+    let file = dir.join("prometheus.yml");
     fs::write(&file, settings).expect("its settings");
     let words = [
         "prometheus".to_owned(),
         format!("--config.file={}", file.display()),
-        format!("--storage.tsdb.path={}", folder.join("data").display()),
+        format!("--storage.tsdb.path={}", dir.join("data").display()),
         format!("--web.listen-address={PROMETHEUS}"),
     ];
     let place = watched.place().expect("a place");
-    Process::start(place, "prometheus", &folder.join("log"), &[], &words).expect("it starts")
+    Process::start(place, "prometheus", &dir.join("log"), &[], &words).expect("the program starts")
 }
 
 #[test]
@@ -104,14 +104,14 @@ fn every_dashboard_and_alert_query_returns_data_from_a_real_scrape() {
     let rules = monitoring("alerts.yml").display().to_string();
     println!(
         "{}",
-        run("promtool", &["check", "rules", "--lint-fatal", &rules]).expect("sound rules")
+        run("promtool", &["check", "rules", "--lint-fatal", &rules]).expect("valid rules")
     );
 
     let options = WatchedOptions { programs: programs(), profile: Profile::Relaxed, tunnels: 20 };
     let mut watched = Watched::build(&options).expect("a cluster with traffic");
     let mut prometheus = start_prometheus(&watched);
     watched.be_busy(Duration::from_secs(5)).expect("there is traffic");
-    let owner = watched.fail_owner().expect("somebody takes over");
+    let owner = watched.fail_owner().expect("a member takes over");
     println!("member {owner} owns");
 
     let (dashboard, alerts) = (queries_of_dashboard(), queries_of_alerts());

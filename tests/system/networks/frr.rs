@@ -29,14 +29,14 @@ impl Frr {
         let fault = |e| TestbedError::file("prepare", Path::new("a folder for FRR"), e);
         let whole = tempfile::tempdir().map_err(fault)?;
         fs::set_permissions(whole.path(), Permissions::from_mode(0o755)).map_err(fault)?;
-        let folder = whole.path().join("frr");
-        let owner = ["install", "-d", "-o", "frr", "-g", "frr", &folder.display().to_string()];
+        let dir = whole.path().join("frr");
+        let owner = ["install", "-d", "-o", "frr", "-g", "frr", &dir.display().to_string()];
         host.run(&owner)?;
         let text = format!(
             "bfd\n profile fast\n  transmit-interval 50\n  receive-interval 50\n!\n{bgp}\n"
         );
-        let path = |name: &str| folder.join(name).display().to_string();
-        fs::write(folder.join("frr.conf"), text).map_err(fault)?;
+        let path = |name: &str| dir.join(name).display().to_string();
+        fs::write(dir.join("frr.conf"), text).map_err(fault)?;
         let mut daemons = Vec::new();
         for daemon in ["zebra", "bfdd", "bgpd"] {
             let mut words = vec![format!("{PROGRAMS}/{daemon}")];
@@ -44,17 +44,17 @@ impl Frr {
                 ("-f", path("frr.conf")),
                 ("-i", path(&format!("{daemon}.pid"))),
                 ("-z", path("zserv.api")),
-                ("--vty_socket", folder.display().to_string()),
+                ("--vty_socket", dir.display().to_string()),
                 ("--log", "stdout".to_owned()),
             ];
             let control = (daemon == "bfdd").then(|| ("--bfdctl", path("bfdd.sock")));
             for (option, value) in options.into_iter().chain(control) {
                 words.extend([option.to_owned(), value]);
             }
-            let log = folder.join(format!("{daemon}.log"));
+            let log = dir.join(format!("{daemon}.log"));
             daemons.push(Process::start(host, daemon, &log, &[], &words)?);
             // If zebra is not listening yet, the other daemons retry only after ten seconds.
-            let zebra = folder.join("zserv.api");
+            let zebra = dir.join("zserv.api");
             wait_until("zebra to listen", PATIENCE, || Ok(zebra.exists().then_some(())))?;
         }
         Ok(Self { _daemons: daemons, folder: whole })
@@ -77,8 +77,8 @@ impl Frr {
     /// then the router would not notice that a member was killed.
     pub(crate) fn is_settled(&self) -> bool {
         let json = |what| serde_json::from_str::<Value>(&self.show(what)).unwrap_or_default();
-        let told = json("bgp ipv4 unicast summary json");
-        let peers = told["peers"].as_object();
+        let output = json("bgp ipv4 unicast summary json");
+        let peers = output["peers"].as_object();
         let is_settled = |peer: &Value| {
             let uptime_ms = peer["peerUptimeMsec"].as_u64().unwrap_or_default();
             peer["state"] == "Established" && uptime_ms > SETTLED_AFTER_MS

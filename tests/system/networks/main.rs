@@ -43,20 +43,20 @@ struct Trunk {
 impl Trunk {
     /// Connects a member to a switch that carries the networks in `vlans`, each given as
     /// `ID=DEVICE`, on one port.
-    fn plug_in(bed: &Testbed, member: u8, vlans: &[&str]) -> Result<Self, TestbedError> {
-        let log = bed.folder(&format!("trunk{member}.log"));
+    fn plug_in(testbed: &Testbed, member: u8, vlans: &[&str]) -> Result<Self, TestbedError> {
+        let log = testbed.folder(&format!("trunk{member}.log"));
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/networks/trunk.py");
-        let mac = member_outside_mac(member).map(|octet| format!("{octet:02x}")).join(":");
+        let mac = member_outside_mac(member).map(|byte| format!("{byte:02x}")).join(":");
         let words = [&["/usr/bin/python3", script, TRUNK, &mac], vlans].concat();
-        let host = bed.topology.member(member)?;
+        let host = testbed.topology.member(member)?;
         let switch = start_ready(host, "switch", &log, &words)?;
         Ok(Self { log, _switch: switch })
     }
 
     /// Returns the switch's log lines about frames that the member sent outside its VLANs.
     fn strays(&self) -> String {
-        let said = fs::read_to_string(&self.log).expect("a log");
-        said.lines().filter(|line| line.contains("stray")).collect::<Vec<_>>().join("\n")
+        let output = fs::read_to_string(&self.log).expect("a log");
+        output.lines().filter(|line| line.contains("stray")).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -69,8 +69,8 @@ fn start_ready(
 ) -> Result<Process, TestbedError> {
     let process = Process::start(host, name, log, &[], words)?;
     wait_until(name, PATIENCE, || {
-        let said = fs::read_to_string(log).unwrap_or_default();
-        Ok(said.contains("ready").then_some(()))
+        let output = fs::read_to_string(log).unwrap_or_default();
+        Ok(output.contains("ready").then_some(()))
     })?;
     Ok(process)
 }
@@ -101,48 +101,48 @@ fn members_on_vlan_trunks_serve_and_fail_over() {
         limit_bytes_per_s: 1 << 20,
         ..Plan::default()
     };
-    let scene = plan.build_with(|cluster, bed| {
+    let setup = plan.build_with(|cluster, testbed| {
         // Member 1 has both networks on one trunk, member 2 has a trunk on the outside only, and
         // member 3 has no trunk.
-        trunks.push(Trunk::plug_in(bed, 1, &["100=outside", "200=inside"])?);
+        trunks.push(Trunk::plug_in(testbed, 1, &["100=outside", "200=inside"])?);
         let both = "net_af_packet0,iface=trunk\"\nvlan = ";
         change_ports(cluster, 1, [&format!("{both}100"), &format!("{both}200")])?;
-        trunks.push(Trunk::plug_in(bed, 2, &["100=outside"])?);
+        trunks.push(Trunk::plug_in(testbed, 2, &["100=outside"])?);
         change_ports(cluster, 2, [&format!("{both}100"), PORTS[1]])?;
-        cluster.start_all(bed)
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the members start");
-    scene.connect_all().expect("the tunnel comes up");
-    let download = scene.bed.start_download().expect("the download starts");
+    let mut setup = setup.expect("the members start");
+    setup.connect_all().expect("the tunnel comes up");
+    let download = setup.testbed.start_download().expect("the download starts");
     let mut owners = Vec::new();
     for _ in 0..3 {
-        let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-        scene.expect_traffic();
+        let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        setup.expect_traffic();
         owners.push(owner);
-        scene.cluster.kill(owner).expect("it runs");
-        scene.wait_for_new_owner(owner);
-        scene.cluster.bury(owner).expect("it is gone");
-        scene.cluster.start(&scene.bed, owner).expect("it starts again");
+        setup.cluster.kill(owner).expect("the member is killed");
+        setup.wait_for_new_owner(owner);
+        setup.cluster.bury(owner).expect("the killed member is reaped");
+        setup.cluster.start(&setup.testbed, owner).expect("the member starts");
     }
-    scene.wait_for("the end of the download", |_| download.is_done());
+    setup.wait_for("the end of the download", |_| download.is_done());
     let log = download.finish().expect("the download is known");
-    assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
+    assert_eq!(log.sha256, setup.testbed.content.sha256, "{:?}", log.failure);
     println!("owned one after the other: {owners:?}");
     for (trunk, member) in trunks.iter().zip([1, 2]) {
         assert_eq!(trunk.strays(), "", "member {member}");
-        assert!(scene.dropped(member, "other_vlan") > 0, "frames of others are counted");
+        assert!(setup.dropped(member, "other_vlan") > 0, "frames of others are counted");
     }
-    assert_wire_invariants(&scene.captured().outside().expect("captures are readable"));
+    assert_wire_invariants(&setup.captured().outside().expect("captures are readable"));
 }
 
 /// The interface to the second management network.
 const SECOND: &str = "mgmt2";
 
 /// Connects all members with a second management network and configures them to use it.
-fn connect_twice(cluster: &Cluster, bed: &Testbed) -> Result<(), TestbedError> {
-    let wires = &bed.topology.wires;
+fn connect_twice(cluster: &Cluster, testbed: &Testbed) -> Result<(), TestbedError> {
+    let wires = &testbed.topology.wires;
     wires.links("link add second type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set second up\n")?;
-    for (host, number) in bed.topology.members.iter().zip(1..) {
+    for (host, number) in testbed.topology.members.iter().zip(1..) {
         let end = format!("m{number}-second");
         host.links(&format!(
             "link add {SECOND} type veth peer name {end} netns {}\nlink set {SECOND} up\n\
@@ -162,80 +162,81 @@ fn connect_twice(cluster: &Cluster, bed: &Testbed) -> Result<(), TestbedError> {
 }
 
 /// Returns the problems in a member's status.
-fn problems(scene: &Scene, member: u8) -> String {
-    let status = scene.cluster.status(member).expect("a status");
+fn problems(setup: &Scene, member: u8) -> String {
+    let status = setup.cluster.status(member).expect("a status");
     status.0["problems"].to_string()
 }
 
 #[test]
 fn loss_of_either_management_network_causes_no_failover() {
     let plan = Plan { captured: true, ..Plan::default() };
-    let scene = plan.build_with(|cluster, bed| {
-        connect_twice(cluster, bed)?;
-        cluster.start_all(bed)
+    let setup = plan.build_with(|cluster, testbed| {
+        connect_twice(cluster, testbed)?;
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the members start");
-    scene.connect_all().expect("the tunnel comes up");
+    let mut setup = setup.expect("the members start");
+    setup.connect_all().expect("the tunnel comes up");
     for (bridge, failed) in
         [("management", "the first management link"), ("second", "the second management link")]
     {
-        let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-        scene.wait_for("both ways", |scene| {
-            !problems(scene, before).contains("management link to member")
+        let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        setup.wait_for("both ways", |setup| {
+            !problems(setup, before).contains("management link to member")
         });
-        let epoch = scene.owner().1;
-        let wires = &scene.bed.topology.wires;
+        let epoch = setup.owner().1;
+        let wires = &setup.testbed.topology.wires;
         wires.links(&format!("link set {bridge} down\n")).expect("the switch fails");
         // By the time the failure is reported, no connection over that network is left.
-        scene.wait_for("the failure to be told", |scene| problems(scene, before).contains(failed));
-        scene.expect_traffic();
-        assert_eq!(scene.owner(), (before, epoch), "{bridge}: the lease went on");
-        scene.cluster.kill(before).expect("it runs");
-        let next = scene.wait_for_new_owner(before);
+        setup.wait_for("the failure to be told", |setup| problems(setup, before).contains(failed));
+        setup.expect_traffic();
+        assert_eq!(setup.owner(), (before, epoch), "{bridge}: the lease went on");
+        setup.cluster.kill(before).expect("the member is killed");
+        let next = setup.wait_for_new_owner(before);
         println!("{bridge} down: member {next} follows member {before}");
-        scene.expect_traffic();
-        let wires = &scene.bed.topology.wires;
+        setup.expect_traffic();
+        let wires = &setup.testbed.topology.wires;
         wires.links(&format!("link set {bridge} up\n")).expect("the switch is back");
-        scene.cluster.bury(before).expect("it is gone");
-        scene.cluster.start(&scene.bed, before).expect("it starts again");
+        setup.cluster.bury(before).expect("the killed member is reaped");
+        setup.cluster.start(&setup.testbed, before).expect("the member starts");
     }
-    assert_wire_invariants(&scene.captured().outside().expect("captures are readable"));
+    assert_wire_invariants(&setup.captured().outside().expect("captures are readable"));
 }
 
 #[test]
 fn each_member_answers_pings_to_its_own_address_across_a_switchover() {
-    let scene = Plan::default().build_with(|cluster, bed| {
+    let setup = Plan::default().build_with(|cluster, testbed| {
         for member in 1..=3 {
             let ports = [("198.51.100", PORTS[0]), ("192.0.2", PORTS[1])];
             let ports =
                 ports.map(|(net, port)| format!("{port}\naddress = \"{net}.{}\"", 200 + member));
             change_ports(cluster, member, [&ports[0], &ports[1]])?;
         }
-        cluster.start_all(bed)
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the members start");
-    scene.connect_all().expect("the tunnel comes up");
-    let ping = |scene: &Scene| {
-        let target = scene.bed.topology.target(1).expect("a target");
+    let mut setup = setup.expect("the members start");
+    setup.connect_all().expect("the tunnel comes up");
+    let ping = |setup: &Scene| {
+        let target = setup.testbed.topology.target(1).expect("a target");
         for member in 1..=3 {
-            for (host, net) in [(&scene.bed.topology.client, "198.51.100"), (target, "192.0.2")] {
+            for (host, net) in [(&setup.testbed.topology.client, "198.51.100"), (target, "192.0.2")]
+            {
                 let address = format!("{net}.{}", 200 + member);
                 let answered = host.run(&["ping", "-c", "2", "-i", "0.2", "-w", "5", &address]);
-                answered.inspect_err(|_| scene.explain()).expect("it answers");
+                answered.inspect_err(|_| setup.explain()).expect("it answers");
             }
         }
     };
-    ping(&scene);
-    let before = scene.cluster.wait_until_warm(PATIENCE).expect("every member is fit");
-    scene.cluster.ask(before, &["handover"]).expect("it hands over");
-    ping(&scene);
-    scene.expect_traffic();
+    ping(&setup);
+    let before = setup.cluster.wait_until_warm(PATIENCE).expect("every member is healthy");
+    setup.cluster.ask(before, &["handover"]).expect("the switchover succeeds");
+    ping(&setup);
+    setup.expect_traffic();
 }
 
 #[test]
 fn cluster_forms_and_fails_over_on_an_ipv6_management_network() {
-    let scene = Plan::default().build_with(|cluster, bed| {
-        for (host, number) in bed.topology.members.iter().zip(1..) {
+    let setup = Plan::default().build_with(|cluster, testbed| {
+        for (host, number) in testbed.topology.members.iter().zip(1..) {
             host.run(&["sysctl", "-qw", "net.ipv6.conf.mgmt.disable_ipv6=0"])?;
             host.links(&format!("addr add fd99::{number}/64 dev mgmt nodad\n"))?;
         }
@@ -245,52 +246,52 @@ fn cluster_forms_and_fails_over_on_an_ipv6_management_network() {
                 text.replace(&before, &format!("\"[fd99::{number}]:{RAFT_PORT}\""))
             })
         })?;
-        cluster.start_all(bed)
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the members start");
-    scene.connect_all().expect("the tunnel comes up");
-    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-    let told = scene.cluster.ask(owner, &["cluster", "status"]).expect("a status").to_string();
-    assert!(told.contains("[fd99::2]") && !told.contains("10.99.0."), "{told}");
-    scene.lose(owner);
-    scene.expect_traffic();
+    let mut setup = setup.expect("the members start");
+    setup.connect_all().expect("the tunnel comes up");
+    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let output = setup.cluster.ask(owner, &["cluster", "status"]).expect("a status").to_string();
+    assert!(output.contains("[fd99::2]") && !output.contains("10.99.0."), "{output}");
+    setup.lose(owner);
+    setup.expect_traffic();
 }
 
 /// The neighbors have static entries for the MAC address of virtual router 51, so they ignore
 /// gratuitous ARP.
 #[test]
 fn virtual_mac_keeps_static_neighbors_working_after_a_failover() {
-    let scene = Plan { captured: true, ..Plan::default() }.build_with(|cluster, bed| {
+    let setup = Plan { captured: true, ..Plan::default() }.build_with(|cluster, testbed| {
         let named = "[addresses]\nvirtual_router_id = 51\n";
         for member in 1..=3 {
             change_settings(cluster, member, &[("[addresses]\n", named)])?;
         }
         let keep = |host: &Namespace, address: Ipv4Addr, device: &str| {
-            let (address, station) = (address.to_string(), "00:00:5e:00:01:33");
-            let words = ["ip", "neigh", "replace", &address, "lladdr", station, "dev", device];
+            let (address, mac) = (address.to_string(), "00:00:5e:00:01:33");
+            let words = ["ip", "neigh", "replace", &address, "lladdr", mac, "dev", device];
             host.run(&[&words[..], &["nud", "permanent"]].concat()).map(drop)
         };
-        keep(&bed.topology.client, COMMON, "outside")?;
+        keep(&testbed.topology.client, COMMON, "outside")?;
         for target in 1..=3 {
-            keep(bed.topology.target(target)?, INSIDE, "inside")?;
+            keep(testbed.topology.target(target)?, INSIDE, "inside")?;
         }
-        cluster.start_all(bed)
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the members start");
-    scene.connect_all().expect("the tunnel comes up");
-    scene.expect_traffic();
-    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-    scene.lose(owner);
-    scene.expect_traffic();
-    assert_wire_invariants(&scene.captured().outside().expect("captures are readable"));
+    let mut setup = setup.expect("the members start");
+    setup.connect_all().expect("the tunnel comes up");
+    setup.expect_traffic();
+    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    setup.lose(owner);
+    setup.expect_traffic();
+    assert_wire_invariants(&setup.captured().outside().expect("captures are readable"));
 }
 
 /// Starts an HTTP server for the members' health checks on a target.
-fn serve_health(bed: &Testbed, target: u8) -> Result<Process, TestbedError> {
-    let log = bed.folder(&format!("health{target}.log"));
+fn serve_health(testbed: &Testbed, target: u8) -> Result<Process, TestbedError> {
+    let log = testbed.folder(&format!("health{target}.log"));
     let words =
         ["/usr/bin/python3", "-u", "-m", "http.server", "8099", "--directory", "/proc/self/ns"];
-    let server = Process::start(bed.topology.target(target)?, "health", &log, &[], &words)?;
+    let server = Process::start(testbed.topology.target(target)?, "health", &log, &[], &words)?;
     // A server that is slow to start would fail its checks like the one that the test stops.
     wait_until("the health server", PATIENCE, || {
         Ok(server.last_words(usize::MAX).contains("Serving HTTP").then_some(()))
@@ -301,63 +302,64 @@ fn serve_health(bed: &Testbed, target: u8) -> Result<Process, TestbedError> {
 #[test]
 fn target_that_fails_its_health_check_gets_no_new_flows_until_it_recovers() {
     let mut health = Vec::new();
-    let scene = Plan::default().build_with(|cluster, bed| {
-        health = (1..=3).map(|target| serve_health(bed, target)).collect::<Result<_, _>>()?;
+    let setup = Plan::default().build_with(|cluster, testbed| {
+        health = (1..=3).map(|target| serve_health(testbed, target)).collect::<Result<_, _>>()?;
         for member in 1..=3 {
             let own = format!("\naddress = \"192.0.2.{}\"\nkernel = \"hfinside\"", 200 + member);
             change_ports(cluster, member, [PORTS[0], &format!("{}{own}", PORTS[1])])?;
             let checked = "[[target]]\ncheck = \"http:8099/\"\n";
             change_settings(cluster, member, &[("[[target]]\n", checked)])?;
         }
-        cluster.start_all(bed)
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the members start");
-    scene.connect_all().expect("the tunnel comes up");
-    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-    let healthy = |scene: &Scene, member: u8| {
-        let list = scene.cluster.ask(member, &["target", "list"]).expect("a list");
+    let mut setup = setup.expect("the members start");
+    setup.connect_all().expect("the tunnel comes up");
+    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let healthy = |setup: &Scene, member: u8| {
+        let list = setup.cluster.ask(member, &["target", "list"]).expect("a list");
         list["targets"][0]["healthy"].clone()
     };
-    scene.wait_for("the first target to be well", |scene| healthy(scene, owner) == true);
+    setup.wait_for("the first target to be well", |setup| healthy(setup, owner) == true);
     health.remove(0);
     for member in 1..=3 {
-        scene.wait_for("every member to see it", |scene| healthy(scene, member) == false);
+        setup.wait_for("every member to see it", |setup| healthy(setup, member) == false);
     }
-    let told = problems(&scene, owner);
-    assert!(told.contains("target target1 fails its health check"), "{told}");
-    let made = short_connections(&scene.bed.topology.client, 60).expect("threads start");
-    assert_eq!(made.failures, Vec::<String>::new());
-    assert_eq!(made.per_target.keys().collect::<Vec<_>>(), ["target2", "target3"]);
-    health.push(serve_health(&scene.bed, 1).expect("it starts"));
-    scene.wait_for("the first target to be well again", |scene| healthy(scene, owner) == true);
-    let made = short_connections(&scene.bed.topology.client, 60).expect("threads start");
-    assert_eq!(made.per_target.len(), 3, "{:?}", made.per_target);
+    let output = problems(&setup, owner);
+    assert!(output.contains("target target1 fails its health check"), "{output}");
+    let created = short_connections(&setup.testbed.topology.client, 60).expect("threads start");
+    assert_eq!(created.failures, Vec::<String>::new());
+    assert_eq!(created.per_target.keys().collect::<Vec<_>>(), ["target2", "target3"]);
+    health.push(serve_health(&setup.testbed, 1).expect("it starts"));
+    setup.wait_for("the first target to be well again", |setup| healthy(setup, owner) == true);
+    let created = short_connections(&setup.testbed.topology.client, 60).expect("threads start");
+    assert_eq!(created.per_target.len(), 3, "{:?}", created.per_target);
 }
 
 #[test]
 fn flow_to_a_mapped_port_survives_a_failover() {
     let plan = Plan { large_file_bytes: 8 << 20, limit_bytes_per_s: 1 << 20, ..Plan::default() };
-    let scene = plan.build_with(|cluster, bed| {
+    let setup = plan.build_with(|cluster, testbed| {
         let mapped = format!("\nmapped_ports = [\"8443 -> {HTTP_PORT}\"]\ninside_prefix");
         cluster.change_settings(|text| text.replace("\ninside_prefix", &mapped))?;
-        cluster.start_all(bed)
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the members start");
-    scene.connect_all().expect("the tunnel comes up");
-    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let mut setup = setup.expect("the members start");
+    setup.connect_all().expect("the tunnel comes up");
+    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
     let mapped = SocketAddrV4::new(COMMON, 8443);
-    let download = Download::start_at(&scene.bed.topology.client, mapped).expect("it starts");
-    scene.wait_for("its first octets", |_| download.bytes() > 0);
-    scene.lose(owner);
-    scene.wait_for("its end", |_| download.is_done());
+    let download =
+        Download::start_at(&setup.testbed.topology.client, mapped).expect("the download starts");
+    setup.wait_for("its first octets", |_| download.bytes() > 0);
+    setup.lose(owner);
+    setup.wait_for("its end", |_| download.is_done());
     let log = download.finish().expect("the download is known");
-    assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
+    assert_eq!(log.sha256, setup.testbed.content.sha256, "{:?}", log.failure);
 }
 
 /// Adds eight more common addresses (cluster VIPs), each in its own network behind one router.
-fn add_uplinks(cluster: &Cluster, bed: &Testbed) -> Result<Namespace, TestbedError> {
+fn add_uplinks(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, TestbedError> {
     let mac = [2, 0x68, 0x66, 0x0c, 0, 3];
-    let router = bed.topology.join_outside("uplinks", Ipv4Addr::new(198, 51, 100, 1), mac)?;
+    let router = testbed.topology.join_outside("uplinks", Ipv4Addr::new(198, 51, 100, 1), mac)?;
     let networks = (1..=8).map(|third| format!("addr add 203.0.{third}.1/24 dev outside\n"));
     router.links(&networks.collect::<String>())?;
     for setting in ["ip_forward=1", "conf.all.rp_filter=0", "conf.outside.rp_filter=0"] {
@@ -367,43 +369,43 @@ fn add_uplinks(cluster: &Cluster, bed: &Testbed) -> Result<Namespace, TestbedErr
     for scope in ["all", "outside"] {
         router.run(&["sysctl", "-qw", &format!("net.ipv4.conf.{scope}.send_redirects=0")])?;
     }
-    let further: Vec<String> =
+    let additional: Vec<String> =
         (1..=8).map(|third| format!("\"203.0.{third}.100/24 via 203.0.{third}.1\"")).collect();
-    let further = format!("\nfurther_common = [{}]\ninside_prefix", further.join(", "));
-    cluster.change_settings(|text| text.replace("\ninside_prefix", &further))?;
+    let additional = format!("\nfurther_common = [{}]\ninside_prefix", additional.join(", "));
+    cluster.change_settings(|text| text.replace("\ninside_prefix", &additional))?;
     Ok(router)
 }
 
 #[test]
 fn additional_common_address_uses_its_own_gateway_and_survives_a_failover() {
     let mut router = None;
-    let further = |third| Ipv4Addr::new(203, 0, third, 100);
+    let additional = |third| Ipv4Addr::new(203, 0, third, 100);
     let plan = Plan {
-        connection: Connection { gateway: further(1), ..Connection::default() },
-        settings: format!("common = \"{}\"", further(1)),
+        connection: Connection { gateway: additional(1), ..Connection::default() },
+        settings: format!("common = \"{}\"", additional(1)),
         captured: true,
         large_file_bytes: 8 << 20,
         limit_bytes_per_s: 1 << 20,
         ..Plan::default()
     };
-    let scene = plan.build_with(|cluster, bed| {
-        router = Some(add_uplinks(cluster, bed)?);
-        bed.topology.client.links("route add 203.0.0.0/16 via 198.51.100.1\n")?;
-        cluster.start_all(bed)
+    let setup = plan.build_with(|cluster, testbed| {
+        router = Some(add_uplinks(cluster, testbed)?);
+        testbed.topology.client.links("route add 203.0.0.0/16 via 198.51.100.1\n")?;
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the members start");
-    scene.connect_all().expect("the tunnel comes up");
-    let download = scene.bed.start_download().expect("the download starts");
-    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-    scene.cluster.kill(owner).expect("it runs");
-    scene.wait_for_new_owner(owner);
-    scene.cluster.bury(owner).expect("it is gone");
-    scene.wait_for("the end of the download", |_| download.is_done());
+    let mut setup = setup.expect("the members start");
+    setup.connect_all().expect("the tunnel comes up");
+    let download = setup.testbed.start_download().expect("the download starts");
+    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    setup.cluster.kill(owner).expect("the member is killed");
+    setup.wait_for_new_owner(owner);
+    setup.cluster.bury(owner).expect("the killed member is reaped");
+    setup.wait_for("the end of the download", |_| download.is_done());
     let log = download.finish().expect("the download is known");
-    assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
-    scene.client.rekey_child().expect("a rekey starts");
-    scene.expect_traffic();
-    assert_wire_invariants(&scene.captured().outside().expect("captures are readable"));
+    assert_eq!(log.sha256, setup.testbed.content.sha256, "{:?}", log.failure);
+    setup.client.rekey_child().expect("a rekey starts");
+    setup.expect_traffic();
+    assert_wire_invariants(&setup.captured().outside().expect("captures are readable"));
     drop(router);
 }
 
@@ -412,15 +414,15 @@ const CABLES: [&str; 2] = ["cable0", "cable1"];
 
 /// Starts the members with a bond of two links as the first member's outside port. The links are
 /// connected after the member has created them.
-fn start_with_bond(cluster: &mut Cluster, bed: &Testbed) -> Result<Process, TestbedError> {
+fn start_with_bond(cluster: &mut Cluster, testbed: &Testbed) -> Result<Process, TestbedError> {
     let bond = "net_bonding0,mode=1,slave=net_tap0,slave=net_tap1\"";
     change_ports(cluster, 1, [bond, PORTS[1]])?;
     let [first, second] = CABLES;
     let devices =
         format!("[dpdk]\ndevices = [\"net_tap0,iface={first}\", \"net_tap1,iface={second}\"]\n");
     change_settings(cluster, 1, &[("[dpdk]\n", &devices)])?;
-    cluster.start_all(bed)?;
-    let host = bed.topology.member(1)?;
+    cluster.start_all(testbed)?;
+    let host = testbed.topology.member(1)?;
     wait_until("the links of the bond", PATIENCE, || {
         Ok(CABLES
             .iter()
@@ -428,35 +430,35 @@ fn start_with_bond(cluster: &mut Cluster, bed: &Testbed) -> Result<Process, Test
             .then_some(()))
     })?;
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/networks/hub.py");
-    let log = bed.folder("hub.log");
+    let log = testbed.folder("hub.log");
     let words = [&["/usr/bin/python3", script, "outside"][..], &CABLES].concat();
     start_ready(host, "hub", &log, &words)
 }
 
 #[test]
-fn a_member_serves_through_a_bond() {
+fn member_serves_traffic_through_a_bonded_port() {
     let mut hub = None;
-    let scene = Plan::default().build_with(|cluster, bed| {
-        hub = Some(start_with_bond(cluster, bed)?);
+    let setup = Plan::default().build_with(|cluster, testbed| {
+        hub = Some(start_with_bond(cluster, testbed)?);
         Ok(())
     });
-    let mut scene = scene.expect("the members start");
-    scene.connect_all().expect("the tunnel comes up");
-    let owner = scene.cluster.wait_until_warm(PATIENCE).expect("every member is fit");
+    let mut setup = setup.expect("the members start");
+    setup.connect_all().expect("the tunnel comes up");
+    let owner = setup.cluster.wait_until_warm(PATIENCE).expect("every member is healthy");
     if owner != 1 {
-        scene.cluster.ask(owner, &["handover", "--to", "1"]).expect("it hands over");
+        setup.cluster.ask(owner, &["handover", "--to", "1"]).expect("the switchover succeeds");
     }
-    scene.expect_traffic();
-    assert_eq!(scene.owner().0, 1);
+    setup.expect_traffic();
+    assert_eq!(setup.owner().0, 1);
     drop(hub);
 }
 
 /// Puts each member in its own outside network, behind a router that provides the only route to the
 /// clients.
-fn separate(cluster: &Cluster, bed: &Testbed) -> Result<Namespace, TestbedError> {
-    let wires = &bed.topology.wires;
+fn separate(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, TestbedError> {
+    let wires = &testbed.topology.wires;
     let mac = [2, 0x68, 0x66, 0x0c, 0, 2];
-    let router = bed.topology.join_outside("spine", Ipv4Addr::new(198, 51, 100, 1), mac)?;
+    let router = testbed.topology.join_outside("spine", Ipv4Addr::new(198, 51, 100, 1), mac)?;
     // Clients send ARP requests for the common address on their own network, so the router needs
     // proxy ARP.
     for setting in [
@@ -490,7 +492,7 @@ fn separate(cluster: &Cluster, bed: &Testbed) -> Result<Namespace, TestbedError>
 }
 
 /// Starts BGP between the router and every member, as described in docs/networks.md.
-fn route(bed: &Testbed, router: &Namespace) -> Result<Vec<Frr>, TestbedError> {
+fn route(testbed: &Testbed, router: &Namespace) -> Result<Vec<Frr>, TestbedError> {
     let common = format!("{COMMON}/32");
     let filter = format!(
         "ip prefix-list C permit {common}\nroute-map C permit 1\n match ip address prefix-list C\n!\n"
@@ -519,7 +521,7 @@ fn route(bed: &Testbed, router: &Namespace) -> Result<Vec<Frr>, TestbedError> {
              redistribute kernel\n  neighbor {spine} route-map C out\n exit-address-family\n!",
             neighbour(&spine, 65000)
         );
-        let host = bed.topology.member(member)?;
+        let host = testbed.topology.member(member)?;
         all.push(Frr::start(host, &text)?);
     }
     Ok(all)
@@ -529,14 +531,14 @@ fn route(bed: &Testbed, router: &Namespace) -> Result<Vec<Frr>, TestbedError> {
 fn bgp_route_to_the_common_address_follows_the_owner() {
     let mut routers = None;
     let plan = Plan { large_file_bytes: 12 << 20, limit_bytes_per_s: 1 << 20, ..Plan::default() };
-    let scene = plan.build_with(|cluster, bed| {
-        let router = separate(cluster, bed)?;
-        cluster.start_all(bed)?;
-        let daemons = route(bed, &router)?;
+    let setup = plan.build_with(|cluster, testbed| {
+        let router = separate(cluster, testbed)?;
+        cluster.start_all(testbed)?;
+        let daemons = route(testbed, &router)?;
         routers = Some((daemons, router));
         Ok(())
     });
-    let mut scene = scene.expect("the members start");
+    let mut setup = setup.expect("the members start");
     let (daemons, router) = routers.expect("there is a router");
     let leads_to = |member: u8| {
         let routes = router.run(&["ip", "route", "show", &COMMON.to_string()]).unwrap_or_default();
@@ -547,39 +549,39 @@ fn bgp_route_to_the_common_address_follows_the_owner() {
         let describe = |frr: &Frr| println!("{}", frr.describe());
         met.inspect_err(|_| daemons.iter().for_each(describe)).expect("in time");
     };
-    let first = scene.owner().0;
+    let first = setup.owner().0;
     // FRR only sometimes misses the address of a new interface, so check directly that the member
     // repeats it.
-    let notifications = scene.bed.folder("addresses.log");
-    let host = scene.bed.topology.member(first).expect("a member");
+    let notifications = setup.testbed.folder("addresses.log");
+    let host = setup.testbed.topology.member(first).expect("a member");
     let monitor = Process::start(host, "ip", &notifications, &[], &["ip", "monitor", "address"]);
     let monitor = monitor.expect("the monitor starts");
     wait_for_frr("a route to the owner", &|| leads_to(first));
-    scene.connect_all().expect("the tunnel comes up");
-    scene.wait_for("a repeated address notification", |_| {
+    setup.connect_all().expect("the tunnel comes up");
+    setup.wait_for("a repeated address notification", |_| {
         monitor.last_words(10).contains(&format!("inet 10.1.{first}.2/24"))
     });
     drop(monitor);
-    let download = scene.bed.start_download().expect("the download starts");
+    let download = setup.testbed.start_download().expect("the download starts");
     for _ in 0..2 {
-        let before = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+        let before = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
         // Ask the members' daemons, because the router takes a moment to notice that a member was
         // killed.
         wait_for_frr("every member's BGP session", &|| daemons[1..].iter().all(Frr::is_settled));
-        let at = scene.cluster.kill(before).expect("it runs");
-        let next = scene.wait_for_new_owner(before);
+        let at = setup.cluster.kill(before).expect("the member is killed");
+        let next = setup.wait_for_new_owner(before);
         wait_for_frr("a route to the next owner", &|| leads_to(next));
         println!(
             "{next} after {before}: its route stands {:.0} ms after the kill",
             Wall::now().ms_since(at)
         );
-        scene.cluster.bury(before).expect("it is gone");
-        scene.cluster.start(&scene.bed, before).expect("it starts again");
+        setup.cluster.bury(before).expect("the killed member is reaped");
+        setup.cluster.start(&setup.testbed, before).expect("the member starts");
     }
-    scene.wait_for("the end of the download", |_| download.is_done());
+    setup.wait_for("the end of the download", |_| download.is_done());
     let log = download.finish().expect("the download is known");
-    assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
-    scene.expect_traffic();
+    assert_eq!(log.sha256, setup.testbed.content.sha256, "{:?}", log.failure);
+    setup.expect_traffic();
     drop((daemons, router));
 }
 
@@ -588,6 +590,6 @@ fn aws_hook_moves_the_address_through_the_cloud_api() {
     let root = env!("CARGO_MANIFEST_DIR");
     let script = format!("{root}/tests/system/networks/cloud/test_move_address.py");
     let hook = format!("{root}/appliance/dist/package/examples/move-address-aws");
-    let told = holdfast_testbed::process::run("/usr/bin/python3", &[&script, &hook]);
-    println!("{}", told.expect("every case is well"));
+    let output = holdfast_testbed::process::run("/usr/bin/python3", &[&script, &hook]);
+    println!("{}", output.expect("every case passes"));
 }

@@ -27,9 +27,9 @@ const FAR: &str = "10.20.0.13";
 const FAR_V6: &str = "fd20::13";
 
 /// Moves the third target to a network that can be reached only through a router.
-fn move_behind_router(cluster: &Cluster, bed: &Testbed) -> Result<Namespace, TestbedError> {
-    let (wires, target) = (&bed.topology.wires, bed.topology.target(3)?);
-    let router = bed.topology.join_inside("router", ROUTER, [2, 0x68, 0x66, 0x0c, 0, 1])?;
+fn move_behind_router(cluster: &Cluster, testbed: &Testbed) -> Result<Namespace, TestbedError> {
+    let (wires, target) = (&testbed.topology.wires, testbed.topology.target(3)?);
+    let router = testbed.topology.join_inside("router", ROUTER, [2, 0x68, 0x66, 0x0c, 0, 1])?;
     wires.links(
         "link add far type bridge forward_delay 0 stp_state 0 mcast_snooping 0\nlink set far up\n",
     )?;
@@ -53,7 +53,7 @@ fn move_behind_router(cluster: &Cluster, bed: &Testbed) -> Result<Namespace, Tes
         text.replace(&format!("{old}"), FAR)
             .replace("\ninside_prefix", &format!("\ninside_gateway = \"{ROUTER}\"\ninside_prefix"))
     })?;
-    let path = bed.folder("cluster").join("target3.toml");
+    let path = testbed.folder("cluster").join("target3.toml");
     let text = fs::read_to_string(&path).map_err(|e| TestbedError::file("read", &path, e))?;
     let text = text
         .replace(&format!("{old}"), FAR)
@@ -72,30 +72,34 @@ fn target_behind_a_router_keeps_its_flows_across_a_failover() {
         limit_bytes_per_s: 1 << 20,
         ..Plan::default()
     };
-    let scene = plan.build_with(|cluster, bed| {
-        router = Some(move_behind_router(cluster, bed)?);
-        cluster.start_all(bed)
+    let setup = plan.build_with(|cluster, testbed| {
+        router = Some(move_behind_router(cluster, testbed)?);
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the members start");
-    scene.connect_all().expect("the tunnel comes up");
-    let download = scene.bed.start_download_from("target3").expect("the download starts");
-    let owner = scene.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
-    let_pass(Duration::from_secs(1)).expect("it runs");
-    scene.cluster.kill(owner).expect("it runs");
-    scene.wait_for_new_owner(owner);
-    scene.cluster.bury(owner).expect("it is gone");
-    scene.wait_for("the end of the download", |_| download.is_done());
+    let mut setup = setup.expect("the members start");
+    setup.connect_all().expect("the tunnel comes up");
+    let download = setup.testbed.start_download_from("target3").expect("the download starts");
+    let owner = setup.cluster.wait_until_ready(PATIENCE).expect("every member is ready");
+    let_pass(Duration::from_secs(1)).expect("the wait is not interrupted");
+    setup.cluster.kill(owner).expect("the member is killed");
+    setup.wait_for_new_owner(owner);
+    setup.cluster.bury(owner).expect("the killed member is reaped");
+    setup.wait_for("the end of the download", |_| download.is_done());
     let log = download.finish().expect("the download is known");
-    assert_eq!(log.sha256, scene.bed.content.sha256, "{:?}", log.failure);
-    scene.expect_traffic();
-    assert_wire_invariants(&scene.captured().outside().expect("captures are readable"));
+    assert_eq!(log.sha256, setup.testbed.content.sha256, "{:?}", log.failure);
+    setup.expect_traffic();
+    assert_wire_invariants(&setup.captured().outside().expect("captures are readable"));
     drop(router);
 }
 
 /// Enables IPv6 on the router and the third target, and delivers marked packets to that target over
 /// IPv6.
-fn route_ipv6(cluster: &Cluster, bed: &Testbed, router: &Namespace) -> Result<(), TestbedError> {
-    let target = bed.topology.target(3)?;
+fn route_ipv6(
+    cluster: &Cluster,
+    testbed: &Testbed,
+    router: &Namespace,
+) -> Result<(), TestbedError> {
+    let target = testbed.topology.target(3)?;
     [router, target].into_iter().for_each(allow_ipv6);
     router.run(&["sysctl", "-qw", "net.ipv6.conf.all.forwarding=1"])?;
     router.links(&format!(
@@ -109,7 +113,7 @@ fn route_ipv6(cluster: &Cluster, bed: &Testbed, router: &Namespace) -> Result<()
         text.replace(FAR, FAR_V6)
             .replace("\ninside_prefix", "\ninside_prefix_ipv6 = \"fd00::/64\"\ninside_prefix")
     })?;
-    let path = bed.folder("cluster").join("target3.toml");
+    let path = testbed.folder("cluster").join("target3.toml");
     let text = fs::read_to_string(&path).map_err(|e| TestbedError::file("read", &path, e))?;
     let text = text
         .replace(FAR, FAR_V6)
@@ -126,35 +130,35 @@ fn ipv6_reaches_a_target_behind_a_router_before_and_after_a_failover() {
     let connection = Connection { child_settings: selectors, ..Connection::default() };
     let plan = Plan { delivery: Some(Delivery::Marked), connection, ..Plan::default() };
     let mut router = None;
-    let scene = plan.build_with(|cluster, bed| {
-        let router = router.insert(move_behind_router(cluster, bed)?);
-        route_ipv6(cluster, bed, router)?;
-        cluster.start_all(bed)
+    let setup = plan.build_with(|cluster, testbed| {
+        let router = router.insert(move_behind_router(cluster, testbed)?);
+        route_ipv6(cluster, testbed, router)?;
+        cluster.start_all(testbed)
     });
-    let mut scene = scene.expect("the members start");
-    let (client, over) = (&scene.bed.topology.client, Arc::new(AtomicBool::new(false)));
-    let followers = scene.followers.as_mut().expect("they run");
-    for (number, target) in (1..).zip(&scene.bed.topology.targets) {
-        serve_target_number(target, "inside", number, &over);
+    let mut setup = setup.expect("the members start");
+    let (client, stop) = (&setup.testbed.topology.client, Arc::new(AtomicBool::new(false)));
+    let agents = setup.followers.as_mut().expect("the agents run");
+    for (number, target) in (1..).zip(&setup.testbed.topology.targets) {
+        serve_target_number(target, "inside", number, &stop);
         if number == 3 {
             // This target must reach the members' network only through its router.
             let apart = "route del fd77::/64\naddr del fd00::3/64 dev inside\n";
-            target.links(apart).expect("they are there");
+            target.links(apart).expect("the ip commands succeed");
         }
-        followers.serve_ipv6(&scene.bed, number).expect("it starts anew");
+        agents.serve_ipv6(&setup.testbed, number).expect("the member restarts");
     }
     allow_ipv6(client);
     client.links(&format!("addr add {CLIENT_INNER_V6}/128 dev lo nodad\n")).expect("an address");
-    scene.connect_all().expect("the tunnel comes up");
+    setup.connect_all().expect("the tunnel comes up");
     let every_target = BTreeSet::from([1, 2, 3]);
-    scene.wait_for("answers of every target", |scene| {
-        responding_targets(&scene.bed.topology.client, 40) == every_target
+    setup.wait_for("answers of every target", |setup| {
+        responding_targets(&setup.testbed.topology.client, 40) == every_target
     });
-    let (owner, _) = scene.owner();
-    scene.cluster.kill(owner).expect("it runs");
-    scene.wait_for("answers through another owner", |scene| {
-        responding_targets(&scene.bed.topology.client, 40) == every_target
+    let (owner, _) = setup.owner();
+    setup.cluster.kill(owner).expect("the member is killed");
+    setup.wait_for("answers through another owner", |setup| {
+        responding_targets(&setup.testbed.topology.client, 40) == every_target
     });
-    over.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     drop(router);
 }

@@ -38,8 +38,8 @@ pub(super) fn terms(
     Ok(terms)
 }
 
-/// Our certificates: first those for the earliest of our identities, and otherwise in the order of
-/// the configuration.
+/// The gateway's certificates for EAP-TLS. Certificates that match an earlier gateway identity come
+/// first, and ties keep the order of the configuration.
 #[derive(Debug)]
 struct Own(Vec<(Arc<Credential>, Arc<CertifiedKey>)>);
 
@@ -56,15 +56,15 @@ impl Own {
 }
 
 impl ResolvesServerCert for Own {
-    /// Ranks as IKE does: the name that the client asks for comes first, then validity, then our
-    /// own identities.
+    /// Chooses the gateway's certificate by the same ranking as IKE: the name that the client asks
+    /// for comes first, then validity, then our own identities.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let asked = hello.server_name().map(|name| Name::Dns(name.to_owned()));
+        let pending = hello.server_name().map(|name| Name::Dns(name.to_owned()));
         let unix_s = crate::common::clock::unix_ms() / 1_000;
         let schemes = hello.signature_schemes();
         let usable = self.0.iter().filter(|(_, it)| it.key.choose_scheme(schemes).is_some());
         let best = usable.min_by_key(|(credential, _)| {
-            let is_asked_for = asked.as_ref().is_some_and(|it| credential.names().contains(it));
+            let is_asked_for = pending.as_ref().is_some_and(|it| credential.names().contains(it));
             let (since, until) = credential.validity();
             (!is_asked_for, !(since..=until).contains(&unix_s))
         });

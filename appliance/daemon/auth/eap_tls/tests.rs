@@ -18,9 +18,9 @@ fn peer() -> SocketAddr {
     ([198, 51, 100, 7], 4500).into()
 }
 
-fn server(gateway: &str, authority: &str) -> TlsServer {
+fn server(gateway: &str, ca: &str) -> TlsServer {
     let mut connection = Connection::new("people", SecretBytes::new(Vec::new()));
-    connection.remote_auth = RemoteAuth::EapTls(trust(authority).unwrap());
+    connection.remote_auth = RemoteAuth::EapTls(trust(ca).unwrap());
     TlsServer::new(&[connection], &[credential(gateway).unwrap()], Vec::new())
 }
 
@@ -83,11 +83,11 @@ impl User {
                 Heard::Nothing | Heard::Piece => return self.pieces.response(request),
             }
         }
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         while self.tls.wants_write() {
-            self.tls.write_tls(&mut said).unwrap();
+            self.tls.write_tls(&mut output).unwrap();
         }
-        self.pieces.say(said);
+        self.pieces.say(output);
         self.pieces.response(request)
     }
 
@@ -109,7 +109,7 @@ fn log_in(
     replaced_after: usize,
 ) -> (Result<Box<Success>, holdfast_eap::Failure>, usize) {
     let (mut ours, mut request) = Authenticator::begin(Offer::Certificates, "", 0);
-    let mut told = None;
+    let mut reported = None;
     for count in 1.. {
         if count == replaced_after {
             server.handshakes.clear();
@@ -124,10 +124,13 @@ fn log_in(
         }
         match reply {
             Reply::Request { packet, .. } => request = packet,
-            Reply::Alert { packet, reason } => (request, told) = (packet, Some(reason)),
+            Reply::Alert { packet, reason } => (request, reported) = (packet, Some(reason)),
             Reply::Success(success) => return (Ok(success), count),
             Reply::Failure { reason, .. } => {
-                assert!(told.is_none_or(|told| told == reason), "{told:?}, then {reason:?}");
+                assert!(
+                    reported.is_none_or(|reported| reported == reason),
+                    "{reported:?}, then {reason:?}"
+                );
                 return (Err(reason), count);
             }
             other => panic!("{other:?}"),
@@ -157,13 +160,13 @@ fn eap_tls_login_succeeds_with_tls_1_2_and_1_3() {
 fn eap_tls_login_with_a_missing_or_untrusted_certificate_fails_with_the_reason() {
     use CertificateFault as Fault;
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
-        for (client, believes, authority, expected) in [
+        for (client, believes, ca, expected) in [
             (None, AUTHORITY, AUTHORITY, Fault::Missing),
             (Some(STRANGER), AUTHORITY, AUTHORITY, Fault::Untrusted),
             (Some(CLIENT), OTHER_AUTHORITY, AUTHORITY, Fault::Refused),
         ] {
             let mut user = User::new(client, believes, version);
-            let mut server = server(GATEWAY, authority);
+            let mut server = server(GATEWAY, ca);
             let (outcome, _) = log_in(&mut server, &mut user, 0);
             let reason = holdfast_eap::Failure::Certificate(expected);
             assert_eq!(outcome.map(|success| success.identity), Err(reason), "{version:?}");
@@ -196,8 +199,8 @@ fn abandoned_eap_tls_handshakes_expire_and_free_their_slots() {
         let mut user = User::new(Some(CLIENT), AUTHORITY, &rustls::version::TLS13);
         let eap = user.answer(&[1, 1, 0, 6, TLS, 0x20]);
         let user_name = String::new();
-        let question = Question { user_name, eap, conversation: None, is_for_tls: true };
-        server.ask(Nanos::from_ms(ms), IkeSpi(ike), peer(), &question);
+        let request = Question { user_name, eap, conversation: None, is_for_tls: true };
+        server.ask(Nanos::from_ms(ms), IkeSpi(ike), peer(), &request);
         matches!(server.poll_answer(), Some((_, Answer::Challenge { .. })))
     };
     assert!((0..500).all(|ike| begin(&mut server, 1, ike)));
@@ -210,8 +213,8 @@ fn abandoned_eap_tls_handshakes_expire_and_free_their_slots() {
 /// work.
 fn start(server: &mut TlsServer, ike: u64, host: u8) {
     let eap = vec![2, 1, 0, 11, TLS, 0xc0, 0, 0, 0, 200, 0x16];
-    let question = Question { user_name: String::new(), eap, conversation: None, is_for_tls: true };
-    server.ask(Nanos::from_ms(1), IkeSpi(ike), ([192, 0, 2, host], 4500).into(), &question);
+    let request = Question { user_name: String::new(), eap, conversation: None, is_for_tls: true };
+    server.ask(Nanos::from_ms(1), IkeSpi(ike), ([192, 0, 2, host], 4500).into(), &request);
 }
 
 /// Returns the logins that are answered with a challenge, in order.
@@ -233,7 +236,7 @@ fn a_user_logs_in_while_other_sources_fill_the_table_of_handshakes() {
 }
 
 #[test]
-fn logins_beyond_the_share_of_a_source_wait_and_delay_no_other_source() {
+fn eap_tls_logins_over_a_sources_limit_wait_without_delaying_other_sources() {
     let mut server = server(GATEWAY, AUTHORITY);
     (0..1_000).for_each(|ike| start(&mut server, ike, 1));
     start(&mut server, 5_000, 2);
@@ -245,15 +248,15 @@ fn logins_beyond_the_share_of_a_source_wait_and_delay_no_other_source() {
 
 #[test]
 fn eap_tls_server_picks_an_unexpired_certificate_for_its_own_name() {
-    let made = |name: &str, until: i32| {
+    let created = |name: &str, until: i32| {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut parameters = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
         parameters.not_after = rcgen::date_time_ymd(until, 1, 1);
         credential(&(parameters.self_signed(&key).unwrap().pem() + &key.serialize_pem())).unwrap()
     };
     let all = [
-        made("gateway.example.org", 2021),
-        made("other.example.org", 2120),
+        created("gateway.example.org", 2021),
+        created("other.example.org", 2120),
         credential(GATEWAY).unwrap(),
     ];
     let mut connection = Connection::new("people", SecretBytes::new(Vec::new()));
@@ -269,7 +272,7 @@ fn eap_tls_server_picks_an_unexpired_certificate_for_its_own_name() {
 }
 
 #[test]
-fn the_reason_for_a_refusal_comes_with_the_alert_because_clients_leave_at_once() {
+fn eap_tls_refusal_reason_is_reported_together_with_the_tls_alert() {
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         let mut server = server(GATEWAY, AUTHORITY);
         let mut user = User::new(Some(STRANGER), AUTHORITY, version);

@@ -101,8 +101,8 @@ impl AccountingQueue {
 
     /// Returns the time at which the next record can be sent.
     pub(super) fn due(&self) -> Option<Nanos> {
-        let under_way = self.messages.len().saturating_sub(self.due.len());
-        self.due.first().map(|(due, _)| *due).filter(|_| under_way < UNDER_WAY_MAX)
+        let in_progress = self.messages.len().saturating_sub(self.due.len());
+        self.due.first().map(|(due, _)| *due).filter(|_| in_progress < UNDER_WAY_MAX)
     }
 }
 
@@ -125,43 +125,43 @@ mod tests {
         }
     }
 
-    fn sent(ledger: &mut AccountingQueue, s: u64) -> Vec<(u64, Accounting)> {
-        std::iter::from_fn(|| ledger.next_due(Nanos::from_secs(s))).collect()
+    fn sent(accounting: &mut AccountingQueue, s: u64) -> Vec<(u64, Accounting)> {
+        std::iter::from_fn(|| accounting.next_due(Nanos::from_secs(s))).collect()
     }
 
     #[test]
     fn accounting_records_carry_their_delay_and_supersede_interim_updates() {
-        let mut ledger = AccountingQueue::default();
-        ledger.write(Nanos::ZERO, accounting("a", Status::Start));
+        let mut queue = AccountingQueue::default();
+        queue.write(Nanos::ZERO, accounting("a", Status::Start));
         for (s, interim_s) in [(10, 10), (20, 20)] {
-            ledger.write(Nanos::from_secs(s), accounting("a", Status::Interim(interim_s)));
+            queue.write(Nanos::from_secs(s), accounting("a", Status::Interim(interim_s)));
         }
-        let first = sent(&mut ledger, 20);
-        let told: Vec<_> = first.iter().map(|(_, it)| (it.status, it.delay_s)).collect();
-        assert_eq!(told, [(Status::Start, 20), (Status::Interim(20), 0)]);
-        assert!(ledger.has(first[0].0) && !ledger.has(1) && ledger.due().is_none());
-        ledger.answered(Nanos::from_secs(28), first[0].0, true);
+        let first = sent(&mut queue, 20);
+        let reported: Vec<_> = first.iter().map(|(_, it)| (it.status, it.delay_s)).collect();
+        assert_eq!(reported, [(Status::Start, 20), (Status::Interim(20), 0)]);
+        assert!(queue.has(first[0].0) && !queue.has(1) && queue.due().is_none());
+        queue.answered(Nanos::from_secs(28), first[0].0, true);
         // The Stop record supersedes the unanswered interim update, which is not sent again.
         let end = Status::Stop(25, Cause::UserRequest);
-        ledger.answered(Nanos::from_secs(28), first[1].0, false);
-        ledger.write(Nanos::from_secs(29), accounting("a", end));
-        let last = sent(&mut ledger, 60);
-        let told: Vec<_> = last.iter().map(|(_, it)| (it.status, it.delay_s)).collect();
-        assert_eq!(told, [(end, 31)]);
-        ledger.answered(Nanos::from_secs(61), last[0].0, true);
-        assert!(ledger.messages.is_empty() && ledger.due.is_empty() && ledger.interims.is_empty());
+        queue.answered(Nanos::from_secs(28), first[1].0, false);
+        queue.write(Nanos::from_secs(29), accounting("a", end));
+        let last = sent(&mut queue, 60);
+        let reported: Vec<_> = last.iter().map(|(_, it)| (it.status, it.delay_s)).collect();
+        assert_eq!(reported, [(end, 31)]);
+        queue.answered(Nanos::from_secs(61), last[0].0, true);
+        assert!(queue.messages.is_empty() && queue.due.is_empty() && queue.interims.is_empty());
     }
 
     #[test]
     fn queued_and_outstanding_accounting_records_are_bounded() {
-        let mut ledger = AccountingQueue::default();
+        let mut queue = AccountingQueue::default();
         for number in 0..60_000 {
-            ledger.write(Nanos::ZERO, accounting(&number.to_string(), Status::Start));
+            queue.write(Nanos::ZERO, accounting(&number.to_string(), Status::Start));
         }
-        assert_eq!(ledger.messages.len(), MESSAGES_MAX);
-        let under_way = sent(&mut ledger, 1);
-        assert_eq!(under_way.len(), UNDER_WAY_MAX);
-        ledger.answered(Nanos::from_secs(2), under_way[0].0, true);
-        assert_eq!(sent(&mut ledger, 2).len(), 1);
+        assert_eq!(queue.messages.len(), MESSAGES_MAX);
+        let in_progress = sent(&mut queue, 1);
+        assert_eq!(in_progress.len(), UNDER_WAY_MAX);
+        queue.answered(Nanos::from_secs(2), in_progress[0].0, true);
+        assert_eq!(sent(&mut queue, 2).len(), 1);
     }
 }

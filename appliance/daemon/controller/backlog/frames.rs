@@ -8,9 +8,11 @@ use holdfast_datapath::WorkerCommand;
 use holdfast_packet::{ethernet, ipv6, probe};
 use std::collections::VecDeque;
 
-/// The frames that may be in one command ring: two polls' worth.
+/// The maximum number of frames to transmit in one worker's command ring, which is as many as the
+/// worker takes in two polls.
 pub(super) const IN_RING_MAX: usize = 128;
-/// The frames that may wait in one lane: one for every neighbour that a member can know.
+/// The maximum number of waiting frames of one kind: one for every neighbour that a member can
+/// know.
 pub(super) const LANE_MAX: usize = 16_384;
 
 /// A kind of frame with a queue of its own.
@@ -18,13 +20,13 @@ pub(super) const LANE_MAX: usize = 16_384;
 pub(super) enum Lane {
     /// ARP, ND, MLD and health probes.
     Neighbour,
-    /// Frames from the kernel ports.
+    /// Frames that the host's kernel sends through the TAP interfaces.
     Kernel,
     Ike,
 }
 
 impl Lane {
-    /// Returns the lane of a frame that the member has made.
+    /// Returns the transmit queue (lane) for a frame that the member has built.
     pub(super) fn of(frame: &[u8]) -> Self {
         let is_neighbour = ethernet::View::parse(frame).is_ok_and(|link| match link.ether_type() {
             ethernet::TYPE_IPV6 => ipv6::View::parse(link.payload())
@@ -41,7 +43,8 @@ pub(super) struct Frames {
     next_lane: usize,
     /// The number of commands of any kind that the worker was given.
     given: usize,
-    /// The value of `given` after each frame that may still be in the ring.
+    /// For each frame that may still be in the worker's command ring, the number of commands sent
+    /// up to and including that frame.
     in_ring: VecDeque<usize>,
 }
 
@@ -67,7 +70,8 @@ impl Frames {
         self.given += 1;
     }
 
-    /// Gives frames to a worker that has `untaken` commands in its ring, as far as they may go now.
+    /// Passes waiting frames to a worker until the limit on frames in its command ring is reached.
+    /// `untaken` is the number of commands in that ring.
     pub(super) fn flush(
         &mut self,
         untaken: usize,

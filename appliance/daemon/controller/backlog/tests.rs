@@ -13,7 +13,7 @@ fn flush(backlog: &mut Backlog, room: usize) -> Vec<String> {
     let mut room = room;
     backlog.flush(
         |_| 0,
-        |order| match order {
+        |command| match command {
             Order::Command(worker, _) if room > 0 => {
                 room -= 1;
                 given.push(format!("worker {worker}"));
@@ -23,7 +23,7 @@ fn flush(backlog: &mut Backlog, room: usize) -> Vec<String> {
                 given.push(format!("lease {}", end.0));
                 Ok(())
             }
-            order => Err(order),
+            command => Err(command),
         },
     );
     given

@@ -1,4 +1,5 @@
-//! Connects the intake to the workers, the kernel ports and the member.
+//! Connects the controller's input scheduler ([`Intake`](super::Intake)) to the workers, the kernel
+//! ports and the member.
 
 use super::Work;
 use crate::common::clock;
@@ -15,8 +16,8 @@ struct Shell<'a> {
 }
 
 impl Controller {
-    /// Handles one turn's share of the workers' events, their punted frames and the kernel's
-    /// frames.
+    /// Handles the workers' events, the frames that they pass up and the kernel's frames, within
+    /// the time budget of one event loop iteration.
     pub(in crate::daemon::controller) fn take_worker_events(
         &mut self,
     ) -> Result<(), ControllerError> {

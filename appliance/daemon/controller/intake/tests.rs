@@ -1,4 +1,5 @@
-//! The intake in virtual time, with 16 workers whose rings never run empty.
+//! Tests the controller's input scheduler in virtual time, with 16 workers whose rings never run
+//! empty.
 
 use super::*;
 use holdfast_packet::Side;
@@ -13,19 +14,22 @@ const PROBE: PuntClass = PuntClass::KnownNeighbour(Side::Inside);
 struct Machine {
     now: Nanos,
     cpu: Nanos,
-    /// The cost of one event, if the event rings are full.
+    /// The CPU time that one worker event takes, if the event rings are full.
     event_us: Option<u64>,
     /// The events that wait at the first worker, unless the rings are full.
     single_events: u64,
     /// Whether the next event wakes the controller.
     is_listening: bool,
-    /// The classes whose rings are full on every worker, with the cost of one frame.
+    /// The classes of punted frames whose rings are full on every worker, with the cost of one
+    /// frame.
     floods: Vec<(PuntClass, u64)>,
-    /// The cost of one batch, if the kernel never stops sending.
+    /// The CPU time that one batch of kernel frames takes, if the kernel never stops sending.
     kernel_us: Option<u64>,
-    /// The work that each punt causes outside of the intake, in percent of its cost.
+    /// The later work that each punted frame causes, as a percentage of the time that handling the
+    /// frame takes.
     follow_up: u64,
-    /// A single frame at the last worker, and the time of its arrival.
+    /// The class and arrival time of a lone punted frame that waits at the last worker during a
+    /// flood.
     single: Option<(PuntClass, Nanos)>,
     events: [u64; WORKERS as usize],
     punts: [u64; WORKERS as usize],
@@ -49,9 +53,9 @@ impl Machine {
                 self.single = single.map(|class| (class, self.now));
                 next_single = self.now.plus_ms(20);
             }
-            let (begun, punts_us) = (self.now, self.punts_us);
+            let (started, punts_us) = (self.now, self.punts_us);
             let Ok(()) = intake.turn(self);
-            self.longest_turn_us = self.longest_turn_us.max(self.now.since(begun) / 1_000);
+            self.longest_turn_us = self.longest_turn_us.max(self.now.since(started) / 1_000);
             self.spend(10 + (self.punts_us - punts_us) * self.follow_up / 100);
             let tick = self.now.plus_us(TICK_US);
             self.now = intake.deadline().map_or(tick, |deadline| deadline.clamp(self.now, tick));
@@ -119,7 +123,7 @@ fn flooded(cost_us: u64) -> Machine {
 }
 
 #[test]
-fn sixteen_workers_with_full_rings_share_one_budget_per_turn() {
+fn sixteen_busy_workers_share_one_time_budget_per_controller_iteration() {
     let mut machine = Machine { event_us: Some(20), ..flooded(50) };
     machine.run_second(&mut Intake::new(), None);
     assert!(machine.longest_turn_us <= TURN_US + 50, "{} us", machine.longest_turn_us);
@@ -132,7 +136,7 @@ fn sixteen_workers_with_full_rings_share_one_budget_per_turn() {
 }
 
 #[test]
-fn a_flood_of_punts_or_kernel_frames_takes_half_of_the_time() {
+fn flood_of_punted_or_kernel_frames_takes_half_of_the_controllers_time() {
     let kernel = Machine { kernel_us: Some(60), ..Machine::default() };
     for mut machine in [flooded(20), flooded(300), flooded(8_000), kernel] {
         let mut intake = Intake::new();

@@ -44,7 +44,7 @@ fn a_transmit_queue_that_accepts_nothing_is_dead_until_it_accepts_a_frame() {
 }
 
 #[test]
-fn a_dead_queue_verdict_expires_when_the_queue_is_unused() {
+fn dead_nic_queue_alarm_expires_when_the_queue_is_unused() {
     let mut port = Port::new();
     port.steps::<3>(refuse);
     assert_eq!(port.steps(|_| {}), [Some(1); 99]);

@@ -126,9 +126,9 @@ fn run_without_faults(
     Ok(report.ok)
 }
 
-fn print_checks(promises: &[Promise]) {
-    for promise in promises {
-        println!("{}", promise.line("FAIL"));
+fn print_checks(checks: &[Promise]) {
+    for check in checks {
+        println!("{}", check.line("FAIL"));
     }
 }
 

@@ -67,8 +67,8 @@ fn perform(arguments: &Arguments) -> Result<(), TestbedError> {
             round.resident_octets_each
         );
     })?;
-    if let Some(folder) = &arguments.output {
-        write_file(&folder.join("handshakes.csv"), &csv(&rounds))?;
+    if let Some(dir) = &arguments.output {
+        write_file(&dir.join("handshakes.csv"), &csv(&rounds))?;
     }
     arguments.json.as_ref().map_or(Ok(()), |path| write_json(path, &rounds))
 }

@@ -51,12 +51,12 @@ fn perform(arguments: &Arguments) -> Result<bool, TestbedError> {
     let matrix = run(&Options::new(programs, arguments.only.clone()), &mut print_row)?;
     let passed = matrix.rows.iter().filter(|row| row.passed).count();
     println!("\nPassed: {passed} of {}", matrix.rows.len());
-    let is_told = |profile: &&Profile| {
+    let is_reported = |profile: &&Profile| {
         let mut names =
             profile.ways.iter().map(|(way, _)| format!("{}-{}", profile.name, way.word()));
         names.any(|name| matrix.rows.iter().any(|row| row.name.starts_with(&name)))
     };
-    PROFILES.iter().filter(is_told).for_each(print_client);
+    PROFILES.iter().filter(is_reported).for_each(print_client);
     if let Some(path) = &arguments.json {
         write_json(path, &matrix)?;
     }
@@ -74,9 +74,9 @@ fn print_row(row: &Row) {
 /// Prints the client that a profile represents and, for an emulated client, the emulation's details
 /// and the source of its settings.
 fn print_client(profile: &Profile) {
-    let Profile { name, client, stand_in, source, .. } = profile;
+    let Profile { name, client, stand_in: emulation_notes, source, .. } = profile;
     println!("\n{name}: {client}");
-    if !stand_in.is_empty() {
-        println!("  emulated with strongSwan: {stand_in}\n  settings taken from: {source}");
+    if !emulation_notes.is_empty() {
+        println!("  emulated with strongSwan: {emulation_notes}\n  settings taken from: {source}");
     }
 }

@@ -95,10 +95,10 @@ fn print_outcome(outcome: &Outcome) {
         outcome.loss_percent,
         outcome.longest_gap_ms,
     );
-    let figures = |all: &BTreeMap<String, u64>| {
+    let metrics = |all: &BTreeMap<String, u64>| {
         let each: Vec<String> = all.iter().map(|(name, count)| format!("{name} {count}")).collect();
         if each.is_empty() { "none".to_owned() } else { each.join(", ") }
     };
-    println!("          received: {}", figures(&outcome.packets_per_receiver));
-    println!("          dropped by members: {}", figures(&outcome.drop_reasons));
+    println!("          received: {}", metrics(&outcome.packets_per_receiver));
+    println!("          dropped by members: {}", metrics(&outcome.drop_reasons));
 }

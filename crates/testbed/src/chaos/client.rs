@@ -50,10 +50,10 @@ pub struct Client {
     pub downloads: Vec<DownloadLog>,
 }
 
-/// The observations of one client.
+/// The probes, TCP resets and downloads that one client recorded during a chaos test.
 #[derive(Debug)]
 pub struct Seen {
-    /// The client's probes.
+    /// The send and reply times of the client's UDP echo probes.
     pub probes: ProbeLog,
     /// The segments on the client's tunnel device that open, close or reset a TCP connection.
     pub resets: Option<CaptureFile>,
@@ -61,7 +61,7 @@ pub struct Seen {
     pub downloads: Vec<DownloadLog>,
 }
 
-/// Totals over all clients.
+/// The numbers of downloads and TCP resets, summed over all clients of a chaos test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tally {
     /// TCP resets on the clients' tunnel devices.
@@ -103,21 +103,21 @@ impl Client {
     ///
     /// # Errors
     /// Fails if strongSwan does not start or the negotiation fails.
-    pub fn connect(bed: &Testbed, number: u8, folder: PathBuf) -> Result<Self, TestbedError> {
+    pub fn connect(testbed: &Testbed, number: u8, dir: PathBuf) -> Result<Self, TestbedError> {
         let namespace = match number {
             1 => None,
-            _ => Some(join(bed, number)?),
+            _ => Some(join(testbed, number)?),
         };
-        let host = namespace.as_ref().unwrap_or(&bed.topology.client);
+        let host = namespace.as_ref().unwrap_or(&testbed.topology.client);
         let connection = Connection {
             identity: identity(number),
             inner: inner(number),
             pre_shared_key: key(number),
             ..Connection::default()
         };
-        let swan = StrongSwan::start_client(host, &folder, &connection)?;
+        let swan = StrongSwan::start_client(host, &dir, &connection)?;
         swan.initiate()?;
-        let file = bed.memory_path(&format!("client{number}-tunnel.pcap"));
+        let file = testbed.memory_path(&format!("client{number}-tunnel.pcap"));
         let resets = Capture::start(host, "ipsec0", Direction::Both, resets::FILTER, &file)?;
         let pace = PACES.get(usize::from(number - 1)).copied().unwrap_or_default();
         let prober = Prober::start_paced(host, SocketAddrV4::new(COMMON, ECHO_PORT), pace)?;
@@ -133,22 +133,22 @@ impl Client {
         })
     }
 
-    fn host<'a>(&'a self, bed: &'a Testbed) -> &'a Namespace {
-        self.namespace.as_ref().unwrap_or(&bed.topology.client)
+    fn host<'a>(&'a self, testbed: &'a Testbed) -> &'a Namespace {
+        self.namespace.as_ref().unwrap_or(&testbed.topology.client)
     }
 
     /// Starts the next download if the previous download has ended.
     ///
     /// # Errors
     /// Fails if the download cannot start.
-    pub fn keep_busy(&mut self, bed: &Testbed) -> Result<(), TestbedError> {
+    pub fn keep_busy(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
         if self.download.as_ref().is_some_and(|download| !download.is_done()) {
             return Ok(());
         }
         if let Some(ended) = self.download.take() {
             self.downloads.push(ended.finish()?);
         }
-        self.download = Some(Download::start(self.host(bed))?);
+        self.download = Some(Download::start(self.host(testbed))?);
         Ok(())
     }
 

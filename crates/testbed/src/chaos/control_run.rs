@@ -44,7 +44,7 @@ const ROUNDS_PER_PROGRESS: u64 = 600;
 /// The name of the nftables rules that drop packets.
 const LOSSY: &str = "calm";
 
-/// Options for the control run.
+/// Options for the control run, a chaos test without faults in which no failover may occur.
 #[derive(Debug, Clone)]
 pub struct ControlOptions {
     /// The Holdfast binaries under test.
@@ -57,12 +57,12 @@ pub struct ControlOptions {
     pub loss_percent: f64,
 }
 
-/// The results of the control run.
+/// The results of the control run, a chaos test without faults in which no failover may occur.
 #[derive(Debug, Clone, Serialize, Default)]
 pub struct ControlReport {
     /// Whether every guarantee in `promises` held.
     pub ok: bool,
-    /// Timing profile of the members.
+    /// The members' timing profile, which sets how fast they detect failures.
     pub profile: String,
     /// The duration of the run.
     pub minutes: f64,
@@ -115,7 +115,7 @@ impl ControlReport {
                 self.downloads > 0,
             ),
         ];
-        self.ok = self.promises.iter().all(|promise| promise.kept);
+        self.ok = self.promises.iter().all(|check| check.kept);
     }
 }
 
@@ -136,7 +136,7 @@ pub fn run(
         calm.round(round)?;
         if round.is_multiple_of(ROUNDS_PER_PROGRESS) {
             let (minutes, epoch) = (begin.elapsed().as_secs() / 60, calm.epoch()?);
-            progress.tell(&format!(
+            progress.report_line(&format!(
                 "{minutes:4} min: ownership epoch {epoch} (at the start: {})",
                 calm.first_epoch
             ));
@@ -159,7 +159,7 @@ struct ControlRun {
     announcements: Vec<(Sender, Capture)>,
     clients: Vec<Client>,
     cluster: Cluster,
-    bed: Testbed,
+    testbed: Testbed,
     begin: Wall,
     first_epoch: u64,
     ended: u64,
@@ -167,28 +167,28 @@ struct ControlRun {
 
 impl ControlRun {
     fn set(options: &ControlOptions, progress: &mut dyn Progress) -> Result<Self, TestbedError> {
-        progress.tell("Creating the network and the targets; starting 3 members ...");
-        let bed = Testbed::build(&TestbedOptions {
+        progress.report_line("Creating the network and the targets; starting 3 members ...");
+        let testbed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 3 },
             large_file_bytes: DOWNLOAD_BYTES,
             limit_bytes_per_s: UNPACED,
         })?;
-        let mut cluster = prepare_cluster(&bed, &options.programs, options.profile)?;
-        cluster.start_all(&bed)?;
+        let mut cluster = prepare_cluster(&testbed, &options.programs, options.profile)?;
+        cluster.start_all(&testbed)?;
         cluster.wait_for_owner(SETTLE_LIMIT)?;
         let connect =
-            |number| Client::connect(&bed, number, bed.folder(&format!("client{number}")));
+            |number| Client::connect(&testbed, number, testbed.folder(&format!("client{number}")));
         let clients = (1..=CLIENTS).map(connect).collect::<Result<_, _>>()?;
         cluster.wait_until_ready(SETTLE_LIMIT)?;
-        let announcements = capture_announcements(&bed)?;
+        let announcements = capture_announcements(&testbed)?;
         for number in cluster.numbers() {
-            lose(&bed, number, options.loss_percent)?;
+            lose(&testbed, number, options.loss_percent)?;
         }
         let begin = Wall::now();
         let mut calm =
-            Self { announcements, clients, cluster, bed, begin, first_epoch: 0, ended: 0 };
+            Self { announcements, clients, cluster, testbed, begin, first_epoch: 0, ended: 0 };
         calm.first_epoch = calm.epoch()?;
-        progress.tell(&format!(
+        progress.report_line(&format!(
             "{CLIENTS} strongSwan clients download at full speed; {} % of the packets between members are dropped",
             options.loss_percent
         ));
@@ -197,7 +197,7 @@ impl ControlRun {
 
     fn round(&mut self, round: u64) -> Result<(), TestbedError> {
         for client in &mut self.clients {
-            client.keep_busy(&self.bed)?;
+            client.keep_busy(&self.testbed)?;
         }
         if round.is_multiple_of(ROUNDS_TO_REKEY) {
             let rekey =
@@ -205,7 +205,7 @@ impl ControlRun {
             self.clients.iter().for_each(|client| client.rekey(rekey));
         }
         for number in self.cluster.numbers() {
-            self.ended += u64::from(restart_if_ended(&self.bed, &mut self.cluster, number)?);
+            self.ended += u64::from(restart_if_ended(&self.testbed, &mut self.cluster, number)?);
         }
         let_pass(ROUND)
     }
@@ -234,7 +234,7 @@ impl ControlRun {
             report.longest_gap_ms = rounded(gap.outage_ms);
             (report.probes_sent, report.probes_lost) = (gap.probes_sent, gap.probes_lost);
         }
-        let tally = Tally::of(&seen, &self.bed.content)?;
+        let tally = Tally::of(&seen, &self.testbed.content)?;
         report.tcp_resets = tally.resets.total();
         report.capture_dropped_frames = tally.capture_dropped_frames;
         report.downloads = tally.downloads;
@@ -254,19 +254,19 @@ impl ControlRun {
 }
 
 /// Starts capturing the members' ARP packets on the outside network.
-fn capture_announcements(bed: &Testbed) -> Result<Vec<(Sender, Capture)>, TestbedError> {
+fn capture_announcements(testbed: &Testbed) -> Result<Vec<(Sender, Capture)>, TestbedError> {
     let start = |number: u8| {
-        let file = bed.memory_path(&format!("m{number}-announcements.pcap"));
-        let host = bed.topology.member(number)?;
+        let file = testbed.memory_path(&format!("m{number}-announcements.pcap"));
+        let host = testbed.topology.member(number)?;
         let capture = Capture::start_short(host, "outside", Direction::Out, "arp", &file)?;
         Ok((Sender::Member(number), capture))
     };
-    (1..).take(bed.topology.members.len()).map(start).collect()
+    (1..).take(testbed.topology.members.len()).map(start).collect()
 }
 
 /// Drops `percent` of the management packets at `member`, in each direction.
-fn lose(bed: &Testbed, member: u8, percent: f64) -> Result<(), TestbedError> {
-    let host = bed.topology.member(member)?;
+fn lose(testbed: &Testbed, member: u8, percent: f64) -> Result<(), TestbedError> {
+    let host = testbed.topology.member(member)?;
     let which = format!("numgen random mod 10000 < {}", (percent * 100.0).round());
     cut(host, LOSSY, Way::In, &format!("iifname mgmt {which}"))?;
     cut(host, LOSSY, Way::Out, &format!("oifname mgmt {which}"))
@@ -276,11 +276,11 @@ fn lose(bed: &Testbed, member: u8, percent: f64) -> Result<(), TestbedError> {
 mod tests {
     use super::*;
 
-    fn broken(spoil: impl FnOnce(&mut ControlReport)) -> Vec<String> {
+    fn broken(mutate: impl FnOnce(&mut ControlReport)) -> Vec<String> {
         let mut report = ControlReport { downloads: 2, ..ControlReport::default() };
-        spoil(&mut report);
+        mutate(&mut report);
         report.judge();
-        assert_eq!(report.ok, report.promises.iter().all(|promise| promise.kept));
+        assert_eq!(report.ok, report.promises.iter().all(|check| check.kept));
         report.promises.into_iter().filter(|p| !p.kept).map(|p| p.promise).collect()
     }
 

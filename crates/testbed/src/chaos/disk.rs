@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Enough space for a member's log and snapshots with the testbed's few SAs.
 const DISK_BYTES: u64 = 160 << 20;
 const FILLING: &str = "filling";
-/// A write to a slow disk waits for up to this long.
+/// The longest time for which a write blocks while the slow-disk fault is injected.
 const SLOW_WRITE: Duration = Duration::from_millis(700);
 
 /// A mounted file system, which is unmounted on drop.

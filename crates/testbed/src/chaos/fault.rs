@@ -4,13 +4,16 @@ use crate::impair::{Impairment, Link};
 use crate::member::Profile;
 use serde::Serialize;
 
-/// With `default` timing, service must be back this soon after the owner's data path dies.
+/// The longest allowed outage after the owner stops forwarding packets, with `default` timing.
 const DEAD_PATH_LIMIT_MS: u64 = 1_000;
-/// With `default` timing, service must be back this soon after any other fault.
+/// The longest allowed outage after a fault that does not stop the owner's packet forwarding, with
+/// `default` timing.
 const OTHER_LIMIT_MS: u64 = 3_000;
-/// The heartbeat of `relaxed` timing is this many times slower, and so are its limits.
+/// The factor by which heartbeats are slower with `relaxed` timing than with `default` timing. The
+/// allowed outages grow by the same factor.
 const RELAXED_FACTOR: u64 = 4;
-/// A partial fault outlasts the longest limit by this much, so that a missing failover shows.
+/// The time by which a partial fault, such as a lossy link, lasts longer than the longest allowed
+/// outage, so that a missing failover shows.
 const BEYOND_LIMIT_MS: u64 = 1_000;
 
 fn scaled(limit_ms: u64, profile: Profile) -> u64 {
@@ -21,7 +24,7 @@ fn scaled(limit_ms: u64, profile: Profile) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
-    /// SIGKILL, then a restart.
+    /// The member is killed with SIGKILL and then restarted.
     Kill,
     /// SIGKILL, a restart at once, and SIGKILL for the successor as soon as it has taken over.
     KillTwice,
@@ -82,14 +85,14 @@ impl Fault {
         name.to_owned()
     }
 
-    /// Returns whether the member goes on running and sees no error, so that only results can
-    /// reveal the fault.
+    /// Returns whether the member goes on running and gets no error from the fault, so that only
+    /// lost traffic or slow writes can reveal it.
     pub fn is_partial(self) -> bool {
         Self::PARTIAL.contains(&self)
     }
 
-    /// Returns whether `holdfast status` must name the member. It need not while the member may
-    /// still be keeping up.
+    /// Returns whether `holdfast status` must report the member with this fault. A report is
+    /// optional if the member may still keep up despite the fault.
     pub fn must_be_reported(self) -> bool {
         match self {
             Self::Impaired(link, how) => link != Link::Management || how == Impairment::Silent,
@@ -138,7 +141,8 @@ impl Fault {
         }
     }
 
-    /// The partial faults. `Deaf` and `Mute` are the one-way faults of the management link.
+    /// The partial faults, with which a member keeps running and gets no error. `Deaf` and `Mute`
+    /// are the one-way faults of the management link.
     pub const PARTIAL: [Self; 16] = [
         Self::Impaired(Link::Outside, Impairment::Silent),
         Self::Impaired(Link::Outside, Impairment::Deaf),
@@ -158,7 +162,8 @@ impl Fault {
         Self::StalledDisk,
     ];
 
-    /// The other faults. Changing this list or its order changes what recorded seeds draw.
+    /// The faults that are not partial: crashes, lost links and failed disks. Changing this list or
+    /// its order changes what recorded seeds draw.
     pub const CLEAN: [Self; 15] = [
         Self::Kill,
         Self::Zombie,
@@ -189,7 +194,7 @@ pub struct Turn {
     pub choice: u8,
     /// The duration of the fault.
     pub lasts_ms: u64,
-    /// The pause before the fault.
+    /// The pause before the fault is injected.
     pub pause_ms: u64,
     /// The rekey that a client starts just before the fault. Rekeys in flight are the hard case.
     pub rekey: Rekey,
@@ -198,7 +203,7 @@ pub struct Turn {
 /// A rekey that a client initiates just before a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rekey {
-    /// No rekey.
+    /// The client starts no rekey before the fault.
     None,
     /// A Child SA rekey.
     Child,
@@ -216,7 +221,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Creates the plan that `seed` draws from `faults`, for members with this timing.
+    /// Creates the fault schedule that `seed` draws from `faults`, for members with this timing.
     pub fn new(seed: u64, faults: &[Fault], profile: Profile) -> Self {
         Self { random: Random(seed), faults: faults.to_vec(), profile, hand: Vec::new() }
     }
@@ -305,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_fault_outlasts_its_limit() {
+    fn partial_fault_is_injected_for_longer_than_its_failover_limit() {
         for turn in turns(3).iter().filter(|turn| turn.fault.is_partial()) {
             assert!(turn.fault.limit_ms(Profile::Default).is_some_and(|ms| ms < turn.lasts_ms));
         }

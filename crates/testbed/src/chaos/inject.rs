@@ -49,12 +49,12 @@ impl Faults {
     ///
     /// # Errors
     /// Fails if a disk cannot be created or mounted.
-    pub fn prepare(bed: &Testbed) -> Result<Self, TestbedError> {
+    pub fn prepare(testbed: &Testbed) -> Result<Self, TestbedError> {
         let images = folder_in(Path::new(crate::cleanup::MEMORY_FOLDER))?;
         let mut disks = BTreeMap::new();
-        for number in (1..).take(bed.topology.members.len()) {
+        for number in (1..).take(testbed.topology.members.len()) {
             let image = images.path().join(format!("m{number}.img"));
-            let disk = Disk::mount_new(&image, &bed.folder(&format!("m{number}/data")))?;
+            let disk = Disk::mount_new(&image, &testbed.folder(&format!("m{number}/data")))?;
             disks.insert(number, disk);
         }
         Ok(Self { disks, _images: images })
@@ -75,27 +75,29 @@ impl Faults {
     /// Fails if the testbed cannot inject the fault.
     pub fn begin(
         &self,
-        bed: &Testbed,
+        testbed: &Testbed,
         cluster: &mut Cluster,
         member: u8,
         fault: Fault,
-        lasts: Duration,
+        duration: Duration,
     ) -> Result<(Wall, Option<Stall>), TestbedError> {
         let at = match fault {
             Fault::Kill | Fault::KillTwice | Fault::ClockJump => cluster.kill(member),
             Fault::Zombie | Fault::KernelPanic => cluster.signal(member, Signal::STOP),
             Fault::PowerOff => {
                 let at = cluster.kill(member)?;
-                Link::ALL.into_iter().try_for_each(|link| set_link(bed, member, link, false))?;
+                Link::ALL
+                    .into_iter()
+                    .try_for_each(|link| set_link(testbed, member, link, false))?;
                 Ok(at)
             }
             Fault::LinkDown(link) => {
                 let at = Wall::now();
-                set_link(bed, member, link, false).map(|()| at)
+                set_link(testbed, member, link, false).map(|()| at)
             }
             Fault::Deaf | Fault::Mute => {
                 let at = Wall::now();
-                cut_one_way(bed, member, fault == Fault::Deaf).map(|()| at)
+                cut_one_way(testbed, member, fault == Fault::Deaf).map(|()| at)
             }
             Fault::FullDisk => {
                 let at = Wall::now();
@@ -105,11 +107,11 @@ impl Faults {
                 let at = Wall::now();
                 self.disk(member)?.inject_error().map(|()| at)
             }
-            Fault::StuckWorker => stop_worker(bed, cluster, member, lasts),
+            Fault::StuckWorker => stop_worker(testbed, cluster, member, duration),
             Fault::Handover => Ok(Wall::now()),
             Fault::Impaired(link, how) => {
                 let at = Wall::now();
-                how.begin(&bed.topology, member, link).map(|()| at)
+                how.begin(&testbed.topology, member, link).map(|()| at)
             }
             Fault::SlowDisk => return Ok((Wall::now(), Some(self.disk(member)?.slow_down()?))),
             Fault::StalledDisk => return Ok((Wall::now(), Some(self.disk(member)?.stall()?))),
@@ -123,7 +125,7 @@ impl Faults {
     /// Fails if the testbed cannot revert the fault.
     pub fn end(
         &mut self,
-        bed: &Testbed,
+        testbed: &Testbed,
         cluster: &mut Cluster,
         member: u8,
         fault: Fault,
@@ -136,16 +138,16 @@ impl Faults {
             }
             Fault::ClockJump => {
                 cluster.bury(member)?;
-                return cluster.start_under(bed, member, &OTHER_CLOCK);
+                return cluster.start_under(testbed, member, &OTHER_CLOCK);
             }
             Fault::Zombie => return cluster.signal(member, Signal::CONT).map(drop),
             Fault::PowerOff => {
-                Link::ALL.into_iter().try_for_each(|link| set_link(bed, member, link, true))?;
+                Link::ALL.into_iter().try_for_each(|link| set_link(testbed, member, link, true))?;
                 cluster.bury(member)
             }
-            Fault::LinkDown(link) => return set_link(bed, member, link, true),
+            Fault::LinkDown(link) => return set_link(testbed, member, link, true),
             Fault::Deaf | Fault::Mute => {
-                return lift(bed.topology.member(member)?, CUT);
+                return lift(testbed.topology.member(member)?, CUT);
             }
             Fault::FullDisk => self.disk(member)?.free_space(),
             Fault::FailingDisk => {
@@ -157,12 +159,12 @@ impl Faults {
                 cluster.bury(member)?;
                 self.disks.get_mut(&member).ok_or(TestbedError::Interrupted)?.repair()
             }
-            Fault::Impaired(link, how) => return how.end(&bed.topology, member, link),
+            Fault::Impaired(link, how) => return how.end(&testbed.topology, member, link),
             Fault::StuckWorker | Fault::Handover | Fault::SlowDisk | Fault::StalledDisk => {
                 return Ok(());
             }
         }?;
-        restart_if_ended(bed, cluster, member).map(drop)
+        restart_if_ended(testbed, cluster, member).map(drop)
     }
 }
 
@@ -171,7 +173,7 @@ impl Faults {
 /// # Errors
 /// Fails if the member cannot start.
 pub fn restart_if_ended(
-    bed: &Testbed,
+    testbed: &Testbed,
     cluster: &mut Cluster,
     member: u8,
 ) -> Result<bool, TestbedError> {
@@ -179,40 +181,40 @@ pub fn restart_if_ended(
         return Ok(false);
     }
     cluster.bury(member)?;
-    cluster.start(bed, member)?;
+    cluster.start(testbed, member)?;
     Ok(true)
 }
 
 /// Sets the far end of a link up or down. A link that is down has no carrier, as if its cable were
 /// pulled.
-fn set_link(bed: &Testbed, member: u8, link: Link, up: bool) -> Result<(), TestbedError> {
+fn set_link(testbed: &Testbed, member: u8, link: Link, up: bool) -> Result<(), TestbedError> {
     let state = if up { "up" } else { "down" };
-    bed.topology.wires.links(&format!("link set {} {state}\n", link.far_end(member)))
+    testbed.topology.wires.links(&format!("link set {} {state}\n", link.far_end(member)))
 }
 
-fn cut_one_way(bed: &Testbed, member: u8, incoming: bool) -> Result<(), TestbedError> {
-    let host = bed.topology.member(member)?;
+fn cut_one_way(testbed: &Testbed, member: u8, incoming: bool) -> Result<(), TestbedError> {
+    let host = testbed.topology.member(member)?;
     match incoming {
         true => cut(host, CUT, Way::In, "iifname mgmt"),
         false => cut(host, CUT, Way::Out, "oifname mgmt"),
     }
 }
 
-/// Stops a member's first worker thread for `lasts`.
+/// Stops a member's first worker thread for `duration`.
 fn stop_worker(
-    bed: &Testbed,
+    testbed: &Testbed,
     cluster: &mut Cluster,
     member: u8,
-    lasts: Duration,
+    duration: Duration,
 ) -> Result<Wall, TestbedError> {
     let fault = |detail: String| TestbedError::Answer { program: "bed".to_owned(), detail };
     let id = cluster.process_id(member);
     let id = id.ok_or_else(|| fault(format!("member {member} does not run")))?;
     let thread = worker_thread(id).ok_or_else(|| fault("found no worker thread".to_owned()))?;
-    let script = bed.folder("stop-thread.py");
+    let script = testbed.folder("stop-thread.py");
     fs::write(&script, STOP_THREAD).map_err(|e| TestbedError::file("write", &script, e))?;
     let at = Wall::now();
-    let seconds = lasts.as_secs_f64().to_string();
+    let seconds = duration.as_secs_f64().to_string();
     run("python3", &[&script.display().to_string(), &thread.to_string(), &seconds])?;
     // Give the thread time to resume after its tracer has exited.
     let_pass(Duration::from_millis(1))?;

@@ -53,8 +53,7 @@ pub struct FaultRecord {
 }
 
 impl FaultRecord {
-    /// Returns whether service was away for longer than allowed, not counting the machine's own
-    /// stalls.
+    /// Returns whether the outage was longer than allowed, not counting the machine's own stalls.
     pub fn is_late(&self) -> bool {
         let counted_ms = self.without_service_ms - self.machine_stalled_ms;
         self.limit_ms.is_some_and(|limit_ms| counted_ms > limit_ms as f64)
@@ -87,9 +86,9 @@ impl FaultRecord {
 pub struct Report {
     /// Whether every guarantee in `promises` held.
     pub ok: bool,
-    /// The seed. The same seed gives the same faults.
+    /// The random seed of the fault schedule. The same seed gives the same faults.
     pub seed: u64,
-    /// Timing profile of the members.
+    /// The members' timing profile, which sets how fast they detect failures.
     pub profile: String,
     /// The duration of the test.
     pub minutes: f64,
@@ -136,7 +135,8 @@ pub struct Report {
     /// Frames that a previous owner sent late, to finish a burst during which its process was
     /// suspended.
     pub residual_frames: u64,
-    /// The longest delay of a residual frame after the new owner's announcement.
+    /// The longest time after a new owner's announcement at which the previous owner still sent the
+    /// rest of an interrupted burst.
     pub residual_latest_ms: f64,
     /// TCP resets on the clients' tunnel devices.
     pub tcp_resets: u64,
@@ -170,7 +170,7 @@ pub struct Report {
     pub troubles: Vec<String>,
     /// Faults that cannot be injected on this machine.
     pub not_done: Vec<String>,
-    /// Every fault.
+    /// The record of every injected fault.
     pub episodes: Vec<FaultRecord>,
     /// The machine that ran the test.
     pub machine: Machine,
@@ -226,16 +226,16 @@ impl Report {
     /// Computes the summary statistics and checks the guarantees.
     pub fn judge(&mut self) {
         let mut outages: BTreeMap<String, Vec<f64>> = BTreeMap::new();
-        for episode in &self.episodes {
-            outages.entry(episode.kind()).or_default().push(episode.outage_ms);
-            let longest = self.without_service_ms.entry(episode.kind()).or_default();
-            *longest = longest.max(episode.without_service_ms);
+        for record in &self.episodes {
+            outages.entry(record.kind()).or_default().push(record.outage_ms);
+            let longest = self.without_service_ms.entry(record.kind()).or_default();
+            *longest = longest.max(record.without_service_ms);
         }
         self.longest_without_service_ms =
             self.without_service_ms.values().copied().fold(0.0, f64::max);
         self.tcp_resets = self.tcp_resets_by_kind.total();
-        let late = self.episodes.iter().filter(|episode| episode.is_late()).count();
-        let unreported = self.episodes.iter().filter(|episode| episode.reported == Some(false));
+        let late = self.episodes.iter().filter(|record| record.is_late()).count();
+        let unreported = self.episodes.iter().filter(|record| record.reported == Some(false));
         let summaries = outages.into_iter().filter_map(|(name, ms)| Some((name, Summary::of(ms)?)));
         self.outage = summaries.collect();
         self.promises = vec![
@@ -289,7 +289,7 @@ impl Report {
                     && self.downloads > 0,
             ),
         ];
-        self.ok = self.promises.iter().all(|promise| promise.kept);
+        self.ok = self.promises.iter().all(|check| check.kept);
     }
 
     /// Formats the outages by fault as a table for the terminal.
@@ -330,9 +330,9 @@ mod tests {
         }
     }
 
-    fn broken(spoil: impl FnOnce(&mut Report)) -> Vec<String> {
+    fn broken(mutate: impl FnOnce(&mut Report)) -> Vec<String> {
         let mut report = calm();
-        spoil(&mut report);
+        mutate(&mut report);
         report.judge();
         report.promises.into_iter().filter(|p| !p.kept).map(|p| p.promise).collect()
     }
@@ -374,8 +374,8 @@ mod tests {
             (|r| r.unrecovered_sas = 1, "no SA that failed to recover"),
             (|r| r.replays_sent = 0, "the test included faults, probes, replays and downloads"),
         ];
-        for (spoil, promise) in flaws {
-            assert_eq!(broken(spoil), [promise]);
+        for (mutate, check) in flaws {
+            assert_eq!(broken(mutate), [check]);
         }
         assert!(broken(|_| ()).is_empty());
     }

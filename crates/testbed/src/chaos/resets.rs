@@ -21,12 +21,12 @@ const ACK: u8 = 0x10;
 /// Numbers of TCP resets by kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Resets {
-    /// Sent by a target or a client before both had closed the connection. A user would notice
-    /// these.
+    /// TCP resets that a target or a client sent before both had closed the connection. A user
+    /// would notice these resets.
     pub while_open: u64,
-    /// Sent by a target in answer to a late segment of a closed connection.
+    /// TCP resets that a target sent in answer to a late segment of a closed connection.
     pub by_target_after_close: u64,
-    /// Sent by a client in answer to a late segment of a closed connection.
+    /// TCP resets that a client sent in answer to a late segment of a closed connection.
     pub by_client_after_close: u64,
 }
 
@@ -40,7 +40,7 @@ impl Resets {
         read_frames(&file.path, |_, packet| self.count(&mut connections, packet)).map(drop)
     }
 
-    /// Adds the numbers of another run.
+    /// Adds the TCP reset counts of another run to these counts.
     pub fn add(&mut self, other: Self) {
         self.while_open += other.while_open;
         self.by_target_after_close += other.by_target_after_close;
@@ -52,7 +52,8 @@ impl Resets {
         self.while_open + self.by_target_after_close + self.by_client_after_close
     }
 
-    /// Follows one segment. `connections` holds the FINs seen so far, by the client's port.
+    /// Tracks the connection state for one TCP segment, and counts the segment if it is a reset.
+    /// `connections` holds the FINs seen so far, by the client's port.
     fn count(&mut self, connections: &mut HashMap<u16, Fins>, packet: &[u8]) {
         let Some(Segment { from_target, client_port, flags }) = Segment::parse(packet) else {
             return;
@@ -103,7 +104,8 @@ mod tests {
     const CLOSED: [(bool, u16, u8); 4] =
         [(CLIENT, 7, SYN), (TARGET, 7, SYN | ACK), (TARGET, 7, FIN | ACK), (CLIENT, 7, FIN | ACK)];
 
-    /// Returns the resets while open, by the target after the close, and by the client after it.
+    /// Returns three counts of TCP resets: on open connections, from the target after the close,
+    /// and from the client after the close.
     fn sorted(before: &[(bool, u16, u8)], then: &[(bool, u16, u8)]) -> [u64; 3] {
         let (mut resets, mut connections) = (Resets::default(), HashMap::new());
         for &(from_target, port, flags) in before.iter().chain(then) {

@@ -30,16 +30,18 @@ const BURST_FRAMES: usize = 2 * 64;
 /// The maximum time that sending one burst takes.
 const BURST_MS: f64 = 2.0;
 
-/// The results of the ownership analysis.
+/// The owner changes and any split brain that were found in the packet captures.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Owners {
     /// The number of owner changes.
     pub changes: u64,
-    /// The time during which two members acted as the owner, excluding residual frames.
+    /// The time during which two members acted as the owner, excluding the late remainder of an
+    /// interrupted burst.
     pub owners_at_once_ms: f64,
     /// Late frames that were the remainder of an interrupted burst.
     pub residual_frames: u64,
-    /// The longest delay of a residual frame after the new owner's announcement.
+    /// The longest time after a new owner's announcement at which the previous owner still sent the
+    /// rest of an interrupted burst.
     pub residual_latest_ms: f64,
 }
 
@@ -167,13 +169,13 @@ mod tests {
     /// Analyses one frame per millisecond from each member in its range, plus the `late` frames.
     /// The first frame of each range is an announcement.
     fn speech(owners: &[(std::ops::Range<u64>, u8)], late: &[(u64, u8)]) -> Owners {
-        let mut speech = OwnerFrames::default();
+        let mut frames = OwnerFrames::default();
         let at = |ms| Wall::default().plus_ms(ms);
         for (range, member) in owners {
-            range.clone().for_each(|ms| speech.note(at(ms), *member, ms == range.start));
+            range.clone().for_each(|ms| frames.note(at(ms), *member, ms == range.start));
         }
-        late.iter().for_each(|&(ms, member)| speech.note(at(ms), member, false));
-        speech.owners()
+        late.iter().for_each(|&(ms, member)| frames.note(at(ms), member, false));
+        frames.owners()
     }
 
     #[test]

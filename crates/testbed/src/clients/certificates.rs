@@ -34,20 +34,20 @@ pub(super) struct Certificates {
 
 impl Certificates {
     /// Creates all certificates, for clients at the locations in `outside`.
-    pub(super) fn make(folder: PathBuf, outside: &[Place]) -> Result<Self, TestbedError> {
-        let others = folder.join("others");
+    pub(super) fn make(dir: PathBuf, outside: &[Place]) -> Result<Self, TestbedError> {
+        let others = dir.join("others");
         fs::create_dir_all(&others).map_err(|e| TestbedError::file("create", &others, e))?;
-        let company = authority(&folder, "company", rsa()?)?;
-        let offices = authority(&folder, "offices", rsa()?)?;
+        let company = authority(&dir, "company", rsa()?)?;
+        let offices = authority(&dir, "offices", rsa()?)?;
         for number in 0..OTHERS {
             authority(&others, &format!("other-{number}"), KeyPair::generate().map_err(fault)?)?;
         }
-        let addresses = outside.iter().map(|place| place.own_address());
+        let addresses = outside.iter().map(|location| location.own_address());
         let addresses: Vec<Ipv4Addr> = addresses.chain([PRIVATE]).collect();
-        issue(&company, &folder, "gateway", &names(&[GATEWAY_IDENTITY], &[COMMON])?)?;
-        issue(&company, &folder, "person", &names(&PERSON, &[])?)?;
-        issue(&offices, &folder, "office", &names(&OFFICE, &addresses)?)?;
-        Ok(Self { folder })
+        issue(&company, &dir, "gateway", &names(&[GATEWAY_IDENTITY], &[COMMON])?)?;
+        issue(&company, &dir, "person", &names(&PERSON, &[])?)?;
+        issue(&offices, &dir, "office", &names(&OFFICE, &addresses)?)?;
+        Ok(Self { folder: dir })
     }
 
     /// Installs the client keys, the company CA and `others` unrelated CAs in a client's `swanctl`
@@ -74,9 +74,13 @@ impl Certificates {
 
 /// Returns the client's IKE identity, matching its certificate, or `None` if the identity is the
 /// subject.
-pub(super) fn called(identity: Identity, [name, email]: [&str; 2], place: Place) -> Option<String> {
+pub(super) fn called(
+    identity: Identity,
+    [name, email]: [&str; 2],
+    location: Place,
+) -> Option<String> {
     match identity {
-        Identity::Address => Some(place.own_address().to_string()),
+        Identity::Address => Some(location.own_address().to_string()),
         Identity::Name => Some(name.to_owned()),
         Identity::Email => Some(email.to_owned()),
         Identity::Subject => None,
@@ -100,7 +104,7 @@ fn named(name: &str) -> CertificateParams {
 }
 
 fn authority(
-    folder: &Path,
+    dir: &Path,
     name: &str,
     key: KeyPair,
 ) -> Result<Issuer<'static, KeyPair>, TestbedError> {
@@ -108,7 +112,7 @@ fn authority(
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let own = parameters.self_signed(&key).map_err(fault)?;
-    let path = folder.join(name).with_extension("pem");
+    let path = dir.join(name).with_extension("pem");
     fs::write(&path, own.pem()).map_err(|e| TestbedError::file("write", &path, e))?;
     Ok(Issuer::new(parameters, key))
 }
@@ -127,7 +131,7 @@ fn names(texts: &[&str], addresses: &[Ipv4Addr]) -> Result<Vec<SanType>, Testbed
 /// Issues a certificate with an RSA key, because every client supports RSA.
 fn issue(
     issuer: &Issuer<'_, KeyPair>,
-    folder: &Path,
+    dir: &Path,
     name: &str,
     names: &[SanType],
 ) -> Result<(), TestbedError> {
@@ -138,7 +142,7 @@ fn issue(
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let certificate = parameters.signed_by(&key, issuer).map_err(fault)?;
     for (kind, text) in [("pem", certificate.pem()), ("key", key.serialize_pem())] {
-        let path = folder.join(name).with_extension(kind);
+        let path = dir.join(name).with_extension(kind);
         let written = fs::write(&path, text)
             .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o600)));
         written.map_err(|e| TestbedError::file("write", &path, e))?;

@@ -37,11 +37,11 @@ pub(crate) struct ExtraClientConfig {
 impl ExtraClientConfig {
     /// Creates the certificates for both ends, and adds a service address that phones can reach to
     /// the targets.
-    pub(crate) fn write(bed: &Testbed) -> Result<Self, TestbedError> {
-        settings::serve(bed)?;
-        let places: Vec<Place> =
+    pub(crate) fn write(testbed: &Testbed) -> Result<Self, TestbedError> {
+        settings::serve(testbed)?;
+        let locations: Vec<Place> =
             (2..).take(KINDS.len()).map(|n| Place::Outside(outer(n))).collect();
-        let certificates = Certificates::make(bed.folder("certificates"), &places)?;
+        let certificates = Certificates::make(testbed.folder("certificates"), &locations)?;
         Ok(Self { certificates })
     }
 
@@ -58,7 +58,7 @@ impl ExtraClientConfig {
     }
 }
 
-/// One additional client.
+/// One of the demo's additional VPN clients, with its own host.
 #[derive(Debug)]
 struct Companion {
     called: &'static str,
@@ -70,13 +70,13 @@ struct Companion {
     host: Namespace,
 }
 
-/// All additional clients.
+/// The demo's additional VPN clients: a phone with a password and a laptop with a certificate.
 #[derive(Debug, Default)]
 pub(crate) struct ExtraClients {
     all: Vec<Companion>,
 }
 
-/// The observations of one additional client.
+/// The download and the TCP resets that one of the demo's additional clients recorded.
 #[derive(Debug)]
 pub(crate) struct Seen {
     /// The client's display name.
@@ -91,8 +91,8 @@ impl ExtraClients {
     /// Attaches the clients' hosts to the outside network and starts their daemons, without
     /// initiating tunnels.
     pub(crate) fn join(
-        bed: &Testbed,
-        invitation: &ExtraClientConfig,
+        testbed: &Testbed,
+        extra_config: &ExtraClientConfig,
     ) -> Result<Self, TestbedError> {
         let join =
             |(number, (name, called, profile, way)): (u8, (&str, &'static str, &str, Way))| {
@@ -102,11 +102,12 @@ impl ExtraClients {
                 };
                 let profile = PROFILES.iter().find(|it| it.name == profile).ok_or_else(unknown)?;
                 let mac = [0x02, 0x68, 0x66, 0x02, number, 0x01];
-                let host = bed.topology.join_outside(name, outer(number), mac)?;
-                let file = bed.memory_path(&format!("{name}-out.pcap"));
+                let host = testbed.topology.join_outside(name, outer(number), mac)?;
+                let file = testbed.memory_path(&format!("{name}-out.pcap"));
                 let end = format!("{name}-out");
-                let outside = Capture::start(&bed.topology.wires, &end, Direction::In, "", &file)?;
-                let swan = start(bed, &host, name, outer(number), profile, way, invitation)?;
+                let outside =
+                    Capture::start(&testbed.topology.wires, &end, Direction::In, "", &file)?;
+                let swan = start(testbed, &host, name, outer(number), profile, way, extra_config)?;
                 Ok(Companion { called, outside, tunnel: None, download: None, swan, host })
             };
         let all = (2..).zip(KINDS).map(join).collect::<Result<_, TestbedError>>()?;
@@ -114,10 +115,10 @@ impl ExtraClients {
     }
 
     /// Initiates each client's tunnel.
-    pub(crate) fn connect(&mut self, bed: &Testbed) -> Result<(), TestbedError> {
+    pub(crate) fn connect(&mut self, testbed: &Testbed) -> Result<(), TestbedError> {
         for it in &mut self.all {
             it.swan.initiate()?;
-            let file = bed.memory_path(&format!("{}-tunnel.pcap", it.host.name()));
+            let file = testbed.memory_path(&format!("{}-tunnel.pcap", it.host.name()));
             it.tunnel =
                 Some(Capture::start(&it.host, "ipsec0", Direction::Both, RESETS_ONLY, &file)?);
         }
@@ -158,18 +159,18 @@ impl ExtraClients {
 
 /// Starts the strongSwan daemon that emulates a client.
 fn start(
-    bed: &Testbed,
+    testbed: &Testbed,
     host: &Namespace,
     name: &str,
     address: Ipv4Addr,
     profile: &Profile,
-    way: Way,
-    invitation: &ExtraClientConfig,
+    auth_method: Way,
+    extra_config: &ExtraClientConfig,
 ) -> Result<StrongSwan, TestbedError> {
-    let folder = bed.folder(name);
-    prepare_folder(&folder)?;
-    let certificates = &invitation.certificates;
-    certificates.hand_over(&folder.join("swanctl"), profile.other_authorities)?;
-    let settings = of_client(profile, way, Place::Outside(address), certificates);
-    StrongSwan::start_with(host, &folder, &settings, &of_daemon(profile.daemon, &folder))
+    let dir = testbed.folder(name);
+    prepare_folder(&dir)?;
+    let certificates = &extra_config.certificates;
+    certificates.hand_over(&dir.join("swanctl"), profile.other_authorities)?;
+    let settings = of_client(profile, auth_method, Place::Outside(address), certificates);
+    StrongSwan::start_with(host, &dir, &settings, &of_daemon(profile.daemon, &dir))
 }

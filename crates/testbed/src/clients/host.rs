@@ -91,32 +91,32 @@ impl Standing {
 impl Host {
     /// Boots a host for `software`, without configuring a client.
     pub(super) fn boot(
-        bed: &Testbed,
+        testbed: &Testbed,
         name: &str,
-        place: Place,
+        location: Place,
         software: &'static dyn Software,
         packages: &Path,
     ) -> Result<Self, TestbedError> {
-        let guest = software.boot(bed, name, place, packages)?;
-        let folder = bed.folder(name);
+        let guest = software.boot(testbed, name, location, packages)?;
+        let dir = testbed.folder(name);
         guest.write("get", GET)?;
         guest.run(&format!(
             "ip addr add {OFFICE_INNER}/32 dev lo && ip addr add {DIALLED_INNER}/32 dev lo\n"
         ))?;
-        let (way, log_bytes) = (Cell::new(Way::Psk), Cell::default());
-        Ok(Self { place, guest, folder, way, software, log_bytes })
+        let (auth_method, log_bytes) = (Cell::new(Way::Psk), Cell::default());
+        Ok(Self { place: location, guest, folder: dir, way: auth_method, software, log_bytes })
     }
 
     /// Configures the host as the client in `profile`.
-    pub(super) fn become_client(
+    pub(super) fn configure(
         &self,
         profile: &Profile,
-        way: Way,
-        handed_out: OperatorFiles<'_>,
+        auth_method: Way,
+        operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
         self.log_bytes.set(self.log().len());
-        self.way.set(way);
-        self.software.become_client(self, profile, way, handed_out)
+        self.way.set(auth_method);
+        self.software.configure(self, profile, auth_method, operator_files)
     }
 
     fn log(&self) -> String {
@@ -168,16 +168,16 @@ impl Host {
     }
 
     /// Returns the SAs between the client and the cluster.
-    pub(super) fn standing(&self) -> Result<Standing, TestbedError> {
-        self.software.standing(self)
+    pub(super) fn list_sas(&self) -> Result<Standing, TestbedError> {
+        self.software.list_sas(self)
     }
 
     /// Rekeys the IKE SA if `ike` is set, otherwise the Child SA, and waits for completion.
     pub(super) fn renew(&self, ike: bool) -> Result<(), TestbedError> {
-        let before = self.standing()?;
+        let before = self.list_sas()?;
         self.software.rekey(self, ike)?;
-        let patience = self.software.renewal_limit().unwrap_or(PATIENCE);
-        self.wait_for(&before, ike, !ike, patience)
+        let timeout = self.software.rekey_timeout().unwrap_or(PATIENCE);
+        self.wait_for(&before, ike, !ike, timeout)
     }
 
     /// Waits until the selected SAs in `before` have been rekeyed.
@@ -195,10 +195,10 @@ impl Host {
         before: &Standing,
         ike: bool,
         child: bool,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), TestbedError> {
-        wait_until("new keys", patience, || {
-            Ok(self.standing()?.follows(before, ike, child).then_some(()))
+        wait_until("new keys", timeout, || {
+            Ok(self.list_sas()?.follows(before, ike, child).then_some(()))
         })
     }
 

@@ -78,9 +78,9 @@ pub struct Profile {
     pub source: &'static str,
     /// The supported authentication methods, each with the identity type that the client sends.
     pub ways: &'static [(Way, Identity)],
-    /// See [`Gateway`].
+    /// The gateway identity that the client expects.
     pub gateway: Gateway,
-    /// See [`Inner`].
+    /// The addresses and traffic selectors that the client requests.
     pub inner: Inner,
     /// The IKE proposals. If empty, strongSwan's defaults apply.
     pub ike: &'static [&'static str],
@@ -155,7 +155,7 @@ const AWS: Profile = Profile {
     ..SITE
 };
 
-/// Every client of the matrix.
+/// The profiles of all VPN clients in the interoperability tests.
 pub const PROFILES: &[Profile] = &[
     Profile {
         name: "strongswan",
@@ -418,10 +418,12 @@ mod tests {
         assert_eq!(names.len(), PROFILES.len());
         for profile in PROFILES {
             assert!(!profile.client.is_empty() && !profile.source.is_empty(), "{}", profile.name);
-            let ways: BTreeSet<_> = profile.ways.iter().map(|(way, _)| way.word()).collect();
+            let ways: BTreeSet<_> =
+                profile.ways.iter().map(|(auth_method, _)| auth_method.word()).collect();
             assert_eq!(ways.len(), profile.ways.len(), "{}", profile.name);
             assert!(!ways.is_empty(), "{}", profile.name);
-            let is_itself = profile.name == "strongswan" || profile.software.unpacked().is_some();
+            let is_itself =
+                profile.name == "strongswan" || profile.software.packaged_program().is_some();
             assert_eq!(profile.stand_in.is_empty(), is_itself, "{}", profile.name);
         }
     }

@@ -18,21 +18,22 @@ pub(super) const SECRET: &str = "of-the-test";
 const TEMPLATE: &str = include_str!("../../../eap/tests/radiusd.conf");
 
 /// Starts the server and waits until it takes requests.
-pub(super) fn start(bed: &Testbed) -> Result<Process, TestbedError> {
-    let folder = bed.folder("radius");
-    let [config, log] = ["radiusd.conf", "log"].map(|name| folder.join(name));
+pub(super) fn start(testbed: &Testbed) -> Result<Process, TestbedError> {
+    let dir = testbed.folder("radius");
+    let [config, log] = ["radiusd.conf", "log"].map(|name| dir.join(name));
     let text = TEMPLATE
         .replace("127.0.0.0/8", &format!("{}/24", management_address(0)))
         .replace("127.0.0.1", &ADDRESS.to_string())
         .replace("ACCESS", "1812")
         .replace("ACCOUNTING", "1813");
-    fs::create_dir_all(&folder)
+    fs::create_dir_all(&dir)
         .and_then(|()| fs::write(&config, text))
         .map_err(|e| TestbedError::file("write", &config, e))?;
     let mut command =
         ["/usr/sbin/freeradius", "-X", "-n", "radiusd", "-d"].map(OsStr::new).to_vec();
-    command.push(folder.as_os_str());
-    let mut server = Process::start(bed.topology.target(HOST)?, "freeradius", &log, &[], &command)?;
+    command.push(dir.as_os_str());
+    let mut server =
+        Process::start(testbed.topology.target(HOST)?, "freeradius", &log, &[], &command)?;
     wait_until("the RADIUS server", super::PATIENCE, || {
         server.expect_running()?;
         let text = fs::read_to_string(&log).unwrap_or_default();

@@ -42,9 +42,9 @@ esp_proposals = ["aes256gcm16-aes128gcm16", "aes256-aes128-sha256", "aes256-sha5
 "#;
 
 /// Adds the service address to all targets.
-pub(super) fn serve(bed: &Testbed) -> Result<(), TestbedError> {
+pub(super) fn serve(testbed: &Testbed) -> Result<(), TestbedError> {
     let add = format!("addr add {SERVICE}/32 dev lo\n");
-    bed.topology.targets.iter().try_for_each(|target| target.links(&add))
+    testbed.topology.targets.iter().try_for_each(|target| target.links(&add))
 }
 
 /// Returns a member's configuration with `services` as the service addresses, and with the common
@@ -60,8 +60,8 @@ pub(super) fn for_clients(member: &str, services: &[Ipv4Addr]) -> String {
 }
 
 /// Returns the name of the members' remote-access connection for an authentication method.
-pub(super) const fn connection_of_people(way: Way) -> &'static str {
-    match way {
+pub(super) const fn connection_of_people(auth_method: Way) -> &'static str {
+    match auth_method {
         Way::Psk => "people",
         Way::Certificate => "people-by-certificate",
         Way::Password => "people-by-password",
@@ -90,10 +90,10 @@ name = \"{USER}\"
 password = \"{PASSWORD}\"
 "
     );
-    for authority in ["company", "offices"] {
+    for ca in ["company", "offices"] {
         let _ = write!(
             text,
-            "\n[[authority]]\nname = \"{authority}\"\ncertificate_file = \"{at}/{authority}.pem\"\n"
+            "\n[[authority]]\nname = \"{ca}\"\ncertificate_file = \"{at}/{ca}.pem\"\n"
         );
     }
     let network = format!("remote_ts = [\"{OFFICE_NETWORK}\"]");
@@ -158,23 +158,25 @@ pool = \"others\"
 /// Returns a client's swanctl.conf for one authentication method and location.
 pub(super) fn of_client(
     profile: &Profile,
-    way: Way,
-    place: Place,
+    auth_method: Way,
+    location: Place,
     certificates: &Certificates,
 ) -> String {
     let at = certificates.folder.display();
     // Any client that logs in with a password gets an address lease.
-    let is_person = profile.inner == Inner::Lease || way == Way::Password;
+    let is_person = profile.inner == Inner::Lease || auth_method == Way::Password;
     let own = if is_person { "person" } else { "office" };
     let key = match profile.is_dialled {
         true => DIALLED_KEY,
         false if is_person => PERSON_KEY,
         false => OFFICE_KEY,
     };
-    let identity = profile.ways.iter().find(|(its, _)| *its == way).map(|(_, identity)| *identity);
-    let called = identity.and_then(|it| called(it, if is_person { PERSON } else { OFFICE }, place));
+    let identity =
+        profile.ways.iter().find(|(its, _)| *its == auth_method).map(|(_, identity)| *identity);
+    let called =
+        identity.and_then(|it| called(it, if is_person { PERSON } else { OFFICE }, location));
     let id = called.map(|name| format!("id = {name}")).unwrap_or_default();
-    let local = match way {
+    let local = match auth_method {
         Way::Psk => format!("auth = psk\n{id}"),
         Way::Certificate => format!("auth = pubkey\ncerts = {at}/{own}.pem\n{id}"),
         Way::Password => format!("auth = eap-mschapv2\neap_id = {USER}\n{id}"),
@@ -184,7 +186,7 @@ pub(super) fn of_client(
         Gateway::Asked => format!("id = {GATEWAY_IDENTITY}"),
         Gateway::Addressed => String::new(),
     };
-    let remote = if way == Way::Psk { "psk" } else { "pubkey" };
+    let remote = if auth_method == Way::Psk { "psk" } else { "pubkey" };
     let (lease, selectors) = match profile.inner {
         _ if is_person => ("vips = 0.0.0.0, ::", "remote_ts = 0.0.0.0/0, ::/0".to_owned()),
         Inner::Any => ("", "local_ts = 0.0.0.0/0\nremote_ts = 0.0.0.0/0".to_owned()),
@@ -234,12 +236,12 @@ secret = \"{PASSWORD}\"
 }
 
 /// Returns the configuration of a client's charon, with additional `settings`.
-pub(super) fn of_daemon(settings: &str, folder: &Path) -> Daemon {
+pub(super) fn of_daemon(settings: &str, dir: &Path) -> Daemon {
     Daemon {
         // gcrypt provides MD4 and DES, which OpenSSL is phasing out.
         plugins: "eap-identity eap-mschapv2 gcrypt resolve".to_owned(),
         settings: settings.to_owned(),
-        plugin_settings: format!("resolve {{\nfile = {}/resolv.conf\n}}", folder.display()),
+        plugin_settings: format!("resolve {{\nfile = {}/resolv.conf\n}}", dir.display()),
     }
 }
 
@@ -249,9 +251,9 @@ mod tests {
     use crate::clients::profiles::PROFILES;
     use crate::topology::PRIVATE;
 
-    fn told(client: &str, way: Way, place: Place) -> String {
+    fn told(client: &str, auth_method: Way, location: Place) -> String {
         let profile = PROFILES.iter().find(|profile| profile.name == client).expect("a client");
-        of_client(profile, way, place, &Certificates { folder: "/c".into() })
+        of_client(profile, auth_method, location, &Certificates { folder: "/c".into() })
     }
 
     #[test]

@@ -38,26 +38,26 @@ pub(super) trait Software: Debug + Sync {
     /// Returns the program's path within its unpacked package, or `None` if it is installed. These
     /// packages are not installed because two of them conflict, and one would take over this
     /// machine's network.
-    fn unpacked(&self) -> Option<&'static str>;
+    fn packaged_program(&self) -> Option<&'static str>;
 
     /// Boots a host for the client.
     fn boot(
         &self,
-        bed: &Testbed,
+        testbed: &Testbed,
         name: &str,
-        place: Place,
+        location: Place,
         packages: &Path,
     ) -> Result<Guest, TestbedError> {
-        Guest::boot(bed, name, place, Some(packages))
+        Guest::boot(testbed, name, location, Some(packages))
     }
 
     /// Configures the client as a user would, so that it is ready to connect.
-    fn become_client(
+    fn configure(
         &self,
         host: &Host,
         profile: &Profile,
-        way: Way,
-        handed_out: OperatorFiles<'_>,
+        auth_method: Way,
+        operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError>;
 
     /// Connects and waits until the tunnel is established.
@@ -67,13 +67,13 @@ pub(super) trait Software: Debug + Sync {
     fn disconnect(&self, host: &Host) -> Result<(), TestbedError>;
 
     /// Returns the SAs that the client reports.
-    fn standing(&self, host: &Host) -> Result<Standing, TestbedError>;
+    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError>;
 
     /// Starts a rekey of the IKE SA if `ike` is set, otherwise of the Child SA.
     fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError>;
 
     /// Returns the rekey timeout for a client that rekeys only when a lifetime expires.
-    fn renewal_limit(&self) -> Option<Duration> {
+    fn rekey_timeout(&self) -> Option<Duration> {
         None
     }
 

@@ -157,7 +157,7 @@ fn draw_row(out: &mut String, axis: &Axis, results: &Results, series: &Series, t
     } else {
         String::new()
     };
-    let told = format!(
+    let output = format!(
         "p50 {}, p90 {}, p99 {}, max {} (n = {}){loss}",
         span(summary.p50_ms),
         span(summary.p90_ms),
@@ -166,11 +166,11 @@ fn draw_row(out: &mut String, axis: &Axis, results: &Results, series: &Series, t
         summary.count,
     );
     // Keep the label inside the image.
-    let text_left = median.min(WIDTH - RIGHT - told.len() as f64 * CHARACTER).max(LEFT + 4.0);
+    let text_left = median.min(WIDTH - RIGHT - output.len() as f64 * CHARACTER).max(LEFT + 4.0);
     let _ = writeln!(
         out,
         "\n<line class=\"median\" x1=\"{median:.1}\" x2=\"{median:.1}\" y1=\"{:.1}\" y2=\"{:.1}\"/>\
-         <text x=\"{text_left:.1}\" y=\"{:.1}\">{told}</text>",
+         <text x=\"{text_left:.1}\" y=\"{:.1}\">{output}</text>",
         top + 9.0,
         top + 33.0,
         top + 46.0,
@@ -184,7 +184,7 @@ fn span(ms: f64) -> String {
 
 /// Draws one bar per series with the median of each phase, on a separate linear axis.
 fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
-    let total = |series: &Series| series.parts.iter().map(|part| part.time.p50_ms).sum::<f64>();
+    let total = |series: &Series| series.parts.iter().map(|phase| phase.time.p50_ms).sum::<f64>();
     let longest = series.iter().map(|s| total(s)).fold(1.0, f64::max);
     if series.is_empty() {
         return;
@@ -200,13 +200,13 @@ fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
     for (index, series) in series.iter().enumerate() {
         let y = top + PARTS_ROW * index as f64;
         let mut x = LEFT;
-        for (number, part) in series.parts.iter().enumerate() {
-            let width = part.time.p50_ms / longest * (WIDTH - LEFT - RIGHT - 60.0);
+        for (number, phase) in series.parts.iter().enumerate() {
+            let width = phase.time.p50_ms / longest * (WIDTH - LEFT - RIGHT - 60.0);
             let _ = write!(
                 out,
                 "<rect class=\"p{number}\" x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" \
                  height=\"{PARTS_BAR}\"><title>{} {:.1} ms</title></rect>",
-                part.name, part.time.p50_ms
+                phase.name, phase.time.p50_ms
             );
             x += width;
         }
@@ -229,16 +229,16 @@ fn draw_parts(out: &mut String, series: &[&Series], top: f64) {
     let mut x = LEFT;
     let y = top + PARTS_ROW * series.len() as f64 + 6.0;
     let names = series.first().map(|series| series.parts.as_slice()).unwrap_or_default();
-    for (number, part) in names.iter().enumerate() {
+    for (number, phase) in names.iter().enumerate() {
         let _ = write!(
             out,
             "<rect class=\"p{number}\" x=\"{x:.1}\" y=\"{:.1}\" width=\"10\" height=\"10\"/>\
              <text class=\"quiet\" x=\"{:.1}\" y=\"{y:.1}\">{}</text>",
             y - 9.0,
             x + 15.0,
-            part.name
+            phase.name
         );
-        x += 30.0 + part.name.len() as f64 * 7.0;
+        x += 30.0 + phase.name.len() as f64 * 7.0;
     }
     out.push('\n');
 }
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_system_and_every_failure_is_drawn() {
+    fn failover_chart_draws_every_system_and_every_failure() {
         let mut results = Results::default();
         for (system, outage_ms) in [
             (System::HoldfastKill, 50.0),
@@ -263,9 +263,9 @@ mod tests {
             (System::StrongswanDpd, 2800.0),
             (System::StrongswanHa, 3800.0),
         ] {
-            let parts = Parts { detect_ms: 30.0, agree_ms: 5.0, ..Parts::default() };
-            let parts = (system == System::HoldfastKill).then_some(parts);
-            let measured = Measured { outage_ms, parts, ..Measured::default() };
+            let phases = Parts { detect_ms: 30.0, agree_ms: 5.0, ..Parts::default() };
+            let phases = (system == System::HoldfastKill).then_some(phases);
+            let measured = Measured { outage_ms, parts: phases, ..Measured::default() };
             results.add(system.clone(), 1, measured);
             results.add(system, 1, measured);
         }
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn the_axis_is_logarithmic_and_ends_on_a_decade() {
+    fn failover_chart_axis_is_logarithmic_and_ends_on_a_power_of_ten() {
         let axis = Axis { to_ms: 10_000.0 };
         let (a, b, c) = (axis.x(1.0), axis.x(100.0), axis.x(10_000.0));
         assert!((b - a - (c - b)).abs() < 1e-6);

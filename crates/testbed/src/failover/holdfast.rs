@@ -59,7 +59,7 @@ pub(crate) struct Holdfast {
     _client: StrongSwan,
     swarm: Swarm,
     cluster: Cluster,
-    bed: Testbed,
+    testbed: Testbed,
     profile: Profile,
     caused: Vec<Caused>,
     sas: u32,
@@ -67,7 +67,7 @@ pub(crate) struct Holdfast {
 
 impl Holdfast {
     pub(crate) fn start(programs: &Programs, profile: Profile) -> Result<Self, TestbedError> {
-        let bed = Testbed::build(&TestbedOptions {
+        let testbed = Testbed::build(&TestbedOptions {
             size: Size { members: 3, targets: 1 },
             large_file_bytes: 1 << 10,
             limit_bytes_per_s: 1 << 20,
@@ -77,21 +77,21 @@ impl Holdfast {
             profile,
             connection_settings: connection_table(),
         };
-        let mut cluster = Cluster::prepare(&bed, options)?;
-        let captures = bed.start_member_captures()?;
-        cluster.start_all(&bed)?;
+        let mut cluster = Cluster::prepare(&testbed, options)?;
+        let captures = testbed.start_member_captures()?;
+        cluster.start_all(&testbed)?;
         cluster.wait_for_owner(SETTLE_LIMIT)?;
-        let client = bed.start_client(&Connection::default())?;
+        let client = testbed.start_client(&Connection::default())?;
         client.initiate()?;
-        let prober = bed.start_prober()?;
-        let swarm = Swarm::join(&bed.topology)?;
+        let prober = testbed.start_prober()?;
+        let swarm = Swarm::join(&testbed.topology)?;
         let mut holdfast = Self {
             prober: Some(prober),
             captures: Some(captures),
             _client: client,
             swarm,
             cluster,
-            bed,
+            testbed,
             profile,
             caused: Vec::new(),
             sas: 1,
@@ -139,7 +139,7 @@ impl Holdfast {
         guarded: bool,
         by: Option<&str>,
     ) -> Result<f64, TestbedError> {
-        self.cluster.set_guardians(&self.bed, guarded, SETTLE_LIMIT)?;
+        self.cluster.set_guardians(&self.testbed, guarded, SETTLE_LIMIT)?;
         let owner = self.calm_down()?;
         let at = match by {
             None => self.cluster.kill(owner)?,
@@ -150,7 +150,7 @@ impl Holdfast {
         let end = self.end_window(at)?;
         let kind = if guarded { Kind::GuardedKill } else { Kind::Kill };
         self.caused.push(Caused { kind, sas: self.sas, measured, end });
-        self.cluster.start(&self.bed, owner)?;
+        self.cluster.start(&self.testbed, owner)?;
         Ok(measured.outage_ms)
     }
 
@@ -217,9 +217,9 @@ impl Holdfast {
                         (_, Profile::Brisk) => System::HoldfastBrisk,
                         _ => System::HoldfastKill,
                     };
-                    let parts =
+                    let phases =
                         |(member, log): (u8, &Vec<_>)| cut(measured.at, end, member, log, &wire);
-                    measured.parts = log.and_then(parts);
+                    measured.parts = log.and_then(phases);
                     killed
                 }
             };
@@ -233,8 +233,8 @@ impl Holdfast {
         self.cluster.last_words(12)
     }
 
-    /// Copies captures and logs to `folder`.
-    pub(crate) fn keep(&self, folder: &Path) -> Result<(), TestbedError> {
-        self.bed.save_files(folder).map(drop)
+    /// Copies captures and logs to `dir`.
+    pub(crate) fn keep(&self, dir: &Path) -> Result<(), TestbedError> {
+        self.testbed.save_files(dir).map(drop)
     }
 }

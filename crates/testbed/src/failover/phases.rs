@@ -155,8 +155,8 @@ not a line of a log";
         let mut wire = OutsideAnalysis::default();
         wire.announcements.push(Announcement { at: at(47), member: 2 });
         wire.esp_of_member.insert(2, vec![at(50)]);
-        let parts = cut(at(0), at(1000), 2, &log, &wire).expect("every milestone is there");
-        assert_eq!(parts.named().map(|(_, ms)| ms.round()), [41.0, 2.0, 3.0, 1.0, 3.0]);
+        let phases = cut(at(0), at(1000), 2, &log, &wire).expect("every milestone is there");
+        assert_eq!(phases.named().map(|(_, ms)| ms.round()), [41.0, 2.0, 3.0, 1.0, 3.0]);
         assert_eq!(cut(at(0), at(1000), 3, &log, &wire), None, "another member's takeover");
         assert_eq!(cut(at(60), at(1000), 2, &log, &wire), None, "another kill's takeover");
     }
@@ -168,7 +168,7 @@ not a line of a log";
         let mut wire = OutsideAnalysis::default();
         wire.announcements.push(Announcement { at: at(45), member: 2 });
         wire.esp_of_member.insert(2, vec![at(45)]);
-        let parts = cut(at(0), at(1000), 2, &log, &wire).expect("every milestone is there");
-        assert_eq!((parts.announce_ms, parts.first_packet_ms), (0.0, 0.0));
+        let phases = cut(at(0), at(1000), 2, &log, &wire).expect("every milestone is there");
+        assert_eq!((phases.announce_ms, phases.first_packet_ms), (0.0, 0.0));
     }
 }

@@ -89,7 +89,7 @@ pub struct Measured {
     pub parts: Option<Parts>,
 }
 
-/// A row of the results.
+/// The result of one failure in the failover benchmark.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Row {
     /// The system under test.
@@ -98,12 +98,12 @@ pub struct Row {
     pub sas: u32,
     /// The round number for this system and SA count, starting at 1.
     pub round: usize,
-    /// The measurement.
+    /// The outage that was measured for this failure.
     #[serde(flatten)]
     pub measured: Measured,
 }
 
-/// All rows of one system with one number of SAs.
+/// The summary of all failover measurements of one system with one number of SAs.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Series {
     /// The system under test.
@@ -146,7 +146,7 @@ pub struct Results {
     pub series: Vec<Series>,
     /// The measurements that were skipped, with reasons.
     pub skipped: Vec<String>,
-    /// Every failure.
+    /// The measurement of every injected failure.
     pub rows: Vec<Row>,
 }
 
@@ -158,7 +158,7 @@ impl Results {
         self.rows.push(Row { system, sas, round, measured });
     }
 
-    /// Summarises the rows.
+    /// Computes the outage statistics for each system and SA count.
     pub fn summarise(&mut self) {
         let mut kinds: Vec<(System, u32)> =
             self.rows.iter().map(|row| (row.system.clone(), row.sas)).collect();
@@ -171,10 +171,10 @@ impl Results {
     fn series_of(&self, system: System, sas: u32) -> Option<Series> {
         let rows = || self.rows.iter().filter(|row| row.system == system && row.sas == sas);
         let measured: Vec<&Measured> = rows().map(|row| &row.measured).collect();
-        let parts: Vec<Parts> = measured.iter().filter_map(|m| m.parts).collect();
+        let phases: Vec<Parts> = measured.iter().filter_map(|m| m.parts).collect();
         let names = Parts::default().named().map(|(name, _)| name);
-        let part = |(index, name): (usize, &'static str)| {
-            let lengths = parts.iter().filter_map(|p| p.named().get(index).map(|(_, ms)| *ms));
+        let phase = |(index, name): (usize, &'static str)| {
+            let lengths = phases.iter().filter_map(|p| p.named().get(index).map(|(_, ms)| *ms));
             Summary::of(lengths).map(|time| Part { name, time })
         };
         Some(Series {
@@ -182,7 +182,7 @@ impl Results {
             probes_lost: measured.iter().map(|m| m.probes_lost).sum(),
             without_loss: measured.iter().filter(|m| m.probes_lost == 0).count(),
             not_recovered: measured.iter().filter(|m| !m.recovered).count(),
-            parts: names.into_iter().enumerate().filter_map(part).collect(),
+            parts: names.into_iter().enumerate().filter_map(phase).collect(),
             system,
             sas,
         })
@@ -209,7 +209,7 @@ impl Results {
         }
         out.push_str("\nPhases of a failover in ms (p50 / p99)\n");
         for series in self.series.iter().filter(|series| !series.parts.is_empty()) {
-            let parts: Vec<String> = series
+            let phases: Vec<String> = series
                 .parts
                 .iter()
                 .map(|p| format!("{} {:.1} / {:.1}", p.name, p.time.p50_ms, p.time.p99_ms))
@@ -219,7 +219,7 @@ impl Results {
                 "{:>11} ({}): {}",
                 counted(series.sas, "SA"),
                 series.system.title(),
-                parts.join(", ")
+                phases.join(", ")
             );
         }
         for skipped in &self.skipped {
@@ -248,9 +248,10 @@ impl Results {
                 m.longest_send_gap_ms,
                 m.recovered
             );
-            let parts = m.parts.map(|parts| parts.named().map(|(_, ms)| rounded(ms).to_string()));
-            let parts = parts.unwrap_or_default();
-            let _ = writeln!(out, ",{}", parts.join(","));
+            let phases =
+                m.parts.map(|phases| phases.named().map(|(_, ms)| rounded(ms).to_string()));
+            let phases = phases.unwrap_or_default();
+            let _ = writeln!(out, ",{}", phases.join(","));
         }
         out
     }
@@ -263,12 +264,12 @@ mod tests {
     fn results() -> Results {
         let mut results = Results::default();
         for outage_ms in [40.0, 50.0, 60.0] {
-            let parts = Parts { detect_ms: outage_ms - 10.0, ..Parts::default() };
+            let phases = Parts { detect_ms: outage_ms - 10.0, ..Parts::default() };
             let measured = Measured {
                 outage_ms,
                 recovered: true,
                 probes_lost: 3,
-                parts: Some(parts),
+                parts: Some(phases),
                 ..Measured::default()
             };
             results.add(System::HoldfastKill, 2, measured);
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_csv_has_one_full_line_per_row() {
+    fn failover_csv_has_one_complete_line_per_measurement() {
         let csv = results().csv();
         let columns = |line: &str| line.split(',').count();
         assert_eq!(csv.lines().count(), 5);

@@ -7,15 +7,15 @@ use serde::Serialize;
 pub struct Summary {
     /// The number of measurements.
     pub count: usize,
-    /// The minimum.
+    /// The shortest duration, in milliseconds.
     pub min_ms: f64,
-    /// The median.
+    /// The median duration, in milliseconds.
     pub p50_ms: f64,
     /// The 90th percentile.
     pub p90_ms: f64,
     /// The 99th percentile, which is the maximum if there are fewer than 100 measurements.
     pub p99_ms: f64,
-    /// The maximum.
+    /// The longest duration, in milliseconds.
     pub max_ms: f64,
 }
 

@@ -54,7 +54,7 @@ pub(crate) struct Gateways {
 
 impl Gateways {
     /// Builds the network. Gateways and client start with the first measurement.
-    pub(crate) fn build(way: Way, folder: &Path) -> Result<Self, TestbedError> {
+    pub(crate) fn build(method: Way, dir: &Path) -> Result<Self, TestbedError> {
         let lab = Lab::build()?;
         let echo = |side| {
             let gateway = lab.gateway(side);
@@ -78,26 +78,26 @@ impl Gateways {
             lab.client.links(&entry)?;
         }
         Ok(Self {
-            way,
+            way: method,
             prober: None,
             client: None,
             a: None,
             b: None,
             _echoes: echoes,
             lab,
-            folder: folder.to_owned(),
+            folder: dir.to_owned(),
             active: Side::A,
         })
     }
 
     fn start_gateway(&mut self, side: Side) -> Result<(), TestbedError> {
-        let folder = self.folder.join(side.name());
+        let dir = self.folder.join(side.name());
         let daemon = match self.way {
             Way::DeadPeerDetection => Daemon::default(),
             Way::HaPlugin => ha_plugin(side),
         };
         let gateway = self.lab.gateway(side);
-        let started = StrongSwan::start_with(gateway, &folder, &gateway_configuration(), &daemon)?;
+        let started = StrongSwan::start_with(gateway, &dir, &gateway_configuration(), &daemon)?;
         *self.slot(side) = Some(started);
         Ok(())
     }
@@ -115,8 +115,8 @@ impl Gateways {
                 .to_owned(),
             ..Daemon::default()
         };
-        let (folder, text) = (self.folder.join("client"), client_configuration());
-        let client = StrongSwan::start_with(&self.lab.client, &folder, &text, &daemon)?;
+        let (dir, text) = (self.folder.join("client"), client_configuration());
+        let client = StrongSwan::start_with(&self.lab.client, &dir, &text, &daemon)?;
         client.control(&["--initiate", "--child", "rival", "--timeout", "20"])?;
         self.client = Some(client);
         let server = SocketAddrV4::new(SERVICE, ECHO_PORT);
@@ -154,12 +154,12 @@ impl Gateways {
     fn wait_for_word(&mut self, side: Side, word: &str) -> Result<(), TestbedError> {
         let slot = self.slot(side);
         let words = || slot.as_ref().map(|swan| swan.last_words(200)).unwrap_or_default();
-        let heard = wait_until("the ha plugin's role", ACTIVE_LIMIT, || {
+        let received = wait_until("the ha plugin's role", ACTIVE_LIMIT, || {
             Ok(words().contains(word).then_some(()))
         });
         // The plugin's log messages differ between releases, so a timeout is acceptable: it has had
         // enough time.
-        if let Err(TestbedError::Timeout { .. }) = heard { Ok(()) } else { heard }
+        if let Err(TestbedError::Timeout { .. }) = received { Ok(()) } else { received }
     }
 
     fn kill_active(&mut self) -> Result<Wall, TestbedError> {

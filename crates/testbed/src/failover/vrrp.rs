@@ -35,8 +35,8 @@ pub(crate) struct Keepalived {
 }
 
 impl Keepalived {
-    pub(crate) fn start(folder: &Path) -> Result<Self, TestbedError> {
-        fs::create_dir_all(folder).map_err(|e| TestbedError::file("create", folder, e))?;
+    pub(crate) fn start(dir: &Path) -> Result<Self, TestbedError> {
+        fs::create_dir_all(dir).map_err(|e| TestbedError::file("create", dir, e))?;
         let lab = Lab::build()?;
         let address = SocketAddrV4::new(SHARED, ECHO_PORT);
         let echo = |side| {
@@ -47,12 +47,12 @@ impl Keepalived {
         };
         let echoes = [echo(Side::A)?, echo(Side::B)?];
         let prober = Prober::start(&lab.client, address)?;
-        let mut rival =
-            Self { prober, a: None, b: None, _echoes: echoes, lab, folder: folder.to_owned() };
-        rival.start_router(Side::A)?;
-        rival.start_router(Side::B)?;
-        rival.wait_for_master()?;
-        Ok(rival)
+        let mut baseline =
+            Self { prober, a: None, b: None, _echoes: echoes, lab, folder: dir.to_owned() };
+        baseline.start_router(Side::A)?;
+        baseline.start_router(Side::B)?;
+        baseline.wait_for_master()?;
+        Ok(baseline)
     }
 
     fn start_router(&mut self, side: Side) -> Result<(), TestbedError> {

@@ -8,9 +8,10 @@ use crate::process::run_with_input;
 /// The point at which a host counts packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum At {
-    /// On arrival. The packets are then dropped, so that the host sends no ICMP errors for them.
+    /// Packets are counted when they arrive at the host. They are then dropped, so that the host
+    /// sends no ICMP errors for them.
     Arrival,
-    /// On departure.
+    /// Packets are counted when they leave the host.
     Departure,
 }
 
@@ -37,12 +38,12 @@ pub(super) fn count(host: &Namespace, at: At, rule: &str) -> Result<(), TestbedE
 /// Fails if the counter does not exist.
 pub(super) fn counted(host: &Namespace, at: At) -> Result<u64, TestbedError> {
     let name = if at == At::Arrival { "arrived" } else { "departed" };
-    let told = host.run(&["nft", "list", "counter", "ip", "load", name])?;
-    packets(&told).ok_or(TestbedError::Answer { program: "nft".to_owned(), detail: told })
+    let output = host.run(&["nft", "list", "counter", "ip", "load", name])?;
+    packets(&output).ok_or(TestbedError::Answer { program: "nft".to_owned(), detail: output })
 }
 
-fn packets(told: &str) -> Option<u64> {
-    told.split_whitespace().skip_while(|word| *word != "packets").nth(1)?.parse().ok()
+fn packets(output: &str) -> Option<u64> {
+    output.split_whitespace().skip_while(|word| *word != "packets").nth(1)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -51,8 +52,8 @@ mod tests {
 
     #[test]
     fn packet_count_is_parsed_from_nft_output() {
-        let told = "table ip load {\n\tcounter arrived {\n\t\tpackets 17 bytes 1564\n\t}\n}\n";
-        assert_eq!(packets(told), Some(17));
+        let output = "table ip load {\n\tcounter arrived {\n\t\tpackets 17 bytes 1564\n\t}\n}\n";
+        assert_eq!(packets(output), Some(17));
         assert_eq!(packets("Error: No such file or directory"), None);
     }
 }

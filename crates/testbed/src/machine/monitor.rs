@@ -12,27 +12,27 @@ const PROMPT: &[u8] = b"(qemu) ";
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Sends a command to the monitor socket at `path` and returns its output.
-pub(super) fn order(path: &Path, order: &str) -> Result<String, TestbedError> {
+pub(super) fn order(path: &Path, command: &str) -> Result<String, TestbedError> {
     let fault = |e| TestbedError::file("ask", path, e);
     let mut monitor = UnixStream::connect(path).map_err(fault)?;
     monitor.set_read_timeout(Some(PATIENCE)).map_err(fault)?;
     until_prompt(&mut monitor).map_err(fault)?;
-    monitor.write_all(format!("{order}\n").as_bytes()).map_err(fault)?;
+    monitor.write_all(format!("{command}\n").as_bytes()).map_err(fault)?;
     let answer = until_prompt(&mut monitor).map_err(fault)?;
     if answer.contains("Error") || answer.contains("not found") {
-        return Err(TestbedError::Tool { program: order.to_owned(), detail: answer });
+        return Err(TestbedError::Tool { program: command.to_owned(), detail: answer });
     }
     Ok(answer)
 }
 
 fn until_prompt(monitor: &mut UnixStream) -> std::io::Result<String> {
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     let mut some = [0; 512];
-    while !said.ends_with(PROMPT) {
+    while !output.ends_with(PROMPT) {
         match monitor.read(&mut some)? {
             0 => break,
-            count => said.extend_from_slice(some.get(..count).unwrap_or_default()),
+            count => output.extend_from_slice(some.get(..count).unwrap_or_default()),
         }
     }
-    Ok(String::from_utf8_lossy(&said).into_owned())
+    Ok(String::from_utf8_lossy(&output).into_owned())
 }

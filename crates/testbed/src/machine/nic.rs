@@ -55,9 +55,9 @@ impl Card {
 /// The network that a NIC is connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// Towards the peers.
+    /// The outside network, which leads to the IPsec peers.
     Outside,
-    /// Towards the targets.
+    /// The inside network, which leads to the targets (backend servers).
     Inside,
 }
 
@@ -84,21 +84,25 @@ pub(crate) struct Slot {
 const FIRST_PORT: u8 = 3;
 
 /// Returns the name of a NIC's TAP device on the host, which is also its QEMU netdev ID.
-pub(crate) fn wire(card: Card, side: Side) -> String {
-    format!("{}-{}", card.name(), side.name())
+pub(crate) fn wire(nic: Card, side: Side) -> String {
+    format!("{}-{}", nic.name(), side.name())
 }
 
 /// Assigns slots to a pair of each model, the outside NIC first.
-pub(crate) fn slots(cards: &[Card]) -> Vec<[Slot; 2]> {
+pub(crate) fn slots(nics: &[Card]) -> Vec<[Slot; 2]> {
     let buses = (1..).step_by(2);
-    let pair = |(&card, bus)| {
-        [(Side::Outside, bus), (Side::Inside, bus + 1)].map(|(side, bus)| Slot { card, side, bus })
+    let pair = |(&nic, bus)| {
+        [(Side::Outside, bus), (Side::Inside, bus + 1)].map(|(side, bus)| Slot {
+            card: nic,
+            side,
+            bus,
+        })
     };
-    cards.iter().zip(buses).map(pair).collect()
+    nics.iter().zip(buses).map(pair).collect()
 }
 
 impl Slot {
-    /// See [`wire`].
+    /// Returns the name of this NIC's TAP device on the host.
     pub(crate) fn wire(self) -> String {
         wire(self.card, self.side)
     }
@@ -121,10 +125,10 @@ impl Slot {
 
     /// Returns the QEMU arguments for the NIC.
     pub(crate) fn arguments(self, number: u8) -> String {
-        let Self { card, bus, .. } = self;
+        let Self { card: nic, bus, .. } = self;
         let (wire, port) = (self.wire(), bus - 1 + FIRST_PORT);
         // The physical function needs a different MAC address from its virtual function.
-        let mac = if card.is_virtual_function() {
+        let mac = if nic.is_virtual_function() {
             machine_mac(number, 0x80 | bus)
         } else {
             self.mac(number)
@@ -133,7 +137,7 @@ impl Slot {
             "-device pcie-root-port,id=port{bus},chassis={bus},addr={port:x} \
              -netdev tap,id={wire},ifname={wire},script=no,downscript=no \
              -device {},bus=port{bus},netdev={wire},mac={mac},romfile=",
-            card.model()
+            nic.model()
         )
     }
 

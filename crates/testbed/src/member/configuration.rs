@@ -28,7 +28,7 @@ impl Cluster {
     /// addresses of the outside and inside NICs.
     pub(crate) fn machine_configuration(
         &self,
-        bed: &Testbed,
+        testbed: &Testbed,
         number: u8,
         devices: [&str; 2],
         mtu: Option<u16>,
@@ -41,33 +41,33 @@ impl Cluster {
             mtu,
         };
         // On an emulated CPU, logging each delay would cause further delays.
-        self.configuration(bed, number, &host) + "\n[log]\nlevel = \"warn\"\n"
+        self.configuration(testbed, number, &host) + "\n[log]\nlevel = \"warn\"\n"
     }
 
-    /// Writes the contents of a virtual machine's `/etc/holdfast` to `folder`.
+    /// Writes the contents of a virtual machine's `/etc/holdfast` to `dir`.
     ///
     /// # Errors
     /// Fails if the directory cannot be written.
     pub(crate) fn configure_machine(
         &self,
-        bed: &Testbed,
+        testbed: &Testbed,
         number: u8,
         devices: [&str; 2],
-        folder: &Path,
+        dir: &Path,
     ) -> Result<(), TestbedError> {
-        let write = |e| TestbedError::file("prepare", folder, e);
-        fs::create_dir_all(folder).map_err(write)?;
-        let text = self.machine_configuration(bed, number, devices, None);
-        fs::write(folder.join("holdfast.toml"), text).map_err(write)?;
+        let write = |e| TestbedError::file("prepare", dir, e);
+        fs::create_dir_all(dir).map_err(write)?;
+        let text = self.machine_configuration(testbed, number, devices, None);
+        fs::write(dir.join("holdfast.toml"), text).map_err(write)?;
         for name in
             ["ca.pem".to_owned(), format!("member-{number}.pem"), format!("member-{number}.key")]
         {
-            fs::copy(self.folder.join(&name), folder.join(&name)).map_err(write)?;
+            fs::copy(self.folder.join(&name), dir.join(&name)).map_err(write)?;
         }
         Ok(())
     }
 
-    pub(super) fn configuration(&self, bed: &Testbed, number: u8, host: &Host<'_>) -> String {
+    pub(super) fn configuration(&self, testbed: &Testbed, number: u8, host: &Host<'_>) -> String {
         let (data, socket) = (host.data.display(), host.socket.display());
         let (shared, [outside, inside]) = (host.certificates.display(), host.devices);
         let mtu = host.mtu.map(|mtu| format!("mtu = {mtu}\n")).unwrap_or_default();
@@ -88,7 +88,7 @@ certificate = \"{shared}/member-{number}.pem\"
 key = \"{shared}/member-{number}.key\"
 "
         );
-        for member in (1..).take(bed.topology.members.len()) {
+        for member in (1..).take(testbed.topology.members.len()) {
             let (address, role) = (management_address(member), self.role(member));
             let _ = write!(
                 text,
@@ -133,14 +133,14 @@ remote_ts = [\"{CLIENT_INNER}/32\", \"{CLIENT_INNER_V6}/128\"]
 {settings}
 "
         );
-        for (target, name) in (1..).zip(bed.target_names()) {
+        for (target, name) in (1..).zip(testbed.target_names()) {
             let address = target_address(target);
             let _ = write!(text, "\n[[target]]\nname = \"{name}\"\naddress = \"{address}\"\n");
             if let Some(delivery) = self.delivery {
                 let _ = writeln!(text, "delivery = \"{}\"", delivery.name());
             }
         }
-        if let Some((member, name)) = bed.member_target() {
+        if let Some((member, name)) = testbed.member_target() {
             let address = member_target_address(member);
             let _ = write!(
                 text,

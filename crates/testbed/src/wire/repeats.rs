@@ -29,7 +29,7 @@ const NEAR_NUMBERS: u32 = 1_024;
 /// The maximum number of missing sequence numbers reported on each side of a repeat, nearest first.
 const MISSING_MAX: usize = 8;
 
-/// One observation of a frame.
+/// The time, sender and content hash of one captured ESP frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Sighting {
     at: Wall,
@@ -133,14 +133,14 @@ impl Repeats {
     pub(super) fn take(&mut self, at: Wall, sender: Sender, esp: Esp, frame: &[u8]) {
         let mut hasher = DefaultHasher::new();
         frame.hash(&mut hasher);
-        let sight = Sighting { at, sender, digest: hasher.finish() };
+        let snapshot = Sighting { at, sender, digest: hasher.finish() };
         let Esp { spi, sequence, iv } = esp;
         let (low, high) = self.span.entry(spi).or_insert((sequence, sequence));
         (*low, *high) = ((*low).min(sequence), (*high).max(sequence));
         let of_number = match self.numbers.entry((spi, sequence)) {
             Entry::Occupied(known) => Some(*known.get()),
             Entry::Vacant(free) => {
-                free.insert(sight);
+                free.insert(snapshot);
                 None
             }
         };
@@ -152,7 +152,7 @@ impl Repeats {
             }
         };
         let Some(before) = of_number.or(of_iv) else { return };
-        let (first, again) = if before.at <= at { (before, sight) } else { (sight, before) };
+        let (first, again) = if before.at <= at { (before, snapshot) } else { (snapshot, before) };
         let (number, iv) = (of_number.is_some(), of_iv.is_some());
         self.count(Repeat { esp, number, iv, first, again });
     }
@@ -173,7 +173,8 @@ impl Repeats {
         }
     }
 
-    /// Returns the details of the first repeats of each kind, with times relative to `begin`.
+    /// Returns the details of the first repeated ESP sequence numbers, IVs and frames, with times
+    /// relative to `begin`.
     pub fn told(&self, begin: Wall) -> Vec<RepeatDetails> {
         let mut found: Vec<&Repeat> = self.found.iter().collect();
         found.sort_by_key(|repeat| (repeat.is_same_frame(), repeat.first.at));
@@ -260,8 +261,8 @@ mod tests {
             repeats.take(at(number), FIRST, esp(number as u32, number), &number.to_be_bytes());
         }
         repeats.take(at(2_000), SECOND, esp(600, 600), b"other");
-        let told = repeats.told(at(0));
-        let [repeat] = told.as_slice() else { panic!("{told:?}") };
+        let output = repeats.told(at(0));
+        let [repeat] = output.as_slice() else { panic!("{output:?}") };
         assert_eq!((repeat.first_at_s, repeat.again_after_ms), (0.6, 1_400.0));
         assert_eq!(
             (repeat.first_from.as_str(), repeat.again_from.as_str()),
@@ -279,20 +280,20 @@ mod tests {
         let mut repeats = Repeats::default();
         repeats.take(at(9), SECOND, esp(5, 5), b"bytes");
         repeats.take(at(2), FIRST, esp(5, 5), b"other");
-        let told = repeats.told(at(0));
-        assert_eq!(told.first().map(|repeat| repeat.first_from.as_str()), Some("member 1"));
+        let output = repeats.told(at(0));
+        assert_eq!(output.first().map(|repeat| repeat.first_from.as_str()), Some("member 1"));
     }
 
     #[test]
-    fn many_repeated_frames_hide_no_duplicate() {
+    fn many_identical_esp_frames_do_not_hide_a_duplicate_sequence_number() {
         let mut repeats = Repeats::default();
         for _ in 0..1_000 {
             repeats.take(at(1), FIRST, esp(5, 5), b"bytes");
         }
         repeats.take(at(2), SECOND, esp(5, 5), b"bytes");
         assert_eq!(counts(&repeats), [1, 1, 999]);
-        let told = repeats.told(at(0));
-        assert_eq!(told.len(), TOLD_MAX + 1);
-        assert_eq!(told.first().map(|repeat| repeat.same_frame), Some(false));
+        let output = repeats.told(at(0));
+        assert_eq!(output.len(), TOLD_MAX + 1);
+        assert_eq!(output.first().map(|repeat| repeat.same_frame), Some(false));
     }
 }

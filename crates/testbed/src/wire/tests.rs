@@ -93,12 +93,12 @@ fn esp_from_a_previous_owner_is_detected() {
 
 #[test]
 fn frames_forwarded_between_members_are_not_attributed_to_the_forwarder() {
-    let card = machine_mac(3, 1);
-    let card = card.split(':').map(|octet| u8::from_str_radix(octet, 16).unwrap());
-    for station in [member_outside_mac(2).to_vec(), card.collect()] {
+    let nic = machine_mac(3, 1);
+    let nic = nic.split(':').map(|byte| u8::from_str_radix(byte, 16).unwrap());
+    for mac in [member_outside_mac(2).to_vec(), nic.collect()] {
         let sealed = esp_frame(7, 1, 1);
         let mut passed_on = sealed.clone();
-        passed_on[..6].copy_from_slice(&station);
+        passed_on[..6].copy_from_slice(&mac);
         let wire = wire(&[(1, Sender::Client, sealed), (2, FIRST, passed_on)]);
         assert_eq!(
             (wire.passed_on, wire.repeats.duplicate_numbers, wire.esp_of_member.len()),
@@ -183,10 +183,10 @@ fn write_pcap(path: &Path, link: DataLink, packets: &[(u64, Vec<u8>)]) -> Captur
 
 #[test]
 fn captures_of_several_ports_are_merged_in_time_order() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let tap = |sender, name: &str, packets: &[(u64, Vec<u8>)]| Tap {
         sender,
-        file: write_pcap(&folder.path().join(name), DataLink::ETHERNET, packets),
+        file: write_pcap(&dir.path().join(name), DataLink::ETHERNET, packets),
     };
     let taps = [
         tap(SECOND, "m2.pcap", &[(20, announcement(2)), (30, esp_frame(7, 2, 2))]),
@@ -198,23 +198,22 @@ fn captures_of_several_ports_are_merged_in_time_order() {
 }
 
 #[test]
-fn resets_are_counted_on_the_tunnel_device() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn tcp_resets_are_counted_on_the_tunnel_device() {
+    let dir = tempfile::tempdir().expect("a directory");
     let mut segment = [0u8; 20];
     let plain = ipv4(COMMON, CLIENT_INNER, 6, &segment);
     segment[13] = 4;
     let reset = ipv4(COMMON, CLIENT_INNER, 6, &segment);
-    let file =
-        write_pcap(&folder.path().join("tun.pcap"), DataLink::RAW, &[(1, plain), (2, reset)]);
+    let file = write_pcap(&dir.path().join("tun.pcap"), DataLink::RAW, &[(1, plain), (2, reset)]);
     assert_eq!(tcp_resets(&file).expect("readable"), 1);
 }
 
 #[test]
 fn truncated_capture_file_is_an_error() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("cut.pcap");
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("cut.pcap");
     let file = write_pcap(&path, DataLink::ETHERNET, &[(1, announcement(1))]);
     let bytes = std::fs::read(&path).expect("the file");
-    std::fs::write(&path, &bytes[..bytes.len() - 5]).expect("cut");
+    std::fs::write(&path, &bytes[..bytes.len() - 5]).expect("the drop rule is added");
     assert!(OutsideAnalysis::read(&[Tap { sender: FIRST, file }]).is_err());
 }

@@ -20,12 +20,12 @@ pub(super) const fn interfaces(direction: Direction) -> (&'static str, &'static 
     }
 }
 
-/// Returns VPP's startup configuration: one thread, no plugins, and no files outside `folder`
+/// Returns VPP's startup configuration: one thread, no plugins, and no files outside `dir`
 /// except shared memory.
-pub(super) fn startup(folder: &Path, cpu: usize) -> String {
-    let (folder, process) = (folder.display(), std::process::id());
+pub(super) fn startup(dir: &Path, cpu: usize) -> String {
+    let (dir, process) = (dir.display(), std::process::id());
     format!(
-        "unix {{ nodaemon runtime-dir {folder} cli-listen {folder}/cli cli-no-pager exec {folder}/commands }}\n\
+        "unix {{ nodaemon runtime-dir {dir} cli-listen {dir}/cli cli-no-pager exec {dir}/commands }}\n\
          cpu {{ main-core {cpu} }}\n\
          memory {{ main-heap-size 1G }}\n\
          api-segment {{ prefix holdfast-{process} }}\n\
@@ -38,10 +38,10 @@ pub(super) fn startup(folder: &Path, cpu: usize) -> String {
 pub(super) fn commands(direction: Direction, load: &Load, replay: &Path) -> String {
     let mut text = String::new();
     let ends = [("pg0", INSIDE_MAC, INSIDE), ("pg1", OUTSIDE_MAC, COMMON)];
-    for (name, station, address) in ends {
+    for (name, mac, address) in ends {
         let _infallible = writeln!(
             text,
-            "create packet-generator interface {name} hw-addr {station}\n\
+            "create packet-generator interface {name} hw-addr {mac}\n\
              set interface state {name} up\n\
              set interface ip address {name} {address}/24"
         );

@@ -39,8 +39,8 @@ struct Node {
 impl Vpp {
     /// Starts the VPP in the directory `build` and waits until its tunnels are configured.
     pub(super) fn start(build: &Path, direction: Direction, load: &Load, cpu: usize) -> Self {
-        let folder = tempfile::tempdir().expect("there is room for files");
-        let file = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().expect("there is room for files");
+        let file = |name: &str| dir.path().join(name);
         let plain = Frames::plain(load);
         let frames = match direction {
             Direction::Decrypt => Frames::esp(load, plain.len(), true),
@@ -50,7 +50,7 @@ impl Vpp {
         pcap::write(&file("replay.pcap"), &frames);
         let write = |name, text| fs::write(file(name), text).expect("a file can be written");
         write("commands", configuration::commands(direction, load, &file("replay.pcap")));
-        write("startup", configuration::startup(folder.path(), cpu));
+        write("startup", configuration::startup(dir.path(), cpu));
         let log = File::create(file("log")).expect("a file can be written");
         let child = Command::new(build.join("bin/vpp"))
             .arg("-c")
@@ -60,7 +60,7 @@ impl Vpp {
             .stderr(log)
             .spawn()
             .expect("VPP starts");
-        let vpp = Self { child, control: build.join("bin/vppctl"), folder, direction };
+        let vpp = Self { child, control: build.join("bin/vppctl"), folder: dir, direction };
         vpp.wait_for("its start", || {
             vpp.ask("show packet-generator").contains(&PACKETS.to_string()).then_some(())
         });
@@ -84,8 +84,9 @@ impl Vpp {
     pub(super) fn run(&self, engine: &str) -> f64 {
         for bits in [128, 256] {
             for suffix in ["", "-icv16-aad8"] {
-                let said = self.ask(&format!("set crypto handler aes-{bits}-gcm{suffix} {engine}"));
-                assert!(said.trim().is_empty(), "VPP does not take {engine}: {said}");
+                let output =
+                    self.ask(&format!("set crypto handler aes-{bits}-gcm{suffix} {engine}"));
+                assert!(output.trim().is_empty(), "VPP does not take {engine}: {output}");
             }
         }
         self.ask("clear runtime");

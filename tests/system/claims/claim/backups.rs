@@ -14,7 +14,7 @@ use std::net::{SocketAddrV4, TcpStream};
 use std::time::Duration;
 
 #[test]
-fn claim_02_a_further_distributor_restarts_what_runs_through_the_backup() {
+fn claim_02_third_member_reestablishes_tunnels_after_a_second_failover() {
     // Three full members and two witnesses, so that two members may be down at the same time.
     let plan = Plan {
         size: Size { members: 5, targets: 2 },
@@ -24,46 +24,46 @@ fn claim_02_a_further_distributor_restarts_what_runs_through_the_backup() {
         limit_bytes_per_s: 768 << 10,
         ..plan()
     };
-    let mut scene = plan.build().expect("the bed comes up");
+    let mut setup = plan.build().expect("the testbed starts");
     for number in [1, 2] {
-        scene.swan(number).initiate().expect("the tunnel comes up");
+        setup.swan(number).initiate().expect("the tunnel comes up");
     }
-    let (d1, _) = scene.owner();
+    let (d1, _) = setup.owner();
     // Before any failure, every other distributor can read the records, not only the next owner.
-    let given = scene.wait_until_current(d1);
-    expect_one_record_for_each_sa(&scene, d1, &given);
-    let before = scene.before(&[1, 2]);
-    let download = c1(&scene);
+    let given = setup.wait_until_current(d1);
+    expect_one_record_for_each_sa(&setup, d1, &given);
+    let before = setup.before(&[1, 2]);
+    let download = c1(&setup);
 
     // The backup dies in the middle of its takeover, and the third member continues from where it
     // stopped.
-    let first = scene.lose(d1);
-    let second = scene.lose(first.to);
+    let first = setup.lose(d1);
+    let second = setup.lose(first.to);
     let d3 = second.to;
     assert!(d3 != d1 && d3 != first.to);
-    scene.wait_until_reestablished(&before);
+    setup.wait_until_reestablished(&before);
 
     // The first two members return as backups. Then one SA is rekeyed and another is created.
-    scene.power_on(d1);
-    scene.power_on(first.to);
-    scene.wait_until_current(d3);
-    let old = scene.running_sas(d3);
-    scene.swan(2).rekey_child().expect("a rekey starts");
-    scene.wait_for("the rekey", |scene| !old.is_subset(&scene.running_sas(d3)));
-    scene.swan(3).initiate().expect("the third client connects");
-    let given = scene.wait_until_current(d3);
+    setup.power_on(d1);
+    setup.power_on(first.to);
+    setup.wait_until_current(d3);
+    let old = setup.running_sas(d3);
+    setup.swan(2).rekey_child().expect("a rekey starts");
+    setup.wait_for("the rekey", |setup| !old.is_subset(&setup.running_sas(d3)));
+    setup.swan(3).initiate().expect("the third client connects");
+    let given = setup.wait_until_current(d3);
     assert_eq!(given.connections(), names(&["bed", "client2", "client3"]));
-    expect_one_record_for_each_sa(&scene, d3, &given);
+    expect_one_record_for_each_sa(&setup, d3, &given);
 
     // One of them restarts the SAs that were created and rekeyed on the third member.
-    let before = scene.before(&[1, 2, 3]);
-    let third = scene.lose(d3);
-    scene.wait_until_reestablished(&before);
-    expect_whole(&scene, download);
+    let before = setup.before(&[1, 2, 3]);
+    let third = setup.lose(d3);
+    setup.wait_until_reestablished(&before);
+    expect_whole(&setup, download);
     for number in [1, 2, 3] {
-        scene.expect_traffic_of(number);
+        setup.expect_traffic_of(number);
     }
-    let links = scene.captured();
+    let links = setup.captured();
     let outside = links.outside().expect("captures");
     third.expect_restarted(&outside, &[1, 2, 3]);
     third.expect_routed(&links, 1, 5);
@@ -76,48 +76,48 @@ fn claim_02_a_further_distributor_restarts_what_runs_through_the_backup() {
 const LOSS: &str = "numgen random mod 100 < 20";
 
 #[test]
-fn claim_03_information_is_transmitted_to_the_backups_before_the_failure() {
+fn claim_03_sa_records_are_replicated_to_standbys_before_a_failure() {
     let plan = Plan { clients: 2, settings: REESTABLISH.to_owned(), ..plan() };
-    let mut scene = plan.build().expect("the bed comes up");
-    scene.client.initiate().expect("the tunnel comes up");
-    let (d1, _) = scene.owner();
-    scene.wait_until_current(d1);
+    let mut setup = plan.build().expect("the testbed starts");
+    setup.client.initiate().expect("the tunnel comes up");
+    let (d1, _) = setup.owner();
+    setup.wait_until_current(d1);
     let standbys: Vec<u8> = (1..=3).filter(|member| *member != d1).collect();
     let [backup, deaf] = standbys[..] else { panic!("three members") };
 
     // Control: a member that is cut off from the owner learns nothing about new SAs.
-    let host = scene.bed.topology.member(deaf).expect("a member");
-    cut(host, "deaf", Way::In, "iifname mgmt").expect("a cut");
-    cut(host, "deaf", Way::Out, "oifname mgmt").expect("a cut");
+    let host = setup.testbed.topology.member(deaf).expect("a member");
+    cut(host, "deaf", Way::In, "iifname mgmt").expect("a drop rule");
+    cut(host, "deaf", Way::Out, "oifname mgmt").expect("a drop rule");
     let quiet = (Wall::now(), Wall::now().plus_ms(300));
-    scene.wait_for("a quiet while", |_| Wall::now() > quiet.1);
+    setup.wait_for("a quiet while", |_| Wall::now() > quiet.1);
     let created = Wall::now();
-    scene.swan(2).initiate().expect("the second client connects");
-    let known_to = |scene: &Scene, member| {
-        scene.store(member).is_ok_and(|store| store.connections().contains("client2"))
+    setup.swan(2).initiate().expect("the second client connects");
+    let known_to = |setup: &Scene, member| {
+        setup.store(member).is_ok_and(|store| store.connections().contains("client2"))
     };
-    scene.wait_for("the backup to have it", |scene| known_to(scene, backup));
+    setup.wait_for("the backup to have it", |setup| known_to(setup, backup));
     let known = Wall::now();
-    assert!(!known_to(&scene, deaf), "nothing came to who is cut off");
-    let host = scene.bed.topology.member(deaf).expect("a member");
-    lift(host, "deaf").expect("lifted");
+    assert!(!known_to(&setup, deaf), "nothing reached the partitioned member");
+    let host = setup.testbed.topology.member(deaf).expect("a member");
+    lift(host, "deaf").expect("the drop rules are removed");
     // The member catches up when it is reconnected.
-    scene.wait_until_current(d1);
-    assert!(known_to(&scene, deaf));
+    setup.wait_until_current(d1);
+    assert!(known_to(&setup, deaf));
 
-    what_is_lost_is_repeated(&mut scene, d1, deaf);
-    strangers_are_refused(&scene, d1);
+    what_is_lost_is_repeated(&mut setup, d1, deaf);
+    strangers_are_refused(&setup, d1);
 
     // Cut the owner off first, so that it can transmit nothing more, and then power it off.
-    let before = scene.before(&[1, 2]);
-    let host = scene.bed.topology.member(d1).expect("a member");
-    cut(host, "last", Way::Out, "oifname mgmt").expect("a cut");
-    let takeover = scene.lose(d1);
-    scene.wait_until_reestablished(&before);
+    let before = setup.before(&[1, 2]);
+    let host = setup.testbed.topology.member(d1).expect("a member");
+    cut(host, "last", Way::Out, "oifname mgmt").expect("a drop rule");
+    let takeover = setup.lose(d1);
+    setup.wait_until_reestablished(&before);
     for number in [1, 2] {
-        scene.expect_traffic_of(number);
+        setup.expect_traffic_of(number);
     }
-    let links = scene.captured();
+    let links = setup.captured();
     let outside = links.outside().expect("captures");
     takeover.expect_restarted(&outside, &[1, 2]);
     assert_wire_invariants(&outside);
@@ -127,28 +127,29 @@ fn claim_03_information_is_transmitted_to_the_backups_before_the_failure() {
 
 /// Checks that a standby stays current when a fifth of its management traffic is lost while SAs are
 /// created, rekeyed and deleted.
-fn what_is_lost_is_repeated(scene: &mut Scene, owner: u8, lossy: u8) {
-    let host = scene.bed.topology.member(lossy).expect("a member");
-    cut(host, "lossy", Way::In, &format!("iifname mgmt {LOSS}")).expect("a cut");
-    cut(host, "lossy", Way::Out, &format!("oifname mgmt {LOSS}")).expect("a cut");
-    scene.swan(2).terminate().expect("a DELETE is answered");
-    scene.swan(2).initiate().expect("it connects again");
-    let old = scene.running_sas(owner);
-    scene.swan(1).rekey_child().expect("a rekey starts");
-    scene.wait_for("the rekey", |scene| !old.is_subset(&scene.running_sas(owner)));
+fn what_is_lost_is_repeated(setup: &mut Scene, owner: u8, lossy: u8) {
+    let host = setup.testbed.topology.member(lossy).expect("a member");
+    cut(host, "lossy", Way::In, &format!("iifname mgmt {LOSS}")).expect("a drop rule");
+    cut(host, "lossy", Way::Out, &format!("oifname mgmt {LOSS}")).expect("a drop rule");
+    setup.swan(2).terminate().expect("a DELETE is answered");
+    setup.swan(2).initiate().expect("the client connects");
+    let old = setup.running_sas(owner);
+    setup.swan(1).rekey_child().expect("a rekey starts");
+    setup.wait_for("the rekey", |setup| !old.is_subset(&setup.running_sas(owner)));
     let changed = Wall::now();
-    scene.wait_until_current(owner);
+    setup.wait_until_current(owner);
     println!("equal {:.0} ms after the last change", Wall::now().ms_since(changed));
-    lift(scene.bed.topology.member(lossy).expect("a member"), "lossy").expect("lifted");
-    assert_eq!(scene.owner().0, owner, "no false takeover");
+    lift(setup.testbed.topology.member(lossy).expect("a member"), "lossy")
+        .expect("the drop rules are removed");
+    assert_eq!(setup.owner().0, owner, "no false takeover");
 }
 
 /// Asserts that a client without a cluster certificate is refused, and that the refusal is counted
 /// with its reason.
-fn strangers_are_refused(scene: &Scene, owner: u8) {
+fn strangers_are_refused(setup: &Scene, owner: u8) {
     let to = SocketAddrV4::new(management_address(owner), RAFT_PORT);
-    let target = scene.bed.topology.target(1).expect("a target");
-    let stranger = target.spawn("stranger", move || {
+    let target = setup.testbed.topology.target(1).expect("a target");
+    let hostile_host = target.spawn("stranger", move || {
         let mut stream = TcpStream::connect(to)?;
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;
         stream.write_all(b"give me the records\r\n\r\n")?;
@@ -157,10 +158,11 @@ fn strangers_are_refused(scene: &Scene, owner: u8) {
         let _ = stream.read_to_end(&mut answer);
         Ok::<_, std::io::Error>(answer)
     });
-    let answer = stranger.expect("a thread").join().expect("no panic").expect("in the namespace");
+    let answer =
+        hostile_host.expect("a thread").join().expect("no panic").expect("in the namespace");
     assert!(answer.expect("it listens").len() < 64, "no more than an alert");
-    scene.wait_for("the refusal to be counted", |scene| {
-        let Ok(status) = scene.cluster.ask(owner, &["cluster", "status"]) else { return false };
+    setup.wait_for("the refusal to be counted", |setup| {
+        let Ok(status) = setup.cluster.ask(owner, &["cluster", "status"]) else { return false };
         status["refusals"].to_string().contains("tls_malformed")
     });
 }

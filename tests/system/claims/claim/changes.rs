@@ -39,12 +39,12 @@ fn network(number: u32) -> String {
 
 /// Makes a change through `member` and retries until it has a definite result. A request is refused
 /// while there is no owner, and its outcome is unknown if the owner dies during it.
-fn make(scene: &Scene, member: u8, number: u32, key: &Path) {
+fn make(setup: &Scene, member: u8, number: u32, key: &Path) {
     let words = change(number, key);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let is_refused = number % 10 == 9;
     let done = wait_until(&format!("change {number}"), PATIENCE, || {
-        Ok(match scene.cluster.ask(member, &words) {
+        Ok(match setup.cluster.ask(member, &words) {
             Ok(_) => {
                 assert!(!is_refused, "member {REFUSING} cannot use change {number}");
                 Some(())
@@ -54,41 +54,41 @@ fn make(scene: &Scene, member: u8, number: u32, key: &Path) {
             .then_some(()),
         })
     });
-    done.inspect_err(|_| scene.explain()).expect("in time");
+    done.inspect_err(|_| setup.explain()).expect("in time");
 }
 
 /// Kills the owner while another thread makes the changes that start at `first`. Returns the killed
 /// member.
-fn kill_the_owner_meanwhile(scene: &mut Scene, asked: u8, first: u32, key: &Path) -> u8 {
-    let (owner, socket) = (scene.owner().0, scene.cluster.socket(asked));
-    let made = AtomicU32::new(0);
+fn kill_the_owner_meanwhile(setup: &mut Scene, asked: u8, first: u32, key: &Path) -> u8 {
+    let (owner, socket) = (setup.owner().0, setup.cluster.socket(asked));
+    let created = AtomicU32::new(0);
     std::thread::scope(|scope| {
         let changes = scope.spawn(|| {
             for number in first..first + 9 {
                 let mut tool = Command::new(programs().holdfast);
                 tool.arg("--socket").arg(&socket).args(change(number, key));
-                tool.output().expect("the operator's tool");
-                made.fetch_add(1, Ordering::Relaxed);
+                tool.output().expect("the CLI runs");
+                created.fetch_add(1, Ordering::Relaxed);
             }
         });
-        let begun = wait_until("changes", PATIENCE, || {
-            Ok((made.load(Ordering::Relaxed) >= 3).then_some(()))
+        let started = wait_until("changes", PATIENCE, || {
+            Ok((created.load(Ordering::Relaxed) >= 3).then_some(()))
         });
-        begun.expect("some changes");
-        scene.cluster.kill(owner).expect("the owner runs");
-        changes.join().expect("the operator's tool runs");
+        started.expect("some changes");
+        setup.cluster.kill(owner).expect("the owner runs");
+        changes.join().expect("the CLI runs");
     });
-    scene.cluster.bury(owner).expect("it is gone");
+    setup.cluster.bury(owner).expect("the killed member is reaped");
     owner
 }
 
-fn shown(scene: &Scene, member: u8) -> Option<Value> {
-    scene.cluster.ask(member, &["config", "show"]).ok()
+fn shown(setup: &Scene, member: u8) -> Option<Value> {
+    setup.cluster.ask(member, &["config", "show"]).ok()
 }
 
 /// Returns whether every member uses the current revision and all have the same settings.
-fn agree(scene: &Scene) -> bool {
-    let all: Vec<Value> = (1..=3).filter_map(|member| shown(scene, member)).collect();
+fn agree(setup: &Scene) -> bool {
+    let all: Vec<Value> = (1..=3).filter_map(|member| shown(setup, member)).collect();
     let same = |field: &str| all.iter().all(|it| it[field] == all[0][field]);
     all.len() == 3
         && same("revision")
@@ -98,35 +98,35 @@ fn agree(scene: &Scene) -> bool {
 
 /// Returns `download` if it is still running. Otherwise checks its result and starts a new
 /// download.
-fn renewed(scene: &Scene, download: Download) -> Download {
+fn renewed(setup: &Scene, download: Download) -> Download {
     if !download.is_done() {
         return download;
     }
-    expect_whole(scene, download);
-    scene.bed.start_download().expect("a download")
+    expect_whole(setup, download);
+    setup.testbed.start_download().expect("a download")
 }
 
-fn key(scene: &Scene) -> PathBuf {
-    let file = scene.bed.folder("others.psk");
+fn key(setup: &Scene) -> PathBuf {
+    let file = setup.testbed.folder("others.psk");
     fs::write(&file, "not the key of the download\n").expect("a file");
     file
 }
 
 /// Returns a member that is neither the owner nor `REFUSING`.
-fn standby(scene: &mut Scene) -> u8 {
-    let owner = scene.owner().0;
+fn standby(setup: &mut Scene) -> u8 {
+    let owner = setup.owner().0;
     [1, 2].into_iter().find(|member| *member != owner).expect("two members")
 }
 
-/// Builds a scene with three members, one of which does not listen for target agents.
-fn scene() -> Scene {
+/// Builds a test setup with three members, one of which does not listen for target agents.
+fn setup() -> Scene {
     let plan = Plan {
         size: Size { members: 3, targets: 2 },
         large_file_bytes: 8 << 20,
         limit_bytes_per_s: 1 << 20,
         ..Plan::default()
     };
-    let scene = plan.build_with(|cluster, bed| {
+    let setup = plan.build_with(|cluster, testbed| {
         for member in (1..=3).filter(|member| *member != REFUSING) {
             let file = cluster.settings(member).expect("a member's file");
             let text = fs::read_to_string(file).expect("its settings");
@@ -134,43 +134,46 @@ fn scene() -> Scene {
             let listen = format!("[targets]\nlisten = \"127.0.0.1:{port}\"\n");
             fs::write(file, text + &listen).expect("its settings");
         }
-        cluster.start_all(bed)
+        cluster.start_all(testbed)
     });
-    let scene = scene.expect("the bed comes up");
-    scene.connect_all().expect("the client connects");
-    scene.wait_for("the first revision", agree);
-    scene
+    let setup = setup.expect("the testbed starts");
+    setup.connect_all().expect("the client connects");
+    setup.wait_for("the first revision", agree);
+    setup
 }
 
 #[test]
-fn a_download_goes_on_while_others_are_changed_again_and_again() {
-    let mut scene = scene();
-    let key = key(&scene);
-    let mut download = scene.bed.start_download().expect("a download");
+fn download_survives_repeated_changes_to_other_connections() {
+    let mut setup = setup();
+    let key = key(&setup);
+    let mut download = setup.testbed.start_download().expect("a download");
     // One standby is down for a while, and later the owner is killed during changes.
     let changes = changes();
     let (one_off, with_a_kill) = (changes * 3 / 10..changes * 4 / 10, changes * 6 / 10);
     let mut off = None;
     for number in 0..changes {
         if number == one_off.start {
-            let member = standby(&mut scene);
-            scene.cluster.kill(member).expect("it runs");
-            scene.cluster.bury(member).expect("it is gone");
+            let member = standby(&mut setup);
+            setup.cluster.kill(member).expect("the member is killed");
+            setup.cluster.bury(member).expect("the killed member is reaped");
             off = Some(member);
         } else if number == with_a_kill {
-            let asked = standby(&mut scene);
-            off = Some(kill_the_owner_meanwhile(&mut scene, asked, number, &key));
+            let asked = standby(&mut setup);
+            off = Some(kill_the_owner_meanwhile(&mut setup, asked, number, &key));
         } else if [one_off.end, with_a_kill + 9].contains(&number) {
-            scene.cluster.start(&scene.bed, off.take().expect("one is off")).expect("it starts");
-            scene.wait_for("all members to agree", agree);
+            setup
+                .cluster
+                .start(&setup.testbed, off.take().expect("one is off"))
+                .expect("it starts");
+            setup.wait_for("all members to agree", agree);
         }
         let asked: Vec<u8> = (1..=3).filter(|member| Some(*member) != off).collect();
-        make(&scene, asked[number as usize % asked.len()], number, &key);
-        download = renewed(&scene, download);
+        make(&setup, asked[number as usize % asked.len()], number, &key);
+        download = renewed(&setup, download);
     }
-    expect_whole(&scene, download);
-    scene.wait_for("all members to agree", agree);
-    let text = shown(&scene, 1).expect("a configuration")["settings"].to_string();
+    expect_whole(&setup, download);
+    setup.wait_for("all members to agree", agree);
+    let text = shown(&setup, 1).expect("a configuration")["settings"].to_string();
     for last in (changes - OTHERS..changes).filter(|number| number % 10 != 9) {
         assert!(text.contains(&network(last)), "{} is not in {text}", network(last));
     }

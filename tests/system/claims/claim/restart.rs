@@ -37,40 +37,41 @@ fn with_dpd(plan: Plan) -> Plan {
 }
 
 #[test]
-fn claim_01_the_backup_restarts_the_communications_from_what_it_was_given() {
-    let mut scene = with_dpd(Plan { clients: 3, ..plan() }).connected().expect("the bed comes up");
-    let (d1, _) = scene.owner();
+fn claim_01_new_owner_reestablishes_tunnels_from_the_replicated_records() {
+    let mut setup =
+        with_dpd(Plan { clients: 3, ..plan() }).connected().expect("the testbed starts");
+    let (d1, _) = setup.owner();
     // (a) Every standby has one record for each active SA.
-    let given = scene.wait_until_current(d1);
-    expect_one_record_for_each_sa(&scene, d1, &given);
+    let given = setup.wait_until_current(d1);
+    expect_one_record_for_each_sa(&setup, d1, &given);
     assert_eq!(given.connections(), names(&["bed", "client2", "client3"]));
-    the_record_of_client_3_is_removed(&mut scene, d1);
-    let given = scene.wait_until_current(d1);
+    the_record_of_client_3_is_removed(&mut setup, d1);
+    let given = setup.wait_until_current(d1);
     assert_eq!(given.connections(), names(&["bed", "client2"]));
 
-    let before = scene.before(&[1, 2]);
-    let download = c1(&scene);
+    let before = setup.before(&[1, 2]);
+    let download = c1(&setup);
     // The owner is killed and its links are down, so it sends nothing more.
-    let takeover = scene.lose(d1);
+    let takeover = setup.lose(d1);
     // (b)
-    let told = scene.failure_log_line(takeover.to, d1);
-    assert!(told.contains("cause=\"") && told.contains("detected_in_ms="), "{told}");
+    let output = setup.failure_log_line(takeover.to, d1);
+    assert!(output.contains("cause=\"") && output.contains("detected_in_ms="), "{output}");
     // (c)
-    scene.wait_until_reestablished(&before);
-    let numbers = sequence_numbers(&scene, takeover.to);
-    assert!(download.bytes() < scene.bed.content.bytes, "the failure met it in its middle");
-    expect_whole(&scene, download);
+    setup.wait_until_reestablished(&before);
+    let numbers = sequence_numbers(&setup, takeover.to);
+    assert!(download.bytes() < setup.testbed.content.bytes, "the failure met it in its middle");
+    expect_whole(&setup, download);
     // (e) The sequence numbers of both directions rise on the backup, and the target has no SA at
     // all.
-    let later = sequence_numbers(&scene, takeover.to);
+    let later = sequence_numbers(&setup, takeover.to);
     assert!(later.0 > numbers.0 && later.1 > numbers.1, "{numbers:?}, then {later:?}");
-    let target = scene.bed.topology.target(1).expect("a target");
+    let target = setup.testbed.topology.target(1).expect("a target");
     assert_eq!(target.run(&["ip", "xfrm", "state"]).expect("ip").trim(), "");
-    a_changed_octet_is_dropped_at(&scene, takeover.to);
-    what_no_policy_covers_goes_its_own_way(&scene, takeover.to);
-    assert!(scene.ike_sas(3).is_empty(), "client 3 was told");
+    a_changed_octet_is_dropped_at(&setup, takeover.to);
+    what_no_policy_covers_goes_its_own_way(&setup, takeover.to);
+    assert!(setup.ike_sas(3).is_empty(), "client 3 was notified");
 
-    let links = scene.captured();
+    let links = setup.captured();
     let outside = links.outside().expect("captures");
     takeover.expect_restarted(&outside, &[1, 2]);
     takeover.expect_esp(&outside);
@@ -80,31 +81,32 @@ fn claim_01_the_backup_restarts_the_communications_from_what_it_was_given() {
     no_answer_was_taken_by(&links, takeover.to);
     assert_wire_invariants(&outside);
 
-    nothing_is_restarted_from_an_empty_store(&mut scene);
+    nothing_is_restarted_from_an_empty_store(&mut setup);
 }
 
-/// Sets up the negative control for (a). A host with the identity and key of client 3 connects with
+/// Sets up the negative control for claim 1 (a), which shows that a tunnel without a replicated
+/// record is not restored. A host with the identity and key of client 3 connects with
 /// INITIAL_CONTACT and then disconnects. This removes the old record, and client 3 is told that its
 /// IKE SA is gone.
-fn the_record_of_client_3_is_removed(scene: &mut Scene, owner: u8) {
-    let host = scene.bed.topology.join_outside("double", DOUBLE, DOUBLE_MAC).expect("a host");
+fn the_record_of_client_3_is_removed(setup: &mut Scene, owner: u8) {
+    let host = setup.testbed.topology.join_outside("double", DOUBLE, DOUBLE_MAC).expect("a host");
     host.links(&format!("addr add {}/32 dev lo\n", inner(3))).expect("its inner address");
     let (identity, inner, pre_shared_key) = (identity(3), inner(3), key(3));
     let connection = Connection { identity, inner, pre_shared_key, ..Connection::default() };
-    let folder = scene.bed.folder("double");
-    let mut double = StrongSwan::start_client(&host, &folder, &connection).expect("charon");
-    double.initiate().inspect_err(|_| scene.explain()).expect("it knows the key");
+    let dir = setup.testbed.folder("double");
+    let mut double = StrongSwan::start_client(&host, &dir, &connection).expect("charon");
+    double.initiate().inspect_err(|_| setup.explain()).expect("the client connects");
     double.terminate().expect("a DELETE is answered");
     double.stop();
-    scene.wait_for("the record to be gone", |scene| {
-        scene.store(owner).is_ok_and(|store| !store.connections().contains("client3"))
+    setup.wait_for("the record to be gone", |setup| {
+        setup.store(owner).is_ok_and(|store| !store.connections().contains("client3"))
     });
 }
 
 /// Returns the highest sequence numbers granted for sending and allowed for receiving, over all
 /// Child SAs.
-fn sequence_numbers(scene: &Scene, owner: u8) -> (u64, u64) {
-    let list = scene.cluster.ask(owner, &["sa", "list"]).expect("SAs");
+fn sequence_numbers(setup: &Scene, owner: u8) -> (u64, u64) {
+    let list = setup.cluster.ask(owner, &["sa", "list"]).expect("SAs");
     let children = list["child_sas"].as_array().cloned().unwrap_or_default();
     let highest = |field: &str| children.iter().filter_map(|c| c[field].as_u64()).max();
     (
@@ -115,37 +117,37 @@ fn sequence_numbers(scene: &Scene, owner: u8) -> (u64, u64) {
 
 /// Asserts that an ESP packet with one changed byte is dropped for its ICV. Its sequence number is
 /// raised far above the packets in flight, so that it is not dropped as a replay.
-fn a_changed_octet_is_dropped_at(scene: &Scene, owner: u8) {
-    let mut overheard = ClientCapture::start(&scene.bed).expect("a capture");
-    scene.expect_traffic_of(1);
-    let stranger = Stranger::join(&scene.bed.topology).expect("a host");
-    let before = scene.dropped(owner, "icv_mismatch");
-    let messages = overheard.messages(Kind::Esp).expect("a capture");
+fn a_changed_octet_is_dropped_at(setup: &Scene, owner: u8) {
+    let mut client_capture = ClientCapture::start(&setup.testbed).expect("a capture");
+    setup.expect_traffic_of(1);
+    let hostile_host = Stranger::join(&setup.testbed.topology).expect("a host");
+    let before = setup.dropped(owner, "icv_mismatch");
+    let messages = client_capture.messages(Kind::Esp).expect("a capture");
     let mut changed = messages.last().expect("ESP of the client").content.clone();
     let (_, number) = messages.last().and_then(Message::spi_and_sequence).expect("a number");
     changed[4..8].copy_from_slice(&(number + 1_000).to_be_bytes());
-    *changed.last_mut().expect("an octet") ^= 1;
+    *changed.last_mut().expect("a byte") ^= 1;
     let from = SocketAddrV4::new(CLIENT_OUTER, PORT_NAT_TRAVERSAL);
-    stranger.send(vec![udp(from, PORT_NAT_TRAVERSAL, &changed)]).expect("sent");
-    scene.wait_for("the changed packet to be counted", |scene| {
-        scene.dropped(owner, "icv_mismatch") > before
+    hostile_host.send(vec![udp(from, PORT_NAT_TRAVERSAL, &changed)]).expect("sent");
+    setup.wait_for("the changed packet to be counted", |setup| {
+        setup.dropped(owner, "icv_mismatch") > before
     });
-    overheard.stop();
+    client_capture.stop();
 }
 
 /// Checks flow "c0": a host on the inside network uses the first target's service. No policy covers
 /// the replies, so the target sends them directly.
-fn what_no_policy_covers_goes_its_own_way(scene: &Scene, owner: u8) {
-    let host: Namespace = scene
-        .bed
+fn what_no_policy_covers_goes_its_own_way(setup: &Scene, owner: u8) {
+    let host: Namespace = setup
+        .testbed
         .topology
         .join_inside("neighbour", NEIGHBOUR, NEIGHBOUR_MAC)
-        .expect("a further host");
+        .expect("an additional host");
     let route = format!("route add {COMMON}/32 via {}\n", target_address(1));
     host.links(&route).expect("a route");
-    let made = short_connections(&host, 5).expect("threads start");
-    assert_eq!(made.failures, Vec::<String>::new());
-    assert_eq!(made.per_target.keys().collect::<Vec<_>>(), ["target1"], "not by member {owner}");
+    let created = short_connections(&host, 5).expect("threads start");
+    assert_eq!(created.failures, Vec::<String>::new());
+    assert_eq!(created.per_target.keys().collect::<Vec<_>>(), ["target1"], "not by member {owner}");
 }
 
 fn no_answer_was_taken_by(links: &Links, owner: u8) {
@@ -155,35 +157,35 @@ fn no_answer_was_taken_by(links: &Links, owner: u8) {
     assert_eq!(by(Sender::Member(owner)), 0);
 }
 
-/// Runs the negative control for (c): the same members with an empty store. One member owns the
-/// address but initiates nothing. The client with DPD reconnects by itself, and the other client
-/// does not.
-fn nothing_is_restarted_from_an_empty_store(scene: &mut Scene) {
-    for member in scene.cluster.running() {
-        scene.cluster.kill(member).expect("it runs");
+/// Runs the negative control for claim 1 (c), which restores tunnels from replicated records: the
+/// same members with an empty store. One member owns the address but initiates nothing. The client
+/// with DPD reconnects by itself, and the other client does not.
+fn nothing_is_restarted_from_an_empty_store(setup: &mut Scene) {
+    for member in setup.cluster.running() {
+        setup.cluster.kill(member).expect("the member is killed");
     }
-    for member in scene.cluster.numbers() {
-        scene.cluster.bury(member).expect("it is gone");
-        scene.plug(member, true);
-        let data = scene.bed.folder(&format!("m{member}")).join("data");
+    for member in setup.cluster.numbers() {
+        setup.cluster.bury(member).expect("the killed member is reaped");
+        setup.plug(member, true);
+        let data = setup.testbed.folder(&format!("m{member}")).join("data");
         fs::remove_dir_all(data).expect("it had a disk");
     }
-    let links = EveryLink::start(&scene.bed, 3).expect("captures");
+    let links = EveryLink::start(&setup.testbed, 3).expect("captures");
     let from = Wall::now();
-    let before = scene.before(&[1]);
-    scene.cluster.start_all(&scene.bed).expect("they start");
-    let (owner, _) = scene.owner();
-    assert_eq!(scene.store(owner).expect("a store").records.len(), 0);
-    scene.wait_for("client 1 to find out by itself", |scene| {
-        let now = scene.ike_sas(1);
+    let before = setup.before(&[1]);
+    setup.cluster.start_all(&setup.testbed).expect("the members start");
+    let (owner, _) = setup.owner();
+    assert_eq!(setup.store(owner).expect("a store").records.len(), 0);
+    setup.wait_for("client 1 to find out by itself", |setup| {
+        let now = setup.ike_sas(1);
         let own = |line: &String| line.contains("ESTABLISHED") && line.contains("_i*");
         now.values().any(own) && now.keys().all(|name| !before[&1].contains(name))
     });
     println!("client 1 took {:.0} ms to find out", Wall::now().ms_since(from));
     let outside = links.finish().expect("captures").outside().expect("readable");
     assert!(outside.ownership().iter().any(|change| change.member == owner), "it owns");
-    let begun = |m: &&holdfast_testbed::wire::IkeMessage| m.header.exchange == Ike::SA_INIT;
-    let first = outside.ike.iter().find(begun).expect("a negotiation");
+    let started = |m: &&holdfast_testbed::wire::IkeMessage| m.header.exchange == Ike::SA_INIT;
+    let first = outside.ike.iter().find(started).expect("a negotiation");
     assert_eq!(first.sender, Sender::Client, "the client's own");
     let requests = outside
         .ike
@@ -194,42 +196,43 @@ fn nothing_is_restarted_from_an_empty_store(scene: &mut Scene) {
 }
 
 #[test]
-fn claim_20_a_system_has_the_five_means_and_survives_a_hang_and_half_a_network() {
-    let mut scene =
-        Plan { large_file_bytes: 8 << 20, ..plan() }.connected().expect("the bed comes up");
-    let (d1, _) = scene.owner();
-    let given = scene.wait_until_current(d1);
-    expect_one_record_for_each_sa(&scene, d1, &given);
-    let download = c1(&scene);
+fn claim_20_cluster_survives_a_hung_owner_and_a_one_way_partition() {
+    let mut setup =
+        Plan { large_file_bytes: 8 << 20, ..plan() }.connected().expect("the testbed starts");
+    let (d1, _) = setup.owner();
+    let given = setup.wait_until_current(d1);
+    expect_one_record_for_each_sa(&setup, d1, &given);
+    let download = c1(&setup);
 
     // The owner hangs, and later resumes as if nothing had happened.
-    let before = scene.before(&[1]);
-    let at = scene.cluster.freeze(d1, true).expect("it stops");
-    let hang = Takeover { at, from: d1, to: scene.wait_for_new_owner(d1) };
-    let told = scene.failure_log_line(hang.to, d1);
-    assert!(told.contains("cause=\"silent\""), "{told}");
-    scene.wait_until_reestablished(&before);
-    scene.cluster.freeze(d1, false).expect("it goes on");
+    let before = setup.before(&[1]);
+    let at = setup.cluster.freeze(d1, true).expect("the member is suspended");
+    let hang = Takeover { at, from: d1, to: setup.wait_for_new_owner(d1) };
+    let output = setup.failure_log_line(hang.to, d1);
+    assert!(output.contains("cause=\"silent\""), "{output}");
+    setup.wait_until_reestablished(&before);
+    setup.cluster.freeze(d1, false).expect("the member resumes");
     let d2 = hang.to;
-    scene.wait_until_current(d2);
-    expect_progress(&scene, &download);
+    setup.wait_until_current(d2);
+    expect_progress(&setup, &download);
 
     // A one-way partition: the owner receives from the other members, but its own messages are
     // lost.
-    let before = scene.before(&[1]);
-    let host = scene.bed.topology.member(d2).expect("a member");
+    let before = setup.before(&[1]);
+    let host = setup.testbed.topology.member(d2).expect("a member");
     let at = Wall::now();
-    cut(host, "mute", Way::Out, "oifname mgmt").expect("a cut");
-    let mute = Takeover { at, from: d2, to: scene.wait_for_new_owner(d2) };
-    let told = scene.failure_log_line(mute.to, d2);
-    assert!(told.contains("cause=\"silent\""), "{told}");
-    scene.wait_until_reestablished(&before);
-    lift(scene.bed.topology.member(d2).expect("a member"), "mute").expect("lifted");
-    scene.wait_until_current(mute.to);
-    assert!(download.bytes() < scene.bed.content.bytes, "both failures met it in its middle");
-    expect_whole(&scene, download);
+    cut(host, "mute", Way::Out, "oifname mgmt").expect("a drop rule");
+    let mute = Takeover { at, from: d2, to: setup.wait_for_new_owner(d2) };
+    let output = setup.failure_log_line(mute.to, d2);
+    assert!(output.contains("cause=\"silent\""), "{output}");
+    setup.wait_until_reestablished(&before);
+    lift(setup.testbed.topology.member(d2).expect("a member"), "mute")
+        .expect("the drop rules are removed");
+    setup.wait_until_current(mute.to);
+    assert!(download.bytes() < setup.testbed.content.bytes, "both failures met it in its middle");
+    expect_whole(&setup, download);
 
-    let links = scene.captured();
+    let links = setup.captured();
     let outside = links.outside().expect("captures");
     // Means for providing: the owner's messages to every other member on the management network.
     for other in (1..=3).filter(|member| *member != d1) {
@@ -253,9 +256,9 @@ fn claim_20_a_system_has_the_five_means_and_survives_a_hang_and_half_a_network()
 const WITHOUT: [&str; 3] = ["sh", "-c", "mount -t tmpfs none \"$0\" && exec \"$@\""];
 
 #[test]
-fn claim_22_the_programs_as_shipped_do_it_on_bare_hosts() {
+fn claim_22_shipped_binaries_fail_over_on_bare_hosts() {
     // The medium holds two binaries, and the hosts see no source or build tree.
-    let medium = tempfile::tempdir().expect("a folder");
+    let medium = tempfile::tempdir().expect("a directory");
     let built = programs();
     let shipped = Programs::in_folder(medium.path());
     for (from, to) in [(&built.holdfastd, &shipped.holdfastd), (&built.holdfast, &shipped.holdfast)]
@@ -265,28 +268,29 @@ fn claim_22_the_programs_as_shipped_do_it_on_bare_hosts() {
     let source = env!("CARGO_MANIFEST_DIR");
     let [sh, c, script] = WITHOUT;
     let plan = Plan { programs: shipped, ..plan() };
-    let mut scene = plan
-        .build_with(|cluster, bed| {
+    let mut setup = plan
+        .build_with(|cluster, testbed| {
             let all = cluster.numbers();
-            all.into_iter().try_for_each(|n| cluster.start_under(bed, n, &[sh, c, script, source]))
+            all.into_iter()
+                .try_for_each(|n| cluster.start_under(testbed, n, &[sh, c, script, source]))
         })
-        .expect("the bed comes up");
-    scene.connect_all().expect("the tunnel comes up");
-    let (d1, _) = scene.owner();
-    for member in scene.cluster.running() {
-        let process = scene.cluster.process_id(member).expect("it runs");
+        .expect("the testbed starts");
+    setup.connect_all().expect("the tunnel comes up");
+    let (d1, _) = setup.owner();
+    for member in setup.cluster.running() {
+        let process = setup.cluster.process_id(member).expect("the member runs");
         let seen = fs::read_dir(format!("/proc/{process}/root{source}")).expect("its view");
         assert_eq!(seen.count(), 0, "member {member} sees no source");
     }
-    let given = scene.wait_until_current(d1);
-    expect_one_record_for_each_sa(&scene, d1, &given);
-    let before = scene.before(&[1]);
-    let download = c1(&scene);
-    let takeover = scene.lose(d1);
-    scene.failure_log_line(takeover.to, d1);
-    scene.wait_until_reestablished(&before);
-    expect_whole(&scene, download);
-    let links = scene.captured();
+    let given = setup.wait_until_current(d1);
+    expect_one_record_for_each_sa(&setup, d1, &given);
+    let before = setup.before(&[1]);
+    let download = c1(&setup);
+    let takeover = setup.lose(d1);
+    setup.failure_log_line(takeover.to, d1);
+    setup.wait_until_reestablished(&before);
+    expect_whole(&setup, download);
+    let links = setup.captured();
     let outside = links.outside().expect("captures");
     takeover.expect_restarted(&outside, &[1]);
     takeover.expect_esp(&outside);

@@ -25,86 +25,89 @@ use std::time::Duration;
 const STORE: u8 = 3;
 
 #[test]
-fn claim_04_information_is_in_a_common_store_that_the_backup_reads() {
+fn claim_04_new_owner_reads_sa_records_from_the_replicated_store() {
     let plan = Plan { clients: 2, witnesses: vec![STORE], ..plan() };
-    let mut scene = plan.build().expect("the bed comes up");
-    scene.client.initiate().expect("the tunnel comes up");
-    let (d1, _) = scene.owner();
+    let mut setup = plan.build().expect("the testbed starts");
+    setup.client.initiate().expect("the tunnel comes up");
+    let (d1, _) = setup.owner();
     let d2 = 3 - d1;
-    scene.wait_until_current(d1);
-    a_copy_that_is_down_is_an_alarm_and_stops_nothing(&mut scene, d1);
+    setup.wait_until_current(d1);
+    a_copy_that_is_down_is_an_alarm_and_stops_nothing(&mut setup, d1);
 
     // Cut all traffic between the two distributors (full members), so that the backup can learn of
     // a new SA only from the store.
     let separated = Wall::now();
     for (one, other) in [(d1, d2), (d2, d1)] {
-        let (host, other) = (scene.bed.topology.member(one), management_address(other));
+        let (host, other) = (setup.testbed.topology.member(one), management_address(other));
         let host = host.expect("a member");
-        cut(host, "apart", Way::In, &format!("ip saddr {other}")).expect("a cut");
-        cut(host, "apart", Way::Out, &format!("ip daddr {other}")).expect("a cut");
+        cut(host, "apart", Way::In, &format!("ip saddr {other}")).expect("a drop rule");
+        cut(host, "apart", Way::Out, &format!("ip daddr {other}")).expect("a drop rule");
     }
-    log_keys(scene.swan(2));
-    scene.swan(2).initiate().expect("the second client connects");
-    let connections = |scene: &Scene, member| scene.store(member).map(|s| s.connections());
+    log_keys(setup.swan(2));
+    setup.swan(2).initiate().expect("the second client connects");
+    let connections = |setup: &Scene, member| setup.store(member).map(|s| s.connections());
     let both = names(&["bed", "client2"]);
-    scene.wait_for("the store to have it", |scene| {
-        connections(scene, STORE).is_ok_and(|connections| connections == both)
+    setup.wait_for("the store to have it", |setup| {
+        connections(setup, STORE).is_ok_and(|connections| connections == both)
     });
-    assert_eq!(connections(&scene, d2).expect("a store"), names(&["bed"]), "not the backup");
+    assert_eq!(connections(&setup, d2).expect("a store"), names(&["bed"]), "not the backup");
     // The store is encrypted at rest, so no file contains identities or keys.
-    let key = logged_key(scene.swan(2));
+    let key = logged_key(setup.swan(2));
     let secrets = [CLIENT_IDENTITY.as_bytes(), PRE_SHARED_KEY.as_bytes(), &key];
-    in_no_file_of_any_member(&scene, &secrets);
+    in_no_file_of_any_member(&setup, &secrets);
 
-    let before = scene.before(&[1, 2]);
-    let takeover = scene.lose(d1);
+    let before = setup.before(&[1, 2]);
+    let takeover = setup.lose(d1);
     assert_eq!(takeover.to, d2);
-    scene.wait_until_reestablished(&before);
+    setup.wait_until_reestablished(&before);
     for number in [1, 2] {
-        scene.expect_traffic_of(number);
+        setup.expect_traffic_of(number);
     }
-    assert_eq!(scene.wait_until_current(d2).connections(), both);
-    let links = scene.captured();
+    assert_eq!(setup.wait_until_current(d2).connections(), both);
+    let links = setup.captured();
     let outside = links.outside().expect("captures");
     takeover.expect_restarted(&outside, &[1, 2]);
     assert_wire_invariants(&outside);
     let (owner, backup) = (Sender::Member(d1), management_address(d2));
     let words = links.frames_between(Wire::Management, owner, backup).expect("frames");
-    assert!(words.iter().all(|(at, _)| *at < separated.plus_ms(200)), "the store told it alone");
+    assert!(
+        words.iter().all(|(at, _)| *at < separated.plus_ms(200)),
+        "the information came from the store alone"
+    );
 }
 
 /// Checks that traffic continues and the status is degraded while one copy of the store is down.
 /// When the copy returns, it catches up without any peer noticing.
-fn a_copy_that_is_down_is_an_alarm_and_stops_nothing(scene: &mut Scene, owner: u8) {
-    scene.cluster.kill(STORE).expect("it runs");
-    scene.cluster.bury(STORE).expect("it is gone");
-    scene.wait_for("the alarm", |scene| {
-        let Ok(status) = scene.cluster.status(owner) else { return false };
+fn a_copy_that_is_down_is_an_alarm_and_stops_nothing(setup: &mut Scene, owner: u8) {
+    setup.cluster.kill(STORE).expect("the member is killed");
+    setup.cluster.bury(STORE).expect("the killed member is reaped");
+    setup.wait_for("the alarm", |setup| {
+        let Ok(status) = setup.cluster.status(owner) else { return false };
         let problem = status.0["problems"].to_string().contains(&format!("member {STORE}"));
         status.0["health"] == "degraded" && problem
     });
-    let sas = scene.ike_sas(1);
-    scene.expect_traffic_of(1);
-    scene.swan(1).rekey_child().expect("a rekey starts");
-    scene.cluster.start(&scene.bed, STORE).expect("it starts");
-    scene.wait_until_current(owner);
-    assert_eq!(scene.ike_sas(1), sas, "the same IKE SA throughout");
+    let sas = setup.ike_sas(1);
+    setup.expect_traffic_of(1);
+    setup.swan(1).rekey_child().expect("a rekey starts");
+    setup.cluster.start(&setup.testbed, STORE).expect("the member starts");
+    setup.wait_until_current(owner);
+    assert_eq!(setup.ike_sas(1), sas, "the same IKE SA throughout");
 }
 
 /// Returns the data directory of a member.
-fn data(scene: &Scene, member: u8) -> PathBuf {
-    scene.bed.folder(&format!("m{member}")).join("data")
+fn data(setup: &Scene, member: u8) -> PathBuf {
+    setup.testbed.folder(&format!("m{member}")).join("data")
 }
 
 /// Asserts that no file in any member's data directory contains one of `secrets`.
-fn in_no_file_of_any_member(scene: &Scene, secrets: &[&[u8]]) {
-    for member in scene.cluster.numbers() {
-        let mut octets = 0;
-        for entry in fs::read_dir(data(scene, member)).expect("a data folder") {
+fn in_no_file_of_any_member(setup: &Scene, secrets: &[&[u8]]) {
+    for member in setup.cluster.numbers() {
+        let mut bytes = 0;
+        for entry in fs::read_dir(data(setup, member)).expect("a data directory") {
             let path = entry.expect("an entry").path();
-            octets += expect_free_of(&path, secrets);
+            bytes += expect_free_of(&path, secrets);
         }
-        assert!(octets > 0, "member {member} stores something");
+        assert!(bytes > 0, "member {member} stores something");
     }
 }
 
@@ -119,28 +122,28 @@ fn expect_free_of(path: &Path, secrets: &[&[u8]]) -> usize {
 }
 
 #[test]
-fn claim_06_the_store_is_cleared_of_what_the_backup_has_obtained() {
+fn claim_06_inherited_sa_records_are_deleted_from_the_store_after_a_failover() {
     let plan = Plan { clients: 3, ..plan() };
-    let mut scene = plan.build().expect("the bed comes up");
-    log_keys(&scene.client);
-    scene.connect_all().expect("the tunnels come up");
-    let (d1, epoch) = scene.owner();
-    let old = scene.wait_until_current(d1);
+    let mut setup = plan.build().expect("the testbed starts");
+    log_keys(&setup.client);
+    setup.connect_all().expect("the tunnels come up");
+    let (d1, epoch) = setup.owner();
+    let old = setup.wait_until_current(d1);
     assert_eq!(old.owners, BTreeSet::from([(u64::from(d1), epoch)]), "set(n)");
-    let key = logged_key(&scene.client);
-    let before = scene.before(&[1, 3]);
-    let peer = scene.peers.first().expect("the second client");
-    peer.plug(false).expect("it cannot be reached any more");
+    let key = logged_key(&setup.client);
+    let before = setup.before(&[1, 3]);
+    let peer = setup.peers.first().expect("the second client");
+    peer.plug(false).expect("the link changes state");
 
-    let takeover = scene.lose(d1);
+    let takeover = setup.lose(d1);
     let d2 = takeover.to;
-    scene.wait_until_reestablished(&before);
-    let new = scene.wait_until_current(d2);
-    let later = scene.owner().1;
+    setup.wait_until_reestablished(&before);
+    let new = setup.wait_until_current(d2);
+    let later = setup.owner().1;
     // (i) No record is left under the old epoch, and every active SA has a record.
     assert!(later > epoch);
     assert_eq!(new.owners, BTreeSet::from([(u64::from(d2), later)]), "set(n+1)");
-    expect_one_record_for_each_sa(&scene, d2, &new);
+    expect_one_record_for_each_sa(&setup, d2, &new);
     let spis = |store: &Store, connection: &str| -> BTreeSet<Record> {
         let of_it = |record: &&Record| record.connection == connection;
         store.records.iter().filter(of_it).cloned().collect()
@@ -153,31 +156,31 @@ fn claim_06_the_store_is_cleared_of_what_the_backup_has_obtained() {
 
     // (iii) PI67701: the first owner becomes the owner again while that peer is still unreachable.
     // The second owner's pending cleanup must not delete the records that the first now owns.
-    scene.power_on(d1);
-    scene.wait_until_current(d2);
-    scene.ask_to_hand_over(d2, d1);
-    let again = scene.wait_until_current(d1);
+    setup.power_on(d1);
+    setup.wait_until_current(d2);
+    setup.ask_to_hand_over(d2, d1);
+    let again = setup.wait_until_current(d1);
     assert_eq!(again.records, new.records);
     // Wait longer than the timeout of an unanswered rekey, and longer than the key of a deleted SA
     // may be kept.
     let_pass(Duration::from_secs(3)).expect("nothing interrupts");
-    let kept = scene.wait_until_current(d1);
+    let kept = setup.wait_until_current(d1);
     assert_eq!(spis(&kept, "client2"), spis(&again, "client2"), "still there");
     assert_eq!(kept.connections(), names(&["bed", "client2", "client3"]));
-    scene.peers.first().expect("the second client").plug(true).expect("it is back");
-    scene.wait_for("the second client to be served", |scene| {
-        let host = &scene.peers.first().expect("the second client").host;
+    setup.peers.first().expect("the second client").plug(true).expect("the link changes state");
+    setup.wait_for("the second client to be served", |setup| {
+        let host = &setup.peers.first().expect("the second client").host;
         holdfast_testbed::fetch::short_connections(host, 1).is_ok_and(|m| m.failures.is_empty())
     });
     for number in [1, 3] {
-        scene.expect_traffic_of(number);
+        setup.expect_traffic_of(number);
     }
     // (v)
-    in_no_file_of_any_member(&scene, &[&key]);
+    in_no_file_of_any_member(&setup, &[&key]);
     a_delete_by_a_stale_owner_is_refused();
 
     // (ii) Only one member took over, however many tried.
-    let outside = scene.captured().outside().expect("captures");
+    let outside = setup.captured().outside().expect("captures");
     let owners: Vec<u8> = outside.ownership().iter().map(|change| change.member).collect();
     assert_eq!(owners, [d1, d2, d1]);
     takeover.expect_restarted(&outside, &[1, 3]);
@@ -224,54 +227,54 @@ fn a_delete_by_a_stale_owner_is_refused() {
 }
 
 #[test]
-fn claim_07_what_runs_through_the_backup_is_in_the_common_store() {
+fn claim_07_sas_of_the_new_owner_are_written_to_the_replicated_store() {
     let plan = Plan { clients: 3, witnesses: vec![STORE], ..plan() };
-    let mut scene = plan.build().expect("the bed comes up");
+    let mut setup = plan.build().expect("the testbed starts");
     for number in [1, 2] {
-        scene.swan(number).initiate().expect("the tunnel comes up");
+        setup.swan(number).initiate().expect("the tunnel comes up");
     }
-    let (d1, _) = scene.owner();
+    let (d1, _) = setup.owner();
     let d2 = 3 - d1;
-    scene.wait_until_current(d1);
-    let before = scene.before(&[1, 2]);
-    let first = scene.lose(d1);
+    setup.wait_until_current(d1);
+    let before = setup.before(&[1, 2]);
+    let first = setup.lose(d1);
     assert_eq!(first.to, d2);
-    scene.wait_until_reestablished(&before);
-    let stored = scene.wait_until_current(d2);
-    expect_one_record_for_each_sa(&scene, d2, &stored);
+    setup.wait_until_reestablished(&before);
+    let stored = setup.wait_until_current(d2);
+    expect_one_record_for_each_sa(&setup, d2, &stored);
 
     // Changes on the backup reach the store.
-    let old = scene.running_sas(d2);
-    scene.swan(1).rekey_child().expect("a rekey starts");
-    scene.wait_for("the rekey", |scene| !old.is_subset(&scene.running_sas(d2)));
+    let old = setup.running_sas(d2);
+    setup.swan(1).rekey_child().expect("a rekey starts");
+    setup.wait_for("the rekey", |setup| !old.is_subset(&setup.running_sas(d2)));
     let changed = Wall::now();
-    scene.wait_for("the record to follow", |scene| {
-        scene.store(STORE).is_ok_and(|store| store.records != stored.records)
+    setup.wait_for("the record to follow", |setup| {
+        setup.store(STORE).is_ok_and(|store| store.records != stored.records)
     });
     println!("in the store {:.0} ms after it was seen", Wall::now().ms_since(changed));
-    scene.swan(3).initiate().expect("the third client connects");
-    scene.swan(2).terminate().expect("a DELETE is answered");
-    let given = scene.wait_until_current(d2);
-    expect_one_record_for_each_sa(&scene, d2, &given);
+    setup.swan(3).initiate().expect("the third client connects");
+    setup.swan(2).terminate().expect("a DELETE is answered");
+    let given = setup.wait_until_current(d2);
+    expect_one_record_for_each_sa(&setup, d2, &given);
     assert_eq!(given.connections(), names(&["bed", "client3"]));
 
     // The first owner has been down all this time, and the second is down when it returns. The
     // first can therefore have learned of the changes only from the store.
-    let before = scene.before(&[1, 3]);
-    let at = scene.power_off(d2);
+    let before = setup.before(&[1, 3]);
+    let at = setup.power_off(d2);
     let back = Wall::now();
-    scene.power_on(d1);
-    assert_eq!(scene.wait_for_new_owner(d2), d1);
+    setup.power_on(d1);
+    assert_eq!(setup.wait_for_new_owner(d2), d1);
     let second = crate::common::Takeover { at, from: d2, to: d1 };
-    scene.wait_until_reestablished(&before);
+    setup.wait_until_reestablished(&before);
     for number in [1, 3] {
-        scene.expect_traffic_of(number);
+        setup.expect_traffic_of(number);
     }
-    let restarted = scene.wait_until_current(d1);
+    let restarted = setup.wait_until_current(d1);
     assert_eq!(restarted.connections(), names(&["bed", "client3"]), "and not who left meanwhile");
-    expect_one_record_for_each_sa(&scene, d1, &restarted);
+    expect_one_record_for_each_sa(&setup, d1, &restarted);
 
-    let links = scene.captured();
+    let links = setup.captured();
     let outside = links.outside().expect("captures");
     first.expect_restarted(&outside, &[1, 2]);
     second.expect_restarted(&outside, &[1, 3]);
@@ -279,7 +282,7 @@ fn claim_07_what_runs_through_the_backup_is_in_the_common_store() {
     let (backup, returned) = (Sender::Member(d2), management_address(d1));
     let words = links.frames_between(Wire::Management, backup, returned).expect("frames");
     let late = words.iter().filter(|(at, _)| *at > back).count();
-    assert_eq!(late, 0, "the store told it alone");
+    assert_eq!(late, 0, "the information came from the store alone");
 }
 
 /// Returns a strongSwan configuration with one IKE SA that has three Child SAs, and a second IKE SA
@@ -337,52 +340,52 @@ fn families(store: &Store) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn claim_10_phase_1_phase_2_and_their_relation_are_in_the_store() {
+fn claim_10_ike_sas_child_sas_and_their_relations_are_in_the_store() {
     let plan = Plan { settings: "liveness_s = 0".to_owned(), ..plan() };
-    let mut scene = plan.build().expect("the bed comes up");
-    scene.client.stop();
-    let (host, folder) = (&scene.bed.topology.client, scene.bed.folder("kin"));
-    scene.client = StrongSwan::start_with(host, &folder, &two_ike_sas_config(), &Daemon::default())
+    let mut setup = plan.build().expect("the testbed starts");
+    setup.client.stop();
+    let (host, dir) = (&setup.testbed.topology.client, setup.testbed.folder("kin"));
+    setup.client = StrongSwan::start_with(host, &dir, &two_ike_sas_config(), &Daemon::default())
         .expect("charon starts");
     for child in ["web", "echo", "ping", "other"] {
-        let up = scene.client.control(&["--initiate", "--child", child, "--timeout", "20"]);
-        up.inspect_err(|_| scene.explain()).expect("it comes up");
+        let up = setup.client.control(&["--initiate", "--child", child, "--timeout", "20"]);
+        up.inspect_err(|_| setup.explain()).expect("it comes up");
     }
-    let (d1, _) = scene.owner();
-    let given = scene.wait_until_current(d1);
+    let (d1, _) = setup.owner();
+    let given = setup.wait_until_current(d1);
     let counts = ["ike_sa", "child_sa", "relation"].map(|kind| given.of(kind).len());
     assert_eq!(counts, [2, 4, 4], "{given:#?}");
-    expect_one_record_for_each_sa(&scene, d1, &given);
+    expect_one_record_for_each_sa(&setup, d1, &given);
     let kin = families(&given);
     assert_eq!(kin.values().copied().collect::<BTreeSet<_>>(), BTreeSet::from([1, 3]));
-    let download = c1(&scene);
+    let download = c1(&setup);
 
-    let takeover = scene.lose(d1);
-    expect_whole(&scene, download);
-    let stored = scene.wait_until_current(takeover.to);
+    let takeover = setup.lose(d1);
+    expect_whole(&setup, download);
+    let stored = setup.wait_until_current(takeover.to);
     assert_eq!(families(&stored), kin, "each Child SA with its own IKE SA, whatever was rekeyed");
-    let list = scene.client.list().expect("swanctl lists");
+    let list = setup.client.list().expect("swanctl lists");
     let ike_sas = list.lines().filter(|line| line.contains("IKEv2")).count();
     let children = list.lines().filter(|line| line.contains("INSTALLED")).count();
     assert_eq!((ike_sas, children), (2, 4), "the client sees no more and no fewer: {list}");
-    scene.expect_traffic_of(1);
-    let prober = scene.bed.start_prober().expect("a prober");
-    scene.wait_for("echoes through the second child", |_| prober.answered() > 10);
+    setup.expect_traffic_of(1);
+    let prober = setup.testbed.start_prober().expect("a prober");
+    setup.wait_for("echoes through the second child", |_| prober.answered() > 10);
     drop(prober);
 
     // Control: deleting one Child SA removes its record and its relation, and nothing else. The
     // command's result is ignored, because a Child SA exists twice during a rekey and the client
     // reports an error for the one that is already gone.
-    let _said = scene.client.control(&["--terminate", "--child", "ping"]);
-    scene.wait_for("the record of one child to be gone", |scene| {
-        scene.store(takeover.to).is_ok_and(|s| s.of("child_sa").len() == 3)
+    let _output = setup.client.control(&["--terminate", "--child", "ping"]);
+    setup.wait_for("the record of one child to be gone", |setup| {
+        setup.store(takeover.to).is_ok_and(|s| s.of("child_sa").len() == 3)
     });
-    let left = scene.wait_until_current(takeover.to);
+    let left = setup.wait_until_current(takeover.to);
     let counts = ["ike_sa", "child_sa", "relation"].map(|kind| left.of(kind).len());
     assert_eq!(counts, [2, 3, 3]);
     assert_eq!(families(&left).values().copied().collect::<BTreeSet<_>>(), BTreeSet::from([1, 2]));
 
-    let outside = scene.captured().outside().expect("captures");
+    let outside = setup.captured().outside().expect("captures");
     assert_eq!(outside.negotiations(takeover.at, takeover.at.plus_ms(60_000)), 0, "carried on");
     assert_wire_invariants(&outside);
 }

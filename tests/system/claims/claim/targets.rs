@@ -17,75 +17,76 @@ use serde_json::Value;
 use std::net::SocketAddrV4;
 
 #[test]
-fn claim_05_the_backup_obtains_establishes_and_notifies_the_targets() {
+fn claim_05_new_owner_establishes_sas_and_notifies_the_targets() {
     let plan = Plan {
         size: Size { members: 3, targets: 3 },
         clients: 2,
         delivery: Some(Delivery::Marked),
         ..plan()
     };
-    let mut scene = plan.connected().expect("the bed comes up");
-    let (d1, epoch) = scene.wait_until_followed();
-    scene.wait_until_current(d1);
-    let terms = scene.terms(d1);
-    let before = scene.before(&[1, 2]);
-    let download = c1(&scene);
+    let mut setup = plan.connected().expect("the testbed starts");
+    let (d1, epoch) = setup.wait_until_followed();
+    setup.wait_until_current(d1);
+    let terms = setup.terms(d1);
+    let before = setup.before(&[1, 2]);
+    let download = c1(&setup);
 
     // The second target's agent is stopped, and the third receives no owner announcements.
-    scene.followers_mut().stop(2).expect("it stops");
-    let third = scene.bed.topology.target(3).expect("a target");
-    cut(third, "unheard", Way::In, &format!("tcp sport {NOTICE_PORT}")).expect("a cut");
-    let takeover = scene.lose(d1);
+    setup.followers_mut().stop(2).expect("the agent stops");
+    let third = setup.testbed.topology.target(3).expect("a target");
+    cut(third, "unheard", Way::In, &format!("tcp sport {NOTICE_PORT}")).expect("a drop rule");
+    let takeover = setup.lose(d1);
     let d2 = takeover.to;
-    let (owner, later) = scene.wait_until_followed_by(&[1], epoch);
+    let (owner, later) = setup.wait_until_followed_by(&[1], epoch);
     assert_eq!(owner, d2);
     // The target list shows which targets have acknowledged the new owner and which have not.
-    scene.wait_for("the third to be told again", |scene| {
-        told(scene, d2, 3)["attempts"].as_u64() > Some(1)
+    setup.wait_for("the third to be told again", |setup| {
+        told(setup, d2, 3)["attempts"].as_u64() > Some(1)
     });
-    let (first, second, third) = (told(&scene, d2, 1), told(&scene, d2, 2), told(&scene, d2, 3));
+    let (first, second, third) = (told(&setup, d2, 1), told(&setup, d2, 2), told(&setup, d2, 3));
     assert_eq!((&first["notice"], &first["epoch"]), (&"acknowledged".into(), &later.into()));
     assert_ne!(second["notice"], "acknowledged");
     assert_eq!(third["notice"], "pending");
-    assert_eq!(scene.followers().owner(3), Some((u64::from(d1), epoch)), "it still believes");
+    assert_eq!(setup.followers().owner(3), Some((u64::from(d1), epoch)), "it still believes");
     // The third target finally gets the announcement, and the second gets it after its restart.
-    lift(scene.bed.topology.target(3).expect("a target"), "unheard").expect("lifted");
-    let Scene { followers, bed, .. } = &mut scene;
-    followers.as_mut().expect("programs").start(bed, 2).expect("it starts");
-    assert_eq!(scene.wait_until_followed_after(epoch), (d2, later));
-    assert_eq!(scene.stations(), [pinned_to(d2)].into());
+    lift(setup.testbed.topology.target(3).expect("a target"), "unheard")
+        .expect("the drop rules are removed");
+    let Scene { followers: agents, testbed, .. } = &mut setup;
+    agents.as_mut().expect("programs").start(testbed, 2).expect("it starts");
+    assert_eq!(setup.wait_until_followed_after(epoch), (d2, later));
+    assert_eq!(setup.stations(), [pinned_to(d2)].into());
 
     // The new SAs have the same peers, identities, algorithms and selectors.
-    scene.wait_until_reestablished(&before);
-    scene.wait_until_current(d2);
-    assert_eq!(scene.terms(d2), terms);
-    scene.expect_flow_path(d2, "target1", "distributed");
-    let given = told(&scene, d2, 1)["connections"].as_u64();
+    setup.wait_until_reestablished(&before);
+    setup.wait_until_current(d2);
+    assert_eq!(setup.terms(d2), terms);
+    setup.expect_flow_path(d2, "target1", "distributed");
+    let given = told(&setup, d2, 1)["connections"].as_u64();
     assert!(given >= Some(1), "counted for the target that has them: {given:?}");
-    expect_whole(&scene, download);
-    in_this_order(&scene, d2, ["owner_failed", "ownership_taken", "target_acknowledged"]);
+    expect_whole(&setup, download);
+    in_this_order(&setup, d2, ["owner_failed", "ownership_taken", "target_acknowledged"]);
 
     // An announcement with the stale epoch redirects no target.
-    scene.plug(d1, true);
-    scene.a_revived_owner_is_refused(d1, epoch);
-    assert_eq!(scene.wait_until_followed(), (d2, later));
+    setup.plug(d1, true);
+    setup.a_revived_owner_is_refused(d1, epoch);
+    assert_eq!(setup.wait_until_followed(), (d2, later));
 
-    let links = scene.captured();
+    let links = setup.captured();
     takeover.expect_routed(&links, 1, 3);
     marked_packets_and_notices_come_from_the_backup(&links, &takeover);
     assert_wire_invariants(&links.outside().expect("captures"));
 }
 
 /// Returns a target's entry in a member's `target list`.
-fn told(scene: &Scene, member: u8, target: usize) -> Value {
-    let list = scene.cluster.ask(member, &["target", "list"]).expect("a list");
+fn told(setup: &Scene, member: u8, target: usize) -> Value {
+    let list = setup.cluster.ask(member, &["target", "list"]).expect("a list");
     list["targets"][target - 1].clone()
 }
 
-fn in_this_order(scene: &Scene, member: u8, events: [&str; 3]) {
-    let log = scene.log_of(member);
-    let last = |event: &str| log.rfind(&format!("event=\"{event}\"")).expect("told");
-    let first = |event: &str| log.find(&format!("event=\"{event}\"")).expect("told");
+fn in_this_order(setup: &Scene, member: u8, events: [&str; 3]) {
+    let log = setup.log_of(member);
+    let last = |event: &str| log.rfind(&format!("event=\"{event}\"")).expect("the event is logged");
+    let first = |event: &str| log.find(&format!("event=\"{event}\"")).expect("the event is logged");
     let [failed, taken, acknowledged] = events;
     assert!(last(failed) < last(taken) && last(taken) < first(acknowledged), "{events:?}");
 }
@@ -110,7 +111,7 @@ const SERVING: u8 = 2;
 const MARKED: &str = "udp dst port 6080";
 
 #[test]
-fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
+fn claim_08_flows_to_a_target_on_the_new_owners_host_are_delivered_locally() {
     // The third member is a witness, so `SERVING` is certain to be the next owner.
     let plan = Plan {
         clients: 2,
@@ -123,62 +124,62 @@ fn claim_08_what_was_distributed_to_the_backup_is_local_once_it_owns() {
         captured: false,
         ..plan()
     };
-    let mut scene = plan.connected().expect("the bed comes up");
-    if scene.wait_until_followed().0 == SERVING {
-        scene.hand_over(SERVING, 1);
+    let mut setup = plan.connected().expect("the testbed starts");
+    if setup.wait_until_followed().0 == SERVING {
+        setup.hand_over(SERVING, 1);
     }
-    let (_, name) = scene.bed.member_target().expect("a target on a member");
-    let number = scene.followers().numbers().into_iter().max().expect("targets");
-    let local = |scene: &Scene| {
-        scene.followers().status(number).expect("a status")["owner"]["local"] == true
+    let (_, name) = setup.testbed.member_target().expect("a target on a member");
+    let number = setup.followers().numbers().into_iter().max().expect("targets");
+    let local = |setup: &Scene| {
+        setup.followers().status(number).expect("a status")["owner"]["local"] == true
     };
     // Flow "c2" is served by the member's own host, and flow "c1" by a separate target.
-    let host = &scene.peers.first().expect("a second client").host;
+    let host = &setup.peers.first().expect("a second client").host;
     let c1 = holdfast_testbed::fetch::Download::start_from(host, Some("target1".to_owned()));
     let c1 = c1.expect("a download");
-    let c2 = scene.bed.start_download_from(&name).expect("a download");
-    scene.wait_for("both to run", |_| c1.bytes() > 64 << 10 && c2.bytes() > 64 << 10);
-    assert!(!local(&scene));
-    scene.expect_flow_path(1, &name, "distributed");
-    let marked = scene.frames_on("m2-target", Direction::Both, MARKED, &c2);
+    let c2 = setup.testbed.start_download_from(&name).expect("a download");
+    setup.wait_for("both to run", |_| c1.bytes() > 64 << 10 && c2.bytes() > 64 << 10);
+    assert!(!local(&setup));
+    setup.expect_flow_path(1, &name, "distributed");
+    let marked = setup.frames_on("m2-target", Direction::Both, MARKED, &c2);
     assert!(marked > 0, "it comes marked over the inside wire");
 
-    scene.wait_until_current(1);
-    let takeover = scene.lose(1);
+    setup.wait_until_current(1);
+    let takeover = setup.lose(1);
     assert_eq!(takeover.to, SERVING);
-    scene.wait_until_followed();
-    assert!(local(&scene));
-    scene.expect_flow_path(SERVING, &name, "local");
-    scene.expect_flow_path(SERVING, "target1", "distributed");
+    setup.wait_until_followed();
+    assert!(local(&setup));
+    setup.expect_flow_path(SERVING, &name, "local");
+    setup.expect_flow_path(SERVING, "target1", "distributed");
     // Ignore announcements of the inside addresses, and health probes to the lost member, which the
     // bridge floods.
     let traffic = "not arp and not icmp6 and not ether proto 0x88b5";
-    let on_its_link = scene.frames_on("m2-target", Direction::Both, traffic, &c2);
+    let on_its_link = setup.frames_on("m2-target", Direction::Both, traffic, &c2);
     let to_it = format!("ip dst host {}", member_target_address(SERVING));
-    let sent_to_it = scene.frames_on("m2-in", Direction::In, &to_it, &c2);
+    let sent_to_it = setup.frames_on("m2-in", Direction::In, &to_it, &c2);
     assert_eq!((on_its_link, sent_to_it), (0, 0), "nothing of it is on the inside wire any more");
-    assert_eq!(connections_of(&scene, SERVING, &name), 1, "counted once");
-    scene.what_was_distributed_before_is_refused(number, SERVING);
-    what_comes_in_clear_is_dropped(&scene, SERVING);
+    assert_eq!(connections_of(&setup, SERVING, &name), 1, "counted once");
+    setup.what_was_distributed_before_is_refused(number, SERVING);
+    what_comes_in_clear_is_dropped(&setup, SERVING);
 
     // The reverse case: the first member returns and becomes the owner again.
-    scene.power_on(1);
-    scene.wait_until_current(SERVING);
-    scene.hand_over(SERVING, 1);
-    assert!(!local(&scene));
-    scene.expect_flow_path(1, &name, "distributed");
-    let marked = scene.frames_on("m2-target", Direction::Both, MARKED, &c2);
+    setup.power_on(1);
+    setup.wait_until_current(SERVING);
+    setup.hand_over(SERVING, 1);
+    assert!(!local(&setup));
+    setup.expect_flow_path(1, &name, "distributed");
+    let marked = setup.frames_on("m2-target", Direction::Both, MARKED, &c2);
     assert!(marked > 0, "it is distributed again");
-    scene.hand_over(1, SERVING);
-    assert!(local(&scene));
-    scene.expect_flow_path(SERVING, &name, "local");
-    assert_eq!(expect_whole(&scene, c2).target, name);
-    assert_eq!(expect_whole(&scene, c1).target, "target1");
+    setup.hand_over(1, SERVING);
+    assert!(local(&setup));
+    setup.expect_flow_path(SERVING, &name, "local");
+    assert_eq!(expect_whole(&setup, c2).target, name);
+    assert_eq!(expect_whole(&setup, c1).target, "target1");
 }
 
 /// Counts the first client's active TCP flows to `target` in the flow list.
-fn connections_of(scene: &Scene, owner: u8, target: &str) -> usize {
-    let list = scene.cluster.ask(owner, &["flow", "list"]).expect("flows");
+fn connections_of(setup: &Scene, owner: u8, target: &str) -> usize {
+    let list = setup.cluster.ask(owner, &["flow", "list"]).expect("flows");
     let flows = list["flows"].as_array().cloned().unwrap_or_default();
     let from = format!("{CLIENT_INNER}:");
     let of_it = |flow: &&Value| {
@@ -193,13 +194,13 @@ fn connections_of(scene: &Scene, owner: u8, target: &str) -> usize {
 
 /// Asserts that traffic that belongs in the tunnel is dropped if it arrives on the outside in
 /// cleartext.
-fn what_comes_in_clear_is_dropped(scene: &Scene, owner: u8) {
-    let before = scene.dropped(owner, "udp_port");
-    let stranger = Stranger::join(&scene.bed.topology).expect("a host");
+fn what_comes_in_clear_is_dropped(setup: &Scene, owner: u8) {
+    let before = setup.dropped(owner, "udp_port");
+    let hostile_host = Stranger::join(&setup.testbed.topology).expect("a host");
     let from = SocketAddrV4::new(CLIENT_INNER, 5555);
     let clear = udp_between(from, SocketAddrV4::new(COMMON, ECHO_PORT), b"in clear");
-    stranger.send(vec![clear; 5]).expect("sent");
-    scene.wait_for("the clear packets to be counted", |scene| {
-        scene.dropped(owner, "udp_port") >= before + 5
+    hostile_host.send(vec![clear; 5]).expect("sent");
+    setup.wait_for("the clear packets to be counted", |setup| {
+        setup.dropped(owner, "udp_port") >= before + 5
     });
 }

@@ -22,36 +22,36 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub(in crate::clients) struct CharonCmd;
 
 impl Software for CharonCmd {
-    fn unpacked(&self) -> Option<&'static str> {
+    fn packaged_program(&self) -> Option<&'static str> {
         Some("usr/sbin/charon-cmd")
     }
 
-    fn become_client(
+    fn configure(
         &self,
         host: &Host,
         _: &Profile,
-        way: Way,
-        handed_out: OperatorFiles<'_>,
+        auth_method: Way,
+        operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
         let settings = settings_of("charon-cmd", &host.folder, &of_daemon("", &host.folder));
         host.guest.write("strongswan.conf", &settings)?;
-        let certificates = handed_out.certificates.folder.display();
+        let certificates = operator_files.certificates.folder.display();
         let [name, _] = PERSON;
-        let who = match way {
+        let who = match auth_method {
             Way::Certificate => format!(
                 "--identity {name} --cert {certificates}/person.pem --rsa {certificates}/person.key"
             ),
             _ => format!("--identity {USER}"),
         };
-        let folder = host.folder.display();
+        let dir = host.folder.display();
         host.guest.write("password", &format!("{PASSWORD}\n"))?;
         host.guest.write(
             "connect",
             &format!(
                 "grep -q {GATEWAY_IDENTITY} /etc/hosts || echo {COMMON} {GATEWAY_IDENTITY} >> /etc/hosts
-export STRONGSWAN_CONF={folder}/strongswan.conf
+export STRONGSWAN_CONF={dir}/strongswan.conf
 charon-cmd --host {GATEWAY_IDENTITY} --cert {certificates}/company.pem {who} \\
-  < {folder}/password > {folder}/stdout 2>&1 &
+  < {dir}/password > {dir}/stdout 2>&1 &
 "
             ),
         )
@@ -61,7 +61,7 @@ charon-cmd --host {GATEWAY_IDENTITY} --cert {certificates}/company.pem {who} \\
     fn connect(&self, host: &Host) -> Result<(), TestbedError> {
         host.guest.run(&format!("bash {}/connect\n", host.folder.display()))?;
         wait_until("charon-cmd's connection", PATIENCE, || {
-            Ok(self.standing(host).ok().filter(Standing::is_whole).map(drop))
+            Ok(self.list_sas(host).ok().filter(Standing::is_whole).map(drop))
         })
     }
 
@@ -69,8 +69,8 @@ charon-cmd --host {GATEWAY_IDENTITY} --cert {certificates}/company.pem {who} \\
         host.guest.run("kill $(pidof charon-cmd)\n").map(drop)
     }
 
-    fn standing(&self, host: &Host) -> Result<Standing, TestbedError> {
-        swanctl::standing(host)
+    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError> {
+        swanctl::list_sas(host)
     }
 
     fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError> {

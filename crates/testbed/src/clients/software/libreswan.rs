@@ -13,22 +13,23 @@ use crate::topology::COMMON;
 pub(in crate::clients) struct Libreswan;
 
 impl Software for Libreswan {
-    fn unpacked(&self) -> Option<&'static str> {
+    fn packaged_program(&self) -> Option<&'static str> {
         Some("usr/libexec/ipsec/pluto")
     }
 
-    fn become_client(
+    fn configure(
         &self,
         host: &Host,
         _: &Profile,
-        way: Way,
-        handed_out: OperatorFiles<'_>,
+        auth_method: Way,
+        operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
-        let folder = host.folder.display();
-        host.guest.write("ipsec.conf", &configuration(way, host.place, &folder.to_string()))?;
+        let dir = host.folder.display();
+        host.guest
+            .write("ipsec.conf", &configuration(auth_method, host.place, &dir.to_string()))?;
         host.guest.write("ipsec.secrets", &format!("%any {COMMON} : PSK \"{OFFICE_KEY}\"\n"))?;
-        let certificates = handed_out.certificates.folder.display();
-        let own = match way {
+        let certificates = operator_files.certificates.folder.display();
+        let own = match auth_method {
             Way::Certificate => format!(
                 "openssl pkcs12 -export -in {certificates}/office.pem -inkey {certificates}/office.key \
                    -name office -passout pass:x -out /run/office.p12 || exit 1
@@ -40,8 +41,8 @@ certutil -A -n company -t CT,, -i {certificates}/company.pem -d sql:/var/lib/ips
         };
         host.guest
             .run(&format!(
-                "install -m 644 {folder}/ipsec.conf /etc/ipsec.conf
-install -m 600 {folder}/ipsec.secrets /etc/ipsec.secrets
+                "install -m 644 {dir}/ipsec.conf /etc/ipsec.conf
+install -m 600 {dir}/ipsec.secrets /etc/ipsec.secrets
 mkdir -p /run/pluto
 ipsec --checknss || exit 1
 {own}/usr/libexec/ipsec/pluto --config /etc/ipsec.conf || exit 1
@@ -59,7 +60,7 @@ ipsec auto --add home
         host.guest.run("ipsec auto --down home\n").map(drop)
     }
 
-    fn standing(&self, host: &Host) -> Result<Standing, TestbedError> {
+    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError> {
         host.guest.run(&format!("{WHACK} --showstates\n")).map(|states| parse(&states))
     }
 
@@ -77,14 +78,14 @@ ipsec auto --add home
 const WHACK: &str = "/usr/libexec/ipsec/whack";
 
 /// Returns the client's ipsec.conf.
-fn configuration(way: Way, place: Place, folder: &str) -> String {
-    let own = match way {
+fn configuration(auth_method: Way, location: Place, dir: &str) -> String {
+    let own = match auth_method {
         Way::Certificate => "leftcert=office\n\tleftid=%fromcert\n\trightid=%fromcert",
         _ => "authby=secret",
     };
     format!(
         "config setup
-\tlogfile={folder}/pluto.log
+\tlogfile={dir}/pluto.log
 conn home
 \t{own}
 \tikev2=insist
@@ -95,21 +96,21 @@ conn home
 \trightsubnet={SERVICE}/32
 \tauto=ignore
 ",
-        left = place.own_address(),
+        left = location.own_address(),
     )
 }
 
 /// Parses the output of `whack --showstates`.
 fn parse(states: &str) -> Standing {
-    let mut standing = Standing::default();
+    let mut sas = Standing::default();
     for line in states.lines() {
         if line.contains("STATE_V2_ESTABLISHED_IKE_SA") {
-            standing.ike.extend(line.split_whitespace().nth(1).map(str::to_owned));
+            sas.ike.extend(line.split_whitespace().nth(1).map(str::to_owned));
         }
         let spis = line.split_whitespace().filter(|word| word.starts_with("esp."));
-        standing.child.extend(spis.map(str::to_owned));
+        sas.child.extend(spis.map(str::to_owned));
     }
-    standing
+    sas
 }
 
 #[cfg(test)]
@@ -122,9 +123,9 @@ mod tests {
 000 #5: "home" esp.3647986f@198.51.100.100 esp.b07b06bf@198.51.100.79 tun.0@198.51.100.100 Traffic: ESPin=0B
 000 #6: "home":500 STATE_V2_ESTABLISHED_IKE_SA (established IKE SA); REKEY in 28529s; newest; idle;
 "#;
-        let standing = parse(states);
-        assert!(standing.is_whole());
-        assert_eq!(standing.ike.first().map(String::as_str), Some("#6:"));
+        let sas = parse(states);
+        assert!(sas.is_whole());
+        assert_eq!(sas.ike.first().map(String::as_str), Some("#6:"));
         assert!(!parse("").is_whole());
     }
 }

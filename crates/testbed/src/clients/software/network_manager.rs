@@ -30,10 +30,10 @@ const BUS: &str = r#"<busconfig>
 
 /// Returns the Ethernet connection profile, which NetworkManager needs before it can start a VPN
 /// over that link.
-fn wire(place: Place) -> String {
-    let (address, gateway) = match place {
+fn wire(location: Place) -> String {
+    let (address, gateway) = match location {
         Place::Outside(address) => (address, COMMON),
-        Place::BehindNat(_) => (place.own_address(), PRIVATE_GATEWAY),
+        Place::BehindNat(_) => (location.own_address(), PRIVATE_GATEWAY),
     };
     format!(
         "[connection]
@@ -52,24 +52,39 @@ method=ignore
 }
 
 /// Generates the client profile with `holdfast client profile`.
-fn write_profile(host: &Host, way: Way, handed_out: OperatorFiles<'_>) -> Result<(), TestbedError> {
+fn write_profile(
+    host: &Host,
+    auth_method: Way,
+    operator_files: OperatorFiles<'_>,
+) -> Result<(), TestbedError> {
     let [name, _] = PERSON;
-    let mut profile = Command::new(handed_out.holdfast);
+    let mut profile = Command::new(operator_files.holdfast);
     profile
-        .args(["client", "profile", connection_of_people(way), "--for", "networkmanager", "--user"])
-        .arg(if way == Way::Certificate { name } else { USER })
-        .args((way == Way::Psk).then_some("--with-key"))
+        .args([
+            "client",
+            "profile",
+            connection_of_people(auth_method),
+            "--for",
+            "networkmanager",
+            "--user",
+        ])
+        .arg(if auth_method == Way::Certificate { name } else { USER })
+        .args((auth_method == Way::Psk).then_some("--with-key"))
         .arg("--config")
-        .arg(handed_out.member)
+        .arg(operator_files.member)
         .arg("--output")
         .arg(host.folder.join("profile.nmconnection"));
     finish("holdfast client profile", &mut profile, None).map(drop)
 }
 
 /// Adds the credentials that a user would enter in the connection's settings.
-fn choose(host: &Host, way: Way, handed_out: OperatorFiles<'_>) -> Result<(), TestbedError> {
-    let certificates = handed_out.certificates.folder.display();
-    let choice = match way {
+fn choose(
+    host: &Host,
+    auth_method: Way,
+    operator_files: OperatorFiles<'_>,
+) -> Result<(), TestbedError> {
+    let certificates = operator_files.certificates.folder.display();
+    let choice = match auth_method {
         Way::Psk => return Ok(()),
         Way::Certificate => format!(
             "+vpn.data cert-source=file,usercert={certificates}/person.pem,userkey={certificates}/person.key"
@@ -79,7 +94,7 @@ fn choose(host: &Host, way: Way, handed_out: OperatorFiles<'_>) -> Result<(), Te
             format!("+vpn.data password-flags=0 vpn.secrets 'password={PASSWORD}'")
         }
     };
-    let connection = connection_of_people(way);
+    let connection = connection_of_people(auth_method);
     host.guest.run(&format!("nmcli connection modify {connection} {choice}\n")).map(drop)
 }
 
@@ -88,29 +103,29 @@ fn choose(host: &Host, way: Way, handed_out: OperatorFiles<'_>) -> Result<(), Te
 pub(in crate::clients) struct NetworkManager;
 
 impl Software for NetworkManager {
-    fn unpacked(&self) -> Option<&'static str> {
+    fn packaged_program(&self) -> Option<&'static str> {
         Some("usr/lib/ipsec/charon-nm")
     }
 
-    fn become_client(
+    fn configure(
         &self,
         host: &Host,
         _: &Profile,
-        way: Way,
-        handed_out: OperatorFiles<'_>,
+        auth_method: Way,
+        operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
         let daemon = Daemon { plugins: PLUGINS.to_owned(), ..Daemon::default() };
         let guest = &host.guest;
         guest.write("strongswan.conf", &settings_of("charon-nm", &host.folder, &daemon))?;
         guest.write("bus.conf", BUS)?;
         guest.write("wire.nmconnection", &wire(host.place))?;
-        write_profile(host, way, handed_out)?;
-        let (connection, folder) = (connection_of_people(way), host.folder.display());
+        write_profile(host, auth_method, operator_files)?;
+        let (connection, dir) = (connection_of_people(auth_method), host.folder.display());
         let settings = "/etc/NetworkManager";
         guest.run(&format!(
-            "cd {folder}
+            "cd {dir}
 echo {COMMON} {GATEWAY_IDENTITY} >> /etc/hosts
-export STRONGSWAN_CONF={folder}/strongswan.conf
+export STRONGSWAN_CONF={dir}/strongswan.conf
 mkdir -p /run/dbus {settings}/system-connections
 dbus-daemon --config-file=bus.conf --fork --nopidfile || exit 1
 [ ! -e profile-ca.pem ] || install -m 644 profile-ca.pem {settings}/{connection}-ca.pem
@@ -123,7 +138,7 @@ nm-online --quiet --wait-for-startup --timeout=30
 nmcli connection up wire || exit 1
 "
         ))?;
-        choose(host, way, handed_out)
+        choose(host, auth_method, operator_files)
     }
 
     fn connect(&self, host: &Host) -> Result<(), TestbedError> {
@@ -136,8 +151,8 @@ nmcli connection up wire || exit 1
         host.guest.run(&format!("nmcli connection down {connection}\n")).map(drop)
     }
 
-    fn standing(&self, host: &Host) -> Result<Standing, TestbedError> {
-        swanctl::standing(host)
+    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError> {
+        swanctl::list_sas(host)
     }
 
     fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError> {
@@ -145,7 +160,7 @@ nmcli connection up wire || exit 1
     }
 
     fn has_resolver(&self, host: &Host) -> Result<bool, TestbedError> {
-        let told = host.guest.run("cat /etc/resolv.conf\n")?;
-        Ok(told.lines().any(|line| line == format!("nameserver {SERVICE}")))
+        let output = host.guest.run("cat /etc/resolv.conf\n")?;
+        Ok(output.lines().any(|line| line == format!("nameserver {SERVICE}")))
     }
 }

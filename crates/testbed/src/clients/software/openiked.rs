@@ -11,7 +11,7 @@ use crate::topology::COMMON;
 use crate::wait::wait_until;
 use std::time::Duration;
 
-/// The IKE SA lifetime, which is longer than a row takes from one rekey to its end.
+/// The IKE SA lifetime, which is longer than a test case runs after its rekey.
 const IKE_LIFETIME_S: u64 = 40;
 /// The Child SA byte lifetime: more than the test requests need, less than [`OpenIked::rekey`]
 /// downloads.
@@ -24,19 +24,19 @@ const PATIENCE: Duration = Duration::from_secs(30);
 pub(in crate::clients) struct OpenIked;
 
 impl Software for OpenIked {
-    fn unpacked(&self) -> Option<&'static str> {
+    fn packaged_program(&self) -> Option<&'static str> {
         Some("usr/sbin/iked")
     }
 
-    fn become_client(
+    fn configure(
         &self,
         host: &Host,
         _: &Profile,
-        way: Way,
-        handed_out: OperatorFiles<'_>,
+        auth_method: Way,
+        operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
         let [name, _] = OFFICE;
-        let proof = match way {
+        let proof = match auth_method {
             Way::Certificate => "rsa".to_owned(),
             _ => format!("psk \"{OFFICE_KEY}\""),
         };
@@ -47,8 +47,8 @@ impl Software for OpenIked {
                  ikelifetime {IKE_LIFETIME_S} lifetime 3h bytes {CHILD_LIFETIME_BYTES} {proof}\n"
             ),
         )?;
-        let (folder, certificates) =
-            (host.folder.display(), handed_out.certificates.folder.display());
+        let (dir, certificates) =
+            (host.folder.display(), operator_files.certificates.folder.display());
         // Repeat the package's installation steps, and add the office's route into the tunnel.
         host.guest
             .run(&format!(
@@ -56,7 +56,7 @@ impl Software for OpenIked {
   echo _iked:x:998:998::/var/lib/openiked/empty:/usr/sbin/nologin >> /etc/passwd
   echo _iked:x:998: >> /etc/group
 }}
-install -m 600 {folder}/iked.conf /etc/iked.conf
+install -m 600 {dir}/iked.conf /etc/iked.conf
 install -D -m 600 {certificates}/office.key /etc/iked/private/local.key
 openssl pkey -in {certificates}/office.key -pubout -out /etc/iked/local.pub || exit 1
 install -m 644 {certificates}/office.pem /etc/iked/certs
@@ -71,7 +71,7 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
         let log = host.folder.join(self.log());
         host.guest.run(&format!("iked -d -v > {} 2>&1 &\n", log.display()))?;
         wait_until("OpenIKED's connection", PATIENCE, || {
-            Ok(self.standing(host).ok().filter(Standing::is_whole).map(drop))
+            Ok(self.list_sas(host).ok().filter(Standing::is_whole).map(drop))
         })
     }
 
@@ -79,7 +79,7 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
         host.guest.run(&format!("ikectl reset id {COMMON}\n")).map(drop)
     }
 
-    fn standing(&self, host: &Host) -> Result<Standing, TestbedError> {
+    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError> {
         host.guest.run("ikectl show sa\n").map(|list| parse(&list))
     }
 
@@ -91,7 +91,7 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
         host.finish_download(download).map(drop)
     }
 
-    fn renewal_limit(&self) -> Option<Duration> {
+    fn rekey_timeout(&self) -> Option<Duration> {
         Some(Duration::from_secs(IKE_LIFETIME_S) + PATIENCE)
     }
 
@@ -103,7 +103,7 @@ ip route add {SERVICE} dev outside src {OFFICE_INNER}
 /// Parses the output of `ikectl show sa`, which lists each IKE SA followed by its Child SAs. A
 /// replaced SA is listed until it is deleted.
 fn parse(list: &str) -> Standing {
-    let mut standing = Standing::default();
+    let mut sas = Standing::default();
     let mut is_established = false;
     for line in list.lines() {
         let after = |word: &str| {
@@ -112,12 +112,12 @@ fn parse(list: &str) -> Standing {
         };
         if line.starts_with("iked_sas:") {
             is_established = line.contains(" ESTABLISHED ");
-            standing.ike.extend(after("ispi").filter(|_| is_established));
+            sas.ike.extend(after("ispi").filter(|_| is_established));
         } else if line.trim_start().starts_with("sa_childsas:") && is_established {
-            standing.child.extend(after("ESP"));
+            sas.child.extend(after("ESP"));
         }
     }
-    standing
+    sas
 }
 
 #[cfg(test)]
@@ -132,8 +132,8 @@ iked_sas: 0x6 rspi 0x8e ispi 0xb2 198.51.100.79:500->198.51.100.100:500<IPV4/198
   sa_childsas: 0x8 ESP 0xe0f528d6 out 198.51.100.79:500 -> 198.51.100.100:500 (L)
 iked_activesas: 0x7 ESP 0x508dd924 in 198.51.100.100:500 -> 198.51.100.79:500 (LA)
 ";
-        let standing = parse(list);
-        assert!(standing.is_whole());
-        assert_eq!(standing.ike.first().map(String::as_str), Some("0xb2"));
+        let sas = parse(list);
+        assert!(sas.is_whole());
+        assert_eq!(sas.ike.first().map(String::as_str), Some("0xb2"));
     }
 }

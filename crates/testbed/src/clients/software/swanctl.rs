@@ -15,34 +15,35 @@ use std::path::Path;
 pub(in crate::clients) struct Swanctl;
 
 impl Software for Swanctl {
-    fn unpacked(&self) -> Option<&'static str> {
+    fn packaged_program(&self) -> Option<&'static str> {
         None
     }
 
     fn boot(
         &self,
-        bed: &Testbed,
+        testbed: &Testbed,
         name: &str,
-        place: Place,
+        location: Place,
         _: &Path,
     ) -> Result<Guest, TestbedError> {
-        let guest = Guest::start_with(bed, name, place, "", &of_daemon("", &bed.folder(name)))?;
+        let guest =
+            Guest::start_with(testbed, name, location, "", &of_daemon("", &testbed.folder(name)))?;
         // Route packets to the gateway itself outside the tunnel, as phones, Windows and routers
         // do.
         guest.run(&format!("ip rule add to {COMMON} lookup main priority 100\n"))?;
         Ok(guest)
     }
 
-    fn become_client(
+    fn configure(
         &self,
         host: &Host,
         profile: &Profile,
-        way: Way,
-        handed_out: OperatorFiles<'_>,
+        auth_method: Way,
+        operator_files: OperatorFiles<'_>,
     ) -> Result<(), TestbedError> {
-        let certificates = handed_out.certificates;
+        let certificates = operator_files.certificates;
         certificates.hand_over(&host.folder.join("swanctl"), profile.other_authorities)?;
-        let configuration = of_client(profile, way, host.place, certificates);
+        let configuration = of_client(profile, auth_method, host.place, certificates);
         host.guest.configure_with(&configuration, &of_daemon(profile.daemon, &host.folder))
     }
 
@@ -54,8 +55,8 @@ impl Software for Swanctl {
         host.guest.control("--terminate --ike home --timeout 5").map(drop)
     }
 
-    fn standing(&self, host: &Host) -> Result<Standing, TestbedError> {
-        standing(host)
+    fn list_sas(&self, host: &Host) -> Result<Standing, TestbedError> {
+        list_sas(host)
     }
 
     fn rekey(&self, host: &Host, ike: bool) -> Result<(), TestbedError> {
@@ -64,7 +65,7 @@ impl Software for Swanctl {
 }
 
 /// Returns the SAs of any strongSwan program that `swanctl` can reach.
-pub(super) fn standing(host: &Host) -> Result<Standing, TestbedError> {
+pub(super) fn list_sas(host: &Host) -> Result<Standing, TestbedError> {
     host.guest.control("--list-sas").map(|list| Standing::of_strongswan(&list))
 }
 
