@@ -26,6 +26,23 @@
 //! * The controller never waits for a worker. Commands that do not fit into a worker's ring stay in
 //!   a bounded backlog.
 //! * This crate never prints or logs key material.
+//!
+//! This crate is internal to Holdfast and has no stable API.
+//!
+//! # Example
+//!
+//! Read a running daemon's counters from its statistics file:
+//!
+//! ```no_run
+//! use holdfast::common::stats::{Segment, path_beside};
+//! use std::path::Path;
+//!
+//! let segment = Segment::read(&path_beside(Path::new("/run/holdfast/holdfast.sock")))?;
+//! for counter in segment.counters.iter().filter(|counter| counter.value > 0) {
+//!     println!("{}: {}", counter.name, counter.value);
+//! }
+//! # Ok::<(), holdfast::common::stats::StatsError>(())
+//! ```
 #![deny(unsafe_code)]
 
 pub mod agent;

@@ -3,6 +3,7 @@
 //!
 //! This crate is for development only: it runs the demo and the tests of the root package. It is
 //! not part of the product, and it is not a simulation. Real programs send all of its traffic.
+//! The crate is internal to Holdfast and has no stable API.
 //!
 //! ```text
 //!  client namespace                 members' namespaces                 targets' namespaces
@@ -30,6 +31,41 @@
 //! * Results are computed by pure code with its own tests: [`wire`], [`probe`], [`report`],
 //!   [`failover::phases`], [`failover::stats`], [`chaos::fault`], [`chaos::split_brain`],
 //!   [`chaos::deliveries`], [`chaos::resets`].
+//!
+//! # Example
+//!
+//! Kill the active node of a three-member cluster during a download through the tunnel:
+//!
+//! ```no_run
+//! use holdfast_testbed::member::{Cluster, ClusterOptions, Profile, Programs};
+//! use holdfast_testbed::peer::Connection;
+//! use holdfast_testbed::testbed::{Testbed, TestbedOptions};
+//! use holdfast_testbed::topology::Size;
+//! use std::time::Duration;
+//!
+//! let testbed = Testbed::build(&TestbedOptions {
+//!     size: Size { members: 3, targets: 2 },
+//!     large_file_bytes: 8 << 20,
+//!     limit_bytes_per_s: 1 << 20,
+//! })?;
+//! let options = ClusterOptions {
+//!     programs: Programs::find()?,
+//!     profile: Profile::Relaxed,
+//!     connection_settings: String::new(),
+//! };
+//! let mut cluster = Cluster::prepare(&testbed, options)?;
+//! cluster.start_all(&testbed)?;
+//! let timeout = Duration::from_secs(30);
+//! cluster.wait_for_owner(timeout)?;
+//!
+//! let client = testbed.start_client(&Connection::default())?;
+//! client.initiate()?;
+//! let owner = cluster.wait_until_ready(timeout)?;
+//! let download = testbed.start_download()?;
+//! cluster.kill(owner)?;
+//! assert_eq!(download.finish()?.sha256, testbed.content.sha256);
+//! # Ok::<(), holdfast_testbed::error::TestbedError>(())
+//! ```
 #![forbid(unsafe_code)]
 
 pub mod capture;
