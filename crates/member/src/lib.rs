@@ -125,7 +125,7 @@ mod member;
 mod networks;
 mod operator;
 mod ownership;
-mod plural;
+pub mod plural;
 mod sas;
 mod settings;
 pub mod steering;

@@ -3,10 +3,15 @@
 use std::fmt::Display;
 
 /// Returns the count followed by the noun, with a plural "s" unless the count is 1.
-pub(crate) fn counted(count: impl Display, noun: &str) -> String {
+pub fn counted(count: impl Display, noun: &str) -> String {
+    counted_irregular(count, noun, &format!("{noun}s"))
+}
+
+/// Returns the count followed by the matching form of the noun, such as "1 entry" or "2 entries".
+pub fn counted_irregular(count: impl Display, singular: &str, plural: &str) -> String {
     let count = count.to_string();
-    let ending = if count == "1" { "" } else { "s" };
-    format!("{count} {noun}{ending}")
+    let noun = if count == "1" { singular } else { plural };
+    format!("{count} {noun}")
 }
 
 #[cfg(test)]
