@@ -4,13 +4,14 @@ use super::gue::MarkCounts;
 use super::health::Health;
 use super::owner::OwnerTracker;
 use crate::common::clock;
+use crate::common::durable::{self, Survives};
 use crate::common::plural::counted;
 use crate::config::files::{STATE_BYTES_MAX, read_plain};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 /// The age at which a state file is assumed to belong to an agent that is no longer running.
@@ -117,10 +118,9 @@ impl StateFile {
     pub(super) fn write(&self, path: &Path) -> io::Result<()> {
         let new = path.with_extension("new");
         let text = serde_json::to_vec_pretty(self).map_err(io::Error::other)?;
-        let mut options = fs::OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o644);
-        options.open(&new)?.write_all(&text)?;
-        fs::rename(new, path)
+        durable::replace_with(path, &new, 0o644, Survives::ProcessCrash, |file| {
+            file.write_all(&text)
+        })
     }
 
     /// Reads the state file of an agent.

@@ -9,6 +9,7 @@
 //! Files let a guardian that starts late or restarts find what it needs. A connection would not do:
 //! its end does not prove a crash, and both sides would have to reconnect.
 
+use crate::common::durable::{self, Survives};
 use crate::common::life_locks::LifeLocks;
 use crate::common::vm_rollback::KernelLog;
 use crate::config::files::{STATE_BYTES_MAX, read_plain};
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -139,8 +140,10 @@ impl GuardianHandle {
         let info = WatchInfo { locks: self.threads, others, ..self.told.clone() };
         let (path, unfinished) =
             (beside(&self.socket, "charge"), beside(&self.socket, "charge-new"));
-        fs::write(&unfinished, serde_json::to_vec(&info)?)?;
-        fs::rename(&unfinished, &path)?;
+        let text = serde_json::to_vec(&info)?;
+        durable::replace_with(&path, &unfinished, 0o666, Survives::ProcessCrash, |file| {
+            file.write_all(&text)
+        })?;
         self.told = info;
         Ok(())
     }

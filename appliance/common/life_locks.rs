@@ -18,12 +18,12 @@
     reason = "the standard library has no lock that is shared and outlives its holder"
 )]
 
+use crate::common::durable::{self, Survives};
 use memmap2::{MmapOptions, MmapRaw};
 use std::cell::UnsafeCell;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::mem::MaybeUninit;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -80,14 +80,12 @@ impl LifeLocks {
     /// Fails if the file cannot be created or mapped.
     pub fn create(path: &Path, process: u64) -> io::Result<&'static Self> {
         let unfinished = path.with_extension("life-new");
-        let _none = std::fs::remove_file(&unfinished);
-        let options =
-            OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).clone();
-        let mut file = options.open(&unfinished)?;
-        file.write_all(&[MAGIC.to_le_bytes(), process.to_le_bytes()].concat())?;
-        file.set_len(FILE_BYTES as u64)?;
-        let mapped = Mapped::new(&file)?;
-        std::fs::rename(&unfinished, path)?;
+        let mapped =
+            durable::replace_with(path, &unfinished, 0o600, Survives::ProcessCrash, |file| {
+                file.write_all(&[MAGIC.to_le_bytes(), process.to_le_bytes()].concat())?;
+                file.set_len(FILE_BYTES as u64)?;
+                Mapped::new(file)
+            })?;
         // Never unmap the file: libc keeps the robust locks that a thread holds in a linked list.
         Ok(Box::leak(Box::new(Self { mapped, next: AtomicU32::new(0), held: AtomicU32::new(0) })))
     }

@@ -8,14 +8,16 @@
 //!   conclude  former old, new  new           new
 //! ```
 
+use super::PkiError;
 use super::credentials::{Credentials, FORMER};
 use super::files::{read, read_all};
-use super::{PkiError, write_private};
+use crate::common::durable::{self, Survives};
 use holdfast_pki::Wanted;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
@@ -185,18 +187,15 @@ fn replace(path: &Path, content: &str) -> Result<(), PkiError> {
     let path = &fs::canonicalize(path).map_err(file)?;
     let before = fs::metadata(path).map_err(file)?;
     let new = path.with_extension("new");
-    // Remove any leftover from an interrupted replacement.
-    let _none = fs::remove_file(&new);
-    write_private(&new, content.as_bytes())?;
-    let put = || {
-        chown(&new, Some(before.uid()), Some(before.gid()))?;
-        fs::set_permissions(&new, fs::Permissions::from_mode(before.mode() & 0o777))?;
-        fs::rename(&new, path)
-    };
-    put().map_err(|source| {
-        let _gone = fs::remove_file(&new);
-        PkiError::File { path: path.clone(), source }
-    })
+    // An error names the temporary file until that file has been written.
+    let mut failed = &new;
+    let replaced = durable::replace_with(path, &new, 0o600, Survives::PowerFailure, |file| {
+        file.write_all(content.as_bytes())?;
+        failed = path;
+        fchown(&*file, Some(before.uid()), Some(before.gid()))?;
+        file.set_permissions(fs::Permissions::from_mode(before.mode() & 0o777))
+    });
+    replaced.map_err(|source| PkiError::File { path: failed.clone(), source })
 }
 
 #[cfg(test)]

@@ -5,13 +5,14 @@ use super::{
     WORD_PROCESS, WORD_UPDATED, WORD_WORKERS, WORKERS_MAX,
 };
 use crate::common::clock;
+use crate::common::durable::{self, Survives};
 use crate::common::os::MappedCounters;
 use crate::common::port_losses::{PORT_LOSSES_LEN, port_loss_names};
 use holdfast_datapath::{COUNTERS_LEN, Metric};
 use holdfast_ipsec::DropReason;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::Permissions;
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
@@ -50,9 +51,14 @@ impl Writer {
         words.resize(first_value.saturating_add(values), 0);
         // Complete the file before renaming it, so that readers never see a partial file.
         let unfinished = path.with_extension("stats-new");
-        let file = write_file(&unfinished, &words)?;
-        let mapping = MappedCounters::map(&file, 0)?;
-        fs::rename(&unfinished, path)?;
+        let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_ne_bytes()).collect();
+        let mapping =
+            durable::replace_with(path, &unfinished, MODE, Survives::ProcessCrash, |file| {
+                // The umask applies to the mode above, and the packaged unit sets it to 0077.
+                file.set_permissions(Permissions::from_mode(MODE))?;
+                file.write_all(&bytes)?;
+                MappedCounters::map(file, 0)
+            })?;
         Ok(Self { mapping, workers, first_value })
     }
 
@@ -127,25 +133,12 @@ fn names_table() -> String {
     metrics.chain(drops).chain(losses).collect()
 }
 
-fn write_file(path: &Path, words: &[u64]) -> io::Result<File> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut options = OpenOptions::new();
-    let mut file = options.read(true).write(true).create_new(true).mode(MODE).open(path)?;
-    // The umask applies to the mode above, and the packaged unit sets it to 0077.
-    file.set_permissions(Permissions::from_mode(MODE))?;
-    let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_ne_bytes()).collect();
-    file.write_all(&bytes)?;
-    Ok(file)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use rustix::fs::Mode;
     use rustix::process::umask;
+    use std::fs;
 
     #[test]
     fn statistics_file_is_world_readable_regardless_of_the_umask() {

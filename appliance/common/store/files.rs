@@ -1,5 +1,6 @@
 //! Performs the file operations of the write-ahead log.
 
+use crate::common::durable::{self, Survives};
 use holdfast_replica::wal::FileOp;
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::Errno;
@@ -140,19 +141,11 @@ impl Folder {
     /// Replaces a file atomically: a crash leaves either the old or the complete new content.
     pub(super) fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let written = self.path.join(format!("{name}{UNFINISHED}"));
-        let mut options = OpenOptions::new();
-        let mut file =
-            options.write(true).create(true).truncate(true).mode(0o600).open(&written)?;
-        let stored = reserve(&file, bytes.len())
-            .and_then(|()| write_throttled(&mut file, bytes))
-            .and_then(|()| file.sync_all())
-            .and_then(|()| fs::rename(&written, self.path.join(name)));
-        if let Err(error) = stored {
-            // Free the space for the log. If this fails too, the next start removes the file.
-            let _removed = fs::remove_file(&written);
-            return Err(error);
-        }
-        self.directory.sync_all()
+        let path = self.path.join(name);
+        durable::replace_with(&path, &written, 0o600, Survives::PowerFailure, |file| {
+            reserve(file, bytes.len())?;
+            write_throttled(file, bytes)
+        })
     }
 }
 

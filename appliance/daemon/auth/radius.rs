@@ -135,11 +135,10 @@ impl RadiusSockets {
         let session_id = ike.to_string();
         let origin = Origin { calling_station: peer.ip().to_string(), session_id };
         let mut random = [0; 16];
-        let sent =
-            getrandom::fill(&mut random).map_err(|error| error.to_string()).and_then(|()| {
-                let sent = self.client.ask(now, ike.0, request, origin, random);
-                sent.map_err(|error| error.to_string())
-            });
+        let sent = getrandom::fill(&mut random).map_err(|error| error.to_string()).and_then(|()| {
+            let sent = self.client.ask(now, ike.0, request, origin, random);
+            sent.map_err(|error| error.to_string())
+        });
         if let Err(error) = sent {
             tracing::warn!(event = "radius", %error, "cannot create a RADIUS Access-Request, so the user's login \
                 fails");
