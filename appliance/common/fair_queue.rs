@@ -135,8 +135,8 @@ mod tests {
             queue.push(source, Token(token));
         }
         queue.retain(|token| token != Token(5));
-        let command: Vec<_> = std::iter::from_fn(|| queue.pop(START)).map(|it| it.0).collect();
-        assert_eq!((command, queue.due()), (vec![1, 4, 2, 3], None));
+        let order: Vec<_> = std::iter::from_fn(|| queue.pop(START)).map(|it| it.0).collect();
+        assert_eq!((order, queue.due()), (vec![1, 4, 2, 3], None));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! monitor).
 //!
 //! ```text
-//!   daemon  --SOCKET.life---->  guardian   the threads' locks (`locks`); new for each start
+//!   daemon  --SOCKET.life---->  guardian   the threads' locks (`life_locks`); new for each start
 //!           --SOCKET.charge-->             JSON: process number, lock count, members to notify
 //! ```
 //!

@@ -233,9 +233,9 @@ struct Reporter {
 }
 
 impl Reporter {
-    fn send(&self, reports: News) {
+    fn send(&self, report: News) {
         // If the checker is gone, the thread ends in its next iteration.
-        let _sent = self.news.send((self.id, self.token.clone(), reports));
+        let _sent = self.news.send((self.id, self.token.clone(), report));
         (self.wake)();
     }
 }

@@ -198,14 +198,14 @@ fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake:
     let Config { cluster, traffic, .. } = &origin.started;
     let mut used = traffic.as_ref().map(|traffic| shared_config(cluster, traffic, Vec::new()));
     // The send fails only if the daemon is shutting down.
-    let send = |reports| {
-        let _ended = report.send(reports);
+    let send = |result| {
+        let _ended = report.send(result);
         wake();
     };
     let unshared = origin.document.excess().filter(|_| origin.in_force.is_none());
     send(News::Faults(unshared.into_iter().chain(faults(&origin.started.warnings)).collect()));
     while let Ok(task) = tasks.recv() {
-        let reports = match task {
+        let result = match task {
             Task::Read(purpose, settings) => {
                 let config = origin.document.config(&settings);
                 let found = config.as_ref().map(|it| faults(&it.warnings)).unwrap_or_default();
@@ -231,8 +231,8 @@ fn work(mut origin: Origin, tasks: &Receiver<Task>, report: &Sender<News>, wake:
                 None
             }
         };
-        if let Some(reports) = reports {
-            send(reports);
+        if let Some(result) = result {
+            send(result);
         }
     }
 }

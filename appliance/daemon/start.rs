@@ -236,8 +236,9 @@ fn assemble(
     member.offload_jobs();
     let listening =
         config.own_address().map(|address| format!("cannot listen for other members on {address}"));
-    let received = config.traffic.as_ref().and_then(|traffic| traffic.notice_address);
-    let received = received.map(|address| format!("cannot listen for target agents on {address}"));
+    let agent_listener = config.traffic.as_ref().and_then(|traffic| traffic.notice_address);
+    let agent_listener =
+        agent_listener.map(|address| format!("cannot listen for target agents on {address}"));
     let radius = event_loop.radius(&config).map_err(io("cannot set up the RADIUS client"))?;
     let of_traffic = config.traffic.as_ref();
     let tls = of_traffic.map(|it| {
@@ -249,7 +250,7 @@ fn assemble(
         .map_err(io("cannot start the threads for public-key operations"))?;
     let notices = event_loop
         .notices(&config, credentials.clone())
-        .map_err(io(received.unwrap_or_default()))?;
+        .map_err(io(agent_listener.unwrap_or_default()))?;
     let transport =
         event_loop.transport(&config, credentials).map_err(io(listening.unwrap_or_default()))?;
     let socket = &config.member.socket;

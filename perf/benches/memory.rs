@@ -71,11 +71,11 @@ fn places() -> Vec<Row> {
         }
         spd
     });
-    let value = |what, bytes: f64| Row::default().counted(what, bytes / f64::from(MANY), "octets");
+    let row = |what, bytes: f64| Row::default().counted(what, bytes / f64::from(MANY), "octets");
     vec![
-        value("place for a pair of SAs in a worker", pairs),
-        value("place for a flow in a worker", flows),
-        value("policy for a host", policies),
+        row("place for a pair of SAs in a worker", pairs),
+        row("place for a flow in a worker", flows),
+        row("policy for a host", policies),
     ]
 }
 

@@ -182,9 +182,9 @@ fn wireshark_reads_captures_of_either_side_with_drop_reasons_and_decrypts_them()
 
 /// Makes connections through the tunnel, and sends one packet that the owner drops.
 fn call_and_provoke(setup: &Scene, owner: u8, hostile_host: &Stranger) {
-    let created =
+    let connections =
         short_connections(&setup.testbed.topology.client, CONNECTIONS).expect("threads start");
-    assert_eq!(created.failures, Vec::<String>::new());
+    assert_eq!(connections.failures, Vec::<String>::new());
     let before = setup.dropped(owner, "unknown_spi");
     let mut esp = UNKNOWN_SPI.to_be_bytes().to_vec();
     esp.resize(100, 7);

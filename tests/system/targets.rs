@@ -225,8 +225,8 @@ fn targets_follow_the_last_owner_after_two_quick_switchovers() {
     assert_eq!(owner, third);
     assert!(later >= epoch + 2, "epoch {epoch}, then {later}");
     assert_eq!(setup.stations(), BTreeSet::from([pinned_to(third)]));
-    let created = short_connections(&setup.testbed.topology.client, 30).expect("threads start");
-    assert_eq!(created.failures, Vec::<String>::new());
+    let connections = short_connections(&setup.testbed.topology.client, 30).expect("threads start");
+    assert_eq!(connections.failures, Vec::<String>::new());
 }
 
 /// Simulates a short switch port outage or a VM migration, after which the target must have its

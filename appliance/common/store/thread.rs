@@ -380,12 +380,12 @@ impl<W: Fn()> Storage<W> {
         outcome
     }
 
-    fn tell(&self, mut reports: Stored) {
-        while let Err(untaken) = self.ends.report.push(reports) {
+    fn tell(&self, mut report: Stored) {
+        while let Err(untaken) = self.ends.report.push(report) {
             if self.ends.report.is_abandoned() {
                 return;
             }
-            reports = untaken;
+            report = untaken;
             std::thread::sleep(NEWS_PAUSE);
         }
         (self.wake)();

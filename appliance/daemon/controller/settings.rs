@@ -34,8 +34,8 @@ impl Controller {
         Ok(())
     }
 
-    fn take_reading(&mut self, reports: News) -> Result<(), ControllerError> {
-        let (purpose, outcome) = match reports {
+    fn take_reading(&mut self, result: News) -> Result<(), ControllerError> {
+        let (purpose, outcome) = match result {
             News::Read(purpose, outcome) => (purpose, outcome),
             News::File(findings) => return self.take_findings(findings),
             News::Faults(faults) => {

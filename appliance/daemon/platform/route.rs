@@ -228,13 +228,13 @@ fn answer(kernel: &OwnedFd) -> io::Result<()> {
 }
 
 /// Builds an rtnetlink message that adds or deletes a host route.
-fn request(command: u16, to: Ipv4Addr, index: u32, metric: u32) -> Vec<u8> {
+fn request(message_type: u16, to: Ipv4Addr, index: u32, metric: u32) -> Vec<u8> {
     let family = AddressFamily::INET.as_raw() as u8;
     let route = [family, 32, 0, 0, MAIN_TABLE, BY_BOOT, SCOPE_LINK, UNICAST, 0, 0, 0, 0];
     let attributes =
         [(TO, to.octets()), (THROUGH, index.to_ne_bytes()), (METRIC, metric.to_ne_bytes())];
-    let flags = if command == DELETE_ROUTE { 0 } else { CREATE_OR_REPLACE };
-    message(command, flags, route.to_vec(), &attributes)
+    let flags = if message_type == DELETE_ROUTE { 0 } else { CREATE_OR_REPLACE };
+    message(message_type, flags, route.to_vec(), &attributes)
 }
 
 /// Builds a message that adds an address. If it replaces the address by itself, the kernel only
@@ -245,7 +245,12 @@ fn address_request((address, prefix_length): (Ipv4Addr, u8), index: u32, flags: 
 }
 
 /// Puts the netlink header before `body` and the attributes after it.
-fn message(command: u16, flags: u16, mut body: Vec<u8>, attributes: &[(u16, [u8; 4])]) -> Vec<u8> {
+fn message(
+    message_type: u16,
+    flags: u16,
+    mut body: Vec<u8>,
+    attributes: &[(u16, [u8; 4])],
+) -> Vec<u8> {
     let flags = REQUEST_ACK | flags;
     for (kind, value) in attributes {
         body.extend(8_u16.to_ne_bytes());
@@ -254,7 +259,7 @@ fn message(command: u16, flags: u16, mut body: Vec<u8>, attributes: &[(u16, [u8;
     }
     let len = u32::try_from(HEADER_LEN + body.len()).unwrap_or(u32::MAX);
     let mut message = len.to_ne_bytes().to_vec();
-    message.extend(command.to_ne_bytes());
+    message.extend(message_type.to_ne_bytes());
     message.extend(flags.to_ne_bytes());
     message.extend([0; 8]);
     message.extend(body);

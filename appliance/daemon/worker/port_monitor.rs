@@ -120,17 +120,17 @@ struct Watch<P> {
 }
 
 impl<P: Ask> Watch<P> {
-    fn run(mut self, stop: &AtomicBool, reports: &RingSender<PortSnapshot>, wake: &dyn Fn()) {
+    fn run(mut self, stop: &AtomicBool, sender: &RingSender<PortSnapshot>, wake: &dyn Fn()) {
         let mut reported = self.seen;
         while !stop.load(Ordering::Relaxed) {
             thread::park_timeout(LINK_PAUSE);
             self.look(clock::now());
             // If the ring is full, the push is retried after the next query.
-            if self.seen == reported || reports.push(self.seen).is_err() {
+            if self.seen == reported || sender.push(self.seen).is_err() {
                 continue;
             }
-            let reports = |sight: &PortSnapshot| (sight.up, sight.below, sight.any_lost);
-            if reports(&self.seen) != reports(&reported) {
+            let link_state = |sight: &PortSnapshot| (sight.up, sight.below, sight.any_lost);
+            if link_state(&self.seen) != link_state(&reported) {
                 wake();
             }
             reported = self.seen;

@@ -190,8 +190,8 @@ fn perform_with(
 ) -> Result<(), TestbedError> {
     holdfast.grow_to(sas)?;
     let size = counted(sas, "SA");
-    let phase = |count: usize| if sas >= MANY_SAS { (count / 10).max(FEWEST) } else { count };
-    for round in 0..phase(options.kills) {
+    let reduced = |count: usize| if sas >= MANY_SAS { (count / 10).max(FEWEST) } else { count };
+    for round in 0..reduced(options.kills) {
         let outage_ms = holdfast.kill_owner(false, options.by.as_deref())?;
         progress.report_line(&format!("{size:>10}  kill {:>3}: {outage_ms:8.1} ms", round + 1));
         if options.guardians {
@@ -200,7 +200,7 @@ fn perform_with(
         }
         baselines.measure(round, results, progress)?;
     }
-    for round in 0..phase(options.handovers) {
+    for round in 0..reduced(options.handovers) {
         let (outage_ms, refused) = holdfast.hand_over()?;
         progress
             .report_line(&format!("{size:>10}  switchover {:>3}: {outage_ms:.1} ms", round + 1));

@@ -213,8 +213,9 @@ impl Lab {
         (served, gone.and(ended).and(whole))
     }
     fn expect_connections(&self) -> Tried {
-        let created = short_connections(&self.setup.testbed.topology.client, 10).map_err(text)?;
-        if created.failures.is_empty() { Ok(()) } else { Err(created.failures.join("; ")) }
+        let connections =
+            short_connections(&self.setup.testbed.topology.client, 10).map_err(text)?;
+        if connections.failures.is_empty() { Ok(()) } else { Err(connections.failures.join("; ")) }
     }
 
     /// Checks IPv6. Neighbor solicitations are multicast, which a NIC delivers only if it is

@@ -54,13 +54,14 @@ fn wait_for_change<T: PartialEq>(what: &str, setup: &Scene, before: &T, look: fn
 #[test]
 fn default_settings_connect_and_connections_reach_every_target() {
     let setup = Scene::connected(&Connection::default(), "").expect("the tunnel comes up");
-    let created = holdfast_testbed::fetch::short_connections(&setup.testbed.topology.client, 100)
-        .expect("threads start");
-    if !created.failures.is_empty() {
+    let connections =
+        holdfast_testbed::fetch::short_connections(&setup.testbed.topology.client, 100)
+            .expect("threads start");
+    if !connections.failures.is_empty() {
         setup.explain();
     }
-    assert_eq!(created.failures, Vec::<String>::new());
-    assert_eq!(created.per_target.len(), 3, "{:?}", created.per_target);
+    assert_eq!(connections.failures, Vec::<String>::new());
+    assert_eq!(connections.per_target.len(), 3, "{:?}", connections.per_target);
 }
 
 #[test]

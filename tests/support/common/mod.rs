@@ -201,11 +201,12 @@ impl Scene {
 
     /// Asserts that TCP connections through the tunnel work.
     pub(crate) fn expect_traffic(&self) {
-        let created = short_connections(&self.testbed.topology.client, 30).expect("threads start");
-        if !created.failures.is_empty() {
+        let connections =
+            short_connections(&self.testbed.topology.client, 30).expect("threads start");
+        if !connections.failures.is_empty() {
             self.explain();
         }
-        assert_eq!(created.failures, Vec::<String>::new());
+        assert_eq!(connections.failures, Vec::<String>::new());
     }
 
     /// Polls until `condition` is true. On timeout, prints the logs and fails the test.

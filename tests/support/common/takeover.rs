@@ -168,11 +168,11 @@ impl Scene {
     pub(crate) fn expect_traffic_of(&self, number: u8) {
         let peer = self.peers.iter().find(|peer| peer.number == number);
         let host = peer.map_or(&self.testbed.topology.client, |peer| &peer.host);
-        let created = short_connections(host, 5).expect("threads start");
-        if !created.failures.is_empty() {
+        let connections = short_connections(host, 5).expect("threads start");
+        if !connections.failures.is_empty() {
             self.explain();
         }
-        assert_eq!(created.failures, Vec::<String>::new(), "client {number}");
+        assert_eq!(connections.failures, Vec::<String>::new(), "client {number}");
     }
 }
 

@@ -277,10 +277,10 @@ impl Fixture {
         let rightful: Vec<Vec<u8>> =
             (1..=20).map(|n| seal(n, inner(CLIENT_INNER, COMMON, RIGHTFUL_PORT, n))).collect();
         let elsewhere = Ipv4Addr::new(192, 0, 2, 11);
-        let hostile_host = Ipv4Addr::new(10, 77, 0, 11);
+        let foreign_address = Ipv4Addr::new(10, 77, 0, 11);
         let to = (21..=30).map(|n| seal(n, inner(CLIENT_INNER, elsewhere, FORBIDDEN_PORT, n)));
         let mut forbidden: Vec<Vec<u8>> = to.collect();
-        let by = (31..=40).map(|n| seal(n, inner(hostile_host, COMMON, FORBIDDEN_PORT, n)));
+        let by = (31..=40).map(|n| seal(n, inner(foreign_address, COMMON, FORBIDDEN_PORT, n)));
         forbidden.extend(by);
         let changed = flipped(&seal(41, inner(CLIENT_INNER, COMMON, FORBIDDEN_PORT, 41)), 300);
 

@@ -326,13 +326,13 @@ fn target_that_fails_its_health_check_gets_no_new_flows_until_it_recovers() {
     }
     let output = problems(&setup, owner);
     assert!(output.contains("target target1 fails its health check"), "{output}");
-    let created = short_connections(&setup.testbed.topology.client, 60).expect("threads start");
-    assert_eq!(created.failures, Vec::<String>::new());
-    assert_eq!(created.per_target.keys().collect::<Vec<_>>(), ["target2", "target3"]);
+    let connections = short_connections(&setup.testbed.topology.client, 60).expect("threads start");
+    assert_eq!(connections.failures, Vec::<String>::new());
+    assert_eq!(connections.per_target.keys().collect::<Vec<_>>(), ["target2", "target3"]);
     health.push(serve_health(&setup.testbed, 1).expect("it starts"));
     setup.wait_for("the first target to be well again", |setup| healthy(setup, owner) == true);
-    let created = short_connections(&setup.testbed.topology.client, 60).expect("threads start");
-    assert_eq!(created.per_target.len(), 3, "{:?}", created.per_target);
+    let connections = short_connections(&setup.testbed.topology.client, 60).expect("threads start");
+    assert_eq!(connections.per_target.len(), 3, "{:?}", connections.per_target);
 }
 
 #[test]

@@ -154,12 +154,12 @@ impl Gateways {
     fn wait_for_word(&mut self, side: Side, word: &str) -> Result<(), TestbedError> {
         let slot = self.slot(side);
         let words = || slot.as_ref().map(|swan| swan.last_words(200)).unwrap_or_default();
-        let received = wait_until("the ha plugin's role", ACTIVE_LIMIT, || {
+        let logged = wait_until("the ha plugin's role", ACTIVE_LIMIT, || {
             Ok(words().contains(word).then_some(()))
         });
         // The plugin's log messages differ between releases, so a timeout is acceptable: it has had
         // enough time.
-        if let Err(TestbedError::Timeout { .. }) = received { Ok(()) } else { received }
+        if let Err(TestbedError::Timeout { .. }) = logged { Ok(()) } else { logged }
     }
 
     fn kill_active(&mut self) -> Result<Wall, TestbedError> {

@@ -145,9 +145,13 @@ fn what_no_policy_covers_goes_its_own_way(setup: &Scene, owner: u8) {
         .expect("an additional host");
     let route = format!("route add {COMMON}/32 via {}\n", target_address(1));
     host.links(&route).expect("a route");
-    let created = short_connections(&host, 5).expect("threads start");
-    assert_eq!(created.failures, Vec::<String>::new());
-    assert_eq!(created.per_target.keys().collect::<Vec<_>>(), ["target1"], "not by member {owner}");
+    let connections = short_connections(&host, 5).expect("threads start");
+    assert_eq!(connections.failures, Vec::<String>::new());
+    assert_eq!(
+        connections.per_target.keys().collect::<Vec<_>>(),
+        ["target1"],
+        "not by member {owner}"
+    );
 }
 
 fn no_answer_was_taken_by(links: &Links, owner: u8) {
