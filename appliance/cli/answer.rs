@@ -1,7 +1,9 @@
 //! The result of a command: its output, error and exit code.
 
+use crate::config::ConfigError;
 use serde::Serialize;
 use std::fmt;
+use std::io::ErrorKind;
 
 /// Exit codes. Scripts rely on them; they never change their meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +66,11 @@ impl Answer {
         self
     }
 
+    /// Sets the exit code to [`Exit::Degraded`] unless `is_healthy`.
+    pub(super) fn degraded_unless(self, is_healthy: bool) -> Self {
+        if is_healthy { self } else { self.ending(Exit::Degraded) }
+    }
+
     /// Sets the exit code.
     pub(super) fn ending(self, exit: Exit) -> Self {
         Self { exit, ..self }
@@ -113,4 +120,16 @@ impl fmt::Display for Fault {
         }
         write!(f, "\nNEXT ACTION: {}", self.next_action)
     }
+}
+
+/// Converts the error of an unreadable or invalid configuration file.
+pub(super) fn unsound(error: &ConfigError) -> Fault {
+    let next_action = match error {
+        ConfigError::Unreadable { source, .. } if source.kind() == ErrorKind::FileTooLarge => {
+            "check that the path names a Holdfast configuration file"
+        }
+        ConfigError::Unreadable { .. } => "check the path and its permissions",
+        ConfigError::Invalid { .. } => "fix the file, then verify it with `holdfast config check`",
+    };
+    Fault::failure(error, next_action)
 }

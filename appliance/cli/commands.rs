@@ -1,21 +1,279 @@
-//! The commands of `holdfast`.
+//! The top-level commands of `holdfast`. Each has a module with its arguments, its request and its
+//! output.
 
-pub(super) mod capture;
-pub(super) mod client;
-pub(super) mod cluster;
-pub(super) mod config;
+mod capture;
+mod client;
+mod cluster;
+mod config;
 pub(super) mod connection;
-pub(super) mod console;
-pub(super) mod events;
-pub(super) mod explain;
-pub(super) mod exporter;
-pub(super) mod guardian;
-pub(super) mod hooks;
-pub(super) mod host;
-pub(super) mod lease;
-pub(super) mod manual;
-pub(super) mod report;
-pub(super) mod sa;
-pub(super) mod system;
-pub(super) mod top;
-pub(super) mod user;
+mod console;
+mod counters;
+mod doctor;
+mod events;
+mod explain;
+mod exporter;
+mod flow;
+mod guardian;
+mod hooks;
+mod host;
+mod lease;
+mod manual;
+mod refusals;
+mod report;
+mod sa;
+pub(super) mod status;
+mod store;
+mod switchover;
+mod system;
+mod target;
+mod top;
+mod user;
+
+use super::answer::{Answer, Fault};
+use super::lists::{Screen, View};
+use super::render::Width;
+use crate::common::programs::examples;
+use crate::config::SOCKET_DEFAULT;
+use clap::{Parser, Subcommand};
+use std::path::PathBuf;
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  The command succeeded.
+  1  The command failed.
+  2  The command line is invalid, or names something that does not exist.
+  3  The cluster or host is degraded, or the request was refused for that reason.
+  4  The command must be run on the owner.
+  5  `holdfast config diff` found differences.";
+
+/// The default path of a member's configuration file.
+const CONFIG_DEFAULT: &str = "/etc/holdfast/holdfast.toml";
+
+/// The top-level commands under their headings, in the order in which the help lists them.
+pub(super) const GROUPS: [(&str, &[&str]); 6] = [
+    ("Status and monitoring", &["status", "top", "events", "sa", "flow", "lease", "counters"]),
+    (
+        "Troubleshooting",
+        &["doctor", "refusals", "explain", "drop-reasons", "capture", "log", "store", "report"],
+    ),
+    ("Configuration", &["config", "connection", "target", "user", "client"]),
+    ("Cluster", &["cluster", "switchover"]),
+    ("Host and appliance", &["host", "system", "console"]),
+    ("Services", &["exporter", "guardian", "hooks"]),
+];
+
+/// Monitor and configure Holdfast, a high-availability IPsec/IKEv2 gateway and load balancer.
+///
+/// A cluster consists of members (nodes). One member, the owner, holds the common address (the
+/// cluster VIP), terminates the tunnels and forwards their traffic to targets (backend servers). If
+/// the owner fails, a standby takes over. Most commands talk to the holdfastd daemon on this
+/// machine.
+#[derive(Debug, Parser)]
+#[command(name = "holdfast", version = env!("HOLDFAST_VERSION"), after_help = EXIT_CODES)]
+#[command(help_template = super::help::template::<Command>())]
+pub struct Arguments {
+    /// The daemon's control socket (`member.socket` in its configuration).
+    #[arg(long, global = true, help_heading = "Global options", value_name = "PATH", default_value = SOCKET_DEFAULT)]
+    socket: PathBuf,
+    /// Print JSON instead of text.
+    #[arg(long, global = true, help_heading = "Global options")]
+    pub(super) json: bool,
+    /// Show all columns of tables and truncate nothing. This is the default in a pipe or a file.
+    #[arg(long, global = true, help_heading = "Global options")]
+    wide: bool,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show the cluster's health, its owner, and how to fix any problem.
+    ///
+    /// The first word is OK, DEGRADED or FAILED, and the exit code is 3 unless it is OK. On a
+    /// terminal the output is shortened to one screen. Use --wide for complete lines, and --json
+    /// for every problem.
+    ///
+    /// The epoch increases with every change of owner. The incarnation identifies one start of a
+    /// member's daemon. The leader and the term are those of Raft, the protocol that replicates the
+    /// cluster's state.
+    #[command(after_help = examples!["holdfast status", "holdfast status --json"])]
+    Status,
+    /// List, close or rekey security associations (IKE and Child SAs).
+    #[command(subcommand)]
+    Sa(sa::SaCommand),
+    /// List the pool addresses (virtual IPs) that are leased to clients.
+    #[command(subcommand)]
+    Lease(lease::LeaseCommand),
+    /// List TCP and UDP flows and the targets that serve them.
+    #[command(subcommand)]
+    Flow(flow::FlowCommand),
+    /// Show which SA and target a flow would use, or why it is dropped.
+    ///
+    /// The command looks the flow up in both directions and sends no packet. Run it on the owner.
+    /// The exit code is 3 if packets would be dropped in either direction.
+    #[command(after_help = examples![
+        "holdfast explain tcp 10.77.0.5:40000 198.51.100.100:443",
+        "holdfast explain udp 10.77.0.5:5000 198.51.100.100:53 --length 1480",
+        "holdfast explain icmp 10.77.0.5",
+    ])]
+    Explain(explain::ExplainArguments),
+    /// Manage IKEv2 connections, which define who may connect.
+    #[command(subcommand)]
+    Connection(connection::ConnectionCommand),
+    /// Manage the users who log in with a name and password (EAP).
+    #[command(subcommand)]
+    User(user::UserCommand),
+    /// Generate VPN profiles for users' devices.
+    #[command(subcommand)]
+    Client(client::ClientCommand),
+    /// Manage targets, the backend servers that receive the traffic.
+    #[command(subcommand)]
+    Target(target::TargetCommand),
+    /// Create or upgrade a cluster, and manage members and certificates.
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
+    /// Move the common address and all tunnels to another member.
+    ///
+    /// A switchover is a planned change of owner, for example before maintenance. Tunnels stay up.
+    /// Run this command on the current owner. The earlier name of this command, `handover`, also
+    /// works.
+    #[command(name = "switchover", alias = "handover")]
+    #[command(after_help = examples!["holdfast switchover", "holdfast switchover --to 2"])]
+    Handover(switchover::HandoverArguments),
+    /// Capture this member's packets as pcapng, with their drop reasons.
+    ///
+    /// Packets are captured as they are on the wire: ESP on the outside port, and CLEARTEXT on the
+    /// inside port. Only you can read the new file, and it contains no keys. The drop reason of a
+    /// packet is stored as its comment.
+    Capture(capture::CaptureArguments),
+    /// List peers that failed to connect or log in, with the reasons.
+    ///
+    /// Run this command on the owner.
+    #[command(after_help = examples!["holdfast refusals", "holdfast refusals --where connection=road"])]
+    Refusals(View),
+    /// Show this member's events, such as failovers and SA changes.
+    #[command(after_help = examples!["holdfast events --since 10m", "holdfast events --follow --json"])]
+    Events(events::EventsArguments),
+    /// Change the daemon's log level temporarily.
+    #[command(subcommand)]
+    Log(events::LogCommand),
+    /// Serve Prometheus metrics, health checks and a status page.
+    ///
+    /// The exporter serves HTTP or HTTPS until it is interrupted. The systemd unit
+    /// holdfast-exporter runs this command.
+    #[command(after_help = examples![
+        "holdfast exporter",
+        "holdfast exporter --listen 10.99.0.1:9179 --certificate tls.pem --key tls.key --token-file token",
+    ])]
+    Exporter(exporter::ExporterArguments),
+    /// Run hook scripts when events occur on this member.
+    ///
+    /// Each hook gets the event as one line of JSON on its standard input. The command runs until
+    /// it is interrupted. The systemd unit holdfast-hooks runs this command.
+    #[command(after_help = examples!["holdfast hooks --dir /etc/holdfast/hooks.d --limit-s 60"])]
+    Hooks(hooks::HooksArguments),
+    /// Run the crash monitor, which speeds up failover after a crash.
+    ///
+    /// The guardian watches the daemon on this machine. If the daemon dies, the guardian notifies
+    /// the other members, so that they need not wait for the ownership lease to expire. The command
+    /// runs until it is interrupted. The systemd unit holdfast-guardian runs this command.
+    #[command(after_help = examples!["holdfast guardian --without-clone-detection silent"])]
+    Guardian(guardian::GuardianArguments),
+    /// Show how many packets were dropped, by reason.
+    ///
+    /// If the daemon does not respond, the command reads the daemon's statistics file instead.
+    #[command(after_help = examples!["holdfast drop-reasons", "holdfast drop-reasons --all"])]
+    DropReasons(counters::DropReasonsArguments),
+    /// Show the packet and byte counters of the data path.
+    ///
+    /// The command reads the daemon's statistics file, so it also works when the daemon does not
+    /// respond.
+    #[command(after_help = examples!["holdfast counters", "holdfast counters --all --json"])]
+    Counters(counters::DropReasonsArguments),
+    /// Check, show, apply, roll back or import the configuration.
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
+    /// Check this host and its daemon for problems, and suggest fixes.
+    ///
+    /// The command also works before the daemon's first start. The exit code is 3 if a check finds
+    /// a fault.
+    #[command(after_help = examples!["holdfast doctor", "holdfast doctor --config lab/m1/holdfast.toml"])]
+    Doctor {
+        /// This member's configuration file.
+        #[arg(long, value_name = "FILE", default_value = CONFIG_DEFAULT)]
+        config: PathBuf,
+    },
+    /// Show a live view of members, traffic rates and packet drops.
+    #[command(after_help = examples!["holdfast top", "holdfast top --once --every 5"])]
+    Top(top::TopArguments),
+    /// Collect status, configuration and events for a bug report.
+    ///
+    /// The report contains no keys or passwords, but it does contain the addresses and identities
+    /// of peers.
+    #[command(after_help = examples!["holdfast report report.json"])]
+    Report(report::ReportArguments),
+    /// Prepare this host's hugepages, NICs and kernel for DPDK.
+    #[command(subcommand)]
+    Host(host::HostCommand),
+    /// Show, upgrade or roll back the system image of an appliance.
+    #[command(subcommand)]
+    System(system::SystemCommand),
+    /// Run the status and recovery screen of an appliance.
+    ///
+    /// The appliance runs this command on its display and serial port. The screen shows the
+    /// member's status and lets you change the management address.
+    #[command(after_help = examples!["holdfast console"])]
+    Console,
+    /// Inspect the replicated SA records and the Raft log on disk.
+    #[command(subcommand)]
+    Store(store::StoreCommand),
+    /// Write the man pages of all programs to a directory.
+    #[command(hide = true)]
+    Manual {
+        /// The directory to write the man pages to.
+        folder: PathBuf,
+    },
+}
+
+impl Arguments {
+    /// Runs the command. Only long-running commands write directly to `screen`.
+    pub(super) fn run(self, width: Width, screen: &mut Screen<'_>) -> Result<Answer, Fault> {
+        let socket = &self.socket;
+        let width = if self.wide { Width::Any } else { width };
+        match self.command {
+            Command::Status => status::run(socket, width),
+            Command::Sa(command) => sa::run(socket, command, width, screen),
+            Command::Lease(lease::LeaseCommand::List(view)) => {
+                view.show(screen, || lease::list(socket, &view, width))
+            }
+            Command::Flow(flow::FlowCommand::List(view)) => {
+                view.show(screen, || flow::list(socket, &view, width))
+            }
+            Command::Explain(arguments) => explain::run(socket, &arguments, width),
+            Command::Connection(command) => connection::run(socket, command, width, screen),
+            Command::User(command) => user::run(socket, command, width, screen),
+            Command::Client(command) => client::run(socket, command),
+            Command::Target(command) => target::run(socket, command, width, screen),
+            Command::Cluster(command) => cluster::run(socket, command, width, screen),
+            Command::Handover(arguments) => switchover::run(socket, arguments),
+            Command::Capture(arguments) => capture::run(socket, &arguments, screen),
+            Command::Refusals(view) => view.show(screen, || refusals::list(socket, &view, width)),
+            Command::Events(arguments) => events::run(socket, &arguments, screen),
+            Command::Log(events::LogCommand::Level(level)) => events::set_level(socket, level),
+            Command::Exporter(arguments) => exporter::run(socket, &arguments),
+            Command::Hooks(arguments) => hooks::run(socket, &arguments),
+            Command::Guardian(arguments) => guardian::run(socket, &arguments),
+            Command::DropReasons(arguments) => counters::drop_reasons(socket, &arguments, width),
+            Command::Counters(arguments) => counters::counters(socket, &arguments, width),
+            Command::Config(command) => config::run(socket, command, width),
+            Command::Doctor { config } => doctor::run(socket, &config),
+            Command::Top(arguments) => top::run(socket, &arguments, width, screen),
+            Command::Report(arguments) => report::write(socket, &arguments),
+            Command::Host(command) => host::run(command),
+            Command::System(command) => system::run(socket, &command, screen),
+            Command::Console => console::run(socket, screen),
+            Command::Store(command) => store::run(socket, command, width, screen),
+            Command::Manual { folder } => manual::write(&folder),
+        }
+    }
+}

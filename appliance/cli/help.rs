@@ -1,26 +1,13 @@
 //! The layout of `holdfast --help`, and the sections that follow a command's options.
 
-use super::arguments::Command;
+use super::commands::GROUPS;
 use clap::Subcommand;
 use std::fmt::Write;
 
-/// The top-level commands under their headings, in the order in which the help lists them.
-pub(super) const GROUPS: [(&str, &[&str]); 6] = [
-    ("Status and monitoring", &["status", "top", "events", "sa", "flow", "lease", "counters"]),
-    (
-        "Troubleshooting",
-        &["doctor", "refusals", "explain", "drop-reasons", "capture", "log", "store", "report"],
-    ),
-    ("Configuration", &["config", "connection", "target", "user", "client"]),
-    ("Cluster", &["cluster", "switchover"]),
-    ("Host and appliance", &["host", "system", "console"]),
-    ("Services", &["exporter", "guardian", "hooks"]),
-];
-
 /// Returns the template of the top-level help. clap itself can only list commands under one
 /// heading.
-pub(super) fn template() -> String {
-    let all = Command::augment_subcommands(clap::Command::new("holdfast"));
+pub(super) fn template<C: Subcommand>() -> String {
+    let all = C::augment_subcommands(clap::Command::new("holdfast"));
     let names = GROUPS.iter().flat_map(|(_, names)| *names);
     let width = names.map(|name| name.len()).max().unwrap_or(0);
     let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();

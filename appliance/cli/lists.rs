@@ -5,16 +5,14 @@
 
 use super::answer::{Answer, Fault};
 use super::render::{Width, shown_value};
-use super::request;
 use crate::common::plural::counted;
 use clap::Args;
-use holdfast_api::{RequestKind, ResponseKind, SaList, StoreList};
+use holdfast_api::{FlowList, SaList, StoreList};
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
 use std::str::FromStr;
 use std::thread;
 use std::time::Duration;
@@ -30,7 +28,7 @@ const COLUMN_ALIASES: [(&str, &str); 4] = [
     ("path", "way"),
 ];
 
-/// How a list is shown.
+/// The options that filter, sort, limit and refresh a list.
 #[derive(Debug, Clone, Default, Args)]
 pub(super) struct View {
     /// Show only rows with this value in a column. COLUMN is a field name from the --json output,
@@ -109,36 +107,20 @@ impl View {
         self.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
     }
 
-    /// Filters, sorts and limits the list in a response.
-    pub(super) fn pick(&self, answer: &mut ResponseKind) -> FilterResult {
-        match answer {
-            ResponseKind::SaList(list) => self.pick_sas(list),
-            ResponseKind::FlowList(list) => {
-                let known = list.flows_total.filter(|_| self.is_plain());
-                let (fitting, mut picked) = self.choose(&mut list.flows, "flow");
-                let total = known.unwrap_or(0).max(fitting as u64);
-                // A daemon of an earlier release does not report the total number of flows.
-                if known.is_some() || !self.is_plain() {
-                    list.flows_total = Some(total);
-                } else if list.truncated && list.silent_workers.is_empty() {
-                    picked
-                        .notes
-                        .push("more flows exist than are shown; raise or omit --limit".to_owned());
-                }
-                list.truncated |= total > list.flows.len() as u64;
-                picked.notes.extend(cut(list.flows.len(), total, "flow"));
-                picked
-            }
-            ResponseKind::StoreList(list) => self.pick_records(list),
-            ResponseKind::TargetList(list) => self.pick_rows(&mut list.targets, "target"),
-            ResponseKind::Refusals(list) => self.pick_rows(&mut list.refusals, "refused peer"),
-            ResponseKind::ClusterStatus(cluster) => {
-                // `cluster status` shows more than the member table, so keep its text even if no
-                // row matches.
-                FilterResult { nothing: None, ..self.pick_rows(&mut cluster.members, "member") }
-            }
-            _ => FilterResult::default(),
+    /// Filters, sorts and limits the flows.
+    pub(super) fn pick_flows(&self, list: &mut FlowList) -> FilterResult {
+        let known = list.flows_total.filter(|_| self.is_plain());
+        let (fitting, mut picked) = self.choose(&mut list.flows, "flow");
+        let total = known.unwrap_or(0).max(fitting as u64);
+        // A daemon of an earlier release does not report the total number of flows.
+        if known.is_some() || !self.is_plain() {
+            list.flows_total = Some(total);
+        } else if list.truncated && list.silent_workers.is_empty() {
+            picked.notes.push("more flows exist than are shown; raise or omit --limit".to_owned());
         }
+        list.truncated |= total > list.flows.len() as u64;
+        picked.notes.extend(cut(list.flows.len(), total, "flow"));
+        picked
     }
 
     /// Filters, sorts and limits `rows`, with a note if the limit removed rows.
@@ -161,7 +143,7 @@ impl View {
 
     /// Filters IKE SAs and their Child SAs together. Each condition applies to the SA types that
     /// have its column, and an SA is shown only if its parent or child also matches.
-    fn pick_sas(&self, list: &mut SaList) -> FilterResult {
+    pub(super) fn pick_sas(&self, list: &mut SaList) -> FilterResult {
         let mut picked = FilterResult::default();
         if !self.is_plain() {
             let all = list.ike_sas.len();
@@ -188,7 +170,8 @@ impl View {
         picked
     }
 
-    fn pick_records(&self, list: &mut StoreList) -> FilterResult {
+    /// Filters, sorts and limits the records. The limit applies to each kind of record.
+    pub(super) fn pick_records(&self, list: &mut StoreList) -> FilterResult {
         // Each Child SA has a second record, for its relation to the IKE SA.
         let mut total = list.ike_sas.saturating_add(list.child_sas.saturating_mul(2));
         let mut picked = FilterResult::default();
@@ -248,19 +231,10 @@ impl View {
     }
 }
 
-/// Requests a list and shows it with the options in `view`.
-pub(super) fn show(
-    (socket, kind): (&Path, &RequestKind),
-    (view, width): (&View, Width),
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
-    view.show(screen, || request::list(socket, kind.clone(), width, |answer| view.pick(answer)))
-}
-
 /// The output streams of commands that print more than once.
 pub(super) struct Screen<'a> {
     pub(super) out: &'a mut dyn Write,
-    pub(super) complaints: &'a mut dyn Write,
+    pub(super) stderr: &'a mut dyn Write,
     pub(super) json: bool,
     pub(super) is_terminal: bool,
 }
@@ -272,7 +246,7 @@ impl Screen<'_> {
         if self.is_terminal {
             write!(self.out, "{CLEAR}{}\n{notes}", shown.trim_end())?;
         } else {
-            let _closed = self.complaints.write_all(notes.as_bytes());
+            let _closed = self.stderr.write_all(notes.as_bytes());
             write!(self.out, "{}\n\n", shown.trim_end())?;
         }
         self.out.flush()
@@ -501,9 +475,9 @@ mod tests {
     #[test]
     fn watch_survives_daemon_errors_and_ends_when_the_output_closes() {
         let mut out = Reader { frames: 3, read: Vec::new() };
-        let mut complaints = Vec::new();
+        let mut stderr = Vec::new();
         let mut screen =
-            Screen { out: &mut out, complaints: &mut complaints, json: false, is_terminal: false };
+            Screen { out: &mut out, stderr: &mut stderr, json: false, is_terminal: false };
         let mut asked = 0;
         let answer = repeat(Duration::ZERO, &mut screen, || {
             asked += 1;

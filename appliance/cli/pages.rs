@@ -52,11 +52,3 @@ pub(super) fn append(list: ResponseKind, page: ResponseKind) -> Option<ResponseK
         _ => None,
     }
 }
-
-/// Sorts a complete list for display.
-pub(super) fn arrange(answer: &mut ResponseKind) {
-    if let ResponseKind::StoreList(list) = answer {
-        // An IKE SA has no inbound SPI, so it sorts before its Child SAs.
-        list.records.sort_by_key(|record| (record.ike_spi, record.inbound_spi, record.kind));
-    }
-}

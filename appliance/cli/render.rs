@@ -1,31 +1,15 @@
-//! Rendering of responses as human-readable text.
+//! The building blocks of text output: tables, wrapped text, times and common values.
 
-mod explain;
-mod lists;
-mod refusals;
-mod settings;
-mod status;
-mod store;
 mod table;
 mod text;
 mod time;
 
-pub(super) use explain::explanation;
-pub(super) use lists::{
-    changed_sas, cluster_status, counts, drop_reasons, flow_list, sa_list, target_list,
-};
-pub(super) use refusals::refusals;
-pub(super) use settings::{connections, dials, leases, revisions, users};
-#[cfg(test)]
-pub(super) use status::LINES_MAX;
-pub(super) use status::status;
-pub(super) use store::store_list;
 pub(super) use table::{Column, Table};
-pub(super) use text::{clean, clean_lines, shell_word};
+pub(super) use text::{clean, clean_lines, columns, fit, shell_word, some_of, volume, wrap};
 pub(super) use time::{duration, rfc3339};
 
 use crate::common::plural::counted;
-use holdfast_api::MemberInfo;
+use holdfast_api::{MemberInfo, Named, Role};
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 
@@ -54,7 +38,7 @@ impl Width {
     }
 
     /// Returns the number of columns left after an indent of `indent` columns.
-    fn room(self, indent: usize) -> usize {
+    pub(super) fn room(self, indent: usize) -> usize {
         match self {
             Self::Terminal(columns) => columns.saturating_sub(indent),
             Self::Any => usize::MAX,
@@ -86,4 +70,25 @@ pub(super) fn fitness(member: &MemberInfo) -> String {
         }
         _ => health.to_owned(),
     }
+}
+
+pub(super) fn role_name(member: &MemberInfo) -> &'static str {
+    Role::try_from(member.role).map_or("unknown", Role::name)
+}
+
+/// Formats the number of rows shown, with the total if it is larger.
+pub(super) fn row_count(here: usize, total: u64, what: &str) -> String {
+    if total > here as u64 {
+        format!("{here} of {} shown", counted(total, what))
+    } else {
+        counted(here, what)
+    }
+}
+
+pub(super) fn dash(text: &str) -> String {
+    if text.is_empty() { "-".to_owned() } else { text.to_owned() }
+}
+
+pub(super) fn yes_no(value: bool) -> String {
+    if value { "yes".to_owned() } else { "no".to_owned() }
 }

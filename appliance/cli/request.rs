@@ -1,12 +1,11 @@
 //! Requests to a member's daemon over its control socket.
 
 use super::answer::{Answer, Exit, Fault};
-use super::lists::FilterResult;
 use super::pages;
-use super::render::{self, Width};
+use super::render;
 use holdfast_api::{
-    Client, ClientError, ClusterStatus, DropReasons, DropReasonsRequest, Failure, FailureKind,
-    Health, Journey, RequestKind, ResponseKind, Role, StatusRequest,
+    AccessLevel, Client, ClientError, Failure, FailureKind, RequestKind, ResponseKind,
+    StatusRequest,
 };
 use std::io::ErrorKind;
 use std::path::Path;
@@ -21,91 +20,10 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// for an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends a request to the daemon on `socket` and renders the response.
-pub(super) fn member(socket: &Path, kind: RequestKind, width: Width) -> Result<Answer, Fault> {
-    let answer = call(socket, kind)?;
-    let end = end(&answer);
-    Ok(shown(answer, width)?.ending(end))
-}
-
-/// Requests a list and renders the rows that `pick` keeps. The exit code is based on the unfiltered
-/// list.
-pub(super) fn list(
-    socket: &Path,
-    kind: RequestKind,
-    width: Width,
-    pick: impl Fn(&mut ResponseKind) -> FilterResult,
-) -> Result<Answer, Fault> {
-    let mut answer = call(socket, kind)?;
-    let end = end(&answer);
-    let picked = pick(&mut answer);
-    Ok(picked.complete(shown(answer, width)?).ending(end))
-}
-
-fn shown(answer: ResponseKind, width: Width) -> Result<Answer, Fault> {
-    match answer {
-        ResponseKind::Status(status) => Answer::new(render::status(&status, width), &status),
-        ResponseKind::SaList(list) => Answer::new(render::sa_list(&list, width), &list),
-        ResponseKind::FlowList(list) => {
-            let mut answer = Answer::new(render::flow_list(&list, width), &list)?;
-            for worker in &list.silent_workers {
-                answer.notes.push(format!(
-                    "worker {worker} did not respond, so its flows are missing from the list"
-                ));
-            }
-            Ok(answer)
-        }
-        ResponseKind::TargetList(list) => Answer::new(render::target_list(&list, width), &list),
-        ResponseKind::ClusterStatus(cluster) => {
-            Answer::new(render::cluster_status(&cluster, width), &cluster)
-        }
-        ResponseKind::Refusals(list) => Answer::new(render::refusals(&list, width), &list),
-        ResponseKind::StoreList(list) => Answer::new(render::store_list(&list, width), &list),
-        ResponseKind::Explain(flow) => Answer::new(render::explanation(&flow, width), &flow),
-        ResponseKind::Dials(dials) => Answer::new(render::dials(&dials), &dials),
-        ResponseKind::ChangedSas(changed) => Answer::new(render::changed_sas(&changed), &changed),
-        ResponseKind::Done(done) => {
-            let text = format!("{} (operation {})", render::clean(&done.text), done.operation);
-            Answer::new(text, &done)
-        }
-        ResponseKind::Failure(failure) => Err(refused(failure)),
-        ResponseKind::DropReasons(_)
-        | ResponseKind::Capture(_)
-        | ResponseKind::Events(_)
-        | ResponseKind::Settings(_)
-        | ResponseKind::SettingsPlan(_) => Err(misunderstood()),
-    }
-}
-
-/// Returns the exit code for a response.
-fn end(answer: &ResponseKind) -> Exit {
-    let arrives = |journey: &Option<Journey>| {
-        journey.as_ref().is_none_or(|journey| journey.drop_reason.is_empty())
-    };
-    let well = match answer {
-        ResponseKind::Status(status) => Health::try_from(status.health) == Ok(Health::Ok),
-        ResponseKind::ClusterStatus(cluster) => is_whole(cluster),
-        ResponseKind::StoreList(list) => list.takeover_ready && list.failed == 0,
-        ResponseKind::Explain(flow) => arrives(&flow.to_target) && arrives(&flow.to_peer),
-        _ => true,
-    };
-    if well { Exit::Ok } else { Exit::Degraded }
-}
-
-/// Fetches the drop counters from the daemon.
-pub(super) fn drop_reasons(socket: &Path) -> Result<DropReasons, Fault> {
-    match call(socket, RequestKind::DropReasons(DropReasonsRequest {}))? {
-        ResponseKind::DropReasons(reasons) => Ok(reasons),
-        _ => Err(misunderstood()),
-    }
-}
-
-/// Returns whether the cluster has an owner and a leader, and all members are reachable.
-fn is_whole(cluster: &ClusterStatus) -> bool {
-    let absent = i32::from(Role::Unreachable);
-    cluster.owner.is_some()
-        && cluster.leader.is_some()
-        && cluster.members.iter().all(|member| member.role != absent)
+/// Sends a command whose response is [`Done`](holdfast_api::Done), and shows the result.
+pub(super) fn command(socket: &Path, kind: RequestKind) -> Result<Answer, Fault> {
+    let ResponseKind::Done(done) = call(socket, kind)? else { return Err(misunderstood()) };
+    Answer::new(format!("{} (operation {})", render::clean(&done.text), done.operation), &done)
 }
 
 /// A connection to a member.
@@ -125,8 +43,8 @@ impl<'a> Member<'a> {
         Self::with_timeout(socket, CHANGE_TIMEOUT)
     }
 
-    fn with_timeout(socket: &'a Path, patience: Duration) -> Result<Self, Fault> {
-        let client = Client::connect(socket, patience);
+    fn with_timeout(socket: &'a Path, timeout: Duration) -> Result<Self, Fault> {
+        let client = Client::connect(socket, timeout);
         Ok(Self { client: client.map_err(|error| unreachable(error, socket))?, socket })
     }
 
@@ -141,23 +59,12 @@ impl<'a> Member<'a> {
 
 /// Sends a request and returns the complete response, fetching all pages of a list.
 pub(super) fn call(socket: &Path, kind: RequestKind) -> Result<ResponseKind, Fault> {
-    let order = matches!(
-        kind,
-        RequestKind::Handover(_)
-            | RequestKind::TargetSet(_)
-            | RequestKind::TargetDrain(_)
-            | RequestKind::ChangeMembers(_)
-            | RequestKind::CancelMemberChange(_)
-            | RequestKind::Finalize(_)
-            | RequestKind::ChangeSas(_)
-            | RequestKind::StartConnection(_)
-    );
-    let patience = if order { CHANGE_TIMEOUT } else { QUERY_TIMEOUT };
-    let mut member = Member::with_timeout(socket, patience)?;
+    let is_change = kind.access_level() == AccessLevel::Change;
+    let timeout = if is_change { CHANGE_TIMEOUT } else { QUERY_TIMEOUT };
+    let mut member = Member::with_timeout(socket, timeout)?;
     let mut answer = member.ask(kind)?;
     for _ in 0..pages::PAGES_MAX {
         let Some(next) = pages::next(&mut answer) else {
-            pages::arrange(&mut answer);
             return Ok(answer);
         };
         answer = pages::append(answer, member.ask(next)?).ok_or_else(misunderstood)?;

@@ -14,11 +14,12 @@ pub(super) mod samples;
 mod sas;
 
 use super::*;
-use crate::cli::render::{LINES_MAX, TERMINAL_COLUMNS};
+use crate::cli::commands::status::LINES_MAX;
+use crate::cli::render::TERMINAL_COLUMNS;
 use clap::CommandFactory;
 use holdfast_api::{
-    Done, Failure, FailureKind, FrameReader, Health, Refusals, Request, Response, ResponseKind,
-    Role, SaList, Status, StoreList, encode_frame,
+    Done, Failure, FailureKind, FrameReader, Health, Refusals, RefusalsRequest, Request,
+    RequestKind, Response, ResponseKind, Role, SaList, Status, StoreList, encode_frame,
 };
 use prost::Message;
 use serde_json::Value;
@@ -31,7 +32,7 @@ use std::thread;
 struct Ran {
     exit: Exit,
     out: String,
-    complaints: String,
+    stderr: String,
 }
 
 impl Ran {
@@ -41,11 +42,11 @@ impl Ran {
 }
 
 fn holdfast(words: &[&str]) -> Ran {
-    let (mut out, mut complaints) = (Vec::new(), Vec::new());
+    let (mut out, mut stderr) = (Vec::new(), Vec::new());
     let words = std::iter::once("holdfast").chain(words.iter().copied());
-    let exit = run(words, &mut out, &mut complaints);
+    let exit = run(words, &mut out, &mut stderr);
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    Ran { exit, out: text(out), complaints: text(complaints) }
+    Ran { exit, out: text(out), stderr: text(stderr) }
 }
 
 /// Runs a command against a mock daemon that sends one response. Also returns the request.
@@ -121,7 +122,7 @@ fn version_and_help_succeed_and_invalid_arguments_are_usage_errors() {
     for words in [&["stauts"][..], &[], &["sa"], &["handover", "--to", "two"], &["status", "now"]] {
         let ran = holdfast(words);
         assert_eq!((ran.exit, ran.out.as_str()), (Exit::Usage, ""), "{words:?}");
-        assert!(ran.complaints.contains("--help"), "{words:?}: {}", ran.complaints);
+        assert!(ran.stderr.contains("--help"), "{words:?}: {}", ran.stderr);
     }
 }
 
@@ -281,7 +282,7 @@ fn tables_fit_a_terminal_unless_wide_is_given() {
     };
     for (answer, words) in answers() {
         let ran = against(answer, words).0;
-        assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+        assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
         assert_fits_width(&ran.out);
     }
     let drops = against(ResponseKind::DropReasons(samples::drops()), &["drop-reasons", "--all"]).0;
@@ -306,8 +307,8 @@ fn piped_output_has_all_columns_and_is_not_truncated() {
         let (folder, member) = serve([answer]);
         let path = folder.path().join("socket");
         let socket = ["holdfast", "--socket", path.to_str().unwrap()];
-        let (mut out, mut complaints) = (Vec::new(), Vec::new());
-        run_within(Width::Any, [&socket[..], words].concat(), &mut out, &mut complaints);
+        let (mut out, mut stderr) = (Vec::new(), Vec::new());
+        run_within(Width::Any, [&socket[..], words].concat(), &mut out, &mut stderr);
         member.join().unwrap();
         let out = String::from_utf8(out).unwrap();
         assert!(out.lines().any(|line| line.contains(name)), "{out}");
@@ -599,7 +600,7 @@ fn a_refused_request_keeps_its_exit_code_and_next_action() {
         assert_eq!(ran.exit, exit);
         assert_eq!(ran.json()["error"]["kind"], name);
         assert_eq!(ran.json()["error"]["next_action"], "ask member 2");
-        assert!(ran.complaints.contains("NEXT ACTION: ask member 2"));
+        assert!(ran.stderr.contains("NEXT ACTION: ask member 2"));
     }
 }
 
@@ -626,13 +627,13 @@ fn a_missing_or_dead_daemon_is_reported_with_a_fix() {
 
     let missing = ask(&path);
     assert_eq!(missing.exit, Exit::Failure);
-    assert!(missing.complaints.contains(path.to_str().unwrap()));
-    assert!(missing.complaints.contains("is holdfastd running?"));
-    assert!(missing.complaints.contains("--socket"));
+    assert!(missing.stderr.contains(path.to_str().unwrap()));
+    assert!(missing.stderr.contains("is holdfastd running?"));
+    assert!(missing.stderr.contains("--socket"));
     assert_eq!(missing.json()["error"]["kind"], "failed");
 
     drop(UnixListener::bind(&path).unwrap());
-    assert!(ask(&path).complaints.contains("holdfastd has exited"));
+    assert!(ask(&path).stderr.contains("holdfastd has exited"));
 }
 
 #[test]
@@ -640,7 +641,7 @@ fn an_unexpected_response_type_is_an_error() {
     let done = ResponseKind::DropReasons(samples::drops());
     let ran = against(done, &["status"]).0;
     assert_eq!((ran.exit, ran.out.as_str()), (Exit::Failure, ""));
-    assert!(ran.complaints.contains("holdfast --version"));
+    assert!(ran.stderr.contains("holdfast --version"));
 }
 
 #[test]

@@ -20,16 +20,16 @@ const WORDS: &str = "--member m1=10.99.0.1 --member m2=10.99.0.2:7100 --member m
 struct Ran {
     exit: Exit,
     out: String,
-    complaints: String,
+    stderr: String,
 }
 
 fn new_cluster(folder: &Path, words: &str) -> Ran {
-    let (mut out, mut complaints) = (Vec::new(), Vec::new());
+    let (mut out, mut stderr) = (Vec::new(), Vec::new());
     let folder = folder.to_str().unwrap();
     let words = ["holdfast", "cluster", "new", folder].into_iter().chain(words.split_whitespace());
-    let exit = run(words, &mut out, &mut complaints);
+    let exit = run(words, &mut out, &mut stderr);
     let text = |octets| String::from_utf8(octets).unwrap();
-    Ran { exit, out: text(out), complaints: text(complaints) }
+    Ran { exit, out: text(out), stderr: text(stderr) }
 }
 
 /// Creates a cluster `lab` in a temporary directory, and returns both directories and the command's
@@ -38,7 +38,7 @@ fn lab(words: &str) -> (tempfile::TempDir, PathBuf, Ran) {
     let home = tempfile::tempdir().unwrap();
     let lab = home.path().join("lab");
     let ran = new_cluster(&lab, words);
-    assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+    assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
     (home, lab, ran)
 }
 
@@ -57,7 +57,7 @@ fn load(member: &Path) -> Config {
 #[test]
 fn cluster_new_writes_member_directories_that_load_after_being_moved() {
     let (home, lab, ran) = lab(WORDS);
-    assert_eq!(ran.complaints, "");
+    assert_eq!(ran.stderr, "");
     let moved = home.path().join("elsewhere");
     fs::rename(&lab, &moved).unwrap();
     for id in 1..=3 {
@@ -161,20 +161,20 @@ fn cluster_new_reports_all_argument_errors_at_once_and_writes_nothing() {
         "--psk-file other: no such connection; ",
         "NEXT ACTION: ",
     ] {
-        assert!(ran.complaints.contains(part), "{part}\n{}", ran.complaints);
+        assert!(ran.stderr.contains(part), "{part}\n{}", ran.stderr);
     }
     let empty = new_cluster(&home.path().join("lab"), "");
     for option in ["--member", "--common", "--inside", "--target", "--connection"] {
         assert!(
-            empty.complaints.contains(&format!("{option} is required; write ")),
+            empty.stderr.contains(&format!("{option} is required; write ")),
             "{}",
-            empty.complaints
+            empty.stderr
         );
     }
     let two = WORDS
         .replace("--member m3=10.99.0.3", "")
         .replace("--gateway 198.51.100.1", "--gateway 192.0.2.1");
-    let two = new_cluster(&home.path().join("lab"), &two).complaints;
+    let two = new_cluster(&home.path().join("lab"), &two).stderr;
     assert!(
         two.contains("a cluster of two members loses its quorum") && two.contains("not reachable"),
         "{two}"
@@ -188,13 +188,13 @@ fn cluster_new_overwrites_nothing_and_leaves_no_partial_output() {
     let before: Vec<_> = files(&lab).iter().map(|path| fs::read(path).unwrap()).collect();
     let again = new_cluster(&lab, WORDS);
     assert_eq!(again.exit, Exit::Failure);
-    assert!(again.complaints.contains("never overwritten"), "{}", again.complaints);
+    assert!(again.stderr.contains("never overwritten"), "{}", again.stderr);
     let after: Vec<_> = files(&lab).iter().map(|path| fs::read(path).unwrap()).collect();
     assert!(before == after);
     assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
 
     let nowhere = new_cluster(&home.path().join("none/lab"), WORDS);
-    assert!(nowhere.complaints.contains("create the parent directory"), "{}", nowhere.complaints);
+    assert!(nowhere.stderr.contains("create the parent directory"), "{}", nowhere.stderr);
 }
 
 #[test]
@@ -216,17 +216,16 @@ fn cluster_new_reads_an_existing_psk_from_a_file() {
     let doubtful = new_cluster(&home.path().join("other"), &words);
     assert_eq!(doubtful.exit, Exit::Ok);
     assert!(
-        doubtful.complaints.contains("m1/road.psk begins with 0x; the key is tried both as"),
+        doubtful.stderr.contains("m1/road.psk begins with 0x; the key is tried both as"),
         "{}",
-        doubtful.complaints
+        doubtful.stderr
     );
 
     fs::write(&file, "secret\nlines\n").unwrap();
     let refused = new_cluster(&home.path().join("third"), &words);
     assert_eq!(refused.exit, Exit::Usage);
     assert!(
-        refused.complaints.contains("the key must be one line")
-            && !refused.complaints.contains("secret")
+        refused.stderr.contains("the key must be one line") && !refused.stderr.contains("secret")
     );
 }
 
@@ -244,7 +243,7 @@ fn cluster_new_from_an_export_replaces_the_members_and_keeps_the_configuration()
     let words = format!("--from {} {ANEW}", export.display());
     let anew = home.path().join("anew");
     let ran = new_cluster(&anew, &words);
-    assert_eq!((ran.exit, ran.complaints.as_str()), (Exit::Ok, ""));
+    assert_eq!((ran.exit, ran.stderr.as_str()), (Exit::Ok, ""));
     assert!(ran.out.contains("--dir") && !ran.out.contains("targets.sh"), "{}", ran.out);
     let after = load(&anew.join("n2"));
     assert_eq!(
@@ -286,10 +285,10 @@ fn cluster_new_from_an_export_rejects_missing_keys_and_conflicting_options() {
         "connection.road contains only a digest (hash) of its pre-shared key, not the key itself",
         "target.web1 runs on a member of the old cluster (its option `member` is set), so it cannot be restored",
     ] {
-        assert!(ran.complaints.contains(part), "{part}\n{}", ran.complaints);
+        assert!(ran.stderr.contains(part), "{part}\n{}", ran.stderr);
     }
     let both = new_cluster(&home.path().join("anew"), &format!("{words} --common 10.0.0.1/8"));
-    assert!(both.complaints.contains("cannot be used with '--common"), "{}", both.complaints);
+    assert!(both.stderr.contains("cannot be used with '--common"), "{}", both.stderr);
     assert!(!home.path().join("anew").exists());
 }
 
@@ -303,7 +302,7 @@ fn example(page: &str) -> String {
 fn cluster_new_examples_in_the_manual_produce_the_documented_files() {
     let page = include_str!("../../../docs/start.md");
     let (_home, lab, ran) = lab(&example(page));
-    for printed in [&ran.out, &ran.complaints] {
+    for printed in [&ran.out, &ran.stderr] {
         let printed = printed.replace(lab.to_str().unwrap(), "lab");
         assert!(page.contains(&format!("```\n{}\n```", printed.trim_end())), "{printed}");
     }
@@ -318,7 +317,7 @@ fn cluster_new_examples_in_the_manual_produce_the_documented_files() {
 
     let production =
         page.split_once("## Production").unwrap().1.replace("new production", "new lab");
-    assert_eq!(self::lab(&example(&production)).2.complaints, "");
+    assert_eq!(self::lab(&example(&production)).2.stderr, "");
 
     let help = run_help();
     assert_eq!(example(&help).split_whitespace().count(), 18, "{help}");

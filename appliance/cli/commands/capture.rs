@@ -12,6 +12,7 @@ mod pcapng;
 mod sink;
 
 use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::lists::Screen;
 use crate::cli::request::Member;
 use crate::common::plural::counted;
 use crate::common::programs::examples;
@@ -54,7 +55,7 @@ Filters:
 
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
-pub(in crate::cli) struct CaptureArguments {
+pub(super) struct CaptureArguments {
     /// Capture on this port only. By default, both ports are captured.
     #[arg(long, value_enum)]
     side: Option<SideName>,
@@ -119,13 +120,13 @@ enum End {
 }
 
 /// Captures packets until a limit, a signal or an error ends the capture. Changes of ownership are
-/// reported to `complaints` (standard error).
-pub(in crate::cli) fn run(
+/// reported to standard error.
+pub(super) fn run(
     socket: &Path,
     arguments: &CaptureArguments,
-    json: bool,
-    (out, complaints): (&mut dyn Write, &mut dyn Write),
+    screen: &mut Screen<'_>,
 ) -> Result<Answer, Fault> {
+    let (out, stderr, json) = (&mut *screen.out, &mut *screen.stderr, screen.json);
     let takes_output = arguments.write == "-";
     if takes_output && json {
         return Err(Fault {
@@ -150,7 +151,7 @@ pub(in crate::cli) fn run(
     let deadline = arguments.seconds.map(|s| Instant::now() + Duration::from_secs(s));
     let ended =
         || stop.load(Ordering::Relaxed) || deadline.is_some_and(|end| Instant::now() >= end);
-    let end = recording.follow(&mut member, page, ended, complaints);
+    let end = recording.follow(&mut member, page, ended, stderr);
     let answer = recording.finish(end, &arguments.write)?;
     Ok(if takes_output { answer.into_note() } else { answer })
 }
@@ -205,12 +206,12 @@ impl<'a> Recording<'a> {
         member: &mut Member<'_>,
         mut page: CapturePage,
         ended: impl Fn() -> bool,
-        complaints: &mut dyn Write,
+        stderr: &mut dyn Write,
     ) -> End {
         loop {
             // The page that was already fetched is still written.
             let last = ended();
-            self.note_owner(page.owner, complaints);
+            self.note_owner(page.owner, stderr);
             self.add(&page);
             match self.sink.write(&self.blocks.take()) {
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return End::Closed,
@@ -251,7 +252,7 @@ impl<'a> Recording<'a> {
         }
     }
 
-    fn note_owner(&mut self, owner: bool, complaints: &mut dyn Write) {
+    fn note_owner(&mut self, owner: bool, stderr: &mut dyn Write) {
         if std::mem::replace(&mut self.owner, owner) == owner {
             return;
         }
@@ -261,7 +262,7 @@ impl<'a> Recording<'a> {
             "this member is no longer the owner"
         };
         self.remark = Some(remark);
-        let _closed = writeln!(complaints, "holdfast: {remark}; the capture continues");
+        let _closed = writeln!(stderr, "holdfast: {remark}; the capture continues");
     }
 
     /// Writes the statistics blocks and returns the summary.

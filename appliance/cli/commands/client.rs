@@ -1,7 +1,6 @@
 //! `holdfast client profile`: generates a VPN profile to give to users.
 
-use crate::cli::answer::{Answer, Exit, Fault};
-use crate::cli::files::unsound;
+use crate::cli::answer::{Answer, Exit, Fault, unsound};
 use crate::cli::render::clean;
 use crate::cli::settings::{as_map, fetch};
 use crate::common::pki::{write_private, write_public};
@@ -16,7 +15,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
-pub(in crate::cli) enum ClientCommand {
+pub(super) enum ClientCommand {
     /// Generate a VPN profile for one connection and one kind of client.
     ///
     /// The profile contains no password and no private key. See docs/clients.md for how to install
@@ -29,7 +28,7 @@ pub(in crate::cli) enum ClientCommand {
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct ProfileArguments {
+pub(super) struct ProfileArguments {
     /// The connection's name.
     name: String,
     /// The kind of VPN client to generate the profile for.
@@ -56,7 +55,7 @@ pub(in crate::cli) struct ProfileArguments {
 }
 
 /// Writes a profile to standard output or to a file.
-pub(in crate::cli) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, command: ClientCommand) -> Result<Answer, Fault> {
     let ClientCommand::Profile(arguments) = command;
     let ProfileArguments { name, client, user, server, config, output, with_key } = arguments;
     let settings = match &config {

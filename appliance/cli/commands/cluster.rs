@@ -1,6 +1,181 @@
-//! `holdfast cluster`.
+//! `holdfast cluster`: creates and upgrades a cluster, and manages its members and certificates.
 
-pub(in crate::cli) mod certificates;
-pub(in crate::cli) mod membership;
-pub(in crate::cli) mod new;
-pub(in crate::cli) mod upgrade;
+mod certificates;
+mod membership;
+mod new;
+mod status;
+mod upgrade;
+
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::lists::{Screen, View};
+use crate::cli::render::Width;
+use crate::cli::request;
+use crate::common::programs::examples;
+use certificates::{InitArguments, MemberCertificateArguments, RenewArguments};
+use clap::Subcommand;
+use holdfast_api::{CancelMemberChange, Finalize, RequestKind};
+use membership::{AddArguments, ForceArguments};
+use new::NewArguments;
+use std::net::SocketAddr;
+use std::path::Path;
+use upgrade::UpgradeArguments;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ClusterCommand {
+    /// Show the members, their health and the replication state, as seen by this member.
+    ///
+    /// The exit code is 3 if a member is unreachable, or if the cluster has no owner or no Raft
+    /// leader.
+    #[command(after_help = examples!["holdfast cluster status", "holdfast cluster status --watch"])]
+    Status(View),
+    /// Generate the configuration files, certificates and keys for a new cluster.
+    ///
+    /// The new directory contains one subdirectory per member (copy it to /etc/holdfast on that
+    /// member), `peers/` (one subdirectory for each peer's administrator), `targets.sh` (run it on
+    /// each target) and `authority/` (the cluster's CA; store it safely). No file is overwritten.
+    /// You can edit the files before you copy them, to set options that this command does not
+    /// offer.
+    ///
+    /// For disaster recovery after all members are lost, use --from with a file written by
+    /// `holdfast config export`. The members and the CA are new. Connections, keys, targets and
+    /// other settings are restored, so peers and targets need no change, except that target agents
+    /// need a new certificate. If a member of the previous cluster is still running, two owners
+    /// will answer for the common address.
+    New(NewArguments),
+    /// Create the cluster's CA and a certificate for each member.
+    #[command(after_help = examples![
+        "holdfast cluster init --dir pki --members 3",
+        "# Create a CA that replaces the CA of a running cluster",
+        "holdfast cluster init --dir new --after lab/authority --name lab --members 3",
+    ])]
+    Init(InitArguments),
+    /// Issue a certificate for a new member from the cluster's CA.
+    #[command(after_help = examples!["holdfast cluster certificate --dir lab/authority --member 4=10.99.0.4:7000"])]
+    Certificate(MemberCertificateArguments),
+    /// Install a new certificate on this member without a restart, from the same CA or a new CA.
+    #[command(after_help = examples![
+        "holdfast cluster renew new-certificates",
+        "# Stop trusting the previous CA, once all members and targets are renewed",
+        "holdfast cluster renew --conclude",
+    ])]
+    Renew(RenewArguments),
+    /// Add a member to the running cluster.
+    ///
+    /// First start holdfastd on the new member with `join = true` in `[cluster]`. Then run this
+    /// command on the owner.
+    #[command(after_help = examples!["holdfast cluster add 4=10.99.0.4:7000 --wait"])]
+    Add(AddArguments),
+    /// Remove a member from the cluster permanently.
+    ///
+    /// Run this command on the owner. The member's ID can never be used again.
+    #[command(after_help = examples!["holdfast cluster remove 2 --wait"])]
+    Remove {
+        /// The ID of the member to remove.
+        #[arg(value_name = "ID")]
+        member: u64,
+        /// Show progress and wait until the member has been removed.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Replace a member with a new member, for example after a disk failure.
+    ///
+    /// First start holdfastd on the new member with a new ID and with `join = true` in `[cluster]`.
+    /// Then run this command on the owner.
+    #[command(after_help = examples!["holdfast cluster replace 2 4=10.99.0.4:7000 --wait"])]
+    Replace {
+        /// The ID of the member to remove.
+        #[arg(value_name = "OLD")]
+        old: u64,
+        #[command(flatten)]
+        add: AddArguments,
+    },
+    /// Cancel the membership change that is in progress.
+    ///
+    /// Run this command on the owner.
+    #[command(after_help = examples!["holdfast cluster cancel"])]
+    Cancel,
+    /// Finalize an upgrade and enable the new release's features.
+    ///
+    /// This step is needed only with `finalize = "by hand"` in `[cluster]`. It raises the cluster's
+    /// feature level, so you cannot return to the previous release afterwards. Run this command on
+    /// the owner.
+    #[command(after_help = examples!["holdfast cluster finalize"])]
+    Finalize,
+    /// Upgrade all members over SSH, one at a time (rolling upgrade).
+    ///
+    /// Run this command on a machine outside the cluster that can log in to every member without a
+    /// prompt. The owner is upgraded last, after a switchover. The upgrade stops if the cluster
+    /// cannot do without the next member, or if a member does not become ready again.
+    #[command(after_help = examples!["holdfast cluster upgrade holdfast_0.2.0_amd64.deb --at root@10.99.0.1"])]
+    Upgrade(UpgradeArguments),
+    /// Force one stopped member to form a cluster alone after a permanent loss of quorum
+    /// (DANGEROUS).
+    ///
+    /// Use this command only if a majority of the members is permanently lost. If those members are
+    /// still running, the common address will have two owners (split brain), and Holdfast cannot
+    /// detect that. Disconnect or destroy the other members first.
+    ///
+    /// The surviving member keeps everything in its Raft log except the SAs. All SAs are deleted,
+    /// because the other members may have used sequence numbers that the survivor does not know
+    /// about, so peers must reconnect. The IDs of the other members are retired, and a member that
+    /// returns with such an ID is refused.
+    ///
+    /// Afterwards, start holdfastd on the survivor and add members under new IDs with
+    /// `holdfast cluster add`.
+    #[command(after_help = examples![
+        "holdfast cluster force-quorum --config /etc/holdfast/holdfast.toml \\",
+        "  --survivor 1 --i-know-the-others-are-dead",
+    ])]
+    ForceQuorum(ForceArguments),
+}
+
+/// Runs a `holdfast cluster` subcommand.
+pub(super) fn run(
+    socket: &Path,
+    command: ClusterCommand,
+    width: Width,
+    screen: &mut Screen<'_>,
+) -> Result<Answer, Fault> {
+    match command {
+        ClusterCommand::Status(view) => view.show(screen, || status::run(socket, &view, width)),
+        ClusterCommand::New(arguments) => new::run(&arguments),
+        ClusterCommand::Init(arguments) => certificates::init(&arguments),
+        ClusterCommand::Certificate(arguments) => certificates::certificate(&arguments),
+        ClusterCommand::Renew(arguments) => certificates::renew(socket, &arguments),
+        ClusterCommand::Add(add) => membership::add(socket, add, None, screen),
+        ClusterCommand::Remove { member, wait } => {
+            membership::change(socket, None, Some(member), wait, screen)
+        }
+        ClusterCommand::Replace { old, add } => membership::add(socket, add, Some(old), screen),
+        ClusterCommand::Cancel => {
+            request::command(socket, RequestKind::CancelMemberChange(CancelMemberChange {}))
+        }
+        ClusterCommand::Finalize => request::command(socket, RequestKind::Finalize(Finalize {})),
+        ClusterCommand::Upgrade(arguments) => upgrade::run(&arguments, screen),
+        ClusterCommand::ForceQuorum(arguments) => membership::force_quorum(&arguments),
+    }
+}
+
+/// A member given on the command line as `ID=ADDRESS:PORT`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct NamedMember {
+    id: u64,
+    address: SocketAddr,
+}
+
+impl std::str::FromStr for NamedMember {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        const FORM: &str = "write ID=ADDRESS:PORT, for example 1=10.0.0.1:7000";
+        let (id, address) = text.split_once('=').ok_or_else(|| FORM.to_owned())?;
+        let id = id.parse().ok().filter(|id| (1..=u64::from(u32::MAX)).contains(id));
+        let id = id.ok_or_else(|| {
+            format!("the member ID must be a number from 1 to 4294967295; {FORM}")
+        })?;
+        let address = address
+            .parse()
+            .map_err(|_| format!("{address:?} is not an IP address with a port; {FORM}"))?;
+        Ok(Self { id, address })
+    }
+}

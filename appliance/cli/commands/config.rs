@@ -1,5 +1,254 @@
-//! `holdfast config`.
+//! `holdfast config`: checks, shows, compares and changes the cluster-wide configuration.
 
-pub(in crate::cli) mod crls;
-pub(in crate::cli) mod import;
-pub(in crate::cli) mod reload;
+mod check;
+mod crls;
+mod import;
+mod reload;
+
+use crate::cli::answer::{Answer, Exit, Fault, unsound};
+use crate::cli::render::{Column, Table, Width, clean, duration, rfc3339};
+use crate::cli::settings::{Trial, as_map, change, fetch, order, planned, read_input, told};
+use crate::common::pki::write_private;
+use crate::common::programs::examples;
+use crate::config::files::CONFIG_BYTES_MAX;
+use crate::config::shared::{self, Document, shown_name};
+use clap::{Args, Subcommand};
+use holdfast_api::{ChangeSettings, ConfirmSettings, RequestKind, Setting, Settings};
+use holdfast_cluster::{Occasion, SettingMap};
+use import::ImportArguments;
+use serde_json::json;
+use std::path::{Path, PathBuf};
+use zeroize::Zeroizing;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ConfigCommand {
+    /// Check a configuration file and report each problem with its line number.
+    ///
+    /// The command needs no running daemon and changes nothing. The exit code is 1 if the file has
+    /// an error, and 0 if it has only warnings.
+    #[command(after_help = examples!["holdfast config check /etc/holdfast/holdfast.toml"])]
+    Check {
+        /// The configuration file to check.
+        file: PathBuf,
+    },
+    /// Print the cluster-wide configuration as TOML.
+    ///
+    /// Keys and passwords are replaced by digests. You can edit the output and pass it to
+    /// `holdfast config apply`. In a pipe or a file, renamed options keep their released names, so
+    /// that existing scripts keep working.
+    #[command(after_help = examples!["holdfast config show > new.toml"])]
+    Show {
+        /// Print renamed options under their new names, as on a terminal.
+        #[arg(long)]
+        new_names: bool,
+    },
+    /// Show what applying a file would change, and which SAs it would close.
+    ///
+    /// The exit code is 5 if the file differs from the running configuration.
+    #[command(after_help = examples!["holdfast config diff new.toml"])]
+    Diff {
+        /// A member's configuration file, or edited output of `holdfast config show`. Use `-` for
+        /// standard input.
+        file: PathBuf,
+    },
+    /// Replace the cluster-wide configuration with the contents of a file.
+    ///
+    /// Run this command on any member. The change is atomic: if a running member cannot use the new
+    /// configuration, nothing changes. Entries that are missing from the file are removed.
+    #[command(after_help = examples![
+        "holdfast config apply new.toml",
+        "# Roll back automatically unless the change is confirmed within five minutes",
+        "holdfast config apply new.toml --confirm-within 5m",
+    ])]
+    Apply(ApplyArguments),
+    /// Apply the edits in this member's configuration file, and reload its certificates.
+    ///
+    /// The effect is the same as that of SIGHUP, but the command waits for the result. Edits to
+    /// cluster-wide sections apply to all members.
+    #[command(after_help = examples!["holdfast config reload"])]
+    Reload,
+    /// Confirm a change that was made with --confirm-within, so that it is not rolled back.
+    #[command(after_help = examples!["holdfast config confirm"])]
+    Confirm,
+    /// Restore an earlier revision of the cluster-wide configuration.
+    #[command(after_help = examples!["holdfast config rollback", "holdfast config rollback 12"])]
+    Rollback {
+        /// The revision number, as shown by `holdfast config log`. The default is the previous
+        /// revision.
+        #[arg(value_name = "REVISION")]
+        revision: Option<u64>,
+        #[command(flatten)]
+        trial: Trial,
+    },
+    /// List the recent configuration revisions, newest first.
+    #[command(after_help = examples!["holdfast config log"])]
+    Log,
+    /// Back up the cluster-wide configuration to a file, including all keys and passwords.
+    ///
+    /// Restore the backup with `holdfast config apply`, or with the --from option of
+    /// `holdfast cluster new`. Renamed options keep their released names, so that an older release
+    /// can restore the backup too.
+    #[command(after_help = examples!["holdfast config export backup.toml"])]
+    Export {
+        /// The file to create. Only you can read it, and an existing file is not overwritten.
+        file: PathBuf,
+        /// Write renamed options under their new names, which older releases cannot read.
+        #[arg(long)]
+        new_names: bool,
+    },
+    /// Convert a strongSwan or libreswan configuration to Holdfast's format.
+    ///
+    /// The command also reads included files, and the ipsec.secrets, strongswan.conf and
+    /// certificates next to the file. Comments above each section say how the section differs from
+    /// the original. A connection that cannot work is commented out, with the reason. The cluster
+    /// is not changed. The exit code is 1 if no connection is usable.
+    #[command(after_help = examples![
+        "holdfast config import /etc/swanctl/swanctl.conf --output connections.toml",
+        "holdfast config import /etc/ipsec.conf --local left --dialect libreswan",
+    ])]
+    Import(ImportArguments),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ApplyArguments {
+    /// A member's configuration file, or edited output of `holdfast config show`. Use `-` for
+    /// standard input.
+    file: PathBuf,
+    #[command(flatten)]
+    trial: Trial,
+}
+
+/// Runs a `holdfast config` subcommand.
+pub(super) fn run(socket: &Path, command: ConfigCommand, width: Width) -> Result<Answer, Fault> {
+    match command {
+        ConfigCommand::Check { file } => check::run(&file),
+        ConfigCommand::Import(arguments) => import::run(&arguments),
+        ConfigCommand::Show { new_names } => show(socket, new_names || width != Width::Any),
+        ConfigCommand::Log => log(socket, width),
+        ConfigCommand::Export { file, new_names } => export(socket, &file, new_names),
+        ConfigCommand::Diff { file } => {
+            let desired = read_desired_config(&file)?;
+            let plan = planned(socket, whole(&desired))?;
+            let notes = crls::warnings_for(socket, &desired);
+            let exit = if plan.changes.is_empty() { Exit::Ok } else { Exit::Different };
+            Ok(Answer { notes, exit, ..Answer::new(told(&plan), &plan)? })
+        }
+        ConfigCommand::Apply(ApplyArguments { file, trial }) => {
+            let desired = read_desired_config(&file)?;
+            let notes = crls::warnings_for(socket, &desired);
+            Ok(Answer { notes, ..change(socket, whole(&desired), &trial, "apply")? })
+        }
+        ConfigCommand::Reload => reload::run(socket),
+        ConfigCommand::Confirm => {
+            let done = order(socket, RequestKind::ConfirmSettings(ConfirmSettings {}))?;
+            Answer::new(clean(&done.text), &done)
+        }
+        ConfigCommand::Rollback { revision, trial } => {
+            let before = fetch(socket, false)?;
+            let revision = revision.unwrap_or(before.revision.saturating_sub(1));
+            let wish = ChangeSettings { back_to: Some(revision), ..ChangeSettings::default() };
+            let answer = change(socket, wish, &trial, &format!("rollback to revision {revision}"))?;
+            Ok(Answer { notes: crls::warnings_since(socket, &as_map(&before)), ..answer })
+        }
+    }
+}
+
+/// Reads the desired configuration from a file or standard input, and runs the checks that need no
+/// daemon.
+fn read_desired_config(file: &Path) -> Result<SettingMap, Fault> {
+    if file != Path::new("-") {
+        return Document::load_proposed(file).map_err(|error| unsound(&error));
+    }
+    let octets = read_input(file, CONFIG_BYTES_MAX)?;
+    let text = std::str::from_utf8(&octets)
+        .map_err(|_| Fault::failure("standard input is not UTF-8", "save the text as UTF-8"))?;
+    Document::parse_proposed(text, Path::new(".")).map_err(|problems| {
+        let lines: Vec<_> = problems.iter().map(|problem| format!("-:{problem}")).collect();
+        Fault::failure(lines.join("\n"), "fix these errors and try again; nothing was changed")
+    })
+}
+
+fn whole(settings: &SettingMap) -> ChangeSettings {
+    let setting = |(name, setting): (&String, &holdfast_cluster::Setting)| Setting {
+        name: name.clone(),
+        rank: setting.rank(),
+        text: Some(shared::text_of(setting).to_owned()),
+    };
+    let settings = settings.iter().map(setting).collect();
+    ChangeSettings { settings, whole: true, ..ChangeSettings::default() }
+}
+
+fn show(socket: &Path, new_names: bool) -> Result<Answer, Fault> {
+    let settings = fetch(socket, false)?;
+    let mut answer = Answer::new(as_file(&settings, new_names).to_string(), &settings)?;
+    answer.notes.push(if settings.revision == 0 {
+        "there is no cluster-wide configuration yet; showing this member's local file".to_owned()
+    } else {
+        format!(
+            "showing revision {} of the cluster-wide configuration; this member is using revision {}",
+            settings.revision, settings.used_revision
+        )
+    });
+    if !settings.problem.is_empty() {
+        answer
+            .notes
+            .push(format!("this member cannot use this revision: {}", clean(&settings.problem)));
+        answer = answer.ending(Exit::Degraded);
+    }
+    Ok(answer)
+}
+
+fn as_file(settings: &Settings, new_names: bool) -> Zeroizing<String> {
+    let render = if new_names { shared::render } else { shared::render_as_stored };
+    render(&as_map(settings))
+}
+
+fn log(socket: &Path, width: Width) -> Result<Answer, Fault> {
+    let settings = fetch(socket, false)?;
+    Answer::new(revisions(&settings, width), &settings.revisions)
+}
+
+fn export(socket: &Path, file: &Path, new_names: bool) -> Result<Answer, Fault> {
+    let settings = fetch(socket, true)?;
+    let text = as_file(&settings, new_names);
+    write_private(file, text.as_bytes()).map_err(|error| {
+        Fault::failure(
+            error,
+            "choose a new file in a writable directory; existing files are never overwritten",
+        )
+    })?;
+    let text = format!(
+        "Wrote {}. The file contains all keys and passwords, so store it safely.\nRestore it with `holdfast config apply`, in this cluster or a new cluster.",
+        file.display()
+    );
+    Answer::new(text, &json!({ "file": file, "revision": settings.revision }))
+}
+
+/// Renders the recent configuration revisions, the newest first.
+fn revisions(settings: &Settings, width: Width) -> String {
+    if settings.revisions.is_empty() {
+        return "There is no cluster-wide configuration yet. Each member uses its local file."
+            .to_owned();
+    }
+    let columns = [
+        Column::Number("REVISION"),
+        Column::Key("TIME"),
+        Column::Text("NOTE"),
+        Column::Text("CHANGED"),
+    ];
+    let mut table = Table::new(width, &columns);
+    for revision in &settings.revisions {
+        let trial = match revision.confirm_within_s {
+            0 => String::new(),
+            Occasion::UNTIL_CONFIRMED => " (awaiting confirmation)".to_owned(),
+            within_s => format!(" (confirm within {})", duration(u64::from(within_s) * 1_000)),
+        };
+        table.push([
+            revision.revision.to_string(),
+            rfc3339(revision.unix_s.saturating_mul(1_000)).unwrap_or_default(),
+            format!("{}{trial}", revision.note),
+            revision.changed.iter().map(|name| shown_name(name)).collect::<Vec<_>>().join(", "),
+        ]);
+    }
+    table.render()
+}

@@ -1,3 +1,258 @@
-//! `holdfast connection`.
+//! `holdfast connection`: lists, configures and initiates connections.
 
-pub(in crate::cli) mod key;
+mod key;
+
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::lists::{Screen, View};
+use crate::cli::render::{Column, Table, Width, clean, duration};
+use crate::cli::request::{Member, call, misunderstood};
+use crate::cli::settings::{Trial, fetch, present, put, read_key, remove, set_others};
+use crate::common::clock::unix_ms;
+use crate::common::plural::counted;
+use crate::common::programs::examples;
+use crate::config::shared;
+use clap::{Args, Subcommand};
+use holdfast_api::{
+    Dial, Dials, DialsRequest, RefusalsRequest, RequestKind, ResponseKind, SaListRequest,
+    StartConnection,
+};
+use key::KeyArguments;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ConnectionCommand {
+    /// List the connections with their state, connected peers and last failure.
+    ///
+    /// Only the owner knows the failures and the time of the next attempt to initiate a tunnel.
+    #[command(after_help = examples!["holdfast connection list", "holdfast connection list --where up=no"])]
+    List(View),
+    /// Add or update a connection that uses a pre-shared key. Omitted options keep their values.
+    #[command(after_help = examples![
+        "holdfast connection add branch --remote-ts 10.78.0.0/16 --psk-file branch.psk \\",
+        "  --remote-id branch.example.org --set dpd_interval_s=10",
+    ])]
+    Add(ConnectionArguments),
+    /// Rotate a connection's pre-shared key without an outage.
+    ///
+    /// The previous key stays valid until you run the command with --forget-previous. Established
+    /// tunnels stay up.
+    #[command(after_help = examples![
+        "holdfast connection key road --psk-file new.psk",
+        "# Once all peers use the new key",
+        "holdfast connection key road --forget-previous",
+    ])]
+    Key(KeyArguments),
+    /// Initiate a connection's tunnel now.
+    ///
+    /// Run this command on the owner. It waits up to 20 seconds for the tunnel to come up or for
+    /// the peer to refuse.
+    #[command(after_help = examples!["holdfast connection start branch"])]
+    Start {
+        /// The connection's name.
+        name: String,
+    },
+    /// Remove a connection and close its SAs.
+    #[command(after_help = examples!["holdfast connection remove branch"])]
+    Remove {
+        /// The connection's name.
+        name: String,
+        #[command(flatten)]
+        trial: Trial,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ConnectionArguments {
+    /// The connection's name.
+    name: String,
+    /// The remote traffic selector: the peer's network inside the tunnel, such as 10.78.0.0/16. May
+    /// be repeated.
+    #[arg(long, value_name = "NETWORK", required = true)]
+    remote_ts: Vec<String>,
+    /// Accept only peers with this IKE identity.
+    #[arg(long, value_name = "ID")]
+    remote_id: Option<String>,
+    /// The file that contains the pre-shared key. Use `-` for standard input.
+    #[arg(long, value_name = "FILE")]
+    psk_file: PathBuf,
+    /// Set any other `[[connection]]` option, such as `esn=never` or `dpd_interval_s=0`. May be
+    /// repeated.
+    #[arg(long = "set", value_name = "OPTION=VALUE")]
+    others: Vec<String>,
+    #[command(flatten)]
+    trial: Trial,
+}
+
+/// Runs a `holdfast connection` subcommand.
+pub(super) fn run(
+    socket: &Path,
+    command: ConnectionCommand,
+    width: Width,
+    screen: &mut Screen<'_>,
+) -> Result<Answer, Fault> {
+    match command {
+        ConnectionCommand::Key(arguments) => key::run(socket, &arguments),
+        ConnectionCommand::List(view) => view.show(screen, || list(socket, &view, width)),
+        ConnectionCommand::Start { name } => {
+            let start = RequestKind::StartConnection(StartConnection { name });
+            let ResponseKind::Dials(started) = call(socket, start)? else {
+                return Err(misunderstood());
+            };
+            Answer::new(dials(&started), &started)
+        }
+        ConnectionCommand::Remove { name, trial } => remove(socket, "connection", &name, &trial),
+        ConnectionCommand::Add(arguments) => {
+            let key = read_key(&arguments.psk_file)?;
+            let current = present(socket, "connection", &arguments.name)?;
+            let mut entry = key::with_key(current, &shared::to_hex(&key));
+            entry.insert("remote_ts".to_owned(), arguments.remote_ts.clone().into());
+            if let Some(id) = &arguments.remote_id {
+                entry.insert("remote_id".to_owned(), id.clone().into());
+            }
+            set_others("connection", &mut entry, &arguments.others)?;
+            put(socket, "connection", &arguments.name, entry, &arguments.trial)
+        }
+    }
+}
+
+/// A configured connection and its state, as one row of `holdfast connection list`.
+#[derive(Debug, Default, serde::Serialize)]
+pub(in crate::cli) struct ConnectionRow {
+    pub(in crate::cli) name: String,
+    pub(in crate::cli) up: bool,
+    pub(in crate::cli) peers: u64,
+    pub(in crate::cli) child_sas: u64,
+    /// True if the previous pre-shared key is still accepted.
+    pub(in crate::cli) former_key: bool,
+    /// The connection's `start` option, which says when the cluster initiates the tunnel. It is
+    /// empty on a member that is not the owner, and if no peer address is configured.
+    pub(in crate::cli) start: String,
+    /// The time at which the current initiation started, or 0 if none is in progress.
+    pub(in crate::cli) dialling_since_unix_ms: u64,
+    /// The time of the next attempt to initiate, or 0 if the tunnel is up or no attempt is
+    /// scheduled.
+    pub(in crate::cli) next_attempt_unix_ms: u64,
+    /// The latest reason why a peer was refused or refused us. Only the owner knows it.
+    pub(in crate::cli) last_refusal: String,
+}
+
+fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+    let settings = fetch(socket, false)?;
+    let mut rows: BTreeMap<(u64, String), ConnectionRow> = BTreeMap::new();
+    for setting in &settings.settings {
+        if let Some(name) = setting.name.strip_prefix("connection.") {
+            let mut lines = setting.text.iter().flat_map(|text| text.lines());
+            let former_key = lines.any(|line| line.starts_with("former_psk"));
+            let name = name.to_owned();
+            let row = ConnectionRow { name, former_key, ..ConnectionRow::default() };
+            rows.insert((setting.rank, row.name.clone()), row);
+        }
+    }
+    let mut row_of = |name: &str, change: &dyn Fn(&mut ConnectionRow)| {
+        rows.values_mut().filter(|row| row.name == name).for_each(change);
+    };
+    let sas = call(socket, RequestKind::SaList(SaListRequest::default()))?;
+    let ResponseKind::SaList(sas) = sas else { return Err(misunderstood()) };
+    for sa in &sas.ike_sas {
+        row_of(&sa.connection, &|row| (row.up, row.peers) = (true, row.peers + 1));
+    }
+    for sa in &sas.child_sas {
+        row_of(&sa.connection, &|row| row.child_sas += 1);
+    }
+    let refused = Member::connect(socket)?.ask(RequestKind::Refusals(RefusalsRequest {}))?;
+    let ResponseKind::Refusals(refused) = refused else { return Err(misunderstood()) };
+    // The list starts with the most recent refusal. Iterate in reverse, so that it wins.
+    for refused in refused.refusals.iter().rev() {
+        for name in refused.connection.split(", ") {
+            let why = format!("{}: {}", refused.peer, refused.reason.replace('_', " "));
+            row_of(name, &|row| row.last_refusal.clone_from(&why));
+        }
+    }
+    // Ignore errors, because a daemon of an earlier release does not initiate tunnels.
+    if let Ok(ResponseKind::Dials(dials)) =
+        Member::connect(socket)?.ask(RequestKind::Dials(DialsRequest {}))
+    {
+        for dial in &dials.dials {
+            row_of(&dial.connection, &|row| {
+                row.start.clone_from(&dial.start);
+                if dial.state == "dialling" {
+                    row.dialling_since_unix_ms = dial.since_unix_ms;
+                }
+                row.next_attempt_unix_ms = dial.next_attempt_unix_ms;
+                if !dial.last_refusal.is_empty() {
+                    row.last_refusal =
+                        format!("{}: {}", dial.address, dial.last_refusal.replace('_', " "));
+                }
+            });
+        }
+    }
+    let mut rows: Vec<ConnectionRow> = rows.into_values().collect();
+    let picked = view.pick_rows(&mut rows, "connection");
+    let answer = Answer::new(connections(&rows, width), &json!({ "connections": rows }))?;
+    Ok(picked.complete(answer))
+}
+
+/// Returns a connection's state, including the progress of initiation or the next retry if it is
+/// down.
+fn state(row: &ConnectionRow) -> String {
+    let now = unix_ms();
+    match () {
+        () if row.up => "up".to_owned(),
+        () if row.dialling_since_unix_ms > 0 => {
+            format!("initiating for {}", duration(now.saturating_sub(row.dialling_since_unix_ms)))
+        }
+        () if row.next_attempt_unix_ms > 0 => {
+            format!("retry in {}", duration(row.next_attempt_unix_ms.saturating_sub(now)))
+        }
+        () => "down".to_owned(),
+    }
+}
+
+/// Renders the table of connections, with their numbers of peers and Child SAs.
+pub(in crate::cli) fn connections(rows: &[ConnectionRow], width: Width) -> String {
+    if rows.is_empty() {
+        return "No connection is configured.".to_owned();
+    }
+    let columns = [
+        Column::Text("CONNECTION"),
+        Column::Key("STATE"),
+        Column::Number("PEERS"),
+        Column::Number("CHILD SAS"),
+        Column::Text("LAST REFUSAL"),
+    ];
+    let mut table = Table::new(width, &columns);
+    for row in rows {
+        table.push([
+            row.name.clone(),
+            state(row),
+            row.peers.to_string(),
+            row.child_sas.to_string(),
+            row.last_refusal.clone(),
+        ]);
+    }
+    let up = rows.iter().filter(|row| row.up).count();
+    let mut text = format!("{}\n{}, {up} up.", table.render(), counted(rows.len(), "connection"));
+    let former = rows.iter().filter(|row| row.former_key).map(|row| clean(&row.name));
+    let former: Vec<String> = former.collect();
+    if !former.is_empty() {
+        text += &format!("\nThe previous pre-shared key is still valid for: {}", former.join(", "));
+    }
+    text
+}
+
+/// Renders one line with the state of each connection that the cluster can initiate.
+fn dials(dials: &Dials) -> String {
+    let line = |dial: &Dial| {
+        let (name, address) = (clean(&dial.connection), clean(&dial.address));
+        match dial.state.as_str() {
+            "up" => format!("Connection {name} is up."),
+            "dialling" => format!(
+                "Connection {name} is still being initiated to {address}; see `holdfast connection list`."
+            ),
+            _ => format!("Connection {name} is down."),
+        }
+    };
+    dials.dials.iter().map(line).collect::<Vec<_>>().join("\n")
+}

@@ -91,7 +91,7 @@ impl Wish {
 }
 
 /// Runs the console until its input is closed.
-pub(in crate::cli) fn run(socket: &Path, screen: &mut Screen<'_>) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Result<Answer, Fault> {
     let (mut shown, mut note) = (None, String::new());
     loop {
         let (member, addresses) = (member(socket), addresses());

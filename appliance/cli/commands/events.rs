@@ -2,7 +2,7 @@
 
 use crate::cli::answer::{Answer, Fault};
 use crate::cli::lists::Screen;
-use crate::cli::render::{Width, clean, rfc3339};
+use crate::cli::render::{clean, rfc3339};
 use crate::cli::request::{self, Member, misunderstood};
 use crate::cli::settings::seconds;
 use crate::common::programs::examples;
@@ -17,7 +17,7 @@ use std::time::Duration;
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct EventsArguments {
+pub(super) struct EventsArguments {
     /// Show only the events of this recent period, such as 10m or 1h.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     since: Option<u32>,
@@ -27,14 +27,14 @@ pub(in crate::cli) struct EventsArguments {
 }
 
 #[derive(Debug, Subcommand)]
-pub(in crate::cli) enum LogCommand {
+pub(super) enum LogCommand {
     /// Set this member's log level for a limited time, without a restart.
     #[command(after_help = examples!["holdfast log level debug --for 5m"])]
     Level(LevelArguments),
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct LevelArguments {
+pub(super) struct LevelArguments {
     /// The log level (error, warn, info, debug or trace), or a filter in the syntax of `log.level`.
     #[arg(value_name = "LEVEL")]
     filter: String,
@@ -44,17 +44,13 @@ pub(in crate::cli) struct LevelArguments {
 }
 
 /// Changes the daemon's log level for a limited time.
-pub(in crate::cli) fn set_level(
-    socket: &Path,
-    wish: LevelArguments,
-    width: Width,
-) -> Result<Answer, Fault> {
-    let wish = SetLogLevel { filter: wish.filter, seconds: wish.duration_s };
-    request::member(socket, RequestKind::SetLogLevel(wish), width)
+pub(super) fn set_level(socket: &Path, arguments: LevelArguments) -> Result<Answer, Fault> {
+    let level = SetLogLevel { filter: arguments.filter, seconds: arguments.duration_s };
+    request::command(socket, RequestKind::SetLogLevel(level))
 }
 
 /// Prints past events and, with `--follow`, new events as they occur.
-pub(in crate::cli) fn run(
+pub(super) fn run(
     socket: &Path,
     wanted: &EventsArguments,
     screen: &mut Screen<'_>,
@@ -83,7 +79,7 @@ pub(in crate::cli) fn run(
 }
 
 /// Formats an event as one line of JSON.
-pub(in crate::cli) fn object(event: &Event) -> String {
+pub(super) fn object(event: &Event) -> String {
     serde_json::to_string(event).unwrap_or_default()
 }
 
@@ -93,7 +89,7 @@ fn line(event: &Event) -> String {
 }
 
 /// A reader that returns each event once and in order, even across restarts of the daemon.
-pub(in crate::cli) struct Follower<'a> {
+pub(super) struct Follower<'a> {
     socket: &'a Path,
     member: Option<Member<'a>>,
     cursor: EventCursor,
@@ -103,14 +99,14 @@ pub(in crate::cli) struct Follower<'a> {
 impl<'a> Follower<'a> {
     /// Connects to the daemon on `socket` to read events from `since_unix_ms` on. Fails if the
     /// daemon is unreachable.
-    pub(in crate::cli) fn since(socket: &'a Path, since_unix_ms: u64) -> Result<Self, Fault> {
+    pub(super) fn since(socket: &'a Path, since_unix_ms: u64) -> Result<Self, Fault> {
         let member = Some(Member::connect(socket)?);
         let cursor = EventCursor::since(since_unix_ms);
         Ok(Self { socket, member, cursor, page: Vec::new().into_iter() })
     }
 
     /// Returns the next event, or `None` if no new event has occurred yet.
-    pub(in crate::cli) fn next(&mut self) -> Result<Option<Event>, Fault> {
+    pub(super) fn next(&mut self) -> Result<Option<Event>, Fault> {
         if self.page.as_slice().is_empty() {
             self.page = match self.fetch()? {
                 Some(page) => page.events.into_iter(),

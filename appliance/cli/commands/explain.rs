@@ -1,10 +1,13 @@
-//! The parser for the flow argument of `holdfast explain`, such as
-//! `tcp 10.77.0.5:40000 198.51.100.100:443`.
+//! `holdfast explain`: parses a flow, such as `tcp 10.77.0.5:40000 198.51.100.100:443`, and shows how
+//! the owner handles it, with one paragraph per direction.
 
-use crate::cli::answer::{Exit, Fault};
+use crate::cli::answer::{Answer, Exit, Fault};
+use crate::cli::render::{Width, clean, columns, wrap};
+use crate::cli::request::{call, misunderstood};
 use clap::Args;
-use holdfast_api::{ExplainRequest, RequestKind};
+use holdfast_api::{ExplainRequest, Explanation, Journey, RequestKind, ResponseKind};
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 const FORM: &str =
     "write the flow like this: holdfast explain tcp 10.77.0.5:40000 198.51.100.100:443";
@@ -18,7 +21,7 @@ const TCP: u8 = 6;
 const FILLERS: [&str; 7] = ["->", "<->", "<>", ">", "to", "from", "and"];
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct ExplainArguments {
+pub(super) struct ExplainArguments {
     /// The protocol (default tcp) and the flow's two endpoints in either order, each as
     /// `ADDRESS[:PORT]`. The second endpoint defaults to the service address.
     #[arg(value_name = "FLOW", required = true, num_args = 1..)]
@@ -30,7 +33,7 @@ pub(in crate::cli) struct ExplainArguments {
 
 impl ExplainArguments {
     /// Parses the flow and builds the request for the owner.
-    pub(in crate::cli) fn request(&self) -> Result<RequestKind, Fault> {
+    fn request(&self) -> Result<RequestKind, Fault> {
         let flow = Flow::parse(&self.words.join(" ")).map_err(|message| Fault {
             exit: Exit::Usage,
             message,
@@ -46,6 +49,19 @@ impl ExplainArguments {
             length: self.length.unwrap_or(0).into(),
         }))
     }
+}
+
+/// Explains a flow. The exit code says whether its packets arrive in both directions.
+pub(super) fn run(
+    socket: &Path,
+    arguments: &ExplainArguments,
+    width: Width,
+) -> Result<Answer, Fault> {
+    let ResponseKind::Explain(flow) = call(socket, arguments.request()?)? else {
+        return Err(misunderstood());
+    };
+    let arrives = flow.to_target.iter().chain(&flow.to_peer).all(|it| it.drop_reason.is_empty());
+    Ok(Answer::new(explanation(&flow, width), &flow)?.degraded_unless(arrives))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +125,7 @@ fn end(word: &str) -> Result<End, String> {
 }
 
 /// Parses an IP protocol given by name or number.
-pub(in crate::cli) fn protocol(word: &str) -> Result<u8, String> {
+pub(super) fn protocol(word: &str) -> Result<u8, String> {
     let name = word.to_ascii_lowercase();
     if let Some((_, number)) = PROTOCOLS.iter().find(|(known, _)| *known == name) {
         return Ok(*number);
@@ -124,12 +140,67 @@ pub(in crate::cli) fn protocol(word: &str) -> Result<u8, String> {
 }
 
 /// Returns the name most similar to a misspelled `word`, if any name is close enough.
-pub(in crate::cli) fn closest<'a>(
-    word: &str,
-    names: impl Iterator<Item = &'a str>,
-) -> Option<&'a str> {
+pub(super) fn closest<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let distance = |name: &&str| strsim::damerau_levenshtein(name, word);
     names.min_by_key(distance).filter(|name| distance(name) <= 1 + name.len() / 4)
+}
+
+/// Renders a flow, the processing steps of its packets, and the outcome in each direction.
+fn explanation(flow: &Explanation, width: Width) -> String {
+    let mut text = format!(
+        "{} {} > {}, worker {}\n",
+        clean(&flow.protocol),
+        clean(&flow.source),
+        clean(&flow.destination),
+        flow.worker
+    );
+    for (title, journey) in
+        [("To the target", &flow.to_target), ("Back to the peer", &flow.to_peer)]
+    {
+        if let Some(journey) = journey {
+            text.push_str(&format!("\n{title}\n{}", self::journey(journey, width)));
+        }
+    }
+    text
+}
+
+fn journey(journey: &Journey, width: Width) -> String {
+    let names = journey.steps.iter().map(|step| columns(label(&step.what))).max().unwrap_or(0);
+    let indent = names.saturating_add(4);
+    let mut text = String::new();
+    for step in &journey.steps {
+        let name = clean(label(&step.what));
+        text.push_str(&format!("  {name:<names$}  {}\n", sentence(&step.found, indent, width)));
+    }
+    let outcome = sentence(&journey.outcome, 5, width);
+    match journey.drop_reason.as_str() {
+        "" => text.push_str(&format!("  => {outcome}\n")),
+        reason => {
+            let outcome =
+                sentence(&format!("Dropped with reason {reason}. {}", journey.outcome), 5, width);
+            text.push_str(&format!("  => {outcome}\n"));
+            let next_action = sentence(&journey.next_action, 18, width);
+            text.push_str(&format!("     NEXT ACTION: {next_action}\n"));
+        }
+    }
+    text
+}
+
+/// Returns the label of a step in text output. The JSON keeps the released names.
+fn label(step: &str) -> &str {
+    match step {
+        "policy" => "selectors",
+        "numbers" => "sequence",
+        "row" => "hash",
+        "way" => "delivery",
+        "length" => "size",
+        other => other,
+    }
+}
+
+/// Wraps text that starts at column `indent`, without truncating it.
+fn sentence(text: &str, indent: usize, width: Width) -> String {
+    wrap(&clean(text), width.room(indent), usize::MAX).join(&format!("\n{:indent$}", ""))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct ExporterArguments {
+pub(super) struct ExporterArguments {
     /// The address to listen on. An address other than loopback requires --certificate and
     /// --token-file.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9179")]
@@ -34,7 +34,7 @@ pub(in crate::cli) struct ExporterArguments {
 }
 
 /// Runs the exporter until the process is terminated.
-pub(in crate::cli) fn run(socket: &Path, wanted: &ExporterArguments) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, wanted: &ExporterArguments) -> Result<Answer, Fault> {
     let pair = wanted.certificate.as_deref().zip(wanted.key.as_deref());
     let door = Listener::new(wanted.listen, pair, wanted.token_file.as_deref(), &wanted.allow_host);
     let door = door.map_err(|error| {

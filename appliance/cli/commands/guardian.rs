@@ -8,7 +8,7 @@ use clap::Args;
 use std::path::Path;
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct GuardianArguments {
+pub(super) struct GuardianArguments {
     /// Choose whether to report crashes on a virtual machine where the guardian cannot detect that
     /// the machine was cloned. The packaged systemd unit uses "silent".
     #[arg(long, value_name = "ACTION", default_value = "report")]
@@ -16,7 +16,7 @@ pub(in crate::cli) struct GuardianArguments {
 }
 
 /// Monitors the daemon until this process is terminated.
-pub(in crate::cli) fn run(socket: &Path, wanted: &GuardianArguments) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, wanted: &GuardianArguments) -> Result<Answer, Fault> {
     let _last_lines = Log::start(&LogConfig { level: "info".to_owned(), format: LogFormat::Text });
     crate::services::guardian::run(socket, wanted.without_clone_detection).map_err(|error| {
         Fault::failure(format_args!("cannot monitor the daemon: {error}"), "restart the guardian")

@@ -44,7 +44,7 @@ const LEFTOVER_ENDINGS: [&str; 12] = [
 ];
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct HooksArguments {
+pub(super) struct HooksArguments {
     /// Run every executable file in this directory, except hidden files and backup copies.
     #[arg(long, value_name = "DIR", default_value = "/etc/holdfast/hooks.d")]
     dir: PathBuf,
@@ -55,7 +55,7 @@ pub(in crate::cli) struct HooksArguments {
 }
 
 /// Runs until the process gets a signal. A daemon that does not answer is asked again.
-pub(in crate::cli) fn run(socket: &Path, wanted: &HooksArguments) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, wanted: &HooksArguments) -> Result<Answer, Fault> {
     // A mistake on the command line shows at once.
     programs(&wanted.dir).map_err(|error| {
         let what = format_args!("cannot read {}: {error}", wanted.dir.display());

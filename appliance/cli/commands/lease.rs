@@ -2,29 +2,41 @@
 
 use crate::cli::answer::{Answer, Fault};
 use crate::cli::lists::View;
-use crate::cli::render::{self, Width};
+use crate::cli::render::{Column, Table, Width, dash};
 use crate::cli::request::{call, misunderstood};
+use crate::common::plural::counted;
+use crate::common::programs::examples;
+use clap::Subcommand;
 use holdfast_api::{RequestKind, ResponseKind, SaList, SaListRequest};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
-/// A leased address and the peer that holds it.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
-pub(in crate::cli) struct LeaseRow {
-    pub(in crate::cli) address: String,
-    pub(in crate::cli) identity: String,
-    pub(in crate::cli) peer: String,
-    pub(in crate::cli) connection: String,
+#[derive(Debug, Subcommand)]
+pub(super) enum LeaseCommand {
+    /// List each leased pool address and the client that holds it.
+    ///
+    /// Only the owner knows the clients' identities.
+    #[command(after_help = examples!["holdfast lease list", "holdfast lease list --where identity=alice"])]
+    List(View),
 }
 
-pub(in crate::cli) fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+/// A leased address and the peer that holds it.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
+struct LeaseRow {
+    address: String,
+    identity: String,
+    peer: String,
+    connection: String,
+}
+
+pub(super) fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
     let sas = call(socket, RequestKind::SaList(SaListRequest::default()))?;
     let ResponseKind::SaList(sas) = sas else { return Err(misunderstood()) };
     let mut rows = rows(&sas);
     let picked = view.pick_rows(&mut rows, "address lease");
-    let answer = Answer::new(render::leases(&rows, width), &json!({ "leases": rows }))?;
+    let answer = Answer::new(table(&rows, width), &json!({ "leases": rows }))?;
     Ok(picked.complete(answer))
 }
 
@@ -44,6 +56,25 @@ fn rows(sas: &SaList) -> Vec<LeaseRow> {
         })
     });
     leased.collect::<BTreeMap<_, _>>().into_values().collect()
+}
+
+/// Renders the table of leased pool addresses.
+fn table(rows: &[LeaseRow], width: Width) -> String {
+    if rows.is_empty() {
+        return "No pool address is leased.".to_owned();
+    }
+    let columns = [
+        Column::Key("ADDRESS"),
+        Column::Text("IDENTITY"),
+        Column::Text("PEER"),
+        Column::Text("CONNECTION"),
+    ];
+    let mut table = Table::new(width, &columns);
+    for row in rows {
+        let cells = [&row.address, &row.identity, &row.peer, &row.connection];
+        table.push(cells.map(|cell| dash(cell)));
+    }
+    format!("{}\n{}.", table.render(), counted(rows.len(), "address lease"))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct ReportArguments {
+pub(super) struct ReportArguments {
     /// The JSON file to create, which only you can read. Use `-` for standard output.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -29,7 +29,7 @@ pub(in crate::cli) struct ReportArguments {
 
 /// Queries the members and writes the report. A failed query is recorded with its error in place of
 /// the response.
-pub(in crate::cli) fn write(socket: &Path, wanted: &ReportArguments) -> Result<Answer, Fault> {
+pub(super) fn write(socket: &Path, wanted: &ReportArguments) -> Result<Answer, Fault> {
     // Fail early if the local daemon is not running, because there is nothing to report.
     drop(Member::connect(socket)?);
     let sockets = std::iter::once(socket).chain(wanted.also.iter().map(PathBuf::as_path));

@@ -1,19 +1,24 @@
 //! `holdfast sa`: lists, closes and rekeys security associations. All three subcommands select SAs
 //! in the same way.
 
+use super::refusals::of_established;
 use crate::cli::answer::{Answer, Exit, Fault};
 use crate::cli::lists::{Screen, View, add_peers, nothing, relate};
-use crate::cli::render::Width;
-use crate::cli::request;
+use crate::cli::render::{Column, Table, Width, dash, row_count, shown_value, volume, yes_no};
+use crate::cli::request::{call, misunderstood};
+use crate::common::plural::counted;
 use crate::common::programs::examples;
 use clap::{Args, Subcommand};
-use holdfast_api::{ChangeSas, IkeSa, RequestKind, ResponseKind, SaChange, SaList, SaListRequest};
+use holdfast_api::{
+    ChangeSas, ChangedSas, IkeSa, Named, RequestKind, ResponseKind, SaChange, SaList,
+    SaListRequest, Traffic,
+};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::str::FromStr;
 
 #[derive(Debug, Subcommand)]
-pub(in crate::cli) enum SaCommand {
+pub(super) enum SaCommand {
     /// List the IKE SAs and Child SAs.
     ///
     /// Each Child SA row stands for an inbound and outbound pair. READY shows whether a standby
@@ -48,9 +53,9 @@ pub(in crate::cli) enum SaCommand {
     Rekey(Selection),
 }
 
-/// Which SAs are meant: those of which all that is said is true.
+/// A filter for SAs. An SA must match every argument that is given.
 #[derive(Debug, Clone, Args)]
-pub(in crate::cli) struct Selection {
+pub(super) struct Selection {
     /// The SPI of an IKE SA (16 hex digits), or the inbound SPI of a Child SA (8 hex digits).
     #[arg(value_name = "SPI")]
     spi: Option<SaSpi>,
@@ -90,7 +95,7 @@ impl Selection {
     }
 
     /// Builds the request to close or rekey the selected SAs. An empty selection is a usage error.
-    fn order(self, change: SaChange) -> Result<RequestKind, Fault> {
+    fn request(self, change: SaChange) -> Result<RequestKind, Fault> {
         if self.is_empty() {
             return Err(Fault {
                 exit: Exit::Usage,
@@ -139,33 +144,159 @@ fn is_peer(name: &str, sa: &IkeSa) -> bool {
 }
 
 /// Runs a `holdfast sa` subcommand.
-pub(in crate::cli) fn run(
+pub(super) fn run(
     socket: &Path,
     command: SaCommand,
     width: Width,
     screen: &mut Screen<'_>,
 ) -> Result<Answer, Fault> {
     match command {
-        SaCommand::Close(selection) => {
-            request::member(socket, selection.order(SaChange::Close)?, width)
-        }
-        SaCommand::Rekey(selection) => {
-            request::member(socket, selection.order(SaChange::Rekey)?, width)
-        }
         SaCommand::List { selection, view } => {
-            let limit = if selection.is_empty() { view.daemon_limit() } else { 0 };
-            let request = SaListRequest { limit, ..SaListRequest::default() };
-            let pick = |answer: &mut ResponseKind| {
-                let nothing = match answer {
-                    ResponseKind::SaList(list) => selection.pick(list),
-                    _ => None,
-                };
-                let mut picked = view.pick(answer);
-                picked.nothing = nothing.or(picked.nothing);
-                picked
-            };
-            let kind = RequestKind::SaList(request);
-            view.show(screen, || request::list(socket, kind.clone(), width, pick))
+            view.show(screen, || list(socket, &selection, &view, width))
         }
+        SaCommand::Close(selection) => change_sas(socket, selection, SaChange::Close),
+        SaCommand::Rekey(selection) => change_sas(socket, selection, SaChange::Rekey),
     }
+}
+
+fn change_sas(socket: &Path, selection: Selection, change: SaChange) -> Result<Answer, Fault> {
+    let ResponseKind::ChangedSas(changed) = call(socket, selection.request(change)?)? else {
+        return Err(misunderstood());
+    };
+    Answer::new(changed_sas(&changed), &changed)
+}
+
+fn list(socket: &Path, selection: &Selection, view: &View, width: Width) -> Result<Answer, Fault> {
+    let limit = if selection.is_empty() { view.daemon_limit() } else { 0 };
+    let request = RequestKind::SaList(SaListRequest { limit, ..SaListRequest::default() });
+    let ResponseKind::SaList(mut list) = call(socket, request)? else {
+        return Err(misunderstood());
+    };
+    let nothing = selection.pick(&mut list);
+    let mut picked = view.pick_sas(&mut list);
+    picked.nothing = nothing.or(picked.nothing);
+    Ok(picked.complete(Answer::new(sa_list(&list, width), &list)?))
+}
+
+/// Renders the tables of IKE SAs and Child SAs.
+fn sa_list(list: &SaList, width: Width) -> String {
+    let mut ike = Table::new(
+        width,
+        &[
+            Column::Key("IKE SPI"),
+            Column::WideText("INITIATOR SPI"),
+            Column::Text("CONNECTION"),
+            Column::Text("PEER"),
+            Column::Text("IDENTITY"),
+            Column::Text("STATE"),
+            Column::WideText("POLICY"),
+            Column::Key("READY"),
+        ],
+    );
+    for sa in &list.ike_sas {
+        ike.push([
+            format!("{:016x}", sa.responder_spi),
+            format!("{:016x}", sa.initiator_spi),
+            sa.connection.clone(),
+            dash(&sa.peer),
+            dash(&sa.identity),
+            dash(&sa.state),
+            dash(shown_value("policy", &sa.policy)),
+            yes_no(sa.takeover_ready),
+        ]);
+    }
+    let children = child_table(list, width);
+    let ready = list.child_sas.iter().filter(|sa| sa.takeover_ready).count();
+    let summary = format!(
+        "{}, {}, {ready} ready for failover.",
+        row_count(list.ike_sas.len(), list.ike_sas_total, "IKE SA"),
+        row_count(list.child_sas.len(), list.child_sas_total, "Child SA"),
+    );
+    let summary = summary + &of_established(&list.ike_sas, width);
+    match (list.ike_sas.is_empty(), list.child_sas.is_empty()) {
+        (true, true) => "No security associations.".to_owned(),
+        (false, true) => format!("{}\n{summary}", ike.render()),
+        (true, false) => format!("{children}\n{summary}"),
+        (false, false) => format!("{}\n{children}\n{summary}", ike.render()),
+    }
+}
+
+/// Renders the number of SAs that `sa close` or `sa rekey` has started to change.
+fn changed_sas(changed: &ChangedSas) -> String {
+    let verb = match SaChange::try_from(changed.change) {
+        Ok(SaChange::Close) => "Closing",
+        Ok(SaChange::Rekey) => "Rekeying",
+        Err(_) => "Changing",
+    };
+    let counts = [(changed.ike_sas, "IKE SA"), (changed.child_sas, "Child SA")];
+    let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+    let counts: Vec<String> = counts.map(|(count, noun)| counted(count, noun)).collect();
+    format!("{verb} {}.", counts.join(" and "))
+}
+
+fn child_table(list: &SaList, width: Width) -> String {
+    let mut table = Table::new(
+        width,
+        &[
+            Column::Key("SPI IN"),
+            Column::Key("SPI OUT"),
+            Column::WideText("IKE SPI"),
+            Column::Text("CONNECTION"),
+            Column::Text("PEER"),
+            Column::Text("CIPHER"),
+            Column::WideText("MODE"),
+            Column::Number("IN"),
+            Column::Number("OUT"),
+            Column::WideText("LOCAL TS"),
+            Column::WideText("REMOTE TS"),
+            Column::WideNumber("PACKETS IN"),
+            Column::WideNumber("PACKETS OUT"),
+            Column::WideNumber("MISSING"),
+            Column::WideNumber("REPLAYED"),
+            Column::WideNumber("BAD ICV"),
+            Column::WideNumber("OTHER DROPS"),
+            Column::WideNumber("OUT SEQ LIMIT"),
+            Column::WideNumber("IN SEQ FLOOR"),
+            Column::WideNumber("IN SEQ LIMIT"),
+            Column::WideText("POLICY"),
+            Column::Text("SEQUENCE"),
+            Column::Key("READY"),
+            Column::WideText("NOT READY BECAUSE"),
+        ],
+    );
+    for sa in &list.child_sas {
+        let count = |count: fn(&Traffic) -> u64| {
+            sa.traffic.as_ref().map_or_else(|| dash(""), |traffic| count(traffic).to_string())
+        };
+        let octets = |octets: fn(&Traffic) -> u64| {
+            sa.traffic.as_ref().map_or_else(|| dash(""), |traffic| volume(octets(traffic)))
+        };
+        table.push([
+            format!("{:08x}", sa.inbound_spi),
+            format!("{:08x}", sa.outbound_spi),
+            format!("{:016x}", sa.ike_spi),
+            sa.connection.clone(),
+            sa.peer.clone(),
+            sa.suite.clone(),
+            dash(&sa.mode),
+            octets(|traffic| traffic.octets_in),
+            octets(|traffic| traffic.octets_out),
+            sa.local_ts.join(" "),
+            sa.remote_ts.join(" "),
+            count(|traffic| traffic.packets_in),
+            count(|traffic| traffic.packets_out),
+            count(|traffic| traffic.missing),
+            count(|traffic| traffic.replayed.into()),
+            count(|traffic| traffic.forged.into()),
+            count(|traffic| traffic.refused.into()),
+            sa.outbound_granted_end.to_string(),
+            sa.inbound_floor.to_string(),
+            sa.inbound_horizon.to_string(),
+            dash(shown_value("policy", &sa.policy)),
+            dash(&sa.continuity),
+            yes_no(sa.takeover_ready),
+            sa.takeover_reason.clone(),
+        ]);
+    }
+    table.render()
 }

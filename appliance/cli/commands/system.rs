@@ -27,7 +27,7 @@ const ASK_AGAIN_MAX: u32 = 15;
 const CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
 
 #[derive(Debug, Subcommand)]
-pub(in crate::cli) enum SystemCommand {
+pub(super) enum SystemCommand {
     /// Show the releases on this appliance's disk, and which release boots next.
     #[command(after_help = examples!["holdfast system status"])]
     Status,
@@ -61,7 +61,7 @@ pub(in crate::cli) enum SystemCommand {
     },
 }
 
-pub(in crate::cli) fn run(
+pub(super) fn run(
     socket: &Path,
     command: &SystemCommand,
     screen: &mut Screen<'_>,
@@ -73,7 +73,7 @@ pub(in crate::cli) fn run(
         }
         SystemCommand::Upgrade { file, force } => {
             let mut tell = |what: &str| {
-                let _closed = writeln!(screen.complaints, "holdfast: {what}");
+                let _closed = writeln!(screen.stderr, "holdfast: {what}");
             };
             let boot = Boot::of_this_machine().map_err(refused)?;
             ab_update::may_install(&boot).map_err(refused)?;

@@ -18,7 +18,7 @@ const ROWS_MAX: usize = 8;
 const PROBLEMS_MAX: usize = 3;
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct TopArguments {
+pub(super) struct TopArguments {
     /// The refresh interval.
     #[arg(long, value_name = "SECONDS", default_value_t = 2)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600))]
@@ -29,7 +29,7 @@ pub(in crate::cli) struct TopArguments {
 }
 
 /// Refreshes the view until interrupted, or prints it once with `--once`.
-pub(in crate::cli) fn run(
+pub(super) fn run(
     socket: &Path,
     wanted: &TopArguments,
     width: Width,

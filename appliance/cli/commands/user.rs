@@ -5,10 +5,11 @@
 
 use crate::cli::answer::{Answer, Exit, Fault};
 use crate::cli::lists::{Screen, View};
-use crate::cli::render::{self, Width};
+use crate::cli::render::{self, Column, Width};
 use crate::cli::settings::{
     Trial, change, entry_of, fetch, one, put, read_octets, text_of, written,
 };
+use crate::common::plural::counted;
 use crate::common::programs::examples;
 use crate::config::line_of;
 use clap::{Args, Subcommand};
@@ -22,7 +23,7 @@ use zeroize::Zeroizing;
 const LIST: &str = "user";
 
 #[derive(Debug, Subcommand)]
-pub(in crate::cli) enum UserCommand {
+pub(super) enum UserCommand {
     /// List the configured users.
     #[command(after_help = examples!["holdfast user list"])]
     List(View),
@@ -49,9 +50,9 @@ pub(in crate::cli) enum UserCommand {
     },
 }
 
-/// What becomes of a user's devices.
+/// The option that keeps a user's devices connected.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct Devices {
+pub(super) struct Devices {
     /// Keep the user's devices connected until they next log in, or until you run
     /// `holdfast sa close`.
     #[arg(long)]
@@ -75,7 +76,7 @@ impl Devices {
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct UserArguments {
+pub(super) struct UserArguments {
     /// The user's name, without a domain.
     name: String,
     /// The file that contains the password on one line. Use `-` for standard input.
@@ -87,12 +88,12 @@ pub(in crate::cli) struct UserArguments {
 
 /// One row of `holdfast user list`.
 #[derive(Debug, serde::Serialize)]
-pub(in crate::cli) struct UserRow {
-    pub(in crate::cli) name: String,
+struct UserRow {
+    name: String,
 }
 
 /// Runs a `holdfast user` subcommand.
-pub(in crate::cli) fn run(
+pub(super) fn run(
     socket: &Path,
     command: UserCommand,
     width: Width,
@@ -115,7 +116,7 @@ pub(in crate::cli) fn run(
                 });
             }
             let entry = Table::from_iter([("name".to_owned(), Value::from(name.as_str()))]);
-            put(socket, (LIST, &name), with_password(entry, &password_file)?, &trial)
+            put(socket, LIST, &name, with_password(entry, &password_file)?, &trial)
         }
         UserCommand::Passwd { user: UserArguments { name, password_file, trial }, devices } => {
             let settings = fetch(socket, false)?;
@@ -157,8 +158,20 @@ fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
     let mut rows: Vec<UserRow> =
         names(&settings).map(|name| UserRow { name: name.to_owned() }).collect();
     let picked = view.pick_rows(&mut rows, "user");
-    let answer = Answer::new(render::users(&rows, width), &json!({ "users": rows }))?;
+    let answer = Answer::new(table(&rows, width), &json!({ "users": rows }))?;
     Ok(picked.complete(answer))
+}
+
+/// Renders the table of users.
+fn table(rows: &[UserRow], width: Width) -> String {
+    if rows.is_empty() {
+        return "No user is configured.".to_owned();
+    }
+    let mut table = render::Table::new(width, &[Column::Text("USER")]);
+    for row in rows {
+        table.push([row.name.clone()]);
+    }
+    format!("{}\n{}.", table.render(), counted(rows.len(), "user"))
 }
 
 #[cfg(test)]

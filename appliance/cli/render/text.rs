@@ -28,12 +28,12 @@ pub(in crate::cli) fn clean_lines(text: &str) -> String {
 }
 
 /// Returns the display width of `text`, counting one column per character.
-pub(super) fn columns(text: &str) -> usize {
+pub(in crate::cli) fn columns(text: &str) -> usize {
     text.chars().count()
 }
 
 /// Truncates `text` to at most `width` columns, marking a truncation with `...`.
-pub(super) fn fit(text: &str, width: usize) -> String {
+pub(in crate::cli) fn fit(text: &str, width: usize) -> String {
     if columns(text) <= width {
         return text.to_owned();
     }
@@ -44,7 +44,7 @@ pub(super) fn fit(text: &str, width: usize) -> String {
 
 /// Wraps `text` at spaces into at most `lines_max` lines of at most `width` columns. Text that does
 /// not fit is truncated with `...`.
-pub(super) fn wrap(text: &str, width: usize, lines_max: usize) -> Vec<String> {
+pub(in crate::cli) fn wrap(text: &str, width: usize, lines_max: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {
         let full = lines.len() >= lines_max;
@@ -66,7 +66,7 @@ pub(super) fn wrap(text: &str, width: usize, lines_max: usize) -> Vec<String> {
 
 /// Joins as many `names` as fit in `width` columns (at least one), followed by "and N more" if any
 /// are left out.
-pub(super) fn some_of(names: &[String], width: usize) -> String {
+pub(in crate::cli) fn some_of(names: &[String], width: usize) -> String {
     let mut shown = names.join(", ");
     let mut more = String::new();
     // No more than `width` names can fit.
@@ -80,7 +80,7 @@ pub(super) fn some_of(names: &[String], width: usize) -> String {
 }
 
 /// Formats a byte count with an SI prefix, such as `999`, `1.2k` or `3.4M`.
-pub(super) fn volume(octets: u64) -> String {
+pub(in crate::cli) fn volume(octets: u64) -> String {
     let units = "kMGTPE".chars().zip((1..).map(|power| 1_000_u64.pow(power)));
     match units.take_while(|(_, unit)| octets >= *unit).last() {
         Some((name, unit)) => format!("{}.{}{name}", octets / unit, octets % unit / (unit / 10)),

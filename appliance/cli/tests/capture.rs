@@ -85,10 +85,10 @@ fn capture_writes_packets_with_drop_reasons_and_statistics() {
         ..CaptureRequest::default()
     };
     assert_eq!(asked[0], RequestKind::Capture(request));
-    assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+    assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
     assert_eq!(ran.out, format!("Wrote 3 packets to {file}\n"));
-    assert!(ran.complaints.contains("no longer the owner"), "{}", ran.complaints);
-    assert!(ran.complaints.contains("the capture missed 2 packets"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("no longer the owner"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("the capture missed 2 packets"), "{}", ran.stderr);
 
     let (packets, missed) = read(&std::fs::read(&path).unwrap());
     let remark = "this member is no longer the owner";
@@ -103,15 +103,15 @@ fn capture_writes_packets_with_drop_reasons_and_statistics() {
 
 #[test]
 fn capture_to_stdout_writes_only_pcapng() {
-    let (mut out, mut complaints) = (Vec::new(), Vec::new());
+    let (mut out, mut stderr) = (Vec::new(), Vec::new());
     let (socket, member) = serve([ResponseKind::Capture(page(vec![packet(1, "")]))]);
     let path = socket.path().join("socket");
     let words =
         ["holdfast", "--socket", path.to_str().unwrap(), "capture", "--count", "1", "--write", "-"];
-    assert_eq!(run(words, &mut out, &mut complaints), Exit::Ok);
+    assert_eq!(run(words, &mut out, &mut stderr), Exit::Ok);
     member.join().unwrap();
     assert_eq!(read(&out).0.len(), 1);
-    assert!(String::from_utf8(complaints).unwrap().contains("Wrote 1 packet to standard output"));
+    assert!(String::from_utf8(stderr).unwrap().contains("Wrote 1 packet to standard output"));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn capture_fails_with_an_error_on_a_full_disk() {
     let pages = [page(vec![packet(1, "")])].map(ResponseKind::Capture);
     let ran = against_all(pages, &["capture", "--write", "/dev/full"]).0;
     assert_eq!(ran.exit, Exit::Failure);
-    assert!(ran.complaints.contains("cannot write to /dev/full"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("cannot write to /dev/full"), "{}", ran.stderr);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn capture_file_stays_readable_if_the_daemon_dies() {
     let pages = [page(vec![packet(1, "")])].map(ResponseKind::Capture);
     let ran = against_all(pages, &["capture", "--write", path.to_str().unwrap()]).0;
     assert_eq!(ran.exit, Exit::Failure);
-    assert!(ran.complaints.contains("lost the connection"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("lost the connection"), "{}", ran.stderr);
     assert_eq!(read(&std::fs::read(&path).unwrap()), (vec![(1, vec![])], 2));
 }
 
@@ -157,5 +157,5 @@ fn capture_rejects_json_with_stdout_and_other_invalid_arguments() {
     assert_eq!(ran.exit, Exit::Usage);
     assert_eq!(holdfast(&["capture"]).exit, Exit::Usage, "it must be said where to write");
     let ran = holdfast(&["capture", "--filter", "reason", "replaid", "--write", "x"]);
-    assert!(ran.complaints.contains("replayed?"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("replayed?"), "{}", ran.stderr);
 }

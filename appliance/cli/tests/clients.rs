@@ -37,20 +37,20 @@ fn profile_is_built_from_a_config_file_and_keys_go_only_to_private_files() {
         |more: &[&str]| holdfast(&[&["client", "profile", "--config", &config], more].concat());
 
     let shown = profile(&["road", "--for", "strongswan"]);
-    assert_eq!(shown.exit, Exit::Ok, "{}", shown.complaints);
+    assert_eq!(shown.exit, Exit::Ok, "{}", shown.stderr);
     assert!(shown.out.contains("id = client@example.org") && !shown.out.contains(SECRET));
-    assert!(shown.complaints.contains("--with-key"), "{}", shown.complaints);
+    assert!(shown.stderr.contains("--with-key"), "{}", shown.stderr);
     let open = profile(&["road", "--for", "strongswan", "--with-key"]);
     assert_eq!((open.exit, open.out.as_str()), (Exit::Usage, ""), "a key goes to files only");
     let output = place("road.conf");
     let words = ["road", "--for", "strongswan", "--with-key", "--output", &output];
     let keyed = profile(&words);
-    assert_eq!((keyed.exit, keyed.out.contains(SECRET)), (Exit::Ok, false), "{}", keyed.complaints);
+    assert_eq!((keyed.exit, keyed.out.contains(SECRET)), (Exit::Ok, false), "{}", keyed.stderr);
     assert!(fs::read_to_string(&output).unwrap().contains(SECRET));
     assert_eq!(mode(Path::new(&output)), 0o600);
     let again = profile(&words);
     assert_eq!(again.exit, Exit::Failure);
-    assert!(again.complaints.contains("never overwritten"), "{}", again.complaints);
+    assert!(again.stderr.contains("never overwritten"), "{}", again.stderr);
 
     let output = place("people.ps1");
     let json = profile(&["people", "--for", "windows", "--output", &output, "--json"]).json();
@@ -67,12 +67,12 @@ fn profile_is_built_from_a_config_file_and_keys_go_only_to_private_files() {
 
     let refused = profile(&["road", "--for", "windows"]);
     assert_eq!((refused.exit, refused.out.as_str()), (Exit::Failure, ""));
-    assert!(refused.complaints.contains("NEXT ACTION: "), "{}", refused.complaints);
+    assert!(refused.stderr.contains("NEXT ACTION: "), "{}", refused.stderr);
     let unknown = profile(&["raod", "--for", "windows"]);
     assert!(
-        unknown.complaints.contains("choose a configured connection: road, people"),
+        unknown.stderr.contains("choose a configured connection: road, people"),
         "{}",
-        unknown.complaints
+        unknown.stderr
     );
 }
 
@@ -94,7 +94,7 @@ fn profile_does_not_request_keys_from_the_daemon_by_default() {
     let answer = ResponseKind::Settings(Box::new(settings));
     let (ran, asked) =
         against(answer, &["client", "profile", "people", "--for", "apple", "--json"]);
-    assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+    assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
     assert!(matches!(asked, Some(RequestKind::Settings(request)) if !request.with_keys));
     let json = ran.json();
     assert_eq!(keys(&json), ["authorities", "client", "connection", "profile", "remarks"]);
@@ -110,6 +110,6 @@ fn profile_warns_about_a_connection_that_no_peer_can_match() {
     for (name, is_hidden) in [("people", false), ("guests", true)] {
         let config = file.to_str().unwrap();
         let ran = holdfast(&["client", "profile", name, "--for", "strongswan", "--config", config]);
-        assert_eq!(ran.complaints.contains("is never used"), is_hidden, "{}", ran.complaints);
+        assert_eq!(ran.stderr.contains("is never used"), is_hidden, "{}", ran.stderr);
     }
 }

@@ -1,8 +1,8 @@
 //! Tests of `holdfast connection start` and `holdfast connection list`.
 
 use super::*;
-use crate::cli::render::{Width, connections};
-use crate::cli::settings::ConnectionRow;
+use crate::cli::commands::connection::{ConnectionRow, connections};
+use crate::cli::render::Width;
 use crate::common::clock::unix_ms;
 use holdfast_api::{Dial, Dials, StartConnection};
 

@@ -103,7 +103,7 @@ fn explain_prints_the_reason_and_fix_for_a_dropped_flow() {
 fn explain_rejects_an_invalid_flow_as_a_usage_error() {
     let ran = holdfast(&["explain", "tpc", "10.77.0.5"]);
     assert_eq!(ran.exit, Exit::Usage);
-    assert!(ran.complaints.contains("tcp?"), "{}", ran.complaints);
-    assert!(ran.complaints.contains("write the flow like this: holdfast explain tcp"));
+    assert!(ran.stderr.contains("tcp?"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("write the flow like this: holdfast explain tcp"));
     assert_eq!(holdfast(&["explain"]).exit, Exit::Usage);
 }

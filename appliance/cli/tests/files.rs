@@ -34,7 +34,7 @@ fn segment_with(socket: &Path, reason: DropReason, packets: u64) -> Writer {
 fn config_check_summarizes_a_valid_configuration() {
     let folder = tempfile::tempdir().unwrap();
     let ran = holdfast(&["config", "check", &configuration(folder.path(), |text| text)]);
-    assert_eq!(ran.exit, Exit::Ok, "{}{}", ran.out, ran.complaints);
+    assert_eq!(ran.exit, Exit::Ok, "{}{}", ran.out, ran.stderr);
     assert!(ran.out.contains("Member 1 of 3, 1 connection, 2 targets"), "{}", ran.out);
 }
 
@@ -44,7 +44,7 @@ fn host_commands_derive_kernel_arguments_and_steps_from_the_configuration() {
     let file = configuration(folder.path(), |text| text.replace("cpus = []", "cpus = [2, 3]"));
     let words = ["host", "kernel-arguments", "--config", &file];
     let ran = holdfast(&words);
-    assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+    assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
     assert!(ran.out.contains("hugepages=32 isolcpus=managed_irq,domain,2,3 "), "{}", ran.out);
     let json = holdfast(&[&words[..], &["--json"]].concat()).json();
     assert_eq!(keys(&json), ["file", "kernel_arguments"]);
@@ -71,7 +71,7 @@ fn doctor_reports_a_deleted_key_file_and_still_runs_its_checks() {
     let socket = folder.path().join("member.sock");
     let ran =
         holdfast(&["doctor", "--config", &file, "--socket", socket.to_str().unwrap(), "--json"]);
-    assert_eq!(ran.exit, Exit::Degraded, "{}{}", ran.out, ran.complaints);
+    assert_eq!(ran.exit, Exit::Degraded, "{}{}", ran.out, ran.stderr);
     let json = ran.json();
     assert!(json[0]["check"] == "configuration" && json[0]["verdict"] == Verdict::Fault.name());
     assert!(json[0]["what"].as_str().unwrap().contains("deleted.psk"), "{json}");
@@ -84,7 +84,7 @@ fn force_quorum_reads_the_log_although_a_key_file_was_deleted() {
     let file = configuration_with_deleted_key(folder.path());
     let sure = "--i-know-the-others-are-dead";
     let ran = holdfast(&["cluster", "force-quorum", "--config", &file, "--survivor", "1", sure]);
-    assert!(ran.complaints.contains("contains no replicated log"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("contains no replicated log"), "{}", ran.stderr);
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn counters_are_read_although_a_key_file_was_deleted() {
     let _segment = Writer::create(&path_beside(&folder.path().join("member.sock")), 1).unwrap();
     for command in ["counters", "drop-reasons"] {
         let ran = holdfast(&[command, "--config", &file]);
-        assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+        assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
     }
 }
 
@@ -167,7 +167,7 @@ fn syntax_errors_never_print_the_pre_shared_key() {
             for json in [&[][..], &["--json"]] {
                 let ran = holdfast(&[words, json].concat());
                 assert!(!ran.out.contains(SECRET), "{}", ran.out);
-                assert!(!ran.complaints.contains(SECRET), "{}", ran.complaints);
+                assert!(!ran.stderr.contains(SECRET), "{}", ran.stderr);
             }
         }
     }
@@ -187,9 +187,9 @@ fn drop_reasons_falls_back_to_the_statistics_file() {
         &["drop-reasons", "--segment", segment.to_str().unwrap()],
     ] {
         let ran = holdfast(words);
-        assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+        assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
         assert!(ran.out.starts_with(&format!("41  {}", reason.name())), "{}", ran.out);
-        assert!(ran.complaints.contains("read from"), "{}", ran.complaints);
+        assert!(ran.stderr.contains("read from"), "{}", ran.stderr);
         assert_eq!(ran.out.lines().filter(|line| !line.starts_with(' ')).count(), 1);
 
         let json = holdfast(&[words, &["--json", "--all"]].concat()).json();
@@ -210,12 +210,12 @@ fn counters_are_summed_over_workers_and_shown_with_descriptions() {
     writer.update(1, &values);
     let words = ["--socket", socket.to_str().unwrap(), "counters"];
     let ran = holdfast(&words);
-    assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+    assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
     assert_eq!(
         ran.out,
         "40  sealed  Packets from the inside network that were encrypted for peers.\n"
     );
-    assert!(ran.complaints.contains("read from"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("read from"), "{}", ran.stderr);
 
     let json = holdfast(&[&words[..], &["--all", "--json"]].concat()).json();
     assert_eq!(keys(&json), ["counters", "updated_unix_ms", "workers"]);
@@ -233,13 +233,13 @@ fn drop_reasons_reports_a_missing_daemon_or_an_invalid_statistics_file() {
     let socket = folder.path().join("member.sock");
     let ran = holdfast(&["--socket", socket.to_str().unwrap(), "drop-reasons"]);
     assert_eq!(ran.exit, Exit::Failure);
-    assert!(ran.complaints.contains("is holdfastd running?"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("is holdfastd running?"), "{}", ran.stderr);
 
     fs::write(path_beside(&socket), "something else").unwrap();
     let file = configuration(folder.path(), |text| text);
     let ran = holdfast(&["drop-reasons", "--config", &file]);
     assert_eq!(ran.exit, Exit::Failure);
-    assert!(ran.complaints.contains("is not a Holdfast statistics file"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("is not a Holdfast statistics file"), "{}", ran.stderr);
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn cluster_init_creates_certificates_and_prints_next_steps_but_no_key() {
     let dir = target.to_str().unwrap();
     let members = ["--member", "1=10.99.0.1:7000", "--member", "2=10.99.0.2:7000"];
     let ran = holdfast(&[&["cluster", "init", "--dir", dir], &members[..]].concat());
-    assert_eq!(ran.exit, Exit::Ok, "{}", ran.complaints);
+    assert_eq!(ran.exit, Exit::Ok, "{}", ran.stderr);
     assert!(ran.out.contains("[[cluster.member]]\nid = 2\naddress = \"10.99.0.2:7000\"\n"));
     for name in ["ca.pem", "ca.key", "member-1.pem", "member-1.key", "member-2.key"] {
         let content = fs::read_to_string(target.join(name)).unwrap();
@@ -258,7 +258,7 @@ fn cluster_init_creates_certificates_and_prints_next_steps_but_no_key() {
 
     let again = holdfast(&[&["cluster", "init", "--dir", dir], &members[..]].concat());
     assert_eq!(again.exit, Exit::Failure);
-    assert!(again.complaints.contains("never overwritten"), "{}", again.complaints);
+    assert!(again.stderr.contains("never overwritten"), "{}", again.stderr);
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn cluster_init_rejects_invalid_members_before_writing_anything() {
         &["--members", "8"],
     ] {
         let ran = holdfast(&[&["cluster", "init", "--dir", dir], members].concat());
-        assert_eq!(ran.exit, Exit::Usage, "{members:?}: {}", ran.complaints);
+        assert_eq!(ran.exit, Exit::Usage, "{members:?}: {}", ran.stderr);
     }
     assert!(!target.exists());
 }

@@ -2,7 +2,8 @@
 
 use super::manual::typed;
 use super::*;
-use crate::cli::help::{GROUPS, sections};
+use crate::cli::commands::GROUPS;
+use crate::cli::help::sections;
 use crate::common::programs::{DaemonArguments, TargetArguments};
 use clap::Command;
 

@@ -73,6 +73,6 @@ fn flow_list_warns_about_an_unresponsive_worker() {
     };
     let last = FlowList { truncated: false, ..samples::flows() };
     let ran = against_all([silent, last].map(ResponseKind::FlowList), &["flow", "list"]).0;
-    assert!(ran.complaints.contains("worker 1 did not respond"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("worker 1 did not respond"), "{}", ran.stderr);
     assert!(ran.out.ends_with("\n2 flows shown; more exist.\n"), "{}", ran.out);
 }

@@ -1,7 +1,8 @@
 //! Generates `docs/commands.md` from the definitions of the command lines.
 
 use super::help::{full_name, programs, with_subcommands};
-use crate::cli::help::{GROUPS, sections};
+use crate::cli::commands::GROUPS;
+use crate::cli::help::sections;
 use crate::common::reference_pages::{cell, check};
 use clap::{Arg, Command};
 

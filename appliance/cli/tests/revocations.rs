@@ -54,7 +54,7 @@ fn reload_and_rollback_warn_only_when_they_install_an_older_crl() {
         for (before, after, expected) in [(&newer, &older, warning), (&older, &newer, "")] {
             let answers = [before, first, &done, after].map(Clone::clone).into();
             let ran = against_each(answers, &["config", command]);
-            assert_eq!((ran.exit, ran.complaints.as_str()), (Exit::Ok, expected), "{command}");
+            assert_eq!((ran.exit, ran.stderr.as_str()), (Exit::Ok, expected), "{command}");
         }
     }
 }
@@ -64,5 +64,5 @@ fn a_reload_says_so_if_it_cannot_fetch_the_previous_crls() {
     let done = ResponseKind::Done(Done { operation: 3, text: "revision 3".into() });
     let ran = against_each(vec![done; 3], &["config", "reload"]);
     assert_eq!(ran.exit, Exit::Ok);
-    assert!(ran.complaints.contains("cannot compare the new CRLs"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("cannot compare the new CRLs"), "{}", ran.stderr);
 }

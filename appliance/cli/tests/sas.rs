@@ -91,7 +91,7 @@ fn a_limited_list_shows_the_total_count() {
     let request = FlowListRequest { limit: 1, ..FlowListRequest::default() };
     assert_eq!(asked, Some(RequestKind::FlowList(request)));
     assert!(ran.out.ends_with("\n1 of 70000 flows shown.\n"), "{}", ran.out);
-    assert!(ran.complaints.contains("showing 1 of 70000 flows"), "{}", ran.complaints);
+    assert!(ran.stderr.contains("showing 1 of 70000 flows"), "{}", ran.stderr);
 
     // With a filter, all rows are requested.
     let words = ["flow", "list", "--limit", "1", "--where", "target=web1"];
@@ -102,12 +102,12 @@ fn a_limited_list_shows_the_total_count() {
     let ran = against(targets(), &["target", "list", "--limit", "3", "--sort", "-address"]).0;
     assert_eq!(ran.out.lines().nth(1).unwrap().split(' ').next(), Some("web200"));
     assert_eq!(
-        ran.complaints,
+        ran.stderr,
         "holdfast: showing 3 of 200 targets; raise or omit --limit to see more\n"
     );
     let store = ResponseKind::StoreList(Box::new(samples::store()));
     let ran = against(store, &["store", "list", "--where", "epoch=4", "--limit", "1"]).0;
-    assert_eq!((ran.exit, ran.complaints.as_str()), (Exit::Degraded, ""), "one of each kind");
+    assert_eq!((ran.exit, ran.stderr.as_str()), (Exit::Degraded, ""), "one of each kind");
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn filters_report_no_match_and_unknown_columns() {
         (Exit::Ok, "No target matches the filter (4 in total).\n")
     );
     let ran = against(targets(), &["target", "list", "--where", "nmae=web1"]).0;
-    assert!(ran.complaints.contains("unknown column \"nmae\"; the columns are address, "));
+    assert!(ran.stderr.contains("unknown column \"nmae\"; the columns are address, "));
     let ran = against(ResponseKind::SaList(three_peers()), &["sa", "list", "--peer", "carla"]).0;
     assert_eq!(ran.out, "No IKE SA matches the filter (3 in total).\n");
     assert_eq!(holdfast(&["target", "list", "--where", "web1"]).exit, Exit::Usage);

@@ -1,6 +1,6 @@
 //! The parser for capture filters, such as `host 10.77.0.5 tcp port 443`.
 
-use crate::cli::commands::explain::{self as flow, closest};
+use crate::cli::commands::explain::{self, closest};
 use holdfast_api::CaptureRequest;
 use holdfast_ipsec::DropReason;
 use std::net::IpAddr;
@@ -25,12 +25,12 @@ pub(super) fn parse(text: &str) -> Result<CaptureRequest, String> {
                 request.drop_reason = reason(value()?)?;
                 request.dropped = true;
             }
-            "proto" => request.protocol = Some(flow::protocol(value()?)?.into()),
+            "proto" => request.protocol = Some(explain::protocol(value()?)?.into()),
             "arp" => request.arp = true,
             address if address.starts_with(|first: char| first.is_ascii_digit()) => {
                 request.host = network(address)?;
             }
-            name => request.protocol = Some(flow::protocol(name)?.into()),
+            name => request.protocol = Some(explain::protocol(name)?.into()),
         }
     }
     Ok(request)

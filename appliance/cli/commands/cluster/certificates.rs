@@ -1,20 +1,130 @@
-//! Commands that issue and rotate member certificates, and that force a quorum after a majority is
-//! lost.
+//! `holdfast cluster init`, `certificate` and `renew`: issue and rotate the members' certificates.
 
+use super::NamedMember;
 use crate::cli::answer::{Answer, Exit, Fault};
-use crate::cli::arguments::{ForceArguments, MemberCertificateArguments, RenewArguments};
-use crate::cli::request::{self, misunderstood};
+use crate::cli::commands::CONFIG_DEFAULT;
+use crate::cli::request::{call, misunderstood};
 use crate::common::pki::{self, CredentialFiles, PkiError};
-use crate::common::store;
 use crate::config::Config;
+use clap::Args;
 use holdfast_api::{ClusterStatusRequest, RequestKind, ResponseKind, TakeCertificates};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Args)]
+pub(crate) struct InitArguments {
+    /// The directory to create for the CA and the certificates. No file is overwritten.
+    #[arg(long, value_name = "DIR", alias = "out")]
+    dir: PathBuf,
+    /// A member's ID and its address for cluster traffic. Repeat for each member.
+    #[arg(long = "member", value_name = "ID=ADDRESS:PORT", required_unless_present = "members")]
+    named: Vec<NamedMember>,
+    /// The number of members, with IDs from 1. Use this instead of --member.
+    #[arg(long, value_name = "COUNT", conflicts_with = "named")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=MEMBERS_MAX))]
+    members: Option<u64>,
+    /// The cluster name to put in the certificates.
+    #[arg(long, default_value = "holdfast")]
+    name: String,
+    /// To replace the CA of a running cluster, give the directory of its current CA here.
+    #[arg(long, value_name = "DIR")]
+    after: Option<PathBuf>,
+}
+
+const MEMBERS_MAX: u64 = crate::config::MEMBERS_MAX as u64;
+
+#[derive(Debug, Args)]
+pub(crate) struct MemberCertificateArguments {
+    /// The directory with the cluster's ca.pem and ca.key. The new files are written there, and no
+    /// file is overwritten.
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// The new member's ID and its address for cluster traffic.
+    #[arg(long = "member", value_name = "ID=ADDRESS:PORT")]
+    member: NamedMember,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RenewArguments {
+    /// The directory with the new ca.pem, member-N.pem and member-N.key. The previous CA stays
+    /// trusted until you run the command with --conclude.
+    #[arg(value_name = "DIR", required_unless_present = "conclude")]
+    folder: Option<PathBuf>,
+    /// Remove the previous CA and certificate. Do this once every member and target has a new
+    /// certificate.
+    #[arg(long, conflicts_with = "folder")]
+    conclude: bool,
+    /// This member's configuration file, which names the certificate files to replace.
+    #[arg(long, value_name = "FILE", default_value = CONFIG_DEFAULT)]
+    config: PathBuf,
+}
+
+/// Creates the cluster's CA and the members' certificates.
+pub(super) fn init(arguments: &InitArguments) -> Result<Answer, Fault> {
+    let ids = members_of(arguments)?;
+    let made = match &arguments.after {
+        None => pki::init(&arguments.dir, &arguments.name, &ids),
+        Some(before) => pki::init_after(&arguments.dir, &arguments.name, &ids, before),
+    };
+    let files = made.map_err(|error| {
+        let exists =
+            matches!(&error, PkiError::File { source, .. } if source.kind() == ErrorKind::AlreadyExists);
+        let next_action = if exists {
+            "choose another --dir or move the old files away; existing files are never overwritten"
+        } else {
+            "check --dir and --name"
+        };
+        Fault::failure(error, next_action)
+    })?;
+    let mut text = String::new();
+    for file in &files {
+        let _infallible = writeln!(text, "Wrote {}", file.display());
+    }
+    text.push_str(
+        "\nCopy ca.pem, member-N.pem and member-N.key to member N. Copy no other file.\n\
+         Keep ca.key off the members, because anyone who has it can add members.\n",
+    );
+    if !arguments.named.is_empty() {
+        text.push_str("\nThe configuration file of every member needs these sections:\n");
+    }
+    for member in &arguments.named {
+        let (id, address) = (member.id, member.address);
+        let _infallible =
+            write!(text, "\n[[cluster.member]]\nid = {id}\naddress = \"{address}\"\n");
+    }
+    Answer::new(text, &json!({ "members": ids, "files": files }))
+}
+
+fn members_of(arguments: &InitArguments) -> Result<Vec<u64>, Fault> {
+    if let Some(count) = arguments.members {
+        return Ok((1..=count).collect());
+    }
+    let usage = |message: String| Fault {
+        exit: Exit::Usage,
+        message,
+        next_action: "give every member once, each with its own ID and address".to_owned(),
+    };
+    let most = crate::config::MEMBERS_MAX;
+    if arguments.named.len() > most {
+        return Err(usage(format!("a cluster has at most {most} members")));
+    }
+    let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    for member in &arguments.named {
+        if !ids.insert(member.id) || !addresses.insert(member.address) {
+            return Err(usage(format!(
+                "--member {}={} repeats the ID or address of another member",
+                member.id, member.address
+            )));
+        }
+    }
+    Ok(ids.into_iter().collect())
+}
 
 /// Issues a certificate for a new member.
-pub(in crate::cli) fn certificate(arguments: &MemberCertificateArguments) -> Result<Answer, Fault> {
+pub(super) fn certificate(arguments: &MemberCertificateArguments) -> Result<Answer, Fault> {
     let (id, address) = (arguments.member.id, arguments.member.address);
     let files = pki::issue(&arguments.dir, id).map_err(|error| {
         let next_action = match &error {
@@ -49,7 +159,7 @@ pub(in crate::cli) fn certificate(arguments: &MemberCertificateArguments) -> Res
 }
 
 /// Installs a new certificate on the running member or, with `--conclude`, removes the previous CA.
-pub(in crate::cli) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer, Fault> {
+pub(super) fn renew(socket: &Path, arguments: &RenewArguments) -> Result<Answer, Fault> {
     let config = Config::load_own(&arguments.config).map_err(|error| {
         Fault::failure(error, "give this member's configuration file with --config")
     })?;
@@ -71,7 +181,7 @@ pub(in crate::cli) fn renew(socket: &Path, arguments: &RenewArguments) -> Result
     };
     let is_new = outcome.map_err(|error| Fault::failure(error, next_action))?;
     let ResponseKind::Done(done) =
-        request::call(socket, RequestKind::TakeCertificates(TakeCertificates {}))?
+        call(socket, RequestKind::TakeCertificates(TakeCertificates {}))?
     else {
         return Err(misunderstood());
     };
@@ -82,7 +192,7 @@ pub(in crate::cli) fn renew(socket: &Path, arguments: &RenewArguments) -> Result
 /// Checks that all members are connected and that no member or target still uses the previous CA.
 /// Removing that CA would lock them out.
 fn check_all_use_new_ca(socket: &Path) -> Result<(), Fault> {
-    let answer = request::call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?;
+    let answer = call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?;
     let ResponseKind::ClusterStatus(status) = answer else { return Err(misunderstood()) };
     let away = status.members.iter().filter(|member| !member.this && !member.connected);
     let away = away.map(|member| format!("member {} (not connected)", member.member));
@@ -100,45 +210,4 @@ fn check_all_use_new_ca(socket: &Path) -> Result<(), Fault> {
                       and `holdfast-target renew DIR` on each listed target"
             .to_owned(),
     })
-}
-
-/// Makes a stopped surviving member the only member of the cluster.
-pub(in crate::cli) fn force_quorum(arguments: &ForceArguments) -> Result<Answer, Fault> {
-    let config = Config::load_own(&arguments.config).map_err(|error| {
-        Fault::failure(error, "fix the file, then verify it with `holdfast config check`")
-    })?;
-    if config.member.id != arguments.survivor {
-        let message = format!(
-            "{} is the configuration of member {}, not of member {}",
-            arguments.config.display(),
-            config.member.id,
-            arguments.survivor
-        );
-        return Err(Fault::failure(
-            message,
-            "give the surviving member's configuration file with --config",
-        ));
-    }
-    if config.is_witness() {
-        return Err(Fault::failure(
-            "a witness cannot form a cluster alone, because it cannot carry traffic",
-            "run this command on a member that is not a witness; if only the witness is left, create a new cluster with `holdfast cluster new`",
-        ));
-    }
-    let forced = store::force_quorum(&config.member.data_dir, &crate::common::replica::replica_config(&config, 0))
-        .map_err(|error| {
-            Fault::failure(error, "make sure that holdfastd is stopped, and check the Raft log with `holdfast store check`")
-        })?;
-    let text = format!(
-        "Member {} is now the only member of the cluster (Raft log entry {}; forced quorums so far: {}). These member IDs can never be used again: {:?}. \
-         All SAs were deleted.\nStart holdfastd on this member, then add members under new IDs.",
-        arguments.survivor, forced.index, forced.generation, forced.retired
-    );
-    let value = json!({
-        "survivor": arguments.survivor,
-        "index": forced.index,
-        "generation": forced.generation,
-        "retired": forced.retired,
-    });
-    Answer::new(text, &value)
 }

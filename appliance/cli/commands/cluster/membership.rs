@@ -1,35 +1,81 @@
-//! `--wait`: reports the progress of a membership change until the change is complete.
+//! `holdfast cluster add`, `remove`, `replace` and `force-quorum`: change the set of members.
 
+use super::NamedMember;
 use crate::cli::answer::{Answer, Fault};
 use crate::cli::lists::Screen;
-use crate::cli::render::{Width, clean, fitness};
-use crate::cli::request::{self, misunderstood};
-use holdfast_api::{ClusterStatus, ClusterStatusRequest, RequestKind, ResponseKind};
-use std::path::Path;
+use crate::cli::render::{clean, fitness};
+use crate::cli::request::{self, call, misunderstood};
+use crate::common::store;
+use crate::config::Config;
+use clap::Args;
+use holdfast_api::{
+    ChangeMembers, ClusterStatus, ClusterStatusRequest, NewMember, RequestKind, ResponseKind,
+};
+use serde_json::json;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct AddArguments {
+    /// The new member's ID and its address for cluster traffic.
+    #[arg(value_name = "ID=ADDRESS:PORT")]
+    member: NamedMember,
+    /// Add the member as a witness, which votes but never carries traffic.
+    #[arg(long)]
+    witness: bool,
+    /// Show progress and wait until the new member is ready.
+    #[arg(long)]
+    wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ForceArguments {
+    /// The configuration file of the surviving member, whose daemon must be stopped.
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+    /// The ID of the surviving member. It must match the configuration file.
+    #[arg(long, value_name = "ID")]
+    survivor: u64,
+    /// Confirm that the other members are down and will never return.
+    #[arg(long, required = true)]
+    i_know_the_others_are_dead: bool,
+}
 
 /// The interval for polling the progress.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
+/// Adds a member and, if `leaving` is set, removes that member in the same change.
+pub(super) fn add(
+    socket: &Path,
+    arguments: AddArguments,
+    leaving: Option<u64>,
+    screen: &mut Screen<'_>,
+) -> Result<Answer, Fault> {
+    let AddArguments { member: NamedMember { id, address }, witness, wait } = arguments;
+    let new = NewMember { member: id, address: address.to_string(), witness };
+    change(socket, Some(new), leaving, wait, screen)
+}
+
 /// Requests a membership change. With `waits`, returns only when the change is complete and any new
 /// member is ready to serve.
-pub(in crate::cli) fn change(
-    (socket, width): (&Path, Width),
-    request: RequestKind,
+pub(super) fn change(
+    socket: &Path,
+    add: Option<NewMember>,
+    leaving: Option<u64>,
     waits: bool,
     screen: &mut Screen<'_>,
 ) -> Result<Answer, Fault> {
-    let RequestKind::ChangeMembers(wanted) = &request else { return Err(misunderstood()) };
-    let (new, leaving) = (wanted.add.as_ref().map(|it| it.member), wanted.remove);
-    let answer = request::member(socket, request, width)?;
+    let new = add.as_ref().map(|it| it.member);
+    let request = RequestKind::ChangeMembers(ChangeMembers { add, remove: leaving });
+    let answer = request::command(socket, request)?;
     if !waits {
         return Ok(answer);
     }
-    let (mut told, mut own) = (String::new(), None);
+    let (mut reported, mut own) = (String::new(), None);
     loop {
         let question = RequestKind::ClusterStatus(ClusterStatusRequest {});
-        let cluster = match request::call(socket, question) {
+        let cluster = match call(socket, question) {
             Ok(ResponseKind::ClusterStatus(cluster)) => cluster,
             Ok(_) => return Err(misunderstood()),
             // The daemon of a removed member exits.
@@ -38,9 +84,9 @@ pub(in crate::cli) fn change(
         };
         own = Some(cluster.member);
         let Some(step) = step(&cluster, new) else { return Ok(answer) };
-        if step != told {
-            let _closed = writeln!(screen.complaints, "holdfast: {}", clean(&step));
-            told = step;
+        if step != reported {
+            let _closed = writeln!(screen.stderr, "holdfast: {}", clean(&step));
+            reported = step;
         }
         thread::sleep(LOOK_AGAIN);
     }
@@ -54,6 +100,47 @@ fn step(cluster: &ClusterStatus, new: Option<u64>) -> Option<String> {
     let new = cluster.members.iter().find(|it| Some(it.member) == new && !it.witness)?;
     let how = if new.fitness.is_empty() { "no status received" } else { &fitness(new) };
     (new.fitness != "fit").then(|| format!("member {} is not ready yet: {how}", new.member))
+}
+
+/// Makes a stopped surviving member the only member of the cluster.
+pub(super) fn force_quorum(arguments: &ForceArguments) -> Result<Answer, Fault> {
+    let config = Config::load_own(&arguments.config).map_err(|error| {
+        Fault::failure(error, "fix the file, then verify it with `holdfast config check`")
+    })?;
+    if config.member.id != arguments.survivor {
+        let message = format!(
+            "{} is the configuration of member {}, not of member {}",
+            arguments.config.display(),
+            config.member.id,
+            arguments.survivor
+        );
+        return Err(Fault::failure(
+            message,
+            "give the surviving member's configuration file with --config",
+        ));
+    }
+    if config.is_witness() {
+        return Err(Fault::failure(
+            "a witness cannot form a cluster alone, because it cannot carry traffic",
+            "run this command on a member that is not a witness; if only the witness is left, create a new cluster with `holdfast cluster new`",
+        ));
+    }
+    let forced = store::force_quorum(&config.member.data_dir, &crate::common::replica::replica_config(&config, 0))
+        .map_err(|error| {
+            Fault::failure(error, "make sure that holdfastd is stopped, and check the Raft log with `holdfast store check`")
+        })?;
+    let text = format!(
+        "Member {} is now the only member of the cluster (Raft log entry {}; forced quorums so far: {}). These member IDs can never be used again: {:?}. \
+         All SAs were deleted.\nStart holdfastd on this member, then add members under new IDs.",
+        arguments.survivor, forced.index, forced.generation, forced.retired
+    );
+    let value = json!({
+        "survivor": arguments.survivor,
+        "index": forced.index,
+        "generation": forced.generation,
+        "retired": forced.retired,
+    });
+    Answer::new(text, &value)
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ const HELP: &str = examples![
 
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
-pub(in crate::cli) struct NewArguments {
+pub(crate) struct NewArguments {
     /// The directory to create.
     #[arg(value_name = "DIR")]
     folder: PathBuf,
@@ -96,7 +96,7 @@ pub(in crate::cli) struct NewArguments {
 }
 
 /// Creates the cluster's directory and prints the next steps.
-pub(in crate::cli) fn run(arguments: &NewArguments) -> Result<Answer, Fault> {
+pub(super) fn run(arguments: &NewArguments) -> Result<Answer, Fault> {
     let mut reading = Reading { words: arguments, problems: Vec::new() };
     let plan = reading.plan();
     let Some(plan) = plan.filter(|_| reading.problems.is_empty()) else {

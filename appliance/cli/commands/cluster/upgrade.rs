@@ -44,7 +44,7 @@ const RESTART: &str = "systemctl restart holdfastd && \
     if systemctl --quiet is-active $unit; then systemctl restart $unit || exit; fi; done";
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct UpgradeArguments {
+pub(crate) struct UpgradeArguments {
     /// The release to install on every member: a Debian package, or a holdfast.system image for
     /// appliances.
     file: PathBuf,
@@ -114,10 +114,7 @@ fn is_release_of(package: &str, running: &str) -> bool {
 }
 
 /// Upgrades all members to the given package or system image.
-pub(in crate::cli) fn run(
-    wanted: &UpgradeArguments,
-    screen: &mut Screen<'_>,
-) -> Result<Answer, Fault> {
+pub(super) fn run(wanted: &UpgradeArguments, screen: &mut Screen<'_>) -> Result<Answer, Fault> {
     upgrade_all(wanted, SETTLE, screen)
 }
 
@@ -147,11 +144,8 @@ fn upgrade_all(
     let upgrade = Upgrade { wanted, name, user, members: &members, settle };
     let (mut done, mut unchanged) = (Vec::new(), Vec::new());
     for member in &members {
-        let _closed = writeln!(
-            screen.complaints,
-            "holdfast: upgrading member {} at {}",
-            member.id, member.host
-        );
+        let _closed =
+            writeln!(screen.stderr, "holdfast: upgrading member {} at {}", member.id, member.host);
         let has_changed = upgrade.member(member, done.is_empty());
         if !has_changed.map_err(|fault| stopped(&fault, member, &done))? {
             unchanged.push(member.id);

@@ -14,7 +14,7 @@ use toml::Table;
 ///
 /// A reload and a rollback need this, because only the daemon knows their new configuration in
 /// advance.
-pub(in crate::cli) fn warnings_since(socket: &Path, before: &SettingMap) -> Vec<String> {
+pub(super) fn warnings_since(socket: &Path, before: &SettingMap) -> Vec<String> {
     if crls(before).next().is_none() {
         return Vec::new();
     }
@@ -22,7 +22,7 @@ pub(in crate::cli) fn warnings_since(socket: &Path, before: &SettingMap) -> Vec<
 }
 
 /// Compares the CRLs in force with those that a change would install.
-pub(in crate::cli) fn warnings_for(socket: &Path, wished: &SettingMap) -> Vec<String> {
+pub(super) fn warnings_for(socket: &Path, wished: &SettingMap) -> Vec<String> {
     compare(socket, |in_force| warnings(in_force, wished))
 }
 
@@ -36,7 +36,7 @@ fn compare(socket: &Path, with: impl FnOnce(&SettingMap) -> Vec<String>) -> Vec<
 }
 
 /// Returns the warning for a configuration that could not be fetched.
-pub(in crate::cli) fn cannot_compare(fault: &Fault) -> Vec<String> {
+pub(super) fn cannot_compare(fault: &Fault) -> Vec<String> {
     vec![format!("warning: cannot compare the new CRLs with the previous CRLs: {}", fault.message)]
 }
 

@@ -11,7 +11,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct ImportArguments {
+pub(crate) struct ImportArguments {
     /// The file to convert: a swanctl.conf, or an ipsec.conf of strongSwan or libreswan.
     file: PathBuf,
     /// Write the result to this new file, which only you can read, instead of standard output.
@@ -32,7 +32,7 @@ pub(in crate::cli) struct ImportArguments {
 }
 
 /// Converts the file and writes the result to standard output or to `--output`.
-pub(in crate::cli) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
+pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
     let ImportArguments { file, output, from_peer, local, dialect } = arguments;
     let choices = Choices { from_peer: *from_peer, dialect: *dialect, local: local.clone() };
     let import = import::import(file, &choices).map_err(|error| unread(&error))?;
@@ -123,10 +123,10 @@ mod tests {
                         secrets { ike { secret = correct-horse\n } }";
 
     fn holdfast(words: &[&str]) -> (Exit, String, String) {
-        let (mut out, mut complaints) = (Vec::new(), Vec::new());
+        let (mut out, mut stderr) = (Vec::new(), Vec::new());
         let words = ["holdfast", "config", "import"].iter().chain(words);
-        let exit = cli::run(words, &mut out, &mut complaints);
-        (exit, String::from_utf8(out).unwrap(), String::from_utf8(complaints).unwrap())
+        let exit = cli::run(words, &mut out, &mut stderr);
+        (exit, String::from_utf8(out).unwrap(), String::from_utf8(stderr).unwrap())
     }
 
     #[test]

@@ -15,7 +15,7 @@ const UNIT_CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
 
 /// Makes the member reread its configuration file and its certificates, and fails if the member
 /// refuses either.
-pub(in crate::cli) fn run(socket: &Path) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path) -> Result<Answer, Fault> {
     let socket = &unit_socket(socket).unwrap_or_else(|| socket.to_owned());
     // A member that cannot show its configuration can still be reloaded.
     let before = fetch(socket, false);
@@ -26,8 +26,8 @@ pub(in crate::cli) fn run(socket: &Path) -> Result<Answer, Fault> {
         outcome => outcome?,
     };
     let notes = match before {
-        Ok(before) => crate::cli::commands::config::crls::warnings_since(socket, &as_map(&before)),
-        Err(fault) => crate::cli::commands::config::crls::cannot_compare(&fault),
+        Ok(before) => super::crls::warnings_since(socket, &as_map(&before)),
+        Err(fault) => super::crls::cannot_compare(&fault),
     };
     let certificates = certificates.map_err(|fault| {
         let warnings: String = notes.iter().map(|note| format!("; {note}")).collect();

@@ -21,7 +21,7 @@ const PRESENT: &str = "psk_digest";
 const FORMER: &str = "former_psk_digest";
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct KeyArguments {
+pub(crate) struct KeyArguments {
     /// The connection's name.
     name: String,
     /// The file that contains the new pre-shared key. Use `-` for standard input.
@@ -35,7 +35,7 @@ pub(in crate::cli) struct KeyArguments {
 }
 
 /// Sets a connection's new key, or removes its previous key.
-pub(in crate::cli) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fault> {
     let KeyArguments { name, psk_file, forget_former, trial } = arguments;
     let key = psk_file.as_deref().map(read_key).transpose()?;
     let settings = fetch(socket, false)?;
@@ -48,19 +48,19 @@ pub(in crate::cli) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Ans
     }
     let present = entry_of(&settings, "connection", name)?;
     let Some(key) = key else {
-        return put(socket, ("connection", name), without_former(present), trial);
+        return put(socket, "connection", name, without_former(present), trial);
     };
     let key = to_hex(&key);
     let replaced = with_key(present.clone(), &key);
     if *forget_former {
-        return put(socket, ("connection", name), without_former(replaced), trial);
+        return put(socket, "connection", name, without_former(replaced), trial);
     }
     // Running the command twice with the same key must not drop the previous key, which peers still
     // use.
-    if is_in_force(socket, ("connection", name), &replaced)? {
-        return put(socket, ("connection", name), replaced, trial);
+    if is_in_force(socket, "connection", name, &replaced)? {
+        return put(socket, "connection", name, replaced, trial);
     }
-    let mut answer = put(socket, ("connection", name), beside(present, name, &key)?, trial)?;
+    let mut answer = put(socket, "connection", name, beside(present, name, &key)?, trial)?;
     let note = "the previous key stays valid; once all peers use the new key, run:";
     answer
         .notes
@@ -69,7 +69,7 @@ pub(in crate::cli) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Ans
 }
 
 /// Returns the entry with its current key replaced by `key`.
-pub(in crate::cli) fn with_key(mut entry: Table, key: &str) -> Table {
+pub(super) fn with_key(mut entry: Table, key: &str) -> Table {
     entry.remove(PRESENT);
     entry.insert("psk_octets".to_owned(), key.into());
     entry

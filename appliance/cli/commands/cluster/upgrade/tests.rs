@@ -99,9 +99,9 @@ fn upgraded_with(name: &str, files: &[(&str, &str)]) -> (Result<Answer, Fault>, 
         at: "root@10.99.0.2".into(),
         ssh: path("ssh").display().to_string(),
     };
-    let (mut out, mut complaints) = (Vec::new(), Vec::new());
+    let (mut out, mut stderr) = (Vec::new(), Vec::new());
     let screen =
-        &mut Screen { out: &mut out, complaints: &mut complaints, json: false, is_terminal: false };
+        &mut Screen { out: &mut out, stderr: &mut stderr, json: false, is_terminal: false };
     let result = upgrade_all(&wanted, Duration::ZERO, screen);
     (result, fs::read_to_string(path("log")).unwrap())
 }

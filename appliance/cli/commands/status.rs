@@ -1,16 +1,19 @@
-//! The text output of `holdfast status`, which fits one screen.
+//! `holdfast status`: shows the health of the cluster on one screen.
 //!
 //! Regardless of the number of SAs, targets or problems, the output has at most [`LINES_MAX`] lines
 //! of [`TERMINAL_COLUMNS`] columns. Each field has a line limit, and the limits add up to that
 //! total. In a pipe, lines are not limited in length.
 
-use super::lists::role_name;
-use super::text::{clean, fit, some_of, wrap};
-use super::time::{duration, rfc3339};
-use super::{TERMINAL_COLUMNS, Width, shown_value};
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::render::{
+    TERMINAL_COLUMNS, Width, clean, duration, fit, fitness, rfc3339, role_name, shown_value,
+    some_of, wrap,
+};
+use crate::cli::request::{self, call, misunderstood};
 use crate::common::plural::counted;
-use holdfast_api::{ClusterStatus, Health, Named, Ownership, Role, Status};
+use holdfast_api::{ClusterStatus, Health, Named, Ownership, ResponseKind, Role, Status};
 use std::collections::BTreeMap;
+use std::path::Path;
 
 /// The maximum number of output lines. A terminal has 24 lines, and the prompt needs one.
 pub(in crate::cli) const LINES_MAX: usize = 23;
@@ -50,8 +53,17 @@ const _: () = assert!(
             + ACTION_LINES
 );
 
+/// Shows the status. The exit code says whether the cluster is healthy.
+pub(super) fn run(socket: &Path, width: Width) -> Result<Answer, Fault> {
+    let ResponseKind::Status(status) = call(socket, request::STATUS)? else {
+        return Err(misunderstood());
+    };
+    let is_healthy = Health::try_from(status.health) == Ok(Health::Ok);
+    Ok(Answer::new(screen(&status, width), &status)?.degraded_unless(is_healthy))
+}
+
 /// Renders the status of a member and its cluster.
-pub(in crate::cli) fn status(status: &Status, width: Width) -> String {
+fn screen(status: &Status, width: Width) -> String {
     let columns = match width {
         Width::Terminal(_) => TERMINAL_COLUMNS,
         Width::Any => usize::MAX,
@@ -238,8 +250,7 @@ fn members(cluster: &ClusterStatus) -> String {
     let each = cluster.members.iter().map(|member| {
         let this = if member.this { " (this)" } else { "" };
         let unfit = !matches!(member.fitness.as_str(), "" | "fit");
-        let fitness =
-            if unfit { format!(" ({})", clean(&super::fitness(member))) } else { String::new() };
+        let fitness = if unfit { format!(" ({})", clean(&fitness(member))) } else { String::new() };
         format!("{}: {}{this}{fitness}", member.member, role_name(member))
     });
     each.collect::<Vec<_>>().join(", ")

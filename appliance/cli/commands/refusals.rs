@@ -1,16 +1,27 @@
-//! The text output of `holdfast refusals`, with one paragraph per refused peer.
+//! `holdfast refusals`: lists the refused peers, with one paragraph for each.
 
-use super::Width;
-use super::text::{clean, wrap};
-use super::time::rfc3339;
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::lists::View;
+use crate::cli::render::{Width, clean, rfc3339, wrap};
+use crate::cli::request::{call, misunderstood};
 use crate::common::plural::counted;
-use holdfast_api::{IkeSa, Refusals, RefusedPeer};
+use holdfast_api::{IkeSa, Refusals, RefusalsRequest, RefusedPeer, RequestKind, ResponseKind};
+use std::path::Path;
 
 /// The width of the labels, including their indent.
 const INDENT: usize = 14;
 
+pub(super) fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+    let ResponseKind::Refusals(mut list) = call(socket, RequestKind::Refusals(RefusalsRequest {}))?
+    else {
+        return Err(misunderstood());
+    };
+    let picked = view.pick_rows(&mut list.refusals, "refused peer");
+    Ok(picked.complete(Answer::new(refusals(&list, width), &list)?))
+}
+
 /// Renders each refused peer with what it offered and what was expected, the most recent first.
-pub(in crate::cli) fn refusals(list: &Refusals, width: Width) -> String {
+fn refusals(list: &Refusals, width: Width) -> String {
     if list.refusals.is_empty() {
         return "No peer was refused.".to_owned();
     }

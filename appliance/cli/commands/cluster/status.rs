@@ -1,0 +1,198 @@
+//! `holdfast cluster status`: shows the members and the state of the replication.
+
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::lists::View;
+use crate::cli::render::{
+    Column, Table, Width, clean, dash, fitness, rfc3339, role_name, wrap, yes_no,
+};
+use crate::cli::request::{call, misunderstood};
+use crate::common::plural::counted;
+use holdfast_api::{
+    ClusterStatus, ClusterStatusRequest, MemberInfo, RequestKind, ResponseKind, Role,
+};
+use std::path::Path;
+
+/// The width of the labels in `cluster status`.
+const LABEL_COLUMNS: usize = 14;
+
+/// Shows the status. The exit code says whether the cluster is healthy.
+pub(super) fn run(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+    let ResponseKind::ClusterStatus(mut cluster) =
+        call(socket, RequestKind::ClusterStatus(ClusterStatusRequest {}))?
+    else {
+        return Err(misunderstood());
+    };
+    let is_healthy = is_healthy(&cluster);
+    let mut picked = view.pick_rows(&mut cluster.members, "member");
+    // The output has more than the member table, so it is kept even if no row matches.
+    picked.nothing = None;
+    let answer = Answer::new(cluster_status(&cluster, width), &cluster)?;
+    Ok(picked.complete(answer).degraded_unless(is_healthy))
+}
+
+/// Returns whether the cluster has an owner and a leader, and all members are reachable.
+fn is_healthy(cluster: &ClusterStatus) -> bool {
+    let absent = i32::from(Role::Unreachable);
+    cluster.owner.is_some()
+        && cluster.leader.is_some()
+        && cluster.members.iter().all(|member| member.role != absent)
+}
+
+/// Renders the cluster's status as seen by one member.
+fn cluster_status(cluster: &ClusterStatus, width: Width) -> String {
+    let leader = cluster.leader.map_or_else(|| "no leader".into(), |id| format!("leader {id}"));
+    let owner = cluster.owner.as_ref().map_or_else(
+        || "none".to_owned(),
+        |owner| {
+            let since =
+                rfc3339(owner.since_unix_ms).map_or(String::new(), |at| format!(" since {at}"));
+            let (member, epoch, incarnation) = (owner.member, owner.epoch, owner.incarnation);
+            format!("member {member}{since} (epoch {epoch}, incarnation {incarnation})")
+        },
+    );
+    let (committed, applied) = (cluster.commit_index, cluster.applied_index);
+    let mut fields = vec![
+        ("Reported by", format!("member {}, incarnation {}", cluster.member, cluster.incarnation)),
+        ("Owner", owner),
+        ("Raft", format!("term {}, {leader}", cluster.term)),
+        ("Raft log", format!("committed up to entry {committed}, applied up to entry {applied}")),
+        ("State hash", cluster.state_hash.clone()),
+    ];
+    fields.extend(succession(cluster));
+    fields.extend(guardians(cluster));
+    fields.extend(certificates(cluster));
+    let retired: Vec<String> = cluster.retired.iter().map(ToString::to_string).collect();
+    fields.extend([("Membership", cluster.change.clone()), ("Retired IDs", retired.join(", "))]);
+    let mut text: String = fields.iter().map(|(label, value)| field(label, value, width)).collect();
+    text.push('\n');
+    text.push_str(&member_table(cluster, width));
+    if !cluster.refusals.is_empty() {
+        let mut table =
+            Table::new(width, &[Column::Number("COUNT"), Column::Text("REASON FOR REFUSAL")]);
+        for refusal in &cluster.refusals {
+            table.push([refusal.count.to_string(), refusal.reason.clone()]);
+        }
+        text.push('\n');
+        text.push_str(&table.render());
+        for refusal in cluster.refusals.iter().filter(|refusal| !refusal.next_action.is_empty()) {
+            let (reason, next_action) = (clean(&refusal.reason), clean(&refusal.next_action));
+            text.push_str(&format!("\n{reason}: {next_action}\n"));
+        }
+    }
+    text
+}
+
+/// A label and its value in `cluster status`.
+type Field = (&'static str, String);
+
+/// Formats a labelled value on as many lines as it needs. An empty value is left out.
+fn field(label: &str, value: &str, width: Width) -> String {
+    if value.is_empty() {
+        return String::new();
+    }
+    let lines = wrap(&clean(value), width.room(LABEL_COLUMNS), usize::MAX);
+    format!("{label:<LABEL_COLUMNS$}{}\n", lines.join(&format!("\n{:LABEL_COLUMNS$}", "")))
+}
+
+/// Lists the members for which `value` returns a text, each with its ID.
+fn per_member(cluster: &ClusterStatus, value: impl Fn(&MemberInfo) -> Option<String>) -> String {
+    let each = cluster
+        .members
+        .iter()
+        .filter_map(|it| Some(format!("member {}: {}", it.member, value(it)?)));
+    each.collect::<Vec<_>>().join("; ")
+}
+
+/// Lists whose guardian is connected, and says why this member's guardian would not report a crash.
+fn guardians(cluster: &ClusterStatus) -> Vec<Field> {
+    if cluster.members.iter().all(|member| member.guardian_connected.is_none()) {
+        return Vec::new();
+    }
+    let states = per_member(cluster, |member| {
+        let state = match member.guardian_connected {
+            _ if member.guardian_problem.is_some() => "silent",
+            Some(true) => "connected",
+            Some(false) => "not connected",
+            None => "unknown",
+        };
+        Some(state.to_owned())
+    });
+    let problems = cluster.members.iter().filter_map(|member| member.guardian_problem.as_ref());
+    let problems =
+        problems.map(|problem| ("", format!("{}; {}", problem.what, problem.next_action)));
+    std::iter::once(("Guardians", states)).chain(problems).collect()
+}
+
+/// Names the certificate that expires first, and the holders of certificates from the previous CA.
+fn certificates(cluster: &ClusterStatus) -> Vec<Field> {
+    let members = cluster
+        .members
+        .iter()
+        .filter_map(|member| Some((member.certificate_days?, format!("member {}", member.member))));
+    let authority = cluster.authority_days.map(|days| (days, "the CA".to_owned()));
+    let Some((days, whose)) = authority.into_iter().chain(members).min_by_key(|(days, _)| *days)
+    else {
+        return Vec::new();
+    };
+    let first = format!("the certificate of {whose} expires first, in {}", counted(days, "day"));
+    let previous = match cluster.of_former_authority.as_slice() {
+        [] => String::new(),
+        some => format!("still issued by the previous CA: {}", some.join(", ")),
+    };
+    vec![("Certificates", first), ("", previous)]
+}
+
+/// Returns the fields on failback policy, member health, round-trip times and failover readiness.
+fn succession(cluster: &ClusterStatus) -> Vec<Field> {
+    if cluster.takeback.is_empty() {
+        return Vec::new();
+    }
+    let order: Vec<String> = cluster.preference.iter().map(ToString::to_string).collect();
+    let (order, hold_down_s) = (order.join(" "), cluster.hold_down_ms / 1_000);
+    let failback =
+        format!("{}, hold-down {hold_down_s} s, order of preference {order}", cluster.takeback);
+    let health = per_member(cluster, |member| match member.fitness.as_str() {
+        _ if member.witness => None,
+        "" => Some("no status received".to_owned()),
+        _ => Some(fitness(member)),
+    });
+    let round_trips = per_member(cluster, |member| {
+        member.round_trip_us.map(|us| format!("{}.{} ms", us / 1_000, us % 1_000 / 100))
+    });
+    let ready = cluster.successors_ready.map_or(String::new(), |ready| {
+        format!("{} could take over immediately", counted(ready, "other member"))
+    });
+    vec![("Failback", failback), ("Health", health), ("RTT", round_trips), ("Failover", ready)]
+}
+
+fn member_table(cluster: &ClusterStatus, width: Width) -> String {
+    let mut table = Table::new(
+        width,
+        &[
+            Column::Number("MEMBER"),
+            Column::Key("ROLE"),
+            Column::Text("ADDRESS"),
+            Column::Key("CONNECTED"),
+            Column::Number("LOG INDEX"),
+            Column::Number("BEHIND"),
+            Column::Text("RELEASE"),
+            Column::WideNumber("CERT DAYS LEFT"),
+        ],
+    );
+    for member in &cluster.members {
+        let behind = |matched| cluster.commit_index.saturating_sub(matched);
+        let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |n| n.to_string());
+        let this = if member.this { " (this)" } else { "" };
+        table.push([
+            member.member.to_string(),
+            format!("{}{this}", role_name(member)),
+            dash(&member.address),
+            yes_no(member.connected),
+            number(member.matched_index),
+            number(member.matched_index.map(behind)),
+            dash(&member.release),
+            member.certificate_days.map_or_else(|| dash(""), |days| days.to_string()),
+        ]);
+    }
+    table.render()
+}

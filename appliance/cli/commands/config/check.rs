@@ -1,0 +1,83 @@
+//! `holdfast config check`: reports the problems in a configuration file.
+
+use crate::cli::answer::{Answer, Exit, Fault, unsound};
+use crate::cli::render::{clean, clean_lines};
+use crate::common::plural::counted;
+use crate::common::preflight::{self, Checked};
+use crate::config::{ConfigError, Problem, Warning};
+use serde_json::json;
+use std::fmt::{Display, Write};
+use std::path::Path;
+
+/// The number of faults, and of warnings, that are printed as text. `--json` has the others.
+const FINDINGS_SHOWN: usize = 100;
+
+/// Reports a configuration file's errors and warnings, and the checks that could not be run on this
+/// machine.
+pub(super) fn run(path: &Path) -> Result<Answer, Fault> {
+    let Checked { config, findings, unchecked } = match preflight::check_member(path) {
+        Ok(checked) => checked,
+        Err(ConfigError::Invalid { problems, .. }) => {
+            let value = verdict(path, &problems, &[]);
+            return Ok(Answer::new(lines(path, &problems), &value)?.ending(Exit::Failure));
+        }
+        Err(error @ ConfigError::Unreadable { .. }) => return Err(unsound(&error)),
+    };
+    let (faults, warnings): (Vec<&Warning>, Vec<&Warning>) =
+        findings.iter().partition(|finding| finding.is_fault);
+    let problems = |all: &[&Warning]| all.iter().map(|it| it.problem.clone()).collect::<Vec<_>>();
+    let mut value = verdict(path, &problems(&faults), &problems(&warnings));
+    let shown = [&faults, &warnings].into_iter().flat_map(|all| all.iter().take(FINDINGS_SHOWN));
+    let mut shown: Vec<_> = shown.collect();
+    shown.sort();
+    let mut text = lines(path, &shown);
+    if let omitted @ 1.. = findings.len().saturating_sub(shown.len()) {
+        let _infallible = write!(text, "\nUse --json to see {}.", counted(omitted, "more finding"));
+    }
+    if !faults.is_empty() {
+        return Ok(Answer::new(text, &value)?.ending(Exit::Failure));
+    }
+    for what in &unchecked {
+        let _infallible = write!(text, "\n{}: not checked: {}", path.display(), clean(what));
+    }
+    let sound =
+        if unchecked.is_empty() { "sound" } else { "sound as far as this machine can check" };
+    if let Some(object) = value.as_object_mut().filter(|_| !unchecked.is_empty()) {
+        object.insert("unchecked".to_owned(), unchecked.into());
+    }
+    let (connections, targets) = config
+        .traffic
+        .as_ref()
+        .map_or((0, 0), |traffic| (traffic.connections.len(), traffic.targets.len()));
+    let text = format!(
+        "{text}\n{}: the configuration is {sound}. Member {} of {}, {}, {}.",
+        path.display(),
+        config.member.id,
+        config.cluster.members.len(),
+        counted(connections, "connection"),
+        counted(targets, "target")
+    );
+    Answer::new(text.trim_start().to_owned(), &value)
+}
+
+fn lines(path: &Path, findings: &[impl Display]) -> String {
+    let lines = findings.iter().map(|finding| format!("{}:{finding}\n", path.display()));
+    clean_lines(&lines.collect::<String>())
+}
+
+/// Builds the JSON result of `config check`. The `warnings` field is omitted if there are no
+/// warnings.
+fn verdict(path: &Path, problems: &[Problem], warnings: &[Problem]) -> serde_json::Value {
+    let list = |all: &[Problem]| all.iter().map(problem_json).collect::<Vec<_>>();
+    let mut value =
+        json!({ "file": path, "valid": problems.is_empty(), "problems": list(problems) });
+    if let Some(object) = value.as_object_mut().filter(|_| !warnings.is_empty()) {
+        object.insert("warnings".to_owned(), list(warnings).into());
+    }
+    value
+}
+
+fn problem_json(problem: &Problem) -> serde_json::Value {
+    let Problem { line, column, what, remedy } = problem;
+    json!({ "line": line, "column": column, "what": what, "remedy": remedy })
+}

@@ -1,0 +1,169 @@
+//! `holdfast drop-reasons` and `holdfast counters`: show the counters of the data path.
+
+use crate::cli::answer::{Answer, Fault, unsound};
+use crate::cli::render::{Width, clean, columns, duration, wrap};
+use crate::cli::request::{call, misunderstood};
+use crate::common::clock;
+use crate::common::stats::{self, Counter, Kind, Segment, StatsError};
+use crate::config::Config;
+use clap::Args;
+use holdfast_api::{DropReasons, DropReasonsRequest, RequestKind, ResponseKind};
+use serde_json::json;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+/// The source of the counters, and whether those that are zero are shown.
+#[derive(Debug, Args)]
+pub(super) struct DropReasonsArguments {
+    /// Include counters that are zero.
+    #[arg(long)]
+    all: bool,
+    /// Read the statistics file of the member with this configuration file, without contacting the
+    /// daemon.
+    #[arg(long, value_name = "FILE", conflicts_with = "segment")]
+    config: Option<PathBuf>,
+    /// Read this statistics file (the socket's path plus `.stats`), without contacting the daemon.
+    #[arg(long, value_name = "FILE")]
+    segment: Option<PathBuf>,
+}
+
+/// Shows the drop counters. They come from the daemon, or from its statistics file if the daemon
+/// does not respond or `--segment` or `--config` is given.
+pub(super) fn drop_reasons(
+    socket: &Path,
+    arguments: &DropReasonsArguments,
+    width: Width,
+) -> Result<Answer, Fault> {
+    let (mut reasons, note) = match (&arguments.segment, &arguments.config) {
+        (Some(segment), _) => from_segment(segment).map_err(unreadable)?,
+        (None, Some(file)) => {
+            let config = Config::load_own(file).map_err(|error| unsound(&error))?;
+            from_segment(&stats::path_beside(&config.member.socket)).map_err(unreadable)?
+        }
+        (None, None) => from_member(socket)?,
+    };
+    if !arguments.all {
+        reasons.reasons.retain(|reason| reason.packets > 0);
+    }
+    let mut answer = Answer::new(drop_table(&reasons, width), &reasons)?;
+    answer.notes.extend(note);
+    Ok(answer)
+}
+
+/// Shows the workers' counters other than drops. They are only in the statistics file, which stays
+/// current even while the daemon is busy.
+pub(super) fn counters(
+    socket: &Path,
+    arguments: &DropReasonsArguments,
+    width: Width,
+) -> Result<Answer, Fault> {
+    let path = match (&arguments.segment, &arguments.config) {
+        (Some(segment), _) => segment.clone(),
+        (None, Some(file)) => {
+            let config = Config::load_own(file).map_err(|error| unsound(&error))?;
+            stats::path_beside(&config.member.socket)
+        }
+        (None, None) => stats::path_beside(socket),
+    };
+    let segment = Segment::read(&path).map_err(unreadable)?;
+    let is_shown =
+        |counter: &&Counter| counter.kind == Kind::Metric && (arguments.all || counter.value > 0);
+    let shown: Vec<_> = segment.counters.iter().filter(is_shown).collect();
+    let rows: Vec<_> = shown
+        .iter()
+        .map(|counter| (counter.value, counter.name.as_str(), counter.description.as_str()))
+        .collect();
+    let list: Vec<_> = shown
+        .iter()
+        .map(|counter| {
+            let Counter { name, value, description, .. } = counter;
+            json!({ "name": name, "value": value, "description": description })
+        })
+        .collect();
+    let text =
+        if rows.is_empty() { "All counters are zero.".to_owned() } else { counts(&rows, width) };
+    let value = json!({
+        "workers": segment.workers,
+        "updated_unix_ms": segment.updated_unix_ms,
+        "counters": list,
+    });
+    let mut answer = Answer::new(text, &value)?;
+    // Show the file's age, because counters left by a dead daemon would look like an idle daemon.
+    answer.notes.push(origin(&path, &segment));
+    Ok(answer)
+}
+
+type Counts = (DropReasons, Option<String>);
+
+fn from_member(socket: &Path) -> Result<Counts, Fault> {
+    let fault = match call(socket, RequestKind::DropReasons(DropReasonsRequest {})) {
+        Ok(ResponseKind::DropReasons(reasons)) => return Ok((reasons, None)),
+        Ok(_) => misunderstood(),
+        Err(fault) => fault,
+    };
+    // If the fallback also fails, report the daemon's error, which is the one to fix.
+    from_segment(&stats::path_beside(socket)).map_err(|_| fault)
+}
+
+fn from_segment(path: &Path) -> Result<Counts, StatsError> {
+    let segment = Segment::read(path)?;
+    let note = origin(path, &segment);
+    Ok((segment.drop_reasons(), Some(note)))
+}
+
+fn origin(path: &Path, segment: &Segment) -> String {
+    let age_ms = clock::unix_ms().saturating_sub(segment.updated_unix_ms);
+    format!(
+        "read from the statistics file {}, last updated {} ago by process {}",
+        path.display(),
+        duration(age_ms),
+        segment.process
+    )
+}
+
+fn unreadable(error: StatsError) -> Fault {
+    let next_action = match &error {
+        StatsError::Unreadable { source, .. } if source.kind() == ErrorKind::NotFound => {
+            "start holdfastd, which creates the statistics file, or check the path (--segment, --socket or \
+             member.socket)"
+        }
+        StatsError::Unreadable { .. } => "check the file's permissions",
+        StatsError::NotASegment(_) => {
+            "use the statistics file, whose path is that of the control socket plus .stats"
+        }
+        StatsError::Version { .. } => "use the same release of holdfast and holdfastd",
+        StatsError::Damaged { .. } => "restart holdfastd to create a new statistics file",
+    };
+    Fault::failure(error, next_action)
+}
+
+/// Renders the drop reasons with their descriptions, the most frequent first.
+fn drop_table(list: &DropReasons, width: Width) -> String {
+    if list.reasons.is_empty() {
+        return "No packet was dropped.".to_owned();
+    }
+    let mut reasons: Vec<_> = list.reasons.iter().collect();
+    reasons.sort_by_key(|reason| std::cmp::Reverse(reason.packets));
+    let rows: Vec<_> = reasons
+        .iter()
+        .map(|reason| (reason.packets, reason.name.as_str(), reason.description.as_str()))
+        .collect();
+    counts(&rows, width)
+}
+
+/// Renders counters, each given as its value, name and description.
+fn counts(rows: &[(u64, &str, &str)], width: Width) -> String {
+    let name_columns = rows.iter().map(|(_, name, _)| columns(name)).max().unwrap_or(0);
+    let count_columns = rows.iter().map(|(count, ..)| count.to_string().len()).max().unwrap_or(0);
+    // Descriptions are wrapped, not truncated.
+    let indent = count_columns.saturating_add(name_columns).saturating_add(4);
+    let room = width.room(indent).max(16);
+    let mut shown = String::new();
+    for (count, name, description) in rows {
+        let sentence = wrap(&clean(description), room, usize::MAX);
+        shown.push_str(&format!("{count:>count_columns$}  {:<name_columns$}  ", clean(name)));
+        shown.push_str(&sentence.join(&format!("\n{:indent$}", "")));
+        shown.push('\n');
+    }
+    shown
+}

@@ -1,0 +1,83 @@
+//! `holdfast doctor`: checks the local machine and its daemon for problems.
+
+use crate::cli::answer::{Answer, Fault, unsound};
+use crate::cli::host_setup::{self, Finding, Verdict};
+use crate::cli::render::clean_lines;
+use crate::cli::request::{self, call};
+use crate::common::clock;
+use crate::config::Config;
+use holdfast_api::{Problem, ResponseKind};
+use serde_json::json;
+use std::path::Path;
+
+/// Checks this host against the member's configuration, and adds the problems that the running
+/// daemon reports.
+pub(super) fn run(socket: &Path, file: &Path) -> Result<Answer, Fault> {
+    let config = Config::load_own(file).map_err(|error| unsound(&error))?;
+    // The checks need only the member's own sections, so a fault in the shared sections is one
+    // finding among others.
+    let mut findings = Vec::from_iter(Config::load(file).err().map(|error| Finding {
+        check: "configuration",
+        verdict: Verdict::Fault,
+        what: error.to_string(),
+        remedy: format!("fix the file, then run: holdfast config check {}", file.display()),
+    }));
+    findings.extend(host_setup::examine(file, &config, Path::new("/"), clock::unix_ms()));
+    findings.extend(of_member(socket));
+    let line = |it: &Finding| {
+        let remedy = if it.remedy.is_empty() {
+            String::new()
+        } else {
+            format!("\n        Fix: {}", it.remedy)
+        };
+        format!("{:6}  {}: {}{remedy}\n", it.verdict.name(), check_label(it.check), it.what)
+    };
+    let text: String = findings.iter().map(line).collect();
+    let object = |it: &Finding| json!({ "check": it.check, "verdict": it.verdict.name(), "what": it.what, "remedy": it.remedy });
+    let value: Vec<_> = findings.iter().map(object).collect();
+    let answer = Answer::new(clean_lines(&text), &value)?;
+    let is_well = findings.iter().all(|it| it.verdict != Verdict::Fault);
+    Ok(answer.degraded_unless(is_well))
+}
+
+/// Returns the label of a check in text output. The JSON keeps the released names.
+fn check_label(check: &str) -> &str {
+    match check {
+        "cards" => "NICs",
+        "processors" => "CPUs",
+        "memory nodes" => "NUMA",
+        "memory" => "hugepages",
+        "start" => "autostart",
+        other => other,
+    }
+}
+
+/// Returns the problems that the daemon reports, such as a gateway that does not respond.
+fn of_member(socket: &Path) -> Vec<Finding> {
+    let of = |problem: &Problem| Finding {
+        check: "member",
+        verdict: Verdict::Fault,
+        what: problem.what.clone(),
+        remedy: problem.next_action.clone(),
+    };
+    match call(socket, request::STATUS) {
+        Ok(ResponseKind::Status(status)) if !status.problems.is_empty() => {
+            status.problems.iter().map(of).collect()
+        }
+        Ok(_) => vec![Finding {
+            check: "member",
+            verdict: Verdict::Well,
+            what: "holdfastd reports no problems".to_owned(),
+            remedy: String::new(),
+        }],
+        Err(_) => vec![Finding {
+            check: "member",
+            verdict: Verdict::Advice,
+            what:
+                "holdfastd is not running, or you do not have permission to use its control socket"
+                    .to_owned(),
+            remedy: "run `systemctl enable --now holdfastd`, or run this command as root"
+                .to_owned(),
+        }],
+    }
+}

@@ -1,0 +1,214 @@
+//! `holdfast store`: lists the replicated SA records, and checks the Raft log on disk.
+
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::lists::{Screen, View};
+use crate::cli::render::{Column, Table, Width, clean, duration};
+use crate::cli::request::{call, misunderstood};
+use crate::common::plural::{counted, counted_irregular};
+use crate::common::programs::examples;
+use crate::common::store;
+use clap::{Args, Subcommand};
+use holdfast_api::{
+    Named, RecordKind, RecordReadiness, RequestKind, ResponseKind, StoreList, StoreListRequest,
+    StoreRecord,
+};
+use serde_json::json;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum StoreCommand {
+    /// List the replicated SA records that a standby needs for a failover.
+    ///
+    /// Each IKE SA and each Child SA has a record, and a relation record links a Child SA to its
+    /// IKE SA. A record is `ready` if the current owner has written it, `inherited` if it is still
+    /// from a previous owner, `pending` while its SA is re-established, and `failed` if its SA was
+    /// lost. Keys are never shown. The exit code is 3 if the cluster is not ready for a failover or
+    /// a record has failed.
+    #[command(after_help = examples!["holdfast store list", "holdfast store list --where readiness=failed"])]
+    List(StoreListArguments),
+    /// Check the Raft log of a stopped member for damage, without changing it.
+    #[command(after_help = examples!["holdfast store check /var/lib/holdfast"])]
+    Check {
+        /// The member's data directory.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct StoreListArguments {
+    /// The common address (cluster VIP) whose records to list.
+    #[arg(long, alias = "vip", value_name = "ADDRESS")]
+    address: Option<Ipv4Addr>,
+    #[command(flatten)]
+    view: View,
+}
+
+/// Runs a `holdfast store` subcommand.
+pub(super) fn run(
+    socket: &Path,
+    command: StoreCommand,
+    width: Width,
+    screen: &mut Screen<'_>,
+) -> Result<Answer, Fault> {
+    match command {
+        StoreCommand::List(arguments) => {
+            arguments.view.show(screen, || list(socket, &arguments, width))
+        }
+        StoreCommand::Check { folder } => check_store(&folder),
+    }
+}
+
+fn list(socket: &Path, arguments: &StoreListArguments, width: Width) -> Result<Answer, Fault> {
+    let address = arguments.address.map(|address| address.to_string()).unwrap_or_default();
+    let limit = arguments.view.daemon_limit();
+    let request = StoreListRequest { address, limit, ..StoreListRequest::default() };
+    let ResponseKind::StoreList(mut list) = call(socket, RequestKind::StoreList(request))? else {
+        return Err(misunderstood());
+    };
+    // An IKE SA has no inbound SPI, so it sorts before its Child SAs.
+    list.records.sort_by_key(|record| (record.ike_spi, record.inbound_spi, record.kind));
+    let is_healthy = list.takeover_ready && list.failed == 0;
+    let picked = arguments.view.pick_records(&mut list);
+    Ok(picked.complete(Answer::new(store_list(&list, width), &list)?).degraded_unless(is_healthy))
+}
+
+/// Renders the replicated records of one common address (cluster VIP).
+fn store_list(list: &StoreList, width: Width) -> String {
+    let mut text = head(list);
+    if !list.records.is_empty() {
+        text.push('\n');
+        text.push_str(&table(list, width));
+    }
+    text.push_str(&summary(list));
+    if !list.refused_changes.is_empty() {
+        let mut table = Table::new(
+            width,
+            &[Column::Number("COUNT"), Column::Text("REASON FOR REFUSED CHANGES")],
+        );
+        for refusal in &list.refused_changes {
+            table.push([refusal.count.to_string(), refusal.reason.clone()]);
+        }
+        text.push_str("\n\n");
+        text.push_str(&table.render());
+    }
+    text
+}
+
+fn head(list: &StoreList) -> String {
+    let owner = list.owner.as_ref().map_or_else(
+        || "none".to_owned(),
+        |owner| format!("member {} (epoch {})", owner.member, owner.epoch),
+    );
+    let lag = match (list.follows, list.lag_entries) {
+        (false, _) => "possibly stale (no Raft leader)".to_owned(),
+        (true, 0) => "up to date".to_owned(),
+        (true, lag) => format!("{} behind", counted_irregular(lag, "entry", "entries")),
+    };
+    let ready = if list.takeover_ready { "ready" } else { "not ready" };
+    format!(
+        "Address      {}\nOwner        {owner}\nReported by  member {}, at log entry {}, {lag}\n\
+         Failover     {ready}: {}\n",
+        clean(&list.common_address),
+        list.member,
+        list.applied_index,
+        clean(&list.takeover_reason),
+    )
+}
+
+fn table(list: &StoreList, width: Width) -> String {
+    let mut table = Table::new(
+        width,
+        &[
+            Column::Key("RECORD"),
+            Column::Key("SPI"),
+            Column::Key("IKE SPI"),
+            Column::WideText("MODE"),
+            Column::WideText("CONNECTION"),
+            Column::WideText("PEER"),
+            Column::Number("OWNER"),
+            Column::WideNumber("INCARNATION"),
+            Column::Number("EPOCH"),
+            Column::Key("STATE"),
+            Column::Text("REASON"),
+        ],
+    );
+    for record in &list.records {
+        table.push(row(record));
+    }
+    table.render()
+}
+
+fn row(record: &StoreRecord) -> [String; 11] {
+    let kind = RecordKind::try_from(record.kind).ok();
+    let readiness = RecordReadiness::try_from(record.readiness);
+    let (spi, of) = match kind {
+        Some(RecordKind::IkeSa) => (format!("{:016x}", record.ike_spi), "-".to_owned()),
+        _ => (format!("{:08x}", record.inbound_spi), format!("{:016x}", record.ike_spi)),
+    };
+    let kept = |keep_ms| format!("{}; kept for {}", record.reason, duration(keep_ms));
+    [
+        kind.map_or("unknown", RecordKind::name).to_owned(),
+        spi,
+        of,
+        if record.mode.is_empty() { "-".to_owned() } else { record.mode.clone() },
+        record.connection.clone(),
+        if record.peer.is_empty() { "-".to_owned() } else { record.peer.clone() },
+        record.owner_member.to_string(),
+        record.owner_incarnation.to_string(),
+        record.epoch.to_string(),
+        readiness.map_or("unknown", RecordReadiness::name).to_owned(),
+        if record.reason.is_empty() { "-".to_owned() } else { kept(record.keep_ms) },
+    ]
+}
+
+fn summary(list: &StoreList) -> String {
+    let (ike_sas, child_sas) = (list.ike_sas, list.child_sas);
+    if ike_sas == 0 && child_sas == 0 {
+        return "No records.".to_owned();
+    }
+    format!(
+        "{} and {}; records: {} inherited, {} pending, {} failed.",
+        counted(ike_sas, "IKE SA"),
+        counted(child_sas, "Child SA"),
+        list.inherited,
+        list.pending,
+        list.failed,
+    )
+}
+
+/// Checks the Raft log of a stopped member.
+fn check_store(folder: &Path) -> Result<Answer, Fault> {
+    let checked = store::check(folder).map_err(|error| {
+        Fault::failure(error, "check the path and make sure that holdfastd is stopped; if the log is damaged, replace the member with `holdfast cluster replace`")
+    })?;
+    let torn = checked.torn_tail.is_some();
+    let mut text = if checked.files == 0 {
+        format!(
+            "{}: no Raft log found. No member has run here yet, or this is not a member's data directory.",
+            folder.display()
+        )
+    } else {
+        format!(
+            "{}: the Raft log is intact. The daemon last ran as incarnation {}. The log has {}, with a snapshot up to entry {} and {} after the snapshot.",
+            folder.display(),
+            checked.incarnation,
+            counted(checked.files, "file"),
+            checked.snapshot_index,
+            counted_irregular(checked.entries, "entry", "entries")
+        )
+    };
+    if torn {
+        text.push_str("\nThe last write is incomplete and will be discarded at the next start. It was never acknowledged, so no data is lost.");
+    }
+    let value = json!({
+        "folder": folder,
+        "incarnation": checked.incarnation,
+        "files": checked.files,
+        "snapshot_index": checked.snapshot_index,
+        "entries": checked.entries,
+        "torn_tail": torn,
+    });
+    Answer::new(text, &value)
+}

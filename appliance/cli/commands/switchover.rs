@@ -1,0 +1,19 @@
+//! `holdfast switchover`: moves the common address and all tunnels to another member.
+
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::request;
+use clap::Args;
+use holdfast_api::{Handover, RequestKind};
+use std::path::Path;
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(super) struct HandoverArguments {
+    /// The ID of the new owner. By default, the ready standby with the highest `preference` is
+    /// chosen.
+    #[arg(long, value_name = "ID")]
+    to: Option<u64>,
+}
+
+pub(super) fn run(socket: &Path, arguments: HandoverArguments) -> Result<Answer, Fault> {
+    request::command(socket, RequestKind::Handover(Handover { to: arguments.to }))
+}

@@ -1,0 +1,238 @@
+//! `holdfast target`: lists, drains and configures the targets (backend servers).
+
+use crate::cli::answer::{Answer, Fault};
+use crate::cli::lists::{Screen, View};
+use crate::cli::render::{Column, Table, Width, dash, duration, shown_value};
+use crate::cli::request::{self, call, misunderstood};
+use crate::cli::settings::{Trial, entry_of, fetch, present, put, remove, seconds, set_others};
+use crate::common::pki::{self, PkiError};
+use crate::common::programs::examples;
+use clap::{Args, Subcommand};
+use holdfast_api::{
+    RequestKind, ResponseKind, Target, TargetDrain, TargetList, TargetListRequest, TargetSet,
+};
+use serde_json::json;
+use std::fmt::Write;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum TargetCommand {
+    /// List the targets with their state, health and number of flows.
+    ///
+    /// OWNER ACK shows whether the target's holdfast-target agent has acknowledged the current
+    /// owner. HEALTH shows whether the target's services respond. A dash means that the value is
+    /// not known.
+    #[command(after_help = examples!["holdfast target list", "holdfast target list --sort -flows --watch"])]
+    List(View),
+    /// Stop sending new flows to a target. Existing flows continue.
+    #[command(after_help = examples!["holdfast target drain web1", "holdfast target drain web1 --deadline 5m"])]
+    Drain {
+        /// The target's name.
+        name: String,
+        /// Move the remaining flows to other targets after this time, such as 90s, 5m or 1h. This
+        /// resets TCP connections.
+        #[arg(long, value_name = "TIME", value_parser = seconds)]
+        deadline: Option<u32>,
+    },
+    /// Resume sending new flows to a drained target.
+    #[command(after_help = examples!["holdfast target undrain web1"])]
+    Undrain {
+        /// The target's name.
+        name: String,
+    },
+    /// Add or update a target on all members. Omitted options keep their values.
+    #[command(after_help = examples![
+        "holdfast target add web3 192.0.2.13",
+        "holdfast target add web3 192.0.2.13 --weight 2 --set delivery=gue",
+    ])]
+    Add(NewTarget),
+    /// Remove a target from all members. Its flows move to other targets.
+    #[command(after_help = examples!["holdfast target remove web3"])]
+    Remove {
+        /// The target's name.
+        name: String,
+    },
+    /// Set a target's load-balancing weight, which is its share of new flows.
+    #[command(after_help = examples!["holdfast target weight web1 3"])]
+    Weight {
+        /// The target's name.
+        name: String,
+        /// The new weight, from 1 to 100, relative to the other targets.
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
+        weight: u32,
+    },
+    /// Issue the certificate that the holdfast-target agent uses to authenticate to the cluster.
+    #[command(after_help = examples!["holdfast target certificate web1 --dir lab/authority --cluster lab"])]
+    Certificate(CertificateArguments),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CertificateArguments {
+    /// The target's name, as in the members' configuration.
+    name: String,
+    /// The directory with the cluster's ca.pem and ca.key. The new files are written there, and no
+    /// file is overwritten.
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// The cluster name to put in the certificates.
+    #[arg(long, default_value = "holdfast")]
+    cluster: String,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct NewTarget {
+    /// The target's name.
+    name: String,
+    /// The target's IP address on the inside network.
+    address: std::net::IpAddr,
+    /// The target's share of new flows, from 1 to 100. A new target has weight 1 by default.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
+    weight: Option<u32>,
+    /// Set any other `[[target]]` option, such as `delivery=gue`. May be repeated.
+    #[arg(long = "set", value_name = "OPTION=VALUE")]
+    others: Vec<String>,
+}
+
+/// Runs a `holdfast target` subcommand.
+pub(super) fn run(
+    socket: &Path,
+    command: TargetCommand,
+    width: Width,
+    screen: &mut Screen<'_>,
+) -> Result<Answer, Fault> {
+    let set = |name, draining| {
+        request::command(socket, RequestKind::TargetSet(TargetSet { name, draining }))
+    };
+    match command {
+        TargetCommand::List(view) => view.show(screen, || list(socket, &view, width)),
+        TargetCommand::Drain { name, deadline: None } => set(name, true),
+        TargetCommand::Drain { name, deadline: Some(deadline_s) } => {
+            request::command(socket, RequestKind::TargetDrain(TargetDrain { name, deadline_s }))
+        }
+        TargetCommand::Undrain { name } => set(name, false),
+        TargetCommand::Add(target) => add_target(socket, &target),
+        TargetCommand::Remove { name } => remove(socket, "target", &name, &Trial::none()),
+        TargetCommand::Weight { name, weight } => set_weight(socket, &name, weight),
+        TargetCommand::Certificate(arguments) => issue_certificate(&arguments),
+    }
+}
+
+fn list(socket: &Path, view: &View, width: Width) -> Result<Answer, Fault> {
+    let ResponseKind::TargetList(mut list) =
+        call(socket, RequestKind::TargetList(TargetListRequest {}))?
+    else {
+        return Err(misunderstood());
+    };
+    let picked = view.pick_rows(&mut list.targets, "target");
+    Ok(picked.complete(Answer::new(target_list(&list, width), &list)?))
+}
+
+/// Adds or updates a target.
+fn add_target(socket: &Path, target: &NewTarget) -> Result<Answer, Fault> {
+    let mut entry = present(socket, "target", &target.name)?;
+    entry.insert("address".to_owned(), target.address.to_string().into());
+    if let Some(weight) = target.weight {
+        entry.insert("weight".to_owned(), i64::from(weight).into());
+    }
+    set_others("target", &mut entry, &target.others)?;
+    put(socket, "target", &target.name, entry, &Trial::none())
+}
+
+/// Sets a target's load-balancing weight.
+fn set_weight(socket: &Path, name: &str, weight: u32) -> Result<Answer, Fault> {
+    let mut entry = entry_of(&fetch(socket, false)?, "target", name)?;
+    entry.insert("weight".to_owned(), i64::from(weight).into());
+    put(socket, "target", name, entry, &Trial::none())
+}
+
+/// Issues a target's certificate.
+fn issue_certificate(arguments: &CertificateArguments) -> Result<Answer, Fault> {
+    let CertificateArguments { name, dir, cluster } = arguments;
+    let files = pki::issue_target(dir, cluster, name).map_err(|error| {
+        let kind = match &error {
+            PkiError::File { source, .. } => Some(source.kind()),
+            _ => None,
+        };
+        let next_action = match kind {
+            Some(ErrorKind::AlreadyExists) => {
+                "move the old files away; existing files are never overwritten"
+            }
+            Some(ErrorKind::NotFound) => {
+                "set --dir to the directory with the cluster's ca.pem and ca.key"
+            }
+            _ => "check --dir and the target's name",
+        };
+        Fault::failure(error, next_action)
+    })?;
+    let mut text = String::new();
+    for file in &files {
+        let _infallible = writeln!(text, "Wrote {}", file.display());
+    }
+    text.push_str("\nCopy ca.pem and these two files to the target. Copy no other file.\n");
+    Answer::new(text, &json!({ "target": name, "files": files }))
+}
+
+/// Renders the table of targets and their states.
+fn target_list(list: &TargetList, width: Width) -> String {
+    if list.targets.is_empty() {
+        return "No targets are configured. Add one with `holdfast target add`.".to_owned();
+    }
+    let mut table = Table::new(
+        width,
+        &[
+            Column::Text("NAME"),
+            Column::Key("ADDRESS"),
+            Column::Number("WEIGHT"),
+            Column::Key("STATE"),
+            Column::WideText("MAC"),
+            Column::Key("DELIVERY"),
+            Column::Text("OWNER ACK"),
+            Column::Text("HEALTH"),
+            Column::Number("FLOWS"),
+        ],
+    );
+    for target in &list.targets {
+        let state = match (target.mac.is_empty(), target.draining, target.open) {
+            (true, true, _) => "down, draining",
+            (true, false, _) => "down",
+            (false, true, _) => "draining",
+            (false, false, true) => "up",
+            (false, false, false) => "no new flows",
+        };
+        let state = match target.drain_deadline_s {
+            None => state.to_owned(),
+            Some(0) => state.replace("draining", "drained"),
+            Some(left_s) => format!("{state}, {} left", duration(left_s.saturating_mul(1_000))),
+        };
+        table.push([
+            target.name.clone(),
+            target.address.clone(),
+            target.weight.to_string(),
+            state,
+            dash(&target.mac),
+            shown_value("delivery", &target.delivery).to_owned(),
+            notice(target),
+            health(target),
+            target.connections.to_string(),
+        ]);
+    }
+    table.render()
+}
+
+/// Returns the OWNER ACK cell, which shows whether the target has acknowledged the current owner.
+fn notice(target: &Target) -> String {
+    match (target.notice.as_str(), target.epoch, target.waiting_ms) {
+        ("acknowledged", Some(epoch), _) => format!("epoch {epoch}"),
+        ("refused", Some(epoch), _) => format!("refused, knows epoch {epoch}"),
+        ("pending", _, Some(waiting_ms)) => format!("pending for {}", duration(waiting_ms)),
+        ("absent", ..) => dash(""),
+        (other, ..) => other.to_owned(),
+    }
+}
+
+fn health(target: &Target) -> String {
+    let Some(healthy) = target.healthy else { return dash("") };
+    let health = if healthy { "ok" } else { "failing" };
+    target.load_percent.map_or_else(|| health.into(), |load| format!("{health}, load {load}%"))
+}
