@@ -134,11 +134,11 @@ pub enum BootstrapError {
 /// # Errors
 /// Fails if the system provides no random numbers.
 pub fn generate_psk() -> Result<Zeroizing<String>, BootstrapError> {
-    let mut octets = Zeroizing::new([0; KEY_LETTERS]);
-    getrandom::fill(&mut *octets)
+    let mut bytes = Zeroizing::new([0; KEY_LETTERS]);
+    getrandom::fill(&mut *bytes)
         .map_err(|error| file(Path::new("/dev/urandom"))(io::Error::other(error)))?;
     let letter = |octet: &u8| char::from(LETTERS[usize::from(octet % 32)]);
-    Ok(Zeroizing::new(octets.iter().map(letter).collect()))
+    Ok(Zeroizing::new(bytes.iter().map(letter).collect()))
 }
 
 /// Creates `folder` with all files for `plan`, and returns any warnings about the configuration.
@@ -208,7 +208,7 @@ fn equip(
 /// Loads every member's file as the daemon will, and returns the warnings.
 fn read_again(plan: &Plan, draft: &Path) -> Result<Vec<String>, BootstrapError> {
     let mut doubts = Vec::new();
-    let said = |problem: &Problem| {
+    let output = |problem: &Problem| {
         let Problem { what, remedy, .. } = problem;
         // Remove the temporary directory from paths, because it no longer exists when the message
         // is read.
@@ -219,11 +219,11 @@ fn read_again(plan: &Plan, draft: &Path) -> Result<Vec<String>, BootstrapError> 
         match Config::load(&draft.join(&member.name).join("holdfast.toml")) {
             // All members have the same warnings, except witnesses.
             Ok(config) if doubts.is_empty() => {
-                doubts = config.warnings.iter().map(|warning| said(&warning.problem)).collect();
+                doubts = config.warnings.iter().map(|warning| output(&warning.problem)).collect();
             }
             Ok(_) => {}
             Err(ConfigError::Invalid { problems, .. }) => {
-                let lines: Vec<_> = problems.iter().map(said).collect();
+                let lines: Vec<_> = problems.iter().map(output).collect();
                 return Err(BootstrapError::Unsound(lines.join("\n")));
             }
             Err(ConfigError::Unreadable { path, source }) => return Err(file(&path)(source)),

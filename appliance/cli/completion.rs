@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The timeout for fetching names from the daemon after the user presses Tab.
-const PATIENCE: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The arguments that complete to names: the subcommand path, the argument, and the list that holds
 /// the names.
@@ -53,7 +53,7 @@ impl List {
     fn names(self) -> Vec<CompletionCandidate> {
         let ask = || {
             let mut member =
-                Client::connect(Path::new(crate::config::SOCKET_DEFAULT), PATIENCE).ok()?;
+                Client::connect(Path::new(crate::config::SOCKET_DEFAULT), TIMEOUT).ok()?;
             let question = RequestKind::Settings(SettingsRequest { with_keys: false });
             match member.call(question).ok()? {
                 ResponseKind::Settings(settings) => Some(settings.settings),

@@ -154,7 +154,7 @@ impl fmt::Display for Step {
 pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
     let Some(traffic) = &config.traffic else { return Ok(Vec::new()) };
     let mut steps = more_pages(traffic, root);
-    let addresses: Vec<String> = cards_of(traffic).collect();
+    let addresses: Vec<String> = nics_of(traffic).collect();
     steps.extend(nics::hand_over(root, &addresses)?);
     Ok(steps)
 }
@@ -162,7 +162,7 @@ pub fn plan(config: &Config, root: &Path) -> Result<Vec<Step>, HostError> {
 /// Describes what the configured NICs need and no step can provide, such as firmware.
 #[must_use]
 pub fn missing_firmware(config: &Config, root: &Path) -> Vec<String> {
-    let cards = config.traffic.iter().flat_map(cards_of);
+    let cards = config.traffic.iter().flat_map(nics_of);
     cards
         .filter(|address| nics::lacks_firmware(root, address))
         .map(|address| {
@@ -175,7 +175,7 @@ pub fn missing_firmware(config: &Config, root: &Path) -> Vec<String> {
 }
 
 /// Returns the PCI addresses of the NICs behind both ports. A shared port is counted once.
-fn cards_of(traffic: &Traffic) -> impl Iterator<Item = String> {
+fn nics_of(traffic: &Traffic) -> impl Iterator<Item = String> {
     let outside = nics::addresses_of(&traffic.outside.device);
     let is_shared = traffic.outside.shares_device_with(&traffic.inside);
     let inside = (!is_shared).then(|| nics::addresses_of(&traffic.inside.device));

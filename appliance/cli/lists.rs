@@ -4,7 +4,7 @@
 //! list. Columns are named as in the `--json` output.
 
 use super::answer::{Answer, Fault};
-use super::render::{Width, shown_value};
+use super::render::shown_value;
 use crate::common::plural::counted;
 use clap::Args;
 use holdfast_api::{FlowList, SaList, StoreList};

@@ -193,15 +193,15 @@ pub(super) fn read_input(file: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8
 
 /// Reads a pre-shared key from a file or standard input, and rejects an empty key.
 pub(super) fn read_key(file: &Path) -> Result<Zeroizing<Vec<u8>>, Fault> {
-    let octets = read_octets(file)?;
-    if octets.trim_ascii().is_empty() {
+    let bytes = read_octets(file)?;
+    if bytes.trim_ascii().is_empty() {
         let what = format_args!("the key file {} is empty", file.display());
         return Err(Fault::failure(
             what,
             "put the pre-shared key in the file; nothing was changed",
         ));
     }
-    Ok(octets)
+    Ok(bytes)
 }
 
 pub(super) fn fetch(socket: &Path, with_keys: bool) -> Result<Settings, Fault> {

@@ -28,7 +28,7 @@ fn new_cluster(folder: &Path, words: &str) -> Ran {
     let folder = folder.to_str().unwrap();
     let words = ["holdfast", "cluster", "new", folder].into_iter().chain(words.split_whitespace());
     let exit = run(words, &mut out, &mut stderr);
-    let text = |octets| String::from_utf8(octets).unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
     Ran { exit, out: text(out), stderr: text(stderr) }
 }
 
@@ -123,8 +123,11 @@ fn cluster_new_supports_witnesses_and_per_member_ports() {
     let words =
         format!("{WORDS} --witness m2 --name home --ports m3=net_tap0,iface=a,net_tap1,iface=b");
     let (_home, lab, ran) = lab(&format!("{words} --json"));
-    let said: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
-    assert_eq!((&said["cluster"], &said["members"][1]["witness"]), (&"home".into(), &true.into()));
+    let output: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
+    assert_eq!(
+        (&output["cluster"], &output["members"][1]["witness"]),
+        (&"home".into(), &true.into())
+    );
     assert!(load(&lab.join("m2")).is_witness() && !lab.join("m2/road.psk").exists());
     let third = load(&lab.join("m3"));
     assert_eq!(third.cluster.members[1].role, Role::Witness);

@@ -281,7 +281,7 @@ impl<'a> Recording<'a> {
         let _complete = self.sink.write(&self.blocks.take());
         let packets: u64 = self.written.iter().sum();
         match end {
-            End::Wanted | End::Closed => self.account(packets, place),
+            End::Wanted | End::Closed => self.summary(packets, place),
             End::Unwritable(error) => Err(Fault::failure(
                 format_args!("cannot write to {place}: {error}"),
                 format!(
@@ -300,7 +300,7 @@ impl<'a> Recording<'a> {
         }
     }
 
-    fn account(&self, packets: u64, place: &str) -> Result<Answer, Fault> {
+    fn summary(&self, packets: u64, place: &str) -> Result<Answer, Fault> {
         let missed: u64 = self.interfaces.iter().map(|interface| interface.missed).sum();
         let value = json!({
             "file": place,

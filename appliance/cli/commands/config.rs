@@ -146,8 +146,9 @@ pub(super) fn run(socket: &Path, command: ConfigCommand, width: Width) -> Result
         ConfigCommand::Rollback { revision, trial } => {
             let before = fetch(socket, false)?;
             let revision = revision.unwrap_or(before.revision.saturating_sub(1));
-            let wish = ChangeSettings { back_to: Some(revision), ..ChangeSettings::default() };
-            let answer = change(socket, wish, &trial, &format!("rollback to revision {revision}"))?;
+            let request = ChangeSettings { back_to: Some(revision), ..ChangeSettings::default() };
+            let answer =
+                change(socket, request, &trial, &format!("rollback to revision {revision}"))?;
             Ok(Answer { notes: crls::warnings_since(socket, &as_map(&before)), ..answer })
         }
     }
@@ -159,8 +160,8 @@ fn read_desired_config(file: &Path) -> Result<SettingMap, Fault> {
     if file != Path::new("-") {
         return Document::load_proposed(file).map_err(|error| unsound(&error));
     }
-    let octets = read_input(file, CONFIG_BYTES_MAX)?;
-    let text = std::str::from_utf8(&octets)
+    let bytes = read_input(file, CONFIG_BYTES_MAX)?;
+    let text = std::str::from_utf8(&bytes)
         .map_err(|_| Fault::failure("standard input is not UTF-8", "save the text as UTF-8"))?;
     Document::parse_proposed(text, Path::new(".")).map_err(|problems| {
         let lines: Vec<_> = problems.iter().map(|problem| format!("-:{problem}")).collect();

@@ -7,7 +7,7 @@
 
 use crate::cli::answer::{Answer, Fault};
 use crate::cli::lists::Screen;
-use crate::cli::render::{self, Width, clean_lines};
+use crate::cli::render::{TERMINAL_COLUMNS, Width, clean_lines};
 use crate::cli::request;
 use holdfast_api::ResponseKind;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -36,13 +36,13 @@ To change the management address, type one of these commands:
 
 /// A command typed at the console.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Wish {
+enum ConsoleCommand {
     Set { network: String, interface: Option<String> },
     Undo,
     Look,
 }
 
-impl Wish {
+impl ConsoleCommand {
     fn parse(line: &str) -> Result<Self, String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words.as_slice() {
@@ -96,13 +96,13 @@ pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Result<Answer, Faul
     loop {
         let (member, addresses) = (member(socket), addresses());
         // Redraw only after a change, so that a logged serial port is not flooded.
-        let outline = Some((outline(&member), addresses.clone()));
-        if outline != shown {
+        let without_digits = Some((without_digits(&member), addresses.clone()));
+        if without_digits != shown {
             let text = format!("{CLEAR}{member}\n\n{addresses}\n\n{HELP}{note}> ");
             if write!(screen.out, "{text}").and_then(|()| screen.out.flush()).is_err() {
                 return Err(Fault::failure("cannot write to the console", ""));
             }
-            shown = outline;
+            shown = without_digits;
         }
         let stdin = io::stdin();
         let ready = poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Some(&REFRESH));
@@ -113,14 +113,14 @@ pub(super) fn run(socket: &Path, screen: &mut Screen<'_>) -> Result<Answer, Faul
         if stdin.lock().take(LINE_BYTES_MAX).read_line(&mut line).unwrap_or(0) == 0 {
             return Answer::new(String::new(), &());
         }
-        let done = Wish::parse(&line).and_then(|wish| carry_out(&wish));
+        let done = ConsoleCommand::parse(&line).and_then(|typed_command| execute(&typed_command));
         note = done.unwrap_or_else(|error| format!("{error}\n"));
         shown = None;
     }
 }
 
 /// Removes all digits, so that advancing times do not count as a change of the screen.
-fn outline(text: &str) -> String {
+fn without_digits(text: &str) -> String {
     text.chars().filter(|c| !c.is_ascii_digit()).collect()
 }
 
@@ -128,7 +128,7 @@ fn outline(text: &str) -> String {
 fn member(socket: &Path) -> String {
     match request::call(socket, request::STATUS) {
         Ok(ResponseKind::Status(status)) => {
-            let sheet = render::status(&status, Width::Terminal(render::TERMINAL_COLUMNS));
+            let sheet = super::status::screen(&status, Width::Terminal(TERMINAL_COLUMNS));
             sheet.lines().take(STATUS_LINES).collect::<Vec<_>>().join("\n")
         }
         Ok(_) => String::new(),
@@ -144,14 +144,14 @@ fn addresses() -> String {
     if told.is_empty() { "This machine has no IP address.".to_owned() } else { told }
 }
 
-fn carry_out(wish: &Wish) -> Result<String, String> {
-    match wish {
-        Wish::Look => return Ok(String::new()),
-        Wish::Undo => match fs::remove_file(FILE) {
+fn execute(typed_command: &ConsoleCommand) -> Result<String, String> {
+    match typed_command {
+        ConsoleCommand::Look => return Ok(String::new()),
+        ConsoleCommand::Undo => match fs::remove_file(FILE) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             removed => removed.map_err(|error| format!("Cannot remove {FILE}: {error}"))?,
         },
-        Wish::Set { network, interface } => {
+        ConsoleCommand::Set { network, interface } => {
             let interface = match interface {
                 Some(name) => name.clone(),
                 None => only_nic(Path::new("/sys/class/net"))?,
@@ -172,11 +172,11 @@ fn carry_out(wish: &Wish) -> Result<String, String> {
 /// Returns the name of the kernel's only NIC, or an error if there is none or several. NICs bound
 /// to DPDK are not listed.
 fn only_nic(folder: &Path) -> Result<String, String> {
-    let cards = fs::read_dir(folder)
+    let nics = fs::read_dir(folder)
         .map_err(|error| format!("Cannot read {}: {error}", folder.display()))?;
-    let cards = cards.flatten().filter(|card| card.path().join("device").exists());
+    let nics = nics.flatten().filter(|nic| nic.path().join("device").exists());
     let mut names: Vec<_> =
-        cards.map(|card| card.file_name().to_string_lossy().into_owned()).collect();
+        nics.map(|nic| nic.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
     match names.as_slice() {
         [one] => Ok(one.clone()),
@@ -195,14 +195,29 @@ mod tests {
     #[test]
     fn console_accepts_only_complete_and_valid_commands() {
         let set = |network: &str, interface: Option<&str>| {
-            Ok(Wish::Set { network: network.to_owned(), interface: interface.map(str::to_owned) })
+            Ok(ConsoleCommand::Set {
+                network: network.to_owned(),
+                interface: interface.map(str::to_owned),
+            })
         };
-        assert_eq!(Wish::parse("set 10.99.0.1/24\n"), set("Address=10.99.0.1/24\n", None));
+        assert_eq!(
+            ConsoleCommand::parse("set 10.99.0.1/24\n"),
+            set("Address=10.99.0.1/24\n", None)
+        );
         let whole = "Address=10.99.0.1/24\nGateway=10.99.0.254\n";
-        assert_eq!(Wish::parse("set 10.99.0.1/24 10.99.0.254 eth0"), set(whole, Some("eth0")));
-        assert_eq!(Wish::parse("set fd00::1/64 ens1"), set("Address=fd00::1/64\n", Some("ens1")));
-        assert_eq!(Wish::parse("set dhcp"), set("DHCP=yes\n", None));
-        assert_eq!((Wish::parse(" \n"), Wish::parse("undo")), (Ok(Wish::Look), Ok(Wish::Undo)));
+        assert_eq!(
+            ConsoleCommand::parse("set 10.99.0.1/24 10.99.0.254 eth0"),
+            set(whole, Some("eth0"))
+        );
+        assert_eq!(
+            ConsoleCommand::parse("set fd00::1/64 ens1"),
+            set("Address=fd00::1/64\n", Some("ens1"))
+        );
+        assert_eq!(ConsoleCommand::parse("set dhcp"), set("DHCP=yes\n", None));
+        assert_eq!(
+            (ConsoleCommand::parse(" \n"), ConsoleCommand::parse("undo")),
+            (Ok(ConsoleCommand::Look), Ok(ConsoleCommand::Undo))
+        );
         for wrong in [
             "set",
             "set 10.99.0.1",
@@ -216,7 +231,7 @@ mod tests {
             "set 10.99.0.1/24 eth0\u{1b}",
             "set dhcp a*",
         ] {
-            assert!(Wish::parse(wrong).is_err(), "{wrong}");
+            assert!(ConsoleCommand::parse(wrong).is_err(), "{wrong}");
         }
     }
 
@@ -234,7 +249,7 @@ mod tests {
 
     #[test]
     fn console_is_not_redrawn_when_only_times_change() {
-        assert_eq!(outline("OK for 7.7 s"), outline("OK for 97.1 s"));
-        assert_ne!(outline("OK for 7.7 s"), outline("FAILED for 7.7 s"));
+        assert_eq!(without_digits("OK for 7.7 s"), without_digits("OK for 97.1 s"));
+        assert_ne!(without_digits("OK for 7.7 s"), without_digits("FAILED for 7.7 s"));
     }
 }

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 /// The polling interval of `--follow`.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 pub(super) struct EventsArguments {
@@ -52,14 +52,14 @@ pub(super) fn set_level(socket: &Path, arguments: LevelArguments) -> Result<Answ
 /// Prints past events and, with `--follow`, new events as they occur.
 pub(super) fn run(
     socket: &Path,
-    wanted: &EventsArguments,
+    options: &EventsArguments,
     screen: &mut Screen<'_>,
 ) -> Result<Answer, Fault> {
-    let since_unix_ms = wanted.since.map_or(0, |seconds| {
+    let since_unix_ms = options.since.map_or(0, |seconds| {
         crate::common::clock::unix_ms().saturating_sub(u64::from(seconds).saturating_mul(1_000))
     });
     let mut follower = Follower::since(socket, since_unix_ms)?;
-    if !wanted.follow {
+    if !options.follow {
         let mut events = Vec::new();
         while let Some(event) = follower.next()? {
             events.push(event);
@@ -74,7 +74,7 @@ pub(super) fn run(
                 return Answer::new(String::new(), &Value::Null);
             }
         }
-        thread::sleep(LOOK_AGAIN);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -34,9 +34,14 @@ pub(super) struct ExporterArguments {
 }
 
 /// Runs the exporter until the process is terminated.
-pub(super) fn run(socket: &Path, wanted: &ExporterArguments) -> Result<Answer, Fault> {
-    let pair = wanted.certificate.as_deref().zip(wanted.key.as_deref());
-    let door = Listener::new(wanted.listen, pair, wanted.token_file.as_deref(), &wanted.allow_host);
+pub(super) fn run(socket: &Path, arguments: &ExporterArguments) -> Result<Answer, Fault> {
+    let pair = arguments.certificate.as_deref().zip(arguments.key.as_deref());
+    let door = Listener::new(
+        arguments.listen,
+        pair,
+        arguments.token_file.as_deref(),
+        &arguments.allow_host,
+    );
     let door = door.map_err(|error| {
         let remedy = match &error {
             ListenerError::Open(_) => {
@@ -47,7 +52,7 @@ pub(super) fn run(socket: &Path, wanted: &ExporterArguments) -> Result<Answer, F
         };
         Fault::failure(&error, remedy)
     })?;
-    let probes = wanted.probe_listen.map(Listener::for_probes).transpose();
+    let probes = arguments.probe_listen.map(Listener::for_probes).transpose();
     let probes = probes
         .map_err(|error| Fault::failure(&error, "choose another address with --probe-listen"))?;
     serve(socket, &door, probes).map_err(|error| {

@@ -16,9 +16,9 @@ pub(super) struct GuardianArguments {
 }
 
 /// Monitors the daemon until this process is terminated.
-pub(super) fn run(socket: &Path, wanted: &GuardianArguments) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, arguments: &GuardianArguments) -> Result<Answer, Fault> {
     let _last_lines = Log::start(&LogConfig { level: "info".to_owned(), format: LogFormat::Text });
-    crate::services::guardian::run(socket, wanted.without_clone_detection).map_err(|error| {
+    crate::services::guardian::run(socket, arguments.without_clone_detection).map_err(|error| {
         Fault::failure(format_args!("cannot monitor the daemon: {error}"), "restart the guardian")
     })?;
     Answer::new(String::new(), &serde_json::Value::Null)

@@ -55,10 +55,10 @@ pub(super) struct HooksArguments {
 }
 
 /// Runs until the process gets a signal. A daemon that does not answer is asked again.
-pub(super) fn run(socket: &Path, wanted: &HooksArguments) -> Result<Answer, Fault> {
+pub(super) fn run(socket: &Path, arguments: &HooksArguments) -> Result<Answer, Fault> {
     // A mistake on the command line shows at once.
-    programs(&wanted.dir).map_err(|error| {
-        let what = format_args!("cannot read {}: {error}", wanted.dir.display());
+    programs(&arguments.dir).map_err(|error| {
+        let what = format_args!("cannot read {}: {error}", arguments.dir.display());
         Fault::failure(what, "create the directory, or choose another with --dir")
     })?;
     let failed = |error| {
@@ -67,7 +67,7 @@ pub(super) fn run(socket: &Path, wanted: &HooksArguments) -> Result<Answer, Faul
             "restart the holdfast-hooks service",
         )
     };
-    let runner = Runner::new(socket, &wanted.dir, Duration::from_secs(wanted.limit_s));
+    let runner = Runner::new(socket, &arguments.dir, Duration::from_secs(arguments.limit_s));
     // Hooks have their own process groups, so a signal from the terminal does not reach them.
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP]).map_err(failed)?;
     let inbox = runner.inbox();
@@ -87,8 +87,8 @@ fn programs(folder: &Path) -> io::Result<Vec<PathBuf>> {
         fs::metadata(path).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
     };
     let entries = fs::read_dir(folder)?.filter_map(Result::ok);
-    let wanted = entries.filter(|entry| !is_leftover(&entry.file_name().to_string_lossy()));
-    Ok(wanted.map(|entry| entry.path()).filter(is_program).collect())
+    let arguments = entries.filter(|entry| !is_leftover(&entry.file_name().to_string_lossy()));
+    Ok(arguments.map(|entry| entry.path()).filter(is_program).collect())
 }
 
 fn is_leftover(name: &str) -> bool {

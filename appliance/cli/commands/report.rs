@@ -29,10 +29,10 @@ pub(super) struct ReportArguments {
 
 /// Queries the members and writes the report. A failed query is recorded with its error in place of
 /// the response.
-pub(super) fn write(socket: &Path, wanted: &ReportArguments) -> Result<Answer, Fault> {
+pub(super) fn write(socket: &Path, arguments: &ReportArguments) -> Result<Answer, Fault> {
     // Fail early if the local daemon is not running, because there is nothing to report.
     drop(Member::connect(socket)?);
-    let sockets = std::iter::once(socket).chain(wanted.also.iter().map(PathBuf::as_path));
+    let sockets = std::iter::once(socket).chain(arguments.also.iter().map(PathBuf::as_path));
     let mut members = Vec::new();
     let mut missing = BTreeMap::new();
     for socket in sockets {
@@ -52,19 +52,19 @@ pub(super) fn write(socket: &Path, wanted: &ReportArguments) -> Result<Answer, F
         "not_asked": not_asked,
     });
     let text = format!("{report:#}\n");
-    let mut answer = if wanted.file.as_os_str() == "-" {
+    let mut answer = if arguments.file.as_os_str() == "-" {
         Answer { json: text.clone(), ..Answer::new(text, &report)? }
     } else {
-        write_private(&wanted.file, text.as_bytes())
+        write_private(&arguments.file, text.as_bytes())
             .map_err(|error| Fault::failure(&error, "choose a new file in a writable directory"))?;
         let text = format!(
             "Wrote a report on {} to {}. It contains no keys, but it does contain the addresses and identities of peers.",
             counted(count, "member"),
-            wanted.file.display()
+            arguments.file.display()
         );
         Answer::new(
             text,
-            &json!({ "file": wanted.file, "members": count, "not_asked": not_asked }),
+            &json!({ "file": arguments.file, "members": count, "not_asked": not_asked }),
         )?
     };
     answer.notes.extend(missing.iter().map(|(member, run)| {

@@ -10,8 +10,8 @@ use crate::common::plural::counted;
 use crate::common::programs::examples;
 use clap::{Args, Subcommand};
 use holdfast_api::{
-    ChangeSas, ChangedSas, IkeSa, Named, RequestKind, ResponseKind, SaChange, SaList,
-    SaListRequest, Traffic,
+    ChangeSas, ChangedSas, IkeSa, RequestKind, ResponseKind, SaChange, SaList, SaListRequest,
+    Traffic,
 };
 use std::net::SocketAddr;
 use std::path::Path;
@@ -268,8 +268,8 @@ fn child_table(list: &SaList, width: Width) -> String {
         let count = |count: fn(&Traffic) -> u64| {
             sa.traffic.as_ref().map_or_else(|| dash(""), |traffic| count(traffic).to_string())
         };
-        let octets = |octets: fn(&Traffic) -> u64| {
-            sa.traffic.as_ref().map_or_else(|| dash(""), |traffic| volume(octets(traffic)))
+        let bytes = |bytes: fn(&Traffic) -> u64| {
+            sa.traffic.as_ref().map_or_else(|| dash(""), |traffic| volume(bytes(traffic)))
         };
         table.push([
             format!("{:08x}", sa.inbound_spi),
@@ -279,8 +279,8 @@ fn child_table(list: &SaList, width: Width) -> String {
             sa.peer.clone(),
             sa.suite.clone(),
             dash(&sa.mode),
-            octets(|traffic| traffic.octets_in),
-            octets(|traffic| traffic.octets_out),
+            bytes(|traffic| traffic.octets_in),
+            bytes(|traffic| traffic.octets_out),
             sa.local_ts.join(" "),
             sa.remote_ts.join(" "),
             count(|traffic| traffic.packets_in),

@@ -63,12 +63,12 @@ pub(super) fn run(socket: &Path, width: Width) -> Result<Answer, Fault> {
 }
 
 /// Renders the status of a member and its cluster.
-fn screen(status: &Status, width: Width) -> String {
+pub(super) fn screen(status: &Status, width: Width) -> String {
     let columns = match width {
         Width::Terminal(_) => TERMINAL_COLUMNS,
         Width::Any => usize::MAX,
     };
-    let mut sheet = Sheet { columns, lines: Vec::new() };
+    let mut sheet = StatusScreen { columns, lines: Vec::new() };
     sheet.title(status);
     sheet.field("Common address", &common_address(status), OWNER_LINES);
     sheet.field("This member", &this_member(status), THIS_LINES);
@@ -91,12 +91,12 @@ fn screen(status: &Status, width: Width) -> String {
 }
 
 #[derive(Debug)]
-struct Sheet {
+struct StatusScreen {
     columns: usize,
     lines: Vec<String>,
 }
 
-impl Sheet {
+impl StatusScreen {
     fn title(&mut self, status: &Status) {
         let health = Health::try_from(status.health).map_or("unknown", Health::name);
         let member = status.cluster.as_ref().map_or(0, |cluster| cluster.member);

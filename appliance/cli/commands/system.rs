@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 const PAUSE: Duration = Duration::from_secs(2);
 /// The number of times that the daemon is asked again, after an installation, whether the member
 /// may stop.
-const ASK_AGAIN_MAX: u32 = 15;
+const RETRIES_MAX: u32 = 15;
 /// The appliance's configuration file. Until it exists, the daemon does not run.
 const CONFIGURATION: &str = "/etc/holdfast/holdfast.toml";
 
@@ -176,7 +176,7 @@ fn may_restart(status: &Status) -> Result<bool, Fault> {
 /// Asks again after the installation, which takes long enough for another member to fail.
 fn may_still_stop(socket: &Path) -> Result<(), Fault> {
     let ask = || this_member_may_stop(&member_status(socket)?);
-    for _ in 0..ASK_AGAIN_MAX {
+    for _ in 0..RETRIES_MAX {
         if ask().is_ok() {
             return Ok(());
         }
@@ -251,7 +251,7 @@ fn release(entry: &Entry) -> String {
 
 /// Returns the state of a boot entry. Scripts and `holdfast cluster upgrade` depend on these
 /// strings.
-fn standing(entry: &Entry, runs: bool) -> &'static str {
+fn boot_state(entry: &Entry, runs: bool) -> &'static str {
     match entry.tries {
         None => "kept",
         Some(_) if runs => "trial",
@@ -266,8 +266,8 @@ fn status(current: &Entry, entries: &[Entry]) -> Result<Answer, Fault> {
     let mut systems: Vec<Value> = Vec::new();
     for entry in entries {
         let (runs, starts) = (entry == current, Some(entry) == following);
-        let standing = standing(entry, runs);
-        let meaning = match standing {
+        let boot_state = boot_state(entry, runs);
+        let meaning = match boot_state {
             "kept" => "",
             "trial" => ", on trial (becomes permanent once the member is ready to take over)",
             "given_up" => ", rolled back (manually, or because the member did not become ready)",
@@ -277,7 +277,7 @@ fn status(current: &Entry, entries: &[Entry]) -> Result<Answer, Fault> {
         let starts_next = if starts { ", boots next" } else { "" };
         text += &format!("{role}  {}{meaning}{starts_next}\n", release(entry));
         systems.push(json!({
-            "release": entry.release, "version": entry.version, "state": standing, "runs": runs,
+            "release": entry.release, "version": entry.version, "state": boot_state, "runs": runs,
             "starts_next": starts,
         }));
     }

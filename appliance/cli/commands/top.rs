@@ -31,11 +31,11 @@ pub(super) struct TopArguments {
 /// Refreshes the view until interrupted, or prints it once with `--once`.
 pub(super) fn run(
     socket: &Path,
-    wanted: &TopArguments,
+    arguments: &TopArguments,
     width: Width,
     screen: &mut Screen<'_>,
 ) -> Result<Answer, Fault> {
-    let pause = Duration::from_secs(wanted.every);
+    let pause = Duration::from_secs(arguments.every);
     let mut source = Source::new(socket);
     let mut look = || {
         source.sample().map_err(|error| {
@@ -53,7 +53,7 @@ pub(super) fn run(
         before = now;
         answer
     };
-    if wanted.once {
+    if arguments.once {
         return draw();
     }
     repeat(pause, screen, draw)
@@ -99,7 +99,8 @@ struct DropRate<'a> {
 fn view(before: &Sample, now: &Sample, width: Width) -> Result<Answer, Fault> {
     let ms = now.status.now_unix_ms.saturating_sub(before.status.now_unix_ms).max(1);
     let seconds = ms as f64 / 1_000.0;
-    let (connections, drops) = (flowing(before, now, seconds), dropping(before, now, seconds));
+    let (connections, drops) =
+        (connection_rates(before, now, seconds), drop_rates(before, now, seconds));
     let mut text = head(now);
     for table in [members(now, width), busiest(&connections, width), most_dropped(&drops, width)] {
         text.push('\n');
@@ -164,7 +165,7 @@ fn members(sample: &Sample, width: Width) -> Table {
 }
 
 /// Returns the rates of all connections, the busiest first.
-fn flowing<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<ConnectionRate<'a>> {
+fn connection_rates<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<ConnectionRate<'a>> {
     let of = |(name, it): (&'a String, &Connection)| {
         // A new connection has no previous sample, so its rate is zero.
         let was = before.connections.get(name).copied().unwrap_or(*it);
@@ -198,7 +199,7 @@ fn busiest(connections: &[ConnectionRate<'_>], width: Width) -> Table {
 }
 
 /// Returns the drop reasons with a nonzero count, the highest current rate first.
-fn dropping<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<DropRate<'a>> {
+fn drop_rates<'a>(before: &Sample, now: &'a Sample, seconds: f64) -> Vec<DropRate<'a>> {
     let earlier = |name: &str| before.drops.iter().find(|was| was.name == name);
     let of = |it: &'a DropReason| {
         let was = earlier(&it.name).map_or(it.packets, |was| was.packets);

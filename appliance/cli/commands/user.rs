@@ -70,8 +70,13 @@ impl Devices {
     ) -> Result<Answer, Fault> {
         let setting = format!("{LIST}.{name}");
         let note = if entry.is_some() { setting.clone() } else { format!("remove {setting}") };
-        let wish = one(setting, entry.map(written).transpose()?);
-        change(socket, ChangeSettings { spares_users: self.keep_connected, ..wish }, trial, &note)
+        let request = one(setting, entry.map(written).transpose()?);
+        change(
+            socket,
+            ChangeSettings { spares_users: self.keep_connected, ..request },
+            trial,
+            &note,
+        )
     }
 }
 
@@ -141,8 +146,8 @@ fn spelling<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<Stri
 }
 
 fn with_password(mut entry: Table, file: &Path) -> Result<Table, Fault> {
-    let octets: Zeroizing<Vec<u8>> = read_octets(file)?;
-    let password = line_of(&octets).map_err(|what| {
+    let bytes: Zeroizing<Vec<u8>> = read_octets(file)?;
+    let password = line_of(&bytes).map_err(|what| {
         Fault::failure(
             format_args!("{}: {what}", file.display()),
             "give the password as one line of text; nothing was changed",

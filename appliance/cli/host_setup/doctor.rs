@@ -87,7 +87,7 @@ pub fn examine(file: &Path, config: &Config, root: &Path, now_unix_ms: u64) -> V
     {
         findings.extend(modules(root));
         findings.push(tuning.hugepages(&prepare));
-        findings.extend(cards_of(traffic, root, &prepare));
+        findings.extend(nics_of(traffic, root, &prepare));
         findings.push(processors(&traffic.dpdk, &tuning, root, file));
         findings.extend(tuning.advice());
     }
@@ -146,9 +146,9 @@ fn modules(root: &Path) -> Option<Finding> {
     (!root.join("sys/module").is_dir()).then(|| finding("sysfs", Verdict::Fault, what, remedy))
 }
 
-fn cards_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
+fn nics_of(traffic: &Traffic, root: &Path, prepare: &str) -> Vec<Finding> {
     const CHECK: &str = "cards";
-    let addresses: Vec<String> = super::cards_of(traffic).collect();
+    let addresses: Vec<String> = super::nics_of(traffic).collect();
     if addresses.is_empty() {
         return vec![well(
             CHECK,

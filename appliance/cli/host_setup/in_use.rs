@@ -20,9 +20,9 @@ const DEPTH_MAX: usize = 3;
 
 /// Describes how the machine uses a NIC, or returns `None` if it does not use the NIC.
 pub(super) fn interface_in_use(root: &Path, address: &str) -> Option<String> {
-    let card = root.join(DEVICES).join(address);
+    let nic = root.join(DEVICES).join(address);
     let mut interfaces = Vec::new();
-    find_interfaces(&card, DEPTH_MAX, &mut interfaces);
+    find_interfaces(&nic, DEPTH_MAX, &mut interfaces);
     let routes = routes(root);
     let in_use = interfaces.iter().find_map(|folder| {
         let interface = name(folder)?;
@@ -88,7 +88,7 @@ fn stack(root: &Path, interface: &Path) -> Vec<Upper> {
 /// Returns the interfaces that have a route, ignoring automatic IPv6 routes.
 fn routes(root: &Path) -> Vec<String> {
     /// The flags of routes that send nothing out: `RTF_LOCAL`, `RTF_ANYCAST` and `RTF_REJECT`.
-    const NO_WAY: u32 = 0x8010_0200;
+    const NON_FORWARDING_FLAGS: u32 = 0x8010_0200;
     let read = |file: &str| fs::read_to_string(root.join(file)).unwrap_or_default();
     let v4 = read("proc/net/route");
     let v4 = v4.lines().skip(1).filter_map(|route| route.split_whitespace().next());
@@ -99,7 +99,7 @@ fn routes(root: &Path) -> Vec<String> {
         let flags = u32::from_str_radix(flags, 16).ok()?;
         // Every interface that is up has a link-local route and a multicast route.
         let by_itself = to.starts_with("fe8") || to.starts_with("ff");
-        (!by_itself && flags & NO_WAY == 0).then_some(*interface)
+        (!by_itself && flags & NON_FORWARDING_FLAGS == 0).then_some(*interface)
     });
     v4.chain(v6).map(str::to_owned).collect()
 }
@@ -115,7 +115,7 @@ fn configured_by(root: &Path, address: &str, interfaces: &[PathBuf]) -> Option<P
     let own = Names::of(address, interfaces);
     let file = files.iter().find(|file| {
         read_text(file, STATE_BYTES_MAX)
-            .is_ok_and(|text| own.are_meant_by(&text) && !is_unmanaged(&text))
+            .is_ok_and(|text| own.are_matched_by(&text) && !is_unmanaged(&text))
     })?;
     file.strip_prefix(root).ok().map(Path::to_owned)
 }
@@ -139,7 +139,7 @@ impl Names {
 
     /// Returns whether the `[Match]` section names this NIC specifically. A section without a name,
     /// MAC address or path does not count.
-    fn are_meant_by(&self, file: &str) -> bool {
+    fn are_matched_by(&self, file: &str) -> bool {
         let of_key = |key: &str| match key {
             "Name" => Some(&self.interfaces),
             "MACAddress" | "PermanentMACAddress" => Some(&self.stations),

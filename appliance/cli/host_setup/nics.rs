@@ -32,27 +32,27 @@ pub(super) fn addresses_of(device: &str) -> Vec<String> {
 /// Returns the steps that make the NICs usable by DPDK. NICs that are already usable need none.
 pub(super) fn hand_over(root: &Path, addresses: &[String]) -> Result<Vec<Step>, HostError> {
     let mut steps = Vec::new();
-    let mut cards = addresses.to_vec();
+    let mut nics = addresses.to_vec();
     for address in addresses {
         if !root.join(DEVICES).join(address).exists() {
             return Err(HostError::NoSuchCard { address: address.clone(), others: others(root) });
         }
         for neighbour in neighbours(root, address)? {
-            if !cards.contains(&neighbour) {
-                cards.push(neighbour);
+            if !nics.contains(&neighbour) {
+                nics.push(neighbour);
             }
         }
     }
-    for address in cards {
-        steps.extend(hand_one_over(root, &address)?);
+    for address in nics {
+        steps.extend(bind_one(root, &address)?);
     }
     Ok(steps)
 }
 
-fn hand_one_over(root: &Path, address: &str) -> Result<Vec<Step>, HostError> {
+fn bind_one(root: &Path, address: &str) -> Result<Vec<Step>, HostError> {
     let own = Path::new(DEVICES).join(address);
-    let card = root.join(&own);
-    let driver = link_name(&card.join("driver"));
+    let nic = root.join(&own);
+    let driver = link_name(&nic.join("driver"));
     let is_with = |drivers: &[&str]| driver.as_deref().is_some_and(|own| drivers.contains(&own));
     if is_with(&FOR_DPDK) {
         return Ok(Vec::new());
@@ -63,7 +63,7 @@ fn hand_one_over(root: &Path, address: &str) -> Result<Vec<Step>, HostError> {
     if is_with(&SHARED) {
         return Ok(disable_kernel_networking(root, address));
     }
-    let has_iommu = card.join("iommu_group").exists();
+    let has_iommu = nic.join("iommu_group").exists();
     let with_vfio = has_iommu || can_do_without_iommu(root);
     let wanted = if with_vfio { "vfio-pci" } else { "uio_pci_generic" };
     let mut steps = vec![Step::Load(wanted)];
@@ -94,18 +94,18 @@ fn can_do_without_iommu(root: &Path) -> bool {
 /// Returns the other NICs in this NIC's IOMMU group that must be rebound too, because vfio needs
 /// the whole group.
 fn neighbours(root: &Path, address: &str) -> Result<Vec<String>, HostError> {
-    let card = root.join(DEVICES).join(address);
-    let group = fs::read_dir(card.join("iommu_group/devices")).into_iter().flatten().flatten();
-    let is_shared = link_name(&card.join("driver")).is_some_and(|d| SHARED.contains(&d.as_str()));
+    let nic = root.join(DEVICES).join(address);
+    let group = fs::read_dir(nic.join("iommu_group/devices")).into_iter().flatten().flatten();
+    let is_shared = link_name(&nic.join("driver")).is_some_and(|d| SHARED.contains(&d.as_str()));
     let mut neighbours = Vec::new();
     for device in group.filter(|device| !is_shared && device.file_name() != address) {
         let neighbour = device.file_name().to_string_lossy().into_owned();
         let folder = root.join(DEVICES).join(&neighbour);
         let Some(driver) = link_name(&folder.join("driver")) else { continue };
-        if HARMLESS.contains(&driver.as_str()) || is_of(&folder, BRIDGE_CLASS) {
+        if HARMLESS.contains(&driver.as_str()) || has_class(&folder, BRIDGE_CLASS) {
             continue;
         }
-        if !is_of(&folder, NETWORK_CLASS) || interface_in_use(root, &neighbour).is_some() {
+        if !has_class(&folder, NETWORK_CLASS) || interface_in_use(root, &neighbour).is_some() {
             let address = address.to_owned();
             return Err(HostError::Shared { address, neighbour, driver });
         }
@@ -156,8 +156,8 @@ const E810_PACKAGES: [&str; 2] =
 
 /// Returns whether a NIC needs a firmware package that is not installed.
 pub(super) fn lacks_firmware(root: &Path, address: &str) -> bool {
-    let card = root.join(DEVICES).join(address);
-    let says = |file: &str| fs::read_to_string(card.join(file)).unwrap_or_default();
+    let nic = root.join(DEVICES).join(address);
+    let says = |file: &str| fs::read_to_string(nic.join(file)).unwrap_or_default();
     let is_e810 = says("vendor").trim() == "0x8086" && E810.contains(&says("device").trim());
     let files = E810_PACKAGES.iter().flat_map(|folder| fs::read_dir(root.join(folder)));
     let is_package = |file: fs::DirEntry| file.file_name().to_string_lossy().starts_with("ice");
@@ -167,18 +167,18 @@ pub(super) fn lacks_firmware(root: &Path, address: &str) -> bool {
 /// Lists the machine's NICs, for the error about a NIC that does not exist.
 fn others(root: &Path) -> String {
     let entries = fs::read_dir(root.join(DEVICES)).into_iter().flatten().flatten();
-    let mut cards: Vec<String> = entries
-        .filter(|entry| is_of(&entry.path(), NETWORK_CLASS))
+    let mut nics: Vec<String> = entries
+        .filter(|entry| has_class(&entry.path(), NETWORK_CLASS))
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
         .collect();
-    cards.sort();
-    if cards.is_empty() {
+    nics.sort();
+    if nics.is_empty() {
         "this machine has no PCI NICs".to_owned()
     } else {
-        format!("this machine's NICs are: {}", cards.join(", "))
+        format!("this machine's NICs are: {}", nics.join(", "))
     }
 }
 
-fn is_of(card: &Path, class: &str) -> bool {
-    fs::read_to_string(card.join("class")).is_ok_and(|own| own.starts_with(class))
+fn has_class(nic: &Path, class: &str) -> bool {
+    fs::read_to_string(nic.join("class")).is_ok_and(|own| own.starts_with(class))
 }

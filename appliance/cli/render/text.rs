@@ -80,11 +80,11 @@ pub(in crate::cli) fn some_of(names: &[String], width: usize) -> String {
 }
 
 /// Formats a byte count with an SI prefix, such as `999`, `1.2k` or `3.4M`.
-pub(in crate::cli) fn volume(octets: u64) -> String {
+pub(in crate::cli) fn volume(bytes: u64) -> String {
     let units = "kMGTPE".chars().zip((1..).map(|power| 1_000_u64.pow(power)));
-    match units.take_while(|(_, unit)| octets >= *unit).last() {
-        Some((name, unit)) => format!("{}.{}{name}", octets / unit, octets % unit / (unit / 10)),
-        None => octets.to_string(),
+    match units.take_while(|(_, unit)| bytes >= *unit).last() {
+        Some((name, unit)) => format!("{}.{}{name}", bytes / unit, bytes % unit / (unit / 10)),
+        None => bytes.to_string(),
     }
 }
 

@@ -22,7 +22,7 @@ const KEYS: [(&str, &str); 5] = [
 ];
 /// The prefix of an option that holds a previous key, which is valid in addition to the current
 /// key.
-const FORMER: &str = "former_";
+const PREVIOUS_PREFIX: &str = "former_";
 /// The number of bytes of a digest that are shown.
 const DIGEST_BYTES: usize = 12;
 
@@ -106,19 +106,19 @@ pub fn settings_wish(
 }
 
 /// Splits a line into its optional `former_` prefix and the rest.
-fn in_parts(line: &str) -> (&str, &str) {
-    line.split_at(if line.starts_with(FORMER) { FORMER.len() } else { 0 })
+fn split_prefix(line: &str) -> (&str, &str) {
+    line.split_at(if line.starts_with(PREVIOUS_PREFIX) { PREVIOUS_PREFIX.len() } else { 0 })
 }
 
-/// Splits a line like [`in_parts`] if it contains a key, and returns `None` otherwise.
+/// Splits a line like [`split_prefix`] if it contains a key, and returns `None` otherwise.
 fn key_line(line: &str) -> Option<(&str, &str)> {
-    let (mark, line) = in_parts(line);
-    KEYS.iter().any(|(key, _)| line.starts_with(key)).then_some((mark, line))
+    let (prefix, line) = split_prefix(line);
+    KEYS.iter().any(|(key, _)| line.starts_with(key)).then_some((prefix, line))
 }
 
 /// Returns whether a line contains a digest in place of a key.
 fn is_hidden(line: &str) -> bool {
-    KEYS.iter().any(|(_, digest)| in_parts(line).1.starts_with(digest))
+    KEYS.iter().any(|(_, digest)| split_prefix(line).1.starts_with(digest))
 }
 
 /// Returns the digest line that replaces a key line without a `former_` prefix.
@@ -141,9 +141,9 @@ fn hidden_by(secret: &SecretBytes, name: &str, line: &str) -> String {
 fn with_keys(text: &str, keys: &BTreeMap<String, &str>) -> Option<SecretBytes> {
     let mut bytes = Vec::with_capacity(text.len().saturating_mul(2));
     for line in text.split_inclusive('\n') {
-        let (mark, rest) = in_parts(line);
+        let (prefix, rest) = split_prefix(line);
         if is_hidden(line) {
-            for part in [mark, keys.get(rest.trim_end())?, "\n"] {
+            for part in [prefix, keys.get(rest.trim_end())?, "\n"] {
                 bytes.extend_from_slice(part.as_bytes());
             }
         } else {
@@ -158,7 +158,7 @@ fn without_keys(name: &str, text: &str, digests: &DigestKeys) -> String {
     let mut shown = String::with_capacity(text.len().saturating_add(1));
     for line in text.lines() {
         match key_line(line) {
-            Some((mark, line)) => shown.extend([mark, &digests.hide(name, line)]),
+            Some((prefix, line)) => shown.extend([prefix, &digests.hide(name, line)]),
             None => shown.push_str(line),
         }
         shown.push('\n');

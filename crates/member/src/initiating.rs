@@ -11,11 +11,12 @@ mod duplicates;
 use crate::context::{Context, Outputs};
 use crate::event::MemberEvent;
 use crate::limits;
-use crate::operator::{OperatorReply, RefusedKind};
+use crate::operator::OperatorReply;
 use crate::sas::renewals::mix;
 use connection::ConnectionInitiator;
 pub use connection::DialState;
 use duplicates::Action;
+use holdfast_api::{Failure, FailureKind};
 use holdfast_ike::{Connection, Ike, Refusal, Start};
 use holdfast_ipsec::{AddressRange, Selectors, TrafficSelector};
 use holdfast_packet::Nanos;
@@ -250,40 +251,37 @@ impl Initiator {
     /// is up or has failed.
     pub(crate) fn start_connection(
         &mut self,
-        cx: &mut Context,
+        cx: &Context,
         now: Nanos,
         operator: u64,
         name: String,
-    ) {
-        if !cx.is_owner() {
-            return cx.refuse_not_owner(operator);
-        }
+    ) -> Result<(), Failure> {
+        cx.require_owner()?;
         let is_busy = self.waiting.len() >= limits::OPERATOR_PENDING_MAX;
         let known = self.connections.get_mut(&name).filter(|_| !is_busy);
         let Some(entry) = known else {
-            let (kind, message, next_action) = self.start_refusal(cx, &name);
-            return cx.out.refuse(operator, kind, &message, &next_action);
+            return Err(self.start_refusal(cx, &name));
         };
         entry.request_start(now);
         let until = now.plus_ms(limits::DIAL_PATIENCE_MS);
         self.waiting.push(StartRequest { operator, connection: name, until });
         self.due = now;
+        Ok(())
     }
 
     /// Returns the reason why a connection cannot be started.
-    fn start_refusal(&self, cx: &Context, name: &str) -> (RefusedKind, String, String) {
+    fn start_refusal(&self, cx: &Context, name: &str) -> Failure {
         let known = cx.config.connection(name);
         if self.connections.contains_key(name) {
-            let message = "too many connections are already being initiated".to_owned();
-            return (RefusedKind::Degraded, message, "try again in a moment".to_owned());
+            return Failure::temporary("too many connections are already being initiated");
         }
         if known.is_some() {
             let message =
                 format!("connection {name:?} cannot be initiated because it has no peer address");
-            return (
-                RefusedKind::Usage,
-                message,
-                "set `remote_addresses` in the connection".to_owned(),
+            return Failure::new(
+                FailureKind::Usage,
+                &message,
+                "set `remote_addresses` in the connection",
             );
         }
         let names: Vec<&str> = self.connections.keys().map(String::as_str).collect();
@@ -291,7 +289,8 @@ impl Initiator {
             [] => "see `holdfast connection list`; only a connection with `remote_addresses` can be initiated".to_owned(),
             names => format!("these connections can be initiated: {}", names.join(", ")),
         };
-        (RefusedKind::Usage, format!("there is no connection {name:?} to start"), next_action)
+        let message = format!("there is no connection {name:?} to start");
+        Failure::new(FailureKind::Usage, &message, &next_action)
     }
 
     /// Answers the start requests that have succeeded, failed or timed out.
@@ -310,7 +309,7 @@ impl Initiator {
                 let reason = entry.refusal().map_or("unknown", Refusal::name).replace('_', " ");
                 let message = format!("could not initiate connection {connection}: {reason}");
                 let next_action = "check the peer's log; docs/peers.md lists the options that must match on both sides";
-                out.refuse(*operator, RefusedKind::Failed, &message, next_action);
+                out.refuse(*operator, FailureKind::Failed, &message, next_action);
             } else {
                 self.due = self.due.min(*until);
                 self.waiting.push(waiting);

@@ -5,6 +5,7 @@
 
 mod certificates;
 mod changes;
+mod cluster;
 mod explain;
 mod flow_list;
 mod sa_change;
@@ -16,7 +17,6 @@ pub(crate) mod targets;
 mod testing;
 
 use crate::context::{Context, Outputs};
-use crate::event::HandoverCause;
 use crate::ike::refused_peers::RefusedPeerReply;
 use crate::initiating::DialReply;
 use crate::io::Output;
@@ -27,8 +27,7 @@ use changes::Change;
 use explain::Explaining;
 use flow_list::FlowPage;
 use holdfast_api::{Done, Failure, FailureKind, RequestKind, ResponseKind, StoreList};
-pub(crate) use holdfast_api::{Done as DoneReply, FailureKind as RefusedKind};
-use holdfast_cluster::{MemberId, MemberRecord};
+use holdfast_cluster::MemberId;
 use holdfast_packet::Nanos;
 use sa_change::SaChangeRequest;
 use sa_list::Counting;
@@ -145,25 +144,15 @@ impl Member {
             }
             RequestKind::ConfirmSettings(_) => return self.settings.request_confirm(cx, now, id),
             RequestKind::StartConnection(request) => {
-                self.initiator.start_connection(cx, now, id, request.name);
-                return Ok(());
+                return self.initiator.start_connection(cx, now, id, request.name);
             }
             RequestKind::ChangeMembers(request) => {
-                let add = request.add.map(|new| {
-                    let record = MemberRecord { address: new.address, witness: new.witness };
-                    (MemberId(new.member), record)
-                });
-                operations.change_members(cx, now, id, add, request.remove.map(MemberId));
-                return Ok(());
+                return operations.change_members(cx, now, id, request);
             }
             RequestKind::CancelMemberChange(_) => {
-                operations.cancel_member_change(cx, now, id);
-                return Ok(());
+                return operations.cancel_member_change(cx, now, id);
             }
-            RequestKind::Finalize(_) => {
-                operations.finalize(cx, now, id);
-                return Ok(());
-            }
+            RequestKind::Finalize(_) => return operations.finalize(cx, now, id),
             // The daemon's controller handles these requests itself.
             RequestKind::DropReasons(_)
             | RequestKind::Capture(_)
@@ -178,31 +167,6 @@ impl Member {
             }
         };
         self.cx.out.reply(id, reply);
-        Ok(())
-    }
-
-    fn operator_handover(
-        &mut self,
-        now: Nanos,
-        operator: u64,
-        to: Option<MemberId>,
-    ) -> Result<(), Failure> {
-        self.cx.require_owner()?;
-        if to == Some(self.cx.config.id) {
-            let message = "this member is already the owner";
-            return Err(Failure::new(FailureKind::Usage, message, "name another member"));
-        }
-        let degraded = |message: &str, fix: &str| Failure::new(FailureKind::Degraded, message, fix);
-        if self.succession.is_handing_over() {
-            let message = "a switchover is already in progress";
-            return Err(degraded(message, "wait for the switchover to finish"));
-        }
-        let next_action = "check `holdfast cluster status`, and try again when the standby is connected, up to date and healthy";
-        let to = self
-            .succession
-            .successor(&self.cx, now, to)
-            .map_err(|message| degraded(&message, next_action))?;
-        self.begin_handover(now, to, HandoverCause::Operator, Some(operator));
         Ok(())
     }
 }
@@ -273,13 +237,8 @@ impl Outputs {
 }
 
 impl Context {
-    /// Refers the operator to the owner.
-    pub(crate) fn refuse_not_owner(&mut self, id: u64) {
-        let failure = self.not_owner();
-        self.out.reply(id, OperatorReply::Refused(failure));
-    }
-
-    fn require_owner(&self) -> Result<(), Failure> {
+    /// Refers the operator to the owner, unless this member is the owner.
+    pub(crate) fn require_owner(&self) -> Result<(), Failure> {
         if self.is_owner() { Ok(()) } else { Err(self.not_owner()) }
     }
 

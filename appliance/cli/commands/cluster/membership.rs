@@ -43,7 +43,7 @@ pub(crate) struct ForceArguments {
 }
 
 /// The interval for polling the progress.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Adds a member and, if `leaving` is set, removes that member in the same change.
 pub(super) fn add(
@@ -88,7 +88,7 @@ pub(super) fn change(
             let _closed = writeln!(screen.stderr, "holdfast: {}", clean(&step));
             reported = step;
         }
-        thread::sleep(LOOK_AGAIN);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -97,7 +97,7 @@ pub(crate) struct NewArguments {
 
 /// Creates the cluster's directory and prints the next steps.
 pub(super) fn run(arguments: &NewArguments) -> Result<Answer, Fault> {
-    let mut reading = Reading { words: arguments, problems: Vec::new() };
+    let mut reading = Validator { words: arguments, problems: Vec::new() };
     let plan = reading.plan();
     let Some(plan) = plan.filter(|_| reading.problems.is_empty()) else {
         let message =
@@ -199,12 +199,12 @@ fn summary(plan: &Plan, folder: &Path) -> serde_json::Value {
 }
 
 /// A validator that collects all problems in the arguments.
-struct Reading<'a> {
+struct Validator<'a> {
     words: &'a NewArguments,
     problems: Vec<String>,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> Validator<'a> {
     fn problem(&mut self, what: impl Display, remedy: impl Display) {
         self.problems.push(format!("{what}; {remedy}"));
     }
@@ -254,9 +254,9 @@ impl<'a> Reading<'a> {
     /// Reads the addresses, targets and connections of a cluster that is not restored from an
     /// export.
     fn service(&mut self) -> Option<Service> {
-        let common = self.located("--common", &self.words.common, "198.51.100.100/24");
+        let common = self.interface_address("--common", &self.words.common, "198.51.100.100/24");
         let gateway = self.gateway(common);
-        let inside = self.located("--inside", &self.words.inside, "192.0.2.100/24");
+        let inside = self.interface_address("--inside", &self.words.inside, "192.0.2.100/24");
         let targets = self.targets(inside);
         let connections = self.connections();
         let (common, inside) = (common?, inside?);
@@ -437,7 +437,7 @@ impl<'a> Reading<'a> {
         found.map(|(_, devices)| devices.clone())
     }
 
-    fn located(
+    fn interface_address(
         &mut self,
         option: &str,
         word: &Option<String>,
@@ -450,7 +450,7 @@ impl<'a> Reading<'a> {
             );
             return None;
         };
-        let found = located(word);
+        let found = interface_address(word);
         if found.is_none() {
             let what =
                 format!("{option} {word}: expected an IPv4 host address with a prefix length");
@@ -572,7 +572,7 @@ fn is_name(text: &str) -> bool {
 
 /// Parses a host address such as `192.0.2.100/24`. The network and broadcast addresses are
 /// rejected.
-fn located(word: &str) -> Option<InterfaceAddress> {
+fn interface_address(word: &str) -> Option<InterfaceAddress> {
     let (address, length) = word.split_once('/')?;
     let address: Ipv4Addr = address.parse().ok()?;
     let length: u32 = length.parse().ok().filter(|length| (1..=30).contains(length))?;
@@ -606,12 +606,12 @@ fn two_devices(word: &str) -> Result<[String; 2], String> {
 /// Reads a key that is one line of printable ASCII, which Holdfast, strongSwan and a person typing
 /// it all read the same way.
 fn read_key(path: &str) -> Result<Zeroizing<String>, String> {
-    let mut octets = Zeroizing::new(Vec::new());
+    let mut bytes = Zeroizing::new(Vec::new());
     let file = File::open(path).map_err(|error| error.to_string())?;
-    file.take(KEY_BYTES_MAX).read_to_end(&mut octets).map_err(|error| error.to_string())?;
-    let text = std::str::from_utf8(&octets).unwrap_or_default().trim_end();
+    file.take(KEY_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+    let text = std::str::from_utf8(&bytes).unwrap_or_default().trim_end();
     let is_plain = |c: char| c.is_ascii_graphic() || c == ' ';
-    if text.is_empty() || octets.len() as u64 == KEY_BYTES_MAX || !text.chars().all(is_plain) {
+    if text.is_empty() || bytes.len() as u64 == KEY_BYTES_MAX || !text.chars().all(is_plain) {
         return Err(
             "the key must be one line of printable ASCII, shorter than 1024 bytes".to_owned()
         );

@@ -32,7 +32,7 @@ const PAUSE: Duration = Duration::from_secs(5);
 const PATIENCE: Duration = Duration::from_secs(45 * 60);
 
 /// After a restart or a handover, the members' views of each other may need this long to settle.
-const SETTLE: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const STATUS: &str = "holdfast status --json";
 const SYSTEM_STATUS: &str = "holdfast system status --json";
@@ -115,7 +115,7 @@ fn is_release_of(package: &str, running: &str) -> bool {
 
 /// Upgrades all members to the given package or system image.
 pub(super) fn run(wanted: &UpgradeArguments, screen: &mut Screen<'_>) -> Result<Answer, Fault> {
-    upgrade_all(wanted, SETTLE, screen)
+    upgrade_all(wanted, SETTLE_TIMEOUT, screen)
 }
 
 fn upgrade_all(

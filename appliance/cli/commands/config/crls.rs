@@ -22,8 +22,8 @@ pub(super) fn warnings_since(socket: &Path, before: &SettingMap) -> Vec<String> 
 }
 
 /// Compares the CRLs in force with those that a change would install.
-pub(super) fn warnings_for(socket: &Path, wished: &SettingMap) -> Vec<String> {
-    compare(socket, |in_force| warnings(in_force, wished))
+pub(super) fn warnings_for(socket: &Path, desired: &SettingMap) -> Vec<String> {
+    compare(socket, |in_force| warnings(in_force, desired))
 }
 
 /// Fetches the configuration for a comparison. A failure is only a warning, because it must not
@@ -40,12 +40,12 @@ pub(super) fn cannot_compare(fault: &Fault) -> Vec<String> {
     vec![format!("warning: cannot compare the new CRLs with the previous CRLs: {}", fault.message)]
 }
 
-/// Returns a warning for each `[[authority]]` whose CRL `wished` removes or replaces by an older
+/// Returns a warning for each `[[authority]]` whose CRL `desired` removes or replaces by an older
 /// one.
-fn warnings(in_force: &SettingMap, wished: &SettingMap) -> Vec<String> {
-    let texts: Vec<String> = crls(wished).map(|(_, _, text)| text).collect();
+fn warnings(in_force: &SettingMap, desired: &SettingMap) -> Vec<String> {
+    let texts: Vec<String> = crls(desired).map(|(_, _, text)| text).collect();
     let new = NewCrls::new(&texts);
-    let kept: BTreeSet<_> = entries(wished).flat_map(|(_, entry)| ca_keys(&entry)).collect();
+    let kept: BTreeSet<_> = entries(desired).flat_map(|(_, entry)| ca_keys(&entry)).collect();
     let found = crls(in_force).filter_map(|(name, entry, text)| {
         let what = match new.loss(&text)? {
             CrlLoss::Older => {
@@ -118,16 +118,16 @@ mod tests {
         let [first, fourth, both] =
             [first, fourth, both].map(|pem| settings(&format!("crl = {pem:?}")));
         let (without_crl, without_ca) = (settings(""), SettingMap::new());
-        for (wished, expected) in [
+        for (desired, expected) in [
             (&first, "the new CRL is older"),
             (&without_crl, "the CRL is removed"),
             (&renamed, "the CRL is removed"),
         ] {
-            let said = warnings(&fourth, wished).join("\n");
+            let output = warnings(&fourth, desired).join("\n");
             let expected = format!("warning: CA \"company\": {expected}");
-            assert!(said.starts_with(&expected), "{said}");
+            assert!(output.starts_with(&expected), "{output}");
         }
-        for (in_force, wished) in [
+        for (in_force, desired) in [
             (&first, &fourth),
             (&fourth, &fourth),
             (&fourth, &both),
@@ -135,7 +135,7 @@ mod tests {
             (&fourth, &without_ca),
             (&fourth, &replaced),
         ] {
-            assert_eq!(warnings(in_force, wished).join("\n"), "");
+            assert_eq!(warnings(in_force, desired).join("\n"), "");
         }
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct ImportArguments {
 pub(super) fn run(arguments: &ImportArguments) -> Result<Answer, Fault> {
     let ImportArguments { file, output, from_peer, local, dialect } = arguments;
     let choices = Choices { from_peer: *from_peer, dialect: *dialect, local: local.clone() };
-    let import = import::import(file, &choices).map_err(|error| unread(&error))?;
+    let import = import::import(file, &choices).map_err(|error| import_error(&error))?;
     if let Some(output) = output {
         write(output, &import.text)?;
     }
@@ -97,7 +97,7 @@ fn write(path: &Path, text: &str) -> Result<(), Fault> {
     })
 }
 
-fn unread(error: &ImportError) -> Fault {
+fn import_error(error: &ImportError) -> Fault {
     let next_action = match error {
         ImportError::Unreadable { .. } => "check the path and its permissions",
         ImportError::Syntax { .. } => {
@@ -135,20 +135,20 @@ mod tests {
         let place = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
         let (file, output) = (place("swanctl.conf"), place("new.toml"));
         fs::write(&file, FILE).unwrap();
-        let (exit, text, said) = holdfast(&[&file]);
+        let (exit, text, message) = holdfast(&[&file]);
         assert_eq!(exit, Exit::Ok);
         assert!(text.contains("psk = \"correct-horse\"\n"), "{text}");
-        assert!(said.contains("contains keys in cleartext"), "{said}");
-        assert!(said.ends_with(
+        assert!(message.contains("contains keys in cleartext"), "{message}");
+        assert!(message.ends_with(
             "1 of 2 connections imported; not imported: 1 without a usable certificate\n"
         ));
 
-        let (exit, _, said) = holdfast(&[&file, "--output", &output]);
-        assert_eq!((exit, said.contains("in clear")), (Exit::Ok, false), "{said}");
+        let (exit, _, message) = holdfast(&[&file, "--output", &output]);
+        assert_eq!((exit, message.contains("in clear")), (Exit::Ok, false), "{message}");
         assert_eq!(fs::read_to_string(&output).unwrap().trim_end(), text.trim_end());
         assert_eq!(fs::metadata(&output).unwrap().permissions().mode() & 0o777, 0o600);
-        let (exit, _, said) = holdfast(&[&file, "--output", &output]);
-        assert_eq!((exit, said.contains("never overwritten")), (Exit::Failure, true));
+        let (exit, _, message) = holdfast(&[&file, "--output", &output]);
+        assert_eq!((exit, message.contains("never overwritten")), (Exit::Failure, true));
     }
 
     #[test]

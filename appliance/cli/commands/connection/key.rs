@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 use toml::Table;
 
 /// The options that hold the digests of a connection's current and previous keys.
-const PRESENT: &str = "psk_digest";
-const FORMER: &str = "former_psk_digest";
+const CURRENT_DIGEST: &str = "psk_digest";
+const PREVIOUS_DIGEST: &str = "former_psk_digest";
 
 #[derive(Debug, Args)]
 pub(crate) struct KeyArguments {
@@ -48,19 +48,19 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fau
     }
     let present = entry_of(&settings, "connection", name)?;
     let Some(key) = key else {
-        return put(socket, "connection", name, without_former(present), trial);
+        return put(socket, "connection", name, without_previous(present), trial);
     };
     let key = to_hex(&key);
     let replaced = with_key(present.clone(), &key);
     if *forget_former {
-        return put(socket, "connection", name, without_former(replaced), trial);
+        return put(socket, "connection", name, without_previous(replaced), trial);
     }
     // Running the command twice with the same key must not drop the previous key, which peers still
     // use.
     if is_in_force(socket, "connection", name, &replaced)? {
         return put(socket, "connection", name, replaced, trial);
     }
-    let mut answer = put(socket, "connection", name, beside(present, name, &key)?, trial)?;
+    let mut answer = put(socket, "connection", name, rotate_key(present, name, &key)?, trial)?;
     let note = "the previous key stays valid; once all peers use the new key, run:";
     answer
         .notes
@@ -70,20 +70,20 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fau
 
 /// Returns the entry with its current key replaced by `key`.
 pub(super) fn with_key(mut entry: Table, key: &str) -> Table {
-    entry.remove(PRESENT);
+    entry.remove(CURRENT_DIGEST);
     entry.insert("psk_octets".to_owned(), key.into());
     entry
 }
 
-fn without_former(mut entry: Table) -> Table {
-    entry.remove(FORMER);
+fn without_previous(mut entry: Table) -> Table {
+    entry.remove(PREVIOUS_DIGEST);
     entry
 }
 
 /// Returns the entry with `key` as its current key and the old key as its previous key. Fails if it
 /// already has a previous key.
-fn beside(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
-    if entry.contains_key(FORMER) {
+fn rotate_key(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
+    if entry.contains_key(PREVIOUS_DIGEST) {
         let command = format!("holdfast connection key {} --forget-previous", shell_word(name));
         return Err(Fault {
             exit: Exit::Usage,
@@ -93,9 +93,9 @@ fn beside(entry: Table, name: &str, key: &str) -> Result<Table, Fault> {
             next_action: format!("once all peers use the current key, run: {command}"),
         });
     }
-    let present = entry.get(PRESENT).cloned().ok_or_else(misunderstood)?;
+    let present = entry.get(CURRENT_DIGEST).cloned().ok_or_else(misunderstood)?;
     let mut entry = with_key(entry, key);
-    entry.insert(FORMER.to_owned(), present);
+    entry.insert(PREVIOUS_DIGEST.to_owned(), present);
     Ok(entry)
 }
 
@@ -106,14 +106,14 @@ mod tests {
     #[test]
     fn psk_rotation_keeps_the_previous_key_and_refuses_to_overwrite_it() {
         let entry: Table = toml::from_str("name = \"road\"\npsk_digest = \"aa\"\n").unwrap();
-        let changed = beside(entry, "road", "0102").unwrap();
+        let changed = rotate_key(entry, "road", "0102").unwrap();
         let expected = "former_psk_digest = \"aa\"\nname = \"road\"\npsk_octets = \"0102\"\n";
         assert_eq!(toml::to_string(&changed).unwrap(), expected);
 
         let shown = expected.replace("psk_octets = \"0102\"", "psk_digest = \"bb\"");
         let shown: Table = toml::from_str(&shown).unwrap();
-        assert_eq!(beside(shown.clone(), "road", "03").unwrap_err().exit, Exit::Usage);
-        let rest = without_former(shown);
+        assert_eq!(rotate_key(shown.clone(), "road", "03").unwrap_err().exit, Exit::Usage);
+        let rest = without_previous(shown);
         assert_eq!(toml::to_string(&rest).unwrap(), "name = \"road\"\npsk_digest = \"bb\"\n");
     }
 }

@@ -18,11 +18,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// The pause between two requests for events.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause between two attempts to reach a daemon that does not answer.
-const CONNECT_AGAIN: Duration = Duration::from_secs(1);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 /// The role is checked, and failing hooks are reported again, this often.
-const CHECK_AGAIN: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of events in one batch: twice as many as the daemon keeps.
 const BATCH_MAX: usize = 16_384;
 
@@ -37,7 +37,7 @@ pub(super) fn run(socket: &Path, runner: &Sender<Message>, problems: &Mutex<Vec<
             log(&fault.to_string());
             logged = fault.message;
         }
-        thread::sleep(CONNECT_AGAIN);
+        thread::sleep(RECONNECT_INTERVAL);
     }
 }
 
@@ -54,7 +54,7 @@ fn follow(
     logged.clear();
     let (mut seen, mut checked, mut reported) = (Seen::default(), Instant::now(), Vec::new());
     loop {
-        let is_check_due = checked.elapsed() >= CHECK_AGAIN;
+        let is_check_due = checked.elapsed() >= CHECK_INTERVAL;
         // The role is read before the events, so any ownership event among them is at least as new.
         let role = is_check_due.then(|| state(socket)).transpose()?;
         while events.len() < BATCH_MAX
@@ -84,7 +84,7 @@ fn follow(
         if is_check_due {
             checked = Instant::now();
         }
-        thread::sleep(LOOK_AGAIN);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

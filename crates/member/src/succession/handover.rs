@@ -444,7 +444,7 @@ impl Succession {
         let passed_on_us = handover.suspended.map_or(0, |suspended| moved.since(suspended) / 1_000);
         out.event(MemberEvent::HandoverDone { owner, took_us, passed_on_us, frames });
         if let Some(operator) = handover.operator {
-            let done = crate::operator::DoneReply {
+            let done = holdfast_api::Done {
                 operation: owner.epoch.0,
                 text: format!(
                     "the common address is owned by {owner}, {} ms after the request; the previous \

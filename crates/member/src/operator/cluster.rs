@@ -1,0 +1,155 @@
+//! Implements `holdfast switchover`, and the commands of `holdfast cluster` that change the
+//! membership or finalize an upgrade.
+
+use crate::context::Context;
+use crate::event::HandoverCause;
+use crate::member::Member;
+use crate::operator::Operations;
+use holdfast_api::{ChangeMembers, Failure, FailureKind};
+use holdfast_cluster::{Command, MemberCommand, MemberId, MemberRecord};
+use holdfast_packet::Nanos;
+use holdfast_replica::ProposeError;
+
+impl Member {
+    pub(super) fn operator_handover(
+        &mut self,
+        now: Nanos,
+        operator: u64,
+        to: Option<MemberId>,
+    ) -> Result<(), Failure> {
+        self.cx.require_owner()?;
+        if to == Some(self.cx.config.id) {
+            let message = "this member is already the owner";
+            return Err(Failure::new(FailureKind::Usage, message, "name another member"));
+        }
+        let degraded = |message: &str, fix: &str| Failure::new(FailureKind::Degraded, message, fix);
+        if self.succession.is_handing_over() {
+            let message = "a switchover is already in progress";
+            return Err(degraded(message, "wait for the switchover to finish"));
+        }
+        let next_action = "check `holdfast cluster status`, and try again when the standby is connected, up to date and healthy";
+        let to = self
+            .succession
+            .successor(&self.cx, now, to)
+            .map_err(|message| degraded(&message, next_action))?;
+        self.begin_handover(now, to, HandoverCause::Operator, Some(operator));
+        Ok(())
+    }
+}
+
+impl Operations {
+    /// Starts a membership change. The replica carries out its steps.
+    pub(super) fn change_members(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        operator: u64,
+        request: ChangeMembers,
+    ) -> Result<(), Failure> {
+        let add = request.add.map(|new| {
+            (MemberId(new.member), MemberRecord { address: new.address, witness: new.witness })
+        });
+        let remove = request.remove.map(MemberId);
+        let text = match (&add, remove) {
+            (Some((id, record)), Some(gone)) => {
+                format!("member {id} at {} is about to replace member {gone}", record.address)
+            }
+            (Some((id, record)), None) => {
+                format!("member {id} at {} is about to join", record.address)
+            }
+            (None, Some(gone)) => format!("member {gone} is about to leave"),
+            (None, None) => "the membership change neither adds nor removes a member".to_owned(),
+        };
+        if let Err(message) = refusal_of(cx, add.as_ref().map(|(id, _)| *id), remove) {
+            let next_action = "run `holdfast cluster status` to see the members and any membership change in progress";
+            return Err(Failure::new(FailureKind::Usage, &message, next_action));
+        }
+        let command = Command::Members(MemberCommand::Begin { add, remove });
+        self.propose_for(cx, now, operator, &command, text)
+    }
+
+    /// Cancels the membership change in progress.
+    pub(super) fn cancel_member_change(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        operator: u64,
+    ) -> Result<(), Failure> {
+        let command = Command::Members(MemberCommand::Cancel);
+        let text = "the membership change is cancelled".to_owned();
+        self.propose_for(cx, now, operator, &command, text)
+    }
+
+    /// Finalizes a pending upgrade by raising the feature level. A rollback to the previous release
+    /// is then impossible.
+    pub(super) fn finalize(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        operator: u64,
+    ) -> Result<(), Failure> {
+        if let Some(level) = cx.replica.level_held_back() {
+            let command = Command::Members(MemberCommand::RaiseLevel(level));
+            let text = format!("the cluster is now at feature level {level}");
+            return self.propose_for(cx, now, operator, &command, text);
+        }
+        let level = cx.level();
+        if cx.replica.level_ready().is_none() {
+            let message = "some members have not reported their feature level";
+            let next_action =
+                "start or remove the missing members first; `holdfast cluster status` lists them";
+            return Err(Failure::new(FailureKind::Degraded, message, next_action));
+        }
+        let message = format!(
+            "there is no upgrade to finalize: the cluster is at feature level {level}, the highest that all members support"
+        );
+        let next_action = "run `holdfast cluster status` to see each member's release";
+        Err(Failure::new(FailureKind::Usage, &message, next_action))
+    }
+
+    fn propose_for(
+        &mut self,
+        cx: &mut Context,
+        now: Nanos,
+        operator: u64,
+        command: &Command,
+        text: String,
+    ) -> Result<(), Failure> {
+        if !cx.replica.is_leader() {
+            return Err(cx.not_owner());
+        }
+        match cx.replica.propose(now, command) {
+            Ok(id) => {
+                self.await_change(now, operator, id, text);
+                Ok(())
+            }
+            Err(error @ ProposeError::Level { .. }) => Err(Failure::new(
+                FailureKind::Degraded,
+                &error.to_string(),
+                "upgrade and start every member, then try again",
+            )),
+            Err(error) => {
+                let message = format!("the cluster cannot accept a change right now: {error}");
+                Err(Failure::temporary(&message))
+            }
+        }
+    }
+}
+
+/// Checks a membership change in advance for the errors with which the log would refuse it.
+fn refusal_of(cx: &Context, add: Option<MemberId>, remove: Option<MemberId>) -> Result<(), String> {
+    let membership = cx.replica.state().membership();
+    if membership.change().is_some() {
+        return Err("another membership change is in progress".to_owned());
+    }
+    if let Some(id) = add.filter(|id| membership.is_retired(*id)) {
+        return Err(format!("member ID {id} was used before; give the new member an unused ID"));
+    }
+    if let Some(id) = add.filter(|id| cx.replica.configuration().contains(*id)) {
+        return Err(format!("member {id} is already in the cluster"));
+    }
+    if let Some(id) = remove.filter(|id| !cx.replica.configuration().contains(*id)) {
+        return Err(format!("there is no member {id}"));
+    }
+    Ok(())
+}
