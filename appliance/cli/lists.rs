@@ -488,7 +488,7 @@ mod tests {
         });
         let refused =
             repeat(Duration::ZERO, &mut screen, || Err(Fault::failure("nobody listens", "")));
-        assert!(refused.is_err(), "what never worked is not tried again");
+        assert!(refused.is_err(), "--watch ends if its first request fails");
         assert_eq!((asked, answer.unwrap().text), (4, String::new()));
         let shown = "answer 1\n\nholdfast: nobody listens\nNEXT ACTION: start it\n\nanswer 3\n\n";
         assert!(String::from_utf8(out.read).unwrap().starts_with(shown));

@@ -150,7 +150,7 @@ fn prepare_refuses_a_nic_under_a_routed_vlan_or_in_a_bridge() {
     fs::create_dir_all(root.join("sys/class/net/bond0")).unwrap();
     symlink("../bond0", port.join("upper_bond0")).unwrap();
     symlink("../bond0.100", root.join("sys/class/net/bond0/upper_bond0.100")).unwrap();
-    assert_eq!(machine.plan("").unwrap().len(), 9, "nobody sends through any of them");
+    assert_eq!(machine.plan("").unwrap().len(), 9, "none of these interfaces is in use");
     machine.put("proc/net/route", "Iface\tDestination\nbond0.100\t00000000\n");
     assert!(refusal(&machine).contains("ens1f1, part of bond0.100"), "{}", refusal(&machine));
 
@@ -341,7 +341,7 @@ fn doctor_reports_each_problem_with_a_remedy() {
         machine.drive(address, "vfio-pci");
     }
     let left: Vec<&str> = ills(&machine, "cpus = [1]").into_iter().map(|(name, _)| name).collect();
-    assert_eq!(left, ["certificates"], "there are none on a machine that is made up");
+    assert_eq!(left, ["certificates"], "the mock machine has none");
 
     machine.put(&format!("{}/numa_node", card(OUTSIDE)), "1\n");
     machine.put("sys/devices/system/node/node1/cpulist", "2-3\n");

@@ -98,7 +98,7 @@ fn capture_writes_packets_with_drop_reasons_and_statistics() {
     );
     assert_eq!(missed, 2);
     let mode = std::os::unix::fs::PermissionsExt::mode(&path.metadata().unwrap().permissions());
-    assert_eq!(mode & 0o777, 0o600, "packets may be in clear");
+    assert_eq!(mode & 0o777, 0o600, "the file may contain cleartext packets");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn capture_file_stays_readable_if_the_daemon_dies() {
 fn capture_rejects_json_with_stdout_and_other_invalid_arguments() {
     let ran = holdfast(&["capture", "--write", "-", "--json"]);
     assert_eq!(ran.exit, Exit::Usage);
-    assert_eq!(holdfast(&["capture"]).exit, Exit::Usage, "it must be said where to write");
+    assert_eq!(holdfast(&["capture"]).exit, Exit::Usage, "the output file is required");
     let ran = holdfast(&["capture", "--filter", "reason", "replaid", "--write", "x"]);
     assert!(ran.stderr.contains("replayed?"), "{}", ran.stderr);
 }

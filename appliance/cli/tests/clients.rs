@@ -41,7 +41,7 @@ fn profile_is_built_from_a_config_file_and_keys_go_only_to_private_files() {
     assert!(shown.out.contains("id = client@example.org") && !shown.out.contains(SECRET));
     assert!(shown.stderr.contains("--with-key"), "{}", shown.stderr);
     let open = profile(&["road", "--for", "strongswan", "--with-key"]);
-    assert_eq!((open.exit, open.out.as_str()), (Exit::Usage, ""), "a key goes to files only");
+    assert_eq!((open.exit, open.out.as_str()), (Exit::Usage, ""), "--with-key requires --output");
     let output = place("road.conf");
     let words = ["road", "--for", "strongswan", "--with-key", "--output", &output];
     let keyed = profile(&words);

@@ -146,7 +146,7 @@ fn config_check_warns_about_doubtful_settings_and_fails_on_certain_mistakes() {
         assert_eq!(ran.exit, Exit::Failure, "{}", ran.out);
         assert!(ran.out.contains(expected) && !ran.out.contains("sound"), "{}", ran.out);
         assert_eq!(json.json()["valid"], false);
-        assert!(Config::load(Path::new(&file)).is_ok(), "a member starts with it all the same");
+        assert!(Config::load(Path::new(&file)).is_ok(), "a member can still start with this file");
     }
 }
 

@@ -474,7 +474,7 @@ mod tests {
     fn a_faulty_aes_gcm_implementation_is_reported_as_a_problem() {
         assert_eq!(broken_aead(&[], Level::chosen()), None);
         let wrong = (Level::Vaes512, CryptoError::SelfTest("a tag"));
-        let problem = broken_aead(&[wrong], Level::Portable).expect("there is one");
+        let problem = broken_aead(&[wrong], Level::Portable).expect("a problem is reported");
         let what = format!(
             "AES-GCM uses the portable implementation because the vaes512 implementation gives wrong results: {}",
             CryptoError::SelfTest("a tag")

@@ -178,7 +178,8 @@ fn control_socket_inherits_its_group_from_a_setgid_directory() {
     let data_dir = folder.to_owned();
     let member = Member { id: 1, data_dir, socket: path.clone(), socket_group, read_group };
     crate::common::socket_access::prepare(&member).unwrap();
-    crate::common::socket_access::prepare(&member).expect("at each start");
+    crate::common::socket_access::prepare(&member)
+        .expect("the preparation can be repeated at each start");
     let made = folder.join(format!("group-{own}"));
     assert_eq!(fs::metadata(&made).unwrap().mode() & 0o7777, 0o2700);
 
@@ -187,7 +188,7 @@ fn control_socket_inherits_its_group_from_a_setgid_directory() {
         let found = fs::metadata(&path).unwrap();
         assert_eq!((found.gid(), found.mode() & 0o777), (own, 0o660));
     }
-    assert!(fs::read_dir(made).unwrap().next().is_none(), "nothing is left where they were made");
+    assert!(fs::read_dir(made).unwrap().next().is_none(), "the temporary directory is empty");
     let call = |path: PathBuf| {
         let mut client = ApiClient::connect(&path, PATIENCE).unwrap();
         client.call(RequestKind::Status(StatusRequest {})).unwrap()
@@ -216,7 +217,7 @@ fn read_only_clients_can_query_but_cannot_read_keys_or_make_changes() {
     assert_eq!(answers.iter().map(is_answer).collect::<Vec<_>>(), [true, true, false, false]);
     assert_eq!(answers[3], only_for_readers());
     drop(daemon.server);
-    assert!(fs::read_dir(folder).unwrap().next().is_none(), "both sockets go with the daemon");
+    assert!(fs::read_dir(folder).unwrap().next().is_none(), "the daemon removes both sockets");
 }
 
 #[test]

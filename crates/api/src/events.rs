@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(cursor.take(page(70, 1..4)).map(|page| page.events.len()), Some(3));
         assert_eq!(cursor.question(), EventsRequest { after: 3, since_unix_ms: 5 });
         assert!(cursor.take(page(70, 4..4)).is_some());
-        assert_eq!(cursor.question().after, 3, "nothing new");
+        assert_eq!(cursor.question().after, 3, "an empty page does not move the cursor");
 
         // The restarted daemon filtered this page by an event number from its previous run.
         assert_eq!(cursor.take(page(90, 4..6)), None);

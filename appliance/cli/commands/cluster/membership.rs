@@ -163,7 +163,7 @@ mod tests {
         assert!(
             step(&cluster, Some(4)).unwrap().ends_with("warming up, 4200 Child SAs left to load")
         );
-        assert_eq!(step(&cluster, None), None, "who only leaves is waited for no longer");
+        assert_eq!(step(&cluster, None), None, "a removal has no new member to wait for");
         cluster.members[0].fitness = "fit".into();
         cluster.members[0].unverified = vec!["outside".into()];
         assert_eq!(step(&cluster, Some(4)), None);

@@ -257,7 +257,7 @@ mod tests {
         let (flow, ports_known) = resolve(ping);
         assert_eq!((flow.ports(), ports_known), ((40_000, 40_000), true));
         let tunnel = FlowName { protocol: 47, ..name((CLIENT.into(), None), None) };
-        assert!(resolve(tunnel).1, "it has no ports to know");
+        assert!(resolve(tunnel).1, "GRE has no ports, so none is missing");
     }
 
     #[test]
