@@ -100,6 +100,7 @@ impl Member {
     }
 
     fn on_effect(&mut self, now: Nanos, ours: bool, effect: Effect, gone: &mut BTreeSet<Spi>) {
+        let Self { cx, tables, sas, networks, .. } = self;
         match effect {
             Effect::OwnerChanged { owner, previous } => {
                 self.on_owner_changed(now, owner, previous);
@@ -107,50 +108,39 @@ impl Member {
                 self.abort_handover_on(now, step);
             }
             Effect::IkeChanged(spi) => {
-                self.tables.note_ike_sa(spi, true);
-                self.sas.note_record(now, RecordName::Ike(spi), None);
+                tables.note_ike_sa(spi, true);
+                sas.note_record(now, RecordName::Ike(spi), None);
                 if ours {
-                    self.settings.check_login(&self.cx, &self.ike, spi);
+                    self.settings.check_login(cx, &self.ike, spi);
                 }
             }
             Effect::IkeRemoved(spi) => {
                 self.settings.forget_ike_sa(spi);
-                self.tables.note_ike_sa(spi, false);
-                self.sas.note_record(now, RecordName::Ike(spi), None);
+                tables.note_ike_sa(spi, false);
+                sas.note_record(now, RecordName::Ike(spi), None);
                 self.initiator.review_soon(now);
             }
-            Effect::ChildMoved { spi, .. } => {
-                self.sas.note_record(now, RecordName::Child(spi), None);
-            }
+            Effect::ChildMoved { spi, .. } => sas.note_record(now, RecordName::Child(spi), None),
             Effect::CarriedOn { from, records } => {
-                self.cx.out.event(MemberEvent::RecordsCarriedOn { from, records });
+                cx.out.event(MemberEvent::RecordsCarriedOn { from, records });
             }
             Effect::Held { record, hold } => {
                 if ours {
-                    self.sas.note_record(now, record, hold.as_ref());
+                    sas.note_record(now, record, hold.as_ref());
                 }
-                self.cx.out.event(MemberEvent::RecordHeld { record, hold });
+                cx.out.event(MemberEvent::RecordHeld { record, hold });
             }
-            Effect::ChildInstalled(spi) => self.sas.on_child_installed(
-                &mut self.cx,
-                &mut self.tables,
-                &mut self.networks,
-                now,
-                ours,
-                spi,
-            ),
-            Effect::ChildRedirected(spi) => {
-                self.sas.on_child_redirected(&mut self.cx, &mut self.networks, now, ours, spi)
+            Effect::ChildInstalled(spi) => {
+                sas.on_child_installed(cx, tables, networks, now, ours, spi)
             }
+            Effect::ChildRedirected(spi) => sas.on_child_redirected(cx, networks, now, ours, spi),
             Effect::ChildRemoved(spi) => {
                 gone.insert(spi);
-                self.sas.on_child_removed(&mut self.cx, now, spi);
+                sas.on_child_removed(cx, now, spi);
             }
-            Effect::Granted { spi, range } => {
-                self.sas.on_granted(&mut self.cx, now, ours, spi, range)
-            }
+            Effect::Granted { spi, range } => sas.on_granted(cx, now, ours, spi, range),
             Effect::HorizonMoved { spi, horizon } => {
-                self.sas.on_horizon_moved(&mut self.cx, now, ours, spi, horizon);
+                sas.on_horizon_moved(cx, now, ours, spi, horizon)
             }
             Effect::Settled(settlement) if ours => {
                 let step = self.succession.on_settled(&mut self.cx, now, settlement);
@@ -158,22 +148,22 @@ impl Member {
             }
             Effect::Settled(_) => {}
             Effect::TargetChanged { target, draining } => {
-                self.tables.touch();
-                let name = self.cx.config.target_name(target);
-                self.cx.out.event(MemberEvent::TargetDraining { target, name, draining });
+                tables.touch();
+                let name = cx.config.target_name(target);
+                cx.out.event(MemberEvent::TargetDraining { target, name, draining });
             }
-            Effect::MarkSecretSet => self.targets.on_mark_secret(&self.cx, &mut self.tables, now),
+            Effect::MarkSecretSet => self.targets.on_mark_secret(cx, tables, now),
             Effect::SettingsProposed
             | Effect::SettingsWithdrawn
             | Effect::SettingsChanged
             | Effect::SettingsConfirmed => self.settings.look_now(now),
-            Effect::MembersChanged => on_members_changed(&mut self.cx),
+            Effect::MembersChanged => on_members_changed(cx),
             Effect::Refused(refusal) => {
                 if let Refusal::SequenceSpaceExhausted { spi, direction } = &refusal {
-                    self.sas.note_refused_grant(*spi, *direction);
+                    sas.note_refused_grant(*spi, *direction);
                 }
                 self.operations.count_refusal(refusal_name(&refusal));
-                self.cx.out.event(MemberEvent::CommandRefused(refusal));
+                cx.out.event(MemberEvent::CommandRefused(refusal));
             }
         }
     }

@@ -9,6 +9,7 @@ use holdfast_packet::Nanos;
 
 impl Member {
     pub(crate) fn on_worker(&mut self, now: Nanos, worker: u32, event: WorkerEvent) {
+        let Self { cx, ike, tables, sas, succession, targets, operations, .. } = self;
         match event {
             WorkerEvent::Punt { side, frame } => self.on_punt(now, side, &frame),
             WorkerEvent::RangeLow { id, next, bytes, rate_pps, .. } => {
@@ -20,10 +21,10 @@ impl Member {
                 let wear = self.sas.on_horizon_low(&self.cx, now, spi, received);
                 self.enforce_lifetime(now, spi, wear);
             }
-            WorkerEvent::Ambiguous { spi, sequence } => self.sas.note_ambiguous(spi, sequence),
+            WorkerEvent::Ambiguous { spi, sequence } => sas.note_ambiguous(spi, sequence),
             WorkerEvent::InUse { spi } => {
-                self.sas.note_in_use(spi);
-                self.tables.confirm(spi);
+                sas.note_in_use(spi);
+                tables.confirm(spi);
             }
             WorkerEvent::SequenceEnd { id } => {
                 // Keys retired at a failover were already logged, in one line for all SAs.
@@ -34,16 +35,13 @@ impl Member {
                 self.rekey(now, id);
             }
             WorkerEvent::Resolve { side, address } => {
-                self.networks.resolve_neighbour(now, side, address);
+                self.networks.resolve_neighbour(now, side, address)
             }
-            WorkerEvent::Missing { id } => {
-                self.sas.on_missing(&mut self.cx, &self.tables, now, worker, id)
-            }
+            WorkerEvent::Missing { id } => sas.on_missing(cx, tables, now, worker, id),
             WorkerEvent::Flows { question, flows, next } => {
                 if !is_scan_query(question) {
-                    self.operations.on_flows(&mut self.cx, now, worker, question, &flows, next);
-                } else if self.targets.awaits_flows(worker, question) {
-                    let Self { targets, cx, tables, succession, .. } = self;
+                    operations.on_flows(cx, now, worker, question, &flows, next);
+                } else if targets.awaits_flows(worker, question) {
                     targets.on_scanned_flows(cx, tables, succession, now, &flows, next);
                 }
             }
@@ -52,11 +50,9 @@ impl Member {
             }
             WorkerEvent::Moved { spi, source } => self.on_moved(now, spi, source),
             WorkerEvent::Awaited { source, destination } => {
-                self.initiator.on_trigger_traffic(&self.cx, now, source, destination);
+                self.initiator.on_trigger_traffic(cx, now, source, destination)
             }
-            WorkerEvent::FlowTableFull => {
-                self.targets.on_flow_table_full(&mut self.cx.out, now, worker)
-            }
+            WorkerEvent::FlowTableFull => targets.on_flow_table_full(&mut cx.out, now, worker),
             WorkerEvent::UnknownSpi { spi, source } => {
                 if self.may_begin_exchange(now) && self.ike_is_complete() {
                     self.sas.on_unknown_spi(&mut self.cx, &mut self.ike, now, spi, source);
@@ -64,20 +60,20 @@ impl Member {
             }
             // Retired memory is freed by being dropped here.
             WorkerEvent::Retired(_) => {}
-            WorkerEvent::Counted { question: dpd::QUESTION, sas } => {
-                self.sas.on_heard(&mut self.ike, now, &sas)
+            WorkerEvent::Counted { question: dpd::QUESTION, sas: counts } => {
+                sas.on_heard(ike, now, &counts)
             }
-            WorkerEvent::Counted { question, sas } if accounting::is_question(question) => {
-                self.sas.on_session_counted(&mut self.cx, &mut self.ike, now, question, &sas);
+            WorkerEvent::Counted { question, sas: counts } if accounting::is_question(question) => {
+                sas.on_session_counted(cx, ike, now, question, &counts)
             }
-            WorkerEvent::Counted { question, sas } => {
-                self.operations.on_counted(&mut self.cx.out, question, &sas)
+            WorkerEvent::Counted { question, sas: counts } => {
+                operations.on_counted(&mut cx.out, question, &counts)
             }
-            WorkerEvent::Stopped { number, sas, last } => {
-                self.succession.on_stopped(&mut self.cx, now, worker, number, sas, last);
+            WorkerEvent::Stopped { number, sas: stopped, last } => {
+                succession.on_stopped(cx, now, worker, number, stopped, last)
             }
             WorkerEvent::Forwarded { frames } => {
-                self.succession.on_forwarded(&mut self.cx.out, worker, frames)
+                succession.on_forwarded(&mut cx.out, worker, frames)
             }
         }
     }

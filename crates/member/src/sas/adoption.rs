@@ -240,35 +240,29 @@ impl Sas {
             && let Some((record, reason)) = self.adoption.failed.pop_front()
         {
             *left -= 1;
-            let hold = Hold::new(HoldKind::Failed, &reason, limits::HOLD_FAILED_MS);
-            if !self.propose_hold(cx, now, owner, record, Some(hold)) {
+            let under = self.adoption.pending_owner(record, owner, cx.replica.state());
+            if !self.propose(cx, now, record, &mark_failed(owner, record, under, &reason)) {
                 self.adoption.failed.push_front((record, reason));
                 return;
             }
         }
     }
 
-    /// Proposes to put a record on hold with a reason, or to release it. Returns `false` if the log
-    /// accepts no proposals now.
-    fn propose_hold(
+    /// Proposes a `command` that changes `record`. Returns `false` if the log accepts no proposals
+    /// now.
+    fn propose(
         &mut self,
         cx: &mut Context,
         now: Nanos,
-        owner: Owner,
         record: RecordName,
-        hold: Option<Hold>,
+        command: &Command,
     ) -> bool {
-        let under = self.adoption.pending_owner(record, owner, cx.replica.state());
-        match cx.replica.propose(now, &Command::Hold { owner, record, under, hold }) {
-            Ok(id) => {
-                self.adoption.proposed(id, vec![record]);
-                true
-            }
-            Err(_) => {
-                self.postpone(cx, now);
-                false
-            }
+        let proposal = cx.replica.propose(now, command);
+        match proposal {
+            Ok(id) => self.adoption.proposed(id, vec![record]),
+            Err(_) => self.postpone(cx, now),
         }
+        proposal.is_ok()
     }
 
     /// Handles expired holds: a pending record is marked as failed, and a failed record is deleted.
@@ -283,42 +277,13 @@ impl Sas {
                 continue;
             };
             *left -= 1;
-            let taken = match hold.kind {
-                HoldKind::Pending => {
-                    let failed = Hold::new(HoldKind::Failed, &hold.reason, limits::HOLD_FAILED_MS);
-                    self.propose_hold(cx, now, owner, record, Some(failed))
-                }
-                HoldKind::Failed => self.propose_deletion(cx, now, owner, record),
+            let under = self.adoption.pending_owner(record, owner, state);
+            let command = match hold.kind {
+                HoldKind::Pending => mark_failed(owner, record, under, &hold.reason),
+                HoldKind::Failed => Command::Ike { owner, changes: vec![deletion(record, under)] },
             };
-            if !taken {
+            if !self.propose(cx, now, record, &command) {
                 self.adoption.expire_at(record, now.plus_ms(limits::PROPOSE_RETRY_MS));
-            }
-        }
-    }
-
-    fn propose_deletion(
-        &mut self,
-        cx: &mut Context,
-        now: Nanos,
-        owner: Owner,
-        record: RecordName,
-    ) -> bool {
-        let change = match record {
-            RecordName::Ike(spi) => StateChange::DeleteIkeSa { spi, under: None },
-            RecordName::Child(inbound_spi) => {
-                StateChange::DeleteChildSa { inbound_spi, under: None }
-            }
-        };
-        let mut changes = vec![change];
-        self.adoption.set_expected_owners(&mut changes, owner, cx.replica.state());
-        match cx.replica.propose(now, &Command::Ike { owner, changes }) {
-            Ok(id) => {
-                self.adoption.proposed(id, vec![record]);
-                true
-            }
-            Err(_) => {
-                self.postpone(cx, now);
-                false
             }
         }
     }
@@ -334,6 +299,21 @@ impl Sas {
             let after_ms = now.ms_since(begun);
             cx.out.event(MemberEvent::StoreCurrent { owner, records, after_ms });
         }
+    }
+}
+
+/// Returns the command that puts a record of the ownership `under` on hold as failed.
+fn mark_failed(owner: Owner, record: RecordName, under: Owner, reason: &str) -> Command {
+    let hold = Some(Hold::new(HoldKind::Failed, reason, limits::HOLD_FAILED_MS));
+    Command::Hold { owner, record, under, hold }
+}
+
+/// Returns the change that deletes a record of the ownership `under`.
+fn deletion(record: RecordName, under: Owner) -> StateChange {
+    let under = Some(under);
+    match record {
+        RecordName::Ike(spi) => StateChange::DeleteIkeSa { spi, under },
+        RecordName::Child(inbound_spi) => StateChange::DeleteChildSa { inbound_spi, under },
     }
 }
 

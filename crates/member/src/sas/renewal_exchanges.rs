@@ -158,9 +158,10 @@ impl Member {
     pub(crate) fn conclude_renewals(&mut self, now: Nanos) {
         let mut silent = Vec::new();
         while let Some(outcome) = self.ike.poll_outcome() {
+            let Self { cx, ike: engine, sas, .. } = self;
             match outcome {
                 Outcome::AskServer { ike, peer, question } => {
-                    self.cx.out.push(Output::AskServer { ike, peer, question });
+                    cx.out.push(Output::AskServer { ike, peer, question });
                 }
                 Outcome::LeftToPeer(spi) => {
                     self.sas.renewals.leave_to_peer(spi);
@@ -168,15 +169,13 @@ impl Member {
                         self.close_child(now, spi);
                     }
                 }
-                Outcome::Session(event) => {
-                    self.sas.accounts.on_session(&mut self.cx, &mut self.ike, now, *event)
-                }
+                Outcome::Session(event) => sas.accounts.on_session(cx, engine, now, *event),
                 Outcome::NoCommonGroup(ike) => {
-                    self.sas.renewals.reestablish(&mut self.cx, &mut self.ike, now, IkeSpi(ike.0))
+                    sas.renewals.reestablish(cx, engine, now, IkeSpi(ike.0))
                 }
                 Outcome::Silent(ike) => silent.push(IkeSpi(ike.0)),
                 Outcome::KeyRead { connection, reading } => {
-                    self.cx.out.event(MemberEvent::KeyRead { connection, reading });
+                    cx.out.event(MemberEvent::KeyRead { connection, reading });
                 }
                 Outcome::ChildNotRekeyed(spi) => {
                     self.sas.renewals.failed(now, Subject::Child(spi));
@@ -188,11 +187,9 @@ impl Member {
                         self.close_child(now, spi);
                     }
                 }
-                Outcome::OutOfStep(ike) => {
-                    self.sas.renewals.reestablish(&mut self.cx, &mut self.ike, now, IkeSpi(ike.0))
-                }
+                Outcome::OutOfStep(ike) => sas.renewals.reestablish(cx, engine, now, IkeSpi(ike.0)),
                 Outcome::Synchronised { ike, counters: true } => {
-                    self.sas.renewals.synchronised(now, Subject::Ike(IkeSpi(ike.0)));
+                    sas.renewals.synchronised(now, Subject::Ike(IkeSpi(ike.0)))
                 }
                 // The Child SAs are rekeyed meanwhile.
                 Outcome::Synchronised { .. } => {}
@@ -201,36 +198,23 @@ impl Member {
                 Outcome::CountOn { spi, packets } if packets > limits::COUNT_ON_PACKETS_MAX => {
                     self.rekey(now, spi);
                 }
-                Outcome::CountOn { spi, packets } => {
-                    self.sas.grants.skip_outbound(now, spi, packets)
-                }
+                Outcome::CountOn { spi, packets } => sas.grants.skip_outbound(now, spi, packets),
                 Outcome::Reestablished { old, new } => {
                     let (old, new) = (IkeSpi(old.0), IkeSpi(new.0));
-                    self.sas.renewals.finished(Subject::Ike(old));
-                    self.cx.out.event(MemberEvent::IkeReestablished { old, new });
+                    sas.renewals.finished(Subject::Ike(old));
+                    cx.out.event(MemberEvent::IkeReestablished { old, new });
                 }
                 Outcome::Dialled { connection, ike } => {
-                    self.initiator.on_established(&mut self.cx.out, now, connection, ike)
+                    self.initiator.on_established(&mut cx.out, now, connection, ike)
                 }
                 Outcome::NotDialled { connection, reason } => {
-                    self.initiator.on_failed(&mut self.cx.out, now, connection, reason);
+                    self.initiator.on_failed(&mut cx.out, now, connection, reason)
                 }
                 Outcome::NotOpened { connection, selectors, reason } => {
-                    self.initiator.on_child_refused(
-                        &mut self.cx.out,
-                        connection,
-                        &selectors,
-                        reason,
-                    );
+                    self.initiator.on_child_refused(&mut cx.out, connection, &selectors, reason);
                 }
                 Outcome::NotReestablished { old, reason } => {
-                    self.sas.renewals.not_reestablished(
-                        &mut self.cx,
-                        &self.ike,
-                        now,
-                        IkeSpi(old.0),
-                        reason,
-                    );
+                    sas.renewals.not_reestablished(cx, engine, now, IkeSpi(old.0), reason);
                 }
             }
         }
