@@ -4,7 +4,7 @@
 use super::PkiError;
 use crate::config::conversion_remedy;
 use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
-use crate::config::key::normalize_encoding;
+use crate::config::psk_formats::normalize_encoding;
 use holdfast_pki::{Wanted, plain_pem};
 use std::path::Path;
 use zeroize::Zeroizing;

@@ -1,7 +1,7 @@
 //! Checks that look at more than one value.
 
-use super::commons::FURTHER_COMMONS_MAX;
-use super::mapped::MAPPED_PORTS_MAX;
+use super::additional_vips::FURTHER_COMMONS_MAX;
+use super::mapped_ports::MAPPED_PORTS_MAX;
 use super::read::Problems;
 use super::sections::Places;
 use super::{Addresses, Config, Role, SERVICES_MAX, Traffic};
@@ -136,7 +136,7 @@ fn addresses(addresses: &Addresses, places: &Places, problems: &Problems<'_>) {
         );
     }
     services(addresses, at, problems);
-    super::mapped::check(addresses, at, problems);
+    super::mapped_ports::check(addresses, at, problems);
     if let Some(gateway) = addresses.inside_gateway
         && (!addresses.inside_prefix.contains(gateway) || gateway == addresses.inside)
     {
@@ -232,7 +232,7 @@ fn connections(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     algorithms(config, places, problems);
     weak_algorithms(config, places, problems);
     super::peers::check(config, at, problems);
-    super::commons::check(config, (places.addresses, at), problems);
+    super::additional_vips::check(config, (places.addresses, at), problems);
     if config.connections.is_empty() {
         problems.add(
             0,

@@ -21,17 +21,17 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod additional_vips;
+mod agent;
 mod aliases;
 mod certificates;
 mod check;
 mod collisions;
-mod commons;
 pub mod durable;
 pub mod files;
 mod findings;
-mod habits;
-pub mod key;
-mod mapped;
+mod lints;
+mod mapped_ports;
 mod overlaps;
 pub mod packet_memory;
 mod peers;
@@ -40,17 +40,20 @@ mod ports;
 mod prefix;
 mod problem;
 mod psk;
+pub mod psk_formats;
 mod read;
 mod sections;
 pub mod shared;
-mod target;
 pub mod text;
 pub mod topology;
 mod users;
 
+pub use additional_vips::AdditionalVip;
+pub use agent::{
+    AgentConfig, GueConfig, HealthChecks, LocalDelivery, Network, STATE_DEFAULT, TargetNetwork,
+};
 pub use aliases::spellings;
 pub use certificates::conversion_remedy;
-pub use commons::AdditionalVip;
 pub use findings::Problems;
 pub use holdfast_member::plural;
 pub use prefix::Prefix;
@@ -59,9 +62,6 @@ pub use problem::{ConfigError, Problem, Warning};
 use sections::Origin;
 pub use sections::SOCKET_DEFAULT;
 pub use sections::{BYTES_MIN, LIFETIME_S_MAX, PACKETS_MIN};
-pub use target::{
-    AgentConfig, GueConfig, HealthChecks, LocalDelivery, Network, STATE_DEFAULT, TargetNetwork,
-};
 pub use users::line_of;
 
 use holdfast_datapath::{AddressesV6, MappedPort, OutsideV6, TunnelRules};

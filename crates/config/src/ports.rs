@@ -1,9 +1,9 @@
 //! Parses and checks `[outside]`, `[inside]`, `[local]` and `[dpdk]`: this member's network ports
 //! and DPDK options.
 
+use super::agent::device as interface_name;
 use super::read::{Problems, Section, flag, list, number, parsed, text, word};
 use super::sections::{ADDRESS, Places, explained, prefix};
-use super::target::device as interface_name;
 use super::{Dpdk, Hugepages, Idle, Local, Port, QUEUES_MAX, Traffic};
 use holdfast_crypto::Level;
 use holdfast_datapath::FLOWS;

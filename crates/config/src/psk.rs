@@ -2,7 +2,7 @@
 //! previous key.
 
 use super::files::{SECRET_BYTES_MAX, read_secret};
-use super::key::{self, Readings};
+use super::psk_formats::{self, Readings};
 use super::read::{At, Section, text};
 use super::sections::{Origin, path_in};
 use std::path::Path;
@@ -55,7 +55,7 @@ fn one(
 ) -> Option<Readings> {
     let [as_text, in_file, as_octets] = forms;
     let direct = s.optional(as_text, |value| {
-        text(value).map(|text| (key::of_text(&Zeroizing::new(text)), name.to_owned()))
+        text(value).map(|text| (psk_formats::of_text(&Zeroizing::new(text)), name.to_owned()))
     });
     let from_file = s.optional(in_file, |value| {
         let path = path_in(home.folder)(value)?;
@@ -63,8 +63,9 @@ fn one(
     });
     let octets = s.optional(as_octets, |value| {
         let octets = Zeroizing::new(text(value)?);
-        let readings =
-            key::of_file(&key::from_hex(&octets).ok_or("must be a string of hexadecimal digits")?);
+        let readings = psk_formats::of_file(
+            &psk_formats::from_hex(&octets).ok_or("must be a string of hexadecimal digits")?,
+        );
         if readings.psk.is_empty() {
             return Err("encodes a key that contains only whitespace".to_owned());
         }
@@ -96,7 +97,7 @@ fn one(
 }
 
 fn key_file(path: &Path) -> Result<Readings, String> {
-    let readings = key::of_file(&read_secret(path, SECRET_BYTES_MAX)?);
+    let readings = psk_formats::of_file(&read_secret(path, SECRET_BYTES_MAX)?);
     if readings.psk.is_empty() {
         return Err(format!("the key file {} is empty", path.display()));
     }

@@ -1,15 +1,15 @@
 //! Parses each section of a member's configuration file into its type.
 
+use super::additional_vips::{AdditionalVip, FURTHER};
 use super::certificates::Certificates;
-use super::commons::{AdditionalVip, FURTHER};
-use super::key::Readings;
-use super::mapped::mapped_port;
+use super::mapped_ports::mapped_port;
 use super::pool::{POOLS_MAX, pool};
 use super::ports::{self, dpdk, dpdk_defaults, is_kernel_interface, local};
+use super::psk_formats::Readings;
 use super::read::{At, Problems, Section, flag, list, number, parsed, text, word};
 use super::{
     Addresses, CONNECTIONS_MAX, Cluster, ClusterMember, Config, Finalize, Ike, Log, LogFormat,
-    MEMBERS_MAX, Member, Prefix, Problem, Role, Takeover, Timing, Traffic, check, habits, psk,
+    MEMBERS_MAX, Member, Prefix, Problem, Role, Takeover, Timing, Traffic, check, lints, psk,
     target_id, users,
 };
 use holdfast_cluster::{MemberId, TargetId};
@@ -116,8 +116,8 @@ pub(super) fn parse_with(
     if problems.is_over_limit() {
         return Err(problems.into_sorted().err().unwrap_or_default());
     }
-    problems.outside_status(|| habits::check(table.get_ref(), &problems));
-    habits::check_names(table.get_ref(), &problems);
+    problems.outside_status(|| lints::check(table.get_ref(), &problems));
+    lints::check_names(table.get_ref(), &problems);
     let mut places = Places { is_wish: home.is_wish, ..Places::default() };
     let config = whole(Section::whole(table.get_ref(), &problems), home, &mut places);
     if let Some(config) = config.as_ref().filter(|_| !problems.is_over_limit()) {

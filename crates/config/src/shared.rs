@@ -15,7 +15,7 @@
 //! secrets byte for byte. The content of key files (`psk_file`) is embedded. Settings have the
 //! released spelling of every option, regardless of the spelling in the file.
 
-mod own;
+mod own_sections;
 mod spelling;
 
 pub use spelling::to_released_spelling;

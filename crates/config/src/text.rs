@@ -1,8 +1,8 @@
 //! Reads the text of a configuration file, and explains encoding and copy-and-paste mistakes.
 
 use super::files::{self, CONFIG_BYTES_MAX};
-use super::key::is_invisible;
 use super::problem::{ConfigError, Problem, place};
+use super::psk_formats::is_invisible;
 use super::read::Problems;
 use std::path::Path;
 use toml::Spanned;

@@ -2,7 +2,7 @@
 //! authenticate other users.
 
 use super::files::{SECRET_BYTES_MAX, read_secret};
-use super::key::normalize_encoding;
+use super::psk_formats::normalize_encoding;
 use super::read::{At, Section, flag, number, text};
 use super::sections::{Origin, path_in};
 use super::{RADIUS_MAX, USERS_MAX, Users};

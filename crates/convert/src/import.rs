@@ -18,25 +18,25 @@
 //! * text from the files can neither end a comment nor control a terminal.
 
 mod certificates;
-mod daemon;
 mod defaults;
-mod estate;
 mod files;
 mod identity;
 mod ipsec;
+mod ipsec_syntax;
 mod keys;
 mod options;
 mod plan;
 mod proposals;
 mod ranges;
+mod resources;
 mod routing;
 mod scanner;
 mod secrets;
-mod sections;
-mod settings;
 mod sides;
 mod source;
+mod strongswan_conf;
 mod swanctl;
+mod swanctl_syntax;
 mod text;
 mod verify;
 mod write;
@@ -45,19 +45,19 @@ pub use sides::Dialect;
 pub use source::{Obstacle, Reason};
 
 use certificates::{Certificates, Folders};
-use daemon::Daemon;
-use estate::Resources;
 use files::Files;
 use holdfast_config::now_unix_s;
 use holdfast_config::plural::counted;
+use ipsec_syntax::Kind;
 use keys::Keys;
 use proposals::unique;
+use resources::Resources;
 use scanner::{Scanner, is_blank};
-use sections::Kind;
 use serde::Serialize;
 use source::{Source, Way};
 use std::io;
 use std::path::{Path, PathBuf};
+use strongswan_conf::Daemon;
 use zeroize::Zeroizing;
 
 /// The number of connections in the files, including those that are not loaded.
@@ -349,7 +349,7 @@ struct Reading<'a> {
 impl Reading<'_> {
     fn swanctl_conf(&mut self, text: &str) -> Result<Vec<Source>, ImportError> {
         let Self { path, folder, files, estate, all, .. } = self;
-        let root = settings::parse(text, path, files)?;
+        let root = swanctl_syntax::parse(text, path, files)?;
         if root.section("connections").is_some_and(|it| it.sections().count() > SOURCES_MAX) {
             return Err(too_large(path, SOURCES_MAX, "connections"));
         }
@@ -367,7 +367,7 @@ impl Reading<'_> {
     /// the same stem.
     fn ipsec_conf(&mut self, text: &str, choices: &Choices) -> Result<Vec<Source>, ImportError> {
         let Self { path, folder, files, estate, all, guessed_dialect } = self;
-        let sections = sections::parse(text, path, files)?;
+        let sections = ipsec_syntax::parse(text, path, files)?;
         if sections.count(Kind::Conn) > SOURCES_MAX {
             return Err(too_large(path, SOURCES_MAX, "connections"));
         }
@@ -398,7 +398,7 @@ impl Reading<'_> {
                 )
             })
         };
-        let setup: sections::Settings =
+        let setup: ipsec_syntax::Settings =
             resolved(Kind::Setup)?.into_iter().flat_map(|it| it.settings).collect();
         ipsec::setup(&setup, dialect, all, estate);
         if dialect == Dialect::StrongSwan {
@@ -438,6 +438,6 @@ impl Reading<'_> {
 #[cfg(test)]
 mod default_tests;
 #[cfg(test)]
-mod meaning_tests;
+mod option_tests;
 #[cfg(test)]
 mod tests;

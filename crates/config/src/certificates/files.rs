@@ -7,7 +7,7 @@
 use crate::files::{
     CERTIFICATE_BYTES_MAX, CRL_BYTES_MAX, SECRET_BYTES_MAX, read_bounded, read_secret,
 };
-use crate::key::normalize_encoding;
+use crate::psk_formats::normalize_encoding;
 use crate::read::{At, Section, text};
 use crate::sections::{Origin, path_in};
 use holdfast_pki::{PkiError, Wanted, plain_pem};

@@ -1,6 +1,6 @@
 //! Tests that differing defaults and seemingly harmless options never change behaviour silently.
 
-use super::meaning_tests::{PEOPLE, SITE, conf, expect, gateway_files, ipsec, swanctl, try_import};
+use super::option_tests::{PEOPLE, SITE, conf, expect, gateway_files, ipsec, swanctl, try_import};
 use super::*;
 
 /// The ends of a site-to-site connection, which leave no doubt about the sides.

@@ -1,7 +1,7 @@
 //! Reads the main configuration file and the files that it includes, within size limits.
 
 use super::{ImportError, text};
-use holdfast_config::key;
+use holdfast_config::psk_formats;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
@@ -107,7 +107,7 @@ impl Files {
 
     /// Reads a certificate, CRL or key, which may be binary.
     pub(super) fn octets(&mut self, path: &Path) -> Option<Zeroizing<Vec<u8>>> {
-        self.other(path, |bytes| Ok(key::normalize_encoding(bytes)))
+        self.other(path, |bytes| Ok(psk_formats::normalize_encoding(bytes)))
     }
 
     /// Reads a text file that may be missing.

@@ -1,12 +1,12 @@
 //! Interprets the sections of an `ipsec.conf` as strongSwan or libreswan does.
 
-use super::estate::{Pool, Resources};
 use super::files::Files;
 use super::identity::{self, Who};
+use super::ipsec_syntax::{Resolved, Settings};
 use super::options::{self, Place, Setting};
 use super::proposals::{self, Esn, Protocol};
 use super::ranges::{self, Selector};
-use super::sections::{Resolved, Settings};
+use super::resources::{Pool, Resources};
 use super::sides::{Dialect, Gateway, LEFT, Sides};
 use super::source::{
     DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Source, Uniqueness, Way,

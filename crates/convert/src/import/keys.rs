@@ -3,7 +3,7 @@
 
 use super::identity::{self, Who};
 use super::text;
-use holdfast_config::key::decode_prefixed_psk;
+use holdfast_config::psk_formats::decode_prefixed_psk;
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::Identity;
 use std::collections::HashMap;

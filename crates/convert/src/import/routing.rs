@@ -1,8 +1,8 @@
 //! Reports routing that involves more than one tunnel: backup tunnels, and traffic between peers.
 
-use super::estate::Resources;
 use super::plan::Section;
 use super::ranges;
+use super::resources::Resources;
 use holdfast_ipsec::AddressRange;
 use std::collections::{BTreeMap, BTreeSet};
 

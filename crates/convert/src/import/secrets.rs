@@ -4,10 +4,10 @@
 //! starts in the first column and may continue on indented lines.
 
 use super::ImportError;
-use super::estate::Resources;
 use super::files::Files;
 use super::identity::Who;
 use super::keys::{self, Key};
+use super::resources::Resources;
 use super::scanner::{Scanner, is_blank};
 use super::text;
 use std::path::Path;

@@ -6,8 +6,8 @@
 
 use super::identity;
 use super::ipsec::is_loaded;
+use super::ipsec_syntax::{Kind, Sections, Settings};
 use super::options::{self, Place, Program};
-use super::sections::{Kind, Sections, Settings};
 use super::source::{is_name, items};
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,17 +1,17 @@
 //! Interprets the sections of a `swanctl.conf`.
 
-use super::estate::{Pool, Resources};
 use super::identity::{self, Who};
 use super::keys::{self, Key};
 use super::options::{Place, Setting};
 use super::plan::{ALGORITHMS, PAIRS, adds_pairs};
 use super::proposals::{self, Protocol};
 use super::ranges::{self, Selector};
-use super::settings::Section;
+use super::resources::{Pool, Resources};
 use super::source::{
     DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Options, Source,
     Uniqueness, Way, is_on, items,
 };
+use super::swanctl_syntax::Section;
 use holdfast_ike::Start;
 
 const LIMITS: Limits = Limits {

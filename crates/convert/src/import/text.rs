@@ -1,6 +1,6 @@
 //! Decodes the configuration files of other programs, regardless of the editor that saved them.
 
-use holdfast_config::key;
+use holdfast_config::psk_formats;
 use zeroize::Zeroizing;
 
 /// The start of the private-use code points that represent bytes that are not valid UTF-8, one per
@@ -10,7 +10,7 @@ const STRAY: u32 = 0x10_ff00;
 /// Decodes a file to text with LF line endings and no byte order mark. Returns `None` for binary
 /// data.
 pub(super) fn decode(octets: &[u8]) -> Option<Zeroizing<String>> {
-    let text = key::wide(octets).unwrap_or_else(|| narrow(octets));
+    let text = psk_formats::wide(octets).unwrap_or_else(|| narrow(octets));
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     (!text.contains('\0')).then(|| Zeroizing::new(text.replace("\r\n", "\n").replace('\r', "\n")))
 }
@@ -47,7 +47,7 @@ pub(super) fn plain(text: &str) -> String {
     let typed = |c: char| match c {
         _ if c.is_whitespace() => Some(' '),
         '“' | '”' | '„' | '‘' | '’' | '‚' => None,
-        _ => (!key::is_invisible(c)).then_some(c),
+        _ => (!psk_formats::is_invisible(c)).then_some(c),
     };
     text.chars().filter_map(typed).collect()
 }

@@ -1,7 +1,7 @@
 //! Runs the checks of `holdfast config check` on the result, inside an otherwise valid member file.
 
-use super::estate::Resources;
 use super::plan::{Section, local_ids};
+use super::resources::Resources;
 use super::source::{Obstacle, Way};
 use super::write;
 use holdfast_config::{Config, Problem};

@@ -1,9 +1,9 @@
 //! Renders the imported sections as Holdfast configuration text.
 
 use super::Import;
-use super::estate::Needed;
 use super::plan::{Section, local_ids};
 use super::proposals::Esn;
+use super::resources::Needed;
 use super::source::Way;
 use super::text::{octets, shown};
 use holdfast_config::shared::to_hex;

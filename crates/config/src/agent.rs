@@ -2,7 +2,7 @@
 
 use super::read::{Problems, Section, flag, list, number, parsed, text};
 use super::sections::{self, ADDRESS, ANY_ADDRESS, path_in};
-use super::{ConfigError, Log, MEMBERS_MAX, Problem, Warning, habits, prefix};
+use super::{ConfigError, Log, MEMBERS_MAX, Problem, Warning, lints, prefix};
 use holdfast_ipsec::AddressRange;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -147,7 +147,7 @@ impl AgentConfig {
         let Some(table) = super::text::tables(text, &problems) else {
             return Err(problems.into_sorted().err().unwrap_or_default());
         };
-        habits::check(table.get_ref(), &problems);
+        lints::check(table.get_ref(), &problems);
         let config = whole(Section::whole(table.get_ref(), &problems), folder);
         let warnings = problems.into_sorted()?;
         config.map(|config| Self { warnings, ..config }).ok_or_else(Vec::new)

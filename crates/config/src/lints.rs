@@ -85,7 +85,7 @@ fn mapped(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::mapped;
+    use super::mapped_ports;
 
     #[test]
     fn ipv4_mapped_addresses_prefixes_and_socket_addresses_are_recognized() {

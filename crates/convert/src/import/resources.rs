@@ -2,7 +2,6 @@
 //! connection needs.
 
 use super::certificates::{Authority, Certificates, Own};
-use super::daemon::Daemon;
 use super::files::Files;
 use super::identity::{self, Who};
 use super::keys::Key;
@@ -10,6 +9,7 @@ use super::plan::Section;
 use super::ranges;
 use super::sides::Dialect;
 use super::source::{Obstacle, Source, Way, items};
+use super::strongswan_conf::Daemon;
 use holdfast_config::USERS_MAX;
 use holdfast_eap::normal_name;
 use holdfast_ike::Identity;

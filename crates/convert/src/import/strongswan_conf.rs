@@ -1,10 +1,10 @@
 //! Reads the options of `strongswan.conf` that affect connections.
 
-use super::estate::Server;
 use super::files::Files;
 use super::options::{self, Place, Setting};
-use super::settings::{self, Section};
+use super::resources::Server;
 use super::source::{Source, is_off, is_on, items};
+use super::swanctl_syntax::{self, Section};
 use holdfast_config::RADIUS_MAX;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ impl Daemon {
         let Some(text) = path.exists().then(|| files.optional(path)).flatten() else {
             return daemon;
         };
-        let root = match settings::parse(&text, path, files) {
+        let root = match swanctl_syntax::parse(&text, path, files) {
             Ok(root) => root,
             Err(error) => {
                 files.left_out.push(error.to_string());
