@@ -4,7 +4,7 @@
 use super::PkiError;
 use crate::config::conversion_remedy;
 use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
-use crate::config::psk_formats::normalize_encoding;
+use crate::config::encoding::to_utf8;
 use holdfast_pki::{Wanted, plain_pem};
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -14,7 +14,7 @@ pub(crate) fn read(path: &Path, wanted: Wanted) -> Result<Zeroizing<String>, Pki
     let max_bytes = if wanted == Wanted::Keys { SECRET_BYTES_MAX } else { CERTIFICATE_BYTES_MAX };
     let bytes = files::read(path, max_bytes);
     let bytes = bytes.map_err(|source| PkiError::File { path: path.to_owned(), source })?;
-    plain_pem(&normalize_encoding(bytes), wanted, None).map_err(|error| PkiError::Content {
+    plain_pem(&to_utf8(&bytes).0, wanted, None).map_err(|error| PkiError::Content {
         path: path.to_owned(),
         what: format!("{error}; {}", conversion_remedy(error, path)),
     })

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 /// The maximum number of additional common addresses. Workers search them linearly.
-pub(crate) const FURTHER_COMMONS_MAX: usize = 32;
+pub(crate) const ADDITIONAL_VIPS_MAX: usize = 32;
 
 /// An additional common address as written in the file: `203.0.113.100/24 via 203.0.113.1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct AdditionalVip {
 }
 
 /// The description of the expected syntax, for error messages.
-pub(super) const FURTHER: &str = "an IP address such as \"203.0.113.100\" or, with its own network and router, \"203.0.113.100/24 via 203.0.113.1\"";
+pub(super) const ADDITIONAL_VIP_SYNTAX: &str = "an IP address such as \"203.0.113.100\" or, with its own network and router, \"203.0.113.100/24 via 203.0.113.1\"";
 
 /// The error for a string that is not a valid entry of `further_common`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl Addresses {
 
 /// Checks the additional common addresses, and that connections refer only to existing common
 /// addresses.
-pub(super) fn check(config: &Traffic, (at, connections): (usize, &[usize]), to: &Problems<'_>) {
+pub(super) fn check(config: &Traffic, at: usize, connections: &[usize], to: &Problems<'_>) {
     let addresses = &config.addresses;
     let inside = [Some(addresses.inside.into()), addresses.ipv6.map(|own| own.inside.into())];
     for further in &addresses.further {

@@ -163,7 +163,7 @@ fn whole(file: Section<'_, '_>, folder: &Path) -> Option<AgentConfig> {
     });
     let cluster = file.required_table("cluster").and_then(|s| cluster(s, folder));
     let network = file.required_table("network").and_then(network);
-    let marks = file.table("gue").and_then(marks);
+    let marks = file.table("gue").and_then(gue);
     let health = file.table("health").map_or_else(HealthChecks::default, health);
     let local = file.table("local").and_then(local);
     let log = file.table("log").map_or_else(Log::default, sections::log);
@@ -283,7 +283,7 @@ fn network_of(value: &DeValue<'_>) -> Result<Network, String> {
 }
 
 /// Reads `[gue]`. Returns `Some(None)` if the section has `require = false`.
-fn marks(s: Section<'_, '_>) -> Option<Option<GueConfig>> {
+fn gue(s: Section<'_, '_>) -> Option<Option<GueConfig>> {
     let require = s.required("require", flag);
     let address = s.required("address", parsed::<IpAddr>(ANY_ADDRESS));
     let device = s.or("device", "holdfast0".to_owned(), device).value;

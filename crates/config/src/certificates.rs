@@ -12,7 +12,7 @@ pub use files::conversion_remedy;
 pub(super) use files::embed_files;
 
 use super::read::{At, Problems, Section, flag, list, text, word};
-use super::sections::{Origin, is_open};
+use super::sections::{Origin, is_world_accessible};
 use super::{AUTHORITIES_MAX, CREDENTIALS_MAX};
 use files::Content;
 use holdfast_eap::Offer;
@@ -44,12 +44,12 @@ pub(super) struct Certificates {
     /// instance, so that a peer's certificate is verified only once.
     trusts: BTreeMap<Vec<String>, Arc<Trust>>,
     /// The names of the CAs that all EAP-TLS connections must share.
-    of_users: Option<Vec<String>>,
+    eap_tls_cas: Option<Vec<String>>,
 }
 
 /// The authentication method of a connection's peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum AuthMethod {
     Key,
     Certificate,
     Eap(Offer),
@@ -65,12 +65,12 @@ struct Authority {
 }
 
 impl Certificates {
-    pub(super) fn read(file: &Section<'_, '_>, home: Origin<'_>, now_unix_s: u64) -> Self {
+    pub(super) fn read(file: &Section<'_, '_>, origin: Origin<'_>, now_unix_s: u64) -> Self {
         let mut all = Self::default();
         let mut names = BTreeSet::new();
         for section in file.tables("credential", CREDENTIALS_MAX) {
             all.has_credential = true;
-            match credential(section, home, now_unix_s, &mut names) {
+            match credential(section, origin, now_unix_s, &mut names) {
                 Some(credential) => all.credentials.extend(credential),
                 None => all.is_faulty = true,
             }
@@ -78,7 +78,7 @@ impl Certificates {
         names.clear();
         let mut read = BTreeMap::new();
         for section in file.tables("ca", AUTHORITIES_MAX) {
-            match authority(section, home, &mut names) {
+            match authority(section, origin, &mut names) {
                 Some((authority, entry)) => {
                     drop(read.insert(authority.name.clone(), (authority, entry)))
                 }
@@ -88,7 +88,7 @@ impl Certificates {
         let (authorities, entries): (Vec<_>, Vec<_>) = read.into_values().unzip();
         all.store = Arc::new(CaStore::new(entries));
         for (index, authority) in authorities.into_iter().enumerate() {
-            authority.check((&all.store, index), now_unix_s, file.problems());
+            authority.check(&all.store, index, now_unix_s, file.problems());
             all.authorities.insert(authority.name, index);
         }
         all
@@ -100,21 +100,21 @@ impl Certificates {
         s: &Section<'_, '_>,
         has_radius: bool,
     ) -> Option<(LocalAuth, RemoteAuth)> {
-        const WAYS: &[(&str, Way)] = &[
-            ("psk", Way::Key),
-            ("certificate", Way::Certificate),
-            ("eap", Way::Eap(Offer::Passwords)),
-            ("eap-tls", Way::EapTls),
-            ("radius", Way::Eap(Offer::Relay)),
+        const AUTH_METHODS: &[(&str, AuthMethod)] = &[
+            ("psk", AuthMethod::Key),
+            ("certificate", AuthMethod::Certificate),
+            ("eap", AuthMethod::Eap(Offer::Passwords)),
+            ("eap-tls", AuthMethod::EapTls),
+            ("radius", AuthMethod::Eap(Offer::Relay)),
         ];
-        const OWN_WAYS: &[(&str, bool)] = &[("psk", false), ("certificate", true)];
-        let theirs = s.or("auth", Way::Key, word(WAYS));
+        const LOCAL_AUTH_METHODS: &[(&str, bool)] = &[("psk", false), ("certificate", true)];
+        let theirs = s.or("auth", AuthMethod::Key, word(AUTH_METHODS));
         let as_theirs = match theirs.value {
-            Way::Key => false,
-            Way::Certificate | Way::EapTls => true,
-            Way::Eap(_) => self.has_credential,
+            AuthMethod::Key => false,
+            AuthMethod::Certificate | AuthMethod::EapTls => true,
+            AuthMethod::Eap(_) => self.has_credential,
         };
-        let ours = s.or("local_auth", as_theirs, word(OWN_WAYS));
+        let ours = s.or("local_auth", as_theirs, word(LOCAL_AUTH_METHODS));
         let named = s.optional("cas", list(text));
         let problem = |offset, what: String, remedy| {
             if !self.is_faulty {
@@ -122,13 +122,13 @@ impl Certificates {
             }
         };
         let local = if ours.value { LocalAuth::Certificate } else { LocalAuth::Psk };
-        let shows_one = ours.value || theirs.value == Way::EapTls;
+        let shows_one = ours.value || theirs.value == AuthMethod::EapTls;
         if shows_one && !self.has_credential {
             let what = "this connection authenticates the gateway with a certificate, but no certificate is configured".to_owned();
             problem(ours.offset, what, "add a [[credential]], or set local_auth = \"psk\"");
             return None;
         }
-        let is_certified = matches!(theirs.value, Way::Certificate | Way::EapTls);
+        let is_certified = matches!(theirs.value, AuthMethod::Certificate | AuthMethod::EapTls);
         if let (Some(named), false) = (&named, is_certified) {
             let what =
                 "this connection lists CAs, but its peers do not authenticate with certificates";
@@ -139,9 +139,9 @@ impl Certificates {
             );
         }
         match theirs.value {
-            Way::Certificate | Way::EapTls => {}
-            Way::Key => return Some((local, RemoteAuth::Psk)),
-            Way::Eap(Offer::Relay) if !has_radius => {
+            AuthMethod::Certificate | AuthMethod::EapTls => {}
+            AuthMethod::Key => return Some((local, RemoteAuth::Psk)),
+            AuthMethod::Eap(Offer::Relay) if !has_radius => {
                 let what =
                     "this connection has auth = \"radius\", but no RADIUS server is configured"
                         .to_owned();
@@ -149,10 +149,10 @@ impl Certificates {
                 return None;
             }
             // A name that is not a local user may still be known to a RADIUS server.
-            Way::Eap(Offer::Passwords) if has_radius => {
+            AuthMethod::Eap(Offer::Passwords) if has_radius => {
                 return Some((local, RemoteAuth::Eap(Offer::PasswordsOrRelay)));
             }
-            Way::Eap(offer) => return Some((local, RemoteAuth::Eap(offer))),
+            AuthMethod::Eap(offer) => return Some((local, RemoteAuth::Eap(offer))),
         }
         let all = || self.authorities.keys().cloned().collect();
         let At { value: names, offset } =
@@ -177,7 +177,9 @@ impl Certificates {
             return None;
         }
         // An EAP-TLS client is identified only after its certificate has been requested.
-        if theirs.value == Way::EapTls && *self.of_users.get_or_insert(names.clone()) != names {
+        if theirs.value == AuthMethod::EapTls
+            && *self.eap_tls_cas.get_or_insert(names.clone()) != names
+        {
             let what = "another EAP-TLS connection trusts different CAs".to_owned();
             problem(
                 offset,
@@ -187,7 +189,7 @@ impl Certificates {
             return None;
         }
         let proven = |trust| match theirs.value {
-            Way::EapTls => RemoteAuth::EapTls(trust),
+            AuthMethod::EapTls => RemoteAuth::EapTls(trust),
             _ => RemoteAuth::Certificate(trust),
         };
         if let Some(known) = self.trusts.get(&names) {
@@ -221,19 +223,19 @@ fn new_name(
 /// given.
 fn credential(
     s: Section<'_, '_>,
-    home: Origin<'_>,
+    origin: Origin<'_>,
     now_unix_s: u64,
     names: &mut BTreeSet<String>,
 ) -> Option<Option<Arc<Credential>>> {
     let name = s.required("name", text);
-    let passphrase = files::passphrase(&s, home);
+    let passphrase = files::passphrase(&s, origin);
     let passphrase = passphrase.as_deref().map(String::as_str);
-    let certificate = files::CERTIFICATE.read(&s, home, passphrase, true);
-    let is_elsewhere = home.is_wish && s.has(KEY_DIGEST);
+    let certificate = files::CERTIFICATE.read(&s, origin, passphrase, true);
+    let is_elsewhere = origin.is_proposed && s.has(KEY_DIGEST);
     if is_elsewhere {
         let _digest = s.optional(KEY_DIGEST, text);
     }
-    let key = files::KEY.read(&s, home, passphrase, !is_elsewhere);
+    let key = files::KEY.read(&s, origin, passphrase, !is_elsewhere);
     let problems = s.problems();
     s.finish();
     let (name, certificate) = (new_name(name, names, problems)?, certificate?);
@@ -241,7 +243,7 @@ fn credential(
         return Some(None);
     }
     let key = key?;
-    warn_of_readers(&key, home, problems);
+    warn_if_world_readable(&key, origin, problems);
     let credential = match Credential::from_pem(certificate.pem.as_bytes(), key.pem.as_bytes()) {
         Ok(credential) => credential,
         Err(fault) => {
@@ -265,18 +267,18 @@ fn credential(
         let what = format!("{whose}: the certificate is not valid yet");
         problems.warn(certificate.offset, what, "peers reject the certificate until its validity period begins; check this machine's clock");
     }
-    warn_of_expiry(problems, certificate.offset, &whose, (until, now_unix_s));
+    warn_of_expiry(problems, certificate.offset, &whose, until, now_unix_s);
     Some(Some(Arc::new(credential)))
 }
 
 fn authority(
     s: Section<'_, '_>,
-    home: Origin<'_>,
+    origin: Origin<'_>,
     names: &mut BTreeSet<String>,
 ) -> Option<(Authority, CaEntry)> {
     let name = s.required("name", text);
-    let certificate = files::CERTIFICATE.read(&s, home, None, true);
-    let crl = files::CRL.read(&s, home, None, false);
+    let certificate = files::CERTIFICATE.read(&s, origin, None, true);
+    let crl = files::CRL.read(&s, origin, None, false);
     let allow_missing_crl = s.or("allow_missing_crl", false, flag).value;
     let problems = s.problems();
     s.finish();
@@ -310,10 +312,10 @@ fn authority(
 impl Authority {
     /// Reports an expired certificate or CRL, and CRL problems that show only once all CAs are
     /// known.
-    fn check(&self, (store, index): (&CaStore, usize), now_unix_s: u64, problems: &Problems<'_>) {
+    fn check(&self, store: &CaStore, index: usize, now_unix_s: u64, problems: &Problems<'_>) {
         let whose = format!("certificate authority {:?}", self.name);
         let (end, next_crl) = store.ends(index);
-        warn_of_expiry(problems, self.certificate, &whose, (end, now_unix_s));
+        warn_of_expiry(problems, self.certificate, &whose, end, now_unix_s);
         if next_crl.is_some_and(|next| next < now_unix_s) {
             let what = format!("{whose}: its revocation list (CRL) is out of date");
             problems.fault(self.crl, what, "install a current CRL; until then, peers with certificates from this CA cannot log in");
@@ -331,14 +333,14 @@ impl Authority {
 
 /// Warns if every user can read the private key, because anyone with the key can impersonate the
 /// cluster.
-fn warn_of_readers(key: &Content, home: Origin<'_>, problems: &Problems<'_>) {
+fn warn_if_world_readable(key: &Content, origin: Origin<'_>, problems: &Problems<'_>) {
     let (is_readable, remedy) = match &key.file {
         Some(path) => (
-            std::fs::metadata(path).is_ok_and(|file| is_open(&file)),
+            std::fs::metadata(path).is_ok_and(|file| is_world_accessible(&file)),
             format!("run `chmod 600 {}`", path.display()),
         ),
         None => (
-            home.is_open,
+            origin.is_world_accessible,
             "run `chmod 600` on this file, or move the key to a separate file and set key_file"
                 .to_owned(),
         ),
@@ -352,7 +354,7 @@ fn warn_of_readers(key: &Content, home: Origin<'_>, problems: &Problems<'_>) {
     }
 }
 
-fn warn_of_expiry(problems: &Problems<'_>, offset: usize, whose: &str, (until, now): (u64, u64)) {
+fn warn_of_expiry(problems: &Problems<'_>, offset: usize, whose: &str, until: u64, now: u64) {
     if until < now {
         let what = format!("{whose}: the certificate has expired");
         problems.fault(offset, what, "install a renewed certificate");

@@ -1,9 +1,9 @@
 //! Checks that look at more than one value.
 
-use super::additional_vips::FURTHER_COMMONS_MAX;
+use super::additional_vips::ADDITIONAL_VIPS_MAX;
 use super::mapped_ports::MAPPED_PORTS_MAX;
 use super::read::Problems;
-use super::sections::Places;
+use super::sections::Offsets;
 use super::{Addresses, Config, Role, SERVICES_MAX, Traffic};
 use holdfast_cluster::limits::CONNECTION_NAME_BYTES_MAX;
 use holdfast_ike::{Connection, RemoteAuth, Start};
@@ -28,7 +28,7 @@ pub(super) fn counts([services, further, mapped]: [usize; 3], at: usize, problem
         problems.exceed(at, what, "run several services on different ports of one address");
     }
     for (count, what, most) in [
-        (further, "further_common", FURTHER_COMMONS_MAX),
+        (further, "further_common", ADDITIONAL_VIPS_MAX),
         (mapped, "mapped_ports", MAPPED_PORTS_MAX),
     ] {
         if count > most {
@@ -40,7 +40,7 @@ pub(super) fn counts([services, further, mapped]: [usize; 3], at: usize, problem
 }
 
 /// Adds a problem for each contradiction between the values of `config`.
-pub(super) fn across_sections(config: &Config, places: &Places, problems: &Problems<'_>) {
+pub(super) fn across_sections(config: &Config, places: &Offsets, problems: &Problems<'_>) {
     members(config, places, problems);
     let Some(traffic) = &config.traffic else { return };
     addresses(&traffic.addresses, places, problems);
@@ -50,11 +50,11 @@ pub(super) fn across_sections(config: &Config, places: &Places, problems: &Probl
     super::certificates::acceptance::check(traffic, places, problems);
     super::collisions::check(config, traffic, places, problems);
     targets(traffic, places, problems);
-    notices(config, traffic, places, problems);
+    check_targets_listen(config, traffic, places, problems);
     member_targets(config, traffic, places, problems);
 }
 
-fn members(config: &Config, places: &Places, problems: &Problems<'_>) {
+fn members(config: &Config, places: &Offsets, problems: &Problems<'_>) {
     let members = &config.cluster.members;
     unique(members.iter().map(|m| m.id), &places.members, "member id", problems);
     unique(members.iter().map(|m| m.address), &places.members, "member address", problems);
@@ -106,7 +106,7 @@ fn members(config: &Config, places: &Places, problems: &Problems<'_>) {
     }
 }
 
-fn addresses(addresses: &Addresses, places: &Places, problems: &Problems<'_>) {
+fn addresses(addresses: &Addresses, places: &Offsets, problems: &Problems<'_>) {
     let at = places.addresses;
     if !addresses.outside_prefix.contains(addresses.common) {
         let what = format!(
@@ -176,7 +176,7 @@ fn services(addresses: &Addresses, at: usize, problems: &Problems<'_>) {
     }
 }
 
-fn connections(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+fn connections(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let at = &places.connections;
     unique(config.connections.iter().map(|c| c.name.as_str()), at, "connection name", problems);
     for (connection, offset) in config.connections.iter().zip(at) {
@@ -225,14 +225,14 @@ fn connections(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     }
     pools(config, places, problems);
     for (connection, offset) in config.connections.iter().zip(at) {
-        dialled(config, connection, *offset, problems);
-        usable(connection, *offset, problems);
+        check_initiator_options(config, connection, *offset, problems);
+        check_usable(connection, *offset, problems);
     }
     metrics(config, places, problems);
     algorithms(config, places, problems);
     weak_algorithms(config, places, problems);
     super::peers::check(config, at, problems);
-    super::additional_vips::check(config, (places.addresses, at), problems);
+    super::additional_vips::check(config, places.addresses, at, problems);
     if config.connections.is_empty() {
         problems.add(
             0,
@@ -242,7 +242,7 @@ fn connections(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     }
 }
 
-fn pools(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+fn pools(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let own = &config.addresses;
     let inside = [Some(own.inside), own.inside_gateway].into_iter().flatten().map(IpAddr::from);
     let inside_v6 = own.ipv6.map(|own| IpAddr::from(own.inside));
@@ -257,7 +257,7 @@ fn pools(config: &Traffic, places: &Places, problems: &Problems<'_>) {
                 format!("pool {:?} contains {taken}, which is used in [addresses]", pool.name);
             problems.add(*offset, what, "remove that address from the pool");
         }
-        if !own.serves_phones() {
+        if !own.has_separate_service_address() {
             let what = format!(
                 "connection {name:?}: phones and Windows clients cannot reach any service, because they send packets for the common address outside the tunnel"
             );
@@ -269,7 +269,12 @@ fn pools(config: &Traffic, places: &Places, problems: &Problems<'_>) {
 }
 
 /// Checks the options that the gateway needs to initiate a connection.
-fn dialled(config: &Traffic, connection: &Connection, offset: usize, problems: &Problems<'_>) {
+fn check_initiator_options(
+    config: &Traffic,
+    connection: &Connection,
+    offset: usize,
+    problems: &Problems<'_>,
+) {
     let Connection { name, remote_addresses, start, .. } = connection;
     let problem = |what: String, remedy: &str| {
         problems.add(offset, format!("connection {name:?} {what}"), remedy);
@@ -306,7 +311,7 @@ fn dialled(config: &Traffic, connection: &Connection, offset: usize, problems: &
 }
 
 /// Reports options that prevent every peer from getting a tunnel, or that admit the wrong peer.
-fn usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
+fn check_usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
     let Connection { name, start, remote_auth, .. } = connection;
     let fault = |what: &str, remedy: &str| {
         problems.fault(offset, format!("connection {name:?} {what}"), remedy);
@@ -350,7 +355,7 @@ fn usable(connection: &Connection, offset: usize, problems: &Problems<'_>) {
 }
 
 /// Warns of a metric that has no other metric for the same network to be compared with.
-fn metrics(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+fn metrics(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let mut metrics: BTreeMap<&[TrafficSelector], BTreeSet<u8>> = BTreeMap::new();
     for connection in &config.connections {
         metrics.entry(&connection.remote_ts).or_default().insert(connection.metric);
@@ -370,7 +375,7 @@ fn metrics(config: &Traffic, places: &Places, problems: &Problems<'_>) {
 
 /// Warns if connections differ in `ike_proposals`. IKE algorithms are negotiated before the peer is
 /// identified, so the gateway cannot know which connection's list applies.
-fn algorithms(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+fn algorithms(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let mut connections = config.connections.iter().zip(&places.connections);
     let Some((first, _)) = connections.next() else { return };
     let other = connections.find(|(other, _)| other.ike_proposals != first.ike_proposals);
@@ -384,7 +389,7 @@ fn algorithms(config: &Traffic, places: &Places, problems: &Problems<'_>) {
 }
 
 /// Warns of weak algorithms, which are supported only for legacy peers; see docs/peers.md.
-fn weak_algorithms(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+fn weak_algorithms(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     for (connection, offset) in config.connections.iter().zip(&places.connections) {
         let ike: BTreeSet<_> = connection.ike_proposals.iter().flat_map(|it| it.weak()).collect();
         let esp: BTreeSet<_> = connection.esp_proposals.iter().flat_map(|it| it.weak()).collect();
@@ -407,13 +412,13 @@ fn weak_algorithms(config: &Traffic, places: &Places, problems: &Problems<'_>) {
     }
 }
 
-fn targets(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+fn targets(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let at = &places.targets;
     unique(config.targets.iter().map(|t| t.name.as_str()), at, "target name", problems);
     unique(config.targets.iter().map(|t| t.address), at, "target address", problems);
     for (target, offset) in config.targets.iter().zip(at) {
         let is_v6 = target.address.is_ipv6();
-        let lacks_source = config.inside.kernel.is_none() && !places.is_wish;
+        let lacks_source = config.inside.kernel.is_none() && !places.is_proposed;
         if target.check.is_some() && (is_v6 || lacks_source) {
             let what =
                 format!("target {:?} has a health check that this member cannot run", target.name);
@@ -493,7 +498,12 @@ fn targets(config: &Traffic, places: &Places, problems: &Problems<'_>) {
 
 /// Checks that `targets.listen` does not clash with the port that this member uses for other
 /// members.
-fn notices(config: &Config, traffic: &Traffic, places: &Places, problems: &Problems<'_>) {
+fn check_targets_listen(
+    config: &Config,
+    traffic: &Traffic,
+    places: &Offsets,
+    problems: &Problems<'_>,
+) {
     let own = config.cluster.members.iter().find(|member| member.id == config.member.id);
     if let Some((listen, own)) = traffic.notice_address.zip(own) {
         let clashes = |taken: SocketAddr| {
@@ -513,7 +523,7 @@ fn notices(config: &Config, traffic: &Traffic, places: &Places, problems: &Probl
 }
 
 /// Checks the targets that run on a member's host.
-fn member_targets(config: &Config, traffic: &Traffic, places: &Places, problems: &Problems<'_>) {
+fn member_targets(config: &Config, traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let mut own = false;
     for (target, offset) in traffic.targets.iter().zip(&places.targets) {
         let Some(member) = target.member else { continue };

@@ -270,8 +270,8 @@ fn a_list_above_its_limit_is_refused_before_its_entries_are_read() {
         (MEMBER.replace("\"10.8.0.1\"", &addresses(32)), "addresses.service has 33 addresses"),
         ("[".repeat(200_001), "more than 200000 tables and lists"),
     ] {
-        let wish = shared::Document::parse_proposed(&text, Path::new("/")).unwrap_err();
-        for problems in [Config::parse(&text, Path::new("/")).unwrap_err(), wish] {
+        let proposed = shared::Document::parse_proposed(&text, Path::new("/")).unwrap_err();
+        for problems in [Config::parse(&text, Path::new("/")).unwrap_err(), proposed] {
             assert!(
                 matches!(&problems[..], [only] if only.what.contains(expected)),
                 "{problems:?}"

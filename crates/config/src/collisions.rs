@@ -3,7 +3,7 @@
 
 use super::overlaps::{Index, overlapping};
 use super::read::Problems;
-use super::sections::Places;
+use super::sections::Offsets;
 use super::{Config, Prefix, Traffic};
 use holdfast_ike::{AddressPool, Connection};
 use holdfast_ipsec::AddressRange;
@@ -18,15 +18,15 @@ const OUTSIDE_GATEWAY: &str = "the outside gateway";
 const RADIUS_SERVER: &str = "a RADIUS server";
 
 /// The hosts and networks that the configuration names, each with its description.
-struct Own {
+struct LocalAddresses {
     hosts: BTreeMap<IpAddr, String>,
     inside: Vec<AddressRange>,
     outside: Vec<AddressRange>,
 }
 
 /// Checks all pools that are in use and the selectors of all connections.
-pub(super) fn check(config: &Config, traffic: &Traffic, places: &Places, problems: &Problems<'_>) {
-    let own = Own::of(config, traffic);
+pub(super) fn check(config: &Config, traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
+    let own = LocalAddresses::of(config, traffic);
     let pools = traffic.connections.iter().filter_map(|connection| connection.pool.as_deref());
     let pools: BTreeMap<&str, &AddressPool> = pools.map(|it| (it.name.as_str(), it)).collect();
     let placed = |(name, pool)| (pool, places.pools.get::<str>(name).copied().unwrap_or_default());
@@ -43,7 +43,7 @@ pub(super) fn check(config: &Config, traffic: &Traffic, places: &Places, problem
     }
 }
 
-impl Own {
+impl LocalAddresses {
     fn of(config: &Config, traffic: &Traffic) -> Self {
         let addresses = &traffic.addresses;
         let mut hosts = BTreeMap::new();
@@ -90,7 +90,7 @@ impl Own {
 
     /// Returns the name and the addresses of one of our networks that shares addresses with a
     /// range.
-    fn network_meeting(&self, range: &AddressRange) -> Option<(&'static str, AddressRange)> {
+    fn overlapping_network(&self, range: &AddressRange) -> Option<(&'static str, AddressRange)> {
         let inside = self.inside.iter().map(|network| ("inside", *network));
         let mut all = inside.chain(self.outside.iter().map(|network| ("outside", *network)));
         all.find(|(_, network)| !is_catch_all(network) && network.intersect(range).is_some())
@@ -117,7 +117,7 @@ impl Own {
             let what = format!("pool {name:?} contains {dns}, which is its own DNS server");
             problems.fault(offset, what, remedy);
         } else if let Some((side, network)) =
-            addresses_of(pool).find_map(|range| self.network_meeting(&range))
+            addresses_of(pool).find_map(|range| self.overlapping_network(&range))
         {
             // This is a usual design, but members do not answer ARP for the addresses of peers.
             let what = format!("pool {name:?} has addresses of the {side} network {network}");
@@ -165,7 +165,7 @@ impl Own {
         } else if let Some((range, (side, network))) = ranges.find_map(|range| {
             // A single address outside is a neighbour that tunnels its own address.
             let is_unusual = |(side, _): &(&str, _)| *side == "inside" || range.span() > 0;
-            Some((range, self.network_meeting(&range).filter(is_unusual)?))
+            Some((range, self.overlapping_network(&range).filter(is_unusual)?))
         }) {
             let what = format!(
                 "connection {name:?}: remote_ts {range} overlaps the {side} network {network}"

@@ -47,24 +47,24 @@ impl<'t> Problems<'t> {
 
     /// Records an error, with which a member does not start.
     pub(super) fn add(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.errors.push(ERRORS_MAX, offset, (what, remedy), false);
+        self.errors.push(ERRORS_MAX, offset, what, remedy, false);
     }
 
     /// Records that a count limit is exceeded. Reading stops there, so other errors are not
     /// reported.
     pub(super) fn exceed(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.exceeded.push(ERRORS_MAX, offset, (what, remedy), false);
+        self.exceeded.push(ERRORS_MAX, offset, what, remedy, false);
     }
 
     /// Records a warning: the value works but may not be what the operator intended.
     pub(super) fn warn(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.warnings.push(WARNINGS_MAX, offset, (what, remedy), false);
+        self.warnings.push(WARNINGS_MAX, offset, what, remedy, false);
     }
 
     /// Records a fault: a value that is certainly a mistake. `config check` fails and `status`
     /// reports the fault, but a member still starts.
     pub fn fault(&self, offset: usize, what: impl Into<String>, remedy: impl Into<String>) {
-        self.faults.push(WARNINGS_MAX, offset, (what, remedy), self.is_in_status.get());
+        self.faults.push(WARNINGS_MAX, offset, what, remedy, self.is_in_status.get());
     }
 
     /// Runs `check` and keeps its faults out of `status`.
@@ -105,7 +105,8 @@ impl List {
         &self,
         max: usize,
         offset: usize,
-        (what, remedy): (impl Into<String>, impl Into<String>),
+        what: impl Into<String>,
+        remedy: impl Into<String>,
         is_in_status: bool,
     ) {
         let mut kept = self.kept.borrow_mut();

@@ -28,6 +28,7 @@ mod certificates;
 mod check;
 mod collisions;
 pub mod durable;
+pub mod encoding;
 pub mod files;
 mod findings;
 mod lints;
@@ -317,7 +318,7 @@ impl Addresses {
     }
 
     /// Returns one traffic selector for each service address.
-    fn served(&self) -> Vec<TrafficSelector> {
+    fn service_selectors(&self) -> Vec<TrafficSelector> {
         self.services().map(|it| TrafficSelector::any_of(AddressRange::only(it))).collect()
     }
 
@@ -336,7 +337,7 @@ impl Addresses {
 
     /// Returns whether any service address differs from the first common address of its IP version.
     /// Phones and Windows send packets for the address that they connected to outside the tunnel.
-    fn serves_phones(&self) -> bool {
+    fn has_separate_service_address(&self) -> bool {
         let common_v6 = self.outside_ipv6.map(|own| IpAddr::from(own.common));
         self.services().any(|it| it != IpAddr::from(self.common) && Some(it) != common_v6)
     }
@@ -506,8 +507,9 @@ impl Config {
     /// Returns every problem in the text.
     pub fn of_file(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let folder = path.parent().unwrap_or(Path::new("."));
-        let is_open = std::fs::metadata(path).is_ok_and(|file| sections::is_open(&file));
-        sections::parse(text, Origin { folder, is_open, is_wish: false })
+        let is_world_accessible =
+            std::fs::metadata(path).is_ok_and(|file| sections::is_world_accessible(&file));
+        sections::parse(text, Origin { folder, is_world_accessible, is_proposed: false })
             .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
     }
 
@@ -516,7 +518,7 @@ impl Config {
     /// # Errors
     /// Returns every problem in the text, in file order.
     pub fn parse(text: &str, folder: &Path) -> Result<Self, Vec<Problem>> {
-        sections::parse(text, Origin { folder, is_open: false, is_wish: false })
+        sections::parse(text, Origin { folder, is_world_accessible: false, is_proposed: false })
     }
 
     /// Returns whether this member is a witness, which votes but never becomes the owner.

@@ -15,7 +15,7 @@ const MAPPED_BITS: u8 = 96;
 /// Checks every string in the file for control characters and IPv4-mapped addresses.
 pub(super) fn check(table: &DeTable<'_>, problems: &Problems<'_>) {
     for (key, value) in table {
-        look(key.get_ref(), value.get_ref(), value.span().start, problems);
+        check_value(key.get_ref(), value.get_ref(), value.span().start, problems);
     }
 }
 
@@ -39,7 +39,7 @@ pub(super) fn check_names(table: &DeTable<'_>, problems: &Problems<'_>) {
     }
 }
 
-fn look(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problems<'_>) {
+fn check_value(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problems<'_>) {
     match value {
         DeValue::String(text) => {
             // This message must not quote the string, which may be a secret.
@@ -48,7 +48,7 @@ fn look(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problems<'_>) 
                 let what = format!("{key}: contains a line break or another control character");
                 let remedy = "if you meant a backslash, write two backslashes or put the value in single quotes";
                 problems.fault(offset, what, remedy);
-            } else if let Some(meant) = mapped(text).filter(|_| !key.ends_with("psk")) {
+            } else if let Some(meant) = unmapped_ipv4(text).filter(|_| !key.ends_with("psk")) {
                 let what = format!(
                     "{key}: {text:?} is an IPv4-mapped IPv6 address, which never appears in a packet"
                 );
@@ -57,7 +57,7 @@ fn look(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problems<'_>) 
         }
         DeValue::Array(items) => {
             for item in items.iter() {
-                look(key, item.get_ref(), item.span().start, problems);
+                check_value(key, item.get_ref(), item.span().start, problems);
             }
         }
         DeValue::Table(table) => check(table, problems),
@@ -67,7 +67,7 @@ fn look(key: &str, value: &DeValue<'_>, offset: usize, problems: &Problems<'_>) 
 
 /// Returns the IPv4 form of an IPv4-mapped address such as `::ffff:192.0.2.1`, keeping its port or
 /// converting its prefix length.
-fn mapped(text: &str) -> Option<String> {
+fn unmapped_ipv4(text: &str) -> Option<String> {
     if let Ok(SocketAddr::V6(address)) = text.parse() {
         let host = address.ip().to_ipv4_mapped()?;
         return Some(SocketAddr::new(IpAddr::V4(host), address.port()).to_string());
@@ -85,7 +85,7 @@ fn mapped(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::mapped_ports;
+    use super::unmapped_ipv4;
 
     #[test]
     fn ipv4_mapped_addresses_prefixes_and_socket_addresses_are_recognized() {
@@ -98,7 +98,7 @@ mod tests {
             ("10.77.0.0/16", None),
             ("road", None),
         ] {
-            assert_eq!(mapped(text).as_deref(), meant, "{text}");
+            assert_eq!(unmapped_ipv4(text).as_deref(), meant, "{text}");
         }
     }
 }

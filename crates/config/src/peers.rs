@@ -63,7 +63,7 @@ pub(super) fn check(config: &Traffic, places: &[usize], problems: &Problems<'_>)
         let name = &connection.name;
         let is_login = matches!(connection.remote_auth, RemoteAuth::Eap(_));
         if let Some((id, why)) =
-            connection.remote_identity.as_ref().and_then(|id| odd(id, is_login))
+            connection.remote_identity.as_ref().and_then(|id| unsupported_notation(id, is_login))
         {
             let what = format!(
                 "connection {name:?}: remote_id {id:?} is not understood, so it is compared as a literal name"
@@ -210,7 +210,7 @@ pub(super) fn check_local_ids(identities: &[Identity], offset: usize, problems: 
         if is_name && matches!(Identity::parse_remote(&text), None | Some(Identity::Pattern(_))) {
             let remedy = "the gateway must send one exact identity: use the name that peers expect";
             problems.fault(offset, format!("local_id {text:?} is a wildcard"), remedy);
-        } else if let Some((id, why)) = odd(identity, false) {
+        } else if let Some((id, why)) = unsupported_notation(identity, false) {
             let what =
                 format!("local_id {id:?} is not understood, so it is compared as a literal name");
             problems.fault(offset, what, why);
@@ -270,7 +270,7 @@ const fn is_impossible_in_certificate(identity: &Identity) -> bool {
 
 /// Returns the name and a suggested fix if an identity uses a notation that only other products
 /// understand. An EAP user name may be any text, so fewer checks apply if `is_login` is set.
-fn odd(identity: &Identity, is_login: bool) -> Option<(&str, &'static str)> {
+fn unsupported_notation(identity: &Identity, is_login: bool) -> Option<(&str, &'static str)> {
     let (Identity::Fqdn(name) | Identity::Email(name)) = identity else { return None };
     let is_domain = !is_login && matches!(identity, Identity::Fqdn(_));
     let address = name.split(['/', '-']).next().unwrap_or_default();

@@ -16,7 +16,7 @@ pub(super) const POOLS_MAX: usize = 256;
 const DOMAIN_BYTES_MAX: usize = 253;
 /// The maximum number of DNS servers, and of domains, in a pool, so that a response fits into one
 /// or two datagrams.
-const TOLD_MAX: usize = 16;
+const DNS_ENTRIES_MAX: usize = 16;
 /// The largest `devices_per_user`: one login can probe so many devices.
 const DEVICES_MAX: u64 = 256;
 /// The maximum number of entries in `reserved`. Every login checks all of them.
@@ -29,16 +29,20 @@ const FORM: &str = "a prefix such as 10.9.0.0/24, or a range such as 10.9.0.10-1
 /// Reads one pool.
 pub(super) fn pool(s: Section<'_, '_>) -> Option<Arc<AddressPool>> {
     let name = s.required("name", text);
-    let ranges = s.required("addresses", |value| match few(RANGES_MAX, leased)(value)? {
+    let ranges = s.required("addresses", |value| match bounded_list(RANGES_MAX, leased)(value)? {
         none if none.is_empty() => Err("must contain at least one prefix or range".to_owned()),
         ranges => Ok(ranges),
     });
     let dns = s
-        .or("dns", Vec::new(), few(TOLD_MAX, parsed::<IpAddr>("an IP address such as 10.0.0.53")))
+        .or(
+            "dns",
+            Vec::new(),
+            bounded_list(DNS_ENTRIES_MAX, parsed::<IpAddr>("an IP address such as 10.0.0.53")),
+        )
         .value;
-    let domains = s.or("domains", Vec::new(), few(TOLD_MAX, domain)).value;
+    let domains = s.or("domains", Vec::new(), bounded_list(DNS_ENTRIES_MAX, domain)).value;
     let fixed = s.or("fixed", Vec::new(), fixed).value;
-    let reserved = s.or("reserved", Vec::new(), few(RESERVED_MAX, range));
+    let reserved = s.or("reserved", Vec::new(), bounded_list(RESERVED_MAX, range));
     let devices_per_user = s.or("devices_per_user", 0, number(0, DEVICES_MAX)).value;
     if let Some(ranges) = &ranges {
         let is_outside =
@@ -94,7 +98,7 @@ fn leased(value: &DeValue<'_>) -> Result<AddressRange, String> {
     })
 }
 
-fn few<'i, T>(
+fn bounded_list<'i, T>(
     most: usize,
     item: impl Fn(&DeValue<'i>) -> Result<T, String>,
 ) -> impl Fn(&DeValue<'i>) -> Result<Vec<T>, String> {

@@ -3,7 +3,7 @@
 
 use super::agent::device as interface_name;
 use super::read::{Problems, Section, flag, list, number, parsed, text, word};
-use super::sections::{ADDRESS, Places, explained, prefix};
+use super::sections::{ADDRESS, Offsets, from_str, prefix};
 use super::{Dpdk, Hugepages, Idle, Local, Port, QUEUES_MAX, Traffic};
 use holdfast_crypto::Level;
 use holdfast_datapath::FLOWS;
@@ -27,7 +27,7 @@ pub(super) fn outside(s: Section<'_, '_>) -> Option<Port> {
 /// options.
 pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
     let device = s.required("device", |value| {
-        let _known: Device = explained(value)?;
+        let _known: Device = from_str(value)?;
         text(value)
     });
     let address = s.optional("address", parsed::<Ipv4Addr>(ADDRESS));
@@ -59,7 +59,7 @@ pub(super) fn inside(s: Section<'_, '_>) -> Option<(Port, usize, usize)> {
 /// Reads the link to the target on this host.
 pub(super) fn local(s: Section<'_, '_>) -> Option<Local> {
     let device = s.required("device", |value| {
-        let _known: Device = explained(value)?;
+        let _known: Device = from_str(value)?;
         text(value)
     });
     let interface = s.required("interface", interface_name);
@@ -99,7 +99,7 @@ pub(super) fn dpdk_defaults(ports: [&Option<Port>; 2]) -> Dpdk {
     Dpdk { idle: Idle::Busy, memory_mb, rx_descriptors, tx_descriptors, ..Dpdk::default() }
 }
 
-pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dpdk {
+pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Offsets) -> Dpdk {
     const HUGEPAGES: &[(&str, Hugepages)] = &[("auto", Hugepages::Auto), ("off", Hugepages::Off)];
     const IDLES: &[(&str, Idle)] = &[("busy", Idle::Busy), ("adaptive", Idle::Adaptive)];
     const AEADS: &[(&str, Option<Level>)] = &[
@@ -110,7 +110,7 @@ pub(super) fn dpdk(s: Section<'_, '_>, default: Dpdk, places: &mut Places) -> Dp
         (Level::Portable.name(), Some(Level::Portable)),
     ];
     let device = |value: &_| {
-        let _known: Device = explained(value)?;
+        let _known: Device = from_str(value)?;
         text(value)
     };
     let devices = s.or("devices", default.devices, list(device)).value;
@@ -153,7 +153,7 @@ pub(super) fn is_kernel_interface(port: &Port) -> bool {
     port.device.parse::<Device>().is_ok_and(|device| device.interface().is_some())
 }
 
-pub(super) fn check(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+pub(super) fn check(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     if config.outside.shares_device_with(&config.inside) {
         if config.outside.vlan == config.inside.vlan {
             let remedy =
@@ -199,7 +199,7 @@ pub(super) fn check(config: &Traffic, places: &Places, problems: &Problems<'_>) 
 }
 
 /// Checks this member's own addresses, which do not fail over.
-pub(super) fn check_addresses(config: &Traffic, places: &Places, problems: &Problems<'_>) {
+pub(super) fn check_addresses(config: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let shared = &config.addresses;
     let outside_v6 = shared.outside_ipv6;
     let taken: Vec<IpAddr> = [Some(shared.inside), shared.outside_gateway, shared.inside_gateway]

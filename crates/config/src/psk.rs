@@ -2,7 +2,7 @@
 //! previous key.
 
 use super::files::{SECRET_BYTES_MAX, read_secret};
-use super::psk_formats::{self, Readings};
+use super::psk_formats::{self, Interpretations};
 use super::read::{At, Section, text};
 use super::sections::{Origin, path_in};
 use std::path::Path;
@@ -10,16 +10,20 @@ use zeroize::Zeroizing;
 
 /// The options that set the current key: inline text, a key file, or the bytes of such a file in
 /// hexadecimal.
-pub(crate) const PRESENT: [&str; 3] = ["psk", "psk_file", "psk_octets"];
+pub(crate) const CURRENT: [&str; 3] = ["psk", "psk_file", "psk_octets"];
 /// The options that set the previous key, which stays valid alongside the current key.
-pub(crate) const FORMER: [&str; 3] = ["former_psk", "former_psk_file", "former_psk_octets"];
+pub(crate) const PREVIOUS: [&str; 3] = ["former_psk", "former_psk_file", "former_psk_octets"];
 
 /// Returns every pre-shared key that the connection accepts, the current key first. `is_needed` is
 /// false if neither side authenticates with a pre-shared key.
-pub(super) fn keys(s: &Section<'_, '_>, home: Origin<'_>, is_needed: bool) -> Option<Readings> {
-    let present = one(s, home, PRESENT, "the pre-shared key");
-    let former = one(s, home, FORMER, "the previous pre-shared key");
-    let is_given = PRESENT.into_iter().any(|form| s.has(form));
+pub(super) fn keys(
+    s: &Section<'_, '_>,
+    origin: Origin<'_>,
+    is_needed: bool,
+) -> Option<Interpretations> {
+    let present = read_key(s, origin, CURRENT, "the pre-shared key");
+    let former = read_key(s, origin, PREVIOUS, "the previous pre-shared key");
+    let is_given = CURRENT.into_iter().any(|form| s.has(form));
     if !is_needed {
         if is_given {
             let remedy = "remove the key, or set auth or local_auth to \"psk\"";
@@ -29,7 +33,7 @@ pub(super) fn keys(s: &Section<'_, '_>, home: Origin<'_>, is_needed: bool) -> Op
                 remedy,
             );
         }
-        return Some(Readings::default());
+        return Some(Interpretations::default());
     }
     if !is_given {
         s.problems().add(
@@ -40,31 +44,31 @@ pub(super) fn keys(s: &Section<'_, '_>, home: Origin<'_>, is_needed: bool) -> Op
     }
     let mut keys = present?;
     if let Some(former) = former {
-        keys.add_former(&former);
+        keys.add_previous(&former);
     }
     Some(keys)
 }
 
 /// Reads the key that is given by one of the options in `forms`. Messages refer to the key as
 /// `name`.
-fn one(
+fn read_key(
     s: &Section<'_, '_>,
-    home: Origin<'_>,
+    origin: Origin<'_>,
     forms: [&'static str; 3],
     name: &str,
-) -> Option<Readings> {
-    let [as_text, in_file, as_octets] = forms;
+) -> Option<Interpretations> {
+    let [as_text, in_file, as_hex] = forms;
     let direct = s.optional(as_text, |value| {
         text(value).map(|text| (psk_formats::of_text(&Zeroizing::new(text)), name.to_owned()))
     });
     let from_file = s.optional(in_file, |value| {
-        let path = path_in(home.folder)(value)?;
+        let path = path_in(origin.folder)(value)?;
         key_file(&path).map(|readings| (readings, path.display().to_string()))
     });
-    let octets = s.optional(as_octets, |value| {
-        let octets = Zeroizing::new(text(value)?);
+    let bytes = s.optional(as_hex, |value| {
+        let bytes = Zeroizing::new(text(value)?);
         let readings = psk_formats::of_file(
-            &psk_formats::from_hex(&octets).ok_or("must be a string of hexadecimal digits")?,
+            &psk_formats::from_hex(&bytes).ok_or("must be a string of hexadecimal digits")?,
         );
         if readings.psk.is_empty() {
             return Err("encodes a key that contains only whitespace".to_owned());
@@ -78,11 +82,11 @@ fn one(
         s.problems().add(s.offset(), format!("both {first} and {second} are set"), remedy);
         return None;
     }
-    let At { value: (readings, name), offset } = direct.or(from_file).or(octets)?;
-    for doubt in &readings.doubts {
-        s.problems().warn(offset, format!("{name} {}", doubt.what), doubt.remedy);
+    let At { value: (readings, name), offset } = direct.or(from_file).or(bytes)?;
+    for warning in &readings.warnings {
+        s.problems().warn(offset, format!("{name} {}", warning.what), warning.remedy);
     }
-    if home.is_open && !s.has(in_file) {
+    if origin.is_world_accessible && !s.has(in_file) {
         let in_file = s.spelling(in_file);
         let remedy = format!(
             "run `chmod 600` on this file, or move the key to a separate file and set {in_file}"
@@ -96,7 +100,7 @@ fn one(
     Some(readings)
 }
 
-fn key_file(path: &Path) -> Result<Readings, String> {
+fn key_file(path: &Path) -> Result<Interpretations, String> {
     let readings = psk_formats::of_file(&read_secret(path, SECRET_BYTES_MAX)?);
     if readings.psk.is_empty() {
         return Err(format!("the key file {} is empty", path.display()));

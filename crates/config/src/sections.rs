@@ -1,11 +1,11 @@
 //! Parses each section of a member's configuration file into its type.
 
-use super::additional_vips::{AdditionalVip, FURTHER};
+use super::additional_vips::{ADDITIONAL_VIP_SYNTAX, AdditionalVip};
 use super::certificates::Certificates;
 use super::mapped_ports::mapped_port;
 use super::pool::{POOLS_MAX, pool};
 use super::ports::{self, dpdk, dpdk_defaults, is_kernel_interface, local};
-use super::psk_formats::Readings;
+use super::psk_formats::Interpretations;
 use super::read::{At, Problems, Section, flag, list, number, parsed, text, word};
 use super::{
     Addresses, CONNECTIONS_MAX, Cluster, ClusterMember, Config, Finalize, Ike, Log, LogFormat,
@@ -53,7 +53,7 @@ const TAKEBACK_S_MAX: u64 = 24 * 3_600;
 /// migration, a switch restart or a spanning tree change, and shorter than users will wait.
 const GRACE_PERIOD_S: u32 = 30;
 /// The maximum grace period. TCP itself gives up after about 15 minutes.
-const PATIENCE_S_MAX: u64 = 3_600;
+const GRACE_PERIOD_S_MAX: u64 = 3_600;
 /// The maximum length of a Unix socket path.
 const SOCKET_BYTES_MAX: usize = 107;
 
@@ -66,10 +66,10 @@ type KnownPool = (Arc<AddressPool>, Vec<TrafficSelector>);
 
 /// The byte offsets of the values that checks across sections refer to in their messages.
 #[derive(Debug, Default)]
-pub(super) struct Places {
+pub(super) struct Offsets {
     /// Whether the local sections may be placeholders, so that only the members can check what
     /// depends on them.
-    pub(super) is_wish: bool,
+    pub(super) is_proposed: bool,
     pub(super) member_id: usize,
     pub(super) members: Vec<usize>,
     pub(super) addresses: usize,
@@ -91,22 +91,22 @@ pub(super) struct Origin<'a> {
     /// The directory that relative paths are resolved against.
     pub(super) folder: &'a Path,
     /// Whether every user of the machine can read or write the file.
-    pub(super) is_open: bool,
+    pub(super) is_world_accessible: bool,
     /// Whether the text may have digests in place of private keys that the cluster already has.
-    pub(super) is_wish: bool,
+    pub(super) is_proposed: bool,
 }
 
 /// Reads the whole text.
-pub(super) fn parse(text: &str, home: Origin<'_>) -> Result<Config, Vec<Problem>> {
-    parse_with(text, home, check::across_sections)
+pub(super) fn parse(text: &str, origin: Origin<'_>) -> Result<Config, Vec<Problem>> {
+    parse_with(text, origin, check::across_sections)
 }
 
 /// Parses the whole text, and calls `across_sections` to check that the sections are consistent
 /// with each other.
 pub(super) fn parse_with(
     text: &str,
-    home: Origin<'_>,
-    across_sections: fn(&Config, &Places, &Problems<'_>),
+    origin: Origin<'_>,
+    across_sections: fn(&Config, &Offsets, &Problems<'_>),
 ) -> Result<Config, Vec<Problem>> {
     let problems = Problems::of(text);
     let Some(table) = super::text::tables(text, &problems) else {
@@ -118,8 +118,8 @@ pub(super) fn parse_with(
     }
     problems.outside_status(|| lints::check(table.get_ref(), &problems));
     lints::check_names(table.get_ref(), &problems);
-    let mut places = Places { is_wish: home.is_wish, ..Places::default() };
-    let config = whole(Section::whole(table.get_ref(), &problems), home, &mut places);
+    let mut places = Offsets { is_proposed: origin.is_proposed, ..Offsets::default() };
+    let config = whole(Section::whole(table.get_ref(), &problems), origin, &mut places);
     if let Some(config) = config.as_ref().filter(|_| !problems.is_over_limit()) {
         across_sections(config, &places, &problems);
     }
@@ -152,8 +152,8 @@ fn count_entries(table: &DeTable<'_>, problems: &Problems<'_>) {
     }
 }
 
-fn whole(file: Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Option<Config> {
-    let folder = home.folder;
+fn whole(file: Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Option<Config> {
+    let folder = origin.folder;
     let member = file.required_table("member").and_then(|s| member(s, folder, places));
     let cluster = file.required_table("cluster").and_then(|s| cluster(s, folder, places));
     let is_witness = member.as_ref().is_some_and(|(_, role)| *role == Role::Witness);
@@ -161,7 +161,7 @@ fn whole(file: Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Option
         refuse_traffic(&file);
         Some(None)
     } else {
-        traffic(&file, home, places).map(Some)
+        traffic(&file, origin, places).map(Some)
     };
     let log = file.table("log").map_or_else(Log::default, log);
     file.finish();
@@ -170,7 +170,7 @@ fn whole(file: Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Option
 }
 
 /// Reads the sections of a member that can become the owner.
-fn traffic(file: &Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Option<Traffic> {
+fn traffic(file: &Section<'_, '_>, origin: Origin<'_>, places: &mut Offsets) -> Option<Traffic> {
     let addresses = file.required_table("addresses").and_then(|s| addresses(s, places));
     let outside = file.required_table("outside").and_then(ports::outside);
     let inside =
@@ -194,7 +194,7 @@ fn traffic(file: &Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Opt
     let tunnel = file.table("tunnel").map_or(rules, |s| tunnel(s, rules));
     let (local_ids, nat_traversal_port) =
         file.table("ike").map_or((Vec::new(), PORT_NAT_TRAVERSAL), ike);
-    let service = addresses.as_ref().map(Addresses::served).unwrap_or_default();
+    let service = addresses.as_ref().map(Addresses::service_selectors).unwrap_or_default();
     let pools = file.tables("pool", POOLS_MAX).into_iter().map(|section| {
         let offset = section.offset();
         let pool = pool(section)?;
@@ -205,9 +205,9 @@ fn traffic(file: &Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Opt
     });
     let pools = pools.collect::<Option<Vec<_>>>();
     // A running member watches the expiry of certificates itself, by its clock.
-    let read_certificates = || Certificates::read(file, home, crate::now_unix_s());
+    let read_certificates = || Certificates::read(file, origin, crate::now_unix_s());
     let mut certificates = file.problems().outside_status(read_certificates);
-    let radius = users::radius(file, home);
+    let radius = users::radius(file, origin);
     let has_radius = radius.as_ref().is_none_or(|servers| !servers.is_empty());
     let mut selectors = 0_usize;
     let connections = file
@@ -216,8 +216,7 @@ fn traffic(file: &Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Opt
         .map(|section| {
             let offset = section.offset();
             places.connections.push(offset);
-            let known = (&mut certificates, has_radius);
-            let connection = connection(section, home, (&service, pools.as_deref()), known)?;
+            let connection = connection(section, origin, &service, pools.as_deref(), &mut certificates, has_radius)?;
             selectors += connection.local_ts.len() + connection.remote_ts.len();
             if selectors > SELECTORS_TOTAL_MAX {
                 let what = format!(
@@ -231,7 +230,7 @@ fn traffic(file: &Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Opt
             Some(connection)
         })
         .collect::<Option<Vec<_>>>();
-    let users = users::users(file, home);
+    let users = users::users(file, origin);
     let targets = file
         .tables("target", TARGETS_MAX)
         .into_iter()
@@ -242,7 +241,7 @@ fn traffic(file: &Section<'_, '_>, home: Origin<'_>, places: &mut Places) -> Opt
         .collect::<Option<Vec<_>>>();
     let notice_address = file.table("targets").and_then(|s| {
         places.notice = s.offset();
-        notice_address(s)
+        agent_listen_address(s)
     });
     let addresses = addresses?;
     let mut targets = targets?;
@@ -312,7 +311,7 @@ fn refuse_traffic(file: &Section<'_, '_>) {
 
 const ROLES: &[(&str, Role)] = &[("full", Role::Full), ("witness", Role::Witness)];
 
-fn member(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<(Member, Role)> {
+fn member(s: Section<'_, '_>, folder: &Path, places: &mut Offsets) -> Option<(Member, Role)> {
     let id = s.required("id", number(1, u64::from(u32::MAX)));
     let role = s.or("role", Role::Full, word(ROLES)).value;
     let data_dir = s.required("data_dir", path_in(folder));
@@ -333,7 +332,7 @@ fn member(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<(Mem
     Some((Member { id: id.value, data_dir, socket, socket_group, read_group }, role))
 }
 
-fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<Cluster> {
+fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Offsets) -> Option<Cluster> {
     const TIMINGS: &[(&str, Timing)] =
         &[("default", Timing::Default), ("relaxed", Timing::Relaxed), ("brisk", Timing::Brisk)];
     const FINALIZES: &[(&str, Finalize)] =
@@ -378,7 +377,7 @@ fn cluster(s: Section<'_, '_>, folder: &Path, places: &mut Places) -> Option<Clu
 pub(super) fn private_key(s: &Section<'_, '_>, folder: &Path) -> Option<PathBuf> {
     let At { value: path, offset } = s.required("key", path_in(folder))?;
     // The key may be missing, because the configuration may be checked on another machine.
-    if std::fs::metadata(&path).is_ok_and(|file| is_open(&file)) {
+    if std::fs::metadata(&path).is_ok_and(|file| is_world_accessible(&file)) {
         let what =
             format!("the private key {} is readable by every user of this machine", path.display());
         s.problems().warn(offset, what, format!("run `chmod 600 {}`", path.display()));
@@ -387,7 +386,7 @@ pub(super) fn private_key(s: &Section<'_, '_>, folder: &Path) -> Option<PathBuf>
 }
 
 /// Returns whether every user of the machine can read or write a file.
-pub(super) fn is_open(file: &Metadata) -> bool {
+pub(super) fn is_world_accessible(file: &Metadata) -> bool {
     file.permissions().mode() & 0o006 != 0
 }
 
@@ -402,7 +401,7 @@ fn takeover(s: Section<'_, '_>) -> Takeover {
     Takeover { takeback, hold_down_s, idle_s }
 }
 
-fn addresses(s: Section<'_, '_>, places: &mut Places) -> Option<Addresses> {
+fn addresses(s: Section<'_, '_>, places: &mut Offsets) -> Option<Addresses> {
     places.addresses = s.offset();
     let common = s.required("common", parsed::<Ipv4Addr>(ADDRESS));
     let inside = s.required("inside", parsed::<Ipv4Addr>(ADDRESS));
@@ -412,7 +411,9 @@ fn addresses(s: Section<'_, '_>, places: &mut Places) -> Option<Addresses> {
     let outside_prefix = s.required("outside_prefix", prefix);
     let outside_gateway = s.optional("outside_gateway", parsed::<Ipv4Addr>(ADDRESS));
     let outside_ipv6 = outside_v6(&s);
-    let further = s.or("further_common", Vec::new(), list(parsed::<AdditionalVip>(FURTHER))).value;
+    let further = s
+        .or("further_common", Vec::new(), list(parsed::<AdditionalVip>(ADDITIONAL_VIP_SYNTAX)))
+        .value;
     let mapped_ports = s.or("mapped_ports", Vec::new(), list(|it| mapped_port(&text(it)?))).value;
     let inside_prefix = s.required("inside_prefix", prefix);
     let inside_prefix_v6 = s.optional("inside_prefix_ipv6", super::prefix::network_v6);
@@ -539,18 +540,19 @@ fn outside_v6(s: &Section<'_, '_>) -> Option<OutsideV6> {
 fn tunnel(s: Section<'_, '_>, default: TunnelRules) -> TunnelRules {
     const LABELS: &[(&str, FlowLabel)] =
         &[("sa", FlowLabel::Sa), ("copy", FlowLabel::Copy), ("zero", FlowLabel::Zero)];
-    const SPREADS: &[(&str, Spread)] =
+    const AFFINITIES: &[(&str, Spread)] =
         &[("flow", Spread::Connection), ("peer", Spread::Peer), ("identity", Spread::Identity)];
-    const BANS: &[(&str, DontFragment)] =
+    const DONT_FRAGMENT_MODES: &[(&str, DontFragment)] =
         &[("copy", DontFragment::Copy), ("set", DontFragment::Set), ("clear", DontFragment::Clear)];
     let dscp = s.or("dscp", default.dscp, code_point).value;
     let ecn = s.or("ecn", default.ecn, flag).value;
-    let dont_fragment = s.or("dont_fragment", default.dont_fragment, word(BANS)).value;
+    let dont_fragment =
+        s.or("dont_fragment", default.dont_fragment, word(DONT_FRAGMENT_MODES)).value;
     let flow_label = s.or("flow_label", default.flow_label, word(LABELS)).value;
     let clamp = s.or("clamp_mss", default.clamp_segment_size, flag).value;
     let finish_checksums = s.or("finish_checksums", default.finish_checksums, flag).value;
     let clamp_segment_size = clamp;
-    let spread = s.or("affinity", default.spread, word(SPREADS)).value;
+    let spread = s.or("affinity", default.spread, word(AFFINITIES)).value;
     let fail_open = s.or("fail_open", default.fail_open, flag).value;
     s.finish();
     TunnelRules {
@@ -596,9 +598,11 @@ fn esp_port(value: &DeValue<'_>) -> Result<u16, String> {
 
 fn connection(
     s: Section<'_, '_>,
-    home: Origin<'_>,
-    (service, pools): (&[TrafficSelector], Option<&[KnownPool]>),
-    (certificates, has_radius): (&mut Certificates, bool),
+    origin: Origin<'_>,
+    service: &[TrafficSelector],
+    pools: Option<&[KnownPool]>,
+    certificates: &mut Certificates,
+    has_radius: bool,
 ) -> Option<Connection> {
     const POLICIES: &[(&str, TakeoverPolicy)] = &[
         ("rekey", TakeoverPolicy::Renew),
@@ -626,15 +630,15 @@ fn connection(
             RemoteAuth::Certificate(_) | RemoteAuth::Eap(_) | RemoteAuth::EapTls(_)
         ))
     );
-    let keys = psk::keys(&s, home, is_keyed && auth.is_some());
-    let local_ts = s.optional("local_ts", list(selected));
+    let keys = psk::keys(&s, origin, is_keyed && auth.is_some());
+    let local_ts = s.optional("local_ts", list(traffic_selector));
     let (pool, pool_selectors) = pool_of(&s, pools).unzip();
-    let remote_ts =
-        pool_selectors.or_else(|| s.required("remote_ts", list(selected)).map(|at| at.value));
+    let remote_ts = pool_selectors
+        .or_else(|| s.required("remote_ts", list(traffic_selector)).map(|at| at.value));
     let transport = s.or("mode", false, word(MODES)).value;
     let per_worker = s.or("per_worker", false, flag).value;
-    let ike_proposals = s.or("ike_proposals", IkeProposal::defaults(), list(explained)).value;
-    let esp_proposals = s.or("esp_proposals", EspProposal::defaults(), list(explained)).value;
+    let ike_proposals = s.or("ike_proposals", IkeProposal::defaults(), list(from_str)).value;
+    let esp_proposals = s.or("esp_proposals", EspProposal::defaults(), list(from_str)).value;
     let esn = s.or("esn", EsnPolicy::Allow, word(ESNS)).value;
     let child_lifetime_s = s.or("child_lifetime_s", 3_600, number(60, LIFETIME_S_MAX)).value;
     let child_lifetime_packets = s.or("child_lifetime_packets", 0, volume(PACKETS_MIN)).value;
@@ -658,7 +662,7 @@ fn connection(
     let limits = limits(&s);
     s.finish();
     let local_ts = local_ts.map_or_else(|| service.to_vec(), |at| at.value);
-    let Readings { psk, others: other_keys, .. } = keys?;
+    let Interpretations { psk, others: other_keys, .. } = keys?;
     let (local_auth, remote_auth) = auth?;
     Some(Connection {
         name: name?.value,
@@ -743,7 +747,7 @@ fn target(s: Section<'_, '_>) -> Option<TargetConfig> {
     let weight = s.or("weight", 1, number(1, 100)).value;
     let delivery = s.or("delivery", Delivery::Clear, word(DELIVERIES)).value;
     let follows_load = s.or("weight_by_load", false, flag).value;
-    let patience_s = s.or("grace_period_s", GRACE_PERIOD_S, number(0, PATIENCE_S_MAX)).value;
+    let patience_s = s.or("grace_period_s", GRACE_PERIOD_S, number(0, GRACE_PERIOD_S_MAX)).value;
     let member = s.optional("member", number(1, u64::from(u32::MAX))).map(|at| at.value);
     let check = s.optional("check", health_check).map(|at| at.value);
     let slow_start_s: u32 = s.or("slow_start_s", 0, number(0, 3_600)).value;
@@ -788,7 +792,7 @@ fn health_check(value: &DeValue<'_>) -> Result<Check, String> {
     }
 }
 
-fn notice_address(s: Section<'_, '_>) -> Option<SocketAddr> {
+fn agent_listen_address(s: Section<'_, '_>) -> Option<SocketAddr> {
     let form = "an IP address with a port, such as 10.0.0.1:7001";
     let listen = s.required("listen", parsed::<SocketAddr>(form));
     s.finish();
@@ -829,20 +833,20 @@ fn identities(value: &DeValue<'_>) -> Result<Vec<Identity>, String> {
 }
 
 fn identity(value: &DeValue<'_>) -> Result<Identity, String> {
-    explained(value)
+    from_str(value)
 }
 
 /// Parses a string with `FromStr`, and uses the type's own error message.
-pub(super) fn explained<T: FromStr<Err: Display>>(value: &DeValue<'_>) -> Result<T, String> {
+pub(super) fn from_str<T: FromStr<Err: Display>>(value: &DeValue<'_>) -> Result<T, String> {
     text(value)?.parse().map_err(|error: T::Err| error.to_string())
 }
 
 pub(super) fn prefix(value: &DeValue<'_>) -> Result<Prefix, String> {
-    explained(value)
+    from_str(value)
 }
 
 /// Parses a prefix into a traffic selector for all protocols and ports.
-fn selected(value: &DeValue<'_>) -> Result<TrafficSelector, String> {
+fn traffic_selector(value: &DeValue<'_>) -> Result<TrafficSelector, String> {
     Ok(TrafficSelector::any_of(super::prefix::addresses(&text(value)?)?))
 }
 

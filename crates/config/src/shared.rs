@@ -154,7 +154,7 @@ impl Document {
         };
         // Placeholders are appended, so that line numbers in the text stay correct.
         let whole = keys_for_digests(&[text, "\n", &rest].concat());
-        sections::parse(&whole, Origin { folder, is_open: false, is_wish: true })?;
+        sections::parse(&whole, Origin { folder, is_world_accessible: false, is_proposed: true })?;
         let mut document = document.map_err(|problem| vec![problem])?;
         Ok(std::mem::take(&mut document.shared))
     }
@@ -211,7 +211,10 @@ impl Document {
             let shared = render_in(settings, spelling);
             // Each list or section is in only one of the two parts, so they can be concatenated.
             let text = Zeroizing::new([own.as_str(), "\n", shared.as_str()].concat());
-            sections::parse(&text, Origin { folder: &self.folder, is_open: false, is_wish: false })
+            sections::parse(
+                &text,
+                Origin { folder: &self.folder, is_world_accessible: false, is_proposed: false },
+            )
         };
         // The stored text decides. The second pass only gives the messages the documented names.
         parse(Spelling::Released)
@@ -228,8 +231,8 @@ pub fn config_of(settings: &SettingMap) -> Result<Config, Vec<Problem>> {
     let text = Zeroizing::new(
         [render(settings).as_str(), "\n", &placeholder_local_sections(settings)].concat(),
     );
-    let home = Origin { folder: Path::new("."), is_open: false, is_wish: true };
-    sections::parse(&keys_for_digests(&text), home)
+    let origin = Origin { folder: Path::new("."), is_world_accessible: false, is_proposed: true };
+    sections::parse(&keys_for_digests(&text), origin)
 }
 
 /// Renames the digest options in a text, so that the digests are parsed in place of the secrets.
@@ -362,32 +365,23 @@ fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
         let Some(Value::String(file)) = entry.remove(in_file) else { continue };
         let path = folder.join(file);
         let fault = |what: &dyn std::fmt::Display| format!("{}: {what}", path.display());
-        let octets = read_bounded(&path, SECRET_BYTES_MAX)?;
-        let line = users::line_of(&octets).map_err(|what| fault(&what))?;
+        let bytes = read_bounded(&path, SECRET_BYTES_MAX)?;
+        let line = users::line_of(&bytes).map_err(|what| fault(&what))?;
         entry.insert(as_text.to_owned(), Value::from(line.as_str()));
     }
-    let mut take = |in_file: &str, as_text: &str, written: fn(&[u8]) -> String| {
+    let mut take = |in_file: &str, as_text: &str| {
         let Some(Value::String(file)) = entry.remove(in_file) else { return Ok::<_, String>(()) };
-        let octets = read_bounded(&folder.join(file), SECRET_BYTES_MAX)?;
-        entry.insert(as_text.to_owned(), Value::String(written(&octets)));
+        let bytes = read_bounded(&folder.join(file), SECRET_BYTES_MAX)?;
+        entry.insert(as_text.to_owned(), Value::String(hex::encode(&bytes)));
         Ok(())
     };
-    for [_, in_file, as_octets] in [psk::PRESENT, psk::FORMER] {
-        take(in_file, as_octets, to_hex)?;
+    for [_, in_file, as_hex] in [psk::CURRENT, psk::PREVIOUS] {
+        take(in_file, as_hex)?;
     }
     super::certificates::embed_files(entry, folder)
 }
 
-/// Encodes bytes as lowercase hexadecimal.
-#[must_use]
-pub fn to_hex(octets: &[u8]) -> String {
-    let mut text = String::with_capacity(octets.len().saturating_mul(2));
-    for octet in octets {
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, "{octet:02x}");
-    }
-    text
-}
+pub use hex::encode as to_hex;
 
 fn problem(text: &str, offset: usize, what: &str) -> Problem {
     let (line, column) = super::problem::place(text, offset);
@@ -423,9 +417,9 @@ mod tests {
 
     const EXAMPLE: &str = include_str!("example.toml");
 
-    fn write_key(folder: &Path, octets: &[u8]) {
+    fn write_key(folder: &Path, bytes: &[u8]) {
         let key = folder.join("road.psk");
-        fs::write(&key, octets).unwrap();
+        fs::write(&key, bytes).unwrap();
         fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
     }
 
@@ -470,9 +464,12 @@ mod tests {
             .replace("delivery = \"clear\"", "delivery = \"gue\"");
         let document = Document::parse(&text, folder.path()).unwrap();
         let shown = render(document.settings()).replace("psk_hex", "psk_digest");
-        let wish = Document::parse_proposed(&shown, folder.path()).unwrap();
-        assert_eq!(wish.keys().collect::<Vec<_>>(), document.settings().keys().collect::<Vec<_>>());
-        assert_eq!(text_of(&wish["target.web1"]), text_of(&document.settings()["target.web1"]));
+        let proposed = Document::parse_proposed(&shown, folder.path()).unwrap();
+        assert_eq!(
+            proposed.keys().collect::<Vec<_>>(),
+            document.settings().keys().collect::<Vec<_>>()
+        );
+        assert_eq!(text_of(&proposed["target.web1"]), text_of(&document.settings()["target.web1"]));
         let broken = shown.replace("weight = 1", "weight = 0");
         let problems = Document::parse_proposed(&broken, folder.path()).unwrap_err();
         let line = broken.lines().position(|line| line == "weight = 0").unwrap() + 1;

@@ -139,13 +139,13 @@ fn explicitly_listed_weak_algorithms_are_accepted_with_a_warning() {
         )
         .replace("# esp_proposals = [", "esp_proposals = [\"aes256-sha1\", ");
     let config = Config::parse(&text, Path::new("/")).unwrap();
-    let told: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
-    let tells = |what: &str| told.iter().any(|warning| warning.contains(what));
+    let reported: Vec<String> = config.warnings.iter().map(ToString::to_string).collect();
+    let reports = |what: &str| reported.iter().any(|warning| warning.contains(what));
     assert!(
-        tells("\"road\" allows weak algorithms in ike_proposals: modp1024, prfsha1, sha1"),
-        "{told:?}"
+        reports("\"road\" allows weak algorithms in ike_proposals: modp1024, prfsha1, sha1"),
+        "{reported:?}"
     );
-    assert!(tells("\"road\" allows weak algorithms in esp_proposals: sha1"), "{told:?}");
+    assert!(reports("\"road\" allows weak algorithms in esp_proposals: sha1"), "{reported:?}");
     assert!(config.warnings.iter().all(|warning| !warning.is_fault));
     let by_default = Config::parse(&example(), Path::new("/")).unwrap().warnings;
     assert!(by_default.iter().all(|warning| !warning.to_string().contains("weak")));
@@ -533,7 +533,7 @@ fn further_common_addresses_and_references_to_them_are_validated() {
         Config::parse(&text, Path::new("/etc/holdfast"))
     };
     let two = "\"203.0.113.100/24 via 203.0.113.1\", \"198.51.100.101\"";
-    let config = with(two, "common = \"203.0.113.100\"").expect("it is right");
+    let config = with(two, "common = \"203.0.113.100\"").expect("the file is valid");
     let carrying = config.carrying();
     assert_eq!(carrying.addresses.commons().count(), 3);
     assert_eq!(carrying.ike.other_local_ids.len(), 2, "peers look for them by these names");
@@ -589,10 +589,10 @@ fn phones_need_a_service_address_other_than_the_common_address() {
         let text = example().replacen("service = [\"198.51.100.100\"]", service, 1);
         Config::parse(&text, Path::new("/etc/holdfast")).unwrap().traffic.unwrap().addresses
     };
-    assert!(!with("").serves_phones());
-    assert!(!with("service = [\"198.51.100.100\"]").serves_phones());
+    assert!(!with("").has_separate_service_address());
+    assert!(!with("service = [\"198.51.100.100\"]").has_separate_service_address());
     let both = with("service = [\"198.51.100.100\", \"203.0.113.8\"]");
-    assert!(both.serves_phones());
+    assert!(both.has_separate_service_address());
     assert_eq!(both.more_services().collect::<Vec<_>>(), [IpAddr::from([203, 0, 113, 8])]);
 }
 
@@ -811,7 +811,7 @@ fn the_first_cluster_of_the_manual_is_valid() {
     let folder = tempfile::tempdir().unwrap();
     example_in(folder.path());
     let [first] = &configurations(include_str!("../../../docs/start.md"))[..] else {
-        panic!("one")
+        panic!("the page has exactly one configuration")
     };
     let config = Config::parse(first, folder.path()).unwrap();
     assert_eq!((config.carrying().connections.len(), config.carrying().targets.len()), (1, 2));

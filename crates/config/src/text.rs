@@ -1,8 +1,8 @@
 //! Reads the text of a configuration file, and explains encoding and copy-and-paste mistakes.
 
+use super::encoding::is_invisible;
 use super::files::{self, CONFIG_BYTES_MAX};
 use super::problem::{ConfigError, Problem, place};
-use super::psk_formats::is_invisible;
 use super::read::Problems;
 use std::path::Path;
 use toml::Spanned;
@@ -28,13 +28,13 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
         .map_err(|problem| ConfigError::Invalid { path: path.to_owned(), problems: vec![problem] })
 }
 
-fn decode(octets: Vec<u8>) -> Result<String, Problem> {
-    let wide = octets.starts_with(b"\xff\xfe") || octets.starts_with(b"\xfe\xff");
+fn decode(bytes: Vec<u8>) -> Result<String, Problem> {
+    let wide = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
     // In UTF-16, each ASCII character includes a zero byte, which UTF-8 text does not contain.
-    if wide || octets.contains(&0) {
+    if wide || bytes.contains(&0) {
         return Err(problem((1, 1), "the file is encoded in UTF-16 instead of UTF-8"));
     }
-    String::from_utf8(octets).map_err(|error| {
+    String::from_utf8(bytes).map_err(|error| {
         let valid = error.utf8_error().valid_up_to();
         let before = error.as_bytes().get(..valid).and_then(|part| std::str::from_utf8(part).ok());
         problem(place(before.unwrap_or_default(), valid), "this character is not valid UTF-8")
@@ -51,7 +51,7 @@ pub(super) fn tables<'i>(text: &'i str, problems: &Problems<'_>) -> Option<Spann
         Ok(table) => return Some(table),
         Err(error) => error,
     };
-    match foreign(text) {
+    match find_paste_artifact(text) {
         Some((offset, what, remedy)) => problems.add(offset, what, remedy),
         None => problems.add(error.span().map_or(0, |span| span.start), error.message(), ""),
     }
@@ -86,7 +86,7 @@ pub(super) fn check_size(text: &str) -> Result<(), (usize, String)> {
 
 /// Finds an artifact of copying from a web page or of an old editor, which the TOML parser's error
 /// would not explain. Returns the offset, a description and a fix.
-fn foreign(text: &str) -> Option<(usize, &'static str, &'static str)> {
+fn find_paste_artifact(text: &str) -> Option<(usize, &'static str, &'static str)> {
     if text.contains('\r') && !text.contains('\n') {
         let what = "the lines of this file end with a carriage return only";
         return Some((0, what, "save the file with Unix (LF) or Windows (CRLF) line endings"));
@@ -110,8 +110,8 @@ fn foreign(text: &str) -> Option<(usize, &'static str, &'static str)> {
                 "replace it with a straight quotation mark (\")",
             ));
         }
-        let is_foreign = |c: char| c != '\t' && c != '\r' && c != '\n' && is_invisible(c);
-        if let Some(at) = plain.find(is_foreign).filter(|at| offset.saturating_add(*at) > 0) {
+        let is_pasted = |c: char| c != '\t' && c != '\r' && c != '\n' && is_invisible(c);
+        if let Some(at) = plain.find(is_pasted).filter(|at| offset.saturating_add(*at) > 0) {
             let what = "this is a non-breaking space or an invisible character, probably copied from a web page";
             return Some((
                 offset.saturating_add(at),
@@ -136,12 +136,12 @@ mod tests {
     #[test]
     fn a_file_that_is_not_utf_8_is_refused_with_the_position() {
         let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
-        for (octets, expected) in [
+        for (bytes, expected) in [
             (wide("\u{feff}[member]"), "1:1: the file is encoded in UTF-16 instead of UTF-8; save"),
             (wide("[member]"), "1:1: the file is encoded in UTF-16 instead of UTF-8; save"),
             (b"[member]\n# B\xfcro\n".to_vec(), "2:4: this character is not valid UTF-8; save"),
         ] {
-            let problem = decode(octets).unwrap_err().to_string();
+            let problem = decode(bytes).unwrap_err().to_string();
             assert!(problem.starts_with(expected), "{problem}");
         }
         assert_eq!(decode("# Büro".into()).unwrap(), "# Büro");
@@ -165,8 +165,8 @@ mod tests {
         ] {
             let problems = Problems::of(text);
             assert!(tables(text, &problems).is_none());
-            let told = problems.into_sorted().unwrap_err()[0].to_string();
-            assert!(told.starts_with(expected), "{told}");
+            let reported = problems.into_sorted().unwrap_err()[0].to_string();
+            assert!(reported.starts_with(expected), "{reported}");
         }
     }
 }

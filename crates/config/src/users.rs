@@ -1,8 +1,8 @@
 //! Parses `[[user]]` and `[[radius]]`: local users with passwords, and the RADIUS servers that
 //! authenticate other users.
 
+use super::encoding::to_utf8;
 use super::files::{SECRET_BYTES_MAX, read_secret};
-use super::psk_formats::normalize_encoding;
 use super::read::{At, Section, flag, number, text};
 use super::sections::{Origin, path_in};
 use super::{RADIUS_MAX, USERS_MAX, Users};
@@ -28,13 +28,13 @@ const PASSWORD_CHARS_MAX: usize = 256;
 const PORT_ACCESS: u16 = 1_812;
 
 /// Reads all users and hashes their passwords.
-pub(super) fn users(file: &Section<'_, '_>, home: Origin<'_>) -> Option<Users> {
+pub(super) fn users(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<Users> {
     let mut users = Users::new();
     let mut spellings = BTreeMap::new();
     let mut is_whole = true;
     for section in file.tables("user", USERS_MAX) {
         let (offset, problems) = (section.offset(), section.problems());
-        match user(section, home) {
+        match user(section, origin) {
             Some((name, password)) => {
                 if users.insert(name.clone(), password).is_some() {
                     problems.add(
@@ -54,7 +54,7 @@ pub(super) fn users(file: &Section<'_, '_>, home: Origin<'_>) -> Option<Users> {
     is_whole.then_some(users)
 }
 
-fn user(s: Section<'_, '_>, home: Origin<'_>) -> Option<(String, PasswordHash)> {
+fn user(s: Section<'_, '_>, origin: Origin<'_>) -> Option<(String, PasswordHash)> {
     let name = s.required("name", |value| match text(value)? {
         name if name.contains('\\') => {
             Err("must not contain a Windows domain; write only the user name, because the \
@@ -66,7 +66,7 @@ fn user(s: Section<'_, '_>, home: Origin<'_>) -> Option<(String, PasswordHash)> 
         }
         name => Ok(name),
     });
-    let password = line(&s, home, PASSWORD);
+    let password = line(&s, origin, PASSWORD);
     let problems = s.problems();
     s.finish();
     let (name, At { value: password, offset }) = (name?.value, password?);
@@ -80,15 +80,15 @@ fn user(s: Section<'_, '_>, home: Origin<'_>) -> Option<(String, PasswordHash)> 
 }
 
 /// Reads the RADIUS servers, in the order in which they are tried.
-pub(super) fn radius(file: &Section<'_, '_>, home: Origin<'_>) -> Option<Vec<Server>> {
+pub(super) fn radius(file: &Section<'_, '_>, origin: Origin<'_>) -> Option<Vec<Server>> {
     let sections = file.tables("radius", RADIUS_MAX).into_iter();
-    sections.map(|section| server(section, home)).collect()
+    sections.map(|section| server(section, origin)).collect()
 }
 
-fn server(s: Section<'_, '_>, home: Origin<'_>) -> Option<Server> {
+fn server(s: Section<'_, '_>, origin: Origin<'_>) -> Option<Server> {
     let name = s.required("name", text);
     let address = s.required("address", with_port);
-    let secret = line(&s, home, SECRET);
+    let secret = line(&s, origin, SECRET);
     let accounts = s.or("accounting", false, flag).value;
     let timeout_s = s.or("timeout_s", TIMEOUT_S_DEFAULT, number(1, TIMEOUT_S_MAX.into())).value;
     let trust_user_name = s.or("trust_user_name", false, flag).value;
@@ -110,11 +110,11 @@ fn with_port(value: &DeValue<'_>) -> Result<SocketAddr, String> {
 /// Reads a one-line secret that is given inline or in a file.
 fn line(
     s: &Section<'_, '_>,
-    home: Origin<'_>,
+    origin: Origin<'_>,
     (as_text, in_file): (&'static str, &'static str),
 ) -> Option<At<Zeroizing<String>>> {
     let direct = s.optional(as_text, |value| text(value).map(Zeroizing::new));
-    let from_file = s.optional(in_file, |value| of_file(&path_in(home.folder)(value)?));
+    let from_file = s.optional(in_file, |value| of_file(&path_in(origin.folder)(value)?));
     let remedy = format!("set either {as_text} or {in_file}");
     match (s.has(as_text), s.has(in_file)) {
         (true, true) => {
@@ -124,7 +124,7 @@ fn line(
         (false, false) => {
             s.problems().add(s.offset(), format!("this entry has no {as_text}"), remedy)
         }
-        (true, false) if home.is_open => {
+        (true, false) if origin.is_world_accessible => {
             let what = format!(
                 "this file contains a {as_text} and is readable by every user of this machine"
             );
@@ -145,8 +145,8 @@ fn line(
 }
 
 fn of_file(path: &Path) -> Result<Zeroizing<String>, String> {
-    let octets = read_secret(path, SECRET_BYTES_MAX)?;
-    line_of(&octets).map_err(|what| format!("{}: {what}", path.display()))
+    let bytes = read_secret(path, SECRET_BYTES_MAX)?;
+    line_of(&bytes).map_err(|what| format!("{}: {what}", path.display()))
 }
 
 /// Returns the only line of a file, without its line ending.
@@ -154,9 +154,9 @@ fn of_file(path: &Path) -> Result<Zeroizing<String>, String> {
 /// # Errors
 /// Returns a message, meant to follow the file name, if the file is empty, is not UTF-8 or has
 /// several lines.
-pub fn line_of(octets: &[u8]) -> Result<Zeroizing<String>, &'static str> {
-    let octets = normalize_encoding(Zeroizing::new(octets.to_vec()));
-    let text = std::str::from_utf8(&octets).map_err(|_| "the file is not valid UTF-8")?;
+pub fn line_of(bytes: &[u8]) -> Result<Zeroizing<String>, &'static str> {
+    let (bytes, _) = to_utf8(bytes);
+    let text = std::str::from_utf8(&bytes).map_err(|_| "the file is not valid UTF-8")?;
     let mut lines = text.lines();
     let line = lines.next().unwrap_or_default();
     // Trailing blank lines, which editors add, are ignored.
@@ -277,15 +277,15 @@ mod tests {
 
     #[test]
     fn a_password_file_has_one_line_whose_spaces_are_kept() {
-        let read = |octets: &[u8]| line_of(octets).map(|line| line.to_string());
+        let read = |bytes: &[u8]| line_of(bytes).map(|line| line.to_string());
         assert_eq!(read(b"hush"), Ok("hush".to_owned()));
         assert_eq!(read(b" hush \r\n"), Ok(" hush ".to_owned()));
         let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
-        for octets in [&b"\xef\xbb\xbfhush\r\n"[..], b"hush\n\n  \n", &wide("\u{feff}hush\r\n")] {
-            assert_eq!(read(octets), Ok("hush".to_owned()), "{octets:?}");
+        for bytes in [&b"\xef\xbb\xbfhush\r\n"[..], b"hush\n\n  \n", &wide("\u{feff}hush\r\n")] {
+            assert_eq!(read(bytes), Ok("hush".to_owned()), "{bytes:?}");
         }
-        for octets in [&b"\n"[..], b"", b"a\nb\n", b"\xff"] {
-            assert!(read(octets).is_err(), "{octets:?}");
+        for bytes in [&b"\n"[..], b"", b"a\nb\n", b"\xff"] {
+            assert!(read(bytes).is_err(), "{bytes:?}");
         }
     }
 }

@@ -54,7 +54,7 @@ use proposals::unique;
 use resources::Resources;
 use scanner::{Scanner, is_blank};
 use serde::Serialize;
-use source::{Source, Way};
+use source::{AuthMethod, Source};
 use std::io;
 use std::path::{Path, PathBuf};
 use strongswan_conf::Daemon;
@@ -207,13 +207,13 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
         .ok()
         .and_then(|it| it.parent().map(Path::to_owned))
         .unwrap_or_default();
-    let (estate, all) = (Resources::default(), Source::new(""));
-    let mut reading = Reading { path, folder, files, estate, all, guessed_dialect: None };
+    let (resources, all) = (Resources::default(), Source::new(""));
+    let mut reading = ImportState { path, folder, files, resources, all, guessed_dialect: None };
     let sources = match is_ipsec(&text, path) {
         true => reading.ipsec_conf(&text, choices),
         false => reading.swanctl_conf(&text),
     };
-    let Reading { mut files, mut estate, all, guessed_dialect, .. } = reading;
+    let ImportState { mut files, mut resources, all, guessed_dialect, .. } = reading;
     files.within_limits()?;
     let mut sources = sources?;
     if sources.is_empty() && files.left_out.is_empty() {
@@ -221,7 +221,7 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
     }
     for source in &mut sources {
         if choices.from_peer {
-            source.turn();
+            source.swap_sides();
         } else {
             source.wider.extend(all.wider.iter().take(REPEATED_MAX).cloned());
             source.report_devices(all.uniqueness.as_ref());
@@ -231,10 +231,10 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
         source.options.is_never_unique |= all.options.is_never_unique;
         source.strict_revocation =
             source.strict_revocation.take().or_else(|| all.strict_revocation.clone());
-        estate.provide(source, &mut files);
+        resources.provide(source, &mut files);
     }
     files.within_limits()?;
-    let keys = Keys::new(&estate.keys, all.dialect == Some(Dialect::Libreswan));
+    let keys = Keys::new(&resources.keys, all.dialect == Some(Dialect::Libreswan));
     let keys = keys.ok_or_else(|| {
         too_large(path, keys::PATTERNS_MAX, "pre-shared keys with wildcard identities")
     })?;
@@ -245,12 +245,12 @@ pub fn import(path: &Path, choices: &Choices) -> Result<Import, ImportError> {
     notes.extend(
         all.wider.into_iter().skip(REPEATED_MAX).map(|it| format!("allows more than before: {it}")),
     );
-    notes.extend(verify::verify(&mut sections, &mut estate, &mut files.left_out));
-    routing::report(&mut sections, &estate);
+    notes.extend(verify::verify(&mut sections, &mut resources, &mut files.left_out));
+    routing::report(&mut sections, &resources);
     if !choices.from_peer {
         notes.extend(defaults::paragraph(&sources, all.dialect));
     }
-    Ok(result(&sources, &sections, &estate, (path, guessed_dialect), [notes, files.left_out]))
+    Ok(result(&sources, &sections, &resources, path, guessed_dialect, notes, files.left_out))
 }
 
 fn too_large(path: &Path, limit: usize, unit: &str) -> ImportError {
@@ -260,15 +260,17 @@ fn too_large(path: &Path, limit: usize, unit: &str) -> ImportError {
 fn result(
     sources: &[Source],
     sections: &[plan::Section],
-    estate: &Resources,
-    (path, guessed_dialect): (&Path, Option<Dialect>),
-    [mut notes, mut left_out]: [Vec<String>; 2],
+    resources: &Resources,
+    path: &Path,
+    guessed_dialect: Option<Dialect>,
+    mut notes: Vec<String>,
+    mut left_out: Vec<String>,
 ) -> Import {
     unique(&mut notes);
     unique(&mut left_out);
     let usable: Vec<&plan::Section> =
         sections.iter().filter(|section| section.is_usable()).collect();
-    let needed = estate.needed_by(&usable);
+    let needed = resources.needed_by(&usable);
     let selected = usable.iter().flat_map(|it| it.local_ts.iter().chain(&it.remote_ts));
     let mut addresses = selected.chain(needed.pools.iter().flat_map(|pool| &pool.addresses));
     let mut import = Import {
@@ -281,7 +283,7 @@ fn result(
         left_out,
         notes,
     };
-    import.text = write::text(&import, &path.display().to_string(), (sections, &needed));
+    import.text = write::text(&import, &path.display().to_string(), sections, &needed);
     import
 }
 
@@ -336,29 +338,29 @@ fn is_ipsec(text: &str, path: &Path) -> bool {
 }
 
 /// The state of reading one configuration.
-struct Reading<'a> {
+struct ImportState<'a> {
     path: &'a Path,
     folder: PathBuf,
     files: Files,
-    estate: Resources,
+    resources: Resources,
     /// A pseudo-connection that collects the global options.
     all: Source,
     guessed_dialect: Option<Dialect>,
 }
 
-impl Reading<'_> {
+impl ImportState<'_> {
     fn swanctl_conf(&mut self, text: &str) -> Result<Vec<Source>, ImportError> {
-        let Self { path, folder, files, estate, all, .. } = self;
+        let Self { path, folder, files, resources, all, .. } = self;
         let root = swanctl_syntax::parse(text, path, files)?;
         if root.section("connections").is_some_and(|it| it.sections().count() > SOURCES_MAX) {
             return Err(too_large(path, SOURCES_MAX, "connections"));
         }
         let beside = folder.join("strongswan.conf");
         let daemon = if beside.exists() { beside } else { folder.join("../strongswan.conf") };
-        estate.daemon = Daemon::read(&daemon, files, all);
-        let sources = swanctl::read(&root, estate, all, &mut files.left_out);
+        resources.daemon = Daemon::read(&daemon, files, all);
+        let sources = swanctl::read(&root, resources, all, &mut files.left_out);
         let named = swanctl::authority_files(&root, &sources);
-        estate.certificates =
+        resources.certificates =
             Certificates::find(&Folders::of_swanctl(folder), &named, now_unix_s(), files);
         Ok(sources)
     }
@@ -366,7 +368,7 @@ impl Reading<'_> {
     /// Reads an `ipsec.conf` and the secrets next to it: `ipsec.secrets`, or a `.secrets` file with
     /// the same stem.
     fn ipsec_conf(&mut self, text: &str, choices: &Choices) -> Result<Vec<Source>, ImportError> {
-        let Self { path, folder, files, estate, all, guessed_dialect } = self;
+        let Self { path, folder, files, resources, all, guessed_dialect } = self;
         let sections = ipsec_syntax::parse(text, path, files)?;
         if sections.count(Kind::Conn) > SOURCES_MAX {
             return Err(too_large(path, SOURCES_MAX, "connections"));
@@ -400,17 +402,17 @@ impl Reading<'_> {
         };
         let setup: ipsec_syntax::Settings =
             resolved(Kind::Setup)?.into_iter().flat_map(|it| it.settings).collect();
-        ipsec::setup(&setup, dialect, all, estate);
+        ipsec::setup(&setup, dialect, all, resources);
         if dialect == Dialect::StrongSwan {
-            estate.daemon = Daemon::read(&folder.join("strongswan.conf"), files, all);
+            resources.daemon = Daemon::read(&folder.join("strongswan.conf"), files, all);
         }
-        let named = ipsec::authorities(&resolved(Kind::Ca)?, all, estate);
-        estate.certificates =
+        let named = ipsec::authorities(&resolved(Kind::Ca)?, all, resources);
+        resources.certificates =
             Certificates::find(&Folders::of_ipsec(folder), &named, now_unix_s(), files);
 
         let beside = path.with_file_name("ipsec.secrets");
         let configured =
-            setup.get("secretsfile").map(PathBuf::from).or(estate.daemon.secrets_file.take());
+            setup.get("secretsfile").map(PathBuf::from).or(resources.daemon.secrets_file.take());
         let mut places = match configured.filter(|place| place.exists()) {
             Some(place) => vec![place],
             None => vec![beside.clone(), path.with_extension("secrets")],
@@ -418,14 +420,17 @@ impl Reading<'_> {
         places.dedup();
         for place in places.iter().filter(|place| place.exists()) {
             if let Some(text) = files.optional(place) {
-                secrets::read(&text, place, 0, files, estate)?;
+                secrets::read(&text, place, 0, files, resources)?;
             }
         }
         let listen = setup.get("listen").map(String::as_str);
-        let reader = ipsec::Reader { dialect, local: &choices.local, listen, estate, files, all };
+        let reader =
+            ipsec::Reader { dialect, local: &choices.local, listen, resources, files, all };
         let sources = reader.connections(&resolved(Kind::Conn)?);
-        let needs_key = |source: &Source| [source.local.way, source.remote.way].contains(&Way::Key);
-        if estate.keys.is_empty() && sources.iter().any(needs_key) {
+        let needs_key = |source: &Source| {
+            [source.local.method, source.remote.method].contains(&AuthMethod::Key)
+        };
+        if resources.keys.is_empty() && sources.iter().any(needs_key) {
             files.left_out.push(format!(
                 "{}: no pre-shared key was found, although a connection needs one",
                 beside.display()

@@ -29,7 +29,7 @@ mod windows;
 
 pub use access::{Access, Wish};
 
-use access::Way;
+use access::AuthMethod;
 use holdfast_ike::{EsnPolicy, Identity};
 use std::fmt;
 use zeroize::Zeroizing;
@@ -64,7 +64,7 @@ impl Client {
     }
 
     /// Returns whether the client always requests a virtual IP address.
-    const fn wants_address(self) -> bool {
+    const fn requests_virtual_ip(self) -> bool {
         !matches!(self, Self::Strongswan | Self::Networkmanager)
     }
 
@@ -137,40 +137,40 @@ pub fn profile(client: Client, access: &Access) -> Result<Profile, Unusable> {
 fn check(client: Client, access: &Access) -> Result<(), Unusable> {
     let (name, connection) = (client.name(), &access.connection);
     let unusable = |what: &str, remedy: &str| Err(Unusable::new(format!("{name} {what}"), remedy));
-    match access.way {
-        Way::Key if !client.supports_psk() => unusable(
+    match access.method {
+        AuthMethod::Key if !client.supports_psk() => unusable(
             "does not support pre-shared keys with IKEv2",
             "give these users a connection with auth = \"eap\" or \"certificate\"",
         ),
-        Way::Mixed if client != Client::Strongswan => unusable(
+        AuthMethod::Mixed if client != Client::Strongswan => unusable(
             "requires either a pre-shared key on both sides, or a gateway certificate with EAP or \
              a client certificate",
             "remove local_auth from the connection, and add a [[credential]] if the gateway needs \
              a certificate",
         ),
-        Way::Tls if client == Client::Android => unusable(
+        AuthMethod::Tls if client == Client::Android => unusable(
             "does not offer EAP-TLS in its settings",
             "use --for strongswan-app, or give these users a connection with auth = \"certificate\"",
         ),
-        _ if client.wants_address() && connection.pool.is_none() => unusable(
+        _ if client.requests_virtual_ip() && connection.pool.is_none() => unusable(
             "requests a virtual IP address, but the connection has no pool",
             "add a [[pool]], and set `pool` instead of `remote_ts` in the connection",
         ),
-        _ if connection.esn == EsnPolicy::Require && client.wants_address() => unusable(
+        _ if connection.esn == EsnPolicy::Require && client.requests_virtual_ip() => unusable(
             "does not support extended sequence numbers, which the connection requires",
             "set esn = \"allow\" in the connection",
         ),
-        _ if access.is_shown()
+        _ if access.gateway_uses_certificate()
             && client.lacks_ed25519()
-            && access.shown_to_old_clients().is_none() =>
+            && access.certificate_for_old_clients().is_none() =>
         {
             unusable(
                 "cannot verify the gateway's Ed25519 certificate",
                 "add a [[credential]] with an RSA key for the same name",
             )
         }
-        Way::Certificate | Way::Tls
-            if matches!(access.who, Some(Identity::KeyId(_) | Identity::Other(..))) =>
+        AuthMethod::Certificate | AuthMethod::Tls
+            if matches!(access.user_identity, Some(Identity::KeyId(_) | Identity::Other(..))) =>
         {
             unusable(
                 "authenticates with a certificate, but no certificate can contain the \
@@ -185,7 +185,7 @@ fn check(client: Client, access: &Access) -> Result<(), Unusable> {
 
 fn remarks(client: Client, access: &Access) -> Vec<String> {
     let mut remarks = Vec::new();
-    if access.is_shown() && access.anchors().next().is_none() {
+    if access.gateway_uses_certificate() && access.anchors().next().is_none() {
         remarks.push(
             "the CA of the gateway's certificate is not in the configuration, so the profile does \
              not include it; unless it is a public CA, append its certificate to the certificate \
@@ -193,7 +193,7 @@ fn remarks(client: Client, access: &Access) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if access.way == Way::Tls && client == Client::Windows {
+    if access.method == AuthMethod::Tls && client == Client::Windows {
         remarks.push(
             "each user also needs a certificate with the clientAuth usage, and its private key, \
              in their personal certificate store"
@@ -207,7 +207,7 @@ fn remarks(client: Client, access: &Access) -> Vec<String> {
                 .to_owned(),
         );
     }
-    if client.wants_address() && access.reaches_only_the_gateway() {
+    if client.requests_virtual_ip() && access.reaches_only_the_gateway() {
         remarks.push(format!(
             "{} does not send traffic for the gateway's own address through the tunnel, and the \
              connection offers no other address; add another address to `service` in [addresses]",

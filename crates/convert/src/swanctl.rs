@@ -107,8 +107,8 @@ pub fn identity(identity: &Identity) -> String {
     }
 }
 
-fn hexadecimal(octets: &[u8]) -> String {
-    format!("#{}", holdfast_config::shared::to_hex(octets))
+fn hexadecimal(bytes: &[u8]) -> String {
+    format!("#{}", hex::encode(bytes))
 }
 
 #[cfg(test)]

@@ -190,9 +190,9 @@ fn an_export_has_the_documented_spelling_and_reads_back_identically() {
     assert!(export.contains("\ncommon = ") && !export.contains("\nvip"));
     assert_eq!(&Document::parse_proposed(&export, files.path()).unwrap(), document.settings());
     let shown = export.replace("psk_hex", "psk_digest");
-    let wish = Document::parse_proposed(&shown, files.path()).unwrap();
-    assert!(text_of(&wish["connection.c"]).starts_with("former_psk_digest = \"6363\"\n"));
-    assert!(render(&wish).contains("\nprevious_psk_digest = \"6363\"\n"));
+    let proposed = Document::parse_proposed(&shown, files.path()).unwrap();
+    assert!(text_of(&proposed["connection.c"]).starts_with("former_psk_digest = \"6363\"\n"));
+    assert!(render(&proposed).contains("\nprevious_psk_digest = \"6363\"\n"));
 }
 
 #[test]

@@ -5,13 +5,13 @@
 
 use crate::Traffic;
 use crate::read::Problems;
-use crate::sections::Places;
+use crate::sections::Offsets;
 use holdfast_ike::{Connection, Identity, LocalAuth, RemoteAuth};
 use holdfast_pki::{ChainProblem, Credential, Name, Trust};
 use std::sync::Arc;
 
 /// Checks the credentials against the gateway's identities and the connections that present them.
-pub(crate) fn check(traffic: &Traffic, places: &Places, problems: &Problems<'_>) {
+pub(crate) fn check(traffic: &Traffic, places: &Offsets, problems: &Problems<'_>) {
     let showing = traffic.connections.iter().zip(&places.connections);
     let showing: Vec<_> = showing.filter(|(it, _)| shows_certificate(it)).collect();
     let Some((_, offset)) = showing.first().filter(|_| !traffic.credentials.is_empty()) else {
@@ -48,7 +48,7 @@ fn has_server_name(credential: &Credential) -> bool {
     names.any(|name| matches!(name, Name::Dns(_) | Name::Address(_)))
 }
 
-fn bears(credential: &Credential, identity: &Identity) -> bool {
+fn has_identity(credential: &Credential, identity: &Identity) -> bool {
     credential.names().iter().any(|name| !is_wildcard(name) && Identity::from(name) == *identity)
 }
 
@@ -74,7 +74,7 @@ impl Check<'_, '_> {
     }
 
     fn has_our_name(&self, credential: &Credential) -> bool {
-        self.own.iter().any(|identity| bears(credential, identity))
+        self.own.iter().any(|identity| has_identity(credential, identity))
     }
 
     /// Checks the names in the certificates, and returns whether any of them is a gateway identity.
@@ -108,7 +108,7 @@ impl Check<'_, '_> {
         // Further identities may be meant for the connections with pre-shared keys.
         if has_names && self.traffic.connections.iter().all(shows_certificate) {
             let commons: Vec<_> = self.traffic.addresses.commons().map(Identity::from).collect();
-            let is_missing = |id: &&Identity| !self.credentials().any(|it| bears(it, id));
+            let is_missing = |id: &&Identity| !self.credentials().any(|it| has_identity(it, id));
             for identity in self.own.iter().filter(|id| !commons.contains(id)).filter(is_missing) {
                 let what = format!(
                     "no certificate has a subjectAltName for the local_id {identity}, so peers that expect this \

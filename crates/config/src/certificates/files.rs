@@ -4,10 +4,10 @@
 //! Regardless of the input format, the configuration and the replicated log get plain PEM and no
 //! passphrase.
 
+use crate::encoding::to_utf8;
 use crate::files::{
     CERTIFICATE_BYTES_MAX, CRL_BYTES_MAX, SECRET_BYTES_MAX, read_bounded, read_secret,
 };
-use crate::psk_formats::normalize_encoding;
 use crate::read::{At, Section, text};
 use crate::sections::{Origin, path_in};
 use holdfast_pki::{PkiError, Wanted, plain_pem};
@@ -48,14 +48,14 @@ impl Item {
     fn read_file(self, path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
         // A key that everybody can read is only a warning, because members have started with such
         // files.
-        read_bounded(path, self.max_bytes).map(normalize_encoding)
+        read_bounded(path, self.max_bytes).map(|bytes| to_utf8(&bytes).0)
     }
 
     /// Reads the item from its section, and reports what is wrong with it.
     pub(super) fn read(
         self,
         s: &Section<'_, '_>,
-        home: Origin<'_>,
+        origin: Origin<'_>,
         passphrase: Option<&str>,
         is_needed: bool,
     ) -> Option<Content> {
@@ -64,7 +64,7 @@ impl Item {
             text(value).map(|text| (Zeroizing::new(text.into_bytes()), None))
         });
         let from_file = s.optional(in_file, |value| {
-            let path = path_in(home.folder)(value)?;
+            let path = path_in(origin.folder)(value)?;
             Ok((self.read_file(&path)?, Some(path)))
         });
         if is_given_twice(s, as_text, in_file) {
@@ -112,12 +112,12 @@ fn remedy(error: PkiError, file: Option<&Path>) -> String {
 }
 
 /// Reads the passphrase of a `[[credential]]`, if it has one.
-pub(super) fn passphrase(s: &Section<'_, '_>, home: Origin<'_>) -> Option<Zeroizing<String>> {
+pub(super) fn passphrase(s: &Section<'_, '_>, origin: Origin<'_>) -> Option<Zeroizing<String>> {
     let direct = s.optional(PASSPHRASE, |value| text(value).map(Zeroizing::new));
     let from_file =
-        s.optional(PASSPHRASE_FILE, |value| read_passphrase(&path_in(home.folder)(value)?));
+        s.optional(PASSPHRASE_FILE, |value| read_passphrase(&path_in(origin.folder)(value)?));
     is_given_twice(s, PASSPHRASE, PASSPHRASE_FILE);
-    if let Some(At { offset, .. }) = direct.as_ref().filter(|_| home.is_open) {
+    if let Some(At { offset, .. }) = direct.as_ref().filter(|_| origin.is_world_accessible) {
         let what = "this file contains a passphrase and is readable by every user of this machine";
         s.problems().warn(*offset, what, "run `chmod 600` on this file, or use passphrase_file");
     }
@@ -126,7 +126,7 @@ pub(super) fn passphrase(s: &Section<'_, '_>, home: Origin<'_>) -> Option<Zeroiz
 
 /// Returns the first line of a file, as OpenSSL's `-passin file:` does.
 fn read_passphrase(path: &Path) -> Result<Zeroizing<String>, String> {
-    let bytes = normalize_encoding(read_secret(path, SECRET_BYTES_MAX)?);
+    let (bytes, _) = to_utf8(&read_secret(path, SECRET_BYTES_MAX)?);
     let text =
         str::from_utf8(&bytes).map_err(|_| format!("{} is not valid UTF-8", path.display()))?;
     Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))

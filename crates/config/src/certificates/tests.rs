@@ -134,8 +134,8 @@ fn certificate_files_are_embedded_in_the_cluster_wide_configuration() {
         hidden.push_str(line);
         hidden.push('\n');
     }
-    let wish = Document::parse_proposed(&hidden, folder.path()).unwrap();
-    assert!(text_of(&wish["credential.gateway"]).contains("key_digest = \"0a\""));
+    let proposed = Document::parse_proposed(&hidden, folder.path()).unwrap();
+    assert!(text_of(&proposed["credential.gateway"]).contains("key_digest = \"0a\""));
 }
 
 #[test]
@@ -147,9 +147,10 @@ fn an_expiring_certificate_is_a_warning_and_an_expired_one_is_a_fault() {
     let said_at = |unix_s: u64| {
         let problems = Problems::of(&text);
         let table = toml::de::DeTable::parse(&text).unwrap();
-        let home = Origin { folder: folder.path(), is_open: false, is_wish: false };
+        let origin =
+            Origin { folder: folder.path(), is_world_accessible: false, is_proposed: false };
         let file = Section::whole(table.get_ref(), &problems);
-        assert_eq!(super::Certificates::read(&file, home, unix_s).credentials.len(), 1);
+        assert_eq!(super::Certificates::read(&file, origin, unix_s).credentials.len(), 1);
         let warnings = problems.into_sorted().unwrap();
         warnings.iter().map(|it| (it.is_fault, it.to_string())).collect::<Vec<_>>()
     };
@@ -170,8 +171,8 @@ fn certificates_and_keys_are_read_with_a_byte_order_mark_or_in_utf_16() {
         let plain = fs::read_to_string(&path).unwrap();
         let marked = format!("\u{feff}{plain}");
         let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for octets in [marked.as_bytes(), &wide] {
-            fs::write(&path, octets).unwrap();
+        for bytes in [marked.as_bytes(), &wide] {
+            fs::write(&path, bytes).unwrap();
             assert_eq!(problems(&example(), folder.path()), Vec::<String>::new(), "{name}");
             let read = Document::parse(&example(), folder.path()).unwrap();
             assert!(read.settings() == expected.settings(), "{name}");

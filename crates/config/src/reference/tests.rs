@@ -50,15 +50,19 @@ log = {}
 impl Program {
     /// Returns the debug form of the parsed configuration, without the checks across sections.
     fn parse(self, text: &str) -> Result<String, Vec<Problem>> {
-        let home = Origin { folder: Path::new("/nowhere"), is_open: false, is_wish: false };
+        let origin = Origin {
+            folder: Path::new("/nowhere"),
+            is_world_accessible: false,
+            is_proposed: false,
+        };
         let warnings = Vec::new();
         Ok(match self {
             Self::Daemon => {
-                let config = sections::parse_with(text, home, |_, _, _| {})?;
+                let config = sections::parse_with(text, origin, |_, _, _| {})?;
                 format!("{:?}", Config { warnings, ..config })
             }
             Self::Agent => {
-                let config = AgentConfig::parse(text, home.folder)?;
+                let config = AgentConfig::parse(text, origin.folder)?;
                 format!("{:?}", AgentConfig { warnings, ..config })
             }
         })

@@ -28,7 +28,7 @@ const DATA_DIR_BYTES_MAX: usize = 32 * 1_024;
 
 /// A placeholder for `[addresses]`, the only shared section that is needed to parse the own
 /// sections.
-const ANY_ADDRESSES: &str = "[addresses]\ncommon = \"198.51.100.1\"\ninside = \"192.0.2.1\"\n\
+const PLACEHOLDER_ADDRESSES: &str = "[addresses]\ncommon = \"198.51.100.1\"\ninside = \"192.0.2.1\"\n\
                              outside_prefix = \"198.51.100.0/24\"\ninside_prefix = \"192.0.2.0/24\"\n";
 
 impl Config {
@@ -81,9 +81,10 @@ impl Document {
     /// itself only.
     #[must_use]
     pub fn config_with_placeholders(&self) -> Option<Config> {
-        let text = [&toml::to_string(&self.own).ok()?, "\n", ANY_ADDRESSES].concat();
-        let home = Origin { folder: &self.folder, is_open: false, is_wish: false };
-        sections::parse_with(&text, home, |_, _, _| {}).ok()
+        let text = [&toml::to_string(&self.own).ok()?, "\n", PLACEHOLDER_ADDRESSES].concat();
+        let origin =
+            Origin { folder: &self.folder, is_world_accessible: false, is_proposed: false };
+        sections::parse_with(&text, origin, |_, _, _| {}).ok()
     }
 
     /// Compares the own sections that a member started with to those in a `later` version of its
@@ -186,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_own_sections_are_read_wherever_the_shared_ones_are_cut_off() {
-        let whole = [OWN, ANY_ADDRESSES, SHARED].concat().into_bytes();
+        let whole = [OWN, PLACEHOLDER_ADDRESSES, SHARED].concat().into_bytes();
         for end in OWN.len()..=whole.len() {
             for zeroes in [&[][..], &[0; 9]] {
                 let config = load(&[&whole[..end], zeroes].concat());

@@ -4,7 +4,7 @@
 //! key with the certificate that it matches.
 
 use super::files::Files;
-use super::identity::Who;
+use super::identity::IdentityMatch;
 use holdfast_config::{AUTHORITIES_MAX, CREDENTIALS_MAX};
 use holdfast_ike::Identity;
 use holdfast_pki::{Credential, DistinguishedName, PkiError, Trust, Wanted, plain_pem};
@@ -62,7 +62,7 @@ pub(super) struct CertificateNames {
 
 /// A gateway certificate and its private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Own {
+pub(super) struct GatewayCertificate {
     pub(super) name: String,
     pub(super) certificate: PathBuf,
     pub(super) key: PathBuf,
@@ -87,7 +87,7 @@ pub(super) struct Certificates {
     /// CRLs that cannot be read or belong to none of the CAs.
     pub(super) unused_crls: Vec<PathBuf>,
     /// The gateway certificates that connections use.
-    pub(super) own: Vec<Own>,
+    pub(super) own: Vec<GatewayCertificate>,
     /// Results by certificate file, so that each file is examined once.
     facts: BTreeMap<PathBuf, Option<CertificateNames>>,
     key_of: BTreeMap<PathBuf, Result<PathBuf, String>>,
@@ -118,8 +118,8 @@ impl Certificates {
             if found.facts.insert(certificate.clone(), None).is_some() {
                 continue;
             }
-            let Some(octets) = files.octets(&certificate) else { continue };
-            let why = match (Trust::new(&[&octets], &[]), facts_of(&octets)) {
+            let Some(bytes) = files.pem_or_der(&certificate) else { continue };
+            let why = match (Trust::new(&[&bytes], &[]), facts_of(&bytes)) {
                 (Err(error), _) => error.to_string(),
                 (_, None) => "the subject of this CA certificate cannot be read".to_owned(),
                 (Ok(trust), _) if trust.ends().0 < now_unix_s => {
@@ -147,7 +147,7 @@ impl Certificates {
     fn assign(&mut self, crls: Vec<PathBuf>, files: &mut Files) {
         let mut crls: Vec<_> = crls
             .into_iter()
-            .map(|path| (files.octets(&path).and_then(|it| crl_of(&it)), path))
+            .map(|path| (files.pem_or_der(&path).and_then(|it| crl_of(&it)), path))
             .collect();
         crls.sort();
         for (crl, path) in crls {
@@ -182,7 +182,10 @@ impl Certificates {
     }
 
     fn facts_at(&mut self, path: &Path, files: &mut Files) -> Option<&CertificateNames> {
-        self.facts.entry(path.to_owned()).or_insert_with(|| facts_of(&files.octets(path)?)).as_ref()
+        self.facts
+            .entry(path.to_owned())
+            .or_insert_with(|| facts_of(&files.pem_or_der(path)?))
+            .as_ref()
     }
 
     /// Returns the certificate for a connection, which names files or leaves the choice to
@@ -192,7 +195,7 @@ impl Certificates {
         named: &[String],
         identity: Option<&Identity>,
         files: &mut Files,
-    ) -> Result<Own, String> {
+    ) -> Result<GatewayCertificate, String> {
         let fits = |facts: &CertificateNames| {
             !named.is_empty() || identity.is_none_or(|it| facts.names.contains(it))
         };
@@ -228,7 +231,7 @@ impl Certificates {
                 }
                 Ok(key) => {
                     let name = new_name(&certificate, self.own.iter().map(|it| it.name.as_str()));
-                    let own = Own { name, certificate, key, facts };
+                    let own = GatewayCertificate { name, certificate, key, facts };
                     self.own.push(own.clone());
                     return Ok(own);
                 }
@@ -251,8 +254,8 @@ impl Certificates {
 
     fn search_key(&mut self, certificate: &Path, files: &mut Files) -> Result<PathBuf, String> {
         let place = certificate.display();
-        let octets = files
-            .octets(certificate)
+        let bytes = files
+            .pem_or_der(certificate)
             .ok_or_else(|| format!("the certificate {place} cannot be read"))?;
         let mut fault = PkiError::OtherKey;
         let namesakes = self.keys.iter().filter(|key| key.file_stem() == certificate.file_stem());
@@ -264,9 +267,9 @@ impl Certificates {
                      {KEY_TRIALS_MAX} comparisons of a key file with a certificate"
                 ));
             }
-            let Some(private) = files.octets(key) else { continue };
+            let Some(private) = files.pem_or_der(key) else { continue };
             let pem = plain_pem(&private, Wanted::Keys, None);
-            match pem.and_then(|pem| Credential::from_pem(&octets, pem.as_bytes())) {
+            match pem.and_then(|pem| Credential::from_pem(&bytes, pem.as_bytes())) {
                 Ok(_) => return Ok(key.clone()),
                 // An encrypted key cannot be matched without its passphrase, so only other errors
                 // are kept.
@@ -310,7 +313,7 @@ impl Certificates {
     pub(super) fn authorities(&self, named: &[String]) -> Result<Vec<String>, String> {
         let mut found: Vec<&Authority> = Vec::new();
         for name in named {
-            let (file, subject) = (Path::new(name).file_name(), Who::of(name));
+            let (file, subject) = (Path::new(name).file_name(), IdentityMatch::of(name));
             let fits = |it: &&Authority| {
                 it.certificate.file_name() == file
                     || it.facts.names.iter().any(|own| subject.exactly() == Some(own))
@@ -347,9 +350,9 @@ fn new_name<'a>(path: &Path, known: impl Iterator<Item = &'a str> + Clone) -> St
 }
 
 /// Returns the names in the first certificate of a file.
-fn facts_of(octets: &[u8]) -> Option<CertificateNames> {
-    let pem = CertificateDer::from_pem_slice(octets).ok();
-    let der = pem.as_ref().map_or(octets, AsRef::as_ref);
+fn facts_of(bytes: &[u8]) -> Option<CertificateNames> {
+    let pem = CertificateDer::from_pem_slice(bytes).ok();
+    let der = pem.as_ref().map_or(bytes, AsRef::as_ref);
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let subject = DistinguishedName::from_der(certificate.subject().as_raw())?;
     let issuer = DistinguishedName::from_der(certificate.issuer().as_raw())?;
@@ -371,9 +374,9 @@ fn facts_of(octets: &[u8]) -> Option<CertificateNames> {
 }
 
 /// Returns when a CRL was issued, and its issuer in a form that does not depend on the encoding.
-fn crl_of(octets: &[u8]) -> Option<(i64, String)> {
-    let pem = CertificateRevocationListDer::from_pem_slice(octets).ok();
-    let der = pem.as_ref().map_or(octets, AsRef::as_ref);
+fn crl_of(bytes: &[u8]) -> Option<(i64, String)> {
+    let pem = CertificateRevocationListDer::from_pem_slice(bytes).ok();
+    let der = pem.as_ref().map_or(bytes, AsRef::as_ref);
     let (_, crl) = x509_parser::parse_x509_crl(der).ok()?;
     let issuer = DistinguishedName::from_der(crl.issuer().as_raw())?;
     Some((crl.last_update().timestamp(), issuer.to_string().to_lowercase()))

@@ -38,7 +38,7 @@ pub(super) fn paragraph(sources: &[Source], dialect: Option<Dialect>) -> Vec<Str
         has_defaults(&it.options.ike, Protocol::Ike) || has_defaults(&it.options.esp, Protocol::Esp)
     };
     let uses_certificates =
-        |it: &Source| it.local.way.has_certificate() || it.remote.way.has_certificate();
+        |it: &Source| it.local.method.has_certificate() || it.remote.method.has_certificate();
     let lines = [
         (ikev2().any(uses_defaults), ALGORITHMS),
         (true, TIMERS),
@@ -58,7 +58,7 @@ pub(super) fn paragraph(sources: &[Source], dialect: Option<Dialect>) -> Vec<Str
 pub(super) fn report_sha1(source: &mut Source) {
     let Options { ike, esp, .. } = &source.options;
     let names = |list: &[String], word: &str| list.iter().any(|it| it.contains(word));
-    let is_needed = source.remote.way.is_eap() || names(ike, "sha1") || names(ike, "modp1024");
+    let is_needed = source.remote.method.is_eap() || names(ike, "sha1") || names(ike, "modp1024");
     let is_lost = has_defaults(esp, Protocol::Esp) && !names(esp, "sha1");
     if is_needed && is_lost && source.dialect != Some(Dialect::Libreswan) {
         source.remark(ESP_SHA1);

@@ -1,7 +1,7 @@
 //! Reads the main configuration file and the files that it includes, within size limits.
 
 use super::{ImportError, text};
-use holdfast_config::psk_formats;
+use holdfast_config::encoding::to_utf8;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
@@ -106,8 +106,8 @@ impl Files {
     }
 
     /// Reads a certificate, CRL or key, which may be binary.
-    pub(super) fn octets(&mut self, path: &Path) -> Option<Zeroizing<Vec<u8>>> {
-        self.other(path, |bytes| Ok(psk_formats::normalize_encoding(bytes)))
+    pub(super) fn pem_or_der(&mut self, path: &Path) -> Option<Zeroizing<Vec<u8>>> {
+        self.other(path, |bytes| Ok(to_utf8(&bytes).0))
     }
 
     /// Reads a text file that may be missing.
@@ -229,7 +229,7 @@ fn fits(pattern: &[char], name: &[char]) -> bool {
             }
             ([], []) => return true,
             (_, [letter, others @ ..]) => {
-                if let Some(after) = one(rest, *letter) {
+                if let Some(after) = match_char(rest, *letter) {
                     (rest, left) = (after, others);
                     continue;
                 }
@@ -243,7 +243,7 @@ fn fits(pattern: &[char], name: &[char]) -> bool {
 }
 
 /// Matches one character against the start of a pattern, and returns the rest of the pattern.
-fn one(pattern: &[char], letter: char) -> Option<&[char]> {
+fn match_char(pattern: &[char], letter: char) -> Option<&[char]> {
     match pattern {
         ['?', after @ ..] => Some(after),
         ['[', set @ ..] if set.iter().skip(1).any(|c| *c == ']') => {

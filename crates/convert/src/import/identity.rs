@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The set of peers that an identity string selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Who {
+pub(super) enum IdentityMatch {
     /// Any peer.
     Anybody,
     /// Exactly one identity.
@@ -22,15 +22,15 @@ const CERTIFICATE: &str = "this value refers to a certificate instead of naming 
      with the name or subject in that certificate";
 const UNSUPPORTED_TYPE: &str = "Holdfast does not support this type of identity";
 
-impl Who {
+impl IdentityMatch {
     /// Parses an identity in the notation of strongSwan or libreswan.
     pub(super) fn of(text: &str) -> Self {
         let text = text::plain(text);
         let text = text.trim();
         if let Some((kind, name)) = text.split_once(':')
-            && let Some(who) = typed(&kind.to_ascii_lowercase(), name)
+            && let Some(id_match) = typed(&kind.to_ascii_lowercase(), name)
         {
-            return who;
+            return id_match;
         }
         match text {
             "" | "*" | "%any" | "%any6" | "%any4" | "0.0.0.0" | "::" | "0::0" => Self::Anybody,
@@ -69,17 +69,17 @@ impl Who {
 }
 
 /// Parses a distinguished name: `C=CH, CN=moon` or `/C=CH/CN=moon`.
-fn subject(text: &str) -> Who {
+fn subject(text: &str) -> IdentityMatch {
     let parts = text.strip_prefix('/').map(|text| text.split('/').collect::<Vec<_>>().join(", "));
     let text = parts.as_deref().unwrap_or(text);
     if text
         .split(',')
         .any(|part| part.split_once('=').is_some_and(|(_, value)| value.trim() == "*"))
     {
-        return Who::Like(text.to_owned());
+        return IdentityMatch::Like(text.to_owned());
     }
     let name = text.parse().map(Identity::Distinguished);
-    name.map_or(Who::Unusable(UNSUPPORTED_TYPE), exactly)
+    name.map_or(IdentityMatch::Unusable(UNSUPPORTED_TYPE), exactly)
 }
 
 /// Returns whether `remote_id` understands a pattern: `*` before a suffix, or as a value in a
@@ -94,62 +94,62 @@ pub(super) fn is_supported(pattern: &str) -> bool {
 
 /// Parses an identity with a type prefix. Returns `None` if `kind` is not a known type, or if a
 /// hexadecimal value is invalid.
-fn typed(kind: &str, name: &str) -> Option<Who> {
+fn typed(kind: &str, name: &str) -> Option<IdentityMatch> {
     let kind = match kind {
         "ipv4" | "ipv6" | "keyid" | "asn1dn" | "asn1gn" => kind,
         "ipv4net" | "ipv6net" | "ipv4range" | "ipv6range" => {
-            return Some(Who::Like(name.to_owned()));
+            return Some(IdentityMatch::Like(name.to_owned()));
         }
         "fqdn" | "dns" => "fqdn",
         "email" | "rfc822" | "userfqdn" => "email",
         _ => return None,
     };
     if name.starts_with('^') && name.ends_with('$') {
-        return Some(Who::Like(name.to_owned()));
+        return Some(IdentityMatch::Like(name.to_owned()));
     }
-    let octets = match name.strip_prefix('#') {
+    let bytes = match name.strip_prefix('#') {
         Some(digits) => super::keys::from_hex(digits)?.as_bytes().to_vec(),
-        None => text::octets(name).to_vec(),
+        None => text::bytes(name).to_vec(),
     };
-    let text = String::from_utf8(octets.clone()).ok();
+    let text = String::from_utf8(bytes.clone()).ok();
     Some(match (kind, text) {
-        ("fqdn" | "email", Some(text)) if text.contains('*') => Who::Like(text),
+        ("fqdn" | "email", Some(text)) if text.contains('*') => IdentityMatch::Like(text),
         ("fqdn", Some(text)) => exactly(Identity::Fqdn(text)),
         ("email", Some(text)) => exactly(Identity::Email(text)),
-        ("keyid", _) => exactly(Identity::KeyId(octets)),
+        ("keyid", _) => exactly(Identity::KeyId(bytes)),
         ("ipv4" | "ipv6", Some(text)) if text.parse::<IpAddr>().is_ok() => untyped(&text),
         ("asn1dn", Some(text)) if text.contains('=') => subject(&text),
-        ("ipv4", _) => <[u8; 4]>::try_from(octets)
-            .map_or(Who::Unusable(UNSUPPORTED_TYPE), |octets| {
-                exactly(Identity::Ipv4(octets.into()))
+        ("ipv4", _) => <[u8; 4]>::try_from(bytes)
+            .map_or(IdentityMatch::Unusable(UNSUPPORTED_TYPE), |bytes| {
+                exactly(Identity::Ipv4(bytes.into()))
             }),
-        ("ipv6", _) => <[u8; 16]>::try_from(octets)
-            .map_or(Who::Unusable(UNSUPPORTED_TYPE), |octets| {
-                exactly(Identity::Ipv6(octets.into()))
+        ("ipv6", _) => <[u8; 16]>::try_from(bytes)
+            .map_or(IdentityMatch::Unusable(UNSUPPORTED_TYPE), |bytes| {
+                exactly(Identity::Ipv6(bytes.into()))
             }),
-        ("asn1dn" | "asn1gn", _) => Who::Unusable(CERTIFICATE),
-        _ => Who::Unusable(UNSUPPORTED_TYPE),
+        ("asn1dn" | "asn1gn", _) => IdentityMatch::Unusable(CERTIFICATE),
+        _ => IdentityMatch::Unusable(UNSUPPORTED_TYPE),
     })
 }
 
 /// Parses an identity without a type prefix, and infers the type from its form.
-fn untyped(text: &str) -> Who {
+fn untyped(text: &str) -> IdentityMatch {
     if let Ok(address) = text.parse::<IpAddr>() {
         return exactly(of_address(address));
     }
-    let own = String::from_utf8(text::octets(text).to_vec());
-    let Ok(own) = own else { return Who::Unusable("the identity is not valid UTF-8") };
+    let own = String::from_utf8(text::bytes(text).to_vec());
+    let Ok(own) = own else { return IdentityMatch::Unusable("the identity is not valid UTF-8") };
     if let Some(name) = own.strip_prefix('@') {
         if let Some(id) = name.strip_prefix('#') {
-            let octets = super::keys::from_hex(id);
+            let bytes = super::keys::from_hex(id);
             let exactly = |id: SecretBytes| exactly(Identity::KeyId(id.as_bytes().to_vec()));
-            return octets.map_or(Who::Unusable(UNSUPPORTED_TYPE), exactly);
+            return bytes.map_or(IdentityMatch::Unusable(UNSUPPORTED_TYPE), exactly);
         }
         if let Some(id) = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
             return exactly(Identity::KeyId(id.as_bytes().to_vec()));
         }
         if name.contains('*') {
-            return Who::Like(name.trim_start_matches('@').to_owned());
+            return IdentityMatch::Like(name.trim_start_matches('@').to_owned());
         }
         return exactly(match name.strip_prefix('@') {
             Some(address) => Identity::Email(address.to_owned()),
@@ -158,7 +158,7 @@ fn untyped(text: &str) -> Who {
     }
     // Networks are patterns as well.
     if own.contains('*') || ranges::range(&own).is_some() {
-        return Who::Like(own);
+        return IdentityMatch::Like(own);
     }
     exactly(match own {
         own if own.contains('@') => Identity::Email(own),
@@ -167,13 +167,13 @@ fn untyped(text: &str) -> Who {
     })
 }
 
-/// Returns `Who::Exactly` if Holdfast's configuration can express the identity, and `Who::Unusable`
+/// Returns `IdentityMatch::Exactly` if Holdfast's configuration can express the identity, and `IdentityMatch::Unusable`
 /// otherwise.
-fn exactly(identity: Identity) -> Who {
+fn exactly(identity: Identity) -> IdentityMatch {
     if written(&identity).is_some() {
-        Who::Exactly(identity)
+        IdentityMatch::Exactly(identity)
     } else {
-        Who::Unusable(UNSUPPORTED_TYPE)
+        IdentityMatch::Unusable(UNSUPPORTED_TYPE)
     }
 }
 
@@ -252,23 +252,26 @@ mod tests {
             ("C=CH, O=Example, CN=moon", "C=CH, O=Example, CN=moon"),
             ("/C=CH/O=Example/CN=moon", "C=CH, O=Example, CN=moon"),
         ] {
-            let who = Who::of(text);
-            assert_eq!(who.exactly().and_then(written).as_deref(), Some(expected), "{text}");
+            let id_match = IdentityMatch::of(text);
+            assert_eq!(id_match.exactly().and_then(written).as_deref(), Some(expected), "{text}");
         }
     }
 
     #[test]
     fn wildcards_patterns_and_unsupported_identities_are_distinguished() {
         for text in ["", "%any", "*", "0.0.0.0", "::"] {
-            assert_eq!(Who::of(text), Who::Anybody, "{text}");
+            assert_eq!(IdentityMatch::of(text), IdentityMatch::Anybody, "{text}");
         }
         for text in ["*@example.org", "*.example.org", "fqdn:^vpn[0-9]+$", "10.0.0.0/8"] {
-            assert_eq!(Who::of(text), Who::Like(text.trim_start_matches("fqdn:").into()));
+            assert_eq!(
+                IdentityMatch::of(text),
+                IdentityMatch::Like(text.trim_start_matches("fqdn:").into())
+            );
         }
         for text in ["moon=sun", "%fromcert", "asn1dn:#3000", "@#ff00", "email:x"] {
-            assert!(matches!(Who::of(text), Who::Unusable(_)), "{text}");
+            assert!(matches!(IdentityMatch::of(text), IdentityMatch::Unusable(_)), "{text}");
         }
-        let pattern = Who::of("*@Example.org");
+        let pattern = IdentityMatch::of("*@Example.org");
         assert!(pattern.admits(&Identity::Email("carol@example.org".into())));
         assert!(!pattern.admits(&Identity::Email("carol@example.com".into())));
     }

@@ -1,7 +1,7 @@
 //! Interprets the sections of an `ipsec.conf` as strongSwan or libreswan does.
 
 use super::files::Files;
-use super::identity::{self, Who};
+use super::identity::{self, IdentityMatch};
 use super::ipsec_syntax::{Resolved, Settings};
 use super::options::{self, Place, Setting};
 use super::proposals::{self, Esn, Protocol};
@@ -9,8 +9,8 @@ use super::ranges::{self, Selector};
 use super::resources::{Pool, Resources};
 use super::sides::{Dialect, Gateway, LEFT, Sides};
 use super::source::{
-    DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Source, Uniqueness, Way,
-    is_name, is_off, is_on, items,
+    AuthMethod, DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Source,
+    Uniqueness, is_name, is_off, is_on, items,
 };
 use holdfast_ike::Start;
 use std::net::IpAddr;
@@ -41,7 +41,7 @@ pub(super) fn setup(
     settings: &Settings,
     dialect: Dialect,
     all: &mut Source,
-    estate: &mut Resources,
+    resources: &mut Resources,
 ) {
     all.uniqueness = match settings.get("uniqueids") {
         None => Some(Uniqueness::Implied),
@@ -56,11 +56,13 @@ pub(super) fn setup(
             "strictcrlpolicy" | "crl-strict" if !is_off(value) => {
                 all.strict_revocation = Some(line)
             }
-            "ocsp-enable" | "ocsp-strict" if is_on(value) => estate.revocation_sources.push(line),
-            "crlcheckinterval" if dialect == Dialect::Libreswan && !is_off(value) => {
-                estate.revocation_sources.push(line);
+            "ocsp-enable" | "ocsp-strict" if is_on(value) => {
+                resources.revocation_sources.push(line)
             }
-            "uniqueids" if value == "keep" => all.keep_is_replace("uniqueids"),
+            "crlcheckinterval" if dialect == Dialect::Libreswan && !is_off(value) => {
+                resources.revocation_sources.push(line);
+            }
+            "uniqueids" if value == "keep" => all.report_keep_policy("uniqueids"),
             // With `no`, strongSwan still honours INITIAL_CONTACT, as Holdfast does by default.
             "uniqueids" => {
                 all.options.is_never_unique =
@@ -75,7 +77,7 @@ pub(super) fn setup(
 pub(super) fn authorities(
     sections: &[Resolved],
     all: &mut Source,
-    estate: &mut Resources,
+    resources: &mut Resources,
 ) -> Vec<String> {
     let loaded = || sections.iter().filter(|it| is_loaded(&it.settings));
     for Resolved { name, settings, .. } in loaded() {
@@ -83,7 +85,7 @@ pub(super) fn authorities(
             let label = format!("ca {name}: {key}");
             Setting { label: &label, ..Setting::new(Place::Ca, key, value) }.report(all);
             if key.starts_with("crluri") || key.starts_with("ocspuri") {
-                estate.revocation_sources.push(format!("{label} = {value}"));
+                resources.revocation_sources.push(format!("{label} = {value}"));
             }
         }
     }
@@ -96,7 +98,7 @@ pub(super) struct Reader<'a> {
     /// The values of `--local`.
     pub(super) local: &'a [String],
     pub(super) listen: Option<&'a str>,
-    pub(super) estate: &'a mut Resources,
+    pub(super) resources: &'a mut Resources,
     pub(super) files: &'a mut Files,
     /// A pseudo-connection that collects the settings and findings for all connections.
     pub(super) all: &'a mut Source,
@@ -105,7 +107,7 @@ pub(super) struct Reader<'a> {
 impl Reader<'_> {
     /// Returns the connections that the program loads.
     pub(super) fn connections(self, sections: &[Resolved]) -> Vec<Source> {
-        let Self { dialect, local, listen, estate, files, all } = self;
+        let Self { dialect, local, listen, resources, files, all } = self;
         let (loaded, others): (Vec<_>, Vec<_>) =
             sections.iter().partition(|it| is_loaded(&it.settings));
         for Resolved { name, settings, .. } in others {
@@ -122,16 +124,16 @@ impl Reader<'_> {
         );
         let read = |Resolved { name, settings, missing }: &Resolved| {
             let mut source = Source::new(name);
-            let (sides, guess) = match estate.daemon.is_left_always_local {
+            let (sides, guess) = match resources.daemon.is_left_always_local {
                 true => (LEFT, None),
                 false => {
-                    gateway.sides(settings, &mut |name| estate.certificates.has_key(name, files))
+                    gateway.sides(settings, &mut |name| resources.certificates.has_key(name, files))
                 }
             };
             source.is_side_guessed = guess.is_some();
             source.remarks.extend(guess);
             for name in missing {
-                source.stop(
+                source.reject(
                     Obstacle::Kind,
                     format!("also = {name}: that section is missing or nested too deeply"),
                 );
@@ -140,7 +142,7 @@ impl Reader<'_> {
             if let Some(kind @ ("drop" | "reject")) = conn.get("type") {
                 all.wider.push(format!("conn {name}: type = {kind}: {DROP_POLICY}"));
             }
-            conn.read(&mut source, estate);
+            conn.read(&mut source, resources);
             source
         };
         loaded.into_iter().map(read).collect()
@@ -169,7 +171,7 @@ impl Conn<'_> {
         self.dialect == Dialect::Libreswan
     }
 
-    fn read(&self, source: &mut Source, estate: &mut Resources) {
+    fn read(&self, source: &mut Source, resources: &mut Resources) {
         for (key, value) in self.settings {
             let (place, name) = options::of_conn(key);
             if self.dialect.lacks(place, name) {
@@ -204,7 +206,7 @@ impl Conn<'_> {
         self.kind(source);
         source.local = self.end(source, self.sides.local);
         source.remote = self.end(source, self.sides.remote);
-        self.pools(source, estate);
+        self.pools(source, resources);
         self.algorithms(source);
         self.lifetimes(source);
         // Libreswan creates a separate connection for each subnet pair.
@@ -216,7 +218,7 @@ impl Conn<'_> {
     fn kind(&self, source: &mut Source) {
         for (key, values) in [("keyexchange", &["ikev1"][..]), ("ikev2", &["no", "never"])] {
             if let Some(value) = self.get(key).filter(|value| values.contains(value)) {
-                source.stop(Obstacle::Ikev1, format!("{key} = {value}: {NO_IKEV1}"));
+                source.reject(Obstacle::Ikev1, format!("{key} = {value}: {NO_IKEV1}"));
             }
         }
         let has_both = match self.dialect {
@@ -233,7 +235,7 @@ impl Conn<'_> {
         match self.get("type").unwrap_or("tunnel") {
             "tunnel" => {}
             "transport" => source.options.transport = true,
-            other => source.stop(
+            other => source.reject(
                 Obstacle::Kind,
                 format!("type = {other}: Holdfast supports only tunnel and transport mode"),
             ),
@@ -245,7 +247,7 @@ impl Conn<'_> {
         let mut end = End::new(self.authentication(source, side));
         if self.is_libreswan() && self.of(side, "").is_none() {
             let why = format!("{side} is not set, so libreswan does not load this connection");
-            source.stop(Obstacle::Kind, why);
+            source.reject(Obstacle::Kind, why);
         }
         let hosts = self.of(side, "").unwrap_or("%any");
         // To strongSwan, `%` before a host means that peers may come from other addresses too.
@@ -259,13 +261,13 @@ impl Conn<'_> {
         let named = self
             .of(side, "id")
             .filter(|id| *id != "%none")
-            .map(|id| self.identity(source, side, id, end.way));
+            .map(|id| self.identity(source, side, id, end.method));
         end.is_named = named.is_some();
-        end.who = if !is_local && end.way.is_eap() {
-            let user = self
-                .get("eap-identity")
-                .map(|it| if it == "%identity" { Who::Anybody } else { Who::of(it) });
-            source.user((&format!("{side}id"), self.of(side, "id")), named, user)
+        end.id_match = if !is_local && end.method.is_eap() {
+            let user = self.get("eap-identity").map(|it| {
+                if it == "%identity" { IdentityMatch::Anybody } else { IdentityMatch::of(it) }
+            });
+            source.user(&format!("{side}id"), self.of(side, "id"), named, user)
         } else {
             named.unwrap_or_else(|| self.identity_of_host(hosts))
         };
@@ -273,17 +275,26 @@ impl Conn<'_> {
         end
     }
 
-    fn identity(&self, source: &mut Source, side: &str, id: &str, way: Way) -> Who {
-        if id == "%fromcert" && way.has_certificate() {
-            return Who::Anybody;
+    fn identity(
+        &self,
+        source: &mut Source,
+        side: &str,
+        id: &str,
+        method: AuthMethod,
+    ) -> IdentityMatch {
+        if id == "%fromcert" && method.has_certificate() {
+            return IdentityMatch::Anybody;
         }
-        if id == "%fromcert" && self.is_libreswan() && way == Way::Key && side == self.sides.remote
+        if id == "%fromcert"
+            && self.is_libreswan()
+            && method == AuthMethod::Key
+            && side == self.sides.remote
         {
             source.remark(format!(
                 "{side}id = %fromcert: imported as any identity, which is what libreswan accepts \
                  from a peer without a certificate"
             ));
-            return Who::Anybody;
+            return IdentityMatch::Anybody;
         }
         if self.is_libreswan() && is_name(id) && !id.contains(['@', '=']) {
             source.remark(format!(
@@ -293,29 +304,31 @@ impl Conn<'_> {
         }
         // A `%` before an identity only keeps strongSwan from sending it as IDr.
         let is_keyword = id.starts_with("%any") || id == "%fromcert" || self.is_libreswan();
-        Who::of(id.strip_prefix('%').filter(|_| !is_keyword).unwrap_or(id))
+        IdentityMatch::of(id.strip_prefix('%').filter(|_| !is_keyword).unwrap_or(id))
     }
 
     /// Returns the identity of an end without `leftid` or `rightid`, which is the value of `left`
     /// or `right`.
-    fn identity_of_host(&self, hosts: &str) -> Who {
+    fn identity_of_host(&self, hosts: &str) -> IdentityMatch {
         match hosts.parse::<IpAddr>() {
-            Ok(address) if !address.is_unspecified() => Who::Exactly(identity::of_address(address)),
+            Ok(address) if !address.is_unspecified() => {
+                IdentityMatch::Exactly(identity::of_address(address))
+            }
             // Libreswan uses the address of a name, which is not known here.
-            _ if hosts.starts_with('%') || self.is_libreswan() => Who::Anybody,
-            _ if hosts.contains(',') => Who::Unusable(
+            _ if hosts.starts_with('%') || self.is_libreswan() => IdentityMatch::Anybody,
+            _ if hosts.contains(',') => IdentityMatch::Unusable(
                 "left or right lists several addresses, so the identity is unknown; set leftid or \
                  rightid",
             ),
-            _ => Who::of(hosts),
+            _ => IdentityMatch::of(hosts),
         }
     }
 
     fn selectors(&self, source: &mut Source, side: &str) -> Vec<Selector> {
-        let port = self.of(side, "protoport").filter(|port| ranges::is_narrow(port));
+        let port = self.of(side, "protoport").filter(|port| ranges::has_protocol_or_port(port));
         match port {
             Some(port) if port.ends_with("/1701") || port.ends_with("/l2tp") => {
-                source.stop(
+                source.reject(
                     Obstacle::Kind,
                     format!("{side}protoport = {port}: L2TP is not supported"),
                 );
@@ -333,7 +346,7 @@ impl Conn<'_> {
                 let Some(selector) =
                     is_virtual.then_some(Selector::OF_END).or_else(|| Selector::of(item))
                 else {
-                    source.stop(Obstacle::Kind, format!("{side}{key} = {item}: {NO_NETWORK}"));
+                    source.reject(Obstacle::Kind, format!("{side}{key} = {item}: {NO_NETWORK}"));
                     continue;
                 };
                 if is_virtual {
@@ -342,7 +355,7 @@ impl Conn<'_> {
                          addresses of peers behind a NAT to remote_ts"
                     ));
                 }
-                if selector.is_narrow {
+                if selector.has_protocol_or_port {
                     source.wider.push(format!(
                         "{side}{key} = {item}: Holdfast allows every protocol and port"
                     ));
@@ -356,27 +369,27 @@ impl Conn<'_> {
         selectors
     }
 
-    fn authentication(&self, source: &mut Source, side: &str) -> Way {
+    fn authentication(&self, source: &mut Source, side: &str) -> AuthMethod {
         let is_peer = side == self.sides.remote;
         if let Some(method) = self.of(side, "auth2") {
-            source.stop(
+            source.reject(
                 Obstacle::Kind,
                 format!("{side}auth2 = {method}: a second authentication round is not supported"),
             );
         }
         if self.of(side, "autheap") == Some("tls") {
-            return Way::EapTls;
+            return AuthMethod::EapTls;
         }
         if let Some(method) = self.of(side, "auth") {
             return source.authenticate(&format!("{side}auth"), method, is_peer);
         }
-        let Some(methods) = self.get("authby") else { return Way::Certificate };
+        let Some(methods) = self.get("authby") else { return AuthMethod::Certificate };
         if !self.is_libreswan() && self.get("leftauth").or(self.get("rightauth")).is_some() {
             source.remark(format!(
                 "authby: strongSwan ignores this option if leftauth or rightauth is set, so \
                  {side} uses a certificate"
             ));
-            return Way::Certificate;
+            return AuthMethod::Certificate;
         }
         let mut each = methods.split(['|', ',']).map(str::trim);
         if each.clone().count() > 1 && each.any(|method| method == "secret") {
@@ -384,7 +397,7 @@ impl Conn<'_> {
                 "authby = {methods}: only the pre-shared key is imported, so peers cannot use the \
                 other authentication methods in this list"
             ));
-            return Way::Key;
+            return AuthMethod::Key;
         }
         // To strongSwan these words all mean any kind of public key.
         let is_any =
@@ -395,11 +408,12 @@ impl Conn<'_> {
     fn certificates(&self, source: &mut Source, side: &str, end: &mut End) {
         for key in ["rsasigkey", "rsasigkey2", "sigkey", "ecdsakey", "eddsakey", "pubkey", "ckaid"]
         {
-            let is_used =
-                |value: &&str| *value != "%cert" && *value != "%none" && end.way.has_certificate();
+            let is_used = |value: &&str| {
+                *value != "%cert" && *value != "%none" && end.method.has_certificate()
+            };
             if let Some(value) = self.of(side, key).filter(is_used) {
                 let value: String = value.chars().take(KEY_SHOWN).collect();
-                source.stop(
+                source.reject(
                     Obstacle::Certificates,
                     format!(
                         "{side}{key} = {value}: raw public keys and keys that are selected by \
@@ -423,7 +437,7 @@ impl Conn<'_> {
     }
 
     /// Reads the addresses that the gateway gives to its peers. Each pool is named by its own text.
-    fn pools(&self, source: &mut Source, estate: &mut Resources) {
+    fn pools(&self, source: &mut Source, resources: &mut Resources) {
         let Sides { local, remote } = self.sides;
         // To libreswan, `sourceip` is only the address from which the host itself sends.
         let pool = if self.is_libreswan() { "addresspool" } else { "sourceip" };
@@ -433,7 +447,7 @@ impl Conn<'_> {
             if let Some(value) =
                 self.of(side, name).filter(|value| !is_off(value) && list.is_none())
             {
-                source.stop(
+                source.reject(
                     Obstacle::VirtualAddresses,
                     format!(
                         "{side}{name} = {value}: Holdfast cannot request a virtual IP address \
@@ -488,7 +502,7 @@ impl Conn<'_> {
         for item in items(list) {
             let addresses = ranges::pool(item);
             if addresses.is_none() {
-                source.stop(
+                source.reject(
                     Obstacle::VirtualAddresses,
                     format!(
                         "{remote}{pool} = {item}: only address ranges and prefixes can be \
@@ -500,7 +514,7 @@ impl Conn<'_> {
             // missing.
             let addresses = addresses.into_iter().collect();
             let new = || Pool { name: item.to_owned(), addresses, dns: dns.clone() };
-            if estate.pools.entry(item.to_owned()).or_insert_with(new).dns != dns {
+            if resources.pools.entry(item.to_owned()).or_insert_with(new).dns != dns {
                 source.remark(format!(
                     "the pool {item} is shared with an earlier connection that has different DNS servers; clients of \
                      both connections get the earlier connection's DNS servers"

@@ -1,7 +1,7 @@
 //! Parses the syntax of `ipsec.conf`: sections of options, which can inherit from other sections.
 
 use super::files::Files;
-use super::scanner::{Broken, Scanner, is_blank};
+use super::scanner::{Scanner, SyntaxError, is_blank};
 use super::sides::Dialect;
 use super::text::plain;
 use super::{EXPANDED_BYTES_MAX, ImportError};
@@ -26,7 +26,7 @@ pub(super) enum Kind {
 }
 
 /// A section as it is written.
-struct Written {
+struct RawSection {
     kind: Kind,
     name: String,
     settings: Settings,
@@ -45,7 +45,7 @@ pub(super) struct Resolved {
 /// The sections of a configuration in their order.
 #[derive(Default)]
 pub(super) struct Sections {
-    all: Vec<Written>,
+    all: Vec<RawSection>,
     places: BTreeMap<(Kind, String), usize>,
     /// The section to which lines are added.
     current: Option<usize>,
@@ -61,7 +61,7 @@ struct Walk {
 }
 
 /// Reads the next value. A key ID starts with `@#`, in which `#` does not start a comment.
-fn value(text: &mut Scanner<'_>) -> Result<String, Broken> {
+fn value(text: &mut Scanner<'_>) -> Result<String, SyntaxError> {
     text.value("#", "@#")
 }
 
@@ -81,17 +81,19 @@ impl Sections {
         files: &mut Files,
     ) -> Result<(), ImportError> {
         let fault =
-            |Broken { line, what }| ImportError::Syntax { path: path.to_owned(), line, what };
+            |SyntaxError { line, what }| ImportError::Syntax { path: path.to_owned(), line, what };
         let mut text = Scanner::new(text);
         loop {
             text.skip_space();
             let word = text.take_while(|c| !is_blank(c) && !matches!(c, '\n' | '=' | '#' | '"'));
             text.skip_blanks();
-            files.count_statement(word).map_err(|what| fault(text.broken(what)))?;
+            files.count_statement(word).map_err(|what| fault(text.syntax_error(what)))?;
             match (word, text.peek()) {
                 ("", None) => return Ok(()),
                 ("", _) => {
-                    return Err(fault(text.broken("expected a section header or an option name")));
+                    return Err(fault(
+                        text.syntax_error("expected a section header or an option name"),
+                    ));
                 }
                 (key, Some('=')) => {
                     text.advance();
@@ -113,7 +115,7 @@ impl Sections {
                 ("ca", _) => self.begin(Kind::Ca, value(&mut text).map_err(fault)?),
                 ("config", _) => self.begin(Kind::Setup, value(&mut text).map_err(fault)?),
                 ("version", _) => drop(value(&mut text).map_err(fault)?),
-                _ => return Err(fault(text.broken("expected = after the option name"))),
+                _ => return Err(fault(text.syntax_error("expected = after the option name"))),
             }
         }
     }
@@ -121,7 +123,7 @@ impl Sections {
     fn begin(&mut self, kind: Kind, name: String) {
         let place = *self.places.entry((kind, name.clone())).or_insert(self.all.len());
         if place == self.all.len() {
-            self.all.push(Written { kind, name, settings: Settings::new(), also: Vec::new() });
+            self.all.push(RawSection { kind, name, settings: Settings::new(), also: Vec::new() });
         }
         self.current = Some(place);
     }
@@ -164,7 +166,7 @@ impl Sections {
             let (mut settings, mut missing) = (Settings::new(), Vec::new());
             for start in default.into_iter().chain([place]) {
                 let mut walk = Walk::default();
-                self.walk((start, false), &mut walk);
+                self.walk(start, false, &mut walk);
                 left = left.checked_sub(walk.steps)?;
                 missing.append(&mut walk.missing);
                 // Later entries override earlier ones. The last `also` wins in strongSwan, and the
@@ -177,7 +179,7 @@ impl Sections {
                     for (key, value) in &self.all.get(from)?.settings {
                         left = left.checked_sub(OPTION_BYTES.saturating_add(value.len()))?;
                         settings.insert(
-                            if is_flipped { turned(key) } else { key.clone() },
+                            if is_flipped { swap_side_prefix(key) } else { key.clone() },
                             value.clone(),
                         );
                     }
@@ -189,7 +191,7 @@ impl Sections {
         Some(resolved)
     }
 
-    fn walk(&self, (place, is_flipped): (usize, bool), walk: &mut Walk) {
+    fn walk(&self, place: usize, is_flipped: bool, walk: &mut Walk) {
         let Some(section) =
             self.all.get(place).filter(|_| !walk.seen.contains(&(place, is_flipped)))
         else {
@@ -207,7 +209,7 @@ impl Sections {
             for name in names.into_iter().filter(|name| !matches!(*name, "" | "%default")) {
                 walk.steps = walk.steps.saturating_add(OPTION_BYTES).saturating_add(name.len());
                 match find(name).filter(|_| walk.seen.len() <= ALSO_MAX) {
-                    Some(next) => self.walk((next, is_flipped != *flips), walk),
+                    Some(next) => self.walk(next, is_flipped != *flips, walk),
                     None => walk.missing.push(name.to_owned()),
                 }
             }
@@ -217,7 +219,7 @@ impl Sections {
 }
 
 /// Swaps the `left` and `right` prefix of an option name.
-fn turned(key: &str) -> String {
+fn swap_side_prefix(key: &str) -> String {
     match (key.strip_prefix("left"), key.strip_prefix("right")) {
         (Some(rest), _) => format!("right{rest}"),
         (_, Some(rest)) => format!("left{rest}"),

@@ -1,7 +1,7 @@
 //! Decodes pre-shared keys, and selects the key that strongSwan or libreswan would use for each
 //! peer.
 
-use super::identity::{self, Who};
+use super::identity::{self, IdentityMatch};
 use super::text;
 use holdfast_config::psk_formats::decode_prefixed_psk;
 use holdfast_crypto::SecretBytes;
@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 /// A pre-shared key and the identities that it belongs to. Without owners, the key applies to every
 /// peer.
 pub(super) struct Key {
-    pub(super) owners: Vec<Who>,
+    pub(super) owners: Vec<IdentityMatch>,
     pub(super) psk: SecretBytes,
 }
 
@@ -22,7 +22,7 @@ pub(super) struct Key {
 pub(super) struct Chosen<'a> {
     pub(super) psk: &'a SecretBytes,
     /// Whether a different key fits the peer equally well.
-    pub(super) has_rival: bool,
+    pub(super) is_ambiguous: bool,
 }
 
 /// The maximum number of keys that are compared from each group of keys that do not name the peer.
@@ -41,11 +41,11 @@ pub(super) const PATTERNS_MAX: usize = 256;
 /// Returns `None` if the key is empty or invalid, as it then is for the other programs too.
 pub(super) fn of_word(word: &str) -> Option<SecretBytes> {
     let prefix = word.get(..2).unwrap_or_default();
-    let octets = match prefix {
+    let bytes = match prefix {
         "0x" | "0X" | "0s" | "0S" => decode_prefixed_psk(word)?,
-        _ => text::octets(word),
+        _ => text::bytes(word),
     };
-    (!octets.is_empty()).then(|| octets.as_slice().into())
+    (!bytes.is_empty()).then(|| bytes.as_slice().into())
 }
 
 /// Decodes hexadecimal digits that have no `0x` prefix.
@@ -55,11 +55,11 @@ pub(super) fn from_hex(digits: &str) -> Option<SecretBytes> {
 
 /// Grades how well a key's owners match an identity: 0 for no match, 1 for a wildcard, 2 for an
 /// exact match.
-fn fit(owners: &[Who], identity: Option<&Identity>) -> u8 {
-    let one = |owner: &Who| match (owner, identity) {
-        (Who::Anybody, _) => 1,
+fn match_quality(owners: &[IdentityMatch], identity: Option<&Identity>) -> u8 {
+    let one = |owner: &IdentityMatch| match (owner, identity) {
+        (IdentityMatch::Anybody, _) => 1,
         (_, None) => 0,
-        (Who::Exactly(_), Some(identity)) if owner.admits(identity) => 2,
+        (IdentityMatch::Exactly(_), Some(identity)) if owner.admits(identity) => 2,
         (owner, Some(identity)) => u8::from(owner.admits(identity)),
     };
     owners.iter().map(one).max().unwrap_or(1)
@@ -92,19 +92,21 @@ pub(super) struct Keys<'a> {
 impl<'a> Keys<'a> {
     /// Builds the index, or returns `None` if too many keys have patterns.
     pub(super) fn new(keys: &'a [Key], is_strict: bool) -> Option<Self> {
-        let has_pattern = |key: &Key| key.owners.iter().any(|owner| matches!(owner, Who::Like(_)));
+        let has_pattern =
+            |key: &Key| key.owners.iter().any(|owner| matches!(owner, IdentityMatch::Like(_)));
         let mut general: Vec<usize> =
             (0..).zip(keys).filter(|(_, key)| has_pattern(key)).map(|(at, _)| at).collect();
         if general.len() > PATTERNS_MAX {
             return None;
         }
-        let for_all = (0..).zip(keys).filter(|(_, key)| fit(&key.owners, None) > 0);
+        let for_all = (0..).zip(keys).filter(|(_, key)| match_quality(&key.owners, None) > 0);
         general.extend(preferred(&Vec::from_iter(for_all.map(|(at, _)| at)), is_strict));
         let (mut named, mut of_owner) = (Vec::new(), HashMap::new());
         let mut shared_by: HashMap<_, Vec<usize>> = HashMap::new();
         for (place, key) in keys.iter().enumerate() {
-            let is_shared = fit(&key.owners, None) > 0 || (is_strict && key.owners.len() == 1);
-            for owner in key.owners.iter().filter_map(Who::exactly) {
+            let is_shared =
+                match_quality(&key.owners, None) > 0 || (is_strict && key.owners.len() == 1);
+            for owner in key.owners.iter().filter_map(IdentityMatch::exactly) {
                 let places: &mut Vec<usize> = of_owner.entry(owner).or_default();
                 named.extend(places.is_empty().then_some(owner));
                 places.push(place);
@@ -125,7 +127,7 @@ impl<'a> Keys<'a> {
         let candidates = of_peer.into_iter().flatten().chain(of_own).chain(&self.general);
         let graded = candidates.filter_map(|place| {
             let key = self.keys.get(*place)?;
-            let grade = (fit(&key.owners, peer), fit(&key.owners, own));
+            let grade = (match_quality(&key.owners, peer), match_quality(&key.owners, own));
             let is_for_others = grade.0 == 0 || (grade.1 == 0 && own.is_some());
             let is_refused =
                 grade == (0, 0) || (self.is_strict && key.owners.len() > 1 && is_for_others);
@@ -134,18 +136,18 @@ impl<'a> Keys<'a> {
         });
         let graded: Vec<_> = graded.collect();
         let (best, _, psk) = *graded.iter().max_by_key(|(grade, order, _)| (*grade, *order))?;
-        let has_rival = graded
+        let is_ambiguous = graded
             .iter()
             .any(|(grade, _, other)| *grade == best && other.as_bytes() != psk.as_bytes());
-        Some(Chosen { psk, has_rival })
+        Some(Chosen { psk, is_ambiguous })
     }
 
     /// Returns every peer that can use a connection, with its key: first the peers that keys name,
     /// then one entry for all others.
     pub(super) fn peers(
         &self,
-        own: &Who,
-        remote: &Who,
+        own: &IdentityMatch,
+        remote: &IdentityMatch,
         addresses: &[IpAddr],
     ) -> Vec<(Option<Identity>, Chosen<'a>)> {
         let own = own.exactly();
@@ -191,12 +193,18 @@ mod tests {
     }
 
     fn key(owners: &[&str], psk: &str) -> Key {
-        Key { owners: owners.iter().map(|who| Who::of(who)).collect(), psk: psk.as_bytes().into() }
+        Key {
+            owners: owners.iter().map(|id_match| IdentityMatch::of(id_match)).collect(),
+            psk: psk.as_bytes().into(),
+        }
     }
 
     fn found(keys: &[Key], own: &str, remote: &str, addresses: &[IpAddr]) -> Vec<String> {
-        let peers =
-            Keys::new(keys, false).unwrap().peers(&Who::of(own), &Who::of(remote), addresses);
+        let peers = Keys::new(keys, false).unwrap().peers(
+            &IdentityMatch::of(own),
+            &IdentityMatch::of(remote),
+            addresses,
+        );
         let shown = |(peer, key): &(Option<Identity>, Chosen<'_>)| {
             let peer = peer.as_ref().map_or("all".to_owned(), ToString::to_string);
             format!("{peer}={}", String::from_utf8_lossy(key.psk.as_bytes()))

@@ -359,7 +359,7 @@ impl<'a> Setting<'a> {
                 source.dropped.push(format!("{}: {text}", line()));
             }
             Some(Unsupported(when, kind, text)) if applies(when) => {
-                source.stop(kind, format!("{}: {text}", line()));
+                source.reject(kind, format!("{}: {text}", line()));
             }
             Some(_) => {}
         }

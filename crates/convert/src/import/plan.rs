@@ -5,11 +5,11 @@
 //! exactly one connection. Connections that served the same peers are therefore merged into one
 //! section, and all others stay separate.
 
-use super::identity::{self, Who};
+use super::identity::{self, IdentityMatch};
 use super::keys::{Chosen, Keys};
 use super::proposals::unique;
 use super::ranges::{self, Addresses};
-use super::source::{End, Obstacle, Options, Reason, Source, Way};
+use super::source::{AuthMethod, End, Obstacle, Options, Reason, Source};
 use holdfast_config::CONNECTIONS_MAX;
 use holdfast_crypto::SecretBytes;
 use holdfast_ike::{Identity, Start};
@@ -41,7 +41,7 @@ pub(super) struct Section {
     pub(super) remote: Option<String>,
     pub(super) psk: Option<SecretBytes>,
     /// The authentication methods of the gateway and of its peers.
-    pub(super) ways: (Way, Way),
+    pub(super) methods: (AuthMethod, AuthMethod),
     /// The CAs that issue the peers' certificates. An empty list means all of them.
     pub(super) authorities: Vec<String>,
     pub(super) credential: Option<String>,
@@ -64,21 +64,21 @@ pub(super) struct Section {
 }
 
 /// Everything by which Holdfast selects a connection for a peer.
-type Audience = (Option<String>, Option<Vec<u8>>, Way, Vec<String>);
+type PeerSelection = (Option<String>, Option<Vec<u8>>, AuthMethod, Vec<String>);
 
 impl Section {
     pub(super) fn is_usable(&self) -> bool {
         self.reasons.is_empty()
     }
 
-    pub(super) fn stop(&mut self, kind: Obstacle, what: String) {
+    pub(super) fn reject(&mut self, kind: Obstacle, what: String) {
         self.reasons.push(Reason { kind, what });
     }
 
     /// Returns whether the section's peers authenticate with certificates from the CA `authority`.
     pub(super) fn trusts(&self, authority: &str) -> bool {
         let is_named = self.authorities.iter().any(|name| name == authority);
-        self.ways.1.has_certificate() && (self.authorities.is_empty() || is_named)
+        self.methods.1.has_certificate() && (self.authorities.is_empty() || is_named)
     }
 
     fn text_bytes(&self) -> usize {
@@ -94,16 +94,16 @@ impl Section {
         lists.into_iter().flatten().chain(&self.pool).map(String::len).sum()
     }
 
-    fn audience(&self) -> Audience {
+    fn audience(&self) -> PeerSelection {
         let psk = self
             .psk
             .as_ref()
-            .filter(|_| self.ways.1 == Way::Key)
+            .filter(|_| self.methods.1 == AuthMethod::Key)
             .map(|psk| psk.as_bytes().to_vec());
         (
             self.remote.as_ref().map(|id| id.to_lowercase()),
             psk,
-            self.ways.1,
+            self.methods.1,
             self.authorities.clone(),
         )
     }
@@ -119,7 +119,7 @@ impl Section {
     fn served_same_peers(&self, other: &Self) -> bool {
         let is_same_gateway =
             (&self.local_ids, &self.local_addresses) == (&other.local_ids, &other.local_addresses);
-        (&self.pool, &self.psk, self.ways) == (&other.pool, &other.psk, other.ways)
+        (&self.pool, &self.psk, self.methods) == (&other.pool, &other.psk, other.methods)
             && self.conditions().eq(other.conditions())
             && self.options.remote_addresses == other.options.remote_addresses
             && (is_same_gateway || self.tunnels.first() == other.tunnels.first())
@@ -158,7 +158,7 @@ impl Section {
 
     /// Records that Holdfast cannot distinguish the peers of `later` from the peers of this
     /// section.
-    fn hide(&mut self, later: &mut Self) {
+    fn shadow(&mut self, later: &mut Self) {
         let first = &self.name;
         let fix = match &self.remote {
             Some(id) => {
@@ -176,14 +176,14 @@ impl Section {
              connections have the same credentials; {fix}"
         );
         if later.options.remote_addresses.is_empty() {
-            later.stop(Obstacle::Identity, what);
+            later.reject(Obstacle::Identity, what);
         } else {
             later.remarks.push(what);
         }
     }
 }
 
-const RIVAL_KEY: &str = "psk: several keys match this peer equally well, and only the one that \
+const AMBIGUOUS_KEY: &str = "psk: several keys match this peer equally well, and only the one that \
     the original gateway prefers was imported; if the peer uses another key, add it as previous_psk";
 const OWN_ADDRESS: &str = "local_ts: add the gateway's own address if peers still need to reach it";
 
@@ -215,11 +215,11 @@ pub(super) fn local_ids(sections: &[&Section]) -> Vec<String> {
 /// exceed.
 pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Section>, String> {
     let mut sections: Vec<Section> = Vec::new();
-    let mut audiences: HashMap<Audience, Vec<usize>> = HashMap::new();
+    let mut audiences: HashMap<PeerSelection, Vec<usize>> = HashMap::new();
     let mut names = BTreeSet::new();
     let working = sources.iter().filter(|source| source.reasons.is_empty());
     let known: HashSet<Identity> =
-        working.filter_map(|source| source.remote.who.exactly().cloned()).collect();
+        working.filter_map(|source| source.remote.id_match.exactly().cloned()).collect();
     let (mut peers_left, mut bytes_left) = (PEERS_MAX, TEXT_BYTES_MAX);
     for (index, source) in sources.iter_mut().enumerate() {
         let peers = peers(source, keys, &known);
@@ -240,11 +240,13 @@ pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Se
         }
         for (remote, key) in peers {
             let mut section = section(source, index, remote.as_ref(), key.map(|it| it.psk.clone()));
-            section.remarks.extend(key.filter(|it| it.has_rival).map(|_| RIVAL_KEY.to_owned()));
+            section
+                .remarks
+                .extend(key.filter(|it| it.is_ambiguous).map(|_| AMBIGUOUS_KEY.to_owned()));
             let left = bytes_left.checked_sub(section.text_bytes());
             bytes_left = left
                 .ok_or_else(|| format!("{} MiB of subnets and comments", TEXT_BYTES_MAX >> 20))?;
-            if let Some(peer) = remote.filter(|_| source.remote.who.exactly().is_none()) {
+            if let Some(peer) = remote.filter(|_| source.remote.id_match.exactly().is_none()) {
                 section.name = format!("{} {peer}", source.name);
             }
             if section.is_usable() {
@@ -257,7 +259,7 @@ pub(super) fn sections(sources: &mut [Source], keys: &Keys<'_>) -> Result<Vec<Se
                     continue;
                 }
                 if let Some(first) = same.first().and_then(|at| sections.get_mut(*at)) {
-                    first.hide(&mut section);
+                    first.shadow(&mut section);
                 }
                 same.extend(section.is_usable().then_some(sections.len()));
             }
@@ -282,7 +284,7 @@ fn finish(sections: &mut [Section]) {
         usable.iter().flat_map(|it| &it.local_addresses).copied().collect();
     for (place, section) in sections.iter_mut().filter(|it| it.is_usable()).enumerate() {
         if place >= CONNECTIONS_MAX {
-            section.stop(
+            section.reject(
                 Obstacle::Check,
                 format!("a configuration can have at most {CONNECTIONS_MAX} connections"),
             );
@@ -334,24 +336,26 @@ type Peer<'a> = (Option<Identity>, Option<Chosen<'a>>);
 /// Returns the peers of a connection, except the `known` peers, which have their own connections. A
 /// connection that cannot work gets a single entry.
 fn peers<'a>(source: &mut Source, keys: &Keys<'a>, known: &HashSet<Identity>) -> Vec<Peer<'a>> {
-    for (side, who) in [("local", source.local.who.clone()), ("remote", source.remote.who.clone())]
+    for (side, id_match) in
+        [("local", source.local.id_match.clone()), ("remote", source.remote.id_match.clone())]
     {
-        if let Who::Unusable(why) = who {
-            source.stop(Obstacle::Identity, format!("{side} identity: {why}"));
+        if let IdentityMatch::Unusable(why) = id_match {
+            source.reject(Obstacle::Identity, format!("{side} identity: {why}"));
         }
     }
-    let named = source.remote.who.exactly().cloned();
-    if source.local.way != Way::Key && source.remote.way != Way::Key {
+    let named = source.remote.id_match.exactly().cloned();
+    if source.local.method != AuthMethod::Key && source.remote.method != AuthMethod::Key {
         return vec![(named, None)];
     }
-    let mut peers = keys.peers(&source.local.who, &source.remote.who, &source.remote.addresses);
+    let mut peers =
+        keys.peers(&source.local.id_match, &source.remote.id_match, &source.remote.addresses);
     let is_known = |peer: &Option<Identity>| peer.as_ref().is_some_and(|peer| known.contains(peer));
     if named.is_none() && !peers.iter().all(|(peer, _)| is_known(peer)) {
         peers.retain(|(peer, _)| !is_known(peer));
     }
     if source.reasons.is_empty() && peers.is_empty() {
         let whom = named.as_ref().map_or("the peers".to_owned(), ToString::to_string);
-        source.stop(
+        source.reject(
             Obstacle::NoKey,
             format!("no pre-shared key for {whom} was found: add psk, and uncomment the section"),
         );
@@ -370,16 +374,19 @@ fn section(
     peer: Option<&Identity>,
     psk: Option<SecretBytes>,
 ) -> Section {
-    let own_id = source.local.who.exactly().and_then(identity::written_as_local);
+    let own_id = source.local.id_match.exactly().and_then(identity::written_as_local);
     let mut section = Section {
         name: source.name.clone(),
         sources: vec![index],
         remote: peer.and_then(identity::written),
         psk,
-        ways: (source.local.way, source.remote.way),
+        methods: (source.local.method, source.remote.method),
         authorities: source.authorities.clone(),
         credential: source.own_certificate.clone(),
-        local_ids: own_id.into_iter().chain(source.also_known_as.iter().cloned()).collect(),
+        local_ids: own_id
+            .into_iter()
+            .chain(source.certificate_identities.iter().cloned())
+            .collect(),
         local_addresses: source.local.addresses.clone(),
         pool: source.pools.clone(),
         local_ts: Vec::new(),
@@ -391,17 +398,17 @@ fn section(
         dropped: source.dropped.clone(),
         tunnels: Vec::new(),
     };
-    match (&source.remote.who, peer) {
-        (Who::Like(pattern), None) if identity::is_supported(pattern) => {
+    match (&source.remote.id_match, peer) {
+        (IdentityMatch::Like(pattern), None) if identity::is_supported(pattern) => {
             section.remote = Some(pattern.clone())
         }
-        (Who::Like(pattern), None) => {
+        (IdentityMatch::Like(pattern), None) => {
             section.dropped.push(format!(
                 "every peer that authenticates is accepted, because remote_id cannot express the \
                  pattern {pattern}"
             ));
         }
-        (Who::Anybody, Some(peer)) => section.remarks.push(format!(
+        (IdentityMatch::Anybody, Some(peer)) => section.remarks.push(format!(
             "remote_id is set to {peer}, because the pre-shared key is stored for that identity"
         )),
         _ => {}

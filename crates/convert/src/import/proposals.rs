@@ -45,7 +45,7 @@ pub(super) struct Proposals {
     /// The algorithms that Holdfast does not support.
     pub(super) missing: Vec<String>,
     /// Whether none of the requested proposals is usable.
-    pub(super) is_hopeless: bool,
+    pub(super) none_supported: bool,
     /// The policy for extended sequence numbers (ESN), if the list specifies one.
     pub(super) esn: Option<Esn>,
 }
@@ -160,9 +160,9 @@ const OTHERS: &[(Kind, &[&str])] = &[
 
 /// The supported algorithms of one proposal by kind, and the kinds that the proposal mentioned.
 #[derive(Default)]
-struct Sorted {
+struct AlgorithmsByKind {
     known: Vec<(Kind, &'static str)>,
-    had: Vec<Kind>,
+    mentioned: Vec<Kind>,
     missing: Vec<String>,
     esn: Vec<bool>,
     /// Whether a rekey may omit the key exchange (no PFS).
@@ -172,7 +172,7 @@ struct Sorted {
     is_multiple: bool,
 }
 
-impl Sorted {
+impl AlgorithmsByKind {
     fn of(proposal: &str) -> Self {
         let mut sorted = Self::default();
         for word in proposal.split(['-', '+', ';']).map(str::trim).filter(|word| !word.is_empty()) {
@@ -186,24 +186,24 @@ impl Sorted {
             "esn" => return self.esn.push(true),
             "noesn" => return self.esn.push(false),
             // Libreswan writes this as the integrity algorithm of an AEAD cipher.
-            "null" if self.had.contains(&Kind::Aead) => return,
+            "null" if self.mentioned.contains(&Kind::Aead) => return,
             "none" | "modpnone" | "dh0" => return self.none = true,
             _ => {}
         }
         let by_name =
             |(_, ours, theirs): &&(Kind, &str, &[&str])| *ours == word || theirs.contains(&word);
         if let Some((kind, ours, _)) = KNOWN.iter().find(by_name) {
-            self.had.push(*kind);
+            self.mentioned.push(*kind);
             self.known.push((*kind, ours));
         } else if let Some((kind, _, ciphers)) = FAMILIES.iter().find(|(_, name, _)| *name == word)
         {
-            self.had.push(*kind);
+            self.mentioned.push(*kind);
             self.known.extend(ciphers.iter().map(|cipher| (*kind, *cipher)));
         } else {
             let begins = |names: &[&str]| names.iter().any(|name| word.starts_with(name));
             let kind = OTHERS.iter().find(|(_, names)| begins(names)).map(|(kind, _)| *kind);
             self.is_multiple |= word.starts_with("ke") && word.contains('_');
-            self.had.push(kind.unwrap_or(Kind::Cipher));
+            self.mentioned.push(kind.unwrap_or(Kind::Cipher));
             self.missing.push(word.to_owned());
         }
     }
@@ -216,7 +216,7 @@ impl Sorted {
     /// if all named algorithms are unsupported.
     fn chosen(&self, kind: Kind, default: &[&'static str]) -> Option<Vec<&'static str>> {
         match self.of_kind(kind) {
-            none if none.is_empty() && self.had.contains(&kind) => None,
+            none if none.is_empty() && self.mentioned.contains(&kind) => None,
             none if none.is_empty() => Some(default.to_vec()),
             some => Some(some),
         }
@@ -248,7 +248,9 @@ impl Sorted {
         let prf = if is_ike { self.chosen(Kind::Prf, &[]) } else { Some(Vec::new()) };
         // With an AEAD cipher, the integrity algorithm selects the PRF.
         let prf_of_aead = match &prf {
-            Some(none) if is_ike && none.is_empty() && self.had.contains(&Kind::Integrity) => {
+            Some(none)
+                if is_ike && none.is_empty() && self.mentioned.contains(&Kind::Integrity) =>
+            {
                 integrity.clone()
             }
             Some(none) if is_ike && none.is_empty() => Some(PRFS.to_vec()),
@@ -277,7 +279,7 @@ pub(super) fn read(list: &str, protocol: Protocol, adds_defaults: bool) -> Propo
             has_defaults = true;
             continue;
         }
-        let sorted = Sorted::of(proposal);
+        let sorted = AlgorithmsByKind::of(proposal);
         let written = sorted.written(protocol);
         // Holdfast has some ciphers for only one of the two protocols.
         let is_lost = |word: &&str| !written.iter().any(|it| it.split('-').any(|it| it == *word));
@@ -295,7 +297,7 @@ pub(super) fn read(list: &str, protocol: Protocol, adds_defaults: bool) -> Propo
     if esn.contains(&true) && (has_plain || has_defaults) {
         esn.push(false);
     }
-    proposals.is_hopeless = proposals.taken.is_empty() && !has_defaults;
+    proposals.none_supported = proposals.taken.is_empty() && !has_defaults;
     if has_defaults && !proposals.taken.is_empty() {
         proposals.taken.extend(protocol.defaults().map(str::to_owned));
     }
@@ -330,7 +332,8 @@ pub(super) fn read_libreswan(list: &str, protocol: Protocol) -> Proposals {
 /// Returns whether every one of these ESP proposals names a group, so that rekeys need a key
 /// exchange.
 pub(super) fn require_pfs(proposals: &[String]) -> bool {
-    let has_group = |proposal: &String| !Sorted::of(proposal).of_kind(Kind::Group).is_empty();
+    let has_group =
+        |proposal: &String| !AlgorithmsByKind::of(proposal).of_kind(Kind::Group).is_empty();
     !proposals.is_empty() && proposals.iter().all(has_group)
 }
 
@@ -421,7 +424,7 @@ mod tests {
         ] {
             let proposals = read(list, protocol, false);
             assert_eq!(proposals.taken, expected, "{list}");
-            assert_eq!(proposals.is_hopeless, expected.is_empty(), "{list}");
+            assert_eq!(proposals.none_supported, expected.is_empty(), "{list}");
         }
     }
 
@@ -441,7 +444,7 @@ mod tests {
             read("3des-sha1", Protocol::Esp, true),
             Proposals { missing: vec!["3des".to_owned()], ..Proposals::default() }
         );
-        assert!(read("3des-sha1!", Protocol::Esp, true).is_hopeless);
+        assert!(read("3des-sha1!", Protocol::Esp, true).none_supported);
         let all = read("chacha20poly1305,default", Protocol::Esp, false);
         assert_eq!(all.taken, ["chacha20poly1305", ESP_DEFAULTS[0], ESP_DEFAULTS[1]]);
         assert_eq!(read("", Protocol::Ike, false).taken, Vec::<String>::new());

@@ -19,11 +19,12 @@ pub(super) enum Addresses {
 pub(super) struct Selector {
     pub(super) addresses: Addresses,
     /// Whether the selector is restricted to a protocol or port.
-    pub(super) is_narrow: bool,
+    pub(super) has_protocol_or_port: bool,
 }
 
 impl Selector {
-    pub(super) const OF_END: Self = Self { addresses: Addresses::OfEnd, is_narrow: false };
+    pub(super) const OF_END: Self =
+        Self { addresses: Addresses::OfEnd, has_protocol_or_port: false };
 
     /// Reads `10.0.0.0/8[tcp/80]`, `10.0.0.1-10.0.0.9` or `dynamic`.
     pub(super) fn of(text: &str) -> Option<Self> {
@@ -33,12 +34,12 @@ impl Selector {
             "" | "dynamic" | "%dynamic" => Addresses::OfEnd,
             text => Addresses::Range(range(text)?),
         };
-        Some(Self { addresses, is_narrow: is_narrow(limits) })
+        Some(Self { addresses, has_protocol_or_port: has_protocol_or_port(limits) })
     }
 }
 
 /// Returns whether a text such as `tcp/80` selects a protocol or a port.
-pub(super) fn is_narrow(limits: &str) -> bool {
+pub(super) fn has_protocol_or_port(limits: &str) -> bool {
     !limits.split('/').all(|part| matches!(part, "" | "any" | "%any" | "0"))
 }
 
@@ -167,8 +168,14 @@ mod tests {
     fn dynamic_selectors_and_port_restrictions_are_recognized() {
         let of = |text| Selector::of(text).unwrap();
         assert_eq!(of("dynamic"), Selector::OF_END);
-        assert_eq!(of("dynamic[tcp/http]"), Selector { is_narrow: true, ..Selector::OF_END });
-        assert!(of("10.0.0.0/8[6/80]").is_narrow && !of("10.0.0.0/8[any]").is_narrow);
+        assert_eq!(
+            of("dynamic[tcp/http]"),
+            Selector { has_protocol_or_port: true, ..Selector::OF_END }
+        );
+        assert!(
+            of("10.0.0.0/8[6/80]").has_protocol_or_port
+                && !of("10.0.0.0/8[any]").has_protocol_or_port
+        );
         assert_eq!(Selector::of("moon[tcp]"), None);
     }
 }

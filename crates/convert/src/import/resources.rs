@@ -1,14 +1,14 @@
 //! The keys, users, pools, servers and certificates of a configuration, and which of them each
 //! connection needs.
 
-use super::certificates::{Authority, Certificates, Own};
+use super::certificates::{Authority, Certificates, GatewayCertificate};
 use super::files::Files;
-use super::identity::{self, Who};
+use super::identity::{self, IdentityMatch};
 use super::keys::Key;
 use super::plan::Section;
 use super::ranges;
 use super::sides::Dialect;
-use super::source::{Obstacle, Source, Way, items};
+use super::source::{AuthMethod, Obstacle, Source, items};
 use super::strongswan_conf::Daemon;
 use holdfast_config::USERS_MAX;
 use holdfast_eap::normal_name;
@@ -67,7 +67,7 @@ pub(super) struct Resources {
 /// The parts that the usable connections need.
 #[derive(Default)]
 pub(super) struct Needed<'a> {
-    pub(super) own: Vec<&'a Own>,
+    pub(super) own: Vec<&'a GatewayCertificate>,
     pub(super) authorities: Vec<&'a Authority>,
     pub(super) pools: Vec<Pool>,
     pub(super) users: &'a [User],
@@ -91,11 +91,15 @@ fn nss_export(nickname: &str) -> String {
 
 impl Resources {
     /// Adds a user for each owner of a secret, or returns which of them are left out and why.
-    pub(super) fn add_users(&mut self, owners: &[Who], secret: &[u8]) -> Result<(), String> {
+    pub(super) fn add_users(
+        &mut self,
+        owners: &[IdentityMatch],
+        secret: &[u8],
+    ) -> Result<(), String> {
         let password =
             std::str::from_utf8(secret).map_err(|_| "the password is not valid UTF-8")?;
         let names: Vec<String> =
-            owners.iter().filter_map(Who::exactly).filter_map(user_name).collect();
+            owners.iter().filter_map(IdentityMatch::exactly).filter_map(user_name).collect();
         if names.is_empty() {
             return Err("the password is not assigned to a specific user name (the name is missing or is a \
                 wildcard)".to_owned());
@@ -131,8 +135,8 @@ impl Resources {
         if source.reasons.iter().any(|reason| reason.kind == Obstacle::Ikev1) {
             return;
         }
-        if (source.local.way, source.remote.way) == (Way::EapTls, Way::EapTls) {
-            source.local.way = Way::Certificate;
+        if (source.local.method, source.remote.method) == (AuthMethod::EapTls, AuthMethod::EapTls) {
+            source.local.method = AuthMethod::Certificate;
             source.remark(
                 "the previous gateway authenticated itself with EAP-TLS only; if any Holdfast connection has auth = \
                  \"eap\" or \"radius\", strongSwan clients must accept the gateway's certificate authentication \
@@ -140,24 +144,26 @@ impl Resources {
             );
         }
         let mut own = None;
-        if source.local.way.is_eap() {
-            source.stop(
+        if source.local.method.is_eap() {
+            source.reject(
                 Obstacle::Eap,
                 "the gateway authenticates to its peer as an EAP client, which Holdfast does not \
                  support",
             );
-        } else if source.local.way == Way::Certificate || source.remote.way == Way::EapTls {
+        } else if source.local.method == AuthMethod::Certificate
+            || source.remote.method == AuthMethod::EapTls
+        {
             own = self.own_certificate(source, files);
         }
-        match source.remote.way {
-            Way::Key => {}
-            Way::Certificate | Way::EapTls => self.trust(source, own.as_ref(), files),
-            Way::Passwords => self.log_in(source),
-            Way::Relay => self.relay(source),
+        match source.remote.method {
+            AuthMethod::Key => {}
+            AuthMethod::Certificate | AuthMethod::EapTls => self.trust(source, own.as_ref(), files),
+            AuthMethod::Passwords => self.check_local_users(source),
+            AuthMethod::Relay => self.check_radius_servers(source),
         }
         let unused = source.remote.certificates.iter().chain(&source.remote.authorities);
         if let Some(name) =
-            unused.into_iter().next().filter(|_| !source.remote.way.has_certificate())
+            unused.into_iter().next().filter(|_| !source.remote.method.has_certificate())
         {
             source.dropped.push(format!(
                 "{name} is ignored, because peers of this connection do not authenticate with a \
@@ -166,7 +172,7 @@ impl Resources {
         }
         for name in source.pools.clone().iter().flat_map(|list| items(list)) {
             if !self.pools.contains_key(name) {
-                source.stop(
+                source.reject(
                     Obstacle::VirtualAddresses,
                     format!(
                         "pools = {name}: the pool {name} was not found; add a [[pool]], and \
@@ -177,9 +183,16 @@ impl Resources {
         }
     }
 
-    fn own_certificate(&mut self, source: &mut Source, files: &mut Files) -> Option<Own> {
-        let own =
-            self.certificates.choose(&source.local.certificates, source.local.who.exactly(), files);
+    fn own_certificate(
+        &mut self,
+        source: &mut Source,
+        files: &mut Files,
+    ) -> Option<GatewayCertificate> {
+        let own = self.certificates.choose(
+            &source.local.certificates,
+            source.local.id_match.exactly(),
+            files,
+        );
         let nickname = source
             .local
             .certificates
@@ -189,23 +202,24 @@ impl Resources {
             let export = nickname.map(|nickname| nss_export(nickname)).unwrap_or_default();
             format!("{what}: {export}add a [[credential]], and uncomment the section")
         });
-        let own = own.map_err(|what| source.stop(Obstacle::Certificates, what)).ok()?;
+        let own = own.map_err(|what| source.reject(Obstacle::Certificates, what)).ok()?;
         source.own_certificate = Some(own.name.clone());
         self.report_certificates(source, &own);
         let is_confirmed =
-            source.local.who.exactly().is_some_and(|id| own.facts.names.contains(id));
+            source.local.id_match.exactly().is_some_and(|id| own.facts.names.contains(id));
         // strongSwan's starter replaces an identity that the certificate does not contain.
-        let is_replaced =
-            source.local.who.exactly().is_none() || source.dialect == Some(Dialect::StrongSwan);
-        if source.local.way == Way::Certificate && !is_confirmed && is_replaced {
-            if let Some(id) = source.local.who.exactly().filter(|_| source.local.is_named) {
+        let is_replaced = source.local.id_match.exactly().is_none()
+            || source.dialect == Some(Dialect::StrongSwan);
+        if source.local.method == AuthMethod::Certificate && !is_confirmed && is_replaced {
+            if let Some(id) = source.local.id_match.exactly().filter(|_| source.local.is_named) {
                 source.remark(format!(
                     "the gateway's certificate does not contain the identity {id}, so the gateway \
                      uses the certificate's subject"
                 ));
             }
-            source.local.who = Who::Exactly(Identity::Distinguished(own.facts.subject.clone()));
-            source.also_known_as =
+            source.local.id_match =
+                IdentityMatch::Exactly(Identity::Distinguished(own.facts.subject.clone()));
+            source.certificate_identities =
                 own.facts.names.iter().filter_map(identity::written_as_local).collect();
             if let Some(name) = own.facts.names.iter().find(|name| identity::is_wildcard(name)) {
                 source.remark(format!(
@@ -219,7 +233,7 @@ impl Resources {
     }
 
     /// Reports the certificates that the original gateway could send in addition to `own`.
-    fn report_certificates(&self, source: &mut Source, own: &Own) {
+    fn report_certificates(&self, source: &mut Source, own: &GatewayCertificate) {
         if source.local.certificates.len() > 1 {
             source.remark(format!(
                 "only the gateway certificate {} is imported; add a [[credential]] for each of the \
@@ -239,17 +253,17 @@ impl Resources {
         }
     }
 
-    fn log_in(&self, source: &mut Source) {
-        let name = source.remote.who.exactly().and_then(user_name);
+    fn check_local_users(&self, source: &mut Source) {
+        let name = source.remote.id_match.exactly().and_then(user_name);
         if self.users.is_empty() {
-            source.stop(
+            source.reject(
                 Obstacle::NoKey,
                 "no user with a password was found: add a [[user]], and uncomment the section",
             );
         } else if let Some(name) =
             name.filter(|name| !self.user_names.contains_key(&normal_name(name)))
         {
-            source.stop(
+            source.reject(
                 Obstacle::NoKey,
                 format!(
                     "the connection is for the user {name}, whose password was not found: add a \
@@ -259,26 +273,26 @@ impl Resources {
         }
     }
 
-    fn relay(&self, source: &mut Source) {
+    fn check_radius_servers(&self, source: &mut Source) {
         let Daemon { servers, unusable_servers, .. } = &self.daemon;
         match (servers.is_empty(), unusable_servers.first()) {
-            (true, None) => source.stop(
+            (true, None) => source.reject(
                 Obstacle::Eap,
                 "no RADIUS server was found in strongswan.conf: add a [[radius]] section, and \
                  uncomment the connection",
             ),
-            (true, Some(why)) => source.stop(Obstacle::Eap, why),
+            (true, Some(why)) => source.reject(Obstacle::Eap, why),
             (false, Some(why)) => source.remark(format!("left out: {why}")),
             (false, None) => {}
         }
     }
 
     /// Finds the CAs that issue the peers' certificates.
-    fn trust(&mut self, source: &mut Source, own: Option<&Own>, files: &mut Files) {
+    fn trust(&mut self, source: &mut Source, own: Option<&GatewayCertificate>, files: &mut Files) {
         if self.certificates.authorities.is_empty() {
             let what = "no CA certificate for the peers was found: add a [[ca]], and uncomment \
                 the section";
-            return source.stop(Obstacle::Certificates, what);
+            return source.reject(Obstacle::Certificates, what);
         }
         let mut named = source.remote.authorities.clone();
         named.extend(
@@ -286,7 +300,7 @@ impl Resources {
         );
         match self.certificates.authorities(&named) {
             Ok(names) => source.authorities = names,
-            Err(what) => return source.stop(Obstacle::Certificates, what),
+            Err(what) => return source.reject(Obstacle::Certificates, what),
         }
         if named.is_empty()
             && source.dialect == Some(Dialect::Libreswan)
@@ -316,12 +330,12 @@ impl Resources {
             ));
         }
         let Some(facts) = self.certificates.facts(&name, files) else {
-            if !source.remote.is_named || source.remote.who.exactly().is_none() {
+            if !source.remote.is_named || source.remote.id_match.exactly().is_none() {
                 let what = format!(
                     "the peer's certificate {name} was not found: set remote_id to its subject, \
                      and uncomment the section"
                 );
-                source.stop(Obstacle::Certificates, what);
+                source.reject(Obstacle::Certificates, what);
             }
             return;
         };
@@ -330,12 +344,15 @@ impl Resources {
                 "the CA of the peer's certificate {name} was not found: add a [[ca]], and \
                  uncomment the section"
             );
-            source.stop(Obstacle::Certificates, what);
+            source.reject(Obstacle::Certificates, what);
         }
-        let who = &source.remote.who;
-        let name = facts.names.iter().find(|name| *who != Who::Anybody && who.admits(name));
-        source.remote.who =
-            Who::Exactly(name.cloned().unwrap_or(Identity::Distinguished(facts.subject)));
+        let id_match = &source.remote.id_match;
+        let name = facts
+            .names
+            .iter()
+            .find(|name| *id_match != IdentityMatch::Anybody && id_match.admits(name));
+        source.remote.id_match =
+            IdentityMatch::Exactly(name.cloned().unwrap_or(Identity::Distinguished(facts.subject)));
     }
 
     fn revocation(&self, source: &mut Source) {
@@ -399,8 +416,12 @@ impl Resources {
                 .collect(),
             authorities: authorities.iter().filter(|ca| any(&|it| it.trusts(&ca.name))).collect(),
             pools: pools.into_iter().map(|list| self.pool(list)).collect(),
-            users: if any(&|it| it.ways.1 == Way::Passwords) { &self.users } else { &[] },
-            servers: if any(&|it| it.ways.1 == Way::Relay) { &self.daemon.servers } else { &[] },
+            users: if any(&|it| it.methods.1 == AuthMethod::Passwords) { &self.users } else { &[] },
+            servers: if any(&|it| it.methods.1 == AuthMethod::Relay) {
+                &self.daemon.servers
+            } else {
+                &[]
+            },
         }
     }
 }

@@ -12,9 +12,9 @@ const CATCH_ALL_LENGTH_MAX: u8 = 3;
 const NETWORKS_COMPARED: usize = 64;
 
 /// Adds the remarks to the usable sections.
-pub(super) fn report(sections: &mut [Section], estate: &Resources) {
+pub(super) fn report(sections: &mut [Section], resources: &Resources) {
     let usable: Vec<&Section> = sections.iter().filter(|it| it.is_usable()).collect();
-    let networks = peer_networks(&usable, estate);
+    let networks = peer_networks(&usable, resources);
     let mut primaries = Primaries::new();
     let remarks: Vec<_> = usable
         .iter()
@@ -47,9 +47,9 @@ fn backup<'a>(section: &'a Section, primaries: &mut Primaries<'a>) -> Option<Str
 }
 
 /// Returns the networks and pools behind all tunnels, each with its description.
-fn peer_networks(usable: &[&Section], estate: &Resources) -> BTreeMap<AddressRange, String> {
+fn peer_networks(usable: &[&Section], resources: &Resources) -> BTreeMap<AddressRange, String> {
     let mut networks = BTreeMap::new();
-    for pool in estate.needed_by(usable).pools {
+    for pool in resources.needed_by(usable).pools {
         for range in specific(&pool.addresses) {
             networks.entry(range).or_insert_with(|| "addresses from a [[pool]]".to_owned());
         }

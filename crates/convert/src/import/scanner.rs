@@ -2,7 +2,7 @@
 
 /// A syntax error and its line. It never quotes the file, which may contain secrets.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Broken {
+pub(super) struct SyntaxError {
     pub(super) line: usize,
     pub(super) what: &'static str,
 }
@@ -54,13 +54,13 @@ impl<'a> Scanner<'a> {
     /// Reads a value up to the end of the line or a character in `ends`. Words and quoted strings
     /// are joined with one space. A word may start with `sign`, even if `sign` contains a character
     /// in `ends`.
-    pub(super) fn value(&mut self, ends: &str, sign: &str) -> Result<String, Broken> {
+    pub(super) fn value(&mut self, ends: &str, sign: &str) -> Result<String, SyntaxError> {
         let ends_value = |c: char| c == '\n' || ends.contains(c);
         let mut parts: Vec<String> = Vec::new();
         let before = self.rest.len();
         loop {
             if before.saturating_sub(self.rest.len()) > VALUE_BYTES_MAX {
-                return Err(self.broken("a value is longer than the limit of 64 KiB"));
+                return Err(self.syntax_error("a value is longer than the limit of 64 KiB"));
             }
             self.skip_blanks();
             let sign = self.take_prefix(sign);
@@ -119,14 +119,15 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    pub(super) const fn broken(&self, what: &'static str) -> Broken {
-        Broken { line: self.line, what }
+    pub(super) const fn syntax_error(&self, what: &'static str) -> SyntaxError {
+        SyntaxError { line: self.line, what }
     }
 
     /// Reads a double-quoted string, which may span lines. The opening quote has already been
     /// consumed.
-    pub(super) fn quoted(&mut self) -> Result<String, Broken> {
-        let begun = self.broken("the quoted string that starts on this line has no closing quote");
+    pub(super) fn quoted(&mut self) -> Result<String, SyntaxError> {
+        let begun =
+            self.syntax_error("the quoted string that starts on this line has no closing quote");
         let mut text = String::new();
         loop {
             let escaped = match self.advance() {
@@ -151,7 +152,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads the file pattern after the keyword `include`.
-    pub(super) fn pattern(&mut self) -> Result<String, Broken> {
+    pub(super) fn pattern(&mut self) -> Result<String, SyntaxError> {
         let mut pattern = String::new();
         loop {
             match self.peek() {

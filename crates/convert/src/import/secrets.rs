@@ -5,7 +5,7 @@
 
 use super::ImportError;
 use super::files::Files;
-use super::identity::Who;
+use super::identity::IdentityMatch;
 use super::keys::{self, Key};
 use super::resources::Resources;
 use super::scanner::{Scanner, is_blank};
@@ -34,7 +34,7 @@ struct Entry {
 impl Entry {
     /// Returns whether the entry is complete. strongSwan's entries end with their line, and
     /// libreswan's at the next unindented line.
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.missing == Some(0)
     }
 
@@ -68,22 +68,22 @@ pub(super) fn read(
     path: &Path,
     depth: usize,
     files: &mut Files,
-    estate: &mut Resources,
+    resources: &mut Resources,
 ) -> Result<(), ImportError> {
     for Entry { line, words, .. } in entries(text, path, files)? {
         let mut words = words.into_iter();
         if words.as_slice().first().is_some_and(|word| word.text == "include") {
             let pattern = words.nth(1).map(|word| word.text).unwrap_or_default();
             for (path, included) in files.included(&pattern, path, depth) {
-                read(&included, &path, depth.saturating_add(1), files, estate)?;
+                read(&included, &path, depth.saturating_add(1), files, resources)?;
             }
             continue;
         }
         let added = entry(words).map_err(str::to_owned).and_then(|secret| {
             match secret {
-                Secret::Key(key) => estate.keys.push(key),
-                Secret::Password(key) => estate.add_users(&key.owners, key.psk.as_bytes())?,
-                Secret::File(file) => estate.certificates.add_key(Path::new(&file)),
+                Secret::Key(key) => resources.keys.push(key),
+                Secret::Password(key) => resources.add_users(&key.owners, key.psk.as_bytes())?,
+                Secret::File(file) => resources.certificates.add_key(Path::new(&file)),
             }
             Ok(())
         });
@@ -96,7 +96,7 @@ fn entries(text: &str, path: &Path, files: &mut Files) -> Result<Vec<Entry>, Imp
     let mut entries = Vec::new();
     let mut entry = Entry::default();
     for (number, line) in (1..).zip(text.lines()) {
-        let mut is_new = !line.starts_with(is_blank) || entry.is_whole();
+        let mut is_new = !line.starts_with(is_blank) || entry.is_complete();
         for word in words(line) {
             // Each word counts, since an entry can name many identities.
             let counted = files.count_statement("");
@@ -154,21 +154,25 @@ fn entry(mut words: impl Iterator<Item = Word>) -> Result<Secret, &'static str> 
         match text.strip_suffix(':').filter(|_| !is_quoted) {
             Some("") => break,
             Some(owner) => {
-                owners.push(Who::of(owner));
+                owners.push(IdentityMatch::of(owner));
                 break;
             }
             None if text.starts_with(':') && !is_quoted => {
                 let kind = text.trim_start_matches(':').to_owned();
                 return secret(&kind, words.next(), owners);
             }
-            None => owners.push(Who::of(&text)),
+            None => owners.push(IdentityMatch::of(&text)),
         }
     }
     let kind = words.next().map(|word| word.text).unwrap_or_default();
     secret(&kind, words.next(), owners)
 }
 
-fn secret(kind: &str, secret: Option<Word>, owners: Vec<Who>) -> Result<Secret, &'static str> {
+fn secret(
+    kind: &str,
+    secret: Option<Word>,
+    owners: Vec<IdentityMatch>,
+) -> Result<Secret, &'static str> {
     let is_login = match kind.to_ascii_lowercase().as_str() {
         // strongSwan uses XAuth secrets for EAP too.
         "eap" | "xauth" => true,
@@ -179,7 +183,7 @@ fn secret(kind: &str, secret: Option<Word>, owners: Vec<Who>) -> Result<Secret, 
         _ => return Err(keys::OTHER_KIND),
     };
     let psk = secret.and_then(|word| match word.is_quoted {
-        true => Some(text::octets(&word.text).as_slice().into()),
+        true => Some(text::bytes(&word.text).as_slice().into()),
         false => keys::of_word(&word.text),
     });
     psk.filter(|psk: &holdfast_crypto::SecretBytes| !psk.is_empty())
@@ -193,15 +197,15 @@ mod tests {
     use super::*;
 
     fn read_all(text: &str) -> (Vec<(usize, String)>, Vec<String>) {
-        let (mut files, mut estate) = (Files::default(), Resources::default());
-        read(text, Path::new("/nowhere/ipsec.secrets"), 0, &mut files, &mut estate).unwrap();
-        for user in &estate.users {
+        let (mut files, mut resources) = (Files::default(), Resources::default());
+        read(text, Path::new("/nowhere/ipsec.secrets"), 0, &mut files, &mut resources).unwrap();
+        for user in &resources.users {
             assert_eq!((user.name.as_str(), user.password.as_str()), ("carol", "password"));
         }
         let shown = |key: &Key| {
             (key.owners.len(), String::from_utf8_lossy(key.psk.as_bytes()).into_owned())
         };
-        (estate.keys.iter().map(shown).collect(), files.left_out)
+        (resources.keys.iter().map(shown).collect(), files.left_out)
     }
 
     #[test]

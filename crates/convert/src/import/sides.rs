@@ -88,7 +88,7 @@ impl Dialect {
         }
         let habits: BTreeSet<(&str, bool)> = sections
             .lines()
-            .filter_map(|(_, key, value)| Some((key, is_libreswan_habit(key, value)?)))
+            .filter_map(|(_, key, value)| Some((key, suggests_libreswan(key, value)?)))
             .collect();
         let for_libreswan = habits.iter().filter(|(_, is_libreswan)| *is_libreswan).count();
         if for_libreswan.saturating_mul(2) > habits.len() {
@@ -101,7 +101,7 @@ impl Dialect {
 
 /// Returns which program's users tend to write a line that both accept, or `None` if all of them
 /// do.
-fn is_libreswan_habit(key: &str, value: &str) -> Option<bool> {
+fn suggests_libreswan(key: &str, value: &str) -> Option<bool> {
     match key {
         "ike" | "esp" if value.contains("sha2_") => Some(true),
         // strongSwan has ignored these options since release 5.0.

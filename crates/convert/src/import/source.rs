@@ -1,6 +1,6 @@
 //! A format-independent representation of a strongSwan or libreswan connection.
 
-use super::identity::Who;
+use super::identity::IdentityMatch;
 use super::proposals::{Esn, Proposals, Protocol, unique};
 use super::ranges::{self, Selector};
 use super::sides::Dialect;
@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 /// Holdfast's limits for values that the other programs do not limit.
 const LIFETIME_S_MIN: u64 = 60;
-const LIVENESS_S_MAX: u64 = 86_400;
+const DPD_S_MAX: u64 = 86_400;
 /// The maximum number of reasons that are listed for one connection.
 const REASONS_MAX: usize = 32;
 /// The maximum number of proposals that merged children or connections keep.
@@ -162,7 +162,7 @@ fn join_proposals(own: &mut Vec<String>, other: &[String], protocol: Protocol) {
 
 /// The remark for a connection that the other program initiated, but whose peer has no known IP
 /// address.
-const BEGINS: &str = "the peer has to initiate, because its IP address is unknown; set \
+const PEER_MUST_INITIATE: &str = "the peer has to initiate, because its IP address is unknown; set \
     remote_addresses and start to let Holdfast initiate";
 
 /// The explanation for a selector that cannot be read.
@@ -178,7 +178,7 @@ pub(super) const DROP_POLICY: &str = "this policy discards traffic and cannot be
 
 /// The method by which an end authenticates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Way {
+pub(super) enum AuthMethod {
     Key,
     Certificate,
     /// EAP-MSCHAPv2.
@@ -188,7 +188,7 @@ pub(super) enum Way {
     Relay,
 }
 
-impl Way {
+impl AuthMethod {
     pub(super) const fn is_eap(self) -> bool {
         matches!(self, Self::Passwords | Self::EapTls | Self::Relay)
     }
@@ -201,10 +201,10 @@ impl Way {
 /// One end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct End {
-    pub(super) who: Who,
+    pub(super) id_match: IdentityMatch,
     /// Whether the file gives the identity, rather than leaving it to a default.
     pub(super) is_named: bool,
-    pub(super) way: Way,
+    pub(super) method: AuthMethod,
     /// The files of this end's own certificates.
     pub(super) certificates: Vec<String>,
     /// The files or subjects of the CAs of which one must have issued its certificate.
@@ -218,11 +218,11 @@ pub(super) struct End {
 }
 
 impl End {
-    pub(super) const fn new(way: Way) -> Self {
+    pub(super) const fn new(method: AuthMethod) -> Self {
         Self {
-            who: Who::Anybody,
+            id_match: IdentityMatch::Anybody,
             is_named: false,
-            way,
+            method,
             certificates: Vec::new(),
             authorities: Vec::new(),
             has_our_issuer: false,
@@ -254,7 +254,7 @@ pub(super) struct Source {
     pub(super) own_certificate: Option<String>,
     /// The identities in the gateway's certificate, if they replace a missing or unconfirmed local
     /// identity.
-    pub(super) also_known_as: Vec<String>,
+    pub(super) certificate_identities: Vec<String>,
     /// The CAs that issue the peers' certificates. An empty list means all CAs.
     pub(super) authorities: Vec<String>,
     /// Notes for the operator about settings that have no equivalent.
@@ -279,7 +279,7 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn new(name: &str) -> Self {
-        let end = End::new(Way::Key);
+        let end = End::new(AuthMethod::Key);
         Self {
             name: name.to_owned(),
             local: end.clone(),
@@ -287,7 +287,7 @@ impl Source {
             options: Options::default(),
             pools: None,
             own_certificate: None,
-            also_known_as: Vec::new(),
+            certificate_identities: Vec::new(),
             authorities: Vec::new(),
             remarks: Vec::new(),
             wider: Vec::new(),
@@ -303,7 +303,7 @@ impl Source {
 
     /// Converts a connection from a peer's configuration into the matching connection of its
     /// gateway.
-    pub(super) fn turn(&mut self) {
+    pub(super) fn swap_sides(&mut self) {
         std::mem::swap(&mut self.local, &mut self.remote);
         // These are the certificates and trusted CAs on the peer's machine.
         for end in [&mut self.local, &mut self.remote] {
@@ -313,7 +313,7 @@ impl Source {
         self.dropped.clear();
         // The peer initiates, so the remark about its unknown address is not needed.
         self.wait_for_peer();
-        self.remarks.retain(|remark| !remark.ends_with(BEGINS));
+        self.remarks.retain(|remark| !remark.ends_with(PEER_MUST_INITIATE));
     }
 
     /// Makes the gateway wait for the peer to initiate.
@@ -329,7 +329,7 @@ impl Source {
         self.options.remote_addresses.clone_from(&self.remote.addresses);
         if self.remote.addresses.is_empty() {
             if self.options.start != Start::Never {
-                self.remark(format!("{key}: {BEGINS}"));
+                self.remark(format!("{key}: {PEER_MUST_INITIATE}"));
             }
             self.wait_for_peer();
         }
@@ -369,7 +369,7 @@ impl Source {
     }
 
     /// Reports the uniqueness policy `keep`, which Holdfast does not have.
-    pub(super) fn keep_is_replace(&mut self, key: &str) {
+    pub(super) fn report_keep_policy(&mut self, key: &str) {
         self.wider
             .push(format!("{key} = keep: Holdfast accepts a second IKE SA with the same identity, which the original \
                 gateway refused"));
@@ -399,7 +399,7 @@ impl Source {
         };
         if items(list).any(|item| item.starts_with("%group") || item.starts_with("%opportunistic"))
         {
-            self.stop(
+            self.reject(
                 Obstacle::Kind,
                 format!("{key} = {list}: opportunistic encryption is not supported"),
             );
@@ -419,12 +419,13 @@ impl Source {
     /// and its EAP identity.
     pub(super) fn user(
         &mut self,
-        (key, text): (&str, Option<&str>),
-        ike: Option<Who>,
-        eap: Option<Who>,
-    ) -> Who {
-        let Some(ike) = ike.filter(|ike| *ike != Who::Anybody) else {
-            return eap.unwrap_or(Who::Anybody);
+        key: &str,
+        text: Option<&str>,
+        ike: Option<IdentityMatch>,
+        eap: Option<IdentityMatch>,
+    ) -> IdentityMatch {
+        let Some(ike) = ike.filter(|ike| *ike != IdentityMatch::Anybody) else {
+            return eap.unwrap_or(IdentityMatch::Anybody);
         };
         let text = text.unwrap_or_default();
         let Some(eap) = eap else {
@@ -439,7 +440,7 @@ impl Source {
         eap
     }
 
-    pub(super) fn stop(&mut self, kind: Obstacle, what: impl Into<String>) {
+    pub(super) fn reject(&mut self, kind: Obstacle, what: impl Into<String>) {
         let reason = Reason { kind, what: what.into() };
         if self.reasons.len() < REASONS_MAX && !self.reasons.contains(&reason) {
             self.reasons.push(reason);
@@ -448,9 +449,9 @@ impl Source {
 
     /// Reports unsupported algorithms, or records an obstacle if no proposal is usable.
     pub(super) fn propose(&mut self, key: &str, list: &str, proposals: &Proposals) {
-        if proposals.is_hopeless {
+        if proposals.none_supported {
             let what = format!("{key} = {list}: Holdfast supports none of these proposals");
-            self.stop(Obstacle::Algorithms, what);
+            self.reject(Obstacle::Algorithms, what);
         } else if !proposals.missing.is_empty() {
             self.remark(format!(
                 "{key}: unsupported algorithms were left out: {}",
@@ -460,35 +461,41 @@ impl Source {
     }
 
     /// Translates an authentication method, and records an obstacle if Holdfast does not have it.
-    pub(super) fn authenticate(&mut self, key: &str, method: &str, is_peer: bool) -> Way {
+    pub(super) fn authenticate(&mut self, key: &str, method: &str, is_peer: bool) -> AuthMethod {
         const SIGNATURES: [&str; 7] =
             ["pubkey", "rsa", "ecdsa", "eddsa", "ed25519", "ed448", "ike:"];
         let line = format!("{key} = {method}");
         let method = method.to_ascii_lowercase();
-        let way = match method.as_str() {
-            "psk" | "secret" => return Way::Key,
-            "pubkey" => return Way::Certificate,
-            "eap-mschapv2" => return Way::Passwords,
-            "eap-tls" => return Way::EapTls,
-            "eap-radius" => return Way::Relay,
+        let method = match method.as_str() {
+            "psk" | "secret" => return AuthMethod::Key,
+            "pubkey" => return AuthMethod::Certificate,
+            "eap-mschapv2" => return AuthMethod::Passwords,
+            "eap-tls" => return AuthMethod::EapTls,
+            "eap-radius" => return AuthMethod::Relay,
             "eap" | "eap-dynamic" => {
                 self.remark(format!("{line}: only EAP-MSCHAPv2 is imported"));
-                return Way::Passwords;
+                return AuthMethod::Passwords;
             }
             "any" => {
                 self.remark(format!("{line}: only certificate authentication is imported"));
-                return Way::Certificate;
+                return AuthMethod::Certificate;
             }
-            method if method.starts_with("eap-tls:") => Way::EapTls,
-            method if SIGNATURES.iter().any(|known| method.starts_with(known)) => Way::Certificate,
+            method if method.starts_with("eap-tls:") => AuthMethod::EapTls,
+            method if SIGNATURES.iter().any(|known| method.starts_with(known)) => {
+                AuthMethod::Certificate
+            }
             method => {
                 let kind = match method {
                     "never" | "null" => Obstacle::Kind,
                     _ if method.starts_with("eap") || method.starts_with("xauth") => Obstacle::Eap,
                     _ => Obstacle::Certificates,
                 };
-                self.stop(kind, format!("{line}: this authentication method is not supported"));
-                return if method.starts_with("eap") { Way::Passwords } else { Way::Key };
+                self.reject(kind, format!("{line}: this authentication method is not supported"));
+                return if method.starts_with("eap") {
+                    AuthMethod::Passwords
+                } else {
+                    AuthMethod::Key
+                };
             }
         };
         if is_peer {
@@ -497,14 +504,14 @@ impl Source {
                     supported key type, key size and hash"
             ));
         }
-        way
+        method
     }
 
     /// Returns the first of `keys` that has a valid value, with that value. An invalid value is
     /// reported.
     fn first<'k>(
         &mut self,
-        get: Get<'_>,
+        get: OptionLookup<'_>,
         keys: &[&'k str],
         read: fn(&str) -> Option<u64>,
     ) -> Option<(&'k str, u64)> {
@@ -521,8 +528,8 @@ impl Source {
     }
 
     /// Returns the DPD interval in seconds.
-    pub(super) fn liveness(&mut self, get: Get<'_>, key: &str) -> Option<u64> {
-        self.first(get, &[key], seconds).map(|(_, delay)| delay.min(LIVENESS_S_MAX))
+    pub(super) fn liveness(&mut self, get: OptionLookup<'_>, key: &str) -> Option<u64> {
+        self.first(get, &[key], seconds).map(|(_, delay)| delay.min(DPD_S_MAX))
     }
 
     /// Clamps a value to Holdfast's limits, and adds a remark if it changes. 0 means no limit and
@@ -539,13 +546,18 @@ impl Source {
     }
 
     /// Returns the lifetime in seconds from the first of `keys` that has a valid value.
-    pub(super) fn lifetime(&mut self, get: Get<'_>, keys: &[&str]) -> Option<u64> {
+    pub(super) fn lifetime(&mut self, get: OptionLookup<'_>, keys: &[&str]) -> Option<u64> {
         let (key, value) = self.first(get, keys, seconds)?;
         Some(self.bounded(key, value, LIFETIME_S_MIN, LIFETIME_S_MAX))
     }
 
     /// Reads the Child SA lifetimes and the size of the anti-replay window.
-    pub(super) fn limit_child(&mut self, get: Get<'_>, keys: &Limits, options: &mut Options) {
+    pub(super) fn limit_child(
+        &mut self,
+        get: OptionLookup<'_>,
+        keys: &Limits,
+        options: &mut Options,
+    ) {
         options.child_lifetime_s = self.lifetime(get, keys.time);
         let mut volumes = |keys, least| {
             let (key, value) = self.first(get, keys, volume).filter(|(_, value)| *value > 0)?;
@@ -562,7 +574,7 @@ impl Source {
 }
 
 /// A function that looks up an option in a section of the file.
-type Get<'a> = &'a dyn Fn(&str) -> Option<&'a str>;
+type OptionLookup<'a> = &'a dyn Fn(&str) -> Option<&'a str>;
 
 /// The option names for each Child SA limit, in order of precedence.
 pub(super) struct Limits {

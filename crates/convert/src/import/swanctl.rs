@@ -1,6 +1,6 @@
 //! Interprets the sections of a `swanctl.conf`.
 
-use super::identity::{self, Who};
+use super::identity::{self, IdentityMatch};
 use super::keys::{self, Key};
 use super::options::{Place, Setting};
 use super::plan::{ALGORITHMS, PAIRS, adds_pairs};
@@ -8,8 +8,8 @@ use super::proposals::{self, Protocol};
 use super::ranges::{self, Selector};
 use super::resources::{Pool, Resources};
 use super::source::{
-    DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Options, Source,
-    Uniqueness, Way, is_on, items,
+    AuthMethod, DROP_POLICY, End, IKEV1_TOO, Limits, NO_IKEV1, NO_NETWORK, Obstacle, Options,
+    Source, Uniqueness, is_on, items,
 };
 use super::swanctl_syntax::Section;
 use holdfast_ike::Start;
@@ -32,7 +32,7 @@ fn within<'a>(
 /// `left_out` collects the items that cannot be imported.
 pub(super) fn read(
     root: &Section,
-    estate: &mut Resources,
+    resources: &mut Resources,
     all: &mut Source,
     left_out: &mut Vec<String>,
 ) -> Vec<Source> {
@@ -40,16 +40,16 @@ pub(super) fn read(
         let is =
             |kinds: &[&str]| kinds.iter().any(|kind| name.to_ascii_lowercase().starts_with(kind));
         let owners = secret.values().filter(|(key, _)| key.starts_with("id"));
-        let owners: Vec<Who> = owners.map(|(_, id)| Who::of(id)).collect();
+        let owners: Vec<IdentityMatch> = owners.map(|(_, id)| IdentityMatch::of(id)).collect();
         // strongSwan uses XAuth secrets for EAP too.
         let added = if is(&["ike", "eap", "xauth"]) {
             match secret.get("secret").and_then(keys::of_word) {
                 None => Err(keys::BROKEN.to_owned()),
                 Some(psk) if is(&["ike"]) => {
-                    estate.keys.push(Key { owners, psk });
+                    resources.keys.push(Key { owners, psk });
                     Ok(())
                 }
-                Some(password) => estate.add_users(&owners, password.as_bytes()),
+                Some(password) => resources.add_users(&owners, password.as_bytes()),
             }
         } else if is(&["private", "rsa", "ecdsa", "pkcs8", "pkcs12"]) {
             Ok(())
@@ -59,14 +59,14 @@ pub(super) fn read(
         left_out.extend(added.err().map(|why| format!("secrets.{name}: {why}")));
     }
     for (name, section) in within(root, "pools") {
-        estate.pools.extend(pool(name, section, left_out).map(|pool| (name.to_owned(), pool)));
+        resources.pools.extend(pool(name, section, left_out).map(|pool| (name.to_owned(), pool)));
     }
     for (name, section) in within(root, "authorities") {
         for (key, value) in section.values() {
             let label = format!("authorities.{name}.{key}");
             Setting { label: &label, ..Setting::new(Place::Authority, key, value) }.report(all);
             if key.ends_with("_uris") {
-                estate.revocation_sources.push(format!("{label} = {value}"));
+                resources.revocation_sources.push(format!("{label} = {value}"));
             }
         }
     }
@@ -111,7 +111,7 @@ fn connection(name: &str, section: &Section, all: &mut Source) -> Source {
         }
     }
     match section.get("version") {
-        Some("1") => source.stop(Obstacle::Ikev1, format!("version = 1: {NO_IKEV1}")),
+        Some("1") => source.reject(Obstacle::Ikev1, format!("version = 1: {NO_IKEV1}")),
         Some("2") => {}
         _ => source.remark(IKEV1_TOO),
     }
@@ -136,14 +136,14 @@ fn end(source: &mut Source, section: &Section, side: &str) -> End {
     let is_peer = side == "remote";
     let rounds = section.sections().filter(|(name, _)| name.starts_with(side));
     let rounds: Vec<&Section> = rounds.map(|(_, round)| round).collect();
-    let mut end = End::new(Way::Certificate);
+    let mut end = End::new(AuthMethod::Certificate);
     for round in rounds.iter().rev() {
         let method = round.get("auth").unwrap_or("pubkey");
-        end.way = source.authenticate(&format!("{side}: auth"), method, is_peer);
+        end.method = source.authenticate(&format!("{side}: auth"), method, is_peer);
         report(source, round, Place::Round, side);
     }
     if rounds.len() > 1 {
-        source.stop(
+        source.reject(
             Obstacle::Kind,
             format!(
                 "{side}: {} authentication rounds are configured, but Holdfast supports only one",
@@ -161,18 +161,21 @@ fn end(source: &mut Source, section: &Section, side: &str) -> End {
     }
     let Some(round) = rounds.first() else { return end };
     certificates(source, side, round, &mut end);
-    let named = round.get("id").map(Who::of);
+    let named = round.get("id").map(IdentityMatch::of);
     end.is_named = named.is_some();
-    end.who = match (named, end.addresses.as_slice()) {
-        (named, _) if is_peer && end.way.is_eap() => {
-            source.user(("remote: id", round.get("id")), named, round.get("eap_id").map(Who::of))
-        }
+    end.id_match = match (named, end.addresses.as_slice()) {
+        (named, _) if is_peer && end.method.is_eap() => source.user(
+            "remote: id",
+            round.get("id"),
+            named,
+            round.get("eap_id").map(IdentityMatch::of),
+        ),
         (Some(named), _) => named,
         // A gateway without an identity sends its address, while a peer may send anything.
-        (None, [address]) if !is_peer && end.way == Way::Key => {
-            Who::Exactly(identity::of_address(*address))
+        (None, [address]) if !is_peer && end.method == AuthMethod::Key => {
+            IdentityMatch::Exactly(identity::of_address(*address))
         }
-        (None, _) => Who::Anybody,
+        (None, _) => IdentityMatch::Anybody,
     };
     end
 }
@@ -184,7 +187,7 @@ fn certificates(source: &mut Source, side: &str, round: &Section, end: &mut End)
         match section.get("file").map(str::to_owned) {
             Some(file) if name.starts_with("cert") => end.certificates.push(file),
             Some(file) if name.starts_with("cacert") => end.authorities.push(file),
-            _ => source.stop(
+            _ => source.reject(
                 Obstacle::Certificates,
                 format!(
                     "{side}: {name}: only certificates that are stored in files can be imported"
@@ -221,7 +224,7 @@ fn ike(source: &mut Source, section: &Section) {
     }
     match unique.as_deref() {
         Some("never") => source.options.is_never_unique = true,
-        Some("keep") => source.keep_is_replace("unique"),
+        Some("keep") => source.report_keep_policy("unique"),
         _ => {}
     }
 }
@@ -242,7 +245,7 @@ fn children(source: &mut Source, section: &Section, all: &mut Source) {
                 all.wider.push(format!("{}.{name}: mode = drop: {DROP_POLICY}", source.name));
                 continue;
             }
-            _ => source.stop(
+            _ => source.reject(
                 Obstacle::Kind,
                 format!("{name}: mode = {mode}: Holdfast supports only tunnel and transport mode"),
             ),
@@ -264,7 +267,7 @@ fn children(source: &mut Source, section: &Section, all: &mut Source) {
         }
     }
     let Some(joined) = joined else {
-        return source.stop(
+        return source.reject(
             Obstacle::Kind,
             "the connection has no child in tunnel or transport mode, so it carries no traffic",
         );
@@ -295,10 +298,10 @@ fn selectors(source: &mut Source, name: &str, child: &Section, key: &str) -> Vec
     let mut selectors = Vec::new();
     for item in items(child.get(key).unwrap_or("dynamic")) {
         let Some(selector) = Selector::of(item) else {
-            source.stop(Obstacle::Kind, format!("{name}: {key} = {item}: {NO_NETWORK}"));
+            source.reject(Obstacle::Kind, format!("{name}: {key} = {item}: {NO_NETWORK}"));
             continue;
         };
-        if selector.is_narrow {
+        if selector.has_protocol_or_port {
             source
                 .wider
                 .push(format!("{name}: {key} = {item}: Holdfast allows every protocol and port"));

@@ -2,7 +2,7 @@
 //! each other.
 
 use super::files::Files;
-use super::scanner::{Broken, Scanner, is_blank};
+use super::scanner::{Scanner, SyntaxError, is_blank};
 use super::text::plain;
 use super::{EXPANDED_BYTES_MAX, ImportError};
 use std::collections::BTreeMap;
@@ -95,10 +95,10 @@ impl Section {
 /// Parses `text`, the content of the file `path`, and the files that it includes.
 pub(super) fn parse(text: &str, path: &Path, files: &mut Files) -> Result<Section, ImportError> {
     let mut root = Section::default();
-    let place = Place { path, files_deep: 0, nested: 0, open: 0 };
+    let place = Place { path, include_depth: 0, nested: 0, open: 0 };
     statements(&mut Scanner::new(text), &mut root, place, files)?;
     let mut left = EXPANDED_BYTES_MAX;
-    resolved(&root, &root, NESTED_MAX, (&mut left, &mut files.left_out)).ok_or_else(|| ImportError::Syntax {
+    resolved(&root, &root, NESTED_MAX, &mut left, &mut files.left_out).ok_or_else(|| ImportError::Syntax {
         path: path.to_owned(),
         line: 1,
         what: "the sections refer to each other in a loop, or expand to more than the limit of 32 \
@@ -110,14 +110,14 @@ pub(super) fn parse(text: &str, path: &Path, files: &mut Files) -> Result<Sectio
 #[derive(Clone, Copy)]
 struct Place<'a> {
     path: &'a Path,
-    files_deep: usize,
+    include_depth: usize,
     nested: usize,
     /// The number of sections that this file has opened and must still close.
     open: usize,
 }
 
 impl Place<'_> {
-    fn fault(&self, Broken { line, what }: Broken) -> ImportError {
+    fn fault(&self, SyntaxError { line, what }: SyntaxError) -> ImportError {
         ImportError::Syntax { path: self.path.to_owned(), line, what }
     }
 }
@@ -137,22 +137,23 @@ fn statements(
         if name.is_empty() {
             return match text.peek() {
                 None if place.open == 0 => Ok(()),
-                None => Err(place
-                    .fault(text.broken("the file ends inside a section; a closing } is missing"))),
+                None => Err(place.fault(
+                    text.syntax_error("the file ends inside a section; a closing } is missing"),
+                )),
                 Some('}') if place.open > 0 => Ok(()),
                 Some(_) => {
-                    Err(place.fault(text.broken("expected an option name or a section name")))
+                    Err(place.fault(text.syntax_error("expected an option name or a section name")))
                 }
             };
         }
-        files.count_statement(name).map_err(|what| place.fault(text.broken(what)))?;
+        files.count_statement(name).map_err(|what| place.fault(text.syntax_error(what)))?;
         let is_include = name == "include" && text.peek().is_some_and(is_blank);
         text.skip_blanks();
         if is_include && !matches!(text.peek(), Some('=' | '{' | ':')) {
             let pattern = text.pattern().map_err(|broken| place.fault(broken))?;
-            for (path, included) in files.included(&pattern, place.path, place.files_deep) {
-                let files_deep = place.files_deep.saturating_add(1);
-                let place = Place { path: &path, files_deep, open: 0, ..place };
+            for (path, included) in files.included(&pattern, place.path, place.include_depth) {
+                let include_depth = place.include_depth.saturating_add(1);
+                let place = Place { path: &path, include_depth, open: 0, ..place };
                 statements(&mut Scanner::new(&included), into, place, files)?;
             }
             continue;
@@ -162,8 +163,8 @@ fn statements(
             Some('=') => {
                 into.set(name, text.value("#}", "").map_err(|broken| place.fault(broken))?)
             }
-            Some(c @ ('{' | ':')) => section(text, (name, c == ':'), into, place, files)?,
-            _ => return Err(place.fault(text.broken("expected = or { after the name"))),
+            Some(c @ ('{' | ':')) => section(text, name, c == ':', into, place, files)?,
+            _ => return Err(place.fault(text.syntax_error("expected = or { after the name"))),
         }
     }
 }
@@ -172,13 +173,14 @@ fn statements(
 /// references.
 fn section(
     text: &mut Scanner<'_>,
-    (name, refers): (&str, bool),
+    name: &str,
+    refers: bool,
     into: &mut Section,
     place: Place<'_>,
     files: &mut Files,
 ) -> Result<(), ImportError> {
     if place.nested >= NESTED_MAX {
-        return Err(place.fault(text.broken("the sections are nested too deeply")));
+        return Err(place.fault(text.syntax_error("the sections are nested too deeply")));
     }
     // A repeated section extends the earlier one.
     let mut section = into.sections.get_mut(name).map(std::mem::take).unwrap_or_default();
@@ -188,15 +190,14 @@ fn section(
         let names = lines.flat_map(|line| line.split(',')).map(str::trim);
         section.references.extend(names.filter(|name| !name.is_empty()).map(str::to_owned));
         if text.advance().is_none() {
-            return Err(place.fault(text.broken("expected = or { after the name")));
+            return Err(place.fault(text.syntax_error("expected = or { after the name")));
         }
     }
     let (nested, open) = (place.nested.saturating_add(1), place.open.saturating_add(1));
     statements(text, &mut section, Place { nested, open, ..place }, files)?;
     if text.advance() != Some('}') {
-        return Err(
-            place.fault(text.broken("the file ends inside a section; a closing } is missing"))
-        );
+        return Err(place
+            .fault(text.syntax_error("the file ends inside a section; a closing } is missing")));
     }
     into.sections.put(name, section);
     Ok(())
@@ -207,8 +208,9 @@ fn section(
 fn resolved(
     root: &Section,
     section: &Section,
-    deep: usize,
-    (left, left_out): (&mut usize, &mut Vec<String>),
+    depth: usize,
+    left: &mut usize,
+    left_out: &mut Vec<String>,
 ) -> Option<Section> {
     let values =
         section.values.entries.iter().map(|(key, value)| key.len().saturating_add(value.len()));
@@ -222,14 +224,14 @@ fn resolved(
     for bytes in values.chain(names) {
         *left = left.checked_sub(bytes.saturating_add(ENTRY_BYTES))?;
     }
-    let deeper = deep.checked_sub(1)?;
+    let deeper = depth.checked_sub(1)?;
     let mut whole = Section { values: section.values.clone(), ..Section::default() };
     for (name, inner) in section.sections() {
-        whole.sections.put(name, resolved(root, inner, deeper, (left, left_out))?);
+        whole.sections.put(name, resolved(root, inner, deeper, left, left_out)?);
     }
     for reference in &section.references {
         match reference.split('.').try_fold(root, |at, name| at.section(name)) {
-            Some(target) => whole.inherit(resolved(root, target, deeper, (left, left_out))?),
+            Some(target) => whole.inherit(resolved(root, target, deeper, left, left_out)?),
             None => left_out
                 .push(format!("the reference to the section {reference}, which does not exist")),
         }

@@ -252,7 +252,7 @@ fn a_libreswan_gateway_is_imported_whether_it_is_left_or_right() {
 
 #[test]
 fn imported_psks_parse_back_to_the_same_bytes() {
-    for (written, octets) in [
+    for (written, bytes) in [
         (r#""trailing  ""#, &b"trailing  "[..]),
         (r#""back\\slash \"quote\" 'x' #}""#, b"back\\slash \"quote\" 'x' #}"),
         ("0x6162", b"ab"),
@@ -267,11 +267,11 @@ fn imported_psks_parse_back_to_the_same_bytes() {
         );
         let connections = accepted(&import_of(&[("swanctl.conf", &text)], false));
         let found = &connections[0];
-        let has_it = found.psk.as_bytes() == octets
-            || found.other_keys.iter().any(|other| other.psk.as_bytes() == octets);
+        let has_it = found.psk.as_bytes() == bytes
+            || found.other_keys.iter().any(|other| other.psk.as_bytes() == bytes);
         assert!(has_it, "{written}");
-        let is_text = std::str::from_utf8(octets).is_ok_and(|t| !t.contains(char::is_control));
-        assert_eq!(found.psk.as_bytes() == octets, is_text, "{written}");
+        let is_text = std::str::from_utf8(bytes).is_ok_and(|t| !t.contains(char::is_control));
+        assert_eq!(found.psk.as_bytes() == bytes, is_text, "{written}");
     }
 }
 
@@ -503,13 +503,13 @@ fn encodings_line_endings_and_curly_quotes_do_not_change_the_import() {
     };
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("swanctl.conf");
-    let sections = |octets: &[u8]| {
-        fs::write(&path, octets).unwrap();
+    let sections = |bytes: &[u8]| {
+        fs::write(&path, bytes).unwrap();
         import(&path, &Choices::default()).unwrap().text.to_string()
     };
     let expected = sections(plain.as_bytes());
     assert!(expected.contains("\n[[connection]]\n"), "{expected}");
-    for octets in [
+    for bytes in [
         format!("\u{feff}{plain}").into_bytes(),
         plain.replace('\n', "\r\n").into_bytes(),
         plain.replace('\n', "\r").into_bytes(),
@@ -521,7 +521,7 @@ fn encodings_line_endings_and_curly_quotes_do_not_change_the_import() {
         wide(u16::to_le_bytes),
         wide(u16::to_be_bytes),
     ] {
-        assert_eq!(sections(&octets), expected, "{}", String::from_utf8_lossy(&octets));
+        assert_eq!(sections(&bytes), expected, "{}", String::from_utf8_lossy(&bytes));
     }
 }
 

@@ -1,44 +1,47 @@
 //! Decodes the configuration files of other programs, regardless of the editor that saved them.
 
-use holdfast_config::psk_formats;
+use holdfast_config::encoding::{Encoding, is_invisible, to_utf8};
 use zeroize::Zeroizing;
 
 /// The start of the private-use code points that represent bytes that are not valid UTF-8, one per
 /// byte value. A key in a legacy code page thus keeps its bytes. Real text does not use this range.
-const STRAY: u32 = 0x10_ff00;
+const INVALID_BYTES_START: u32 = 0x10_ff00;
 
 /// Decodes a file to text with LF line endings and no byte order mark. Returns `None` for binary
 /// data.
-pub(super) fn decode(octets: &[u8]) -> Option<Zeroizing<String>> {
-    let text = psk_formats::wide(octets).unwrap_or_else(|| narrow(octets));
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
+pub(super) fn decode(bytes: &[u8]) -> Option<Zeroizing<String>> {
+    let (bytes, encoding) = to_utf8(bytes);
+    let text = decode_keeping_invalid_bytes(&bytes);
+    // A file that was converted to UTF-16 may have kept its earlier byte order mark as a second one.
+    let text =
+        text.strip_prefix('\u{feff}').filter(|_| encoding == Encoding::Utf16).unwrap_or(&text);
     (!text.contains('\0')).then(|| Zeroizing::new(text.replace("\r\n", "\n").replace('\r', "\n")))
 }
 
-fn narrow(octets: &[u8]) -> Zeroizing<String> {
-    let mut text = Zeroizing::new(String::with_capacity(octets.len()));
-    for chunk in octets.utf8_chunks() {
+fn decode_keeping_invalid_bytes(bytes: &[u8]) -> Zeroizing<String> {
+    let mut text = Zeroizing::new(String::with_capacity(bytes.len()));
+    for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
-        let strays = chunk.invalid().iter().map(|octet| STRAY | u32::from(*octet));
-        text.extend(strays.filter_map(char::from_u32));
+        let invalid = chunk.invalid().iter().map(|octet| INVALID_BYTES_START | u32::from(*octet));
+        text.extend(invalid.filter_map(char::from_u32));
     }
     text
 }
 
-fn stray(c: char) -> Option<u8> {
-    u32::from(c).checked_sub(STRAY).and_then(|octet| u8::try_from(octet).ok())
+fn invalid_byte(c: char) -> Option<u8> {
+    u32::from(c).checked_sub(INVALID_BYTES_START).and_then(|octet| u8::try_from(octet).ok())
 }
 
 /// Encodes `text` as UTF-8, and restores any invalid bytes that the file had.
-pub(super) fn octets(text: &str) -> Zeroizing<Vec<u8>> {
-    let mut octets = Zeroizing::new(Vec::with_capacity(text.len()));
+pub(super) fn bytes(text: &str) -> Zeroizing<Vec<u8>> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(text.len()));
     for c in text.chars() {
-        match stray(c) {
-            Some(octet) => octets.push(octet),
-            None => octets.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
+        match invalid_byte(c) {
+            Some(octet) => bytes.push(octet),
+            None => bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
-    octets
+    bytes
 }
 
 /// Removes the typographic quotes and invisible characters that web pages and word processors
@@ -47,7 +50,7 @@ pub(super) fn plain(text: &str) -> String {
     let typed = |c: char| match c {
         _ if c.is_whitespace() => Some(' '),
         '“' | '”' | '„' | '‘' | '’' | '‚' => None,
-        _ => (!psk_formats::is_invisible(c)).then_some(c),
+        _ => (!is_invisible(c)).then_some(c),
     };
     text.chars().filter_map(typed).collect()
 }
@@ -59,7 +62,7 @@ pub(super) fn shown(text: &str) -> String {
     for c in text.chars() {
         match c {
             ' '..='~' => shown.push(c),
-            _ if stray(c).is_some() => shown.push(char::REPLACEMENT_CHARACTER),
+            _ if invalid_byte(c).is_some() => shown.push(char::REPLACEMENT_CHARACTER),
             _ if c.is_alphanumeric() => shown.push(c),
             _ => shown.extend(c.escape_default()),
         }
@@ -76,7 +79,7 @@ mod tests {
         let wide = |text: &str, unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
             text.encode_utf16().flat_map(unit).collect()
         };
-        for octets in [
+        for bytes in [
             b"a = \xc3\xbc\nb\n".to_vec(),
             b"\xef\xbb\xbfa = \xc3\xbc\r\nb\r\n".to_vec(),
             b"a = \xc3\xbc\rb\r".to_vec(),
@@ -85,8 +88,8 @@ mod tests {
             wide("a = ü\nb\n", u16::to_le_bytes),
             wide("a = ü\nb\n", u16::to_be_bytes),
         ] {
-            let text = decode(&octets).unwrap();
-            assert_eq!(*text, "a = ü\nb\n", "{octets:?}");
+            let text = decode(&bytes).unwrap();
+            assert_eq!(*text, "a = ü\nb\n", "{bytes:?}");
         }
         assert_eq!(decode(b"").as_deref().map(String::as_str), Some(""));
         assert!(decode(b"\x7fELF\x02\x01\x01\0\0").is_none());
@@ -95,7 +98,7 @@ mod tests {
     #[test]
     fn bytes_of_a_legacy_code_page_survive_decoding() {
         let text = decode(b"K\xe4se \xc3\xbc").unwrap();
-        assert_eq!(*octets(&text), b"K\xe4se \xc3\xbc");
+        assert_eq!(*bytes(&text), b"K\xe4se \xc3\xbc");
         assert_eq!(shown(&text), "K\u{fffd}se ü");
     }
 

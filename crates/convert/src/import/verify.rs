@@ -2,7 +2,7 @@
 
 use super::plan::{Section, local_ids};
 use super::resources::Resources;
-use super::source::{Obstacle, Way};
+use super::source::{AuthMethod, Obstacle};
 use super::write;
 use holdfast_config::{Config, Problem};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +61,7 @@ struct Finding {
 /// Findings that belong to no connection are returned.
 pub(super) fn verify(
     sections: &mut [Section],
-    estate: &mut Resources,
+    resources: &mut Resources,
     left_out: &mut Vec<String>,
 ) -> Vec<String> {
     for _ in 0..ROUNDS_MAX {
@@ -70,8 +70,8 @@ pub(super) fn verify(
             return Vec::new();
         }
         let (refusals, others): (Vec<_>, Vec<_>) =
-            findings(&usable, estate).into_iter().partition(|it| it.is_fatal);
-        let needed = estate.needed_by(&usable);
+            findings(&usable, resources).into_iter().partition(|it| it.is_fatal);
+        let needed = resources.needed_by(&usable);
         let mut refused: BTreeMap<usize, String> = BTreeMap::new();
         let mut users = BTreeSet::new();
         for Finding { table, text, .. } in &refusals {
@@ -90,7 +90,7 @@ pub(super) fn verify(
                     it.credential.as_ref() == needed.own.get(*number).map(|own| &own.name)
                 }
                 "ca" => needed.authorities.get(*number).is_some_and(|ca| it.trusts(&ca.name)),
-                "radius" => it.ways.1 == Way::Relay,
+                "radius" => it.methods.1 == AuthMethod::Relay,
                 _ => false,
             };
             for (place, _) in usable.iter().enumerate().filter(|(place, it)| uses(*place, it)) {
@@ -114,11 +114,11 @@ pub(super) fn verify(
         }
         for (place, text) in refused {
             if let Some(section) = usable.get_mut(place) {
-                section.stop(Obstacle::Check, text);
+                section.reject(Obstacle::Check, text);
             }
         }
-        let kept = std::mem::take(&mut estate.users).into_iter().enumerate();
-        estate.users =
+        let kept = std::mem::take(&mut resources.users).into_iter().enumerate();
+        resources.users =
             kept.filter(|(place, _)| !users.contains(place)).map(|(_, user)| user).collect();
     }
     vec![
@@ -127,14 +127,14 @@ pub(super) fn verify(
     ]
 }
 
-fn findings(usable: &[&Section], estate: &Resources) -> Vec<Finding> {
+fn findings(usable: &[&Section], resources: &Resources) -> Vec<Finding> {
     let mut text = Zeroizing::new(MEMBER.to_owned());
     let ids = local_ids(usable);
     if !ids.is_empty() {
         text.push_str(&format!("[ike]\nlocal_id = {}\n", write::list(&ids)));
     }
     let own_lines = text.lines().count();
-    write::tables(&mut text, usable.iter().copied(), &estate.needed_by(usable));
+    write::tables(&mut text, usable.iter().copied(), &resources.needed_by(usable));
 
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     let mut tables: BTreeMap<usize, (&str, usize)> = BTreeMap::new();

@@ -4,9 +4,8 @@ use super::Import;
 use super::plan::{Section, local_ids};
 use super::proposals::Esn;
 use super::resources::Needed;
-use super::source::Way;
-use super::text::{octets, shown};
-use holdfast_config::shared::to_hex;
+use super::source::AuthMethod;
+use super::text::{bytes, shown};
 use holdfast_ike::Start;
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -38,7 +37,7 @@ fn quoted(text: &str) -> Zeroizing<String> {
 fn key(psk: &[u8]) -> Zeroizing<String> {
     match std::str::from_utf8(psk) {
         Ok(text) if !text.chars().any(char::is_control) => quoted(text),
-        _ => Zeroizing::new(format!("\"0x{}\"", *Zeroizing::new(to_hex(psk)))),
+        _ => Zeroizing::new(format!("\"0x{}\"", *Zeroizing::new(hex::encode(psk)))),
     }
 }
 
@@ -51,7 +50,8 @@ pub(super) fn list(texts: &[String]) -> String {
 pub(super) fn text(
     import: &Import,
     path: &str,
-    (sections, needed): (&[Section], &Needed<'_>),
+    sections: &[Section],
+    needed: &Needed<'_>,
 ) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::new());
     let mut comment = |line: &str| {
@@ -74,15 +74,15 @@ pub(super) fn tables<'a>(
     sections: impl Iterator<Item = &'a Section>,
     needed: &Needed<'_>,
 ) {
-    estate(text, needed);
+    resources(text, needed);
     for section in sections {
         text.push('\n');
-        one(text, section);
+        connection_section(text, section);
     }
 }
 
 /// Appends the credentials, CAs, pools, users and RADIUS servers that the connections refer to.
-fn estate(text: &mut String, needed: &Needed<'_>) {
+fn resources(text: &mut String, needed: &Needed<'_>) {
     let mut table = |name: &str, values: &[(&str, Zeroizing<String>)]| {
         let _infallible = writeln!(text, "\n[[{name}]]");
         for (key, value) in values {
@@ -201,7 +201,7 @@ fn needs(import: &Import, sections: &[Section]) -> Vec<String> {
     needs
 }
 
-fn one(text: &mut String, section: &Section) {
+fn connection_section(text: &mut String, section: &Section) {
     let mut comments: Vec<String> = Vec::new();
     comments.extend(
         section.reasons.iter().map(|reason| format!("cannot be used yet: {}", reason.what)),
@@ -224,22 +224,22 @@ fn one(text: &mut String, section: &Section) {
 /// Returns the options of a section that differ from their defaults. Each value is on one line.
 fn values(section: &Section) -> Vec<(&'static str, Zeroizing<String>)> {
     let options = &section.options;
-    let mut values = vec![("name", quoted(&String::from_utf8_lossy(&octets(&section.name))))];
+    let mut values = vec![("name", quoted(&String::from_utf8_lossy(&bytes(&section.name))))];
     let mut add =
         |name, value: Option<String>| values.extend(value.map(|v| (name, Zeroizing::new(v))));
     let texts = |texts: &[String]| (!texts.is_empty()).then(|| list(texts));
     let word = |is: bool, word: &str| is.then(|| word.to_owned());
     let number = |number: Option<u64>| number.map(|number| number.to_string());
-    let (ours, theirs) = section.ways;
-    let way = |way| match way {
-        Way::Key => "\"psk\"",
-        Way::Certificate => "\"certificate\"",
-        Way::Passwords => "\"eap\"",
-        Way::EapTls => "\"eap-tls\"",
-        Way::Relay => "\"radius\"",
+    let (ours, theirs) = section.methods;
+    let method = |method| match method {
+        AuthMethod::Key => "\"psk\"",
+        AuthMethod::Certificate => "\"certificate\"",
+        AuthMethod::Passwords => "\"eap\"",
+        AuthMethod::EapTls => "\"eap-tls\"",
+        AuthMethod::Relay => "\"radius\"",
     };
-    add("auth", word(theirs != Way::Key, way(theirs)));
-    add("local_auth", word(ours != theirs && !ours.is_eap(), way(ours)));
+    add("auth", word(theirs != AuthMethod::Key, method(theirs)));
+    add("local_auth", word(ours != theirs && !ours.is_eap(), method(ours)));
     // Scripts that were written against earlier releases look for this name of `cas`.
     add("authorities", texts(&section.authorities));
     add("remote_id", section.remote.as_ref().map(|id| quoted(id).to_string()));

@@ -9,7 +9,7 @@ use holdfast_crypto::SecretBytes;
 use holdfast_ike::{Connection, Identity, LocalAuth, RemoteAuth};
 use holdfast_ipsec::AddressRange;
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
-use holdfast_pki::{Name, Shown, to_pem};
+use holdfast_pki::{Shown, Name, to_pem};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use toml::{Table, Value};
@@ -28,7 +28,7 @@ pub struct Wish {
 
 /// The combination of authentication methods of the client and the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum AuthMethod {
     /// Both sides use the pre-shared key.
     Key,
     /// Both sides use certificates.
@@ -45,7 +45,7 @@ pub(super) enum Way {
 #[derive(Debug)]
 pub struct Access {
     pub(super) connection: Connection,
-    pub(super) way: Way,
+    pub(super) method: AuthMethod,
     /// The name or address that the client connects to.
     pub(super) server: String,
     /// The gateway's IKE identity.
@@ -57,7 +57,7 @@ pub struct Access {
     /// The user's identity as text, if it is known and has a text form.
     pub(super) user: Option<String>,
     /// The user's IKE identity, if it is known.
-    pub(super) who: Option<Identity>,
+    pub(super) user_identity: Option<Identity>,
     pub(super) key: Option<SecretBytes>,
     /// The IKE and ESP proposals as the operator wrote them. A list is empty if the option is not
     /// set.
@@ -90,24 +90,24 @@ impl Access {
         for text in [Some(&connection.name), wish.server.as_ref(), wish.user.as_ref()] {
             plain(text.map_or("", String::as_str))?;
         }
-        let way = way_of(&connection);
+        let method = method_of(&connection);
         let shown = shown(settings, connection.local_auth)?;
         let (server, identity) = server(&config, &connection, &shown, wish.server.as_deref())?;
-        let shown = shown.into_iter().filter(|it| bears(it, &identity)).collect();
-        let (user, who) = user(&connection, wish.user.as_deref())?;
+        let shown = shown.into_iter().filter(|it| has_identity(it, &identity)).collect();
+        let (user, user_identity) = user(&connection, wish.user.as_deref())?;
         let port = config.ike.nat_traversal_port;
         if wish.with_key && connection.psk.is_empty() {
             let what = format!("connection {name:?} has no pre-shared key");
             return Err(Unusable::new(what, "omit --with-key"));
         }
         Ok(Self {
-            way,
+            method,
             server,
             identity,
             shown,
             port: (port != PORT_NAT_TRAVERSAL).then_some(port),
             user,
-            who,
+            user_identity,
             key: wish.with_key.then(|| connection.psk.clone()),
             ike: words(settings, name, "ike_proposals"),
             esp: words(settings, name, "esp_proposals"),
@@ -132,18 +132,19 @@ impl Access {
     }
 
     /// Returns whether the user has a certificate.
-    pub(super) const fn is_certified(&self) -> bool {
-        matches!(self.way, Way::Certificate | Way::Tls)
+    pub(super) const fn user_has_certificate(&self) -> bool {
+        matches!(self.method, AuthMethod::Certificate | AuthMethod::Tls)
     }
 
     /// Returns whether the gateway authenticates with a certificate.
-    pub(super) fn is_shown(&self) -> bool {
+    pub(super) fn gateway_uses_certificate(&self) -> bool {
         self.connection.local_auth == LocalAuth::Certificate
     }
 
     /// Returns the CA certificates that clients must trust, in DER.
     pub(super) fn anchors(&self) -> impl Iterator<Item = &[u8]> {
-        let all: BTreeSet<&[u8]> = self.shown.iter().filter_map(Shown::anchor).collect();
+        let all: BTreeSet<&[u8]> =
+            self.shown.iter().filter_map(Shown::anchor).collect();
         all.into_iter()
     }
 
@@ -153,7 +154,7 @@ impl Access {
 
     /// Returns the gateway's certificate for clients that support only the classic IKEv2 signature
     /// methods: RSA if available, otherwise ECDSA, and never Ed25519.
-    pub(super) fn shown_to_old_clients(&self) -> Option<&Shown> {
+    pub(super) fn certificate_for_old_clients(&self) -> Option<&Shown> {
         let known = self.shown.iter().filter(|it| it.is_rsa() || it.curve_bits().is_some());
         known.min_by_key(|it| !it.is_rsa())
     }
@@ -178,7 +179,7 @@ impl Access {
             self.server,
             self.identity.to_string()
         );
-        let remedy = match self.is_shown() {
+        let remedy = match self.gateway_uses_certificate() {
             true => {
                 "add the server address to the gateway's certificate, or choose another address \
                  with --server"
@@ -212,7 +213,7 @@ impl Access {
 
     /// Returns the user's identity for a client that accepts it only as text.
     pub(super) fn user_text(&self) -> Result<Option<&str>, Unusable> {
-        if self.user.is_none() && self.who.is_some() && !self.is_certified() {
+        if self.user.is_none() && self.user_identity.is_some() && !self.user_has_certificate() {
             return Err(Unusable::new(
                 "this client cannot send the connection's type of remote_id as its identity",
                 "set remote_id to a domain name or an e-mail address",
@@ -236,13 +237,13 @@ pub(super) fn is_everything(range: &AddressRange) -> bool {
     range.prefix_length() == Some(0)
 }
 
-const fn way_of(connection: &Connection) -> Way {
+const fn method_of(connection: &Connection) -> AuthMethod {
     match (connection.local_auth, &connection.remote_auth) {
-        (LocalAuth::Psk, RemoteAuth::Psk) => Way::Key,
-        (LocalAuth::Certificate, RemoteAuth::Certificate(_)) => Way::Certificate,
-        (LocalAuth::Certificate, RemoteAuth::Eap(_)) => Way::Password,
-        (LocalAuth::Certificate, RemoteAuth::EapTls(_)) => Way::Tls,
-        _ => Way::Mixed,
+        (LocalAuth::Psk, RemoteAuth::Psk) => AuthMethod::Key,
+        (LocalAuth::Certificate, RemoteAuth::Certificate(_)) => AuthMethod::Certificate,
+        (LocalAuth::Certificate, RemoteAuth::Eap(_)) => AuthMethod::Password,
+        (LocalAuth::Certificate, RemoteAuth::EapTls(_)) => AuthMethod::Tls,
+        _ => AuthMethod::Mixed,
     }
 }
 
@@ -275,7 +276,8 @@ fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<Shown>, Unusable>
     let authorities = texts(settings, "authority", "certificate");
     let authorities: Vec<&[u8]> = authorities.iter().map(String::as_bytes).collect();
     let certificates = texts(settings, "credential", "certificate");
-    let all = certificates.iter().map(|text| Shown::new(text.as_bytes(), &authorities));
+    let all =
+        certificates.iter().map(|text| Shown::new(text.as_bytes(), &authorities));
     all.collect::<Result<_, _>>().map_err(|fault| {
         Unusable::new(
             format!("a certificate of a [[credential]] cannot be used: {fault}"),
@@ -284,7 +286,7 @@ fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<Shown>, Unusable>
     })
 }
 
-fn bears(shown: &Shown, identity: &Identity) -> bool {
+fn has_identity(shown: &Shown, identity: &Identity) -> bool {
     let name = match identity {
         Identity::Fqdn(name) => Name::Dns(name.clone()),
         Identity::Ipv4(address) => Name::Address((*address).into()),
@@ -299,9 +301,9 @@ fn server(
     config: &Traffic,
     connection: &Connection,
     shown: &[Shown],
-    wished: Option<&str>,
+    requested: Option<&str>,
 ) -> Result<(String, Identity), Unusable> {
-    let wished_identity = wished.map(|text| {
+    let wished_identity = requested.map(|text| {
         let Ok(identity) = text.parse::<Identity>();
         identity
     });
@@ -313,16 +315,17 @@ fn server(
         let identity =
             known.or_else(|| own.iter().copied().find(|it| **it == Identity::from(common)));
         let identity = identity.unwrap_or(&config.ike.local_id).clone();
-        let dialled = wished.map_or_else(|| common.to_string(), str::to_owned);
+        let dialled = requested.map_or_else(|| common.to_string(), str::to_owned);
         return Ok((dialled, identity));
     }
-    let is_borne = |identity: &&Identity| shown.iter().any(|it| bears(it, identity));
+    let is_borne = |identity: &&Identity| shown.iter().any(|it| has_identity(it, identity));
     let is_name = |identity: &&Identity| matches!(identity, Identity::Fqdn(_));
     // Skip wildcard names, because no client can request one.
-    let of_certificates = shown.iter().flat_map(Shown::names).find_map(|name| match name {
-        Name::Dns(name) if !name.contains('*') => Some(Identity::Fqdn(name.clone())),
-        _ => None,
-    });
+    let of_certificates =
+        shown.iter().flat_map(Shown::names).find_map(|name| match name {
+            Name::Dns(name) if !name.contains('*') => Some(Identity::Fqdn(name.clone())),
+            _ => None,
+        });
     let borne = || own.iter().copied().filter(is_borne);
     let identity = wished_identity.as_ref().filter(is_borne).or_else(|| borne().find(is_name));
     let identity = identity.or(of_certificates.as_ref()).or_else(|| borne().next());
@@ -333,7 +336,7 @@ fn server(
              serverAuth usage",
         )
     })?;
-    let dialled = wished.map_or_else(|| plain_name(&identity), str::to_owned);
+    let dialled = requested.map_or_else(|| plain_name(&identity), str::to_owned);
     Ok((dialled, identity))
 }
 
@@ -347,15 +350,15 @@ fn plain_name(identity: &Identity) -> String {
 /// Returns the profile's user as text, if there is a text form, and as an identity.
 fn user(
     connection: &Connection,
-    wished: Option<&str>,
+    requested: Option<&str>,
 ) -> Result<(Option<String>, Option<Identity>), Unusable> {
-    let wished_identity = wished.map(|text| {
+    let wished_identity = requested.map(|text| {
         let Ok(identity) = text.parse::<Identity>();
         identity
     });
     let own = connection.remote_identity.as_ref();
-    if let (Some(wished), Some(own)) = (&wished_identity, own)
-        && wished != own
+    if let (Some(requested), Some(own)) = (&wished_identity, own)
+        && requested != own
     {
         let what = format!(
             "the connection accepts only the identity {:?}, but --user names a different \
@@ -364,13 +367,13 @@ fn user(
         );
         return Err(Unusable::new(what, "omit --user, or choose another connection"));
     }
-    let who = wished_identity.or_else(|| own.cloned());
-    let text = match &who {
-        _ if wished.is_some() => wished.map(str::to_owned),
+    let user_identity = wished_identity.or_else(|| own.cloned());
+    let text = match &user_identity {
+        _ if requested.is_some() => requested.map(str::to_owned),
         Some(Identity::Fqdn(name) | Identity::Email(name)) => Some(name.clone()),
         Some(address @ (Identity::Ipv4(_) | Identity::Ipv6(_))) => Some(address.to_string()),
         _ => None,
     };
     plain(text.as_deref().unwrap_or_default())?;
-    Ok((text, who))
+    Ok((text, user_identity))
 }

@@ -17,7 +17,7 @@ pub(super) const fn cbc(mode: BlockMode, integrity: IntegrityAlgorithm) -> AeadA
 /// The algorithms that a client supports, in order of preference, each with the client's name for
 /// it.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct SupportedAlgorithms {
     pub(super) encryption: &'static [(IkeEncryption, &'static str)],
     /// The hashes for the PRF, and for integrity with a cipher that is not an AEAD.
     pub(super) hashes: &'static [(PrfAlgorithm, &'static str)],
@@ -28,7 +28,7 @@ pub(super) struct Known {
 
 /// The algorithms that were selected for a client, by the client's names.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct SelectedAlgorithms {
     pub(super) encryption: &'static str,
     pub(super) hash: &'static str,
     pub(super) group: &'static str,
@@ -37,9 +37,12 @@ pub(super) struct Told {
     pub(super) rekey_group: Option<Group>,
 }
 
-impl Known {
+impl SupportedAlgorithms {
     /// Returns the client's most preferred algorithms that `connection` accepts.
-    pub(super) fn shared_with(&self, connection: &Connection) -> Result<Told, Unusable> {
+    pub(super) fn shared_with(
+        &self,
+        connection: &Connection,
+    ) -> Result<SelectedAlgorithms, Unusable> {
         let missing = |key: &str| {
             Unusable::new(
                 format!("the client supports none of the connection's {key}"),
@@ -49,7 +52,7 @@ impl Known {
         let (encryption, hash, group) =
             self.ike(&connection.ike_proposals).ok_or_else(|| missing("ike_proposals"))?;
         let (esp, rekey_group) = self.esp(connection).ok_or_else(|| missing("esp_proposals"))?;
-        Ok(Told { encryption, hash, group, esp, rekey_group })
+        Ok(SelectedAlgorithms { encryption, hash, group, esp, rekey_group })
     }
 
     fn ike(&self, allowed: &[IkeProposal]) -> Option<(&'static str, &'static str, &'static str)> {

@@ -1,15 +1,15 @@
 //! Generates the values to enter in Android's built-in VPN client, which cannot import a file.
 
 use super::Unusable;
-use super::access::{Access, Way};
-use super::algorithms::{GCM_128, GCM_256, Known, cbc};
+use super::access::{Access, AuthMethod};
+use super::algorithms::{GCM_128, GCM_256, SupportedAlgorithms, cbc};
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Group, IntegrityAlgorithm, PrfAlgorithm};
 use holdfast_ike::IkeEncryption;
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
 /// The algorithms that Android offers. They are not configurable.
-const KNOWN: Known = Known {
+const SUPPORTED: SupportedAlgorithms = SupportedAlgorithms {
     encryption: &[
         (GCM_256, ""),
         (GCM_128, ""),
@@ -43,18 +43,18 @@ const KNOWN: Known = Known {
 
 /// Returns the instructions and values, in the order of Android's settings form.
 pub(super) fn form(access: &Access) -> Result<Zeroizing<String>, Unusable> {
-    KNOWN.shared_with(&access.connection)?;
+    SUPPORTED.shared_with(&access.connection)?;
     let server = access.only_name()?;
     let user = access.user_text()?;
-    let kind = match access.way {
-        Way::Key => "IKEv2/IPSec PSK",
-        Way::Certificate | Way::Tls => "IKEv2/IPSec RSA",
-        Way::Password | Way::Mixed => "IKEv2/IPSec MSCHAPv2",
+    let kind = match access.method {
+        AuthMethod::Key => "IKEv2/IPSec PSK",
+        AuthMethod::Certificate | AuthMethod::Tls => "IKEv2/IPSec RSA",
+        AuthMethod::Password | AuthMethod::Mixed => "IKEv2/IPSec MSCHAPv2",
     };
-    let identifier = match (access.way, user) {
+    let identifier = match (access.method, user) {
         (_, Some(user)) => user,
-        (Way::Certificate, None) => "(a name in your certificate)",
-        (Way::Key, None) => "(any name that identifies you)",
+        (AuthMethod::Certificate, None) => "(a name in your certificate)",
+        (AuthMethod::Key, None) => "(any name that identifies you)",
         (_, None) => "(your user name)",
     };
     let mut fields = vec![
@@ -63,20 +63,20 @@ pub(super) fn form(access: &Access) -> Result<Zeroizing<String>, Unusable> {
         ("Server address", server),
         ("IPSec identifier", identifier),
     ];
-    match access.way {
-        Way::Key => {
+    match access.method {
+        AuthMethod::Key => {
             let key = access.typed_key()?;
             fields.push((
                 "IPSec pre-shared key",
                 key.unwrap_or("(the key that you received separately)"),
             ));
         }
-        Way::Certificate | Way::Tls => {
+        AuthMethod::Certificate | AuthMethod::Tls => {
             fields.push(("IPSec user certificate", "(your certificate)"))
         }
-        Way::Password | Way::Mixed => {}
+        AuthMethod::Password | AuthMethod::Mixed => {}
     }
-    if access.is_shown() {
+    if access.gateway_uses_certificate() {
         let is_public = access.anchors().next().is_none();
         let authority = if is_public {
             "(don't verify server)"
@@ -87,7 +87,7 @@ pub(super) fn form(access: &Access) -> Result<Zeroizing<String>, Unusable> {
         fields.push(("IPSec CA certificate", authority));
         fields.push(("IPSec server certificate", "(received from server)"));
     }
-    if access.way == Way::Password {
+    if access.method == AuthMethod::Password {
         fields.push(("Username", user.unwrap_or("(your user name)")));
         fields.push(("Password", "(your password)"));
     }

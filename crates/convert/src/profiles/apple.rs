@@ -5,15 +5,15 @@
 //! the profile has no routes. The device offers only the algorithms in the profile.
 
 use super::Unusable;
-use super::access::{Access, Way};
-use super::algorithms::{GCM_128, GCM_256, Known, cbc};
+use super::access::{Access, AuthMethod};
+use super::algorithms::{GCM_128, GCM_256, SupportedAlgorithms, cbc};
 use super::quote::{certificate, uuid, xml};
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Group, IntegrityAlgorithm, PrfAlgorithm};
 use holdfast_ike::IkeEncryption;
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
-const KNOWN: Known = Known {
+const SUPPORTED: SupportedAlgorithms = SupportedAlgorithms {
     encryption: &[
         (GCM_256, "AES-256-GCM"),
         (GCM_128, "AES-128-GCM"),
@@ -63,7 +63,7 @@ pub(super) fn profile(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     plist.text("PayloadDisplayName", name).text("UserDefinedName", name).text("VPNType", "IKEv2");
     plist.key("IKEv2").open("dict");
     gateway(access, &mut plist)?;
-    log_in(access, &mut plist)?;
+    user_authentication(access, &mut plist)?;
     algorithms(access, &mut plist)?;
     plist.close("dict").close("dict");
     for (number, der) in (1..).zip(access.anchors()) {
@@ -84,15 +84,15 @@ fn gateway(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
     Ok(())
 }
 
-fn log_in(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
-    match access.way {
-        Way::Key => {
+fn user_authentication(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
+    match access.method {
+        AuthMethod::Key => {
             plist.text("AuthenticationMethod", "SharedSecret");
             if let Some(key) = access.typed_key()? {
                 plist.text("SharedSecret", key);
             }
         }
-        Way::Password => {
+        AuthMethod::Password => {
             // "Certificate" is the gateway's method. The device asks the user for any missing
             // credentials.
             plist.text("AuthenticationMethod", "Certificate").number("ExtendedAuthEnabled", "1");
@@ -100,7 +100,7 @@ fn log_in(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
                 plist.text("AuthName", user);
             }
         }
-        Way::Certificate | Way::Tls | Way::Mixed => {
+        AuthMethod::Certificate | AuthMethod::Tls | AuthMethod::Mixed => {
             return Err(Unusable::new(
                 "an Apple profile for certificate authentication would have to contain the user's \
                  private key, which Holdfast does not have",
@@ -110,7 +110,7 @@ fn log_in(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
         }
     }
     // The device accepts only RSA certificates unless the profile names another type.
-    let shown = access.shown_to_old_clients();
+    let shown = access.certificate_for_old_clients();
     if let Some((bits, issuer)) =
         shown.and_then(|it| Some((it.curve_bits()?, it.issuer_common_name()?)))
     {
@@ -121,17 +121,17 @@ fn log_in(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
 }
 
 fn algorithms(access: &Access, plist: &mut Plist) -> Result<(), Unusable> {
-    let told = KNOWN.shared_with(&access.connection)?;
+    let selected = SUPPORTED.shared_with(&access.connection)?;
     let mut set = |key: &str, [cipher, integrity]: [&str; 2], group: &str| {
         plist.key(key).open("dict");
         plist.text("EncryptionAlgorithm", cipher).text("IntegrityAlgorithm", integrity);
         plist.number("DiffieHellmanGroup", group).close("dict");
     };
-    let group_of_rekeys = KNOWN.groups.iter().find(|(group, _)| Some(*group) == told.rekey_group);
-    let group_of_rekeys = group_of_rekeys.map_or(told.group, |(_, word)| *word);
-    set("IKESecurityAssociationParameters", [told.encryption, told.hash], told.group);
-    set("ChildSecurityAssociationParameters", told.esp, group_of_rekeys);
-    plist.number("EnablePFS", if told.rekey_group.is_some() { "1" } else { "0" });
+    let pfs_group = SUPPORTED.groups.iter().find(|(group, _)| Some(*group) == selected.rekey_group);
+    let pfs_group = pfs_group.map_or(selected.group, |(_, word)| *word);
+    set("IKESecurityAssociationParameters", [selected.encryption, selected.hash], selected.group);
+    set("ChildSecurityAssociationParameters", selected.esp, pfs_group);
+    plist.number("EnablePFS", if selected.rekey_group.is_some() { "1" } else { "0" });
     Ok(())
 }
 

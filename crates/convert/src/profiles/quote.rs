@@ -1,6 +1,7 @@
 //! Escapes user-supplied text for each profile format, and encodes base64 and UUIDs.
 
 use super::Unusable;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use holdfast_crypto::PrfAlgorithm;
 use holdfast_pki::to_pem;
 use std::fmt::Write;
@@ -39,8 +40,8 @@ pub(super) fn powershell(text: &str) -> String {
     if text.chars().all(|c| matches!(c, ' '..='~')) {
         return format!("'{}'", text.replace('\'', "''"));
     }
-    let octets = base64(text.as_bytes());
-    format!("[Text.Encoding]::UTF8.GetString([Convert]::FromBase64String('{octets}'))")
+    let bytes = base64(text.as_bytes());
+    format!("[Text.Encoding]::UTF8.GetString([Convert]::FromBase64String('{bytes}'))")
 }
 
 /// Escapes a value for a GLib key file.
@@ -59,18 +60,8 @@ pub(super) fn key_file(text: &str) -> Zeroizing<String> {
 }
 
 /// Encodes bytes as one line of base64.
-pub(super) fn base64(octets: &[u8]) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(octets.len().div_ceil(3).saturating_mul(4));
-    for piece in octets.chunks(3) {
-        let octet = |at: usize| u32::from(piece.get(at).copied().unwrap_or(0));
-        let bits = (octet(0) << 16) | (octet(1) << 8) | octet(2);
-        for (place, shift) in [18, 12, 6, 0].into_iter().enumerate() {
-            let letter = LETTERS.get(((bits >> shift) & 63) as usize).copied().unwrap_or(b'=');
-            text.push(if place > piece.len() { '=' } else { char::from(letter) });
-        }
-    }
-    text
+pub(super) fn base64(bytes: &[u8]) -> String {
+    BASE64_STANDARD.encode(bytes)
 }
 
 /// Encodes a certificate as base64 with line breaks, without the PEM header and footer.

@@ -5,10 +5,9 @@
 //! proposals only if the operator configured some or requires extended sequence numbers.
 
 use super::Unusable;
-use super::access::{Access, Way};
+use super::access::{Access, AuthMethod};
 use super::quote::{certificate, key_file, uuid};
 use crate::swanctl::{self, Peer};
-use holdfast_config::shared::to_hex;
 use holdfast_eap::Offer;
 use holdfast_ike::{Connection, EsnPolicy, Identity, LocalAuth, RemoteAuth};
 use holdfast_ipsec::AddressRange;
@@ -17,7 +16,7 @@ use std::fmt::Write;
 use zeroize::Zeroizing;
 
 /// The minimum length of a pre-shared key that NetworkManager's plugin accepts.
-const KEY_LETTERS_MIN: usize = 20;
+const KEY_CHARS_MIN: usize = 20;
 
 /// Returns the installation instructions for the top of a `swanctl.conf`.
 fn about(access: &Access, name: &str) -> String {
@@ -60,7 +59,10 @@ pub(super) fn swanctl(access: &Access) -> Zeroizing<String> {
     let Access { connection, server, identity, .. } = access;
     let name = swanctl::section(&connection.name);
     let gateway = swanctl::word(&swanctl::identity(identity));
-    let own = access.who.as_ref().map(|who| swanctl::word(&swanctl::identity(who)));
+    let own = access
+        .user_identity
+        .as_ref()
+        .map(|user_identity| swanctl::word(&swanctl::identity(user_identity)));
     let own = own.as_ref().map(|own| own.as_str());
     let (addresses, port) = (swanctl::word(server), access.port.map(|port| port.to_string()));
     let (vips, own_networks) =
@@ -88,7 +90,7 @@ pub(super) fn swanctl(access: &Access) -> Zeroizing<String> {
         about: &about(access, &name),
         name: &name,
         connection: &whole,
-        local: &log_in(connection, own, &certificate),
+        local: &user_authentication(connection, own, &certificate),
         remote: &[("auth", auth), ("id", &gateway)],
         child: &child,
         secret: &keys,
@@ -97,7 +99,7 @@ pub(super) fn swanctl(access: &Access) -> Zeroizing<String> {
 
 /// Returns the options of the `local` section: the user's authentication method and, if known,
 /// identity.
-fn log_in<'a>(
+fn user_authentication<'a>(
     connection: &Connection,
     own: Option<&'a str>,
     certificate: &'a str,
@@ -153,7 +155,7 @@ fn secret(key: &[u8]) -> Zeroizing<String> {
     let text = std::str::from_utf8(key).ok().filter(|text| {
         !text.chars().any(char::is_control) && !text.starts_with("0x") && !text.starts_with("0s")
     });
-    text.map_or_else(|| Zeroizing::new(format!("0x{}", to_hex(key))), swanctl::quoted)
+    text.map_or_else(|| Zeroizing::new(format!("0x{}", hex::encode(key))), swanctl::quoted)
 }
 
 /// Returns the profile for the strongSwan Android app.
@@ -172,19 +174,23 @@ pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     };
     put(&mut remote, "cert", anchor.map(Value::from));
     put(&mut remote, "port", access.port.map(Value::from));
-    let is_certified = access.is_certified();
-    let who = match &access.who {
+    let user_has_certificate = access.user_has_certificate();
+    let user_identity = match &access.user_identity {
         // Without an explicit identity, the app sends the certificate's subject.
-        Some(Identity::Distinguished(_)) if is_certified => None,
+        Some(Identity::Distinguished(_)) if user_has_certificate => None,
         _ => access.user_text()?,
     };
-    put(&mut local, if is_certified { "id" } else { "eap_id" }, who.map(Value::from));
+    put(
+        &mut local,
+        if user_has_certificate { "id" } else { "eap_id" },
+        user_identity.map(Value::from),
+    );
     let mut profile = Map::new();
     put(&mut profile, "uuid", Some(json!(uuid(&["app", &access.server, name]))));
     put(&mut profile, "name", Some(json!(name)));
-    let kind = match access.way {
-        Way::Certificate => "ikev2-cert",
-        Way::Tls => "ikev2-eap-tls",
+    let kind = match access.method {
+        AuthMethod::Certificate => "ikev2-cert",
+        AuthMethod::Tls => "ikev2-eap-tls",
         _ => "ikev2-eap",
     };
     put(&mut profile, "type", Some(json!(kind)));
@@ -200,10 +206,10 @@ pub(super) fn app(access: &Access) -> Result<Zeroizing<String>, Unusable> {
 pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     let connection = &access.connection;
     let key = access.typed_key()?;
-    if key.is_some_and(|key| key.chars().count() < KEY_LETTERS_MIN) {
+    if key.is_some_and(|key| key.chars().count() < KEY_CHARS_MIN) {
         return Err(Unusable::new(
             format!(
-                "NetworkManager requires a pre-shared key of at least {KEY_LETTERS_MIN} characters"
+                "NetworkManager requires a pre-shared key of at least {KEY_CHARS_MIN} characters"
             ),
             "set a longer key with `holdfast connection key`",
         ));
@@ -230,13 +236,13 @@ pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unus
             ("autoconnect", Some("false")),
         ],
     );
-    let (method, who_key) = match access.way {
-        Way::Key => ("psk", "user"),
-        Way::Certificate => ("cert", "local-identity"),
-        Way::Tls => ("eap-tls", "local-identity"),
-        Way::Password | Way::Mixed => ("eap", "user"),
+    let (method, who_key) = match access.method {
+        AuthMethod::Key => ("psk", "user"),
+        AuthMethod::Certificate => ("cert", "local-identity"),
+        AuthMethod::Tls => ("eap-tls", "local-identity"),
+        AuthMethod::Password | AuthMethod::Mixed => ("eap", "user"),
     };
-    let who = access.who.as_ref().map(swanctl::identity);
+    let user_identity = access.user_identity.as_ref().map(swanctl::identity);
     let port = access.port.map(|port| port.to_string());
     let (ike, esp) = (access.ike.join(";"), esp(access).join(";"));
     let has_words = !(ike.is_empty() && esp.is_empty());
@@ -251,8 +257,8 @@ pub(super) fn network_manager(access: &Access) -> Result<Zeroizing<String>, Unus
             ("remote-identity", Some(&swanctl::identity(&access.identity))),
             ("certificate", authority.as_deref()),
             ("method", Some(method)),
-            (who_key, who.as_deref()),
-            ("password-flags", (!access.is_certified()).then_some(secrecy)),
+            (who_key, user_identity.as_deref()),
+            ("password-flags", (!access.user_has_certificate()).then_some(secrecy)),
             ("virtual", Some(if connection.pool.is_some() { "yes" } else { "no" })),
             ("proposal", has_words.then_some("yes")),
             ("ike", has_words.then_some(ike.as_str())),
@@ -279,11 +285,11 @@ fn installation(access: &Access, file: &str, authority: Option<&str>) -> String 
         let _infallible =
             writeln!(text, "# Save the CA certificate that came with this file as {authority}.");
     }
-    text.push_str(match access.way {
-        Way::Certificate | Way::Tls => {
+    text.push_str(match access.method {
+        AuthMethod::Certificate | AuthMethod::Tls => {
             "# Choose your certificate and its private key in the connection's settings.\n"
         }
-        Way::Password if access.who.is_none() => {
+        AuthMethod::Password if access.user_identity.is_none() => {
             "# Enter your user name in the connection's settings, or add user=NAME to [vpn].\n"
         }
         _ => "",

@@ -160,15 +160,15 @@ fn a_client_that_cannot_connect_is_refused_with_the_remedy() {
 
 #[test]
 fn apple_and_windows_profiles_select_algorithms_that_the_gateway_accepts() {
-    let told = |client, more: &str| {
+    let selected = |client, more: &str| {
         written(client, &format!("{PEOPLE}\n{more}"), &Wish::default()).unwrap().text
     };
-    let usual = told(Client::Apple, "");
+    let usual = selected(Client::Apple, "");
     assert_eq!(value_of(&usual, "EncryptionAlgorithm").as_deref(), Some("AES-256-GCM"));
     assert_eq!(value_of(&usual, "EnablePFS").as_deref(), Some("0"));
     let chosen =
         "ike_proposals = [\"aes128-sha384-modp2048\"]\nesp_proposals = [\"aes256-sha256-ecp384\"]";
-    let apple = told(Client::Apple, chosen);
+    let apple = selected(Client::Apple, chosen);
     for (key, value) in [
         ("EncryptionAlgorithm", "AES-128"),
         ("IntegrityAlgorithm", "SHA2-384"),
@@ -177,7 +177,7 @@ fn apple_and_windows_profiles_select_algorithms_that_the_gateway_accepts() {
     ] {
         assert_eq!(value_of(&apple, key).as_deref(), Some(value), "{}", *apple);
     }
-    let windows = told(Client::Windows, chosen);
+    let windows = selected(Client::Windows, chosen);
     for words in [
         "-EncryptionMethod AES128 -IntegrityCheckMethod SHA384 -DHGroup Group14",
         "-CipherTransformConstants AES256 -AuthenticationTransformConstants SHA256128 -PfsGroup ECP384",
@@ -257,8 +257,8 @@ fn the_server_name_must_be_in_the_certificate_for_android_and_windows() {
     let alien = written(Client::Android, PEOPLE, &wish("other.example.org")).unwrap_err();
     assert!(alien.remedy.contains("certificate"), "{alien:?}");
     let apart = written(Client::Apple, PEOPLE, &wish("other.example.org")).unwrap().text;
-    let told = ["RemoteAddress", "RemoteIdentifier"].map(|key| value_of(&apart, key).unwrap());
-    assert_eq!(told, ["other.example.org", "vpn.example.org"]);
+    let selected = ["RemoteAddress", "RemoteIdentifier"].map(|key| value_of(&apart, key).unwrap());
+    assert_eq!(selected, ["other.example.org", "vpn.example.org"]);
     let windows = written(Client::Windows, PEOPLE, &wish("198.51.100.100")).unwrap_err();
     assert!(windows.remedy.contains("even if it is an IP address"), "{windows:?}");
 }
@@ -269,19 +269,19 @@ fn the_apple_profile_declares_ecdsa_and_refuses_ed25519_certificates() {
     let mut parameters = rcgen::CertificateParams::new(["vpn.example.org".to_owned()]).unwrap();
     parameters.distinguished_name.push(rcgen::DnType::CommonName, "itself");
     let ecdsa = parameters.self_signed(&key).unwrap().pem() + &key.serialize_pem();
-    let told = |certificate: &str| {
+    let selected = |certificate: &str| {
         let settings = settings("people", PEOPLE, certificate);
         let access = Access::new(&settings, "people", &Wish::default()).unwrap();
         profile(Client::Apple, &access).map(|profile| profile.text)
     };
-    let text = told(&ecdsa).unwrap();
+    let text = selected(&ecdsa).unwrap();
     for (key, value) in
         [("CertificateType", "ECDSA256"), ("ServerCertificateIssuerCommonName", "itself")]
     {
         assert_eq!(value_of(&text, key).as_deref(), Some(value), "{}", *text);
     }
-    assert_eq!(value_of(&told(GATEWAY_RSA).unwrap(), "CertificateType"), None);
-    let unusable = told(GATEWAY).unwrap_err();
+    assert_eq!(value_of(&selected(GATEWAY_RSA).unwrap(), "CertificateType"), None);
+    let unusable = selected(GATEWAY).unwrap_err();
     assert!(unusable.what.contains("Ed25519") && unusable.remedy.contains("RSA"), "{unusable:?}");
 }
 

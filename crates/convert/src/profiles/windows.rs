@@ -5,8 +5,8 @@
 //! are configured.
 
 use super::Unusable;
-use super::access::{Access, Way, is_everything};
-use super::algorithms::{GCM_128, GCM_256, Known, cbc};
+use super::access::{Access, AuthMethod, is_everything};
+use super::algorithms::{GCM_128, GCM_256, SupportedAlgorithms, cbc};
 use super::quote::{certificate, powershell};
 use holdfast_crypto::{AeadAlgorithm, BlockMode, Group, IntegrityAlgorithm, PrfAlgorithm};
 use holdfast_ike::{Identity, IkeEncryption};
@@ -14,7 +14,7 @@ use holdfast_ipsec::AddressRange;
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
-const KNOWN: Known = Known {
+const SUPPORTED: SupportedAlgorithms = SupportedAlgorithms {
     encryption: &[
         (GCM_256, "GCMAES256"),
         (GCM_128, "GCMAES128"),
@@ -63,8 +63,8 @@ fn check(access: &Access) -> Result<(), Unusable> {
             "issue a certificate with that DNS subjectAltName, even if it is an IP address",
         ));
     }
-    let is_for_subjects = matches!(access.who, None | Some(Identity::Distinguished(_)));
-    if access.way == Way::Certificate && !is_for_subjects {
+    let is_for_subjects = matches!(access.user_identity, None | Some(Identity::Distinguished(_)));
+    if access.method == AuthMethod::Certificate && !is_for_subjects {
         return Err(Unusable::new(
             "Windows sends the full subject of its certificate as its identity, but the \
              connection's remote_id or --user is not a certificate subject (distinguished name)",
@@ -77,10 +77,11 @@ fn check(access: &Access) -> Result<(), Unusable> {
 /// Returns the PowerShell script.
 pub(super) fn script(access: &Access) -> Result<Zeroizing<String>, Unusable> {
     check(access)?;
-    let told = KNOWN.shared_with(&access.connection)?;
-    let method = if access.way == Way::Certificate { "MachineCertificate" } else { "Eap" };
+    let selected = SUPPORTED.shared_with(&access.connection)?;
+    let method =
+        if access.method == AuthMethod::Certificate { "MachineCertificate" } else { "Eap" };
     let is_split = !access.is_for_everything();
-    let mut text = by_hand(access, is_split);
+    let mut text = manual_steps(access, is_split);
     let _infallible = write!(
         text,
         "#Requires -RunAsAdministrator\n$ErrorActionPreference = 'Stop'\n$name = {}\n$server = {}\n",
@@ -102,25 +103,26 @@ Set-VpnConnectionIPsecConfiguration -AllUserConnection -ConnectionName $name -Fo
   -CipherTransformConstants {} -AuthenticationTransformConstants {} -PfsGroup {}
 ",
         if is_split { " -SplitTunneling" } else { "" },
-        match access.way {
-            Way::Password => " -RememberCredential",
-            Way::Tls => EAP_TLS,
+        match access.method {
+            AuthMethod::Password => " -RememberCredential",
+            AuthMethod::Tls => EAP_TLS,
             _ => "",
         },
-        told.encryption,
-        told.hash,
-        told.group,
-        told.esp[0],
-        told.esp[1],
-        group_of_rekeys(told.rekey_group),
+        selected.encryption,
+        selected.hash,
+        selected.group,
+        selected.esp[0],
+        selected.esp[1],
+        pfs_group(selected.rekey_group),
     );
     routes(access, &mut text);
     Ok(Zeroizing::new(text))
 }
 
 /// Returns the script's header comment, with the steps for a manual setup.
-fn by_hand(access: &Access, is_split: bool) -> String {
-    let sign_in = if access.is_certified() { "Certificate" } else { "User name and password" };
+fn manual_steps(access: &Access, is_split: bool) -> String {
+    let sign_in =
+        if access.user_has_certificate() { "Certificate" } else { "User name and password" };
     let mut text = "\
 # Adds a VPN connection for all users of this computer. Run in PowerShell as an administrator:
 #   powershell -ExecutionPolicy Bypass -File THIS-FILE
@@ -136,13 +138,13 @@ fn by_hand(access: &Access, is_split: bool) -> String {
                 .to_owned(),
         );
     }
-    if access.way == Way::Certificate {
+    if access.method == AuthMethod::Certificate {
         steps.push(
             "Import this computer's certificate and private key into the Local Machine store."
                 .to_owned(),
         );
     }
-    if access.way == Way::Tls {
+    if access.method == AuthMethod::Tls {
         steps.push(
             "As the user, import the user's certificate and private key into the Current User store."
                 .to_owned(),
@@ -192,7 +194,7 @@ fn authorities(access: &Access, text: &mut String) {
     }
 }
 
-const fn group_of_rekeys(group: Option<Group>) -> &'static str {
+const fn pfs_group(group: Option<Group>) -> &'static str {
     match group {
         Some(Group::Ecp256) => "ECP256",
         Some(Group::Ecp384) => "ECP384",
