@@ -9,6 +9,7 @@ use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 /// The layer of each package in the workspace.
 const LAYERS: &[(&str, u32)] = &[
@@ -56,17 +57,17 @@ fn workspace_packages() -> Vec<Package> {
 
 #[test]
 fn crates_depend_only_on_lower_layers() {
-    let floors: BTreeMap<&str, u32> = LAYERS.iter().copied().collect();
+    let layers: BTreeMap<&str, u32> = LAYERS.iter().copied().collect();
     let mut upward = Vec::new();
     for package in workspace_packages() {
-        let Some(own) = floors.get(package.name.as_str()) else {
+        let Some(own) = layers.get(package.name.as_str()) else {
             panic!(
-                "package {} has no floor: add it to FLOORS and to docs/develop.md",
+                "package {} has no layer: add it to LAYERS and to docs/develop.md",
                 package.name
             );
         };
         for dependency in &package.dependencies {
-            let Some(below) = floors.get(dependency.name.as_str()) else { continue };
+            let Some(below) = layers.get(dependency.name.as_str()) else { continue };
             let test_only = dependency.kind == DependencyKind::Development;
             let goes_down = below < own || (test_only && below <= own);
             if !goes_down {
@@ -84,11 +85,39 @@ fn confined_third_party_crates_have_only_one_dependent() {
             for (name, home) in CONFINED {
                 assert!(
                     dependency.name != *name || package.name.as_str() == *home,
-                    "{} names {name}, which belongs to {home} alone",
+                    "{} depends on {name}, which only {home} may use",
                     package.name
                 );
             }
         }
+    }
+}
+
+#[test]
+fn no_library_crate_depends_on_dpdk() {
+    let allowed = ["holdfast", "holdfast-dpdk-wrap", "holdfast-features"];
+    for package in workspace_packages().iter().filter(|it| !allowed.contains(&it.name.as_str())) {
+        let uses_dpdk = package.dependencies.iter().any(|it| {
+            it.kind != DependencyKind::Development
+                && ["holdfast-dpdk-wrap", "holdfast-dpdk-sys"].contains(&it.name.as_str())
+        });
+        assert!(!uses_dpdk, "{} depends on DPDK: use holdfast-dpdk-types", package.name);
+    }
+}
+
+/// The CLI must run on an operator's laptop, and the agent on a target, neither of which has DPDK.
+#[test]
+fn only_the_daemon_needs_the_dpdk_libraries() {
+    for (program, needs_dpdk) in [
+        (env!("CARGO_BIN_EXE_holdfastd"), true),
+        (env!("CARGO_BIN_EXE_holdfast"), false),
+        (env!("CARGO_BIN_EXE_holdfast-target"), false),
+    ] {
+        let output = Command::new("readelf").args(["--dynamic", program]).output();
+        let output = output.expect("readelf from binutils runs");
+        let section = String::from_utf8_lossy(&output.stdout);
+        assert!(section.contains("[libc.so"), "{program} has no dynamic section: {output:?}");
+        assert_eq!(section.contains("[librte_"), needs_dpdk, "{program}: {section}");
     }
 }
 
@@ -98,7 +127,7 @@ fn confined_third_party_crates_have_only_one_dependent() {
 #[test]
 fn shipped_binaries_are_built_without_the_testing_feature() {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let tree = std::process::Command::new(cargo)
+    let tree = Command::new(cargo)
         .args(["tree", "--locked", "--offline", "--package", "holdfast"])
         .args(["--edges", "normal,build", "--prefix", "none", "--format", "{p}|{f}"])
         .output()
@@ -121,7 +150,7 @@ fn single_crate_test_builds_use_the_same_features_as_the_workspace() {
         let differ: Vec<&String> = alone.difference(&all).collect();
         assert!(
             differ.is_empty(),
-            "{name}: add to crates/features/Cargo.toml what gives {differ:#?}"
+            "{name} alone has other features; add dependencies to crates/features/Cargo.toml that unify {differ:#?}"
         );
     }
 }
@@ -129,7 +158,7 @@ fn single_crate_test_builds_use_the_same_features_as_the_workspace() {
 /// Returns each crate that the tests of `packages` are built with, and its features.
 fn features_in_tests(packages: &[&str]) -> BTreeSet<String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let tree = std::process::Command::new(cargo)
+    let tree = Command::new(cargo)
         .args(["tree", "--locked", "--offline", "--prefix", "none", "--format", "{p}|{f}"])
         .args(packages)
         .output()
@@ -174,6 +203,9 @@ fn parts_of_the_appliance_import_only_shared_parts() {
         let code = product_code(&appliance.join(part));
         assert!(code.contains("crate::"), "no code of {part} was found");
         assert!(!code.contains("crate::{"), "{part}: write one `use` for each top-level module");
+        let uses_dpdk =
+            ["holdfast_dpdk_wrap", "holdfast_dpdk_sys"].iter().any(|it| code.contains(it));
+        assert_eq!(uses_dpdk, *part == "daemon", "{part}: only the daemon may use DPDK");
         for other in declared.iter().filter(|other| *other != part && !allowed.contains(other)) {
             assert!(!code.contains(&format!("crate::{other}")), "{part} imports {other}");
         }

@@ -150,7 +150,7 @@ const AT_START_AND_END: &[(&str, &str)] = &[
 fn controller_thread_uses_no_blocking_calls() {
     let mut files = Vec::new();
     for place in CONTROLLER_SOURCES.iter().map(|place| root().join(place)) {
-        assert!(place.exists(), "{} is gone: take it off the list", place.display());
+        assert!(place.exists(), "{} does not exist: remove it from the list", place.display());
         if place.is_dir() {
             rust_files(&place, &mut files);
             files.push(place.with_extension("rs"));
@@ -186,17 +186,21 @@ fn each_invariant_is_enforced_in_one_module() {
     let is_test = |file: &Path| {
         file.with_extension("").iter().any(|part| part == "tests" || part == "testing")
     };
-    for (word, room) in INVARIANTS {
+    for (word, module) in INVARIANTS {
         let named = files.iter().filter(|file| !is_test(file)).filter(|file| {
             let text = fs::read_to_string(file).expect("a source file is readable");
             shipped(&text).contains(word)
         });
         let places: Vec<&PathBuf> = named.collect();
-        assert!(!places.is_empty(), "nothing names {word} any more");
+        assert!(!places.is_empty(), "{word} is no longer used: update INVARIANTS");
         for place in places {
             let is_there =
-                place.strip_prefix(&member).is_ok_and(|place| is_within(place, Path::new(room)));
-            assert!(is_there, "{} names {word}, which belongs into {room}", place.display());
+                place.strip_prefix(&member).is_ok_and(|place| is_within(place, Path::new(module)));
+            assert!(
+                is_there,
+                "{} uses {word}, which only the module {module} may use",
+                place.display()
+            );
         }
     }
 }
@@ -222,8 +226,9 @@ const COMPONENTS: &[(&str, &str, &str)] = &[
 fn open_fields(file: &str, name: &str) -> Vec<String> {
     let path = root().join("crates/member/src").join(file);
     let text = fs::read_to_string(path).expect("a source file is readable");
-    let (_, rest) = text.split_once(&format!(" struct {name} {{\n")).expect("the struct is there");
-    let (fields, _) = rest.split_once("\n}").expect("a struct ends");
+    let (_, rest) =
+        text.split_once(&format!(" struct {name} {{\n")).expect("the file defines the struct");
+    let (fields, _) = rest.split_once("\n}").expect("the struct has a closing brace");
     let fields = fields.lines().map(str::trim).filter(|line| line.starts_with("pub"));
     let names = fields.filter_map(|line| line.split_once(": ")?.0.split(' ').next_back());
     names.map(str::to_owned).collect()
@@ -264,8 +269,12 @@ fn unsafe_lives_in_the_dpdk_crates_and_one_module_of_crypto_only() {
         assert!(denies || !text.contains("unsafe"), "{} has unsafe code", file.display());
         assert!(!text.contains("allow(unsafe_code"), "{} allows unsafe code", file.display());
     }
-    let shell = fs::read_to_string(root().join("appliance/lib.rs")).expect("the shell's lib.rs");
-    assert!(shell.contains("#![forbid(unsafe_code)]") || shell.contains("#![deny(unsafe_code)]"));
+    let appliance =
+        fs::read_to_string(root().join("appliance/lib.rs")).expect("lib.rs is readable");
+    assert!(
+        appliance.contains("#![forbid(unsafe_code)]")
+            || appliance.contains("#![deny(unsafe_code)]")
+    );
 }
 
 /// The only places with unsafe code. Each explains in its first lines why it needs unsafe code.
@@ -283,7 +292,7 @@ fn no_other_file_has_unsafe_code() {
         [" {", " fn", " impl", " trait", " extern", "("].map(|next| format!("unsafe{next}"));
     let places: Vec<PathBuf> = UNSAFE_PLACES.iter().map(|place| root().join(place)).collect();
     for place in &places {
-        assert!(place.exists(), "{} is gone: take it off the list", place.display());
+        assert!(place.exists(), "{} does not exist: remove it from the list", place.display());
     }
     for file in all_rust_files() {
         let text = fs::read_to_string(&file).expect("a source file is readable");
@@ -295,7 +304,7 @@ fn no_other_file_has_unsafe_code() {
 
 #[test]
 fn modules_are_named_after_their_directory_and_not_mod_rs() {
-    // Directories that several test or benchmark programs include are no modules of one parent.
+    // Directories that several test or benchmark programs include are not modules of one parent.
     let is_shared =
         |file: &Path| ["tests", "perf"].iter().any(|it| file.starts_with(root().join(it)));
     for file in all_rust_files() {

@@ -3,8 +3,8 @@
 
 use super::PkiError;
 use crate::config::conversion_remedy;
-use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
 use crate::config::encoding::to_utf8;
+use crate::config::files::{self, CERTIFICATE_BYTES_MAX, SECRET_BYTES_MAX};
 use holdfast_pki::{Wanted, plain_pem};
 use std::path::Path;
 use zeroize::Zeroizing;

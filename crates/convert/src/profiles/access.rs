@@ -9,7 +9,7 @@ use holdfast_crypto::SecretBytes;
 use holdfast_ike::{Connection, Identity, LocalAuth, RemoteAuth};
 use holdfast_ipsec::AddressRange;
 use holdfast_packet::udp::PORT_NAT_TRAVERSAL;
-use holdfast_pki::{Shown, Name, to_pem};
+use holdfast_pki::{Name, Shown, to_pem};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use toml::{Table, Value};
@@ -143,8 +143,7 @@ impl Access {
 
     /// Returns the CA certificates that clients must trust, in DER.
     pub(super) fn anchors(&self) -> impl Iterator<Item = &[u8]> {
-        let all: BTreeSet<&[u8]> =
-            self.shown.iter().filter_map(Shown::anchor).collect();
+        let all: BTreeSet<&[u8]> = self.shown.iter().filter_map(Shown::anchor).collect();
         all.into_iter()
     }
 
@@ -276,8 +275,7 @@ fn shown(settings: &SettingMap, auth: LocalAuth) -> Result<Vec<Shown>, Unusable>
     let authorities = texts(settings, "authority", "certificate");
     let authorities: Vec<&[u8]> = authorities.iter().map(String::as_bytes).collect();
     let certificates = texts(settings, "credential", "certificate");
-    let all =
-        certificates.iter().map(|text| Shown::new(text.as_bytes(), &authorities));
+    let all = certificates.iter().map(|text| Shown::new(text.as_bytes(), &authorities));
     all.collect::<Result<_, _>>().map_err(|fault| {
         Unusable::new(
             format!("a certificate of a [[credential]] cannot be used: {fault}"),
@@ -321,11 +319,10 @@ fn server(
     let is_borne = |identity: &&Identity| shown.iter().any(|it| has_identity(it, identity));
     let is_name = |identity: &&Identity| matches!(identity, Identity::Fqdn(_));
     // Skip wildcard names, because no client can request one.
-    let of_certificates =
-        shown.iter().flat_map(Shown::names).find_map(|name| match name {
-            Name::Dns(name) if !name.contains('*') => Some(Identity::Fqdn(name.clone())),
-            _ => None,
-        });
+    let of_certificates = shown.iter().flat_map(Shown::names).find_map(|name| match name {
+        Name::Dns(name) if !name.contains('*') => Some(Identity::Fqdn(name.clone())),
+        _ => None,
+    });
     let borne = || own.iter().copied().filter(is_borne);
     let identity = wished_identity.as_ref().filter(is_borne).or_else(|| borne().find(is_name));
     let identity = identity.or(of_certificates.as_ref()).or_else(|| borne().next());
