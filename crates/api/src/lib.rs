@@ -45,24 +45,29 @@
 
 mod capture;
 mod client;
+mod cluster;
 mod dials;
 mod events;
 mod explain;
+mod flows;
 mod frame;
 mod messages;
 mod names;
-mod readiness;
 mod refusals;
 mod sas;
 mod services;
 mod settings;
+mod status;
 mod store;
+mod targets;
 
 pub use capture::*;
 pub use client::*;
+pub use cluster::*;
 pub use dials::*;
 pub use events::*;
 pub use explain::*;
+pub use flows::*;
 pub use frame::*;
 pub use messages::*;
 pub use names::Named;
@@ -70,4 +75,6 @@ pub use refusals::*;
 pub use sas::*;
 pub use services::*;
 pub use settings::*;
+pub use status::*;
 pub use store::*;
+pub use targets::*;

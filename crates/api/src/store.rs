@@ -1,7 +1,7 @@
 //! Messages that list the SA records in the replicated store, and the owner of each record. They
 //! never contain keys.
 
-use crate::messages::{Ownership, Refusal};
+use crate::cluster::{Ownership, Refusal};
 use crate::names::{Named, by_name, ike_spi, spi};
 use prost::{Enumeration, Message};
 use serde::Serialize;

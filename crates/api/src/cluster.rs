@@ -1,0 +1,228 @@
+//! Messages that describe the cluster and its members.
+
+use crate::Problem;
+use crate::names::{Named, by_name};
+use prost::{Enumeration, Message};
+use serde::Serialize;
+
+/// A request for [`ClusterStatus`].
+#[derive(Clone, PartialEq, Message)]
+pub struct ClusterStatusRequest {}
+
+/// The cluster as one member sees it.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct ClusterStatus {
+    /// The ID of the responding member.
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    /// The responding member's boot counter.
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+    /// The Raft term.
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+    /// The ID of the current term's Raft leader.
+    #[prost(uint64, optional, tag = "4")]
+    pub leader: Option<u64>,
+    /// The highest log index that the responding member knows to be committed.
+    #[prost(uint64, tag = "5")]
+    pub commit_index: u64,
+    /// The highest log index that the responding member has applied.
+    #[prost(uint64, tag = "6")]
+    pub applied_index: u64,
+    /// All members.
+    #[prost(message, repeated, tag = "7")]
+    pub members: Vec<MemberInfo>,
+    /// The current owner (active node).
+    #[prost(message, optional, tag = "8")]
+    pub owner: Option<Ownership>,
+    /// A hash of the replicated state. Members with the same applied index must have the same hash.
+    #[prost(string, tag = "9")]
+    pub state_hash: String,
+    /// The refused connections between members, by reason.
+    #[prost(message, repeated, tag = "10")]
+    pub refusals: Vec<Refusal>,
+    /// The cluster's feature level, which every member can read and write.
+    #[prost(uint32, tag = "50")]
+    pub level: u32,
+    /// The progress of the current membership change; empty if there is none.
+    #[prost(string, tag = "51")]
+    pub change: String,
+    /// The IDs of removed members, which cannot be reused.
+    #[prost(uint64, repeated, tag = "52")]
+    pub retired: Vec<u64>,
+    /// The number of times that the cluster was rebuilt from a single surviving member.
+    #[prost(uint64, tag = "53")]
+    pub generation: u64,
+    /// The failback policy, which decides when a preferred member gets the common address back:
+    /// `never`, `idle` or `now`.
+    #[prost(string, tag = "20")]
+    pub takeback: String,
+    /// The time for which a member must have been healthy before a failback to it, in milliseconds.
+    #[prost(uint64, tag = "21")]
+    pub hold_down_ms: u64,
+    /// The member IDs in order of preference for ownership, most preferred first.
+    #[prost(uint64, repeated, tag = "22")]
+    pub preference: Vec<u64>,
+    /// The number of other members that could take over immediately. Only the leader reports it.
+    #[prost(uint32, optional, tag = "23")]
+    pub successors_ready: Option<u32>,
+    /// The number of days until the first CA certificate that this member trusts expires; negative
+    /// if one has expired.
+    #[prost(int64, optional, tag = "64")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub authority_days: Option<i64>,
+    /// The members and targets whose certificates were not issued by this member's newest CA. They
+    /// will be locked out once only that CA is trusted.
+    #[prost(string, repeated, tag = "65")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub of_former_authority: Vec<String>,
+    /// The feature level that [`Finalize`](crate::Finalize) would activate, if an upgrade is pending.
+    #[prost(uint32, optional, tag = "160")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub level_held_back: Option<u32>,
+    /// The features that `level_held_back` would enable.
+    #[prost(string, repeated, tag = "161")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub held_back: Vec<String>,
+}
+
+/// The state of one member, as seen by the responding member.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct MemberInfo {
+    /// The member's ID.
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    /// The member's replication address.
+    #[prost(string, tag = "2")]
+    pub address: String,
+    /// The member's [`Role`].
+    #[prost(enumeration = "Role", tag = "3")]
+    #[serde(serialize_with = "by_name::<Role, _>")]
+    pub role: i32,
+    /// Whether this is the responding member.
+    #[prost(bool, tag = "4")]
+    pub this: bool,
+    /// The highest index up to which the member's log is known to match the leader's. Only the
+    /// leader reports it.
+    #[prost(uint64, optional, tag = "5")]
+    pub matched_index: Option<u64>,
+    /// Whether the connections to the member are established.
+    #[prost(bool, tag = "6")]
+    pub connected: bool,
+    /// The member's own report of whether it can serve traffic: `fit`, or the reason why it cannot.
+    /// Empty if no report has arrived recently.
+    #[prost(string, tag = "20")]
+    pub fitness: String,
+    /// Whether the member is a witness, which votes but never becomes the owner.
+    #[prost(bool, tag = "50")]
+    pub witness: bool,
+    /// The release that the member runs; empty until the responding member has heard from it.
+    #[prost(string, tag = "51")]
+    pub release: String,
+    /// The feature level that the member's release supports; 0 until the responding member has
+    /// heard from it.
+    #[prost(uint32, tag = "52")]
+    pub level: u32,
+    /// The membership state: "voter", "learner" or "leaving".
+    #[prost(string, tag = "53")]
+    pub standing: String,
+    /// The typical round-trip time from the responding member, in microseconds; `None` while there
+    /// are no replies.
+    #[prost(uint64, optional, tag = "60")]
+    pub round_trip_us: Option<u64>,
+    /// The number of days until the member's certificate expires; negative if it has expired. Known
+    /// only for connected members.
+    #[prost(int64, optional, tag = "64")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_days: Option<i64>,
+    /// The failed links to the member, numbered from 1, if it has two links. The other link carries
+    /// the traffic.
+    #[prost(uint32, repeated, tag = "65")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub missing_ways: Vec<u32>,
+    /// The number of Child SAs that the member must still prepare before it can take over; `None`
+    /// if there are none.
+    #[prost(uint64, optional, tag = "66")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unready_sas: Option<u64>,
+    /// The destinations that have never answered this member's health probes: a whole network
+    /// (`outside`, `inside`), or only the hosts on a network (`gateway`, `targets`).
+    #[prost(string, repeated, tag = "67")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unverified: Vec<String>,
+    /// Whether the member's guardian (crash monitor) is connected to the responding member; `None`
+    /// if the responding member cannot know.
+    #[prost(bool, optional, tag = "150")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub guardian_connected: Option<bool>,
+    /// The reason why the member's guardian (crash monitor) would not report a crash. Only the
+    /// member itself knows this.
+    #[prost(message, optional, tag = "151")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub guardian_problem: Option<Problem>,
+}
+
+/// The role of a member in its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
+#[repr(i32)]
+pub enum Role {
+    /// The member takes over if the owner fails.
+    Standby = 0,
+    /// The member is the active node: it serves the common address (cluster VIP).
+    Owner = 1,
+    /// The member is requesting votes, or is the Raft leader but not the owner yet.
+    Candidate = 2,
+    /// The member does not respond.
+    Unreachable = 3,
+    /// The member has just started, and waits for the longest possible ownership lease to expire
+    /// before it votes.
+    Quarantined = 4,
+    /// The member votes but never becomes the owner.
+    Witness = 50,
+}
+
+impl Named for Role {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Standby => "standby",
+            Self::Owner => "owner",
+            Self::Candidate => "candidate",
+            Self::Unreachable => "unreachable",
+            Self::Quarantined => "quarantined",
+            Self::Witness => "witness",
+        }
+    }
+}
+
+/// A period during which one member owns the common address (cluster VIP).
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct Ownership {
+    /// The owner's member ID.
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    /// The owner's boot counter.
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+    /// The Raft term in which the owner acquired the address.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// The time at which the responding member saw the ownership begin, in Unix milliseconds.
+    #[prost(uint64, tag = "4")]
+    pub since_unix_ms: u64,
+}
+
+/// A counter of refusals with one reason, such as refused connections between members.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct Refusal {
+    /// The name of the reason.
+    #[prost(string, tag = "1")]
+    pub reason: String,
+    /// The number of refusals since the daemon started.
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    /// The suggested fix, if the reason does not make it obvious.
+    #[prost(string, tag = "3")]
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub next_action: String,
+}

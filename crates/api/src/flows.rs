@@ -1,0 +1,72 @@
+//! Messages that list the flows and their targets.
+
+use prost::Message;
+use serde::Serialize;
+
+/// A request for one page of a [`FlowList`]. Each page contains the request for the next page.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct FlowListRequest {
+    /// The maximum number of flows on all pages together; 0 for no limit.
+    #[prost(uint64, tag = "1")]
+    pub limit: u64,
+    /// The index of the first worker whose flows are listed.
+    #[prost(uint32, tag = "2")]
+    pub worker: u32,
+    /// The position in that worker's flow table at which the page starts.
+    #[prost(uint32, tag = "3")]
+    pub place: u32,
+    /// The number of flows on the previous pages.
+    #[prost(uint64, tag = "4")]
+    pub listed: u64,
+}
+
+/// A page of the flows of this member.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct FlowList {
+    /// The flows.
+    #[prost(message, repeated, tag = "1")]
+    pub flows: Vec<Flow>,
+    /// Whether there are more flows.
+    #[prost(bool, tag = "2")]
+    pub truncated: bool,
+    /// The workers that did not respond in time. Some or all of their flows are missing from the
+    /// list.
+    #[prost(uint32, repeated, tag = "3")]
+    pub silent_workers: Vec<u32>,
+    /// The request for the next page, if there are more flows and the limit has not been reached.
+    #[prost(message, optional, tag = "4")]
+    #[serde(skip)]
+    pub next: Option<FlowListRequest>,
+    /// The total number of flows. Set only on the last page, and never by members running older
+    /// releases.
+    #[prost(uint64, optional, tag = "5")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flows_total: Option<u64>,
+}
+
+/// A flow and its target.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct Flow {
+    /// "tcp", "udp", "icmp" or the protocol's number.
+    #[prost(string, tag = "1")]
+    pub protocol: String,
+    /// Source address and port inside the tunnel.
+    #[prost(string, tag = "2")]
+    pub source: String,
+    /// Destination address and port inside the tunnel.
+    #[prost(string, tag = "3")]
+    pub destination: String,
+    /// Name of the target.
+    #[prost(string, tag = "4")]
+    pub target: String,
+    /// The time since the last packet, in milliseconds.
+    #[prost(uint64, tag = "5")]
+    pub idle_ms: u64,
+    /// The index of the worker that handles the flow.
+    #[prost(uint32, tag = "6")]
+    pub worker: u32,
+    /// "local" if the target is on the member's own host, so that the flow never uses the inside
+    /// network; otherwise "distributed".
+    #[prost(string, tag = "60")]
+    pub way: String,
+}

@@ -1,0 +1,168 @@
+//! Messages that describe a member's health and its dropped packets.
+
+use crate::names::{Named, by_name};
+use crate::{ChildSa, ClusterStatus, Role, Target};
+use prost::{Enumeration, Message};
+use serde::Serialize;
+
+/// A request for [`Status`].
+#[derive(Clone, PartialEq, Message)]
+pub struct StatusRequest {}
+
+/// A summary of the state of a member and its cluster.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct Status {
+    /// Version of the daemon.
+    #[prost(string, tag = "1")]
+    pub version: String,
+    /// The member's overall [`Health`].
+    #[prost(enumeration = "Health", tag = "2")]
+    #[serde(serialize_with = "by_name::<Health, _>")]
+    pub health: i32,
+    /// The current problems, most urgent first.
+    #[prost(message, repeated, tag = "3")]
+    pub problems: Vec<Problem>,
+    /// The common address (cluster VIP).
+    #[prost(string, tag = "4")]
+    pub common_address: String,
+    /// The gateway's address on the inside network.
+    #[prost(string, tag = "5")]
+    pub inside_address: String,
+    /// The [`Role`] of the responding member.
+    #[prost(enumeration = "Role", tag = "6")]
+    #[serde(serialize_with = "by_name::<Role, _>")]
+    pub role: i32,
+    /// The remaining time of this member's ownership lease, in microseconds; 0 if it has no lease.
+    #[prost(uint64, tag = "7")]
+    pub lease_left_us: u64,
+    /// This member's view of the cluster.
+    #[prost(message, optional, tag = "8")]
+    pub cluster: Option<ClusterStatus>,
+    /// Number of IKE SAs.
+    #[prost(uint32, tag = "9")]
+    pub ike_sas: u32,
+    /// The Child SAs, a few hundred at most.
+    #[prost(message, repeated, tag = "10")]
+    pub child_sas: Vec<ChildSa>,
+    /// All targets.
+    #[prost(message, repeated, tag = "11")]
+    pub targets: Vec<Target>,
+    /// The drop reasons with a non-zero count: first losses at the ports, then drops by workers.
+    /// Each group is sorted by count, highest first.
+    #[prost(message, repeated, tag = "12")]
+    pub drops: Vec<DropReason>,
+    /// The member's current time, in Unix milliseconds.
+    #[prost(uint64, tag = "13")]
+    pub now_unix_ms: u64,
+    /// The time at which the daemon started, in Unix milliseconds.
+    #[prost(uint64, tag = "14")]
+    pub started_unix_ms: u64,
+    /// Whether the outside port has link.
+    #[prost(bool, tag = "15")]
+    pub outside_up: bool,
+    /// Whether the inside port has link.
+    #[prost(bool, tag = "16")]
+    pub inside_up: bool,
+    /// The AES-GCM implementation in use, named as in the `[dpdk] aead` option.
+    #[prost(string, tag = "17")]
+    pub aead: String,
+    /// Number of Child SAs.
+    #[prost(uint64, tag = "60")]
+    pub child_sas_total: u64,
+    /// The number of Child SAs that are ready for a failover.
+    #[prost(uint64, tag = "61")]
+    pub child_sas_ready: u64,
+    /// The number of times that the replicated log was written and synced to disk since the daemon
+    /// started.
+    #[prost(uint64, tag = "150")]
+    pub disk_writes: u64,
+    /// The total duration of the `disk_writes`, in microseconds.
+    #[prost(uint64, tag = "151")]
+    pub disk_writes_us: u64,
+    /// The free space on the disk that holds the replicated log, in bytes.
+    #[prost(uint64, tag = "152")]
+    pub disk_free_bytes: u64,
+    /// The number of log entries committed since the daemon started.
+    #[prost(uint64, tag = "153")]
+    pub commits: u64,
+    /// The total commit latency of the `commits`, in microseconds. It is measured from when this
+    /// member received each entry or, on the leader, from when the entry was proposed.
+    #[prost(uint64, tag = "154")]
+    pub commits_us: u64,
+    /// The additional common addresses (cluster VIPs).
+    #[prost(string, repeated, tag = "155")]
+    pub further_common_addresses: Vec<String>,
+}
+
+impl Status {
+    /// Returns whether this member is the owner, or a standby that could take over immediately.
+    /// External load balancers use this check, and so does the appliance after an upgrade.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        let members = self.cluster.iter().flat_map(|cluster| &cluster.members);
+        let own = members.into_iter().find(|member| member.this);
+        self.role == i32::from(Role::Owner)
+            || self.role == i32::from(Role::Standby)
+                && self.child_sas_ready == self.child_sas_total
+                && own.is_some_and(|own| own.fitness == "fit")
+    }
+}
+
+/// The overall health of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
+#[repr(i32)]
+pub enum Health {
+    /// No action is needed.
+    Ok = 0,
+    /// The cluster works, but might not survive another failure.
+    Degraded = 1,
+    /// No member serves the common address (cluster VIP).
+    Failed = 2,
+}
+
+impl Named for Health {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Degraded => "degraded",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+/// A problem and its suggested fix.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct Problem {
+    /// A description of the problem.
+    #[prost(string, tag = "1")]
+    pub what: String,
+    /// The suggested fix.
+    #[prost(string, tag = "2")]
+    pub next_action: String,
+}
+
+/// A request for [`DropReasons`].
+#[derive(Clone, PartialEq, Message)]
+pub struct DropReasonsRequest {}
+
+/// All drop reasons, including losses at the network ports and reasons whose count is zero.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct DropReasons {
+    /// The reasons.
+    #[prost(message, repeated, tag = "1")]
+    pub reasons: Vec<DropReason>,
+}
+
+/// A reason for dropping packets, and its counter.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+pub struct DropReason {
+    /// The name of the reason.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The number of packets dropped for this reason.
+    #[prost(uint64, tag = "2")]
+    pub packets: u64,
+    /// A one-sentence explanation of the reason.
+    #[prost(string, tag = "3")]
+    pub description: String,
+}
