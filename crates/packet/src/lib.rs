@@ -53,6 +53,8 @@ mod port;
 pub mod port_translation;
 pub mod probe;
 pub mod tcp;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod time;
 pub mod udp;
 pub mod vlan;

@@ -12,10 +12,9 @@ mod connections;
 mod disk;
 mod machines;
 mod network;
-mod prng;
 
 pub use conditions::Conditions;
 pub use connections::ConnectionConditions;
 pub use disk::Disk;
+pub use holdfast_packet::testing::Prng;
 pub use network::{Network, WAL_KEY};
-pub use prng::Prng;

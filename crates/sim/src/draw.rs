@@ -1,9 +1,10 @@
 //! Generates random faults at random times, some of them close together.
 
 use crate::plan::{Action, Fault, SAFETY_MS};
-use crate::world::{DiskHealth, Network, Random, Weather};
+use crate::world::{DiskHealth, Network, Weather};
 use holdfast_cluster::MemberId;
 use holdfast_packet::Side;
+use holdfast_packet::testing::Prng;
 
 /// The number of faults in a plan is large enough for faults to overlap and small enough to reduce
 /// by hand.
@@ -15,7 +16,7 @@ const FAULT_MS_MAX: u64 = 350;
 
 /// A generator of random faults.
 pub(crate) struct FaultGenerator {
-    pub(crate) random: Random,
+    pub(crate) random: Prng,
     pub(crate) members: u64,
     pub(crate) peers: u64,
     /// The time at which random faults may begin. If it is not 0, the owner of the undisturbed

@@ -8,10 +8,11 @@ mod access;
 mod moments;
 mod partial;
 
-use crate::world::{Peer, Random, Setup, Violation, World};
+use crate::world::{Peer, Setup, Violation, World};
 pub use access::AccessChange;
 use holdfast_cluster::MemberId;
 use holdfast_ike::TakeoverPolicy;
+use holdfast_packet::testing::Prng;
 pub use partial::PartialFailure;
 
 /// The timeout for any step of a drill.
@@ -46,7 +47,7 @@ pub enum Drill {
 impl Drill {
     /// Returns the drill of a seed, if it has one.
     pub(crate) fn of_seed(seed: u64) -> Option<Self> {
-        let mut random = Random::new(seed ^ 0x6472_696c_6c73_2121);
+        let mut random = Prng::new(seed ^ 0x6472_696c_6c73_2121);
         Some(match random.below(20) {
             0..=4 => Self::Partial(PartialFailure::draw(&mut random)),
             5 => Self::SplitWhileJoint,
@@ -84,7 +85,7 @@ impl Drill {
         let Ok(mut world) = World::new(setup) else {
             return (vec![format!("{self:?}: the world cannot begin")], None);
         };
-        let random = &mut Random::new(seed ^ 0x6d6f_6d65_6e74_7321);
+        let random = &mut Prng::new(seed ^ 0x6d6f_6d65_6e74_7321);
         let outcome = match self {
             Self::Partial(failure) => failure.run(&mut world, random),
             Self::SplitWhileJoint => moments::split_while_joint(&mut world, random),
@@ -104,7 +105,7 @@ impl Drill {
     }
 }
 
-fn pick<T: Copy, const N: usize>(random: &mut Random, first: T, more: [T; N]) -> T {
+fn pick<T: Copy, const N: usize>(random: &mut Prng, first: T, more: [T; N]) -> T {
     more.get(random.below(N as u64 + 1) as usize).copied().unwrap_or(first)
 }
 

@@ -6,11 +6,12 @@ use crate::configure::Change;
 use crate::draw::FaultGenerator;
 use crate::drill::Drill;
 use crate::series::series;
-use crate::world::{DiskHealth, Login, Network, Random, Setup, Weather};
+use crate::world::{DiskHealth, Login, Network, Setup, Weather};
 use holdfast_cluster::MemberId;
 use holdfast_ike::{SyncSupport, TakeoverPolicy};
 use holdfast_member::{SuccessionPolicy, Takeback};
 use holdfast_packet::Side;
+use holdfast_packet::testing::Prng;
 use holdfast_replica::Timing;
 use std::fmt;
 
@@ -195,9 +196,9 @@ impl Plan {
     /// Generates the plan for `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let mut random = Random::new(seed ^ 0x686f_6c64_6661_7374);
+        let mut random = Prng::new(seed ^ 0x686f_6c64_6661_7374);
         let mut setup = plan_logins(setup(seed, &mut random));
-        setup.guardians = Random::new(seed ^ GUARDIANS).chance(300);
+        setup.guardians = Prng::new(seed ^ GUARDIANS).chance(300);
         let interval_us = 2_000 << random.below(4);
         let start_us = if random.chance(300) { CALM_US } else { 0 };
         let mut draw = FaultGenerator {
@@ -259,7 +260,7 @@ impl Plan {
     }
 }
 
-fn setup(seed: u64, random: &mut Random) -> Setup {
+fn setup(seed: u64, random: &mut Prng) -> Setup {
     let members = match random.below(10) {
         0 => 5,
         1 => 2,
@@ -296,7 +297,7 @@ fn setup(seed: u64, random: &mut Random) -> Setup {
         ..Setup::default()
     };
     let (ipv6, outside_v6) = plan_ipv6(seed);
-    let mut random = Random::new(seed ^ 0x6265_6869_6e64_4e41);
+    let mut random = Prng::new(seed ^ 0x6265_6869_6e64_4e41);
     let nat = random.chance(200);
     let per_worker = setup.workers > 1;
     let setup = Setup { ipv6, outside_v6, per_worker, nat, ..setup };
@@ -309,7 +310,7 @@ fn setup(seed: u64, random: &mut Random) -> Setup {
 
 /// Adds certificate and password logins to one plan in four.
 fn plan_logins(setup: Setup) -> Setup {
-    let mut random = Random::new(setup.seed ^ 0x6c6f_6769_6e73_2121);
+    let mut random = Prng::new(setup.seed ^ 0x6c6f_6769_6e73_2121);
     if !random.chance(250) {
         return setup;
     }
@@ -321,7 +322,7 @@ fn plan_logins(setup: Setup) -> Setup {
 
 /// Returns one or two logins per peer during which the owner is killed.
 fn interrupted_logins(setup: &Setup, start_us: u64) -> Vec<Fault> {
-    let mut random = Random::new(setup.seed ^ 0x6469_6573_206e_6f77);
+    let mut random = Prng::new(setup.seed ^ 0x6469_6573_206e_6f77);
     let peers = usize::from(setup.peers);
     let count = peers + usize::try_from(random.below(2)).unwrap_or(0);
     let mut draw = |number| {
@@ -336,7 +337,7 @@ fn interrupted_logins(setup: &Setup, start_us: u64) -> Vec<Fault> {
 /// Returns faults that kill a member and make its next process the owner while the crash report may
 /// still be in flight.
 fn returning_owner(setup: &Setup, start_us: u64) -> Vec<Fault> {
-    let mut random = Random::new(setup.seed ^ 0x6261_636b_2061_6761);
+    let mut random = Prng::new(setup.seed ^ 0x6261_636b_2061_6761);
     let member = MemberId(1 + random.below(setup.members));
     let at_us = start_us + random.below(SAFETY_MS * 1_000);
     let back_us = at_us + 60_000 + random.below(100_000);
@@ -349,7 +350,7 @@ fn returning_owner(setup: &Setup, start_us: u64) -> Vec<Fault> {
 
 /// Returns whether clients use IPv6 and whether tunnels use IPv6. Each is true in one plan in four.
 fn plan_ipv6(seed: u64) -> (bool, bool) {
-    let mut random = Random::new(seed ^ 0x6270_7636_6f75_7473);
+    let mut random = Prng::new(seed ^ 0x6270_7636_6f75_7473);
     let mut is_drawn = || random.chance(250);
     (is_drawn(), is_drawn())
 }
@@ -357,7 +358,7 @@ fn plan_ipv6(seed: u64) -> (bool, bool) {
 /// Returns one or two requests by the first peer for extra Child SAs, for plans with several
 /// workers.
 fn more_children(seed: u64, start_us: u64) -> Vec<Fault> {
-    let mut random = Random::new(seed ^ 0x6d6f_7265_2053_4173);
+    let mut random = Prng::new(seed ^ 0x6d6f_7265_2053_4173);
     let count = 1 + random.below(2);
     let mut draw = |_| {
         let at_us = start_us + random.below(SAFETY_MS * 1_000);
@@ -369,7 +370,7 @@ fn more_children(seed: u64, start_us: u64) -> Vec<Fault> {
 /// Returns changes to the cluster-wide configuration for one plan in four. They are numbered from
 /// `last`, so they do not change the numbers of other faults.
 fn changes(setup: &Setup, start_us: u64, last: usize) -> Vec<Fault> {
-    let mut random = Random::new(setup.seed ^ 0x696e_2066_6f72_6365);
+    let mut random = Prng::new(setup.seed ^ 0x696e_2066_6f72_6365);
     if !random.chance(250) {
         return Vec::new();
     }
@@ -392,13 +393,13 @@ fn changes(setup: &Setup, start_us: u64, last: usize) -> Vec<Fault> {
 
 /// Returns the time to install an SA in a worker, which is 0 in three plans out of four.
 fn plan_load_us(seed: u64) -> u64 {
-    let mut random = Random::new(seed ^ 0x6669_6c6c_696e_6721);
+    let mut random = Prng::new(seed ^ 0x6669_6c6c_696e_6721);
     if random.chance(250) { 200 + random.below(LOAD_US_MAX) } else { 0 }
 }
 
 /// Returns the default policy for most plans, and otherwise a policy with quick failback to
 /// member 3.
-fn succession(random: &mut Random) -> SuccessionPolicy {
+fn succession(random: &mut Prng) -> SuccessionPolicy {
     if random.chance(900) {
         return SuccessionPolicy::default();
     }

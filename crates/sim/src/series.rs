@@ -6,8 +6,9 @@
 //! series aims at one such moment and randomizes the exact timing.
 
 use crate::plan::{Action, Difference, Fault};
-use crate::world::{DiskHealth, Random, Setup};
+use crate::world::{DiskHealth, Setup};
 use holdfast_cluster::MemberId;
+use holdfast_packet::testing::Prng;
 
 /// The number of plans per thousand that get no series.
 const PLAIN_PER_MILLE: u64 = 200;
@@ -18,7 +19,7 @@ const FORGETTING_EVERY: u64 = 25;
 
 /// Returns the fault series of a plan, which may be empty.
 pub(crate) fn series(setup: &Setup, start_us: u64) -> Vec<Fault> {
-    let mut random = Random::new(setup.seed ^ 0x6f6e_6520_616e_6420);
+    let mut random = Prng::new(setup.seed ^ 0x6f6e_6520_616e_6420);
     if random.chance(PLAIN_PER_MILLE) {
         return Vec::new();
     }
@@ -61,7 +62,7 @@ pub(crate) fn series(setup: &Setup, start_us: u64) -> Vec<Fault> {
 }
 
 struct Series {
-    random: Random,
+    random: Prng,
     members: u64,
     peers: usize,
     /// The duration of a voter's promise not to vote. The faults are timed relative to it.

@@ -42,9 +42,9 @@ mod nic;
 mod node;
 mod peer;
 mod radius;
-mod random;
 mod settings;
 mod setup;
+mod trace;
 
 pub use checks::{Checks, Violation};
 pub use clock::Clock;
@@ -62,7 +62,6 @@ pub use nic::{Driver, KeyUpdate, Nic, SpiRules, toeplitz};
 pub use node::{Node, RunState};
 pub use peer::Peer;
 pub use radius::INTERIM_S;
-pub use random::Random;
 pub use settings::{setting, settings_of, traffic_of};
 pub use setup::{BEYOND, GATEWAY, HOST, PEERS_MAX, SERVICE, Setup};
 
@@ -70,15 +69,16 @@ use crowd::Crowd;
 use holdfast_cluster::{MemberId, SettingMap};
 use holdfast_ike::TakeoverPolicy;
 use holdfast_member::{Input, MemberConfig, MemberError, MemberEvent};
+use holdfast_packet::testing::Prng;
 use holdfast_packet::{Nanos, Side, ethernet};
 use holdfast_replica::{Lane, Recovered};
 use impairment::Crossing;
 use livelock::Spin;
 use netem::Fate;
 use node::{NodeOutputs, SentFrame};
-use random::Trace;
 use setup::{COMMON, INSIDE, address_of, inject_mutation, member_config, peer_setup, targets};
 use std::collections::{BTreeMap, BTreeSet};
+use trace::Trace;
 
 /// The number of steps between two runs of the expensive checks.
 const INSPECT_STEPS: u64 = 512;
@@ -131,10 +131,10 @@ enum Event {
 pub struct World {
     setup: Setup,
     now: Nanos,
-    random: Random,
+    random: Prng,
     /// A separate random generator for crash monitors, so that enabling them does not change other
     /// random choices.
-    guardians: Random,
+    guardians: Prng,
     queue: BTreeMap<(Nanos, u64), Event>,
     queued: u64,
     config: MemberConfig,
@@ -189,8 +189,8 @@ impl World {
         inject_mutation(&setup);
         let config = member_config(&setup);
         let mut world = Self {
-            random: Random::new(setup.seed),
-            guardians: Random::new(setup.seed ^ 0x6775_6172_6469_616e),
+            random: Prng::new(setup.seed),
+            guardians: Prng::new(setup.seed ^ 0x6775_6172_6469_616e),
             now: Nanos::from_secs(1),
             queue: BTreeMap::new(),
             queued: 0,
@@ -596,7 +596,7 @@ impl World {
         let twice = match weather.fate(&mut self.random) {
             Fate::Lost => return,
             Fate::Corrupt => {
-                flip_a_bit(&mut bytes, self.random.draw());
+                flip_a_bit(&mut bytes, self.random.next_u64());
                 false
             }
             Fate::Carried { twice } => twice,

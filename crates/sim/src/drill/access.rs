@@ -7,10 +7,11 @@
 //! ```
 
 use super::{members, next_owner, pick, restart, wait};
-use crate::world::{Login, Peer, Random, RunState, Setup, World};
+use crate::world::{Login, Peer, RunState, Setup, World};
 use holdfast_cluster::IkeSpi;
 use holdfast_member::{OperatorRequest, RequestedSettings, SettingsRequest};
 use holdfast_packet::Nanos;
+use holdfast_packet::testing::Prng;
 
 /// The login method of each peer. The numbers in [`Change::effect`] are indexes into this list.
 const LOGINS: [Login; 5] =
@@ -134,7 +135,7 @@ impl Change {
 }
 
 impl AccessChange {
-    pub(super) fn draw(random: &mut Random) -> Self {
+    pub(super) fn draw(random: &mut Prng) -> Self {
         use {Change as C, Disturbance as D, Evasion as E};
         let login = pick(random, Login::Key, [Login::Certificate, Login::Password]);
         let keep_connected = random.chance(300);
@@ -169,7 +170,7 @@ impl AccessChange {
     pub(super) fn run(
         self,
         world: &mut World,
-        random: &mut Random,
+        random: &mut Prng,
         commit_us: u64,
     ) -> Result<(), String> {
         connect_once(world)?;
@@ -214,7 +215,7 @@ impl AccessChange {
 
     /// Returns the steps in the order of their times. A change takes two commits, and its
     /// enforcement a third.
-    fn steps(self, now: Nanos, random: &mut Random, commit_us: u64) -> Vec<(Nanos, Step)> {
+    fn steps(self, now: Nanos, random: &mut Prng, commit_us: u64) -> Vec<(Nanos, Step)> {
         // Some disturbances come so early that the change meets a cluster in an election or a new
         // owner.
         let lead_us = if random.chance(200) { 60_000 } else { commit_us };
@@ -227,7 +228,7 @@ impl AccessChange {
         steps
     }
 
-    fn take(self, step: Step, world: &mut World, random: &mut Random) -> Result<(), String> {
+    fn take(self, step: Step, world: &mut World, random: &mut Prng) -> Result<(), String> {
         let (now, (.., withdrawn)) = (world.now(), self.change.effect());
         match step {
             Step::Change => {

@@ -1,16 +1,17 @@
 //! Drills that inject a fault at one exact moment. The invariant checks decide whether they pass.
 
 use super::{connect, members, next_owner, restart, wait};
-use crate::world::{Random, Setup, World};
+use crate::world::{Setup, World};
 use holdfast_cluster::{MemberId, MemberRecord};
 use holdfast_member::OperatorRequest;
+use holdfast_packet::testing::Prng;
 use std::net::Ipv4Addr;
 
 /// The client behind the first peer.
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 
 /// Returns the two standbys of a cluster of three, in any order.
-fn standbys(world: &World, owner: MemberId, random: &mut Random) -> [MemberId; 2] {
+fn standbys(world: &World, owner: MemberId, random: &mut Prng) -> [MemberId; 2] {
     let mut others = members(world).into_iter().filter(|id| *id != owner);
     let [one, other] = [(); 2].map(|()| others.next().unwrap_or(owner));
     if random.chance(500) { [one, other] } else { [other, one] }
@@ -21,7 +22,7 @@ fn part(world: &mut World, one: MemberId, other: MemberId) {
     world.cut(other, one);
 }
 
-pub(super) fn split_while_joint(world: &mut World, random: &mut Random) -> Result<(), String> {
+pub(super) fn split_while_joint(world: &mut World, random: &mut Prng) -> Result<(), String> {
     let owner = next_owner(world, None)?;
     world.run_for_us(100_000 + random.below(50_000));
     let (joining, others @ [leaving, _]) = (MemberId(4), standbys(world, owner, random));
@@ -43,7 +44,7 @@ pub(super) fn split_while_joint(world: &mut World, random: &mut Random) -> Resul
     next_owner(world, None).map(drop)
 }
 
-pub(super) fn late_death(world: &mut World, random: &mut Random) -> Result<(), String> {
+pub(super) fn late_death(world: &mut World, random: &mut Prng) -> Result<(), String> {
     let owner = next_owner(world, None)?;
     let process = world.node(owner).map_or(0, |node| node.member().process());
     world.kill(owner);
@@ -65,7 +66,7 @@ pub(super) fn slow_to_load(setup: Setup) -> Setup {
     Setup { peers: 5, small_numbers: true, load_us: 500 + setup.sync_us, ..setup }
 }
 
-pub(super) fn handover_while_loading(world: &mut World, random: &mut Random) -> Result<(), String> {
+pub(super) fn handover_while_loading(world: &mut World, random: &mut Prng) -> Result<(), String> {
     let mut owner = connect(world, 500)?;
     world.run_for_ms(60);
     world.ask(owner, OperatorRequest::handover(None));
@@ -82,7 +83,7 @@ pub(super) fn handover_while_loading(world: &mut World, random: &mut Random) -> 
     Ok(())
 }
 
-pub(super) fn vote_while_promised(world: &mut World, random: &mut Random) -> Result<(), String> {
+pub(super) fn vote_while_promised(world: &mut World, random: &mut Prng) -> Result<(), String> {
     for _ in 0..16 {
         // Without traffic the log is idle, so a partitioned member stays up to date and can be
         // elected.
@@ -116,7 +117,7 @@ pub(super) fn vote_while_promised(world: &mut World, random: &mut Random) -> Res
     Ok(())
 }
 
-pub(super) fn forgotten_vote(world: &mut World, random: &mut Random) -> Result<(), String> {
+pub(super) fn forgotten_vote(world: &mut World, random: &mut Prng) -> Result<(), String> {
     let first = next_owner(world, None)?;
     world.run_for_us(100_000 + random.below(50_000));
     let copies: Vec<_> = members(world).into_iter().map(|id| (id, world.copy_disk(id))).collect();
@@ -133,7 +134,7 @@ pub(super) fn forgotten_vote(world: &mut World, random: &mut Random) -> Result<(
     next_owner(world, Some(second)).map(drop)
 }
 
-pub(super) fn exhausted_grants(world: &mut World, random: &mut Random) -> Result<(), String> {
+pub(super) fn exhausted_grants(world: &mut World, random: &mut Prng) -> Result<(), String> {
     let owner = connect(world, 20_000)?;
     world.run_for_us(100_000 + random.below(50_000));
     world.isolate(owner);
@@ -153,7 +154,7 @@ pub(super) fn exhausted_grants(world: &mut World, random: &mut Random) -> Result
     Ok(())
 }
 
-pub(super) fn unanswered_request(world: &mut World, random: &mut Random) -> Result<(), String> {
+pub(super) fn unanswered_request(world: &mut World, random: &mut Prng) -> Result<(), String> {
     let first = connect(world, 10_000)?;
     world.run_for_ms(100);
     world.peers_mut().iter_mut().for_each(|peer| peer.set_deaf(true));

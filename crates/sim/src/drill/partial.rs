@@ -2,10 +2,11 @@
 //! is no worse off than the other members stays, and `status` names the right member.
 
 use super::{connect, members, pick};
-use crate::world::{Damage, Directions, DiskHealth, Impairment, Network, Random, Setup, World};
+use crate::world::{Damage, Directions, DiskHealth, Impairment, Network, Setup, World};
 use holdfast_cluster::MemberId;
 use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest};
 use holdfast_packet::Nanos;
+use holdfast_packet::testing::Prng;
 
 /// The guaranteed recovery time after a data path has failed.
 const DEAD_PATH_MS: u64 = 1_000;
@@ -51,7 +52,7 @@ enum Trouble {
 }
 
 impl PartialFailure {
-    pub(super) fn draw(random: &mut Random) -> Self {
+    pub(super) fn draw(random: &mut Prng) -> Self {
         use {Shape as S, Victim as V};
         let victim = pick(random, V::Owner, [V::Owner, V::Owner, V::Standby, V::Everybody]);
         let network = pick(random, Network::Outside, [Network::Inside]);
@@ -112,7 +113,7 @@ impl PartialFailure {
         }
     }
 
-    pub(super) fn run(self, world: &mut World, random: &mut Random) -> Result<(), String> {
+    pub(super) fn run(self, world: &mut World, random: &mut Prng) -> Result<(), String> {
         if self.shape == Shape::Isolated {
             world.isolate_ports();
         }

@@ -1,7 +1,7 @@
 //! A separate clock for each member, so that no code can rely on synchronized clocks.
 
-use super::random::Random;
 use holdfast_packet::Nanos;
+use holdfast_packet::testing::Prng;
 
 /// The maximum offset of a clock from the simulation time: eleven days.
 const OFFSET_NS_MAX: u64 = 1_000_000_000_000_000;
@@ -23,7 +23,7 @@ pub struct Clock {
 impl Clock {
     /// Returns a clock with a random offset and drift.
     #[must_use]
-    pub fn any(random: &mut Random) -> Self {
+    pub fn any(random: &mut Prng) -> Self {
         let rate = MILLION + random.below(2 * DRIFT_PPM_MAX + 1);
         let offset_ns = i128::from(random.below(OFFSET_NS_MAX));
         Self { offset_ns, rate: rate - DRIFT_PPM_MAX }
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn local_deadline_converts_to_the_earliest_matching_simulation_time() {
-        let mut random = Random::new(5);
+        let mut random = Prng::new(5);
         for _ in 0..1_000 {
             let clock = Clock::any(&mut random);
             let local = clock.read(Nanos::from_secs(random.below(1_000))).plus_ns(random.below(99));
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn paused_clock_resumes_at_the_same_reading() {
-        let mut clock = Clock::any(&mut Random::new(6));
+        let mut clock = Clock::any(&mut Prng::new(6));
         let [paused, woken] = [5, 9].map(Nanos::from_secs);
         let shown = clock.read(paused);
         clock.stood_still(paused, woken);

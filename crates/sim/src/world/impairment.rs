@@ -1,7 +1,7 @@
 //! Partial failures of a member's port or replication link, in which the link stays up but loses or
 //! delays frames.
 
-use super::random::Random;
+use holdfast_packet::testing::Prng;
 
 /// The kind of damage to a port or link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Impairment {
     pub const DEAD: Self = Self { damage: Damage::Loss(1_000), directions: Directions::Both };
 
     /// Returns the delay of a frame in microseconds, or `None` if the frame is lost.
-    pub(super) fn pass(&self, frame: Crossing, is_sent: bool, random: &mut Random) -> Option<u64> {
+    pub(super) fn pass(&self, frame: Crossing, is_sent: bool, random: &mut Prng) -> Option<u64> {
         let spared = if is_sent { Directions::Receiving } else { Directions::Sending };
         match self.damage {
             _ if self.directions == spared => Some(0),

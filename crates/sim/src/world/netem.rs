@@ -1,6 +1,6 @@
 //! Random packet loss, duplication, corruption and jitter on a simulated network.
 
-use super::random::Random;
+use holdfast_packet::testing::Prng;
 
 /// The three simulated networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ pub(crate) enum Fate {
 }
 
 impl Weather {
-    pub(crate) fn fate(&self, random: &mut Random) -> Fate {
+    pub(crate) fn fate(&self, random: &mut Prng) -> Fate {
         let calm = self.loss_per_mille | self.duplicate_per_mille | self.corrupt_per_mille == 0;
         if calm {
             Fate::Carried { twice: false }
@@ -49,7 +49,7 @@ impl Weather {
         }
     }
 
-    pub(crate) fn delay_us(&self, random: &mut Random) -> u64 {
+    pub(crate) fn delay_us(&self, random: &mut Prng) -> u64 {
         if self.jitter_us == 0 { 0 } else { random.below(self.jitter_us.saturating_add(1)) }
     }
 }

@@ -10,7 +10,6 @@ use super::disk::Disk;
 use super::faults::DiskHealth;
 use super::nic::{Driver, Nic};
 use super::radius::Directory;
-use super::random::Random;
 use holdfast_cluster::{Command, MemberId, StateChange, TargetId};
 use holdfast_datapath::{
     COMMAND_RING, Counters, EVENT_RING, EventReceiver, HELD_PACKETS_MIN, Handoff, LeaseCell,
@@ -24,6 +23,7 @@ use holdfast_member::{
     Input, Member, MemberConfig, MemberError, MemberEvent, OperatorReply, Output,
     OwnerAnnouncement, ThreadState, Traffic, WorkerWatchdog, testing,
 };
+use holdfast_packet::testing::Prng;
 use holdfast_packet::{MemoryPort, Nanos, Side};
 use holdfast_replica::{Config, Lane, Recovered, WriteBatch, force_quorum};
 use std::collections::{BTreeMap, VecDeque};
@@ -163,7 +163,7 @@ impl Node {
         mut disk: Disk,
         children: usize,
         setup: &Setup,
-        random: &mut Random,
+        random: &mut Prng,
         now: Nanos,
     ) -> Result<Self, MemberError> {
         let clock = Clock::any(random);
@@ -201,7 +201,7 @@ impl Node {
         self,
         config: &MemberConfig,
         power_loss: bool,
-        random: &mut Random,
+        random: &mut Prng,
         now: Nanos,
     ) -> Result<Self, MemberError> {
         let mut disk = self.disk;
@@ -222,7 +222,7 @@ impl Node {
         mut disk: Disk,
         limits: WorkerLimits,
         recovered: Recovered,
-        random: &mut Random,
+        random: &mut Prng,
         clock: Clock,
         now: Nanos,
     ) -> Result<Self, MemberError> {

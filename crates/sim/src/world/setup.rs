@@ -5,7 +5,6 @@ use super::host::{Target, TargetAddresses};
 use super::login::{Login, admit};
 use super::nic::{Driver, Nic};
 use super::peer::PeerSetup;
-use super::random::Random;
 use super::settings::settings_of;
 use holdfast_cluster::{Incarnation, MemberId, Mutation, SettingMap, TargetId, set_mutation};
 use holdfast_crypto::SecretBytes;
@@ -20,6 +19,7 @@ use holdfast_ike::{
 use holdfast_ipsec::TrafficSelector;
 use holdfast_member::{Addresses, Delivery, MemberConfig, SuccessionPolicy, TargetConfig, Traffic};
 use holdfast_packet::MacAddr;
+use holdfast_packet::testing::Prng;
 use holdfast_replica::Timing;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -275,7 +275,7 @@ pub(super) fn peer_setup(setup: &Setup, number: u8) -> PeerSetup {
         client: if setup.transport { address } else { Ipv4Addr::new(10, network, 0, host) },
         common: if setup.further_common { FURTHER_COMMON } else { COMMON },
         psk: PSK.to_vec(),
-        seed: Random::new(!setup.seed ^ u64::from(number) << 32).seed(),
+        seed: Prng::new(!setup.seed ^ u64::from(number) << 32).seed(),
         esn: setup.esn,
         sync: setup.peer_sync,
         ipv6: setup.ipv6,

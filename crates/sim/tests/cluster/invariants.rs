@@ -2,7 +2,7 @@
 
 use super::*;
 use holdfast_packet::Side;
-use holdfast_sim::world::Random;
+use holdfast_packet::testing::Prng;
 
 #[test]
 fn partitioned_owner_stops_sending_before_its_successor_starts() {
@@ -55,7 +55,7 @@ fn workers_stop_sending_when_their_controller_stalls() {
 fn one_way_partitions_never_cause_split_brain() {
     for seed in seeds(6) {
         let mut world = connected(Setup { seed, ..Setup::default() });
-        let mut random = Random::new(seed);
+        let mut random = Prng::new(seed);
         for _ in 0..20 {
             for _ in 0..2 {
                 let [from, to] = [1 + random.below(3), 1 + random.below(3)].map(MemberId);
@@ -88,7 +88,7 @@ fn random_faults_violate_no_invariant() {
             esn: seed % 3 == 0,
             ..Setup::default()
         });
-        let mut random = Random::new(seed * 1_000);
+        let mut random = Prng::new(seed * 1_000);
         for _ in 0..25 {
             let id = MemberId(1 + random.below(3));
             match random.below(5) {

@@ -2,6 +2,7 @@
 
 use crate::impair::{Impairment, Link};
 use crate::member::Profile;
+use holdfast_packet::testing::Prng;
 use serde::Serialize;
 
 /// The longest allowed outage after the owner stops forwarding packets, with `default` timing.
@@ -214,7 +215,7 @@ pub enum Rekey {
 /// An endless, reproducible fault schedule. Every fault occurs once before any fault is repeated.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    random: Random,
+    random: Prng,
     faults: Vec<Fault>,
     profile: Profile,
     hand: Vec<Fault>,
@@ -223,7 +224,7 @@ pub struct Plan {
 impl Plan {
     /// Creates the fault schedule that `seed` draws from `faults`, for members with this timing.
     pub fn new(seed: u64, faults: &[Fault], profile: Profile) -> Self {
-        Self { random: Random(seed), faults: faults.to_vec(), profile, hand: Vec::new() }
+        Self { random: Prng::new(seed), faults: faults.to_vec(), profile, hand: Vec::new() }
     }
 
     /// Returns the next step of the schedule.
@@ -263,24 +264,6 @@ impl Plan {
             let other = self.random.below(last as u64 + 1) as usize;
             self.hand.swap(last, other);
         }
-    }
-}
-
-/// SplitMix64 (public domain, Sebastiano Vigna), used only to make schedules reproducible.
-#[derive(Debug, Clone)]
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
     }
 }
 

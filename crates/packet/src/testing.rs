@@ -1,14 +1,16 @@
-//! A seeded pseudorandom number generator (splitmix64) whose output is the same on every machine
-//! and in every release.
+//! The seeded pseudorandom number generator of the simulators and the chaos test.
 
-/// A deterministic pseudorandom number generator.
+/// A SplitMix64 generator (public domain, Sebastiano Vigna). It is not suitable for keys.
+///
+/// Its output must stay the same on every machine and in every release, because tests and bug
+/// reports name seeds.
 #[derive(Clone, Debug)]
 pub struct Prng(u64);
 
 impl Prng {
     /// Creates a generator from a seed.
     #[must_use]
-    pub fn new(seed: u64) -> Self {
+    pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
@@ -21,6 +23,11 @@ impl Prng {
         mixed ^ (mixed >> 31)
     }
 
+    /// Returns a number below `bound`, or 0 if `bound` is 0.
+    pub fn below(&mut self, bound: u64) -> u64 {
+        self.next_u64().checked_rem(bound).unwrap_or(0)
+    }
+
     /// Returns a number in `low..=high`, or `low` if the range is empty.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         match high.checked_sub(low).and_then(|span| span.checked_add(1)) {
@@ -31,6 +38,15 @@ impl Prng {
 
     /// Returns `true` with a probability of `per_mille` in a thousand.
     pub fn chance(&mut self, per_mille: u64) -> bool {
-        self.between(0, 999) < per_mille
+        self.below(1_000) < per_mille
+    }
+
+    /// Returns a seed for another generator.
+    pub fn seed(&mut self) -> [u8; 32] {
+        let mut seed = [0; 32];
+        for chunk in seed.chunks_mut(8) {
+            chunk.copy_from_slice(&self.next_u64().to_le_bytes());
+        }
+        seed
     }
 }
