@@ -55,10 +55,10 @@ impl Run<'_> {
             (Action::Kill(_) | Action::KillOwner, Some(id)) => world.kill(id),
             (Action::PowerLoss(_), Some(id)) => world.switch_off(id),
             (Action::Freeze(_) | Action::FreezeOwner, Some(id)) => {
-                self.set_life(id, RunState::Frozen);
+                self.set_run_state(id, RunState::Frozen);
             }
             (Action::StallController(_) | Action::StallOwner, Some(id)) => {
-                self.set_life(id, RunState::ControllerStalled);
+                self.set_run_state(id, RunState::ControllerStalled);
             }
             (Action::PauseOwner, Some(id)) => world.pause_machine(id),
             (Action::PutBack(_), Some(id)) => self.copy_disks(fault.number, vec![id]),
@@ -190,14 +190,14 @@ impl Run<'_> {
         ids.into_iter().for_each(|id| self.world.set_disk(id, health));
     }
 
-    pub(crate) fn life(&self, id: MemberId) -> Option<RunState> {
-        self.world.node(id).map(|node| node.life())
+    pub(crate) fn run_state(&self, id: MemberId) -> Option<RunState> {
+        self.world.node(id).map(|node| node.run_state())
     }
 
     /// Freezes or stalls a member, unless it is already stopped or dead.
-    fn set_life(&mut self, id: MemberId, life: RunState) {
-        if self.life(id) == Some(RunState::Running) {
-            match life {
+    fn set_run_state(&mut self, id: MemberId, run_state: RunState) {
+        if self.run_state(id) == Some(RunState::Running) {
+            match run_state {
                 RunState::Frozen => self.world.freeze(id, true),
                 _ => self.world.stall_controller(id, true),
             }
@@ -205,13 +205,13 @@ impl Run<'_> {
     }
 
     fn go_on(&mut self, id: MemberId, from: RunState) {
-        if self.life(id) == Some(from) {
+        if self.run_state(id) == Some(from) {
             self.world.freeze(id, false);
         }
     }
 
     fn start(&mut self, id: MemberId, power_loss: bool) {
-        if self.life(id) == Some(RunState::Dead) {
+        if self.run_state(id) == Some(RunState::Dead) {
             self.restart(id, power_loss);
         }
     }
@@ -245,7 +245,7 @@ impl Run<'_> {
     /// because it would resume with the old file.
     fn rewrite(&mut self, id: MemberId, edit: fn(&mut MemberConfig)) {
         self.world.edit(id, edit);
-        if self.life(id) != Some(RunState::Dead) {
+        if self.run_state(id) != Some(RunState::Dead) {
             self.restart(id, false);
         }
     }

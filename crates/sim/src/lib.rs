@@ -2,8 +2,8 @@
 //!
 //! From one `u64` seed, the simulator derives a cluster, its environment and a list of faults, runs
 //! them, and checks the invariants. The cluster consists of the daemon's own `Member` and `Worker`
-//! inside a [`world::World`]. This crate is for development only; no product code depends
-//! on it.
+//! inside a [`world::World`]. This crate is internal to Holdfast and has no stable API, and no
+//! product code depends on it.
 //!
 //! All times are virtual. They show what the protocols cost (detection, agreement, round trips),
 //! not what a real CPU adds.
@@ -12,6 +12,24 @@
 //!   seed --> Plan { cluster, faults } --> run: connect -> safety -> heal -> liveness --> Outcome
 //!                     |                    random faults and fault series    |
 //!                     '-- keep(numbers) <-- shrink <------- fails? ----------'
+//! ```
+//!
+//! # Example
+//!
+//! [`run()`] runs the [`Plan`] of a seed. A test can also inject its own faults:
+//!
+//! ```
+//! use holdfast_sim::world::{Setup, World};
+//!
+//! let mut world = World::new(Setup { seed: 7, ..Setup::default() })?;
+//! world.run_until(10_000, |world| world.owner().is_some()).ok_or("no owner")?;
+//! let first = world.owner().ok_or("no owner")?;
+//!
+//! world.kill(first);
+//! let has_new_owner = |world: &World| world.owner().is_some_and(|owner| owner != first);
+//! world.run_until(10_000, has_new_owner).ok_or("no failover")?;
+//! assert!(world.checks().violations().is_empty());
+//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
 //! # Checks

@@ -251,7 +251,7 @@ impl<'a> Run<'a> {
             for side in Side::ALL {
                 self.world.set_port(id, side, true);
             }
-            match self.life(id) {
+            match self.run_state(id) {
                 Some(RunState::Dead) => self.restart(id, false),
                 Some(RunState::Running) | None => {}
                 Some(_) => self.world.freeze(id, false),
@@ -316,7 +316,7 @@ impl<'a> Run<'a> {
 }
 
 fn states_agree(world: &World) -> bool {
-    let running = world.nodes().filter(|(_, node)| node.life() == RunState::Running);
+    let running = world.nodes().filter(|(_, node)| node.run_state() == RunState::Running);
     let mut states = running.map(|(_, node)| node.member().state());
     let Some(first) = states.next() else { return true };
     states.all(|it| it.applied() == first.applied() && it.hash() == first.hash())

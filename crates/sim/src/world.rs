@@ -27,11 +27,11 @@ mod bulk_traffic;
 mod checks;
 mod clock;
 mod controller;
+mod crash_monitor;
 mod crowd;
 mod disk;
 mod dual_stack;
 mod faults;
-mod guardian;
 mod host;
 mod impairment;
 mod lan;
@@ -418,10 +418,9 @@ impl World {
             Event::Message { from, to, boots, lane, bytes } => {
                 self.trace.bytes(&bytes);
                 let delivered = !self.cut.contains(&(from, to))
-                    && self
-                        .nodes
-                        .get(&to)
-                        .is_some_and(|node| node.life() != RunState::Dead && node.boots() == boots);
+                    && self.nodes.get(&to).is_some_and(|node| {
+                        node.run_state() != RunState::Dead && node.boots() == boots
+                    });
                 if delivered {
                     self.input(to, Input::MemberMessage { from, bytes });
                 }
@@ -625,7 +624,7 @@ impl World {
     /// * No queue exceeds its limit.
     pub fn inspect(&mut self) {
         for (id, node) in &self.nodes {
-            if node.life() == RunState::Dead {
+            if node.run_state() == RunState::Dead {
                 continue;
             }
             let state = node.member().state();
@@ -655,7 +654,7 @@ impl World {
     /// Runs a final inspection and returns all invariant violations.
     pub fn verdict(&mut self) -> Vec<Violation> {
         self.inspect();
-        let running = self.nodes.iter().filter(|(_, node)| node.life() == RunState::Running);
+        let running = self.nodes.iter().filter(|(_, node)| node.run_state() == RunState::Running);
         let states = running.map(|(id, node)| {
             let state = node.member().state();
             (*id, state.applied(), state.hash())

@@ -75,71 +75,71 @@ const STUCK: &str = "ms after healing";
 
 assert_detected! {
     // The lease.
-    a_lease_without_promises: LeaseIgnored, 4 => ["TwoLeases"];
-    a_lease_that_lasts_a_little_longer: LeaseStretched, 93 => ["TwoLeases"];
-    a_lease_kept_on_transfer: LeaseKeptOnTransfer, 9 => ["TwoLeases"];
-    a_broken_promise: PromiseIgnored, 5 => ["TwoLeases"];
-    a_skipped_quarantine: QuarantineSkipped, 53 => ["TwoLeases"];
-    a_stopped_process_that_is_taken_for_dead: DeathAssumed, 85 => ["TwoLeases"];
-    a_lease_that_ignores_the_old_voters: OldVotersUncounted, 21 => ["TwoLeases"];
-    a_death_that_ends_what_another_process_was_promised: DeathOfAnother, 16 => ["TwoLeases"];
-    a_worker_that_heeds_no_lease: LeaseUnheeded, 1 => ["SpokeWithoutLease"];
+    detects_lease_ignored: LeaseIgnored, 4 => ["TwoLeases"];
+    detects_lease_stretched: LeaseStretched, 93 => ["TwoLeases"];
+    detects_lease_kept_on_transfer: LeaseKeptOnTransfer, 9 => ["TwoLeases"];
+    detects_promise_ignored: PromiseIgnored, 5 => ["TwoLeases"];
+    detects_quarantine_skipped: QuarantineSkipped, 53 => ["TwoLeases"];
+    detects_death_assumed: DeathAssumed, 85 => ["TwoLeases"];
+    detects_old_voters_uncounted: OldVotersUncounted, 21 => ["TwoLeases"];
+    detects_death_of_another: DeathOfAnother, 16 => ["TwoLeases"];
+    detects_lease_unheeded: LeaseUnheeded, 1 => ["SpokeWithoutLease"];
 
     // The log.
-    a_write_reported_too_early: PersistedEarly, 119 =>
+    detects_persisted_early: PersistedEarly, 119 =>
         [STUCK, "RepeatedDifferently", "Halted", "StatesDiffer", "ForgottenSa", "NumberTwice", "does not start"];
-    a_skipped_entry: EntrySkipped, 1 => ["StatesDiffer", "ForgottenSa"];
-    a_vote_that_a_restored_disk_has_forgotten: TermUsedAgain, 132 => ["TwoLeaders"];
-    a_log_that_is_taken_for_all_there_was: ContinuityAssumed, 25 => ["NumberTwice", "DeliveredTwice", "IvTwice"];
+    detects_entry_skipped: EntrySkipped, 1 => ["StatesDiffer", "ForgottenSa"];
+    detects_term_used_again: TermUsedAgain, 132 => ["TwoLeaders"];
+    detects_continuity_assumed: ContinuityAssumed, 25 => ["NumberTwice", "DeliveredTwice", "IvTwice"];
 
     // Sequence numbers of Child SAs.
-    a_forgotten_incarnation: IncarnationForgotten, 15 => ["NumberTwice", "DeliveredTwice"];
-    a_range_used_by_two_owners: RangeReused, 2 => ["NumberTwice"];
-    one_number_used_by_two_owners: RangeOneBack, 234 => ["NumberTwice"];
-    a_range_used_before_its_commit: RangeNotCommitted, 12 => ["NumberTwice"];
-    a_number_used_again_after_a_handover: SettledOneBack, 3 => ["NumberTwice"];
-    numbers_nobody_asks_for: GrantsForgotten, 3 => [STUCK];
-    a_handover_before_the_workers_have_their_sas: OfferedWhileFilling, 20 => ["NumberTwice", "DeliveredTwice"];
-    a_floor_that_stays: FloorNotMoved, 2 => ["DeliveredTwice"];
-    a_packet_forgotten_at_a_handover: EdgeOneBack, 3 => ["DeliveredTwice"];
-    a_horizon_that_is_not_enforced: HorizonIgnored, 2 => ["DeliveredTwice"];
+    detects_incarnation_forgotten: IncarnationForgotten, 15 => ["NumberTwice", "DeliveredTwice"];
+    detects_range_reused: RangeReused, 2 => ["NumberTwice"];
+    detects_range_one_back: RangeOneBack, 234 => ["NumberTwice"];
+    detects_range_not_committed: RangeNotCommitted, 12 => ["NumberTwice"];
+    detects_settled_one_back: SettledOneBack, 3 => ["NumberTwice"];
+    detects_grants_forgotten: GrantsForgotten, 3 => [STUCK];
+    detects_offered_while_filling: OfferedWhileFilling, 20 => ["NumberTwice", "DeliveredTwice"];
+    detects_floor_not_moved: FloorNotMoved, 2 => ["DeliveredTwice"];
+    detects_edge_one_back: EdgeOneBack, 3 => ["DeliveredTwice"];
+    detects_horizon_ignored: HorizonIgnored, 2 => ["DeliveredTwice"];
 
     // IKE SAs.
-    a_response_before_its_commit: SentBeforeCommit, 1 => [STUCK, "ForgottenSa", "RepeatedDifferently", "IvTwice"];
-    an_iv_used_again_after_a_takeover: IkeIvBehind, 1 => ["IvTwice"];
-    an_answer_that_standbys_forget: IkeAnswerForgotten, 8 => [STUCK];
-    a_request_handled_twice: IkeAnsweredBehind, 3 => ["RepeatedDifferently", "IvTwice", "ForgottenSa", STUCK];
-    a_request_skipped: IkeAnsweredAhead, 1 => [STUCK];
-    a_question_that_standbys_forget: IkeRequestForgotten, 231 => [STUCK, "ForgottenSa", "RepeatedDifferently"];
-    a_question_under_a_used_number: IkeRequestBehind, 1 => ["RepeatedDifferently", STUCK];
+    detects_sent_before_commit: SentBeforeCommit, 1 => [STUCK, "ForgottenSa", "RepeatedDifferently", "IvTwice"];
+    detects_ike_iv_behind: IkeIvBehind, 1 => ["IvTwice"];
+    detects_ike_answer_forgotten: IkeAnswerForgotten, 8 => [STUCK];
+    detects_ike_answered_behind: IkeAnsweredBehind, 3 => ["RepeatedDifferently", "IvTwice", "ForgottenSa", STUCK];
+    detects_ike_answered_ahead: IkeAnsweredAhead, 1 => [STUCK];
+    detects_ike_request_forgotten: IkeRequestForgotten, 231 => [STUCK, "ForgottenSa", "RepeatedDifferently"];
+    detects_ike_request_behind: IkeRequestBehind, 1 => ["RepeatedDifferently", STUCK];
 
     // Outgoing packets and queues.
-    a_packet_that_leaves_unsealed: SealSkipped, 1 => ["ClearOutside"];
-    a_takeover_nobody_hears_of: NotAnnounced, 6 => [STUCK, "does not connect"];
-    a_queue_without_a_bound: QueueUnbounded, 10 => ["QueueTooLong"];
+    detects_seal_skipped: SealSkipped, 1 => ["ClearOutside"];
+    detects_not_announced: NotAnnounced, 6 => [STUCK, "does not connect"];
+    detects_queue_unbounded: QueueUnbounded, 10 => ["QueueTooLong"];
 
     // An owner steps down if and only if it cannot serve.
-    unanswered_probes_that_are_ignored: SilenceIgnored, 18 => ["has not given way"];
-    lost_probes_that_are_ignored: LossIgnored, 25 => ["has not given way"];
-    a_stalled_disk_that_is_ignored: StalledDiskIgnored, 81 => ["has not given way"];
-    a_bad_replication_link_that_is_ignored: BadLinkIgnored, 215 => ["no service"];
-    a_member_that_is_blamed_for_everybodys_silence: SilenceUnconfirmed, 3 => ["was blamed"];
+    detects_silence_ignored: SilenceIgnored, 18 => ["has not given way"];
+    detects_loss_ignored: LossIgnored, 25 => ["has not given way"];
+    detects_stalled_disk_ignored: StalledDiskIgnored, 81 => ["has not given way"];
+    detects_bad_link_ignored: BadLinkIgnored, 215 => ["no service"];
+    detects_silence_unconfirmed: SilenceUnconfirmed, 3 => ["was blamed"];
 
     // The cluster-wide configuration.
-    a_change_that_nobody_has_read: SettingsUnread, 4 => ["cannot use"];
+    detects_settings_unread: SettingsUnread, 4 => ["cannot use"];
 
     // Access control follows the replicated state.
-    a_successor_that_does_not_review_its_sas: TakeoverUnreviewed, 12 => ["withdrawn peer"];
-    a_withdrawal_that_only_asks_the_peer: WithdrawalOnlyAsks, 7 => ["withdrawn peer"];
+    detects_takeover_unreviewed: TakeoverUnreviewed, 12 => ["withdrawn peer"];
+    detects_withdrawal_only_asks: WithdrawalOnlyAsks, 7 => ["withdrawn peer"];
 }
 
 assert_detected_as! {
-    a_floor_one_number_short: FloorOneShort, 37 => "DeliveredTwice";
-    a_tunnel_without_selectors: SelectorsIgnored, 2 => "ForeignPacket";
-    an_acknowledged_sa_that_is_lost: SentBeforeCommit, 1 => "ForgottenSa";
-    another_answer_to_the_same_request: SentBeforeCommit, 130 => "RepeatedDifferently";
-    states_that_differ: EntrySkipped, 1 => "StatesDiffer";
-    a_change_that_was_said_to_be_in_force: PersistedEarly, 193 => "was said to be";
+    detects_floor_one_short_as_delivered_twice: FloorOneShort, 37 => "DeliveredTwice";
+    detects_selectors_ignored_as_foreign_packet: SelectorsIgnored, 2 => "ForeignPacket";
+    detects_sent_before_commit_as_forgotten_sa: SentBeforeCommit, 1 => "ForgottenSa";
+    detects_sent_before_commit_as_repeated_differently: SentBeforeCommit, 130 => "RepeatedDifferently";
+    detects_entry_skipped_as_states_differ: EntrySkipped, 1 => "StatesDiffer";
+    detects_persisted_early_as_lost_config_change: PersistedEarly, 193 => "was said to be";
 }
 
 /// A halt requires a disk that has lost synced data and a leader that knows about the data.
@@ -156,7 +156,7 @@ fn halt_after_a_disk_rollback_is_reported_as_a_violation() {
     world.run_for_ms(500);
     world.kill(member);
     world.put_back(member, copy);
-    world.restart(member, false).expect("it starts");
+    world.restart(member, false).expect("the member starts");
     world.run_for_ms(500);
     let verdict = world.verdict();
     assert!(verdict.iter().any(|it| matches!(it, Violation::Halted { .. })), "{verdict:?}");

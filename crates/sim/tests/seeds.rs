@@ -18,10 +18,10 @@ fn a_fixed_set_of_seeds_is_clean() {
     let report = campaign(Campaign { first: 1, seeds, jobs: 1, mutation: None }, |_, _| {});
     println!("{} steps, {} takeovers", report.steps, report.takeovers);
     assert_eq!(report.failed, [], "replay with holdfast-sim --seed N");
-    assert!(report.takeovers > seeds, "the faults hit");
-    assert!(report.outage_ms(500).is_some(), "calm kills are among them");
+    assert!(report.takeovers > seeds, "the faults cause failovers");
+    assert!(report.outage_ms(500).is_some(), "some outages are measured without other faults");
     let slow = (1..=SEEDS).filter(|seed| Plan::new(*seed).setup.load_us > 0);
-    assert!(slow.count() > 11, "in every fourth or so loading takes time");
+    assert!(slow.count() > 11, "loading SAs takes time in about one plan in four");
 }
 
 /// Regression: a handover began while the owner was still loading SAs and could not stop its

@@ -324,7 +324,7 @@ mod tests {
         assert!(initiator.review(long, NOTHING), "at once");
         assert!(!initiator.review(long, UP));
         let soon = long.plus_ms(50);
-        assert!(!initiator.review(soon, NOTHING), "the peer takes it and ends it: not in a loop");
+        assert!(!initiator.review(soon, NOTHING), "a short-lived IKE SA leads to a backoff");
         assert!(initiator.due().is_some_and(|due| due > soon && due <= soon.plus_ms(1_000)));
     }
 
@@ -369,7 +369,10 @@ mod tests {
         initiator.request_start(now);
         assert!(initiator.review(now, NOTHING) && initiator.is_requested());
         initiator.begun(now);
-        assert!(!initiator.failed(now, Refusal::PeerUnresponsive), "the same is no news");
+        assert!(
+            !initiator.failed(now, Refusal::PeerUnresponsive),
+            "a repeated failure is not logged again"
+        );
         assert!(initiator.failed(now, Refusal::NoProposal));
         assert!(!initiator.is_requested());
     }

@@ -301,7 +301,11 @@ mod tests {
                     "{len} bytes"
                 );
             }
-            assert_eq!(Punted::parse(&good, &at_peer, 4500), Punted::Other, "not to us");
+            assert_eq!(
+                Punted::parse(&good, &at_peer, 4500),
+                Punted::Other,
+                "the frame is for another address"
+            );
             let mut flipped = good;
             flipped[checksum_at] ^= 1;
             assert_eq!(Punted::parse(&flipped, &addresses, 4500), Punted::Other, "checksum");

@@ -524,15 +524,15 @@ mod tests {
     /// Lets `hosts` answer every query for [`PEER`] until `until_ms`. Returns the number of
     /// queries.
     fn answer(neighbours: &mut Neighbours, hosts: &[MacAddr], until_ms: u64) -> usize {
-        let mut due_queries = 0;
+        let mut queries = 0;
         while let Some(due) = neighbours.next_due().filter(|due| due.ms() <= until_ms) {
-            due_queries += neighbours.due_queries(due).0.len();
-            assert!(due_queries < 100, "questions and answers feed each other");
+            queries += neighbours.due_queries(due).0.len();
+            assert!(queries < 100, "queries and replies trigger each other without end");
             for host in hosts {
                 neighbours.heard(due, PEER, *host, Evidence::Reply, false);
             }
         }
-        due_queries
+        queries
     }
 
     /// Returns a table in which [`PEER`] is a gateway at [`MAC`], and [`OTHER`] announces that
@@ -632,7 +632,7 @@ mod tests {
         assert_eq!(neighbours.due_queries(now).0, [peer]);
         assert_eq!(neighbours.heard(now, peer, mac(own), Evidence::Reply, false), Heard::Changed);
         assert_eq!(neighbours.mac(peer), Some(mac(own)));
-        assert_eq!(neighbours.next_due(), None, "it is not asked for again");
+        assert_eq!(neighbours.next_due(), None, "the neighbour is not queried again");
     }
 
     #[test]
@@ -675,7 +675,7 @@ mod tests {
         owner.heard(now, PEER, MAC, Evidence::Reply, false);
         assert_eq!(owner.report(), [(TARGET, None), (PEER, Some(MAC))]);
         standby.heard(now, PEER, MAC, Evidence::Reply, false);
-        assert!(!standby.lose(TARGET), "it was not known to be up");
+        assert!(!standby.lose(TARGET), "the target was not known to be up");
         assert_eq!((standby.next_due(), standby.is_warm()), (None, true));
         // As the owner, it queries the silent neighbour immediately and the other at the normal
         // interval.

@@ -104,7 +104,7 @@ pub(crate) struct TablesKeeper {
 
 /// Returns the competing SA after both sides rekeyed at once: the SA in use for the same traffic
 /// and worker as `held`, which the peer is known to have.
-fn rival(
+fn competing_sa(
     held: &HeldBack,
     in_use: &BTreeMap<Spi, Arc<Selectors>>,
     state: &State,
@@ -496,9 +496,9 @@ impl TablesKeeper {
         self.held_back.retain(|held| !gone.contains(&held.sa.spi));
         for held in &mut self.held_back {
             if gone.contains(&held.replaces)
-                && let Some(rival) = rival(held, &self.selectors, state, mask)
+                && let Some(competing_sa) = competing_sa(held, &self.selectors, state, mask)
             {
-                held.replaces = rival;
+                held.replaces = competing_sa;
             }
         }
         self.use_held_back(|held| gone.contains(&held.replaces));

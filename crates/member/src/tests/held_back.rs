@@ -47,7 +47,7 @@ impl Fixture {
     }
 
     /// Returns the SA that carries the service's replies.
-    fn carries(&self) -> Spi {
+    fn outbound_sa(&self) -> Spi {
         let selectors = &self.child.parameters.selectors;
         let first = |side: &[holdfast_ipsec::TrafficSelector]| match side[0].addresses.first() {
             std::net::IpAddr::V4(address) => address,
@@ -61,38 +61,38 @@ impl Fixture {
 
 #[test]
 fn sa_rekeyed_by_the_peer_is_used_for_sending_once_the_old_sa_is_deleted() {
-    let mut desk = Fixture::new();
-    let old = desk.child.parameters.inbound_spi;
-    let made = desk.add(0x7000, Some(old));
-    assert_eq!(desk.carries(), old);
-    desk.remove(old);
-    assert_eq!(desk.carries(), made);
+    let mut fixture = Fixture::new();
+    let old = fixture.child.parameters.inbound_spi;
+    let rekeyed = fixture.add(0x7000, Some(old));
+    assert_eq!(fixture.outbound_sa(), old);
+    fixture.remove(old);
+    assert_eq!(fixture.outbound_sa(), rekeyed);
 }
 
 /// Both sides rekey at once. The peer's response arrives, ours does not, and then we delete the old
 /// SA.
 #[test]
 fn after_simultaneous_rekeys_the_sa_confirmed_by_the_peers_response_is_used() {
-    let mut desk = Fixture::new();
-    let old = desk.child.parameters.inbound_spi;
-    let made = desk.add(0x7000, Some(old));
-    let answered = desk.add(0x8000, None);
-    desk.remove(old);
-    assert_eq!(desk.carries(), answered);
+    let mut fixture = Fixture::new();
+    let old = fixture.child.parameters.inbound_spi;
+    let rekeyed = fixture.add(0x7000, Some(old));
+    let answered = fixture.add(0x8000, None);
+    fixture.remove(old);
+    assert_eq!(fixture.outbound_sa(), answered);
     // The peer's SA is used only when the peer sends on it or it is the last SA left.
-    desk.remove(answered);
-    assert_eq!(desk.carries(), made);
+    fixture.remove(answered);
+    assert_eq!(fixture.outbound_sa(), rekeyed);
 }
 
 #[test]
 fn after_simultaneous_rekeys_the_sa_that_the_peer_sends_on_is_used() {
-    let mut desk = Fixture::new();
-    let old = desk.child.parameters.inbound_spi;
-    let made = desk.add(0x7000, Some(old));
-    desk.add(0x8000, None);
-    desk.remove(old);
-    desk.tables.confirm(made);
-    assert_eq!(desk.carries(), made);
+    let mut fixture = Fixture::new();
+    let old = fixture.child.parameters.inbound_spi;
+    let rekeyed = fixture.add(0x7000, Some(old));
+    fixture.add(0x8000, None);
+    fixture.remove(old);
+    fixture.tables.confirm(rekeyed);
+    assert_eq!(fixture.outbound_sa(), rekeyed);
 }
 
 #[test]

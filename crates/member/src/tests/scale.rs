@@ -186,7 +186,7 @@ fn workers_start_serving_only_after_the_lease_even_without_sas() {
                 Output::Persist(batch) => member.handle(now, Input::Persisted(batch.number)),
                 Output::Lease(until) => leased = now < until,
                 Output::Worker { command: WorkerCommand::Serve, .. } => {
-                    assert!(leased, "without one they would drop what they kept");
+                    assert!(leased, "workers without a lease would drop the buffered frames");
                     served += 1;
                 }
                 _ => {}
@@ -208,7 +208,10 @@ fn an_sa_that_a_packet_waits_for_is_loaded_at_once() {
     let told = ask(&mut member, now, last);
     assert_eq!(installed(&told).first(), Some(&last), "before the next slice");
     assert_eq!(installed(&told).iter().filter(|spi| **spi == last).count(), 1);
-    assert!(!installed(&ask(&mut member, now, last)).contains(&last), "it is on its way");
+    assert!(
+        !installed(&ask(&mut member, now, last)).contains(&last),
+        "the SA was already sent to the worker"
+    );
 }
 
 #[test]
@@ -424,7 +427,11 @@ fn unreadable_ike_sa_records_are_held_with_a_reason_and_later_deleted() {
     let end = now.plus_ms(limits::HOLD_FAILED_MS + 1_000);
     run_until(&mut member, &mut now, end);
     let state = member.state();
-    assert_eq!((state.held().count(), state.records()), (0, 0), "nor kept for ever");
+    assert_eq!(
+        (state.held().count(), state.records()),
+        (0, 0),
+        "the held records are deleted in the end"
+    );
 }
 
 /// The adoption entries that a single member has proposed.

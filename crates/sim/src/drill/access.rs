@@ -186,7 +186,7 @@ impl AccessChange {
         }
         self.put_in_force(world, &mut watch)?;
         for id in members(world) {
-            if world.node(id).is_some_and(|node| node.life() == RunState::Dead) {
+            if world.node(id).is_some_and(|node| node.run_state() == RunState::Dead) {
                 restart(world, id)?;
             }
         }

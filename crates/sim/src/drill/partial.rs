@@ -195,7 +195,7 @@ impl PartialFailure {
 }
 
 fn expect_no_move(world: &World, since: Nanos) -> Result<(), String> {
-    let moved = world.checks().speakers().iter().find(|(at, _)| *at > since);
+    let moved = world.checks().senders().iter().find(|(at, _)| *at > since);
     moved.map_or(Ok(()), |(at, to)| {
         Err(format!("the ownership moved for nothing, to member {to} at {at:?}"))
     })

@@ -18,12 +18,12 @@ impl World {
     /// Kills a member's process. Its crash monitor, if enabled, notifies the other members.
     pub fn kill(&mut self, id: MemberId) {
         self.schedule_crash_reports(id);
-        self.set_life(id, RunState::Dead);
+        self.set_run_state(id, RunState::Dead);
     }
 
     /// Powers off a member's machine, so no crash monitor notifies the other members.
     pub fn switch_off(&mut self, id: MemberId) {
-        self.set_life(id, RunState::Dead);
+        self.set_run_state(id, RunState::Dead);
     }
 
     /// Suspends or resumes a member's process, including its workers.
@@ -31,13 +31,14 @@ impl World {
         if frozen && mutated(Mutation::DeathAssumed) {
             self.schedule_crash_reports(id);
         }
-        self.set_life(id, if frozen { RunState::Frozen } else { RunState::Running });
+        self.set_run_state(id, if frozen { RunState::Frozen } else { RunState::Running });
     }
 
     /// Pauses a running member's machine, including its clock, as a hypervisor does.
     pub fn pause_machine(&mut self, id: MemberId) {
         let now = self.now();
-        if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.life() == RunState::Running)
+        if let Some(node) =
+            self.nodes.get_mut(&id).filter(|node| node.run_state() == RunState::Running)
         {
             node.pause(now, true);
         }
@@ -78,14 +79,17 @@ impl World {
 
     /// Stalls or resumes a member's controller. Its workers keep running.
     pub fn stall_controller(&mut self, id: MemberId, stalled: bool) {
-        self.set_life(id, if stalled { RunState::ControllerStalled } else { RunState::Running });
+        self.set_run_state(
+            id,
+            if stalled { RunState::ControllerStalled } else { RunState::Running },
+        );
     }
 
-    fn set_life(&mut self, id: MemberId, life: RunState) {
+    fn set_run_state(&mut self, id: MemberId, run_state: RunState) {
         // A paused machine can be killed, but its state cannot change otherwise.
-        let may_change = |node: &&mut Node| life == RunState::Dead || !node.is_paused();
+        let may_change = |node: &&mut Node| run_state == RunState::Dead || !node.is_paused();
         if let Some(node) = self.nodes.get_mut(&id).filter(may_change) {
-            node.set_life(life);
+            node.set_run_state(run_state);
         }
     }
 
@@ -120,7 +124,9 @@ impl World {
     pub fn put_back(&mut self, id: MemberId, copy: Disk) {
         let acknowledged: Vec<_> = self.peers.iter().flat_map(Peer::acknowledged).collect();
         self.checks.history_forked(acknowledged);
-        if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.life() == RunState::Dead) {
+        if let Some(node) =
+            self.nodes.get_mut(&id).filter(|node| node.run_state() == RunState::Dead)
+        {
             node.set_disk(copy);
         }
     }

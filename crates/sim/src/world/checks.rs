@@ -164,7 +164,7 @@ pub struct Checks {
     /// The member that last sent a frame from one of the cluster's addresses.
     speaker: Option<MemberId>,
     /// Every change of `speaker`, with its time.
-    speakers: Vec<(Nanos, MemberId)>,
+    senders: Vec<(Nanos, MemberId)>,
     /// Whether disks were rolled back.
     forked: bool,
     /// The members that resumed after a VM pause, with the time until which each may still believe
@@ -196,8 +196,8 @@ impl Checks {
     /// Returns each member that began to send from the cluster's addresses, with the time when it
     /// began.
     #[must_use]
-    pub fn speakers(&self) -> &[(Nanos, MemberId)] {
-        &self.speakers
+    pub fn senders(&self) -> &[(Nanos, MemberId)] {
+        &self.senders
     }
 
     /// Returns the number of ESP packets that the cluster sent.
@@ -342,7 +342,7 @@ impl Checks {
         }
         if speaks && self.speaker != Some(member) {
             self.speaker = Some(member);
-            self.speakers.push((at, member));
+            self.senders.push((at, member));
         }
         match side {
             Side::Outside => self.outside(at, member, sent, frame),

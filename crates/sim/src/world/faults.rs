@@ -75,7 +75,8 @@ impl World {
     /// assumed not to jump.
     pub fn jump_clock(&mut self, id: MemberId, ms: u64) -> bool {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
-        let harmless = node.life() == RunState::Dead || testing::owner(node.member()).is_some();
+        let harmless =
+            node.run_state() == RunState::Dead || testing::owner(node.member()).is_some();
         if harmless {
             node.jump_clock(ms);
         }

@@ -92,6 +92,6 @@ mod tests {
         assert_eq!(lan.forward(b, &to_a), [a]);
         lan.set_plugged(b, false);
         assert_eq!(lan.forward(a, &to_b), []);
-        assert_eq!(lan.forward(c, &to_a), [a], "the station moved");
+        assert_eq!(lan.forward(c, &to_a), [a], "the MAC address moved");
     }
 }

@@ -104,7 +104,7 @@ pub(crate) struct NodeOutputs {
 /// A simulated machine that runs one member and its workers.
 pub struct Node {
     clock: Clock,
-    life: RunState,
+    run_state: RunState,
     boots: u64,
     config: MemberConfig,
     member: Member,
@@ -142,7 +142,7 @@ pub struct Node {
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Node")
-            .field("life", &self.life)
+            .field("life", &self.run_state)
             .field("member", &self.member)
             .finish_non_exhaustive()
     }
@@ -244,7 +244,7 @@ impl Node {
         member.offload_jobs();
         Ok(Self {
             clock,
-            life: RunState::Running,
+            run_state: RunState::Running,
             boots: 1,
             config,
             member_due: member.next_deadline(),
@@ -273,13 +273,13 @@ impl Node {
 
     /// Returns the node's run state.
     #[must_use]
-    pub fn life(&self) -> RunState {
-        self.life
+    pub fn run_state(&self) -> RunState {
+        self.run_state
     }
 
-    pub(crate) fn set_life(&mut self, life: RunState) {
-        self.life = life;
-        if life == RunState::Dead {
+    pub(crate) fn set_run_state(&mut self, run_state: RunState) {
+        self.run_state = run_state;
+        if run_state == RunState::Dead {
             self.inbox.clear();
         }
     }
@@ -291,7 +291,7 @@ impl Node {
             self.clock.stood_still(since, now);
         }
         self.paused = paused.then_some(now);
-        self.set_life(if paused { RunState::Frozen } else { RunState::Running });
+        self.set_run_state(if paused { RunState::Frozen } else { RunState::Running });
     }
 
     /// Returns whether the whole machine is paused.
@@ -336,14 +336,14 @@ impl Node {
     /// Returns whether the workers hold a valid lease and may therefore send.
     #[must_use]
     pub fn has_lease(&self, now: Nanos) -> bool {
-        self.life != RunState::Dead && self.lease.valid(self.clock.read(now))
+        self.run_state != RunState::Dead && self.lease.valid(self.clock.read(now))
     }
 
     /// Returns whether the Raft replica holds the leader lease, from which an owner's workers get
     /// their lease.
     pub(crate) fn leads(&self, now: Nanos) -> bool {
         let lease = testing::replica(&self.member).lease_until(self.clock.read(now));
-        self.life != RunState::Dead && lease.is_some()
+        self.run_state != RunState::Dead && lease.is_some()
     }
 
     /// Returns whether the member has a recent health report from `other`.
@@ -353,7 +353,7 @@ impl Node {
 
     /// Returns the simulation time at which the node must run next.
     pub(crate) fn next_deadline(&self) -> Option<Nanos> {
-        if self.life != RunState::Running {
+        if self.run_state != RunState::Running {
             return None;
         }
         let due = self.member_due.map(|local| self.clock.when(local));
@@ -389,11 +389,11 @@ impl Node {
 
     /// Returns whether the controller can take on work at `now`.
     fn is_free(&self, now: Nanos) -> bool {
-        self.life == RunState::Running && self.controller.busy_until <= now
+        self.run_state == RunState::Running && self.controller.busy_until <= now
     }
 
     pub(crate) fn input(&mut self, input: Input) {
-        if self.life != RunState::Dead {
+        if self.run_state != RunState::Dead {
             self.inbox.push_back(input);
         }
     }
@@ -470,7 +470,7 @@ impl Node {
     pub(crate) fn deliver(&mut self, side: Side, frame: &[u8]) {
         // Without receive-side scaling everything arrives at the first worker.
         let nic = self.nic.as_ref().filter(|_| side == Side::Outside);
-        if self.life != RunState::Dead
+        if self.run_state != RunState::Dead
             && let Some(slot) = self.workers.get_mut(nic.map_or(0, |nic| nic.queue_of(frame)))
         {
             slot.worker.port_mut(side).deliver(frame);
@@ -480,7 +480,9 @@ impl Node {
     /// Delivers a frame to the worker that the low bits of `queue` name.
     pub(crate) fn deliver_steered(&mut self, side: Side, queue: u32, frame: &[u8]) {
         let worker = queue as usize & self.workers.len().saturating_sub(1);
-        if let Some(slot) = self.workers.get_mut(worker).filter(|_| self.life != RunState::Dead) {
+        if let Some(slot) =
+            self.workers.get_mut(worker).filter(|_| self.run_state != RunState::Dead)
+        {
             slot.worker.port_mut(side).deliver(frame);
         }
     }
@@ -488,13 +490,13 @@ impl Node {
     /// Runs everything that can run at `now` until it is idle.
     pub(crate) fn run(&mut self, now: Nanos, outputs: &mut NodeOutputs) {
         let local = self.clock.read(now);
-        if self.life == RunState::Running {
+        if self.run_state == RunState::Running {
             self.watch_workers(local);
         }
         for round in 0.. {
             assert!(round < ROUNDS_AT_ONE_MOMENT_MAX, "a node spins at {now:?}: {self:?}");
             let mut idle = true;
-            if self.life == RunState::Running {
+            if self.run_state == RunState::Running {
                 while self.is_free(now)
                     && let Some(input) = self.inbox.pop_front()
                 {
@@ -511,7 +513,7 @@ impl Node {
                     self.take_events(now, outputs);
                 }
             }
-            if matches!(self.life, RunState::Running | RunState::ControllerStalled) {
+            if matches!(self.run_state, RunState::Running | RunState::ControllerStalled) {
                 idle &= !self.poll_workers(now, outputs);
             }
             if idle {
@@ -593,7 +595,7 @@ impl Node {
                     self.events.push((now, event));
                 }
                 // Exiting after a disk failure is the expected behavior.
-                Output::Halt { .. } if self.disk_failed => self.set_life(RunState::Dead),
+                Output::Halt { .. } if self.disk_failed => self.set_run_state(RunState::Dead),
                 Output::Halt { reason } => outputs.halted = Some(reason),
             }
         }
@@ -661,7 +663,7 @@ impl Node {
             }
             while let Some(mut event) = slot.events.pop() {
                 self.aggregation.convert_event(&mut event, self.member.state());
-                busy |= self.life == RunState::Running;
+                busy |= self.run_state == RunState::Running;
                 self.inbox.push_back(Input::Worker { worker: number, event });
             }
         }

@@ -144,7 +144,7 @@ impl World {
         };
         let mut members = replica.configuration().members();
         members.retain(|id| {
-            let runs = self.node(*id).is_some_and(|node| node.life() == RunState::Running);
+            let runs = self.node(*id).is_some_and(|node| node.run_state() == RunState::Running);
             runs && !replica.is_witness(*id)
         });
         members.into_iter().collect()

@@ -20,7 +20,7 @@ fn standby_with_link_but_no_probe_replies_is_not_ready_and_is_elected_last() {
         world.run_for_ms(1_500);
         let told = status(&mut world, ONE).cluster;
         assert_eq!(told.successors_ready, Some(1), "seed {seed}");
-        let fitness = told.members[1].fitness.expect("it is heard").to_string();
+        let fitness = told.members[1].fitness.expect("the member's health is known").to_string();
         assert_eq!(fitness, "nothing answers its probes on the inside network", "seed {seed}");
         world.kill(ONE);
         takeover_ms(&mut world, ONE);
@@ -29,7 +29,7 @@ fn standby_with_link_but_no_probe_replies_is_not_ready_and_is_elected_last() {
         world.set_forwarding(TWO, Side::Inside, true);
         world.run_for_ms(1_000);
         let told = status(&mut world, THREE).cluster;
-        assert_eq!(told.successors_ready, Some(1), "seed {seed}: it hears the owner");
+        assert_eq!(told.successors_ready, Some(1), "seed {seed}: the standby hears the owner");
         assert_invariants(&mut world);
     }
 }
@@ -38,7 +38,7 @@ fn standby_with_link_but_no_probe_replies_is_not_ready_and_is_elected_last() {
 fn standbys_stay_ready_if_no_target_answers_the_owner_either() {
     let mut world = world(Setup::default());
     (0..3).for_each(|number| world.target_mut(number).unwrap().on = false);
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
     world.run_for_ms(3_000);
     let first = owner(&world);
     assert_eq!(status(&mut world, first).cluster.successors_ready, Some(2));

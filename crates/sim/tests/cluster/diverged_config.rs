@@ -138,7 +138,7 @@ fn member_with_a_diverged_common_address_takes_over_only_as_a_last_resort() {
         assert_eq!(owner(&world), THREE, "seed {seed}");
         world.kill(THREE);
         world.restart(ONE, false).unwrap();
-        world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+        world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
         assert_invariants(&mut world);
     }
 }

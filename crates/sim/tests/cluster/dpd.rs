@@ -17,11 +17,11 @@ fn dpd_is_skipped_while_esp_arrives_from_the_peer() {
     world.run_for_ms(1_000);
     let before = exchanges(&world);
     world.run_for_ms(70_000);
-    assert!(exchanges(&world) == before, "its ESP tells");
+    assert!(exchanges(&world) == before, "ESP traffic makes DPD unnecessary");
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, None);
     world.run_for_ms(65_000);
-    assert!(exchanges(&world) != before, "it is silent, and asked");
+    assert!(exchanges(&world) != before, "a silent peer gets a DPD request");
     assert_invariants(&mut world);
 }
 
@@ -29,11 +29,11 @@ fn dpd_is_skipped_while_esp_arrives_from_the_peer() {
 /// becomes `deaf` or `silent`. Returns whether the second peer has a Child SA after 3 s.
 fn gets_the_address(deaf: bool, silent: bool) -> bool {
     let mut world = world(Setup { peers: 2, ..Setup::default() });
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
     let now = world.now();
     world.peers_mut()[0].connect(now);
     world.peers_mut()[0].set_traffic(now, Some(100_000));
-    world.run_until(PATIENCE_MS, |world| world.peers()[0].answers() > 0).expect("an answer");
+    world.run_until(TIMEOUT_MS, |world| world.peers()[0].answers() > 0).expect("an answer");
     world.peers_mut()[0].set_deaf(deaf);
     world.peers_mut()[0].set_silent(silent);
     let now = world.now();

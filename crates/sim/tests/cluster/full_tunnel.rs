@@ -27,7 +27,7 @@ fn routed(world: &World) -> u64 {
 fn full_tunnel_clients_reach_service_inside_host_and_routed_host_across_failovers() {
     let mut world = connected(Setup { phones: true, peers: 2, ..Setup::default() });
     call(&mut world, SERVICE, 5);
-    assert_eq!(routed(&world), 0, "targets serve that one");
+    assert_eq!(routed(&world), 0, "the service address is load-balanced, not routed");
     // The first packet triggers an ARP request for the next hop.
     for address in [HOST, BEYOND] {
         call(&mut world, address, 10);

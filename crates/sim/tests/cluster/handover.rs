@@ -191,7 +191,7 @@ fn traffic_resumes_without_a_rekey_if_the_successor_dies_during_a_handover() {
         world.kill(to);
         world.run_for_ms(2_500);
         let silence = world.peers()[0].longest_silence_ms(start, world.now());
-        let reply = world.answer(before, question).expect("the operator is told");
+        let reply = world.answer(before, question).expect("the operator gets a reply");
         if matches!(reply, OperatorReply::Done(_)) {
             assert_invariants(&mut world);
             continue;
@@ -384,6 +384,6 @@ fn previous_owner_relays_late_frames_for_a_limited_time_without_encrypting() {
     let later = metric(&world, Metric::Forwarded);
     world.set_peers_arp_entry(before);
     world.run_for_ms(100);
-    assert_eq!(metric(&world, Metric::Forwarded), later, "not for ever");
+    assert_eq!(metric(&world, Metric::Forwarded), later, "forwarding has stopped");
     assert_invariants(&mut world);
 }

@@ -29,7 +29,7 @@ fn settled() -> World {
 }
 
 fn moves(world: &World, since: Nanos) -> usize {
-    world.checks().speakers().iter().filter(|(at, _)| *at > since).count()
+    world.checks().senders().iter().filter(|(at, _)| *at > since).count()
 }
 
 fn said(world: &mut World, member: MemberId) -> Vec<String> {
@@ -184,7 +184,7 @@ fn an_idle_owner_steps_down_when_the_test_write_to_its_disk_stalls() {
     world.run_for_ms(100);
     world.set_disk(ONE, DiskHealth::Stuck);
     world.set_resources(ONE, Resources { idle_disk_stalled: true, ..Resources::default() });
-    world.run_until(1_500, |world| world.owner() == Some(TWO)).expect("it moves");
+    world.run_until(1_500, |world| world.owner() == Some(TWO)).expect("the ownership moves");
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn standby_without_probe_replies_is_eligible_but_a_verified_standby_is_preferred
 fn first_owner_without_probe_replies_hands_over_to_a_verified_member() {
     let mut world = world(Setup::default());
     world.impair(ONE, Network::Inside, Some(Impairment::DEAD));
-    world.run_until(3_000, |world| world.owner() == Some(TWO)).expect("it moves");
+    world.run_until(3_000, |world| world.owner() == Some(TWO)).expect("the ownership moves");
     assert_invariants(&mut connect(world));
 }
 
@@ -425,7 +425,7 @@ fn the_check_of_a_drained_target_neither_causes_nor_prevents_a_failover() {
     assert_stays(&mut world, 3_500);
     report_checks(&mut world, ONE, &[3], true);
     report_checks(&mut world, TWO, &[1, 2], true);
-    world.run_until(3_500, |world| world.owner() == Some(TWO)).expect("it moves");
+    world.run_until(3_500, |world| world.owner() == Some(TWO)).expect("the ownership moves");
 }
 
 /// Returns a cluster whose member 2 was restarted a second ago and has no result of its health

@@ -25,7 +25,7 @@ fn until_up(world: &mut World, limit_ms: u64, before: Option<holdfast_ipsec::Spi
 
 fn up(setup: Setup) -> World {
     let mut world = world(setup);
-    until_up(&mut world, PATIENCE_MS, None);
+    until_up(&mut world, TIMEOUT_MS, None);
     world
 }
 
@@ -56,7 +56,7 @@ fn cluster_initiates_at_startup_and_again_after_the_peer_deletes_the_sa() {
     for _ in 0..2 {
         let (now, before) = (world.now(), world.peers()[0].sending());
         world.peers_mut()[0].delete_ike(now);
-        let ms = until_up(&mut world, PATIENCE_MS, before);
+        let ms = until_up(&mut world, TIMEOUT_MS, before);
         assert!(ms <= 100, "up again after {ms} ms");
         world.run_for_ms(limits::DIAL_STEADY_MS);
     }
@@ -74,7 +74,7 @@ fn initiation_to_an_unreachable_peer_is_retried_until_it_returns() {
     let begun = world.node(member).unwrap().member().ike_counters().begun;
     assert!((2..=4).contains(&begun), "{begun} attempts in 100 s");
     let told = |event: &MemberEvent| matches!(event, MemberEvent::NotDialled { .. });
-    assert_eq!(count(&world, told), 1, "the same again is no news");
+    assert_eq!(count(&world, told), 1, "a repeated failure is not logged again");
     let dial = the_dial(&mut world, member);
     assert_eq!(dial.refusal.map(|reason| reason.name()), Some("peer_unresponsive"));
     world.peers_mut()[0].set_silent(false);
@@ -89,7 +89,7 @@ fn cluster_initiates_again_after_the_peer_silently_loses_its_sas() {
     let before = world.peers()[0].sending();
     world.peers_mut()[0].forget();
     until_up(&mut world, 120_000, before);
-    world.run_for_ms(PATIENCE_MS);
+    world.run_for_ms(TIMEOUT_MS);
     assert_one_tunnel(&mut world);
 }
 
@@ -99,7 +99,7 @@ fn failover_during_initiation_leaves_exactly_one_tunnel() {
         let mut world = world(Setup { seed: after_us + 1, ..dials(Start::Now) });
         let begun =
             |world: &World| world.nodes().any(|(_, node)| node.member().ike_counters().begun > 0);
-        world.run_until(PATIENCE_MS, begun).expect("an attempt");
+        world.run_until(TIMEOUT_MS, begun).expect("an attempt");
         let first = owner(&world);
         world.run_for_us(after_us);
         world.kill(first);
@@ -113,7 +113,7 @@ fn failover_during_initiation_leaves_exactly_one_tunnel() {
 
 fn takeover_done(world: &mut World, before: MemberId) {
     let other = |world: &World| world.owner().is_some_and(|owner| owner != before);
-    world.run_until(PATIENCE_MS, other).expect("a new owner");
+    world.run_until(TIMEOUT_MS, other).expect("a new owner");
 }
 
 #[test]
@@ -125,13 +125,13 @@ fn new_owner_keeps_established_tunnels_and_initiates_only_deleted_ones() {
     assert_eq!(begun(&world, first), 2);
     world.kill(first);
     takeover_done(&mut world, first);
-    world.run_for_ms(PATIENCE_MS / 2);
+    world.run_for_ms(TIMEOUT_MS / 2);
     let second = owner(&world);
     assert_eq!(begun(&world, second), 0, "nothing was to be done");
     let now = world.now();
     world.peers_mut()[1].delete_ike(now);
     world.run_for_ms(1_000);
-    assert!(world.peers()[1].sending().is_some(), "the new owner dials");
+    assert!(world.peers()[1].sending().is_some(), "the new owner initiates");
     assert_eq!(begun(&world, second), 1);
     assert_invariants(&mut world);
 }
@@ -142,7 +142,7 @@ fn simultaneous_initiation_leaves_exactly_one_tunnel() {
         let mut world = world(Setup { seed: before_us + 1, ..dials(Start::Now) });
         let begun =
             |world: &World| world.nodes().any(|(_, node)| node.member().ike_counters().begun > 0);
-        world.run_until(PATIENCE_MS, begun).expect("an attempt");
+        world.run_until(TIMEOUT_MS, begun).expect("an attempt");
         world.run_for_us(before_us);
         let now = world.now();
         world.peers_mut()[0].dial(now);
@@ -155,7 +155,7 @@ fn simultaneous_initiation_leaves_exactly_one_tunnel() {
 #[test]
 fn connection_start_initiates_the_tunnel_and_reports_the_result() {
     let mut world = world(dials(Start::Never));
-    world.run_for_ms(PATIENCE_MS);
+    world.run_for_ms(TIMEOUT_MS);
     let member = owner(&world);
     let standby = world.nodes().map(|(id, _)| id).find(|id| *id != member).expect("another");
     assert_eq!(the_dial(&mut world, member).state, DialState::Down { next: None });
@@ -186,8 +186,8 @@ fn connection_start_initiates_the_tunnel_and_reports_the_result() {
     world.peers_mut()[0].delete_ike(now);
     let elsewhere = holdfast_ipsec::TrafficSelector::host([10, 99, 0, 1].into());
     world.peers_mut()[0].ask_for(elsewhere);
-    world.run_for_ms(PATIENCE_MS);
-    assert_eq!(world.peers()[0].sending(), None, "nobody wants it any more");
+    world.run_for_ms(TIMEOUT_MS);
+    assert_eq!(world.peers()[0].sending(), None, "no traffic triggers the connection any more");
     match ask(&mut world, member, start("site0")) {
         OperatorReply::Refused(refused) => {
             assert_eq!(refused.kind(), FailureKind::Failed);
@@ -201,7 +201,7 @@ fn connection_start_initiates_the_tunnel_and_reports_the_result() {
 fn changing_the_start_mode_at_runtime_initiates_the_tunnel() {
     let mut world = world(Setup { shared_settings: true, ..dials(Start::Never) });
     let is_configured = |world: &World| world.revision().is_some();
-    world.run_until(PATIENCE_MS, is_configured).expect("the first revision");
+    world.run_until(TIMEOUT_MS, is_configured).expect("the first revision");
     let member = owner(&world);
     assert_eq!(world.peers()[0].sending(), None);
     let text = "10.77.0.0/16 now".as_bytes().into();
@@ -210,14 +210,14 @@ fn changing_the_start_mode_at_runtime_initiates_the_tunnel() {
     let wish = SettingsRequest { change, note, confirm_within_s, spares_users: false, is_plan };
     let reply = ask(&mut world, member, OperatorRequest::ChangeSettings(Box::new(wish)));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
-    until_up(&mut world, PATIENCE_MS, None);
+    until_up(&mut world, TIMEOUT_MS, None);
     assert_one_tunnel(&mut world);
 }
 
 #[test]
 fn on_traffic_connection_is_initiated_only_by_a_packet_from_a_target() {
     let mut world = world(dials(Start::OnTraffic));
-    world.run_for_ms(PATIENCE_MS);
+    world.run_for_ms(TIMEOUT_MS);
     assert_eq!(world.peers()[0].sending(), None);
     let calls = |world: &mut World| {
         for _ in 0..3 {
@@ -226,14 +226,14 @@ fn on_traffic_connection_is_initiated_only_by_a_packet_from_a_target() {
         }
     };
     calls(&mut world);
-    assert!(world.peers()[0].sending().is_some(), "the first of them was lost, as by any trap");
+    assert!(world.peers()[0].sending().is_some(), "the traffic triggers the connection");
     assert_one_tunnel(&mut world);
     world.run_for_ms(limits::DIAL_STEADY_MS);
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, None);
     world.peers_mut()[0].delete_ike(now);
-    world.run_for_ms(PATIENCE_MS);
-    assert_eq!(world.peers()[0].sending(), None, "nobody calls");
+    world.run_for_ms(TIMEOUT_MS);
+    assert_eq!(world.peers()[0].sending(), None, "no traffic triggers the connection");
     calls(&mut world);
     assert!(world.peers()[0].sending().is_some());
 }
@@ -251,7 +251,7 @@ fn a_peer_with_a_child_sa_for_each_of_120_subnets_keeps_them_through_a_takeover(
     let first = owner(&world);
     world.kill(first);
     takeover_done(&mut world, first);
-    world.run_for_ms(PATIENCE_MS);
+    world.run_for_ms(TIMEOUT_MS);
     assert_eq!(counts(&world), (1, usize::from(SUBNETS)));
     for subnet in 0..SUBNETS {
         world.send_from_target(usize::from(subnet % 3), [10, 77, subnet, 9].into());

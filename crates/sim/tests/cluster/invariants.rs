@@ -71,7 +71,10 @@ fn one_way_partitions_never_cause_split_brain() {
         world.run_for_ms(2_000);
         let start = world.now();
         world.run_for_ms(300);
-        assert!(world.peers()[0].first_answer_since(start).is_some(), "seed {seed}: it recovers");
+        assert!(
+            world.peers()[0].first_answer_since(start).is_some(),
+            "seed {seed}: the tunnel recovers"
+        );
         assert_invariants(&mut world);
     }
 }
@@ -119,7 +122,7 @@ fn replays_are_dropped_before_and_after_failover() {
     let first = owner(&world);
     world.kill(first);
     world
-        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
         .expect("a new owner");
     for after_ms in [0, 1, 20, 100, 1_000] {
         world.run_for_ms(after_ms);
@@ -140,8 +143,12 @@ fn ike_response_is_not_sent_unless_it_is_committed() {
         let (now, sa) = (world.now(), world.peers()[0].sending());
         world.peers_mut()[0].rekey(now);
         world.run_for_ms(15);
-        assert_eq!(world.owner(), Some(cut_off), "its lease still holds");
-        assert_eq!(world.peers()[0].sending(), sa, "it answers nothing it cannot have recorded");
+        assert_eq!(world.owner(), Some(cut_off), "the isolated owner's lease is still valid");
+        assert_eq!(
+            world.peers()[0].sending(),
+            sa,
+            "the owner sends no response that it cannot commit"
+        );
         takeover_ms(&mut world, cut_off);
         world.run_for_ms(2_000);
         let start = world.now();

@@ -37,7 +37,9 @@ fn standby_too_distant_to_keep_a_lease_is_not_ready_and_status_says_why() {
     assert!(what.starts_with(start), "{told:?}");
     assert!(what.ends_with("ms, and the ownership lease allows at most 19.7 ms"), "{told:?}");
     assert!(action.contains("`timing`"), "{told:?}");
-    let far = status(&mut world, TWO).cluster.members[2].round_trip_ns.expect("it answers");
+    let far = status(&mut world, TWO).cluster.members[2]
+        .round_trip_ns
+        .expect("the round-trip time is known");
     assert!((30_000_000..31_000_000).contains(&far), "{far}");
 
     // Member 2 still tries to take over, and reports why it cannot keep the lease.
@@ -50,7 +52,7 @@ fn standby_too_distant_to_keep_a_lease_is_not_ready_and_status_says_why() {
     );
     world.mend(TWO, WITNESS);
     world.mend(WITNESS, TWO);
-    world.run_until(PATIENCE_MS, |world| world.owner() == Some(TWO)).expect("an owner");
+    world.run_until(TIMEOUT_MS, |world| world.owner() == Some(TWO)).expect("an owner");
     assert_invariants(&mut world);
 }
 
@@ -88,7 +90,7 @@ fn successor_keeps_its_lease_up_to_the_documented_round_trip_time() {
                 // The network itself adds up to 0.3 ms.
                 let mut world = with_a_far_witness(timing, round_trip_ms * 1_000 - 300, seed);
                 world.kill(ONE);
-                world.run_until(PATIENCE_MS, |world| world.owner() == Some(TWO)).expect("an owner");
+                world.run_until(TIMEOUT_MS, |world| world.owner() == Some(TWO)).expect("an owner");
                 world.run_for_ms(5_000);
                 assert_invariants(&mut world);
                 count(&world, |event| matches!(event, MemberEvent::LeaseLost))

@@ -8,7 +8,7 @@ use holdfast_sim::world::Login;
 /// `persists`, the peer restarts a stalled login after two seconds.
 fn arriving(login: Login, seed: u64, persists: bool) -> World {
     let mut world = world(Setup { seed, logins: vec![login], ..Setup::default() });
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
     let now = world.now();
     let peer = &mut world.peers_mut()[0];
     if persists {
@@ -22,7 +22,7 @@ fn arriving(login: Login, seed: u64, persists: bool) -> World {
 /// Returns the number of IKE messages in an undisturbed login.
 fn messages(login: Login) -> u64 {
     let mut world = arriving(login, 1, false);
-    world.run_until(PATIENCE_MS, |world| world.peers()[0].is_connected()).expect("a tunnel");
+    world.run_until(TIMEOUT_MS, |world| world.peers()[0].is_connected()).expect("a tunnel");
     assert_invariants(&mut world);
     world.peers()[0].ike_messages()
 }
@@ -32,12 +32,12 @@ fn messages(login: Login) -> u64 {
 fn interrupt(login: Login, after: u64, persists: bool) {
     let mut world = arriving(login, 100 + after, persists);
     let is_there = |world: &World| world.peers()[0].ike_messages() >= after;
-    world.run_until(PATIENCE_MS, is_there).expect("so many messages");
+    world.run_until(TIMEOUT_MS, is_there).expect("the peer has exchanged enough IKE messages");
     let killed = world.now();
     world.kill(owner(&world));
     println!("{login:?}, killed after message {after}");
     world
-        .run_until(PATIENCE_MS, |world| world.peers()[0].was_answered_since(killed))
+        .run_until(TIMEOUT_MS, |world| world.peers()[0].was_answered_since(killed))
         .expect("a tunnel through the successor");
     assert_invariants(&mut world);
 }
@@ -84,7 +84,7 @@ fn a_client_that_refuses_rekeys_keeps_its_sa_through_a_takeover() {
         let now = world.now();
         world.peers_mut()[0].rekey(now);
         world.run_for_ms(2_000);
-        assert_ne!(world.peers()[0].sending(), before, "its own rekey");
+        assert_ne!(world.peers()[0].sending(), before, "the peer's rekey succeeds");
         assert!(world.peers()[0].was_answered_since(now));
         assert_invariants(&mut world);
     }

@@ -57,7 +57,7 @@ use holdfast_member::{MemberEvent, OperatorReply, OperatorRequest, StatusReply, 
 use holdfast_sim::world::{Peer, Setup, World};
 
 /// The default timeout for waits, in virtual time.
-const PATIENCE_MS: u64 = 10_000;
+const TIMEOUT_MS: u64 = 10_000;
 
 /// Returns whether `scripts/test long` is running. It tries all seeds and timings, while a normal
 /// run tries a sample.
@@ -91,16 +91,16 @@ fn connected(setup: Setup) -> World {
 }
 
 fn connect(mut world: World) -> World {
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.connect(now));
     world
-        .run_until(PATIENCE_MS, |world| world.peers().iter().all(Peer::is_connected))
+        .run_until(TIMEOUT_MS, |world| world.peers().iter().all(Peer::is_connected))
         .expect("tunnels");
     let now = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(now, Some(1_000)));
     world
-        .run_until(PATIENCE_MS, |world| world.peers().iter().all(|peer| peer.answers() > 0))
+        .run_until(TIMEOUT_MS, |world| world.peers().iter().all(|peer| peer.answers() > 0))
         .expect("answers");
     world
 }
@@ -114,10 +114,10 @@ fn owner(world: &World) -> MemberId {
 fn takeover_ms(world: &mut World, before: MemberId) -> u64 {
     let start = world.now();
     world
-        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != before))
+        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != before))
         .expect("a new owner");
     world
-        .run_until(PATIENCE_MS, |world| world.peers()[0].first_answer_since(start).is_some())
+        .run_until(TIMEOUT_MS, |world| world.peers()[0].first_answer_since(start).is_some())
         .expect("an answer through the new owner");
     world.now().ms_since(start)
 }
@@ -136,7 +136,7 @@ fn assert_fast_failover(world: &mut World) {
 
 fn ask(world: &mut World, member: MemberId, request: OperatorRequest) -> OperatorReply {
     let question = world.ask(member, request);
-    for _ in 0..PATIENCE_MS {
+    for _ in 0..TIMEOUT_MS {
         if let Some(reply) = world.answer(member, question) {
             return reply;
         }

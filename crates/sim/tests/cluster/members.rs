@@ -21,7 +21,7 @@ fn owner_with_a_failed_disk_hands_over_logs_the_reason_and_exits() {
         assert!(took_ms <= 25, "seed {seed}: {took_ms} ms");
         world.run_for_ms(1_500);
         let node = world.node(before).unwrap();
-        assert_eq!(node.life(), RunState::Dead, "seed {seed}: it ends");
+        assert_eq!(node.run_state(), RunState::Dead, "seed {seed}: the removed member exits");
         let told = node.events().iter().any(|(_, event)| {
             matches!(event, MemberEvent::StorageFailed { reason } if reason.contains("no space"))
         });
@@ -39,7 +39,7 @@ fn follower_with_a_failed_disk_exits_without_affecting_traffic() {
         let start = world.now();
         world.fail_disk(follower);
         world.run_for_ms(500);
-        assert_eq!(world.node(follower).unwrap().life(), RunState::Dead);
+        assert_eq!(world.node(follower).unwrap().run_state(), RunState::Dead);
         assert_eq!(owner(&world), before, "seed {seed}");
         assert!(world.peers()[0].first_answer_since(start).is_some(), "seed {seed}");
         assert_invariants(&mut world);
@@ -54,7 +54,7 @@ fn owner_with_a_failed_disk_exits_even_without_a_successor() {
     world.fail_disk(before);
     world.run_for_ms(1_500);
     assert_eq!(world.owner(), None);
-    assert_eq!(world.node(before).unwrap().life(), RunState::Dead);
+    assert_eq!(world.node(before).unwrap().run_state(), RunState::Dead);
     assert_invariants(&mut world);
 }
 
@@ -70,7 +70,7 @@ fn removed_member_shows_as_retired_and_its_id_cannot_be_reused() {
     world.run_for_ms(200);
     let leaving = others(before)[0];
     let OperatorReply::Done(done) = ask(&mut world, before, change(None, Some(leaving.0))) else {
-        panic!("it begins");
+        panic!("the change is accepted");
     };
     assert!(done.text.contains("is about to leave"), "{}", done.text);
     world.run_for_ms(200);
@@ -84,7 +84,7 @@ fn removed_member_shows_as_retired_and_its_id_cannot_be_reused() {
     assert_eq!(owner(&world), before);
     let OperatorReply::Refused(refused) = ask(&mut world, before, change(Some(leaving.0), None))
     else {
-        panic!("its id is not used again");
+        panic!("the ID of a removed member is refused");
     };
     assert_eq!(refused.kind(), FailureKind::Usage);
 }
@@ -114,7 +114,7 @@ fn manual_upgrade_raises_the_feature_level_only_on_finalize() {
     };
     assert_eq!(level(&mut world), (level::CONTINUITY, Some(level::LEVEL)));
     let OperatorReply::Done(done) = ask(&mut world, after, finalize) else {
-        panic!("it is the owner");
+        panic!("the owner accepts the request");
     };
     assert!(done.text.contains("is now at feature level"), "{}", done.text);
     assert_eq!(level(&mut world), (level::LEVEL, None));
@@ -166,7 +166,7 @@ fn owner_hands_over_before_it_is_removed_from_the_cluster() {
                 .membership()
                 .records()
                 .any(|(id, _)| id == before),
-            "seed {seed}: it left"
+            "seed {seed}: the member has left"
         );
     }
 }
@@ -186,7 +186,9 @@ fn forced_quorum_drops_all_sas_and_reuses_no_sequence_number() {
         world.run_for_ms(100);
         world.heal();
         world.force_quorum(survivor).unwrap();
-        world.run_until(5_000, |world| world.owner() == Some(survivor)).expect("it owns");
+        world
+            .run_until(5_000, |world| world.owner() == Some(survivor))
+            .expect("the survivor becomes the owner");
         let state = world.node(survivor).unwrap().member().state();
         assert_eq!((state.children().len(), state.ike_sas().len()), (0, 0), "seed {seed}");
         assert_eq!(state.membership().generation(), 1);

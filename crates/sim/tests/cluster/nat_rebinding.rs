@@ -15,7 +15,7 @@ fn served(setup: Setup) -> World {
 fn answered_ms(world: &mut World) -> u64 {
     let start = world.now();
     let answered = |world: &World| world.peers()[0].first_answer_since(start).is_some();
-    world.run_until(PATIENCE_MS, answered).expect("an answer");
+    world.run_until(TIMEOUT_MS, answered).expect("an answer");
     world.now().ms_since(start)
 }
 
@@ -34,7 +34,7 @@ fn nat_port_change_is_followed_by_the_owner_and_survives_failover() {
         world.run_for_ms(1_000);
         assert_eq!(world.peers()[0].rekeys(), 0, "the same SA goes on there");
         assert_fast_failover(&mut world);
-        assert_eq!(followed(&world), 1, "the successor knew");
+        assert_eq!(followed(&world), 1, "the successor already has the peer's new address");
         assert_invariants(&mut world);
     }
 }

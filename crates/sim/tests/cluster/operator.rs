@@ -156,7 +156,7 @@ fn flows_and_sas_can_be_listed() {
         panic!()
     };
     assert_eq!((list.flows.len(), list.truncated, list.silent_workers.len()), (10, true, 0));
-    assert_eq!(list.next, None, "no more are wanted");
+    assert_eq!(list.next, None, "the limit ends the list");
     assert!(list.flows.iter().all(|flow| flow.target.starts_with('t')));
     let OperatorReply::Response(ResponseKind::SaList(list)) =
         ask(&mut world, first, OperatorRequest::Api(RequestKind::SaList(SaListRequest::default())))

@@ -34,7 +34,8 @@ fn ipv6_tunnel_survives_failover() {
 fn icmpv6_packet_too_big_sets_the_path_mtu() {
     let mut world = served(setup());
     let owner = owner(&world);
-    let child = world.node(owner).expect("it runs").member().state().children().next().cloned();
+    let child =
+        world.node(owner).expect("the member runs").member().state().children().next().cloned();
     let parameters = child.expect("a Child SA").parameters;
     let (std::net::IpAddr::V6(common), std::net::IpAddr::V6(peer)) =
         (parameters.local, parameters.remote)
@@ -46,7 +47,7 @@ fn icmpv6_packet_too_big_sets_the_path_mtu() {
     let report = icmpv6::Repr::PacketTooBig { mtu: 1_300, packet: &esp };
     world.send_from_router(0, &frame::icmpv6_packet(peer, common, &report));
     world.run_for_ms(100);
-    let member = world.node(owner).expect("it runs").member();
+    let member = world.node(owner).expect("the member runs").member();
     assert_eq!(testing::path_mtus(member).get(&parameters.remote), Some(&1_300));
 }
 
@@ -59,11 +60,11 @@ fn transport_mode_falls_back_to_tunnel_mode_until_every_member_was_seen() {
     world.kill(absent);
     let mut world = connect(world);
     let modes = |world: &World| -> Vec<Mode> {
-        let state = world.node(owner(world)).expect("it runs").member().state();
+        let state = world.node(owner(world)).expect("the member runs").member().state();
         state.children().map(|child| child.parameters.mode).collect()
     };
     assert_eq!(modes(&world), [Mode::Tunnel]);
-    world.restart(absent, false).expect("it starts");
+    world.restart(absent, false).expect("the member starts");
     world.run_for_ms(1_000);
     let now = world.now();
     world.peers_mut()[0].delete_ike(now);
@@ -82,7 +83,7 @@ fn ipv6_peers_cannot_connect_until_every_member_was_seen() {
     world.peers_mut()[0].connect(now);
     world.run_for_ms(1_000);
     assert!(!world.peers()[0].is_connected());
-    world.restart(MemberId(3), false).expect("it starts");
+    world.restart(MemberId(3), false).expect("the member starts");
     world.run_for_ms(5_000);
-    assert!(world.peers()[0].is_connected(), "it went on asking");
+    assert!(world.peers()[0].is_connected(), "the peer kept retransmitting");
 }

@@ -69,7 +69,7 @@ fn flows_stay_on_a_briefly_down_target_and_new_flows_avoid_it() {
     let received = world.targets()[0].received();
     switch(&mut world, 0, true);
     world.run_for_ms(5_000);
-    assert_eq!(placement(&mut world), during, "nor does its end");
+    assert_eq!(placement(&mut world), during, "no flow moves at the end either");
     assert!(world.targets()[0].received() > received);
     assert_invariants(&mut world);
 }
@@ -85,7 +85,7 @@ fn flows_leave_a_down_target_after_the_grace_period() {
     let after = placement(&mut world);
     assert_eq!(of_target(&after, "t1"), 0);
     let stayed = |(client, target): (&Client, &String)| target == "t1" || after[client] == *target;
-    assert!(before.iter().all(stayed), "the others' stay where they are");
+    assert!(before.iter().all(stayed), "the flows of the other targets stay");
 }
 
 /// Kills the owner and waits until the successor has seen every flow.
@@ -113,8 +113,11 @@ fn failover_moves_no_flow_after_the_set_of_targets_changed() {
     assert_eq!(placement(&mut world), before);
     // The second failover also moves nothing, although the successor learned the placement
     // second-hand.
-    let dead: Vec<MemberId> =
-        world.nodes().filter(|(_, node)| node.life() == RunState::Dead).map(|(id, _)| id).collect();
+    let dead: Vec<MemberId> = world
+        .nodes()
+        .filter(|(_, node)| node.run_state() == RunState::Dead)
+        .map(|(id, _)| id)
+        .collect();
     dead.into_iter().for_each(|id| world.restart(id, false).unwrap());
     world.run_for_ms(5_000);
     take_over(&mut world);
@@ -122,7 +125,7 @@ fn failover_moves_no_flow_after_the_set_of_targets_changed() {
 
     world.peers_mut()[0].new_flows();
     world.run_for_ms(ALL_PORTS_MS);
-    assert!(of_target(&placement(&mut world), "t1") > 0, "new ones go to it");
+    assert!(of_target(&placement(&mut world), "t1") > 0, "new flows go to the target");
     assert_invariants(&mut world);
 }
 
@@ -241,7 +244,7 @@ fn flows_leave_a_draining_target_at_the_deadline_also_under_another_owner() {
 }
 
 fn switch_fail_open_on(world: &mut World) -> OperatorReply {
-    world.run_until(PATIENCE_MS, |world| world.revision() == Some(1)).expect("a revision");
+    world.run_until(TIMEOUT_MS, |world| world.revision() == Some(1)).expect("a revision");
     let change =
         RequestedSettings::Some(vec![("tunnel.fail_open".to_owned(), Some(b"on"[..].into()))]);
     let note = String::new();
@@ -301,7 +304,7 @@ fn sites(setup: Setup) -> World {
     for (site, peer) in (0..).zip(world.peers_mut()).skip(1) {
         peer.ask_for(TrafficSelector::prefix(Ipv4Addr::new(10, 77, site, 0), 24));
     }
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(10_000));
     connect_all(&mut world);
@@ -345,7 +348,11 @@ fn identity_affinity_keeps_a_site_on_one_target_across_reconnects_and_failover()
     world.run_for_ms(1_000);
     assert!(!world.peers().iter().any(Peer::is_connected));
     connect_all(&mut world);
-    assert_eq!(targets_by_site(&mut world, 21..41), first, "they have connected anew");
+    assert_eq!(
+        targets_by_site(&mut world, 21..41),
+        first,
+        "the sites keep their targets after reconnecting"
+    );
     take_over(&mut world);
     assert_eq!(targets_by_site(&mut world, 41..61), first);
 }
@@ -353,7 +360,7 @@ fn identity_affinity_keeps_a_site_on_one_target_across_reconnects_and_failover()
 #[test]
 fn enabling_identity_affinity_applies_to_connected_peers() {
     let mut world = sites(Setup { shared_settings: true, ..Setup::default() });
-    world.run_until(PATIENCE_MS, |world| world.revision() == Some(1)).expect("a revision");
+    world.run_until(TIMEOUT_MS, |world| world.revision() == Some(1)).expect("a revision");
     let before = targets_by_site(&mut world, 1..21);
     assert!(before.iter().all(|targets| targets.len() > 1), "{before:?}");
 
@@ -363,7 +370,9 @@ fn enabling_identity_affinity_applies_to_connected_peers() {
         SettingsRequest { change, note, confirm_within_s: 0, spares_users: false, is_plan: false };
     let first = owner(&world);
     ask(&mut world, first, OperatorRequest::ChangeSettings(Box::new(wish)));
-    world.run_until(PATIENCE_MS, |world| world.revision() == Some(2)).expect("the next one");
+    world
+        .run_until(TIMEOUT_MS, |world| world.revision() == Some(2))
+        .expect("the next revision is in use");
     world.run_for_ms(100);
     let after = targets_by_site(&mut world, 21..41);
     assert!(after.iter().all(|targets| targets.len() == 1), "{after:?}");

@@ -15,7 +15,7 @@ fn paused_takeover(setup: Setup) -> (World, MemberId) {
     let first = owner(&world);
     world.kill(first);
     world
-        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
         .expect("a new owner");
     world.run_for_ms(5);
     (world, first)
@@ -139,11 +139,11 @@ fn reestablish_policy_completes_after_a_second_failover() {
         let first = owner(&world);
         world.kill(first);
         world
-            .run_until(PATIENCE_MS, |world| {
+            .run_until(TIMEOUT_MS, |world| {
                 let begins = |e: &MemberEvent| matches!(e, MemberEvent::IkeReestablishing { .. });
                 count(world, begins) > 0
             })
-            .expect("the new owner begins");
+            .expect("the new owner starts");
         world.run_for_us(after_us);
         let second = owner(&world);
         world.kill(second);
@@ -184,7 +184,10 @@ fn strict_policy_does_not_rekey_and_reports_sas_in_the_ambiguous_zone() {
     world.run_for_ms(3_000);
     let start = world.now();
     world.run_for_ms(100);
-    assert!(world.peers()[0].first_answer_since(start).is_some(), "it counted its way out");
+    assert!(
+        world.peers()[0].first_answer_since(start).is_some(),
+        "the peer's sequence numbers have left the ambiguous zone"
+    );
     assert_eq!(world.peers()[0].rekeys(), 0);
     let OperatorReply::Response(ResponseKind::SaList(list)) = ask(
         &mut world,
@@ -203,7 +206,7 @@ fn stall_ms(world: &mut World) -> (u64, u64) {
     let (start, first) = (world.now(), owner(world));
     world.kill(first);
     world
-        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
         .expect("a new owner");
     let outage_ms = world.now().ms_since(start);
     world.run_for_ms(5_000);

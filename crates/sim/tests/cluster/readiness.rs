@@ -42,7 +42,7 @@ fn cluster_status_shows_each_members_unprepared_sas() {
     let mut world = with_a_cold_member(Setup::default());
     let left = |world: &mut World, asked: u64| {
         let all = cluster_status(world, MemberId(asked)).members;
-        all.iter().find(|it| it.id == MemberId(2)).expect("it is listed").unready_sas
+        all.iter().find(|it| it.id == MemberId(2)).expect("the member is listed").unready_sas
     };
     for asked in [1, 2] {
         let first = left(&mut world, asked);
@@ -70,8 +70,8 @@ fn unprepared_standby_takes_over_in_bounded_time_if_no_standby_is_ready() {
         let killed = world.now();
         world.kill(MemberId(1));
         world
-            .run_until(PATIENCE_MS, |world| world.owner() == Some(MemberId(2)))
-            .expect("better unprepared than nobody");
+            .run_until(TIMEOUT_MS, |world| world.owner() == Some(MemberId(2)))
+            .expect("an unprepared member takes over as a last resort");
         let ms = world.now().ms_since(killed);
         println!("seed {seed}: owned after {ms} ms");
         // Allow the election timeout plus one tick, one stagger step, and the commits.
@@ -99,12 +99,16 @@ fn lack_of_a_ready_standby_shows_in_status_and_is_logged_once() {
     world.run_for_ms(1_500);
     let (first, before) = (owner(&world), alarms(&world));
     assert_eq!(cluster_status(&mut world, first).successors_ready, Some(2));
-    assert_eq!(cluster_status(&mut world, MemberId(2)).successors_ready, None, "the owner knows");
+    assert_eq!(
+        cluster_status(&mut world, MemberId(2)).successors_ready,
+        None,
+        "only the owner counts ready successors"
+    );
 
     world.kill(MemberId(2));
     world.run_for_ms(1_000);
     assert_eq!(cluster_status(&mut world, first).successors_ready, Some(1));
-    assert_eq!(alarms(&world), before, "one is enough");
+    assert_eq!(alarms(&world), before, "one ready successor raises no alarm");
 
     world.set_port(MemberId(3), Side::Inside, false);
     world.run_for_ms(1_000);

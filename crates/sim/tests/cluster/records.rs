@@ -25,7 +25,7 @@ fn standing_owners(state: &State) -> Vec<Owner> {
 /// Waits until the current owner has adopted every record, and returns that owner.
 fn current(world: &mut World) -> Owner {
     world
-        .run_until(PATIENCE_MS, |world| {
+        .run_until(TIMEOUT_MS, |world| {
             world.owner().is_some_and(|owner| {
                 let state = state(world, owner);
                 state.owner().is_some_and(|by| by.member == owner) && state.inherited() == 0
@@ -109,7 +109,7 @@ fn previous_owner_with_an_unreachable_peer_deletes_no_live_record() {
     world.run_for_ms(EVERY_CLEANUP_TIMER_MS);
 
     let state = state(&world, first);
-    assert_eq!(state.owner(), Some(present), "nobody took over in between");
+    assert_eq!(state.owner(), Some(present), "no other member took over in between");
     assert_eq!(standing_owners(state), [present], "only records of the live epoch");
     assert_eq!(state.ike_sas().len(), 3, "the unreachable peer's went with its liveness check");
     assert_eq!(state.held().count(), 0);
@@ -131,7 +131,7 @@ fn no_record_is_lost_if_owners_die_during_adoption() {
             let before = owner(&world);
             world.kill(before);
             world
-                .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != before))
+                .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != before))
                 .expect("a new owner");
             // Stop somewhere between reading the records and adopting the last of them.
             world.run_for_us((seed * 137 + round * 61) % 1_500);

@@ -21,7 +21,7 @@ fn switch_on(world: &mut World, power_loss: bool) {
 fn served_after_ms(world: &mut World) -> u64 {
     let start = world.now();
     let served = |world: &World| world.peers().iter().all(|peer| peer.was_answered_since(start));
-    let ns = world.run_until(PATIENCE_MS, served);
+    let ns = world.run_until(TIMEOUT_MS, served);
     if ns.is_none() {
         assert_invariants(world);
     }

@@ -52,7 +52,9 @@ fn sa_close_deletes_the_selected_sas_on_both_sides_and_keeps_the_others() {
     // The peer can reconnect, and then a single Child SA can be closed.
     let now = world.now();
     world.peers_mut()[1].connect(now);
-    world.run_until(PATIENCE_MS, |world| world.peers()[1].is_connected()).expect("it is back");
+    world
+        .run_until(TIMEOUT_MS, |world| world.peers()[1].is_connected())
+        .expect("the peer reconnects");
     let newest = world.peers()[1].acknowledged().next();
     let selection = ChangeSas { child_spi: newest.map(Spi::get), ..ChangeSas::default() };
     let reply = order(&mut world, SaChange::Close, selection);

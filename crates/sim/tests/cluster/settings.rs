@@ -9,13 +9,13 @@ use holdfast_sim::world::{RunState, setting, settings_of, traffic_of};
 /// Returns a running cluster whose members' files have become revision 1.
 fn configured(setup: Setup) -> World {
     let mut world = connected(Setup { shared_settings: true, ..setup });
-    world.run_until(PATIENCE_MS, |world| all_use(world, 1)).expect("the first revision");
+    world.run_until(TIMEOUT_MS, |world| all_use(world, 1)).expect("the first revision");
     world
 }
 
 /// Returns whether every running member uses this revision.
 fn all_use(world: &World, generation: u64) -> bool {
-    let mut running = world.nodes().filter(|(_, node)| node.life() == RunState::Running);
+    let mut running = world.nodes().filter(|(_, node)| node.run_state() == RunState::Running);
     running.all(|(_, node)| {
         let in_force = node.member().state().settings().generation();
         (testing::used_revision(node.member()), in_force) == (generation, generation)
@@ -72,7 +72,9 @@ fn config_change_on_any_member_applies_to_all_without_interrupting_traffic() {
         let reply = change(&mut world, member, edit("target.t1", Some(&text)));
         let OperatorReply::Done(done) = reply else { panic!("{reply:?}") };
         assert_eq!(done.operation, revision);
-        world.run_until(100, |world| all_use(world, revision)).expect("all use it");
+        world
+            .run_until(100, |world| all_use(world, revision))
+            .expect("all members use the revision");
         for id in [1, 2, 3].map(MemberId) {
             assert_eq!(u64::from(weight(&mut world, id)), revision);
         }
@@ -118,7 +120,7 @@ fn narrowing_or_removing_a_connection_closes_only_the_affected_sas() {
     world.run_for_ms(300);
     let after = world.peers().iter().map(Peer::answers).collect::<Vec<_>>();
     assert!(after[0] > before[0] + 200, "{before:?} {after:?}");
-    assert_eq!(after[1], before[1], "its addresses are not allowed any more");
+    assert_eq!(after[1], before[1], "the second peer's addresses are no longer allowed");
 
     change(&mut world, at, edit("connection.peers", None));
     let is_closed =
@@ -128,7 +130,7 @@ fn narrowing_or_removing_a_connection_closes_only_the_affected_sas() {
 
 /// Returns the number of IKE SAs in the owner's records.
 fn connected_peers(world: &World) -> usize {
-    let node = world.node(owner(world)).expect("it runs");
+    let node = world.node(owner(world)).expect("the member runs");
     node.member().state().ike_sas().count()
 }
 
@@ -146,9 +148,11 @@ fn removing_a_user_or_changing_the_password_disconnects_only_that_user() {
     assert_eq!(ending_peers(&plan), Some((1, 0)));
 
     change(&mut world, at, remove);
-    world.run_until(1_000, |world| connected_peers(world) == 2).expect("one is cut off");
+    world.run_until(1_000, |world| connected_peers(world) == 2).expect("one peer is disconnected");
     change(&mut world, at, edit("user.user1", Some("another one")));
-    world.run_until(1_000, |world| connected_peers(world) == 1).expect("another one is");
+    world
+        .run_until(1_000, |world| connected_peers(world) == 1)
+        .expect("a second peer is disconnected");
     let before = world.peers().iter().map(Peer::answers).collect::<Vec<_>>();
     world.run_for_ms(300);
     let after = world.peers().iter().map(Peer::answers).collect::<Vec<_>>();
@@ -172,7 +176,7 @@ fn a_removed_user_who_ignores_the_delete_causes_no_stream_of_commits() {
 
 /// Returns the IKE SAs in a member's records.
 fn ike_sas(world: &World, member: MemberId) -> Vec<IkeSpi> {
-    let node = world.node(member).expect("it runs");
+    let node = world.node(member).expect("the member runs");
     node.member().state().ike_sas().map(|(spi, _)| spi).collect()
 }
 
@@ -212,7 +216,7 @@ fn a_successor_cuts_off_a_user_whom_the_dead_owner_had_not_removed_yet() {
         // replicated.
         let is_used =
             |world: &World| testing::used_revision(world.node(first).unwrap().member()) >= 2;
-        world.run_until(PATIENCE_MS, is_used).expect("the revision in use");
+        world.run_until(TIMEOUT_MS, is_used).expect("the revision in use");
         for standby in &standbys {
             world.cut(first, *standby);
         }
@@ -318,14 +322,14 @@ fn returning_member_cannot_take_over_until_it_can_use_the_current_config() {
     let has_refused = |world: &World| {
         world.node(away).is_some_and(|node| !testing::are_settings_usable(node.member()))
     };
-    world.run_until(PATIENCE_MS, has_refused).expect("it says so");
+    world.run_until(TIMEOUT_MS, has_refused).expect("the member reports its refusal");
     world.run_for_ms(500);
     let reply = ask(&mut world, at, OperatorRequest::handover(Some(away)));
     let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
     assert_eq!(refused.kind(), FailureKind::Degraded);
 
     change(&mut world, at, edit(&format!("refused.{away}"), None));
-    world.run_until(PATIENCE_MS, |world| all_use(world, 3)).expect("all use it");
+    world.run_until(TIMEOUT_MS, |world| all_use(world, 3)).expect("all members use the revision");
     world.run_for_ms(500);
     let reply = ask(&mut world, at, OperatorRequest::handover(Some(away)));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
@@ -340,7 +344,7 @@ fn unconfirmed_config_change_is_rolled_back_even_after_failover() {
     change(&mut world, at, trial("7"));
     ask(&mut world, at, OperatorRequest::CONFIRM_SETTINGS);
     world.run_for_ms(2_500);
-    assert_eq!(weight(&mut world, at), 7, "it was confirmed");
+    assert_eq!(weight(&mut world, at), 7, "the confirmed change stays");
 
     change(&mut world, at, trial("9"));
     world.run_for_ms(1_000);
@@ -399,7 +403,7 @@ fn a_change_whose_middle_part_exceeds_the_limit_is_refused_whole() {
         let wish = SettingsRequest { is_plan, ..wish(RequestedSettings::Some(texts.clone())) };
         let reply = change(&mut world, at, wish);
         world.run_for_ms(300);
-        assert!(all_use(&world, 1), "a part of it is in force");
+        assert!(all_use(&world, 1), "part of the change was applied");
         let OperatorReply::Refused(refused) = reply else { panic!("{reply:?}") };
         assert_eq!(refused.kind(), FailureKind::Usage);
     }
@@ -465,7 +469,7 @@ fn traffic_continues_and_members_converge_through_1000_config_changes() {
             }
             _ => {}
         }
-        let running = world.nodes().filter(|(_, node)| node.life() == RunState::Running);
+        let running = world.nodes().filter(|(_, node)| node.run_state() == RunState::Running);
         let running: Vec<MemberId> = running.map(|(id, _)| id).collect();
         let pick = |number: u32| running[number as usize % running.len()];
         let is_refused = number % 10 == 9;
@@ -480,7 +484,9 @@ fn traffic_continues_and_members_converge_through_1000_config_changes() {
     let at = owner(&world);
     let generation = settings(&mut world, at).settings.generation();
     assert!(generation > 900, "{generation}");
-    world.run_until(1_000, |world| all_use(world, generation)).expect("all use the last one");
+    world
+        .run_until(1_000, |world| all_use(world, generation))
+        .expect("all members use the last revision");
     assert_invariants(&mut world);
 }
 
@@ -532,7 +538,7 @@ fn diverged_files_become_the_cluster_config_only_after_config_apply() {
     let whole: SettingMap = settings(&mut world, MemberId(2)).of_file;
     let reply = change(&mut world, MemberId(3), wish(RequestedSettings::Whole(whole)));
     assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
-    world.run_until(1_000, |world| all_use(world, 1)).expect("all use it");
+    world.run_until(1_000, |world| all_use(world, 1)).expect("all members use the revision");
     assert_eq!(weight(&mut world, MemberId(1)), 4);
 }
 
@@ -553,7 +559,9 @@ fn config_with_1000_connections_can_be_applied_on_the_owner_or_a_standby() {
         }
         let reply = change(&mut world, at, wish(RequestedSettings::Whole(whole.clone())));
         assert!(matches!(reply, OperatorReply::Done(_)), "{reply:?}");
-        world.run_until(1_000, |world| all_use(world, revision)).expect("all use it");
+        world
+            .run_until(1_000, |world| all_use(world, revision))
+            .expect("all members use the revision");
         let reply = settings(&mut world, other);
         assert!(texts(reply.settings.in_force()) == texts(&whole), "revision {revision}");
     }

@@ -46,7 +46,7 @@ fn single_member_restarts_in_a_new_term_even_with_a_slow_disk() {
             world.run_for_ms(300);
             world.restart(MemberId(1), power_loss).unwrap();
             let served = |world: &World| world.peers()[0].was_answered_since(before);
-            world.run_until(20_000, served).expect("it serves again");
+            world.run_until(20_000, served).expect("the cluster serves again");
         }
         assert_invariants(&mut world);
     }

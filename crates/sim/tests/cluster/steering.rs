@@ -160,7 +160,7 @@ fn tunnels_that_the_cluster_initiates_need_no_handoff() {
     // A random SPI would fit one time in four.
     for seed in 1..=4 {
         let mut world = world(Setup { seed, peers: 1, start: Some(Start::Now), ..setup(I40E) });
-        world.run_until(PATIENCE_MS, |world| world.peers()[0].sending().is_some()).expect("an SA");
+        world.run_until(TIMEOUT_MS, |world| world.peers()[0].sending().is_some()).expect("an SA");
         let now = world.now();
         world.peers_mut()[0].set_traffic(now, Some(2_000));
         world.run_for_ms(200);
@@ -194,7 +194,7 @@ fn an_sa_stays_on_its_worker_while_flows_depend_on_that_workers_table() {
 #[test]
 fn esp_needs_no_handoff_on_a_successor_with_more_workers() {
     let mut world = world(Setup { members: 3, ..setup(I40E) });
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
     let first = owner(&world);
     for id in (1..=3).map(MemberId).filter(|id| *id != first) {
         world.edit(id, |config| {

@@ -20,7 +20,7 @@ fn policy(takeback: Takeback) -> SuccessionPolicy {
 
 /// Returns how often the ownership has moved since `start`.
 fn moves(world: &World, start: Nanos) -> usize {
-    world.checks().speakers().iter().filter(|(at, _)| *at > start).count()
+    world.checks().senders().iter().filter(|(at, _)| *at > start).count()
 }
 
 #[test]
@@ -88,7 +88,9 @@ fn unhealthy_owner_hands_over_as_soon_as_a_standby_is_healthy() {
     let fit = MemberId(5 - unfit.0);
     let start = world.now();
     world.set_port(fit, Side::Inside, true);
-    let took = world.run_until(PATIENCE_MS, |world| world.owner() == Some(fit)).expect("it moves");
+    let took = world
+        .run_until(TIMEOUT_MS, |world| world.owner() == Some(fit))
+        .expect("the ownership moves");
     println!("after {} ms", took / 1_000_000);
     assert!(took <= 50_000_000, "after {took} ns");
     world.run_for_ms(500);
@@ -162,7 +164,7 @@ fn owner_preference_overrides_the_order_of_member_ids() {
     assert_eq!(owner(&world), MemberId(3), "the first owner was elected by chance of its rank");
     world.set_port(MemberId(3), Side::Outside, false);
     world.run_for_ms(500);
-    assert_eq!(owner(&world), MemberId(1), "those not named follow in the order of their ids");
+    assert_eq!(owner(&world), MemberId(1), "unlisted members follow in ID order");
     assert_invariants(&mut world);
 }
 
@@ -192,9 +194,11 @@ fn takeback_loses_no_packet() {
     world.run_for_ms(1_000);
     let lost = |world: &World| world.peers()[0].requests() - world.peers()[0].answers();
     let (before, start) = (lost(&world), world.now());
-    world.run_until(PATIENCE_MS, |world| world.owner() == Some(MemberId(1))).expect("it returns");
+    world
+        .run_until(TIMEOUT_MS, |world| world.owner() == Some(MemberId(1)))
+        .expect("the ownership fails back");
     world.run_for_ms(500);
-    assert!(lost(&world) <= before + 1, "one may be on its way");
+    assert!(lost(&world) <= before + 1, "at most one packet in flight is lost");
     assert!(world.peers()[0].longest_silence_ms(start, world.now()) <= 10);
     assert_invariants(&mut world);
 }

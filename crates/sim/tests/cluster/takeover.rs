@@ -108,7 +108,7 @@ fn idle_sa_is_rekeyed_promptly_on_its_first_packet_after_failover() {
     let (first, sa) = (owner(&world), world.peers()[0].sending());
     world.kill(first);
     world
-        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
         .expect("a new owner");
     world.run_for_ms(50);
 
@@ -176,10 +176,12 @@ fn single_member_cluster_skips_granted_sequence_numbers_after_restart() {
     for _ in 0..3 {
         world.run_for_ms(300);
         world.restart(only, true).unwrap();
-        world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("it owns again");
+        world
+            .run_until(TIMEOUT_MS, |world| world.owner().is_some())
+            .expect("the member becomes the owner again");
         let start = world.now();
         world
-            .run_until(PATIENCE_MS, |world| world.peers()[0].first_answer_since(start).is_some())
+            .run_until(TIMEOUT_MS, |world| world.peers()[0].first_answer_since(start).is_some())
             .expect("the SA goes on");
     }
     assert_invariants(&mut world);
@@ -200,9 +202,9 @@ fn tunnel_continues_with_new_keys_after_all_members_restart() {
     }
     let start = world.now();
     world
-        .run_until(PATIENCE_MS, |world| world.peers()[0].first_answer_since(start).is_some())
+        .run_until(TIMEOUT_MS, |world| world.peers()[0].first_answer_since(start).is_some())
         .expect("the tunnel goes on from the disks");
-    assert_ne!(world.peers()[0].sending(), sa, "nobody can know how far the old keys were used");
+    assert_ne!(world.peers()[0].sending(), sa, "the old keys must not be used after a rollback");
     assert_eq!(world.peers_mut()[0].ike_sas(), 1, "within the same IKE SA");
     assert_invariants(&mut world);
 }
@@ -280,12 +282,12 @@ fn rekey_after_failover_survives_a_second_failover() {
         let first = owner(&world);
         world.kill(first);
         world
-            .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+            .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
             .expect("a new owner");
         let start = world.now();
         world.peers_mut()[0].set_traffic(start, Some(50_000));
         world
-            .run_until(PATIENCE_MS, |world| {
+            .run_until(TIMEOUT_MS, |world| {
                 world.nodes().any(|(_, node)| {
                     let renews =
                         |event: &MemberEvent| matches!(event, MemberEvent::SaRenewing { .. });
@@ -315,12 +317,12 @@ fn many_idle_sas_are_each_rekeyed_once_and_promptly_after_failover() {
     let first = owner(&world);
     world.kill(first);
     world
-        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
         .expect("a new owner");
     world.run_for_ms(20);
     let start = world.now();
     world.peers_mut().iter_mut().for_each(|peer| peer.set_traffic(start, Some(100_000)));
-    let took_ns = world.run_until(PATIENCE_MS, |world| {
+    let took_ns = world.run_until(TIMEOUT_MS, |world| {
         world.peers().iter().all(|peer| peer.first_answer_since(start).is_some())
     });
     let took_ms = took_ns.expect("all answered") / 1_000_000;
@@ -367,7 +369,7 @@ fn dead_target_gets_no_traffic_and_gets_new_flows_after_recovery() {
     assert_eq!(world.targets()[0].received(), alone, "connections stay where they are");
     world.peers_mut()[0].new_flows();
     world.run_for_ms(500);
-    assert!(world.targets()[0].received() > alone, "it has calls again");
+    assert!(world.targets()[0].received() > alone, "the target receives requests again");
     assert_invariants(&mut world);
 }
 
@@ -395,8 +397,8 @@ fn lagging_member_catches_up_by_snapshot_and_can_become_owner() {
         let applied = |id| world.node(id).map(|node| node.member().state().applied());
         applied(away) == applied(first)
     };
-    world.run_until(PATIENCE_MS, reached).expect("it catches up");
-    assert!(world.snapshots() > 0, "its entries are not kept any more");
+    world.run_until(TIMEOUT_MS, reached).expect("the member catches up");
+    assert!(world.snapshots() > 0, "the member needs a snapshot, because the log was compacted");
 
     let now = world.now();
     world.peers_mut()[0].set_traffic(now, Some(1_000));
@@ -429,7 +431,7 @@ fn owner_failure_is_logged_once_with_its_cause_but_a_handover_is_not() {
     let done = ask(&mut world, first, OperatorRequest::handover(None));
     assert!(matches!(done, OperatorReply::Done(_)), "{done:?}");
     world.run_for_ms(1_000);
-    assert_eq!(failures(&world), [], "nobody failed");
+    assert_eq!(failures(&world), [], "no member is reported as failed");
 
     let second = owner(&world);
     world.freeze(second, true);
@@ -443,7 +445,7 @@ fn owner_failure_is_logged_once_with_its_cause_but_a_handover_is_not() {
 
     let third = owner(&world);
     world.kill(third);
-    for (id, _) in world.nodes().map(|(id, node)| (id, node.life())).collect::<Vec<_>>() {
+    for (id, _) in world.nodes().map(|(id, node)| (id, node.run_state())).collect::<Vec<_>>() {
         if id != third {
             world.break_connection(id, third);
         }
@@ -463,7 +465,7 @@ fn esp_for_a_deleted_sa_gets_a_rate_limited_notification_from_the_owner_only() {
     world.peers_mut()[0].rekey(now);
     world.run_for_ms(3_000);
     let told = |world: &World| count(world, |e| matches!(e, MemberEvent::SpiDisowned { .. }));
-    assert_eq!(told(&world), 0, "stragglers of a rekey are nothing to speak of");
+    assert_eq!(told(&world), 0, "late packets of a rekeyed SA are not reported");
     // Replay all of the peer's packets, including those of the deleted SA.
     let (first, sa) = (owner(&world), world.peers()[0].sending());
     for _ in 0..5 {
@@ -478,7 +480,7 @@ fn esp_for_a_deleted_sa_gets_a_rate_limited_notification_from_the_owner_only() {
     for (id, disowned) in counters {
         assert_eq!(disowned, u64::from(id == first), "member {id}");
     }
-    assert_eq!(world.peers()[0].sending(), sa, "what is in use is not touched");
+    assert_eq!(world.peers()[0].sending(), sa, "the SA in use stays");
     world.run_for_ms(6_000);
     world.replay_everything();
     world.run_for_ms(1_000);

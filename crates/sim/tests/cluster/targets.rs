@@ -22,7 +22,7 @@ fn join_all(world: &mut World) {
 /// Returns a simulation in which every target has connected to every member.
 fn joined(setup: Setup) -> World {
     let mut world = world(setup);
-    world.run_until(PATIENCE_MS, |world| world.owner().is_some()).expect("an owner");
+    world.run_until(TIMEOUT_MS, |world| world.owner().is_some()).expect("an owner");
     join_all(&mut world);
     world.run_for_ms(100);
     world
@@ -53,7 +53,7 @@ fn new_owner_is_announced_to_every_target_at_once_and_until_acknowledged() {
     assert_eq!(told(&world, first, Nanos::ZERO).len(), 3 + 3, "joined, and once repeated");
     world.kill(first);
     world
-        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
         .expect("a new owner");
     let (second, taken) = (owner(&world), world.now());
     world.run_for_ms(1);
@@ -63,7 +63,7 @@ fn new_owner_is_announced_to_every_target_at_once_and_until_acknowledged() {
     let now = epoch(&world, second);
     for (target, notice) in notices {
         assert_eq!((notice.owner.member, notice.owner.epoch), (second, now));
-        assert_eq!(notice.key, None, "it takes clear packets");
+        assert_eq!(notice.key, None, "a target without marking gets no key");
         if target != TargetId(3) {
             let event = TargetEvent::Acknowledged { epoch: now };
             world.target_event(second, target, event);
@@ -88,7 +88,7 @@ fn suspended_owner_sends_no_announcement_to_targets_after_resuming() {
     let first = owner(&world);
     world.freeze(first, true);
     world
-        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
         .expect("a new owner");
     let thawed = world.now();
     world.freeze(first, false);
@@ -107,7 +107,7 @@ fn authenticated_delivery_uses_a_separate_key_per_target_and_epoch() {
     assert!(keys[0] != keys[1] && keys[1] != keys[2], "each target has its own");
     world.kill(first);
     world
-        .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+        .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
         .expect("a new owner");
     let second = owner(&world);
     world.run_for_ms(1);

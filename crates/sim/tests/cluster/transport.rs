@@ -58,7 +58,7 @@ fn sas_renegotiated_after_failover_keep_transport_mode() {
         let (first, sa) = (owner(&world), world.peers()[0].sending());
         world.kill(first);
         world
-            .run_until(PATIENCE_MS, |world| world.owner().is_some_and(|owner| owner != first))
+            .run_until(TIMEOUT_MS, |world| world.owner().is_some_and(|owner| owner != first))
             .expect("a new owner");
         let now = world.now();
         world.peers_mut()[0].set_traffic(now, Some(5_000));

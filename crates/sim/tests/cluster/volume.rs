@@ -23,7 +23,7 @@ fn sa_is_rekeyed_before_its_packet_lifetime_ends_also_after_failover() {
     let taken_over = world.now();
     world.run_for_ms(3_500);
     let rekeys = world.peers()[0].rekeys();
-    assert!((2..=3).contains(&rekeys), "the successor counts on: {rekeys} rekeys");
+    assert!((2..=3).contains(&rekeys), "the successor continues the volume count: {rekeys} rekeys");
     let silence = world.peers()[0].longest_silence_ms(taken_over, world.now());
     assert!(silence <= 20, "silent for {silence} ms");
     assert_eq!(spent_sas(&world), 0);
@@ -67,7 +67,7 @@ fn sa_that_cannot_be_rekeyed_is_deleted_at_its_byte_lifetime() {
     world.run_for_ms(2_000);
     assert_eq!(spent_sas(&world), 1);
     let peer = &world.peers()[0];
-    assert_eq!(peer.sending(), None, "the peer was told");
+    assert_eq!(peer.sending(), None, "the peer received a Delete");
     let received: u64 = world.targets().iter().map(Target::received).sum();
     for octets in [peer.most_received(), received * LARGE] {
         assert!((4_500_000..=5_000_000).contains(&octets), "{octets}");
@@ -97,10 +97,10 @@ fn a_fast_sender_of_large_packets_is_rekeyed_in_time_and_loses_none() {
 
 #[test]
 fn an_sa_of_small_packets_survives_a_takeover_and_is_rekeyed_in_time() {
-    let life = 5_000_000;
+    let run_state = 5_000_000;
     // The strict policy does not rekey because of the takeover.
     let policy = TakeoverPolicy::Strict;
-    let setup = Setup { child_lifetime_bytes: life, policy, ..Setup::default() };
+    let setup = Setup { child_lifetime_bytes: run_state, policy, ..Setup::default() };
     let mut world = connected(setup);
     world.peers_mut()[0].set_payload_len(256);
     call_every_us(&mut world, 300);
@@ -113,11 +113,11 @@ fn an_sa_of_small_packets_survives_a_takeover_and_is_rekeyed_in_time() {
     takeover_ms(&mut world, first);
     let taken_over = world.now();
     world.run_for_ms(1_000);
-    assert_eq!(world.peers()[0].sending(), pair, "it is carried on");
+    assert_eq!(world.peers()[0].sending(), pair, "the SA stays in use");
     world.run_for_ms(2_500);
     let peer = &world.peers()[0];
-    assert_eq!(peer.rekeys(), 1, "the successor counts on");
-    assert!(peer.most_received() <= life, "{}", peer.most_received());
+    assert_eq!(peer.rekeys(), 1, "the successor continues the volume count");
+    assert!(peer.most_received() <= run_state, "{}", peer.most_received());
     assert!(peer.longest_silence_ms(taken_over, world.now()) <= 20, "{peer:?}");
     assert_eq!(spent_sas(&world), 0);
     assert_invariants(&mut world);

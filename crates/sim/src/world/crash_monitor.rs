@@ -21,7 +21,7 @@ impl World {
     /// Schedules the crash monitor's reports for a member whose process is exiting now.
     pub(super) fn schedule_crash_reports(&mut self, dead: MemberId) {
         let Some(node) = self.nodes.get(&dead) else { return };
-        if !self.setup.guardians || node.life() == RunState::Dead {
+        if !self.setup.guardians || node.run_state() == RunState::Dead {
             return;
         }
         let process = node.member().process();
