@@ -10,7 +10,6 @@ use crate::cli::settings::{Trial, fetch, present, put, read_key, remove, set_oth
 use crate::common::clock::unix_ms;
 use crate::common::plural::counted;
 use crate::common::programs::examples;
-use crate::config::shared;
 use clap::{Args, Subcommand};
 use holdfast_api::{
     Dial, Dials, DialsRequest, RefusalsRequest, RequestKind, ResponseKind, SaListRequest,
@@ -106,7 +105,7 @@ pub(super) fn run(
         ConnectionCommand::Add(arguments) => {
             let key = read_key(&arguments.psk_file)?;
             let current = present(socket, "connection", &arguments.name)?;
-            let mut entry = key::with_key(current, &shared::to_hex(&key));
+            let mut entry = key::with_key(current, &hex::encode(&key));
             entry.insert("remote_ts".to_owned(), arguments.remote_ts.clone().into());
             if let Some(id) = &arguments.remote_id {
                 entry.insert("remote_id".to_owned(), id.clone().into());

@@ -4,7 +4,7 @@
 //! stands for. A digest is keyed with a random secret that is never shown, so nobody can test
 //! guesses against it. It covers the name of its setting, so equal keys have different digests.
 
-use crate::config::shared::{text_of, to_hex};
+use crate::config::shared::text_of;
 use holdfast_api as api;
 use holdfast_cluster::{Setting, SettingMap, Settings};
 use holdfast_crypto::{PrfAlgorithm, SecretBytes};
@@ -127,7 +127,7 @@ fn hidden(line: &str, secret: &[u8], covered: &[&[u8]]) -> String {
     let shown = known.map_or("", |(_, shown)| shown);
     let digest = PrfAlgorithm::HmacSha256.prf(secret, covered);
     let digest = digest.as_bytes().get(..DIGEST_BYTES).unwrap_or_default();
-    format!("{shown}\"{}\"", to_hex(digest))
+    format!("{shown}\"{}\"", hex::encode(digest))
 }
 
 fn hidden_by(secret: &SecretBytes, name: &str, line: &str) -> String {
@@ -243,8 +243,10 @@ mod tests {
         let alice = only("user.alice", text);
         let of_earlier_release =
             PrfAlgorithm::HmacSha256.prf(&7_u64.to_be_bytes(), &[text.trim_end().as_bytes()]);
-        let guess =
-            format!("password_digest = \"{}\"\n", to_hex(&of_earlier_release.as_bytes()[..12]));
+        let guess = format!(
+            "password_digest = \"{}\"\n",
+            hex::encode(&of_earlier_release.as_bytes()[..12])
+        );
         let (present, without_secret) = (digests(1), DigestKeys { cluster: None, ..digests(1) });
         for digests in [&present, &without_secret] {
             let shown = without_keys("user.alice", text, digests);

@@ -381,8 +381,6 @@ fn embed_files(entry: &mut Table, folder: &Path) -> Result<(), String> {
     super::certificates::embed_files(entry, folder)
 }
 
-pub use hex::encode as to_hex;
-
 fn problem(text: &str, offset: usize, what: &str) -> Problem {
     let (line, column) = super::problem::place(text, offset);
     Problem { line, column, what: what.to_owned(), remedy: String::new() }

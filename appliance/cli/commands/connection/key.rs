@@ -11,7 +11,6 @@ use crate::cli::answer::{Answer, Exit, Fault};
 use crate::cli::render::shell_word;
 use crate::cli::request::misunderstood;
 use crate::cli::settings::{Trial, entry_of, fetch, is_in_force, put, read_key};
-use crate::config::shared::to_hex;
 use clap::Args;
 use std::path::{Path, PathBuf};
 use toml::Table;
@@ -50,7 +49,7 @@ pub(super) fn run(socket: &Path, arguments: &KeyArguments) -> Result<Answer, Fau
     let Some(key) = key else {
         return put(socket, "connection", name, without_previous(present), trial);
     };
-    let key = to_hex(&key);
+    let key = hex::encode(key);
     let replaced = with_key(present.clone(), &key);
     if *forget_former {
         return put(socket, "connection", name, without_previous(replaced), trial);
