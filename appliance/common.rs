@@ -16,6 +16,7 @@ pub mod port_losses;
 pub mod preflight;
 pub mod programs;
 pub(crate) mod replica;
+pub(crate) mod sample;
 pub(crate) mod signals;
 pub mod socket_access;
 pub mod stats;

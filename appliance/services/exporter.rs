@@ -25,11 +25,10 @@ mod http;
 mod listener;
 mod metrics;
 mod page;
-mod sample;
 
 pub use listener::{Listener, ListenerError};
-pub(crate) use sample::{Connection, Sample, Source};
 
+use crate::common::sample::{Sample, Source};
 use history::History;
 use holdfast_api::{ClientError, Health, Role};
 use http::{Answer, Request};

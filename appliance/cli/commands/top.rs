@@ -4,7 +4,7 @@ use crate::cli::answer::{Answer, Fault};
 use crate::cli::lists::{Screen, repeat};
 use crate::cli::render::{Column, Table, Width, clean, duration, shown_value};
 use crate::common::plural::counted;
-use crate::services::exporter::{Connection, Sample, Source};
+use crate::common::sample::{Connection, Sample, Source};
 use clap::Args;
 use holdfast_api::{DropReason, Health, Named, Role};
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! The last hour of samples, for the graphs on the status page.
 
-use super::sample::Sample;
+use crate::common::sample::Sample;
 use holdfast_packet::Side;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
@@ -56,7 +56,8 @@ impl History {
             let counters = sample.counters.iter().filter(|it| wanted.contains(&it.name));
             (name, counters.map(|it| it.value).sum())
         };
-        let both = |it: &super::sample::Connection| it.octets_in.saturating_add(it.octets_out);
+        let both =
+            |it: &crate::common::sample::Connection| it.octets_in.saturating_add(it.octets_out);
         if self.points.len() >= POINTS_MAX {
             self.points.pop_front();
         }
@@ -149,7 +150,7 @@ fn by_name(mut curves: Vec<Curve>) -> Vec<Curve> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::exporter::sample::Connection;
+    use crate::common::sample::Connection;
     use holdfast_api::DropReason;
 
     fn sample(second: u64, bytes: &[(&str, u64)]) -> Sample {

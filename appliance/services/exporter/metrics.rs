@@ -4,7 +4,7 @@ mod families;
 #[cfg(test)]
 mod reference;
 
-use super::sample::Sample;
+use crate::common::sample::Sample;
 use families::{FAMILIES, Family, Series, Type, UP};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
@@ -68,7 +68,7 @@ fn write<M: EncodeMetric>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::exporter::sample::Connection;
+    use crate::common::sample::Connection;
     use holdfast_api::{ClusterStatus, DropReason, MemberInfo, Ownership, Role, Status, Target};
 
     #[test]

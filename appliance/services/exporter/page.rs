@@ -1,7 +1,7 @@
 //! The exporter's status page, a self-contained HTML file, and the data that it displays.
 
 use super::history::History;
-use super::sample::Sample;
+use crate::common::sample::Sample;
 use holdfast_api::{DropReason, Event, Health, Named, Role, Target};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -171,7 +171,7 @@ fn number(event: &Event, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::exporter::sample::Connection;
+    use crate::common::sample::Connection;
 
     fn event(unix_ms: u64, name: &str, fields: &[(&str, &str)]) -> Event {
         let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));

@@ -1,7 +1,7 @@
 //! The table of all metrics, from which both `/metrics` and `docs/metrics.md` are made.
 
+use crate::common::sample::{CHILD_SAS_MAX, Connection, Sample};
 use crate::common::stats::Kind;
-use crate::services::exporter::sample::{CHILD_SAS_MAX, Connection, Sample};
 use holdfast_api::{ClusterStatus, Health, MemberInfo, Target};
 use prometheus_client::registry::Unit;
 

@@ -2,8 +2,8 @@
 
 use super::families::{FAMILIES, Family, Type, is_of_port};
 use crate::common::reference_pages::{cell, check};
+use crate::common::sample::{CHILD_SAS_MAX, Connection, Sample};
 use crate::common::stats::{Counter, Kind};
-use crate::services::exporter::sample::{CHILD_SAS_MAX, Connection, Sample};
 use holdfast_api::{ClusterStatus, DropReason, MemberInfo, Refusal, Role, Target};
 use holdfast_datapath::Metric;
 

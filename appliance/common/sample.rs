@@ -68,7 +68,7 @@ impl Connection {
 
 impl Sample {
     /// Asks a member for its status and nothing else.
-    pub(super) fn of_status(socket: &Path) -> Result<Self, ClientError> {
+    pub(crate) fn of_status(socket: &Path) -> Result<Self, ClientError> {
         let status = status(&mut Client::connect(socket, VERDICT_TIMEOUT)?)?;
         Ok(Self { status, ..Self::default() })
     }
