@@ -40,24 +40,11 @@ pub use commands::Arguments;
 pub use completion::completed_command;
 pub use render::Width;
 
+use crate::common::service_commands::RunService;
 use clap::Parser;
 use lists::Screen;
-use render::TERMINAL_COLUMNS;
 use std::ffi::OsString;
 use std::io::Write;
-
-/// Runs a command line, which starts with the program name, for an 80-column terminal. Returns the
-/// exit code.
-pub fn run<W>(
-    words: impl IntoIterator<Item = W>,
-    out: &mut dyn Write,
-    stderr: &mut dyn Write,
-) -> Exit
-where
-    W: Into<OsString> + Clone,
-{
-    run_within(Width::Terminal(TERMINAL_COLUMNS), words, out, stderr)
-}
 
 /// Runs a command line, which starts with the program name, and returns the exit code. Text is
 /// limited to `width` unless `--wide` is given.
@@ -68,6 +55,7 @@ pub fn run_within<W>(
     words: impl IntoIterator<Item = W>,
     out: &mut dyn Write,
     stderr: &mut dyn Write,
+    run_service: RunService,
 ) -> Exit
 where
     W: Into<OsString> + Clone,
@@ -86,7 +74,7 @@ where
     };
     let json = arguments.json;
     let mut screen = Screen { out, stderr, json, is_terminal: width != Width::Any };
-    match arguments.run(width, &mut screen) {
+    match arguments.run(width, &mut screen, run_service) {
         Ok(answer) => {
             for note in &answer.notes {
                 let _closed = writeln!(stderr, "holdfast: {note}");

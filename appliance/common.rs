@@ -17,6 +17,7 @@ pub mod preflight;
 pub mod programs;
 pub(crate) mod replica;
 pub(crate) mod sample;
+pub mod service_commands;
 pub(crate) mod signals;
 pub mod socket_access;
 pub mod stats;

@@ -168,15 +168,8 @@ fn features_in_tests(packages: &[&str]) -> BTreeSet<String> {
     tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
-/// The top-level modules of `appliance/`, each with the others that it may import. The CLI starts
-/// the services, which are commands of `holdfast`.
-const APPLIANCE_IMPORTS: &[(&str, &[&str])] = &[
-    ("daemon", &["common"]),
-    ("cli", &["common", "services"]),
-    ("agent", &["common"]),
-    ("services", &["common"]),
-    ("common", &[]),
-];
+/// The top-level modules of `appliance/`. Each may import `common`, but none of the others.
+const APPLIANCE_PARTS: [&str; 5] = ["agent", "cli", "common", "daemon", "services"];
 
 /// Returns the code of a module and its submodules, without tests and comments.
 fn product_code(module: &Path) -> String {
@@ -198,15 +191,15 @@ fn parts_of_the_appliance_import_only_shared_parts() {
     let lib = fs::read_to_string(appliance.join("lib.rs")).expect("lib.rs is readable");
     let declared: BTreeSet<&str> =
         lib.lines().filter_map(|line| line.split_once("mod ")?.1.strip_suffix(';')).collect();
-    assert_eq!(declared, APPLIANCE_IMPORTS.iter().map(|(part, _)| *part).collect());
-    for (part, allowed) in APPLIANCE_IMPORTS {
+    assert_eq!(declared, BTreeSet::from(APPLIANCE_PARTS));
+    for part in APPLIANCE_PARTS {
         let code = product_code(&appliance.join(part));
         assert!(code.contains("crate::"), "no code of {part} was found");
         assert!(!code.contains("crate::{"), "{part}: write one `use` for each top-level module");
         let uses_dpdk =
             ["holdfast_dpdk_wrap", "holdfast_dpdk_sys"].iter().any(|it| code.contains(it));
-        assert_eq!(uses_dpdk, *part == "daemon", "{part}: only the daemon may use DPDK");
-        for other in declared.iter().filter(|other| *other != part && !allowed.contains(other)) {
+        assert_eq!(uses_dpdk, part == "daemon", "{part}: only the daemon may use DPDK");
+        for other in APPLIANCE_PARTS.into_iter().filter(|other| ![part, "common"].contains(other)) {
             assert!(!code.contains(&format!("crate::{other}")), "{part} imports {other}");
         }
     }

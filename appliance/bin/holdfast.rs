@@ -14,6 +14,12 @@ fn main() -> ExitCode {
     let width = Width::of(&io::stdout());
     // Standard error is not locked here: other threads of the hook runner and of the exporter write
     // to it.
-    let exit = run_within(width, words, &mut io::stdout().lock(), &mut io::stderr());
+    let exit = run_within(
+        width,
+        words,
+        &mut io::stdout().lock(),
+        &mut io::stderr(),
+        holdfast::services::run,
+    );
     ExitCode::from(exit as u8)
 }

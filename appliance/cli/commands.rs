@@ -11,9 +11,7 @@ mod counters;
 mod doctor;
 mod events;
 mod explain;
-mod exporter;
 mod flow;
-mod guardian;
 mod hooks;
 mod host;
 mod lease;
@@ -33,6 +31,9 @@ use super::answer::{Answer, Fault};
 use super::lists::{Screen, View};
 use super::render::Width;
 use crate::common::programs::examples;
+use crate::common::service_commands::{
+    ExporterArguments, GuardianArguments, RunService, ServiceCommand,
+};
 use crate::config::SOCKET_DEFAULT;
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
@@ -165,7 +166,7 @@ enum Command {
         "holdfast exporter",
         "holdfast exporter --listen 10.99.0.1:9179 --certificate tls.pem --key tls.key --token-file token",
     ])]
-    Exporter(exporter::ExporterArguments),
+    Exporter(ExporterArguments),
     /// Run hook scripts when events occur on this member.
     ///
     /// Each hook gets the event as one line of JSON on its standard input. The command runs until
@@ -178,7 +179,7 @@ enum Command {
     /// the other members, so that they need not wait for the ownership lease to expire. The command
     /// runs until it is interrupted. The systemd unit holdfast-guardian runs this command.
     #[command(after_help = examples!["holdfast guardian --without-clone-detection silent"])]
-    Guardian(guardian::GuardianArguments),
+    Guardian(GuardianArguments),
     /// Show how many packets were dropped, by reason.
     ///
     /// If the daemon does not respond, the command reads the daemon's statistics file instead.
@@ -237,9 +238,19 @@ enum Command {
 
 impl Arguments {
     /// Runs the command. Only long-running commands write directly to `screen`.
-    pub(super) fn run(self, width: Width, screen: &mut Screen<'_>) -> Result<Answer, Fault> {
+    pub(super) fn run(
+        self,
+        width: Width,
+        screen: &mut Screen<'_>,
+        run_service: RunService,
+    ) -> Result<Answer, Fault> {
         let socket = &self.socket;
         let width = if self.wide { Width::Any } else { width };
+        let serve = |command| {
+            run_service(socket, command)
+                .map_err(|it| Fault::failure(it.message, it.next_action))?;
+            Answer::new(String::new(), &serde_json::Value::Null)
+        };
         match self.command {
             Command::Status => status::run(socket, width),
             Command::Sa(command) => sa::run(socket, command, width, screen),
@@ -260,9 +271,9 @@ impl Arguments {
             Command::Refusals(view) => view.show(screen, || refusals::list(socket, &view, width)),
             Command::Events(arguments) => events::run(socket, &arguments, screen),
             Command::Log(events::LogCommand::Level(level)) => events::set_level(socket, level),
-            Command::Exporter(arguments) => exporter::run(socket, &arguments),
+            Command::Exporter(arguments) => serve(ServiceCommand::Exporter(arguments)),
             Command::Hooks(arguments) => hooks::run(socket, &arguments),
-            Command::Guardian(arguments) => guardian::run(socket, &arguments),
+            Command::Guardian(arguments) => serve(ServiceCommand::Guardian(arguments)),
             Command::DropReasons(arguments) => counters::drop_reasons(socket, &arguments, width),
             Command::Counters(arguments) => counters::counters(socket, &arguments, width),
             Command::Config(command) => config::run(socket, command, width),

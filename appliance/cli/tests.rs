@@ -16,6 +16,7 @@ mod sas;
 use super::*;
 use crate::cli::commands::status::LINES_MAX;
 use crate::cli::render::TERMINAL_COLUMNS;
+use crate::services;
 use clap::CommandFactory;
 use holdfast_api::{
     Done, Failure, FailureKind, FrameReader, Health, Refusals, RefusalsRequest, Request,
@@ -27,6 +28,15 @@ use std::io::Read;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::thread;
+
+/// Runs a command line, which starts with the program name, for an 80-column terminal.
+pub(super) fn run<W: Into<OsString> + Clone>(
+    words: impl IntoIterator<Item = W>,
+    out: &mut dyn Write,
+    stderr: &mut dyn Write,
+) -> Exit {
+    run_within(Width::Terminal(TERMINAL_COLUMNS), words, out, stderr, services::run)
+}
 
 /// The output and exit code of a command.
 struct Ran {
@@ -308,7 +318,7 @@ fn piped_output_has_all_columns_and_is_not_truncated() {
         let path = folder.path().join("socket");
         let socket = ["holdfast", "--socket", path.to_str().unwrap()];
         let (mut out, mut stderr) = (Vec::new(), Vec::new());
-        run_within(Width::Any, [&socket[..], words].concat(), &mut out, &mut stderr);
+        run_within(Width::Any, [&socket[..], words].concat(), &mut out, &mut stderr, services::run);
         member.join().unwrap();
         let out = String::from_utf8(out).unwrap();
         assert!(out.lines().any(|line| line.contains(name)), "{out}");

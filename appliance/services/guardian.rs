@@ -21,10 +21,9 @@
 mod clones;
 mod link;
 
-pub use clones::WithoutCloneDetection;
-
 use crate::common::guardian_files::{WatchInfo, locks_beside};
 use crate::common::life_locks::Watched;
+use crate::common::service_commands::WithoutCloneDetection;
 use crate::common::vm_rollback::KernelLog;
 use clones::CloneCheck;
 use holdfast_api::{Client, RequestKind, Service, ServiceReport};

@@ -1,6 +1,7 @@
 //! Tests of `holdfast cluster new`, run through the CLI.
 
-use crate::cli::{Exit, run};
+use crate::cli::Exit;
+use crate::cli::tests::run;
 use crate::common::pki::Credentials;
 use crate::config::shared::{Document, render};
 use crate::config::{Config, Role};

@@ -5,20 +5,12 @@
 //! hypervisor changes the VM generation ID, and the guardian reads the log for that notice
 //! immediately before it reports a death.
 
+use crate::common::service_commands::WithoutCloneDetection;
 use crate::common::vm_rollback::KernelLog;
 use holdfast_api::Problem;
 use std::fs;
 use std::io;
 use std::path::Path;
-
-/// The crash monitor's behaviour on a virtual machine where it could not detect a clone.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum WithoutCloneDetection {
-    /// Report crashes. Use this only if the machine is never cloned with its memory.
-    Report,
-    /// Do not report crashes. After a crash, failover waits until the ownership lease expires.
-    Silent,
-}
 
 /// The check that this machine is not a VM clone, which is made before the daemon's crash is
 /// reported.

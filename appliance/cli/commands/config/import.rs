@@ -125,7 +125,7 @@ mod tests {
     fn holdfast(words: &[&str]) -> (Exit, String, String) {
         let (mut out, mut stderr) = (Vec::new(), Vec::new());
         let words = ["holdfast", "config", "import"].iter().chain(words);
-        let exit = cli::run(words, &mut out, &mut stderr);
+        let exit = cli::tests::run(words, &mut out, &mut stderr);
         (exit, String::from_utf8(out).unwrap(), String::from_utf8(stderr).unwrap())
     }
 
