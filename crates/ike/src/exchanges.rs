@@ -5,7 +5,6 @@ pub(crate) mod auth;
 pub(crate) mod child_negotiation;
 pub(crate) mod create_child;
 pub(crate) mod eap;
-pub(crate) mod fast_dpd;
 pub(crate) mod follow_up;
 pub(crate) mod follow_up_child;
 pub(crate) mod informational;

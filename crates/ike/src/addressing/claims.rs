@@ -21,8 +21,8 @@ use crate::IkeSpi;
 use crate::codec::Payloads;
 use crate::context::{SaContext, Settings};
 use crate::exchanges::child_negotiation::narrowed;
-use crate::exchanges::fast_dpd::{Inquiry, Presence};
 use crate::policy::config::Connection;
+use crate::sa::liveness::{Inquiry, Presence};
 use crate::sa::{IkeSa, SaTable};
 
 /// An index of the inner addresses that each Child SA holds exclusively for its peer.

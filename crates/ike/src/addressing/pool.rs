@@ -9,7 +9,7 @@
 //!
 //! An address lease ends with the last IKE SA that holds it. It therefore survives a rekey, and a
 //! reauthentication in which the peer closes its old IKE SA afterwards. An address moves to another
-//! device only if its holder does not answer a [probe](crate::exchanges::fast_dpd). The traffic selectors of a
+//! device only if its holder does not answer a [probe](crate::sa::liveness). The traffic selectors of a
 //! peer with a lease are exactly its leased addresses.
 
 mod choice;
@@ -29,8 +29,8 @@ use crate::codec::{
 use crate::context::{Outbox, SaContext};
 use crate::diagnostics::refused::{RefusedPeer, Remark};
 use crate::exchanges::auth::{FAILED, Refused};
-use crate::exchanges::fast_dpd::{Inquiry, Presence};
 use crate::policy::config::Connection;
+use crate::sa::liveness::{Inquiry, Presence};
 use crate::sa::{IkeSa, SaTable};
 use choice::Choice;
 

@@ -6,7 +6,7 @@ use holdfast_packet::Nanos;
 
 use super::crowd::{Crowd, outer};
 use super::{client, config};
-use crate::exchanges::fast_dpd::{Inquiry, Presence};
+use crate::sa::liveness::{Inquiry, Presence};
 use crate::testing::ClientConfig;
 use crate::{IkeConfig, Refusal, RefusedPeer, RemoteAuth};
 

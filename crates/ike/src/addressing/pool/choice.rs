@@ -10,8 +10,8 @@ use super::Login;
 use super::ranges::{Ranges, address_of, default_address_hash};
 use crate::IkeSpi;
 use crate::context::{SaContext, Settings};
-use crate::exchanges::fast_dpd::{Inquiry, Presence};
 use crate::policy::config::Connection;
+use crate::sa::liveness::{Inquiry, Presence};
 use crate::sa::{IkeSa, SaTable};
 
 /// The number of obstacles after which the search for a free address gives up. An obstacle is a run

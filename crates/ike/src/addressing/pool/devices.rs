@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use super::Login;
 use crate::IkeSpi;
 use crate::context::SaContext;
-use crate::exchanges::fast_dpd::{Inquiry, Presence, STARTS_MAX};
+use crate::sa::liveness::{Inquiry, Presence, STARTS_MAX};
 use crate::sa::{IkeSa, Phase, SaTable};
 
 /// The maximum number of IKE SAs for which an identity is treated as one user, whose devices are
