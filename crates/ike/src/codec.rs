@@ -14,10 +14,12 @@ mod selector;
 
 pub(crate) use configuration::{ConfigurationReply, ConfigurationRequest};
 pub(crate) use cursor::{Cursor, Writer};
+pub use header::IkeSpi;
 pub(crate) use header::{ExchangeType, HEADER_LEN, Header};
 pub(crate) use notify::{Delete, Notify, NotifyType};
 pub(crate) use payload::{
-    Chain, Encrypted, KeyExchange, PAYLOAD_HEADER_LEN, PayloadType, Payloads, payload_header,
+    Chain, ENCODING_X509, Encrypted, KeyExchange, PAYLOAD_HEADER_LEN, PayloadType, Payloads,
+    payload_header,
 };
 pub(crate) use proposal::{NONE, Proposal, Protocol, Transform, TransformType};
 pub(crate) use selector::{emit_selectors, parse_selectors};

@@ -1,7 +1,7 @@
 //! The IKE state machine, which turns inputs into steps ([`Ready`]) for the caller to commit and
 //! send.
 
-/// Builds the [`Context`] of a handshake. A method would borrow all of the endpoint, including the
+/// Builds the `Context` of a handshake. A method would borrow all of the endpoint, including the
 /// responder or initiator that takes the context.
 macro_rules! context {
     ($ike:ident, $now:ident) => {
@@ -40,14 +40,14 @@ use crate::diagnostics::refused::Remark;
 use crate::exchanges::init::plain_message;
 use crate::exchanges::initiate::Initiator;
 use crate::exchanges::initiate_jobs::InitResults;
+use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::failover::counter_sync::SyncSupport;
-use crate::failover::stale_records::Footing;
 use crate::persist::record;
 use crate::persist::record::RecordFormat;
 use crate::policy::config::IkeConfig;
 use crate::sa::half_open::HalfOpenTable;
-use crate::sa::{Fate, Path, SaTable};
+use crate::sa::{Fate, IkeSa, Path, SaTable};
 use crate::{Change, Datagram, IkeSpi, Outcome, Ready, Refusal};
 
 /// The highest supported major version of IKE.
@@ -158,10 +158,8 @@ impl Ike {
     pub fn poll_timeout(&self) -> Option<Nanos> {
         let begun = self.initiator.timers.first().map(|(at, _)| *at);
         let withheld = self.responder.withheld.first().map(|(at, _)| *at);
-        [self.sas.deadline(), begun, withheld, self.responder.half_open.deadline()]
-            .into_iter()
-            .flatten()
-            .min()
+        let half_open = self.responder.half_open.deadline();
+        [self.sas.deadline(), begun, withheld, half_open].into_iter().flatten().min()
     }
 
     /// Returns the next step to commit and send, if there is one.
@@ -209,13 +207,9 @@ impl Ike {
             Err(_) => return self.out.counters.count(Refusal::Malformed),
         };
         if header.exchange == ExchangeType::IkeSaInit && !header.response {
-            if let Some((init, work)) = self.responder.handle_init(
-                &mut context!(self, now),
-                &self.sas,
-                datagram,
-                &header,
-                first,
-            ) {
+            let cx = &mut context!(self, now);
+            let accepted = self.responder.handle_init(cx, &self.sas, datagram, &header, first);
+            if let Some((init, work)) = accepted {
                 let spi_r = self.sa_context(now).draw_ike_spi();
                 self.responder.half_open.begin(now, spi_r, init, work);
             }
@@ -225,22 +219,21 @@ impl Ike {
         let Ok(outer) = Payloads::parse(first, &datagram.payload, HEADER_LEN) else {
             return self.out.counters.count(Refusal::Malformed);
         };
+        let message = Message { datagram, header: &header, payloads: &outer };
         if header.exchange == ExchangeType::IkeSaInit {
-            let results = InitResults::default();
-            return self.handle_init_response(now, datagram, &header, &outer, results);
+            return self.handle_init_response(now, message, InitResults::default());
         }
         if let Some(mut sa) = self.sas.by_spi.remove(&own) {
             let fate = if !sa.fits(&header) {
                 self.out.counters.count(Refusal::UnknownSpi);
                 Fate::Keep
             } else if header.response {
-                sa.handle_response(&mut self.sa_context(now), datagram, &header, &outer)
+                sa.handle_response(&mut self.sa_context(now), message)
             } else if self.sas.requests.allows(now, sa.source()) {
-                let request =
-                    sa.accept_request(&mut self.sa_context(now), datagram, &header, &outer);
+                let request = sa.accept_request(&mut self.sa_context(now), message);
                 let fate = request.map_or(Fate::Keep, |(first, content)| {
                     self.responder.half_open.forget(own);
-                    sa.answer_request(&mut self.sa_context(now), datagram, &header, first, &content)
+                    sa.answer_request(&mut self.sa_context(now), message, first, &content)
                 });
                 // Only a fresh, authentic request changes the SA, so a replay is not charged to the
                 // peer.
@@ -258,7 +251,7 @@ impl Ike {
             if sa.fits(&header) && !header.response {
                 // Only a retransmission is valid here, because no request can follow the last
                 // response.
-                sa.handle_request_after_close(&mut self.out, now, datagram, &header, &outer);
+                sa.handle_request_after_close(&mut self.out, now, message);
             } else {
                 self.out.counters.count(Refusal::UnknownSpi);
             }
@@ -266,20 +259,14 @@ impl Ike {
             return;
         }
         if !header.from_initiator && self.initiator.by_spi.contains_key(&own) {
-            return self.handle_auth_response(now, datagram, &header, &outer);
+            return self.handle_auth_response(now, message);
         }
         if header.from_initiator && self.responder.half_open.contains(own) {
+            let cx = &mut context!(self, now);
             if header.exchange == ExchangeType::Intermediate {
-                return self.responder.handle_intermediate(
-                    &mut context!(self, now),
-                    datagram,
-                    &header,
-                    &outer,
-                );
+                return self.responder.handle_intermediate(cx, message);
             }
-            if let Some(request) =
-                self.responder.handle_auth(&mut context!(self, now), datagram, &header, &outer)
-            {
+            if let Some(request) = self.responder.handle_auth(cx, message) {
                 self.answer_auth(now, request);
             }
             return;
@@ -308,8 +295,7 @@ impl Ike {
             return;
         }
         self.version_notified_at = Some(now);
-        let mut chain = Chain::new();
-        chain.notify(&Notify::new(NotifyType::INVALID_MAJOR_VERSION, &[MAJOR_VERSION]));
+        let chain = Chain::of(&Notify::new(NotifyType::INVALID_MAJOR_VERSION, &[MAJOR_VERSION]));
         let response = plain_message(&header.reply(), &chain);
         self.out.send(Path::of(datagram), &[response]);
     }
@@ -319,7 +305,7 @@ impl Ike {
         for (old, new) in take(&mut self.out.step.rekeyed) {
             self.initiator.retarget_replacement(&mut self.out, old, new);
         }
-        for old in take(&mut self.out.step.reconnected) {
+        for old in take(&mut self.out.step.needs_no_replacement) {
             self.initiator.cancel_replacement(&mut self.out, now, old);
         }
         let step = take(&mut self.out.step);
@@ -337,9 +323,7 @@ impl Ike {
             if let Some(sa) = self.sas.by_spi.get(&spi) {
                 // Older formats cannot express that the peer's Message ID is unknown, so keep the
                 // stored record until it is found.
-                if sa.footing == Footing::Lost
-                    && self.settings.record_format < RecordFormat::Seventh
-                {
+                if sa.recovery.is_lost() && self.settings.record_format < RecordFormat::Seventh {
                     continue;
                 }
                 let connection = sa.authenticated.connection().to_owned();
@@ -353,7 +337,7 @@ impl Ike {
             } else if let Some(half_open) = self.responder.half_open.get(spi)
                 && let common = self.settings.config.address_towards(half_open.remote.ip())
                 && let Some((connection, state)) =
-                    record::encode_eap_login(now, (half_open, common), self.settings.record_format)
+                    record::encode_eap_login(now, half_open, common, self.settings.record_format)
             {
                 changes.push(Change::PutIkeSa { spi, connection, state });
             }
@@ -382,5 +366,19 @@ impl Ike {
         let Self { settings, random, out, sas, responder, initiator, .. } = self;
         let handshake_spis = HandshakeSpis::new(&responder.half_open, initiator);
         SaContext { now, settings, random, out, sas, handshake_spis }
+    }
+
+    /// Lets `change` work on an IKE SA outside the table, and emits the result as one step.
+    fn update(
+        &mut self,
+        now: Nanos,
+        spi: IkeSpi,
+        change: impl FnOnce(&mut IkeSa, &mut SaContext<'_>),
+    ) {
+        if let Some(mut sa) = self.sas.by_spi.remove(&spi) {
+            change(&mut sa, &mut self.sa_context(now));
+            self.sas.put_back(sa);
+            self.flush(now);
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! The recovery of Message IDs and counters after the records of an IKE SA have moved to a new owner.
+//! The recovery of Message IDs and counters after the records of an IKE SA have moved to a new
+//! owner.
 
 pub(crate) mod counter_sync;
 pub(crate) mod stale_records;

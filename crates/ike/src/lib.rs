@@ -10,6 +10,8 @@
 //! passed in as arguments. It never touches ESP packets, and only produces the
 //! [`holdfast_ipsec::ChildSaParameters`] that the datapath needs.
 //!
+//! The crate is internal to Holdfast and has no stable API.
+//!
 //! ```text
 //!  datagram ──> Ike::handle_datagram ──┐
 //!  timer    ──> Ike::handle_timeout  ──┼──> Ike::poll_ready ──> Ready ──> 1. commit its changes
@@ -22,6 +24,39 @@
 //!                                           exported before IKE_AUTH is sent         (deletes the SA
 //!                                                                                    it replaces)
 //! ```
+//!
+//! # Example
+//! The gateway initiates a connection with a pre-shared key, and emits its IKE_SA_INIT request.
+//!
+//! ```
+//! use std::net::Ipv4Addr;
+//!
+//! use holdfast_ike::{Connection, Identity, Ike, IkeConfig};
+//! use holdfast_ipsec::TrafficSelector;
+//! use holdfast_packet::Nanos;
+//!
+//! let (gateway, peer) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(198, 51, 100, 1));
+//! let mut branch = Connection::new("branch", b"a long random key"[..].into());
+//! branch.local_ts = vec![TrafficSelector::prefix(Ipv4Addr::new(10, 1, 0, 0), 16)];
+//! branch.remote_ts = vec![TrafficSelector::prefix(Ipv4Addr::new(10, 2, 0, 0), 16)];
+//! let mut config = IkeConfig::new(gateway, Identity::Ipv4(gateway));
+//! config.connections.push(branch);
+//!
+//! // A real seed must come from a secure random source.
+//! let mut ike = Ike::new(config, [7; 32]);
+//! ike.dial(Nanos::ZERO, "branch", peer.into())?;
+//!
+//! // Commit `ready.changes` first, and then send `ready.datagrams`.
+//! let ready = ike.poll_ready().expect("the request is ready");
+//! assert_eq!(ready.datagrams[0].remote, (peer, 500).into());
+//! assert!(ike.poll_timeout().is_some(), "the request will be retransmitted");
+//! # Ok::<(), holdfast_ike::IkeError>(())
+//! ```
+//!
+//! # Structure
+//! [`Ike`] (in `endpoint`) routes each input to the part that owns the state: an `IkeSa` from the
+//! `SaTable`, the `Responder` with its half-open IKE SAs, or the `Initiator`. The handlers in
+//! `exchanges` are methods of these parts, and borrow what else they need through `context`.
 //!
 //! # Contract
 //! * **Commit before send.** Send the datagrams of a [`Ready`] only after its changes are
@@ -63,6 +98,7 @@ mod tests;
 
 pub use addressing::pool::AddressPool;
 pub use addressing::rss::{EspKinds, RSS_KEY};
+pub use codec::IkeSpi;
 pub use diagnostics::counters::{IkeCounters, Refusal};
 pub use diagnostics::refused::{RefusedPeer, Remark};
 pub use endpoint::{Ike, IkeSaSummary};
@@ -86,5 +122,5 @@ pub use policy::config::{
 };
 pub use policy::credentials::{LocalAuth, RemoteAuth};
 pub use policy::identity::Pattern;
-pub use ready::{Change, Datagram, IkeSpi, Outcome, Ready};
+pub use ready::{Change, Datagram, Outcome, Ready};
 pub use sa::accounting::{SessionChange, SessionEvent};

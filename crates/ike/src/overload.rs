@@ -1,4 +1,5 @@
-//! The limits that keep one source from using up the memory or the CPU time of others (invariant 5).
+//! The limits that keep one source from using up the memory or the CPU time of others (invariant
+//! 5).
 
 pub(crate) mod budget;
 pub(crate) mod cookie;

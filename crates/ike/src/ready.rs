@@ -1,24 +1,13 @@
 //! The output of the state machine: changes to commit, and datagrams to send after the commit.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use holdfast_crypto::SecretBytes;
 use holdfast_eap::Question;
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Selectors, Spi};
 
-use crate::{Refusal, SessionEvent};
-
-/// The local SPI of an IKE SA, which also serves as its identifier.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct IkeSpi(pub u64);
-
-impl fmt::Display for IkeSpi {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
+use crate::{IkeSpi, Refusal, SessionEvent};
 
 /// One UDP datagram from or to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -219,7 +208,8 @@ pub(crate) struct Step {
     /// The old and the new SPI of each rekeyed IKE SA. An attempt to replace the old IKE SA then
     /// replaces the new one.
     pub(crate) rekeyed: Vec<(IkeSpi, IkeSpi)>,
-    /// The IKE SAs whose peers have reconnected, so that attempts to replace them are abandoned.
-    pub(crate) reconnected: Vec<IkeSpi>,
+    /// The IKE SAs whose peers have reconnected or lost access. Attempts to replace them are
+    /// abandoned.
+    pub(crate) needs_no_replacement: Vec<IkeSpi>,
     pub(crate) datagrams: Vec<Datagram>,
 }

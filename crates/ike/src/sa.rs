@@ -7,11 +7,12 @@ pub(crate) mod keys;
 pub(crate) mod liveness;
 pub(crate) mod reassembly;
 pub(crate) mod table;
+pub(crate) mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use holdfast_crypto::{Group, Kem, PrivateKey};
+use holdfast_crypto::{Group, Kem};
 use holdfast_ipsec::{ChildSaParameters, Encapsulation, Spi};
 use holdfast_packet::Nanos;
 
@@ -20,24 +21,25 @@ use crate::codec::{ExchangeType, Header};
 use crate::exchanges::auth::Authenticated;
 use crate::exchanges::follow_up::{Awaited, FollowUp};
 use crate::exchanges::follow_up_child::ChildFollowUp;
+use crate::exchanges::rekey_child::{ChildRekey, RekeyFailures};
+use crate::exchanges::rekey_ike::IkeRekey;
 use crate::failover::counter_sync::{MessageIdSync, SyncSupport};
-use crate::failover::stale_records::Footing;
-use crate::policy::algorithm::{ChildSuite, IkeSuite};
+use crate::failover::stale_records::Recovery;
+use crate::policy::algorithm::IkeSuite;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::subnet_pairs::Opening;
 use crate::ready::KEEPALIVE;
 use crate::sa::accounting::Account;
 use crate::sa::encryption::DirectionKeys;
 use crate::sa::keys::IkeKeys;
-use crate::sa::liveness::Probe;
+use crate::sa::liveness::Liveness;
 use crate::sa::reassembly::Reassembly;
 use crate::sa::table::IndexKeys;
+use crate::sa::window::Window;
 use crate::{Datagram, IkeSpi};
 
 pub(crate) use table::SaTable;
 
-/// Milliseconds that the caller gets to report ESP traffic before a liveness check is sent.
-const LOOK_MS: u64 = 250;
 /// The maximum number of Child SAs per IKE SA, including replaced ones. Most peers use one or two.
 /// Some use one per subnet pair, and this limit allows eleven subnets on each side.
 pub(crate) const CHILDREN_MAX: usize = 128;
@@ -154,7 +156,8 @@ impl Child {
     /// Creates an installed Child SA that replaces no other SA.
     pub(crate) const fn new(
         parameters: ChildSaParameters,
-        (group, additional): (Option<Group>, Option<Kem>),
+        group: Option<Group>,
+        additional: Option<Kem>,
         (rekey_at, expire_at): (Option<Nanos>, Option<Nanos>),
     ) -> Self {
         Self {
@@ -222,21 +225,8 @@ pub(crate) enum Pending {
     CounterSync,
     CloseIke,
     CloseChildren(Vec<Spi>),
-    RekeyChild {
-        old: Spi,
-        inbound: Spi,
-        nonce: Vec<u8>,
-        suite: ChildSuite,
-        private: Option<PrivateKey>,
-        collision: Option<Collision<Spi>>,
-    },
-    RekeyIke {
-        spi: IkeSpi,
-        nonce: Vec<u8>,
-        suite: IkeSuite,
-        private: PrivateKey,
-        collision: Option<Collision<IkeSpi>>,
-    },
+    RekeyChild(ChildRekey),
+    RekeyIke(IkeRekey),
     /// The additional key exchange of an IKE SA rekey.
     FollowUp(Box<FollowUp>),
     /// The additional key exchange of a Child SA.
@@ -272,24 +262,12 @@ pub(crate) struct IkeSa {
     pub(crate) keys: IkeKeys,
     /// The IV counter for AES-GCM, incremented for each encrypted message.
     pub(crate) sealed: u64,
-    /// The Message ID of the next request from the peer.
-    pub(crate) expected_request: u32,
-    /// The exact response to the peer's previous request, for retransmission.
-    pub(crate) last_response: Vec<Vec<u8>>,
-    /// Whether the peer has been notified that the Child SA in `last_response` no longer exists.
-    /// Not replicated.
-    pub(crate) told_late: bool,
-    /// The Message ID of our next request.
-    pub(crate) next_request: u32,
-    /// The confidence in the Message IDs, which may be stale after a restore.
-    pub(crate) footing: Footing,
-    /// The number of Message IDs before the most likely ID at which the Message ID search starts.
-    pub(crate) lead: u32,
-    /// The last Message ID that any owner used in the search. Requests up to this ID may still be
-    /// in flight.
-    pub(crate) searched: Option<u32>,
-    /// A request that may already have been sent, kept for the search while `footing` is `Lost`.
-    pub(crate) first_probe: Vec<Vec<u8>>,
+    pub(crate) window: Window,
+    pub(crate) request_fragments: Option<Box<Reassembly>>,
+    pub(crate) response_fragments: Option<Box<Reassembly>>,
+    pub(crate) recovery: Recovery,
+    pub(crate) liveness: Liveness,
+    pub(crate) rekey_failures: RekeyFailures,
     /// The request that awaits a response. Boxed, because most IKE SAs have none most of the time.
     pub(crate) outstanding: Option<Box<Outstanding>>,
     /// A rekey by the peer that waits for its additional key exchange. Not replicated.
@@ -313,38 +291,17 @@ pub(crate) struct IkeSa {
     pub(crate) rekey_at: Option<Nanos>,
     /// The time after which the SA must not be used.
     pub(crate) expire_at: Option<Nanos>,
-    /// Whether a Child SA expired without a replacement. Cleared when another Child SA is
-    /// installed.
-    pub(crate) bereft: bool,
-    /// The first and the latest time in the current series of TEMPORARY_FAILURE responses to our
-    /// rekeys.
-    pub(crate) put_off: Option<(Nanos, Nanos)>,
     /// The pending request for an additional Child SA. Not replicated: a new owner works out which
     /// Child SAs are missing.
     pub(crate) opening: Option<Opening>,
-    /// The time of the next liveness check (DPD).
-    pub(crate) liveness_at: Option<Nanos>,
-    /// The time, shortly before `liveness_at`, at which the caller is asked to check for ESP
-    /// traffic.
-    pub(crate) look_at: Option<Nanos>,
     /// The time of the next NAT keepalive. Only set if we are behind a NAT.
     pub(crate) keepalive_at: Option<Nanos>,
     /// The time of the peer's last address change, and its previous path. Boxed, because few peers
     /// move.
     pub(crate) left: Option<Box<(Nanos, Path)>>,
-    /// The time of the peer's last sign of life.
-    pub(crate) heard_at: Nanos,
-    /// Whether this member answered the peer's only IKE_AUTH request and has had no sign of life
-    /// since. Not part of the record: a new owner cannot know which ESP packets the previous owner
-    /// accepted.
-    pub(crate) is_unconfirmed: bool,
-    /// The latest probe on behalf of another peer that needs its address. Not part of the record.
-    pub(crate) probe: Option<Probe>,
     /// The Message ID of a request that waits for probes of the peers that hold its addresses, and
     /// the time at which it began to wait.
     pub(crate) contested: Option<(u32, Nanos)>,
-    pub(crate) request_fragments: Option<Box<Reassembly>>,
-    pub(crate) response_fragments: Option<Box<Reassembly>>,
     pub(crate) index_keys: IndexKeys,
 }
 
@@ -375,14 +332,12 @@ impl IkeSa {
             suite: seed.suite,
             keys: seed.keys,
             sealed: 0,
-            expected_request: 0,
-            last_response: Vec::new(),
-            told_late: false,
-            next_request: 0,
-            footing: Footing::Firm,
-            lead: 0,
-            searched: None,
-            first_probe: Vec::new(),
+            window: Window::default(),
+            request_fragments: None,
+            response_fragments: None,
+            recovery: Recovery::default(),
+            liveness: Liveness::default(),
+            rekey_failures: RekeyFailures::default(),
             outstanding: None,
             awaited: None,
             tasks: BTreeSet::new(),
@@ -395,19 +350,10 @@ impl IkeSa {
             sync_seen: None,
             rekey_at: None,
             expire_at: None,
-            bereft: false,
-            put_off: None,
             opening: None,
-            liveness_at: None,
-            look_at: None,
             keepalive_at: None,
             left: None,
-            heard_at: Nanos::ZERO,
-            is_unconfirmed: false,
-            probe: None,
             contested: None,
-            request_fragments: None,
-            response_fragments: None,
             index_keys: IndexKeys::default(),
         }
     }
@@ -420,6 +366,27 @@ impl IkeSa {
     /// Returns the SPI of the original responder.
     pub(crate) const fn spi_r(&self) -> u64 {
         if self.original_initiator { self.remote_spi } else { self.local_spi.0 }
+    }
+
+    /// Returns the header of a request that we send on this IKE SA.
+    pub(crate) const fn request_header(&self, exchange: ExchangeType, message_id: u32) -> Header {
+        let (spi_i, spi_r, from_initiator) = (self.spi_i(), self.spi_r(), self.original_initiator);
+        Header { spi_i, spi_r, exchange, from_initiator, response: false, message_id }
+    }
+
+    /// Returns the kind of the outstanding request.
+    pub(crate) fn pending(&self) -> Option<&Pending> {
+        self.outstanding.as_ref().map(|outstanding| &outstanding.pending)
+    }
+
+    pub(crate) fn pending_mut(&mut self) -> Option<&mut Pending> {
+        self.outstanding.as_mut().map(|outstanding| &mut outstanding.pending)
+    }
+
+    /// Marks this IKE SA as closing, and queues its Delete.
+    pub(crate) fn start_closing(&mut self) {
+        self.phase = Phase::Closing;
+        self.tasks.insert(Task::CloseIke);
     }
 
     /// Returns whether a header's SPIs and Initiator flag match a message from this SA's peer.
@@ -442,7 +409,7 @@ impl IkeSa {
     /// Returns the earliest timer deadline of this SA and its Child SAs.
     pub(crate) fn deadline(&self) -> Option<Nanos> {
         let waiting = self.outstanding.as_ref().map(|outstanding| outstanding.deadline);
-        let liveness = self.look_at.or(self.liveness_at);
+        let liveness = self.liveness.deadline();
         let session = self.account.as_ref().and_then(|account| account.deadline());
         let session = session.filter(|_| self.phase == Phase::Established);
         let own = [waiting, self.rekey_at, self.expire_at, liveness, self.keepalive_at, session];
@@ -458,18 +425,6 @@ impl IkeSa {
         Some(child.parameters.inbound_spi)
     }
 
-    /// Returns whether the peer's last request was a CREATE_CHILD_SA. The peer may not have the
-    /// response yet, and then retransmits the request.
-    pub(crate) fn made_sa_last(&self) -> bool {
-        self.answered_last(ExchangeType::CreateChildSa)
-    }
-
-    /// Returns whether our last response belongs to this exchange type.
-    pub(crate) fn answered_last(&self, exchange: ExchangeType) -> bool {
-        let header = self.last_response.first().and_then(|message| Header::parse(message).ok());
-        header.is_some_and(|(header, _)| header.exchange == exchange)
-    }
-
     /// Cancels the lifetime extension of replaced Child SAs when the peer sends a new request. With
     /// a window size of 1, the peer has then received all earlier responses (RFC 7296 section 2.3),
     /// so it knows the replacements.
@@ -483,16 +438,7 @@ impl IkeSa {
 
     /// Returns whether a Message ID synchronization awaits its response.
     pub(crate) fn synchronising(&self) -> bool {
-        matches!(
-            self.outstanding.as_deref(),
-            Some(Outstanding { pending: Pending::Synchronise { .. }, .. })
-        )
-    }
-
-    /// Schedules a liveness check in `ms` milliseconds, or cancels it if `ms` is `None`.
-    pub(crate) fn schedule_liveness_check(&mut self, now: Nanos, ms: Option<u64>) {
-        self.liveness_at = ms.map(|ms| now.plus_ms(ms));
-        self.look_at = ms.map(|ms| now.plus_ms(ms.saturating_sub(LOOK_MS)));
+        matches!(self.pending(), Some(Pending::Synchronise { .. }))
     }
 
     /// Returns whether this IKE SA has the given peer identity and connection.
@@ -510,22 +456,14 @@ impl IkeSa {
 
     /// Returns whether we are rekeying this IKE SA.
     pub(crate) fn rekeying_ike(&self) -> bool {
-        matches!(
-            self.outstanding.as_deref(),
-            Some(Outstanding { pending: Pending::RekeyIke { .. } | Pending::FollowUp(_), .. })
-        )
+        matches!(self.pending(), Some(Pending::RekeyIke(_) | Pending::FollowUp(_)))
     }
 
     /// Returns whether we are creating, rekeying or deleting a Child SA.
     pub(crate) fn changing_children(&self) -> bool {
         matches!(
-            self.outstanding.as_deref(),
-            Some(Outstanding {
-                pending: Pending::RekeyChild { .. }
-                    | Pending::FollowUpChild(_)
-                    | Pending::CloseChildren(_),
-                ..
-            })
+            self.pending(),
+            Some(Pending::RekeyChild(_) | Pending::FollowUpChild(_) | Pending::CloseChildren(_))
         )
     }
 }

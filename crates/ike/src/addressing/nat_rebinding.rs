@@ -37,7 +37,7 @@ impl IkeSa {
     }
 
     /// Returns the path to move to after an ESP packet from `remote`, if the move is allowed. See
-    /// [`Ike::follow`].
+    /// [`Ike::follow`](crate::Ike::follow).
     pub(crate) fn rebound_path(
         &self,
         now: Nanos,

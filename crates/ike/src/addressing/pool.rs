@@ -9,8 +9,8 @@
 //!
 //! An address lease ends with the last IKE SA that holds it. It therefore survives a rekey, and a
 //! reauthentication in which the peer closes its old IKE SA afterwards. An address moves to another
-//! device only if its holder does not answer a [probe](crate::sa::liveness). The traffic selectors of a
-//! peer with a lease are exactly its leased addresses.
+//! device only if its holder does not answer a [probe](crate::sa::liveness). The traffic selectors
+//! of a peer with a lease are exactly its leased addresses.
 
 mod choice;
 mod devices;
@@ -27,7 +27,7 @@ use crate::codec::{
     Chain, ConfigurationReply, ConfigurationRequest, Notify, NotifyType, PayloadType, Payloads,
 };
 use crate::context::{Outbox, SaContext};
-use crate::diagnostics::refused::{RefusedPeer, Remark};
+use crate::diagnostics::refused::Remark;
 use crate::exchanges::auth::{FAILED, Refused};
 use crate::policy::config::Connection;
 use crate::sa::liveness::{Inquiry, Presence};
@@ -135,7 +135,7 @@ impl IkeSa {
                 gone.extend(lease.iter().flat_map(|address| cx.sas.other_holders(self, *address)));
                 let dns = self.account.as_ref().map_or(&[][..], |account| account.dns());
                 let dns = if dns.is_empty() { &pool.dns } else { dns };
-                let reply = reply((pool, dns), connection, &lease, &request);
+                let reply = reply(pool, dns, connection, &lease, &request);
                 Leased::Given(lease, reply)
             }),
             Err(_) => {
@@ -163,14 +163,7 @@ impl IkeSa {
         accepted: String,
     ) {
         out.counters.count(reason);
-        out.remark(Remark::Refused(RefusedPeer {
-            peer: self.path.remote,
-            identity: Some(self.authenticated.identity().clone()),
-            connection: self.authenticated.connection().to_owned(),
-            reason,
-            offered: format!("{address}, {origin}"),
-            accepted,
-        }));
+        out.remark(Remark::Refused(self.refusal(reason, format!("{address}, {origin}"), accepted)));
     }
 
     /// Gives the peer the chosen addresses, and adds the answer to `chain`. Returns `false` if the
@@ -283,7 +276,8 @@ impl SaTable {
 }
 
 fn reply(
-    (pool, dns): (&AddressPool, &[IpAddr]),
+    pool: &AddressPool,
+    dns: &[IpAddr],
     connection: &Connection,
     lease: &[IpAddr],
     request: &ConfigurationRequest,
@@ -333,7 +327,7 @@ mod tests {
             connection.local_ts = vec![TrafficSelector::prefix([0, 0, 0, 0].into(), prefix_bits)];
             let request = ConfigurationRequest { domains: true, ..Default::default() };
             let lease = [[10, 9, 0, 7].into()];
-            let body = reply((&pool, &[server]), &connection, &lease, &request).into_body();
+            let body = reply(&pool, &[server], &connection, &lease, &request).into_body();
             body.windows(12).any(|octets| octets == b"corp.example")
         };
         assert!(tells(8, [10, 0, 0, 53].into()));

@@ -64,17 +64,12 @@ impl<'a> SpiAllocator<'a> {
     /// reach another queue, the SA moves to that worker, unless it must stay with its flows.
     pub(crate) fn replacing(&mut self, sa: &IkeSa, old: Spi) -> Spi {
         let stays = |hash: u32| (hash ^ old.get()) & self.settings.worker_mask() == 0;
-        let may_move = || {
-            !self.settings.are_children_pinned
-                && self
-                    .settings
-                    .connection_of(sa)
-                    .is_some_and(|own| !self.settings.has_alternative_tunnels(&own))
-        };
-        match sa
-            .hash_of_only_child(self.settings, Some(old))
-            .filter(|hash| stays(*hash) || may_move())
-        {
+        let settings = self.settings;
+        let is_alone = |own: Connection| !settings.has_alternative_tunnels(&own);
+        let may_move =
+            || !settings.are_children_pinned && settings.connection_of(sa).is_some_and(is_alone);
+        let hash = sa.hash_of_only_child(settings, Some(old));
+        match hash.filter(|hash| stays(*hash) || may_move()) {
             Some(hash) => self.for_rss_hash(hash),
             None => self.on_same_worker(old),
         }
@@ -83,9 +78,8 @@ impl<'a> SpiAllocator<'a> {
     /// Allocates an inbound SPI on the same worker as the SA that it replaces. The worker's state
     /// for the peer's flows stays useful, and a per-CPU SA stays on its CPU (RFC 9611, section 3).
     fn on_same_worker(&mut self, old: Spi) -> Spi {
-        self.on_worker(
-            old.worker(self.settings.worker_mask()) % self.settings.config.workers.max(1),
-        )
+        let worker = old.worker(self.settings.worker_mask());
+        self.on_worker(worker % self.settings.config.workers.max(1))
     }
 
     /// Allocates an inbound SPI on a worker that depends only on the peer's identity and selectors.

@@ -14,8 +14,19 @@
 //! +---------------------------------------------------------------+
 //! ```
 
+use std::fmt;
+
 use super::{Cursor, Malformed, Writer};
-use crate::IkeSpi;
+
+/// The local SPI of an IKE SA, which also serves as its identifier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct IkeSpi(pub u64);
+
+impl fmt::Display for IkeSpi {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
 
 /// The length of the IKE header, in bytes.
 pub(crate) const HEADER_LEN: usize = 28;

@@ -1,11 +1,11 @@
 //! Parsing and building the payload chain of a message (RFC 7296 section 3.2).
 
-use crate::policy::credentials::ENCODING_X509;
-
 use super::{
     ConfigurationRequest, Cursor, Delete, Malformed, Notify, NotifyType, Proposal, Writer,
 };
 
+/// "X.509 Certificate - Signature" (section 3.6), the only encoding that is sent and accepted.
+pub(crate) const ENCODING_X509: u8 = 4;
 /// The length of the generic payload header, in bytes.
 pub(crate) const PAYLOAD_HEADER_LEN: usize = 4;
 /// The maximum number of payloads in one message. strongSwan's largest default message has about
@@ -308,6 +308,16 @@ impl Chain {
             bytes.extend_from_slice(body);
         }
         bytes
+    }
+
+    /// Creates a chain with one notification.
+    pub(crate) fn of(notify: &Notify<'_>) -> Self {
+        Self(vec![(PayloadType::NOTIFY, notify.emit())])
+    }
+
+    /// Appends a Key Exchange payload. `group` is the transform ID of the key exchange method.
+    pub(crate) fn key_exchange(&mut self, group: u16, public: &[u8]) -> &mut Self {
+        self.push(PayloadType::KE, KeyExchange { group, public }.emit())
     }
 }
 

@@ -130,12 +130,7 @@ impl Proposal {
     /// Returns whether both proposals have the same number, protocol and transforms, ignoring the
     /// SPI. A response must have exactly one transform of each type (section 3.3.6).
     pub(crate) fn has_exactly(&self, other: &Self) -> bool {
-        let within = |a: &Self, b: &Self| a.transforms.iter().all(|t| b.transforms.contains(t));
-        self.number == other.number
-            && self.protocol == other.protocol
-            && self.transforms.len() == other.transforms.len()
-            && within(self, other)
-            && within(other, self)
+        self.transforms.len() == other.transforms.len() && self.is_unchanged(other)
     }
 
     /// Adapts a response proposal to the transform types of `offer` (section 2.7). Drops the types
@@ -232,6 +227,14 @@ impl Proposal {
     /// Returns whether the proposal has any transform of this type.
     pub(crate) fn mentions(&self, kind: TransformType) -> bool {
         self.transforms.iter().any(|transform| transform.kind == kind)
+    }
+
+    /// Returns whether this proposal accepts `offered` as it is, in any order of the transforms.
+    pub(crate) fn is_unchanged(&self, offered: &Self) -> bool {
+        let within = |a: &Self, b: &Self| a.transforms.iter().all(|t| b.transforms.contains(t));
+        (self.protocol, self.number) == (offered.protocol, offered.number)
+            && within(self, offered)
+            && within(offered, self)
     }
 }
 

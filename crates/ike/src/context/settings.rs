@@ -32,9 +32,9 @@ pub(crate) struct Settings {
     pub(crate) user_names: UserNames,
     /// A monotonic timestamp and the corresponding Unix time in seconds.
     pub(crate) clock: (Nanos, u64),
-    /// See [`Ike::set_record_format`].
+    /// See [`Ike::set_record_format`](crate::Ike::set_record_format).
     pub(crate) record_format: RecordFormat,
-    /// See [`Ike::pin_children`].
+    /// See [`Ike::pin_children`](crate::Ike::pin_children).
     pub(crate) are_children_pinned: bool,
 }
 

@@ -1,9 +1,9 @@
 //! The end of every half-open IKE SA that is not established, and its row for `holdfast refusals`.
 //!
-//! A half-open IKE SA leaves its table through [`Ike::admit`], [`Ike::end_auth`] or
-//! [`Ike::drop_half_open`]. The last two need an [`Ending`], so no failure goes unreported. A wrong
-//! password is not reported by itself: the user may still correct it, and it becomes the cause if
-//! the login ends in any other way.
+//! A half-open IKE SA leaves its table through `Ike::admit`, [`Responder::end_auth`] or
+//! [`Responder::drop_half_open`]. The last two need an [`Ending`], so no failure goes unreported. A
+//! wrong password is not reported by itself: the user may still correct it, and it becomes the
+//! cause if the login ends in any other way.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,6 @@ use holdfast_eap::{CertificateFault, Failure, Progress};
 use crate::codec::{Chain, Header, Payloads};
 use crate::context::{Context, Outbox, Settings};
 use crate::diagnostics::refused::{RefusedPeer, Remark, shortened};
-
 use crate::exchanges::eap::Stage;
 use crate::exchanges::responder::Responder;
 use crate::policy::config::Identity;
@@ -145,25 +144,17 @@ impl IkeSa {
     /// Reports a client that did not answer our DPD check, if it seems to have discarded our
     /// IKE_AUTH response.
     pub(crate) fn report_unconfirmed(&self, out: &mut Outbox) {
-        let is_dpd =
-            self.outstanding.as_ref().is_some_and(|it| matches!(it.pending, Pending::Liveness));
+        let is_dpd = matches!(self.pending(), Some(Pending::Liveness));
         // The workers were asked for the ESP counters before the last retransmission. A Child SA
         // that has ended took its counters with it, so nothing is known about its packets.
         let is_esp_known = self.phase == Phase::Established && !self.children.is_empty();
-        if self.is_unconfirmed && is_dpd && is_esp_known {
+        if self.liveness.is_unconfirmed() && is_dpd && is_esp_known {
             self.report_established(out, SILENCE);
         }
     }
 
     fn report_established(&self, out: &mut Outbox, (reason, offered, accepted): Cause) {
-        out.count_and_remark(RefusedPeer {
-            peer: self.path.remote,
-            identity: Some(self.authenticated.identity().clone()),
-            connection: self.authenticated.connection().to_owned(),
-            reason,
-            offered: offered.to_owned(),
-            accepted: accepted.to_owned(),
-        });
+        out.count_and_remark(self.refusal(reason, offered.to_owned(), accepted.to_owned()));
     }
 }
 

@@ -208,14 +208,20 @@ impl IkeSa {
             }
             _ => return,
         };
-        cx.out.remark(Remark::Refused(RefusedPeer {
-            peer: self.path.remote,
-            identity: Some(self.authenticated.identity().clone()),
-            connection: self.authenticated.connection().to_owned(),
-            reason,
-            offered: shortened(offered),
-            accepted: shortened(accepted.unwrap_or_default()),
-        }));
+        let accepted = shortened(accepted.unwrap_or_default());
+        cx.out.remark(Remark::Refused(self.refusal(reason, shortened(offered), accepted)));
+    }
+
+    /// Returns the report for a refusal of this IKE SA's peer.
+    pub(crate) fn refusal(
+        &self,
+        reason: Refusal,
+        offered: String,
+        accepted: String,
+    ) -> RefusedPeer {
+        let identity = Some(self.authenticated.identity().clone());
+        let connection = self.authenticated.connection().to_owned();
+        RefusedPeer { peer: self.path.remote, identity, connection, reason, offered, accepted }
     }
 }
 

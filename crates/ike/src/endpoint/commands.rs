@@ -68,6 +68,7 @@ impl Ike {
         let owner = *self.sas.child_owners.get(&spi).ok_or(missing.clone())?;
         let sa = self.sas.by_spi.get_mut(&owner).ok_or(missing.clone())?;
         let free = sa.phase == Phase::Established;
+        let under_way = sa.pending().and_then(Pending::child_request).map(|asked| asked.old);
         let child = sa.children.get_mut(&spi).ok_or(missing)?;
         let deletes = task == Task::CloseChild(spi);
         let possible = match child.phase {
@@ -78,14 +79,10 @@ impl Ike {
         if !free || !possible {
             return Err(IkeError::Busy);
         }
-        let pending = sa.outstanding.as_ref().map(|outstanding| &outstanding.pending);
+
         // Do not queue a second rekey: if the peer refuses the first, it would refuse the second
         // too.
-        let under_way = match pending {
-            Some(Pending::RekeyChild { old, .. }) => Some(*old),
-            Some(Pending::FollowUpChild(it)) => Some(it.asked.old),
-            _ => None,
-        };
+
         if !deletes && under_way == Some(spi) {
             return Ok(());
         }
@@ -109,13 +106,11 @@ impl Ike {
     }
 
     fn add_task(&mut self, now: Nanos, spi: IkeSpi, task: Task) {
-        if let Some(mut sa) = self.sas.by_spi.remove(&spi) {
+        self.update(now, spi, |sa, cx| {
             sa.tasks.insert(task);
-            sa.start_next(&mut self.sa_context(now));
-            self.out.step.dirty.insert(spi);
-            self.sas.put_back(sa);
-            self.flush(now);
-        }
+            sa.start_next(cx);
+            cx.out.step.dirty.insert(spi);
+        });
     }
 
     /// Requests every Child SA that the connection of an IKE SA should have but is missing. Each
@@ -131,12 +126,10 @@ impl Ike {
         let coverages = connection.ok_or(IkeError::Busy)?.coverages();
         let missing = (0..).zip(&coverages).filter(|(_, coverage)| !sa.protects(coverage));
         let tasks: Vec<Task> = missing.map(|(number, _)| Task::OpenChild(number)).collect();
-        if let Some(mut sa) = self.sas.by_spi.remove(&ike) {
+        self.update(now, ike, |sa, cx| {
             sa.tasks.extend(tasks);
-            sa.start_next(&mut self.sa_context(now));
-            self.sas.put_back(sa);
-            self.flush(now);
-        }
+            sa.start_next(cx);
+        });
         Ok(())
     }
 
@@ -149,28 +142,7 @@ impl Ike {
         if verdict == Verdict::Stays || is_cut_off {
             return;
         }
-        let Some(mut sa) = self.sas.by_spi.remove(&spi) else { return };
-        match verdict {
-            Verdict::Stays => {}
-            Verdict::Moves(connection) => self.sas.change_connection(&mut sa, connection),
-            Verdict::Loses(children) => {
-                children
-                    .into_iter()
-                    .for_each(|child| sa.withdraw_child(&mut self.out, &mut self.sas, child));
-            }
-            Verdict::Ends => {
-                for child in sa.children.keys().copied().collect::<Vec<_>>() {
-                    sa.remove_child(&mut self.out, &mut self.sas, child);
-                }
-                self.initiator.cancel_replacement(&mut self.out, now, spi);
-                if std::mem::replace(&mut sa.phase, Phase::Closing) != Phase::Closing {
-                    sa.tasks.insert(Task::CloseIke);
-                }
-            }
-        }
-        sa.start_next(&mut self.sa_context(now));
-        self.sas.keep(&mut self.out, sa);
-        self.flush(now);
+        self.update(now, spi, |sa, cx| sa.enforce(cx, verdict));
     }
 
     /// Asks the peer to advance the sequence numbers of each Child SA by `delta` after a failover.
@@ -199,21 +171,15 @@ impl Ike {
             return Err(IkeError::Busy);
         }
         if sa.synchronising() {
-            self.synchronise_instead(now, spi, delta);
-        } else if counters || sa.sync.message_id && !sa.made_sa_last() {
+            // No other request may be sent until a synchronization is answered, because the peer
+            // may expect a different Message ID. The new request therefore replaces the old one.
+            self.update(now, spi, |sa, cx| {
+                sa.request_sync(cx, sa.delta_data(delta));
+                cx.out.step.dirty.insert(spi);
+            });
+        } else if counters || sa.sync.message_id && !sa.window.made_sa_last() {
             self.add_task(now, spi, Task::Synchronise(delta));
         }
         if counters { Ok(()) } else { Err(IkeError::CannotSync(spi)) }
-    }
-
-    /// Replaces the outstanding synchronization request. No other request may be sent until a
-    /// synchronization is answered, because the peer may expect a different Message ID.
-    fn synchronise_instead(&mut self, now: Nanos, spi: IkeSpi, delta: u64) {
-        if let Some(mut sa) = self.sas.by_spi.remove(&spi) {
-            let data = sa.delta_data(delta);
-            sa.request_sync(&mut self.sa_context(now), data);
-            self.sas.keep(&mut self.out, sa);
-            self.flush(now);
-        }
     }
 }

@@ -6,21 +6,20 @@ use holdfast_ipsec::{Selectors, TrafficSelector};
 use holdfast_packet::Nanos;
 use holdfast_packet::udp::PORT_IKE;
 
-use crate::codec::{ExchangeType, Header, NotifyType, Payloads};
+use crate::codec::{ExchangeType, NotifyType, Payloads};
 use crate::exchanges::auth::{Authenticated, FAILED, SignedOctets, Stop};
 use crate::exchanges::initiate::{
-    Auth, Dial, INITIATION_ATTEMPTS, InitResponse, Initiation, Stage, after_nat_detection,
+    Auth, Dial, INITIATION_ATTEMPTS, Initiation, Stage, after_nat_detection,
 };
 use crate::exchanges::initiate_auth::AUTH_ID;
 use crate::exchanges::initiate_jobs::{AuthResponse, InitResults, Response};
+use crate::exchanges::message::Message;
 use crate::failover::counter_sync::SyncSupport;
-use crate::failover::stale_records::Footing;
 use crate::policy::config::{Connection, Identity};
 use crate::policy::credentials::PeerProof;
 use crate::policy::subnet_pairs;
 use crate::sa::encryption::DirectionKeys;
-use crate::sa::reassembly::Protected;
-use crate::sa::{IkeSa, Phase, Task};
+use crate::sa::{IkeSa, Phase};
 use crate::{Datagram, Ike, IkeError, IkeSpi, Refusal};
 
 /// The maximum number of concurrent initiations. The caller's pacing stays far below it.
@@ -105,10 +104,8 @@ impl Ike {
         if self.initiator.by_spi.values().any(|begun| begun.serves(&dial)) {
             return Ok(());
         }
-        let connection = self
-            .settings
-            .connection(&dial.connection)
-            .ok_or(IkeError::CannotBegin("the connection is not configured"))?;
+        let known = self.settings.connection(&dial.connection);
+        let connection = known.ok_or(IkeError::CannotBegin("the connection is not configured"))?;
         if dial.selectors.local.is_empty() || dial.selectors.remote.is_empty() {
             return Err(IkeError::CannotBegin(
                 "there are no traffic selectors for its first Child SA",
@@ -144,34 +141,29 @@ impl Ike {
     pub(super) fn handle_init_response(
         &mut self,
         now: Nanos,
-        datagram: &Datagram,
-        header: &Header,
-        outer: &Payloads<'_>,
+        message: Message<'_>,
         results: InitResults,
     ) {
+        let Message { datagram, header, payloads: outer } = message;
         let spi = IkeSpi(header.spi_i);
         let expected = header.message_id == 0 && !header.from_initiator;
         let Some(mut begun) = expected.then(|| self.initiator.remove(spi)).flatten() else {
             return self.out.counters.count(Refusal::UnexpectedResponse);
         };
         let lacks_credential = self.settings.lacks_credential(now, &begun.dial.connection, outer);
-        let response = InitResponse { datagram, header, contents: outer };
-        let is_first_contact = self.is_first_contact(begun.dial.peer.ip());
+        let is_first = self.is_first_contact(begun.dial.peer.ip());
+        let cx = &mut context!(self, now);
         if let Stage::Init(init) = &mut begun.stage
             && begun.waiting.is_none()
         {
             if header.spi_r == 0 {
-                init.retry(&mut context!(self, now), spi, &begun.dial, begun.path, outer);
+                init.retry(cx, spi, &begun.dial, begun.path, outer);
             } else if lacks_credential {
                 self.out.counters.count(Refusal::NoCredential);
                 init.refused = Some(Refusal::NoCredential);
-            } else if let Some(auth) = begun.agree_init(
-                &mut context!(self, now),
-                &mut self.sas,
-                &response,
-                &results,
-                is_first_contact,
-            ) {
+            } else if let Some(auth) =
+                begun.agree_init(cx, &mut self.sas, message, &results, is_first)
+            {
                 let auth = match auth {
                     Ok(auth) => auth,
                     Err(work) => {
@@ -200,7 +192,7 @@ impl Ike {
     /// 2.4). It is not while the old IKE SA is usable, which gets an explicit Delete instead.
     fn is_first_contact(&self, peer: IpAddr) -> bool {
         let elsewhere = |begun: &Initiation| !begun.given_up && begun.dial.peer.ip() == peer;
-        let there = |sa: &IkeSa| sa.footing != Footing::Lost && !sa.is_unanswered();
+        let there = |sa: &IkeSa| !sa.recovery.is_lost() && !sa.is_unanswered();
         !self.sas.at(peer).any(there)
             && !self.responder.half_open.is_opened_from(peer)
             && !self.initiator.by_spi.values().any(elsewhere)
@@ -243,13 +235,8 @@ impl Ike {
     }
 
     /// Handles a protected message for an IKE SA that we are initiating.
-    pub(super) fn handle_auth_response(
-        &mut self,
-        now: Nanos,
-        datagram: &Datagram,
-        header: &Header,
-        outer: &Payloads<'_>,
-    ) {
+    pub(super) fn handle_auth_response(&mut self, now: Nanos, message: Message<'_>) {
+        let Message { datagram, header, .. } = message;
         let spi = IkeSpi(header.spi_i);
         let expected = header.response
             && header.exchange == ExchangeType::IkeAuth
@@ -262,9 +249,7 @@ impl Ike {
             && auth.spi_r == header.spi_r
         {
             let keys = DirectionKeys::new(&auth.suite, &auth.keys, false);
-            let message = Protected::new(&datagram.payload, header, outer);
-            opened =
-                keys.open_message(now, &mut self.out.counters, &mut auth.fragments, false, message);
+            opened = message.open(now, &mut self.out, keys, &mut auth.fragments, false);
         } else {
             self.out.counters.count(Refusal::UnexpectedResponse);
         }
@@ -290,7 +275,7 @@ impl Ike {
         let proof = self.settings.connection(&begun.dial.connection).map(|connection| {
             let wanted =
                 [begun.dial.identity.as_ref(), connection.remote_id(self.settings.record_format)];
-            verify(auth, connection, wanted, (&response, &contents, self.settings.unix_s(now)))
+            verify(auth, connection, wanted, &response, &contents, self.settings.unix_s(now))
         });
         let proof = match proof {
             None => Err(Refusal::UnknownIdentity),
@@ -302,13 +287,8 @@ impl Ike {
             }
         };
         if begun.given_up {
-            begun.close_late(
-                &mut self.sa_context(now),
-                spi,
-                &response.datagram,
-                &contents,
-                proof.ok().map(|(proof, _)| proof),
-            );
+            let proof = proof.ok().map(|(proof, _)| proof);
+            begun.close_late(&mut self.sa_context(now), spi, &response.datagram, &contents, proof);
         } else {
             self.conclude_initiation(now, spi, begun, &response.datagram, &contents, proof);
         }
@@ -340,13 +320,8 @@ impl Ike {
                     None => unproven,
                     Some(_) => refusal_of(contents),
                 };
-                auth.send_authentication_failed(
-                    &mut self.random,
-                    &mut self.out,
-                    spi,
-                    datagram,
-                    contents,
-                );
+                let (random, out) = (&mut self.random, &mut self.out);
+                auth.send_authentication_failed(random, out, spi, datagram, contents);
                 return begun.give_up(&mut self.out, &mut self.sas, spi, refusal);
             }
         };
@@ -364,13 +339,8 @@ impl Ike {
         {
             Ok((parameters, suite)) => {
                 sa.install_child(&mut self.sa_context(now), &connection, parameters, suite, None);
-                self.sas.forget_unanswered(
-                    &self.settings,
-                    &mut self.out,
-                    now,
-                    &connection,
-                    sa.authenticated.identity(),
-                );
+                let peer = sa.authenticated.identity();
+                self.sas.forget_unanswered(&self.settings, &mut self.out, now, &connection, peer);
                 if let Some(old) = begun.dial.replaces {
                     auth.delete_replaced(&mut self.sa_context(now), old);
                 }
@@ -380,8 +350,7 @@ impl Ike {
                 // The IKE SA is useless without the Child SA that it was initiated for.
                 let reason = refusal_of(contents);
                 self.out.counters.count(reason);
-                sa.phase = Phase::Closing;
-                sa.tasks.insert(Task::CloseIke);
+                sa.start_closing();
                 self.out.outcomes.push_back(begun.fails(reason));
             }
         }
@@ -427,7 +396,9 @@ fn verify(
     auth: &Auth,
     connection: &Connection,
     wanted: [Option<&Identity>; 2],
-    (response, contents, unix_s): (&AuthResponse, &Payloads<'_>, u64),
+    response: &AuthResponse,
+    contents: &Payloads<'_>,
+    unix_s: u64,
 ) -> Result<(Authenticated, usize), Stop> {
     let failed = (FAILED, Refusal::AuthenticationFailed);
     let unproven = |_| failed;

@@ -4,6 +4,7 @@ use holdfast_packet::Nanos;
 
 use crate::codec::{HEADER_LEN, Header, PayloadType, Payloads};
 use crate::exchanges::initiate_jobs::{InitResults, Response};
+use crate::exchanges::message::Message;
 use crate::overload::job::{Job, JobResult, Output};
 use crate::{Datagram, Ike, IkeSpi, Refusal};
 
@@ -113,7 +114,8 @@ impl Ike {
         if let Ok((header, first)) = Header::parse(&datagram.payload)
             && let Ok(outer) = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN)
         {
-            self.handle_init_response(now, datagram, &header, &outer, results);
+            let message = Message { datagram, header: &header, payloads: &outer };
+            self.handle_init_response(now, message, results);
         }
     }
 }

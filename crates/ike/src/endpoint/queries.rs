@@ -173,7 +173,7 @@ impl Ike {
     /// Returns whether the peer of an IKE SA has been heard from after `since`.
     #[must_use]
     pub fn has_heard_since(&self, ike: IkeSpi, since: Nanos) -> bool {
-        self.sas.by_spi.get(&ike).is_some_and(|sa| sa.heard_at > since)
+        self.sas.by_spi.get(&ike).is_some_and(|sa| sa.liveness.heard_at() > since)
     }
 
     /// Returns the Unix time in seconds, based on [`set_clock`](Self::set_clock).

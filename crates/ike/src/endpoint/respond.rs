@@ -6,16 +6,17 @@ use holdfast_packet::Nanos;
 
 use crate::addressing::mobike;
 use crate::addressing::pool::Leased;
-use crate::codec::{Header, Notify, NotifyType, Payloads};
+use crate::codec::{Notify, NotifyType, Payloads};
 use crate::diagnostics::failed_login::Ending;
 use crate::exchanges::auth::{Accepted, Stop};
 use crate::exchanges::eap::{SYNTAX, Stage};
+use crate::exchanges::message::Message;
 use crate::failover::counter_sync::SyncSupport;
 use crate::sa::accounting::Account;
 use crate::sa::half_open::Request;
 use crate::sa::keys::Nonces;
-use crate::sa::{IkeSa, Path, Seed};
-use crate::{Datagram, Ike, IkeSpi, Refusal};
+use crate::sa::{IkeSa, Seed};
+use crate::{Ike, IkeSpi, Refusal};
 
 impl Ike {
     /// Answers an IKE_AUTH request, or holds it while the peer's addresses cannot be decided yet.
@@ -32,30 +33,30 @@ impl Ike {
         if half_open.claimed.is_none() {
             half_open.claimed = inner.as_ref().ok().and_then(Payloads::claimed_identity);
         }
-        let outcome = match &inner {
-            Err(_) => Err((NotifyType::INVALID_SYNTAX, Refusal::InvalidSyntax).into()),
+        let cx = &mut context!(self, now);
+        let login = match &inner {
+            Err(_) => Err(SYNTAX.into()),
             Ok(contents) => match contents.unknown_critical {
                 Some(kind) => {
-                    return self.responder.refuse_critical(
-                        &mut context!(self, now),
-                        datagram,
-                        header,
-                        contents,
-                        kind,
-                    );
+                    let data = [kind.0];
+                    let notify = Notify::new(NotifyType::UNSUPPORTED_CRITICAL_PAYLOAD, &data);
+                    let ending = Ending::Refused(Refusal::UnknownCritical, Some(contents));
+                    return self.responder.refuse_auth(cx, &request, &notify, ending);
                 }
-                None if self.settings.has_forbidden_nat(datagram, contents) => {
+                None if cx.settings.has_forbidden_nat(datagram, contents) => {
                     Err((NotifyType::UNEXPECTED_NAT_DETECTED, Refusal::NatForbidden).into())
                 }
-                None if self.responder.is_round(&self.settings, spi, contents) => self
-                    .responder
-                    .handle_round(&mut context!(self, now), &self.sas, &request, contents),
-                None => self.responder.authenticate(&self.settings, now, spi, contents),
+                None if self.responder.is_round(cx.settings, spi, contents) => {
+                    self.responder.handle_round(cx, &self.sas, &request, contents)
+                }
+                None => self.responder.authenticate(cx.settings, now, spi, contents),
             },
         };
-        let outcome = match (outcome, &inner) {
-            (Ok(Some(login)), Ok(contents)) => self.admit(now, datagram, header, contents, login),
-            (outcome, _) => outcome.map(drop),
+        let outcome = match (login, &inner) {
+            (Ok(Some(login)), Ok(payloads)) => {
+                self.admit(now, Message { datagram, header, payloads }, login)
+            }
+            (login, _) => login.map(drop),
         };
         match outcome {
             // Hold the request only if it is still unanswered and is not waiting for an external
@@ -67,26 +68,15 @@ impl Ike {
             Err(Stop::Needs(work)) => self.responder.start_job(request, work),
             Err(Stop::Refused((kind, refusal))) => {
                 let ending = Ending::Refused(refusal, inner.as_ref().ok());
-                self.responder.refuse_auth(
-                    &mut context!(self, now),
-                    datagram,
-                    header,
-                    &Notify::new(kind, &[]),
-                    ending,
-                );
+                let cx = &mut context!(self, now);
+                self.responder.refuse_auth(cx, &request, &Notify::new(kind, &[]), ending);
             }
         }
     }
 
     /// Establishes the IKE SA of an authenticated peer, and creates its first Child SA if possible.
-    fn admit(
-        &mut self,
-        now: Nanos,
-        datagram: &Datagram,
-        header: &Header,
-        contents: &Payloads<'_>,
-        login: Accepted,
-    ) -> Result<(), Stop> {
+    fn admit(&mut self, now: Nanos, message: Message<'_>, login: Accepted) -> Result<(), Stop> {
+        let Message { header, payloads: contents, .. } = message;
         let Accepted { authenticated, connection, key } = login;
         let spi = IkeSpi(header.spi_r);
         let unix_s = self.settings.unix_s(now);
@@ -100,7 +90,7 @@ impl Ike {
             local_spi: spi,
             remote_spi: half_open.spi_i,
             original_initiator: false,
-            path: Path::of(datagram),
+            path: message.path(),
             nat: half_open.nat,
             fragmentation: half_open.fragmentation,
             suite: half_open.suite,
@@ -138,7 +128,7 @@ impl Ike {
             half_open.proof = Some((half_open.asked_by, chain));
             return Ok(());
         }
-        sa.expected_request = header.message_id;
+        sa.window.expect_from(header.message_id);
         // A responder announces only capabilities that the initiator announced (RFC 6311 section
         // 5).
         sa.sync = SyncSupport::asserted(contents).and(connection.sync_support());
@@ -150,14 +140,16 @@ impl Ike {
         self.out.counters.established += 1;
         self.out.report_psk_interpretation(&connection, key);
         sa.start_timers(&self.settings, &mut self.random, now);
-        sa.is_unconfirmed = is_unconfirmed;
+        if is_unconfirmed {
+            sa.liveness.await_confirmation();
+        }
         let nonces = Nonces { i: &nonce_i, r: &nonce_r };
         if sa.grant_lease(&mut self.sas, lease, &mut chain) {
             sa.first_child(&mut self.sa_context(now), &connection, contents, nonces, &mut chain);
         }
         sa.begin_session(&self.settings, &mut self.out, now, &mut chain);
         self.responder.half_open.answer(now, spi, Vec::new());
-        sa.respond(&mut self.sa_context(now), datagram, header, &chain);
+        sa.respond(&mut self.sa_context(now), message, &chain);
         self.sas.keep(&mut self.out, sa);
         Ok(())
     }

@@ -2,40 +2,30 @@
 
 use std::net::SocketAddr;
 
-use holdfast_eap::radius::{Cause, Traffic};
+use holdfast_eap::radius::Traffic;
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
-use crate::codec::ExchangeType;
 use crate::exchanges::initiate::Stage;
-use crate::failover::stale_records::Footing;
 use crate::sa::{Phase, StaleSpi, Task};
 use crate::{Ike, IkeError, IkeSpi};
-
-/// The size, in bytes, up to which an IKE_AUTH response is kept until the peer's next request. A
-/// longer response contains certificates and is dropped as soon as ESP arrives.
-const AUTH_RESPONSE_KEPT_BYTES: usize = 512;
 
 impl Ike {
     /// Reports that an authenticated packet with a new highest sequence number arrived on this
     /// Child SA, which proves that the peer is alive (RFC 7296 section 2.4).
     pub fn alive(&mut self, now: Nanos, inbound: Spi) {
-        let owner = self.sas.child_owners.get(&inbound);
-        if let Some(mut sa) = owner.and_then(|owner| self.sas.by_spi.remove(owner)) {
+        let Some(&spi) = self.sas.child_owners.get(&inbound) else { return };
+        self.update(now, spi, |sa, cx| {
             // A replaced IKE SA needs no further DPD.
             if sa.phase == Phase::Established {
-                sa.note_alive(&self.settings, now);
+                sa.note_alive(cx.settings, now);
             }
             // ESP proves that the peer received the IKE_AUTH response, so a long response with
             // certificates can be dropped.
-            let is_long = |answer: &Vec<u8>| answer.len() > AUTH_RESPONSE_KEPT_BYTES;
-            if sa.answered_last(ExchangeType::IkeAuth) && sa.last_response.iter().any(is_long) {
-                sa.last_response.clear();
-                self.out.step.dirty.insert(sa.local_spi);
+            if sa.window.drop_long_auth_response() {
+                cx.out.step.dirty.insert(spi);
             }
-            self.sas.put_back(sa);
-            self.flush(now);
-        }
+        });
     }
 
     /// Reports that a Child SA accepted a packet at some time after `since`. This is a sign of life
@@ -44,10 +34,7 @@ impl Ike {
     pub fn alive_since(&mut self, now: Nanos, inbound: Spi, since: Nanos) {
         let sa =
             self.sas.child_owners.get(&inbound).and_then(|owner| self.sas.by_spi.get_mut(owner));
-        let Some(sa) = sa else { return };
-        // However old the packet is, it shows that the peer accepted our IKE_AUTH response.
-        sa.is_unconfirmed = false;
-        if sa.open_probe(now).is_none_or(|probe| probe.started <= since) {
+        if sa.is_some_and(|sa| sa.liveness.note_packet(now, since)) {
             self.alive(now, inbound);
         }
     }
@@ -62,37 +49,20 @@ impl Ike {
     pub fn follow(&mut self, now: Nanos, inbound: Spi, remote: SocketAddr) -> bool {
         let Some(sa) = self.sas.of_child(inbound) else { return false };
         let Some(path) = sa.rebound_path(now, inbound, remote) else { return false };
-        let owner = sa.local_spi;
-        let Some(mut sa) = self.sas.by_spi.remove(&owner) else { return false };
-        sa.note_alive(&self.settings, now);
-        sa.relocate(&self.settings, &mut self.out, now, path);
-        sa.retransmit_now(now);
-        sa.start_next(&mut self.sa_context(now));
-        self.sas.keep(&mut self.out, sa);
-        self.flush(now);
+        self.update(now, sa.local_spi, |sa, cx| {
+            sa.note_alive(cx.settings, now);
+            sa.relocate(cx.settings, cx.out, now, path);
+            sa.retransmit_now(now);
+            sa.start_next(cx);
+            cx.out.step.dirty.insert(sa.local_spi);
+        });
         true
     }
 
     /// Reports the total traffic of an IKE SA's session, in reply to [`SessionChange::Looked`].
     /// Ends the session if it has exceeded its idle timeout.
     pub fn carried(&mut self, now: Nanos, ike: IkeSpi, traffic: Traffic, is_interim: bool) {
-        let Some(mut sa) = self.sas.by_spi.remove(&ike) else { return };
-        if let Some(account) = &mut sa.account {
-            if account.seen != traffic {
-                (account.seen, account.moved_at) = (traffic, now);
-            }
-            let idle_ms = u64::from(account.idle_s).saturating_mul(1_000);
-            if idle_ms > 0 && now.ms_since(account.moved_at) >= idle_ms {
-                account.cause = Some(Cause::IdleTimeout);
-                sa.expire_at = Some(now);
-            }
-            if is_interim && account.recorded != traffic {
-                account.recorded = traffic;
-                self.out.step.dirty.insert(ike);
-            }
-        }
-        self.sas.put_back(sa);
-        self.flush(now);
+        self.update(now, ike, |sa, cx| sa.note_traffic(cx.out, now, traffic, is_interim));
     }
 
     /// Handles ESP for an inbound SPI that no worker knows. If the SPI was offered in an abandoned
@@ -120,13 +90,14 @@ impl Ike {
         &mut self,
         now: Nanos,
         ike: IkeSpi,
-        (spi, deleted): (Spi, bool),
+        spi: Spi,
+        deleted: bool,
     ) -> Result<(), IkeError> {
         if self.uses(spi) {
             return Err(IkeError::Busy);
         }
         // The cluster may have lost the record of a Child SA that the peer still has.
-        let forgotten = self.sas.by_spi.get(&ike).is_some_and(|sa| sa.footing != Footing::Firm);
+        let forgotten = self.sas.by_spi.get(&ike).is_some_and(|sa| !sa.recovery.is_firm());
         let stray =
             if deleted || forgotten { StaleSpi::Deleted(spi) } else { StaleSpi::Unknown(spi) };
         self.ike_task(now, ike, Task::Disown(stray))

@@ -5,21 +5,19 @@ use holdfast_eap::radius::Cause;
 use holdfast_packet::Nanos;
 use holdfast_pki::METHOD_SHARED_KEY;
 
-use crate::codec::{
-    Chain, Encrypted, ExchangeType, Header, Notify, NotifyType, PayloadType, Payloads,
-};
+use crate::codec::{Chain, Encrypted, ExchangeType, Notify, NotifyType, PayloadType, Payloads};
 use crate::context::{Context, Outbox, SaContext};
 use crate::diagnostics::failed_login::Ending;
 use crate::diagnostics::refused::Remark;
+use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::overload::job::Work;
 use crate::policy::config::{Connection, Identity, IkeConfig, Unique};
 use crate::policy::credentials::OwnProof;
 use crate::sa::encryption::DirectionKeys;
 use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
-use crate::sa::reassembly::Protected;
-use crate::sa::{IkeSa, Path, Phase, Task};
-use crate::{Datagram, IkeSpi, Outcome, Refusal};
+use crate::sa::{IkeSa, Path, Phase};
+use crate::{IkeSpi, Outcome, Refusal};
 
 pub(crate) use crate::policy::access::Authenticated;
 
@@ -94,17 +92,16 @@ impl Responder {
     pub(crate) fn handle_auth(
         &mut self,
         cx: &mut Context<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        outer: &Payloads<'_>,
+        message: Message<'_>,
     ) -> Option<Request> {
+        let Message { datagram, header, payloads: outer } = message;
         let spi = IkeSpi(header.spi_r);
         if let Some(refusal) = self.half_open.refusal(spi, &datagram.payload) {
             cx.out.counters.repeated_responses += 1;
-            cx.out.send(Path::of(datagram), refusal);
+            cx.out.send(message.path(), refusal);
             return None;
         }
-        if self.repeat_round(cx.out, datagram, header) {
+        if self.repeat_round(cx.out, message) {
             return None;
         }
         let Some(half_open) = self.half_open.get_mut(spi) else {
@@ -128,40 +125,19 @@ impl Responder {
             half_open.asked_by = Some(Fingerprint::of(&datagram.payload));
         }
         let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, true);
-        let message = Protected::new(&datagram.payload, header, outer);
-        let opened = keys.open_message(
-            cx.now,
-            &mut cx.out.counters,
-            &mut half_open.fragments,
-            false,
-            message,
-        );
-        let (first, content) = opened?;
+        let (first, content) =
+            message.open(cx.now, cx.out, keys, &mut half_open.fragments, false)?;
         if is_leaving {
             // Before the IKE SA is established, a client sends INFORMATIONAL only to give up
             // (section 2.21.2).
             let contents = Payloads::parse(first, &content, 0);
             let ending =
                 Ending::Left { rejects_us: contents.is_ok_and(|it| it.notify(FAILED).is_some()) };
-            self.end_auth(cx, Path::of(datagram), header, &Chain::new(), ending);
+            self.end_auth(cx, message.path(), header, &Chain::new(), ending);
             return None;
         }
         self.half_open.note_progress(spi);
         Some(Request { datagram: datagram.clone(), header: *header, first, content })
-    }
-
-    pub(crate) fn refuse_critical(
-        &mut self,
-        cx: &mut Context<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        contents: &Payloads<'_>,
-        kind: PayloadType,
-    ) {
-        let data = [kind.0];
-        let notify = Notify::new(NotifyType::UNSUPPORTED_CRITICAL_PAYLOAD, &data);
-        let ending = Ending::Refused(Refusal::UnknownCritical, Some(contents));
-        self.refuse_auth(cx, datagram, header, &notify, ending);
     }
 
     /// Sends an encrypted error notification and discards the keys. The response is kept for
@@ -169,14 +145,11 @@ impl Responder {
     pub(crate) fn refuse_auth(
         &mut self,
         cx: &mut Context<'_>,
-        datagram: &Datagram,
-        header: &Header,
+        request: &Request,
         notify: &Notify<'_>,
         ending: Ending<'_>,
     ) {
-        let mut chain = Chain::new();
-        chain.notify(notify);
-        self.end_auth(cx, Path::of(datagram), header, &chain, ending);
+        self.end_auth(cx, Path::of(&request.datagram), &request.header, &Chain::of(notify), ending);
     }
 }
 
@@ -242,15 +215,12 @@ impl IkeSa {
     /// Closes an IKE SA that a new one has replaced, and sends its peer a Delete. If the new SA
     /// uses the same path, no response can be expected, so the old SA is discarded at once.
     pub(crate) fn close_replaced(mut self: Box<Self>, cx: &mut SaContext<'_>, new: Path) {
-        for child in self.children.keys().copied().collect::<Vec<_>>() {
-            self.remove_child(cx.out, cx.sas, child);
-        }
+        self.remove_children(cx.out, cx.sas);
         cx.sas.end_lease(&mut self);
-        cx.out.step.reconnected.push(self.local_spi);
+        cx.out.step.needs_no_replacement.push(self.local_spi);
         // The user has reconnected, and was no longer heard on this IKE SA.
         self.ends_because(Cause::LostCarrier);
-        self.phase = Phase::Closing;
-        self.tasks.insert(Task::CloseIke);
+        self.start_closing();
         self.start_next(cx);
         if self.path == new {
             cx.sas.discard(cx.settings, cx.out, cx.now, self)
@@ -327,7 +297,7 @@ impl HalfOpen {
         let asked = contents.id_r().ok();
         let first = config.address_towards(self.remote.ip());
         let reached = Some(self.own).filter(|own| *own != first);
-        let own = config.own_proof(connection, (asked, reached), (self.hashes, unix_s));
+        let own = config.own_proof(connection, asked, reached, self.hashes, unix_s);
         let own = own.ok_or((FAILED, Refusal::NoCredential))?;
         let mut chain = Chain::new();
         chain.push(PayloadType::ID_R, own.identity.emit());

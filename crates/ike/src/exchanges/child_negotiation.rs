@@ -15,6 +15,7 @@ use crate::codec::{
 };
 use crate::context::{Outbox, SaContext, Settings};
 use crate::exchanges::intermediate::accept_with;
+use crate::exchanges::rekey_child::RekeyFailures;
 use crate::policy::algorithm::{ChildRequest, ChildSuite, choose_child};
 use crate::policy::config::Connection;
 use crate::policy::per_worker::PerWorker;
@@ -73,8 +74,7 @@ impl Agreed {
         additional: &[u8],
     ) -> Result<ChildKeys, CryptoError> {
         let shared = self.exchange.as_ref().map(|(_, shared)| shared);
-        let secrets = (shared, additional);
-        ChildKeys::derive(sa.suite.prf, &sa.keys.d, self.suite.cipher, secrets, nonces)
+        ChildKeys::derive(sa.suite.prf, &sa.keys.d, self.suite.cipher, shared, additional, nonces)
     }
 
     /// Appends the response payloads. `nonce` is our nonce in CREATE_CHILD_SA.
@@ -93,8 +93,7 @@ impl Agreed {
             chain.push(PayloadType::NONCE, nonce.to_vec());
         }
         if let (Some(group), Some((public, _))) = (self.suite.group, &self.exchange) {
-            let ke = KeyExchange { group: group.transform_id(), public };
-            chain.push(PayloadType::KE, ke.emit());
+            chain.key_exchange(group.transform_id(), public);
         }
         chain.push(PayloadType::TS_I, emit_selectors(&selectors.remote));
         chain.push(PayloadType::TS_R, emit_selectors(&selectors.local));
@@ -238,15 +237,10 @@ impl IkeSa {
     ) {
         let spis = [inbound_spi, agreed.outbound_spi];
         let keys = [keys.from_initiator, keys.from_responder];
-        let parameters = self.child_parameters(
-            cx.settings,
-            connection,
-            spis,
-            keys,
-            agreed.suite.esn,
-            agreed.coverage,
-        );
-        self.install_child(cx, connection, parameters, agreed.suite, agreed.replaces);
+        let Agreed { suite, coverage, replaces, .. } = agreed;
+        let parameters =
+            self.child_parameters(cx.settings, connection, spis, keys, suite.esn, coverage);
+        self.install_child(cx, connection, parameters, suite, replaces);
     }
 
     /// Builds the parameters of a negotiated Child SA. In the pairs of SPIs and keys, inbound comes
@@ -295,27 +289,27 @@ impl IkeSa {
         cx.out.step.installed.push((self.local_spi, parameters.clone(), replaces));
         cx.sas.child_owners.insert(spi, self.local_spi);
         cx.sas.add_claims(spi, connection, &parameters.selectors);
-        let child = Child::new(parameters, (suite.group, suite.additional), moments);
+        let child = Child::new(parameters, suite.group, suite.additional, moments);
         let child = Child { replaces, ..child };
         self.children.insert(spi, Box::new(child));
-        self.bereft = false;
-        self.put_off = None;
+        self.rekey_failures = RekeyFailures::default();
     }
 
     /// Removes a Child SA from its IKE SA and adds the removal to the changes to commit.
-    pub(crate) fn remove_child(
-        &mut self,
-        out: &mut Outbox,
-        sas: &mut SaTable,
-        spi: Spi,
-    ) -> Option<Box<Child>> {
+    pub(crate) fn remove_child(&mut self, out: &mut Outbox, sas: &mut SaTable, spi: Spi) {
         self.report_child_removal(out, spi);
-        let child = self.children.remove(&spi)?;
+        let Some(child) = self.children.remove(&spi) else { return };
         self.tasks.retain(|task| *task != Task::RekeyChild(spi));
         sas.child_owners.remove(&spi);
         sas.claims.remove(spi, &child.parameters.selectors);
         out.step.removed.push(spi);
-        Some(child)
+    }
+
+    /// Removes all Child SAs.
+    pub(crate) fn remove_children(&mut self, out: &mut Outbox, sas: &mut SaTable) {
+        for spi in self.children.keys().copied().collect::<Vec<_>>() {
+            self.remove_child(out, sas, spi);
+        }
     }
 
     /// Removes a Child SA at once and queues a Delete for it. The peer may not have the Child SA,

@@ -4,15 +4,16 @@
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
-use crate::codec::{Chain, Header, Notify, NotifyType, Payloads, Protocol};
+use crate::Refusal;
+use crate::codec::{Chain, Notify, NotifyType, Payloads, Protocol};
 use crate::context::{Outbox, SaContext};
 use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::exchanges::init::draw_nonce;
+use crate::exchanges::message::Message;
 use crate::policy::config::Connection;
 use crate::policy::per_worker::MAX_QUEUE;
 use crate::sa::keys::Nonces;
-use crate::sa::{ChildPhase, Collision, Fate, IkeSa, Outstanding, Pending, Phase, SaTable, Task};
-use crate::{Datagram, Refusal};
+use crate::sa::{ChildPhase, Collision, Fate, IkeSa, Pending, Phase, SaTable, Task};
 
 /// The time, in milliseconds, that a peer has to delete the old SA after a rekey before we delete
 /// it. This is longer than peers retransmit a request, because a peer does not know the new SA
@@ -23,10 +24,9 @@ impl IkeSa {
     pub(crate) fn answer_create_child_sa(
         &mut self,
         cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        contents: &Payloads<'_>,
+        message: Message<'_>,
     ) -> Fate {
+        let Message { payloads: contents, .. } = message;
         let mut chain = Chain::new();
         let before = cx.out.step.datagrams.len();
         let outcome = match contents.proposals() {
@@ -44,13 +44,13 @@ impl IkeSa {
         match outcome {
             Ok(()) => {
                 let early = cx.out.step.datagrams.split_off(before);
-                self.respond(cx, datagram, header, &chain);
+                self.respond(cx, message, &chain);
                 // A new IKE SA may send a request at once. That request must follow the response
                 // from which the peer learns of the SA.
                 cx.out.step.datagrams.extend(early);
                 Fate::Keep
             }
-            Err(ChildRefusal::Syntax) => self.refuse_syntax(cx, datagram, header),
+            Err(ChildRefusal::Syntax) => self.refuse_syntax(cx, message),
             Err(ChildRefusal::Later) => Fate::Keep,
             Err(ChildRefusal::Notify(kind, refusal, data)) => {
                 cx.out.counters.count(refusal);
@@ -61,7 +61,7 @@ impl IkeSa {
                 } else {
                     Notify::new(kind, &data)
                 };
-                self.respond_notify(cx, datagram, header, &notify)
+                self.respond_notify(cx, message, &notify)
             }
         }
     }
@@ -120,7 +120,7 @@ impl IkeSa {
         connection: &Connection,
         contents: &Payloads<'_>,
     ) -> bool {
-        let id = self.expected_request;
+        let id = self.window.expected_request();
         let mut since = self.contested.filter(|(of, _)| *of == id).map(|(_, since)| since);
         let wanted = self.wanted_selectors(cx.settings, cx.sas, connection, contents);
         let waits = self.waits_for_holders(cx, connection, &wanted, &mut since);
@@ -163,11 +163,10 @@ fn rekeyed_child(sa: &IkeSa, contents: &Payloads<'_>) -> Result<Option<Spi>, Chi
 /// it otherwise. If we are rekeying it at the same time, the nonces decide later which new SA is
 /// kept (section 2.8.1).
 pub(crate) fn note_rekey(now: Nanos, sa: &mut IkeSa, old: Spi, made: Collision<Spi>) {
-    if let Some(Outstanding { pending: Pending::RekeyChild { old: ours, collision, .. }, .. }) =
-        sa.outstanding.as_deref_mut()
-        && *ours == old
+    if let Some(Pending::RekeyChild(ours)) = sa.pending_mut()
+        && ours.old == old
     {
-        *collision = Some(made);
+        ours.collision = Some(made);
         return;
     }
     mark_replaced(now, sa, old);

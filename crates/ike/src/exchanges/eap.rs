@@ -21,6 +21,7 @@ use crate::codec::{Chain, Header, NotifyType, PayloadType, Payloads};
 use crate::context::{Context, Outbox, Settings};
 use crate::diagnostics::failed_login::Ending;
 use crate::exchanges::auth::{Accepted, Refused, Stop, auth_body};
+use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::overload::fairness::{FairRate, Source};
 use crate::persist::record::RecordFormat;
@@ -30,7 +31,7 @@ use crate::policy::eap_methods::Offers;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
 use crate::sa::{Path, SaTable};
-use crate::{Datagram, IkeSpi, Outcome, Refusal};
+use crate::{IkeSpi, Outcome, Refusal};
 
 /// The timeout for the peer's next request, in milliseconds. It restarts in each round.
 const ROUND_MS: u64 = 30_000;
@@ -185,10 +186,8 @@ impl Responder {
         let unchecked = talk.fail(Failure::Guesses);
         let mut reply = talk.handle(contents.eap().ok_or(SYNTAX)?, known, random);
         if talk.wrong_passwords() > wrong || talk.is_proven() && !was_proven {
-            match (
-                self.guesses.judge(cx.now, verified, talk.claimed(), talk.is_proven()),
-                &mut reply,
-            ) {
+            let delay_ms = self.guesses.judge(cx.now, verified, talk.claimed(), talk.is_proven());
+            match (delay_ms, &mut reply) {
                 (None, _) => reply = unchecked,
                 (Some(ms), Reply::Request { wait_ms, .. }) => *wait_ms = ms.max(*wait_ms),
                 _ => {}
@@ -215,12 +214,8 @@ impl Responder {
         let [identifier, ..] = cx.random.next_u32().to_be_bytes();
         let unix_s = cx.settings.unix_s(cx.now);
         let Some(half_open) = self.half_open.get_mut(spi) else { return Ok(()) };
-        let offers = Offers::to(
-            &cx.settings.config.connections,
-            half_open,
-            &identity,
-            cx.settings.record_format,
-        );
+        let Settings { config, record_format, .. } = cx.settings;
+        let offers = Offers::to(&config.connections, half_open, &identity, *record_format);
         let Offers { connection, offer, other, routing, is_tls_only } =
             offers.ok_or((NotifyType::NO_PROPOSAL_CHOSEN, Refusal::SuiteForbidden))?;
         // strongSwan and iOS send the notification whatever their method is, and RFC 5998 section 3
@@ -229,9 +224,9 @@ impl Responder {
             && contents.notify(NotifyType::EAP_ONLY_AUTHENTICATION).is_some()
             && !contents.asks_for_certificate;
         let mut chain = if is_eap_only {
-            half_open.own_id_payload(&cx.settings.config, connection, contents, unix_s)?
+            half_open.own_id_payload(config, connection, contents, unix_s)?
         } else {
-            half_open.own_auth_payloads(&cx.settings.config, connection, contents, unix_s)?
+            half_open.own_auth_payloads(config, connection, contents, unix_s)?
         };
         let id_r = chain.body(PayloadType::ID_R).unwrap_or_default().to_vec();
         let (talk, request) = Authenticator::begin(offer, &identity.plain(), identifier);
@@ -294,13 +289,8 @@ impl Responder {
                 self.answer_round(cx, path, header, &carrying(packet), wait_ms);
             }
             Reply::Alert { packet, reason } => {
-                self.report_failed_login(
-                    cx.settings,
-                    cx.out,
-                    spi,
-                    Some(path.remote),
-                    Ending::Eap(reason),
-                );
+                let ending = Ending::Eap(reason);
+                self.report_failed_login(cx.settings, cx.out, spi, Some(path.remote), ending);
                 self.answer_round(cx, path, header, &carrying(packet), 0);
             }
             Reply::Success(success) => {
@@ -317,11 +307,8 @@ impl Responder {
                     rounds.waiting = Some((path, *header));
                 }
                 let may_push = !question.is_for_tls && question.conversation.is_some();
-                self.half_open.extend(
-                    cx.now,
-                    spi,
-                    if may_push { SECOND_FACTOR_MS } else { QUESTION_MS },
-                );
+                let timeout_ms = if may_push { SECOND_FACTOR_MS } else { QUESTION_MS };
+                self.half_open.extend(cx.now, spi, timeout_ms);
                 let peer =
                     self.half_open.get(spi).map_or(path.remote, |it| it.verified(path.remote));
                 let question = Box::new(question);
@@ -371,23 +358,18 @@ impl Responder {
 
     /// Retransmits the response to the previous request of an EAP login. Returns `false` if the
     /// message does not have that request's Message ID.
-    pub(crate) fn repeat_round(
-        &mut self,
-        out: &mut Outbox,
-        datagram: &Datagram,
-        header: &Header,
-    ) -> bool {
-        let half_open = self.half_open.get(IkeSpi(header.spi_r));
+    pub(crate) fn repeat_round(&mut self, out: &mut Outbox, message: Message<'_>) -> bool {
+        let half_open = self.half_open.get(IkeSpi(message.header.spi_r));
         let Some(rounds) = half_open.and_then(|half_open| half_open.rounds.as_ref()) else {
             return false;
         };
-        if header.message_id.checked_add(1) != Some(rounds.next) {
+        if message.header.message_id.checked_add(1) != Some(rounds.next) {
             return false;
         }
-        let is_same = rounds.asked_by == Some(Fingerprint::of(&datagram.payload));
+        let is_same = rounds.asked_by == Some(Fingerprint::of(&message.datagram.payload));
         if is_same && rounds.withheld.is_none() {
             out.counters.repeated_responses += 1;
-            out.send(Path::of(datagram), &rounds.answer);
+            out.send(message.path(), &rounds.answer);
         }
         true
     }

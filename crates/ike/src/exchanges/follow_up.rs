@@ -11,24 +11,25 @@
 //!
 //! Two such rekeys never collide: while ours is in progress, the peer's is refused temporarily.
 
-use holdfast_crypto::{KemKey, PrivateKey, SecretBytes};
+use holdfast_crypto::{KemKey, SecretBytes};
 use holdfast_packet::Nanos;
 use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use crate::codec::{
-    Chain, ExchangeType, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
+    Chain, ExchangeType, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
 };
 use crate::context::SaContext;
 use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::exchanges::create_child::TEMPORARY_FAILURE;
 use crate::exchanges::follow_up_child::HalfChild;
-use crate::exchanges::rekey_ike::{NewSpis, accepted_spi};
+use crate::exchanges::message::Message;
+use crate::exchanges::rekey_ike::{IkeRekey, NewSpis, accepted_spi};
 use crate::persist::record::{In, Out, Read};
 use crate::policy::algorithm::IkeSuite;
 use crate::sa::keys::Nonces;
 use crate::sa::{Fate, IkeSa, Pending, Phase, Task};
-use crate::{Datagram, IkeSpi, Refusal};
+use crate::{IkeSpi, Refusal};
 
 /// The timeout for the peer's IKE_FOLLOWUP_KE request, in milliseconds. RFC 9370 section 2.2.4
 /// suggests 5 to 20 seconds.
@@ -74,8 +75,8 @@ impl IkeSa {
     /// Returns whether we are rekeying this IKE SA with an additional key exchange. The peer's
     /// rekeys are refused meanwhile.
     pub(crate) fn rekeying_in_two_steps(&self) -> bool {
-        match self.outstanding.as_ref().map(|outstanding| &outstanding.pending) {
-            Some(Pending::RekeyIke { suite, .. }) => suite.additional.is_some(),
+        match self.pending() {
+            Some(Pending::RekeyIke(asked)) => asked.suite.additional.is_some(),
             Some(Pending::FollowUp(_)) => true,
             _ => false,
         }
@@ -103,35 +104,34 @@ impl IkeSa {
     pub(crate) fn answer_follow_up(
         &mut self,
         cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        contents: &Payloads<'_>,
+        message: Message<'_>,
     ) -> Fate {
-        let link = contents.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE).map(|notify| notify.data);
+        let link =
+            message.payloads.notify(NotifyType::ADDITIONAL_KEY_EXCHANGE).map(|notify| notify.data);
         let awaited = self.awaited.take();
         let awaited = awaited.filter(|it| link == Some(it.link.as_slice()) && cx.now <= it.until);
         let Some(awaited) = awaited else {
             cx.out.counters.count(Refusal::UnexpectedExchange);
             let notify = Notify::new(NotifyType::STATE_NOT_FOUND, &[]);
-            return self.respond_notify(cx, datagram, header, &notify);
+            return self.respond_notify(cx, message, &notify);
         };
         let halfway = match awaited.halfway {
             Halfway::Ike(halfway) => halfway,
             Halfway::Child(half) => {
-                return self.answer_child_follow_up(cx, datagram, header, contents, *half);
+                return self.answer_child_follow_up(cx, message, *half);
             }
         };
         if self.phase != Phase::Established || self.changing_children() || self.rekeying_ike() {
             cx.out.counters.count(Refusal::TemporaryFailure);
             let notify = Notify::new(NotifyType::TEMPORARY_FAILURE, &[]);
-            return self.respond_notify(cx, datagram, header, &notify);
+            return self.respond_notify(cx, message, &notify);
         }
-        let Ok((mut new, public)) = self.complete_for_peer(cx, &halfway, contents) else {
-            return self.refuse_syntax(cx, datagram, header);
+        let Ok((mut new, public)) = self.complete_for_peer(cx, &halfway, message.payloads) else {
+            return self.refuse_syntax(cx, message);
         };
         let mut chain = Chain::new();
         chain.push(PayloadType::KE, public);
-        self.respond(cx, datagram, header, &chain);
+        self.respond(cx, message, &chain);
         cx.out.counters.ike_rekeys += 1;
         self.hand_over_to(cx, &mut new);
         cx.sas.keep(cx.out, new);
@@ -171,24 +171,20 @@ impl IkeSa {
     pub(crate) fn follow_up(
         &mut self,
         cx: &mut SaContext<'_>,
-        local: IkeSpi,
-        nonce: Vec<u8>,
-        suite: IkeSuite,
-        private: &PrivateKey,
+        asked: IkeRekey,
         contents: &Payloads<'_>,
     ) {
-        let (halfway, link) = match halfway(local, nonce, suite, private, contents) {
+        let (halfway, link) = match halfway(asked, contents) {
             Ok(agreed) => agreed,
             Err(malformed) => {
                 self.close_on_invalid_public_value(malformed);
                 return self.ike_rekey_failed(cx, contents, None);
             }
         };
-        let Some(kem) = suite.additional else { return };
+        let Some(kem) = halfway.suite.additional else { return };
         let key = KemKey::generate(cx.random);
         let mut chain = Chain::new();
-        let ke = KeyExchange { group: kem.transform_id(), public: &key.public_bytes() };
-        chain.push(PayloadType::KE, ke.emit());
+        chain.key_exchange(kem.transform_id(), &key.public_bytes());
         chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, link));
         let pending = Pending::FollowUp(Box::new(FollowUp { halfway, key }));
         self.send_request(cx, ExchangeType::FollowUpKe, &chain, pending);
@@ -219,12 +215,10 @@ impl IkeSa {
 /// Validates the response to our CREATE_CHILD_SA request. Returns the negotiated IKE SA, and the
 /// ADDITIONAL_KEY_EXCHANGE data to echo in the next request.
 fn halfway<'a>(
-    local: IkeSpi,
-    nonce_i: Vec<u8>,
-    suite: IkeSuite,
-    private: &PrivateKey,
+    asked: IkeRekey,
     contents: &'a Payloads<'_>,
 ) -> Result<(PendingIkeSa, &'a [u8]), Malformed> {
+    let IkeRekey { spi: local, nonce: nonce_i, suite, private, .. } = asked;
     if contents.error().is_some() {
         return Err(Malformed::Value);
     }
@@ -267,5 +261,5 @@ impl In<'_> {
 /// this to stop at that point.
 #[cfg(test)]
 pub(crate) fn is_under_way(sa: &IkeSa) -> bool {
-    matches!(sa.outstanding.as_ref().map(|it| &it.pending), Some(Pending::FollowUp(_)))
+    matches!(sa.pending(), Some(Pending::FollowUp(_)))
 }

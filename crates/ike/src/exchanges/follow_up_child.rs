@@ -17,21 +17,21 @@ use holdfast_crypto::{Kem, KemKey};
 use holdfast_ipsec::Spi;
 use holdfast_packet::Nanos;
 
+use crate::Refusal;
 use crate::addressing::transport_mode::{asks_for_transport, use_transport};
 use crate::codec::{
-    Chain, ExchangeType, Header, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
-    Proposal,
+    Chain, ExchangeType, Malformed, Notify, NotifyType, PayloadType, Payloads, Proposal,
 };
 use crate::context::{SaContext, Settings};
 use crate::exchanges::child_negotiation::{Agreed, ChildRefusal};
 use crate::exchanges::create_child::{mark_replaced, note_rekey};
 use crate::exchanges::follow_up::{AWAITED_MS, Halfway};
-use crate::exchanges::rekey_child::{Answered, accepted_spi};
+use crate::exchanges::message::Message;
+use crate::exchanges::rekey_child::{ChildRekey, accepted_spi};
 use crate::persist::record::{In, Out, Read};
 use crate::policy::config::Connection;
 use crate::sa::keys::Nonces;
-use crate::sa::{ChildPhase, Collision, Fate, IkeSa, Outstanding, Pending, SaTable};
-use crate::{Datagram, Refusal};
+use crate::sa::{ChildPhase, Collision, Fate, IkeSa, Pending, SaTable};
 
 /// A Child SA that the peer's CREATE_CHILD_SA negotiated and that still needs its additional key
 /// exchange.
@@ -47,7 +47,7 @@ pub(crate) struct HalfChild {
 #[derive(Debug)]
 pub(crate) struct ChildFollowUp {
     /// The parameters of our CREATE_CHILD_SA request.
-    pub(crate) asked: Answered,
+    pub(crate) asked: ChildRekey,
     /// The relevant payloads of the CREATE_CHILD_SA response, with the type of the first one.
     answer: (PayloadType, Vec<u8>),
     /// The private key for decapsulating the IKE_FOLLOWUP_KE response.
@@ -58,7 +58,7 @@ impl IkeSa {
     /// Returns whether our rekey of this Child SA is in its additional key exchange. The peer's
     /// rekey is refused meanwhile.
     pub(crate) fn is_completing(&self, child: Spi) -> bool {
-        let pending = self.outstanding.as_ref().map(|outstanding| &outstanding.pending);
+        let pending = self.pending();
         matches!(pending, Some(Pending::FollowUpChild(under_way)) if under_way.asked.old == child)
     }
 
@@ -88,8 +88,7 @@ impl IkeSa {
     ) -> Result<(), ChildRefusal> {
         let inbound = cx.child_spis().for_agreed(self, connection, &agreed);
         agreed.write(inbound, Some(nonces.r), chain);
-        if let Some(Outstanding { pending: Pending::RekeyChild { old, collision, .. }, .. }) =
-            self.outstanding.as_deref_mut()
+        if let Some(Pending::RekeyChild(ChildRekey { old, collision, .. })) = self.pending_mut()
             && Some(*old) == agreed.replaces
         {
             *collision = Some(Collision { made: inbound, lowest: nonces.lowest().to_vec() });
@@ -103,39 +102,34 @@ impl IkeSa {
     pub(crate) fn answer_child_follow_up(
         &mut self,
         cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        contents: &Payloads<'_>,
+        message: Message<'_>,
         half: HalfChild,
     ) -> Fate {
-        let connection = cx
-            .settings
-            .connection_of(self)
-            .filter(|known| self.may_complete(cx.settings, cx.sas, known, &half));
-        let Some(connection) = connection else {
+        let may_complete = |known: &_| self.may_complete(cx.settings, cx.sas, known, &half);
+        let Some(connection) = cx.settings.connection_of(self).filter(may_complete) else {
             cx.out.counters.count(Refusal::TemporaryFailure);
             let notify = Notify::new(NotifyType::TEMPORARY_FAILURE, &[]);
-            return self.respond_notify(cx, datagram, header, &notify);
+            return self.respond_notify(cx, message, &notify);
         };
         let HalfChild { inbound, agreed, nonce_i, nonce_r } = half;
         let replaces = agreed.replaces;
         let made = agreed.suite.additional.ok_or(Malformed::Value).and_then(|kem| {
-            let ke = contents.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
+            let ke =
+                message.payloads.key_exchange()?.ok_or(Malformed::Missing(PayloadType::KE.0))?;
             let ke = (ke.group == kem.transform_id()).then_some(ke).ok_or(Malformed::Value)?;
             let made = kem.encapsulate(ke.public, cx.random);
             made.map_err(|_| Malformed::PublicValue).map(|made| (kem, made))
         });
         let Ok((kem, (ciphertext, secret))) = made else {
-            return self.refuse_syntax(cx, datagram, header);
+            return self.refuse_syntax(cx, message);
         };
         let nonces = Nonces { i: &nonce_i, r: &nonce_r };
         let Ok(keys) = agreed.keys(self, nonces, secret.as_bytes()) else {
-            return self.refuse_syntax(cx, datagram, header);
+            return self.refuse_syntax(cx, message);
         };
         let mut chain = Chain::new();
-        let ke = KeyExchange { group: kem.transform_id(), public: &ciphertext };
-        chain.push(PayloadType::KE, ke.emit());
-        self.respond(cx, datagram, header, &chain);
+        chain.key_exchange(kem.transform_id(), &ciphertext);
+        self.respond(cx, message, &chain);
         self.install_agreed(cx, &connection, agreed, inbound, keys);
         if let Some(old) = replaces {
             cx.out.counters.child_rekeys += 1;
@@ -171,7 +165,7 @@ impl IkeSa {
     pub(crate) fn follow_up_child(
         &mut self,
         cx: &mut SaContext<'_>,
-        asked: Answered,
+        asked: ChildRekey,
         kem: Kem,
         contents: &Payloads<'_>,
     ) {
@@ -188,8 +182,7 @@ impl IkeSa {
         };
         let key = KemKey::generate(cx.random);
         let mut chain = Chain::new();
-        let ke = KeyExchange { group: kem.transform_id(), public: &key.public_bytes() };
-        chain.push(PayloadType::KE, ke.emit());
+        chain.key_exchange(kem.transform_id(), &key.public_bytes());
         chain.notify(&Notify::new(NotifyType::ADDITIONAL_KEY_EXCHANGE, link.data));
         cx.sas.child_owners.insert(asked.inbound, self.local_spi);
         let answer = (answer.first(), answer.emit());
@@ -247,8 +240,7 @@ fn choice(contents: &Payloads<'_>) -> Result<Chain, Malformed> {
 
 impl Out {
     pub(crate) fn child_follow_up(&mut self, under_way: &ChildFollowUp) {
-        let Answered { old, inbound, nonce, suite, private, collision } = &under_way.asked;
-        self.child_rekey((*old, *inbound), nonce, suite, (private.as_ref(), collision.as_ref()));
+        self.child_rekey(&under_way.asked);
         self.writer.u8(under_way.answer.0.0);
         self.bytes(&under_way.answer.1);
         self.bytes(under_way.key.to_bytes().as_bytes());
@@ -257,7 +249,7 @@ impl Out {
 
 impl In<'_> {
     pub(crate) fn child_follow_up(&mut self) -> Read<Pending> {
-        let asked = Answered::of(self.child_rekey()?).ok_or(Malformed::Value)?;
+        let asked = self.child_rekey()?;
         let answer = (PayloadType(self.cursor.u8()?), self.bytes()?.to_vec());
         let key = KemKey::from_bytes(self.bytes()?).map_err(|_| Malformed::Value)?;
         Ok(Pending::FollowUpChild(Box::new(ChildFollowUp { asked, answer, key })))
@@ -268,5 +260,5 @@ impl In<'_> {
 /// to stop at that point.
 #[cfg(test)]
 pub(crate) fn is_child_under_way(sa: &IkeSa) -> bool {
-    matches!(sa.outstanding.as_ref().map(|it| &it.pending), Some(Pending::FollowUpChild(_)))
+    matches!(sa.pending(), Some(Pending::FollowUpChild(_)))
 }

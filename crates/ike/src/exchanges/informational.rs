@@ -2,19 +2,18 @@
 
 use holdfast_ipsec::Spi;
 
-use crate::Datagram;
-use crate::codec::{Chain, Delete, Header, NotifyType, PayloadType, Payloads};
+use crate::codec::{Chain, Delete, NotifyType, PayloadType};
 use crate::context::{Outbox, SaContext};
-use crate::sa::{Fate, IkeSa, Outstanding, Pending, SaTable, Task};
+use crate::exchanges::message::Message;
+use crate::sa::{Fate, IkeSa, Pending, SaTable, Task};
 
 impl IkeSa {
     pub(crate) fn answer_informational(
         &mut self,
         cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        contents: &Payloads<'_>,
+        message: Message<'_>,
     ) -> Fate {
+        let Message { datagram, payloads: contents, .. } = message;
         // A peer that rejects our AUTH reports that here, and has already deleted the IKE SA
         // (section 2.21.2).
         let rejected = contents.notify(NotifyType::AUTHENTICATION_FAILED).is_some();
@@ -22,7 +21,7 @@ impl IkeSa {
             self.report_distrust(cx.out);
         }
         if rejected || contents.deletes.contains(&Delete::Ike) {
-            self.respond(cx, datagram, header, &Chain::new());
+            self.respond(cx, message, &Chain::new());
             self.forget_own_rekey(cx);
             return Fate::Discard;
         }
@@ -39,7 +38,7 @@ impl IkeSa {
             chain.push(PayloadType::DELETE, Delete::Esp(answered).emit());
         }
         self.update_addresses(cx.settings, cx.out, cx.now, datagram, contents, &mut chain);
-        self.respond(cx, datagram, header, &chain);
+        self.respond(cx, message, &chain);
         Fate::Keep
     }
 
@@ -50,12 +49,8 @@ impl IkeSa {
         let inbound = self.child_by_outbound(spi)?;
         self.remove_child(out, sas, inbound);
         self.tasks.remove(&Task::CloseChild(inbound));
-        let crossing = match self.outstanding.as_deref() {
-            Some(Outstanding { pending: Pending::CloseChildren(ours), .. }) => {
-                ours.contains(&inbound)
-            }
-            _ => false,
-        };
+        let crossing =
+            matches!(self.pending(), Some(Pending::CloseChildren(ours)) if ours.contains(&inbound));
         (!crossing).then_some(inbound)
     }
 }

@@ -18,6 +18,7 @@ use crate::codec::{
 use crate::context::{Context, Outbox, Settings};
 use crate::diagnostics::failed_login::Ending;
 use crate::exchanges::intermediate::{Intermediate, accept, without_additional};
+use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::overload::fairness::Source;
 use crate::overload::job::{Computed, Exchanged, Work};
@@ -87,15 +88,16 @@ impl Responder {
             cx.out.counters.count(Refusal::Malformed);
             return None;
         };
+        let message = Message { datagram, header, payloads: &request.contents };
         if let Some(kind) = request.contents.unknown_critical {
             cx.out.counters.count(Refusal::UnknownCritical);
             let data = [kind.0];
             let notify = Notify::new(NotifyType::UNSUPPORTED_CRITICAL_PAYLOAD, &data);
-            cx.out.refuse_init(datagram, header, &notify);
+            cx.out.refuse_init(message, &notify);
             return None;
         }
-        let source = self.source_of_init(cx, sas, datagram, header, &request)?;
-        self.choose_suite(cx, datagram, header, &request, source)
+        let source = self.source_of_init(cx, sas, message, &request)?;
+        self.choose_suite(cx, message, &request, source)
     }
 
     /// Returns the source to charge for a request, or `None` if the request is refused. Under load
@@ -104,27 +106,26 @@ impl Responder {
         &mut self,
         cx: &mut Context<'_>,
         sas: &SaTable,
-        datagram: &Datagram,
-        header: &Header,
+        message: Message<'_>,
         request: &InitRequest<'_>,
     ) -> Option<Source> {
         if sas.by_spi.len() >= cx.settings.config.ike_sas_max {
             cx.out.counters.count(Refusal::SaLimit);
-            cx.out.report_refused_init(cx.settings, datagram.remote, Refusal::SaLimit, &[]);
+            cx.out.report_refused_init(cx.settings, message.datagram.remote, Refusal::SaLimit, &[]);
             return None;
         }
         if self.half_open.open() < cx.settings.config.half_open_cookie_threshold {
             return Some(Source::UNVERIFIED);
         }
         self.cookies.refresh(cx.now, cx.random);
-        let (nonce, from, spi_i) = (request.nonce, datagram.remote, header.spi_i);
+        let (nonce, from, spi_i) = (request.nonce, message.datagram.remote, message.header.spi_i);
         let cookie = request.contents.notify(NotifyType::COOKIE);
         if cookie.is_some_and(|cookie| self.cookies.accepts(cookie.data, nonce, from, spi_i)) {
             return Some(Source::verified(from.ip()));
         }
         cx.out.counters.count(Refusal::CookieDemanded);
         let cookie = self.cookies.demand(nonce, from, spi_i);
-        cx.out.refuse_init(datagram, header, &Notify::new(NotifyType::COOKIE, &cookie));
+        cx.out.refuse_init(message, &Notify::new(NotifyType::COOKIE, &cookie));
         None
     }
 
@@ -157,22 +158,18 @@ impl Responder {
     fn choose_suite(
         &mut self,
         cx: &mut Context<'_>,
-        datagram: &Datagram,
-        header: &Header,
+        message: Message<'_>,
         request: &InitRequest<'_>,
         source: Source,
     ) -> Option<(PendingInit, Work)> {
+        let Message { datagram, header, .. } = message;
         let Some((suite, number)) = cx.settings.suites.choose(&request.proposals, request.ke.group)
         else {
             cx.out.counters.count(Refusal::NoProposal);
-            cx.out.report_refused_init(
-                cx.settings,
-                datagram.remote,
-                Refusal::NoProposal,
-                &request.proposals,
-            );
+            let offers = &request.proposals;
+            cx.out.report_refused_init(cx.settings, datagram.remote, Refusal::NoProposal, offers);
             let notify = Notify::new(NotifyType::NO_PROPOSAL_CHOSEN, &[]);
-            cx.out.refuse_init(datagram, header, &notify);
+            cx.out.refuse_init(message, &notify);
             return None;
         };
         let group = suite.group.transform_id();
@@ -180,7 +177,7 @@ impl Responder {
             cx.out.counters.count(Refusal::InvalidKe);
             let wanted = group.to_be_bytes();
             let notify = Notify::new(NotifyType::INVALID_KE_PAYLOAD, &wanted);
-            cx.out.refuse_init(datagram, header, &notify);
+            cx.out.refuse_init(message, &notify);
             return None;
         }
         if !self.make_room_for(cx.settings, cx.out, source, datagram) {
@@ -270,11 +267,9 @@ impl Responder {
 
 impl Outbox {
     /// Sends a stateless error response, in which the responder's SPI is zero (section 2.6).
-    fn refuse_init(&mut self, datagram: &Datagram, header: &Header, notify: &Notify<'_>) {
-        let mut chain = Chain::new();
-        chain.notify(notify);
-        let response = plain_message(&header.reply(), &chain);
-        self.send(Path::of(datagram), &[response]);
+    fn refuse_init(&mut self, message: Message<'_>, notify: &Notify<'_>) {
+        let response = plain_message(&message.header.reply(), &Chain::of(notify));
+        self.send(message.path(), &[response]);
     }
 }
 

@@ -26,13 +26,14 @@ use crate::addressing::nat::Nat;
 use crate::addressing::spi::SpiAllocator;
 use crate::addressing::transport_mode::use_transport;
 use crate::codec::{
-    Chain, ExchangeType, Header, KeyExchange, Notify, NotifyType, PayloadType, Payloads, Proposal,
+    Chain, ExchangeType, Header, Notify, NotifyType, PayloadType, Payloads, Proposal,
     emit_selectors,
 };
 use crate::context::{Context, Outbox, Settings};
 use crate::exchanges::auth::SignedOctets;
 use crate::exchanges::init::{InitExtras, draw_nonce, plain_message};
 use crate::exchanges::initiate_jobs::{InitResults, Waiting};
+use crate::exchanges::message::Message;
 use crate::overload::job::Work;
 use crate::policy::algorithm::{IkeSuite, choose_ike};
 use crate::policy::config::{Connection, Identity};
@@ -41,7 +42,7 @@ use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed};
 use crate::sa::reassembly::Reassembly;
 use crate::sa::{Path, SaTable};
-use crate::{Datagram, IkeSpi, Outcome, Refusal};
+use crate::{IkeSpi, Outcome, Refusal};
 
 /// The number of retransmissions of one request before the peer is considered unreachable, about 30
 /// seconds with the default schedule.
@@ -159,18 +160,19 @@ impl Initiation {
         &self,
         cx: &mut Context<'_>,
         sas: &mut SaTable,
-        response: &InitResponse<'_>,
+        message: Message<'_>,
         results: &InitResults,
         has_initial_contact: bool,
     ) -> Option<Result<Auth, Box<Work>>> {
-        let InitResponse { datagram, header, contents } = *response;
+        let Message { datagram, header, payloads: contents } = message;
         let Stage::Init(init) = &self.stage else { return None };
         if contents.unknown_critical.is_some() {
             return None;
         }
         let connection = cx.settings.connection(&self.dial.connection)?.with_key(self.key);
-        let at = (contents.hashes(), cx.settings.unix_s(cx.now));
-        let own = cx.settings.config.own_proof(&connection, (None, self.path.local), at)?;
+        let (hashes, unix_s) = (contents.hashes(), cx.settings.unix_s(cx.now));
+        let own =
+            cx.settings.config.own_proof(&connection, None, self.path.local, hashes, unix_s)?;
         let ke = contents.key_exchange().ok()??;
         let chosen = contents.proposals().ok()?;
         let (suite, number, _) = choose_ike(&connection.ike_proposals, &chosen, ke.group)?;
@@ -205,13 +207,12 @@ impl Initiation {
         let local = cx.settings.config.local_end(self.path);
         let nat = Nat::detect(contents, header.spi_i, header.spi_r, local, datagram.remote);
         let esp_path = after_nat_detection(self.path, nat, cx.settings.config.nat_traversal_port);
-        let inbound = match (
-            SpiAllocator::new(cx.settings, cx.random, sas).for_tunnel_group(&connection),
-            cx.settings.rss_hash(esp_path, nat),
-        ) {
+        let hash = cx.settings.rss_hash(esp_path, nat);
+        let mut spis = SpiAllocator::new(cx.settings, cx.random, sas);
+        let inbound = match (spis.for_tunnel_group(&connection), hash) {
             (Some(spi), _) => spi,
-            (None, Some(hash)) => SpiAllocator::new(cx.settings, cx.random, sas).for_rss_hash(hash),
-            (None, None) => SpiAllocator::new(cx.settings, cx.random, sas).on_any_worker(),
+            (None, Some(hash)) => spis.for_rss_hash(hash),
+            (None, None) => spis.on_any_worker(),
         };
         let mut auth = Auth {
             spi_r: header.spi_r,
@@ -317,13 +318,6 @@ pub(crate) struct Init {
     pub(crate) refused: Option<Refusal>,
 }
 
-/// A parsed IKE_SA_INIT response.
-pub(crate) struct InitResponse<'a> {
-    pub(crate) datagram: &'a Datagram,
-    pub(crate) header: &'a Header,
-    pub(crate) contents: &'a Payloads<'a>,
-}
-
 /// The state of an initiation during IKE_AUTH.
 #[derive(Debug)]
 pub(crate) struct Auth {
@@ -338,7 +332,7 @@ pub(crate) struct Auth {
     pub(crate) inbound: Spi,
     pub(crate) nat: Nat,
     pub(crate) fragmentation: bool,
-    pub(crate) fragments: Option<Reassembly>,
+    pub(crate) fragments: Option<Box<Reassembly>>,
     pub(crate) sealed: u64,
     /// Whether the request is known to carry INITIAL_CONTACT. This is not replicated, so a new
     /// owner assumes that it does not.
@@ -370,9 +364,9 @@ impl Initiator {
         Some(initiation)
     }
 
-    /// Abandons the attempt to replace the IKE SA `old`, because its peer has reconnected by
-    /// itself. If the attempt completed, it would tell the peer that it is the only IKE SA, so a
-    /// late success is answered with a Delete. A new owner does not continue the attempt.
+    /// Abandons the attempt to replace the IKE SA `old`, because its peer has reconnected by itself
+    /// or has lost access. If the attempt completed, it would tell the peer that it is the only IKE
+    /// SA, so a late success is answered with a Delete. A new owner does not continue the attempt.
     pub(crate) fn cancel_replacement(&mut self, out: &mut Outbox, now: Nanos, old: IkeSpi) {
         let begun = self.by_spi.iter().find(|(_, begun)| begun.replaces(old));
         if let Some(spi) = begun.map(|(spi, _)| *spi)
@@ -438,8 +432,7 @@ impl Init {
             .collect();
         chain.push(PayloadType::SA, Proposal::emit_all(&offers));
         let group = self.private.group().transform_id();
-        let ke = KeyExchange { group, public: &self.private.public_bytes() };
-        chain.push(PayloadType::KE, ke.emit());
+        chain.key_exchange(group, &self.private.public_bytes());
         chain.push(PayloadType::NONCE, self.nonce.clone());
         let extras = InitExtras {
             local: settings.config.local_end(path),

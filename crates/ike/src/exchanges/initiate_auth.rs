@@ -8,12 +8,11 @@ use crate::codec::{Chain, ExchangeType, Header, Malformed, Notify, NotifyType, P
 use crate::context::{Outbox, SaContext, Settings};
 use crate::exchanges::auth::Authenticated;
 use crate::exchanges::initiate::{Auth, Initiation, Stage};
-use crate::failover::stale_records::Footing;
 use crate::policy::algorithm::{ChildRequest, ChildSuite, choose_child};
 use crate::policy::config::Connection;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::keys::{ChildKeys, Nonces};
-use crate::sa::{IkeSa, Path, Phase, SaTable, Seed, Task};
+use crate::sa::{IkeSa, Path, SaTable, Seed};
 use crate::{Datagram, IkeSpi};
 
 /// The Message ID of IKE_AUTH, which takes one exchange.
@@ -37,8 +36,7 @@ impl Initiation {
         };
         cx.sas.child_owners.remove(&auth.inbound);
         let mut sa = auth.established(spi, proof, datagram);
-        sa.phase = Phase::Closing;
-        sa.tasks.insert(Task::CloseIke);
+        sa.start_closing();
         sa.mark_stale(cx.random, cx.sas);
         // A peer retransmits only its last response (section 2.1), so it has received no request
         // after IKE_AUTH.
@@ -68,7 +66,7 @@ impl Auth {
         };
         let mut sa = IkeSa::establish(proof, seed);
         sa.sealed = self.sealed;
-        sa.next_request = AUTH_ID + 1;
+        sa.window.send_from(AUTH_ID + 1);
         sa
     }
 
@@ -86,8 +84,7 @@ impl Auth {
         if contents.error().is_some() {
             return;
         }
-        let mut chain = Chain::new();
-        chain.notify(&Notify::new(NotifyType::AUTHENTICATION_FAILED, &[]));
+        let chain = Chain::of(&Notify::new(NotifyType::AUTHENTICATION_FAILED, &[]));
         let header = Header {
             spi_i: spi.0,
             spi_r: self.spi_r,
@@ -112,13 +109,12 @@ impl Auth {
             cx.out.step.gone.insert(old);
             return;
         };
-        if sa.footing == Footing::Lost && self.has_initial_contact {
+        if sa.recovery.is_lost() && self.has_initial_contact {
             // INITIAL_CONTACT has deleted it at the peer. Otherwise its Message ID is searched for,
             // so that a Delete can be sent.
             return cx.sas.discard(cx.settings, cx.out, cx.now, sa);
         }
-        sa.phase = Phase::Closing;
-        sa.tasks.insert(Task::CloseIke);
+        sa.start_closing();
         sa.start_next(cx);
         cx.sas.keep(cx.out, sa);
     }
@@ -147,21 +143,11 @@ impl Auth {
             return Err(Malformed::Value);
         }
         let nonces = Nonces { i: &self.nonce_i, r: &self.nonce_r };
-        let keys =
-            ChildKeys::derive(self.suite.prf, &self.keys.d, suite.cipher, (None, &[]), nonces)
-                .map_err(|_| Malformed::Value)?;
+        let keys = ChildKeys::derive(self.suite.prf, &self.keys.d, suite.cipher, None, &[], nonces)
+            .map_err(|_| Malformed::Value)?;
+        let coverage = sa.accepted_coverage(settings, sas, connection, contents, asked)?;
         let spis = [self.inbound, Spi::new(outbound).map_err(|_| Malformed::Value)?];
         let keys = [keys.from_responder, keys.from_initiator];
-        Ok((
-            sa.child_parameters(
-                settings,
-                connection,
-                spis,
-                keys,
-                suite.esn,
-                sa.accepted_coverage(settings, sas, connection, contents, asked)?,
-            ),
-            suite,
-        ))
+        Ok((sa.child_parameters(settings, connection, spis, keys, suite.esn, coverage), suite))
     }
 }

@@ -1,4 +1,5 @@
-//! Responses to our own IKE_SA_INIT and IKE_AUTH requests that wait for a [job](crate::overload::job).
+//! Responses to our own IKE_SA_INIT and IKE_AUTH requests that wait for a
+//! [job](crate::overload::job).
 //!
 //! The responder is unauthenticated until its IKE_AUTH response is verified, so the work that its
 //! responses cause is offloaded like that of a client. The response is kept, and handled again with

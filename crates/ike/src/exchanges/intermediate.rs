@@ -14,11 +14,12 @@ use holdfast_crypto::{Kem, PrfAlgorithm, SecretBytes};
 use rand_core::Rng;
 
 use crate::codec::{
-    Chain, HEADER_LEN, Header, KeyExchange, Malformed, NONE, Notify, NotifyType,
-    PAYLOAD_HEADER_LEN, PayloadType, Payloads, Proposal, Transform, TransformType, payload_header,
+    Chain, HEADER_LEN, Header, Malformed, NONE, Notify, NotifyType, PAYLOAD_HEADER_LEN,
+    PayloadType, Payloads, Proposal, Transform, TransformType, payload_header,
 };
 use crate::context::Context;
 use crate::diagnostics::failed_login::Ending;
+use crate::exchanges::message::Message;
 use crate::exchanges::responder::Responder;
 use crate::overload::job::{Exchanged, Work};
 use crate::policy::algorithm::IkeSuite;
@@ -26,8 +27,7 @@ use crate::sa::Path;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::half_open::{Fingerprint, HalfOpen, Request};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed_of_rekey};
-use crate::sa::reassembly::Protected;
-use crate::{Datagram, IkeSpi, Refusal};
+use crate::{IkeSpi, Refusal};
 
 /// Returns the transforms that select `wanted` as the only additional key exchange of an offer, one
 /// for each offered type. Returns `None` if the offer does not allow that.
@@ -83,9 +83,11 @@ impl IntAuth {
     /// Adds the plaintext of a message. `keys` are the keys that protect the message.
     pub(crate) fn add(
         &mut self,
-        (prf, keys): (PrfAlgorithm, &IkeKeys),
+        prf: PrfAlgorithm,
+        keys: &IkeKeys,
         header: &Header,
-        (first, content): (PayloadType, &[u8]),
+        first: PayloadType,
+        content: &[u8],
     ) {
         let (so_far, key) = if header.response {
             (&mut self.responses, &keys.pr)
@@ -161,13 +163,8 @@ impl HalfOpen {
 
 impl Responder {
     /// Answers IKE_INTERMEDIATE. The peer stays unauthenticated until IKE_AUTH.
-    pub(crate) fn handle_intermediate(
-        &mut self,
-        cx: &mut Context<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        outer: &Payloads<'_>,
-    ) {
+    pub(crate) fn handle_intermediate(&mut self, cx: &mut Context<'_>, message: Message<'_>) {
+        let Message { datagram, header, payloads: outer } = message;
         let spi = IkeSpi(header.spi_r);
         let Some(half_open) = self.half_open.get_mut(spi) else {
             return cx.out.counters.count(Refusal::UnknownSpi);
@@ -176,8 +173,7 @@ impl Responder {
         if half_open.intermediate.asked_by == asked_by && !half_open.intermediate.answer.is_empty()
         {
             cx.out.counters.repeated_responses += 1;
-            let answer = Path::of(datagram).carry(&half_open.intermediate.answer);
-            return cx.out.step.datagrams.extend(answer);
+            return cx.out.send(message.path(), &half_open.intermediate.answer);
         }
         let expected = !header.response
             && header.spi_i == half_open.spi_i
@@ -190,14 +186,7 @@ impl Responder {
             half_open.intermediate.asked_by = asked_by;
         }
         let keys = DirectionKeys::new(&half_open.suite, &half_open.keys, true);
-        let message = Protected::new(&datagram.payload, header, outer);
-        let opened = keys.open_message(
-            cx.now,
-            &mut cx.out.counters,
-            &mut half_open.fragments,
-            false,
-            message,
-        );
+        let opened = message.open(cx.now, cx.out, keys, &mut half_open.fragments, false);
         let Some((first, content)) = opened else { return };
         if half_open.computed.waiting.is_some() {
             return;
@@ -228,14 +217,9 @@ impl Responder {
         }
     }
 
-    fn refuse_intermediate(
-        &mut self,
-        cx: &mut Context<'_>,
-        Request { datagram, header, .. }: &Request,
-    ) {
+    fn refuse_intermediate(&mut self, cx: &mut Context<'_>, request: &Request) {
         let notify = Notify::new(NotifyType::INVALID_SYNTAX, &[]);
-        let ending = Ending::Refused(Refusal::InvalidSyntax, None);
-        self.refuse_auth(cx, datagram, header, &notify, ending);
+        self.refuse_auth(cx, request, &notify, Ending::Refused(Refusal::InvalidSyntax, None));
     }
 }
 
@@ -262,17 +246,16 @@ impl HalfOpen {
         let kem = self.suite.additional.ok_or(Malformed::Value)?;
         let (ciphertext, shared) = exchanged.ok_or(Malformed::PublicValue)?;
         let mut chain = Chain::new();
-        let ke = KeyExchange { group: kem.transform_id(), public: &ciphertext };
-        chain.push(PayloadType::KE, ke.emit());
+        chain.key_exchange(kem.transform_id(), &ciphertext);
         let limit = self.fragmentation.then_some(room);
         let mut iv = IvSource { counter: &mut self.sealed, random };
         let answer = DirectionKeys::new(&self.suite, &self.keys, false)
             .seal(&header.reply(), &chain, limit, &mut iv)
             .map_err(|_| Malformed::Length)?;
         let covered = &mut self.intermediate.covered;
-        let by = (self.suite.prf, &self.keys);
-        covered.add(by, header, (*first, content));
-        covered.add(by, &header.reply(), (chain.first(), &chain.emit()));
+        let (prf, keys) = (self.suite.prf, &self.keys);
+        covered.add(prf, keys, header, *first, content);
+        covered.add(prf, keys, &header.reply(), chain.first(), &chain.emit());
         let nonces = Nonces { i: &self.nonce_i, r: &self.nonce_r };
         let spis = (self.spi_i, self.spi_r.0);
         let keys = updated_keys(&self.suite, &self.keys, nonces, spis, &shared);

@@ -6,8 +6,8 @@ use holdfast_packet::Nanos;
 
 use crate::addressing::transport_mode::{ModeAndSelectors, use_transport};
 use crate::codec::{
-    Chain, ExchangeType, KeyExchange, Malformed, Notify, NotifyType, PayloadType, Payloads,
-    Proposal, emit_selectors, parse_selectors,
+    Chain, ExchangeType, Malformed, Notify, NotifyType, PayloadType, Payloads, Proposal,
+    emit_selectors, parse_selectors,
 };
 use crate::context::{Outbox, SaContext, Settings};
 use crate::exchanges::create_child::mark_replaced;
@@ -16,7 +16,7 @@ use crate::exchanges::init::draw_nonce;
 use crate::policy::algorithm::{ChildSuite, EspProposal};
 use crate::policy::config::Connection;
 use crate::sa::keys::{ChildKeys, Nonces};
-use crate::sa::{ChildPhase, Collision, IkeSa, Outstanding, Pending, Phase, SaTable, Task};
+use crate::sa::{ChildPhase, Collision, IkeSa, Pending, Phase, Task};
 use crate::{Outcome, Refusal};
 
 /// Milliseconds before retrying a rekey after a temporary failure (RFC 7296 section 2.25).
@@ -30,12 +30,26 @@ const TEMPORARY_FAILURE_LIMIT_MS: u64 = 300_000;
 /// SA's group, the group that the peer asks for, and one more.
 const DETOURS_MAX: u8 = 3;
 
-/// The Message ID at which an IKE SA is closed. Higher IDs are reserved for closing it.
-const LAST_MESSAGE_ID: u32 = u32::MAX - 1_000;
+/// The failed rekeys that can make us close an IKE SA. A new Child SA resets them.
+#[derive(Debug, Default)]
+pub(crate) struct RekeyFailures {
+    /// Whether a Child SA expired without a replacement. Cleared when another Child SA is
+    /// installed.
+    has_child_expired: bool,
+    /// The first and the latest time in the current series of TEMPORARY_FAILURE responses to our
+    /// rekeys.
+    temporary: Option<(Nanos, Nanos)>,
+}
 
-/// The state of a Child SA request that the peer has answered. See [`Pending::RekeyChild`].
+impl RekeyFailures {
+    pub(crate) const fn note_expired_child(&mut self) {
+        self.has_child_expired = true;
+    }
+}
+
+/// Our request for a Child SA, which replaces the Child SA `old` if that exists.
 #[derive(Debug)]
-pub(crate) struct Answered {
+pub(crate) struct ChildRekey {
     pub(crate) old: Spi,
     pub(crate) inbound: Spi,
     pub(crate) nonce: Vec<u8>,
@@ -44,23 +58,15 @@ pub(crate) struct Answered {
     pub(crate) collision: Option<Collision<Spi>>,
 }
 
-impl Answered {
-    pub(crate) fn of(pending: Pending) -> Option<Self> {
-        let Pending::RekeyChild { old, inbound, nonce, suite, private, collision } = pending else {
-            return None;
-        };
-        Some(Self { old, inbound, nonce, suite, private, collision })
-    }
-}
-
 impl IkeSa {
     /// Records a temporary failure of an IKE SA or Child SA rekey. If such failures persist, the
     /// peer is out of sync with us, and the IKE SA is closed so that the peer can reconnect.
-    pub(crate) fn put_off(&mut self, now: Nanos) {
+    pub(crate) fn note_temporary_failure(&mut self, now: Nanos) {
         // A failure long ago does not count as part of the current series.
-        let goes_on = self.put_off.filter(|(_, last)| now.ms_since(*last) < RETRY_REFUSED_MS);
+        let series = self.rekey_failures.temporary;
+        let goes_on = series.filter(|(_, last)| now.ms_since(*last) < RETRY_REFUSED_MS);
         let since = goes_on.map_or(now, |(since, _)| since);
-        self.put_off = Some((since, now));
+        self.rekey_failures.temporary = Some((since, now));
         if now.ms_since(since) >= TEMPORARY_FAILURE_LIMIT_MS {
             self.close();
         }
@@ -77,14 +83,8 @@ impl IkeSa {
     /// Closes an IKE SA whose last Child SA expired and could not be replaced (RFC 7296 section
     /// 2.8). Otherwise the peer would assume that it still has a tunnel.
     pub(crate) fn close_if_last_child_expired(&mut self) {
-        let hopes = matches!(
-            self.outstanding.as_deref(),
-            Some(Outstanding {
-                pending: Pending::RekeyChild { .. } | Pending::FollowUpChild(_),
-                ..
-            })
-        );
-        if self.bereft && self.children.is_empty() && !hopes {
+        let is_replacing = self.pending().and_then(Pending::child_request).is_some();
+        if self.rekey_failures.has_child_expired && self.children.is_empty() && !is_replacing {
             self.close();
         }
     }
@@ -92,15 +92,14 @@ impl IkeSa {
     /// Closes an IKE SA whose Message IDs are nearly exhausted in either direction (RFC 7296
     /// section 2.2).
     pub(crate) fn close_if_message_ids_exhausted(&mut self) {
-        if self.next_request.max(self.expected_request) >= LAST_MESSAGE_ID {
+        if self.window.is_exhausted() {
             self.close();
         }
     }
 
     fn close(&mut self) {
         if self.phase == Phase::Established {
-            self.phase = Phase::Closing;
-            self.tasks.insert(Task::CloseIke);
+            self.start_closing();
         }
     }
 
@@ -159,31 +158,30 @@ impl IkeSa {
         chain.push(PayloadType::NONCE, nonce.clone());
         if let Some(private) = &private {
             let group = private.group().transform_id();
-            let ke = KeyExchange { group, public: &private.public_bytes() };
-            chain.push(PayloadType::KE, ke.emit());
+            chain.key_exchange(group, &private.public_bytes());
         }
         chain.push(PayloadType::TS_I, emit_selectors(&selectors.local));
         chain.push(PayloadType::TS_R, emit_selectors(&selectors.remote));
-        let pending = Pending::RekeyChild { old, inbound, nonce, suite, private, collision: None };
-        self.send_request(cx, ExchangeType::CreateChildSa, &chain, pending);
+        let asked = ChildRekey { old, inbound, nonce, suite, private, collision: None };
+        self.send_request(cx, ExchangeType::CreateChildSa, &chain, Pending::RekeyChild(asked));
     }
 
     /// Handles the peer's response to our Child SA rekey request.
     pub(crate) fn child_rekeyed(
         &mut self,
         cx: &mut SaContext<'_>,
-        pending: Pending,
+        asked: ChildRekey,
         contents: &Payloads<'_>,
     ) {
+        cx.sas.child_owners.remove(&asked.inbound);
         if let Some(error) = contents.error() {
-            return self.child_not_rekeyed(cx, pending, error);
+            return self.child_rekey_refused(cx, &asked, error);
         }
-        let Some(answered) = take_answered(cx.sas, pending) else { return };
-        match answered.suite.additional {
-            Some(kem) => self.follow_up_child(cx, answered, kem, contents),
+        match asked.suite.additional {
+            Some(kem) => self.follow_up_child(cx, asked, kem, contents),
             None => {
                 let nothing = Ok(SecretBytes::from(&[][..]));
-                self.conclude_child_rekey(cx, answered, contents, nothing);
+                self.conclude_child_rekey(cx, asked, contents, nothing);
             }
         }
     }
@@ -192,38 +190,28 @@ impl IkeSa {
     pub(crate) fn conclude_child_rekey(
         &mut self,
         cx: &mut SaContext<'_>,
-        answered: Answered,
+        asked: ChildRekey,
         contents: &Payloads<'_>,
         additional: Result<SecretBytes, Malformed>,
     ) {
-        let (old, inbound) = (answered.old, answered.inbound);
+        let (old, inbound) = (asked.old, asked.inbound);
         let connection = cx.settings.connection_of(self);
         let made = additional.and_then(|additional| {
             let connection = connection.as_ref().ok_or(Malformed::Value)?;
-            let made = self.finish_child_rekey(
-                cx.settings,
-                cx.sas,
-                connection,
-                &answered,
-                contents,
-                additional.as_bytes(),
-            )?;
+            let made = self.finish_child_rekey(cx, connection, &asked, contents, &additional)?;
             Ok((connection, made))
         });
         match made {
             Ok((connection, (parameters, lowest))) => {
                 let replaces_one = self.children.contains_key(&old);
                 cx.out.counters.child_rekeys += u64::from(replaces_one);
-                self.install_child(cx, connection, parameters, answered.suite, None);
-                let rival = answered.collision.as_ref();
+                self.install_child(cx, connection, parameters, asked.suite, None);
+                let rival = asked.collision.as_ref();
                 if self.children.get(&old).is_some_and(|child| child.unknown_to_peer) {
                     self.remove_child(cx.out, cx.sas, old);
                 } else if is_closing(self, old) {
-                    close_with_replacements(
-                        self,
-                        old,
-                        [Some(inbound), rival.map(|peers| peers.made)],
-                    );
+                    let replacements = [Some(inbound), rival.map(|peers| peers.made)];
+                    close_with_replacements(self, old, replacements);
                 } else if rival.is_some_and(|peers| lowest < peers.lowest) {
                     mark_replaced(cx.now, self, old);
                     close(self, inbound);
@@ -242,24 +230,13 @@ impl IkeSa {
     }
 
     /// Handles the peer's refusal of a Child SA rekey or of an additional Child SA.
-    pub(crate) fn child_not_rekeyed(
-        &mut self,
-        cx: &mut SaContext<'_>,
-        pending: Pending,
-        error: &Notify<'_>,
-    ) {
-        if let Some(answered) = take_answered(cx.sas, pending) {
-            self.child_rekey_refused(cx, &answered, error);
-        }
-    }
-
     pub(crate) fn child_rekey_refused(
         &mut self,
         cx: &mut SaContext<'_>,
-        answered: &Answered,
+        asked: &ChildRekey,
         error: &Notify<'_>,
     ) {
-        let Answered { old, suite, collision, .. } = answered;
+        let ChildRekey { old, suite, collision, .. } = asked;
         if let Some(peers) = collision {
             // The peer rekeyed the SA at the same time, so its new SA is kept (RFC 7296 section
             // 2.8.1).
@@ -277,7 +254,7 @@ impl IkeSa {
         match error.kind {
             // STATE_NOT_FOUND can mean that the peer failed over and lost a half-finished rekey.
             NotifyType::TEMPORARY_FAILURE | NotifyType::STATE_NOT_FOUND => {
-                self.put_off(cx.now);
+                self.note_temporary_failure(cx.now);
                 self.retry_child_rekey(cx.out, *old, cx.now.plus_ms(RETRY_TEMPORARY_MS));
             }
             // The peer requested this SA but has not received our response yet. It will retransmit.
@@ -394,14 +371,13 @@ impl IkeSa {
     /// nonce.
     fn finish_child_rekey(
         &self,
-        settings: &Settings,
-        sas: &SaTable,
+        cx: &SaContext<'_>,
         connection: &Connection,
-        answered: &Answered,
+        asked: &ChildRekey,
         contents: &Payloads<'_>,
-        additional: &[u8],
+        additional: &SecretBytes,
     ) -> Result<(ChildSaParameters, Vec<u8>), Malformed> {
-        let Answered { inbound, nonce, suite, private, .. } = answered;
+        let ChildRekey { inbound, nonce, suite, private, .. } = asked;
         let outbound_spi = accepted_spi(suite, &contents.proposals()?)?;
         let nonce_r = contents.nonce()?;
         let shared = match (private, contents.key_exchange()?) {
@@ -413,15 +389,20 @@ impl IkeSa {
         };
         let nonces = Nonces { i: nonce, r: nonce_r };
         let (prf, d) = (self.suite.prf, &self.keys.d);
-        let secrets = (shared.as_ref(), additional);
-        let keys = ChildKeys::derive(prf, d, suite.cipher, secrets, nonces)
-            .map_err(|_| Malformed::Value)?;
-        let old = self.children.get(&answered.old).map(|old| &*old.parameters.selectors.remote);
-        let coverage =
-            self.accepted_coverage(settings, sas, connection, contents, old.unwrap_or_default())?;
+        let keys =
+            ChildKeys::derive(prf, d, suite.cipher, shared.as_ref(), additional.as_bytes(), nonces)
+                .map_err(|_| Malformed::Value)?;
+        let old = self.children.get(&asked.old).map(|old| &*old.parameters.selectors.remote);
+        let coverage = self.accepted_coverage(
+            cx.settings,
+            cx.sas,
+            connection,
+            contents,
+            old.unwrap_or_default(),
+        )?;
         let (spis, keys) = ([*inbound, outbound_spi], [keys.from_responder, keys.from_initiator]);
         let parameters =
-            self.child_parameters(settings, connection, spis, keys, suite.esn, coverage);
+            self.child_parameters(cx.settings, connection, spis, keys, suite.esn, coverage);
         Ok((parameters, nonces.lowest().to_vec()))
     }
 }
@@ -435,12 +416,7 @@ pub(crate) fn wanted_group(connection: &Connection) -> Option<Group> {
 /// 3.3.6).
 pub(crate) fn accepted_spi(suite: &ChildSuite, chosen: &[Proposal]) -> Result<Spi, Malformed> {
     let [chosen] = chosen else { return Err(Malformed::Value) };
-    let offered = suite.proposal(1, chosen.spi.clone());
-    let same = |a: &Proposal, b: &Proposal| a.transforms.iter().all(|t| b.transforms.contains(t));
-    let unchanged = chosen.protocol == offered.protocol
-        && chosen.number == offered.number
-        && same(chosen, &offered)
-        && same(&offered, chosen);
+    let unchanged = chosen.is_unchanged(&suite.proposal(1, chosen.spi.clone()));
     let spi = chosen.spi.as_slice().try_into().map(u32::from_be_bytes);
     match spi.map(Spi::new) {
         Ok(Ok(spi)) if unchanged => Ok(spi),
@@ -492,10 +468,4 @@ fn close(sa: &mut IkeSa, spi: Spi) {
         child.rekey_at = None;
         sa.tasks.insert(Task::CloseChild(spi));
     }
-}
-
-fn take_answered(sas: &mut SaTable, pending: Pending) -> Option<Answered> {
-    let answered = Answered::of(pending)?;
-    sas.child_owners.remove(&answered.inbound);
-    Some(answered)
 }

@@ -2,9 +2,7 @@
 
 use holdfast_crypto::{CryptoError, PrivateKey, SecretBytes};
 
-use crate::codec::{
-    Chain, ExchangeType, KeyExchange, Malformed, NotifyType, PayloadType, Payloads, Proposal,
-};
+use crate::codec::{Chain, ExchangeType, Malformed, NotifyType, PayloadType, Payloads, Proposal};
 use crate::context::SaContext;
 use crate::exchanges::child_negotiation::ChildRefusal;
 use crate::exchanges::create_child::{REPLACED_MS, TEMPORARY_FAILURE};
@@ -14,8 +12,19 @@ use crate::exchanges::intermediate::accept;
 use crate::exchanges::rekey_child::{RETRY_REFUSED_MS, RETRY_TEMPORARY_MS};
 use crate::policy::algorithm::{IkeSuite, choose_ike};
 use crate::sa::keys::{IkeKeys, Nonces, skeyseed_of_rekey};
-use crate::sa::{Collision, IkeSa, Outstanding, Pending, Phase, Seed, Task};
+use crate::sa::{Collision, IkeSa, Pending, Phase, Seed, Task};
 use crate::{IkeSpi, Refusal};
+
+/// Our request to rekey an IKE SA.
+#[derive(Debug)]
+pub(crate) struct IkeRekey {
+    /// Our SPI for the new IKE SA.
+    pub(crate) spi: IkeSpi,
+    pub(crate) nonce: Vec<u8>,
+    pub(crate) suite: IkeSuite,
+    pub(crate) private: PrivateKey,
+    pub(crate) collision: Option<Collision<IkeSpi>>,
+}
 
 /// The SPIs of a new IKE SA, and whether we initiated it.
 pub(crate) struct NewSpis {
@@ -65,23 +74,20 @@ impl IkeSa {
         let proposal = accept(&suite, offers, number, local.0.to_be_bytes().to_vec());
         chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
         chain.push(PayloadType::NONCE, nonce_r.clone());
-        let ke = KeyExchange { group, public: &private.public_bytes() };
-        chain.push(PayloadType::KE, ke.emit());
+        chain.key_exchange(group, &private.public_bytes());
         if suite.additional.is_some() {
             let nonce_i = nonce_i.to_vec();
             let halfway = PendingIkeSa { local, remote, suite, nonce_i, nonce_r, shared };
             return self.await_follow_up(cx.random, cx.now, Halfway::Ike(halfway), chain);
         }
         let mut new = self
-            .successor(cx, suite, spis, nonces, &shared, &[][..])
+            .successor(cx, suite, spis, nonces, &shared, &[])
             .map_err(|_| ChildRefusal::Syntax)?;
         cx.out.counters.ike_rekeys += 1;
         let made = Collision { made: local, lowest: nonces.lowest().to_vec() };
-        match self.outstanding.as_deref_mut() {
+        match self.pending_mut() {
             // Simultaneous rekey: the nonces will decide which IKE SA inherits the Child SAs.
-            Some(Outstanding { pending: Pending::RekeyIke { collision, .. }, .. }) => {
-                *collision = Some(made);
-            }
+            Some(Pending::RekeyIke(ours)) => ours.collision = Some(made),
             _ => self.hand_over_to(cx, &mut new),
         }
         cx.sas.keep(cx.out, new);
@@ -103,10 +109,9 @@ impl IkeSa {
         let mut chain = Chain::new();
         chain.push(PayloadType::SA, Proposal::emit_all(&[proposal]));
         chain.push(PayloadType::NONCE, nonce.clone());
-        let ke = KeyExchange { group, public: &private.public_bytes() };
-        chain.push(PayloadType::KE, ke.emit());
+        chain.key_exchange(group, &private.public_bytes());
         self.extend_lifetime_during_rekey(cx.settings, cx.now, None);
-        let pending = Pending::RekeyIke { spi, nonce, suite, private, collision: None };
+        let pending = Pending::RekeyIke(IkeRekey { spi, nonce, suite, private, collision: None });
         self.send_request(cx, ExchangeType::CreateChildSa, &chain, pending);
     }
 
@@ -114,14 +119,14 @@ impl IkeSa {
     pub(crate) fn ike_rekeyed(
         &mut self,
         cx: &mut SaContext<'_>,
-        pending: Pending,
+        asked: IkeRekey,
         contents: &Payloads<'_>,
     ) {
-        let Pending::RekeyIke { spi, nonce, suite, private, collision } = pending else { return };
-        if suite.additional.is_some() {
-            return self.follow_up(cx, spi, nonce, suite, &private, contents);
+        if asked.suite.additional.is_some() {
+            return self.follow_up(cx, asked, contents);
         }
-        let new = self.finish_ike_rekey(cx, spi, &nonce, &suite, &private, contents);
+        let new = self.finish_ike_rekey(cx, &asked, contents);
+        let collision = asked.collision;
         let (mut new, lowest) = match new {
             Ok(new) => new,
             Err(malformed) => {
@@ -136,8 +141,7 @@ impl IkeSa {
             Some((mut rival, peers_lowest)) if lowest < peers_lowest => {
                 // Our new IKE SA is redundant, so we delete it. The peer deletes the old IKE SA.
                 self.hand_over_to(cx, &mut rival);
-                new.phase = Phase::Closing;
-                new.tasks.insert(Task::CloseIke);
+                new.start_closing();
                 new.start_next(cx);
                 cx.sas.keep(cx.out, rival);
             }
@@ -160,12 +164,10 @@ impl IkeSa {
     fn finish_ike_rekey(
         &self,
         cx: &mut SaContext<'_>,
-        local: IkeSpi,
-        nonce: &[u8],
-        suite: &IkeSuite,
-        private: &PrivateKey,
+        asked: &IkeRekey,
         contents: &Payloads<'_>,
     ) -> Result<(Self, Vec<u8>), Malformed> {
+        let IkeRekey { spi, nonce, suite, private, .. } = asked;
         if contents.error().is_some() {
             return Err(Malformed::Value);
         }
@@ -177,7 +179,7 @@ impl IkeSa {
         }
         let shared = private.agree(ke.public).map_err(|_| Malformed::PublicValue)?;
         let nonces = Nonces { i: nonce, r: nonce_r };
-        let spis = NewSpis { local, remote, ours: true };
+        let spis = NewSpis { local: *spi, remote, ours: true };
         let new = self.successor(cx, *suite, spis, nonces, &shared, &[]);
         Ok((new.map_err(|_| Malformed::Value)?, nonces.lowest().to_vec()))
     }
@@ -198,7 +200,7 @@ impl IkeSa {
         let temporary = contents.notify(NotifyType::TEMPORARY_FAILURE).is_some()
             || contents.notify(NotifyType::STATE_NOT_FOUND).is_some();
         if temporary {
-            self.put_off(cx.now);
+            self.note_temporary_failure(cx.now);
         } else {
             cx.out.counters.count(Refusal::BadResponse);
             if self.leave_ike_rekey_to_client(cx.settings, cx.random, cx.now) {
@@ -212,18 +214,16 @@ impl IkeSa {
     /// Abandons our rekey of an IKE SA that the peer is deleting. If the peer also rekeyed the SA,
     /// its new IKE SA inherits the Child SAs (RFC 7296 section 2.8.2).
     pub(crate) fn forget_own_rekey(&mut self, cx: &mut SaContext<'_>) {
-        let Some(Outstanding { pending: Pending::RekeyIke { collision, .. }, .. }) =
-            self.outstanding.take().map(|asked| *asked)
-        else {
-            return;
-        };
-        if let Some(mut rival) = collision.and_then(|peers| cx.sas.by_spi.remove(&peers.made)) {
+        let pending = self.outstanding.take().map(|asked| asked.pending);
+        let Some(Pending::RekeyIke(ours)) = pending else { return };
+        if let Some(mut rival) = ours.collision.and_then(|peers| cx.sas.by_spi.remove(&peers.made))
+        {
             self.hand_over_to(cx, &mut rival);
             cx.sas.keep(cx.out, rival);
         }
     }
 
-    /// Creates the IKE SA that replaces `old` after a rekey. It has no Child SAs yet.
+    /// Creates the IKE SA that replaces this one after a rekey. It has no Child SAs yet.
     pub(crate) fn successor(
         &self,
         cx: &mut SaContext<'_>,
@@ -254,11 +254,11 @@ impl IkeSa {
         Ok(new)
     }
 
-    /// Moves the Child SAs and their pending tasks from `old` to `new` (RFC 7296 section 2.8), and
-    /// leaves `old` waiting for deletion.
+    /// Moves the Child SAs and their pending tasks to `new` (RFC 7296 section 2.8), and
+    /// leaves this IKE SA waiting for deletion.
     ///
-    /// If `old` started closing during the rekey, the peer has still moved its Child SAs to `new`,
-    /// so `new` is closed too.
+    /// If this IKE SA started closing during the rekey, the peer has still moved its Child SAs to
+    /// `new`, so `new` is closed too.
     pub(crate) fn hand_over_to(&mut self, cx: &mut SaContext<'_>, new: &mut Self) {
         for (spi, child) in std::mem::take(&mut self.children) {
             cx.sas.child_owners.insert(spi, new.local_spi);
@@ -266,8 +266,7 @@ impl IkeSa {
             new.children.insert(spi, child);
         }
         if self.phase == Phase::Closing {
-            new.phase = Phase::Closing;
-            new.tasks.insert(Task::CloseIke);
+            new.start_closing();
         }
         let of_children = |task: &Task| {
             matches!(task, Task::CloseChild(_) | Task::RekeyChild(_) | Task::OpenChild(_))
@@ -278,7 +277,7 @@ impl IkeSa {
         self.phase = Phase::Replaced;
         self.rekey_at = Some(cx.now.plus_ms(REPLACED_MS));
         self.expire_at = None;
-        self.schedule_liveness_check(cx.now, None);
+        self.liveness.schedule(cx.now, None);
         cx.out.step.dirty.extend([self.local_spi, new.local_spi]);
         new.start_next(cx);
     }
@@ -288,12 +287,7 @@ impl IkeSa {
 /// 3.3.6).
 pub(crate) fn accepted_spi(suite: &IkeSuite, chosen: &[Proposal]) -> Result<u64, Malformed> {
     let [chosen] = chosen else { return Err(Malformed::Value) };
-    let offered = suite.proposal(1, chosen.spi.clone());
-    let same = |a: &Proposal, b: &Proposal| a.transforms.iter().all(|t| b.transforms.contains(t));
-    let unchanged = chosen.protocol == offered.protocol
-        && chosen.number == offered.number
-        && same(chosen, &offered)
-        && same(&offered, chosen);
+    let unchanged = chosen.is_unchanged(&suite.proposal(1, chosen.spi.clone()));
     match chosen.spi.as_slice().try_into().map(u64::from_be_bytes) {
         Ok(spi) if unchanged && spi != 0 => Ok(spi),
         _ => Err(Malformed::Value),

@@ -21,8 +21,8 @@ use holdfast_packet::Nanos;
 
 use crate::codec::{Chain, Delete, HEADER_LEN, Header, Notify, NotifyType, PayloadType, Payloads};
 use crate::context::{Outbox, SaContext};
+use crate::exchanges::message::Message;
 use crate::exchanges::window::INFORMATIONAL;
-use crate::sa::reassembly::Protected;
 use crate::sa::{ChildPhase, IkeSa, Pending, StaleSpi, Task};
 
 impl IkeSa {
@@ -30,7 +30,7 @@ impl IkeSa {
     /// if that SA is gone or closing. This happens only once per response, because a replayed
     /// request also gets here.
     pub(crate) fn disown_repeated(&mut self, cx: &mut SaContext<'_>) {
-        if self.told_late || !self.made_sa_last() {
+        if !self.window.may_report_stale_child() {
             return;
         }
         let Some(spi) = self.last_answered(cx.out, cx.now) else { return };
@@ -38,7 +38,7 @@ impl IkeSa {
         if is_used || self.is_half_made(spi) {
             return;
         }
-        self.told_late = true;
+        self.window.note_stale_child_reported();
         self.tasks.insert(Task::Disown(StaleSpi::Deleted(spi)));
         self.start_next(cx);
     }
@@ -47,18 +47,14 @@ impl IkeSa {
     /// parsed from the stored response because a new owner has no other source for it.
     fn last_answered(&self, out: &mut Outbox, now: Nanos) -> Option<Spi> {
         let mut fragments = None;
-        let (first, content) = self.last_response.iter().find_map(|message| {
-            let (header, first) = Header::parse(message).ok()?;
-            let outer = Payloads::parse(PayloadType(first), message, HEADER_LEN).ok()?;
-            let message = Protected::new(message, &header, &outer);
-            self.outbound_keys().open_message(
-                now,
-                &mut out.counters,
-                &mut fragments,
-                false,
-                message,
-            )
-        })?;
+        let (first, content) =
+            self.path.carry(self.window.last_response()).find_map(|datagram| {
+                let (header, first) = Header::parse(&datagram.payload).ok()?;
+                let outer =
+                    Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
+                let message = Message { datagram: &datagram, header: &header, payloads: &outer };
+                message.open(now, out, self.outbound_keys(), &mut fragments, false)
+            })?;
         let proposals = Payloads::parse(first, &content, 0).ok()?.proposals().ok()?;
         // This fails for the SPI of an IKE SA, which is longer.
         let spi = proposals.first()?.spi.as_slice().try_into().map(u32::from_be_bytes).ok()?;

@@ -11,9 +11,9 @@ use crate::codec::{
 };
 use crate::context::{Outbox, SaContext, Settings};
 use crate::exchanges::child_negotiation::lifetime;
-use crate::failover::stale_records::Footing;
-use crate::sa::encryption::IvSource;
-use crate::sa::reassembly::Protected;
+use crate::exchanges::message::Message;
+use crate::exchanges::rekey_child::ChildRekey;
+use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::{ChildPhase, Fate, IkeSa, Outstanding, Path, Pending, Phase, Task};
 use crate::{Datagram, Outcome, Refusal};
 
@@ -42,8 +42,17 @@ impl Pending {
             | Self::CounterSync
             | Self::CloseIke
             | Self::CloseChildren(_) => INFORMATIONAL,
-            Self::RekeyChild { .. } | Self::RekeyIke { .. } => ExchangeType::CreateChildSa,
+            Self::RekeyChild(_) | Self::RekeyIke(_) => ExchangeType::CreateChildSa,
             Self::FollowUp(_) | Self::FollowUpChild(_) => ExchangeType::FollowUpKe,
+        }
+    }
+
+    /// Returns our request for a Child SA, during either of its exchanges.
+    pub(crate) fn child_request(&self) -> Option<&ChildRekey> {
+        match self {
+            Self::RekeyChild(asked) => Some(asked),
+            Self::FollowUpChild(under_way) => Some(&under_way.asked),
+            _ => None,
         }
     }
 }
@@ -51,11 +60,7 @@ impl Pending {
 impl IkeSa {
     /// Returns the inbound SPI that is reserved for a Child SA whose exchange is in progress.
     pub(crate) fn reserved_spi(&self) -> Option<Spi> {
-        match &self.outstanding.as_ref()?.pending {
-            Pending::RekeyChild { inbound, .. } => Some(*inbound),
-            Pending::FollowUpChild(under_way) => Some(under_way.asked.inbound),
-            _ => None,
-        }
+        self.pending()?.child_request().map(|asked| asked.inbound)
     }
 
     /// Checks a request against the window and decrypts it. Returns its payloads if it is a new
@@ -63,32 +68,23 @@ impl IkeSa {
     pub(crate) fn accept_request(
         &mut self,
         cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        outer: &Payloads<'_>,
+        message: Message<'_>,
     ) -> Option<(PayloadType, Vec<u8>)> {
-        if self.answer_sync(cx, datagram, header, outer).is_some() {
+        let Message { datagram, header, .. } = message;
+        if self.answer_sync(cx, message).is_some() {
             return None;
         }
-        let repeated = header.message_id.checked_add(1) == Some(self.expected_request)
-            && !self.last_response.is_empty();
+        let repeated = self.window.is_retransmission(header.message_id);
+        let expected = self.window.expected_request();
         // Our record may be stale, so the peer's Message IDs may be ahead of it.
-        let ahead = self.footing != Footing::Firm && header.message_id > self.expected_request;
-        if !repeated && !ahead && header.message_id != self.expected_request {
+        let ahead = !self.recovery.is_firm() && header.message_id > expected;
+        if !repeated && !ahead && header.message_id != expected {
             cx.out.counters.count(Refusal::MessageId);
             return None;
         }
-        let mut slot = self.request_fragments.take().map(|slot| *slot);
-        let message = Protected::new(&datagram.payload, header, outer);
-        let opened = self.inbound_keys().open_message(
-            cx.now,
-            &mut cx.out.counters,
-            &mut slot,
-            repeated,
-            message,
-        );
-        self.request_fragments = slot.map(Box::new);
-        let request = opened?;
+        let keys = DirectionKeys::new(&self.suite, &self.keys, !self.original_initiator);
+        let request = message.open(cx.now, cx.out, keys, &mut self.request_fragments, repeated)?;
+
         if repeated {
             self.repeat_response(cx.out, datagram);
             self.disown_repeated(cx);
@@ -99,21 +95,21 @@ impl IkeSa {
             // learn of an SA created now. It sends a new request afterwards (RFC 6311 sections 8.1
             // and 9). The source of this request does show where the peer is reachable.
             cx.out.counters.count(Refusal::TemporaryFailure);
-            if self.path != Path::of(datagram) {
-                self.follow_peer(cx.settings, cx.out, cx.now, Path::of(datagram));
+            if self.path != message.path() {
+                self.follow_peer(cx.settings, cx.out, cx.now, message.path());
                 self.repeat_sync_there(cx);
             }
             return None;
         }
-        if self.footing == Footing::Lost {
+        if self.recovery.is_lost() {
             // Respond only once we can send requests too. The peer either retransmits, or closes an
             // IKE SA that no longer works.
-            self.follow_peer(cx.settings, cx.out, cx.now, Path::of(datagram));
+            self.follow_peer(cx.settings, cx.out, cx.now, message.path());
             self.probe_soon(cx.out, cx.now);
             return None;
         }
         self.note_alive(cx.settings, cx.now);
-        self.follow_peer(cx.settings, cx.out, cx.now, Path::of(datagram));
+        self.follow_peer(cx.settings, cx.out, cx.now, message.path());
         self.answers_arrived(cx.now);
         if header.exchange == ExchangeType::CreateChildSa && self.is_unanswered() {
             // A peer that requests a rekey after ignoring ours many times is refusing ours, which
@@ -128,34 +124,30 @@ impl IkeSa {
     pub(crate) fn answer_request(
         &mut self,
         cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
+        message: Message<'_>,
         first: PayloadType,
         content: &[u8],
     ) -> Fate {
         let fate = match Payloads::parse(first, content, 0) {
-            Err(_) => self.refuse_syntax(cx, datagram, header),
-            Ok(contents) => match (contents.unknown_critical, header.exchange) {
-                (Some(kind), _) => {
-                    cx.out.counters.count(Refusal::UnknownCritical);
-                    let data = [kind.0];
-                    let kind = NotifyType::UNSUPPORTED_CRITICAL_PAYLOAD;
-                    self.respond_notify(cx, datagram, header, &Notify::new(kind, &data))
+            Err(_) => self.refuse_syntax(cx, message),
+            Ok(contents) => {
+                let request = Message { payloads: &contents, ..message };
+                match (contents.unknown_critical, message.header.exchange) {
+                    (Some(kind), _) => {
+                        cx.out.counters.count(Refusal::UnknownCritical);
+                        let data = [kind.0];
+                        let kind = NotifyType::UNSUPPORTED_CRITICAL_PAYLOAD;
+                        self.respond_notify(cx, request, &Notify::new(kind, &data))
+                    }
+                    (None, ExchangeType::Informational) => self.answer_informational(cx, request),
+                    (None, ExchangeType::CreateChildSa) => self.answer_create_child_sa(cx, request),
+                    (None, ExchangeType::FollowUpKe) => self.answer_follow_up(cx, request),
+                    (None, _) => {
+                        cx.out.counters.count(Refusal::UnexpectedExchange);
+                        self.refuse_syntax(cx, request)
+                    }
                 }
-                (None, ExchangeType::Informational) => {
-                    self.answer_informational(cx, datagram, header, &contents)
-                }
-                (None, ExchangeType::CreateChildSa) => {
-                    self.answer_create_child_sa(cx, datagram, header, &contents)
-                }
-                (None, ExchangeType::FollowUpKe) => {
-                    self.answer_follow_up(cx, datagram, header, &contents)
-                }
-                (None, _) => {
-                    cx.out.counters.count(Refusal::UnexpectedExchange);
-                    self.refuse_syntax(cx, datagram, header)
-                }
-            },
+            }
         };
         if fate == Fate::Keep {
             self.start_next(cx);
@@ -169,39 +161,27 @@ impl IkeSa {
         &mut self,
         out: &mut Outbox,
         now: Nanos,
-        datagram: &Datagram,
-        header: &Header,
-        outer: &Payloads<'_>,
+        message: Message<'_>,
     ) {
-        if header.message_id.checked_add(1) != Some(self.expected_request) {
+        if message.header.message_id.checked_add(1) != Some(self.window.expected_request()) {
             return out.counters.count(Refusal::UnknownSpi);
         }
-        let message = Protected::new(&datagram.payload, header, outer);
-        if self
-            .inbound_keys()
-            .open_message(now, &mut out.counters, &mut None, true, message)
-            .is_some()
-        {
-            self.repeat_response(out, datagram);
+        if message.open(now, out, self.inbound_keys(), &mut None, true).is_some() {
+            self.repeat_response(out, message.datagram);
         }
     }
 
     fn repeat_response(&self, out: &mut Outbox, datagram: &Datagram) {
         out.counters.repeated_responses += 1;
-        out.send(Path::of(datagram), &self.last_response);
+        out.send(Path::of(datagram), self.window.last_response());
     }
 
     /// Answers a malformed but authenticated request with INVALID_SYNTAX, which closes the IKE SA
     /// on both sides (section 2.21.3).
-    pub(crate) fn refuse_syntax(
-        &mut self,
-        cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
-    ) -> Fate {
+    pub(crate) fn refuse_syntax(&mut self, cx: &mut SaContext<'_>, message: Message<'_>) -> Fate {
         cx.out.counters.count(Refusal::InvalidSyntax);
         let notify = Notify::new(NotifyType::INVALID_SYNTAX, &[]);
-        let _kept = self.respond_notify(cx, datagram, header, &notify);
+        let _kept = self.respond_notify(cx, message, &notify);
         Fate::Discard
     }
 
@@ -209,50 +189,38 @@ impl IkeSa {
     pub(crate) fn respond_notify(
         &mut self,
         cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
+        message: Message<'_>,
         notify: &Notify<'_>,
     ) -> Fate {
-        let mut chain = Chain::new();
-        chain.notify(notify);
-        self.respond(cx, datagram, header, &chain);
+        self.respond(cx, message, &Chain::of(notify));
         Fate::Keep
     }
 
     /// Sends the response to a new request, and keeps it for retransmission.
-    pub(crate) fn respond(
-        &mut self,
-        cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        chain: &Chain,
-    ) {
+    pub(crate) fn respond(&mut self, cx: &mut SaContext<'_>, message: Message<'_>, chain: &Chain) {
         if let Some(messages) =
-            self.seal(cx.settings, cx.random, &header.reply(), chain, datagram.local_port)
+            self.seal_and_send(cx, message.path(), &message.header.reply(), chain)
         {
-            cx.out.send(Path::of(datagram), &messages);
-            self.last_response = messages;
-            self.told_late = false;
-            self.expected_request = header.message_id.saturating_add(1);
+            self.window.store_response(message.header.message_id, messages);
             cx.out.step.dirty.insert(self.local_spi);
         }
     }
 
-    pub(crate) fn seal(
+    /// Encrypts a message and sends it on `path`. Returns the bytes of its fragments.
+    pub(crate) fn seal_and_send(
         &mut self,
-        settings: &Settings,
-        random: &mut ChaCha20Rng,
+        cx: &mut SaContext<'_>,
+        path: Path,
         header: &Header,
         chain: &Chain,
-        local_port: u16,
     ) -> Option<Vec<Vec<u8>>> {
-        let room = settings.unfragmented_len(local_port, self.path.remote.ip());
-        let mut sealed = self.sealed;
-        let mut iv = IvSource { counter: &mut sealed, random };
-        let limit = self.fragmentation.then_some(room);
-        let messages = self.outbound_keys().seal(header, chain, limit, &mut iv).ok();
-        self.sealed = sealed;
-        messages
+        let room = cx.settings.unfragmented_len(path.local_port, self.path.remote.ip());
+        let keys = DirectionKeys::new(&self.suite, &self.keys, self.original_initiator);
+        let mut iv = IvSource { counter: &mut self.sealed, random: cx.random };
+        let messages =
+            keys.seal(header, chain, self.fragmentation.then_some(room), &mut iv).ok()?;
+        cx.out.send(path, &messages);
+        Some(messages)
     }
 
     /// Sends a request. No other request may be outstanding.
@@ -263,58 +231,45 @@ impl IkeSa {
         chain: &Chain,
         pending: Pending,
     ) {
-        let header = Header {
-            spi_i: self.spi_i(),
-            spi_r: self.spi_r(),
-            exchange,
-            from_initiator: self.original_initiator,
-            response: false,
-            message_id: self.next_request,
-        };
-        let Some(messages) =
-            self.seal(cx.settings, cx.random, &header, chain, self.path.local_port)
-        else {
-            return;
-        };
-        cx.out.send(self.path, &messages);
+        let message_id = self.window.next_request();
+        if self.transmit(cx, message_id, exchange, chain, pending) {
+            self.window.send_from(message_id.saturating_add(1));
+        }
+    }
 
-        self.outstanding = Some(Box::new(Outstanding {
-            message_id: self.next_request,
-            messages,
-            attempt: 0,
-            deadline: cx.settings.first_retransmission(cx.now),
-            pending,
-        }));
-        self.next_request = self.next_request.saturating_add(1);
+    /// Sends a request with this Message ID and makes it the outstanding one. Returns whether the
+    /// request could be encrypted.
+    pub(crate) fn transmit(
+        &mut self,
+        cx: &mut SaContext<'_>,
+        message_id: u32,
+        exchange: ExchangeType,
+        chain: &Chain,
+        pending: Pending,
+    ) -> bool {
+        let header = self.request_header(exchange, message_id);
+        let Some(messages) = self.seal_and_send(cx, self.path, &header, chain) else {
+            return false;
+        };
+        let deadline = cx.settings.first_retransmission(cx.now);
+        let outstanding = Outstanding { message_id, messages, attempt: 0, deadline, pending };
+        self.outstanding = Some(Box::new(outstanding));
         cx.out.step.dirty.insert(self.local_spi);
+        true
     }
 
     /// Handles a response on an established IKE SA.
-    pub(crate) fn handle_response(
-        &mut self,
-        cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        outer: &Payloads<'_>,
-    ) -> Fate {
+    pub(crate) fn handle_response(&mut self, cx: &mut SaContext<'_>, message: Message<'_>) -> Fate {
         let awaited = self.outstanding.as_ref().is_some_and(|outstanding| {
-            outstanding.message_id == header.message_id
-                && outstanding.pending.exchange() == header.exchange
+            outstanding.message_id == message.header.message_id
+                && outstanding.pending.exchange() == message.header.exchange
         });
         if !awaited {
             cx.out.counters.count(Refusal::UnexpectedResponse);
             return Fate::Keep;
         }
-        let mut slot = self.response_fragments.take().map(|slot| *slot);
-        let message = Protected::new(&datagram.payload, header, outer);
-        let opened = self.inbound_keys().open_message(
-            cx.now,
-            &mut cx.out.counters,
-            &mut slot,
-            false,
-            message,
-        );
-        self.response_fragments = slot.map(Box::new);
+        let keys = DirectionKeys::new(&self.suite, &self.keys, !self.original_initiator);
+        let opened = message.open(cx.now, cx.out, keys, &mut self.response_fragments, false);
         let Some((first, content)) = opened else { return Fate::Keep };
         if !self.fits_sync(&Payloads::parse(first, &content, 0).unwrap_or_default()) {
             cx.out.counters.count(Refusal::UnexpectedResponse);
@@ -325,7 +280,7 @@ impl IkeSa {
             self.finish_probing(outstanding.message_id);
         }
         self.note_alive(cx.settings, cx.now);
-        self.follow_peer(cx.settings, cx.out, cx.now, Path::of(datagram));
+        self.follow_peer(cx.settings, cx.out, cx.now, message.path());
         cx.out.step.dirty.insert(self.local_spi);
         // A response with an unknown critical payload is treated like a malformed one (section
         // 2.5).
@@ -354,48 +309,36 @@ impl IkeSa {
         contents: &Payloads<'_>,
     ) -> Fate {
         match pending {
-            Pending::Liveness | Pending::Search => Fate::Keep,
+            Pending::Liveness | Pending::Search => {}
             Pending::Synchronise { delta, .. } => {
-                self.synchronised(cx.out, delta.as_ref(), contents);
-                Fate::Keep
+                self.synchronised(cx.out, delta.as_ref(), contents)
             }
-            Pending::CounterSync => {
-                self.synchronised(cx.out, Some(&Vec::new()), contents);
-                Fate::Keep
-            }
-            Pending::CloseIke => Fate::Discard,
+            Pending::CounterSync => self.synchronised(cx.out, Some(&Vec::new()), contents),
+            Pending::CloseIke => return Fate::Discard,
             Pending::CloseChildren(spis) => {
                 for spi in spis {
                     self.remove_child(cx.out, cx.sas, spi);
                 }
-                Fate::Keep
             }
-            pending @ Pending::RekeyChild { .. } => {
-                self.child_rekeyed(cx, pending, contents);
+            Pending::RekeyChild(asked) => {
+                self.child_rekeyed(cx, asked, contents);
                 self.close_if_last_child_expired();
-                Fate::Keep
             }
-            pending @ Pending::RekeyIke { .. } => {
-                self.ike_rekeyed(cx, pending, contents);
-                Fate::Keep
-            }
-            Pending::FollowUp(under_way) => {
-                self.followed_up(cx, &under_way, contents);
-                Fate::Keep
-            }
+            Pending::RekeyIke(asked) => self.ike_rekeyed(cx, asked, contents),
+            Pending::FollowUp(under_way) => self.followed_up(cx, &under_way, contents),
             Pending::FollowUpChild(under_way) => {
                 self.child_followed_up(cx, *under_way, contents);
                 self.close_if_last_child_expired();
-                Fate::Keep
             }
         }
+        Fate::Keep
     }
 
     /// Sends the most urgent queued request, unless a request is outstanding.
     pub(crate) fn start_next(&mut self, cx: &mut SaContext<'_>) {
         self.close_if_message_ids_exhausted();
         while self.outstanding.is_none() {
-            if self.footing == Footing::Lost && !self.tasks.is_empty() {
+            if self.recovery.is_lost() && !self.tasks.is_empty() {
                 return self.start_search(cx.out, cx.now);
             }
             let Some(task) = self.tasks.pop_first() else { return };
@@ -436,11 +379,9 @@ impl IkeSa {
     /// Records that the peer is alive after a new, authenticated message, and restarts the DPD
     /// timer (section 2.4).
     pub(crate) fn note_alive(&mut self, settings: &Settings, now: Nanos) {
-        self.heard_at = now;
-        self.is_unconfirmed = false;
         let connection = settings.connection(self.authenticated.connection());
         let after = connection.map_or(Some(LIVENESS_S), |connection| connection.liveness_s);
-        self.schedule_liveness_check(now, after.map(|after| u64::from(after) * 1000));
+        self.liveness.heard(now, after.map(|after| u64::from(after) * 1000));
         if self.nat.local && self.keepalive_at.is_none() {
             self.keepalive_at = Some(now.plus_secs(KEEPALIVE_S));
         }
@@ -494,7 +435,7 @@ impl IkeSa {
         let now = cx.now;
         let due = |at: &mut Option<Nanos>| at.take_if(|at| *at <= now).is_some();
         let is_due = self.outstanding.as_ref().is_some_and(|asked| asked.deadline <= cx.now);
-        if is_due && self.footing == Footing::Lost {
+        if is_due && self.recovery.is_lost() {
             if self.continue_probing(cx.settings, cx.out, cx.now).is_none() {
                 cx.out.counters.count(Refusal::PeerUnresponsive);
                 self.ends_because(Cause::LostCarrier);
@@ -509,22 +450,19 @@ impl IkeSa {
             self.session_timeout(cx.settings, cx.out, cx.now);
         }
         if due(&mut self.expire_at) {
-            for spi in self.children.keys().copied().collect::<Vec<_>>() {
-                self.remove_child(cx.out, cx.sas, spi);
-            }
-            self.phase = Phase::Closing;
-            self.tasks.insert(Task::CloseIke);
+            self.remove_children(cx.out, cx.sas);
+            self.start_closing();
             cx.out.step.dirty.insert(self.local_spi);
         }
         if due(&mut self.rekey_at) {
             let replaced = self.phase != Phase::Established;
             self.tasks.insert(if replaced { Task::CloseIke } else { Task::RekeyIke });
         }
-        if due(&mut self.look_at) && self.outstanding.is_none() && self.phase == Phase::Established
-        {
+        let [is_look_due, is_check_due] = self.liveness.take_due(now);
+        if is_look_due && self.outstanding.is_none() && self.phase == Phase::Established {
             cx.out.outcomes.push_back(Outcome::Silent(self.local_spi));
         }
-        if due(&mut self.liveness_at) && self.outstanding.is_none() {
+        if is_check_due && self.outstanding.is_none() {
             self.tasks.insert(Task::Liveness);
         }
         if due(&mut self.keepalive_at) {
@@ -534,7 +472,9 @@ impl IkeSa {
         let mut expired = Vec::new();
         for (spi, child) in &mut self.children {
             if due(&mut child.expire_at) {
-                self.bereft |= child.phase == ChildPhase::Installed;
+                if child.phase == ChildPhase::Installed {
+                    self.rekey_failures.note_expired_child();
+                }
                 expired.push(*spi);
             } else if due(&mut child.rekey_at) && child.phase == ChildPhase::Installed {
                 self.tasks.insert(Task::RekeyChild(*spi));

@@ -10,13 +10,13 @@
 use holdfast_ipsec::Spi;
 use rand_core::Rng;
 
-use crate::codec::{
-    Chain, Cursor, ExchangeType, Header, Malformed, Notify, NotifyType, Payloads, Writer,
-};
+use crate::codec::{Chain, Cursor, ExchangeType, Malformed, Notify, NotifyType, Payloads, Writer};
 use crate::context::{Outbox, SaContext};
+use crate::exchanges::message::Message;
+use crate::exchanges::rekey_child::ChildRekey;
 use crate::exchanges::window::INFORMATIONAL;
-use crate::sa::{IkeSa, Outstanding, Path, Pending, Phase, SaTable, Task};
-use crate::{Datagram, Outcome, Refusal};
+use crate::sa::{IkeSa, Outstanding, Pending, Phase, SaTable, Task};
+use crate::{Outcome, Refusal};
 
 /// The synchronization capabilities that both ends of an IKE SA announced (RFC 6311 section 5).
 /// They are part of the IKE SA's state.
@@ -120,19 +120,18 @@ impl IkeSa {
     /// Returns the highest Message ID seen in a request from the peer, including earlier
     /// synchronizations.
     fn highest_seen(&self) -> Option<u32> {
-        self.expected_request.checked_sub(1).max(self.sync_seen)
+        self.window.expected_request().checked_sub(1).max(self.sync_seen)
     }
 
     /// Sends a synchronization request. The request window must be free.
     pub(crate) fn start_sync(&mut self, cx: &mut SaContext<'_>, delta: u64) {
         let data = self.delta_data(delta);
-        if self.sync.message_id && !self.made_sa_last() {
+        if self.sync.message_id && !self.window.made_sa_last() {
             self.request_sync(cx, data);
         } else if let Some(data) = data {
             // Without Message ID synchronization, this is an ordinary request (RFC 6311 section 5,
             // case 2).
-            let mut chain = Chain::new();
-            chain.notify(&Notify::new(NotifyType::IPSEC_REPLAY_COUNTER_SYNC, &data));
+            let chain = Chain::of(&Notify::new(NotifyType::IPSEC_REPLAY_COUNTER_SYNC, &data));
             self.send_request(cx, INFORMATIONAL, &chain, Pending::CounterSync);
         }
     }
@@ -143,33 +142,15 @@ impl IkeSa {
     pub(crate) fn request_sync(&mut self, cx: &mut SaContext<'_>, delta: Option<Vec<u8>>) {
         let mut nonce = [0; 4];
         cx.random.fill_bytes(&mut nonce);
-        self.next_request = self.next_request.saturating_add(1);
-        let sync = MessageIdSync { nonce, send: self.next_request, receive: self.expected_request };
+        let send = self.window.next_request().saturating_add(1);
+        self.window.send_from(send);
+        let sync = MessageIdSync { nonce, send, receive: self.window.expected_request() };
         let mut chain = Chain::new();
         chain.notify(&Notify::new(NotifyType::IKEV2_MESSAGE_ID_SYNC, &sync.emit()));
         if let Some(data) = &delta {
             chain.notify(&Notify::new(NotifyType::IPSEC_REPLAY_COUNTER_SYNC, data));
         }
-        let header = Header {
-            spi_i: self.spi_i(),
-            spi_r: self.spi_r(),
-            exchange: ExchangeType::Informational,
-            from_initiator: self.original_initiator,
-            response: false,
-            message_id: 0,
-        };
-        let Some(messages) =
-            self.seal(cx.settings, cx.random, &header, &chain, self.path.local_port)
-        else {
-            return;
-        };
-        cx.out.send(self.path, &messages);
-
-        let pending = Pending::Synchronise { sync, delta };
-        let deadline = cx.settings.first_retransmission(cx.now);
-        let asked = Outstanding { message_id: 0, messages, attempt: 0, deadline, pending };
-        self.outstanding = Some(Box::new(asked));
-        cx.out.step.dirty.insert(self.local_spi);
+        self.transmit(cx, 0, INFORMATIONAL, &chain, Pending::Synchronise { sync, delta });
     }
 
     /// Retries an unanswered synchronization with a higher M1, because the peer would drop an
@@ -205,8 +186,8 @@ impl IkeSa {
     /// Returns whether a response is consistent with our outstanding synchronization or Message ID
     /// search, if any. A response with the wrong nonce is dropped silently.
     pub(crate) fn fits_sync(&self, contents: &Payloads<'_>) -> bool {
-        match self.outstanding.as_deref() {
-            Some(Outstanding { pending: Pending::Synchronise { sync, .. }, .. }) => {
+        match self.pending() {
+            Some(Pending::Synchronise { sync, .. }) => {
                 MessageIdSync::of(contents).is_some_and(|answer| {
                     answer.nonce == sync.nonce
                         && answer.receive >= sync.send
@@ -215,9 +196,7 @@ impl IkeSa {
             }
             // All synchronizations use Message ID zero, so their responses do not reveal the ID
             // that the peer expects.
-            Some(Outstanding { pending: Pending::Search, .. }) => {
-                MessageIdSync::of(contents).is_none()
-            }
+            Some(Pending::Search) => MessageIdSync::of(contents).is_none(),
             _ => true,
         }
     }
@@ -231,10 +210,9 @@ impl IkeSa {
         contents: &Payloads<'_>,
     ) {
         if let Some(answer) = MessageIdSync::of(contents) {
-            self.next_request = answer.receive.max(self.next_request);
-            if answer.send > self.expected_request {
-                self.expected_request = answer.send;
-                self.last_response.clear();
+            self.window.send_from(answer.receive.max(self.window.next_request()));
+            if answer.send > self.window.expected_request() {
+                self.window.expect_from(answer.send);
             }
         }
         out.counters.synchronised += 1;
@@ -247,10 +225,9 @@ impl IkeSa {
     pub(crate) fn answer_sync(
         &mut self,
         cx: &mut SaContext<'_>,
-        datagram: &Datagram,
-        header: &Header,
-        outer: &Payloads<'_>,
+        message: Message<'_>,
     ) -> Option<()> {
+        let Message { datagram, header, payloads: outer } = message;
         let possible = self.sync.message_id
             && header.message_id == 0
             && header.exchange == ExchangeType::Informational;
@@ -274,23 +251,17 @@ impl IkeSa {
         }
         self.note_alive(cx.settings, cx.now);
         // Also skip the IDs used by a Message ID search, whose requests may still be in flight.
-        let unused = self.searched.map_or(0, |last| last.saturating_add(1)).max(self.next_request);
+        let unused = self.recovery.end_search().max(self.window.next_request());
         let answer =
             MessageIdSync { nonce: sync.nonce, send: sync.receive.max(unused), receive: sync.send };
         self.sync_seen = Some(sync.send);
-        self.expected_request = answer.receive;
-        self.last_response.clear();
-        self.next_request = answer.send;
-        self.end_search();
+        self.window.expect_from(answer.receive);
+        self.window.send_from(answer.send);
+
         self.requeue_request(cx.sas);
         self.skip_sequence_numbers(cx.out, &contents);
-        let mut chain = Chain::new();
-        chain.notify(&Notify::new(NotifyType::IKEV2_MESSAGE_ID_SYNC, &answer.emit()));
-        if let Some(messages) =
-            self.seal(cx.settings, cx.random, &header.reply(), &chain, datagram.local_port)
-        {
-            cx.out.send(Path::of(datagram), &messages);
-        }
+        let chain = Chain::of(&Notify::new(NotifyType::IKEV2_MESSAGE_ID_SYNC, &answer.emit()));
+        self.seal_and_send(cx, message.path(), &header.reply(), &chain);
         cx.out.step.dirty.insert(self.local_spi);
         self.start_next(cx);
         Some(())
@@ -305,7 +276,7 @@ impl IkeSa {
             Pending::CloseChildren(spis) => {
                 self.tasks.extend(spis.into_iter().map(Task::CloseChild))
             }
-            Pending::RekeyChild { old, inbound, .. } => {
+            Pending::RekeyChild(ChildRekey { old, inbound, .. }) => {
                 sas.child_owners.remove(&inbound);
                 self.tasks.insert(Task::RekeyChild(old));
             }
@@ -313,7 +284,7 @@ impl IkeSa {
                 sas.child_owners.remove(&under_way.asked.inbound);
                 self.tasks.insert(Task::RekeyChild(under_way.asked.old));
             }
-            Pending::RekeyIke { .. } | Pending::FollowUp(_) => {
+            Pending::RekeyIke(_) | Pending::FollowUp(_) => {
                 self.tasks.insert(Task::RekeyIke);
             }
             Pending::Synchronise { .. } | Pending::CounterSync | Pending::Search => {}

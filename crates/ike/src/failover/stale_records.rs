@@ -37,20 +37,82 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 
 use crate::Outcome;
-use crate::codec::{Chain, ExchangeType, Header};
+use crate::codec::{Chain, ExchangeType};
 use crate::context::{Outbox, SaContext, Settings};
+use crate::persist::record::{In, Out, Read};
 use crate::sa::encryption::IvSource;
 use crate::sa::{IkeSa, Outstanding, Pending, SaTable};
 
 /// The state of our knowledge of the Message ID that the peer expects next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Footing {
     /// The record has the correct Message ID.
+    #[default]
     Firm,
     /// The Message ID must be found by probing.
     Lost,
     /// The Message ID was found. The Message ID of the peer's own next request is still unknown.
     Regained,
+}
+
+/// The state of the search for the Message ID that the peer expects.
+#[derive(Debug, Default)]
+pub(crate) struct Recovery {
+    /// The confidence in the Message IDs, which may be stale after a restore.
+    footing: Footing,
+    /// The number of Message IDs before the most likely ID at which the Message ID search starts.
+    lead: u32,
+    /// The last Message ID that any owner used in the search. Requests up to this ID may still be
+    /// in flight.
+    searched: Option<u32>,
+    /// A request that may already have been sent, kept for the search while `footing` is `Lost`.
+    first_probe: Vec<Vec<u8>>,
+}
+
+impl Recovery {
+    /// Creates the state of a restored IKE SA that has not been probed yet.
+    pub(crate) fn new(footing: Footing) -> Self {
+        Self { footing, ..Self::default() }
+    }
+
+    pub(crate) const fn footing(&self) -> Footing {
+        self.footing
+    }
+
+    /// Returns whether the Message ID must be found before a request can be sent.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.footing == Footing::Lost
+    }
+
+    /// Returns whether the record of the IKE SA was never in doubt.
+    pub(crate) fn is_firm(&self) -> bool {
+        self.footing == Footing::Firm
+    }
+
+    /// Ends the search, and returns the lowest Message ID that none of its probes has used.
+    pub(crate) fn end_search(&mut self) -> u32 {
+        let unused = self.searched.map_or(0, |last| last.saturating_add(1));
+        *self = Self::new(self.footing);
+        unused
+    }
+
+    /// Writes the progress of the search to a record.
+    pub(crate) fn write(&self, out: &mut Out) {
+        out.writer.u32(self.lead);
+        match self.searched {
+            None => out.writer.u8(0),
+            Some(last) => out.writer.u8(1).u32(last),
+        };
+        out.messages(&self.first_probe);
+    }
+
+    /// Reads what [`write`](Self::write) wrote.
+    pub(crate) fn read(&mut self, input: &mut In<'_>) -> Read<()> {
+        self.lead = input.cursor.u32()?;
+        self.searched = if input.flag()? { Some(input.cursor.u32()?) } else { None };
+        self.first_probe = input.messages()?;
+        Ok(())
+    }
 }
 
 /// The number of Message IDs to probe in each round. Our requests are rare, mostly DPD checks of
@@ -71,36 +133,30 @@ const PROBE: &[u8] = b"holdfast: where are you?";
 fn last_of_round(sa: &IkeSa, attempt: u32) -> u32 {
     let round = usize::try_from(attempt).unwrap_or(usize::MAX).min(ROUNDS.len() - 1);
     let ids = ROUNDS.get(round).copied().unwrap_or(1);
-    let last = sa.next_request.saturating_add(sa.lead).saturating_add(ids).saturating_sub(1);
-    sa.searched.map_or(last, |searched| searched.max(last))
+    let likely = sa.window.next_request().saturating_add(sa.recovery.lead);
+    let last = likely.saturating_add(ids).saturating_sub(1);
+    sa.recovery.searched.map_or(last, |searched| searched.max(last))
 }
 
 impl IkeSa {
-    /// Clears the probing state, once the next request has a Message ID that was never used.
-    pub(crate) fn end_search(&mut self) {
-        self.lead = 0;
-        self.searched = None;
-        self.first_probe.clear();
-    }
-
     /// Prepares an IKE SA for use when its record may be stale.
     pub(crate) fn mark_stale(&mut self, random: &mut ChaCha20Rng, sas: &mut SaTable) {
         self.sealed = random.next_u64();
-        self.footing = Footing::Lost;
+        self.recovery.footing = Footing::Lost;
         let Some(outstanding) = self.outstanding.take() else { return };
         // The peer may not have received the outstanding request.
         if matches!(outstanding.pending, Pending::Synchronise { .. }) {
-            self.lead = self.next_request.min(PASSED_OVER);
-            self.next_request -= self.lead;
+            self.recovery.lead = self.window.next_request().min(PASSED_OVER);
+            self.window.send_from(self.window.next_request() - self.recovery.lead);
         } else {
-            self.next_request = outstanding.message_id;
+            self.window.send_from(outstanding.message_id);
         }
         // The same bytes may be sent again, but different bytes with the same Message ID would be a
         // different request.
         if outstanding.pending.exchange() == ExchangeType::Informational
             && !matches!(outstanding.pending, Pending::Synchronise { .. })
         {
-            self.first_probe.clone_from(&outstanding.messages);
+            self.recovery.first_probe.clone_from(&outstanding.messages);
         }
         self.outstanding = Some(outstanding);
         self.requeue_request(sas);
@@ -155,12 +211,12 @@ impl IkeSa {
     }
 
     fn search_round(&mut self, out: &mut Outbox, attempt: u32) {
-        let (first, last) = (self.next_request, last_of_round(self, attempt));
-        if self.searched.replace(last) != Some(last) {
+        let (first, last) = (self.window.next_request(), last_of_round(self, attempt));
+        if self.recovery.searched.replace(last) != Some(last) {
             out.step.dirty.insert(self.local_spi);
         }
         let path = self.path;
-        let known = Some(&self.first_probe).filter(|messages| !messages.is_empty());
+        let known = Some(&self.recovery.first_probe).filter(|messages| !messages.is_empty());
         if let Some(messages) = known {
             out.send(path, messages);
         }
@@ -173,9 +229,9 @@ impl IkeSa {
 
     /// Ends probing after the peer has answered the last probe.
     pub(crate) fn finish_probing(&mut self, message_id: u32) {
-        self.footing = Footing::Regained;
-        self.next_request = message_id.saturating_add(1);
-        self.end_search();
+        self.recovery.footing = Footing::Regained;
+        self.window.send_from(message_id.saturating_add(1));
+        self.recovery.end_search();
     }
 
     /// Puts a restored IKE SA into the table and starts its timers. `behind` means that its record
@@ -196,11 +252,7 @@ impl IkeSa {
         cx.sas.child_owners.extend(self.children.keys().map(|child| (*child, spi)));
         cx.sas.child_owners.extend(self.reserved_spi().map(|child| (child, spi)));
         self.note_alive(cx.settings, cx.now);
-        // Add jitter, or all inherited peers would get a DPD check at the same time.
-        if let Some(at) = self.liveness_at {
-            let wait_ms = cx.random.next_u64() % at.ms_since(cx.now).max(1);
-            self.schedule_liveness_check(cx.now, Some(wait_ms.saturating_add(1)));
-        }
+        self.liveness.add_jitter(cx.now, cx.random);
         self.start_next(cx);
         cx.sas.put_back(self);
     }
@@ -208,14 +260,7 @@ impl IkeSa {
 
 /// Builds an empty INFORMATIONAL request with this Message ID. The bytes are the same every time.
 fn probe(sa: &IkeSa, message_id: u32) -> Option<Vec<u8>> {
-    let header = Header {
-        spi_i: sa.spi_i(),
-        spi_r: sa.spi_r(),
-        exchange: ExchangeType::Informational,
-        from_initiator: sa.original_initiator,
-        response: false,
-        message_id,
-    };
+    let header = sa.request_header(ExchangeType::Informational, message_id);
     let drawn = sa.suite.prf.prf(sa.keys.d.as_bytes(), &[PROBE, &message_id.to_be_bytes()]);
     let mut random = ChaCha20Rng::from_seed(*drawn.as_bytes().first_chunk()?);
     let mut counter = random.next_u64();

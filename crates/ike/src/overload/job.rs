@@ -36,7 +36,7 @@ pub(crate) const fn cost_of(group: Group) -> u32 {
     }
 }
 
-/// A public-key operation with all its inputs. See [`Ike::offload_jobs`].
+/// A public-key operation with all its inputs. See [`Ike::offload_jobs`](crate::Ike::offload_jobs).
 #[derive(Debug)]
 pub struct Job {
     pub(crate) ike: IkeSpi,
@@ -45,7 +45,7 @@ pub struct Job {
     pub(crate) work: Box<Work>,
 }
 
-/// The result of a [`Job`], for [`Ike::job_done`].
+/// The result of a [`Job`], for [`Ike::job_done`](crate::Ike::job_done).
 #[derive(Debug)]
 pub struct JobResult {
     pub(crate) ike: IkeSpi,

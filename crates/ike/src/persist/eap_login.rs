@@ -23,7 +23,8 @@ use crate::sa::half_open::{Fingerprint, HalfOpen};
 /// IP version.
 pub(crate) fn encode_eap_login(
     now: Nanos,
-    (half_open, common): (&HalfOpen, IpAddr),
+    half_open: &HalfOpen,
+    common: IpAddr,
     known: RecordFormat,
 ) -> Option<(String, SecretBytes)> {
     let rounds = half_open.rounds.as_ref().filter(|rounds| rounds.is_recorded)?;

@@ -5,7 +5,7 @@ use holdfast_eap::radius::Traffic;
 
 use crate::IkeSpi;
 use crate::codec::Malformed;
-use crate::failover::stale_records::Footing;
+use crate::failover::stale_records::{Footing, Recovery};
 use crate::persist::record::{In, Out, Read, RecordFormat};
 use crate::sa::IkeSa;
 use crate::sa::accounting::Account;
@@ -27,19 +27,14 @@ const LOGIN: u16 = 6;
 
 impl Out {
     pub(crate) fn extras(&mut self, sa: &IkeSa, known: RecordFormat) {
-        self.writer.u8(match sa.footing {
+        self.writer.u8(match sa.recovery.footing() {
             Footing::Firm => 0,
             Footing::Lost => 1,
             Footing::Regained => 2,
         });
-        if sa.footing == Footing::Lost {
+        if sa.recovery.is_lost() {
             self.writer.u16(SEARCH);
-            self.writer.u32(sa.lead);
-            match sa.searched {
-                None => self.writer.u8(0),
-                Some(last) => self.writer.u8(1).u32(last),
-            };
-            self.messages(&sa.first_probe);
+            sa.recovery.write(self);
         }
         if !sa.lease.is_empty() {
             self.writer.u16(LEASE).u8(u8::try_from(sa.lease.len()).unwrap_or(u8::MAX));
@@ -77,20 +72,16 @@ impl Out {
 
 impl In<'_> {
     pub(crate) fn extras(&mut self, sa: &mut IkeSa) -> Read<()> {
-        sa.footing = match self.cursor.u8()? {
+        sa.recovery = Recovery::new(match self.cursor.u8()? {
             0 => Footing::Firm,
             1 => Footing::Lost,
             2 => Footing::Regained,
             _ => return Err(Malformed::Value),
-        };
+        });
         loop {
             match self.cursor.u16()? {
                 0 => return Ok(()),
-                SEARCH => {
-                    sa.lead = self.cursor.u32()?;
-                    sa.searched = if self.flag()? { Some(self.cursor.u32()?) } else { None };
-                    sa.first_probe = self.messages()?;
-                }
+                SEARCH => sa.recovery.read(self)?,
                 LEASE => {
                     let count = self.cursor.u8()?;
                     sa.lease = (0..count).map(|_| self.host()).collect::<Read<_>>()?;

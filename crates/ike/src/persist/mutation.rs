@@ -27,18 +27,18 @@ pub enum Mutation {
 #[inline]
 pub(crate) fn falsify(sa: &mut IkeSa) {
     #[cfg(any(test, feature = "testing"))]
-    match active::MUTATION.get() {
-        None => {}
-        Some(Mutation::IvBehind) => sa.sealed = sa.sealed.saturating_sub(1),
-        Some(Mutation::AnswerForgotten) => sa.last_response.clear(),
-        Some(Mutation::AnsweredBehind) => {
-            sa.expected_request = sa.expected_request.saturating_sub(1);
+    if let Some(mutation) = active::MUTATION.get() {
+        let (mut expected, mut next) = (sa.window.expected_request(), sa.window.next_request());
+        let mut response = sa.window.last_response().to_vec();
+        match mutation {
+            Mutation::IvBehind => sa.sealed = sa.sealed.saturating_sub(1),
+            Mutation::AnswerForgotten => response.clear(),
+            Mutation::AnsweredBehind => expected = expected.saturating_sub(1),
+            Mutation::AnsweredAhead => expected = expected.saturating_add(1),
+            Mutation::RequestForgotten => sa.outstanding = None,
+            Mutation::RequestBehind => next = next.saturating_sub(1),
         }
-        Some(Mutation::AnsweredAhead) => {
-            sa.expected_request = sa.expected_request.saturating_add(1)
-        }
-        Some(Mutation::RequestForgotten) => sa.outstanding = None,
-        Some(Mutation::RequestBehind) => sa.next_request = sa.next_request.saturating_sub(1),
+        sa.window = crate::sa::window::Window::new(expected, next, response);
     }
     #[cfg(not(any(test, feature = "testing")))]
     {

@@ -20,18 +20,22 @@ use crate::addressing::nat::Nat;
 use crate::codec::{Cursor, Malformed, Writer};
 use crate::exchanges::auth::Authenticated;
 use crate::exchanges::initiate::Initiation;
+use crate::exchanges::rekey_child::ChildRekey;
+use crate::exchanges::rekey_ike::IkeRekey;
 use crate::failover::counter_sync::{MessageIdSync, SyncSupport};
-use crate::failover::stale_records::Footing;
-pub(crate) use crate::persist::eap_login::encode_eap_login;
-pub(crate) use crate::persist::initiation::encode_initiation;
+use crate::failover::stale_records::{Footing, Recovery};
 use crate::persist::mutation::falsify;
 use crate::policy::algorithm::{ChildSuite, IkeEncryption, IkeSuite};
 use crate::policy::config::Identity;
 use crate::sa::half_open::HalfOpen;
 use crate::sa::keys::IkeKeys;
+use crate::sa::window::Window;
 use crate::sa::{
     Child, ChildPhase, Collision, IkeSa, Outstanding, Path, Pending, Phase, Seed, Task,
 };
+
+pub(crate) use crate::persist::eap_login::encode_eap_login;
+pub(crate) use crate::persist::initiation::encode_initiation;
 
 /// Format 1, which lacks the fields written by [`Out::sa_end`].
 pub(crate) const VERSION_1: u16 = 1;
@@ -87,7 +91,7 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
     let transport = sa.children.values().any(|child| child.parameters.mode.is_transport());
     let version = match (transport, sa.synchronising()) {
         _ if known >= RecordFormat::Seventh => VERSION_7,
-        _ if sa.footing != Footing::Firm => VERSION_6,
+        _ if !sa.recovery.is_firm() => VERSION_6,
         _ if known == RecordFormat::Sixth => VERSION_5,
         (true, _) => VERSION_4,
         (false, true) => VERSION_3,
@@ -97,8 +101,8 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
     out.identity(sa);
     out.suite(&sa.suite);
     out.keys(&sa.keys);
-    out.writer.u64(sa.sealed).u32(sa.expected_request).u32(sa.next_request);
-    out.messages(&sa.last_response);
+    out.writer.u64(sa.sealed).u32(sa.window.expected_request()).u32(sa.window.next_request());
+    out.messages(sa.window.last_response());
     out.writer.u8(match sa.phase {
         Phase::Established => 0,
         Phase::Replaced => 1,
@@ -111,7 +115,7 @@ pub(crate) fn encode(now: Nanos, sa: &IkeSa, known: RecordFormat) -> SecretBytes
         out.child(child);
     }
     // A Message ID search is stored with the optional fields at the end.
-    out.outstanding(sa.outstanding.as_deref().filter(|_| sa.footing != Footing::Lost));
+    out.outstanding(sa.outstanding.as_deref().filter(|_| !sa.recovery.is_lost()));
     out.sa_end(sa);
     if transport || version >= VERSION_5 {
         out.modes(sa);
@@ -171,7 +175,7 @@ fn size_estimate(sa: &IkeSa) -> usize {
         selectors.local.len() + selectors.remote.len()
     };
     let children: usize = sa.children.values().map(|child| 512 + 48 * selectors(child)).sum();
-    8192 + messages(&sa.last_response) + outstanding + children
+    8192 + messages(sa.window.last_response()) + outstanding + children
 }
 
 pub(crate) struct Out {
@@ -320,8 +324,8 @@ impl Out {
             Pending::Liveness | Pending::Search => 1,
             Pending::CloseIke => 2,
             Pending::CloseChildren(_) => 3,
-            Pending::RekeyChild { .. } => 4,
-            Pending::RekeyIke { .. } => 5,
+            Pending::RekeyChild(_) => 4,
+            Pending::RekeyIke(_) => 5,
             Pending::FollowUp(_) => 8,
             Pending::FollowUpChild(_) => 9,
         };
@@ -339,11 +343,8 @@ impl Out {
                     self.writer.u32(spi.get());
                 }
             }
-            Pending::RekeyChild { old, inbound, nonce, suite, private, collision } => {
-                let exchange = (private.as_ref(), collision.as_ref());
-                self.child_rekey((*old, *inbound), nonce, suite, exchange);
-            }
-            Pending::RekeyIke { spi, nonce, suite, private, collision } => {
+            Pending::RekeyChild(asked) => self.child_rekey(asked),
+            Pending::RekeyIke(IkeRekey { spi, nonce, suite, private, collision }) => {
                 self.writer.u64(spi.0);
                 self.bytes(nonce);
                 self.suite(suite);
@@ -356,13 +357,8 @@ impl Out {
     }
 
     /// Writes the state of our outstanding CREATE_CHILD_SA request for a Child SA.
-    pub(crate) fn child_rekey(
-        &mut self,
-        (old, inbound): (Spi, Spi),
-        nonce: &[u8],
-        suite: &ChildSuite,
-        (private, collision): (Option<&PrivateKey>, Option<&Collision<Spi>>),
-    ) {
+    pub(crate) fn child_rekey(&mut self, asked: &ChildRekey) {
+        let ChildRekey { old, inbound, nonce, suite, private, collision } = asked;
         self.writer.u32(old.get()).u32(inbound.get());
         self.bytes(nonce);
         self.writer.u8(cipher_number(suite.cipher)).u8(suite.esn.into());
@@ -370,7 +366,7 @@ impl Out {
         if let Some(private) = private {
             self.private(private);
         }
-        self.collision(collision.map(|it| (it.made.get().into(), &it.lowest)));
+        self.collision(collision.as_ref().map(|it| (it.made.get().into(), &it.lowest)));
     }
 
     /// Writes the RFC 6311 state, which was added in format 2.
@@ -496,7 +492,7 @@ impl<'a> In<'a> {
                     sa.authenticated.key_mark = (!mark.is_empty()).then(|| mark.into());
                 }
                 if version == VERSION_6 {
-                    sa.footing = Footing::Regained;
+                    sa.recovery = Recovery::new(Footing::Regained);
                 }
                 if version >= VERSION_7 {
                     self.extras(&mut sa)?;
@@ -542,9 +538,7 @@ impl<'a> In<'a> {
         };
         let mut sa = IkeSa::establish(authenticated, seed);
         sa.sealed = self.cursor.u64()?;
-        sa.expected_request = self.cursor.u32()?;
-        sa.next_request = self.cursor.u32()?;
-        sa.last_response = self.messages()?;
+        sa.window = Window::new(self.cursor.u32()?, self.cursor.u32()?, self.messages()?);
         sa.phase = match self.cursor.u8()? {
             0 => Phase::Established,
             1 => Phase::Replaced,
@@ -656,7 +650,7 @@ impl<'a> In<'a> {
             selectors,
             connection: self.text()?,
         };
-        let exchanges = self.exchanges()?;
+        let (group, additional) = self.exchanges()?;
         let phase = match self.cursor.u8()? {
             0 => ChildPhase::Installed,
             1 => ChildPhase::Closing,
@@ -664,7 +658,7 @@ impl<'a> In<'a> {
             _ => return Err(Malformed::Value),
         };
         let (rekey_at, expire_at) = (self.moment()?, self.moment()?);
-        Ok(Child { phase, ..Child::new(parameters, exchanges, (rekey_at, expire_at)) })
+        Ok(Child { phase, ..Child::new(parameters, group, additional, (rekey_at, expire_at)) })
     }
 
     pub(crate) fn selector(&mut self) -> Read<TrafficSelector> {
@@ -698,7 +692,7 @@ impl<'a> In<'a> {
             1 => Pending::Liveness,
             2 => Pending::CloseIke,
             3 => Pending::CloseChildren(self.list(Self::spi)?),
-            4 => self.child_rekey()?,
+            4 => Pending::RekeyChild(self.child_rekey()?),
             5 => self.ike_rekey()?,
             6 => Pending::CounterSync,
             8 => self.follow_up()?,
@@ -722,7 +716,7 @@ impl<'a> In<'a> {
         Ok(Outstanding { message_id: 0, messages, attempt: 0, deadline: self.now, pending })
     }
 
-    pub(crate) fn child_rekey(&mut self) -> Read<Pending> {
+    pub(crate) fn child_rekey(&mut self) -> Read<ChildRekey> {
         let (old, inbound) = (self.spi()?, self.spi()?);
         let nonce = self.bytes()?.to_vec();
         let (cipher, esn) = (self.cipher()?, self.flag()?);
@@ -736,7 +730,7 @@ impl<'a> In<'a> {
             }
         };
         let suite = ChildSuite { cipher, esn, group, additional };
-        Ok(Pending::RekeyChild { old, inbound, nonce, suite, private, collision })
+        Ok(ChildRekey { old, inbound, nonce, suite, private, collision })
     }
 
     fn ike_rekey(&mut self) -> Read<Pending> {
@@ -746,7 +740,7 @@ impl<'a> In<'a> {
         let private = self.private(suite.group)?;
         let collision = self.collision()?;
         let collision = collision.map(|(made, lowest)| Collision { made: IkeSpi(made), lowest });
-        Ok(Pending::RekeyIke { spi, nonce, suite, private, collision })
+        Ok(Pending::RekeyIke(IkeRekey { spi, nonce, suite, private, collision }))
     }
 
     fn collision(&mut self) -> Read<Option<(u64, Vec<u8>)>> {
@@ -767,23 +761,18 @@ fn additional_of(numbers: u16) -> Read<Option<Kem>> {
 
 /// Rebuilds the previous owner's queued tasks from the lifecycle states of the SAs.
 fn resume_tasks(sa: &mut IkeSa) {
-    let under_way = match sa.outstanding.as_deref() {
-        Some(Outstanding { pending: Pending::CloseChildren(spis), .. }) => spis.clone(),
-        Some(Outstanding {
-            pending: Pending::RekeyChild { .. } | Pending::FollowUpChild(_),
-            ..
-        }) => {
-            // A rekey without any Child SA means that the old SA expired during the rekey.
-            sa.bereft = sa.children.is_empty();
-            Vec::new()
-        }
+    // A rekey without any Child SA means that the old SA expired during the rekey.
+    if sa.pending().and_then(Pending::child_request).is_some() && sa.children.is_empty() {
+        sa.rekey_failures.note_expired_child();
+    }
+    let under_way = match sa.pending() {
+        Some(Pending::CloseChildren(spis)) => spis.clone(),
         _ => Vec::new(),
     };
     let closing = sa.children.iter().filter(|(_, child)| child.phase == ChildPhase::Closing);
     let closing = closing.map(|(spi, _)| *spi).filter(|spi| !under_way.contains(spi));
     sa.tasks.extend(closing.map(Task::CloseChild));
-    let closing_ike =
-        matches!(sa.outstanding.as_deref(), Some(Outstanding { pending: Pending::CloseIke, .. }));
+    let closing_ike = matches!(sa.pending(), Some(Pending::CloseIke));
     let wants_close = match sa.phase {
         Phase::Established => false,
         Phase::Closing => true,

@@ -51,7 +51,8 @@ pub struct ConnectionState {
     pub ike: Option<IkeSpi>,
     /// Whether that IKE SA has a Child SA.
     pub has_child: bool,
-    /// Whether that IKE SA has all Child SAs that the connection requires. See [`Ike::complete`].
+    /// Whether that IKE SA has all Child SAs that the connection requires. See
+    /// [`Ike::complete`](crate::Ike::complete).
     pub is_complete: bool,
     /// Whether the gateway is currently initiating an IKE SA for the connection.
     pub is_begun: bool,

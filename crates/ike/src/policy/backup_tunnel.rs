@@ -41,12 +41,12 @@ impl IkeSa {
         let waits =
             (ASKED_AFTER..attempt).filter_map(|asked| cx.settings.config.retransmit.wait_ms(asked));
         let asked_ms_ago = waits.sum::<u64>();
-        let is_open = |other: &Self| cx.now.ms_since(other.heard_at) <= asked_ms_ago;
+        let is_open = |other: &Self| cx.now.ms_since(other.liveness.heard_at()) <= asked_ms_ago;
         reserve.iter().filter_map(|spi| cx.sas.by_spi.get(spi)).any(|other| is_open(other))
     }
 
-    /// Returns the backups of `sa`: the IKE SAs with a higher metric and a Child SA to the same
-    /// network.
+    /// Returns the backups of this IKE SA: the IKE SAs with a higher metric and a Child SA to the
+    /// same network.
     fn backups(&self, settings: &Settings, sas: &SaTable) -> Vec<IkeSpi> {
         let Some(own) = settings.connection_of(self) else { return Vec::new() };
         let connections = settings.config.connections.iter();

@@ -25,14 +25,12 @@ use holdfast_pki::{
 };
 
 use crate::Refusal;
-use crate::codec::{Chain, Malformed, Notify, NotifyType, PayloadType, Payloads};
+use crate::codec::{Chain, ENCODING_X509, Malformed, Notify, NotifyType, PayloadType, Payloads};
 use crate::context::Settings;
 use crate::exchanges::auth::{FAILED, SignedOctets, Stop};
 use crate::overload::job::{Signature, Work};
 use crate::policy::config::{Connection, Identity, IkeConfig};
 
-/// "X.509 Certificate - Signature" (section 3.6), the only encoding that is sent and accepted.
-pub(crate) const ENCODING_X509: u8 = 4;
 /// The maximum number of CAs listed in IKE_SA_INIT, which cannot be fragmented. Clients treat the
 /// list as a hint.
 const CERTREQ_CAS_MAX: usize = 20;
@@ -316,9 +314,10 @@ impl Settings {
         connection: &str,
         contents: &Payloads<'_>,
     ) -> bool {
-        let at = (contents.hashes(), self.unix_s(now));
         let known = self.connection(connection);
-        known.is_some_and(|known| self.config.own_proof(known, (None, None), at).is_none())
+        known.is_some_and(|known| {
+            self.config.own_proof(known, None, None, contents.hashes(), self.unix_s(now)).is_none()
+        })
     }
 }
 
@@ -332,8 +331,10 @@ impl IkeConfig {
     pub(crate) fn own_proof(
         &self,
         connection: &Connection,
-        (asked, reached): (Option<&[u8]>, Option<IpAddr>),
-        (hashes, unix_s): (Hashes, u64),
+        asked: Option<&[u8]>,
+        reached: Option<IpAddr>,
+        hashes: Hashes,
+        unix_s: u64,
     ) -> Option<OwnProof> {
         if connection.local_auth == LocalAuth::Psk {
             let identity = self.identity_for(asked, reached).clone();

@@ -85,24 +85,24 @@ impl IkeSa {
     /// whether the request was treated this way.
     pub(crate) fn take_silence_for_refusal(&mut self, cx: &mut SaContext<'_>) -> bool {
         let asked_ms_ago = cx.settings.config.retransmit.patience_ms();
-        let is_rekey = |pending: &Pending| {
-            matches!(pending, Pending::RekeyChild { .. } | Pending::RekeyIke { .. })
-        };
-        let is_heard =
-            cx.now.ms_since(self.heard_at) < asked_ms_ago && self.phase == Phase::Established;
+        let is_rekey =
+            |pending: &Pending| matches!(pending, Pending::RekeyChild(_) | Pending::RekeyIke(_));
+        let is_heard = cx.now.ms_since(self.liveness.heard_at()) < asked_ms_ago
+            && self.phase == Phase::Established;
         let asked = self.outstanding.take_if(|asked| is_heard && is_rekey(&asked.pending));
         let Some(asked) = asked else { return false };
         match asked.pending {
-            pending @ Pending::RekeyChild { .. } => {
+            Pending::RekeyChild(rekey) => {
+                cx.sas.child_owners.remove(&rekey.inbound);
                 let refusal = Notify::new(NotifyType::NO_ADDITIONAL_SAS, &[]);
-                self.child_not_rekeyed(cx, pending, &refusal);
+                self.child_rekey_refused(cx, &rekey, &refusal);
             }
-            Pending::RekeyIke { collision, .. } => {
-                self.ike_rekey_failed(cx, &Payloads::default(), collision);
+            Pending::RekeyIke(rekey) => {
+                self.ike_rekey_failed(cx, &Payloads::default(), rekey.collision);
             }
             _ => {}
         }
-        self.next_request = asked.message_id;
+        self.window.send_from(asked.message_id);
         self.send_request(cx, INFORMATIONAL, &Chain::new(), Pending::Liveness);
         true
     }

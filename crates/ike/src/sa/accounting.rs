@@ -8,7 +8,7 @@
 //! A session starts at login and is inherited by every IKE SA that replaces the original one. It is
 //! part of the replicated record, so the next owner continues it under the same session ID. The
 //! caller counts the traffic of the Child SAs: it is notified before a Child SA is removed, and
-//! answers each poll by calling [`Ike::carried`].
+//! answers each poll by calling [`Ike::carried`](crate::Ike::carried).
 
 use std::net::IpAddr;
 
@@ -90,7 +90,8 @@ pub struct SessionEvent {
 pub enum SessionChange {
     /// The session started.
     Began,
-    /// The session is due for a poll. Report its traffic counters with [`Ike::carried`].
+    /// The session is due for a poll. Report its traffic counters with
+    /// [`Ike::carried`](crate::Ike::carried).
     Looked {
         /// Whether an interim update is due at the RADIUS servers.
         is_interim: bool,
@@ -143,7 +144,7 @@ impl Account {
     }
 
     /// Starts the session's timers. The first interim update is due in `after_ms`.
-    fn begin(&mut self, (now, unix_s): (Nanos, u64), after_ms: u64) {
+    fn begin(&mut self, now: Nanos, unix_s: u64, after_ms: u64) {
         let left_s = self.ends_unix_s.saturating_sub(unix_s);
         self.ends_at = (self.ends_unix_s > 0).then(|| now.plus_secs(left_s));
         self.interim_at = (self.interim_s > 0).then(|| now.plus_ms(after_ms));
@@ -198,7 +199,7 @@ impl IkeSa {
     ) {
         let unix_s = settings.unix_s(now);
         let Some(account) = &mut self.account else { return };
-        account.begin((now, unix_s), u64::from(account.interim_s).saturating_mul(1_000));
+        account.begin(now, unix_s, u64::from(account.interim_s).saturating_mul(1_000));
         if let Some(end) = account.ends_at {
             let seconds = u32::try_from(end.ms_since(now) / 1_000).unwrap_or(u32::MAX);
             chain.notify(&Notify::new(NotifyType::AUTH_LIFETIME, &seconds.to_be_bytes()));
@@ -212,7 +213,7 @@ impl IkeSa {
         let unix_s = settings.unix_s(now);
         if let Some(account) = &mut self.account {
             account.before = account.recorded;
-            account.begin((now, unix_s), random % RESUMED_WITHIN_MS);
+            account.begin(now, unix_s, random % RESUMED_WITHIN_MS);
         }
     }
 
@@ -251,5 +252,28 @@ impl IkeSa {
         }
         account.schedule_poll(now);
         self.emit_session_event(settings, out, now, SessionChange::Looked { is_interim });
+    }
+
+    /// Takes the total traffic of the session, and expires the IKE SA if the session is idle.
+    pub(crate) fn note_traffic(
+        &mut self,
+        out: &mut Outbox,
+        now: Nanos,
+        traffic: Traffic,
+        is_interim: bool,
+    ) {
+        let Some(account) = &mut self.account else { return };
+        if account.seen != traffic {
+            (account.seen, account.moved_at) = (traffic, now);
+        }
+        let idle_ms = u64::from(account.idle_s).saturating_mul(1_000);
+        if idle_ms > 0 && now.ms_since(account.moved_at) >= idle_ms {
+            account.cause = Some(Cause::IdleTimeout);
+            self.expire_at = Some(now);
+        }
+        if is_interim && account.recorded != traffic {
+            account.recorded = traffic;
+            out.step.dirty.insert(self.local_spi);
+        }
     }
 }

@@ -42,7 +42,8 @@ pub(crate) struct Opened {
 ///
 /// CBC uses random IVs. GCM uses a counter, so that an IV never repeats under one key: the counter
 /// is part of the replicated record, and every encrypted message is committed before it is sent. If
-/// the record may be stale, the counter restarts at a random value (see the `behind` module).
+/// the record may be stale, the counter restarts at a random value (see the `stale_records`
+/// module).
 #[derive(Debug)]
 pub(crate) struct IvSource<'a> {
     pub(crate) counter: &'a mut u64,

@@ -1,8 +1,8 @@
 //! Half-open IKE SAs, from IKE_SA_INIT to the end of IKE_AUTH, and the state that is kept
 //! afterwards for retransmissions of either request.
 //!
-//! Only SAs in the middle of an [`eap`](crate::exchanges::eap) login are replicated. For the others nothing is
-//! authenticated yet, and the peer starts over after a failover.
+//! Only SAs in the middle of an [`eap`](crate::exchanges::eap) login are replicated. For the others
+//! nothing is authenticated yet, and the peer starts over after a failover.
 //!
 //! ```text
 //!   IKE_SA_INIT --> PendingInit --key exchange done--> HalfOpen --IKE_AUTH answered--> Answered
@@ -66,7 +66,7 @@ pub(crate) struct HalfOpen {
     pub(crate) fragmentation: bool,
     /// The hash algorithms that the peer accepts in signatures.
     pub(crate) hashes: Hashes,
-    pub(crate) fragments: Option<Reassembly>,
+    pub(crate) fragments: Option<Box<Reassembly>>,
     /// The number of messages encrypted so far, which is the IV counter.
     pub(crate) sealed: u64,
     /// The fingerprint of the IKE_AUTH request or of its first fragment, for recognising

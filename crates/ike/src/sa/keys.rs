@@ -97,7 +97,8 @@ impl ChildKeys {
         prf: PrfAlgorithm,
         d: &SecretBytes,
         cipher: AeadAlgorithm,
-        (shared, additional): (Option<&SecretBytes>, &[u8]),
+        shared: Option<&SecretBytes>,
+        additional: &[u8],
         nonces: Nonces<'_>,
     ) -> Result<Self, CryptoError> {
         let len = SaKey::keymat_len(cipher);

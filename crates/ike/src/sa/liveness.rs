@@ -1,5 +1,8 @@
-//! Fast liveness checks (RFC 7296 section 2.4) of a *holder*: a peer that holds an address or a
-//! device slot that another peer needs.
+//! Dead peer detection (DPD, RFC 7296 section 2.4): the signs of life of a peer and the timer of
+//! its next liveness check.
+//!
+//! A *probe* is a fast liveness check of a *holder*: a peer that holds an address or a device slot
+//! that another peer needs.
 //!
 //! ```text
 //!   0 ms              750 ms            1500 ms           2000 ms
@@ -12,11 +15,15 @@
 //! that it depends on.
 
 use holdfast_packet::Nanos;
+use rand_chacha::ChaCha20Rng;
+use rand_core::Rng;
 
 use crate::context::SaContext;
 use crate::sa::{IkeSa, Phase, Task};
 use crate::{IkeSpi, Outcome};
 
+/// Milliseconds that the caller gets to report ESP traffic before a liveness check is sent.
+const LOOK_MS: u64 = 250;
 /// Milliseconds in which a holder must show that it is alive.
 const ANSWER_MS: u64 = 2_000;
 /// Milliseconds between the transmissions of a probe, in addition to the normal retransmissions.
@@ -31,10 +38,93 @@ const START_MS: u64 = 400;
 /// log entry.
 pub(crate) const STARTS_MAX: usize = 32;
 
+/// The DPD state of an IKE SA.
+#[derive(Debug, Default)]
+pub(crate) struct Liveness {
+    /// The time of the next liveness check (DPD).
+    check_at: Option<Nanos>,
+    /// The time, shortly before `check_at`, at which the caller is asked to check for ESP
+    /// traffic.
+    look_at: Option<Nanos>,
+    /// The time of the peer's last sign of life.
+    heard_at: Nanos,
+    /// Whether this member answered the peer's only IKE_AUTH request and has had no sign of life
+    /// since. Not part of the record: a new owner cannot know which ESP packets the previous owner
+    /// accepted.
+    is_unconfirmed: bool,
+    /// The latest probe on behalf of another peer that needs its address. Not part of the record.
+    probe: Option<Probe>,
+}
+
+impl Liveness {
+    /// Records a sign of life, and schedules the next check in `interval_ms`.
+    pub(crate) fn heard(&mut self, now: Nanos, interval_ms: Option<u64>) {
+        (self.heard_at, self.is_unconfirmed) = (now, false);
+        self.schedule(now, interval_ms);
+    }
+
+    pub(crate) const fn heard_at(&self) -> Nanos {
+        self.heard_at
+    }
+
+    /// Schedules a liveness check in `ms` milliseconds, or cancels it if `ms` is `None`.
+    pub(crate) fn schedule(&mut self, now: Nanos, ms: Option<u64>) {
+        self.check_at = ms.map(|ms| now.plus_ms(ms));
+        self.look_at = ms.map(|ms| now.plus_ms(ms.saturating_sub(LOOK_MS)));
+    }
+
+    /// Moves the next check to a random earlier time, or all peers that a new owner inherits would
+    /// be checked at once.
+    pub(crate) fn add_jitter(&mut self, now: Nanos, random: &mut ChaCha20Rng) {
+        if let Some(at) = self.check_at {
+            let wait_ms = random.next_u64() % at.ms_since(now).max(1);
+            self.schedule(now, Some(wait_ms.saturating_add(1)));
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Nanos> {
+        self.look_at.or(self.check_at)
+    }
+
+    /// Stops the expired timers. Returns whether it is time to ask the caller about ESP traffic,
+    /// and whether it is time for a check.
+    pub(crate) fn take_due(&mut self, now: Nanos) -> [bool; 2] {
+        [&mut self.look_at, &mut self.check_at].map(|at| at.take_if(|at| *at <= now).is_some())
+    }
+
+    /// Notes that the peer has yet to show that it accepted our IKE_AUTH response.
+    pub(crate) const fn await_confirmation(&mut self) {
+        self.is_unconfirmed = true;
+    }
+
+    pub(crate) const fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed
+    }
+
+    /// Notes an ESP packet that arrived at some time after `since`. Returns whether the packet is a
+    /// sign of life, which it is not if it may be older than an unanswered probe.
+    pub(crate) fn note_packet(&mut self, now: Nanos, since: Nanos) -> bool {
+        // However old the packet is, it shows that the peer accepted our IKE_AUTH response.
+        self.is_unconfirmed = false;
+        self.open_probe(now).is_none_or(|probe| probe.started <= since)
+    }
+
+    /// Returns the unanswered probe, if it is recent enough for a request that began to wait at
+    /// `since`.
+    fn open_probe(&self, since: Nanos) -> Option<Probe> {
+        self.probe.filter(|it| self.heard_at <= it.started && since.ms_since(it.started) < VALID_MS)
+    }
+
+    /// Returns whether the peer answered a probe that started in the last `ms` milliseconds.
+    pub(crate) fn has_answered_probe(&self, now: Nanos, ms: u64) -> bool {
+        self.probe.is_some_and(|it| self.heard_at > it.started && now.ms_since(it.started) < ms)
+    }
+}
+
 /// The latest probe of a peer. It is not replicated: a new owner probes again.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Probe {
-    pub(crate) started: Nanos,
+struct Probe {
+    started: Nanos,
     repeated: Nanos,
 }
 
@@ -77,16 +167,17 @@ impl Inquiry {
     /// Returns the state of a holder, and starts or advances its probe if the state is not known
     /// yet.
     pub(crate) fn probe(&mut self, cx: &mut SaContext<'_>, holder: IkeSpi) -> Presence {
-        let Inquiry { now, since, .. } = *self;
+        let Self { now, since, .. } = *self;
         let Some(sa) = cx.sas.by_spi.get(&holder) else { return Presence::Gone };
         if sa.phase != Phase::Established || sa.is_silent(now, since) {
             return Presence::Gone;
         }
-        if sa.heard_at > since {
+        if sa.liveness.heard_at > since {
             return Presence::Present;
         }
-        let is_paused = sa.probe.is_some_and(|last| now.ms_since(last.started) < self.pause_ms);
-        let started = match sa.open_probe(since) {
+        let is_paused =
+            sa.liveness.probe.is_some_and(|last| now.ms_since(last.started) < self.pause_ms);
+        let started = match sa.liveness.open_probe(since) {
             Some(probe) if probe.started > self.last_start => return Presence::Present,
             Some(probe) if now.ms_since(probe.repeated) < REPEAT_MS => return Presence::Pending,
             Some(probe) => probe.started,
@@ -98,7 +189,7 @@ impl Inquiry {
             }
         };
         if let Some(mut sa) = cx.sas.by_spi.remove(&holder) {
-            sa.probe = Some(Probe { started, repeated: now });
+            sa.liveness.probe = Some(Probe { started, repeated: now });
             sa.send_liveness_check(cx);
             cx.sas.put_back(sa);
             // Some peers ignore an outstanding rekey request. Only their ESP traffic shows that
@@ -110,23 +201,13 @@ impl Inquiry {
 }
 
 impl IkeSa {
-    /// Returns the unanswered probe, if it is recent enough for a request that began to wait at
-    /// `since`.
-    pub(crate) fn open_probe(&self, since: Nanos) -> Option<Probe> {
-        self.probe.filter(|it| self.heard_at <= it.started && since.ms_since(it.started) < VALID_MS)
-    }
-
     /// Returns whether the peer is being deleted or has failed its probe, and so must give way to a
     /// request that began to wait at `since`.
     pub(crate) fn is_silent(&self, now: Nanos, since: Nanos) -> bool {
         let has_failed = |probe: Probe| now.ms_since(probe.started) >= ANSWER_MS;
         self.phase == Phase::Closing
-            || self.heard_at <= since && self.open_probe(since).is_some_and(has_failed)
-    }
-
-    /// Returns whether the peer answered a probe that started in the last `ms` milliseconds.
-    pub(crate) fn has_answered_probe(&self, now: Nanos, ms: u64) -> bool {
-        self.probe.is_some_and(|it| self.heard_at > it.started && now.ms_since(it.started) < ms)
+            || self.liveness.heard_at <= since
+                && self.liveness.open_probe(since).is_some_and(has_failed)
     }
 
     /// Checks the liveness of a peer without waiting for the result. Peers with a lease are left to

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use holdfast_packet::Nanos;
 
-use crate::codec::{Header, PayloadType, Payloads};
-use crate::sa::encryption::{DirectionKeys, FragmentNumber};
-use crate::{IkeCounters, Refusal};
+use crate::codec::PayloadType;
+use crate::sa::encryption::FragmentNumber;
 
 /// The maximum number of fragments per message. 64 fragments of 576 bytes hold more than any useful
 /// message.
@@ -87,60 +86,6 @@ impl Reassembly {
             return Ok(None);
         }
         Ok(slot.take().map(|whole| (whole.first, whole.chunks.into_values().flatten().collect())))
-    }
-}
-
-/// A message whose Encrypted payload has not been verified yet.
-#[derive(Clone, Copy)]
-pub(crate) struct Protected<'a> {
-    bytes: &'a [u8],
-    header: &'a Header,
-    outer: &'a Payloads<'a>,
-}
-
-impl<'a> Protected<'a> {
-    pub(crate) const fn new(bytes: &'a [u8], header: &'a Header, outer: &'a Payloads<'a>) -> Self {
-        Self { bytes, header, outer }
-    }
-}
-
-impl DirectionKeys<'_> {
-    /// Verifies and decrypts a protected message, and returns its payloads once all fragments have
-    /// arrived. `repeated` means that the request was already answered. In that case only the first
-    /// fragment counts, so that one retransmission causes one response (RFC 7383 section 2.6.1).
-    pub(crate) fn open_message(
-        self,
-        now: Nanos,
-        counters: &mut IkeCounters,
-        slot: &mut Option<Reassembly>,
-        repeated: bool,
-        message: Protected<'_>,
-    ) -> Option<(PayloadType, Vec<u8>)> {
-        let Protected { bytes, header, outer } = message;
-        let Some(encrypted) = &outer.encrypted else {
-            counters.count(Refusal::Malformed);
-            return None;
-        };
-        let Ok(opened) = self.open(bytes, encrypted) else {
-            counters.count(Refusal::NotAuthentic);
-            return None;
-        };
-        let Some(place) = opened.fragment else {
-            return Some((encrypted.first, opened.content));
-        };
-        if repeated {
-            return (place.number == 1).then_some((PayloadType::NONE, Vec::new()));
-        }
-        let fragment = Fragment {
-            message_id: header.message_id,
-            place,
-            first: encrypted.first,
-            content: opened.content,
-        };
-        Reassembly::accept(slot, now, fragment).unwrap_or_else(|_| {
-            counters.count(Refusal::Fragment);
-            None
-        })
     }
 }
 

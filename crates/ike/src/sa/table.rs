@@ -211,7 +211,7 @@ impl SaTable {
         }
         sa.outstanding = None;
         sa.tasks.clear();
-        if !sa.last_response.is_empty() && self.closed_sources.admits(sa.source()) {
+        if !sa.window.last_response().is_empty() && self.closed_sources.admits(sa.source()) {
             if let Some(evicted) = self.closed_sources.insert(spi, sa.source()) {
                 self.closed.remove(&evicted);
                 self.closed_until.retain(|(_, spi)| *spi != evicted);

@@ -20,19 +20,20 @@ use crate::addressing::mobike::addresses;
 use crate::addressing::nat::Nat;
 use crate::addressing::transport_mode::use_transport;
 use crate::codec::{
-    Chain, ExchangeType, HEADER_LEN, Header, KeyExchange, Notify, NotifyType, PayloadType,
-    Payloads, Proposal, Transform, TransformType, emit_selectors,
+    Chain, ENCODING_X509, ExchangeType, HEADER_LEN, Header, KeyExchange, Notify, NotifyType,
+    PayloadType, Payloads, Proposal, Transform, TransformType, emit_selectors,
 };
 use crate::exchanges::auth::{Authenticated, SignedOctets};
 use crate::exchanges::init::{InitExtras, draw_nonce, plain_message};
 use crate::exchanges::intermediate::{IntAuth, updated_keys};
+use crate::exchanges::message::Message;
 use crate::policy::algorithm::{ChildSuite, IkeEncryption, IkeSuite};
 use crate::policy::config::{Connection, Identity, IkeConfig, RetransmitSchedule};
-use crate::policy::credentials::{ENCODING_X509, LocalAuth, PeerProof, RemoteAuth};
+use crate::policy::credentials::{LocalAuth, PeerProof, RemoteAuth};
 use crate::policy::ike_suites::suites_of;
 use crate::sa::encryption::{DirectionKeys, IvSource};
 use crate::sa::keys::{ChildKeys, IkeKeys, Nonces, skeyseed};
-use crate::sa::reassembly::Protected;
+
 use crate::sa::{IkeSa, Path, Pending, Phase, Seed};
 use crate::{Datagram, Ike, IkeSpi, Outcome, Ready, SyncSupport};
 
@@ -218,7 +219,7 @@ struct Auth {
     fragmentation: bool,
     /// The signature hash algorithms that the gateway accepts.
     hashes: Hashes,
-    fragments: Option<crate::sa::reassembly::Reassembly>,
+    fragments: Option<Box<crate::sa::reassembly::Reassembly>>,
     sealed: u64,
     /// The number of IKE_AUTH requests before the current one.
     rounds: u32,
@@ -593,7 +594,7 @@ impl Client {
         chain.push(PayloadType::KE, ke.emit());
         let header = auth.header(ExchangeType::Intermediate);
         let content = chain.emit();
-        auth.covered.add((auth.suite.prf, &auth.keys), &header, (chain.first(), &content));
+        auth.covered.add(auth.suite.prf, &auth.keys, &header, chain.first(), &content);
         self.seal(auth, &header, &chain)
     }
 
@@ -610,7 +611,7 @@ impl Client {
         let (header, _) = Header::parse(&datagram.payload).ok()?;
         let shared =
             auth.additional.take()?.decapsulate(contents.key_exchange().ok()??.public).ok()?;
-        auth.covered.add((auth.suite.prf, &auth.keys), &header, (first, content));
+        auth.covered.add(auth.suite.prf, &auth.keys, &header, first, content);
         let nonces = Nonces { i: &auth.nonce_i, r: &auth.nonce_r };
         let spis = (auth.spi.0, auth.spi_r);
         auth.keys = updated_keys(&auth.suite, &auth.keys, nonces, spis, &shared)?;
@@ -622,8 +623,13 @@ impl Client {
     fn auth_request(&mut self, now: Nanos, auth: &mut Auth) -> Option<Vec<Vec<u8>>> {
         let id = self.config.identity.emit();
         let connection = self.ike.settings.config.connections.first()?;
-        let at = (auth.hashes, self.ike.unix_s(now));
-        let own = self.ike.settings.config.own_proof(connection, (Some(&id), None), at)?;
+        let own = self.ike.settings.config.own_proof(
+            connection,
+            Some(&id),
+            None,
+            auth.hashes,
+            self.ike.unix_s(now),
+        )?;
         let signed = SignedOctets {
             prf: auth.suite.prf,
             p: &auth.keys.pi,
@@ -761,8 +767,8 @@ impl Client {
         }
         let outer = Payloads::parse(PayloadType(first), &datagram.payload, HEADER_LEN).ok()?;
         let keys = DirectionKeys::new(&auth.suite, &auth.keys, false);
-        let message = Protected::new(&datagram.payload, &header, &outer);
-        keys.open_message(now, &mut self.ike.out.counters, &mut auth.fragments, false, message)
+        let message = Message { datagram, header: &header, payloads: &outer };
+        message.open(now, &mut self.ike.out, keys, &mut auth.fragments, false)
     }
 
     fn verify_auth(
@@ -812,7 +818,7 @@ impl Client {
         }
         let mut sa = IkeSa::establish(proof, seed);
         sa.sealed = auth.sealed;
-        sa.next_request = auth.header(ExchangeType::IkeAuth).message_id + 1;
+        sa.window.send_from(auth.header(ExchangeType::IkeAuth).message_id + 1);
         sa.sync = SyncSupport::asserted(contents).and(self.config.sync);
         if let Some((parameters, suite)) = self.child(auth, &sa, contents)
             && let Some(connection) = self.ike.settings.config.connections.first().cloned()
@@ -836,7 +842,7 @@ impl Client {
         let esn = chosen.of(TransformType::ESN).any(|transform| transform.id == 1);
         let nonces = Nonces { i: &auth.nonce_i, r: &auth.nonce_r };
         let keys =
-            ChildKeys::derive(auth.suite.prf, &auth.keys.d, cipher, (None, &[]), nonces).ok()?;
+            ChildKeys::derive(auth.suite.prf, &auth.keys.d, cipher, None, &[], nonces).ok()?;
         let outbound = u32::from_be_bytes(chosen.spi.as_slice().try_into().ok()?);
         let connection = self.ike.settings.config.connections.first()?;
         let asked = &self.config.remote_ts;

@@ -20,15 +20,8 @@ impl Client {
     ) -> Option<Vec<u8>> {
         let place = place.checked_rem(self.ike().sas.by_spi.len())?;
         let sa = self.ike().sas.by_spi.values_mut().nth(place)?;
-        let header = Header {
-            spi_i: sa.spi_i(),
-            spi_r: sa.spi_r(),
-            exchange: ExchangeType::from_wire(exchange),
-            from_initiator: sa.original_initiator,
-            response: false,
-            message_id: sa.next_request,
-        };
-        sa.next_request = sa.next_request.saturating_add(1);
+        let header = sa.request_header(ExchangeType::from_wire(exchange), sa.window.next_request());
+        sa.window.send_from(sa.window.next_request().saturating_add(1));
         let own = sa.local_spi;
         self.seal_anything(own, &header, inside, None)
     }
@@ -38,8 +31,10 @@ impl Client {
     pub fn forge_response(&mut self, request: &[u8], inside: Inside<'_>) -> Option<Vec<u8>> {
         let (header, _) = Header::parse(request).ok().filter(|(header, _)| !header.response)?;
         let own = header.own_spi();
-        if let Some(sa) = self.ike().sas.by_spi.get_mut(&own) {
-            sa.expected_request = sa.expected_request.max(header.message_id.saturating_add(1));
+        if let Some(sa) = self.ike().sas.by_spi.get_mut(&own)
+            && header.message_id >= sa.window.expected_request()
+        {
+            sa.window.store_response(header.message_id, sa.window.last_response().to_vec());
         }
         self.seal_anything(own, &header.reply(), inside, None)
     }

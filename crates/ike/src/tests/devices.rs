@@ -192,8 +192,9 @@ fn many_clients_sharing_an_identity_log_in_concurrently_with_few_probes() {
     assert_eq!(leases.iter().flatten().collect::<BTreeSet<_>>().len(), leases.len());
     assert!(leases.contains(&first));
     crowd.run_ms(1_000);
-    let requests =
-        |crowd: &Crowd| crowd.gateway.sas.by_spi.values().map(|sa| sa.next_request).sum::<u32>();
+    let requests = |crowd: &Crowd| {
+        crowd.gateway.sas.by_spi.values().map(|sa| sa.window.next_request()).sum::<u32>()
+    };
     let before = requests(&crowd);
     crowd.vanish(30);
     assert_eq!(crowd.log_in(wishing(at(200), leases[28][0])), leases[28]);
@@ -206,8 +207,9 @@ fn a_full_pool_reclaims_only_the_address_of_a_dead_peer() {
     let leases: Vec<_> = (1..=40).map(|n| crowd.log_in(other_user(n))).collect();
     assert!(crowd.log_in(other_user(41)).is_empty());
     assert_eq!(crowd.refusals(Refusal::PoolExhausted).len(), 1);
-    let requests =
-        |crowd: &Crowd| crowd.gateway.sas.by_spi.values().map(|sa| sa.next_request).sum::<u32>();
+    let requests = |crowd: &Crowd| {
+        crowd.gateway.sas.by_spi.values().map(|sa| sa.window.next_request()).sum::<u32>()
+    };
     assert_eq!(requests(&crowd), 40, "every holder was probed once");
     assert!(crowd.log_in(other_user(42)).is_empty());
     assert_eq!(requests(&crowd), 40, "and not again so soon");

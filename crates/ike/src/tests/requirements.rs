@@ -206,14 +206,12 @@ fn an_ike_sa_is_closed_before_its_message_ids_wrap() {
     for of_client in [false, true] {
         let mut pair = connected(1206);
         let near = u32::MAX - 1_001;
-        for sa in pair.gateway.sas.by_spi.values_mut() {
-            let id = if of_client { &mut sa.expected_request } else { &mut sa.next_request };
-            *id = near;
-        }
-        for sa in pair.client.ike().sas.by_spi.values_mut() {
-            let id = if of_client { &mut sa.next_request } else { &mut sa.expected_request };
-            *id = near;
-        }
+        let approach = |sa: &mut crate::sa::IkeSa, of_peer: bool| match of_peer {
+            true => sa.window.store_response(near - 1, sa.window.last_response().to_vec()),
+            false => sa.window.send_from(near),
+        };
+        pair.gateway.sas.by_spi.values_mut().for_each(|sa| approach(sa, of_client));
+        pair.client.ike().sas.by_spi.values_mut().for_each(|sa| approach(sa, !of_client));
         let (now, ours) = (pair.now, the_ike_sa(&pair));
         let theirs = pair.client.ike().sas().next().unwrap().spi;
         if of_client {

@@ -106,7 +106,7 @@ impl Sas {
             return;
         }
         // This fails if the IKE SA is being closed, which the peer learns anyway.
-        if engine.disown(now, ike, (spi, gone.is_some())).is_ok() {
+        if engine.disown(now, ike, spi, gone.is_some()).is_ok() {
             cx.out.event(MemberEvent::SpiDisowned { spi, peer: source, deleted: gone.is_some() });
         }
     }

@@ -72,9 +72,9 @@ impl IkeSa {
         // The SPI is random, so in a large pool each attempt to log in looks at other holders.
         let ranges = dynamic.ranges.starting_at(self.local_spi.0.into());
         let now = inquiry.now;
+        let is_fresh = |holder: &Self| holder.liveness.has_answered_probe(now, REPROBE_MS);
         let leased = cx.sas.leases.within(&ranges).take(HOLDERS_MAX).filter(|address| {
-            cx.sas.is_dynamic(dynamic, *address)
-                && !cx.sas.holders_of(*address).any(|it| it.has_answered_probe(now, REPROBE_MS))
+            cx.sas.is_dynamic(dynamic, *address) && !cx.sas.holders_of(*address).any(is_fresh)
         });
         let mut choice = Choice::Exhausted;
         for address in leased.collect::<Vec<_>>() {

@@ -53,7 +53,7 @@ impl Login<'_> {
             return Vec::new();
         }
         let outer = self.sa.path.remote.ip();
-        sas.sort_by_key(|sa| (sa.path.remote.ip() != outer, Reverse(sa.heard_at)));
+        sas.sort_by_key(|sa| (sa.path.remote.ip() != outer, Reverse(sa.liveness.heard_at())));
         sas.into_iter().flat_map(|sa| sa.lease.iter().copied()).collect()
     }
 
@@ -72,7 +72,7 @@ impl Login<'_> {
         let (mut own, mut others) = (Vec::new(), BTreeMap::<_, Vec<IkeSpi>>::new());
         for sa in self.sas_of_user(cx.sas) {
             if sa.is_same_device(self.sa) && (sa.lease.is_empty() || sa.lease == own_lease) {
-                own.push((sa.heard_at, sa.local_spi));
+                own.push((sa.liveness.heard_at(), sa.local_spi));
             } else if !sa.authenticated.is_name_unproven()
                 || self.sa.authenticated.is_name_unproven()
             {

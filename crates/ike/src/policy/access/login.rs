@@ -96,13 +96,9 @@ impl Responder {
             };
             changed.contains(&normal_name(user)).then_some(half_open.spi_r)
         });
+        let ending = Ending::Refused(Refusal::AuthenticationFailed, None);
         for spi in outdated.collect::<Vec<_>>() {
-            self.drop_half_open(
-                settings,
-                out,
-                spi,
-                Ending::Refused(Refusal::AuthenticationFailed, None),
-            );
+            self.drop_half_open(settings, out, spi, ending);
         }
     }
 }

@@ -60,8 +60,8 @@ impl AccessPolicy {
         &self.connections
     }
 
-    /// Returns the verdict that [`Ike::review`] would give for a record, or `None` if the record is
-    /// not an established SA.
+    /// Returns the verdict that [`Ike::review`](crate::Ike::review) would give for a record, or
+    /// `None` if the record is not an established SA.
     #[must_use]
     pub fn judge(&self, spi: IkeSpi, record: &[u8], has_new_selectors: bool) -> Option<Verdict> {
         let Self { connections, index, users, user_names, format } = self;
@@ -121,7 +121,7 @@ impl Rules<'_> {
             return Some(initiated);
         }
         let limit = present.map(|(breadth, _)| breadth);
-        let candidates = self.narrower_than(limit, (identity, Some(evidence)), *at);
+        let candidates = self.narrower_than(limit, identity, Some(evidence), *at);
         let opens = |it: &Connection| Ok::<_, Infallible>(opens(it).then_some(()));
         let suits = |it: &Connection| {
             let has_same_kind_of_address = it.pool.is_some() != sa.lease.is_empty();
@@ -202,10 +202,30 @@ impl IkeSa {
             }
         }
     }
+
+    /// Applies a verdict. See [`Ike::enforce`](crate::Ike::enforce).
+    pub(crate) fn enforce(&mut self, cx: &mut SaContext<'_>, verdict: Verdict) {
+        match verdict {
+            Verdict::Stays => {}
+            Verdict::Moves(connection) => cx.sas.change_connection(self, connection),
+            Verdict::Loses(children) => {
+                children.into_iter().for_each(|child| self.withdraw_child(cx.out, cx.sas, child));
+            }
+            Verdict::Ends => {
+                self.remove_children(cx.out, cx.sas);
+                cx.out.step.needs_no_replacement.push(self.local_spi);
+                if self.phase != Phase::Closing {
+                    self.start_closing();
+                }
+            }
+        }
+        self.start_next(cx);
+        cx.out.step.dirty.insert(self.local_spi);
+    }
 }
 
 impl SaTable {
-    pub(crate) fn change_connection(&mut self, sa: &mut IkeSa, connection: String) {
+    fn change_connection(&mut self, sa: &mut IkeSa, connection: String) {
         self.remove_from_indexes(sa);
         sa.authenticated.connection = connection;
     }

@@ -182,14 +182,15 @@ impl<'a> Rules<'a> {
         evidence: Option<&Evidence>,
         at: Option<IpAddr>,
     ) -> Vec<Candidate<'a>> {
-        self.narrower_than(None, (identity, evidence), at)
+        self.narrower_than(None, identity, evidence, at)
     }
 
     /// Returns those of the [`candidates`](Self::candidates) that are narrower than `limit`.
     pub(super) fn narrower_than(
         &self,
         limit: Option<Breadth>,
-        (identity, evidence): (&Identity, Option<&Evidence>),
+        identity: &Identity,
+        evidence: Option<&Evidence>,
         at: Option<IpAddr>,
     ) -> Vec<Candidate<'a>> {
         let is_reached = |connection: &Connection| at.is_none_or(|at| connection.is_at(at));
@@ -220,7 +221,7 @@ impl<'a> Rules<'a> {
         };
         let limit = self.named(&chosen.name).map(|(breadth, _)| breadth);
         let opens = self.opened_by(&proof.identity, evidence, None, Some(at));
-        let narrower = self.narrower_than(limit, (&proof.identity, None), Some(at));
+        let narrower = self.narrower_than(limit, &proof.identity, None, Some(at));
         narrower.into_iter().any(|(_, connection)| opens(connection))
     }
 

@@ -3,7 +3,8 @@
 use holdfast_packet::Nanos;
 
 use super::Client;
-use crate::codec::{ExchangeType, Header, Notify, NotifyType};
+use crate::codec::{ExchangeType, Header, Notify, NotifyType, Payloads};
+use crate::exchanges::message::Message;
 use crate::{Datagram, IkeSpi};
 
 /// The client's reaction to a rekey request from the gateway.
@@ -32,11 +33,11 @@ impl Client {
         let Stubborn::Refuses(kind) = stubborn else { return true };
         let own = if header.from_initiator { header.spi_r } else { header.spi_i };
         let Some(mut sa) = self.ike.sas.by_spi.remove(&IkeSpi(own)) else { return false };
-        let is_new = header.message_id == sa.expected_request;
+        let is_new = header.message_id == sa.window.expected_request();
         if is_new {
             let refusal = Notify::new(NotifyType(kind), &[]);
-            let _kept =
-                sa.respond_notify(&mut self.ike.sa_context(now), datagram, &header, &refusal);
+            let message = Message { datagram, header: &header, payloads: &Payloads::default() };
+            let _kept = sa.respond_notify(&mut self.ike.sa_context(now), message, &refusal);
         }
         self.ike.sas.put_back(sa);
         self.ike.flush(now);

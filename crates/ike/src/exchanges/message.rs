@@ -1,0 +1,67 @@
+//! Received messages, and the removal of their protection (RFC 7296 section 3.14).
+
+use holdfast_packet::Nanos;
+
+use crate::codec::{Header, PayloadType, Payloads};
+use crate::context::Outbox;
+use crate::sa::Path;
+use crate::sa::encryption::DirectionKeys;
+use crate::sa::reassembly::{Fragment, Reassembly};
+use crate::{Datagram, Refusal};
+
+/// A received message.
+#[derive(Clone, Copy)]
+pub(crate) struct Message<'a> {
+    /// The datagram that carried the message, or its last fragment.
+    pub(crate) datagram: &'a Datagram,
+    pub(crate) header: &'a Header,
+    /// The outer payloads, or the inner ones once the message has been [opened](Self::open).
+    pub(crate) payloads: &'a Payloads<'a>,
+}
+
+impl Message<'_> {
+    /// Returns the path on which the message arrived, and on which it is answered.
+    pub(crate) const fn path(self) -> Path {
+        Path::of(self.datagram)
+    }
+
+    /// Verifies and decrypts a protected message, and returns its payloads once all fragments have
+    /// arrived. `repeated` means that the request was already answered. In that case only the first
+    /// fragment counts, so that one retransmission causes one response (RFC 7383 section 2.6.1).
+    pub(crate) fn open(
+        self,
+        now: Nanos,
+        out: &mut Outbox,
+        keys: DirectionKeys<'_>,
+        slot: &mut Option<Box<Reassembly>>,
+        repeated: bool,
+    ) -> Option<(PayloadType, Vec<u8>)> {
+        let Some(encrypted) = &self.payloads.encrypted else {
+            out.counters.count(Refusal::Malformed);
+            return None;
+        };
+        let Ok(opened) = keys.open(&self.datagram.payload, encrypted) else {
+            out.counters.count(Refusal::NotAuthentic);
+            return None;
+        };
+        let Some(place) = opened.fragment else {
+            return Some((encrypted.first, opened.content));
+        };
+        if repeated {
+            return (place.number == 1).then_some((PayloadType::NONE, Vec::new()));
+        }
+        let fragment = Fragment {
+            message_id: self.header.message_id,
+            place,
+            first: encrypted.first,
+            content: opened.content,
+        };
+        let mut unboxed = slot.take().map(|slot| *slot);
+        let accepted = Reassembly::accept(&mut unboxed, now, fragment);
+        *slot = unboxed.map(Box::new);
+        accepted.unwrap_or_else(|_| {
+            out.counters.count(Refusal::Fragment);
+            None
+        })
+    }
+}
