@@ -6,9 +6,9 @@
 
 pub mod certificates;
 mod client;
-mod insider;
+mod forge;
 mod pair;
 
 pub use client::{AbortMethod, Client, ClientConfig, Stubborn};
-pub use insider::Inside;
+pub use forge::Inside;
 pub use pair::{Committed, Network, Pair};

@@ -1,9 +1,9 @@
 //! A test initiator. It implements IKE_SA_INIT and IKE_AUTH itself, and leaves later exchanges to
 //! an [`Ike`] instance.
 
-mod farewell;
-mod rounds;
-mod stubborn;
+mod abort;
+mod eap;
+mod rekey_refusal;
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -37,8 +37,8 @@ use crate::sa::keys::{ChildKeys, IkeKeys, Nonces, skeyseed};
 use crate::sa::{IkeSa, Path, Pending, Phase, Seed};
 use crate::{Datagram, Ike, IkeSpi, Outcome, Ready, SyncSupport};
 
-pub use farewell::AbortMethod;
-pub use stubborn::Stubborn;
+pub use abort::AbortMethod;
+pub use rekey_refusal::Stubborn;
 
 /// The configuration of a test [`Client`].
 #[derive(Clone, Debug)]
