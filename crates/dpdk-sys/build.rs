@@ -14,7 +14,7 @@ use std::process::{Command, exit};
 /// external threads) that Holdfast relies on.
 const OLDEST: &str = "21.11";
 
-/// Functions that Rust calls.
+/// The DPDK functions that Rust calls, for which bindings are generated.
 const FUNCTIONS: &[&str] = &[
     "holdfast_.*",
     "rte_eal_init",
@@ -37,7 +37,7 @@ const TYPES: &[&str] = &["holdfast_.*", "rte_eth_stats", "rte_ether_addr"];
 /// Types that Rust uses only through pointers, so their layout does not matter.
 const OPAQUE: &[&str] =
     &["rte_eth_(rx|tx)conf", "rte_eth_conf", "rte_eth_dev_info", "rte_mbuf.*", "rte_mempool.*"];
-/// Constants.
+/// The constants that Rust uses.
 const VALUES: &[&str] = &["RTE_PKTMBUF_HEADROOM"];
 /// Libraries that define the functions above. Drivers are not among them: EAL loads those itself.
 const LIBRARIES: &[&str] = &["rte_eal", "rte_ethdev", "rte_mbuf", "rte_mempool", "rte_timer"];

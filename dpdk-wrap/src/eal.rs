@@ -14,8 +14,8 @@ use std::time::Duration;
 /// The file that a process locks from counting the free hugepages until it has taken its own.
 const HUGEPAGES_LOCK: &str = "/run/lock/holdfast-hugepages";
 
-/// The number of attempts to take that lock, and the pause between them. The wait is bounded
-/// because the holder may have been stopped.
+/// The number of attempts to take the hugepages lock, and the pause between them. The wait is
+/// bounded because the holder may have been stopped.
 const LOCK_TRIES_MAX: u32 = 500;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
@@ -48,7 +48,7 @@ pub struct EalConfig {
     /// The name of the directory that DPDK creates under its runtime directory. The directory stays
     /// empty, so processes may share it.
     pub file_prefix: String,
-    /// Whether DPDK serves its own telemetry on a socket in that directory.
+    /// Whether DPDK serves its own telemetry on a socket in its runtime directory.
     pub telemetry: bool,
     /// The CPUs that the calling thread, and the threads that it starts, may use after startup. If
     /// this is empty, the thread keeps its current affinity.
@@ -143,15 +143,16 @@ pub struct Eal {
     has_hugepages: bool,
 }
 
-/// The right to count and take hugepages. Processes that start together would otherwise all count the same free pages,
-/// and DPDK fails when they are gone.
+/// A lock across processes for counting and allocating hugepages. Processes that start together
+/// would otherwise all count the same free pages, and DPDK fails when they are gone.
 #[derive(Debug)]
 pub struct HugepageTurn {
     _lock: Option<fs::File>,
 }
 
 impl HugepageTurn {
-    /// Waits until no other process has its turn, for a limited time.
+    /// Waits for a limited time until no other process holds the hugepages lock, and takes the
+    /// lock.
     #[must_use]
     pub fn wait() -> Self {
         Self { _lock: lock_hugepages(Path::new(HUGEPAGES_LOCK)) }
@@ -176,7 +177,8 @@ impl Eal {
         )
     }
 
-    /// Starts the environment for a caller that sized its memory during its `turn`. Without one, it uses no hugepages.
+    /// Starts the EAL for a caller that sized its memory while it held the hugepages lock (`turn`).
+    /// Without the lock, the EAL uses no hugepages.
     ///
     /// # Errors
     /// The same as [`Self::start`].
@@ -261,8 +263,8 @@ impl Drop for RegisteredThread {
     }
 }
 
-/// Returns the locked file, or `None` if the lock cannot be taken. The process then starts without
-/// waiting for others.
+/// Locks the file that serializes hugepage allocation, and returns it. Returns `None` if the lock
+/// cannot be taken; the process then starts without waiting for others.
 fn lock_hugepages(path: &Path) -> Option<fs::File> {
     let file = fs::File::open(path)
         .or_else(|_| fs::File::create_new(path))

@@ -17,7 +17,8 @@ use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The vmxnet3 driver fills two receive rings for each queue. With larger ones, it could use up the pool.
+/// The maximum receive ring size for the vmxnet3 driver, which fills two receive rings for each
+/// queue and could use up the pool with larger rings.
 const VMXNET3_RX_DESCRIPTORS_MAX: u16 = 2_048;
 
 /// `-ENOTSUP`, which a driver returns for a call that it does not implement.

@@ -46,8 +46,8 @@ impl AeadAlgorithm {
         Self::Aes192Gmac,
         Self::Aes256Gmac,
     ];
-    /// AES-GCM in all key sizes. Each [`Level`](crate::Level) has its own implementation of these
-    /// algorithms.
+    /// AES-GCM in all key sizes. Each implementation ([`Level`](crate::Level)) has its own code for
+    /// these algorithms.
     pub const GCM: &[Self] = &[Self::Aes128Gcm16, Self::Aes192Gcm16, Self::Aes256Gcm16];
 
     /// Returns all algorithms, including the encrypt-then-MAC combinations.

@@ -111,7 +111,8 @@ pub struct ComposedPacket<'a, K> {
     pub octets: &'a mut [u8],
     /// The offset of the IV in `octets`.
     pub iv_at: usize,
-    /// Bytes that are authenticated after the data but are not part of the packet.
+    /// Bytes that are authenticated after the data but are not part of the packet: the high half of
+    /// an extended sequence number.
     pub behind: Option<[u8; 4]>,
     /// Whether the packet was encrypted or, when decrypting, is authentic. Initialize it to
     /// `false`; [`AeadBurst`](crate::AeadBurst) sets it.

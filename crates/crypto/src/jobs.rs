@@ -107,8 +107,8 @@ impl AeadBurst for Portable {
     }
 }
 
-/// Encrypts each job at the level that its key was expanded for. SIMD kernels process several jobs
-/// at a time, in any order. Other jobs run one by one.
+/// Encrypts each job with the implementation that its key was expanded for. SIMD kernels process
+/// several jobs at a time, in any order. Other jobs run one by one.
 pub(crate) fn seal(jobs: &mut [SealJob<'_>]) {
     #[cfg(target_arch = "x86_64")]
     simd::run(jobs);

@@ -11,14 +11,14 @@ use crate::self_test::level_works;
 use crate::simd::{Narrow, Single, Wide, Width};
 use crate::{CryptoError, Level};
 
-/// The level that all keys are expanded for. It is fixed when the first key is created, at the
-/// latest.
+/// The cipher implementation that all keys of this process are expanded for. It is fixed when the
+/// first key is created, at the latest.
 static CHOSEN: OnceLock<Level> = OnceLock::new();
-/// The levels that fail the self-test on this machine, with their errors.
+/// The cipher implementations that fail the self-test on this machine, with their errors.
 static BROKEN: OnceLock<Vec<(Level, CryptoError)>> = OnceLock::new();
 
 impl Level {
-    /// Returns whether this CPU has the instructions that this level needs.
+    /// Returns whether this CPU has the instructions that this implementation needs.
     #[must_use]
     pub fn is_available(self) -> bool {
         match self {
@@ -46,22 +46,22 @@ impl Level {
         level_works(self)
     }
 
-    /// Returns the level that keys are expanded for: the level set by [`choose`](Self::choose), or
-    /// else the fastest level that passes the self-test.
+    /// Returns the cipher implementation that keys are expanded for: the one set by
+    /// [`choose`](Self::choose), or else the fastest that passes the self-test.
     #[must_use]
     pub fn chosen() -> Self {
         *CHOSEN.get_or_init(|| Self::fastest().0)
     }
 
-    /// Returns the fastest level that passes the self-test. Also returns the faster levels that
-    /// this CPU supports but that fail the test, with their errors.
+    /// Returns the fastest cipher implementation that passes the self-test. Also returns the faster
+    /// implementations that this CPU supports but that fail the test, with their errors.
     #[must_use]
     pub fn fastest() -> (Self, Vec<(Self, CryptoError)>) {
         first_that_works(Self::ALL.iter().copied().filter(|level| level.is_available()), Self::test)
     }
 
-    /// Returns the levels that [`fastest`](Self::fastest) reports as failing the self-test. The
-    /// result is computed once and cached.
+    /// Returns the cipher implementations that [`fastest`](Self::fastest) reports as failing the
+    /// self-test. The result is computed once and cached.
     pub fn broken() -> &'static [(Self, CryptoError)] {
         BROKEN.get_or_init(|| Self::fastest().1)
     }
@@ -134,8 +134,8 @@ pub fn self_test() -> Result<(), CryptoError> {
     level_works(Level::chosen())
 }
 
-/// Returns the first of `levels` that passes `test`, or [`Level::Portable`] if none does, together
-/// with the levels that failed and their errors.
+/// Returns the first of the cipher implementations `levels` that passes `test`, or
+/// [`Level::Portable`] if none does, together with those that failed and their errors.
 fn first_that_works(
     levels: impl Iterator<Item = Level>,
     test: impl Fn(Level) -> Result<(), CryptoError>,

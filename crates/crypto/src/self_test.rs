@@ -17,10 +17,11 @@ use crate::{AeadAlgorithm, AeadKey, CryptoError, Level};
 const NONCE: [u8; 12] = *b"holdfastTEST";
 /// Data lengths around the block size, and up to that of a typical frame. Length 0 tests GMAC.
 const DATA_LENS: &[usize] = &[0, 1, 15, 16, 17, 64, 255, 1420];
-/// One data length for each layout of the four-packet kernels, for both 256-bit and 512-bit
-/// vectors.
+/// The data lengths that the self-test uses to reach every variant of the kernels that process four
+/// packets at once, for both 256-bit and 512-bit vectors.
 pub(crate) const BURST_LENS: &[usize] = &[21, 32, 40, 52, 64, 68, 84, 100, 132, 196, 260];
-/// The burst size: four packets that run in lockstep, and one that runs alone.
+/// The self-test's burst size: four packets that are processed together, and one that is processed
+/// alone.
 const BURST: usize = 5;
 /// The lengths of ESP's AAD in bytes: the SPI and a 32-bit or 64-bit sequence number (RFC 4106,
 /// section 5).
@@ -52,7 +53,8 @@ pub(crate) fn level_works(level: Level) -> Result<(), CryptoError> {
     compositions::compositions_work(level)
 }
 
-/// The same key expanded for the reference (`parts`) and for the level under test (`whole`).
+/// The same key expanded for the reference implementation (`parts`) and for the implementation
+/// under test (`whole`).
 struct Key {
     parts: BlockCipher,
     whole: AeadKey,

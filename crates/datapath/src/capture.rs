@@ -132,8 +132,8 @@ pub struct Tap {
     filter: CaptureFilter,
     free: RingReceiver<Box<Captured>>,
     full: RingSender<Box<Captured>>,
-    /// Slots to reuse because their packets were not reported. The vector has capacity for all
-    /// slots.
+    /// Capture slots to reuse because their packets were not reported. The vector has capacity for
+    /// all slots.
     #[expect(clippy::vec_box, reason = "the rings take them boxed")]
     spares: Vec<Box<Captured>>,
     counts: Arc<Counts>,
@@ -159,7 +159,7 @@ impl fmt::Debug for CaptureReader {
 }
 
 impl CaptureReader {
-    /// Passes the oldest captured packet to `look`, and frees its slot.
+    /// Passes the oldest captured packet to the callback, and frees its capture slot.
     pub fn next<R>(&self, look: impl FnOnce(&Captured) -> R) -> Option<R> {
         let captured = self.full.pop()?;
         let seen = look(&captured);
@@ -189,7 +189,8 @@ impl Tap {
         Some(slot)
     }
 
-    /// Passes a copy to the reader if its packet's outcome matches the filter.
+    /// Passes a captured packet to the operator's reader if the packet's outcome (forwarded or
+    /// dropped) matches the capture filter.
     pub(crate) fn settle(&mut self, mut copy: Box<Captured>, reason: Option<DropReason>) {
         copy.reason = reason;
         if !self.filter.fate.is(reason) {
@@ -200,7 +201,8 @@ impl Tap {
         self.spares.extend(self.full.push(copy).err());
     }
 
-    /// Reclaims the copy of a packet whose outcome will never be reported, and counts a miss.
+    /// Frees the capture slot of a packet whose outcome will never be reported, and counts the
+    /// packet as missed by the capture.
     fn give_up(&mut self, copy: Box<Captured>) {
         Counts::add_one(&self.counts.missed, copy.side);
         self.spares.push(copy);
@@ -306,7 +308,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Processes one packet with `treat`, and passes its copy to the tap with the outcome.
+    /// Processes one packet with the callback, and passes its captured copy to the tap together
+    /// with the outcome.
     pub(crate) fn watch(
         &mut self,
         context: &Context<'_>,
@@ -338,17 +341,19 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// The outcome of a packet that was processed alone.
+/// The outcome of a captured packet, which is processed separately from its burst.
 enum Outcome {
     Passed,
     Dropped(DropReason),
     /// The packet was handed off to another worker or is held unmodified.
     Later,
-    /// The packet waits for its horizon to be committed.
+    /// The packet is held until the cluster commits a higher inbound sequence number limit
+    /// (horizon).
     Ahead,
 }
 
-/// A snapshot of the counters before a packet is processed.
+/// A snapshot of the worker's counters before a captured packet is processed. The change of the
+/// counters reveals what happened to the packet.
 struct Told {
     drops: [u64; DropReason::COUNT],
     later: u64,

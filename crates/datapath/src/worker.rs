@@ -41,7 +41,8 @@ pub const COMMANDS_PER_POLL: usize = 64;
 /// that one of these commands installs.
 const COMMANDS_BEFORE_TABLES: usize = 1_024;
 
-/// The times that one poll moves on to tables that were published while it executed commands.
+/// The maximum number of times that one poll switches to newer tables that were published while it
+/// executed commands.
 const LATE_TABLES_MAX: usize = 2;
 
 /// The ratio of IPv4 to IPv6 flow table entries. IPv6 keys are larger; the default is 2^16 IPv6
@@ -57,8 +58,9 @@ pub struct WorkerLimits {
     pub sas: usize,
     /// The size of the flow table, rounded up to a power of two.
     pub flows: usize,
-    /// Packet buffers that may wait for a horizon or for a change of owner. One peer gets at most
-    /// half of them, or half of [`HELD_PACKETS_MIN`] if that is more.
+    /// The number of packet buffers in which the worker may hold packets during a change of owner,
+    /// or until a higher sequence number limit is committed. One peer gets at most half of them, or
+    /// half of [`HELD_PACKETS_MIN`] if that is more.
     pub held: usize,
 }
 
@@ -112,7 +114,8 @@ pub struct PollResult {
     pub packets: usize,
     /// Whether the controller should check its event ring.
     pub events_pushed: bool,
-    /// Whether the controller should check its punt rings.
+    /// Whether the worker passed frames (such as IKE or ARP) to the controller, which should then
+    /// check its punt rings.
     pub punts_pushed: bool,
     /// Whether the worker must be ready for traffic, because the lease is valid or a handover is in
     /// progress.
@@ -167,15 +170,17 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) io: Io<P>,
     pub(crate) events: EventSink,
     pub(crate) sad: Sad,
-    /// Decrypted packets that wait for their SA's horizon to be committed.
+    /// Decrypted packets that are held until the cluster raises their SA's sequence number limit
+    /// (horizon).
     pub(crate) ahead: Ahead<P::Buf>,
-    /// The copies of short packets that wait in `ahead` or for a handover.
+    /// The compact storage for short packets that are held for a sequence number commit or a change
+    /// of owner.
     pub(crate) parking: Parking<P::Buf>,
     pub(crate) backlog: Backlog,
-    /// See [`WorkerLimits::held`].
+    /// The number of buffers in which packets may be held; see [`WorkerLimits::held`].
     pub(crate) holding_budget: usize,
-    /// A `Suspend` command that waits until all packets within their horizon are released. Later
-    /// commands wait behind it.
+    /// A `Suspend` command that waits until all held packets with acceptable sequence numbers are
+    /// released. Later commands wait behind it.
     postponed: Option<WorkerCommand>,
     /// Flow state for IPv4; `v6` is the same for IPv6.
     pub(crate) v4: Connections<P::Buf, PackedFlow>,

@@ -25,7 +25,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 const POLLS: u64 = 1_000_000;
-/// The number of polls between sequence range grants and horizon raises.
+/// The number of polls between two grants of outbound and inbound sequence numbers.
 const STEP: u64 = 1_000;
 /// The number of polls between packets from the peer whose TTL expires. Each such packet uses one
 /// extra sequence number in both directions.

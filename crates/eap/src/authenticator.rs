@@ -52,16 +52,20 @@ pub enum Offer {
 /// The rule that decides whether the gateway or a RADIUS server authenticates a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Routing {
-    /// Only the offers decide, and every name that a server accepts counts as authenticated.
-    /// Members running older releases can continue only conversations with this routing.
+    /// The configured methods alone decide, and every name that a RADIUS server accepts counts as
+    /// authenticated. Members running older releases can continue only conversations with this
+    /// routing.
     ByMethod,
-    /// The offers decide, but a local user who declines MSCHAPv2 is not relayed.
+    /// The configured methods decide, but a local user who declines MSCHAPv2 is not relayed to a
+    /// RADIUS server.
     LocalFirst,
-    /// The offers are for local users and for EAP-TLS. Every other peer is relayed.
+    /// Local users and EAP-TLS are handled by the gateway. Every other peer is relayed to a RADIUS
+    /// server.
     ServerFirst,
 }
 
-/// The state of an unfinished conversation, as far as it explains why a peer might leave.
+/// The state of an unfinished EAP conversation, used to explain to the operator why a peer may have
+/// given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// The peer has not answered the first request.
@@ -70,7 +74,7 @@ pub enum Progress {
     Failing(Failure),
     /// The gateway's own TLS handshake has begun.
     Tls,
-    /// Nothing has gone wrong.
+    /// The conversation is in progress, and no step has failed.
     Underway,
 }
 
@@ -125,11 +129,11 @@ pub struct Success {
     pub msk: SecretBytes,
     /// The authorization attributes from a RADIUS server; empty for local users with passwords.
     pub terms: Terms,
-    /// The way the peer authenticated.
+    /// The method by which the peer authenticated.
     pub proof: Proof,
 }
 
-/// The way a peer authenticated.
+/// The method by which a peer authenticated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Proof {
     /// The password of a local user.
@@ -152,7 +156,7 @@ pub enum Failure {
     Method,
     /// The name or the password was wrong too often, or the peer gave up.
     Password,
-    /// There were too many messages.
+    /// The conversation exceeded the maximum number of EAP requests.
     Rounds,
     /// The RADIUS server rejected the peer.
     Rejected,
@@ -201,7 +205,7 @@ pub enum CertificateFault {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authenticator {
     pub(crate) offer: Offer,
-    /// The fallback offer for a peer that wants another method.
+    /// The authentication methods to offer if the peer declines the first offer.
     pub(crate) other: Option<Offer>,
     pub(crate) routing: Routing,
     /// The reason why the RADIUS server did not accept this peer, which is now offered the local
@@ -262,7 +266,8 @@ impl Authenticator {
         Self { other, ..self }
     }
 
-    /// Sets the routing, which is [`Routing::ByMethod`] by default.
+    /// Sets the rule that decides whether the gateway or a RADIUS server authenticates the peer.
+    /// The default is [`Routing::ByMethod`].
     #[must_use]
     pub fn routed(self, routing: Routing) -> Self {
         Self { routing, ..self }

@@ -39,8 +39,8 @@ const WAIT_MAX_MS: u64 = 8_000;
 const WAIT_FOR_NAME_MAX_MS: u64 = 4_000;
 /// The time without a wrong password after which the pauses start over, in milliseconds.
 const FORGIVEN_MS: u64 = 600_000;
-/// The size of each of a site's two budgets, and the time in which one unit is refilled, in
-/// milliseconds.
+/// The burst size of each of the two token buckets that limit wrong passwords from one site (an
+/// IPv4 address or IPv6 /48), and the time in which one token is refilled, in milliseconds.
 const SITE_BURST: u64 = 128;
 const SITE_REFILL_MS: u64 = 20_000;
 /// The number of entries in each table of failures. All tables together take a few megabytes.
@@ -51,7 +51,7 @@ const KNOWN_MAX: usize = 32_768;
 
 /// A digest of a name's normal form, so that long names take no more memory.
 type Name = [u8; 20];
-/// The first address of a site or a network.
+/// The first address of an IP prefix, which identifies a source of login attempts.
 type Prefix = u128;
 
 /// The recent wrong passwords for a name, and the resulting delay.
@@ -97,12 +97,14 @@ impl Budget {
     }
 }
 
-/// The budgets of one site.
+/// The token buckets that limit wrong passwords from one site, which is an IPv4 address or an IPv6
+/// /48.
 #[derive(Clone, Copy, Debug, Default)]
 struct Site {
-    /// The budget for the first wrong password of each name.
+    /// The token bucket that is charged for the first wrong password of each user name.
     names: Budget,
-    /// The budget for the wrong passwords of a name beyond the first `FREE`.
+    /// The token bucket that is charged for the wrong passwords of a user name beyond the first
+    /// `FREE`.
     repeats: Budget,
 }
 
@@ -143,7 +145,8 @@ impl<K: Copy + Ord, V: Copy> Table<K, V> {
 pub struct Guesses {
     sites: Table<Prefix, Site>,
     names: Table<Name, Line>,
-    /// Names that have failed at a site.
+    /// The user names that have had wrong passwords, for each site (IPv4 address or IPv6 /48) that
+    /// sent them.
     failing: Table<(Name, Prefix), Line>,
     /// Users who have logged in from a network. Only correct passwords add entries.
     known: Table<(Name, Prefix), Line>,
@@ -187,8 +190,9 @@ impl Guesses {
         Some(wait_ms)
     }
 
-    /// Charges a site for a name that has had `total` wrong passwords there. Returns `None` if the
-    /// budget is spent.
+    /// Charges a login attempt to the token buckets of its site (IPv4 address or IPv6 /48), given
+    /// that the name has had `total` wrong passwords from there. Returns `None` if the bucket is
+    /// empty.
     fn charge_site(
         &mut self,
         now: Nanos,
@@ -248,7 +252,8 @@ impl Guesses {
     }
 }
 
-/// Returns the site and the network of an address.
+/// Returns the two prefixes by which an address is rate-limited: its site (IPv6 /48) and its
+/// network (IPv6 /64). For IPv4, both are the address itself.
 const fn prefixes(address: IpAddr) -> (Prefix, Prefix) {
     match address {
         IpAddr::V4(address) => (address.to_bits() as u128, address.to_bits() as u128),

@@ -11,7 +11,7 @@ use crate::codec::{Reader, put};
 use crate::radius::{Conversation, Terms};
 use crate::relay::Relay;
 
-/// The first format.
+/// The version number of the original format of saved conversations and login results.
 const VERSION: u8 = 1;
 /// The format for a conversation that is routed by name, and for a login result with all RADIUS
 /// authorization attributes.
@@ -42,11 +42,13 @@ const CAPACITY: usize = 2_048;
 /// The newest format of a saved [`Success`] that every member can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SuccessFormat {
-    /// The name, the MSK, the addresses, the session timeout and the Class attributes.
+    /// The original format: the name, the MSK, the addresses, the session timeout and the Class
+    /// attributes.
     Basic,
-    /// Adds the authentication method and the other RADIUS authorization attributes.
+    /// The second format, which adds the authentication method and the other RADIUS authorization
+    /// attributes.
     Accounts,
-    /// Adds [`Terms::is_name_unproven`] and [`Terms::certificate_path`].
+    /// The third format, which adds [`Terms::is_name_unproven`] and [`Terms::certificate_path`].
     Evidence,
 }
 
@@ -111,8 +113,8 @@ impl Authenticator {
 }
 
 impl Success {
-    /// Serializes the login result for the next owner, without the fields that `known` does not
-    /// have.
+    /// Serializes the login result for the next owner (active node). Omits the fields that the
+    /// format `known`, which all members can read, does not have.
     #[must_use]
     pub fn save(&self, known: SuccessFormat) -> SecretBytes {
         let mut out = Vec::with_capacity(2 * CAPACITY + self.terms.certificate_path.len());

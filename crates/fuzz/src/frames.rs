@@ -22,11 +22,11 @@ const SECRET: [u8; 20] = [7; 20];
 
 /// The way the fuzzer's bytes are turned into a frame.
 enum Kind {
-    /// A whole frame.
+    /// The bytes are used as a whole frame.
     Whole(Side),
-    /// An IPv4 packet from the peer or a target.
+    /// The bytes are used as an IPv4 packet from the peer or a target.
     Packet(Side),
-    /// The plaintext of a correctly encrypted ESP packet, including its trailer.
+    /// The bytes are the plaintext of a correctly encrypted ESP packet, including its trailer.
     Text,
 }
 

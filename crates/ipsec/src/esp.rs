@@ -21,8 +21,8 @@ pub const ESP_HEADER_LEN: usize = 16;
 pub const ICV_LEN: usize = TAG_LEN;
 /// The length of the Pad Length and Next Header fields, in bytes.
 pub(crate) const TRAILER_LEN: usize = 2;
-/// The trailer must end on a 4-byte boundary (RFC 4303 section 2.4). AES-GCM needs no further
-/// alignment.
+/// The alignment of the end of the ESP trailer, in bytes (RFC 4303 section 2.4). AES-GCM needs no
+/// further alignment.
 pub(crate) const ALIGNMENT: usize = 4;
 /// The maximum number of bytes that ESP with an AEAD adds to a packet: header, padding, trailer and
 /// ICV.

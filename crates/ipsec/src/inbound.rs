@@ -46,7 +46,8 @@ pub struct InboundSa {
     width: Width,
     mode: Mode,
     care: ProcessingPath,
-    /// Whether `pair_v6` is valid.
+    /// The IP versions for which the SA has fast-path selectors, which says whether `pair_v6` is
+    /// valid.
     v6: PairV6,
     packets: u64,
     bytes: u64,
@@ -192,8 +193,8 @@ impl InboundSa {
         (self.remote, self.encapsulation) = (remote, encapsulation);
     }
 
-    /// Resets the SA to a new floor, replay window and horizon. Clears the counters and keeps the
-    /// key.
+    /// Resets the SA to a new replay window and new bounds (`floor` and `horizon`) for acceptable
+    /// sequence numbers. Clears the counters and keeps the key.
     pub fn restart(&mut self, floor: u64, edge: &ReplayEdge, horizon: u64) {
         (self.floor, self.begun_at) = (floor, floor.max(edge.right_edge));
         self.horizon = horizon.max(floor).max(edge.right_edge);
@@ -325,18 +326,20 @@ impl InboundSa {
         Ok((opening, authentic))
     }
 
-    /// Raises the horizon to a newly committed value. The horizon never decreases.
+    /// Raises the highest acceptable sequence number (the horizon) to a value that the cluster has
+    /// committed. The horizon never decreases.
     pub fn extend_horizon(&mut self, horizon: u64) {
         self.horizon = self.horizon.max(horizon);
     }
 
-    /// Records the sequence number of an authentic packet above the horizon, for
-    /// [`highest_authenticated`](Self::highest_authenticated).
+    /// Records the sequence number of an authentic packet that is above the committed limit
+    /// (horizon), for [`highest_authenticated`](Self::highest_authenticated).
     pub fn record_above_horizon(&mut self, sequence: u64) {
         self.above_horizon = self.above_horizon.max(sequence);
     }
 
-    /// Returns the highest accepted sequence number, or the floor if none has been accepted.
+    /// Returns the highest accepted sequence number. If no packet has been accepted, returns the
+    /// highest number that a previous owner may have accepted.
     #[must_use]
     pub const fn right_edge(&self) -> u64 {
         self.window.right_edge()
@@ -474,8 +477,9 @@ impl InboundSa {
         }
     }
 
-    /// Returns whether a sequence number at or below the floor can be dropped as too old without
-    /// decryption: the right edge has passed the floor, and the number is outside the window.
+    /// Returns whether a sequence number that a previous owner may have accepted (at or below the
+    /// floor) can be dropped as too old without decryption: the replay window's right edge has
+    /// passed the floor, and the number is outside the window.
     #[inline]
     fn is_too_old_below_floor(&self, sequence: u64) -> bool {
         let edge = self.window.right_edge();

@@ -125,7 +125,8 @@ impl OutboundSa {
         self.reserve = packets;
     }
 
-    /// Returns the value set with [`Self::set_reserve`].
+    /// Returns how many sequence numbers at the end of the granted range are a reserve; see
+    /// [`Self::set_reserve`].
     #[must_use]
     pub const fn reserve(&self) -> u32 {
         self.reserve
@@ -229,8 +230,8 @@ impl OutboundSa {
         Some(Sealing(Aad::new(self.spi, sequence, self.width)))
     }
 
-    /// Works like [`enclose`](Self::enclose) for a payload of protocol `next_header`, as needed in
-    /// transport mode.
+    /// Writes the ESP header and trailer around a payload of protocol `next_header`, without
+    /// encrypting it. This is the transport mode counterpart of [`enclose`](Self::enclose).
     #[inline]
     pub fn encapsulate_payload(
         &self,

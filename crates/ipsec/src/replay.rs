@@ -30,8 +30,9 @@ pub enum Replay {
 pub struct ReplayWindow {
     right_edge: u64,
     packets: u64,
-    /// Storing the blocks inside the SA instead, or aligning to pairs of cache lines, was measured
-    /// and is no faster.
+    /// The bitmap of accepted sequence numbers, as a ring of 64-bit blocks. Storing the blocks
+    /// inside the SA instead, or aligning them to pairs of cache lines, was measured and is no
+    /// faster.
     blocks: Box<[u64]>,
 }
 

@@ -371,7 +371,8 @@ struct Ranges {
 }
 
 impl Ranges {
-    /// Returns `None` for an empty selector, OPAQUE ports or IPv6.
+    /// Converts a traffic selector to its fast-path form. Returns `None` for an empty selector,
+    /// OPAQUE ports or IPv6.
     fn of(selector: &TrafficSelector) -> Option<Self> {
         let AddressRange::V4(first, last) = selector.addresses else { return None };
         let (first, last) = (first.to_bits(), last.to_bits());
@@ -419,8 +420,8 @@ impl PairOfSelectors {
             && destination.wrapping_sub(self.local.first) <= self.local.span
     }
 
-    /// Returns `None` unless each side has exactly one IPv4 selector, which is neither empty nor
-    /// OPAQUE.
+    /// Converts an SA's selectors to their IPv4 fast-path form. Returns `None` unless each side has
+    /// exactly one IPv4 selector, which is neither empty nor OPAQUE.
     pub(crate) fn of(selectors: &Selectors) -> Option<Self> {
         let (local, remote) = (only(&selectors.local, false)?, only(&selectors.remote, false)?);
         Some(Self { local: Ranges::of(local)?, remote: Ranges::of(remote)? })
@@ -474,7 +475,8 @@ const fn words_of(address: Ipv6Addr) -> Words {
 }
 
 impl PrefixWords {
-    /// Returns `None` unless the selector is an IPv6 prefix with any protocol and port.
+    /// Converts a traffic selector to a prefix and mask. Returns `None` unless the selector is an
+    /// IPv6 prefix with any protocol and port.
     fn of(selector: &TrafficSelector) -> Option<Self> {
         let AddressRange::V6(first, last) = selector.addresses else { return None };
         let is_any = selector.protocol == 0 && selector.ports == TrafficSelector::ANY_PORT;
@@ -492,8 +494,8 @@ impl PrefixWords {
 }
 
 impl PairOfPrefixes {
-    /// Returns `None` unless each side has exactly one IPv6 selector, which is a prefix with any
-    /// protocol and port.
+    /// Converts an SA's selectors to their IPv6 fast-path form. Returns `None` unless each side has
+    /// exactly one IPv6 selector, which is a prefix with any protocol and port.
     pub(crate) fn of(selectors: &Selectors) -> Option<Self> {
         let (local, remote) = (only(&selectors.local, true)?, only(&selectors.remote, true)?);
         Some(Self { local: PrefixWords::of(local)?, remote: PrefixWords::of(remote)? })

@@ -38,7 +38,8 @@ pub(crate) fn parameters(algorithm: AeadAlgorithm, esn: bool) -> ChildSaParamete
     }
 }
 
-/// The client's outbound SA and the gateway's inbound SA, with an unlimited grant and horizon.
+/// Both ends of a test tunnel: the client's outbound SA and the gateway's inbound SA, with no
+/// limits on sequence numbers.
 #[derive(Debug)]
 pub(crate) struct Tunnel {
     pub(crate) parameters: ChildSaParameters,

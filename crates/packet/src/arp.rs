@@ -16,7 +16,8 @@ use std::net::Ipv4Addr;
 /// The length of an ARP packet for IPv4 over Ethernet, in bytes.
 pub const PACKET_LEN: usize = 28;
 
-/// Hardware type 1, protocol type 0x0800, address lengths 6 and 4.
+/// The constant start of an ARP packet: hardware type 1, protocol type 0x0800, address lengths 6
+/// and 4.
 const FIXED: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
 /// Returns the sender address of health probes from a member that has no address of its own.

@@ -1,5 +1,5 @@
 //! Fast-path parsing of IPv6 headers that are directly followed by TCP or UDP. This is the IPv6
-//! counterpart of the `usual` module.
+//! counterpart of the `fast_path` module.
 
 use crate::fast_path::{PackedMac, packet_for};
 use crate::field::u16_at;

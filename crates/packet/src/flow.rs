@@ -193,13 +193,13 @@ impl PackedFlow {
         (self.rest >> 32) as u8
     }
 
-    /// See [`FlowKey::words`].
+    /// Returns the key as two words: one for the addresses, and one for the ports and protocol.
     #[inline]
     pub const fn words(&self) -> [u64; 2] {
         [self.addresses, self.rest]
     }
 
-    /// See [`FlowKey::quick_hash`].
+    /// Returns a fast hash for per-worker tables; see [`FlowKey::quick_hash`].
     #[inline]
     pub const fn quick_hash(&self, seed: u64) -> u64 {
         let Self { addresses, rest } = *self;

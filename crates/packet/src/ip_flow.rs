@@ -43,7 +43,8 @@ pub trait IpFlow: Copy + Eq + Debug {
     fn view(packet: &[u8]) -> Result<Self::View<'_>, WireError>;
     /// Returns the flow key of a packet, or `None` if the packet is too short to contain its ports.
     fn of(packet: &Self::View<'_>) -> Option<Self>;
-    /// See [`FlowKey::of_answers`].
+    /// For an ICMP error, returns the flow key of the replies to the packet that it quotes; see
+    /// [`FlowKey::of_answers`].
     fn of_answers(packet: &Self::View<'_>) -> Option<Self>;
     /// Returns the length of the header and payload, in bytes.
     fn total_len(packet: &Self::View<'_>) -> usize;

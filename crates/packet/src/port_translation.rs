@@ -39,7 +39,8 @@ struct Carried {
 }
 
 impl Carried {
-    /// Returns `None` for invalid packets and for non-initial fragments, which have no ports.
+    /// Locates the payload of an IP packet. Returns `None` for invalid packets and for non-initial
+    /// fragments, which have no ports.
     fn in_packet(packet: &[u8]) -> Option<Self> {
         if packet.first()? >> 4 == 6 {
             let ip = ipv6::View::parse(packet).ok()?;

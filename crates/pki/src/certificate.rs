@@ -32,7 +32,7 @@ pub(crate) struct Certificate {
     /// Whether the certificate says where to fetch its issuer's certificate, as certificates issued
     /// by intermediate CAs do.
     pub(crate) points_to_issuer: bool,
-    /// SubjectPublicKeyInfo.
+    /// The DER-encoded public key (SubjectPublicKeyInfo).
     pub(crate) key: Vec<u8>,
     pub(crate) key_hash: KeyHash,
     /// The serial number, in the form of [`serial_of`].
@@ -142,10 +142,10 @@ pub(crate) fn point_names(point: &DistributionPointName<'_>) -> Vec<Vec<u8>> {
     }
 }
 
-/// id-ad-caIssuers, 1.3.6.1.5.5.7.48.2.
+/// The OID id-ad-caIssuers (1.3.6.1.5.5.7.48.2), which marks the URL of the issuer's certificate.
 const CA_ISSUERS: [u8; 8] = [0x2b, 6, 1, 5, 5, 7, 0x30, 2];
 
-/// szOID_NT_PRINCIPAL_NAME, 1.3.6.1.4.1.311.20.2.3.
+/// The OID szOID_NT_PRINCIPAL_NAME (1.3.6.1.4.1.311.20.2.3), which marks a Windows login name.
 const PRINCIPAL: [u8; 10] = [0x2b, 6, 1, 4, 1, 0x82, 0x37, 20, 2, 3];
 
 /// Returns the Microsoft user principal name in an otherName, which is an explicitly tagged

@@ -39,7 +39,7 @@ pub enum ChainProblem {
     Broken {
         /// The name of the missing CA.
         issuer: String,
-        /// The subject of that certificate.
+        /// The subject of the certificate that is not part of the chain.
         unrelated: String,
     },
 }

@@ -50,8 +50,8 @@ impl Wanted {
         })
     }
 
-    /// Returns whether an item that was not asked for is kept too, because dropping it would admit
-    /// revoked peers.
+    /// Returns whether an item of another kind is kept too. CRLs among certificates are kept,
+    /// because dropping them would admit revoked peers.
     fn keeps(self, label: &str) -> bool {
         self == Self::Certificates && Self::Crls.takes(label)
     }
@@ -148,7 +148,7 @@ struct Found<'a> {
     wanted: Wanted,
     passphrase: Option<&'a str>,
     items: Vec<(String, Zeroizing<Vec<u8>>)>,
-    /// The CRLs among wanted certificates.
+    /// The CRLs found in a file from which certificates are being read.
     crls: Vec<Zeroizing<Vec<u8>>>,
     /// Whether only the plain PEM certificates are used. The rest of the file is then searched for
     /// CRLs, and its errors are ignored.

@@ -14,8 +14,9 @@ const STEPS_MAX: usize = 64;
 /// The number of certificates with the same subject in one path: a re-keyed CA has one for its old
 /// key and one for its new.
 const SAME_SUBJECT_MAX: usize = 2;
-/// The penalty for an issuer that is not currently valid. It exceeds the mismatch penalties of the
-/// longest path, because a path with such an issuer is useful only for reporting the right error.
+/// The penalty, in the ranking of candidate certificate paths, for an issuer that is not currently
+/// valid. It exceeds the mismatch penalties of the longest path, because a path with such an issuer
+/// is useful only for reporting the right error.
 const NOT_VALID: usize = 16;
 
 /// Returns the sequences of intermediate certificates that lead by name from `leaf` to one of
@@ -49,8 +50,9 @@ pub(crate) fn candidates<'a>(
     complete.into_iter().take(PATHS_MAX).map(|(_, path)| path).collect()
 }
 
-/// Returns `None` if `issuer` has the wrong name. Otherwise returns a penalty: 1 if its key
-/// identifier is not the expected one, plus [`NOT_VALID`] if it has expired or is not valid yet.
+/// Rates `issuer` as the next certificate of a path. Returns `None` if it has the wrong name.
+/// Otherwise returns a penalty: 1 if its key identifier is not the expected one, plus [`NOT_VALID`]
+/// if it has expired or is not valid yet.
 fn link(unix_s: u64, certificate: &Certificate, issuer: &Certificate) -> Option<usize> {
     let identifiers = certificate.issuer_key_id.as_ref().zip(issuer.key_id.as_ref());
     let differs = identifiers.is_some_and(|(expected, actual)| expected != actual);

@@ -34,12 +34,12 @@ pub(crate) fn serial_of(integer: &[u8]) -> Vec<u8> {
     if digits.len() > SERIAL_LEN_MAX { sha256(&digits).to_vec() } else { digits }
 }
 
-/// The way a certificate or a CRL refers to its issuer. It is compared only where the issuer's key
-/// is not configured.
+/// The name and key identifier by which a certificate or a CRL refers to its issuer. They are
+/// compared only where the issuer's key is not configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IssuerHint {
     name: [u8; 8],
-    /// All zeros if there is no key identifier.
+    /// The hash of the issuer's key identifier, or all zeros if there is no key identifier.
     key_id: [u8; 8],
 }
 
@@ -52,8 +52,8 @@ impl IssuerHint {
         }
     }
 
-    /// Returns whether both refer to the same CA: by key identifier if both have one, and otherwise
-    /// by name.
+    /// Returns whether two issuer references mean the same CA: by key identifier if both have one,
+    /// and otherwise by name.
     pub(crate) fn agrees_with(&self, other: &Self) -> bool {
         match self.key_id == [0; 8] || other.key_id == [0; 8] {
             true => self.has_name_of(other),
@@ -61,7 +61,8 @@ impl IssuerHint {
         }
     }
 
-    /// Returns whether both have a key identifier, and the same one.
+    /// Returns whether two issuer references both have a key identifier, and the identifiers are
+    /// equal.
     pub(crate) fn has_key_id_of(&self, other: &Self) -> bool {
         self.key_id != [0; 8] && self.key_id == other.key_id
     }
@@ -71,7 +72,7 @@ impl IssuerHint {
     }
 }
 
-/// One certificate of a path, as a CRL would list it.
+/// One certificate of a verified path, identified by its issuer and serial number as in a CRL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) issuer: KeyHash,
@@ -80,7 +81,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Describes `certificate`, whose `issuer` may be unknown.
+    /// Records the issuer and serial number of `certificate`. The `issuer` certificate may be
+    /// unknown.
     pub(crate) fn new(certificate: &Certificate, issuer: Option<&Certificate>) -> Self {
         let key_id = issuer.and_then(|issuer| issuer.key_id.as_deref());
         let key_id = key_id.or(certificate.issuer_key_id.as_deref());

@@ -71,7 +71,7 @@ impl CaEntry {
 /// the CA's name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CrlProblem {
-    /// No configured CA has signed a CRL with this issuer.
+    /// A CRL with this issuer name is not signed by any configured CA.
     Unbound(String),
     /// The CA needs a CRL and has none, so its peers are refused.
     Missing(String),
@@ -143,13 +143,13 @@ pub(crate) struct Ca {
 pub struct CaStore {
     pub(crate) entries: Vec<CaEntry>,
     pub(crate) cas: Vec<Ca>,
-    /// The current CRLs of each configured key. Every configured key has an item.
+    /// The current CRLs of each configured CA key. Every configured key has an entry.
     bound: BTreeMap<KeyHash, Vec<Arc<Crl>>>,
     /// For each configured key, the other keys that have the same subject in the same entry.
     other_keys: BTreeMap<KeyHash, BTreeSet<KeyHash>>,
     unbound: Vec<Arc<Crl>>,
-    /// The unbound CRLs that no other with the same key identifier supersedes. A name may be that
-    /// of several CAs.
+    /// The current CRLs that no configured CA has signed. A CRL is superseded only by a CRL with
+    /// the same key identifier, because several CAs may have the same name.
     current_unbound: Vec<Arc<Crl>>,
     /// The current CRLs of the intermediate CAs that peers have sent. This is only a cache, and
     /// does not affect any result.
@@ -196,8 +196,8 @@ impl CaStore {
         store
     }
 
-    /// Marks the CAs that are listed, and then, level by level, those whose issuer has only revoked
-    /// certificates.
+    /// Marks as revoked the CAs that a CRL lists, and then, level by level, the CAs whose issuer
+    /// has only revoked certificates.
     fn mark_revoked(&mut self) {
         for _ in 0..LINKS_MAX {
             let good = self.cas.iter().filter(|ca| !ca.is_revoked);
@@ -224,7 +224,8 @@ impl CaStore {
     }
 
     /// Returns whether a CRL lists this certificate. The result depends on the configuration alone,
-    /// so that all members agree: an unbound CRL counts for an unconfigured issuer that it names.
+    /// so that all members agree: a CRL that no configured CA has signed applies to the
+    /// unconfigured issuer that it names.
     pub(crate) fn lists(&self, link: &Link) -> bool {
         let lists = |crl: &Arc<Crl>| crl.lists(&link.serial);
         match self.bound.get(&link.issuer) {
@@ -333,7 +334,8 @@ fn other_keys(entries: &[CaEntry]) -> BTreeMap<KeyHash, BTreeSet<KeyHash>> {
     all
 }
 
-/// Returns how a CRL would list the configured CA `certificate`, or `None` if it is self-signed.
+/// Returns the issuer and serial number by which a CRL would list the configured CA `certificate`,
+/// or `None` if it is self-signed.
 fn link_of(certificate: &Certificate, all: &[&Certificate]) -> Option<Link> {
     let issuer = all.iter().copied().find(|issuer| certificate.is_issued_by(issuer));
     let is_root = issuer.is_some_and(|issuer| issuer.key_hash == certificate.key_hash);

@@ -31,7 +31,7 @@ const AUTHORITIES_MAX: usize = 64;
 /// The CAs that a connection trusts, and the CRLs of the whole configuration.
 pub struct Trust {
     store: Arc<CaStore>,
-    /// The indices of the trusted entries of the store.
+    /// The indices of the `[[ca]]` entries in the store that this connection trusts.
     entries: Vec<usize>,
     /// The keys of the trusted CAs that are not revoked.
     keys: BTreeSet<KeyHash>,

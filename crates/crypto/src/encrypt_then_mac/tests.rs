@@ -5,7 +5,7 @@ use super::*;
 use crate::tests::oracle::is_emulated;
 use crate::{AeadBurst, BlockMode, Engine};
 
-/// The number of bytes before the IV.
+/// The length of the header that precedes the IV in a test packet, in bytes.
 const BEFORE: usize = 8;
 
 fn available() -> impl Iterator<Item = Level> {
@@ -213,7 +213,7 @@ fn encrypt_then_mac_matches_portable_code_in_mixed_bursts() {
     }
 }
 
-/// RFC 3686 section 6, test vector 3: 36 bytes.
+/// The vector is number 3 of RFC 3686 section 6, with 36 bytes.
 #[test]
 fn aes_ctr_matches_rfc_3686_vector() {
     let key = hex::decode("7691BE035E5020A8AC6E618529F9A0DC").expect("hex");

@@ -8,8 +8,8 @@ use crate::{AeadAlgorithm, AeadKey, CryptoError, Level, TAG_LEN};
 /// the AVX-512 kernel, and long packets that it leaves to the AVX2 kernel. The last length exceeds
 /// eight ChaCha20 blocks.
 const LENS: &[usize] = &[0, 1, 16, 63, 64, 65, 100, 127, 128, 129, 150, 448, 449, 700];
-/// Enough packets to fill every lane, each with several whole 64-byte rows, which take a separate
-/// code path.
+/// The data lengths of enough long packets to fill every SIMD lane. Each has several whole 64-byte
+/// blocks, which take a separate code path.
 const LONG_LENS: &[usize] =
     &[200, 255, 256, 257, 272, 300, 319, 320, 321, 333, 350, 383, 384, 385, 400, 448];
 const AAD: &[u8] = b"eight by";

@@ -8,7 +8,7 @@ use crate::{CryptoError, Level};
 /// The burst size, which is greater than any kernel's lane count and not a multiple of it.
 const BURST: usize = 19;
 
-/// The number of bytes before the IV.
+/// The length of the header that precedes the IV in a test packet, in bytes.
 const BEFORE: usize = 8;
 
 /// Encrypts a burst with various lengths and two keys, forges one packet, decrypts the burst, and

@@ -18,29 +18,30 @@ use crate::algorithm::DATA_LEN_MAX;
 
 /// The prefetch distance for keys, in jobs. A few short packets take about as long as a cache miss.
 const PREFETCH_JOBS: usize = 4;
-/// The number of packets that run in lockstep.
+/// The number of short packets that one AES-GCM kernel call processes together ("in lockstep").
 pub(super) const LOCKSTEP: usize = 4;
-/// The maximum number of lockstep layouts per vector width. A layout is a range of data lengths
-/// with its own kernel.
+/// The maximum number of four-packet kernels per vector width. Each kernel handles one range of
+/// data lengths, called a layout.
 const LAYOUTS: usize = 8;
-/// The number of combinations of key size and layout.
+/// The number of combinations of AES key size and data length range (layout), each of which has its
+/// own four-packet kernel.
 const CLASSES: usize = Size::COUNT * LAYOUTS;
 
 /// Kernels that work on four short packets at a time.
 pub(super) trait Lockstep: Width {
-    /// Returns the layout for this data length, which is less than [`LAYOUTS`], or `None` if such
-    /// packets cannot run in lockstep.
+    /// Returns the index of the four-packet kernel for this data length, which is less than
+    /// [`LAYOUTS`], or `None` if such packets must be processed one by one.
     fn layout(data_len: usize) -> Option<u8>;
 
-    /// Processes leading jobs in groups of four while they match `alike`. Returns the number of
-    /// jobs processed.
+    /// Processes leading jobs in groups of four while they have the key, lengths and SPI in
+    /// `alike`. Returns the number of jobs processed.
     ///
     /// # Safety
     /// The instructions must be [available](Width::is_available).
     unsafe fn run_alike<J: Job>(alike: &SameSaRun<'_, J::Key>, layout: u8, jobs: &mut [J])
     -> usize;
 
-    /// Processes four jobs that have the same layout.
+    /// Processes four jobs whose data lengths are in the same range (`layout`).
     ///
     /// # Safety
     /// The instructions must be [available](Width::is_available).
@@ -120,7 +121,8 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
     }
 }
 
-/// Returns whether there are at least four jobs, and the second to fourth have the class `first`.
+/// Returns whether there are at least four jobs, and the second to fourth have the key size and
+/// length range `first`, so that all four can be processed together.
 #[inline(always)]
 fn are_four<W: Lockstep, J: Job>(first: Class, jobs: &[J]) -> bool {
     let [a, b, c, d, ..] = jobs else { return false };
@@ -170,15 +172,17 @@ fn size<W: Lockstep, J: Job>(job: &J) -> Option<Size> {
     }
 }
 
-/// A key size and layout. Packets of the same class can run in lockstep.
+/// An AES key size and a range of data lengths (layout). Four packets of the same class can be
+/// processed together.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Class {
     size: Size,
     layout: u8,
 }
 
-/// Returns the class of a job, or `None` if its data length has no layout, its AAD exceeds one
-/// block, or its key was not expanded for width `W`.
+/// Returns the key size and length range by which a job is grouped with three others. Returns
+/// `None` if no four-packet kernel handles its data length, its AAD exceeds one block, or its key
+/// was not expanded for width `W`.
 #[inline(always)]
 fn class<W: Lockstep, J: Job>(job: &J) -> Option<Class> {
     let size = size::<W, J>(job)?;
@@ -210,7 +214,8 @@ unsafe fn alike<'k, W: Lockstep, J: Keyed<'k>>(
     }
 }
 
-/// Queues of short packets that wait until there are four of their class.
+/// Queues of short packets that wait until there are four with the same key size and length range,
+/// which are then processed together.
 struct Waiting<'a, J> {
     classes: [[Option<&'a mut J>; LOCKSTEP]; CLASSES],
     counts: [u8; CLASSES],

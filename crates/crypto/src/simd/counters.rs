@@ -1,8 +1,8 @@
 //! A lookup table for the last byte of GCM's counter blocks.
 
-/// The number of consecutive counters that differ only in their last byte.
+/// The number of consecutive GCM counters that differ only in their last byte.
 pub(super) const SPAN: usize = 256;
-/// The maximum number of blocks that can be read from the table at once.
+/// The maximum number of blocks that can be read from the table of counter bytes at once.
 const AT_ONCE: usize = 8;
 
 /// Blocks that are zero except for the last byte, which counts up from 1, modulo 256. Extra entries

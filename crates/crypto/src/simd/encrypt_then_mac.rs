@@ -58,7 +58,8 @@ pub(super) use unrolled;
 
 /// The maximum number of packets in a batch.
 const PART: usize = 64;
-/// The number of packets by which a batch grows, so that equal-length packets fill all lanes.
+/// The number of packets by which a batch grows, chosen so that equal-length packets fill all SIMD
+/// lanes.
 const STEP: usize = 16;
 /// The size in bytes of packets and keys beyond which a batch stops growing, so that it fits the L1
 /// cache.
@@ -248,7 +249,7 @@ struct Packets<'p, 'a, K> {
 }
 
 impl<'a, K: Vectors> Packets<'_, 'a, K> {
-    /// Returns the job index at position `place` of the order.
+    /// Returns the index in `jobs` of the packet at position `place` when sorted longest first.
     #[inline(always)]
     fn at(&self, place: usize) -> Option<usize> {
         self.order.get(..self.count)?.get(place).map(|job| usize::from(*job))
@@ -356,8 +357,8 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
         }
     }
 
-    /// Computes the HMACs with the kernels whose lanes take the next packet as soon as they finish
-    /// one.
+    /// Computes the HMACs with the kernels whose SIMD lanes each take the next packet as soon as
+    /// they finish one.
     fn hash_in_turns<const SEALS: bool>(&mut self) {
         use IntegrityAlgorithm::{HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256};
         match (self.kind.composition.integrity, self.kind.has_sha) {

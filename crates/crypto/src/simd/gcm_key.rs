@@ -15,7 +15,8 @@ enum Kept {
     Wide(Size, Box<Schedule>),
     Narrow(Size, Box<Schedule>),
     Single(Size, Box<Schedule>),
-    /// A half-size schedule, for the 512-bit kernels only.
+    /// A key schedule at half size, without the higher powers of the GHASH key. Only the 512-bit
+    /// kernels can use it.
     Half(Size, Box<HalfSchedule>),
 }
 

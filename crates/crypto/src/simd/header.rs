@@ -24,7 +24,8 @@ pub(super) fn last_aad_block(schedule: &Schedule, aad: &[u8]) -> __m128i {
     }
 }
 
-/// Does the work of [`last_aad_block`] for AAD lengths that ESP does not use.
+/// Computes the last AAD block for GHASH, like [`last_aad_block`], for AAD lengths that ESP does
+/// not use.
 #[cold]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn last_of_other_aad(schedule: &Schedule, aad: &[u8]) -> __m128i {

@@ -9,11 +9,11 @@ pub(super) struct Keys<'a, V, const SAME: bool, const B: usize = BLOCKS> {
     /// The number of AES rounds.
     pub(super) rounds: usize,
     pub(super) schedules: [&'a Schedule<B>; LOCKSTEP],
-    /// With `SAME`, the constant part of the packets' tags, repeated in every block. Otherwise
-    /// zero.
+    /// The part of the GCM tag that all four packets share if they belong to one SA (`SAME`),
+    /// repeated in every block. Otherwise zero.
     pub(super) tag: V,
-    /// With `SAME`, the multiplier for the last eight AAD bytes, placed in the upper half of a
-    /// block.
+    /// The GHASH multiplier for the last eight AAD bytes if the packets belong to one SA (`SAME`),
+    /// placed in the upper half of a block.
     pub(super) aad_power: V,
 }
 

@@ -77,7 +77,8 @@ macro_rules! for_layout {
     };
 }
 
-/// The number of lockstep layouts. Four longer packets would not fit in the registers.
+/// The number of data length ranges (layouts) that have a four-packet kernel. Four longer packets
+/// would not fit in the registers.
 const LAYOUTS: usize = 6;
 
 /// Runs every job, in any order.

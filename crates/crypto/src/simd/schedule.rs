@@ -43,7 +43,7 @@ impl Size {
 /// The number of precomputed powers of H, which take eight cache lines. GHASH needs one reduction
 /// for every 512 bytes.
 pub(super) const POWERS: usize = 32;
-/// The number of powers in a [`HalfSchedule`], enough for 96 bytes of data.
+/// The number of powers of the GHASH key in a [`HalfSchedule`], enough for 96 bytes of data.
 pub(super) const HALF_POWERS: usize = 8;
 /// The number of round keys of AES-256.
 const ROUND_KEYS_MAX: usize = 15;
@@ -63,7 +63,8 @@ pub(super) struct Schedule<const B: usize = BLOCKS> {
     blocks: [[u8; 16]; B],
 }
 
-/// The second half of a [`Schedule`]. The first half can be recomputed from it.
+/// The second half of an AES-GCM key [`Schedule`]: the round keys and the lowest powers of the
+/// GHASH key. The higher powers can be recomputed from it.
 pub(super) type HalfSchedule = Schedule<{ BLOCKS / 2 }>;
 
 const _: () = assert!(POWERS - HALF_POWERS == BLOCKS / 2 && (BLOCKS / 2).is_multiple_of(LINE));
@@ -179,8 +180,9 @@ impl Schedule {
         }
     }
 
-    /// Returns the slots for H^(2 `count`) down to H^(`count` + 1), and the existing powers
-    /// H^`count` down to H^1 as cache lines.
+    /// Returns the operands for doubling the number of powers of the GHASH key H: the slots for
+    /// H^(2 `count`) down to H^(`count` + 1), and the existing powers H^`count` down to H^1 as
+    /// cache lines.
     #[inline(always)]
     pub(super) fn powers_to_double(&mut self, count: usize) -> (&mut [[u8; 16]], &[Line]) {
         let (higher, lower) = self.blocks[POWERS - 2 * count..POWERS].split_at_mut(count);

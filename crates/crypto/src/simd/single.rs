@@ -33,9 +33,9 @@ use hash::Products;
 
 /// The number of blocks in flight through AES, limited by the registers that GHASH leaves free.
 const GROUP: usize = 8;
-/// The size of a group in bytes.
+/// The number of bytes that go through AES together, as one group of blocks.
 const GROUP_LEN: usize = 16 * GROUP;
-/// The number of data blocks in the first group.
+/// The number of data blocks in the first group of blocks that a packet sends through AES.
 const HEAD: usize = GROUP - 2;
 
 impl Width for Single {
@@ -190,7 +190,8 @@ impl<'a> Stream<'a> {
         _mm_xor_si128(hash, mask)
     }
 
-    /// Processes the first group. Returns the tag mask and the blocks to hash.
+    /// Encrypts or decrypts the first group of blocks of a packet. Returns the mask for the tag and
+    /// the blocks to hash.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn first_group<const SEALS: bool>(&self, head: &mut [u8]) -> (__m128i, [__m128i; GROUP]) {
@@ -207,8 +208,8 @@ impl<'a> Stream<'a> {
         (_mm_aesenclast_si128(states[0], last_key), pending)
     }
 
-    /// Processes a middle group while hashing `pending`, then stores this group's ciphertext in
-    /// `pending`.
+    /// Encrypts or decrypts a middle group of blocks while hashing the previous group, `pending`.
+    /// Then stores this group's ciphertext in `pending`.
     #[inline]
     #[target_feature(enable = "avx,aes,pclmulqdq")]
     fn next_group<const SEALS: bool>(

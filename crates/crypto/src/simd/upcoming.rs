@@ -17,7 +17,7 @@ const HEADERS_LEN: usize = LINE;
 /// The maximum number of cache lines that are prefetched at once.
 const LINES_AT_ONCE: usize = 10;
 
-/// The end of the part that [`prefetch_head`] covers.
+/// The offset at which the part of a packet that [`prefetch_head`] prefetches ends, in bytes.
 const HEAD_LEN: usize = HEADERS_LEN + LINES_AT_ONCE * LINE;
 
 /// Prefetches the head of a packet, unless the packet is so short that it was loaded with its
@@ -37,7 +37,7 @@ fn prefetch_some(data: &[u8]) {
         .for_each(|first| ask_for(first, (data.len().div_ceil(LINE) + 1).min(LINES_AT_ONCE)));
 }
 
-/// The next address that a kernel prefetches. It is never dereferenced.
+/// The address in a later packet that a cipher kernel prefetches next. It is never dereferenced.
 #[derive(Clone, Copy)]
 pub(super) struct Upcoming(*const u8);
 

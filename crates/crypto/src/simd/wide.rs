@@ -71,7 +71,8 @@ macro_rules! for_layout {
 // Declared here because the module uses the macro above.
 pub(super) mod compact_keys;
 
-/// The lockstep layouts. Four longer packets would not fit in the registers.
+/// The indices of the four-packet kernels, each for one range of data lengths. Four longer packets
+/// would not fit in the registers.
 const ONE_VECTOR: u8 = 0;
 const AND_A_BLOCK: u8 = 1;
 const AND_TWO_BLOCKS: u8 = 2;
@@ -81,7 +82,8 @@ const PART_OF_THREE: u8 = 5;
 const PART_OF_FOUR: u8 = 6;
 const FOUR_AND_A_BLOCK: u8 = 7;
 
-/// The layout for each number of data blocks, where the last block may be partial.
+/// The index of the four-packet kernel for each number of data blocks, where the last block may be
+/// partial.
 static LAYOUTS: [u8; 18] = {
     let mut table = [PART_OF_FOUR; 18];
     let mut blocks = 0;
@@ -172,7 +174,8 @@ fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
     finish(job, tag);
 }
 
-/// Processes a job with `key`, the rebuilt form of the job's half-size key.
+/// Encrypts or decrypts a job with `key`, the full schedule that was rebuilt from the job's
+/// half-size key.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn run_under<J: Job>(key: &Key<'_, Wide>, job: &mut J, upcoming: Upcoming) {
@@ -232,8 +235,9 @@ fn dispatch<const SEALS: bool>(
     }
 }
 
-/// Does the same as [`last_aad_block`](super::header::last_aad_block), but uses a masked load for
-/// any AAD of up to one block.
+/// Returns the last AAD block as input for GHASH, like
+/// [`last_aad_block`](super::header::last_aad_block), but uses a masked load for any AAD of up to
+/// one block.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn last_aad_block(schedule: &Schedule, aad: &[u8]) -> __m128i {

@@ -81,7 +81,7 @@ impl<'a, W> Key<'a, W> {
 }
 
 impl<W: Width> Key<'_, W> {
-    /// See [`Width::run`].
+    /// Encrypts or decrypts a packet in place and returns the computed tag; see [`Width::run`].
     pub(super) fn run(
         &self,
         seals: bool,

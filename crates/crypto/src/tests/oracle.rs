@@ -12,10 +12,10 @@ use rand_core::{Rng, SeedableRng};
 
 use crate::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 
-/// The default for the minimum number of random packets per level.
+/// The default for the minimum number of random packets per cipher implementation.
 const PACKETS: u64 = 10_000;
-/// The divisor for the packet count of a level whose instructions are emulated, which is much
-/// slower.
+/// The divisor that reduces the number of test packets for an implementation whose CPU instructions
+/// are emulated, which is much slower.
 const EMULATED_PART: u64 = 20;
 /// The maximum burst size, which exceeds that of a data plane worker.
 const BURST_MAX: usize = 96;
@@ -287,8 +287,9 @@ fn aead_levels_match_portable_crates_in_random_bursts() {
     eprintln!("packets: {packets:?}, emulated: {emulated:?}, seeds from {first} to below {seed}");
 }
 
-/// Checks bursts of five packets of one length at one level, so that four run in lockstep and one
-/// runs alone. Uses random AADs, and AADs of a single SA with 32-bit and 64-bit sequence numbers.
+/// Checks bursts of five packets of one length with one implementation, so that four are processed
+/// together and one alone. Uses random AADs, and AADs of a single SA with 32-bit and 64-bit
+/// sequence numbers.
 fn every_way(level: Level, algorithm: AeadAlgorithm, len: usize, offset: usize) {
     for aad_len in [None, Some(8), Some(12)] {
         one_way(level, false, algorithm, len, offset, aad_len);

@@ -1,15 +1,16 @@
 //! The number of packets that one frame stands for in the simulator.
 //!
-//! The simulator scales a worker's sequence numbers and its holding budget from outside. Only a
-//! limit that is a constant in the worker has to ask here. Without the feature `testing`,
-//! [`frame_packets`] is the constant 1.
+//! The simulator scales a worker's sequence numbers and its holding budget from outside. This
+//! module is needed only for limits that are constants in the worker. Without the feature
+//! `testing`, [`frame_packets`] is the constant 1.
 
 #[cfg(any(test, feature = "testing"))]
 thread_local! {
     static FRAME_PACKETS: std::cell::Cell<u16> = const { std::cell::Cell::new(1) };
 }
 
-/// Returns how many packets a frame stands for on this thread.
+/// Returns the number of real packets that one simulated frame represents on this thread. It is
+/// always 1 in production.
 #[inline]
 pub(crate) fn frame_packets() -> usize {
     #[cfg(any(test, feature = "testing"))]
@@ -22,9 +23,10 @@ pub(crate) fn frame_packets() -> usize {
     }
 }
 
-/// Returns the frames of a rate meter's running window without the newest one, if frames are
-/// aggregated. Otherwise one frame of a slow SA would look like a fast burst, and the SA would get
-/// larger grants than its real packets would.
+/// Returns the frame count of a rate meter's current window, minus the newest frame if the
+/// simulator lets one frame represent many packets. Otherwise one frame of a slow SA would look
+/// like a fast burst, and the SA would get larger sequence number grants than its real packets
+/// would.
 #[inline]
 pub(crate) fn without_newest_burst(frames: u32) -> u32 {
     frames.saturating_sub(u32::from(frame_packets() > 1))

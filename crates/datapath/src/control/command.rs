@@ -26,7 +26,7 @@ pub enum WorkerCommand {
     RemoveInbound(Spi),
     /// Send no more packets with this SA.
     RemoveOutbound(Spi),
-    /// A committed range of outbound sequence numbers.
+    /// Let an outbound SA use a further range of sequence numbers, which the cluster has committed.
     Grant {
         /// The ID of the SA pair.
         id: Spi,
@@ -50,11 +50,11 @@ pub enum WorkerCommand {
         /// The ESP encapsulation to use for the new address.
         encapsulation: Encapsulation,
     },
-    /// Remove all SAs and flows, because this member has lost the ownership or is starting a new
-    /// one.
+    /// Remove all SAs and flows, because this member has stopped being the owner (active node) or
+    /// is becoming the owner again.
     Clear,
-    /// Send this frame. Without a valid lease, only queries that claim no address are sent; see
-    /// [`crate::Worker`].
+    /// Send this frame. Without a valid ownership lease, the worker sends only ARP and neighbour
+    /// discovery queries that claim no cluster address; see [`crate::Worker`].
     Transmit {
         /// The side to send the frame on.
         side: Side,
@@ -80,15 +80,16 @@ pub enum WorkerCommand {
         /// The time at which forwarding ends.
         until: Nanos,
     },
-    /// Also forward this frame, which was punted to the controller before the worker was suspended.
+    /// During a switchover, forward this frame to the next owner too. The worker had passed the
+    /// frame to the controller before it was suspended.
     Pass {
         /// The side on which the frame arrived and is forwarded.
         side: Side,
         /// The whole frame with its Ethernet header.
         frame: Box<[u8]>,
     },
-    /// Queue arriving frames in the holding buffers, because this member is about to become the
-    /// owner.
+    /// Queue arriving frames instead of dropping them, because this member is about to become the
+    /// owner (active node).
     Hold {
         /// The time at which frames that are still queued are dropped.
         until: Nanos,
@@ -103,13 +104,12 @@ pub enum WorkerCommand {
     /// Drop the frames queued for this SPI. This is the reply to [`WorkerEvent::Missing`] if the SA
     /// does not exist.
     NoSuchSa(Spi),
-    /// Stop forwarding and queuing. If the lease allows it, process the queued frames and then new
-    /// ones.
+    /// End a switchover: stop forwarding and queuing frames. If the ownership lease is valid,
+    /// process the queued frames and then new ones.
     Serve,
-    /// Answer with [`WorkerEvent::Forwarded`].
+    /// Report the number of frames forwarded during a switchover, with [`WorkerEvent::Forwarded`].
     CountForwarded,
-    /// Fill in this list and return it in [`WorkerEvent::Flows`]; see
-    /// [`WorkerCommand::list_flows`].
+    /// List a part of the flow table in [`WorkerEvent::Flows`]; see [`WorkerCommand::list_flows`].
     ListFlows {
         /// A request ID that the reply echoes.
         question: u64,
@@ -122,8 +122,8 @@ pub enum WorkerCommand {
     /// Copy packets into this tap, or stop capturing if it is `None`. The previous tap is returned
     /// as [`Retired::Tap`].
     Capture(Option<Box<Tap>>),
-    /// Fill in this explanation and return it in [`WorkerEvent::Explained`]; see
-    /// [`WorkerCommand::explain`].
+    /// Predict how a flow's packets would be handled, and reply with [`WorkerEvent::Explained`];
+    /// see [`WorkerCommand::explain`].
     Explain {
         /// A request ID that the reply echoes.
         question: u64,
@@ -182,18 +182,18 @@ pub enum WorkerEvent {
         /// Estimated packets per second.
         rate_pps: u64,
     },
-    /// An inbound SA has used more than half of the sequence numbers up to its horizon. Repeated
-    /// like `RangeLow`.
+    /// An inbound SA has used more than half of the sequence numbers up to its committed limit (the
+    /// horizon), and requests a higher limit. Repeated with backoff until the limit is raised.
     HorizonLow {
         /// The inbound SPI.
         spi: Spi,
         /// The highest authenticated sequence number, whether or not its packet was accepted. It
         /// exceeds the horizon if the peer kept sending during an outage.
         right_edge: u64,
-        /// The worker's current horizon for the SA.
+        /// The highest inbound sequence number that the worker may currently accept on the SA.
         horizon: u64,
-        /// The packets that wait for a higher horizon. It has no meaning unless `right_edge` is
-        /// above `horizon`.
+        /// The number of packets held until the SA's sequence number limit is raised. It has no
+        /// meaning unless `right_edge` is above `horizon`.
         waiting: u32,
         /// The bytes of inner packets accepted so far.
         bytes: u64,
@@ -249,7 +249,7 @@ pub enum WorkerEvent {
         /// The ID of the SA pair.
         id: Spi,
     },
-    /// The sequence numbers of an outbound SA are used up for good (RFC 4303, 3.3.3). Once per
+    /// An outbound SA has exhausted its sequence number space (RFC 4303, 3.3.3). Reported once per
     /// installed SA.
     SequenceEnd {
         /// The ID of the SA pair.
@@ -264,8 +264,8 @@ pub enum WorkerEvent {
     },
     /// Memory that the worker no longer needs. The controller only has to drop it.
     Retired(Retired),
-    /// The final positions of SAs after [`WorkerCommand::Suspend`]. The report may span several
-    /// events.
+    /// The final sequence number state of SAs after [`WorkerCommand::Suspend`]. The report may span
+    /// several events.
     Stopped {
         /// The ID from the `Suspend` command.
         number: u64,
@@ -283,7 +283,7 @@ pub enum WorkerEvent {
     Flows {
         /// The request ID from the command.
         question: u64,
-        /// The flows, perhaps none.
+        /// The listed flows. The list may be empty even if more of the table follows.
         flows: Vec<FlowInfo>,
         /// The table position to continue at, or `None` at the end.
         next: Option<u32>,
@@ -344,7 +344,7 @@ pub struct SaInfo {
     pub inbound_refused: Refused,
     /// Right edge of the replay window.
     pub right_edge: u64,
-    /// The committed horizon.
+    /// The highest inbound sequence number that the cluster has committed as acceptable.
     pub horizon: u64,
     /// Packets encrypted.
     pub outbound_packets: u64,

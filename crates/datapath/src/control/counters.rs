@@ -10,7 +10,7 @@ use holdfast_packet::Side;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 holdfast_packet::counter_enum! {
-    /// Everything counted that is not a drop.
+    /// A worker's counters other than those of dropped packets.
     pub enum Metric {
         OutsideRxPackets, "outside_rx_packets", "Packets received on the outside port.";
         OutsideRxBytes, "outside_rx_bytes", "Bytes received on the outside port, including Ethernet headers.";

@@ -122,7 +122,8 @@ impl EventSink {
         }
     }
 
-    /// Returns the time over which the current packet backlog arrived, or 0 if there is none.
+    /// Returns the time, in nanoseconds, over which the packets that are now being processed
+    /// accumulated, or 0 if they did not wait.
     pub(crate) fn piled_ns(&self, now: Nanos) -> u64 {
         if now < self.pile.until { self.pile.grew_ns } else { 0 }
     }
@@ -141,14 +142,15 @@ impl EventSink {
         }
     }
 
-    /// Ends a poll after which no traffic is expected, so that the following sleep does not count
-    /// as a packet backlog.
+    /// Ends a poll after which no traffic is expected, so that the following sleep is not mistaken
+    /// for a time in which packets accumulated unprocessed.
     #[inline]
     pub(crate) const fn rest(&mut self) {
         self.polled = Nanos::ZERO;
     }
 
-    /// Records that no packets accumulated before `time`.
+    /// Records that the worker kept up with its ports until `time`, so that no packets accumulated
+    /// before then.
     pub(crate) fn watched_until(&mut self, time: Nanos) {
         if self.polled > Nanos::ZERO {
             self.polled = time;
@@ -165,7 +167,8 @@ impl EventSink {
         self.punted
     }
 
-    /// Pushes an event that can be raised again later. Returns false if the ring is full.
+    /// Sends the controller an event that can be repeated later if it is lost. Returns false if the
+    /// ring is full.
     pub(crate) fn raise(&mut self, event: WorkerEvent, counters: &Counters) -> bool {
         let fits = self.push(event).is_ok();
         if !fits {
@@ -174,7 +177,8 @@ impl EventSink {
         fits
     }
 
-    /// Returns whether the backlog is empty, so that [`EventSink::answer`] is sure to deliver.
+    /// Returns whether no replies wait for room in the event ring, so that [`EventSink::answer`] is
+    /// sure to deliver.
     pub(crate) fn can_answer(&self) -> bool {
         self.backlog.is_empty()
     }

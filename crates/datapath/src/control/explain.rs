@@ -19,7 +19,7 @@ pub struct Explanation {
     /// The SA pair that the policy selects for replies, or this worker's own pair for the same
     /// traffic. The peer uses this pair too, unless it does not know it yet.
     pub sa: Option<SaRef>,
-    /// The counters of that pair, if it is installed on this worker.
+    /// The traffic counters of the SA pair `sa`, if that pair is installed on this worker.
     pub pair: Option<SaInfo>,
     /// The flow's entry in the flow table, if any.
     pub known: Option<FlowInfo>,

@@ -22,28 +22,31 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering, fence};
 
-/// The largest number of workers. Each has one bit in a doorbell.
+/// The maximum number of workers. Each has one bit in the 32-bit word (doorbell) that signals
+/// handed-off packets to another worker.
 pub const WORKERS_MAX: u32 = u32::BITS;
 
 /// The number of packets that one worker may have waiting in all of its outgoing rings together.
 pub const HANDOFF_RING: usize = 1024;
 
-/// A ring may hold this many times the part of [`HANDOFF_RING`] that is still free. A receiver that
-/// has stopped therefore takes at most two thirds of what is left, and the sender can still reach
-/// the other workers.
+/// A ring between two workers may hold this many times the part of the sender's budget
+/// ([`HANDOFF_RING`]) that is still free. A receiver that has stopped therefore takes at most two
+/// thirds of what is left, and the sender can still reach the other workers.
 const RING_TO_FREE_RATIO: usize = 2;
 
-/// A receiver starts no further turn after this many packets in one poll. A worker receives at most
-/// as many from its three ports, so the rings do not fill as long as all workers poll equally
-/// often.
+/// The number of handed-off packets after which a worker stops reading other workers' rings in one
+/// poll. A worker receives at most as many from its three ports, so the rings do not fill as long
+/// as all workers poll equally often.
 const TAKEN_PER_POLL: usize = 3 * BURST;
 
-/// The packets that a receiver takes in one poll. The last turn may add a burst.
+/// The packets that a worker takes from other workers in one poll. They may exceed
+/// [`TAKEN_PER_POLL`] by up to one burst.
 pub(crate) type Taken<B> = ArrayVec<HandoffPacket<B>, { TAKEN_PER_POLL + BURST }>;
 
 type Doorbell = Arc<CachePadded<AtomicU32>>;
 
-/// The kind of a packet, which tells the receiver where to continue.
+/// The kind of a packet that is handed to another worker, which determines the stage at which that
+/// worker continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// An unchanged ESP frame from outside.
@@ -75,7 +78,7 @@ pub(crate) struct Finding {
 pub(crate) struct HandoffPacket<B> {
     pub(crate) buf: B,
     pub(crate) kind: Kind,
-    /// The generation of the tables that the sender used.
+    /// The version of the lookup tables that the sending worker used.
     pub(crate) generation: u64,
     pub(crate) finding: Option<Finding>,
 }
@@ -91,11 +94,11 @@ pub(crate) struct Sent {
 /// One worker's ends of the two rings that it shares with another worker.
 struct Link<B> {
     outgoing: Producer<HandoffPacket<B>>,
-    /// An upper bound of the packets in `outgoing`. The exact number would cost a cache line of the
-    /// receiver.
+    /// An upper bound on the number of packets in `outgoing`. Reading the exact number would fetch
+    /// a cache line from the receiver's core.
     queued: usize,
     incoming: Consumer<HandoffPacket<B>>,
-    /// The other worker's doorbell.
+    /// The other worker's bit mask of senders that have queued packets for it.
     doorbell: Doorbell,
 }
 
@@ -107,16 +110,16 @@ struct Link<B> {
 pub struct Handoff<B> {
     own: u32,
     doorbell: Doorbell,
-    /// Indexed by worker. A worker has no link to itself.
+    /// The rings to the other workers, indexed by worker number. A worker has no link to itself.
     links: Box<[CachePadded<Option<Link<B>>>]>,
-    /// The sum of [`Link::queued`].
+    /// An upper bound on the packets in all outgoing rings: the sum of [`Link::queued`].
     queued: usize,
     /// The workers that were given packets since the last [`flush`](Self::flush), one bit each.
     receivers: u32,
     has_outgoing: bool,
-    /// The counts since the last [`flush`](Self::flush).
+    /// The numbers of packets handed off and refused since the last [`flush`](Self::flush).
     sent: Sent,
-    /// The sender whose turn is next.
+    /// The worker whose ring is read next, in round-robin order.
     next_sender: u32,
 }
 
@@ -176,7 +179,7 @@ impl<B> Handoff<B> {
     }
 
     /// Queues a packet for `worker`, which is notified by the next [`flush`](Self::flush).
-    /// `generation` is that of this poll's tables.
+    /// `generation` is the version of the lookup tables in this poll.
     #[inline(always)]
     pub(crate) fn give(
         &mut self,
@@ -206,7 +209,8 @@ impl<B> Handoff<B> {
         self.link(worker).is_some_and(|link| link.queued < RING_TO_FREE_RATIO * free)
     }
 
-    /// Reads how far the receivers have got, which is needed only once in several hundred packets.
+    /// Recounts the packets in the outgoing rings, and returns whether another packet fits. This is
+    /// needed only once in several hundred packets.
     #[inline(never)]
     fn has_room_after_recount(&mut self, worker: u32) -> bool {
         // During an overload, one recount in each poll is enough.
@@ -246,8 +250,8 @@ impl<B> Handoff<B> {
         std::mem::take(&mut self.sent)
     }
 
-    /// Returns whether the doorbell is silent. It rings until a [`take`](Self::take) has found the
-    /// rings empty.
+    /// Returns whether no other worker has signalled packets for this worker. A signal stays set
+    /// until a [`take`](Self::take) has found the sender's ring empty.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.doorbell.load(Ordering::Relaxed) == 0
@@ -282,7 +286,7 @@ impl<B> Handoff<B> {
         }
     }
 
-    /// Clears the bits of senders whose rings were empty.
+    /// Clears the doorbell (notification) bits of the sending workers whose rings were empty.
     fn silence(&mut self, senders: u32) {
         self.doorbell.fetch_and(!senders, Ordering::Relaxed);
         fence(Ordering::SeqCst);

@@ -74,7 +74,8 @@ pub(crate) enum Stance {
     /// Packets are processed while the lease is valid. Without a lease or an SA, they are queued
     /// for up to `keep_ms`.
     Filling { keep_ms: u64 },
-    /// The queue is being drained, and new packets are appended to it.
+    /// The frames queued during the switchover are being processed, and new packets are queued
+    /// behind them.
     Releasing,
 }
 
@@ -86,7 +87,8 @@ pub(crate) struct Handover<B> {
     /// Whether queued frames remain for the next poll.
     treating: bool,
     missing_left: usize,
-    /// The suspension ID and the next slot to report, while the report is incomplete.
+    /// The ID of the `Suspend` command and the next SA table position to report, while the report
+    /// of final sequence numbers is incomplete.
     reporting: Option<(u64, usize)>,
     forwarded: u64,
 }
@@ -115,8 +117,8 @@ impl<B> Handover<B> {
         self.forwarded = 0;
     }
 
-    /// Restarts the report when an SA is removed, because other SAs may move to slots that were
-    /// already scanned.
+    /// Restarts the report of final sequence numbers when an SA is removed, because other SAs may
+    /// move to table slots that were already scanned.
     pub(crate) fn restart_report(&mut self) {
         if let Some((_, slot)) = &mut self.reporting {
             *slot = 0;
@@ -128,12 +130,12 @@ impl<B> Handover<B> {
         self.reporting.is_some() || self.treating
     }
 
-    /// Returns whether kept frames wait to be processed by this worker.
+    /// Returns whether frames queued during a change of owner wait to be processed by this worker.
     pub(crate) fn is_releasing(&self) -> bool {
         matches!(self.stance, Stance::Filling { .. } | Stance::Releasing) && self.kept.has_arrived()
     }
 
-    /// Cancels the report, because all SAs are being removed.
+    /// Cancels the report of final sequence numbers, because all SAs are being removed.
     pub(crate) fn report_no_more(&mut self) {
         self.reporting = None;
     }
@@ -189,12 +191,14 @@ impl<B> Handover<B> {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Returns how many buffers of the budget are neither kept here nor waiting for a horizon.
+    /// Returns how many of the buffers reserved for holding packets are free, that is, neither
+    /// queued for a change of owner nor waiting for a higher sequence number limit.
     pub(crate) fn free_holding_buffers(&self) -> usize {
         self.holding_budget.saturating_sub(self.handover.kept.len() + self.ahead.len())
     }
 
-    /// Frees the copies of dropped packets and the spare buffers once no packet waits.
+    /// Frees the storage for held packets (copies of dropped packets, and spare buffers) once no
+    /// packet is held.
     pub(crate) fn reset_parking_if_unused(&mut self) {
         if self.handover.kept.is_empty() && self.ahead.len() == 0 {
             self.parking.reset();
@@ -396,8 +400,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Forwards a punted frame that the controller had not processed when this member was
-    /// suspended.
+    /// Forwards to the next owner a frame that the worker had passed to the controller, and that
+    /// the controller had not processed when this member was suspended.
     pub(crate) fn pass(&mut self, context: &Context<'_>, side: Side, frame: &[u8]) {
         match self.io.copy_of(side, frame) {
             Some(buf) => self.without_lease(context, side, buf, DropReason::NotOwner),

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-/// A change copies one shard and the list of shards: about 8 KiB with the largest number of IKE
-/// SAs.
+/// The number of copy-on-write shards of the set of IKE SPIs. A change copies one shard and the
+/// list of shards: about 8 KiB with the largest number of IKE SAs.
 const SHARDS: usize = 256;
 
-/// A set of this side's IKE SPIs. Clones share their memory, so every generation of the tables can
-/// have one.
+/// The set of local SPIs of the established IKE SAs. Clones share their memory, so every version of
+/// the lookup tables can have its own set.
 #[derive(Debug, Clone, Default)]
 pub struct IkeSpis(Arc<Vec<Arc<Vec<u64>>>>);
 
@@ -48,7 +48,8 @@ impl FromIterator<u64> for IkeSpis {
     }
 }
 
-/// This side chooses its SPIs at random, so the shards are even.
+/// Returns the index of the shard that holds an SPI. Local SPIs are random, so the shards fill
+/// evenly.
 const fn shard_of(spi: u64) -> usize {
     (spi % SHARDS as u64) as usize
 }

@@ -12,8 +12,8 @@ pub struct MemberAddresses {
     pub v4: [Option<Ipv4Addr>; 2],
     /// The outside and inside IPv6 addresses.
     pub v6: [Option<Ipv6Addr>; 2],
-    /// For the outside and inside: whether packets for the IPv4 address go to the kernel, which
-    /// then answers everything except ARP.
+    /// For the outside and the inside port: whether packets for the member's IPv4 address go to the
+    /// kernel, which then answers everything except ARP.
     pub to_kernel: [bool; 2],
 }
 
@@ -39,7 +39,7 @@ impl MemberAddresses {
         }
     }
 
-    /// Returns whether nothing is configured.
+    /// Returns whether the member has no address of its own.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

@@ -15,9 +15,9 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The IKE allowances are divided among the workers, because RSS spreads IKE over all of them. They
-/// are divided by this number at most, because a single busy source may still reach only one
-/// worker.
+/// The maximum divisor of the IKE rate limits. The limits are divided among the workers, because
+/// RSS spreads IKE over all of them, but by no more than this, because a single busy source may
+/// still reach only one worker.
 const IKE_DIVISOR_MAX: u32 = 8;
 
 /// A class of punted frames, with a ring and a rate limit of its own.
@@ -46,8 +46,8 @@ pub enum PuntClass {
 }
 
 impl PuntClass {
-    /// Every class. Of two classes that have had the same time, the controller serves the earlier
-    /// one first.
+    /// All classes of punted frames, in order of priority. If the controller has spent equal time
+    /// on two classes, it serves the earlier one first.
     pub const ALL: [Self; 14] = [
         Self::KnownNeighbour(Side::Outside),
         Self::KnownNeighbour(Side::Inside),
@@ -94,8 +94,8 @@ impl PuntClass {
         }
     }
 
-    /// Returns the limits of the class on each of `workers` workers. `docs/limits.md` has the same
-    /// table.
+    /// Returns the rate limits of this class of punted frames on each of `workers` workers.
+    /// `docs/limits.md` has the same table.
     fn allowance(self, workers: u32) -> Allowance {
         let ike_divisor = workers.clamp(1, IKE_DIVISOR_MAX);
         let (per_second, source_per_second, burst, source_burst, divisor) = match self {
@@ -181,7 +181,8 @@ impl PuntSender {
 #[derive(Debug)]
 pub(crate) struct PuntReceiver {
     rings: Vec<RingReceiver<Box<[u8]>>>,
-    /// Totals over all rings, so that one comparison shows whether all of them are empty.
+    /// The number of frames pushed to all punt rings together, so that one comparison with the
+    /// number popped shows whether all rings are empty.
     pushed: Arc<AtomicUsize>,
     popped: Cell<usize>,
 }

@@ -38,9 +38,9 @@ pub fn ring<T>(capacity: usize) -> (RingSender<T>, RingReceiver<T>) {
 
 struct Shared<T> {
     queue: ArrayQueue<T>,
-    /// Written by the sender alone.
+    /// The number of completed pushes. Only the sender writes it.
     pushed: CachePadded<AtomicUsize>,
-    /// Written by the receiver alone.
+    /// The number of completed pops. Only the receiver writes it.
     popped: CachePadded<AtomicUsize>,
 }
 
@@ -81,7 +81,7 @@ impl<T> RingSender<T> {
         self.shared.queue.capacity().saturating_sub(self.shared.len())
     }
 
-    /// Returns how many elements wait.
+    /// Returns the number of elements in the ring.
     pub fn len(&self) -> usize {
         self.shared.len()
     }

@@ -5,8 +5,8 @@ use holdfast_ipsec::Spi;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Groups of SAs that protect the same traffic of the same peer. A worker uses its own SA of a
-/// group instead of handing packets to another worker.
+/// Groups of SAs that protect the same traffic of the same peer, each SA on a different worker (RFC
+/// 9611). A worker uses its own SA of a group instead of handing packets to another worker.
 #[derive(Debug, Clone, Default)]
 pub struct Siblings(BTreeMap<Spi, Arc<[SaRef]>>);
 

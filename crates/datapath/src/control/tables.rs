@@ -44,7 +44,7 @@ pub struct TargetEntry {
     pub mac: Option<MacAddr>,
     /// Whether the target is draining: it keeps its flows but gets no new ones.
     pub draining: bool,
-    /// The flows that stay with this target.
+    /// The kinds of existing flows that stay with this target instead of being load-balanced again.
     pub keeps: Keeps,
     /// The method of delivering packets to the target.
     pub way: Way,
@@ -52,7 +52,8 @@ pub struct TargetEntry {
     pub connections: ConnectionCount,
 }
 
-/// The flows that stay with their target. The others move with their next packet.
+/// The kinds of existing flows that stay with their target (backend). Other flows move to another
+/// target with their next packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keeps {
     /// Every flow stays.
@@ -103,8 +104,8 @@ pub enum Way {
     Marked(Arc<Marker>),
     /// The target runs on this member's host. Packets use the local port, never the inside network.
     Local,
-    /// The target requires authenticated GUE, but the key for this epoch is not known yet, so
-    /// packets are dropped.
+    /// The target requires authenticated GUE, but the key for the current ownership epoch is not
+    /// known yet, so packets are dropped.
     Unmarked,
 }
 
@@ -136,9 +137,9 @@ impl TargetTable {
         self.by_id.get(&id).filter(|target| target.keeps.includes(protocol))
     }
 
-    /// Returns the target of a connection: the one it has, or had under an earlier owner, if that
-    /// target keeps it. Otherwise returns the one that Maglev names, which is the same on every
-    /// member.
+    /// Returns the target (backend) for a flow. The flow keeps the target that it has, or had
+    /// before a failover, unless it must leave that target. Otherwise the Maglev table decides,
+    /// with the same result on every member.
     pub(crate) fn choose(
         &self,
         known: Option<u64>,
@@ -287,7 +288,7 @@ pub struct AddressesV6 {
     pub service: Ipv6Addr,
 }
 
-/// One generation of everything a worker looks up.
+/// One immutable version (generation) of the configuration and lookup tables that workers read.
 #[derive(Debug, Clone)]
 pub struct Tables {
     /// The generation number, which increases with every publication.
@@ -330,9 +331,11 @@ pub struct Tables {
     pub awaited: Arc<Spd<()>>,
     /// The peer identity behind each inner address, looked up as for packets towards the peer.
     pub identities: Spd<PeerIdentity>,
-    /// SAs that may stand in for those in [`spd`](Self::spd).
+    /// The groups of interchangeable SAs, from which a worker may use its own SA instead of the SA
+    /// that [`spd`](Self::spd) selects.
     pub siblings: Siblings,
-    /// The SAs whose addresses lie within other networks of the same peer.
+    /// The pairs of SAs of one peer whose address ranges are nested, which the source address check
+    /// must not treat as different peers.
     pub nested: Nested,
     /// The targets that receive packets from peers.
     pub targets: TargetTable,
@@ -497,10 +500,11 @@ impl Prefix {
 #[derive(Debug, Default)]
 pub struct TablesPublisher {
     rings: Vec<RingSender<Arc<Tables>>>,
-    /// Every generation that a reader may still hold, newest last. Besides the newest, each reader
-    /// accounts for at most its current generation and [`GENERATIONS_WAITING_MAX`] queued ones.
+    /// Every version of the tables that a worker may still read, newest last. Besides the newest,
+    /// each reader accounts for at most its current version and [`GENERATIONS_WAITING_MAX`] queued
+    /// ones.
     held: Vec<Arc<Tables>>,
-    /// Whether a full ring kept the newest generation from some reader.
+    /// Whether some worker has not been sent the newest tables because its ring was full.
     behind: bool,
 }
 
@@ -528,7 +532,7 @@ impl TablesPublisher {
         self.reclaim();
     }
 
-    /// Gives the newest generation to the readers, as far as their rings have room.
+    /// Sends the newest tables to each worker whose ring has room.
     fn deliver(&mut self) {
         let newest = self.newest();
         let full = |ring: &RingSender<_>| ring.push(Arc::clone(&newest)).is_err();
@@ -536,14 +540,16 @@ impl TablesPublisher {
         self.behind = self.rings.iter().filter(|ring| full(ring)).count() > 0;
     }
 
-    /// Retries a delivery that failed because a ring was full. Call this periodically.
+    /// Sends the newest tables to the workers whose rings were full earlier. Call this
+    /// periodically.
     pub fn catch_up(&mut self) {
         if self.behind {
             self.deliver();
         }
     }
 
-    /// Frees the generations nobody reads any more; returns how many are left.
+    /// Frees the versions of the tables that no worker reads any more, and returns how many
+    /// versions are left.
     pub fn reclaim(&mut self) -> usize {
         let newest = self.held.pop();
         self.held.retain(|tables| Arc::strong_count(tables) > 1);
@@ -564,8 +570,8 @@ pub struct TablesReader {
 }
 
 impl TablesReader {
-    /// Moves on to the newest generation. The one left behind is not freed here, because the
-    /// publisher holds it too. Returns whether there was a newer generation.
+    /// Switches to the newest version of the tables, and returns whether there was a newer one. The
+    /// previous version is not freed here, because the publisher holds it too.
     #[inline]
     pub fn refresh(&mut self) -> bool {
         let is_outdated = !self.ring.is_empty();
@@ -582,12 +588,12 @@ impl TablesReader {
         }
     }
 
-    /// Returns the generation as of the last refresh.
+    /// Returns the tables as of the last refresh.
     pub fn current(&self) -> &Tables {
         &self.current
     }
 
-    /// Returns a shared reference to the current generation, to keep during a poll.
+    /// Returns a shared reference to the current tables, to keep during a poll.
     pub fn hold(&self) -> Arc<Tables> {
         Arc::clone(&self.current)
     }

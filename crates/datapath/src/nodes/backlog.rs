@@ -20,33 +20,37 @@ use crate::worker::{Context, Nodes};
 use arrayvec::ArrayVec;
 use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
 
-/// How long a release waits for room in a transmit ring. After that, the port counts as overloaded
-/// and refused frames are dropped as usual. It is shorter than the time that the controller waits
-/// for a suspension.
+/// The time for which the release of held packets waits for room in a transmit ring. After that,
+/// the port counts as overloaded and refused frames are dropped as usual. It is shorter than the
+/// time that the controller waits for a suspension.
 const TRANSMIT_TIMEOUT_MS: u64 = 50;
 
-/// A backlog that lasts longer means that the worker or a link is overloaded. From then on it is
-/// released at full speed, because a standing queue would only add delay.
+/// The time within which a backlog of held packets should be worked off. A backlog that lasts
+/// longer means that the worker or a link is overloaded. From then on it is released at full speed,
+/// because a standing queue would only add delay.
 const CATCH_UP_MS: u64 = 2_000;
 
-/// A backlog that grows by this many packets during its release is not going to shrink. The number
-/// is several receive rings, because a worker that was descheduled takes in a whole ring at once.
+/// The growth, in packets, at which a backlog of held packets is assumed not to shrink any more
+/// during its release. The number is several receive rings, because a worker that was descheduled
+/// takes in a whole ring at once.
 const GROWTH_PACKETS_MAX: usize = 1 << 14;
 
-/// The maximum number of extra bursts that a poll receives from a port during a release. Even at 32
-/// frames each, they exceed what the poll releases.
+/// The maximum number of extra bursts that a poll receives from a port while held packets are being
+/// released. Even at 32 frames each, they exceed what the poll releases.
 const FURTHER_BURSTS_MAX: usize = 8;
 
-/// The progress of a release.
+/// The progress of working off the packets that were held for a change of owner or a sequence
+/// number commit.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Backlog {
-    /// The time at which the release began.
+    /// The time at which the worker began to release the held packets.
     since: Option<Nanos>,
     /// The last time at which the ports accepted all frames.
     sent_at: Nanos,
-    /// The fewest packets that have waited during this release.
+    /// The smallest number of held packets since their release began.
     shortest: usize,
-    /// The backlog grew by [`GROWTH_PACKETS_MAX`] and has not been worked off since.
+    /// Whether the backlog of held packets grew by [`GROWTH_PACKETS_MAX`] during its release and
+    /// has not been worked off since.
     is_outrun: bool,
 }
 

@@ -112,7 +112,8 @@ pub(crate) enum FromOutside {
     Echo,
     /// An IPv6 frame, which `outside_v6` classifies.
     Ipv6,
-    /// This member is not processing packets at present.
+    /// The frame is not processed now, because this member has no valid ownership lease or is in a
+    /// switchover.
     Unleased(DropReason),
     Drop(DropReason),
 }
@@ -145,7 +146,8 @@ pub(crate) enum FromInside {
     /// Another member's health probe, or its reply to ours.
     Probe,
     Echo,
-    /// This member is not processing packets at present.
+    /// The frame is not processed now, because this member has no valid ownership lease or is in a
+    /// switchover.
     Unleased(DropReason),
     Drop(DropReason),
 }
@@ -189,8 +191,8 @@ pub(crate) fn usual_to_further(
     usual_esp(&packet).or_else(|| esp_in_udp(frame, &packet, tables.nat_traversal_port))
 }
 
-/// Returns whether a frame is plainly ESP from a peer or a packet for one. `false` leaves open what
-/// the frame is.
+/// Returns whether a quick check shows that a frame is ESP from a peer or a packet for a peer.
+/// `false` means that the frame needs full classification.
 #[inline]
 pub(crate) fn is_tunnel_traffic(side: Side, frame: &[u8], tables: &Tables) -> bool {
     match side {

@@ -59,8 +59,9 @@ impl<B: PacketBuf> Passed<B> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ForwardingKey<K> {
     connection: K,
-    /// Whether the packet's own flow differs from `connection`. Such a packet forms a run of its
-    /// own, and its flow is stored separately.
+    /// Whether the packet's own flow differs from the flow by which it is load-balanced
+    /// (`connection`). Such a packet is not grouped with its neighbours, and its flow is stored
+    /// separately.
     has_flow: bool,
 }
 
@@ -70,9 +71,10 @@ struct ForwardingKey<K> {
 pub(crate) struct Onward<B, K = PackedFlow> {
     packets: ArrayVec<B, BURST>,
     courses: Runs<ForwardingKey<K>>,
-    /// The hash of each course's connection.
+    /// The flow table hash of the connection of each run of packets.
     hashes: ArrayVec<u64, BURST>,
-    /// The flows of the packets that are load-balanced by a different connection, in order.
+    /// The own flows of the packets that are load-balanced by another flow, such as ICMP errors, in
+    /// order.
     flows: ArrayVec<K, BURST>,
 }
 
@@ -406,7 +408,8 @@ pub(crate) fn put_link<K: Inner, B: PacketBuf>(
     header.emit(buf.bytes_mut()).map_err(|_| DropReason::NoRoom)
 }
 
-/// Returns a packet's role in the connection by which it is load-balanced.
+/// Classifies a packet for connection tracking: as a TCP SYN, a FIN or RST, another segment, or a
+/// datagram.
 #[inline]
 fn role_of<K: Inner>(flow: &K, connection: &K, packet: &[u8]) -> Role {
     if flow.protocol() != ipv4::PROTOCOL_TCP || connection.protocol() != ipv4::PROTOCOL_TCP {

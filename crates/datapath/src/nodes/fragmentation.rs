@@ -76,12 +76,14 @@ impl<B> TooLong<B> {
 /// The destination of a packet's fragments.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Ahead {
-    /// A tunnel. The origin of the original packet determines which SAs its fragments may use.
+    /// The fragments go into a tunnel. The origin of the original packet determines which SAs they
+    /// may use.
     Tunnel(PackedFlow, InnerPacket, Origin),
-    /// A target. Holds the packet's flow and the connection by which it is load-balanced.
+    /// The IPv4 fragments go to a target. Holds the packet's flow and the connection by which it is
+    /// load-balanced.
     Target(PackedFlow, PackedFlow),
-    /// A target, for IPv6. Holds the flow, the load-balanced connection and the fragment
-    /// identification.
+    /// The IPv6 fragments go to a target. Holds the flow, the load-balanced connection and the
+    /// fragment identification.
     TargetV6(PackedFlowV6, PackedFlowV6, u32),
 }
 

@@ -23,7 +23,7 @@ use std::collections::VecDeque;
 /// The number of sets in the datagram cache. With [`WAYS`] entries each, a worker tracks 1024
 /// datagrams at once across all peers.
 const SETS: usize = 256;
-/// The number of entries per set.
+/// The number of entries per set of the set-associative datagram cache.
 const WAYS: usize = 4;
 /// The idle time after which a datagram is forgotten. Identifications wrap after 2^16 datagrams,
 /// which takes two seconds at 30000 per second.

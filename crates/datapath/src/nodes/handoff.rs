@@ -25,10 +25,10 @@ use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
 use holdfast_packet::{BURST, PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet};
 
-/// A burst of packets of one kind from any of the other workers.
+/// A burst of packets of one kind that other workers handed off to this worker.
 struct Bundle<B> {
     kind: Kind,
-    /// The generation of the tables that the senders used.
+    /// The version of the lookup tables that the sending workers used.
     generation: u64,
     packets: ArrayVec<B, BURST>,
     /// The sender's policy lookup result for each packet, for the kinds that have one.
@@ -92,8 +92,8 @@ impl<P: Port> Nodes<P> {
         self.protect::<K>(context, &own_named, &mut staying, Origin::Port);
     }
 
-    /// Returns the SA to use among the siblings of the SA that a policy selected, preferring this
-    /// worker's own.
+    /// Returns this worker's own SA for the same traffic as the SA that a policy selected, or the
+    /// selected SA if there is none.
     #[inline]
     pub(crate) fn nearest(&self, context: &Context<'_>, named: SaRef) -> SaRef {
         let own = self.handoff.own();
@@ -139,7 +139,7 @@ impl<P: Port> Nodes<P> {
         count
     }
 
-    /// Processes the packets of a bundle, and leaves it empty.
+    /// Processes a burst of packets that other workers handed off, and leaves it empty.
     fn treat_bundle(&mut self, context: &Context<'_>, bundle: &mut Bundle<P::Buf>) {
         if bundle.packets.is_empty() {
             return;

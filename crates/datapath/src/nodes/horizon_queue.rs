@@ -35,21 +35,23 @@ use holdfast_crypto::prefetch_near;
 use holdfast_ipsec::{AeadLayout, DropReason, ICV_LEN, Spi};
 use holdfast_packet::{BURST, Nanos, PacketBuf, Port, Side};
 
-/// While no more than this many packets wait, one poll releases all that are ready.
+/// The number of held packets up to which one poll releases all packets whose sequence numbers have
+/// become acceptable.
 const SHORT_BACKLOG_PACKETS: usize = 1_024;
 
-/// The bursts that one poll releases from a longer backlog: more than a poll receives, so that the
-/// backlog shrinks.
+/// The number of bursts that one poll releases from a long backlog of held packets. It is more than
+/// a poll receives, so that the backlog shrinks.
 const RELEASED_BURSTS_PER_POLL: usize = 4;
 
-/// The packets that are released together. If the port refuses them, half a burst remains for other
-/// traffic.
+/// The number of held packets that are released in one step. If the port refuses them, half a burst
+/// remains for other traffic.
 const RELEASED_TOGETHER: usize = BURST / 2;
 
-/// The discarded packets that one poll frees.
+/// The maximum number of discarded held packets that one poll frees.
 const FREED_PER_POLL: usize = 1_024;
 
-/// The queues that one poll checks for expired packets and unanswered requests.
+/// The number of per-SA queues of held packets that one poll checks for expired packets and
+/// unanswered requests.
 const QUEUES_VISITED_PER_POLL: usize = 32;
 
 /// The maximum time for which a packet is held. After that, its sender has given up or
@@ -64,17 +66,19 @@ struct Early<B> {
     copy: Option<Box<Captured>>,
 }
 
-/// Packets whose horizons are committed, with the table slots of their SAs. A captured packet is
-/// released on its own.
+/// Held packets whose sequence numbers have become acceptable, with the table slots of their SAs. A
+/// captured packet is released on its own.
 struct Ready<B> {
     places: Runs<Option<Place>>,
     burst: ArrayVec<InboundPacket<B>, BURST>,
     copy: Option<Box<Captured>>,
-    /// The packets taken from the queues, including those that got no buffer.
+    /// The number of packets taken from the queues, including those for which no buffer was
+    /// available.
     taken: usize,
 }
 
-/// The authentic packets that wait for a horizon.
+/// The authentic packets that are held until the cluster raises their SA's inbound sequence number
+/// limit (horizon).
 #[derive(Debug)]
 pub(crate) struct Ahead<B> {
     queues: Queues<Early<B>>,
@@ -86,7 +90,7 @@ impl<B: PacketBuf> Ahead<B> {
         Self { queues: Queues::new(packets, sas, worker_bits) }
     }
 
-    /// See [`Queues::touch`].
+    /// Pre-faults the memory of the queues, so that the first held packets cause no page faults.
     pub(crate) fn touch(&mut self) {
         self.queues.touch();
     }
@@ -95,7 +99,8 @@ impl<B: PacketBuf> Ahead<B> {
         self.queues.len()
     }
 
-    /// Returns whether packets wait whose horizon is already committed.
+    /// Returns whether some held packets are ready for release, because their SA's sequence number
+    /// limit has been raised.
     pub(crate) fn is_releasing(&self) -> bool {
         self.queues.first_raised().is_some()
     }
@@ -149,9 +154,9 @@ impl<B: PacketBuf> Ahead<B> {
         }
     }
 
-    /// Takes out a burst of packets whose horizons are committed, and raises the horizons of their
-    /// SAs to admit them. `alloc` supplies the buffers of copied packets, and counts a packet that
-    /// gets none as dropped.
+    /// Removes a burst of held packets that a committed sequence number limit (horizon) now covers,
+    /// and raises the limits of their SAs to admit them. `alloc` supplies the buffers of copied
+    /// packets, and counts a packet that gets none as dropped.
     fn next_burst(
         &mut self,
         sad: &mut Sad,
@@ -197,7 +202,8 @@ impl<B: PacketBuf> Ahead<B> {
     }
 }
 
-/// Returns a closure that reports a captured packet as dropped for exceeding its horizon.
+/// Returns a closure that reports a captured packet as dropped because its sequence number is above
+/// the committed limit.
 fn too_early<P: Port>(io: &mut Io<P>) -> impl FnMut(Box<Captured>) {
     move |copy| {
         if let Some((tap, _)) = io.tap() {
@@ -207,8 +213,8 @@ fn too_early<P: Port>(io: &mut Io<P>) -> impl FnMut(Box<Captured>) {
 }
 
 impl<P: Port> Nodes<P> {
-    /// Holds the leading `packets` of an SA as long as they are authentic, above the horizon, and
-    /// there is room. Returns the number held.
+    /// Holds the leading `packets` of an SA as long as they are authentic, their sequence numbers
+    /// are above the committed limit (horizon), and there is room. Returns the number held.
     pub(crate) fn keep_ahead(
         &mut self,
         context: &Context<'_>,
@@ -257,8 +263,8 @@ impl<P: Port> Nodes<P> {
         context.counters.drop_packets(DropReason::HorizonExceeded, gone as u64);
     }
 
-    /// Applies a committed horizon: at once, or step by step as the SA's waiting packets are
-    /// released.
+    /// Raises an SA's inbound sequence number limit to a committed value: at once, or step by step
+    /// as the SA's held packets are released.
     pub(crate) fn raise_horizon(&mut self, spi: Spi, horizon: u64) {
         let Some(inbound) = self.sad.inbound_by_spi(spi) else { return };
         inbound.note_committed(horizon);
@@ -267,8 +273,9 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Releases waiting packets whose horizons are committed, and returns their number.
-    /// `context.lease` must be the plain lease state, not adjusted for a handover.
+    /// Releases the held packets that a committed sequence number limit (horizon) now covers, and
+    /// returns their number. `context.lease` must be the plain lease state, not adjusted for a
+    /// handover.
     #[inline]
     pub(crate) fn treat_ahead(&mut self, context: &Context<'_>) -> usize {
         if self.ahead.queues.count() == 0 && !self.backlog.is_draining() {
@@ -323,8 +330,9 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Drops expired packets of the next queues, and repeats the requests of their SAs. Without
-    /// this, the end of a burst would wait for a later packet to request its horizon.
+    /// Checks the next few per-SA queues of held packets: drops expired packets, and repeats the
+    /// SAs' requests for a higher sequence number limit. Without this, the end of a burst would
+    /// wait for a later packet to trigger the request.
     fn visit_queues(&mut self, context: &Context<'_>) {
         let oldest = Nanos(context.now.0.saturating_sub(KEPT_MS * 1_000_000));
         for _ in 0..self.ahead.queues.count().min(QUEUES_VISITED_PER_POLL) {

@@ -111,8 +111,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Builds the ICMP error about `packet`. `way` holds the side on which the error will leave and
-    /// the frame's destination MAC address.
+    /// Builds the ICMP error about `packet`, as a frame that leaves on `side` for the given MAC
+    /// address.
     fn error(
         &mut self,
         context: &Context<'_>,

@@ -72,7 +72,7 @@ impl<B> InboundPacket<B> {
 }
 
 impl<B: PacketBuf> InboundPacket<Parked<B>> {
-    /// Returns a waiting packet to the pipeline; see [`Parking::resume`].
+    /// Converts a held packet back into a packet that can be processed; see [`Parking::resume`].
     #[inline(always)]
     pub(crate) fn resume(
         self,
@@ -100,7 +100,7 @@ impl<B: PacketBuf> InboundPacket<B> {
         Self { buf: Some(buf), start, ecn, opening, authentic: false }
     }
 
-    /// See [`InboundSa::aead_carries_v6`].
+    /// Returns whether a decrypted AEAD packet carries IPv6; see [`InboundSa::aead_carries_v6`].
     #[inline]
     fn aead_carries_v6(&self) -> bool {
         self.buf.as_ref().is_some_and(|buf| InboundSa::aead_carries_v6(buf.bytes()))
@@ -111,7 +111,8 @@ impl<B: PacketBuf> InboundPacket<B> {
         self.start.into()
     }
 
-    /// Takes the packet out of the pipeline to wait behind `waiting` others.
+    /// Takes the packet out of the pipeline to be held in a queue that already has `waiting`
+    /// packets.
     #[inline(always)]
     pub(crate) fn park(
         &mut self,
@@ -389,7 +390,8 @@ impl<P: Port> Nodes<P> {
         }
     }
 
-    /// Works like [`open`](Self::open) for encrypt-then-MAC packets, and skips all others.
+    /// Checks and decrypts the encrypt-then-MAC packets of a burst, like [`open`](Self::open), and
+    /// skips all others.
     #[inline(never)]
     fn open_composed(
         &self,
@@ -626,7 +628,7 @@ impl Finished {
     }
 }
 
-/// The distinction between a whole datagram and a fragment.
+/// Whether a decapsulated packet is a whole datagram or a fragment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extent {
     Whole,

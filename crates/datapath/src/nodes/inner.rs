@@ -73,13 +73,15 @@ pub(crate) trait Inner: Key {
     /// Returns whether the flow's destination is a service address.
     fn is_served(&self, tables: &Tables) -> bool;
 
-    /// See [`Spd::prefetch`].
+    /// Prefetches the security policy of a flow; see [`Spd::prefetch`].
     fn prefetch_policy(&self, spd: &Spd<SaRef>);
-    /// See [`Spd::lookup`].
+    /// Returns the security policy that matches a flow; see [`Spd::lookup`].
     fn policy(&self, spd: &Spd<SaRef>) -> Option<SaRef>;
-    /// See [`Spd::lookup_narrower`].
+    /// Looks for a matching policy that is narrower than a given address range; see
+    /// [`Spd::lookup_narrower`].
     fn narrower_policy(&self, spd: &Spd<SaRef>, addresses: &AddressRange) -> Option<SaRef>;
-    /// See [`FlowKey::of_answers`].
+    /// For an ICMP error, returns the flow of the replies to the packet that it quotes; see
+    /// [`FlowKey::of_answers`].
     fn of_answers(packet: &[u8]) -> Option<Self> {
         let packet = Self::Unpacked::view(packet).ok()?;
         Some(Self::Unpacked::of_answers(&packet)?.packed())
@@ -114,7 +116,8 @@ pub(crate) trait Inner: Key {
     /// ports.
     fn datagram(fragment: &[u8]) -> Option<(Self, Option<Self>)>;
 
-    /// See [`FastPathBatch::finish`].
+    /// Runs the fast path's checks on a decrypted tunnel mode packet; see
+    /// [`FastPathBatch::finish`].
     fn finish_usual<S: Shape>(
         run: &mut FastPathBatch<'_, S>,
         opening: &Opening,
@@ -123,7 +126,8 @@ pub(crate) trait Inner: Key {
         is_others: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
     ) -> Option<OpenedUsual<Self>>;
 
-    /// See [`FastPathBatch::finish_transport`]. IPv6 has no transport mode fast path.
+    /// Runs the fast path's checks on a decrypted transport mode packet; see
+    /// [`FastPathBatch::finish_transport`]. IPv6 has no transport mode fast path.
     #[inline]
     fn finish_transport<S: Shape>(
         _run: &mut FastPathBatch<'_, S>,

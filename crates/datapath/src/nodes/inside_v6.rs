@@ -30,7 +30,8 @@ enum FromInside {
     Outbound(PackedFlowV6, InnerPacket),
     Neighbour(ndp::Repr),
     Echo,
-    /// This member is not processing packets at present.
+    /// The frame is not processed now, because this member has no valid ownership lease or is in a
+    /// switchover.
     Unleased(DropReason),
 }
 

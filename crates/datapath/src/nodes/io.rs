@@ -14,8 +14,8 @@ use holdfast_packet::{
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// The length from which a burst counts as [`Metric::LongBursts`]. Some drivers deliver at most 32
-/// frames at once, and two VLANs may share those.
+/// The number of frames from which a received burst counts as [`Metric::LongBursts`]. Some drivers
+/// deliver at most 32 frames at once, and two VLANs may share those.
 pub(crate) const LONG_BURST: usize = 16;
 
 /// The final lease check before frames are transmitted.
@@ -31,7 +31,7 @@ pub(crate) const LONG_BURST: usize = 16;
 pub(crate) struct Guard {
     lease: LeaseCell,
     clock: fn() -> Nanos,
-    /// Whether the queued frames were produced under the lease.
+    /// Whether the queued frames may be sent only with a valid ownership lease.
     leased: bool,
     /// The last reading of the clock in this poll.
     read_at: Cell<Option<Nanos>>,
@@ -54,10 +54,10 @@ impl Guard {
 /// A port and the burst that is queued for transmission on it.
 struct Queue<P: Port> {
     port: P,
-    /// `None` for the port to the target on this host.
+    /// The side of the port, or `None` for the port to the target on this host.
     side: Option<Side>,
     outgoing: ArrayVec<P::Buf, BURST>,
-    /// See [`Io::retry_refused`].
+    /// Whether frames that the port refuses are kept for the next flush; see [`Io::retry_refused`].
     retries: bool,
 }
 
@@ -148,7 +148,7 @@ fn prefetch_received<B: PacketBuf>(buf: &B) -> u64 {
 /// The port to the target on this member's own host.
 struct LocalQueue<P: Port> {
     queue: Queue<P>,
-    /// The MAC address of the host's end.
+    /// The MAC address of the host's end of the local port.
     station: MacAddr,
 }
 
@@ -260,8 +260,8 @@ impl<P: Port> Io<P> {
         self.tap.as_deref_mut().map(|tap| (tap, (self.guard.clock)()))
     }
 
-    /// Begins a poll. Only frames that wait for a retry are left from the previous one, and they
-    /// need the lease.
+    /// Resets the transmit state at the start of a poll. Only frames that wait for a retry are left
+    /// from the previous poll, and they need a valid ownership lease.
     pub(crate) fn begin(&mut self) {
         self.guard.leased = self.is_retrying();
         self.guard.read_at.set(None);
@@ -358,7 +358,8 @@ impl<P: Port> Io<P> {
         self.queue(side).port.alloc(len)
     }
 
-    /// Allocates a buffer for a packet that waited as a copy, or counts the packet as dropped.
+    /// Allocates a buffer for a held packet that was stored as a copy, or counts the packet as
+    /// dropped.
     #[inline]
     pub(crate) fn alloc_or_count(&mut self, side: Side, len: usize) -> Option<P::Buf> {
         let buf = self.alloc(side, len);

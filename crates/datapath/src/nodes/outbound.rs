@@ -38,8 +38,8 @@ use holdfast_packet::{BURST, PackedFlow, PacketBuf, Port, Side, ethernet};
 #[derive(Debug)]
 pub(crate) struct Leaving<B> {
     pub(crate) buf: Option<B>,
-    /// This and the next three fields are those of [`InnerPacket`], inlined so that each is written
-    /// directly to its final location.
+    /// The length of the inner packet. This and the next three fields are those of [`InnerPacket`],
+    /// inlined so that each is written directly to its final location.
     len: u16,
     opens: bool,
     hops: u8,
@@ -232,8 +232,8 @@ impl<P: Port> Nodes<P> {
         general
     }
 
-    /// Rebuilds outer header templates from older table generations. Drops the packets whose
-    /// template cannot be built.
+    /// Rebuilds the outer header templates that were made from older lookup tables. Drops the
+    /// packets whose template cannot be built.
     #[cold]
     fn renew_outers(
         &mut self,
@@ -362,7 +362,7 @@ impl<P: Port> Nodes<P> {
         TunnelMtu::of(self.io.mtu(Side::Outside), self.io.mtu(Side::Inside))
     }
 
-    /// Builds an SA's outer header template for the current table generation.
+    /// Builds an SA's outer header template from the current lookup tables.
     #[cold]
     pub(crate) fn renew_outer(
         &mut self,

@@ -140,8 +140,8 @@ const fn protocol_of(encapsulation: Encapsulation) -> u8 {
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub(crate) struct Outer {
-    /// The table generation for which the template is valid; `u64::MAX` until the next hop is
-    /// resolved.
+    /// The version of the lookup tables for which the template is valid; `u64::MAX` until the next
+    /// hop is resolved.
     generation: u64,
     /// The partial checksum of the IPv4 header without its first eight bytes, which vary between
     /// packets. It is in wire order.
@@ -176,7 +176,7 @@ impl Outer {
         self.id
     }
 
-    /// Returns whether the template was built for this table generation.
+    /// Returns whether the header template was built from this version of the lookup tables.
     #[inline]
     pub(crate) const fn is_of(&self, generation: u64) -> bool {
         self.generation == generation

@@ -33,7 +33,8 @@ enum FromOutsideV6 {
     Ike,
     Neighbour(ndp::Repr),
     Echo,
-    /// This member is not processing packets at present.
+    /// The frame is not processed now, because this member has no valid ownership lease or is in a
+    /// switchover.
     Unleased(DropReason),
 }
 

@@ -11,15 +11,16 @@ use holdfast_packet::udp::{NatTraversal, PORT_IKE};
 use holdfast_packet::{MacAddr, Port, Side, ethernet, ipv4, ipv6, udp};
 use std::net::IpAddr;
 
-/// RFC 7296, 3.1.
+/// The exchange type of IKE_SA_INIT (RFC 7296, 3.1).
 const IKE_SA_INIT: u8 = 34;
 const IKE_FLAG_INITIATOR: u8 = 0x08;
 
-/// The keys under which a source is counted; see [`Source::new`].
+/// The keys under which a sender is rate-limited, from its network down to its port; see
+/// [`Source::new`].
 type Levels = [(u128, u64); 4];
 
 impl<P: Port> Nodes<P> {
-    /// Punts an IKE message.
+    /// Passes an IKE message to the controller, subject to the rate limits.
     pub(crate) fn punt_ike(&mut self, context: &Context<'_>, frame: &[u8]) {
         let header = IkeHeader::of(frame).unwrap_or_default();
         let mut levels = address_levels(source_of(frame), header.source_port);
@@ -36,7 +37,7 @@ impl<P: Port> Nodes<P> {
         self.punt(context, class, levels, frame);
     }
 
-    /// Punts an ARP or ND message that gives the MAC address of `address`.
+    /// Passes the controller an ARP or ND message that gives the MAC address of `address`.
     pub(crate) fn punt_neighbour(
         &mut self,
         context: &Context<'_>,
@@ -63,7 +64,7 @@ impl<P: Port> Nodes<P> {
         self.punt(context, class, [(0, mac), (0, mac), (address, 0), (address, mac)], frame);
     }
 
-    /// Punts an IPv4 packet for the kernel port.
+    /// Passes the controller an IPv4 packet that is to be delivered to the kernel.
     pub(crate) fn punt_to_kernel(&mut self, context: &Context<'_>, side: Side, frame: &[u8]) {
         let source = source_of(frame);
         let packet = ipv4::View::parse(frame.get(ethernet::HEADER_LEN..).unwrap_or_default());
@@ -93,7 +94,7 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// The fields that decide the class of an IKE message.
+/// The fields of an IKE header that decide which rate limit applies to the message.
 #[derive(Debug, Default)]
 struct IkeHeader {
     source_port: u16,
@@ -123,7 +124,8 @@ impl IkeHeader {
     }
 }
 
-/// Counts a sender by its wider network, its network, its address and its port.
+/// Returns the rate limit keys of a sender: its wider network, its network, its address and its
+/// port.
 fn address_levels(address: IpAddr, port: u16) -> Levels {
     // /16 and /24, or /48 and /64.
     let (wide, narrow) = if address.is_ipv4() { (16, 8) } else { (80, 64) };

@@ -159,9 +159,9 @@ impl<P: Port> Nodes<P> {
         self.reassemble_at(context, buf, Kind::OutsideFragment, worker_of)
     }
 
-    /// Works like [`Self::reassemble`] for a fragment from inside that has reached `sa`. All
-    /// fragments of a datagram match the same policy, so they are already on one worker unless the
-    /// SA has siblings on other workers.
+    /// Reassembles a fragment from inside that is to be sent with `sa`, like [`Self::reassemble`].
+    /// All fragments of a datagram match the same policy, so they are already on one worker unless
+    /// other workers have SAs for the same traffic.
     #[cold]
     pub(crate) fn reassemble_for(
         &mut self,

@@ -223,7 +223,7 @@ impl<P: Port> Nodes<P> {
     }
 }
 
-/// Drops the packets that exceed the limits of their SA. See [`Limiter::admits`] for `load`.
+/// Drops the packets that exceed the rate limits of their SA. See [`Limiter::admits`] for `load`.
 fn hold_to_limit<B>(
     context: &Context<'_>,
     limiter: &mut Limiter,

@@ -15,12 +15,13 @@
 use holdfast_packet::{Nanos, siphash_2_4};
 use std::collections::VecDeque;
 
-/// The number of levels at which a source is counted.
+/// The number of levels of aggregation, such as network, address and port, at which a sender's
+/// frames are counted.
 const LEVELS: usize = 4;
-/// The number of counters of one class.
+/// The size of the hash table of per-sender counters in one rate limiter.
 const COUNTERS: usize = 4_096;
 
-/// The limits of one class.
+/// The rate limits of one class of frames for the controller.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Allowance {
     /// The sustained rate of all sources together, in frames.
@@ -33,12 +34,13 @@ pub(crate) struct Allowance {
     pub(crate) source_burst: u32,
 }
 
-/// The sender of a frame, as the positions of its counters.
+/// The sender of a frame, represented by the indices of its counters in the rate limiter.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Source([u16; LEVELS]);
 
 impl Source {
-    /// Hashes what identifies the sender at each level: an address, and a port, MAC address or SPI.
+    /// Hashes the values that identify a sender at each level of aggregation: an address, and a
+    /// port, MAC address or SPI.
     pub(crate) fn new(secret: u64, levels: [(u128, u64); LEVELS]) -> Self {
         let mut level = 0_u64;
         Self(levels.map(|(address, rest)| {
@@ -53,10 +55,11 @@ impl Source {
 #[derive(Debug)]
 pub(crate) struct FairShare {
     allowance: Allowance,
-    /// The holders of the places that are taken, oldest first.
+    /// The senders that hold the places of the burst allowance, one entry per admitted frame,
+    /// oldest first.
     places: VecDeque<Source>,
     counters: Vec<u16>,
-    /// The time at which the oldest place may be freed.
+    /// The time at which the oldest admitted frame may stop counting against the burst allowance.
     next_release: Nanos,
 }
 
@@ -70,8 +73,9 @@ impl FairShare {
         }
     }
 
-    /// Frees the places that are due, except those of the `waiting` frames that the controller has
-    /// not taken. Returns whether a place is overdue for that reason.
+    /// Returns places to the burst allowance at the configured rate, except the places of the
+    /// `waiting` frames that the controller has not taken. Returns whether a place is overdue for
+    /// that reason.
     pub(crate) fn release(&mut self, now: Nanos, waiting: usize) -> bool {
         while self.next_release <= now {
             if self.places.len() <= waiting {
@@ -86,7 +90,7 @@ impl FairShare {
         false
     }
 
-    /// Returns whether `source` may take another place.
+    /// Returns whether another frame from `source` is within the rate limit.
     pub(crate) fn admits(&self, source: Source) -> bool {
         let burst = u64::from(self.allowance.burst);
         let source_burst = u64::from(self.allowance.source_burst);
@@ -97,7 +101,7 @@ impl FairShare {
             < LEVELS as u64 * free * source_burst
     }
 
-    /// Gives a place to a source that [`Self::admits`] has accepted.
+    /// Counts a frame that [`Self::admits`] has accepted against the allowance of its source.
     pub(crate) fn charge(&mut self, now: Nanos, source: Source) {
         if self.places.is_empty() {
             self.next_release = now.plus_ns(self.interval_ns(source));
@@ -119,8 +123,9 @@ impl FairShare {
         source.0.into_iter().map(count).sum()
     }
 
-    /// Returns the time that freeing a place of `source` takes. It grows with the places that the
-    /// source holds, from the interval of the class to the interval of a single source.
+    /// Returns the time after which a frame of `source` stops counting against the burst allowance.
+    /// It grows with the source's share of the allowance, from the interval of the class's rate to
+    /// that of a single source's rate.
     fn interval_ns(&self, source: Source) -> u64 {
         let Allowance { per_second, source_per_second, source_burst, .. } = self.allowance;
         let [least, most] =

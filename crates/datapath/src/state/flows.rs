@@ -20,7 +20,7 @@ use eviction::{Resident, Shares, Worth};
 use holdfast_packet::{Flow, Nanos, PackedFlow, ipv4};
 use std::mem::{offset_of, size_of};
 
-/// The number of slots in a set.
+/// The number of slots in a set of the set-associative flow table.
 pub const WAYS: usize = 8;
 /// The capacity of one worker's flow table: 2^18 flows, about 7 MiB.
 pub const FLOWS: usize = 1 << 18;
@@ -32,12 +32,13 @@ pub const OTHER_IDLE_S: u64 = 300;
 /// are not reused, so removed targets count too.
 pub(crate) const TARGETS_MAX: usize = 1 << 16;
 
-/// A UDP stream or a half-closed TCP connection that was silent for this long is evicted as readily
-/// as a closed one.
+/// The idle time in seconds after which a UDP stream or a half-closed TCP connection is evicted as
+/// readily as a closed connection.
 const QUIET_S: u64 = 120;
 
-/// The last-seen time counts in 2^19 ns, about half a millisecond, modulo 2^32: twenty-six days. A
-/// flow that was silent for just as long may be taken for one just seen, and keeps its target.
+/// The base-2 logarithm of the unit (tick) of a flow's last-seen time: 2^19 ns, about half a
+/// millisecond. The time wraps after 2^32 ticks, or twenty-six days. A flow that was silent for
+/// just as long may be mistaken for a recent flow, and keeps its target.
 const TICK_NS_LOG: u32 = 19;
 
 /// The lowest bit of the last-seen time. Every lookup sets the bit along with the time, and the
@@ -45,7 +46,8 @@ const TICK_NS_LOG: u32 = 19;
 /// packet without any work on the fast path.
 const REPEATED: u32 = 1;
 
-/// Close times count in 2^12 ticks, about two seconds.
+/// The base-2 logarithm of the unit in which the time of a FIN or RST is stored: 2^12 ticks, about
+/// two seconds.
 const CLOSE_TICKS_LOG: u32 = 12;
 
 /// The number of sets listed per request: 24 KiB, which the worker reads in a few microseconds.
@@ -71,8 +73,9 @@ const fn idle_ticks(idle_s: u64) -> u32 {
 /// The number of IPv4 keys in one cache line.
 const WAYS_A_LINE: usize = WAYS / 2;
 
-/// Returns the first of a flow's preferred slots. The choice uses a hash bit that selects neither
-/// the tag nor the set, unless the table has more than 2^52 flows.
+/// Returns the first of the slots that a flow prefers within its set, whose keys share a cache
+/// line. The choice uses a hash bit that selects neither the tag nor the set, unless the table has
+/// more than 2^52 flows.
 #[inline]
 const fn preferred(hash: u64) -> usize {
     (hash >> 55) as usize % 2 * WAYS_A_LINE
@@ -185,7 +188,7 @@ impl<K: Key> Set<K> {
     }
 }
 
-/// The part that a packet plays in its flow.
+/// The meaning of a packet for connection tracking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// A TCP SYN.
@@ -201,11 +204,11 @@ pub(crate) enum Role {
 /// A flow as listed to the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FlowInfo {
-    /// The direction from the peer to the service.
+    /// The flow's addresses, ports and protocol, in the direction from the peer to the service.
     pub key: Flow,
     /// The target's id.
     pub target: u64,
-    /// Time since its last packet from the peer.
+    /// The time since the flow's last packet from the peer, in milliseconds.
     pub idle_ms: u64,
     /// Whether the flow is closed, half-open or a single datagram, so that little is lost when it
     /// changes its target.
@@ -518,8 +521,8 @@ mod tests {
         assert_eq!(target(&mut table, 1, &key(1, ipv4::PROTOCOL_TCP), much_later), None);
     }
 
-    /// Returns a table of one set that is full of one peer's connections. The higher the port, the
-    /// longer the silence.
+    /// Returns a flow table with a single set, full of one peer's connections. Connections with
+    /// higher ports have been idle for longer.
     fn full_set() -> FlowTable {
         let mut table = FlowTable::new(WAYS);
         for port in 0..WAYS as u16 {

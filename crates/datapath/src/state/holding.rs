@@ -18,27 +18,29 @@ use std::collections::VecDeque;
 use std::mem::MaybeUninit;
 use std::net::IpAddr;
 
-/// The smallest budget from which shares are computed. With fewer buffers, one peer can still hold
-/// half of this number, as far as the buffers go.
+/// The smallest budget of packet holding buffers from which per-peer shares are computed. With
+/// fewer buffers, one peer can still hold half of this number, as far as the buffers go.
 pub const HELD_PACKETS_MIN: usize = 1 << 11;
 
-/// The largest budget of holding buffers. It covers a switchover with 25 ms commits at 20 million
-/// packets a second.
+/// The maximum number of buffers in which a worker holds packets. It covers a switchover with 25 ms
+/// commits at 20 million packets a second.
 pub const HELD_PACKETS_MAX: usize = 1 << 22;
 
-/// The packets at the front of a reordered queue that are searched for ready ones. It bounds the
-/// work of a poll.
+/// The number of packets at the front of an out-of-order queue that are searched for packets that
+/// can be released. It bounds the work of a poll.
 const SEARCHED_PACKETS_MAX: usize = 1 << 14;
 
-/// The searches for one horizon that may find less than an eighth of the packets ready. Without
-/// this limit, a peer could order its packets so that each costs a whole search.
+/// The maximum number of searches of an out-of-order queue, per sequence number commit, that find
+/// less than an eighth of the packets releasable. Without this limit, a peer could order its
+/// packets so that each costs a whole search.
 const POOR_SEARCHES_MAX: u8 = 3;
 
 /// The number of counters of held packets. Peers whose addresses hash to the same counter have one
 /// share together.
 const SHARES: usize = 4_096;
 
-/// Returns how many of the `free` buffers a user that holds `own` ones may take.
+/// Returns how many of the `free` holding buffers a peer may take if it already holds `own`
+/// buffers.
 pub(crate) const fn room(own: usize, free: usize) -> usize {
     free.saturating_sub(own).div_ceil(2)
 }
@@ -49,7 +51,8 @@ pub(crate) fn touch<T>(vector: &mut Vec<T>) {
     std::hint::black_box(vector.spare_capacity_mut()).fill_with(MaybeUninit::zeroed);
 }
 
-/// Returns the index of a peer's counter. All addresses of an IPv6 /64 count as one peer.
+/// Returns the index of the counter of a peer's held packets. All addresses of an IPv6 /64 count as
+/// one peer.
 pub(crate) fn share_of(secret: u64, peer: IpAddr) -> usize {
     let words = match peer {
         IpAddr::V4(address) => [4, address.to_bits().into(), 0],
@@ -111,18 +114,20 @@ fn pop_while<T>(
     count
 }
 
-/// The queue of one SA.
+/// The held packets of one SA.
 #[derive(Debug, Default)]
 struct Queue {
     /// The slots of the oldest and the newest packet.
     ends: Ends,
     len: usize,
-    /// A packet arrived after one with a higher number.
+    /// Whether some packet in the queue arrived after a packet with a higher sequence number.
     is_reordered: bool,
-    /// See [`POOR_SEARCHES_MAX`].
+    /// The number of searches of this queue that found few releasable packets; see
+    /// [`POOR_SEARCHES_MAX`].
     poor_searches: u8,
     share: usize,
-    /// The committed horizon, while the SA is in [`Queues::raised`].
+    /// The committed sequence number limit up to which the queue is being released, while the SA is
+    /// in [`Queues::raised`].
     raised_to: Option<u64>,
 }
 
@@ -131,16 +136,18 @@ struct Queue {
 pub(crate) struct Queues<T> {
     slots: Vec<Slot<T>>,
     free: Ends,
-    /// The slots from here on are free too, but are not in the list.
+    /// The index of the first slot that has never been used. Such slots are free, but are not in
+    /// the free list.
     unused_from: usize,
     /// The packets that are dropped but not freed yet. They count in `len`.
     discarded: Ends,
     len: usize,
     queues: SpiTable<Queue>,
-    /// Every SA in `queues`, once. Only [`Self::visit_next`] removes a queue.
+    /// The order in which the queues are checked for expiry. It has every SA in `queues` once. Only
+    /// [`Self::visit_next`] removes a queue.
     rotation: VecDeque<Spi>,
-    /// The SAs whose horizon was raised and whose packets have not been released up to it, each
-    /// once.
+    /// The SAs whose sequence number limit was raised and whose held packets have not been released
+    /// up to that limit, each once.
     raised: VecDeque<Spi>,
     shares: Vec<u32>,
     newest: Option<usize>,
@@ -338,7 +345,8 @@ impl<T> Queues<T> {
         Some(spi)
     }
 
-    /// Records a committed horizon. Returns false if the SA has no queue.
+    /// Records that the cluster has raised an SA's sequence number limit to `horizon`. Returns
+    /// false if the SA has no queue.
     pub(crate) fn raise(&mut self, spi: Spi, horizon: u64) -> bool {
         let Some(queue) = self.queues.get_mut(spi) else { return false };
         if queue.raised_to.is_none() {
@@ -349,27 +357,29 @@ impl<T> Queues<T> {
         true
     }
 
-    /// Returns the recorded horizon of an SA whose packets are being released.
+    /// Returns the committed sequence number limit up to which an SA's held packets are being
+    /// released.
     pub(crate) fn raised_to(&self, spi: Spi) -> Option<u64> {
         self.queues.get(spi)?.raised_to
     }
 
-    /// Voids the recorded horizon of an SA, so that it cannot apply to another SA with the same
-    /// SPI.
+    /// Forgets the committed sequence number limit of an SA's queue, so that it cannot apply to
+    /// another SA with the same SPI.
     pub(crate) fn void_horizon(&mut self, spi: Spi) {
         if let Some(horizon) = self.queues.get_mut(spi).and_then(|queue| queue.raised_to.as_mut()) {
             *horizon = 0;
         }
     }
 
-    /// Returns the SA whose turn it is to release packets, with its committed horizon.
+    /// Returns the SA whose turn it is to release held packets, with its committed sequence number
+    /// limit.
     pub(crate) fn first_raised(&self) -> Option<(Spi, u64)> {
         let spi = *self.raised.front()?;
         Some((spi, self.raised_to(spi)?))
     }
 
-    /// Ends the turn of [`Self::first_raised`]. Unless the SA `is_done`, it gets another turn after
-    /// the others.
+    /// Ends the turn of the SA that [`Self::first_raised`] returned for releasing held packets.
+    /// Unless the SA `is_done`, it gets another turn after the others.
     pub(crate) fn end_turn(&mut self, is_done: bool) {
         let Some(spi) = self.raised.pop_front() else { return };
         if !is_done {

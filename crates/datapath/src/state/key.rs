@@ -13,9 +13,11 @@ pub(crate) trait Key: Copy + Eq + Debug {
 
     fn words(&self) -> Self::Words;
     fn from_words(words: Self::Words) -> Self;
-    /// See [`FlowKey::hash`](holdfast_packet::FlowKey::hash).
+    /// Returns the keyed hash that load balancing uses; see
+    /// [`FlowKey::hash`](holdfast_packet::FlowKey::hash).
     fn hash(&self, seed: u64) -> u64;
-    /// See [`FlowKey::quick_hash`](holdfast_packet::FlowKey::quick_hash).
+    /// Returns the cheaper hash that indexes the flow table; see
+    /// [`FlowKey::quick_hash`](holdfast_packet::FlowKey::quick_hash).
     fn quick_hash(&self, seed: u64) -> u64;
     fn into_flow(self) -> Flow;
 }

@@ -8,11 +8,11 @@
 use crate::control::counters::{Counters, Metric};
 use holdfast_packet::{BURST, Side};
 
-/// The number of polls that a verdict is based on. A single train of packets does not make a worker
-/// busy.
+/// The number of polls over which a worker's load is measured, so that a single train of packets
+/// does not make it count as busy.
 const WINDOW_POLLS: u64 = 8;
-/// The longest burst of the drivers that deliver least. A share is never computed from fewer
-/// packets.
+/// The smallest maximum burst size among NIC drivers. An SA's share of a busy worker is never
+/// computed from fewer packets.
 const SHORT_BURST: usize = 32;
 /// A worker is busy if its polls bring this many packets on average. The number is less than
 /// [`SHORT_BURST`] because a window begins and ends in the middle of a poll.
@@ -48,15 +48,15 @@ impl Sample {
 pub(crate) struct Load {
     window_start: Sample,
     is_busy: bool,
-    /// The poll that `packets` refers to.
+    /// The number of the poll in which `packets` were counted.
     poll: u64,
-    /// The packets in the bursts that were observed in that poll, for each side.
+    /// The number of packets in the observed bursts of the latest poll, for each side.
     packets: [usize; 2],
 }
 
 impl Load {
-    /// Notes a burst from `side` that contains a limited SA. If the worker is busy, returns the
-    /// number of packets in this poll that an SA may have its share of.
+    /// Records a burst from `side` that contains packets of a rate-limited SA. If the worker is
+    /// busy, returns the number of packets in this poll, from which the SA's share is computed.
     #[cold]
     pub(crate) fn observe(&mut self, counters: &Counters, side: Side, len: usize) -> Option<usize> {
         let (start, now) = (self.window_start, Sample::of(counters));

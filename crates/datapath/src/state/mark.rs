@@ -52,8 +52,8 @@ const WORDS: usize = 8;
 /// receive queues can tell connections apart.
 const DYNAMIC_PORTS: u16 = 0xc000;
 
-/// The key that one target shares with the owner of one epoch. It is wiped on drop and omitted from
-/// debug output.
+/// The key that authenticates GUE packets from the owner (active node) to one target during one
+/// ownership epoch. It is wiped on drop and omitted from debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct MarkKey(SecretBytes);
 
@@ -165,7 +165,8 @@ fn put_front<const N: usize>(buf: &mut impl PacketBuf, header: &[u8; N]) -> Opti
 }
 
 holdfast_packet::counter_enum! {
-    /// Why a datagram on the mark's port is not the owner's. Whoever sent it is at fault, or late.
+    /// The reason why a target rejects a datagram on the GUE port as not coming from the current
+    /// owner. The sender is at fault, or the datagram is late.
     pub enum MarkRefusal {
         Malformed, "malformed", "The datagram is not a valid authenticated GUE packet, or its inner packet is not for a service address.";
         Stale, "stale", "The GUE packet was sent by a previous owner: its epoch (ownership number) is lower than the current owner's.";

@@ -12,17 +12,21 @@ use crate::state::holding::touch;
 use holdfast_crypto::{prefetch_near, prefetch_to_write};
 use holdfast_packet::{BURST, HEADROOM, PacketBuf, TAILROOM};
 
-/// The queue length from which short packets are copied. A shorter queue fits into the cache.
+/// The queue length from which short held packets are copied into compact storage. A shorter queue
+/// fits into the cache.
 const COPIED_FROM_PACKETS: usize = 1_024;
 
-/// The longest frame that is copied. It covers a 64-byte packet in ESP over IPv6. Longer packets
-/// arrive at lower rates, and their cipher hides the misses.
+/// The length of the longest held frame that is copied into compact storage. It covers a 64-byte
+/// packet in ESP over IPv6. Longer packets arrive at lower rates, and their cipher hides the cache
+/// misses.
 const CELL_BYTES: usize = 160;
 
-/// The most packets that are copied, which take 160 MiB. Further packets keep their buffers.
+/// The maximum number of held packets in compact storage, which take 160 MiB. Further packets keep
+/// their buffers.
 const CELLS_MAX: usize = 1 << 20;
 
-/// The emptied buffers that are kept for released packets: as many as one poll releases.
+/// The maximum number of empty buffers that are kept for copying held packets back: as many as one
+/// poll releases.
 const SPARE_BUFFERS_MAX: usize = 4 * BURST;
 
 /// The distance in bytes at which unused cells are prefetched.
@@ -55,8 +59,8 @@ impl<B> Parked<B> {
 #[repr(align(32))]
 struct Cell([u8; CELL_BYTES]);
 
-/// The cells of all copied packets of a worker. The cell of a dropped packet stays in use until
-/// [`Self::reset`].
+/// A worker's compact storage for short held packets, with one fixed-size cell per packet. The cell
+/// of a dropped packet stays in use until [`Self::reset`].
 #[derive(Debug)]
 pub(crate) struct Parking<B> {
     cells: Vec<Cell>,
@@ -66,7 +70,7 @@ pub(crate) struct Parking<B> {
 }
 
 impl<B: PacketBuf> Parking<B> {
-    /// Allocates the cells for a budget of holding buffers.
+    /// Allocates the storage cells for a worker that may hold the given number of packets.
     pub(crate) fn new(buffers: usize) -> Self {
         let cells = buffers.min(CELLS_MAX);
         Self {
@@ -89,7 +93,8 @@ impl<B: PacketBuf> Parking<B> {
         self.spare.clear();
     }
 
-    /// Parks a packet behind `waiting` others. The `headers` bytes in front of it are kept too.
+    /// Prepares a packet to be held behind `waiting` other packets, and copies it into a cell if it
+    /// is short and the queue is long. The `headers` bytes in front of it are kept too.
     #[inline(always)]
     pub(crate) fn park(&mut self, mut buf: B, headers: usize, waiting: usize) -> Parked<B> {
         let len = buf.packet_len();
@@ -134,7 +139,8 @@ impl<B: PacketBuf> Parking<B> {
         }
     }
 
-    /// Returns a packet in a buffer, or `None` if it needs one and `alloc` has none.
+    /// Returns a held packet in a packet buffer. Returns `None` if the packet was copied into a
+    /// cell and `alloc` has no buffer.
     #[inline(always)]
     pub(crate) fn resume(
         &mut self,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 pub struct Placement {
     table: Arc<Table>,
-    /// The exceptions to `table`, sorted by flow.
+    /// The flows whose target differs from the choice of the Maglev `table`, sorted by flow.
     elsewhere: Vec<(Flow, u64)>,
 }
 

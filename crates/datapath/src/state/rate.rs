@@ -82,9 +82,9 @@ pub(crate) struct Asking {
     next: Nanos,
     /// The current retry delay, or 0 if no request is outstanding.
     wait_ms: u8,
-    /// The packets that waited for a horizon when the SA's queue was last extended or visited. An
-    /// inbound SA reports this number with its request, and has no other room for it in its cache
-    /// line.
+    /// The number of packets that were held for a higher sequence number limit when the SA's queue
+    /// was last extended or checked. An inbound SA reports this number with its request, and has no
+    /// other room for it in its cache line.
     pub(crate) waiting: u32,
 }
 

@@ -16,12 +16,13 @@ use std::net::{IpAddr, SocketAddr};
 /// An SA installed beyond this limit is returned as retired.
 pub const SAS_PER_WORKER: usize = 131_072;
 
-/// So many numbers of a range never count as its reserve. Otherwise an SA whose lifetime does not
-/// allow a full reserve would request a grant with every packet.
+/// The minimum count of an outbound range's sequence numbers that do not count as its reserve.
+/// Otherwise an SA whose lifetime does not allow a full reserve would request a grant with every
+/// packet.
 const ORDINARY_NUMBERS_MIN: u64 = 1_024;
 
-/// The table positions that one step of the suspension report searches for SAs. An empty position
-/// costs only a few instructions.
+/// The number of SA table positions that one poll searches when it reports final sequence numbers
+/// for a switchover. An empty position costs only a few instructions.
 const SCANNED_PLACES_MAX: usize = 4_096;
 
 /// The interval between checks of an SA's source address for a changed NAT mapping.
@@ -36,8 +37,8 @@ pub(crate) struct Inbound {
     pub(crate) refused: Refused,
     rate: RateMeter,
     asking: Asking,
-    /// The sequence number that triggers a request: halfway to the horizon, as of when the horizon
-    /// was last set.
+    /// The sequence number at which a higher limit (horizon) is requested: halfway to the limit, as
+    /// of when the limit was last set.
     ask_from: u64,
     ambiguity_raised: bool,
     use_raised: bool,
@@ -59,20 +60,21 @@ impl Inbound {
         }
     }
 
-    /// Notes how many of the SA's packets wait for a horizon, for its next request.
+    /// Records how many of the SA's packets are held for a higher sequence number limit, to be
+    /// reported with its next request.
     pub(crate) fn note_waiting(&mut self, packets: u32) {
         self.asking.waiting = packets;
     }
 
-    /// Plans the next request after a horizon was committed. The caller raises the SA's own
-    /// horizon.
+    /// Plans the next request after the cluster has committed a higher sequence number limit
+    /// (horizon). The caller raises the limit in the SA itself.
     pub(crate) fn note_committed(&mut self, horizon: u64) {
         self.ask_from = ask_from(&self.sa, horizon.max(self.sa.horizon()));
         self.asking.answered();
     }
 
-    /// Requests a higher horizon if a request is due and a packet lies beyond both the SA's horizon
-    /// and `committed`.
+    /// Requests a higher sequence number limit (horizon) if a request is due and a packet lies
+    /// beyond both the SA's current limit and `committed`.
     pub(crate) fn ask_if_beyond(
         &mut self,
         committed: u64,
@@ -109,8 +111,9 @@ impl Inbound {
         self.note_authentic(new, now, source, events, counters);
     }
 
-    /// Does the same as [`note`](Self::note) for a run of packets, of which `new` raised the
-    /// highest sequence number.
+    /// Records a run of authentic packets, of which `new` raised the highest sequence number, and
+    /// requests a higher sequence number limit if needed. This is [`note`](Self::note) for several
+    /// packets.
     #[inline]
     pub(crate) fn note_authentic(
         &mut self,
@@ -184,7 +187,8 @@ impl Inbound {
     }
 
     /// Returns how many packets (at least one) may be accepted before [`note_new`](Self::note_new)
-    /// must be called, so that a horizon request is not delayed by a burst.
+    /// must be called, so that a burst does not delay the request for a higher sequence number
+    /// limit.
     #[inline]
     pub(crate) fn before_asking(&self, now: Nanos) -> usize {
         if !self.asking.is_due(now) {
@@ -194,7 +198,7 @@ impl Inbound {
         usize::try_from(left).unwrap_or(usize::MAX).max(1)
     }
 
-    /// Returns whether a higher horizon should be requested now.
+    /// Returns whether a higher inbound sequence number limit (horizon) should be requested now.
     #[inline]
     fn wants_more(&self, now: Nanos) -> bool {
         self.sa.right_edge() >= self.ask_from && self.asking.is_due(now)
@@ -250,7 +254,7 @@ pub(crate) struct Outbound {
     pub(crate) sa: Box<OutboundSa>,
     rate: RateMeter,
     asking: Asking,
-    /// See [`ask_outbound_from`].
+    /// The sequence number at which more numbers are requested; see [`ask_outbound_from`].
     ask_from: u64,
     end_raised: bool,
     /// The outer headers for the SA's packets.
@@ -352,7 +356,8 @@ impl Outbound {
     }
 }
 
-/// Returns the number at which half of an SA's range is gone, without counting its reserve.
+/// Returns the sequence number at which an outbound SA requests more: when half of its granted
+/// range is used, without counting its reserve.
 fn ask_outbound_from(sa: &OutboundSa) -> u64 {
     let len = sa.range().len();
     let ordinary = len
@@ -481,7 +486,8 @@ impl Sad {
         }
     }
 
-    /// Hides all SAs at once; [`Sad::clear_step`] then gives them back one by one.
+    /// Makes all SAs invisible to lookups at once. [`Sad::clear_step`] then removes them one by
+    /// one.
     pub(crate) fn begin_clear(&mut self) {
         self.clearing = Some(Cursors::default());
     }

@@ -30,8 +30,9 @@ use std::net::IpAddr;
 /// buffers.
 const AWAITING_FRAMES_MAX: usize = 4_096;
 
-/// After this many frames for nonexistent SAs, a switchover no longer stalls for room in the
-/// `waiting` queue. Anyone can send such frames, and they must not hold up the SAs that are loaded.
+/// The number of frames for nonexistent SAs after which a switchover no longer waits for room in
+/// the `waiting` queue. Anyone can send such frames, and they must not hold up the SAs that are
+/// loaded.
 const STRAYS_MAX: usize = 64;
 
 /// The size of the cache of requested SAs. A collision only causes a repeated request.
@@ -88,18 +89,21 @@ pub(crate) struct Kept<B> {
     /// Whether some frames in `waiting` need an SA that has not been requested.
     unasked: bool,
     asked: [Option<Spi>; ASKED_SLOTS],
-    /// The frames are those of a switchover, which must not lose any.
+    /// Whether the frames are held for a planned switchover, which must not lose any, rather than
+    /// after a failover.
     pub(crate) is_planned: bool,
-    /// The holding buffers that a switchover leaves to packets that wait for a horizon.
+    /// The number of holding buffers that a switchover leaves to packets that wait for a higher
+    /// sequence number limit.
     spared: usize,
-    /// The frames since the last [`Self::ask_anew`] that waited for an SA that does not exist.
+    /// The number of frames since the last [`Self::ask_anew`] that waited for an SA that does not
+    /// exist.
     strays: usize,
 }
 
 impl<B> Kept<B> {
-    /// Allocates room for the share that these frames can get of `budget` holding buffers. The
-    /// budget may exceed the `buffers` that exist, because no user gets more than half of a small
-    /// one.
+    /// Creates the queues, with capacity for the share of the `budget` of holding buffers that a
+    /// change of owner may use. The budget may exceed the `buffers` that exist, because no user
+    /// gets more than half of a small budget.
     pub(crate) fn new(budget: usize, buffers: usize) -> Self {
         let most = (buffers - buffers / 5).max(budget.div_ceil(2));
         Self {
@@ -152,9 +156,9 @@ impl<B> Kept<B> {
         !self.is_full(free) && self.waiting.len() * scale < AWAITING_FRAMES_MAX
     }
 
-    /// Returns whether all frames must wait until more SAs are loaded, because further ones might
-    /// find no room among those that wait for an SA. After a failover, the SAs that are loaded take
-    /// precedence instead.
+    /// Returns whether a switchover must pause until more SAs are loaded, because the queue of
+    /// frames that wait for an SA might overflow. After a failover there is no pause, because the
+    /// SAs that are already loaded take precedence.
     pub(crate) fn is_stalled(&self) -> bool {
         self.is_planned
             && self.strays < STRAYS_MAX
@@ -290,7 +294,7 @@ impl<B> Kept<B> {
         count
     }
 
-    /// Returns the time at which the first frame in `arrived` was queued.
+    /// Returns the time at which the oldest frame that is ready for processing was queued.
     pub(crate) fn arrived_since(&self) -> Option<Nanos> {
         self.arrived.front().map(|frame| frame.since)
     }

@@ -14,8 +14,8 @@ fn deliver(bench: &mut Bench, ports: Range<u16>) {
     ports.for_each(|port| bench.receive(Side::Inside, &from_target(&reply(port))));
 }
 
-/// Returns a worker that holds the replies to the first [`KEPT`] ports and has a `Serve` command
-/// queued.
+/// Returns a new owner that has queued [`KEPT`] replies during a switchover, one per port number,
+/// and is about to execute a `Serve` command.
 fn new_owner() -> Bench {
     let mut bench = Bench::new();
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });

@@ -122,8 +122,8 @@ fn held_packets_are_dropped_on_timeout_lease_loss_sa_removal_or_suspend() {
     }
 }
 
-/// Returns a worker with a backlog of 1500 packets of two peers. The peer of the bench sent ports 0
-/// to 999.
+/// Returns a worker with a backlog of 1500 held packets of two peers. The fixture's own peer sent
+/// those with source ports 0 to 999.
 fn long_backlog() -> Bench {
     let mut bench = begun();
     let remote = Ipv4Addr::new(198, 51, 100, 77).into();

@@ -20,8 +20,8 @@ const INITIATOR: u8 = 0x08;
 /// The number of polls in one flood. Each takes half a millisecond, so the flood has 126000 frames
 /// per second.
 const POLLS: u32 = 200;
-/// The poll from which a legitimate frame follows the flood in every twentieth poll. The earlier
-/// polls exhaust the class's limit.
+/// The poll from which a legitimate frame is mixed into the flood, once in twenty polls. The
+/// earlier polls exhaust the rate limit.
 const HONEST_FROM: u32 = 100;
 
 fn ike_header((initiator_spi, responder_spi): (u64, u64), exchange: u8, flags: u8) -> Vec<u8> {

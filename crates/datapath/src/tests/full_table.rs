@@ -11,7 +11,7 @@ use std::ops::Range;
 /// The ports of the idle connections: few enough that they fit into the bench's table of 1024
 /// flows.
 const IDLE: Range<u16> = 1..201;
-/// The ports of connections that fill the table several times.
+/// The source ports of enough connections to fill the flow table several times.
 const FLOOD: Range<u16> = 10_000..14_000;
 
 const HANDSHAKE: &[u8] = &[FLAG_SYN, FLAG_ACK];

@@ -10,7 +10,7 @@ use std::net::Ipv6Addr;
 
 const WORKERS: usize = 4;
 const DATAGRAMS: u16 = 24;
-/// A packet of 1000 bytes has three fragments on this path.
+/// A path MTU at which a packet of 1000 bytes is split into three fragments.
 const PATH_MTU: usize = 500;
 
 /// Returns workers that are reachable over both IP versions. Only their own SAs are installed, and

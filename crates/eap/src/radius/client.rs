@@ -31,9 +31,10 @@ use crate::EapError;
 /// The number of client sockets. Each has 256 RADIUS identifiers. Together they are enough for
 /// every half-open IKE SA to wait for a second factor at once, and for accounting.
 pub const SOCKETS: u8 = 9;
-/// The default of [`Server::timeout_s`].
+/// The default time to wait for a RADIUS server's response, in seconds; see [`Server::timeout_s`].
 pub const TIMEOUT_S_DEFAULT: u32 = 60;
-/// The largest value of [`Server::timeout_s`].
+/// The longest configurable time to wait for a RADIUS server's response, in seconds; see
+/// [`Server::timeout_s`].
 pub const TIMEOUT_S_MAX: u32 = 300;
 /// Milliseconds between the retransmissions that follow the first [`ATTEMPTS`].
 const REPEAT_LATE_MS: u64 = 5_000;
@@ -419,7 +420,7 @@ impl Client {
         self.answers.pop_front()
     }
 
-    /// Returns the tickets of all pending requests.
+    /// Returns the caller's IDs (tickets) of all pending requests.
     pub fn tickets(&self) -> impl Iterator<Item = u64> + '_ {
         self.open.values().map(|open| open.ticket)
     }

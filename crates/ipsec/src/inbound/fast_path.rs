@@ -127,7 +127,8 @@ pub struct OpenedUsual<F = PackedFlow> {
     pub len: usize,
     /// The inner packet's flow key.
     pub flow: F,
-    /// Whether the flow equals the `allowed` flow that the caller passed in.
+    /// Whether the packet belongs to the same flow as the previous packet, which the caller passed
+    /// in as `allowed`.
     pub is_alike: bool,
 }
 
@@ -298,7 +299,7 @@ impl<S: Shape> FastPathBatch<'_, S> {
     }
 
     /// Records an authentic packet whose inner packet has `len` bytes. Returns `None` unless the
-    /// sequence number is new and within the horizon.
+    /// sequence number is new and within the committed limit (horizon).
     #[inline]
     fn accept(&mut self, opening: &Opening, len: u16) -> Option<()> {
         let sequence = opening.sequence();
@@ -340,7 +341,8 @@ fn payload_len<const NEXT_HEADER: u8>(data: &[u8]) -> Option<usize> {
     payload_len_before(data, NEXT_HEADER)
 }
 
-/// Works like `payload_len` for a Next Header value that is only known at run time.
+/// Returns the length of decrypted data without ESP padding and trailer, like `payload_len`, for a
+/// Next Header value that is only known at run time.
 #[inline(always)]
 fn payload_len_before(data: &[u8], next_header: u8) -> Option<usize> {
     // The XOR maps `next_header` to the IPv4 value, so that the IPv4 trailer table applies.

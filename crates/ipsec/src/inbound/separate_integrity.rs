@@ -21,8 +21,9 @@ impl InboundSa {
         self.key.composed().map_or(Layout::AEAD, |key| Layout::of(key.composition()))
     }
 
-    /// Works like [`prepare`](Self::prepare) for an SA with a separate integrity algorithm. `shape`
-    /// is the SA's packet layout, which the caller looks up once for all packets.
+    /// Runs the checks that are possible before decryption, like [`prepare`](Self::prepare), for an
+    /// SA with a separate integrity algorithm. `shape` is the SA's packet layout, which the caller
+    /// looks up once for all packets.
     ///
     /// # Errors
     /// Returns [`DropReason::EspMalformed`], [`DropReason::UnknownSpi`], [`DropReason::Replayed`]

@@ -87,8 +87,9 @@ impl<'a> EtmEncapsulator<'a> {
         (header_len, header_len + inner_len + self.padding_len(inner_len) + TRAILER_LEN + icv_len)
     }
 
-    /// Works like [`OutboundSa::enclose`], but with the lengths from [`lens`](Self::lens).
-    /// `next_header` is the protocol of the inner packet. Returns the packet's sequence number.
+    /// Writes the ESP header and trailer around an inner packet, like [`OutboundSa::enclose`], but
+    /// with the lengths from [`lens`](Self::lens). `next_header` is the protocol of the inner
+    /// packet. Returns the packet's sequence number.
     #[inline]
     pub fn enclose(
         &self,

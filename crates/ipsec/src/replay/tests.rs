@@ -11,7 +11,7 @@ struct Model {
     edge: u64,
     packets: u64,
     seen: BTreeSet<u64>,
-    /// Every number up to here counts as seen.
+    /// The highest sequence number that counts as seen from the start.
     floor: u64,
 }
 

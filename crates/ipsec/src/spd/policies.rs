@@ -106,7 +106,7 @@ impl<A: Address, T: Clone> Policies<A, T> {
     }
 
     /// Removes the policies stored under the selectors `remote` for which `unwanted` returns true,
-    /// and appends their ages to `removed`.
+    /// and appends their IDs to `removed`.
     pub(super) fn remove(
         &mut self,
         remote: &[TrafficSelector],
@@ -119,7 +119,7 @@ impl<A: Address, T: Clone> Policies<A, T> {
         }
     }
 
-    /// Removes all policies for which `unwanted` returns true, and appends their ages to `removed`.
+    /// Removes all policies for which `unwanted` returns true, and appends their IDs to `removed`.
     pub(super) fn remove_everywhere(
         &mut self,
         unwanted: &mut impl FnMut(&T) -> bool,

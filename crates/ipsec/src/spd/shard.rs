@@ -14,7 +14,7 @@ use super::address::Address;
 /// around it, so that a table can compute the address of a slot without an extra cache miss.
 #[derive(Clone, Debug)]
 pub(super) struct Shard<A: Address, T> {
-    /// The slots. Their number is zero or a power of two.
+    /// The slots of the hash table. Their number is zero or a power of two.
     slots: Arc<[Option<Entry<A, T>>]>,
     len: usize,
     /// The other policies of addresses that have several, newest first. Allocated on first use.

@@ -12,7 +12,8 @@ const SHARDS: usize = 1_024;
 /// copies one shard.
 #[derive(Clone, Debug)]
 pub(super) struct Table<A: Address, T> {
-    /// Empty until the first policy is added; after that, there are [`SHARDS`] shards.
+    /// The copy-on-write shards of the table: none until the first policy is added, and [`SHARDS`]
+    /// after that.
     shards: Vec<Shard<A, T>>,
     /// The number of addresses that have policies.
     len: usize,

@@ -11,7 +11,7 @@ pub(super) const LANES: usize = 8;
 /// The ChaCha20 block size in bytes.
 pub(super) const BLOCK_LEN: usize = 64;
 
-/// "expand 32-byte k".
+/// The first four words of the ChaCha20 state: "expand 32-byte k" in ASCII.
 pub(super) const CONSTANTS: [u32; 4] = [0x6170_7865, 0x3320_646E, 0x7962_2D32, 0x6B20_6574];
 
 /// Shuffle masks that rotate each word left by 16 bits and by 8 bits.

@@ -9,7 +9,8 @@ struct State {
     /// The accumulator, least significant word first. The last word holds only a few bits.
     sum: [u64; 3],
     r: [u64; 2],
-    /// The upper half of r times 5/4, used for the terms that wrap around the modulus.
+    /// The upper half of the Poly1305 key part r, times 5/4, used for the terms that wrap around
+    /// the modulus.
     around: u64,
     s: u128,
 }

@@ -17,7 +17,7 @@ const BLOCK_LEN: usize = 16;
 /// The minimum number of 64-byte rows in every message for which precomputing powers of r pays off.
 const ROWS_MIN: usize = 3;
 
-/// Eight numbers, least significant limb first.
+/// Eight 130-bit Poly1305 numbers, each split into three limbs, least significant limb first.
 type Limbs = [__m512i; 3];
 
 /// Keeps the lowest `BITS` bits of each word.
@@ -41,7 +41,7 @@ fn limbs(lower: __m512i, upper: __m512i) -> Limbs {
     [lowest::<44>(lower), lowest::<44>(middle), _mm512_srli_epi64::<24>(upper)]
 }
 
-/// A multiplier: r or a power of r.
+/// A Poly1305 multiplier: the key part r, or a power of r.
 #[derive(Clone, Copy)]
 struct Factor {
     limbs: Limbs,

@@ -23,7 +23,7 @@ pub(super) struct Lanes<'k, const LANES: usize> {
     next: [*mut [u8; 16]; LANES],
 }
 
-/// A kernel that encrypts `LANES` packets in parallel.
+/// An AES-CBC kernel that encrypts `LANES` packets in parallel.
 pub(super) trait Encrypt<const LANES: usize> {
     /// Encrypts `count` blocks of each packet. With `SAME`, all lanes use the first lane's key.
     ///

@@ -148,7 +148,8 @@ impl<const BLOCK: usize> Lane<BLOCK> {
         (self.stage, self.left) = (Stage::Body, message.len() / BLOCK);
     }
 
-    /// Fills `end` with the rest of the message, the `behind` bytes and the padding.
+    /// Assembles the last blocks to hash in `end`: the rest of the message, the authenticated bytes
+    /// that are not in the packet, and the padding.
     #[inline(always)]
     fn put_end_together(&mut self, message: &[u8], behind: Option<[u8; 4]>) {
         let end = self.end.as_flattened_mut();

@@ -27,8 +27,8 @@ const HELD: usize = 5;
 /// One block of each of sixteen packets.
 type Blocks = [__m512i; VECTORS];
 
-/// The maximum number of blocks per lane in one pass, and so the size of the scratch buffer for
-/// idle lanes.
+/// The maximum number of blocks of each packet that one pass encrypts, and so the size of the
+/// scratch buffer for idle SIMD lanes.
 const STRETCH: usize = 32;
 
 #[inline]

@@ -6,7 +6,8 @@ use super::vector::{broadcast, join_words, load_blocks};
 use crate::simd::counters::{SPAN, counter_low_bytes};
 use crate::simd::schedule::Schedule;
 
-/// The number of vectors in a group. Only a packet's last group may have fewer.
+/// The number of vectors that go through AES together, as a group. Only a packet's last group may
+/// have fewer.
 pub(super) const GROUP: usize = 4;
 
 /// A generator of a packet's counter blocks, starting at 1. Each block is already XOR-ed with the
@@ -14,7 +15,7 @@ pub(super) const GROUP: usize = 4;
 pub(super) struct Counters {
     /// The nonce XOR-ed with the first round key, in every block.
     nonce: __m256i,
-    /// `nonce` with the upper three bytes of the counter.
+    /// The counter block without its last byte: `nonce` with the upper three bytes of the counter.
     span: __m256i,
     /// The number of blocks generated so far, a multiple of the blocks per group.
     made: usize,

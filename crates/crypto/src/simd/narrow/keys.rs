@@ -46,15 +46,16 @@ impl<const SAME: bool> Keys<'_, SAME> {
         [a, b, _mm256_blend_epi32::<0xF0>(a, b)]
     }
 
-    /// Returns the last round key for a pair's tag masks. With `SAME`, it includes the constant
-    /// part of the tags.
+    /// Returns the last AES round key for the blocks that mask the tags of a pair of packets. If
+    /// the packets belong to one SA (`SAME`), it includes the constant part of the tags.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn last_of_mask(&self, last: __m256i) -> __m256i {
         if SAME { _mm256_xor_si256(last, self.tag) } else { last }
     }
 
-    /// Returns H^`exponent` for both packets of a pair, to multiply a shared vector.
+    /// Returns the power H^`exponent` of each packet's GHASH key, for a vector that holds one block
+    /// of each packet of a pair.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn power<const PAIR: usize>(&self, exponent: usize) -> __m256i {

@@ -37,8 +37,9 @@ fn counters(first: usize, second: usize) -> __m256i {
     _mm256_set_epi32(octets(second), 0, 0, 0, octets(first), 0, 0, 0)
 }
 
-/// The AES states of pair number `PAIR`: `OWN` vectors per packet, and `SHARED` shared vectors. The
-/// last shared vector is for the tag masks.
+/// The AES states of two of the four packets (pair number `PAIR`). Each packet has `OWN` vectors to
+/// itself, and `SHARED` vectors hold one block of each packet. The last shared vector is for the
+/// tag masks.
 struct Pair<const PAIR: usize, const OWN: usize, const SHARED: usize> {
     own: [[__m256i; OWN]; 2],
     shared: [__m256i; SHARED],
@@ -142,7 +143,7 @@ pub(super) fn run<J: Job, const SAME: bool, const OWN: usize, const SHARED: usiz
 // The functions below avoid closures. A closure is not inlined if its caller, such as `map`, lacks
 // these target features.
 
-/// Reads a packet's own vectors.
+/// Loads the leading data of a packet that fills whole vectors.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn read<J: Job, const OWN: usize>(job: &J) -> [__m256i; OWN] {
@@ -154,7 +155,8 @@ fn read<J: Job, const OWN: usize>(job: &J) -> [__m256i; OWN] {
     vectors
 }
 
-/// Encrypts or decrypts a packet's own vectors and stores them. Returns the ciphertext for GHASH.
+/// Encrypts or decrypts the leading data of a packet that fills whole vectors, and stores it.
+/// Returns the ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn cipher_own<J: Job, const OWN: usize>(
@@ -176,7 +178,8 @@ fn cipher_own<J: Job, const OWN: usize>(
     vectors
 }
 
-/// Multiplies a packet's own vectors by descending powers of H, starting at H^`power`.
+/// Multiplies the whole vectors of a packet by descending powers of the GHASH key H, starting at
+/// H^`power`.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn products<const OWN: usize>(hashed: [__m256i; OWN], key: &Schedule, power: usize) -> Products {
@@ -192,7 +195,8 @@ fn products<const OWN: usize>(hashed: [__m256i; OWN], key: &Schedule, power: usi
     products
 }
 
-/// Encrypts or decrypts the blocks after a pair's own vectors. Returns the ciphertext for GHASH.
+/// Encrypts or decrypts the trailing blocks of two packets, which share vectors. Returns the
+/// ciphertext for GHASH.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn cipher_shared<J: Job, const OWN: usize, const SHARED: usize>(
@@ -221,8 +225,8 @@ fn cipher_shared<J: Job, const OWN: usize, const SHARED: usize>(
     states
 }
 
-/// Loads the whole block after each packet's own vectors, for layouts in which another block
-/// follows.
+/// Loads the second-to-last block of each packet, for lengths at which two blocks follow the whole
+/// vectors.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn read_full<const OWN: usize>(a: &[u8], b: &[u8]) -> __m256i {

@@ -13,7 +13,7 @@ use super::vector::{
 use crate::simd::blocks::{load_block, reverse_block, store_block};
 use crate::simd::schedule::{Schedule, power_of_next};
 
-/// The number of blocks in a group.
+/// The number of AES blocks that are encrypted together in one step (a group).
 const GROUP_BLOCKS: usize = 2 * GROUP;
 
 /// Encrypts or decrypts a packet in place, and returns the computed tag.
@@ -58,14 +58,15 @@ struct Stream<'a, const ROUNDS: usize, const SEALS: bool> {
     key: &'a Schedule,
     counters: Counters,
     sum: Products,
-    /// The power of H for the first block that is waiting to be hashed.
+    /// The power of the GHASH key H for the first block that is waiting to be hashed.
     power: usize,
     /// The number of blocks to hash from the next group on.
     blocks: usize,
 }
 
 impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
-    /// Processes the first group. Returns the tag mask and the vectors to hash.
+    /// Encrypts or decrypts the first group of blocks of a packet. Returns the mask for the tag and
+    /// the vectors to hash.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn first(
@@ -95,7 +96,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         (first(output[0]), reverse_all(hashed))
     }
 
-    /// Processes a middle group while hashing `pending`. Returns this group's vectors to hash.
+    /// Encrypts or decrypts a middle group of blocks while hashing the previous group, `pending`.
+    /// Returns this group's vectors to hash.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn next(
@@ -116,7 +118,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         hashed
     }
 
-    /// Processes the last group, which has `N` vectors, and adds all remaining GHASH terms.
+    /// Encrypts or decrypts the last group of blocks, which has `N` vectors, and adds all remaining
+    /// GHASH terms.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn last<const N: usize>(
@@ -199,8 +202,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         state
     }
 
-    /// If the powers of H are used up, reduces the sum, adds it to the next vector and starts a new
-    /// sum.
+    /// Starts a new GHASH sum if the precomputed powers of the hash key are used up: reduces the
+    /// current sum and adds it to the next vector.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     fn carry(&mut self, next: &mut __m256i) {

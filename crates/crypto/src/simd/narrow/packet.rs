@@ -30,7 +30,7 @@ impl Packet<'_> {
         lengths(self.aad, self.data)
     }
 
-    /// See [`last_aad_block`].
+    /// Returns the last AAD block as input for GHASH; see [`last_aad_block`].
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn last_aad_block(&self) -> __m128i {

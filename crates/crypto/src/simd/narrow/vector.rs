@@ -198,7 +198,8 @@ impl Products {
         self.add_middle((middle, second_middle));
     }
 
-    /// Adds the result of [`multiply`] for two vectors.
+    /// Adds the low and high carry-less products of two vectors, as returned by [`multiply`], to
+    /// the GHASH sum.
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_low_and_high(&mut self, (low, high): (__m256i, __m256i)) {
@@ -206,7 +207,8 @@ impl Products {
         self.high = _mm256_xor_si256(self.high, high);
     }
 
-    /// Adds the result of [`multiply`] for the [`halves`] of two pairs of vectors.
+    /// Adds the Karatsuba middle products of two pairs of vectors to the GHASH sum. They are the
+    /// result of [`multiply`] for the vectors' [`halves`].
     #[inline]
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
     pub(super) fn add_middle(&mut self, (first, second): (__m256i, __m256i)) {
@@ -296,7 +298,8 @@ impl Products {
     }
 }
 
-/// See [`multiply_halves`].
+/// Returns the carry-less products of the lower halves and of the upper halves of each block; see
+/// [`multiply_halves`].
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn multiply(a: __m256i, b: __m256i) -> (__m256i, __m256i) {

@@ -116,7 +116,8 @@ fn halves(a: __m128i, b: __m128i) -> __m128i {
     _mm_xor_si128(_mm_unpacklo_epi64(a, b), _mm_unpackhi_epi64(a, b))
 }
 
-/// See [`multiply_halves`].
+/// Returns the carry-less products of the lower halves and of the upper halves of two blocks; see
+/// [`multiply_halves`].
 #[inline]
 #[target_feature(enable = "avx,aes,pclmulqdq")]
 fn multiply(x: __m128i, y: __m128i) -> (__m128i, __m128i) {

@@ -121,8 +121,8 @@ pub(in crate::simd) fn run_one<J: Job>(
     super::run_under(&key, job, upcoming);
 }
 
-/// Processes leading jobs in groups of four while they match `alike`, with the half-size key
-/// `half`. Returns the number of jobs processed.
+/// Processes leading jobs in groups of four while they have the key, lengths and SPI in `alike`,
+/// with the half-size key `half`. Returns the number of jobs processed.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_alike<J: Job>(
@@ -158,8 +158,8 @@ pub(in crate::simd) fn run_four<'k, J: Keyed<'k>>(
     }
 }
 
-/// Processes four packets that have one own vector each. A half-size key has all the powers that
-/// they need.
+/// Processes four packets that are so short that their half-size keys have all the powers of the
+/// GHASH key that they need.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn run_short<'k, J: Keyed<'k>, const SHARED: usize, const PART: bool>(

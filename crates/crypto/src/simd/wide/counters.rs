@@ -11,7 +11,7 @@ use crate::simd::schedule::Schedule;
 pub(super) struct Counters {
     /// The nonce XOR-ed with the first round key, in every block.
     nonce: __m512i,
-    /// `nonce` with the upper three bytes of the counter.
+    /// The counter block without its last byte: `nonce` with the upper three bytes of the counter.
     span: __m512i,
     /// The number of blocks generated so far, a multiple of 16.
     made: usize,

@@ -33,7 +33,8 @@ impl<'a, const B: usize> Keys<'a, false, B> {
 }
 
 impl<const SAME: bool, const B: usize> Keys<'_, SAME, B> {
-    /// Returns a round key for each packet's own vectors, and one for the shared vectors.
+    /// Returns an AES round key for each packet's own vectors, and one for the vectors that hold a
+    /// block of each of the four packets.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn round(&self, round: usize) -> ([__m512i; LOCKSTEP], __m512i) {
@@ -51,15 +52,16 @@ impl<const SAME: bool, const B: usize> Keys<'_, SAME, B> {
         (each, spread(each))
     }
 
-    /// Returns the last round key for the tag masks. With `SAME`, it includes the constant part of
-    /// the tags.
+    /// Returns the last AES round key for the blocks that mask the four tags. If the packets belong
+    /// to one SA (`SAME`), it includes the constant part of the tags.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn last_of_masks(&self, last: __m512i) -> __m512i {
         if SAME { _mm512_xor_si512(last, self.tag) } else { last }
     }
 
-    /// Returns H^`exponent` for all four packets, to multiply a shared vector.
+    /// Returns the power H^`exponent` of each packet's GHASH key, for a vector that holds one block
+    /// of each of the four packets.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn power(&self, exponent: usize) -> __m512i {

@@ -35,7 +35,7 @@ use crate::simd::schedule::Schedule;
 pub(super) struct Four<const OWN: usize, const SHARED: usize, const PART: bool>;
 
 impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, PART> {
-    /// Seals or opens four packets of this layout.
+    /// Encrypts or decrypts four packets whose lengths are in this kernel's range.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     pub(super) fn run<J: Job, const SAME: bool, const B: usize>(
@@ -69,7 +69,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         hand_over(jobs, _mm512_xor_si512(reverse(products.reduced()), masks));
     }
 
-    /// Returns the AES states of the own and shared vectors before the last round.
+    /// Runs all but the last AES round on the counter blocks of four packets, and returns the
+    /// states of the per-packet vectors and the shared vectors.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn key_streams<J: Job, const SAME: bool, const B: usize>(
@@ -119,12 +120,12 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         (own, shared)
     }
 
-    /// Returns whether a packet's own vector `index` may be partial.
+    /// Returns whether vector `index` of a packet's data may be only partly filled.
     const fn may_be_short(index: usize) -> bool {
         PART && index == OWN - 1
     }
 
-    /// Reads a packet's own vectors.
+    /// Loads the leading data of a packet, which does not share vectors with the other packets.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn read<J: Job>(job: &J) -> [__m512i; OWN] {
@@ -141,8 +142,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         input
     }
 
-    /// Encrypts or decrypts a packet's own vectors and stores them. Returns the ciphertext for
-    /// GHASH.
+    /// Encrypts or decrypts the leading data of a packet, which does not share vectors with the
+    /// other packets, and stores it. Returns the ciphertext for GHASH.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn cipher_own<J: Job>(
@@ -176,7 +177,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         if PART { data_len.div_ceil(16) } else { 4 * OWN + SHARED - 1 }
     }
 
-    /// Returns the GHASH products of a packet's own vectors.
+    /// Returns the GHASH products of the leading data of a packet, which does not share vectors
+    /// with the other packets.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn hash_own<const B: usize>(
@@ -193,8 +195,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         products
     }
 
-    /// Encrypts or decrypts the blocks after the packets' own vectors. Returns their GHASH
-    /// products.
+    /// Encrypts or decrypts the trailing blocks of the four packets, which share vectors. Returns
+    /// their GHASH products.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn cipher_shared<J: Job, const SAME: bool, const B: usize>(
@@ -217,8 +219,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         products
     }
 
-    /// Loads the whole block after each packet's own vectors, for layouts in which another block
-    /// follows.
+    /// Loads the second-to-last block of each packet, for lengths at which two trailing blocks
+    /// share vectors with the other packets.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn read_full<J: Job>(jobs: &[&mut J; LOCKSTEP]) -> __m512i {
@@ -230,7 +232,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         join(blocks)
     }
 
-    /// Returns the whole block after a packet's own vectors, for writing.
+    /// Returns the first block of a packet that shares a vector with the other packets, for
+    /// writing.
     #[inline]
     fn full_mut<'a, J: Job>(job: &'a mut &mut J) -> &'a mut [u8; 16] {
         let Some(full) = job.data_mut().as_chunks_mut().0.get_mut(4 * OWN) else { unreachable!() };

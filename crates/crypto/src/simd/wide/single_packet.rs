@@ -31,10 +31,10 @@ use crate::simd::upcoming::Upcoming;
 /// The number of vectors in a group: enough to hide the latency of AES, and few enough to fit the
 /// registers.
 const GROUP: usize = 4;
-/// The cache lines of a later packet that are prefetched with each group: half as many as a group
-/// has.
+/// The number of cache lines of a later packet that are prefetched with each group of four vectors:
+/// half as many as the group has.
 const PREFETCHED_PER_GROUP: usize = 2;
-/// The number of data bytes in the stream's first vector.
+/// The number of data bytes in a packet's first vector, whose first block is used for the tag.
 const HEAD: usize = VECTOR - 16;
 /// The maximum number of final vectors in which each block is multiplied by its exact power of H.
 const LAST_VECTORS: usize = 8;
@@ -125,7 +125,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         }
     }
 
-    /// Processes a packet of at most one group.
+    /// Encrypts or decrypts a packet that fits in one group of four vectors.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn short<const N: usize>(
@@ -160,7 +160,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         self.finish(reverse_all(hashed), blocks);
     }
 
-    /// Processes a packet of more than one group.
+    /// Encrypts or decrypts a packet that is longer than one group of four vectors.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn long(&mut self, head: &mut [u8], full: &mut [[u8; VECTOR]], tail: &mut [u8], blocks: usize) {
@@ -190,7 +190,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         }
     }
 
-    /// Processes the first of several groups, and returns the vectors to hash.
+    /// Encrypts or decrypts the first group of four vectors of a long packet, and returns the
+    /// vectors to hash.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn first(&mut self, head: &mut [u8], full: &mut [[u8; VECTOR]; 3]) -> [__m512i; GROUP] {
@@ -302,7 +303,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         }
     }
 
-    /// Returns the sum, reduced lane by lane, and resets it to zero.
+    /// Returns the GHASH sum, with each of its four lanes reduced separately, and resets it to
+    /// zero.
     #[inline]
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn take_sum(&mut self) -> __m512i {
@@ -343,7 +345,8 @@ fn last_round<const N: usize>(
     state
 }
 
-/// Returns the multipliers for one of the final groups, in which each block has its own power of H.
+/// Returns the GHASH multipliers for one of a packet's final groups of vectors, in which each block
+/// has its own power of the hash key.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn each(powers: &[[u8; 16]; 4 * GROUP]) -> [__m512i; GROUP] {
@@ -354,8 +357,8 @@ fn each(powers: &[[u8; 16]; 4 * GROUP]) -> [__m512i; GROUP] {
     weights
 }
 
-/// Returns the multipliers for an earlier group, in which all blocks of a vector use the power of
-/// its first block.
+/// Returns the GHASH multipliers for a group of vectors before the end of a packet, in which all
+/// blocks of a vector use the same power of the hash key: that of its first block.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 fn by_place(powers: &[[u8; 16]; 4 * GROUP]) -> [__m512i; GROUP] {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::AtomicUsize;
 
-/// A packet is its sender and a number.
+/// A worker's handoff rings, in which each test packet is a pair of sender and serial number.
 type Worker = Handoff<(u32, usize)>;
 
 fn give(from: &mut Worker, to: u32, numbers: Range<usize>) -> Sent {

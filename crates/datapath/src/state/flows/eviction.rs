@@ -22,12 +22,12 @@ pub(super) enum Worth {
     Established,
 }
 
-/// A flow in a full set.
+/// A flow in a full set of the flow table, which is a candidate for eviction.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Resident {
     pub(super) peer: u32,
     pub(super) worth: Worth,
-    /// Ticks since its last packet.
+    /// The time since the flow's last packet, in ticks of the flow table.
     pub(super) idle: u32,
 }
 
@@ -39,7 +39,7 @@ const COUNTERS: usize = 1 << 15;
 #[derive(Debug)]
 pub(super) struct Shares {
     held: Vec<u32>,
-    /// The number of counters that are not zero.
+    /// The number of peers that hold slots, counted as the per-peer counters that are not zero.
     peers: usize,
     slots: usize,
 }
@@ -72,7 +72,8 @@ impl Shares {
         self.held.get(peer as usize % COUNTERS).map_or(0, |held| *held as usize)
     }
 
-    /// Returns the slot that a new flow of `peer` may take, and the worth of the flow in that slot.
+    /// Chooses the flow to evict for a new flow of `peer`. Returns its slot and the cost of
+    /// evicting it.
     pub(super) fn victim(
         &self,
         residents: &[Resident; WAYS],
