@@ -200,7 +200,7 @@ impl Eal {
         let argc = c_int::try_from(argv.len()).unwrap_or(c_int::MAX);
         argv.push(std::ptr::null_mut());
         let argv: &'static mut [*mut c_char] = Vec::leak(argv);
-        // SAFETY: argv holds argc pointers to strings that live for ever, then a null pointer;
+        // SAFETY: argv holds argc pointers to strings that live forever, then a null pointer;
         // DPDK reorders the pointers and does not write to the strings. STARTED makes this the
         // only call in the process.
         let code = unsafe { sys::rte_eal_init(argc, argv.as_mut_ptr()) };
@@ -228,7 +228,7 @@ impl Eal {
     pub fn version(self) -> String {
         // SAFETY: returns a pointer to a static string.
         let text = unsafe { sys::rte_version() };
-        // SAFETY: that string ends with a zero byte and lives for ever.
+        // SAFETY: that string ends with a zero byte and lives forever.
         unsafe { std::ffi::CStr::from_ptr(text) }.to_string_lossy().into_owned()
     }
 }

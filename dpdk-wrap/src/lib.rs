@@ -1,5 +1,7 @@
 //! Safe, owning wrappers around DPDK.
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! This crate is the only user of the raw bindings in `holdfast-dpdk-sys`, and these two crates
 //! contain all `unsafe` code that calls DPDK. It treats frames as bytes: it is *not* a network
 //! stack, implements no protocol, starts no threads and has no logger.
@@ -26,6 +28,21 @@
 //!   ([`PortStatistics::rx_joined`]), or dropped if no buffer can hold it
 //!   ([`PortStatistics::rx_too_long`]). Choose the pool's data room to fit the largest frame.
 //! - A thread allocates and frees buffers faster if it is registered ([`RegisteredThread`]).
+//!
+//! # Example
+//!
+//! Start DPDK without devices, and take a buffer from a pool:
+//!
+//! ```no_run
+//! use holdfast_dpdk_wrap::{Eal, EalConfig, Mempool, MempoolOptions};
+//! use holdfast_packet::PacketBuf;
+//!
+//! let eal = Eal::start(&EalConfig::new(Vec::new(), "example"))?;
+//! let pool = Mempool::new(eal, "packets", &MempoolOptions::default())?;
+//! let buffer = pool.alloc(60).expect("a new pool has free buffers");
+//! assert_eq!(buffer.packet_len(), 60);
+//! # Ok::<(), holdfast_dpdk_wrap::DpdkError>(())
+//! ```
 
 mod eal;
 mod error;

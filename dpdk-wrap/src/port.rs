@@ -243,28 +243,28 @@ impl Port<Started> {
             fn dlsym(handle: *mut c_void, name: *const c_char) -> *mut c_void;
         }
         type Find = unsafe extern "C" fn(*const c_char) -> *mut c_void;
-        type Tell = unsafe extern "C" fn(*mut c_void, u32, *mut c_void) -> c_int;
+        type Notify = unsafe extern "C" fn(*mut c_void, u32, *mut c_void) -> c_int;
         // SAFETY: null means every library of the process, and the name ends with a zero byte.
         let find = unsafe { dlsym(ptr::null_mut(), c"rte_eth_dev_allocated".as_ptr()) };
         // SAFETY: as above.
-        let tell = unsafe { dlsym(ptr::null_mut(), c"rte_eth_dev_callback_process".as_ptr()) };
+        let notify = unsafe { dlsym(ptr::null_mut(), c"rte_eth_dev_callback_process".as_ptr()) };
         let Ok(name) = c_string(self.name()) else { return false };
-        if find.is_null() || tell.is_null() {
+        if find.is_null() || notify.is_null() {
             return false;
         }
         // SAFETY: `Find` is the signature of the function that drivers call to find a device by
         // name.
         let find = unsafe { std::mem::transmute::<*mut c_void, Find>(find) };
-        // SAFETY: `Tell` is the signature of the function that drivers call to report a device
+        // SAFETY: `Notify` is the signature of the function that drivers call to report a device
         // event.
-        let tell = unsafe { std::mem::transmute::<*mut c_void, Tell>(tell) };
+        let notify = unsafe { std::mem::transmute::<*mut c_void, Notify>(notify) };
         // SAFETY: a C string.
         let device = unsafe { find(name.as_ptr()) };
         if device.is_null() {
             return false;
         }
         // SAFETY: the device exists, and this event has no return parameter.
-        let code = unsafe { tell(device, sys::RTE_ETH_EVENT_INTR_RESET, ptr::null_mut()) };
+        let code = unsafe { notify(device, sys::RTE_ETH_EVENT_INTR_RESET, ptr::null_mut()) };
         code == 0
     }
 
@@ -428,7 +428,7 @@ impl OpenDevice {
         pool: Mempool,
     ) -> Result<(), DpdkError> {
         let buffers = pool.as_ptr();
-        // SAFETY: a configured, stopped port with this queue; the pool lives for ever.
+        // SAFETY: a configured, stopped port with this queue; the pool lives forever.
         let code = unsafe {
             sys::holdfast_port_rx_queue(self.id, queue, queues, rx_descriptors, node, buffers)
         };
@@ -462,7 +462,7 @@ unsafe extern "C" fn on_device_lost(
     lost: *mut c_void,
     _answer: *mut c_void,
 ) -> c_int {
-    // SAFETY: the flag lives for ever.
+    // SAFETY: the flag lives forever.
     let lost = unsafe { &*lost.cast::<AtomicBool>() };
     lost.store(true, Ordering::Release);
     0

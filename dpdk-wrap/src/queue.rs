@@ -61,7 +61,7 @@ impl RxQueue {
             // SAFETY: the driver gave this allocated mbuf to us.
             let whole = unsafe { segments(raw) } == 1;
             if whole {
-                // SAFETY: one segment, owned by nobody else once received; pools live for ever.
+                // SAFETY: one segment, owned by nobody else once received; pools live forever.
                 into.push(unsafe { Mbuf::from_raw(raw) });
             } else {
                 into.extend(self.join(raw));
@@ -152,7 +152,7 @@ impl TxQueue {
     }
 
     /// Calls the driver with an empty burst.
-    fn send_nothing(&mut self) {
+    fn send_empty_burst(&mut self) {
         // SAFETY: as in `send`; no pointer is read.
         let _none =
             unsafe { sys::rte_eth_tx_burst(self.port.id, self.queue, self.burst.as_mut_ptr(), 0) };
@@ -224,7 +224,7 @@ impl PacketPort for QueuePair {
 
     fn keep_up(&mut self) {
         if self.is_bond {
-            self.tx.send_nothing();
+            self.tx.send_empty_burst();
         }
     }
 

@@ -89,7 +89,7 @@ fn kept<T>(make: impl FnOnce() -> T) -> f64 {
 
 fn worker(limits: WorkerLimits) -> Worker<MemoryPort> {
     let port = || MemoryPort::new(MacAddr([2, 0, 0, 0, 0, 1]), 1500);
-    let (parts, _controls) = WorkerParts::alone(port(), port(), Box::new(Portable), limits);
+    let (parts, _controls) = WorkerParts::single_worker(port(), port(), Box::new(Portable), limits);
     Worker::new(parts)
 }
 

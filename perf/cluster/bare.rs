@@ -50,13 +50,18 @@ fn main() -> Result<()> {
 
     let (first, others) = sas.split_first().ok_or("the file lists no SA")?;
     let target = (target_address(1), MacAddr(target_mac(1)));
-    let mut tables =
-        Tables::alone(first, outside.mac(), (INSIDE, inside.mac()), MacAddr(SWARM_MAC), target);
+    let mut tables = Tables::single_tunnel(
+        first,
+        outside.mac(),
+        (INSIDE, inside.mac()),
+        MacAddr(SWARM_MAC),
+        target,
+    );
     for sa in others {
         tables.spd.insert(sa.selectors.clone(), SaRef { worker: 0, spi: sa.inbound_spi });
     }
     let (mut parts, mut controls) =
-        WorkerParts::alone(outside, inside, Box::new(Engine), WorkerLimits::default());
+        WorkerParts::single_worker(outside, inside, Box::new(Engine), WorkerLimits::default());
     parts.clock = now;
     controls.lease.set(Nanos::MAX);
     controls.publisher.publish(Arc::new(tables));

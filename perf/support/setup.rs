@@ -98,7 +98,7 @@ pub(crate) fn parts<P: Port>(
     // The flow table holds only a quarter as many IPv6 flows as IPv4 flows.
     let flows = load.flows as usize * if load.tunnel == Tunnel::CarriesV6 { 8 } else { 2 };
     let limits = WorkerLimits { sas: load.sas.max(64) as usize, flows, ..WorkerLimits::default() };
-    let (parts, mut controls) = WorkerParts::alone(outside, inside, aead, limits);
+    let (parts, mut controls) = WorkerParts::single_worker(outside, inside, aead, limits);
     controls.lease.set(Nanos::MAX);
     controls.publisher.publish(Arc::new(tables(load)));
     (parts, controls)

@@ -38,7 +38,7 @@ enum Cipher {
     Gmac(Box<Gmac>),
     Composed(Box<ComposedKey>),
     /// A placeholder without a key, which rejects every packet.
-    Refusing,
+    Placeholder,
 }
 
 const _: () = assert!(size_of::<AeadKey>() == 16);
@@ -86,7 +86,7 @@ impl AeadKey {
     /// Callers that cannot return an error use it in place of a key of the wrong length.
     #[must_use]
     pub const fn refusing() -> Self {
-        Self(Cipher::Refusing)
+        Self(Cipher::Placeholder)
     }
 
     /// Shrinks an AES-GCM key at [`Level::Vaes512`] from 768 to 384 bytes. Other keys are
@@ -109,7 +109,7 @@ impl AeadKey {
             Cipher::Vectors(key) => key.algorithm(),
             Cipher::Aes128(_) => AeadAlgorithm::Aes128Gcm16,
             Cipher::Aes192(_) => AeadAlgorithm::Aes192Gcm16,
-            Cipher::Aes256(_) | Cipher::Refusing => AeadAlgorithm::Aes256Gcm16,
+            Cipher::Aes256(_) | Cipher::Placeholder => AeadAlgorithm::Aes256Gcm16,
             #[cfg(target_arch = "x86_64")]
             Cipher::Lanes(_) => AeadAlgorithm::ChaCha20Poly1305,
             Cipher::ChaCha20(_) => AeadAlgorithm::ChaCha20Poly1305,
@@ -177,7 +177,7 @@ impl AeadKey {
             Cipher::Aes256(cipher) => seal(&**cipher, nonce, aad, data),
             Cipher::ChaCha20(cipher) => seal(&**cipher, nonce, aad, data),
             Cipher::Gmac(gmac) => Ok(gmac.tag(nonce, aad, data)),
-            Cipher::Composed(_) | Cipher::Refusing => {
+            Cipher::Composed(_) | Cipher::Placeholder => {
                 Err(CryptoError::KeyLength { wanted: 32, got: 0 })
             }
         }
@@ -205,7 +205,7 @@ impl AeadKey {
                 Cipher::Aes256(cipher) => opens(&**cipher, nonce, aad, data, tag),
                 Cipher::ChaCha20(cipher) => opens(&**cipher, nonce, aad, data, tag),
                 Cipher::Gmac(gmac) => gmac.tag(nonce, aad, data).ct_eq(tag).into(),
-                Cipher::Composed(_) | Cipher::Refusing => false,
+                Cipher::Composed(_) | Cipher::Placeholder => false,
             };
         if is_authentic {
             return Ok(());

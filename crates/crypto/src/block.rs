@@ -40,8 +40,8 @@ impl BlockCipher {
     /// counters from 2 on encrypt the data.
     pub(crate) fn counter_block(&self, nonce: &[u8; 12], counter: u32) -> [u8; BLOCK_LEN] {
         let mut block = [0; BLOCK_LEN];
-        for (octet, value) in block.iter_mut().zip(nonce.iter().chain(&counter.to_be_bytes())) {
-            *octet = *value;
+        for (byte, value) in block.iter_mut().zip(nonce.iter().chain(&counter.to_be_bytes())) {
+            *byte = *value;
         }
         self.encrypt(block)
     }

@@ -100,22 +100,22 @@ impl ComposedKey {
 /// a separate key.
 pub(crate) fn seal(packets: &mut [ComposedPacket<'_>]) {
     #[cfg(target_arch = "x86_64")]
-    simd::run_composed(packets, true);
+    simd::run_etm(packets, true);
     #[cfg(not(target_arch = "x86_64"))]
-    packets.iter_mut().for_each(|packet| run_alone(packet, true));
+    packets.iter_mut().for_each(|packet| run_portable(packet, true));
 }
 
 /// Verifies each packet's ICV, and only then decrypts its data in place.
 pub(crate) fn open(packets: &mut [ComposedPacket<'_>]) {
     #[cfg(target_arch = "x86_64")]
-    simd::run_composed(packets, false);
+    simd::run_etm(packets, false);
     #[cfg(not(target_arch = "x86_64"))]
-    packets.iter_mut().for_each(|packet| run_alone(packet, false));
+    packets.iter_mut().for_each(|packet| run_portable(packet, false));
 }
 
 /// Encrypts or decrypts one packet with the portable crates. Wipes a packet that has an invalid
 /// length or is not authentic.
-fn run_alone(packet: &mut ComposedPacket<'_>, seals: bool) {
+fn run_portable(packet: &mut ComposedPacket<'_>, seals: bool) {
     let (key, number, behind) = (packet.key, packet.number, packet.behind);
     let behind = behind.as_ref().map_or(&[][..], |behind| behind);
     let done = match (&key.keys, packet.parts(key.composition)) {
@@ -149,8 +149,8 @@ fn seal_one(
     iv.copy_from_slice(source);
     cipher.encrypt(iv, data)?;
     mac.sign(&[before, iv, data, behind], |whole| {
-        for (octet, value) in icv.iter_mut().zip(whole) {
-            *octet = *value;
+        for (byte, value) in icv.iter_mut().zip(whole) {
+            *byte = *value;
         }
     });
     Ok(())
@@ -180,8 +180,8 @@ impl simd::Vectors for ComposedKey {
         }
     }
 
-    fn run_alone(packet: &mut ComposedPacket<'_>, seals: bool) {
-        run_alone(packet, seals);
+    fn run_portable(packet: &mut ComposedPacket<'_>, seals: bool) {
+        run_portable(packet, seals);
     }
 }
 
@@ -191,7 +191,7 @@ impl Cipher {
             Self::Cbc(key, _) => {
                 key.encrypt(iv.try_into().map_err(|_| CryptoError::BlockLength)?, data)
             }
-            Self::Ctr(key, nonce) => count(key.as_bytes(), *nonce, iv, data),
+            Self::Ctr(key, nonce) => apply_ctr(key.as_bytes(), *nonce, iv, data),
         }
     }
 
@@ -200,7 +200,7 @@ impl Cipher {
             Self::Cbc(key, _) => {
                 key.decrypt(iv.try_into().map_err(|_| CryptoError::BlockLength)?, data)
             }
-            Self::Ctr(key, nonce) => count(key.as_bytes(), *nonce, iv, data),
+            Self::Ctr(key, nonce) => apply_ctr(key.as_bytes(), *nonce, iv, data),
         }
     }
 }
@@ -215,15 +215,15 @@ impl fmt::Debug for ComposedKey {
 
 /// Applies AES-CTR to `data`. The counter block consists of the nonce, the IV and a counter that
 /// starts at 1 (RFC 3686 section 4).
-fn count(
+fn apply_ctr(
     key: &[u8],
     nonce: [u8; CTR_NONCE_LEN],
     iv: &[u8],
     data: &mut [u8],
 ) -> Result<(), CryptoError> {
     let mut block = [0; BLOCK_LEN];
-    for (octet, value) in block.iter_mut().zip(nonce.iter().chain(iv).chain(&[0, 0, 0, 1])) {
-        *octet = *value;
+    for (byte, value) in block.iter_mut().zip(nonce.iter().chain(iv).chain(&[0, 0, 0, 1])) {
+        *byte = *value;
     }
     fn run<C: KeyIvInit + StreamCipher>(
         key: &[u8],

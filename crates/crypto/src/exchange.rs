@@ -149,13 +149,13 @@ impl PrivateKey {
     /// # Errors
     /// Returns [`CryptoError::PrivateValue`] if the bytes are not a valid private value for the
     /// group.
-    pub fn from_bytes(group: Group, octets: &[u8]) -> Result<Self, CryptoError> {
-        if octets.len() != group.private_len() {
+    pub fn from_bytes(group: Group, bytes: &[u8]) -> Result<Self, CryptoError> {
+        if bytes.len() != group.private_len() {
             return Err(CryptoError::PrivateValue);
         }
         let refused = |_| CryptoError::PrivateValue;
         let exponent = |modp| {
-            let exponent = octets.try_into().map_err(|_| CryptoError::PrivateValue)?;
+            let exponent = bytes.try_into().map_err(|_| CryptoError::PrivateValue)?;
             Ok(Secret::Modp(modp, Zeroizing::new(exponent)))
         };
         Ok(Self(match group {
@@ -163,12 +163,12 @@ impl PrivateKey {
             Group::Modp2048 => exponent(Modp::Bits2048)?,
             Group::Modp3072 => exponent(Modp::Bits3072)?,
             Group::Modp4096 => exponent(Modp::Bits4096)?,
-            Group::Ecp256 => Secret::Ecp256(p256::SecretKey::from_slice(octets).map_err(refused)?),
-            Group::Ecp384 => Secret::Ecp384(p384::SecretKey::from_slice(octets).map_err(refused)?),
-            Group::Ecp521 => Secret::Ecp521(p521::SecretKey::from_slice(octets).map_err(refused)?),
+            Group::Ecp256 => Secret::Ecp256(p256::SecretKey::from_slice(bytes).map_err(refused)?),
+            Group::Ecp384 => Secret::Ecp384(p384::SecretKey::from_slice(bytes).map_err(refused)?),
+            Group::Ecp521 => Secret::Ecp521(p521::SecretKey::from_slice(bytes).map_err(refused)?),
             Group::Curve25519 => {
                 let mut scalar: [u8; 32] =
-                    octets.try_into().map_err(|_| CryptoError::PrivateValue)?;
+                    bytes.try_into().map_err(|_| CryptoError::PrivateValue)?;
                 let secret = x25519_dalek::StaticSecret::from(scalar);
                 scalar.zeroize();
                 Secret::Curve25519(secret)

@@ -38,7 +38,8 @@ impl Gmac {
 
     /// Computes the tag over the AAD, the IV and the data.
     pub(crate) fn tag(&self, nonce: &[u8; NONCE_LEN], aad: &[u8], data: &[u8]) -> [u8; TAG_LEN] {
-        let mut joined = Joined { hash: self.hash.clone(), block: [0; BLOCK_LEN], filled: 0 };
+        let mut joined =
+            BufferedGhash { hash: self.hash.clone(), block: [0; BLOCK_LEN], filled: 0 };
         let iv = nonce.get(SALT_LEN..).unwrap_or_default();
         let mut len = 0_u64;
         for part in [aad, iv, data] {
@@ -46,28 +47,28 @@ impl Gmac {
             len = len.wrapping_add(part.len() as u64);
         }
         let mut tag = joined.finish(len);
-        for (octet, mask) in tag.iter_mut().zip(self.cipher.counter_block(nonce, 1)) {
-            *octet ^= mask;
+        for (byte, mask) in tag.iter_mut().zip(self.cipher.counter_block(nonce, 1)) {
+            *byte ^= mask;
         }
         tag
     }
 }
 
 /// Incremental GHASH over parts that need not end on a block boundary.
-struct Joined {
+struct BufferedGhash {
     hash: GHash,
     block: [u8; BLOCK_LEN],
     /// The number of bytes buffered in `block`, always less than a whole block.
     filled: usize,
 }
 
-impl Joined {
+impl BufferedGhash {
     fn update(&mut self, mut part: &[u8]) {
         while !part.is_empty() {
             let room = self.block.get_mut(self.filled..).unwrap_or_default();
             let (now, later) = part.split_at(room.len().min(part.len()));
-            for (octet, value) in room.iter_mut().zip(now) {
-                *octet = *value;
+            for (byte, value) in room.iter_mut().zip(now) {
+                *byte = *value;
             }
             self.filled += now.len();
             part = later;
@@ -106,9 +107,9 @@ mod tests {
             (AeadAlgorithm::Aes256Gmac, AeadAlgorithm::Aes256Gcm16),
         ];
         for (gmac, gcm) in pairs {
-            let octets: Vec<u8> = (0_u8..).take(gmac.key_len()).collect();
-            let gmac = AeadKey::new(gmac, &octets).expect("the length is right");
-            let gcm = AeadKey::new(gcm, &octets).expect("the length is right");
+            let bytes: Vec<u8> = (0_u8..).take(gmac.key_len()).collect();
+            let gmac = AeadKey::new(gmac, &bytes).expect("the length is right");
+            let gcm = AeadKey::new(gcm, &bytes).expect("the length is right");
             for len in 0..200 {
                 let plain: Vec<u8> = (0_u8..).take(len).collect();
                 for aad in [&b"SPI.seq."[..], b"SPI.extended", b""] {
@@ -116,7 +117,7 @@ mod tests {
                     let tag = gmac.seal_one(&nonce, aad, &mut data).expect("short");
                     assert_eq!(data, plain, "nothing is encrypted");
                     let joined = [aad, b"initvect", &data].concat();
-                    assert_eq!(Ok(tag), gcm.seal_one(&nonce, &joined, &mut []), "{len} octets");
+                    assert_eq!(Ok(tag), gcm.seal_one(&nonce, &joined, &mut []), "{len} bytes");
                     assert_eq!(gmac.open_one(&nonce, aad, &mut data, &tag), Ok(()));
                     assert_eq!(data, plain);
                 }

@@ -76,12 +76,12 @@ pub trait AeadBurst: Send {
     fn open(&self, jobs: &mut [OpenJob<'_>]);
     /// Encrypts and authenticates encrypt-then-MAC packets in place. Sets `ok` for each packet of
     /// valid length, and wipes the other packets.
-    fn seal_composed(&self, packets: &mut [ComposedPacket<'_>]) {
+    fn seal_etm(&self, packets: &mut [ComposedPacket<'_>]) {
         encrypt_then_mac::seal(packets);
     }
     /// Verifies and decrypts encrypt-then-MAC packets in place. Sets `ok` for each authentic
     /// packet, and wipes the other packets.
-    fn open_composed(&self, packets: &mut [ComposedPacket<'_>]) {
+    fn open_etm(&self, packets: &mut [ComposedPacket<'_>]) {
         encrypt_then_mac::open(packets);
     }
     /// Returns the implementation's name for logs and benchmarks.

@@ -78,8 +78,8 @@ impl KemKey {
     ///
     /// # Errors
     /// Returns [`CryptoError::PrivateValue`] if the length is wrong.
-    pub fn from_bytes(octets: &[u8]) -> Result<Self, CryptoError> {
-        let seed = octets.try_into().map_err(|_| CryptoError::PrivateValue)?;
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, CryptoError> {
+        let seed = bytes.try_into().map_err(|_| CryptoError::PrivateValue)?;
         Ok(Self(Zeroizing::new(seed)))
     }
 

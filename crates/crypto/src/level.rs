@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn level_names_parse_back_to_levels() {
+    fn cipher_implementation_names_round_trip() {
         for &level in Level::ALL {
             assert_eq!(level.name().parse(), Ok(level));
         }

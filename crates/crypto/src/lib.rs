@@ -1,5 +1,7 @@
 //! Cryptographic primitives for Holdfast, independent of the protocols that use them.
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! The crate provides the ESP ciphers for bursts of packets; the PRFs, integrity algorithms and
 //! AES-CBC that IKEv2 negotiates; Diffie-Hellman groups and ML-KEM; and a self-wiping container for
 //! secrets. It does no I/O, implements neither IKE nor ESP, and takes random number generators as
@@ -15,21 +17,22 @@
 //!   AeadBurst                           AeadKey::{seal_one, open_one}
 //!     │                                 or CbcKey and IntegrityAlgorithm
 //!     ├─ seal, open: SIMD AES-GCM and ChaCha20-Poly1305, several packets in parallel
-//!     ├─ seal_composed, open_composed: SIMD AES-CBC with HMAC, several packets in parallel
+//!     ├─ seal_etm, open_etm: SIMD AES-CBC with HMAC, several packets in parallel
 //!     └─ portable crates: all other algorithms, and CPUs without the required instructions
 //! ```
 //!
 //! Each module imports only from the modules below it:
 //!
 //! ```text
-//!   chosen              the process-wide level and its users: `Engine`, `AeadKey::new`
+//!   selection           the process-wide level and its users: `Engine`, `AeadKey::new`
 //!   self_test           checks each level against plain AES and GHASH, and portable crates
 //!   jobs                bursts of packets
-//!   aead                keys for every algorithm
-//!   composed  gmac      encrypt-then-MAC and AES-GMAC
+//!   aead                keys forevery algorithm
+//!   encrypt_then_mac    AES-CBC or AES-CTR with HMAC
+//!   gmac                AES-GMAC
 //!   simd                SIMD kernels
 //!   algorithm  level    identifiers of algorithms and implementations
-//!   composition         pairs of cipher and integrity algorithm, and their packet format
+//!   etm_suite           pairs of cipher and integrity algorithm, and their packet format
 //! ```
 //!
 //! # Guarantees
@@ -40,6 +43,24 @@
 //! * No function panics on any input bytes.
 //!
 //! [`self_test`] compares the implementations with each other before a daemon relies on them.
+//!
+//! # Example
+//!
+//! Encrypt a message in place with AES-GCM, and decrypt it again:
+//!
+//! ```
+//! use holdfast_crypto::{AeadAlgorithm, AeadKey, NONCE_LEN};
+//!
+//! let key = AeadKey::new(AeadAlgorithm::Aes128Gcm16, &[7; 16])?;
+//! let nonce = [1; NONCE_LEN]; // Never use a nonce twice with one key.
+//! let mut data = *b"payload";
+//!
+//! let tag = key.seal_one(&nonce, b"header", &mut data)?;
+//! assert_ne!(&data, b"payload");
+//! key.open_one(&nonce, b"header", &mut data, &tag)?;
+//! assert_eq!(&data, b"payload");
+//! # Ok::<(), holdfast_crypto::CryptoError>(())
+//! ```
 #![deny(unsafe_code)]
 
 pub mod aead;
@@ -96,7 +117,7 @@ pub fn prefetch<T>(value: &T, lines: usize) {
 #[inline(always)]
 pub fn prefetch_near<T>(value: &T, lines: usize) {
     #[cfg(target_arch = "x86_64")]
-    simd::ask_for(value, lines);
+    simd::prefetch_l1(value, lines);
     #[cfg(not(target_arch = "x86_64"))]
     let _ = (value, lines);
 }

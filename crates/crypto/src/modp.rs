@@ -90,9 +90,9 @@ where
     let mut exponent = U320::from_be_slice(exponent);
     let mut power = ConstMontyForm::<P, LIMBS>::new(base).pow(&exponent).retrieve();
     exponent.zeroize();
-    let octets = power.to_be_bytes().as_ref().to_vec();
+    let bytes = power.to_be_bytes().as_ref().to_vec();
     power.zeroize();
-    octets
+    bytes
 }
 
 const_monty_params!(

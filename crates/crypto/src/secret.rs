@@ -12,14 +12,14 @@ pub struct SecretBytes(Zeroizing<Box<[u8]>>);
 impl SecretBytes {
     /// Takes ownership of the bytes, which are wiped when the secret is dropped.
     #[must_use]
-    pub fn new(mut octets: Vec<u8>) -> Self {
-        if octets.len() < octets.capacity() {
+    pub fn new(mut bytes: Vec<u8>) -> Self {
+        if bytes.len() < bytes.capacity() {
             // Shrinking the vector could reallocate it and leave an unwiped copy.
-            let exact = Self::from(octets.as_slice());
-            octets.zeroize();
+            let exact = Self::from(bytes.as_slice());
+            bytes.zeroize();
             return exact;
         }
-        Self(Zeroizing::new(octets.into_boxed_slice()))
+        Self(Zeroizing::new(bytes.into_boxed_slice()))
     }
 
     /// Joins the parts in order into one secret.
@@ -27,11 +27,11 @@ impl SecretBytes {
     pub fn concat(parts: &[&[u8]]) -> Self {
         // Allocate the full size at once: a growing vector would leave unwiped copies in freed
         // memory.
-        let mut octets = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
+        let mut bytes = Vec::with_capacity(parts.iter().map(|part| part.len()).sum());
         for part in parts {
-            octets.extend_from_slice(part);
+            bytes.extend_from_slice(part);
         }
-        Self::new(octets)
+        Self::new(bytes)
     }
 
     /// Returns the secret bytes. The caller must wipe any copies that it makes.
@@ -54,14 +54,14 @@ impl SecretBytes {
 }
 
 impl From<Vec<u8>> for SecretBytes {
-    fn from(octets: Vec<u8>) -> Self {
-        Self::new(octets)
+    fn from(bytes: Vec<u8>) -> Self {
+        Self::new(bytes)
     }
 }
 
 impl From<&[u8]> for SecretBytes {
-    fn from(octets: &[u8]) -> Self {
-        Self(Zeroizing::new(octets.into()))
+    fn from(bytes: &[u8]) -> Self {
+        Self(Zeroizing::new(bytes.into()))
     }
 }
 
@@ -90,7 +90,7 @@ mod tests {
     use super::SecretBytes;
 
     #[test]
-    fn debug_shows_the_length_only() {
+    fn debug_output_of_a_secret_shows_only_its_length() {
         let secret = SecretBytes::new(vec![0xAB; 3]);
         assert_eq!(format!("{secret:?}"), "SecretBytes(3 octets)");
     }

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn available_levels_pass_the_self_test_and_the_fastest_is_chosen() {
+    fn available_cipher_implementations_pass_the_self_test_and_the_fastest_is_chosen() {
         for level in Level::ALL.iter().filter(|level| level.is_available()) {
             assert_eq!(level.test(), Ok(()), "{level}");
         }
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn level_that_fails_the_self_test_is_skipped() {
+    fn cipher_implementation_that_fails_the_self_test_is_skipped() {
         let wrong = CryptoError::SelfTest("AES-GCM decryption restores the plaintext");
         let levels = || Level::ALL.iter().copied();
         let choose = |broken: &[Level]| {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn level_cannot_be_changed_once_chosen() {
+    fn cipher_implementation_cannot_be_changed_once_chosen() {
         let chosen = Level::chosen();
         assert_eq!(chosen.choose(), Ok(()));
         for level in Level::ALL.iter().filter(|&&level| level != chosen && level.is_available()) {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn self_test_passes_on_this_machine() {
+    fn cipher_self_test_passes_on_this_machine() {
         self_test().expect("AES-GCM is sound here");
     }
 }

@@ -50,7 +50,7 @@ pub(crate) fn level_works(level: Level) -> Result<(), CryptoError> {
         }
     }
     chacha::chacha_works(level)?;
-    compositions::compositions_work(level)
+    compositions::etm_suites_work(level)
 }
 
 /// The same key expanded for the reference implementation (`parts`) and for the implementation
@@ -63,14 +63,13 @@ struct Key {
 impl Key {
     /// Creates a key whose bytes are 0, 1, 2 and so on, each XOR-ed with `mask`.
     fn new(level: Level, algorithm: AeadAlgorithm, mask: u8) -> Result<Self, CryptoError> {
-        let octets: Vec<u8> =
-            (0..).map(|octet: u8| octet ^ mask).take(algorithm.key_len()).collect();
-        let whole = AeadKey::with_level(level, algorithm, &octets)?;
-        Ok(Self { parts: block_cipher(&octets)?, whole })
+        let bytes: Vec<u8> = (0..).map(|byte: u8| byte ^ mask).take(algorithm.key_len()).collect();
+        let whole = AeadKey::with_level(level, algorithm, &bytes)?;
+        Ok(Self { parts: block_cipher(&bytes)?, whole })
     }
 
     /// Encrypts in place using only AES and GHASH (SP 800-38D, section 7.1), and returns the tag.
-    fn seal_by_parts(&self, nonce: &[u8; 12], aad: &[u8], data: &mut [u8]) -> [u8; 16] {
+    fn seal_with_reference(&self, nonce: &[u8; 12], aad: &[u8], data: &mut [u8]) -> [u8; 16] {
         for (counter, block) in (2_u32..).zip(data.chunks_mut(16)) {
             xor(block, &self.parts.counter_block(nonce, counter));
         }
@@ -126,7 +125,7 @@ fn burst_agrees(keys: [&Key; 2], len: usize, aad_len: usize) -> Result<(), Crypt
     jobs::seal(&mut packets.iter_mut().map(Packet::seal_job).collect::<Vec<_>>());
     for (packet, plain) in packets.iter().zip(&plain) {
         let mut by_parts = plain.data.clone();
-        let tag = plain.key.seal_by_parts(&plain.nonce, &plain.aad, &mut by_parts);
+        let tag = plain.key.seal_with_reference(&plain.nonce, &plain.aad, &mut by_parts);
         let same = packet.data == by_parts && packet.tag == tag;
         check(same, "batched AES-GCM encryption matches AES and GHASH")?;
     }
@@ -138,7 +137,7 @@ fn burst_agrees(keys: [&Key; 2], len: usize, aad_len: usize) -> Result<(), Crypt
     jobs::open(&mut jobs);
     for (at, (job, plain)) in jobs.iter().zip(&plain).enumerate() {
         if at == forged {
-            let wiped = job.data.iter().all(|&octet| octet == 0);
+            let wiped = job.data.iter().all(|&byte| byte == 0);
             check(!job.ok && wiped, "batched decryption rejects and erases a forged packet")?;
         } else {
             check(job.ok && *job.data == plain.data, "batched decryption restores the plaintext")?;
@@ -163,7 +162,7 @@ fn known_hash_subkey() -> Result<(), CryptoError> {
 fn agrees(key: &Key, plain: &[u8]) -> Result<(), CryptoError> {
     let aad = b"eight by";
     let mut by_parts = plain.to_vec();
-    let tag = key.seal_by_parts(&NONCE, aad, &mut by_parts);
+    let tag = key.seal_with_reference(&NONCE, aad, &mut by_parts);
     let mut by_whole = plain.to_vec();
     let whole_tag = key.whole.seal_one(&NONCE, aad, &mut by_whole)?;
     check(by_parts == by_whole, "AES-GCM encryption matches AES in counter mode")?;
@@ -178,12 +177,12 @@ fn refuses_forgery(aead: &AeadKey, plain: &[u8]) -> Result<(), CryptoError> {
     xor(&mut tag, &[0x01]);
     let refused = aead.open_one(&NONCE, b"", &mut data, &tag).is_err();
     check(refused, "AES-GCM rejects a forged tag")?;
-    check(data.iter().all(|&octet| octet == 0), "rejected data is erased")
+    check(data.iter().all(|&byte| byte == 0), "rejected data is erased")
 }
 
 fn xor(into: &mut [u8], with: &[u8]) {
-    for (octet, mask) in into.iter_mut().zip(with) {
-        *octet ^= mask;
+    for (byte, mask) in into.iter_mut().zip(with) {
+        *byte ^= mask;
     }
 }
 

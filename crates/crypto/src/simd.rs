@@ -1,5 +1,5 @@
 //! SIMD kernels for x86-64. AES-GCM processes one, two or four blocks per instruction. The `chacha`
-//! and `composed` modules implement ChaCha20-Poly1305 and AES-CBC with HMAC on several packets in
+//! and `encrypt_then_mac` modules implement ChaCha20-Poly1305 and AES-CBC with HMAC on several packets in
 //! parallel.
 //!
 //! ```text
@@ -11,11 +11,11 @@
 //! This is the only module of the crate with `unsafe` code, which is used for:
 //!
 //! * Inline assembly on registers and round keys, prefetching, and loads and stores whose bounds
-//!   come from a slice or an array (`abreast`, `assembly`, `blocks`, `schedule`, `words`, and the
+//!   come from a slice or an array (`multi_buffer`, `assembly`, `blocks`, `schedule`, `words`, and the
 //!   `rounds` and `vector` modules).
 //! * Raw pointers to the blocks of packets that were moved out of their jobs (`encrypt_then_mac::encrypt`
 //!   and `encrypt_then_mac::wide_cbc`).
-//! * Calls into functions with target features. An [`GcmKey`] cannot be created on a CPU that lacks
+//! * Calls into functions with target features. A [`GcmKey`] cannot be created on a CPU that lacks
 //!   an instruction of its vector width.
 //! * The test-only `emulation` module, which runs the VAES kernels on any CPU with wide enough
 //!   vectors.
@@ -46,9 +46,9 @@ mod wide;
 mod width;
 mod words;
 
-pub(crate) use blocks::{ask_for, prefetch_for_write, prefetch_l2};
+pub(crate) use blocks::{prefetch_for_write, prefetch_l1, prefetch_l2};
 pub(crate) use chacha::ChaChaKey;
-pub(crate) use encrypt_then_mac::{CbcHmac, Vectors, run as run_composed};
+pub(crate) use encrypt_then_mac::{CbcHmac, Vectors, run as run_etm};
 pub(crate) use gcm_key::GcmKey;
 pub(crate) use job::{Expanded, Job, Keyed};
 pub(crate) use width::{HalfKey, Key, Narrow, Single, Wide, Width};

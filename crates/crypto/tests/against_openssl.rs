@@ -31,9 +31,9 @@ fn below(random: &mut ChaCha8Rng, bound: u64) -> usize {
 }
 
 fn octets(random: &mut ChaCha8Rng, len: usize) -> Vec<u8> {
-    let mut octets = vec![0; len];
-    random.fill_bytes(&mut octets);
-    octets
+    let mut bytes = vec![0; len];
+    random.fill_bytes(&mut bytes);
+    bytes
 }
 
 fn packet(random: &mut ChaCha8Rng) -> Packet {
@@ -73,7 +73,7 @@ fn compare(algorithm: AeadAlgorithm, theirs: Cipher, seed: u64) {
             .collect();
         Engine.seal(&mut jobs);
         for ((data, tag), expected) in ours.iter().zip(&expected) {
-            assert!([data, &tag[..]].concat() == *expected, "{what}: {} octets", data.len());
+            assert!([data, &tag[..]].concat() == *expected, "{what}: {} bytes", data.len());
         }
         let jobs = packets.iter().zip(&mut ours);
         let mut jobs: Vec<OpenJob<'_>> = jobs
@@ -94,7 +94,7 @@ fn compare(algorithm: AeadAlgorithm, theirs: Cipher, seed: u64) {
 }
 
 #[test]
-fn aead_levels_match_openssl() {
+fn aead_implementations_match_openssl() {
     let first = setting("HOLDFAST_ORACLE_SEED", 1);
     let algorithms = [
         (AeadAlgorithm::Aes128Gcm16, Cipher::aes_128_gcm()),

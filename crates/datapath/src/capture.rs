@@ -119,7 +119,7 @@ pub fn tap(filter: CaptureFilter, snap_len: usize, slots: usize) -> (Tap, Captur
     let (giver, free) = ring(slots);
     let (full, taker) = ring(slots);
     for _ in 0..slots {
-        // The ring has room for every slot.
+        // The ring has room forevery slot.
         let _given = giver.push(Box::new(Captured::new(snap_len)));
     }
     let counts = Arc::new(Counts::default());
@@ -163,7 +163,7 @@ impl CaptureReader {
     pub fn next<R>(&self, look: impl FnOnce(&Captured) -> R) -> Option<R> {
         let captured = self.full.pop()?;
         let seen = look(&captured);
-        // The ring has room for every slot.
+        // The ring has room forevery slot.
         let _given = self.free.push(captured);
         Some(seen)
     }
@@ -197,7 +197,7 @@ impl Tap {
             return self.spares.push(copy);
         }
         Counts::add_one(&self.counts.copied, copy.side);
-        // The ring has room for every slot.
+        // The ring has room forevery slot.
         self.spares.extend(self.full.push(copy).err());
     }
 
@@ -217,7 +217,7 @@ impl Tap {
         frame: &[u8],
         copied: &mut usize,
     ) -> Option<Box<Captured>> {
-        if !self.filter.takes(side, frame) {
+        if !self.filter.matches(side, frame) {
             return None;
         }
         if *copied == COPIES_PER_BURST {
@@ -237,7 +237,7 @@ impl Tap {
         port: &mut P,
         burst: &mut ArrayVec<P::Buf, BURST>,
     ) -> usize {
-        let copies = self.copy_leaving(side, now, burst);
+        let copies = self.copy_outgoing(side, now, burst);
         let sent = port.tx(burst);
         for (at, copy) in copies {
             self.settle(copy, (at >= sent).then_some(DropReason::TxFull));
@@ -248,14 +248,14 @@ impl Tap {
     /// Captures the matching frames of a burst that is dropped because the lease has expired.
     #[cold]
     pub(crate) fn refuse<B: PacketBuf>(&mut self, side: Side, now: Nanos, burst: &[B]) {
-        for (_, copy) in self.copy_leaving(side, now, burst) {
+        for (_, copy) in self.copy_outgoing(side, now, burst) {
             self.settle(copy, Some(DropReason::LeaseExpired));
         }
     }
 
     /// Copies the matching frames of an outgoing burst, and returns each copy with its index in the
     /// burst.
-    fn copy_leaving<B: PacketBuf>(
+    fn copy_outgoing<B: PacketBuf>(
         &mut self,
         side: Side,
         now: Nanos,
@@ -263,7 +263,7 @@ impl Tap {
     ) -> ArrayVec<(usize, Box<Captured>), COPIES_PER_BURST> {
         let mut copies = ArrayVec::new();
         for (at, buf) in burst.iter().enumerate() {
-            if !self.filter.takes(side, buf.bytes()) {
+            if !self.filter.matches(side, buf.bytes()) {
                 continue;
             }
             if copies.is_full() {
@@ -297,14 +297,14 @@ impl<P: Port> Nodes<P> {
                 continue;
             };
             if !together.is_empty() {
-                self.treat(context, side, &mut together, origin);
+                self.process(context, side, &mut together, origin);
             }
             self.watch(context, copy, |nodes| {
-                nodes.treat(context, side, &mut ArrayVec::from_iter([buf]), origin);
+                nodes.process(context, side, &mut ArrayVec::from_iter([buf]), origin);
             });
         }
         if !together.is_empty() {
-            self.treat(context, side, &mut together, origin);
+            self.process(context, side, &mut together, origin);
         }
     }
 
@@ -314,17 +314,17 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         copy: Box<Captured>,
-        treat: impl FnOnce(&mut Self),
+        process: impl FnOnce(&mut Self),
     ) {
-        let before = Told::of(context.counters);
-        treat(self);
+        let before = CounterSnapshot::of(context.counters);
+        process(self);
         // Flush now, so that a handoff shows in the counters.
         self.send_handed_off(context);
         let outcome = before.outcome(context.counters);
         let Some((tap, _)) = self.io.tap() else { return };
         match outcome {
-            Outcome::Ahead => self.ahead.watch_newest(copy),
-            Outcome::Later => tap.spares.push(copy),
+            Outcome::AboveHorizon => self.above_horizon.watch_newest(copy),
+            Outcome::Deferred => tap.spares.push(copy),
             Outcome::Dropped(reason) => tap.settle(copy, Some(reason)),
             Outcome::Passed => tap.settle(copy, None),
         }
@@ -335,7 +335,7 @@ impl<P: Port> Nodes<P> {
         let mut before = self.io.set_tap(tap);
         if let Some(before) = &mut before {
             // The copies of held packets are slots of the previous tap.
-            self.ahead.take_copies().for_each(|copy| before.give_up(copy));
+            self.above_horizon.take_copies().for_each(|copy| before.give_up(copy));
         }
         before
     }
@@ -346,35 +346,35 @@ enum Outcome {
     Passed,
     Dropped(DropReason),
     /// The packet was handed off to another worker or is held unmodified.
-    Later,
+    Deferred,
     /// The packet is held until the cluster commits a higher inbound sequence number limit
     /// (horizon).
-    Ahead,
+    AboveHorizon,
 }
 
 /// A snapshot of the worker's counters before a captured packet is processed. The change of the
 /// counters reveals what happened to the packet.
-struct Told {
+struct CounterSnapshot {
     drops: [u64; DropReason::COUNT],
     later: u64,
-    ahead: u64,
+    above_horizon: u64,
 }
 
-impl Told {
+impl CounterSnapshot {
     fn of(counters: &Counters) -> Self {
         let mut drops = [0; DropReason::COUNT];
         for (drops, reason) in drops.iter_mut().zip(DropReason::ALL) {
             *drops = counters.dropped(*reason);
         }
-        Self { drops, later: later(counters), ahead: counters.metric(Metric::Ahead) }
+        Self { drops, later: later(counters), above_horizon: counters.metric(Metric::Ahead) }
     }
 
     fn outcome(&self, counters: &Counters) -> Outcome {
         if later(counters) != self.later {
-            return Outcome::Later;
+            return Outcome::Deferred;
         }
-        if counters.metric(Metric::Ahead) != self.ahead {
-            return Outcome::Ahead;
+        if counters.metric(Metric::Ahead) != self.above_horizon {
+            return Outcome::AboveHorizon;
         }
         let counted = DropReason::ALL.iter().zip(&self.drops);
         // A `TxFull` drop belongs to a packet that was queued earlier.

@@ -1,6 +1,8 @@
 //! The datapath worker: decrypts ESP from the outside network for the targets (backends), and
 //! encrypts the targets' replies.
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! The crate provides [`Worker`], which is generic over its ports and driven by [`Worker::poll`],
 //! and the types that a worker shares with the controller. It has no threads, sockets or clock of
 //! its own, does not depend on DPDK or Raft, and does not negotiate SAs.
@@ -50,6 +52,25 @@
 //!   packet it quotes.
 //! * A target whose [`Way`] is [`Way::Marked`] always receives its packets encapsulated in GUE and
 //!   authenticated with the key of the current epoch ([`Marker`]).
+//!
+//! # Example
+//!
+//! Poll a worker on in-memory ports. Without the ownership lease, it forwards nothing:
+//!
+//! ```
+//! use holdfast_crypto::Portable;
+//! use holdfast_datapath::{Worker, WorkerLimits, WorkerParts};
+//! use holdfast_packet::{MacAddr, MemoryPort, Nanos, Side};
+//!
+//! let port = |number| MemoryPort::new(MacAddr([2, 0, 0, 0, 0, number]), 1500);
+//! let limits = WorkerLimits { sas: 16, flows: 64, held: 64 };
+//! let (parts, _) = WorkerParts::single_worker(port(1), port(2), Box::new(Portable), limits);
+//! let mut worker = Worker::new(parts);
+//!
+//! worker.port_mut(Side::Outside).deliver(&[0; 60]);
+//! assert_eq!(worker.poll(Nanos::from_ms(1)).packets, 1);
+//! assert!(worker.port_mut(Side::Inside).take_sent().is_empty());
+//! ```
 #![forbid(unsafe_code)]
 
 mod capture;

@@ -30,14 +30,14 @@ pub struct TrunkPort<P: Port> {
     /// The shared NIC, which is taken out of the cell for the duration of a call. Both ports of a
     /// NIC serve one single-threaded worker, so the cell is never empty when a call starts and no
     /// call waits.
-    card: Arc<AtomicCell<Option<Box<Card<P>>>>>,
-    /// The index of this port's network in `Card::networks`.
+    nic: Arc<AtomicCell<Option<Box<Nic<P>>>>>,
+    /// The index of this port's network in `Nic::networks`.
     network: usize,
     mac: MacAddr,
     mtu: u16,
 }
 
-struct Card<P: Port> {
+struct Nic<P: Port> {
     port: P,
     networks: ArrayVec<Network<P::Buf>, NETWORKS_MAX>,
     counters: Arc<Counters>,
@@ -55,25 +55,25 @@ impl<P: Port> TrunkPort<P> {
     pub fn alone(port: P, vlan: Option<VlanId>, counters: &Arc<Counters>) -> Self {
         let (mac, mtu) = (port.mac(), port.mtu());
         let networks = ArrayVec::from_iter([Network::new(vlan)]);
-        let card = Card { port, networks, counters: Arc::clone(counters) };
-        Self { card: Arc::new(AtomicCell::new(Some(Box::new(card)))), network: 0, mac, mtu }
+        let nic = Nic { port, networks, counters: Arc::clone(counters) };
+        Self { nic: Arc::new(AtomicCell::new(Some(Box::new(nic)))), network: 0, mac, mtu }
     }
 
     /// Creates the ports for two networks on one NIC. The VLAN IDs must differ.
     pub fn both(port: P, vlans: [Option<VlanId>; 2], counters: &Arc<Counters>) -> (Self, Self) {
         debug_assert_ne!(vlans[0], vlans[1]);
         let first = Self::alone(port, vlans[0], counters);
-        first.with(|card| card.networks.push(Network::new(vlans[1])));
-        let second = Self { card: Arc::clone(&first.card), network: 1, ..first };
+        first.with(|nic| nic.networks.push(Network::new(vlans[1])));
+        let second = Self { nic: Arc::clone(&first.nic), network: 1, ..first };
         (first, second)
     }
 
     /// Runs `act` on the NIC. Returns `None` only if an earlier call panicked.
     #[inline]
-    fn with<T>(&self, act: impl FnOnce(&mut Card<P>) -> T) -> Option<T> {
-        let mut card = self.card.take()?;
-        let done = act(&mut card);
-        self.card.store(Some(card));
+    fn with<T>(&self, act: impl FnOnce(&mut Nic<P>) -> T) -> Option<T> {
+        let mut nic = self.nic.take()?;
+        let done = act(&mut nic);
+        self.nic.store(Some(nic));
         Some(done)
     }
 }
@@ -84,7 +84,7 @@ impl<B> Network<B> {
     }
 }
 
-impl<P: Port> Card<P> {
+impl<P: Port> Nic<P> {
     /// Receives the frames of network `own`. The NIC is polled only when no frames are queued, so
     /// there is always room for a whole burst.
     fn receive(&mut self, own: usize, into: &mut ArrayVec<P::Buf, BURST>) -> usize {
@@ -134,20 +134,20 @@ impl<P: Port> Port for TrunkPort<P> {
 
     fn rx(&mut self, into: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let own = self.network;
-        self.with(|card| card.receive(own, into)).unwrap_or(0)
+        self.with(|nic| nic.receive(own, into)).unwrap_or(0)
     }
 
     fn tx(&mut self, from: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let own = self.network;
-        self.with(|card| card.send(own, from)).unwrap_or(0)
+        self.with(|nic| nic.send(own, from)).unwrap_or(0)
     }
 
     fn alloc(&mut self, len: usize) -> Option<P::Buf> {
-        self.with(|card| card.port.alloc(len)).flatten()
+        self.with(|nic| nic.port.alloc(len)).flatten()
     }
 
     fn alloc_long(&mut self, len: usize) -> Option<P::Buf> {
-        self.with(|card| card.port.alloc_long(len)).flatten()
+        self.with(|nic| nic.port.alloc_long(len)).flatten()
     }
 
     fn mac(&self) -> MacAddr {
@@ -182,13 +182,13 @@ mod tests {
         [&[7; 12][..], &tag, &[8, 0, last]].concat()
     }
 
-    fn card() -> (MemoryPort, Arc<Counters>) {
+    fn nic() -> (MemoryPort, Arc<Counters>) {
         (MemoryPort::new(MAC, 1_500), Arc::new(Counters::new()))
     }
 
     fn deliver(port: &TrunkPort<MemoryPort>, frames: impl IntoIterator<Item = Vec<u8>>) {
         let all =
-            frames.into_iter().all(|frame| port.with(|card| card.port.deliver(&frame)).unwrap());
+            frames.into_iter().all(|frame| port.with(|nic| nic.port.deliver(&frame)).unwrap());
         assert!(all, "a memory port is full");
     }
 
@@ -199,13 +199,13 @@ mod tests {
     }
 
     fn sent(port: &TrunkPort<MemoryPort>) -> Vec<Vec<u8>> {
-        port.with(|card| card.port.take_sent()).unwrap()
+        port.with(|nic| nic.port.take_sent()).unwrap()
     }
 
     #[test]
     fn vlan_port_receives_only_its_own_frames_untagged() {
-        let (card, counters) = card();
-        let mut port = TrunkPort::alone(card, OUTSIDE, &counters);
+        let (nic, counters) = nic();
+        let mut port = TrunkPort::alone(nic, OUTSIDE, &counters);
         // The tag's priority bits are ignored.
         let tags = [Some(100), Some(0xe000 | 100), Some(101), Some(0), None];
         deliver(&port, tags.into_iter().zip(1..).map(|(tag, last)| frame(tag, last)));
@@ -215,8 +215,8 @@ mod tests {
 
     #[test]
     fn two_vlans_share_a_nic_without_loss() {
-        let (card, counters) = card();
-        let (mut outside, mut inside) = TrunkPort::both(card, [OUTSIDE, None], &counters);
+        let (nic, counters) = nic();
+        let (mut outside, mut inside) = TrunkPort::both(nic, [OUTSIDE, None], &counters);
         // More than one burst, mostly for the port that is polled second.
         let tag = |n: u8| {
             if n.is_multiple_of(5) { Some(100) } else { Some(0).filter(|_| n.is_multiple_of(2)) }
@@ -239,8 +239,8 @@ mod tests {
 
     #[test]
     fn each_vlan_port_sends_with_its_own_tag() {
-        let (card, counters) = card();
-        let (mut outside, mut inside) = TrunkPort::both(card, [OUTSIDE, None], &counters);
+        let (nic, counters) = nic();
+        let (mut outside, mut inside) = TrunkPort::both(nic, [OUTSIDE, None], &counters);
         for port in [&mut outside, &mut inside] {
             let mut burst = ArrayVec::from_iter([HeapBuf::from_frame(&frame(None, 1))]);
             assert_eq!((port.tx(&mut burst), burst.len()), (1, 0));
@@ -250,9 +250,9 @@ mod tests {
 
     #[test]
     fn frames_refused_by_a_full_nic_are_returned_untagged() {
-        let (mut card, counters) = card();
-        card.limit_tx(1);
-        let mut port = TrunkPort::alone(card, OUTSIDE, &counters);
+        let (mut nic, counters) = nic();
+        nic.limit_tx(1);
+        let mut port = TrunkPort::alone(nic, OUTSIDE, &counters);
         let mut burst: ArrayVec<_, BURST> =
             (1..4).map(|n| HeapBuf::from_frame(&frame(None, n))).collect();
         burst.push(HeapBuf::with_room(&frame(None, 4), 0, 0));

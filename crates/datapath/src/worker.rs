@@ -4,19 +4,19 @@ use crate::control::command::{Retired, WorkerCommand, WorkerEvent};
 use crate::control::counters::{Counters, Metric};
 use crate::control::events::{EventSender, EventSink};
 use crate::control::handoff::Handoff;
-use crate::control::handover::{Handover, Stance};
+use crate::control::handover::{Handover, HandoverState};
 use crate::control::lease::{LeaseCell, LeaseState};
 use crate::control::mutation::{Mutation, mutated};
 use crate::control::ring::RingReceiver;
-use crate::control::tables::{Pace, Tables, TablesReader};
+use crate::control::tables::{RateLimit, Tables, TablesReader};
 use crate::nodes::backlog::Backlog;
 use crate::nodes::fragmentation::SetAside;
-use crate::nodes::horizon_queue::Ahead;
+use crate::nodes::horizon_queue::HorizonQueue;
 use crate::nodes::icmp_errors::ReportsLeft;
 use crate::nodes::inner::Connections;
 use crate::nodes::io::{Guard, Io};
 use crate::nodes::reassembly::Reassembly;
-use crate::nodes::routing::Refusals;
+use crate::nodes::routing::UnreachableLimiter;
 use crate::state::flows::{FLOWS, FlowInfo};
 use crate::state::holding::HELD_PACKETS_MIN;
 use crate::state::load::Load;
@@ -144,7 +144,7 @@ pub(crate) struct Context<'a> {
     pub(crate) lease: LeaseState,
     /// The lease state that decides whether this member may announce and answer for the cluster's
     /// addresses.
-    pub(crate) voice: LeaseState,
+    pub(crate) announce_lease: LeaseState,
     pub(crate) tables: &'a Tables,
     pub(crate) counters: &'a Counters,
 }
@@ -172,7 +172,7 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) sad: Sad,
     /// Decrypted packets that are held until the cluster raises their SA's sequence number limit
     /// (horizon).
-    pub(crate) ahead: Ahead<P::Buf>,
+    pub(crate) above_horizon: HorizonQueue<P::Buf>,
     /// The compact storage for short packets that are held for a sequence number commit or a change
     /// of owner.
     pub(crate) parking: Parking<P::Buf>,
@@ -193,10 +193,10 @@ pub(crate) struct Nodes<P: Port> {
     pub(crate) aead: Box<dyn AeadBurst>,
     /// The mask of the low SPI bits that identify the worker.
     pub(crate) spi_mask: u32,
-    pub(crate) unknown_spi: Pace,
-    pub(crate) awaited: Pace,
+    pub(crate) unknown_spi: RateLimit,
+    pub(crate) awaited: RateLimit,
     pub(crate) reports_left: ReportsLeft,
-    pub(crate) refusals: Refusals,
+    pub(crate) unreachable_limiter: UnreachableLimiter,
     /// Packets of the current burst that must be fragmented.
     pub(crate) too_long: SetAside<P::Buf>,
 }
@@ -216,7 +216,11 @@ impl<P: Port> Worker<P> {
                 io: Io::new(parts.outside, parts.inside, parts.counters, guard),
                 events: EventSink::new(parts.events),
                 sad: Sad::new(parts.limits.sas, spi_mask.count_ones()),
-                ahead: Ahead::new(parts.limits.held, parts.limits.sas, spi_mask.count_ones()),
+                above_horizon: HorizonQueue::new(
+                    parts.limits.held,
+                    parts.limits.sas,
+                    spi_mask.count_ones(),
+                ),
                 backlog: Backlog::default(),
                 parking: Parking::new(parts.limits.held),
                 holding_budget,
@@ -229,20 +233,20 @@ impl<P: Port> Worker<P> {
                 handover: Handover::new(holding_budget, parts.limits.held),
                 aead: parts.aead,
                 spi_mask,
-                unknown_spi: Pace::default(),
-                awaited: Pace::default(),
+                unknown_spi: RateLimit::default(),
+                awaited: RateLimit::default(),
                 reports_left: ReportsLeft::of_a_poll(),
-                refusals: Refusals::default(),
+                unreachable_limiter: UnreachableLimiter::default(),
                 too_long: SetAside::new(),
             },
         }
     }
 
     /// Adds a port to the target on this member's own host, for use by [`crate::Way::Local`].
-    /// `station` is the MAC address of the host's end.
+    /// `mac_address` is the MAC address of the host's end.
     #[must_use]
-    pub fn with_local(mut self, port: P, station: MacAddr) -> Self {
-        self.nodes.io.set_local(port, station);
+    pub fn with_local(mut self, port: P, mac_address: MacAddr) -> Self {
+        self.nodes.io.set_local(port, mac_address);
         self
     }
 
@@ -254,9 +258,9 @@ impl<P: Port> Worker<P> {
     /// Writes to the memory in which packets wait, so that a burst that has to wait causes no page
     /// faults.
     pub fn prefault_holding_memory(&mut self) {
-        self.nodes.ahead.touch();
-        self.nodes.parking.touch();
-        self.nodes.handover.kept.touch();
+        self.nodes.above_horizon.prefault();
+        self.nodes.parking.prefault();
+        self.nodes.handover.held.prefault();
     }
 
     /// Runs one iteration: processes commands, one burst from each port (more while a backlog is
@@ -274,10 +278,10 @@ impl<P: Port> Worker<P> {
             if is_commanded { self.follow_controller(now, has_new_tables) } else { 0 };
         let Self { lease, tables, counters, nodes, .. } = self;
         let mut context = context_at(now, lease, tables.current(), counters);
-        packets += nodes.treat_ahead(&context);
+        packets += nodes.process_above_horizon(&context);
         nodes.apply_handover_state(&mut context);
-        nodes.give_up_reassembly(&context);
-        nodes.give_up_fragments(&context);
+        nodes.expire_reassembly(&context);
+        nodes.expire_fragments(&context);
         let outside = nodes.receive(&context, Side::Outside);
         let inside = nodes.receive(&context, Side::Inside);
         packets += outside + inside;
@@ -287,15 +291,15 @@ impl<P: Port> Worker<P> {
         }
         packets += nodes.receive_local(&context);
         if !nodes.handoff.is_empty() {
-            packets += nodes.take_over(&context);
+            packets += nodes.receive_handoffs(&context);
         }
         packets += usize::from(nodes.handover.is_busy());
         nodes.send_handed_off(&context);
         nodes.io.flush();
         counters.add(Metric::Polls, 1);
         counters.add(Metric::BusyPolls, u64::from(packets > 0));
-        let is_on_duty =
-            context.lease == LeaseState::Valid || nodes.handover.stance != Stance::Serving;
+        let is_on_duty = context.lease == LeaseState::Valid
+            || nodes.handover.handover_state != HandoverState::Serving;
         if !is_on_duty {
             nodes.events.rest();
         }
@@ -314,8 +318,8 @@ impl<P: Port> Worker<P> {
         let mut taken = 0;
         for round in 0..=LATE_TABLES_MAX {
             let most = if has_new_tables { COMMANDS_BEFORE_TABLES } else { COMMANDS_PER_POLL };
-            let judge = || context_at(now, lease, tables.current(), counters);
-            taken += nodes.take_commands(judge, commands, most);
+            let effective_lease = || context_at(now, lease, tables.current(), counters);
+            taken += nodes.take_commands(effective_lease, commands, most);
             has_new_tables = round < LATE_TABLES_MAX && tables.refresh();
             if !has_new_tables {
                 break;
@@ -363,7 +367,7 @@ impl<P: Port> Worker<P> {
         !self.commands.is_empty()
             || !self.nodes.handoff.is_empty()
             || self.nodes.handover.is_busy()
-            || self.nodes.ahead.is_releasing()
+            || self.nodes.above_horizon.is_releasing()
             || self.nodes.io.is_retrying()
             || self.nodes.postponed.is_some()
     }
@@ -379,7 +383,7 @@ fn context_at<'a>(
 ) -> Context<'a> {
     let unheeded = mutated(Mutation::LeaseUnheeded);
     let state = if unheeded { LeaseState::Valid } else { lease.state(now) };
-    Context { now, lease: state, voice: state, tables, counters }
+    Context { now, lease: state, announce_lease: state, tables, counters }
 }
 
 impl<P: Port> fmt::Debug for Worker<P> {
@@ -401,11 +405,11 @@ impl<P: Port> Nodes<P> {
 
     /// Advances a handover in progress, and adjusts the lease states in `context` for this poll.
     fn apply_handover_state(&mut self, context: &mut Context<'_>) {
-        if self.handover.stance != Stance::Serving {
-            self.attend(context);
-            (context.lease, context.voice) = self.handover.judge(context.lease);
+        if self.handover.handover_state != HandoverState::Serving {
+            self.poll_handover(context);
+            (context.lease, context.announce_lease) = self.handover.effective_lease(context.lease);
         }
-        if context.voice == LeaseState::Valid {
+        if context.announce_lease == LeaseState::Valid {
             self.io.mark_leased();
         }
     }
@@ -416,7 +420,7 @@ impl<P: Port> Nodes<P> {
     #[inline(never)]
     fn take_commands<'a>(
         &mut self,
-        judge: impl Fn() -> Context<'a>,
+        effective_lease: impl Fn() -> Context<'a>,
         commands: &RingReceiver<WorkerCommand>,
         most: usize,
     ) -> usize {
@@ -434,23 +438,25 @@ impl<P: Port> Nodes<P> {
                 let Some(command) = self.postponed.take().or_else(|| commands.pop()) else { break };
                 // Decrypted packets cannot be forwarded to the new owner, so release those within
                 // their horizon before suspending.
-                if matches!(command, WorkerCommand::Suspend { .. }) && self.ahead.is_releasing() {
+                if matches!(command, WorkerCommand::Suspend { .. })
+                    && self.above_horizon.is_releasing()
+                {
                     self.postponed = Some(command);
                     break;
                 }
-                let (_, voice) = self.handover.judge(judge().lease);
-                self.obey(&Context { voice, ..judge() }, command);
+                let (_, announce_lease) = self.handover.effective_lease(effective_lease().lease);
+                self.execute_command(&Context { announce_lease, ..effective_lease() }, command);
             }
             taken += 1;
         }
         taken
     }
 
-    fn obey(&mut self, context: &Context<'_>, command: WorkerCommand) {
+    fn execute_command(&mut self, context: &Context<'_>, command: WorkerCommand) {
         let retired = match command {
             WorkerCommand::InstallInbound(sa) => {
                 self.handover.note_installed();
-                self.forget_ahead(context, sa.spi());
+                self.discard_above_horizon(context, sa.spi());
                 self.sad.install_inbound(sa)
             }
             WorkerCommand::InstallOutbound { id, sa } => {
@@ -459,7 +465,7 @@ impl<P: Port> Nodes<P> {
             }
             WorkerCommand::RemoveInbound(spi) => {
                 self.handover.restart_report();
-                self.forget_ahead(context, spi);
+                self.discard_above_horizon(context, spi);
                 self.sad.remove_inbound(spi)
             }
             WorkerCommand::RemoveOutbound(id) => {
@@ -479,7 +485,7 @@ impl<P: Port> Nodes<P> {
                 None
             }
             WorkerCommand::Clear => {
-                self.handover.report_no_more();
+                self.handover.cancel_report();
                 self.sad.begin_clear();
                 None
             }
@@ -558,14 +564,14 @@ impl<P: Port> Nodes<P> {
     /// Sends a frame for the controller. The lease is checked again here, because it may have ended
     /// since the controller built the frame.
     fn inject(&mut self, context: &Context<'_>, side: Side, frame: &[u8]) {
-        let claims = |frame| !claims_nothing(frame, context.tables.member.v4_on(side));
-        let reason = match context.voice {
+        let claims = |frame| !claims_no_cluster_address(frame, context.tables.member.v4_on(side));
+        let reason = match context.announce_lease {
             LeaseState::Expired if claims(frame) => DropReason::LeaseExpired,
             LeaseState::None if claims(frame) => DropReason::NotOwner,
             _ => match self.copy_padded(side, frame) {
                 Some(buf) => {
                     context.counters.add(Metric::Injected, 1);
-                    if context.voice == LeaseState::Valid {
+                    if context.announce_lease == LeaseState::Valid {
                         self.io.mark_leased();
                     }
                     return self.io.send(side, buf);
@@ -604,10 +610,10 @@ impl<P: Port> Nodes<P> {
         if self.io.is_tapped() {
             return self.dispatch_tapped(context, side, burst, origin);
         }
-        self.treat(context, side, burst, origin);
+        self.process(context, side, burst, origin);
     }
 
-    pub(crate) fn treat(
+    pub(crate) fn process(
         &mut self,
         context: &Context<'_>,
         side: Side,
@@ -623,7 +629,7 @@ impl<P: Port> Nodes<P> {
 
 /// Returns whether a frame claims no address of the cluster: it is a health probe, an ARP probe
 /// (RFC 5227, 2.1.1), or comes from an address of this member alone.
-fn claims_nothing(frame: &[u8], own: Option<Ipv4Addr>) -> bool {
+fn claims_no_cluster_address(frame: &[u8], own: Option<Ipv4Addr>) -> bool {
     let Ok(frame) = ethernet::View::parse(frame) else { return false };
     match frame.ether_type() {
         ethernet::TYPE_ARP => arp::Repr::parse(frame.payload()).is_ok_and(|arp| {

@@ -45,7 +45,7 @@ const OTHER_SPI: u32 = 0x1010;
 const COMMON: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
 const PEER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 10);
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
-const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
+const UNROUTED_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
 const OWN_V6: AddressesV6 = AddressesV6 {
     inside: Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0x100),
     service: Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x100),
@@ -76,7 +76,11 @@ fn a_million_polls_allocate_and_free_nothing() {
         assert_eq!(counters.dropped(reason), POLLS, "{reason}");
     }
     assert_eq!(counters.dropped(DropReason::TtlExpired), POLLS + told_peer);
-    assert!(bench.heard >= POLLS / STEP, "it did tell the controller: {}", bench.heard);
+    assert!(
+        bench.heard >= POLLS / STEP,
+        "the worker sent events to the controller: {}",
+        bench.heard
+    );
 }
 
 #[test]
@@ -164,7 +168,8 @@ impl Bench {
         let parameters = parameters(SPI);
         let (outside, inside) = (PoolPort::new(OUTSIDE_MAC), PoolPort::new(INSIDE_MAC));
         let limits = WorkerLimits { sas: 64, flows: 1 << 18, ..WorkerLimits::default() };
-        let (parts, mut controls) = WorkerParts::alone(outside, inside, Box::new(Engine), limits);
+        let (parts, mut controls) =
+            WorkerParts::single_worker(outside, inside, Box::new(Engine), limits);
         let parts = WorkerParts { handoff, ..parts };
         controls.lease.set(Nanos::MAX);
         controls.publisher.publish(Arc::new(tables(&parameters)));
@@ -179,18 +184,18 @@ impl Bench {
             worker: Worker::new(parts),
             controls,
             peer: OutboundSa::new(&parameters, SequenceRange::new(1, u64::from(u32::MAX))),
-            replies: [reply(CLIENT, 64), reply_v6, reply(STRANGER, 64), reply(CLIENT, 1)],
+            replies: [reply(CLIENT, 64), reply_v6, reply(UNROUTED_ADDRESS, 64), reply(CLIENT, 1)],
             heard: 0,
         }
     }
 
     /// Installs the main SA pair.
     fn install(&mut self) {
-        self.order_install(SPI);
+        self.queue_install(SPI);
         self.poll(0);
     }
 
-    fn order_install(&mut self, spi: u32) {
+    fn queue_install(&mut self, spi: u32) {
         let parameters = parameters(spi);
         let sa = Box::new(OutboundSa::new(&parameters, SequenceRange::new(1, 4 * STEP)));
         self.order(WorkerCommand::InstallOutbound { id: parameters.inbound_spi, sa });
@@ -257,7 +262,7 @@ impl Bench {
         let frame = self.replies[0].as_slice().into();
         self.order(WorkerCommand::Transmit { side: Side::Inside, frame });
         // Every second SA pair is replaced instead of removed.
-        self.order_install(OTHER_SPI);
+        self.queue_install(OTHER_SPI);
         if n.is_multiple_of(2) {
             self.order(WorkerCommand::RemoveInbound(spi(OTHER_SPI)));
             self.order(WorkerCommand::RemoveOutbound(spi(OTHER_SPI)));
@@ -336,7 +341,7 @@ fn host_v6(address: Ipv6Addr) -> TrafficSelector {
 fn tables(parameters: &ChildSaParameters) -> Tables {
     let inside = (Ipv4Addr::new(192, 0, 2, 100), INSIDE_MAC);
     let target = (Ipv4Addr::new(192, 0, 2, 11), OTHER_MAC);
-    let tables = Tables::alone(parameters, OUTSIDE_MAC, inside, OTHER_MAC, target);
+    let tables = Tables::single_tunnel(parameters, OUTSIDE_MAC, inside, OTHER_MAC, target);
     Tables { flow_seed: 42, v6: Some(OWN_V6), ..tables }
 }
 

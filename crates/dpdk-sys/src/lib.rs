@@ -1,5 +1,7 @@
 //! Raw DPDK bindings, generated from the installed headers.
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! The bindings cover only what Holdfast uses. Do *not* use them directly: `holdfast-dpdk-wrap`,
 //! their only user, wraps them in safe, owning types.
 //!
@@ -12,6 +14,18 @@
 //! opaque, mbuf fields are accessed through the `HOLDFAST_MBUF_*` offsets from the installed
 //! headers, and configuration goes through the `holdfast_*` functions in `wrapper.h`. Every
 //! function is `unsafe` and has the preconditions given in DPDK's documentation.
+//!
+//! # Example
+//!
+//! Read the version of the installed DPDK:
+//!
+//! ```no_run
+//! // SAFETY: `rte_version` has no preconditions.
+//! let version = unsafe { holdfast_dpdk_sys::rte_version() };
+//! // SAFETY: `rte_version` returns a static, NUL-terminated string.
+//! let version = unsafe { std::ffi::CStr::from_ptr(version) };
+//! assert!(version.to_string_lossy().contains("DPDK"));
+//! ```
 
 #[allow(
     dead_code,
@@ -27,7 +41,7 @@
     clippy::undocumented_unsafe_blocks,
     clippy::use_self,
     missing_debug_implementations,
-    reason = "generated code follows C's names and bindgen's habits"
+    reason = "generated code follows C's names and bindgen's conventions"
 )]
 mod bindings {
     include!(concat!(env!("OUT_DIR"), "/bindings.rs"));

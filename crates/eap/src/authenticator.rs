@@ -212,7 +212,7 @@ pub struct Authenticator {
     /// methods.
     pub(crate) server_failure: Option<Failure>,
     /// The name to use if the peer sends an empty identity.
-    pub(crate) known_as: String,
+    pub(crate) default_identity: String,
     /// The last name that the peer gave, which is unauthenticated.
     pub(crate) claimed: String,
     /// The EAP identifier of the pending request.
@@ -240,16 +240,16 @@ pub(crate) enum Stage {
 }
 
 impl Authenticator {
-    /// Starts a conversation, and returns it with the Identity request to send. `known_as` is used
+    /// Starts a conversation, and returns it with the Identity request to send. `default_identity` is used
     /// as the name if the peer sends an empty identity, as Android does.
     #[must_use]
-    pub fn begin(offer: Offer, known_as: &str, identifier: u8) -> (Self, Vec<u8>) {
+    pub fn begin(offer: Offer, default_identity: &str, identifier: u8) -> (Self, Vec<u8>) {
         let new = Self {
             offer,
             other: None,
             routing: Routing::ByMethod,
             server_failure: None,
-            known_as: known_as.to_owned(),
+            default_identity: default_identity.to_owned(),
             claimed: String::new(),
             identifier,
             rounds: 1,
@@ -427,7 +427,7 @@ impl Authenticator {
         random: [u8; 16],
     ) -> Reply {
         let Ok(name) = str::from_utf8(name) else { return self.fail(Failure::Malformed) };
-        let name = if name.is_empty() { self.known_as.as_str() } else { name };
+        let name = if name.is_empty() { self.default_identity.as_str() } else { name };
         if name.len() > NAME_MAX {
             return self.fail(Failure::Malformed);
         }

@@ -6,8 +6,8 @@ use crate::EapError;
 pub(crate) struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub(crate) const fn new(octets: &'a [u8]) -> Self {
-        Self(octets)
+    pub(crate) const fn new(bytes: &'a [u8]) -> Self {
+        Self(bytes)
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Result<&'a [u8], EapError> {
@@ -39,21 +39,21 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a length-prefixed field, as written by [`put`].
-    pub(crate) fn counted(&mut self) -> Result<&'a [u8], EapError> {
+    pub(crate) fn length_prefixed(&mut self) -> Result<&'a [u8], EapError> {
         let len = self.u16()?;
         self.take(len.into())
     }
 
     /// Reads a length-prefixed UTF-8 string.
     pub(crate) fn text(&mut self) -> Result<String, EapError> {
-        String::from_utf8(self.counted()?.to_vec()).map_err(|_| EapError::Malformed)
+        String::from_utf8(self.length_prefixed()?.to_vec()).map_err(|_| EapError::Malformed)
     }
 }
 
 /// Appends a field with a 16-bit length prefix. Every field fits, because it comes from a message
 /// that has a 16-bit length itself.
-pub(crate) fn put(out: &mut Vec<u8>, octets: &[u8]) {
-    let len = u16::try_from(octets.len()).unwrap_or(u16::MAX);
+pub(crate) fn put(out: &mut Vec<u8>, bytes: &[u8]) {
+    let len = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
     out.extend_from_slice(&len.to_be_bytes());
-    out.extend_from_slice(octets.get(..len.into()).unwrap_or(octets));
+    out.extend_from_slice(bytes.get(..len.into()).unwrap_or(bytes));
 }

@@ -2,6 +2,8 @@
 //! EAP-MSCHAPv2 and certificates with EAP-TLS, and relays every other method to a RADIUS server
 //! (RFC 3579).
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! The crate does no I/O: messages, the current time and random bytes are passed in as arguments.
 //! It does not know which protocol carries EAP. A successful conversation yields the peer's
 //! authenticated identity and the master session key (MSK) that both sides share.
@@ -26,6 +28,23 @@
 //!   are no stray messages.
 //! * A RADIUS server's response to an Access-Request is accepted only with a valid
 //!   Message-Authenticator (CVE-2024-3596).
+//!
+//! # Example
+//!
+//! Start a password login, and answer the Identity request as the peer would:
+//!
+//! ```
+//! use holdfast_eap::{Authenticator, Offer, Reply};
+//!
+//! let (mut authenticator, request) = Authenticator::begin(Offer::Passwords, "", 1);
+//! // Code (Response), identifier, length, type (Identity) and the name.
+//! let response = [&[2, request[1], 0, 10, 1][..], b"alice"].concat();
+//!
+//! let random = [0x5a; 16]; // Real callers pass new random bytes each time.
+//! let reply = authenticator.handle(&response, |_name| None, random);
+//! // The next request is an EAP-MSCHAPv2 (type 26) challenge, even for an unknown user.
+//! assert!(matches!(reply, Reply::Request { packet, .. } if packet[4] == 26));
+//! ```
 #![forbid(unsafe_code)]
 
 mod authenticator;

@@ -166,23 +166,23 @@ mod tests {
     /// The vectors are from RFC 2759 section 9.2 and RFC 3079 section 3.5.3.
     #[test]
     fn mschapv2_matches_the_rfc_test_vectors() {
-        let octets = |text: &str| hex::decode(text).unwrap();
+        let bytes = |text: &str| hex::decode(text).unwrap();
         let password = PasswordHash::of("clientPass");
-        assert_eq!(password.0.as_bytes(), octets("44EBBA8D5312B8D611474411F56989AE"));
+        assert_eq!(password.0.as_bytes(), bytes("44EBBA8D5312B8D611474411F56989AE"));
         let twice = PasswordHash::digest(&password.0);
-        assert_eq!(twice.0.as_bytes(), octets("41C00C584BD2D91C4017A2A12FA59F3F"));
-        let ours = octets("5B5D7C7D7B3F2F3E3C2C602132262628");
-        let peer = octets("21402324255E262A28295F2B3A337C7E");
+        assert_eq!(twice.0.as_bytes(), bytes("41C00C584BD2D91C4017A2A12FA59F3F"));
+        let ours = bytes("5B5D7C7D7B3F2F3E3C2C602132262628");
+        let peer = bytes("21402324255E262A28295F2B3A337C7E");
         let challenge = challenge_hash(&peer, &ours, b"User");
-        assert_eq!(challenge[..], octets("D02E4386BCE91226"));
+        assert_eq!(challenge[..], bytes("D02E4386BCE91226"));
         let response = password.nt_response(challenge);
-        let wanted = octets("82309ECD8D708B5EA08FAA3981CD83544233114A3D85D6DF");
+        let wanted = bytes("82309ECD8D708B5EA08FAA3981CD83544233114A3D85D6DF");
         assert_eq!(response.as_bytes(), wanted);
         assert_eq!(
             password.authenticator_response(&wanted, challenge),
             "S=407A5589115FD0D6209F510FE9C04566932CDA56"
         );
-        let msk = octets(
+        let msk = bytes(
             "D5F0E9521E3EA9589645E86051C822268B7CDC149B993A1BA118CB153F56DCCB\
              0000000000000000000000000000000000000000000000000000000000000000",
         );
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_hashed_as_utf_16() {
+    fn mschapv2_password_is_hashed_as_utf_16() {
         // A character outside the Basic Multilingual Plane takes four bytes.
         let text = [0xE4, 0x00, 0x3D, 0xD8, 0x00, 0xDE];
         let wanted = PasswordHash::digest(&SecretBytes::from(&text[..]));

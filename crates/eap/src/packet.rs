@@ -26,13 +26,13 @@ pub(crate) struct Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Parses a packet that fills `octets` exactly. The carrying protocol has its own length field,
+    /// Parses a packet that fills `bytes` exactly. The carrying protocol has its own length field,
     /// and the two lengths must agree.
-    pub(crate) fn parse(octets: &'a [u8]) -> Result<Self, EapError> {
-        let mut reader = Reader::new(octets);
+    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, EapError> {
+        let mut reader = Reader::new(bytes);
         let (code, identifier, len) = (reader.u8()?, reader.u8()?, reader.u16()?);
         let has_type = matches!(code, REQUEST | RESPONSE);
-        if usize::from(len) != octets.len() || !has_type {
+        if usize::from(len) != bytes.len() || !has_type {
             return Err(EapError::Malformed);
         }
         Ok(Self { code, identifier, kind: reader.u8()?, data: reader.rest() })
@@ -65,14 +65,18 @@ mod tests {
     #[test]
     fn eap_packet_with_a_wrong_length_or_no_type_is_rejected() {
         let packet = Packet { code: RESPONSE, identifier: 7, kind: IDENTITY, data: b"user" };
-        let octets = packet.emit();
-        assert_eq!(octets, b"\x02\x07\x00\x09\x01user");
-        assert_eq!(Packet::parse(&octets), Ok(packet));
-        for len in 0..octets.len() {
-            assert_eq!(Packet::parse(&octets[..len]), Err(EapError::Malformed), "{len}");
+        let bytes = packet.emit();
+        assert_eq!(bytes, b"\x02\x07\x00\x09\x01user");
+        assert_eq!(Packet::parse(&bytes), Ok(packet));
+        for len in 0..bytes.len() {
+            assert_eq!(Packet::parse(&bytes[..len]), Err(EapError::Malformed), "{len}");
         }
-        assert_eq!(Packet::parse(&[&octets[..], b"\0"].concat()), Err(EapError::Malformed));
+        assert_eq!(Packet::parse(&[&bytes[..], b"\0"].concat()), Err(EapError::Malformed));
         assert_eq!(Packet::parse(&success(7)), Err(EapError::Malformed), "it has no type");
-        assert_eq!(Packet::parse(&[2, 7, 0, 4]), Err(EapError::Malformed), "nor has this one");
+        assert_eq!(
+            Packet::parse(&[2, 7, 0, 4]),
+            Err(EapError::Malformed),
+            "this packet has no type either"
+        );
     }
 }

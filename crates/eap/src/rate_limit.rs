@@ -38,7 +38,7 @@ const PAUSE_FOR_NAME_MS: u64 = 1_000;
 const WAIT_MAX_MS: u64 = 8_000;
 const WAIT_FOR_NAME_MAX_MS: u64 = 4_000;
 /// The time without a wrong password after which the pauses start over, in milliseconds.
-const FORGIVEN_MS: u64 = 600_000;
+const RESET_AFTER_MS: u64 = 600_000;
 /// The burst size of each of the two token buckets that limit wrong passwords from one site (an
 /// IPv4 address or IPv6 /48), and the time in which one token is refilled, in milliseconds.
 const SITE_BURST: u64 = 128;
@@ -56,30 +56,30 @@ type Prefix = u128;
 
 /// The recent wrong passwords for a name, and the resulting delay.
 #[derive(Clone, Copy, Debug, Default)]
-struct Line {
-    /// The number of wrong passwords since the last correct one. It is reset after `FORGIVEN_MS`
+struct Backoff {
+    /// The number of wrong passwords since the last correct one. It is reset after `RESET_AFTER_MS`
     /// without an attempt.
     wrong: u32,
     /// The number of wrong passwords since the last correct one, without the reset.
     total: u32,
     /// The time at which the next answer may be sent.
-    turn: Nanos,
+    next_response: Nanos,
     /// The time of the last attempt.
-    heard: Nanos,
+    last_attempt: Nanos,
 }
 
-impl Line {
+impl Backoff {
     fn at(self, now: Nanos) -> Self {
-        let is_forgiven = now.ms_since(self.heard) > FORGIVEN_MS;
-        Self { wrong: if is_forgiven { 0 } else { self.wrong }, heard: now, ..self }
+        let is_forgiven = now.ms_since(self.last_attempt) > RESET_AFTER_MS;
+        Self { wrong: if is_forgiven { 0 } else { self.wrong }, last_attempt: now, ..self }
     }
 
     /// Returns the entry's eviction rank in a [`Table`]. Each wrong password makes the entry
     /// outlast ten minutes of newer entries.
     fn rank(&self) -> u64 {
-        self.heard
+        self.last_attempt
             .ms()
-            .saturating_add(FORGIVEN_MS.saturating_mul(self.wrong.min(FREE_FOR_NAME).into()))
+            .saturating_add(RESET_AFTER_MS.saturating_mul(self.wrong.min(FREE_FOR_NAME).into()))
     }
 }
 
@@ -144,12 +144,12 @@ impl<K: Copy + Ord, V: Copy> Table<K, V> {
 #[derive(Debug, Default)]
 pub struct Guesses {
     sites: Table<Prefix, Site>,
-    names: Table<Name, Line>,
+    names: Table<Name, Backoff>,
     /// The user names that have had wrong passwords, for each site (IPv4 address or IPv6 /48) that
     /// sent them.
-    failing: Table<(Name, Prefix), Line>,
+    failing: Table<(Name, Prefix), Backoff>,
     /// Users who have logged in from a network. Only correct passwords add entries.
-    known: Table<(Name, Prefix), Line>,
+    known: Table<(Name, Prefix), Backoff>,
 }
 
 impl Guesses {
@@ -166,14 +166,15 @@ impl Guesses {
         let name: Name = Sha1::digest(normal_name(name)).into();
         let (site, network) = prefixes(address);
         let known = self.known.get((name, network));
-        let mut line = known.or_else(|| self.failing.get((name, site))).unwrap_or_default().at(now);
-        let turn = line.turn.max(now);
-        let mut wait_ms = turn.ms_since(now);
+        let mut backoff =
+            known.or_else(|| self.failing.get((name, site))).unwrap_or_default().at(now);
+        let next_response = backoff.next_response.max(now);
+        let mut wait_ms = next_response.ms_since(now);
         if wait_ms > WAIT_MAX_MS {
             return None;
         }
         if known.is_none() {
-            self.charge_site(now, name, site, line.total, is_right)?;
+            self.charge_site(now, name, site, backoff.total, is_right)?;
             wait_ms = wait_ms.max(self.wait_for_name(now, name, is_right));
         }
         if is_right {
@@ -181,11 +182,12 @@ impl Guesses {
             self.remember(now, name, network);
             return Some(wait_ms);
         }
-        (line.wrong, line.total) = (line.wrong.saturating_add(1), line.total.saturating_add(1));
-        line.turn = turn.plus_ms(pause_ms(line.wrong));
+        (backoff.wrong, backoff.total) =
+            (backoff.wrong.saturating_add(1), backoff.total.saturating_add(1));
+        backoff.next_response = next_response.plus_ms(pause_ms(backoff.wrong));
         match known {
-            Some(_) => self.known.put((name, network), line.rank(), line, KNOWN_MAX),
-            None => self.failing.put((name, site), line.rank(), line, ENTRIES_MAX),
+            Some(_) => self.known.put((name, network), backoff.rank(), backoff, KNOWN_MAX),
+            None => self.failing.put((name, site), backoff.rank(), backoff, ENTRIES_MAX),
         }
         Some(wait_ms)
     }
@@ -223,15 +225,16 @@ impl Guesses {
 
     /// Returns the delay that the wrong passwords for a name from all sites cause.
     fn wait_for_name(&mut self, now: Nanos, name: Name, is_right: bool) -> u64 {
-        let mut line = self.names.get(name).unwrap_or_default().at(now);
-        let turn = line.turn.clamp(now, now.plus_ms(WAIT_FOR_NAME_MAX_MS));
+        let mut backoff = self.names.get(name).unwrap_or_default().at(now);
+        let next_response = backoff.next_response.clamp(now, now.plus_ms(WAIT_FOR_NAME_MAX_MS));
         if !is_right {
-            line.wrong = line.wrong.saturating_add(1);
-            let is_free = line.wrong < FREE_FOR_NAME;
-            line.turn = if is_free { now } else { turn.plus_ms(PAUSE_FOR_NAME_MS) };
-            self.names.put(name, line.rank(), line, ENTRIES_MAX);
+            backoff.wrong = backoff.wrong.saturating_add(1);
+            let is_free = backoff.wrong < FREE_FOR_NAME;
+            backoff.next_response =
+                if is_free { now } else { next_response.plus_ms(PAUSE_FOR_NAME_MS) };
+            self.names.put(name, backoff.rank(), backoff, ENTRIES_MAX);
         }
-        turn.ms_since(now)
+        next_response.ms_since(now)
     }
 
     /// Records a successful login. A user with many networks evicts only that user's own entries.
@@ -242,7 +245,7 @@ impl Guesses {
         {
             self.known.remove((name, oldest));
         }
-        self.known.put((name, network), now.ms(), Line::default(), KNOWN_MAX);
+        self.known.put((name, network), now.ms(), Backoff::default(), KNOWN_MAX);
     }
 
     /// Returns the rank and the prefix of each network from which a user has logged in.
@@ -315,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guesser_with_one_account_cannot_refill_its_budget_by_logging_in() {
+    fn password_guesser_cannot_reset_its_rate_limit_by_logging_in_to_its_own_account() {
         let mut guesses = Guesses::default();
         let is_checked = |number: &u64| {
             let _ = guesses.judge(Nanos::ZERO, network_of_one_48(*number), "mallory", true);

@@ -73,7 +73,7 @@ impl Authenticator {
             out.push(u8::from(self.routing == Routing::ServerFirst));
             out.push(failure.map_or(0, |(number, _)| number));
         }
-        put(&mut out, self.known_as.as_bytes());
+        put(&mut out, self.default_identity.as_bytes());
         put(&mut out, self.claimed.as_bytes());
         match &self.stage {
             Stage::Identity => out.push(0),
@@ -180,8 +180,8 @@ fn read_success(saved: &[u8]) -> Result<Success, EapError> {
     if !matches!(version, VERSION..=VERSION_3) {
         return Err(EapError::State);
     }
-    let packet = reader.counted()?.to_vec();
-    let (identity, msk) = (reader.text()?, reader.counted()?.into());
+    let packet = reader.length_prefixed()?.to_vec();
+    let (identity, msk) = (reader.text()?, reader.length_prefixed()?.into());
     let address = optional::<4>(&mut reader)?.map(Ipv4Addr::from);
     let address_v6 = optional::<16>(&mut reader)?.map(Ipv6Addr::from);
     let session_timeout_s = optional(&mut reader)?.map(u32::from_be_bytes);
@@ -206,21 +206,21 @@ fn read_success(saved: &[u8]) -> Result<Success, EapError> {
         terms.certificate_path = reader.take(len)?.to_vec();
     }
     while !reader.is_empty() {
-        terms.class.push(reader.counted()?.to_vec());
+        terms.class.push(reader.length_prefixed()?.to_vec());
     }
     Ok(Success { packet, identity, msk, terms, proof })
 }
 
 /// Appends a length-prefixed field of `N` bytes, or an empty field for `None`.
-fn put_optional<const N: usize>(out: &mut Vec<u8>, octets: Option<[u8; N]>) {
-    put(out, octets.as_ref().map_or(&[][..], |octets| &octets[..]));
+fn put_optional<const N: usize>(out: &mut Vec<u8>, bytes: Option<[u8; N]>) {
+    put(out, bytes.as_ref().map_or(&[][..], |bytes| &bytes[..]));
 }
 
 /// Reads a length-prefixed field of `N` bytes. Returns `None` for an empty field.
 fn optional<const N: usize>(reader: &mut Reader<'_>) -> Result<Option<[u8; N]>, EapError> {
-    match reader.counted()? {
+    match reader.length_prefixed()? {
         [] => Ok(None),
-        octets => octets.try_into().map(Some).map_err(|_| EapError::State),
+        bytes => bytes.try_into().map(Some).map_err(|_| EapError::State),
     }
 }
 
@@ -238,13 +238,13 @@ fn read(saved: &[u8]) -> Result<Authenticator, EapError> {
         routing = if reader.u8()? == 0 { Routing::LocalFirst } else { Routing::ServerFirst };
         server_failure = *SERVER_FAILURES.get(usize::from(reader.u8()?)).ok_or(EapError::State)?;
     }
-    let (known_as, claimed) = (reader.text()?, reader.text()?);
+    let (default_identity, claimed) = (reader.text()?, reader.text()?);
     let stage = match reader.u8()? {
         0 => Stage::Identity,
         1 => Stage::Password { wrong: reader.u8()?, challenge: reader.array()? },
-        2 => Stage::Proven { user: reader.text()?, msk: reader.counted()?.into() },
+        2 => Stage::Proven { user: reader.text()?, msk: reader.length_prefixed()?.into() },
         3 => {
-            let (server, state) = (reader.u8()?, reader.counted()?.to_vec());
+            let (server, state) = (reader.u8()?, reader.length_prefixed()?.to_vec());
             let conversation = Some(Conversation { server, state });
             let mut relay = Relay { conversation, ..Relay::default() };
             if is_routed {
@@ -265,7 +265,7 @@ fn read(saved: &[u8]) -> Result<Authenticator, EapError> {
         other,
         routing,
         server_failure,
-        known_as,
+        default_identity,
         claimed,
         identifier,
         rounds,

@@ -11,7 +11,7 @@ fn users(name: &str) -> Option<User> {
 
 /// Runs a conversation to its end, restoring it from the saved state in each round, and returns all
 /// replies.
-fn talk(offer: Offer, peer: &mut Peer) -> Vec<Reply> {
+fn converse(offer: Offer, peer: &mut Peer) -> Vec<Reply> {
     let (mut ours, mut request) = Authenticator::begin(offer, "10.0.0.7", 254);
     let mut replies = Vec::new();
     for round in 0.. {
@@ -26,7 +26,7 @@ fn talk(offer: Offer, peer: &mut Peer) -> Vec<Reply> {
 }
 
 fn end(offer: Offer, peer: &mut Peer) -> Reply {
-    talk(offer, peer).pop().unwrap()
+    converse(offer, peer).pop().unwrap()
 }
 
 #[test]
@@ -46,16 +46,16 @@ fn correct_password_gives_both_sides_the_same_msk() {
 }
 
 #[test]
-fn a_password_may_be_mistyped_twice() {
+fn eap_login_succeeds_after_two_wrong_passwords() {
     let mut peer = Peer::new("User", &["wrong", "clientpass", "clientPass"]);
-    let replies = talk(Offer::Passwords, &mut peer);
+    let replies = converse(Offer::Passwords, &mut peer);
     assert!(matches!(replies.last(), Some(Reply::Success(_))), "{replies:?}");
     let waits = |reply: &&Reply| matches!(reply, Reply::Request { wait_ms: 2_000, .. });
     assert_eq!(replies.iter().filter(waits).count(), 2);
     let peer = &mut Peer::new("User", &["a", "b", "c", "clientPass"]);
     let failed = Reply::Failure { packet: vec![4, 1, 0, 4], reason: Failure::Password };
     assert_eq!(end(Offer::Passwords, peer), failed);
-    assert_eq!(peer.passwords.len(), 1, "the fourth is not asked for");
+    assert_eq!(peer.passwords.len(), 1, "a fourth password is not requested");
     // The peer gives up after one attempt.
     assert_eq!(
         end(Offer::Passwords, &mut Peer::new("User", &["a"])),
@@ -65,8 +65,8 @@ fn a_password_may_be_mistyped_twice() {
 
 #[test]
 fn unknown_user_gets_the_same_replies_as_a_wrong_password() {
-    let known = talk(Offer::Passwords, &mut Peer::new("User", &["a", "b", "c"]));
-    let unknown = talk(Offer::Passwords, &mut Peer::new("Nobody", &["a", "b", "c"]));
+    let known = converse(Offer::Passwords, &mut Peer::new("User", &["a", "b", "c"]));
+    let unknown = converse(Offer::Passwords, &mut Peer::new("Nobody", &["a", "b", "c"]));
     assert_eq!(known, unknown);
     // Knowing the dummy hash for unknown users does not help either.
     let passwords = vec![PasswordHash::dummy(); 3];
@@ -91,7 +91,7 @@ fn inconsistent_length_fields_fail_the_eap_conversation() {
             bad[at] = value;
             let reply = ours.clone().handle(&bad, users, [2; 16]);
             let wanted = Reply::Failure { packet: vec![4, 1, 0, 4], reason: Failure::Malformed };
-            assert_eq!(reply, wanted, "octet {at} is {value}");
+            assert_eq!(reply, wanted, "byte {at} is {value}");
         }
     }
     // Truncate the response at every offset, and correct only the EAP length.
@@ -99,7 +99,7 @@ fn inconsistent_length_fields_fail_the_eap_conversation() {
         let mut bad = good[..len].to_vec();
         bad[3] = u8::try_from(len).unwrap();
         let reply = ours.clone().handle(&bad, users, [2; 16]);
-        assert!(matches!(reply, Reply::Failure { .. }), "{len} octets: {reply:?}");
+        assert!(matches!(reply, Reply::Failure { .. }), "{len} bytes: {reply:?}");
     }
 }
 
@@ -111,7 +111,7 @@ fn unexpected_response_fails_the_eap_conversation() {
         let mut bad = good.clone();
         bad[at] = value;
         let wanted = Reply::Failure { packet: vec![4, 9, 0, 4], reason: Failure::Unexpected };
-        assert_eq!(ours.clone().handle(&bad, users, [0; 16]), wanted, "octet {at}");
+        assert_eq!(ours.clone().handle(&bad, users, [0; 16]), wanted, "byte {at}");
     }
     // Acknowledging an MSCHAPv2 Success that was never sent must not bypass the password (as in
     // CVE-2017-9148).
@@ -187,7 +187,9 @@ fn eap_tls_peer_gets_the_identity_from_the_tls_handshake() {
     let (mut ours, request) = named(Offer::Certificates, None);
     assert_eq!(request, [1, 1, 0, 6, 13, 0x20]);
     let hello = [2, 1, 0, 7, 13, 0, 9];
-    let Reply::Ask(question) = ours.handle(&hello, users, [0; 16]) else { panic!("not asked") };
+    let Reply::Ask(question) = ours.handle(&hello, users, [0; 16]) else {
+        panic!("expected a RADIUS request")
+    };
     assert!(question.is_for_tls && question.conversation.is_none(), "{question:?}");
     // An accept before the TLS handshake has started is refused.
     let accept = || Answer::Accept {
@@ -201,7 +203,7 @@ fn eap_tls_peer_gets_the_identity_from_the_tls_handshake() {
     assert!(matches!(ours.answered(challenge(2, b"")), Reply::Request { wait_ms: 0, .. }));
     let mut ours = Authenticator::restore(ours.save().as_bytes()).unwrap();
     let Reply::Ask(question) = ours.handle(&[2, 2, 0, 6, 13, 0], users, [0; 16]) else {
-        panic!("not asked")
+        panic!("expected a RADIUS request")
     };
     assert!(question.is_for_tls && question.conversation.is_some(), "it has begun: {question:?}");
     let fault = CertificateFault::Interrupted;
@@ -374,7 +376,7 @@ fn with_certificate(name: &str) -> Peer {
 }
 
 #[test]
-fn every_offer_runs_to_success_with_the_right_kind_of_proof() {
+fn every_offered_eap_method_succeeds_and_is_reported_as_the_method_used() {
     use Offer::{Certificates, Passwords, PasswordsOrRelay, Relay};
     use Proof::{Certificate, Password, Server};
     let refused = Err(Failure::Method);

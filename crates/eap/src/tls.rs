@@ -80,8 +80,8 @@ impl Pieces {
     }
 
     /// Sets the TLS data to send in the following requests.
-    pub fn say(&mut self, octets: Vec<u8>) {
-        (self.outgoing, self.sent) = (octets, 0);
+    pub fn say(&mut self, bytes: Vec<u8>) {
+        (self.outgoing, self.sent) = (bytes, 0);
     }
 
     /// Returns whether there are fragments left to send.
@@ -140,11 +140,11 @@ impl Pieces {
 mod tests {
     use super::*;
 
-    /// Sends `octets` from one side to the other, and returns the received data and the number of
+    /// Sends `bytes` from one side to the other, and returns the received data and the number of
     /// messages.
-    fn across(octets: &[u8]) -> (Vec<u8>, usize) {
+    fn across(bytes: &[u8]) -> (Vec<u8>, usize) {
         let (mut ours, mut theirs) = (Pieces::default(), Pieces::default());
-        ours.say(octets.to_vec());
+        ours.say(bytes.to_vec());
         let mut response = vec![packet::RESPONSE, 255, 0, 6, packet::TLS, 0];
         for count in 1.. {
             let request = ours.request(&response);
@@ -163,8 +163,8 @@ mod tests {
     #[test]
     fn long_tls_messages_are_fragmented_and_reassembled() {
         for (len, messages) in [(1, 1), (1_000, 1), (1_001, 2), (3_000, 3), (65_536, 66)] {
-            let octets: Vec<u8> = (0..len).map(|at: usize| at.to_le_bytes()[0]).collect();
-            assert_eq!(across(&octets), (octets, messages), "{len}");
+            let bytes: Vec<u8> = (0..len).map(|at: usize| at.to_le_bytes()[0]).collect();
+            assert_eq!(across(&bytes), (bytes, messages), "{len}");
         }
     }
 

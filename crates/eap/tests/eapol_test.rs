@@ -37,8 +37,8 @@ impl Login {
     /// Runs `eapol_test` with one EAP method against an authenticator with a first offer and an
     /// optional second one.
     fn run(offers: (Offer, Option<Offer>), method: &str, identity: &str, password: &str) -> Self {
-        let folder = tempfile::tempdir().expect("a directory");
-        let [config, log] = ["peer.conf", "peer.log"].map(|name| folder.path().join(name));
+        let directory = tempfile::tempdir().expect("a directory");
+        let [config, log] = ["peer.conf", "peer.log"].map(|name| directory.path().join(name));
         // Without mschapv2_retry=0, the program waits for a person to type another password.
         let network = format!(
             "network={{\nkey_mgmt=IEEE8021X\neap={method}\nidentity=\"{identity}\"\n\

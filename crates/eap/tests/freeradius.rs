@@ -23,7 +23,7 @@ const CONFIGURATION: &str = include_str!("radiusd.conf");
 struct FreeRadius {
     process: Child,
     server: Server,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl FreeRadius {
@@ -34,14 +34,14 @@ impl FreeRadius {
         let [access, accounting] =
             [&ports[0], &ports[1]].map(|socket| socket.local_addr().expect("an address"));
         drop(ports);
-        let folder = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let text = CONFIGURATION
             .replace("ACCESS", &access.port().to_string())
             .replace("ACCOUNTING", &accounting.port().to_string());
-        std::fs::write(folder.path().join("radiusd.conf"), text).expect("a file");
+        std::fs::write(directory.path().join("radiusd.conf"), text).expect("a file");
         let mut process = Command::new("/usr/sbin/freeradius")
             .args(["-X", "-n", "radiusd", "-d"])
-            .arg(folder.path())
+            .arg(directory.path())
             .stdout(Stdio::piped())
             .spawn()
             .expect("Debian's package freeradius is installed (scripts/test does it)");
@@ -54,7 +54,7 @@ impl FreeRadius {
         });
         let secret = SecretBytes::new(b"of-the-test".to_vec());
         let server = Server { accounting: Some(accounting), ..Server::new(access, secret) };
-        let started = Self { process, server, _folder: folder };
+        let started = Self { process, server, _directory: directory };
         assert!(is_ready, "{}", said.join("\n"));
         // Drain the server's output, because the server blocks when the pipe is full.
         std::thread::spawn(move || lines.for_each(drop));
@@ -87,7 +87,9 @@ fn relayed(server: &Server, peer: &mut Peer) -> Result<Box<Success>, Failure> {
         let mut reply = ours.handle(&peer.answer(&request), |_| None, [0; 16]);
         if let Reply::Ask(question) = reply {
             let origin = Origin { calling_station: "198.51.100.7".into(), session_id: "1".into() };
-            client.ask(Nanos::ZERO, 1, question, origin, [round; 16]).expect("it is asked");
+            client
+                .ask(Nanos::ZERO, 1, question, origin, [round; 16])
+                .expect("the request is queued");
             exchange(&mut client, &socket);
             let answer = client.poll_answer().map(|(_, answer)| answer);
             reply = ours.answered(answer.unwrap_or_else(|| panic!("{:?}", client.counters())));
@@ -115,10 +117,11 @@ fn socket(server: SocketAddr) -> UdpSocket {
 fn freeradius_accepts_the_correct_password_and_rejects_a_wrong_one() {
     let radius = FreeRadius::start();
     // An empty EAP identity is replaced by the IKE identity.
-    for (identity, known_as) in [("User", "User"), ("", "10.0.0.7")] {
-        let mut peer = Peer { identity: identity.into(), ..Peer::new(known_as, &["clientPass"]) };
+    for (identity, default_identity) in [("User", "User"), ("", "10.0.0.7")] {
+        let mut peer =
+            Peer { identity: identity.into(), ..Peer::new(default_identity, &["clientPass"]) };
         let success = relayed(&radius.server, &mut peer).expect("it is let in");
-        assert_eq!(success.identity, known_as);
+        assert_eq!(success.identity, default_identity);
         assert!(peer.conclude(&success.packet) && !success.terms.is_name_unproven);
         assert_eq!(Some(success.msk), peer.msk, "the key that both have");
         assert_eq!(success.terms.address, Some([10, 9, 8, 7].into()));

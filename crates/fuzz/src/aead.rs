@@ -38,11 +38,11 @@ impl Packet {
 /// Encrypts and decrypts one burst with two keys in every AES-GCM implementation that this CPU
 /// supports, and compares the results with the portable implementation. Some packets are corrupted,
 /// and must fail authentication.
-pub fn aead(octets: &[u8]) {
-    let mut input = Input::new(octets);
+pub fn aead(bytes: &[u8]) {
+    let mut input = Input::new(bytes);
     let algorithms: [AeadAlgorithm; 2] =
         std::array::from_fn(|_| AeadAlgorithm::GCM[input.below(AeadAlgorithm::GCM.len())]);
-    let secrets = algorithms.map(|algorithm| vec![input.octet(); algorithm.key_len()]);
+    let secrets = algorithms.map(|algorithm| vec![input.byte(); algorithm.key_len()]);
     let mut packets = Vec::new();
     while packets.len() < PACKETS && !input.has_ended() {
         packets.push(Packet::of(&mut input));
@@ -76,8 +76,8 @@ fn compare(keys: &[AeadKey; 2], portable: &[AeadKey; 2], packets: &mut [Packet])
             let bits = 8 * (packet.data.len() + packet.tag.len());
             let [first, second, third, ..] = packet.nonce.map(usize::from);
             let bit = (first << 16 | second << 8 | third) % bits;
-            let octet = packet.data.iter_mut().chain(&mut packet.tag).nth(bit / 8);
-            *octet.expect("in range") ^= 1 << (bit % 8);
+            let byte = packet.data.iter_mut().chain(&mut packet.tag).nth(bit / 8);
+            *byte.expect("in range") ^= 1 << (bit % 8);
         }
     }
     let jobs = packets.iter_mut().map(|Packet { key, nonce, aad, data, tag, .. }| OpenJob {

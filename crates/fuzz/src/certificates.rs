@@ -2,7 +2,7 @@ use crate::input::Input;
 use holdfast_ike::testing::certificates::{AUTHORITY, CLIENT, UNIX_S};
 use holdfast_pki::{Credential, DistinguishedName, Hashes, Name, Presented, Trust};
 
-const OCTETS: &[u8] = b"what an AUTH payload covers";
+const SIGNED_BYTES: &[u8] = b"what an AUTH payload covers";
 
 /// Verifies a peer's certificate and signature, each either genuine or modified, and checks that
 /// only genuine ones are accepted. Also parses arbitrary bytes as configured certificates, keys and
@@ -12,7 +12,7 @@ pub fn certificates(octets: &[u8]) {
     let [flags, method] = input.array();
     let credential = Credential::from_pem(CLIENT.as_bytes(), CLIENT.as_bytes()).expect("ours");
     let trust = Trust::new(&[AUTHORITY.as_bytes()], &[]).expect("ours");
-    let good = credential.sign(Hashes::OURS, OCTETS).expect("an announced hash");
+    let good = credential.sign(Hashes::OURS, SIGNED_BYTES).expect("an announced hash");
     let own = credential.chain().first().expect("a certificate");
 
     let (certificate, is_own) = changed(own, flags & 1 == 0, &mut input);
@@ -23,7 +23,7 @@ pub fn certificates(octets: &[u8]) {
     certificates.extend(others.iter().filter(|piece| !piece.is_empty()));
     let name = &Name::Email("client@example.org".to_owned());
     let presented =
-        Presented { certificates: &certificates, name, method, data: &data, octets: OCTETS };
+        Presented { certificates: &certificates, name, method, data: &data, octets: SIGNED_BYTES };
     let outcome = trust.verify_peer(UNIX_S, &presented);
     let is_honest = is_own && is_signed && method == good.method;
     assert_eq!(outcome.is_ok(), is_honest, "{outcome:?}");
@@ -39,18 +39,18 @@ pub fn certificates(octets: &[u8]) {
     }
 }
 
-/// Returns `octets` with up to two bytes changed, or entirely different bytes, and whether the
+/// Returns `bytes` with up to two bytes changed, or entirely different bytes, and whether the
 /// result equals the original.
-fn changed(octets: &[u8], keeps_most: bool, input: &mut Input<'_>) -> (Vec<u8>, bool) {
+fn changed(bytes: &[u8], keeps_most: bool, input: &mut Input<'_>) -> (Vec<u8>, bool) {
     let changed = if keeps_most {
-        let (mut changed, place) = (octets.to_vec(), input.below(octets.len()));
-        for (octet, change) in changed.iter_mut().skip(place).zip(input.array::<2>()) {
-            *octet ^= change;
+        let (mut changed, place) = (bytes.to_vec(), input.below(bytes.len()));
+        for (byte, change) in changed.iter_mut().skip(place).zip(input.array::<2>()) {
+            *byte ^= change;
         }
         changed
     } else {
         input.piece().to_vec()
     };
-    let is_same = changed == octets;
+    let is_same = changed == bytes;
     (changed, is_same)
 }

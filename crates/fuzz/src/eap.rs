@@ -9,8 +9,8 @@ use holdfast_packet::Nanos;
 /// Sends EAP responses from a peer that does not know the password, and RADIUS datagrams from an
 /// on-path attacker. Checks that no login succeeds, and that every conversation can be saved and
 /// restored.
-pub fn eap(octets: &[u8]) {
-    let mut input = Input::new(octets);
+pub fn eap(bytes: &[u8]) {
+    let mut input = Input::new(bytes);
     let (certificates, passwords) = (Offer::Certificates, Offer::Passwords);
     let offers = [
         (passwords, None),
@@ -25,7 +25,7 @@ pub fn eap(octets: &[u8]) {
         (offers[choice % offers.len()], routings[choice / offers.len()]);
     // `ServerFirst` routing needs a local method to fall back to.
     let routing = if offer == Offer::Relay { routing.min(Routing::LocalFirst) } else { routing };
-    let (ours, mut request) = Authenticator::begin(offer, "peer", input.octet());
+    let (ours, mut request) = Authenticator::begin(offer, "peer", input.byte());
     let (mut ours, mut pieces) = (ours.or(other).routed(routing), Pieces::default());
     let secret = SecretBytes::new(b"a key of the fuzzer".to_vec());
     let (access, accounting) = (([192, 0, 2, 1], 1812).into(), ([192, 0, 2, 1], 1813).into());
@@ -34,12 +34,12 @@ pub fn eap(octets: &[u8]) {
         vec![Server { accounting: Some(accounting), ..Server::new(access, secret) }],
     );
     while !input.has_ended() {
-        let (flags, random) = (input.octet(), input.array());
+        let (flags, random) = (input.byte(), input.array());
         let mut response = input.piece().to_vec();
         let _damaged = Authenticator::restore(&response);
         let payload = response.clone();
         client.handle_datagram(&Datagram { socket: 0, server: access, payload });
-        assert_eq!(client.poll_answer(), None, "nobody knew the secret");
+        assert_eq!(client.poll_answer(), None, "a RADIUS answer was accepted without the secret");
         let [high, low] = u16::try_from(response.len()).expect("short").to_be_bytes();
         // Correct the code, identifier and length, because otherwise the response is rejected
         // immediately.

@@ -96,7 +96,7 @@ fn may_leave(sent: &[u8]) -> bool {
 /// Returns an ESP packet with arbitrary plaintext, encrypted with the SA's key (RFC 4303 section 2,
 /// RFC 4106 section 4).
 fn authentic(sequence: u32, text: &[u8]) -> Vec<u8> {
-    let key = AeadKey::new(AeadAlgorithm::Aes128Gcm16, &SECRET[..16]).expect("16 octets");
+    let key = AeadKey::new(AeadAlgorithm::Aes128Gcm16, &SECRET[..16]).expect("16 bytes");
     let numbers = [SPI.to_be_bytes(), sequence.to_be_bytes()].concat();
     let iv = u64::from(sequence).to_be_bytes();
     let mut nonce = [7; 12];
@@ -134,7 +134,8 @@ fn owner() -> Worker<MemoryPort> {
     const MTU: u16 = 1_500;
     let [outside, inside] = [OUTSIDE_MAC, INSIDE_MAC].map(|mac| MemoryPort::new(mac, MTU));
     let limits = WorkerLimits { sas: 8, flows: 64, ..WorkerLimits::default() };
-    let (parts, mut controls) = WorkerParts::alone(outside, inside, Box::new(Portable), limits);
+    let (parts, mut controls) =
+        WorkerParts::single_worker(outside, inside, Box::new(Portable), limits);
     controls.lease.set(Nanos::from_secs(1 << 30));
     let mut worker = Worker::new(parts);
     let parameters = parameters();
@@ -148,7 +149,8 @@ fn owner() -> Worker<MemoryPort> {
         controls.commands.push(command).expect("there is room");
     }
     let inside = (Ipv4Addr::new(192, 0, 2, 100), INSIDE_MAC);
-    let tables = Tables::alone(&parameters, OUTSIDE_MAC, inside, PEER_MAC, (TARGET, TARGET_MAC));
+    let tables =
+        Tables::single_tunnel(&parameters, OUTSIDE_MAC, inside, PEER_MAC, (TARGET, TARGET_MAC));
     controls.publisher.publish(Arc::new(tables));
     worker.poll(Nanos::from_ms(999));
     worker

@@ -14,7 +14,7 @@ const VERSION: usize = 17;
 
 /// Sends arbitrary datagrams at varying intervals to a gateway with one connection, and checks that
 /// no IKE SA is established.
-pub fn ike(octets: &[u8]) {
+pub fn ike(bytes: &[u8]) {
     let mut connection =
         Connection::new("peers", SecretBytes::new(b"a key of the fuzzer".to_vec()));
     connection.local_ts = vec![TrafficSelector::host(COMMON)];
@@ -23,7 +23,7 @@ pub fn ike(octets: &[u8]) {
     config.connections = vec![connection];
     let mut gateway = Ike::new(config, [7; 32]);
     let mut now = Nanos::from_secs(1);
-    let mut input = Input::new(octets);
+    let mut input = Input::new(bytes);
     while !input.has_ended() {
         let [flags, pause] = input.array();
         let mut payload = input.piece().to_vec();
@@ -46,5 +46,5 @@ pub fn ike(octets: &[u8]) {
         while gateway.poll_ready().is_some() {}
         while gateway.poll_outcome().is_some() {}
     }
-    assert_eq!(gateway.sas().count(), 0, "nobody knew the key");
+    assert_eq!(gateway.sas().count(), 0, "an SA was established without the key");
 }

@@ -4,15 +4,15 @@
 pub(crate) struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
-    pub(crate) const fn new(octets: &'a [u8]) -> Self {
-        Self(octets)
+    pub(crate) const fn new(bytes: &'a [u8]) -> Self {
+        Self(bytes)
     }
 
     pub(crate) const fn has_ended(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn octet(&mut self) -> u8 {
+    pub(crate) fn byte(&mut self) -> u8 {
         let Some((first, rest)) = self.0.split_first() else { return 0 };
         self.0 = rest;
         *first
@@ -20,7 +20,7 @@ impl<'a> Input<'a> {
 
     /// Returns a number below `bound`.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
-        let number = usize::from(u16::from_be_bytes([self.octet(), self.octet()]));
+        let number = usize::from(u16::from_be_bytes([self.byte(), self.byte()]));
         number % bound.max(1)
     }
 
@@ -34,6 +34,6 @@ impl<'a> Input<'a> {
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> [u8; N] {
-        std::array::from_fn(|_| self.octet())
+        std::array::from_fn(|_| self.byte())
     }
 }

@@ -32,14 +32,14 @@ static START: LazyLock<Start> = LazyLock::new(|| {
     talk.client.connect(talk.now);
     let mut ours = Committed::default();
     while !talk.client.established() {
-        for datagram in talk.of_client(Some(&mut ours)) {
+        for datagram in talk.poll_client(Some(&mut ours)) {
             talk.gateway.handle_datagram(talk.now, &datagram);
         }
-        for datagram in talk.of_gateway() {
+        for datagram in talk.poll_gateway() {
             talk.client.handle_datagram(talk.now, &datagram);
         }
     }
-    talk.of_client(Some(&mut ours));
+    talk.poll_client(Some(&mut ours));
     assert_eq!(talk.committed.children.len(), 1, "{:?}", talk.gateway.counters());
     Start { gateway: talk.committed, client: ours }
 });
@@ -71,9 +71,9 @@ fn client() -> ClientConfig {
 /// Fuzzes a gateway that has an IKE SA and a Child SA with an authenticated peer. The peer follows
 /// the protocol, modifies its messages before encryption, or forges messages. Meanwhile time
 /// passes, and the gateway fails over to new instances.
-pub fn insider(octets: &[u8]) {
+pub fn insider(bytes: &[u8]) {
     let mut talk = Session::begun();
-    let mut input = Input::new(octets);
+    let mut input = Input::new(bytes);
     while !input.has_ended() {
         let [what, how] = input.array();
         match what % 8 {
@@ -137,12 +137,12 @@ impl Session {
         if how & 7 == 7 {
             return self.client.add_child(self.now);
         }
-        wish(self.client.ike(), self.now, how, &children);
+        initiate_exchange(self.client.ike(), self.now, how, &children);
     }
 
     fn gateway_initiates(&mut self, how: u8) {
         let children: Vec<Spi> = self.committed.children.keys().copied().collect();
-        wish(&mut self.gateway, self.now, how, &children);
+        initiate_exchange(&mut self.gateway, self.now, how, &children);
     }
 
     /// Sends a correctly encrypted request with arbitrary contents.
@@ -156,8 +156,8 @@ impl Session {
         }
     }
 
-    fn noise(&mut self, octets: &[u8]) {
-        self.deliver(octets.to_vec());
+    fn noise(&mut self, bytes: &[u8]) {
+        self.deliver(bytes.to_vec());
     }
 
     fn pass(&mut self, how: u8) {
@@ -167,21 +167,21 @@ impl Session {
         self.client.handle_timeout(self.now);
     }
 
-    /// Exchanges the pending messages of both sides. `way` selects what happens to the gateway's
+    /// Exchanges the pending messages of both sides. `mode` selects what happens to the gateway's
     /// messages, and whether the client's messages are modified before encryption.
-    fn exchange(&mut self, way: u8, input: &mut Input<'_>) {
+    fn exchange(&mut self, mode: u8, input: &mut Input<'_>) {
         for _ in 0..ROUNDS_MAX {
-            let heard = self.of_gateway();
-            let said = self.of_client(None);
+            let heard = self.poll_gateway();
+            let said = self.poll_client(None);
             if heard.is_empty() && said.is_empty() {
                 return;
             }
             for datagram in said {
-                let changed = if way & 4 == 0 { None } else { self.change(&datagram, input) };
+                let changed = if mode & 4 == 0 { None } else { self.change(&datagram, input) };
                 self.deliver(changed.unwrap_or(datagram.payload));
             }
             for datagram in heard {
-                match way & 3 {
+                match mode & 3 {
                     // The message is lost.
                     1 => {}
                     // The client responds with arbitrary contents.
@@ -208,8 +208,8 @@ impl Session {
                 let at = usize::from(u16::from_be_bytes([high & 0x7f, low]));
                 if high & 0x80 != 0 {
                     content.truncate(at);
-                } else if let Some(octet) = content.get_mut(at) {
-                    *octet = value;
+                } else if let Some(byte) = content.get_mut(at) {
+                    *byte = value;
                 }
             }
         })
@@ -224,7 +224,7 @@ impl Session {
 
     /// Commits the gateway's changes, and returns its outgoing datagrams as the client would
     /// receive them.
-    fn of_gateway(&mut self) -> Vec<Datagram> {
+    fn poll_gateway(&mut self) -> Vec<Datagram> {
         let mut all = Vec::new();
         while let Some(ready) = self.gateway.poll_ready() {
             ready.changes.iter().for_each(expect_allowed);
@@ -240,7 +240,7 @@ impl Session {
     }
 
     /// Returns the client's outgoing datagrams as the gateway would receive them.
-    fn of_client(&mut self, mut committed: Option<&mut Committed>) -> Vec<Datagram> {
+    fn poll_client(&mut self, mut committed: Option<&mut Committed>) -> Vec<Datagram> {
         let mut all = Vec::new();
         while let Some(ready) = self.client.poll_ready() {
             if let Some(committed) = &mut committed {
@@ -272,7 +272,7 @@ impl Session {
 
     /// Asserts that the committed SAs match the gateway's SAs.
     fn assert_committed_matches(&mut self) {
-        self.of_gateway();
+        self.poll_gateway();
         let mut children = 0;
         for sa in self.gateway.sas() {
             assert!(self.committed.ike_sas.contains_key(&sa.spi), "{sa:?} is not committed");
@@ -291,12 +291,12 @@ impl Session {
 fn restore(ike: &mut Ike, now: Nanos, committed: &Committed) {
     let records = committed.ike_sas.iter().map(|(spi, state)| (*spi, state.as_bytes()));
     let errors = ike.restore(now, records);
-    assert!(errors.is_empty(), "a record of ours cannot be read: {errors:?}");
+    assert!(errors.is_empty(), "a stored record cannot be read: {errors:?}");
 }
 
 /// Makes one end initiate an exchange. Operations that are currently impossible are refused, which
 /// is ignored.
-fn wish(ike: &mut Ike, now: Nanos, how: u8, children: &[Spi]) {
+fn initiate_exchange(ike: &mut Ike, now: Nanos, how: u8, children: &[Spi]) {
     let place = usize::from(how >> 3);
     let spis: Vec<IkeSpi> = ike.sas().map(|sa| sa.spi).collect();
     let Some(spi) = place.checked_rem(spis.len()).and_then(|at| spis.get(at)).copied() else {
@@ -319,12 +319,12 @@ fn wish(ike: &mut Ike, now: Nanos, how: u8, children: &[Spi]) {
 fn payloads(input: &mut Input<'_>) -> (u8, Vec<u8>) {
     let count = input.below(8);
     if count == 0 {
-        return (input.octet(), input.piece().to_vec());
+        return (input.byte(), input.piece().to_vec());
     }
     let mut kinds: Vec<u8> = Vec::new();
     let mut bodies = Vec::new();
     for _ in 0..count {
-        let kind = input.octet();
+        let kind = input.byte();
         let known = PAYLOADS.start() + kind % (PAYLOADS.end() - PAYLOADS.start());
         kinds.push(if kind < 0xf0 { known } else { kind });
         bodies.push(input.piece());

@@ -1,5 +1,7 @@
 //! Fuzz targets for the code that parses untrusted input.
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! Each target is a function that takes bytes and panics if an invariant is violated.
 //! `scripts/fuzz` runs the targets under libFuzzer, which searches for inputs that reach new code.
 //! The tests in this crate feed them random inputs. The crate is not part of the product.
@@ -16,6 +18,17 @@
 //! ```
 //!
 //! Contract: a target depends only on its input, and keeps no state between calls.
+//!
+//! # Example
+//!
+//! Run every target on one input, as when reproducing a crash:
+//!
+//! ```
+//! for (name, target) in holdfast_fuzz::TARGETS {
+//!     assert!(!name.is_empty());
+//!     target(b"any bytes"); // This panics if an invariant is violated.
+//! }
+//! ```
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -65,10 +78,10 @@ mod tests {
             for seed in 0..1_500 {
                 let mut random = ChaCha8Rng::seed_from_u64(seed);
                 let len = usize::try_from(random.next_u64() % 700).expect("small");
-                let mut octets = vec![0; len];
-                random.fill_bytes(&mut octets);
+                let mut bytes = vec![0; len];
+                random.fill_bytes(&mut bytes);
                 eprintln!("{name} {seed}");
-                target(&octets);
+                target(&bytes);
             }
         }
     }

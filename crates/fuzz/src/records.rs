@@ -2,14 +2,14 @@ use holdfast_cluster::{Command, State};
 
 /// Decodes the input as a log entry and as a snapshot, and checks that each decoded value
 /// round-trips through its encoding.
-pub fn records(octets: &[u8]) {
-    if let Ok(command) = Command::decode(octets) {
+pub fn records(bytes: &[u8]) {
+    if let Ok(command) = Command::decode(bytes) {
         // A command that is too large for a log entry cannot have come from the log.
         if let Ok(written) = command.encode() {
             assert_eq!(Command::decode(&written), Ok(command));
         }
     }
-    if let Ok(state) = State::restore(octets) {
+    if let Ok(state) = State::restore(bytes) {
         let written = state.snapshot();
         assert_eq!(State::restore(&written), Ok(state));
     }

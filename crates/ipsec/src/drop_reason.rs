@@ -96,12 +96,6 @@ impl DropReason {
     pub const fn index(self) -> usize {
         self as usize
     }
-
-    /// Returns the reason with the given index, if there is one.
-    #[must_use]
-    pub fn from_index(index: usize) -> Option<Self> {
-        Self::ALL.get(index).copied()
-    }
 }
 
 impl fmt::Display for DropReason {
@@ -120,9 +114,9 @@ mod tests {
     fn drop_reason_indices_are_consecutive_and_round_trip() {
         for (index, &reason) in DropReason::ALL.iter().enumerate() {
             assert_eq!(reason.index(), index);
-            assert_eq!(DropReason::from_index(index), Some(reason));
+            assert_eq!(DropReason::ALL.get(index), Some(&reason));
         }
-        assert_eq!(DropReason::from_index(DropReason::COUNT), None);
+        assert_eq!(DropReason::ALL.get(DropReason::COUNT), None);
     }
 
     #[test]
@@ -136,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn each_description_is_one_sentence() {
+    fn each_drop_reason_description_is_one_sentence() {
         for reason in DropReason::ALL {
             let text = reason.description();
             assert!(text.ends_with('.') && text.matches(". ").count() == 0, "{text}");

@@ -24,9 +24,6 @@ pub(crate) const TRAILER_LEN: usize = 2;
 /// The alignment of the end of the ESP trailer, in bytes (RFC 4303 section 2.4). AES-GCM needs no
 /// further alignment.
 pub(crate) const ALIGNMENT: usize = 4;
-/// The maximum number of bytes that ESP with an AEAD adds to a packet: header, padding, trailer and
-/// ICV.
-pub const ESP_OVERHEAD_MAX: usize = ESP_HEADER_LEN + (ALIGNMENT - 1) + TRAILER_LEN + ICV_LEN;
 /// The length of the shortest valid packet, such as a dummy packet that contains only padding.
 pub(crate) const ESP_LEN_MIN: usize = ESP_HEADER_LEN + ALIGNMENT + ICV_LEN;
 const _: () = assert!((ESP_HEADER_LEN + ICV_LEN).is_multiple_of(ALIGNMENT));
@@ -114,7 +111,7 @@ pub(crate) fn esn_high_bits(sequence: u64, width: Width) -> Option<[u8; 4]> {
 /// Builds the nonce from the salt and IV (RFC 4106 section 4).
 #[inline]
 pub(crate) fn nonce(salt: [u8; SALT_LEN], iv: [u8; 8]) -> [u8; NONCE_LEN] {
-    // Copy whole words instead of single bytes, because this runs for every packet.
+    // Copy whole words instead of single bytes, because this runs forevery packet.
     let mut nonce = [0; NONCE_LEN];
     if let Some((front, rest)) = nonce.split_first_chunk_mut() {
         *front = salt;

@@ -22,7 +22,9 @@ use crate::{
     ChildSaParameters, DropReason, Encapsulation, Limiter, Limits, Mode, Replay, ReplayEdge,
     ReplayWindow, Selectors, Spi, Width,
 };
-pub use fast_path::{AeadLayout, EtmLayout, FastPathBatch, OpenedUsual, Shape, TransportLayout};
+pub use fast_path::{
+    AeadLayout, EtmLayout, FastPathBatch, FastPathOpened, PacketLayout, TransportLayout,
+};
 
 /// An inbound SA, owned by one worker.
 ///
@@ -34,18 +36,18 @@ pub use fast_path::{AeadLayout, EtmLayout, FastPathBatch, OpenedUsual, Shape, Tr
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub struct InboundSa {
-    // Fields used for every packet come first. The window's bitmap and the expanded key are behind
+    // Fields used forevery packet come first. The window's bitmap and the expanded key are behind
     // pointers.
     spi: Spi,
     salt: [u8; SALT_LEN],
     /// The highest sequence number that may have been used before this SA was installed here.
     /// Packets up to this number take the slow path.
-    begun_at: u64,
+    initial_edge: u64,
     horizon: u64,
     window: ReplayWindow,
     width: Width,
     mode: Mode,
-    care: ProcessingPath,
+    path: ProcessingPath,
     /// The IP versions for which the SA has fast-path selectors, which says whether `pair_v6` is
     /// valid.
     v6: PairV6,
@@ -60,8 +62,8 @@ pub struct InboundSa {
     // Rarely used fields.
     above_horizon: u64,
     floor: u64,
-    /// The number of late packets accepted, that is, with sequence numbers up to `begun_at`.
-    from_before: u64,
+    /// The number of late packets accepted, that is, with sequence numbers up to `initial_edge`.
+    late_packets: u64,
     /// The traffic selectors. Empty if they are stored in `networks` instead.
     selectors: Selectors,
     /// The selectors of a tunnel to remote networks, which may contain addresses that belong to
@@ -85,7 +87,7 @@ enum PairV6 {
     /// There are only IPv6 fast-path selectors, so packets are expected to be IPv6.
     Alone,
     /// There are fast-path selectors for both IPv4 and IPv6.
-    BesideV4,
+    DualStack,
 }
 
 impl InboundSa {
@@ -114,16 +116,16 @@ impl InboundSa {
             if shares { (Selectors::default(), Some(selectors.into())) } else { (selectors, None) };
         let (pair, pair_v6) = (PairOfSelectors::of(&selectors), PairOfPrefixes::of(&selectors));
         Self {
-            care: ProcessingPath::of(&key, parameters.mode, false),
+            path: ProcessingPath::of(&key, parameters.mode, false),
             v6: match (&pair, &pair_v6) {
                 (_, None) => PairV6::Missing,
                 (None, Some(_)) => PairV6::Alone,
-                (Some(_), Some(_)) => PairV6::BesideV4,
+                (Some(_), Some(_)) => PairV6::DualStack,
             },
             limiter: None,
             spi: parameters.inbound_spi,
             salt,
-            begun_at: floor.max(edge.right_edge),
+            initial_edge: floor.max(edge.right_edge),
             horizon: horizon.max(floor).max(edge.right_edge),
             window: ReplayWindow::resume(parameters.window_packets, edge),
             width: Width::from_esn(parameters.esn),
@@ -131,7 +133,7 @@ impl InboundSa {
             bytes: 0,
             above_horizon: 0,
             floor,
-            from_before: 0,
+            late_packets: 0,
             pair,
             pair_v6: pair_v6.unwrap_or_default(),
             mode: parameters.mode,
@@ -154,24 +156,24 @@ impl InboundSa {
     /// and has no limits.
     #[must_use]
     #[inline]
-    pub const fn is_usual(&self) -> bool {
-        matches!(self.care, ProcessingPath::Usual)
+    pub const fn is_fast_path(&self) -> bool {
+        matches!(self.path, ProcessingPath::AeadTunnel)
     }
 
-    /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in having
+    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in having
     /// a separate integrity algorithm.
     #[must_use]
     #[inline]
     pub fn is_etm_fast_path(&self) -> bool {
-        self.care == ProcessingPath::Composed
+        self.path == ProcessingPath::Composed
     }
 
-    /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in using
+    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in using
     /// transport mode, with no NAT on the path.
     #[must_use]
     #[inline]
     pub fn is_transport_fast_path(&self) -> bool {
-        self.care == ProcessingPath::Transport
+        self.path == ProcessingPath::Transport
             && self.mode == Mode::Transport { checksum_change: 0 }
             && self.encapsulation == Encapsulation::Esp
     }
@@ -179,7 +181,7 @@ impl InboundSa {
     /// Sets the limits for traffic from the peer and resets the recorded usage.
     pub fn limit(&mut self, limits: Limits) {
         self.limiter = (!limits.is_unlimited()).then(|| Box::new(Limiter::new(limits)));
-        self.care = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
+        self.path = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
     }
 
     /// Returns the limiter for traffic from the peer, if limits are set.
@@ -196,10 +198,10 @@ impl InboundSa {
     /// Resets the SA to a new replay window and new bounds (`floor` and `horizon`) for acceptable
     /// sequence numbers. Clears the counters and keeps the key.
     pub fn restart(&mut self, floor: u64, edge: &ReplayEdge, horizon: u64) {
-        (self.floor, self.begun_at) = (floor, floor.max(edge.right_edge));
+        (self.floor, self.initial_edge) = (floor, floor.max(edge.right_edge));
         self.horizon = horizon.max(floor).max(edge.right_edge);
         self.window.restart(edge);
-        (self.packets, self.bytes, self.above_horizon, self.from_before) = (0, 0, 0, 0);
+        (self.packets, self.bytes, self.above_horizon, self.late_packets) = (0, 0, 0, 0);
     }
 
     /// Runs the checks that are possible before decryption. Does not change the SA, because the
@@ -214,19 +216,19 @@ impl InboundSa {
     #[inline]
     pub fn prepare(&self, esp: &[u8]) -> Result<Opening, DropReason> {
         let fields = Fields::parse(esp).ok_or(DropReason::EspMalformed)?;
-        let sequence = self.judge(fields.spi, fields.sequence_low)?;
+        let sequence = self.check_sequence(fields.spi, fields.sequence_low)?;
         Ok(Opening(Aad::new(self.spi, sequence, self.width)))
     }
 
     /// Checks the SPI and the replay window, and returns the packet's full sequence number.
     #[inline]
-    fn judge(&self, spi: u32, sequence_low: u32) -> Result<u64, DropReason> {
+    fn check_sequence(&self, spi: u32, sequence_low: u32) -> Result<u64, DropReason> {
         if spi != self.spi.get() {
             return Err(DropReason::UnknownSpi);
         }
         let sequence = self.sequence(sequence_low)?;
         // No sender uses sequence number 0, so it is never ambiguous.
-        if sequence > self.begun_at || sequence == 0 {
+        if sequence > self.initial_edge || sequence == 0 {
             self.window.check(sequence).map_err(refusal)?;
         } else {
             self.check_late_sequence(sequence)?;
@@ -259,16 +261,16 @@ impl InboundSa {
         authentic: bool,
         esp: &mut [u8],
     ) -> Result<Opened, DropReason> {
-        let judged = self.accept(&opening, authentic).and_then(|()| {
+        let open_and_report_path = self.accept(&opening, authentic).and_then(|()| {
             let data = esp::encrypted(esp).ok_or(DropReason::EspMalformed)?;
             self.decapsulate(&opening, data, ESP_HEADER_LEN)
         });
-        if judged.is_err()
+        if open_and_report_path.is_err()
             && let Some(refused) = esp.get_mut(ESP_HEADER_LEN..)
         {
             refused.fill(0);
         }
-        judged
+        open_and_report_path
     }
 
     /// Checks, decrypts and decapsulates a single ESP packet that carries IPv4.
@@ -316,7 +318,7 @@ impl InboundSa {
         if self.has_separate_integrity() {
             let opening = self.prepare_separate(EtmLayout::of(self), esp)?;
             let mut one = [opening.composed(self, esp).ok_or(DropReason::EspMalformed)?];
-            Engine.open_composed(&mut one);
+            Engine.open_etm(&mut one);
             let authentic = one.iter().all(|packet| packet.ok);
             return Ok((opening, authentic));
         }
@@ -380,7 +382,7 @@ impl InboundSa {
     }
 
     /// Prefetches the fields that [`prepare`](Self::prepare) and [`finish`](Self::finish) read. A
-    /// worker calls this for every packet of a burst before processing the burst, so that the cache
+    /// worker calls this forevery packet of a burst before processing the burst, so that the cache
     /// misses overlap.
     #[inline]
     pub fn prefetch(&self) {
@@ -453,8 +455,8 @@ impl InboundSa {
     /// that have not been accepted. They are either lost or delayed.
     #[must_use]
     pub const fn missing(&self) -> u64 {
-        let sent = self.right_edge().saturating_sub(self.begun_at);
-        sent.saturating_sub(self.packets.saturating_sub(self.from_before))
+        let sent = self.right_edge().saturating_sub(self.initial_edge);
+        sent.saturating_sub(self.packets.saturating_sub(self.late_packets))
     }
 
     /// Returns the total length of the delivered inner packets, in bytes.
@@ -500,7 +502,7 @@ impl InboundSa {
         }
         self.window.accept(opening.sequence()).map_err(refusal)?;
         self.packets += 1;
-        self.from_before += u64::from(opening.sequence() <= self.begun_at);
+        self.late_packets += u64::from(opening.sequence() <= self.initial_edge);
         Ok(())
     }
 
@@ -544,7 +546,8 @@ impl InboundSa {
             (Some(pair), Some(flow)) => pair.matches_inbound(flow),
             _ => self.selectors().matches_inbound(flow),
         };
-        selected(flow) || F::of_answers(packet).is_some_and(|answers| selected(&answers))
+        selected(flow)
+            || F::reply_key_of_icmp_error(packet).is_some_and(|answers| selected(&answers))
     }
 }
 
@@ -562,7 +565,7 @@ fn split_trailer(data: &[u8]) -> Result<(&[u8], u8), DropReason> {
         .and_then(|payload_len| rest.split_at_checked(payload_len))
         .ok_or(DropReason::BadPadding)?;
     // The receiver should inspect the padding if its contents are specified (RFC 4303 section 2.4).
-    if padding.iter().zip(1..).any(|(&octet, expected): (&u8, u8)| octet != expected) {
+    if padding.iter().zip(1..).any(|(&byte, expected): (&u8, u8)| byte != expected) {
         return Err(DropReason::BadPadding);
     }
     Ok((payload, next_header))

@@ -1,6 +1,8 @@
 //! IPsec packet processing (RFC 4301 and RFC 4303) without I/O: traffic selectors, policies, and
 //! the inbound and outbound state of a Child SA.
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! This crate provides:
 //! * traffic selectors and the outbound security policy database;
 //! * the parameters of a Child SA, which IKE negotiates and the cluster replicates;
@@ -40,6 +42,22 @@
 //!   horizon.
 //! * The plaintext of a rejected packet is zeroed before the buffer is returned to the caller.
 //! * No function panics, whatever bytes it is given.
+//!
+//! # Example
+//!
+//! The anti-replay window accepts reordered packets, but no sequence number twice:
+//!
+//! ```
+//! use holdfast_ipsec::{Replay, ReplayWindow};
+//!
+//! let mut window = ReplayWindow::new(64);
+//! assert_eq!(window.accept(2), Ok(()));
+//! assert_eq!(window.accept(1), Ok(()));
+//! assert_eq!(window.accept(2), Err(Replay::Seen));
+//!
+//! assert_eq!(window.accept(1_000), Ok(()));
+//! assert_eq!(window.accept(3), Err(Replay::TooOld));
+//! ```
 #![forbid(unsafe_code)]
 
 mod drop_reason;
@@ -58,9 +76,9 @@ mod spi;
 
 pub use drop_reason::DropReason;
 pub use error::IpsecError;
-pub use esp::{ESP_HEADER_LEN, ESP_OVERHEAD_MAX, ICV_LEN};
+pub use esp::{ESP_HEADER_LEN, ICV_LEN};
 pub use inbound::{
-    AeadLayout, EtmLayout, FastPathBatch, InboundSa, Opened, OpenedUsual, Opening, Shape,
+    AeadLayout, EtmLayout, FastPathBatch, FastPathOpened, InboundSa, Opened, Opening, PacketLayout,
     TransportLayout,
 };
 pub use limit::{Limiter, Limits};

@@ -23,12 +23,12 @@ pub use separate_integrity::EtmEncapsulator;
 /// Sealing takes three steps, so that a worker can encrypt packets in batches: call
 /// [`begin_seal`](Self::begin_seal) for each packet, collect a [`Sealing::job`] for each packet,
 /// and run [`AeadBurst::seal`](holdfast_crypto::AeadBurst::seal) on all jobs. For consecutive
-/// packets of one SA, it is cheaper to call [`take_numbers`](Self::take_numbers) once and then
+/// packets of one SA, it is cheaper to call [`reserve_sequence_numbers`](Self::reserve_sequence_numbers) once and then
 /// [`enclose`](Self::enclose) for each packet.
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub struct OutboundSa {
-    // Fields used for every packet come first. The expanded key is behind a pointer.
+    // Fields used forevery packet come first. The expanded key is behind a pointer.
     range: SequenceRange,
     packets: u64,
     bytes: u64,
@@ -36,7 +36,7 @@ pub struct OutboundSa {
     salt: [u8; SALT_LEN],
     width: Width,
     mode: Mode,
-    care: ProcessingPath,
+    path: ProcessingPath,
     key: AeadKey,
     // Rarely used fields.
     encapsulation: Encapsulation,
@@ -66,7 +66,7 @@ impl OutboundSa {
         let width = Width::from_esn(parameters.esn);
         range.limit(width);
         Self {
-            care: ProcessingPath::of(&key, parameters.mode, false),
+            path: ProcessingPath::of(&key, parameters.mode, false),
             limiter: None,
             reserve: 0,
             range,
@@ -93,30 +93,30 @@ impl OutboundSa {
     /// and has no limits.
     #[must_use]
     #[inline]
-    pub const fn is_usual(&self) -> bool {
-        matches!(self.care, ProcessingPath::Usual)
+    pub const fn is_fast_path(&self) -> bool {
+        matches!(self.path, ProcessingPath::AeadTunnel)
     }
 
-    /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in having
+    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in having
     /// a separate integrity algorithm.
     #[must_use]
     #[inline]
     pub fn is_etm_fast_path(&self) -> bool {
-        self.care == ProcessingPath::Composed
+        self.path == ProcessingPath::Composed
     }
 
-    /// Returns whether the SA differs from the [standard fast path](Self::is_usual) only in using
+    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in using
     /// transport mode.
     #[must_use]
     #[inline]
     pub fn is_transport_fast_path(&self) -> bool {
-        self.care == ProcessingPath::Transport
+        self.path == ProcessingPath::Transport
     }
 
     /// Sets the limits for traffic to the peer and resets the recorded usage.
     pub fn limit(&mut self, limits: Limits) {
         self.limiter = (!limits.is_unlimited()).then(|| Box::new(Limiter::new(limits)));
-        self.care = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
+        self.path = ProcessingPath::of(&self.key, self.mode, self.limiter.is_some());
     }
 
     /// Sets how many sequence numbers at the end of the range are a reserve. More numbers are
@@ -169,7 +169,7 @@ impl OutboundSa {
         }
         let inner_len = buf.bytes().len();
         let esp = grow(buf, ESP_HEADER_LEN, padding_len(inner_len) + TRAILER_LEN + ICV_LEN)?;
-        let number = self.take_numbers(1, inner_len as u64);
+        let number = self.reserve_sequence_numbers(1, inner_len as u64);
         let mut number = number.ok_or(DropReason::RangeExhausted)?;
         self.enclose::<FlowKey>(&mut number, esp, inner_len).ok_or(DropReason::NoRoom)
     }
@@ -185,7 +185,7 @@ impl OutboundSa {
     /// `bytes` is the total length of the inner packets. Returns `None` and changes nothing if too
     /// few numbers remain.
     #[inline]
-    pub fn take_numbers(&mut self, packets: u64, bytes: u64) -> Option<SequenceRange> {
+    pub fn reserve_sequence_numbers(&mut self, packets: u64, bytes: u64) -> Option<SequenceRange> {
         if self.range.len() < packets {
             return None;
         }
@@ -196,7 +196,7 @@ impl OutboundSa {
 
     /// Returns unused sequence numbers to the SA. Only the remainder of the most recent reservation
     /// can be reused; other numbers are discarded.
-    pub fn give_back(&mut self, mut numbers: SequenceRange) {
+    pub fn release_sequence_numbers(&mut self, mut numbers: SequenceRange) {
         if numbers.end() == self.range.next() {
             self.packets = self.packets.saturating_sub(numbers.len());
             numbers.append(std::mem::take(&mut self.range));
@@ -208,7 +208,7 @@ impl OutboundSa {
     ///
     /// `esp` must be [`sealed_len`](Self::sealed_len) bytes long and hold the inner packet at
     /// offset [`ESP_HEADER_LEN`]. The packet gets the first number in `numbers`, which must come
-    /// from this SA's [`take_numbers`](Self::take_numbers): numbers from another SA could repeat a
+    /// from this SA's [`reserve_sequence_numbers`](Self::reserve_sequence_numbers): numbers from another SA could repeat a
     /// nonce.
     ///
     /// Returns `None` if `numbers` is empty or `esp` has the wrong length.
@@ -315,7 +315,7 @@ impl OutboundSa {
         if self.has_separate_integrity() {
             let packet = sealing.composed(self, buf.bytes_mut()).ok_or(DropReason::NoRoom)?;
             let mut one = [packet];
-            Engine.seal_composed(&mut one);
+            Engine.seal_etm(&mut one);
             if one.iter().any(|packet| !packet.ok) {
                 return Err(DropReason::NoRoom);
             }
@@ -341,7 +341,7 @@ impl OutboundSa {
         self.range = SequenceRange::new(next, granted.end());
     }
 
-    /// Prefetches the fields that [`take_numbers`](Self::take_numbers) reads, so that the cache
+    /// Prefetches the fields that [`reserve_sequence_numbers`](Self::reserve_sequence_numbers) reads, so that the cache
     /// misses of several SAs overlap.
     #[inline]
     pub fn prefetch(&self) {

@@ -87,30 +87,30 @@ impl Mode {
 pub struct SaKey {
     algorithm: AeadAlgorithm,
     /// The key material, with the length that the algorithm requires.
-    octets: Octets,
+    octets: KeyBytes,
 }
 
 /// Storage for key material. Short keys are stored inline to avoid a heap allocation, because there
 /// can be many SA pairs with two keys each.
 #[derive(Clone, PartialEq, Eq)]
-enum Octets {
-    Few(Zeroizing<ArrayVec<u8, AEAD_KEYMAT_LEN_MAX>>),
-    Many(SecretBytes),
+enum KeyBytes {
+    Inline(Zeroizing<ArrayVec<u8, AEAD_KEYMAT_LEN_MAX>>),
+    Heap(SecretBytes),
 }
 
-impl Octets {
-    fn new(octets: &[u8]) -> Self {
+impl KeyBytes {
+    fn new(bytes: &[u8]) -> Self {
         let mut few = ArrayVec::new();
-        match few.try_extend_from_slice(octets) {
-            Ok(()) => Self::Few(Zeroizing::new(few)),
-            Err(_) => Self::Many(SecretBytes::from(octets)),
+        match few.try_extend_from_slice(bytes) {
+            Ok(()) => Self::Inline(Zeroizing::new(few)),
+            Err(_) => Self::Heap(SecretBytes::from(bytes)),
         }
     }
 
     fn as_slice(&self) -> &[u8] {
         match self {
-            Self::Few(octets) => octets,
-            Self::Many(octets) => octets.as_bytes(),
+            Self::Inline(bytes) => bytes,
+            Self::Heap(bytes) => bytes.as_bytes(),
         }
     }
 }
@@ -138,7 +138,7 @@ impl SaKey {
         if got != wanted {
             return Err(IpsecError::KeyLength { wanted, got });
         }
-        Ok(Self { algorithm, octets: Octets::new(key_and_salt) })
+        Ok(Self { algorithm, octets: KeyBytes::new(key_and_salt) })
     }
 
     /// Returns the key's algorithm.
@@ -155,10 +155,10 @@ impl SaKey {
 
     /// Returns the expanded key and the salt.
     pub(crate) fn expand(&self) -> (AeadKey, [u8; SALT_LEN]) {
-        let octets = self.octets.as_slice();
+        let bytes = self.octets.as_slice();
         let (key, salt) = match self.algorithm {
-            AeadAlgorithm::Composed(_) => (octets, &[0; SALT_LEN]),
-            _ => octets.split_last_chunk().unwrap_or((&[], &[0; SALT_LEN])),
+            AeadAlgorithm::Composed(_) => (bytes, &[0; SALT_LEN]),
+            _ => bytes.split_last_chunk().unwrap_or((&[], &[0; SALT_LEN])),
         };
         (AeadKey::new(self.algorithm, key).unwrap_or_else(|_| AeadKey::refusing()), *salt)
     }

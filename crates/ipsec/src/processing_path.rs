@@ -1,5 +1,5 @@
 //! Selects the processing path for the packets of an SA. The value is stored in the cache line that
-//! is read for every packet anyway.
+//! is read forevery packet anyway.
 
 use holdfast_crypto::AeadKey;
 
@@ -9,7 +9,7 @@ use crate::Mode;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcessingPath {
     /// Tunnel mode with an AEAD and no limits.
-    Usual,
+    AeadTunnel,
     /// Tunnel mode with a separate integrity algorithm and no limits.
     Composed,
     /// Transport mode with an AEAD and no limits.
@@ -21,7 +21,7 @@ pub(crate) enum ProcessingPath {
 impl ProcessingPath {
     pub(crate) const fn of(key: &AeadKey, mode: Mode, is_limited: bool) -> Self {
         match (key.composed().is_some(), mode.is_transport(), is_limited) {
-            (false, false, false) => Self::Usual,
+            (false, false, false) => Self::AeadTunnel,
             (true, false, false) => Self::Composed,
             (false, true, false) => Self::Transport,
             _ => Self::General,

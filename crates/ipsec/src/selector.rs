@@ -289,7 +289,7 @@ impl Selectors {
         // into callers.
         match flow.as_v4() {
             Some(flow) => self.matches_v4(flow),
-            None => self.takes(flow),
+            None => self.matches(flow),
         }
     }
 
@@ -302,7 +302,7 @@ impl Selectors {
     }
 
     #[inline]
-    fn takes<F: IpFlow>(&self, flow: &F) -> bool {
+    fn matches<F: IpFlow>(&self, flow: &F) -> bool {
         let any = |selectors: &[TrafficSelector], (address, port): (F::Address, u16)| {
             selectors.iter().any(|selector| selector.contains(flow.protocol(), address, port))
         };
@@ -310,7 +310,7 @@ impl Selectors {
     }
 
     fn matches_v4(&self, flow: &FlowKey) -> bool {
-        self.takes(flow)
+        self.matches(flow)
     }
 
     /// Returns the narrowest remote address range that contains `address`.

@@ -140,12 +140,12 @@ mod tests {
     }
 
     #[test]
-    fn a_backward_range_is_empty() {
+    fn sequence_range_that_ends_before_its_start_is_empty() {
         assert!(SequenceRange::new(10, 3).is_empty());
     }
 
     #[test]
-    fn taking_several_splits_the_range() {
+    fn taking_several_sequence_numbers_splits_the_range() {
         let mut range = SequenceRange::new(5, 12);
         assert_eq!(range.take_up_to(4), SequenceRange::new(5, 9));
         assert_eq!(range.take_up_to(100), SequenceRange::new(9, 12));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn append_accepts_only_contiguous_ranges() {
+    fn only_contiguous_sequence_ranges_can_be_appended() {
         let mut range = SequenceRange::empty();
         range.append(SequenceRange::new(5, 9));
         range.append(SequenceRange::new(9, 12));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn taking_the_last_64_bit_number_does_not_overflow() {
+    fn taking_the_last_64_bit_sequence_number_does_not_overflow() {
         let mut range = SequenceRange::new(u64::MAX - 1, u64::MAX);
         assert_eq!(range.take(), Some(u64::MAX - 1));
         assert_eq!(range.take(), None);

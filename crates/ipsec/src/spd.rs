@@ -40,24 +40,24 @@ pub struct Spd<T> {
 struct Policy<A: Address, T> {
     /// The policy's position in the order of all policies, which is also its unique ID. Higher is
     /// newer.
-    age: u64,
+    priority: u64,
     /// The fast-path form of the selectors, if there is one. Otherwise `selectors` is searched.
     pair: Option<A::Pair>,
     selectors: Arc<Selectors>,
-    protects: T,
+    value: T,
 }
 
 impl<A: Address, T> Policy<A, T> {
-    fn new(age: u64, selectors: &Arc<Selectors>, protects: T) -> Self {
+    fn new(priority: u64, selectors: &Arc<Selectors>, value: T) -> Self {
         let selectors = Arc::clone(selectors);
-        Self { age, pair: A::pair_of(&selectors), selectors, protects }
+        Self { priority, pair: A::pair_of(&selectors), selectors, value }
     }
 
     /// Returns whether an outbound packet matches the policy.
     #[inline]
-    fn takes(&self, flow: &A::Flow) -> bool {
+    fn matches(&self, flow: &A::Flow) -> bool {
         match &self.pair {
-            Some(pair) => A::takes(pair, flow),
+            Some(pair) => A::matches(pair, flow),
             None => self.selectors.matches_outbound(flow),
         }
     }
@@ -74,28 +74,28 @@ impl<T> Spd<T> {
     /// matches.
     #[must_use]
     pub fn lookup(&self, flow: &FlowKey) -> Option<&T> {
-        self.v4.lookup(flow).map(|policy| &policy.protects)
+        self.v4.lookup(flow).map(|policy| &policy.value)
     }
 
     /// Returns the value of the best policy for an outbound IPv6 packet, or `None` if no policy
     /// matches.
     #[must_use]
     pub fn lookup_v6(&self, flow: &FlowKeyV6) -> Option<&T> {
-        self.v6.lookup(flow).map(|policy| &policy.protects)
+        self.v6.lookup(flow).map(|policy| &policy.value)
     }
 
     /// Returns the result of [`lookup`](Self::lookup) only if that policy's remote range is
     /// narrower than `addresses`.
     #[must_use]
     pub fn lookup_narrower(&self, flow: &FlowKey, addresses: &AddressRange) -> Option<&T> {
-        self.v4.lookup_narrower(flow, addresses).map(|policy| &policy.protects)
+        self.v4.lookup_narrower(flow, addresses).map(|policy| &policy.value)
     }
 
     /// Returns the result of [`lookup_v6`](Self::lookup_v6) only if that policy's remote range is
     /// narrower than `addresses`.
     #[must_use]
     pub fn lookup_narrower_v6(&self, flow: &FlowKeyV6, addresses: &AddressRange) -> Option<&T> {
-        self.v6.lookup_narrower(flow, addresses).map(|policy| &policy.protects)
+        self.v6.lookup_narrower(flow, addresses).map(|policy| &policy.value)
     }
 
     /// Prefetches the entries that [`lookup`](Self::lookup) reads for a packet to `host`, so that
@@ -127,23 +127,23 @@ impl<T> Spd<T> {
 
 impl<T: Clone> Spd<T> {
     /// Adds a policy as the newest one.
-    pub fn insert(&mut self, selectors: impl Into<Arc<Selectors>>, protects: T) {
-        self.insert_with_priority(self.newest.saturating_add(1), selectors, protects);
+    pub fn insert(&mut self, selectors: impl Into<Arc<Selectors>>, value: T) {
+        self.insert_with_priority(self.newest.saturating_add(1), selectors, value);
     }
 
-    /// Adds a policy at position `age` in the order of all policies. `age` must be unique; higher
+    /// Adds a policy at position `priority` in the order of all policies. `priority` must be unique; higher
     /// is newer.
     pub fn insert_with_priority(
         &mut self,
-        age: u64,
+        priority: u64,
         selectors: impl Into<Arc<Selectors>>,
-        protects: T,
+        value: T,
     ) {
         let selectors = selectors.into();
-        self.newest = self.newest.max(age);
+        self.newest = self.newest.max(priority);
         self.len = self.len.saturating_add(1);
-        self.v4.insert(&Policy::new(age, &selectors, protects.clone()));
-        self.v6.insert(&Policy::new(age, &selectors, protects));
+        self.v4.insert(&Policy::new(priority, &selectors, value.clone()));
+        self.v6.insert(&Policy::new(priority, &selectors, value));
     }
 
     /// Removes the policies for which `unwanted` returns true. Only examines the policies stored
@@ -152,21 +152,21 @@ impl<T: Clone> Spd<T> {
         let mut removed = Vec::new();
         self.v4.remove(&selectors.remote, &mut unwanted, &mut removed);
         self.v6.remove(&selectors.remote, &mut unwanted, &mut removed);
-        self.count_out(removed);
+        self.subtract_removed(removed);
     }
 
     /// Keeps only the policies for which `wanted` returns true. Examines every policy.
     pub fn retain(&mut self, mut wanted: impl FnMut(&T) -> bool) {
-        let mut unwanted = |protects: &T| !wanted(protects);
+        let mut unwanted = |value: &T| !wanted(value);
         let mut removed = Vec::new();
         self.v4.remove_everywhere(&mut unwanted, &mut removed);
         self.v6.remove_everywhere(&mut unwanted, &mut removed);
-        self.count_out(removed);
+        self.subtract_removed(removed);
     }
 
     /// Updates the policy count. `removed` can list a policy several times, once for each remote
     /// selector.
-    fn count_out(&mut self, mut removed: Vec<u64>) {
+    fn subtract_removed(&mut self, mut removed: Vec<u64>) {
         removed.sort_unstable();
         removed.dedup();
         self.len = self.len.saturating_sub(removed.len());
@@ -175,8 +175,8 @@ impl<T: Clone> Spd<T> {
 
 /// Inserts a policy into a list sorted newest first, unless the list already contains it.
 fn add_policy<A: Address, T: Clone>(policies: &mut Vec<Policy<A, T>>, policy: &Policy<A, T>) {
-    let at = policies.partition_point(|other| other.age > policy.age);
-    if policies.get(at).is_none_or(|other| other.age != policy.age) {
+    let at = policies.partition_point(|other| other.priority > policy.priority);
+    if policies.get(at).is_none_or(|other| other.priority != policy.priority) {
         policies.insert(at, policy.clone());
     }
 }
@@ -187,9 +187,9 @@ fn drop_policies<A: Address, T>(
     removed: &mut Vec<u64>,
 ) {
     policies.retain(|policy| {
-        let drops = unwanted(&policy.protects);
+        let drops = unwanted(&policy.value);
         if drops {
-            removed.push(policy.age);
+            removed.push(policy.priority);
         }
         !drops
     });

@@ -1,6 +1,8 @@
 //! Maglev consistent hashing: maps flow hashes evenly to targets (backends), and moves few of them
 //! when the set of targets changes.
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! The algorithm is from D. Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load
 //! Balancer", NSDI 2016, section 3.4. Each target has its own permutation of the slots, which is
 //! derived from its ID and the seed. The targets take turns claiming their next unclaimed slot
@@ -22,6 +24,22 @@
 //!   share by about one percent (according to the paper).
 //! * Removing one of `n` targets reassigns its `1/n` of the slots and a small number of other
 //!   slots. [`Table::disruption`] measures this.
+//!
+//! # Example
+//!
+//! Two members that list the same targets in a different order choose the same target:
+//!
+//! ```
+//! use holdfast_maglev::Table;
+//!
+//! let (size, seed) = (251, 42);
+//! let here = Table::new(&[(7, 1), (8, 1)], size, seed); // pairs of ID and weight
+//! let there = Table::new(&[(8, 1), (7, 1)], size, seed);
+//!
+//! let flow_hash = 0x1234_5678;
+//! assert!(matches!(here.lookup(flow_hash), Some(7 | 8)));
+//! assert_eq!(here.lookup(flow_hash), there.lookup(flow_hash));
+//! ```
 #![forbid(unsafe_code)]
 
 use std::collections::BTreeMap;
@@ -208,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_weights_get_equal_shares() {
+    fn targets_with_equal_weights_get_equal_shares_of_the_maglev_table() {
         for n in [1, 2, 3, 10, 100] {
             let shares = Table::new(&equal_targets(n), DEFAULT_SIZE, SEED).shares();
             let (least, most) = (shares.values().min().unwrap(), shares.values().max().unwrap());
@@ -217,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_follow_weights() {
+    fn shares_of_the_maglev_table_are_proportional_to_target_weights() {
         let shares = Table::new(&[(1, 1), (2, 2), (3, 5)], DEFAULT_SIZE, SEED).shares();
         for (id, weight) in [(1, 1.0), (2, 2.0), (3, 5.0)] {
             let share = shares[&id] as f64 / DEFAULT_SIZE as f64;
@@ -226,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn table_does_not_depend_on_the_order_of_targets() {
+    fn maglev_table_does_not_depend_on_the_order_of_targets() {
         let mut targets = equal_targets(9);
         let table = Table::new(&targets, DEFAULT_SIZE, SEED);
         targets.reverse();
@@ -235,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_one_target_moves_little_more_than_its_share() {
+    fn removing_one_target_reassigns_little_more_than_its_share_of_maglev_slots() {
         for n in [3u64, 10, 50] {
             let before = Table::new(&equal_targets(n), DEFAULT_SIZE, SEED);
             let after = Table::new(&equal_targets(n - 1), DEFAULT_SIZE, SEED);
@@ -257,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn table_size_is_rounded_up_to_a_prime() {
+    fn maglev_table_size_is_rounded_up_to_a_prime() {
         for (asked, given) in [(0, 2), (8, 11), (DEFAULT_SIZE, DEFAULT_SIZE), (65_536, 65_537)] {
             assert_eq!(Table::new(&[(1, 1)], asked, SEED).size(), given);
         }
@@ -267,7 +285,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn every_slot_is_taken_by_a_target(targets in prop::collection::vec((any::<u64>(), 1u32..2000), 1..40), seed: u64) {
+        fn every_maglev_slot_is_assigned_to_a_target(targets in prop::collection::vec((any::<u64>(), 1u32..2000), 1..40), seed: u64) {
             let table = Table::new(&targets, 1009, seed);
             let shares = table.shares();
             prop_assert_eq!(shares.values().sum::<usize>(), table.size());

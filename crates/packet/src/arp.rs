@@ -189,7 +189,7 @@ mod tests {
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 9]);
 
     #[test]
-    fn reply_swaps_sender_and_target() {
+    fn arp_reply_swaps_sender_and_target() {
         let asker = Repr::request(MAC, Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 2));
         let owner = MacAddr([2, 0, 0, 0, 0, 7]);
         let reply = asker.reply(owner);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn announcements_are_distinguished_from_probes() {
+    fn arp_announcements_are_distinguished_from_probes() {
         let address = Ipv4Addr::new(198, 51, 100, 100);
         assert!(Repr::announcement(MAC, address).is_announcement());
         assert!(Repr::announcement_reply(MAC, address).is_announcement());
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn padded_frame_round_trips() {
+    fn padded_arp_frame_round_trips() {
         let repr = Repr::probe(MAC, Ipv4Addr::new(192, 0, 2, 2));
         let frame = repr.frame(MacAddr::BROADCAST);
         let view = ethernet::View::parse(&frame).unwrap();
@@ -219,7 +219,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trips(is_request: bool, a: [u8; 6], b: [u8; 6], s: u32, t: u32) {
+        fn arp_packet_round_trips(is_request: bool, a: [u8; 6], b: [u8; 6], s: u32, t: u32) {
             let repr = Repr {
                 operation: if is_request { Operation::Request } else { Operation::Reply },
                 source_mac: MacAddr(a), source: Ipv4Addr::from_bits(s),
@@ -232,7 +232,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
+        fn arp_packet_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             let _ = Repr::parse(&bytes);
         }
     }

@@ -164,12 +164,12 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn example_of_rfc_1071_section_3() {
+    fn checksum_matches_the_example_of_rfc_1071_section_3() {
         assert_eq!(checksum(&[0x00, 0x01, 0xf2, 0x03, 0xf4, 0xf5, 0xf6, 0xf7]), !0xddf2);
     }
 
     #[test]
-    fn the_largest_sums_fold_to_sixteen_bits() {
+    fn largest_checksum_sums_fold_to_sixteen_bits() {
         let by_remainder = |sum: u64| if sum == 0 { 0 } else { ((sum - 1) % 0xffff + 1) as u16 };
         for sum in [0, 1, 0xffff, 0x1_0000, 0x1_fffe, 0xffff_ffff, u64::MAX, u64::MAX - 1, 1 << 63]
         {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn example_of_rfc_1624_section_4() {
+    fn checksum_update_matches_the_example_of_rfc_1624_section_4() {
         assert_eq!(update(0xdd2f, 0x5555, 0x3285), 0x0000);
     }
 
@@ -201,7 +201,7 @@ mod tests {
         }
 
         #[test]
-        fn stored_checksum_validates(mut bytes in prop::collection::vec(any::<u8>(), 2..200)) {
+        fn data_with_its_computed_checksum_is_valid(mut bytes in prop::collection::vec(any::<u8>(), 2..200)) {
             bytes[..2].fill(0);
             let sum = checksum(&bytes);
             bytes[..2].copy_from_slice(&sum.to_be_bytes());
@@ -209,7 +209,7 @@ mod tests {
         }
 
         #[test]
-        fn update_equals_recomputation(mut words in prop::collection::vec(any::<u16>(), 3..20), new: u16) {
+        fn incremental_checksum_update_equals_recomputation(mut words in prop::collection::vec(any::<u16>(), 3..20), new: u16) {
             words[0] = 0x4500; // avoids an all-zero sum, which has two representations
             let bytes = |words: &[u16]| words.iter().flat_map(|w| w.to_be_bytes()).collect::<Vec<_>>();
             let before = checksum(&bytes(&words));

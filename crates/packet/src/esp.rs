@@ -93,7 +93,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trips(spi: u32, sequence_low: u32, body: Vec<u8>) {
+        fn esp_header_round_trips(spi: u32, sequence_low: u32, body: Vec<u8>) {
             let repr = Repr { spi, sequence_low };
             let mut bytes = repr.bytes().to_vec();
             bytes.extend_from_slice(&body);
@@ -102,7 +102,7 @@ mod tests {
         }
 
         #[test]
-        fn truncation_is_an_error(len in 0..HEADER_LEN) {
+        fn truncated_esp_header_is_rejected(len in 0..HEADER_LEN) {
             prop_assert_eq!(Repr::parse(&vec![0; len]), Err(WireError::Truncated));
         }
     }

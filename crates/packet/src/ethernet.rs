@@ -65,16 +65,16 @@ impl FromStr for MacAddr {
     type Err = MacAddrSyntax;
 
     fn from_str(text: &str) -> Result<Self, MacAddrSyntax> {
-        let mut octets = [0; 6];
+        let mut bytes = [0; 6];
         let mut pairs = text.split(':');
-        for octet in &mut octets {
+        for byte in &mut bytes {
             let pair = pairs.next().filter(|pair| pair.len() == 2).ok_or(MacAddrSyntax)?;
-            *octet = u8::from_str_radix(pair, 16).map_err(|_| MacAddrSyntax)?;
+            *byte = u8::from_str_radix(pair, 16).map_err(|_| MacAddrSyntax)?;
         }
         if pairs.next().is_some() {
             return Err(MacAddrSyntax);
         }
-        Ok(Self(octets))
+        Ok(Self(bytes))
     }
 }
 
@@ -222,13 +222,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn header_round_trips(destination: [u8; 6], source: [u8; 6], ether_type: u16) {
+        fn ethernet_header_round_trips(destination: [u8; 6], source: [u8; 6], ether_type: u16) {
             let repr = Repr { destination: MacAddr(destination), source: MacAddr(source), ether_type };
             prop_assert_eq!(Repr::parse(&repr.bytes()), Ok(repr));
         }
 
         #[test]
-        fn truncation_is_an_error(len in 0..HEADER_LEN) {
+        fn truncated_ethernet_header_is_rejected(len in 0..HEADER_LEN) {
             prop_assert_eq!(Repr::parse(&vec![0; len]), Err(WireError::Truncated));
         }
     }

@@ -15,7 +15,7 @@ const PEEK_LEN: usize = HEADER_LEN + 4;
 /// except Don't Fragment, and the fragment offset.
 const FAST_PATH_MASK: u64 = u64::from_be_bytes([0xff, 0, 0, 0, 0, 0, 0xbf, 0xff]);
 /// The expected value of the masked bits: version 4, no options, not a fragment.
-const USUAL: u64 = u64::from_be_bytes([0x45, 0, 0, 0, 0, 0, 0, 0]);
+const FAST_PATH_BITS: u64 = u64::from_be_bytes([0x45, 0, 0, 0, 0, 0, 0, 0]);
 
 /// The fields of an unfragmented IPv4 packet with no options, valid lengths and a correct header
 /// checksum.
@@ -71,11 +71,11 @@ impl FastPathHeader {
         ] = *front;
         let len = u16::from_be_bytes([l0, l1]);
         let make = u64::from_be_bytes(*front.first_chunk()?);
-        let is_usual = make & FAST_PATH_MASK == USUAL
+        let is_fast_path = make & FAST_PATH_MASK == FAST_PATH_BITS
             && usize::from(len) >= PEEK_LEN
             && usize::from(len) <= packet.len()
             && checksum::header_is_valid(front.first_chunk()?);
-        is_usual.then_some(Self {
+        is_fast_path.then_some(Self {
             len,
             service,
             ttl,
@@ -147,11 +147,11 @@ mod tests {
     /// Computes the expected result with the general parser.
     fn stepwise(packet: &[u8]) -> Option<FastPathHeader> {
         let view = ipv4::View::parse(packet).ok()?;
-        let usual = view.header_len() == HEADER_LEN
+        let fast_path = view.header_len() == HEADER_LEN
             && !view.is_fragment()
             && view.bytes()[6] & 0x80 == 0
             && view.checksum_is_valid();
-        usual.then_some(FastPathHeader {
+        fast_path.then_some(FastPathHeader {
             len: view.total_len() as u16,
             service: view.dscp() << 2 | view.ecn(),
             ttl: view.ttl(),
@@ -179,27 +179,27 @@ mod tests {
             let sum = checksum::checksum(&packet) ^ u16::from(flip);
             packet[10..12].copy_from_slice(&sum.to_be_bytes());
             packet.extend(payload);
-            let usual = FastPathHeader::parse(&packet);
-            prop_assert_eq!(usual, stepwise(&packet));
-            if let Some(flow) = usual.and_then(|usual| usual.flow()) {
+            let fast_path = FastPathHeader::parse(&packet);
+            prop_assert_eq!(fast_path, stepwise(&packet));
+            if let Some(flow) = fast_path.and_then(|fast_path| fast_path.flow()) {
                 prop_assert_eq!(Some(flow.key()), FlowKey::parse(&packet));
             }
-            let station = MacAddr([2, 0, 0, 0, 0, 1]);
-            let own = PackedMac::from(station);
+            let mac_address = MacAddr([2, 0, 0, 0, 0, 1]);
+            let own = PackedMac::from(mac_address);
             let frame = |ether_type, destination| {
                 let source = MacAddr::ZERO;
                 let link = ethernet::Repr { destination, source, ether_type };
                 [&link.bytes()[..], &packet].concat()
             };
             let in_frame = |frame: &[u8]| FastPathHeader::in_frame(frame, own);
-            prop_assert_eq!(in_frame(&frame(ethernet::TYPE_IPV4, station)), usual);
-            prop_assert_eq!(in_frame(&frame(ethernet::TYPE_ARP, station)), None);
+            prop_assert_eq!(in_frame(&frame(ethernet::TYPE_IPV4, mac_address)), fast_path);
+            prop_assert_eq!(in_frame(&frame(ethernet::TYPE_ARP, mac_address)), None);
             let other = frame(ethernet::TYPE_IPV4, MacAddr::BROADCAST);
             prop_assert_eq!(in_frame(&other), None);
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
+        fn ipv4_fast_path_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             let _ = FastPathHeader::parse(&bytes);
             let _ = FastPathHeader::in_frame(&bytes, MacAddr::ZERO.into());
         }

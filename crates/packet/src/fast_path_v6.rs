@@ -11,7 +11,7 @@ use crate::{PackedFlowV6, ethernet};
 /// The fields of an unfragmented IPv6 TCP or UDP packet with a valid length and no extension
 /// headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct UsualHeaderV6 {
+pub struct FastPathHeaderV6 {
     /// The packet length in bytes, without link-layer padding.
     pub len: u16,
     /// The hop limit.
@@ -20,7 +20,7 @@ pub struct UsualHeaderV6 {
     pub flow: PackedFlowV6,
 }
 
-impl UsualHeaderV6 {
+impl FastPathHeaderV6 {
     /// Parses the header at the start of `packet`. Returns `None` if the packet is invalid or does
     /// not qualify for the fast path.
     #[inline]
@@ -30,11 +30,15 @@ impl UsualHeaderV6 {
         let [_, _, _, _, _, _, protocol, hop_limit] = first.to_be_bytes();
         // The total length must fit in a `u16`.
         let len = u16_at(front, 4).checked_add(HEADER_LEN as u16)?;
-        let is_usual = first >> 60 == 6
+        let is_fast_path = first >> 60 == 6
             && (protocol == PROTOCOL_UDP || protocol == PROTOCOL_TCP)
             && usize::from(len) >= PEEK_LEN
             && usize::from(len) <= packet.len();
-        is_usual.then(|| Self { len, hop_limit, flow: PackedFlowV6::in_front(front, protocol) })
+        is_fast_path.then(|| Self {
+            len,
+            hop_limit,
+            flow: PackedFlowV6::from_header(front, protocol),
+        })
     }
 
     /// Parses the header in an Ethernet frame. Returns `None` unless the frame is addressed to the
@@ -52,13 +56,13 @@ mod tests {
     use proptest::prelude::*;
 
     /// Computes the expected result with the general parser.
-    fn stepwise(packet: &[u8]) -> Option<UsualHeaderV6> {
+    fn stepwise(packet: &[u8]) -> Option<FastPathHeaderV6> {
         let view = ipv6::View::parse(packet).ok()?;
         let flow = FlowKeyV6::of(&view)?;
-        let usual = view.headers_len() == HEADER_LEN
+        let fast_path = view.headers_len() == HEADER_LEN
             && matches!(flow.protocol, PROTOCOL_TCP | PROTOCOL_UDP)
             && view.total_len() <= usize::from(u16::MAX);
-        usual.then(|| UsualHeaderV6 {
+        fast_path.then(|| FastPathHeaderV6 {
             len: view.total_len() as u16,
             hop_limit: view.hop_limit(),
             flow: flow.packed(),
@@ -77,31 +81,31 @@ mod tests {
             packet.extend([protocol, hop_limit]);
             packet.extend(addresses);
             packet.extend(payload);
-            let usual = UsualHeaderV6::parse(&packet);
-            prop_assert_eq!(usual, stepwise(&packet));
+            let fast_path = FastPathHeaderV6::parse(&packet);
+            prop_assert_eq!(fast_path, stepwise(&packet));
             if let Ok(view) = ipv6::View::parse(&packet) {
                 let tcp = tcp::View::parse(view.payload()).ok();
                 let opens = view.protocol() == PROTOCOL_TCP
                     && tcp.is_some_and(|tcp| tcp.flags() & tcp::FLAG_SYN != 0);
                 prop_assert!(!opens || tcp::may_be_syn_v6(&packet));
             }
-            let station = MacAddr([2, 0, 0, 0, 0, 1]);
-            let own = PackedMac::from(station);
+            let mac_address = MacAddr([2, 0, 0, 0, 0, 1]);
+            let own = PackedMac::from(mac_address);
             let frame = |ether_type, destination| {
                 let link = ethernet::Repr { destination, source: MacAddr::ZERO, ether_type };
                 [&link.bytes()[..], &packet].concat()
             };
-            let in_frame = |frame: &[u8]| UsualHeaderV6::in_frame(frame, own);
-            prop_assert_eq!(in_frame(&frame(ethernet::TYPE_IPV6, station)), usual);
-            prop_assert_eq!(in_frame(&frame(ethernet::TYPE_IPV4, station)), None);
+            let in_frame = |frame: &[u8]| FastPathHeaderV6::in_frame(frame, own);
+            prop_assert_eq!(in_frame(&frame(ethernet::TYPE_IPV6, mac_address)), fast_path);
+            prop_assert_eq!(in_frame(&frame(ethernet::TYPE_IPV4, mac_address)), None);
             let other = frame(ethernet::TYPE_IPV6, MacAddr::BROADCAST);
             prop_assert_eq!(in_frame(&other), None);
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
-            let _ = UsualHeaderV6::parse(&bytes);
-            let _ = UsualHeaderV6::in_frame(&bytes, MacAddr::ZERO.into());
+        fn ipv6_fast_path_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
+            let _ = FastPathHeaderV6::parse(&bytes);
+            let _ = FastPathHeaderV6::in_frame(&bytes, MacAddr::ZERO.into());
             let _ = tcp::may_be_syn_v6(&bytes);
         }
     }

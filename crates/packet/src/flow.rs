@@ -85,7 +85,7 @@ impl FlowKey {
     /// Returns the key to load-balance a packet by. This is the same as [`FlowKey::of`], except
     /// that an ICMP error gets the key of the flow it refers to, so that it reaches the host that
     /// handles the flow.
-    pub fn of_connection(packet: &ipv4::View<'_>) -> Option<Self> {
+    pub fn for_load_balancing(packet: &ipv4::View<'_>) -> Option<Self> {
         quoted(packet).map(|quoted| quoted.reversed()).or_else(|| Self::of(packet))
     }
 
@@ -99,7 +99,7 @@ impl FlowKey {
     ///   error's destination always matches the selectors.
     /// * The error is a redirect, which only applies to the link it was sent on.
     #[cold]
-    pub fn of_answers(packet: &ipv4::View<'_>) -> Option<Self> {
+    pub fn reply_key_of_icmp_error(packet: &ipv4::View<'_>) -> Option<Self> {
         let answers = quoted(packet)?.reversed();
         let is_redirect = packet.payload().first() == Some(&icmp::TYPE_REDIRECT);
         (answers.dst == packet.destination() && !is_redirect).then_some(answers)
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_read_from_udp() {
+    fn flow_key_has_the_ports_of_a_udp_packet() {
         let key = FlowKey::parse(&udp_packet(4000, 80)).unwrap();
         assert_eq!((key.src, key.dst), (CLIENT, SERVICE));
         assert_eq!((key.src_port, key.dst_port, key.protocol), (4000, 80, PROTOCOL_UDP));
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn fragments_have_no_ports() {
+    fn flow_key_of_a_fragment_has_no_ports() {
         let mut packet = udp_packet(4000, 80);
         packet[6] = 0x20;
         assert_eq!(FlowKey::parse(&packet).unwrap().src_port, 0);
@@ -360,14 +360,15 @@ mod tests {
         let error = icmp::Repr::FragmentationNeeded { mtu: 1400, packet: &reply[..28] };
         let packet = frame::icmp_packet(CLIENT, SERVICE, &error);
         let view = ipv4::View::parse(&packet).unwrap();
-        assert_eq!(FlowKey::of_connection(&view), FlowKey::parse(&udp_packet(4000, 80)));
-        assert_ne!(FlowKey::of(&view), FlowKey::of_connection(&view));
+        assert_eq!(FlowKey::for_load_balancing(&view), FlowKey::parse(&udp_packet(4000, 80)));
+        assert_ne!(FlowKey::of(&view), FlowKey::for_load_balancing(&view));
     }
 
     #[test]
     fn icmp_error_yields_the_reply_key_only_if_addressed_to_the_quoted_sender() {
         let reply = frame::udp_packet(SERVICE, 80, CLIENT, 4000, &[0; 100]);
-        let answers = |packet: &[u8]| FlowKey::of_answers(&ipv4::View::parse(packet).unwrap());
+        let answers =
+            |packet: &[u8]| FlowKey::reply_key_of_icmp_error(&ipv4::View::parse(packet).unwrap());
         let about = |from, to, packet: &[u8]| {
             let error = icmp::Repr::FragmentationNeeded { mtu: 1400, packet: &packet[..28] };
             frame::icmp_packet(from, to, &error)
@@ -397,7 +398,7 @@ mod tests {
             reply[6..8].copy_from_slice(&fragment);
             let error = icmp::Repr::TimeExceeded { packet: &reply[..28] };
             let packet = frame::icmp_packet(CLIENT, SERVICE, &error);
-            let key = FlowKey::of_connection(&ipv4::View::parse(&packet).unwrap()).unwrap();
+            let key = FlowKey::for_load_balancing(&ipv4::View::parse(&packet).unwrap()).unwrap();
             (key.src, key.src_port, key.dst_port)
         };
         assert_eq!(ports([0x20, 0]), (CLIENT, 4000, 80));
@@ -406,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_siphash_2_4() {
+    fn flow_hash_is_siphash_2_4() {
         // The authors' published 64-bit vector for the message 00..0f under the key 00..0f.
         let le = |from: u8| u64::from_le_bytes(std::array::from_fn(|i| from + i as u8));
         assert_eq!(siphash_2_4(le(0), le(8), [le(0), le(8)]), 0x3f2a_cc7f_57c2_9bdb);
@@ -418,7 +419,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packed_key_round_trips(src: u32, dst: u32, protocol: u8, src_port: u16, dst_port: u16) {
+        fn packed_ipv4_flow_key_round_trips(src: u32, dst: u32, protocol: u8, src_port: u16, dst_port: u16) {
             let (src, dst) = (Ipv4Addr::from_bits(src), Ipv4Addr::from_bits(dst));
             let key = FlowKey { src, dst, protocol, src_port, dst_port };
             prop_assert_eq!(FlowKey::from_words(key.words()), key);
@@ -427,9 +428,9 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
+        fn ipv4_flow_key_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             let _ = FlowKey::parse(&bytes);
-            let _ = ipv4::View::parse(&bytes).map(|view| FlowKey::of_connection(&view));
+            let _ = ipv4::View::parse(&bytes).map(|view| FlowKey::for_load_balancing(&view));
         }
 
         #[test]
@@ -441,7 +442,7 @@ mod tests {
                 if let Some(byte) = packet.get_mut(at) { *byte = value; }
             }
             packet.truncate(len);
-            let _ = ipv4::View::parse(&packet).map(|view| FlowKey::of_connection(&view));
+            let _ = ipv4::View::parse(&packet).map(|view| FlowKey::for_load_balancing(&view));
         }
     }
 }

@@ -135,18 +135,18 @@ impl FlowKeyV6 {
     /// that an ICMPv6 error gets the key of the flow it refers to, so that it reaches the host that
     /// handles the flow.
     #[must_use]
-    pub fn of_connection(packet: &ipv6::View<'_>) -> Option<Self> {
+    pub fn for_load_balancing(packet: &ipv6::View<'_>) -> Option<Self> {
         quoted(packet).map(|quoted| quoted.reversed()).or_else(|| Self::of(packet))
     }
 
     /// Returns the reversed key of the packet quoted in an ICMPv6 error, which is the key that
-    /// replies to that packet have. See [`FlowKey::of_answers`].
+    /// replies to that packet have. See [`FlowKey::reply_key_of_icmp_error`].
     ///
     /// Returns `None` for other packets, including redirects (RFC 4861, 4.5), and for an error that
     /// is not addressed to the sender of the quoted packet.
     #[must_use]
     #[cold]
-    pub fn of_answers(packet: &ipv6::View<'_>) -> Option<Self> {
+    pub fn reply_key_of_icmp_error(packet: &ipv6::View<'_>) -> Option<Self> {
         let answers = quoted(packet)?.reversed();
         (answers.dst == packet.destination()).then_some(answers)
     }
@@ -224,7 +224,7 @@ impl PartialEq for PackedFlowV6 {
 impl PackedFlowV6 {
     /// Reads the key from the start of a packet whose ports directly follow the IPv6 header.
     #[inline]
-    pub(crate) fn in_front(front: &[u8; PEEK_LEN], protocol: u8) -> Self {
+    pub(crate) fn from_header(front: &[u8; PEEK_LEN], protocol: u8) -> Self {
         let word = |at| array_at(front, at).map_or(0, u64::from_le_bytes);
         let ports = array_at(front, ipv6::HEADER_LEN).map_or(0, u32::from_le_bytes);
         let rest = u64::from(ports) | u64::from(protocol) << 32;
@@ -342,7 +342,7 @@ mod tests {
     const SERVICE: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x100);
 
     #[test]
-    fn ports_are_read_from_udp_and_echo() {
+    fn ipv6_flow_key_has_the_udp_ports_or_the_echo_identifier() {
         let key = FlowKeyV6::parse(&frame::udp_packet_v6(CLIENT, 4000, SERVICE, 80, b"")).unwrap();
         assert_eq!((key.src, key.dst, key.protocol), (CLIENT, SERVICE, PROTOCOL_UDP));
         assert_eq!((key.src_port, key.dst_port), (4000, 80));
@@ -359,7 +359,7 @@ mod tests {
         let packet = frame::icmpv6_packet(CLIENT, SERVICE, &error);
         let view = ipv6::View::parse(&packet).unwrap();
         let connection = FlowKeyV6::parse(&frame::udp_packet_v6(CLIENT, 4000, SERVICE, 80, b""));
-        assert_eq!(FlowKeyV6::of_connection(&view), connection);
+        assert_eq!(FlowKeyV6::for_load_balancing(&view), connection);
         assert_ne!(FlowKeyV6::of(&view), connection);
     }
 
@@ -371,7 +371,7 @@ mod tests {
         let router = Ipv6Addr::new(0xfd99, 0, 0, 0, 0, 0, 0, 1);
         let answers = |to, message| {
             let packet = frame::icmpv6_packet(router, to, message);
-            FlowKeyV6::of_answers(&ipv6::View::parse(&packet).unwrap())
+            FlowKeyV6::reply_key_of_icmp_error(&ipv6::View::parse(&packet).unwrap())
         };
         let request = FlowKeyV6::parse(&frame::udp_packet_v6(CLIENT, 4000, SERVICE, 80, b""));
         assert_eq!(answers(SERVICE, &error), request);
@@ -390,7 +390,7 @@ mod tests {
             let error = icmpv6::Repr::PacketTooBig { mtu: 1400, packet };
             let packet = frame::icmpv6_packet(CLIENT, SERVICE, &error);
             let view = ipv6::View::parse(&packet).unwrap();
-            let key = FlowKeyV6::of_connection(&view).unwrap();
+            let key = FlowKeyV6::for_load_balancing(&view).unwrap();
             (key.src, key.src_port, key.dst_port)
         };
         assert_eq!(ports(1), (CLIENT, 4000, 80));
@@ -399,7 +399,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packed_key_round_trips(src: u128, dst: u128, protocol: u8, src_port: u16, dst_port: u16) {
+        fn packed_ipv6_flow_key_round_trips(src: u128, dst: u128, protocol: u8, src_port: u16, dst_port: u16) {
             let (src, dst) = (Ipv6Addr::from_bits(src), Ipv6Addr::from_bits(dst));
             let key = FlowKeyV6 { src, dst, protocol, src_port, dst_port };
             let packed = key.packed();
@@ -409,11 +409,11 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(bytes: Vec<u8>, cut in 0usize..60) {
+        fn ipv6_flow_key_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>, cut in 0usize..60) {
             let _ = FlowKeyV6::parse(&bytes);
             let error = icmpv6::Repr::PacketTooBig { mtu: 1280, packet: &bytes };
             let mut packet = frame::icmpv6_packet(CLIENT, SERVICE, &error);
-            let _ = ipv6::View::parse(&packet).map(|view| FlowKeyV6::of_connection(&view));
+            let _ = ipv6::View::parse(&packet).map(|view| FlowKeyV6::for_load_balancing(&view));
             packet.truncate(cut);
             let _ = FlowKeyV6::parse(&packet);
         }

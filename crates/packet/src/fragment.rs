@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn make_whole_restores_the_original_header() {
+    fn reassembly_restores_the_original_ipv4_header() {
         let packet = frame::udp_packet(FROM, 1, TO, 2, &[7; 200]);
         let mut first = cut(&packet, 60).unwrap().swap_remove(0);
         first.truncate(ipv4::HEADER_LEN);
@@ -299,7 +299,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(mut bytes: Vec<u8>, mtu in 0usize..200) {
+        fn ipv4_fragmentation_does_not_panic_on_arbitrary_input(mut bytes: Vec<u8>, mtu in 0usize..200) {
             if let Some(first) = bytes.first_mut() { *first = 0x40 | *first & 0x0f; }
             restore_header(&mut bytes.clone(), mtu, true);
             if let Ok(view) = ipv4::View::parse(&bytes) {

@@ -81,7 +81,7 @@ pub struct Pieces<'a> {
     header: [u8; HEADERS_LEN],
     payload: &'a [u8],
     /// The payload length of every fragment except the last, in bytes.
-    piece_len: usize,
+    fragment_len: usize,
     at: usize,
 }
 
@@ -105,8 +105,8 @@ impl<'a> Pieces<'a> {
         if packet.headers_len() != HEADER_LEN {
             return Err(WireError::Unsupported);
         }
-        let piece_len = mtu.saturating_sub(HEADERS_LEN) / UNIT * UNIT;
-        if piece_len == 0 {
+        let fragment_len = mtu.saturating_sub(HEADERS_LEN) / UNIT * UNIT;
+        if fragment_len == 0 {
             return Err(WireError::BadLength);
         }
         let mut header = [0; HEADERS_LEN];
@@ -114,7 +114,7 @@ impl<'a> Pieces<'a> {
         put(&mut header, NEXT_HEADER_AT, &[FRAGMENT]);
         put(&mut header, HEADER_LEN, &[packet.protocol()]);
         put(&mut header, HEADER_LEN + 4, &identification.to_be_bytes());
-        Ok(Self { header, payload: packet.payload(), piece_len, at: 0 })
+        Ok(Self { header, payload: packet.payload(), fragment_len, at: 0 })
     }
 }
 
@@ -123,7 +123,7 @@ impl<'a> Iterator for Pieces<'a> {
 
     fn next(&mut self) -> Option<Piece<'a>> {
         let rest = self.payload.get(self.at..).filter(|rest| !rest.is_empty())?;
-        let payload = rest.get(..self.piece_len).unwrap_or(rest);
+        let payload = rest.get(..self.fragment_len).unwrap_or(rest);
         let more = if payload.len() < rest.len() { MORE_FRAGMENTS } else { 0 };
         // The offset is below 2^16 and is a multiple of 8.
         let place = self.at as u16 | more;

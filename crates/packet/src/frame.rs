@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn short_frames_are_padded() {
+    fn short_ethernet_frames_are_padded() {
         let frame = ethernet_frame(MacAddr::BROADCAST, MacAddr::ZERO, &udp_packet(A, 1, B, 2, b""));
         assert_eq!(frame.len(), ethernet::MIN_FRAME_LEN);
     }

@@ -121,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
+        fn gue_header_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             let _ = Repr::parse(&bytes);
         }
     }

@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_corrupt_message_is_refused() {
+    fn corrupt_icmp_message_is_rejected() {
         let mut bytes = emitted(&Repr::EchoRequest { identifier: 1, sequence: 2, data: b"x" });
         bytes[8] ^= 1;
         assert_eq!(Repr::parse(&bytes), Err(WireError::BadChecksum));
@@ -251,7 +251,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trips(kind in 0u8..6, identifier: u16, sequence: u16, data: Vec<u8>) {
+        fn icmp_message_round_trips(kind in 0u8..6, identifier: u16, sequence: u16, data: Vec<u8>) {
             let data = data.as_slice();
             let repr = match kind {
                 0 => Repr::EchoRequest { identifier, sequence, data },
@@ -277,7 +277,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(mut bytes: Vec<u8>) {
+        fn icmp_message_parser_does_not_panic_on_arbitrary_input(mut bytes: Vec<u8>) {
             let _ = Repr::parse(&bytes);
             answer_echo(&mut bytes);
         }

@@ -247,7 +247,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
+        fn icmpv6_message_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             let _ = Repr::parse(&bytes, Ipv6Addr::LOCALHOST, Ipv6Addr::LOCALHOST);
         }
     }

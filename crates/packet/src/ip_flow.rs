@@ -44,8 +44,8 @@ pub trait IpFlow: Copy + Eq + Debug {
     /// Returns the flow key of a packet, or `None` if the packet is too short to contain its ports.
     fn of(packet: &Self::View<'_>) -> Option<Self>;
     /// For an ICMP error, returns the flow key of the replies to the packet that it quotes; see
-    /// [`FlowKey::of_answers`].
-    fn of_answers(packet: &Self::View<'_>) -> Option<Self>;
+    /// [`FlowKey::reply_key_of_icmp_error`].
+    fn reply_key_of_icmp_error(packet: &Self::View<'_>) -> Option<Self>;
     /// Returns the length of the header and payload, in bytes.
     fn total_len(packet: &Self::View<'_>) -> usize;
     /// Returns the header length in bytes, including options or extension headers.
@@ -115,8 +115,8 @@ macro_rules! same_for_both {
         }
 
         #[inline]
-        fn of_answers(packet: &Self::View<'_>) -> Option<Self> {
-            Self::of_answers(packet)
+        fn reply_key_of_icmp_error(packet: &Self::View<'_>) -> Option<Self> {
+            Self::reply_key_of_icmp_error(packet)
         }
 
         #[inline]

@@ -187,12 +187,12 @@ impl<'a> View<'a> {
 #[inline]
 pub fn decrement_ttl(bytes: &mut [u8]) -> Option<u8> {
     let header: &mut [u8; HEADER_LEN] = bytes.first_chunk_mut()?;
-    (u8_at(header, 8) > 1).then(|| take_hop(header))
+    (u8_at(header, 8) > 1).then(|| decrement_ttl_in_place(header))
 }
 
 /// Decrements the TTL like [`decrement_ttl`], for a packet whose TTL is known to be greater than 1.
 #[inline]
-pub fn take_hop(header: &mut [u8; HEADER_LEN]) -> u8 {
+pub fn decrement_ttl_in_place(header: &mut [u8; HEADER_LEN]) -> u8 {
     // RFC 1624: if one word decreases by 1, the checksum increases by 1, modulo 2^16 - 1. Words may
     // be read byte-swapped (RFC 1071, 2B), which makes the TTL the low byte of its word.
     let [.., hops, _, s0, s1, _, _, _, _, _, _, _, _] = header;
@@ -225,7 +225,11 @@ pub const fn protocol_of(header: &[u8; HEADER_LEN]) -> u8 {
 /// Returns `None` if the header has options, belongs to a fragment or has a TTL of 1 or less, or if
 /// the total length overflows. The old checksum is not verified.
 #[inline]
-pub fn renewed(old: &[u8; HEADER_LEN], protocol: u8, payload_len: u16) -> Option<[u8; HEADER_LEN]> {
+pub fn forwarded_header(
+    old: &[u8; HEADER_LEN],
+    protocol: u8,
+    payload_len: u16,
+) -> Option<[u8; HEADER_LEN]> {
     let [version, service, _, _, i0, i1, flags, offset, ttl, _, _, _, rest @ ..] = *old;
     let [l0, l1] = payload_len.checked_add(HEADER_LEN as u16)?.to_be_bytes();
     if !is_plain(old) || ttl <= 1 {
@@ -450,7 +454,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trips(s: u32, d: u32, protocol: u8, len in 0usize..1500, ttl: u8, dscp in 0u8..64, ecn in 0u8..4, identification: u16, dont_fragment: bool) {
+        fn ipv4_header_round_trips(s: u32, d: u32, protocol: u8, len in 0usize..1500, ttl: u8, dscp in 0u8..64, ecn in 0u8..4, identification: u16, dont_fragment: bool) {
             let repr = Repr {
                 source: Ipv4Addr::from_bits(s), destination: Ipv4Addr::from_bits(d), protocol,
                 payload_len: len, ttl, dscp, ecn, identification, dont_fragment,
@@ -470,7 +474,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
+        fn ipv4_header_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             if let Ok(view) = View::parse(&bytes) {
                 let _ = (view.payload().len(), view.checksum_is_valid(), view.is_fragment());
             }

@@ -414,7 +414,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trips(
+        fn ipv6_header_round_trips(
             s: u128, d: u128, protocol in 61u8..200, payload_len in 0usize..1500, hop_limit: u8,
             dscp in 0u8..64, ecn in 0u8..4, flow_label in 0u32..1 << 20, marked in 0u8..4,
         ) {
@@ -447,7 +447,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(mut bytes: Vec<u8>) {
+        fn ipv6_header_parser_does_not_panic_on_arbitrary_input(mut bytes: Vec<u8>) {
             let _ = View::parse(&bytes).map(|view| (view.payload().len(), view.fragment()));
             let _ = View::parse_quoted(&bytes).map(|view| (view.payload().len(), view.fragment()));
             let _ = decrement_hop_limit(&mut bytes);

@@ -1,5 +1,7 @@
 //! Packet buffers, ports and wire formats: layer 0 of Holdfast.
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! This crate defines the types that all other crates use to handle packets: buffers with headroom
 //! and tailroom, NIC ports, timestamps and protocol headers. Most headers have two types. A `View`
 //! validates the bytes once and then reads fields without further checks. A `Repr` holds the parsed
@@ -23,6 +25,23 @@
 //! * Growing a buffer beyond its capacity returns [`NoRoom`]. Trimming is clamped to the packet
 //!   length.
 //! * All numbers outside byte slices are in host byte order.
+//!
+//! # Example
+//!
+//! Build a UDP packet, and read its header and flow key:
+//!
+//! ```
+//! use holdfast_packet::{FlowKey, frame, ipv4};
+//! use std::net::Ipv4Addr;
+//!
+//! let (client, server) = (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(192, 0, 2, 53));
+//! let packet = frame::udp_packet(client, 40_000, server, 53, b"query");
+//!
+//! let view = ipv4::View::parse(&packet)?;
+//! assert!(view.checksum_is_valid());
+//! assert_eq!(FlowKey::of(&view).map(|flow| flow.dst_port), Some(53));
+//! # Ok::<(), holdfast_packet::WireError>(())
+//! ```
 #![forbid(unsafe_code)]
 
 pub mod arp;
@@ -63,7 +82,7 @@ pub use arrayvec::ArrayVec;
 pub use buffer::{HEADROOM, HeapBuf, NoRoom, PacketBuf, TAILROOM};
 pub use ethernet::MacAddr;
 pub use fast_path::{FastPathHeader, PackedMac};
-pub use fast_path_v6::UsualHeaderV6;
+pub use fast_path_v6::FastPathHeaderV6;
 pub use flow::{FlowKey, PackedFlow, siphash_2_4};
 pub use flow_v6::{Flow, FlowKeyV6, PackedFlowV6};
 pub use ip_flow::IpFlow;

@@ -29,10 +29,10 @@ const PROTOCOL_HOP_BY_HOP: u8 = 0;
 const RECORDS_AT: usize = 8;
 const RECORD_LEN: usize = 20;
 
-/// Builds a report frame in which the host with MAC address `station` joins `groups`.
+/// Builds a report frame in which the host with MAC address `mac` joins `groups`.
 #[must_use]
-pub fn report(station: MacAddr, groups: &[Ipv6Addr]) -> Vec<u8> {
-    let source = link_local(station);
+pub fn report(mac: MacAddr, groups: &[Ipv6Addr]) -> Vec<u8> {
+    let source = link_local(mac);
     let count = u16::try_from(groups.len()).unwrap_or(u16::MAX);
     let mut message = vec![TYPE_REPORT, 0, 0, 0, 0, 0];
     message.extend(count.to_be_bytes());
@@ -46,7 +46,7 @@ pub fn report(station: MacAddr, groups: &[Ipv6Addr]) -> Vec<u8> {
     let header = ipv6::Repr::new(source, ALL_ROUTERS, PROTOCOL_HOP_BY_HOP, payload_len);
     let header = ipv6::Repr { hop_limit: 1, ..header }.bytes();
     let destination = group_mac(ALL_ROUTERS);
-    let link = ethernet::Repr { destination, source: station, ether_type: TYPE_IPV6 }.bytes();
+    let link = ethernet::Repr { destination, source: mac, ether_type: TYPE_IPV6 }.bytes();
     [&link[..], &header, &ROUTER_ALERT, &message].concat()
 }
 
@@ -69,15 +69,15 @@ mod tests {
     use crate::ndp::solicited_node;
 
     #[test]
-    fn report_lists_every_group_and_round_trips() {
-        let station = MacAddr([2, 0, 0, 0, 0, 1]);
+    fn mld_report_lists_every_group_and_round_trips() {
+        let mac = MacAddr([2, 0, 0, 0, 0, 1]);
         let groups = ["2001:db8::100", "fd00::7"].map(|it| solicited_node(it.parse().unwrap()));
-        let frame = report(station, &groups);
+        let frame = report(mac, &groups);
         let link = ethernet::View::parse(&frame).unwrap();
         assert_eq!(link.destination(), MacAddr([0x33, 0x33, 0, 0, 0, 0x16]));
         let packet = ipv6::View::parse(link.payload()).unwrap();
         assert!(is_report(&packet));
-        assert_eq!((packet.source(), packet.hop_limit()), (link_local(station), 1));
+        assert_eq!((packet.source(), packet.hop_limit()), (link_local(mac), 1));
         let message = packet.payload();
         icmpv6::View::parse(message, packet.source(), packet.destination()).expect("its sum");
         assert_eq!(message[6..8], 2_u16.to_be_bytes());

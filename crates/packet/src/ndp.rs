@@ -101,8 +101,8 @@ pub const fn group_mac(group: Ipv6Addr) -> MacAddr {
 
 /// Returns the link-local address derived from a MAC address (RFC 4291, appendix A).
 #[must_use]
-pub const fn link_local(station: MacAddr) -> Ipv6Addr {
-    let MacAddr([a, b, c, d, e, f]) = station;
+pub const fn link_local(link_layer_option: MacAddr) -> Ipv6Addr {
+    let MacAddr([a, b, c, d, e, f]) = link_layer_option;
     // Modified EUI-64 inverts the universal/local bit.
     let words = [a ^ 2, b, c, 0xff, 0xfe, d, e, f];
     Ipv6Addr::from_bits(0xfe80 << 112 | u64::from_be_bytes(words) as u128)
@@ -137,7 +137,7 @@ impl Repr {
         let flags = u8_at(message, 4);
         let is_question = view.message_type() == TYPE_SOLICITATION;
         let wanted = if is_question { OPTION_SOURCE } else { OPTION_TARGET };
-        let mac = station(rest(message, FIXED_LEN), wanted)?;
+        let mac = link_layer_option(rest(message, FIXED_LEN), wanted)?;
         let contradicts = if is_question {
             source.is_unspecified() && (mac.is_some() || destination != solicited_node(target))
         } else {
@@ -163,7 +163,7 @@ impl Repr {
 }
 
 /// Returns the MAC address in the option of type `wanted`, if there is such an option.
-fn station(mut options: &[u8], wanted: u8) -> Result<Option<MacAddr>, WireError> {
+fn link_layer_option(mut options: &[u8], wanted: u8) -> Result<Option<MacAddr>, WireError> {
     let mut found = None;
     for _ in 0..OPTIONS_MAX {
         let Some([kind, units]) = array_at(options, 0) else { break };
@@ -285,10 +285,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const ASKER: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0x11);
+    const SOLICITOR: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0x11);
     const INSIDE: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0x1234, 0x5678);
     const MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
-    const ASKERS: MacAddr = MacAddr([2, 0, 0, 0, 0, 0x11]);
+    const SOLICITOR_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 0x11]);
 
     fn parse(frame: &[u8]) -> Result<Repr, WireError> {
         let frame = ethernet::View::parse(frame).unwrap();
@@ -314,8 +314,8 @@ mod tests {
     #[test]
     fn link_local_address_is_derived_from_the_mac_address() {
         // The example from RFC 4291, appendix A, with an Ethernet MAC address.
-        let station = MacAddr([0x00, 0x00, 0x5e, 0x10, 0x20, 0x30]);
-        assert_eq!(link_local(station).to_string(), "fe80::200:5eff:fe10:2030");
+        let link_layer_option = MacAddr([0x00, 0x00, 0x5e, 0x10, 0x20, 0x30]);
+        assert_eq!(link_local(link_layer_option).to_string(), "fe80::200:5eff:fe10:2030");
     }
 
     #[test]
@@ -323,18 +323,21 @@ mod tests {
         // The example of RFC 4291, 2.7.1.
         let address: Ipv6Addr = "4037::1:800:200e:8c6c".parse().unwrap();
         assert_eq!(solicited_node(address), "ff02::1:ff0e:8c6c".parse::<Ipv6Addr>().unwrap());
-        let frame = Solicitation::new(ASKERS, ASKER, INSIDE).frame(None, ASKERS);
+        let frame = Solicitation::new(SOLICITOR_MAC, SOLICITOR, INSIDE).frame(None, SOLICITOR_MAC);
         let link = ethernet::View::parse(&frame).unwrap();
         assert_eq!(link.destination(), MacAddr([0x33, 0x33, 0xff, 0x34, 0x56, 0x78]));
-        assert_eq!(parse(&frame), Ok(Repr::Solicitation(Solicitation::new(ASKERS, ASKER, INSIDE))));
+        assert_eq!(
+            parse(&frame),
+            Ok(Repr::Solicitation(Solicitation::new(SOLICITOR_MAC, SOLICITOR, INSIDE)))
+        );
     }
 
     #[test]
     fn advertisement_follows_rfc_4861_section_7_2_4() {
-        let question = Solicitation::new(ASKERS, ASKER, INSIDE);
+        let question = Solicitation::new(SOLICITOR_MAC, SOLICITOR, INSIDE);
         let answer = question.answer(MAC);
-        assert_eq!(parse(&answer.frame(Some(ASKERS), MAC)), Ok(Repr::Advertisement(answer)));
-        assert_eq!((answer.destination, answer.target_mac), (ASKER, Some(MAC)));
+        assert_eq!(parse(&answer.frame(Some(SOLICITOR_MAC), MAC)), Ok(Repr::Advertisement(answer)));
+        assert_eq!((answer.destination, answer.target_mac), (SOLICITOR, Some(MAC)));
         assert!(answer.solicited && answer.overrides && answer.router);
 
         let nobody = Ipv6Addr::UNSPECIFIED;
@@ -345,15 +348,16 @@ mod tests {
 
     #[test]
     fn messages_that_fail_rfc_4861_validation_are_rejected() {
-        let question = Solicitation::new(ASKERS, ASKER, INSIDE).frame(None, ASKERS);
+        let question =
+            Solicitation::new(SOLICITOR_MAC, SOLICITOR, INSIDE).frame(None, SOLICITOR_MAC);
         let mut forwarded = question;
         forwarded[21] = 254;
         assert_eq!(parse(&forwarded), Err(WireError::Unsupported));
         for (at, value) in [(1, 1), (8, 0xff), (25, 0), (25, 2)] {
             assert_eq!(parse(&with(&question, at, value)), Err(WireError::BadLength), "{at}");
         }
-        let anonymous = Solicitation::new(ASKERS, Ipv6Addr::UNSPECIFIED, INSIDE);
-        assert_eq!(parse(&anonymous.frame(None, ASKERS)), Err(WireError::BadLength));
+        let anonymous = Solicitation::new(SOLICITOR_MAC, Ipv6Addr::UNSPECIFIED, INSIDE);
+        assert_eq!(parse(&anonymous.frame(None, SOLICITOR_MAC)), Err(WireError::BadLength));
         let news = Advertisement { solicited: true, ..Advertisement::unsolicited(MAC, INSIDE) };
         assert_eq!(parse(&news.frame(None, MAC)), Err(WireError::BadLength));
         let mut forged = question;
@@ -362,17 +366,19 @@ mod tests {
     }
 
     #[test]
-    fn unknown_options_are_skipped() {
-        let question = Solicitation::new(ASKERS, ASKER, INSIDE).frame(None, ASKERS);
+    fn unknown_ndp_options_are_skipped() {
+        let question =
+            Solicitation::new(SOLICITOR_MAC, SOLICITOR, INSIDE).frame(None, SOLICITOR_MAC);
         let unknown = with(&question, 24, 14);
-        let expected = Solicitation { source_mac: None, ..Solicitation::new(MAC, ASKER, INSIDE) };
+        let expected =
+            Solicitation { source_mac: None, ..Solicitation::new(MAC, SOLICITOR, INSIDE) };
         assert_eq!(parse(&unknown), Ok(Repr::Solicitation(expected)));
     }
 
     proptest! {
         #[test]
-        fn corrupted_messages_do_not_panic(flips in prop::collection::vec((0usize..32, any::<u8>()), 0..6)) {
-            let mut frame = Solicitation::new(ASKERS, ASKER, INSIDE).frame(None, ASKERS);
+        fn corrupted_ndp_messages_do_not_panic(flips in prop::collection::vec((0usize..32, any::<u8>()), 0..6)) {
+            let mut frame = Solicitation::new(SOLICITOR_MAC, SOLICITOR, INSIDE).frame(None, SOLICITOR_MAC);
             for (at, value) in flips {
                 frame = with(&frame, at, value);
             }

@@ -97,10 +97,10 @@ mod tests {
         }
 
         #[test]
-        fn packets_without_a_partial_checksum_are_unchanged(octets in proptest::collection::vec(any::<u8>(), 0..80)) {
-            let mut changed = octets.clone();
+        fn packets_without_a_partial_checksum_are_unchanged(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+            let mut changed = bytes.clone();
             let finished = finish_checksum(&mut changed);
-            prop_assert!(finished || changed == octets);
+            prop_assert!(finished || changed == bytes);
         }
     }
 

@@ -32,13 +32,13 @@ impl End {
 }
 
 /// The payload offset, protocol and addresses of an IP packet.
-struct Carried {
+struct PayloadInfo {
     at: usize,
     protocol: u8,
     ends: [IpAddr; 2],
 }
 
-impl Carried {
+impl PayloadInfo {
     /// Locates the payload of an IP packet. Returns `None` for invalid packets and for non-initial
     /// fragments, which have no ports.
     fn in_packet(packet: &[u8]) -> Option<Self> {
@@ -50,8 +50,8 @@ impl Carried {
         }
         let ip = ipv4::View::parse(packet).ok()?;
         let ends = [ip.source().into(), ip.destination().into()];
-        let carried = Self { at: ip.header_len(), protocol: ip.protocol(), ends };
-        (ip.fragment_offset() == 0).then_some(carried)
+        let payload_info = Self { at: ip.header_len(), protocol: ip.protocol(), ends };
+        (ip.fragment_offset() == 0).then_some(payload_info)
     }
 
     /// Parses the packet quoted in an ICMP error, which may be truncated after its ports.
@@ -91,36 +91,36 @@ pub fn change_port(
 }
 
 fn changed(packet: &mut [u8], end: End, change: impl Fn(IpAddr, u16) -> Option<u16>) -> Option<()> {
-    let carried = Carried::in_packet(packet)?;
-    let payload = packet.get_mut(carried.at..)?;
-    let checksum_at = match carried.protocol {
+    let payload_info = PayloadInfo::in_packet(packet)?;
+    let payload = packet.get_mut(payload_info.at..)?;
+    let checksum_at = match payload_info.protocol {
         ipv4::PROTOCOL_TCP if payload.len() >= tcp::HEADER_LEN => 16,
         ipv4::PROTOCOL_UDP if payload.len() >= udp::HEADER_LEN => 6,
         ipv4::PROTOCOL_ICMP | ipv6::PROTOCOL_ICMPV6 => {
-            return quoted(payload, &carried, end, change);
+            return quoted(payload, &payload_info, end, change);
         }
         _ => return None,
     };
     let old = u16_at(payload, end.port_at());
-    let new = change(carried.address(end), old)?;
+    let new = change(payload_info.address(end), old)?;
     put(payload, end.port_at(), &new.to_be_bytes());
-    correct(payload, checksum_at, old, new, carried.protocol == ipv4::PROTOCOL_UDP);
+    correct(payload, checksum_at, old, new, payload_info.protocol == ipv4::PROTOCOL_UDP);
     Some(())
 }
 
 fn quoted(
     message: &mut [u8],
-    carried: &Carried,
+    payload_info: &PayloadInfo,
     end: End,
     change: impl Fn(IpAddr, u16) -> Option<u16>,
 ) -> Option<()> {
     let message_type = *message.first()?;
-    let is_error = match carried.protocol {
+    let is_error = match payload_info.protocol {
         ipv6::PROTOCOL_ICMPV6 => icmpv6::is_error(message_type),
         _ => icmp::is_error(message_type),
     };
     let (head, quote) = message.split_at_mut_checked(icmp::HEADER_LEN).filter(|_| is_error)?;
-    let about = Carried::in_quote(quote)?;
+    let about = PayloadInfo::in_quote(quote)?;
     let (there, at) = (end.opposite(), about.at + end.opposite().port_at());
     let has_ports = matches!(about.protocol, ipv4::PROTOCOL_TCP | ipv4::PROTOCOL_UDP);
     let old = quote.get(at..at + 2).filter(|_| has_ports).map(|port| u16_at(port, 0))?;
@@ -185,7 +185,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(mut bytes: Vec<u8>) {
+        fn port_translation_does_not_panic_on_arbitrary_input(mut bytes: Vec<u8>) {
             change_port(&mut bytes, End::Source, |_, port| Some(!port));
             change_port(&mut bytes, End::Destination, |_, port| Some(!port));
         }

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_probe_has_the_documented_layout_and_damaged_frames_are_not_probes() {
+    fn health_probe_has_the_documented_layout_and_damaged_frames_are_rejected() {
         let probe = Repr { kind: Kind::Small, number: 0x0102_0304 };
         let frame = probe.frame(MacAddr([2; 6]), MacAddr([4; 6]));
         assert_eq!(frame[12..23], *b"\x88\xb5HFpr\x01\x01\x02\x03\x04");

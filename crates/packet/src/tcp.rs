@@ -88,7 +88,7 @@ pub fn may_be_syn_v6(packet: &[u8]) -> bool {
 /// The MSS calculation ignores IP options, TCP options and extension headers (RFC 9293, 3.7.1).
 /// Returns whether the MSS was lowered. Only unfragmented SYNs with an MSS option are changed.
 pub fn clamp_segment_size(packet: &mut [u8], largest: usize) -> bool {
-    let Some(at) = segment_size_at(packet) else { return false };
+    let Some(at) = locate_mss(packet) else { return false };
     let Ok(largest) = u16::try_from(largest.saturating_sub(at.ip_header + HEADER_LEN)) else {
         return false;
     };
@@ -110,7 +110,7 @@ pub fn clamp_segment_size(packet: &mut [u8], largest: usize) -> bool {
 }
 
 /// The location of the MSS value in a packet.
-struct SegmentSizeAt {
+struct MssLocation {
     /// The length of the IP header without options, in bytes.
     ip_header: usize,
     /// The offset of the TCP header in the packet.
@@ -132,7 +132,7 @@ fn tcp_in(packet: &[u8]) -> Option<(usize, usize, &[u8])> {
     is_whole.then(|| (ipv4::HEADER_LEN, ip.header_len(), ip.payload()))
 }
 
-fn segment_size_at(packet: &[u8]) -> Option<SegmentSizeAt> {
+fn locate_mss(packet: &[u8]) -> Option<MssLocation> {
     let (ip_header, at_tcp, payload) = tcp_in(packet)?;
     let tcp = View::parse(payload).ok().filter(|tcp| tcp.flags() & FLAG_SYN != 0)?;
     let options = tcp.options();
@@ -145,7 +145,7 @@ fn segment_size_at(packet: &[u8]) -> Option<SegmentSizeAt> {
         };
         if kind == MAXIMUM_SEGMENT_SIZE {
             let whole = len == MAXIMUM_SEGMENT_SIZE_LEN && options.len() >= at + len;
-            let found = SegmentSizeAt { ip_header, tcp: at_tcp, value: HEADER_LEN + at + 2 };
+            let found = MssLocation { ip_header, tcp: at_tcp, value: HEADER_LEN + at + 2 };
             return whole.then_some(found);
         }
         // An option length of 0 or 1 is invalid and would not advance past the option.
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_ports_and_flags() {
+    fn tcp_ports_and_flags_are_parsed() {
         let mut bytes = [0; 24];
         bytes[..4].copy_from_slice(&[0x1f, 0x90, 0, 80]);
         bytes[12] = 0x60;
@@ -258,7 +258,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
+        fn tcp_header_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             let _ = View::parse(&bytes).map(|view| (view.source_port(), view.flags()));
             let _ = opens(&bytes);
         }

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arithmetic_saturates_at_both_ends() {
+    fn timestamp_arithmetic_saturates_at_both_ends() {
         assert_eq!(Nanos::MAX.plus_ms(1), Nanos::MAX);
         assert_eq!(Nanos::ZERO.minus_ms(1), Nanos::ZERO);
         assert_eq!(Nanos::from_ms(3).since(Nanos::from_ms(5)), 0);

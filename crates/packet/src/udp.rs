@@ -209,14 +209,14 @@ mod tests {
     }
 
     #[test]
-    fn absent_checksum_is_valid() {
+    fn absent_udp_checksum_is_valid() {
         let header = Repr { source_port: 4500, destination_port: 4500 }.bytes_without_checksum(0);
         assert!(View::parse(&header).unwrap().checksum_is_valid(A, B));
     }
 
     proptest! {
         #[test]
-        fn round_trips_with_checksum(source_port: u16, destination_port: u16, payload: Vec<u8>) {
+        fn udp_header_round_trips_with_its_checksum(source_port: u16, destination_port: u16, payload: Vec<u8>) {
             let repr = Repr { source_port, destination_port };
             let mut bytes = repr.bytes(A, B, &payload).to_vec();
             bytes.extend_from_slice(&payload);
@@ -231,7 +231,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
+        fn udp_header_parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             if let Ok(view) = View::parse(&bytes) {
                 let _ = (NatTraversal::parse(view.payload()), view.checksum_is_valid(A, B));
             }

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn short_frames_and_full_buffers_are_left_alone() {
+    fn vlan_tagging_leaves_short_frames_and_full_buffers_unchanged() {
         let mut full = HeapBuf::with_room(FRAME, 3, 0);
         assert_eq!(tag(&mut full, VlanId(1)), Err(NoRoom));
         assert_eq!(full.bytes(), FRAME);

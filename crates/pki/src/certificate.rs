@@ -26,7 +26,7 @@ pub(crate) struct Certificate {
     /// Whether the key usage allows signing certificates.
     pub(crate) may_issue: bool,
     /// Whether this is a CA certificate.
-    pub(crate) is_authority: bool,
+    pub(crate) is_ca: bool,
     /// Whether the extended key usage includes serverAuth; `None` if there is no such extension.
     pub(crate) is_for_servers: Option<bool>,
     /// Whether the certificate says where to fetch its issuer's certificate, as certificates issued
@@ -97,7 +97,7 @@ impl Certificate {
             ),
             may_sign: usage.is_none_or(|it| it.digital_signature() || it.non_repudiation()),
             may_issue: usage.is_none_or(|it| it.key_cert_sign()),
-            is_authority: constraints.is_some_and(|it| it.value.ca),
+            is_ca: constraints.is_some_and(|it| it.value.ca),
             key: certificate.public_key().raw.to_vec(),
             key_hash: short_hash(certificate.public_key().raw),
             serial: serial_of(certificate.raw_serial()),
@@ -162,9 +162,9 @@ fn name(name: &GeneralName<'_>) -> Option<Name> {
     match name {
         GeneralName::DNSName(name) => Some(Name::Dns((*name).to_owned())),
         GeneralName::RFC822Name(name) => Some(Name::Email((*name).to_owned())),
-        GeneralName::IPAddress(octets) => {
-            let v4 = <[u8; 4]>::try_from(*octets).map(|it| IpAddr::from(Ipv4Addr::from(it)));
-            let v6 = <[u8; 16]>::try_from(*octets).map(|it| IpAddr::from(Ipv6Addr::from(it)));
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(*bytes).map(|it| IpAddr::from(Ipv4Addr::from(it)));
+            let v6 = <[u8; 16]>::try_from(*bytes).map(|it| IpAddr::from(Ipv6Addr::from(it)));
             v4.or(v6).ok().map(Name::Address)
         }
         _ => None,

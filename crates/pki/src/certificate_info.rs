@@ -27,7 +27,7 @@ impl Shown {
     /// supported key.
     pub fn new(certificates: &[u8], authorities: &[&[u8]]) -> Result<Self, PkiError> {
         let all = trust::read_certificates(certificates)?;
-        let own = all.iter().find(|it| !it.is_authority).ok_or(PkiError::Usage)?.clone();
+        let own = all.iter().find(|it| !it.is_ca).ok_or(PkiError::Usage)?.clone();
         let (_, kind) = key::public(&own.key)?;
         let mut named = Vec::new();
         for text in authorities {

@@ -3,7 +3,7 @@
 use crate::certificate::Certificate;
 use crate::distinguished_name::text_of;
 use crate::key::{Kind, kind_of};
-use crate::signature::{can_sign, of_tls, sign, sign_for_tls};
+use crate::signature::{can_sign, sign, sign_for_tls, tls_schemes_of};
 use crate::{AuthData, CaStore, Hashes, Name, PkiError, trust};
 use openssl::pkey::{Id, PKey, Private};
 use rustls_pki_types::PrivateKeyDer;
@@ -60,7 +60,7 @@ impl Credential {
             PKey::public_key_from_der(&it.key).is_ok_and(|public| public.public_eq(&key))
         };
         let own = all.iter().find(|it| is_own(it)).ok_or(PkiError::OtherKey)?.clone();
-        if !own.may_sign || own.is_authority {
+        if !own.may_sign || own.is_ca {
             return Err(PkiError::Usage);
         }
         // TLS clients, and some IKE clients, need each certificate to be followed by its issuer.
@@ -144,8 +144,8 @@ impl Credential {
     ///
     /// # Errors
     /// [`PkiError::Method`] if the peer supports no signature scheme for this key.
-    pub fn sign(&self, hashes: Hashes, octets: &[u8]) -> Result<AuthData, PkiError> {
-        sign(&self.key, self.kind, hashes, octets)
+    pub fn sign(&self, hashes: Hashes, bytes: &[u8]) -> Result<AuthData, PkiError> {
+        sign(&self.key, self.kind, hashes, bytes)
     }
 }
 
@@ -155,15 +155,15 @@ impl Credential {
     /// first.
     #[must_use]
     pub const fn tls_schemes(&self) -> &'static [u16] {
-        of_tls(self.kind)
+        tls_schemes_of(self.kind)
     }
 
-    /// Signs `octets` with a TLS signature scheme.
+    /// Signs `bytes` with a TLS signature scheme.
     ///
     /// # Errors
     /// [`PkiError::Method`] if `scheme` is not one of [`Self::tls_schemes`].
-    pub fn sign_for_tls(&self, scheme: u16, octets: &[u8]) -> Result<Vec<u8>, PkiError> {
-        sign_for_tls(&self.key, self.kind, scheme, octets)
+    pub fn sign_for_tls(&self, scheme: u16, bytes: &[u8]) -> Result<Vec<u8>, PkiError> {
+        sign_for_tls(&self.key, self.kind, scheme, bytes)
     }
 }
 

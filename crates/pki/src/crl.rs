@@ -136,7 +136,7 @@ impl Crl {
     /// revoked.
     pub(crate) fn covers(&self, certificate: &Certificate) -> bool {
         let Scope { points, only_peers, only_cas } = &self.scope;
-        let is_other_kind = if certificate.is_authority { *only_peers } else { *only_cas };
+        let is_other_kind = if certificate.is_ca { *only_peers } else { *only_cas };
         let named = &certificate.crl_points;
         !self.only_revokes
             && !is_other_kind

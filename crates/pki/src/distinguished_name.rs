@@ -126,7 +126,7 @@ pub(crate) fn text_of(der: &[u8]) -> String {
 
 fn attribute(oid: &[u8], value: &Any<'_>) -> Attribute {
     let is_ascii = value.data.is_ascii();
-    let (is_text, octets) = match value.tag() {
+    let (is_text, bytes) = match value.tag() {
         Tag::Utf8String => (true, value.data.to_vec()),
         Tag::PrintableString | Tag::Ia5String | Tag::T61String | Tag::NumericString if is_ascii => {
             (true, value.data.to_vec())
@@ -134,7 +134,7 @@ fn attribute(oid: &[u8], value: &Any<'_>) -> Attribute {
         // Any other value is compared by its exact tag and bytes.
         other => (false, [&other.0.to_be_bytes()[..], value.data].concat()),
     };
-    Attribute { oid: oid.to_vec(), is_text, value: octets }
+    Attribute { oid: oid.to_vec(), is_text, value: bytes }
 }
 
 impl fmt::Display for DistinguishedName {

@@ -88,7 +88,7 @@ pub fn plain_pem(
     let text = Zeroizing::new(String::from_utf8_lossy(bytes).into_owned());
     let plain = strict(&text, Wanted::Certificates).unwrap_or_default();
     let has_plain_ca = wanted == Wanted::Certificates
-        && plain.iter().any(|der| Certificate::parse(der).is_ok_and(|it| it.is_authority));
+        && plain.iter().any(|der| Certificate::parse(der).is_ok_and(|it| it.is_ca));
     let (items, crls) = (Vec::new(), Vec::new());
     let mut found = Found { wanted, passphrase, items, crls, has_plain_ca, has_rejected: false };
     if text.contains(BEGIN) {

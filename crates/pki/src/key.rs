@@ -49,7 +49,7 @@ pub(crate) fn kind_of<T: HasPublic>(key: &PKeyRef<T>) -> Result<Kind, PkiError> 
             let rsa = key.rsa().map_err(unsupported)?;
             let exponent = rsa.e().to_vec().into_iter();
             let exponent = exponent
-                .fold(0_u64, |all, octet| all.saturating_mul(256).saturating_add(octet.into()));
+                .fold(0_u64, |all, byte| all.saturating_mul(256).saturating_add(byte.into()));
             let is_strong = RSA_BITS.contains(&key.bits()) && rsa.n().is_odd();
             let is_usual = RSA_EXPONENTS.contains(&exponent) && exponent % 2 == 1;
             if is_strong && is_usual { Ok(Kind::Rsa) } else { Err(PkiError::WeakKey) }

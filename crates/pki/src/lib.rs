@@ -1,6 +1,8 @@
 //! X.509 certificate authentication for both ends of IKEv2 (RFC 7296 section 2.15, RFC 7427, RFC
 //! 4945).
 //!
+//! This crate is internal to Holdfast and has no stable API.
+//!
 //! The crate does no I/O: data and the current time are passed in as arguments, and URLs in
 //! certificates are never fetched. Only the CAs that the caller supplies are trusted.
 //!
@@ -9,7 +11,7 @@
 //!   PEM ──> Credential ──sign──> AuthData                local certificates, private key and names
 //!   PEM, DER ──> Trust ──verify_peer──> CertificatePath  checks path, usage, name and signature
 //!                      ──identify──> name                for EAP-TLS; TLS checks the signature
-//!                      ──vouches_for──> bool             rechecks a stored path after a change
+//!                      ──still_trusts──> bool            rechecks a stored path after a change
 //!                                   └──> PkiError        the reason for a rejection
 //!   PEM ──> Shown                                        local certificate and the CA clients need
 //! ```
@@ -20,6 +22,19 @@
 //!   padding is rebuilt and compared.
 //! * RSA and Ed25519 signatures in AUTH payloads are deterministic; ECDSA signatures differ each
 //!   time.
+//!
+//! # Example
+//!
+//! Match a certificate's subject against a pattern from the configuration:
+//!
+//! ```
+//! use holdfast_pki::DistinguishedName;
+//!
+//! let subject: DistinguishedName = "O=Example, CN=alice".parse()?;
+//! assert!(subject.matches(&"O=Example, CN=*".parse()?));
+//! assert!(!subject.matches(&"O=Other, CN=*".parse()?));
+//! # Ok::<(), &'static str>(())
+//! ```
 #![forbid(unsafe_code)]
 
 mod certificate;

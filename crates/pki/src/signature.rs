@@ -240,7 +240,7 @@ fn pss_identifier(hash: Hash, has_trailer: bool) -> Vec<u8> {
 }
 
 /// Returns the TLS signature schemes for a key type (RFC 8446 section 4.2.3), most preferred first.
-pub(crate) const fn of_tls(kind: Kind) -> &'static [u16] {
+pub(crate) const fn tls_schemes_of(kind: Kind) -> &'static [u16] {
     match kind {
         Kind::Rsa => &[0x0804, 0x0805, 0x0806, 0x0401, 0x0501, 0x0601],
         Kind::Ecdsa(Curve::P256) => &[0x0403],
@@ -250,12 +250,12 @@ pub(crate) const fn of_tls(kind: Kind) -> &'static [u16] {
     }
 }
 
-/// Signs `octets` with the TLS signature scheme `number`.
+/// Signs `bytes` with the TLS signature scheme `number`.
 pub(crate) fn sign_for_tls(
     key: &PKeyRef<Private>,
     kind: Kind,
     number: u16,
-    octets: &[u8],
+    bytes: &[u8],
 ) -> Result<Vec<u8>, PkiError> {
     let scheme = match number {
         0x0401 => Scheme::Pkcs1(Hash::Sha256),
@@ -269,10 +269,10 @@ pub(crate) fn sign_for_tls(
         0x0603 => Scheme::Ecdsa(Hash::Sha512),
         _ => Scheme::Ed25519,
     };
-    if !of_tls(kind).contains(&number) {
+    if !tls_schemes_of(kind).contains(&number) {
         return Err(PkiError::Method);
     }
-    signature(key, scheme, octets).map_err(|_| PkiError::Unsupported)
+    signature(key, scheme, bytes).map_err(|_| PkiError::Unsupported)
 }
 
 /// Returns whether a key of this type can sign for a peer that announced `hashes`.
@@ -285,49 +285,49 @@ pub(crate) fn sign(
     key: &PKeyRef<Private>,
     kind: Kind,
     hashes: Hashes,
-    octets: &[u8],
+    bytes: &[u8],
 ) -> Result<AuthData, PkiError> {
     let scheme = Scheme::of(kind, hashes).ok_or(PkiError::Method)?;
-    let signature = signature(key, scheme, octets).map_err(|_| PkiError::Unsupported)?;
+    let signature = signature(key, scheme, bytes).map_err(|_| PkiError::Unsupported)?;
     Ok(scheme.payload(signature))
 }
 
-fn signature(key: &PKeyRef<Private>, scheme: Scheme, octets: &[u8]) -> Result<Vec<u8>, ErrorStack> {
+fn signature(key: &PKeyRef<Private>, scheme: Scheme, bytes: &[u8]) -> Result<Vec<u8>, ErrorStack> {
     match scheme {
         Scheme::Pss(hash) => {
             let mut signer = Signer::new(hash.algorithm(), key)?;
             signer.set_rsa_padding(Padding::PKCS1_PSS)?;
             signer.set_rsa_pss_saltlen(RsaPssSaltlen::DIGEST_LENGTH)?;
             signer.set_rsa_mgf1_md(hash.algorithm())?;
-            signer.sign_oneshot_to_vec(octets)
+            signer.sign_oneshot_to_vec(bytes)
         }
         Scheme::Pkcs1(hash) => {
             // Build the DigestInfo manually, because the system's crypto policy may forbid OpenSSL
             // to sign with SHA-1.
             let rsa = key.rsa()?;
             let mut signature = vec![0; key.size()];
-            let info = digest_info(hash, octets)?;
+            let info = digest_info(hash, bytes)?;
             let len = rsa.private_encrypt(&info, &mut signature, Padding::PKCS1)?;
             signature.truncate(len);
             Ok(signature)
         }
-        Scheme::Ecdsa(hash) => EcdsaSig::sign(&digest(hash, octets)?, &*key.ec_key()?)?.to_der(),
+        Scheme::Ecdsa(hash) => EcdsaSig::sign(&digest(hash, bytes)?, &*key.ec_key()?)?.to_der(),
         Scheme::EcdsaFixed(curve, hash) => {
-            let signature = EcdsaSig::sign(&digest(hash, octets)?, &*key.ec_key()?)?;
+            let signature = EcdsaSig::sign(&digest(hash, bytes)?, &*key.ec_key()?)?;
             let half = |number: &openssl::bn::BigNumRef| number.to_vec_padded(curve.half_len());
             Ok([half(signature.r())?, half(signature.s())?].concat())
         }
-        Scheme::Ed25519 => Signer::new_without_digest(key)?.sign_oneshot_to_vec(octets),
+        Scheme::Ed25519 => Signer::new_without_digest(key)?.sign_oneshot_to_vec(bytes),
     }
 }
 
-fn digest(hash_algorithm: Hash, octets: &[u8]) -> Result<Vec<u8>, ErrorStack> {
-    hash(hash_algorithm.algorithm(), octets).map(|digest| digest.to_vec())
+fn digest(hash_algorithm: Hash, bytes: &[u8]) -> Result<Vec<u8>, ErrorStack> {
+    hash(hash_algorithm.algorithm(), bytes).map(|digest| digest.to_vec())
 }
 
 /// Returns the DigestInfo that PKCS#1 v1.5 signs (RFC 8017 section 9.2).
-fn digest_info(hash: Hash, octets: &[u8]) -> Result<Vec<u8>, ErrorStack> {
-    let (identifier, digest) = (hash.identifier(), digest(hash, octets)?);
+fn digest_info(hash: Hash, bytes: &[u8]) -> Result<Vec<u8>, ErrorStack> {
+    let (identifier, digest) = (hash.identifier(), digest(hash, bytes)?);
     let length = identifier.len() + digest.len() + 2;
     let parts: [&[u8]; 4] =
         [&[0x30, length as u8], &identifier, &[4, digest.len() as u8], digest.as_slice()];
@@ -335,7 +335,7 @@ fn digest_info(hash: Hash, octets: &[u8]) -> Result<Vec<u8>, ErrorStack> {
 }
 
 /// Checks the data of an AUTH payload with the key in a SubjectPublicKeyInfo.
-pub(crate) fn verify(key: &[u8], method: u8, data: &[u8], octets: &[u8]) -> Result<(), PkiError> {
+pub(crate) fn verify(key: &[u8], method: u8, data: &[u8], bytes: &[u8]) -> Result<(), PkiError> {
     let (scheme, signature) = Scheme::read(method, data)?;
     let (key, kind) = key::public(key)?;
     let fits = match (scheme, kind) {
@@ -346,7 +346,7 @@ pub(crate) fn verify(key: &[u8], method: u8, data: &[u8], octets: &[u8]) -> Resu
         _ => false,
     };
     // Any OpenSSL error counts as an invalid signature.
-    let is_good = fits && is_signature(&key, scheme, signature, octets).unwrap_or(false);
+    let is_good = fits && is_signature(&key, scheme, signature, bytes).unwrap_or(false);
     if is_good { Ok(()) } else { Err(PkiError::Signature) }
 }
 
@@ -354,7 +354,7 @@ fn is_signature(
     key: &PKeyRef<Public>,
     scheme: Scheme,
     signature: &[u8],
-    octets: &[u8],
+    bytes: &[u8],
 ) -> Result<bool, ErrorStack> {
     match scheme {
         Scheme::Pkcs1(hash) => {
@@ -365,7 +365,7 @@ fn is_signature(
                 return Ok(false);
             }
             key.rsa()?.public_decrypt(signature, &mut opened, Padding::NONE)?;
-            let info = digest_info(hash, octets)?;
+            let info = digest_info(hash, bytes)?;
             let padding = opened.len().saturating_sub(info.len() + 3);
             Ok(opened == [&[0, 1], vec![0xff; padding].as_slice(), &[0], &info].concat())
         }
@@ -374,12 +374,12 @@ fn is_signature(
             verifier.set_rsa_padding(Padding::PKCS1_PSS)?;
             verifier.set_rsa_pss_saltlen(RsaPssSaltlen::DIGEST_LENGTH)?;
             verifier.set_rsa_mgf1_md(hash.algorithm())?;
-            verifier.verify_oneshot(signature, octets)
+            verifier.verify_oneshot(signature, bytes)
         }
         Scheme::Ecdsa(hash) => {
             let both = EcdsaSig::from_der(signature)?;
             Ok(both.to_der()? == signature
-                && both.verify(&digest(hash, octets)?, &*key.ec_key()?)?)
+                && both.verify(&digest(hash, bytes)?, &*key.ec_key()?)?)
         }
         Scheme::EcdsaFixed(curve, hash) => {
             let half = curve.half_len() as usize;
@@ -389,8 +389,8 @@ fn is_signature(
             };
             let (r, s) = (BigNum::from_slice(r)?, BigNum::from_slice(s)?);
             let both = EcdsaSig::from_private_components(r, s)?;
-            both.verify(&digest(hash, octets)?, &*key.ec_key()?)
+            both.verify(&digest(hash, bytes)?, &*key.ec_key()?)
         }
-        Scheme::Ed25519 => Verifier::new_without_digest(key)?.verify_oneshot(signature, octets),
+        Scheme::Ed25519 => Verifier::new_without_digest(key)?.verify_oneshot(signature, bytes),
     }
 }

@@ -57,7 +57,7 @@ impl CaEntry {
         if certificates.is_empty() {
             return Err(PkiError::Missing);
         }
-        if certificates.iter().any(|it| !it.is_authority || !it.may_issue) {
+        if certificates.iter().any(|it| !it.is_ca || !it.may_issue) {
             return Err(PkiError::NoAuthority);
         }
         let crls = crls.iter().map(|text| Crl::read_all(text));

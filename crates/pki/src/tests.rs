@@ -22,15 +22,15 @@ use std::sync::LazyLock;
 
 /// The current time in tests: 2026-12-21.
 const NOW: u64 = 1_797_811_200;
-const OCTETS: &[u8] = b"what an AUTH payload covers";
+const SIGNED_BYTES: &[u8] = b"what an AUTH payload covers";
 
 /// A test CA.
-struct Authority {
+struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
-fn authority_parameters(name: &str) -> CertificateParams {
+fn ca_parameters(name: &str) -> CertificateParams {
     let mut parameters = subject(name);
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -55,7 +55,7 @@ fn with(
     parameters
 }
 
-impl Authority {
+impl TestCa {
     fn root(parameters: CertificateParams) -> Self {
         let key = KeyPair::generate().unwrap();
         let pem = parameters.self_signed(&key).unwrap().pem();
@@ -102,11 +102,11 @@ fn rsa_key() -> KeyPair {
 
 /// Signs with `credential` for the hashes in `Hashes::OURS`, and returns the result of verifying
 /// the signature with `trust`.
-fn tried(trust: &Trust, credential: &Credential, name: &Name) -> Result<(), PkiError> {
-    tried_at(NOW, trust, credential, name)
+fn sign_and_verify(trust: &Trust, credential: &Credential, name: &Name) -> Result<(), PkiError> {
+    sign_and_verify_at(NOW, trust, credential, name)
 }
 
-fn tried_at(
+fn sign_and_verify_at(
     unix_s: u64,
     trust: &Trust,
     credential: &Credential,
@@ -121,7 +121,7 @@ fn verified_at(
     credential: &Credential,
     name: &Name,
 ) -> Result<crate::CertificatePath, PkiError> {
-    let auth = credential.sign(Hashes::OURS, OCTETS).unwrap();
+    let auth = credential.sign(Hashes::OURS, SIGNED_BYTES).unwrap();
     let certificates: Vec<&[u8]> = credential.chain().iter().map(Vec::as_slice).collect();
     trust.verify_peer(
         unix_s,
@@ -130,7 +130,7 @@ fn verified_at(
             name,
             method: auth.method,
             data: &auth.data,
-            octets: OCTETS,
+            octets: SIGNED_BYTES,
         },
     )
 }

@@ -26,7 +26,7 @@ const CERTIFICATES_MAX: usize = 8;
 const CERTIFICATE_LEN_MAX: usize = 16 * 1024;
 /// The maximum number of certificates in one configured file, which is enough for the CAs of a
 /// large company.
-const AUTHORITIES_MAX: usize = 64;
+const CAS_MAX: usize = 64;
 
 /// The CAs that a connection trusts, and the CRLs of the whole configuration.
 pub struct Trust {
@@ -115,7 +115,7 @@ impl Trust {
         unix_s: u64,
         presented: &Presented<'_>,
     ) -> Result<CertificatePath, PkiError> {
-        let Proven(certificate, path) =
+        let Verified(certificate, path) =
             self.build_and_verify_path(unix_s, presented.certificates)?;
         if !certificate.names.contains(presented.name) {
             return Err(PkiError::Identity);
@@ -147,7 +147,7 @@ impl Trust {
         certificates: &[&[u8]],
         claimed: &str,
     ) -> Result<(String, CertificatePath), PkiError> {
-        let Proven(certificate, path) = self.build_and_verify_path(unix_s, certificates)?;
+        let Verified(certificate, path) = self.build_and_verify_path(unix_s, certificates)?;
         let (mut emails, mut hosts, mut subject) = (Vec::new(), Vec::new(), None);
         for name in certificate.names {
             // Later, only the `@` distinguishes e-mail addresses from domain names, so neither may
@@ -186,7 +186,7 @@ impl Trust {
         &self,
         unix_s: u64,
         certificates: &[&[u8]],
-    ) -> Result<Proven, PkiError> {
+    ) -> Result<Verified, PkiError> {
         let [own, others @ ..] = certificates else { return Err(PkiError::Missing) };
         if certificates.len() > CERTIFICATES_MAX {
             return Err(PkiError::ChainTooLong);
@@ -211,7 +211,7 @@ impl Trust {
         if !parsed.may_sign {
             return Err(PkiError::Usage);
         }
-        Ok(Proven(parsed, path))
+        Ok(Verified(parsed, path))
     }
 
     /// Verifies one candidate path: signatures, validity, constraints and revocation.
@@ -357,7 +357,7 @@ pub(crate) fn digest(der: &[u8]) -> String {
 
 /// A certificate with its verified path. Only the names and the key of such a certificate may be
 /// trusted.
-struct Proven(Certificate, CertificatePath);
+struct Verified(Certificate, CertificatePath);
 
 /// The accepted extended key usages: anyExtendedKeyUsage, serverAuth, clientAuth, the three
 /// obsolete IPsec usages, ipsecIKE, and Microsoft's IKE intermediate. Few CAs issue certificates
@@ -403,19 +403,19 @@ pub fn to_pem(der: &[u8]) -> String {
 }
 
 /// Returns whether the bytes look like DER rather than text: they start with a SEQUENCE tag.
-pub(crate) fn is_der(octets: &[u8]) -> bool {
-    octets.first() == Some(&0x30)
+pub(crate) fn is_der(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&0x30)
 }
 
 /// Parses all certificates in a PEM text, or a single DER certificate.
-pub(crate) fn read_certificates(octets: &[u8]) -> Result<Vec<Certificate>, PkiError> {
-    if is_der(octets) {
-        return Certificate::parse(octets).map(|one| vec![one]);
+pub(crate) fn read_certificates(bytes: &[u8]) -> Result<Vec<Certificate>, PkiError> {
+    if is_der(bytes) {
+        return Certificate::parse(bytes).map(|one| vec![one]);
     }
     let mut all = Vec::new();
-    for der in CertificateDer::pem_slice_iter(octets) {
+    for der in CertificateDer::pem_slice_iter(bytes) {
         all.push(Certificate::parse(&der.map_err(|_| PkiError::Malformed)?)?);
-        if all.len() > AUTHORITIES_MAX {
+        if all.len() > CAS_MAX {
             return Err(PkiError::ChainTooLong);
         }
     }

@@ -56,7 +56,7 @@ impl Port<Started> {
         let room = Box::leak(Box::new([0; u8::MAX as usize]));
         room.iter_mut().zip(key).for_each(|(to, byte)| *to = *byte);
         let len = u8::try_from(key.len()).unwrap_or(u8::MAX);
-        // SAFETY: a started port, and memory that lives for ever and holds the longest key.
+        // SAFETY: a started port, and memory that lives forever and holds the longest key.
         let code =
             unsafe { sys::holdfast_port_rss_key(self.state.running.id, room.as_mut_ptr(), len) };
         check(code, "rte_eth_dev_rss_hash_update", self.name())

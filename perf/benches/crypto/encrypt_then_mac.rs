@@ -50,7 +50,7 @@ impl Ours {
         self.images = vec![image; case.sas];
         if case.direction == Direction::Decrypt {
             for (image, key) in self.images.iter_mut().zip(&self.keys) {
-                Engine.seal_composed(&mut [packet(key, image)]);
+                Engine.seal_etm(&mut [packet(key, image)]);
             }
         }
     }
@@ -85,8 +85,8 @@ impl Candidate for Ours {
                 })
                 .collect();
             let elapsed_ns = match case.direction {
-                Direction::Encrypt => timed(|| Engine.seal_composed(&mut packets)),
-                Direction::Decrypt => timed(|| Engine.open_composed(&mut packets)),
+                Direction::Encrypt => timed(|| Engine.seal_etm(&mut packets)),
+                Direction::Decrypt => timed(|| Engine.open_etm(&mut packets)),
             };
             assert!(packets.iter().all(|packet| packet.ok), "a packet was refused");
             elapsed_ns

@@ -37,11 +37,11 @@ impl AeadBurst for NoAead {
         }
     }
 
-    fn seal_composed(&self, packets: &mut [ComposedPacket<'_>]) {
-        self.open_composed(packets);
+    fn seal_etm(&self, packets: &mut [ComposedPacket<'_>]) {
+        self.open_etm(packets);
     }
 
-    fn open_composed(&self, packets: &mut [ComposedPacket<'_>]) {
+    fn open_etm(&self, packets: &mut [ComposedPacket<'_>]) {
         for packet in packets {
             packet.ok = true;
         }

@@ -117,7 +117,7 @@ fn open_together(sa: &mut InboundSa, burst: &mut [Vec<u8>]) -> Vec<Result<(), Dr
         let opening = opening?;
         if sa.has_separate_integrity() {
             let mut one = [opening.composed(sa, esp).expect("a whole packet")];
-            Engine.open_composed(&mut one);
+            Engine.open_etm(&mut one);
             let authentic = one.iter().all(|packet| packet.ok);
             return sa.finish_any::<FlowKey>(opening, authentic, esp).map(|_| ());
         }

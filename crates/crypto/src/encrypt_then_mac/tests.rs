@@ -22,8 +22,8 @@ fn without_sha(mut key: ComposedKey) -> ComposedKey {
 }
 
 fn key(level: Level, composition: Composition) -> ComposedKey {
-    let octets: Vec<u8> = (0_u8..).take(composition.key_len()).collect();
-    ComposedKey::new(level, composition, &octets).expect("the length is right")
+    let bytes: Vec<u8> = (0_u8..).take(composition.key_len()).collect();
+    ComposedKey::new(level, composition, &bytes).expect("the length is right")
 }
 
 fn packet<'a>(
@@ -48,7 +48,7 @@ fn encrypt_then_mac_round_trips_and_rejects_any_flipped_bit() {
         let plain: Vec<u8> = (0..=255).cycle().take(len_of(composition, 48)).collect();
         let mut sealed = plain.clone();
         let mut one = [packet(&key, 7, &mut sealed, Some(*b"high"))];
-        Engine.seal_composed(&mut one);
+        Engine.seal_etm(&mut one);
         assert!(one[0].ok);
         let data = BEFORE + composition.iv_len()..len_of(composition, 48) - composition.icv_len();
         assert_ne!(sealed[data.clone()], plain[data.clone()]);
@@ -57,21 +57,18 @@ fn encrypt_then_mac_round_trips_and_rejects_any_flipped_bit() {
         for (bit, forged) in opened.iter_mut().skip(1).enumerate() {
             forged[bit / 8] ^= 1 << (bit % 8);
         }
-        let packets = opened.iter_mut().map(|octets| packet(&key, 0, octets, Some(*b"high")));
+        let packets = opened.iter_mut().map(|bytes| packet(&key, 0, bytes, Some(*b"high")));
         let mut packets: Vec<_> = packets.collect();
-        Engine.open_composed(&mut packets);
+        Engine.open_etm(&mut packets);
         let (authentic, forged) = packets.split_first().expect("one at least");
         assert!(authentic.ok, "{level} {composition:?}");
         assert_eq!(authentic.octets[data.clone()], plain[data.clone()]);
         for (bit, packet) in forged.iter().enumerate() {
             assert!(!packet.ok, "{level} {composition:?}, bit {bit}");
-            assert!(
-                packet.octets[BEFORE..].iter().all(|&octet| octet == 0),
-                "bit {bit}: not wiped"
-            );
+            assert!(packet.octets[BEFORE..].iter().all(|&byte| byte == 0), "bit {bit}: not wiped");
         }
         let mut one = [packet(&key, 0, &mut sealed, Some(*b"High"))];
-        Engine.open_composed(&mut one);
+        Engine.open_etm(&mut one);
         assert!(!one[0].ok, "what is behind is authenticated");
     }
 }
@@ -117,9 +114,9 @@ fn run(keys: &[Pair], samples: &mut [Sample], tested: bool, seals: bool) -> Vec<
         })
         .collect();
     if seals {
-        Engine.seal_composed(&mut packets);
+        Engine.seal_etm(&mut packets);
     } else {
-        Engine.open_composed(&mut packets);
+        Engine.open_etm(&mut packets);
     }
     packets.iter().map(|packet| packet.ok).collect()
 }
@@ -140,7 +137,7 @@ fn agrees(rng: &mut ChaCha8Rng, keys: &[Pair], lens: impl Iterator<Item = usize>
         for (at, (tested, oracle)) in tested.iter().zip(oracle).enumerate() {
             let composition = keys[tested.key].tested.composition;
             let len = tested.octets.len();
-            assert!(tested.octets == oracle.octets, "{what}: {at}, {len} octets, {composition:?}");
+            assert!(tested.octets == oracle.octets, "{what}: {at}, {len} bytes, {composition:?}");
         }
     };
     assert_eq!(run(keys, &mut tested, true, true), run(keys, &mut oracle, false, true), "{what}");
@@ -148,8 +145,8 @@ fn agrees(rng: &mut ChaCha8Rng, keys: &[Pair], lens: impl Iterator<Item = usize>
     for (tested, oracle) in tested.iter_mut().zip(&mut oracle) {
         if rng.next_u32().is_multiple_of(4) {
             let bit = rng.next_u32() as usize % (8 * tested.octets.len().max(1));
-            for octet in [&mut tested.octets, &mut oracle.octets] {
-                octet.iter_mut().skip(bit / 8).take(1).for_each(|octet| *octet ^= 1 << (bit % 8));
+            for byte in [&mut tested.octets, &mut oracle.octets] {
+                byte.iter_mut().skip(bit / 8).take(1).for_each(|byte| *byte ^= 1 << (bit % 8));
             }
         }
     }
@@ -163,9 +160,8 @@ fn encrypt_then_mac_matches_portable_code_at_every_length() {
     for (level, composition) in available()
         .flat_map(|level| Composition::all().map(move |composition| (level, composition)))
     {
-        let octets: Vec<u8> = (3_u8..).take(composition.key_len()).collect();
-        let at =
-            |level| ComposedKey::new(level, composition, &octets).expect("the length is right");
+        let bytes: Vec<u8> = (3_u8..).take(composition.key_len()).collect();
+        let at = |level| ComposedKey::new(level, composition, &bytes).expect("the length is right");
         for tested in [at(level), without_sha(at(level))] {
             let keys = [Pair { tested, oracle: at(Level::Portable) }];
             // Includes lengths that are invalid for the cipher, and packets too short for the IV
@@ -219,7 +215,7 @@ fn aes_ctr_matches_rfc_3686_vector() {
     let key = hex::decode("7691BE035E5020A8AC6E618529F9A0DC").expect("hex");
     let mut data: Vec<u8> = (0_u8..36).collect();
     let iv = hex::decode("27777F3F4A1786F0").expect("hex");
-    count(&key, [0x00, 0xE0, 0x01, 0x7B], &iv, &mut data).expect("short");
+    apply_ctr(&key, [0x00, 0xE0, 0x01, 0x7B], &iv, &mut data).expect("short");
     let expected =
         concat!("C1CF48A89F2FFDD9CF4652E9EFDB72D7", "4540A42BDE6D7836D59A5CEAAEF31053", "25B2072F");
     assert_eq!(hex::encode_upper(data), expected);
@@ -231,11 +227,11 @@ fn cbc_ivs_are_unique_and_differ_from_the_packet_number() {
         Composition { mode: BlockMode::Cbc256, integrity: IntegrityAlgorithm::HmacSha256_128 };
     for level in available() {
         let key = key(level, composition);
-        let mut octets = vec![vec![0; len_of(composition, 16)]; 1000];
-        let packets = (0..).zip(&mut octets);
+        let mut bytes = vec![vec![0; len_of(composition, 16)]; 1000];
+        let packets = (0..).zip(&mut bytes);
         let mut packets: Vec<_> =
-            packets.map(|(number, octets)| packet(&key, number, octets, None)).collect();
-        Engine.seal_composed(&mut packets);
+            packets.map(|(number, bytes)| packet(&key, number, bytes, None)).collect();
+        Engine.seal_etm(&mut packets);
         let ivs: std::collections::BTreeSet<Vec<u8>> = packets
             .iter()
             .map(|packet| {

@@ -60,7 +60,7 @@ macro_rules! same_for_both {
             self.tag
         }
 
-        fn run_alone(&mut self) {
+        fn run_portable(&mut self) {
             self.run();
         }
     };

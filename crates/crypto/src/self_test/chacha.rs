@@ -23,7 +23,7 @@ pub(super) fn chacha_works(level: Level) -> Result<(), CryptoError> {
 /// checks the results.
 fn burst_works(level: Level, lens: &[usize]) -> Result<(), CryptoError> {
     let keys = |level| {
-        let key = |octet| AeadKey::with_level(level, AeadAlgorithm::ChaCha20Poly1305, &[octet; 32]);
+        let key = |byte| AeadKey::with_level(level, AeadAlgorithm::ChaCha20Poly1305, &[byte; 32]);
         Ok::<_, CryptoError>([key(0x11)?, key(0xEE)?])
     };
     let (own, crates) = (keys(level)?, keys(Level::Portable)?);
@@ -48,8 +48,8 @@ fn burst_works(level: Level, lens: &[usize]) -> Result<(), CryptoError> {
         .collect();
     jobs::open(&mut jobs);
     for (at, (job, &len)) in jobs.iter().zip(lens).enumerate() {
-        let octet = if at == forged { 0 } else { len as u8 };
-        let is_right = job.ok == (at != forged) && job.data.iter().all(|&other| other == octet);
+        let byte = if at == forged { 0 } else { len as u8 };
+        let is_right = job.ok == (at != forged) && job.data.iter().all(|&other| other == byte);
         check(
             is_right,
             "ChaCha20-Poly1305 decryption restores the plaintext and erases forged packets",

@@ -13,7 +13,7 @@ const BEFORE: usize = 8;
 
 /// Encrypts a burst with various lengths and two keys, forges one packet, decrypts the burst, and
 /// checks the results.
-pub(super) fn compositions_work(level: Level) -> Result<(), CryptoError> {
+pub(super) fn etm_suites_work(level: Level) -> Result<(), CryptoError> {
     for composition in Composition::all().filter(|composition| !composition.mode.is_ctr()) {
         let [a, b] = [keys(level, composition)?, keys(Level::Portable, composition)?];
         // Short packets, and one that spans many cache lines.
@@ -28,7 +28,7 @@ pub(super) fn compositions_work(level: Level) -> Result<(), CryptoError> {
         check(same, "batched AES-CBC with HMAC matches single-packet encryption")?;
 
         let forged = 7;
-        sealed.iter_mut().skip(forged).take(1).flatten().take(1).for_each(|octet| *octet ^= 1);
+        sealed.iter_mut().skip(forged).take(1).flatten().take(1).for_each(|byte| *byte ^= 1);
         let is_authentic = run(&a, &mut sealed, encrypt_then_mac::open);
         check(
             is_authentic.iter().enumerate().all(|(at, ok)| *ok == (at != forged)),
@@ -38,7 +38,7 @@ pub(super) fn compositions_work(level: Level) -> Result<(), CryptoError> {
             let data = BEFORE + composition.iv_len()..plain.len() - composition.icv_len();
             let opened = opened.get(data.clone()).unwrap_or_default();
             let is_right = if at == forged {
-                opened.iter().all(|&octet| octet == 0)
+                opened.iter().all(|&byte| byte == 0)
             } else {
                 Some(opened) == plain.get(data)
             };
@@ -51,8 +51,8 @@ pub(super) fn compositions_work(level: Level) -> Result<(), CryptoError> {
 /// Returns two different test keys.
 fn keys(level: Level, composition: Composition) -> Result<[ComposedKey; 2], CryptoError> {
     let key = |mask: u8| {
-        let octets: Vec<u8> = (0..).map(|at: u8| at ^ mask).take(composition.key_len()).collect();
-        ComposedKey::new(level, composition, &octets)
+        let bytes: Vec<u8> = (0..).map(|at: u8| at ^ mask).take(composition.key_len()).collect();
+        ComposedKey::new(level, composition, &bytes)
     };
     match (key(0x00), key(0xFF)) {
         (Some(a), Some(b)) => Ok([a, b]),

@@ -59,7 +59,7 @@ pub(super) fn store_block(into: &mut [u8; 16], block: __m128i) {
 
 /// Prefetches the first `lines` cache lines of `value` into the L1 cache.
 #[inline(always)]
-pub(crate) fn ask_for<T>(value: &T, lines: usize) {
+pub(crate) fn prefetch_l1<T>(value: &T, lines: usize) {
     prefetch_address(std::ptr::from_ref(value).cast(), lines);
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn prefetch_for_write(line: *const u8) {
 pub(crate) fn prefetch_l2<T>(value: &T, lines: usize) {
     let first = std::ptr::from_ref(value).cast::<i8>();
     for line in 0..lines {
-        // SAFETY: as in `ask_for`.
+        // SAFETY: as in `prefetch_l1`.
         unsafe { _mm_prefetch::<_MM_HINT_T1>(first.wrapping_add(64 * line)) }
     }
 }
@@ -149,7 +149,7 @@ pub(super) fn reduce(low: __m128i, middle: __m128i, high: __m128i) -> __m128i {
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn join_words([a, b, c, d]: [[u8; 4]; 4]) -> __m128i {
-    let word = |octets| i32::from_le_bytes(octets);
+    let word = |bytes| i32::from_le_bytes(bytes);
     _mm_set_epi32(word(d), word(c), word(b), word(a))
 }
 
@@ -179,13 +179,13 @@ pub(super) fn load_short(from: &[u8]) -> __m128i {
         let upper = last >> 1 >> (127 - 8 * len);
         return _mm_set_epi64x(upper.cast_signed(), first.cast_signed());
     }
-    let octets = if let (Some(first), Some(last)) = (from.first_chunk(), from.last_chunk()) {
+    let bytes = if let (Some(first), Some(last)) = (from.first_chunk(), from.last_chunk()) {
         let (first, last) = (u32::from_le_bytes(*first), u32::from_le_bytes(*last));
         u64::from(first) | u64::from(last) << (8 * (len - 4))
     } else {
-        from.iter().rev().fold(0, |octets, octet| octets << 8 | u64::from(*octet))
+        from.iter().rev().fold(0, |bytes, byte| bytes << 8 | u64::from(*byte))
     };
-    _mm_cvtsi64_si128(octets.cast_signed())
+    _mm_cvtsi64_si128(bytes.cast_signed())
 }
 
 /// Stores as many leading bytes of `block` as fit into the slice.
@@ -210,17 +210,17 @@ pub(super) fn store_short(into: &mut [u8], block: __m128i) {
             *into = ((lower >> (8 * (len - 4))) as u32).to_le_bytes();
         }
     } else {
-        for (octet, value) in into.iter_mut().zip(lower.to_le_bytes()) {
-            *octet = value;
+        for (byte, value) in into.iter_mut().zip(lower.to_le_bytes()) {
+            *byte = value;
         }
     }
 }
 
-/// Zeroes all but the first `octets` bytes of a block.
+/// Zeroes all but the first `bytes` bytes of a block.
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
-pub(super) fn keep_short(octets: usize, block: __m128i) -> __m128i {
-    let from = 16 - octets.min(16);
+pub(super) fn keep_short(bytes: usize, block: __m128i) -> __m128i {
+    let from = 16 - bytes.min(16);
     let mask = KEEP[from..].first_chunk().unwrap_or_else(|| unreachable!());
     _mm_and_si128(block, load_block(mask))
 }

@@ -12,7 +12,7 @@ use super::job::{Expanded, Job, Keyed};
 use super::same_sa_run::SameSaRun;
 use super::schedule::{Schedule, Size};
 use super::upcoming::{Upcoming, prefetch_head};
-use super::wide::compact_keys::{self, Room};
+use super::wide::compact_keys::{self, Scratch};
 use super::width::{HalfKey, Lanes, Width};
 use crate::algorithm::DATA_LEN_MAX;
 
@@ -34,12 +34,15 @@ pub(super) trait Lockstep: Width {
     fn layout(data_len: usize) -> Option<u8>;
 
     /// Processes leading jobs in groups of four while they have the key, lengths and SPI in
-    /// `alike`. Returns the number of jobs processed.
+    /// `same_sa`. Returns the number of jobs processed.
     ///
     /// # Safety
     /// The instructions must be [available](Width::is_available).
-    unsafe fn run_alike<J: Job>(alike: &SameSaRun<'_, J::Key>, layout: u8, jobs: &mut [J])
-    -> usize;
+    unsafe fn run_same_sa<J: Job>(
+        same_sa: &SameSaRun<'_, J::Key>,
+        layout: u8,
+        jobs: &mut [J],
+    ) -> usize;
 
     /// Processes four jobs whose data lengths are in the same range (`layout`).
     ///
@@ -67,7 +70,7 @@ pub(super) struct Keys<'k> {
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
 pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
-    let room = &mut Room::new();
+    let room = &mut Scratch::new();
     if jobs.len() < LOCKSTEP {
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
         return jobs.iter_mut().for_each(|job| unsafe { alone::<W, J>(room, job, None) });
@@ -82,7 +85,7 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
         let class = class::<W, J>(first);
         let leading = class.filter(|class| are_four::<W, J>(*class, jobs));
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
-        let done = leading.map_or(0, |class| unsafe { alike::<W, J>(room, class, jobs) });
+        let done = leading.map_or(0, |class| unsafe { same_sa::<W, J>(room, class, jobs) });
         if done > 0 {
             jobs = jobs.get_mut(done..).unwrap_or_default();
             for ahead in jobs.iter().take(PREFETCH_JOBS) {
@@ -126,7 +129,7 @@ pub(super) unsafe fn run<'k, W: Lockstep, J: Keyed<'k>>(mut jobs: &mut [J]) {
 #[inline(always)]
 fn are_four<W: Lockstep, J: Job>(first: Class, jobs: &[J]) -> bool {
     let [a, b, c, d, ..] = jobs else { return false };
-    let is_alike = |job: &J| {
+    let is_same_sa = |job: &J| {
         // Fast path: consecutive packets usually have the same length.
         let is_as_long = job.data_len() == a.data_len() && job.aad_len() == a.aad_len();
         if is_as_long {
@@ -135,7 +138,7 @@ fn are_four<W: Lockstep, J: Job>(first: Class, jobs: &[J]) -> bool {
             class::<W, J>(job) == Some(first)
         }
     };
-    is_alike(b) && is_alike(c) && is_alike(d)
+    is_same_sa(b) && is_same_sa(c) && is_same_sa(d)
 }
 
 /// Prefetches the head of a job's data, and its key unless the previous job has the same.
@@ -196,8 +199,8 @@ fn class<W: Lockstep, J: Job>(job: &J) -> Option<Class> {
 /// # Safety
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
-unsafe fn alike<'k, W: Lockstep, J: Keyed<'k>>(
-    room: &mut Room,
+unsafe fn same_sa<'k, W: Lockstep, J: Keyed<'k>>(
+    room: &mut Scratch,
     class: Class,
     jobs: &mut [J],
 ) -> usize {
@@ -205,12 +208,14 @@ unsafe fn alike<'k, W: Lockstep, J: Keyed<'k>>(
     if !std::ptr::eq(a.key(), d.key()) || a.data_len() != d.data_len() {
         return 0;
     }
-    let Some(alike) = SameSaRun::of(a) else { return 0 };
+    let Some(same_sa) = SameSaRun::of(a) else { return 0 };
     match half::<W>(a.key_ref()) {
         // SAFETY: a `HalfKey` only exists on a CPU that supports the 512-bit kernels.
-        Some(half) => unsafe { compact_keys::run_alike(room, half, &alike, class.layout, jobs) },
+        Some(half) => unsafe {
+            compact_keys::run_same_sa(room, half, &same_sa, class.layout, jobs)
+        },
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
-        None => unsafe { W::run_alike(&alike, class.layout, jobs) },
+        None => unsafe { W::run_same_sa(&same_sa, class.layout, jobs) },
     }
 }
 
@@ -235,7 +240,7 @@ impl<'a, J: Job> Waiting<'a, J> {
     #[inline(always)]
     unsafe fn take<'k, W: Lockstep>(
         &mut self,
-        room: &mut Room,
+        room: &mut Scratch,
         class: Option<Class>,
         job: &'a mut J,
         upcoming: Upcoming,
@@ -271,7 +276,7 @@ impl<'a, J: Job> Waiting<'a, J> {
     /// # Safety
     /// The instructions of the width must be [available](Width::is_available).
     #[inline(always)]
-    unsafe fn run_rest<'k, W: Lockstep>(&mut self, room: &mut Room)
+    unsafe fn run_rest<'k, W: Lockstep>(&mut self, room: &mut Scratch)
     where
         J: Keyed<'k>,
     {
@@ -293,13 +298,13 @@ impl<'a, J: Job> Waiting<'a, J> {
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
 unsafe fn alone<'k, W: Lockstep, J: Keyed<'k>>(
-    room: &mut Room,
+    room: &mut Scratch,
     job: &mut J,
     upcoming: Option<Upcoming>,
 ) {
     let upcoming = upcoming.unwrap_or(Upcoming::none(job.data()));
     if job.data_len() as u64 > DATA_LEN_MAX {
-        job.run_alone();
+        job.run_portable();
     } else if job.key().vectors::<W>().is_some() {
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
         unsafe { W::run_one(job, upcoming) }
@@ -307,7 +312,7 @@ unsafe fn alone<'k, W: Lockstep, J: Keyed<'k>>(
         // SAFETY: a `HalfKey` only exists on a CPU that supports the 512-bit kernels.
         unsafe { compact_keys::run_one(room, half, job, upcoming) }
     } else {
-        job.run_alone();
+        job.run_portable();
     }
 }
 
@@ -317,7 +322,7 @@ unsafe fn alone<'k, W: Lockstep, J: Keyed<'k>>(
 /// The instructions of the width must be [available](Width::is_available).
 #[inline(always)]
 unsafe fn together<'k, W: Lockstep, J: Keyed<'k>>(
-    room: &mut Room,
+    room: &mut Scratch,
     class: Class,
     jobs: [&mut J; LOCKSTEP],
 ) {
@@ -353,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn self_test_covers_every_lockstep_layout() {
+    fn cipher_self_test_covers_every_four_packet_aes_gcm_kernel() {
         let tested = || BURST_LENS.iter().copied();
         assert_eq!(layouts::<Wide>(tested()), layouts::<Wide>(0..2000));
         assert_eq!(layouts::<Narrow>(tested()), layouts::<Narrow>(0..2000));

@@ -24,7 +24,7 @@ use blocks::{BLOCK_LEN, Halves, LANES, States, key_stream};
 use poly1305::tags;
 
 /// The maximum number of packets processed as one batch.
-const PART: usize = 64;
+const BATCH_MAX: usize = 64;
 /// The number of packets whose tag computations are interleaved.
 const TAGS: usize = 2;
 
@@ -104,9 +104,9 @@ fn one(
 #[inline]
 #[target_feature(enable = "avx2")]
 fn stored(half: __m256i) -> [u8; 32] {
-    let mut octets = [0; 32];
-    store(&mut octets, half);
-    octets
+    let mut bytes = [0; 32];
+    store(&mut bytes, half);
+    bytes
 }
 
 #[inline]
@@ -119,32 +119,32 @@ fn store(into: &mut [u8; 32], half: __m256i) {
 /// Applies the key stream block of `lane` to at most 64 bytes.
 #[inline]
 #[target_feature(enable = "avx2")]
-fn add(octets: &mut [u8], stream: &[Halves; 2], lane: usize) {
+fn add(bytes: &mut [u8], stream: &[Halves; 2], lane: usize) {
     let mut padded = [0; BLOCK_LEN];
-    let len = octets.len();
-    if let Some(block) = octets.first_chunk_mut() {
+    let len = bytes.len();
+    if let Some(block) = bytes.first_chunk_mut() {
         return add_block(block, stream, lane);
     }
     let (used, _) = padded.split_at_mut(len);
-    used.copy_from_slice(octets);
+    used.copy_from_slice(bytes);
     add_block(&mut padded, stream, lane);
-    octets.copy_from_slice(&padded[..len]);
+    bytes.copy_from_slice(&padded[..len]);
 }
 
 #[inline]
 #[target_feature(enable = "avx2")]
 fn add_block(block: &mut [u8; BLOCK_LEN], stream: &[Halves; 2], lane: usize) {
-    for (octets, halves) in block.as_chunks_mut::<32>().0.iter_mut().zip(stream) {
+    for (bytes, halves) in block.as_chunks_mut::<32>().0.iter_mut().zip(stream) {
         // SAFETY: the reference covers the 32 bytes read, and the load needs no alignment.
-        let data = unsafe { _mm256_loadu_si256(octets.as_ptr().cast()) };
-        store(octets, _mm256_xor_si256(data, halves[lane % LANES]));
+        let data = unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) };
+        store(bytes, _mm256_xor_si256(data, halves[lane % LANES]));
     }
 }
 
 /// Processes every job in place. Jobs whose keys are not for these kernels run one by one.
 pub(super) fn run<J: Job>(jobs: &mut [J]) {
-    for part in jobs.chunks_mut(PART) {
-        let (mut order, mut count) = ([0_u64; PART], 0);
+    for part in jobs.chunks_mut(BATCH_MAX) {
+        let (mut order, mut count) = ([0_u64; BATCH_MAX], 0);
         let mut is_wide = false;
         for (at, job) in part.iter_mut().enumerate() {
             if let Some(key) = job.key().chacha() {
@@ -153,7 +153,7 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
                 order[count] = (job.data_len() as u64) << 8 | at as u64;
                 count += 1;
             } else {
-                job.run_alone();
+                job.run_portable();
             }
         }
         let mut order = &mut order[..count];
@@ -164,17 +164,19 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
         }
         match order {
             [] => {}
-            [one] => part.iter_mut().skip(*one as usize % PART).take(1).for_each(Job::run_alone),
+            [one] => {
+                part.iter_mut().skip(*one as usize % BATCH_MAX).take(1).for_each(Job::run_portable)
+            }
             // SAFETY: as above.
-            _ => unsafe { run_part(part, order) },
+            _ => unsafe { run_batch(part, order) },
         }
     }
 }
 
 #[target_feature(enable = "avx2")]
-fn run_part<J: Job>(jobs: &mut [J], order: &mut [u64]) {
+fn run_batch<J: Job>(jobs: &mut [J], order: &mut [u64]) {
     let mut lanes = Lanes { states: States::new(), keys: [std::ptr::null(); LANES] };
-    let mut one_time = [[0; 32]; PART];
+    let mut one_time = [[0; 32]; BATCH_MAX];
     for (eight, keys) in order.chunks(LANES).zip(one_time.chunks_mut(LANES)) {
         for (lane, job) in eight.iter().enumerate() {
             lanes.take(lane, &jobs[place(*job)]);
@@ -197,13 +199,13 @@ fn run_part<J: Job>(jobs: &mut [J], order: &mut [u64]) {
 /// Extracts the job index from an entry of the sort order.
 #[inline(always)]
 fn place(ordered: u64) -> usize {
-    ordered as usize % PART
+    ordered as usize % BATCH_MAX
 }
 
 /// Writes or verifies all tags. When verifying, moves the authentic jobs to the front of `order`
 /// and returns their number.
 #[inline(always)]
-fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; PART]) -> usize {
+fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; BATCH_MAX]) -> usize {
     let mut kept = 0;
     let mut from = 0;
     while from < order.len() {
@@ -212,7 +214,7 @@ fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; PAR
         let [key, other] = both.map(|at| &keys[at]);
         let tags: [_; TAGS] = tags([key, other], [a.aad(), b.aad()], [a.data(), b.data()]);
         for (at, tag) in (from..order.len()).zip(tags) {
-            if settle(&mut jobs[place(order[at])], tag) && !J::SEALS {
+            if write_or_verify_tag(&mut jobs[place(order[at])], tag) && !J::SEALS {
                 order[kept] = order[at];
                 kept += 1;
             }
@@ -225,7 +227,7 @@ fn authenticate<J: Job>(jobs: &mut [J], order: &mut [u64], keys: &[[u8; 32]; PAR
 /// Writes the computed tag, or compares it with the received tag. Returns `false` if verification
 /// fails.
 #[inline(always)]
-fn settle<J: Job>(job: &mut J, tag: [u8; TAG_LEN]) -> bool {
+fn write_or_verify_tag<J: Job>(job: &mut J, tag: [u8; TAG_LEN]) -> bool {
     if let Some(place) = job.tag_mut() {
         *place = tag;
         return true;
@@ -284,9 +286,9 @@ impl Lanes {
     fn add_stream<J: Job>(&self, jobs: &mut [J], blocks: &[(usize, usize)]) {
         let stream = key_stream(&self.states);
         for (lane, &(job, from)) in blocks.iter().enumerate() {
-            let octets = jobs[job].data_mut().get_mut(from..).unwrap_or_default();
-            let len = octets.len().min(BLOCK_LEN);
-            add(&mut octets[..len], &stream, lane);
+            let bytes = jobs[job].data_mut().get_mut(from..).unwrap_or_default();
+            let len = bytes.len().min(BLOCK_LEN);
+            add(&mut bytes[..len], &stream, lane);
         }
     }
 }

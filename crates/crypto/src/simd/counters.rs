@@ -7,7 +7,7 @@ const AT_ONCE: usize = 8;
 
 /// Blocks that are zero except for the last byte, which counts up from 1, modulo 256. Extra entries
 /// at the end allow several blocks to be read from any position.
-static LAST_OCTETS: [[u8; 16]; SPAN + AT_ONCE] = {
+static LAST_BYTES: [[u8; 16]; SPAN + AT_ONCE] = {
     let mut table = [[0; 16]; SPAN + AT_ONCE];
     let mut index = 0;
     while index < SPAN + AT_ONCE {
@@ -21,5 +21,5 @@ static LAST_OCTETS: [[u8; 16]; SPAN + AT_ONCE] = {
 #[inline(always)]
 pub(super) fn counter_low_bytes<const N: usize>(at: usize) -> &'static [[u8; 16]; N] {
     const { assert!(N <= AT_ONCE) };
-    LAST_OCTETS[at % SPAN..].first_chunk().unwrap_or_else(|| unreachable!())
+    LAST_BYTES[at % SPAN..].first_chunk().unwrap_or_else(|| unreachable!())
 }

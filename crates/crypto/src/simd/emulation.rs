@@ -53,7 +53,7 @@ const GENERAL: [i32; 16] = [
 
 /// Enables emulation. Returns `false` if the CPU also lacks the instructions that the emulation
 /// needs.
-pub(super) fn begins() -> bool {
+pub(super) fn enable() -> bool {
     static BEGUN: OnceLock<bool> = OnceLock::new();
     *BEGUN.get_or_init(|| {
         let possible = is_x86_feature_detected!("aes")
@@ -124,7 +124,7 @@ impl Frame<'_> {
         self.context.uc_mcontext.gregs[libc::REG_RIP as usize] as usize
     }
 
-    fn go_on_at(&mut self, address: usize) {
+    fn resume_at(&mut self, address: usize) {
         self.context.uc_mcontext.gregs[libc::REG_RIP as usize] = address as i64;
     }
 
@@ -157,20 +157,20 @@ impl Frame<'_> {
     }
 
     fn vector(&mut self, number: usize) -> [u8; WIDEST] {
-        let (mut octets, mut at) = ([0; WIDEST], 0);
+        let (mut bytes, mut at) = ([0; WIDEST], 0);
         for (component, place, len) in Self::parts(number) {
             if u64::from_le_bytes(*self.in_use()) & 1 << component != 0 {
-                octets[at..at + len].copy_from_slice(&self.area()[place..place + len]);
+                bytes[at..at + len].copy_from_slice(&self.area()[place..place + len]);
             }
             at += len;
         }
-        octets
+        bytes
     }
 
-    fn set_vector(&mut self, number: usize, octets: &[u8; WIDEST]) {
+    fn set_vector(&mut self, number: usize, bytes: &[u8; WIDEST]) {
         let mut at = 0;
         for (component, place, len) in Self::parts(number) {
-            self.area()[place..place + len].copy_from_slice(&octets[at..at + len]);
+            self.area()[place..place + len].copy_from_slice(&bytes[at..at + len]);
             // An unused component was saved as zeroes, so marking it as used leaves its other
             // registers unchanged.
             let in_use = u64::from_le_bytes(*self.in_use()) | 1 << component;
@@ -226,7 +226,7 @@ impl Prefix {
     /// Decodes a three-byte VEX or four-byte EVEX prefix (Intel SDM volume 2, 2.3 and 2.7). The
     /// upper register bits are stored inverted.
     fn decode(code: &[u8; 16]) -> Option<Self> {
-        let clear = |octet: u8, bit: u32| usize::from(octet >> bit & 1 == 0);
+        let clear = |byte: u8, bit: u32| usize::from(byte >> bit & 1 == 0);
         let common = |len, table, width| Self {
             len,
             table,
@@ -305,7 +305,7 @@ impl Instruction {
             store_block(into, block);
         }
         frame.set_vector(self.into, &output);
-        frame.go_on_at(self.next);
+        frame.resume_at(self.next);
     }
 }
 
@@ -329,10 +329,10 @@ fn second(
     let unit = if prefix.is_evex { len } else { 1 };
     let (address, said_by) = address(frame, prefix, operands, unit, behind)?;
     let from = std::ptr::with_exposed_provenance::<u8>(address);
-    let mut octets = [0; WIDEST];
+    let mut bytes = [0; WIDEST];
     // SAFETY: the emulated instruction would read the same memory.
-    octets[..len].copy_from_slice(unsafe { std::slice::from_raw_parts(from, len) });
-    Some((octets, said_by))
+    bytes[..len].copy_from_slice(unsafe { std::slice::from_raw_parts(from, len) });
+    Some((bytes, said_by))
 }
 
 /// Returns the address of a memory operand and the length of its encoding in bytes (Intel SDM

@@ -57,13 +57,13 @@ macro_rules! unrolled {
 pub(super) use unrolled;
 
 /// The maximum number of packets in a batch.
-const PART: usize = 64;
+const BATCH_MAX: usize = 64;
 /// The number of packets by which a batch grows, chosen so that equal-length packets fill all SIMD
 /// lanes.
 const STEP: usize = 16;
 /// The size in bytes of packets and keys beyond which a batch stops growing, so that it fits the L1
 /// cache.
-const PART_LEN: usize = 24 * 1024;
+const BATCH_LEN_MAX: usize = 24 * 1024;
 
 #[inline]
 #[target_feature(enable = "avx2")]
@@ -236,7 +236,7 @@ pub(crate) trait Vectors: Sized {
     /// Returns the expanded keys, or `None` if the key is not for these kernels.
     fn vectors(&self) -> Option<&CbcHmac>;
     /// Encrypts or decrypts one packet with portable code.
-    fn run_alone(packet: &mut ComposedPacket<'_, Self>, seals: bool);
+    fn run_portable(packet: &mut ComposedPacket<'_, Self>, seals: bool);
 }
 
 /// The packets of a batch that have the same AES key size and hash.
@@ -244,7 +244,7 @@ struct Packets<'p, 'a, K> {
     jobs: &'p mut [ComposedPacket<'a, K>],
     kind: Kind,
     /// The indices of these packets in `jobs`, longest packet first.
-    order: [u16; PART],
+    order: [u16; BATCH_MAX],
     count: usize,
 }
 
@@ -320,16 +320,16 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
     }
 
     #[inline(always)]
-    fn give_back(&mut self, job: usize, octets: &'a mut [u8]) {
-        if !octets.is_empty()
+    fn give_back(&mut self, job: usize, bytes: &'a mut [u8]) {
+        if !bytes.is_empty()
             && let Some(job) = self.jobs.get_mut(job)
         {
-            job.octets = octets;
+            job.octets = bytes;
         }
     }
 
     /// Wipes the packets that failed authentication and removes them from the order.
-    fn refuse_forged(&mut self) {
+    fn reject_forged(&mut self) {
         let mut kept = 0;
         for place in 0..self.count {
             let Some(job) = self.at(place) else { return };
@@ -353,13 +353,13 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
             unsafe { wide_hash::run::<K, SEALS>(&mut left) };
         }
         if left.count > 0 {
-            left.hash_in_turns::<SEALS>();
+            left.hash_with_lane_refill::<SEALS>();
         }
     }
 
     /// Computes the HMACs with the kernels whose SIMD lanes each take the next packet as soon as
     /// they finish one.
-    fn hash_in_turns<const SEALS: bool>(&mut self) {
+    fn hash_with_lane_refill<const SEALS: bool>(&mut self) {
         use IntegrityAlgorithm::{HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256};
         match (self.kind.composition.integrity, self.kind.has_sha) {
             (HmacSha1_96, true) => hash::run::<Sha1Ni, K, SEALS, _, _>(self),
@@ -384,7 +384,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
             return self.hash::<true>();
         }
         self.hash::<false>();
-        self.refuse_forged();
+        self.reject_forged();
         match self.kind.lanes {
             Lanes::Wide => decrypt::<Fours, K, ROUNDS>(self),
             Lanes::Narrow => decrypt::<Pairs, K, ROUNDS>(self),
@@ -395,20 +395,20 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
 
 /// Seals or opens every packet in place, in any order.
 pub(crate) fn run<K: Vectors>(mut packets: &mut [ComposedPacket<'_, K>], seals: bool) {
-    approach(packets.get(..STEP).unwrap_or(packets), seals);
+    prefetch_keys(packets.get(..STEP).unwrap_or(packets), seals);
     while !packets.is_empty() {
         let mut len = 0;
-        let steps = packets.chunks(STEP).take(PART / STEP).take_while(|step| {
+        let steps = packets.chunks(STEP).take(BATCH_MAX / STEP).take_while(|step| {
             let before = len;
             len += len_of(step);
-            before == 0 || len <= PART_LEN
+            before == 0 || len <= BATCH_LEN_MAX
         });
         let count = STEP * steps.count();
         let (part, rest) = packets.split_at_mut(count.min(packets.len()));
         // These keys arrive while the earlier packets are processed.
-        approach(part.get(STEP..).unwrap_or_default(), seals);
-        approach(rest.get(..STEP).unwrap_or(rest), seals);
-        run_part(part, seals);
+        prefetch_keys(part.get(STEP..).unwrap_or_default(), seals);
+        prefetch_keys(rest.get(..STEP).unwrap_or(rest), seals);
+        run_batch(part, seals);
         packets = rest;
     }
 }
@@ -420,7 +420,7 @@ fn len_of<K: Vectors>(packets: &[ComposedPacket<'_, K>]) -> usize {
 }
 
 /// Prefetches the packets' keys, so that the cache misses for many SAs overlap.
-fn approach<K: Vectors>(packets: &[ComposedPacket<'_, K>], seals: bool) {
+fn prefetch_keys<K: Vectors>(packets: &[ComposedPacket<'_, K>], seals: bool) {
     let mut last = std::ptr::null();
     for packet in packets {
         if std::ptr::eq(packet.key, last) {
@@ -436,17 +436,17 @@ fn approach<K: Vectors>(packets: &[ComposedPacket<'_, K>], seals: bool) {
 }
 
 /// Groups a batch by [`Kind`] and processes each group.
-fn run_part<K: Vectors>(jobs: &mut [ComposedPacket<'_, K>], seals: bool) {
+fn run_batch<K: Vectors>(jobs: &mut [ComposedPacket<'_, K>], seals: bool) {
     let mut done = 0_u64;
     for first in 0..jobs.len() {
         if done >> first & 1 != 0 {
             continue;
         }
         let Some(kind) = jobs.get(first).and_then(kind_of) else {
-            jobs.iter_mut().skip(first).take(1).for_each(|job| K::run_alone(job, seals));
+            jobs.iter_mut().skip(first).take(1).for_each(|job| K::run_portable(job, seals));
             continue;
         };
-        let (mut order, mut count) = ([0; PART], 0);
+        let (mut order, mut count) = ([0; BATCH_MAX], 0);
         let (mut last_len, mut is_sorted) = (usize::MAX, true);
         for (at, job) in jobs.iter().enumerate().skip(first) {
             if kind_of(job) == Some(kind) {

@@ -9,9 +9,9 @@ use crate::algorithm::{AeadAlgorithm, NONCE_LEN, TAG_LEN};
 /// An expanded AES-GCM key. It can only be created on a CPU that supports the instructions of its
 /// vector width. It is at most two words long, so that it shares a cache line with the other
 /// per-packet state of an SA.
-pub(crate) struct GcmKey(Kept);
+pub(crate) struct GcmKey(Storage);
 
-enum Kept {
+enum Storage {
     Wide(Size, Box<Schedule>),
     Narrow(Size, Box<Schedule>),
     Single(Size, Box<Schedule>),
@@ -32,17 +32,17 @@ impl GcmKey {
         // this call needs.
         let schedule = unsafe { Schedule::new(key) };
         Some(Self(match W::LANES {
-            Lanes::Wide => Kept::Wide(size, schedule),
-            Lanes::Narrow => Kept::Narrow(size, schedule),
-            Lanes::Single => Kept::Single(size, schedule),
+            Lanes::Wide => Storage::Wide(size, schedule),
+            Lanes::Narrow => Storage::Narrow(size, schedule),
+            Lanes::Single => Storage::Single(size, schedule),
         }))
     }
 
     /// Drops the higher powers of H to halve the size of a key for the 512-bit kernels. Other keys
     /// are unchanged, because narrower kernels would take too long to recompute the powers.
     pub(crate) fn halve(&mut self) {
-        if let Kept::Wide(size, schedule) = &self.0 {
-            self.0 = Kept::Half(*size, schedule.half().copy());
+        if let Storage::Wide(size, schedule) = &self.0 {
+            self.0 = Storage::Half(*size, schedule.half().copy());
         }
     }
 
@@ -51,9 +51,9 @@ impl GcmKey {
     #[inline(always)]
     pub(crate) fn of<W: Width>(&self) -> Option<Key<'_, W>> {
         match (&self.0, W::LANES) {
-            (Kept::Wide(size, schedule), Lanes::Wide)
-            | (Kept::Narrow(size, schedule), Lanes::Narrow)
-            | (Kept::Single(size, schedule), Lanes::Single) => {
+            (Storage::Wide(size, schedule), Lanes::Wide)
+            | (Storage::Narrow(size, schedule), Lanes::Narrow)
+            | (Storage::Single(size, schedule), Lanes::Single) => {
                 // SAFETY: the key can only be created on a CPU that supports the required
                 // instructions.
                 Some(unsafe { Key::new(*size, schedule) })
@@ -66,7 +66,7 @@ impl GcmKey {
     #[inline(always)]
     pub(crate) fn half(&self) -> Option<HalfKey<'_>> {
         match &self.0 {
-            Kept::Half(size, half) => Some(HalfKey { size: *size, half }),
+            Storage::Half(size, half) => Some(HalfKey { size: *size, half }),
             _ => None,
         }
     }
@@ -74,18 +74,18 @@ impl GcmKey {
     /// Returns the level that the key was expanded for.
     pub(crate) const fn level(&self) -> Level {
         match self.0 {
-            Kept::Wide(..) | Kept::Half(..) => Level::Vaes512,
-            Kept::Narrow(..) => Level::Vaes256,
-            Kept::Single(..) => Level::Aesni,
+            Storage::Wide(..) | Storage::Half(..) => Level::Vaes512,
+            Storage::Narrow(..) => Level::Vaes256,
+            Storage::Single(..) => Level::Aesni,
         }
     }
 
     /// Returns the algorithm that the key is for.
     pub(crate) const fn algorithm(&self) -> AeadAlgorithm {
-        let (Kept::Wide(size, _)
-        | Kept::Narrow(size, _)
-        | Kept::Single(size, _)
-        | Kept::Half(size, _)) = self.0;
+        let (Storage::Wide(size, _)
+        | Storage::Narrow(size, _)
+        | Storage::Single(size, _)
+        | Storage::Half(size, _)) = self.0;
         match size {
             Size::Aes128 => AeadAlgorithm::Aes128Gcm16,
             Size::Aes192 => AeadAlgorithm::Aes192Gcm16,
@@ -105,20 +105,20 @@ impl GcmKey {
         data: &mut [u8],
     ) -> [u8; TAG_LEN] {
         match &self.0 {
-            Kept::Wide(size, it) => {
+            Storage::Wide(size, it) => {
                 // SAFETY: the key can only be created on a CPU that supports the required
                 // instructions.
                 unsafe { Key::<Wide>::new(*size, it) }.run(seals, nonce, aad, data)
             }
-            Kept::Narrow(size, it) => {
+            Storage::Narrow(size, it) => {
                 // SAFETY: as above.
                 unsafe { Key::<Narrow>::new(*size, it) }.run(seals, nonce, aad, data)
             }
-            Kept::Single(size, it) => {
+            Storage::Single(size, it) => {
                 // SAFETY: as above.
                 unsafe { Key::<Single>::new(*size, it) }.run(seals, nonce, aad, data)
             }
-            Kept::Half(size, half) => {
+            Storage::Half(size, half) => {
                 let mut room = RebuiltSchedule::new();
                 // SAFETY: as above.
                 let key = unsafe { room.key(HalfKey { size: *size, half }, data.len()) };
@@ -131,10 +131,10 @@ impl GcmKey {
     #[inline]
     pub(crate) fn approach(&self) {
         let (size, half) = match &self.0 {
-            Kept::Wide(size, whole) | Kept::Narrow(size, whole) | Kept::Single(size, whole) => {
-                (size, whole.half())
-            }
-            Kept::Half(size, half) => (size, &**half),
+            Storage::Wide(size, whole)
+            | Storage::Narrow(size, whole)
+            | Storage::Single(size, whole) => (size, whole.half()),
+            Storage::Half(size, half) => (size, &**half),
         };
         half.approach(*size);
     }

@@ -9,7 +9,7 @@ use super::schedule::Schedule;
 #[inline]
 #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
 pub(super) fn lengths(aad: &[u8], data: &[u8]) -> __m128i {
-    let bits = |octets: &[u8]| (octets.len() as i64).wrapping_mul(8);
+    let bits = |bytes: &[u8]| (bytes.len() as i64).wrapping_mul(8);
     _mm_set_epi64x(bits(aad), bits(data))
 }
 

@@ -49,7 +49,7 @@ pub(crate) trait Job {
     /// Records whether the packet's tag is valid, and wipes the data if it is not.
     fn opened(&mut self, ok: bool);
     /// Processes the job on its own, outside the burst kernels.
-    fn run_alone(&mut self);
+    fn run_portable(&mut self);
 }
 
 /// A job whose key reference can be held while the job is modified.

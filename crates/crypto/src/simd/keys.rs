@@ -4,7 +4,7 @@ use super::burst::LOCKSTEP;
 use super::schedule::{BLOCKS, Schedule, Size};
 
 /// The keys of four packets, for kernels with vector type `V`. `SAME` means that the packets share
-/// one key and are [`Alike`](super::same_sa_run::SameSaRun). Each schedule has `B` blocks.
+/// one key and form a [`SameSaRun`](super::same_sa_run::SameSaRun). Each schedule has `B` blocks.
 pub(super) struct Keys<'a, V, const SAME: bool, const B: usize = BLOCKS> {
     /// The number of AES rounds.
     pub(super) rounds: usize,

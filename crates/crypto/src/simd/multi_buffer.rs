@@ -22,8 +22,8 @@ pub(super) fn keep_lanes_busy(steps: impl Iterator<Item = usize>, least: usize) 
 /// Loads the 64 bytes at offset `from`, padded with zeroes beyond the end of the slice.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(super) fn row(octets: &[u8], from: usize) -> __m512i {
-    let rest = octets.get(from..).unwrap_or_default();
+pub(super) fn row(bytes: &[u8], from: usize) -> __m512i {
+    let rest = bytes.get(from..).unwrap_or_default();
     match rest.first_chunk::<VECTOR>() {
         Some(whole) => load(whole),
         // Even an empty masked load is slow if its address is invalid.
@@ -35,8 +35,8 @@ pub(super) fn row(octets: &[u8], from: usize) -> __m512i {
 /// Stores as much of `row` as fits into the slice at offset `from`.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(super) fn put_row(octets: &mut [u8], from: usize, row: __m512i) {
-    let rest = octets.get_mut(from..).unwrap_or_default();
+pub(super) fn put_row(bytes: &mut [u8], from: usize, row: __m512i) {
+    let rest = bytes.get_mut(from..).unwrap_or_default();
     if let Some(whole) = rest.first_chunk_mut() {
         store(whole, row);
     } else if !rest.is_empty() {

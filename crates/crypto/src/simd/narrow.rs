@@ -97,13 +97,13 @@ impl Lockstep for Narrow {
     }
 
     #[inline(always)]
-    unsafe fn run_alike<J: Job>(
-        alike: &SameSaRun<'_, J::Key>,
+    unsafe fn run_same_sa<J: Job>(
+        same_sa: &SameSaRun<'_, J::Key>,
         layout: u8,
         jobs: &mut [J],
     ) -> usize {
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
-        unsafe { for_layout!(layout, run_alike::<J>(alike, jobs)) }
+        unsafe { for_layout!(layout, run_same_sa::<J>(same_sa, jobs)) }
     }
 
     #[inline(always)]
@@ -121,13 +121,13 @@ impl Lockstep for Narrow {
 
 #[inline(never)]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
-fn run_alike<J: Job, const OWN: usize, const SHARED: usize>(
-    alike: &SameSaRun<'_, J::Key>,
+fn run_same_sa<J: Job, const OWN: usize, const SHARED: usize>(
+    same_sa: &SameSaRun<'_, J::Key>,
     jobs: &mut [J],
 ) -> usize {
-    let (Some(keys), mut done) = (Keys::same(alike), 0) else { return 0 };
+    let (Some(keys), mut done) = (Keys::same(same_sa), 0) else { return 0 };
     for [a, b, c, d] in jobs.as_chunks_mut::<LOCKSTEP>().0 {
-        if !(alike.has(a) && alike.has(b) && alike.has(c) && alike.has(d)) {
+        if !(same_sa.has(a) && same_sa.has(b) && same_sa.has(c) && same_sa.has(d)) {
             break;
         }
         lockstep::run::<J, true, OWN, SHARED>(&keys.force_reload(), [a, b, c, d]);

@@ -50,7 +50,7 @@ impl<'k, K: Expanded> SameSaRun<'k, K> {
     /// placed in the upper half of a block.
     #[target_feature(enable = "sse4.1,aes,pclmulqdq")]
     pub(super) fn hash(&self, schedule: &Schedule) -> [__m128i; 2] {
-        let bits = |octets: usize| (octets as i64).wrapping_mul(8);
+        let bits = |bytes: usize| (bytes as i64).wrapping_mul(8);
         let lengths = _mm_set_epi64x(bits(self.aad_len), bits(self.data_len));
         let mut hash = multiply(lengths, load_block(schedule.power(1)));
         let mut aad_power = load_block(schedule.power(self.data_len.div_ceil(16) + 2));

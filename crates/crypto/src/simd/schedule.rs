@@ -5,7 +5,7 @@ use std::arch::x86_64::*;
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use super::blocks::{
-    ask_for, force_reload, load_block, multiply, prefetch_l2, reverse_block, store_block,
+    force_reload, load_block, multiply, prefetch_l1, prefetch_l2, reverse_block, store_block,
 };
 use crate::algorithm::AeadAlgorithm;
 
@@ -41,7 +41,7 @@ impl Size {
 }
 
 /// The number of precomputed powers of H, which take eight cache lines. GHASH needs one reduction
-/// for every 512 bytes.
+/// forevery 512 bytes.
 pub(super) const POWERS: usize = 32;
 /// The number of powers of the GHASH key in a [`HalfSchedule`], enough for 96 bytes of data.
 pub(super) const HALF_POWERS: usize = 8;
@@ -132,9 +132,9 @@ impl HalfSchedule {
     /// packets of up to six blocks.
     #[inline(always)]
     pub(super) fn prefetch(&self, size: Size) {
-        ask_for(self, 5);
+        prefetch_l1(self, 5);
         if size != Size::Aes128 {
-            ask_for(&self.blocks[5 * LINE], 1);
+            prefetch_l1(&self.blocks[5 * LINE], 1);
         }
     }
 }
@@ -213,7 +213,7 @@ impl Schedule {
     pub(super) fn prefetch(&self, blocks: usize, size: Size) {
         // The range runs from H^(`blocks` + 2), for the first GHASH block, to the last round key.
         let first = POWERS.saturating_sub(blocks + 2) / LINE * LINE;
-        self.lines(first, size).for_each(|line| ask_for(line, 1));
+        self.lines(first, size).for_each(|line| prefetch_l1(line, 1));
     }
 
     /// Returns the first block of each cache line, from block `first` to the last round key.
@@ -236,8 +236,8 @@ pub(super) fn power_of_next(blocks: usize, group: usize) -> usize {
 pub(super) fn expand(key: &[u8], rounds: usize, round_keys: &mut [[u8; 16]]) {
     let mut words = [0_u32; 4 * ROUND_KEYS_MAX];
     let key_words = key.len() / 4;
-    for (word, octets) in words.iter_mut().zip(key.as_chunks().0) {
-        *word = u32::from_le_bytes(*octets);
+    for (word, bytes) in words.iter_mut().zip(key.as_chunks().0) {
+        *word = u32::from_le_bytes(*bytes);
     }
     let mut constant = 1_u32;
     for index in key_words..4 * (rounds + 1) {
@@ -252,8 +252,8 @@ pub(super) fn expand(key: &[u8], rounds: usize, round_keys: &mut [[u8; 16]]) {
         words[index] = words[index - key_words] ^ word;
     }
     for (round_key, words) in round_keys.iter_mut().zip(words.as_chunks::<4>().0) {
-        for (octets, word) in round_key.as_chunks_mut().0.iter_mut().zip(words) {
-            *octets = word.to_le_bytes();
+        for (bytes, word) in round_key.as_chunks_mut().0.iter_mut().zip(words) {
+            *bytes = word.to_le_bytes();
         }
     }
     words.zeroize();

@@ -87,7 +87,7 @@ pub(super) fn run<J: Job>(jobs: &mut [J]) {
                     if J::SEALS { stream.run::<true>(data) } else { stream.run::<false>(data) };
                 finish(job, tag);
             }
-            _ => job.run_alone(),
+            _ => job.run_portable(),
         }
     }
 }
@@ -272,10 +272,10 @@ impl<'a> Stream<'a> {
         let upper = (first as u32 / SPAN as u32 * SPAN as u32).swap_bytes().cast_signed();
         let nonce = _mm_xor_si128(self.nonce, _mm_set_epi32(upper, 0, 0, 0));
         // The table begins with 1.
-        let octets = counter_low_bytes::<N>(first.wrapping_sub(1));
+        let bytes = counter_low_bytes::<N>(first.wrapping_sub(1));
         let mut blocks = [nonce; N];
         for index in 0..N {
-            blocks[index] = _mm_xor_si128(nonce, load_block(&octets[index]));
+            blocks[index] = _mm_xor_si128(nonce, load_block(&bytes[index]));
         }
         blocks
     }

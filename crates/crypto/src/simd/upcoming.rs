@@ -6,7 +6,7 @@
 //! few lines with each group of blocks. For uncached packets of 1420 bytes on Zen 4, that takes 30%
 //! fewer cycles than prefetching all lines at once.
 
-use super::blocks::ask_for;
+use super::blocks::prefetch_l1;
 
 const LINE: usize = 64;
 
@@ -34,7 +34,7 @@ fn prefetch_some(data: &[u8]) {
     // One more line covers a misaligned end and the tag.
     data.first()
         .into_iter()
-        .for_each(|first| ask_for(first, (data.len().div_ceil(LINE) + 1).min(LINES_AT_ONCE)));
+        .for_each(|first| prefetch_l1(first, (data.len().div_ceil(LINE) + 1).min(LINES_AT_ONCE)));
 }
 
 /// The address in a later packet that a cipher kernel prefetches next. It is never dereferenced.

@@ -116,14 +116,14 @@ impl Lockstep for Wide {
     }
 
     #[inline(always)]
-    unsafe fn run_alike<J: Job>(
-        alike: &SameSaRun<'_, J::Key>,
+    unsafe fn run_same_sa<J: Job>(
+        same_sa: &SameSaRun<'_, J::Key>,
         layout: u8,
         jobs: &mut [J],
     ) -> usize {
-        let Some(key) = alike.key() else { return 0 };
+        let Some(key) = same_sa.key() else { return 0 };
         // SAFETY: the caller guarantees that the CPU supports the required instructions.
-        unsafe { for_layout!(layout, run_alike::<J>(alike, &key, jobs)) }
+        unsafe { for_layout!(layout, run_same_sa::<J>(same_sa, &key, jobs)) }
     }
 
     #[inline(always)]
@@ -141,14 +141,14 @@ impl Lockstep for Wide {
 
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-fn run_alike<J: Job, const OWN: usize, const SHARED: usize, const PART: bool>(
-    alike: &SameSaRun<'_, J::Key>,
+fn run_same_sa<J: Job, const OWN: usize, const SHARED: usize, const PART: bool>(
+    same_sa: &SameSaRun<'_, J::Key>,
     key: &Key<'_, Wide>,
     jobs: &mut [J],
 ) -> usize {
-    let (keys, mut done) = (Keys::same(alike, key), 0);
+    let (keys, mut done) = (Keys::same(same_sa, key), 0);
     for [a, b, c, d] in jobs.as_chunks_mut::<LOCKSTEP>().0 {
-        if !(alike.has(a) && alike.has(b) && alike.has(c) && alike.has(d)) {
+        if !(same_sa.has(a) && same_sa.has(b) && same_sa.has(c) && same_sa.has(d)) {
             break;
         }
         Four::<OWN, SHARED, PART>::run(&keys.force_reload(), [a, b, c, d]);
@@ -178,7 +178,7 @@ fn run_one<J: Job>(job: &mut J, upcoming: Upcoming) {
 /// half-size key.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-fn run_under<J: Job>(key: &Key<'_, Wide>, job: &mut J, upcoming: Upcoming) {
+fn run_with_key<J: Job>(key: &Key<'_, Wide>, job: &mut J, upcoming: Upcoming) {
     let (_, nonce, aad, data) = job.parts();
     let tag = run_parts::<J>(key, nonce, aad, data, upcoming);
     finish(job, tag);

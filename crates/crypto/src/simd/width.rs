@@ -49,7 +49,7 @@ pub(super) fn has_vector_aes() -> bool {
     let has = std::arch::is_x86_feature_detected!("vaes")
         && std::arch::is_x86_feature_detected!("vpclmulqdq");
     #[cfg(test)]
-    let has = has || super::emulation::begins();
+    let has = has || super::emulation::enable();
     has
 }
 

@@ -340,8 +340,8 @@ fn aes_cbc_matches_rfc_3602_vectors() {
         ),
     ];
     for (key, iv, plain, cipher) in cases {
-        let key = CbcKey::new(&octets(key)).expect("16 octets");
-        let iv = octets(iv).try_into().expect("16 octets");
+        let key = CbcKey::new(&octets(key)).expect("16 bytes");
+        let iv = octets(iv).try_into().expect("16 bytes");
         let mut data = plain.clone();
         key.encrypt(&iv, &mut data).expect("whole blocks");
         assert_eq!(data, octets(cipher));
@@ -516,24 +516,24 @@ fn modp_groups_match_an_independent_implementation() {
     }
 }
 
-fn sha256(octets: &[u8]) -> String {
+fn sha256(bytes: &[u8]) -> String {
     use sha2::{Digest, Sha256};
-    hex::encode(Sha256::digest(octets))
+    hex::encode(Sha256::digest(bytes))
 }
 
 #[test]
 fn dh_group_14_rejects_out_of_range_public_values() {
     let key = PrivateKey::from_bytes(Group::Modp2048, &[3; 40]).expect("an exponent");
-    let p: [u8; 256] = octets(GROUP_14_PRIME).try_into().expect("256 octets");
+    let p: [u8; 256] = octets(GROUP_14_PRIME).try_into().expect("256 bytes");
     let p_minus = |less: u8| {
         let mut value = p;
         value[255] -= less;
         value
     };
     let small = |value: u8| {
-        let mut octets = [0; 256];
-        octets[255] = value;
-        octets
+        let mut bytes = [0; 256];
+        bytes[255] = value;
+        bytes
     };
     for illegal in [small(0), small(1), p_minus(1), p, [0xFF; 256]] {
         assert!(key.agree(&illegal).is_err());

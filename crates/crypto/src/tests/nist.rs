@@ -10,7 +10,7 @@ use std::fs;
 
 use crate::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 
-const FOLDER: &str = "/usr/lib/python3/dist-packages/cryptography_vectors/ciphers/AES/GCM";
+const DIRECTORY: &str = "/usr/lib/python3/dist-packages/cryptography_vectors/ciphers/AES/GCM";
 
 /// A test vector, as a map from field names to values.
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl Vector {
 }
 
 fn vectors(name: &str) -> Vec<Vector> {
-    let path = format!("{FOLDER}/{name}");
+    let path = format!("{DIRECTORY}/{name}");
     let text = fs::read_to_string(&path)
         .unwrap_or_else(|error| panic!("{path}: {error}; install python3-cryptography-vectors"));
     let mut vectors: Vec<Vector> = Vec::new();

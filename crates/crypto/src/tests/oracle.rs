@@ -16,7 +16,7 @@ use crate::{AeadAlgorithm, AeadBurst, AeadKey, Engine, Level, OpenJob, SealJob};
 const PACKETS: u64 = 10_000;
 /// The divisor that reduces the number of test packets for an implementation whose CPU instructions
 /// are emulated, which is much slower.
-const EMULATED_PART: u64 = 20;
+const EMULATED_DIVISOR: u64 = 20;
 /// The maximum burst size, which exceeds that of a data plane worker.
 const BURST_MAX: usize = 96;
 /// The maximum number of keys in a burst.
@@ -41,9 +41,9 @@ fn below(rng: &mut ChaCha8Rng, bound: usize) -> usize {
 }
 
 fn octets(rng: &mut ChaCha8Rng, len: usize) -> Vec<u8> {
-    let mut octets = vec![0; len];
-    rng.fill_bytes(&mut octets);
-    octets
+    let mut bytes = vec![0; len];
+    rng.fill_bytes(&mut bytes);
+    bytes
 }
 
 /// The same key expanded for the level under test and for the oracle.
@@ -192,7 +192,7 @@ fn open_tested(keys: &[Pair], packets: &mut [Packet]) -> Vec<bool> {
 fn forge(rng: &mut ChaCha8Rng, packet: &mut Packet) {
     let (len, aad_len) = (packet.len, packet.aad.len());
     let bit = below(rng, 8 * (len + aad_len + 16 + 12));
-    let flip = |octets: &mut [u8], at: usize| octets[at] ^= 1 << (bit % 8);
+    let flip = |bytes: &mut [u8], at: usize| bytes[at] ^= 1 << (bit % 8);
     match bit / 8 {
         at if at < len => flip(&mut packet.room[packet.start..], at),
         at if at < len + aad_len => flip(&mut packet.aad, at - len),
@@ -220,13 +220,13 @@ fn burst(seed: u64, levels: &[Level]) -> Vec<Level> {
     let mut sealed = plain.clone();
     seal_tested(&keys, &mut sealed);
     for (at, (plain, sealed)) in plain.iter().zip(&sealed).enumerate() {
-        let what = format!("seed {seed}, packet {at} of {count}, {} octets", plain.len);
+        let what = format!("seed {seed}, packet {at} of {count}, {} bytes", plain.len);
         let mut expected = plain.data().to_vec();
         let key = &keys[plain.key].oracle;
         let tag = key.seal_one(&plain.nonce, &plain.aad, &mut expected).expect("short");
         assert!(sealed.data() == expected, "{what}: ciphertext");
         assert_eq!(sealed.tag, tag, "{what}: tag");
-        assert!(sealed.guards() == plain.guards(), "{what}: octets around it changed");
+        assert!(sealed.guards() == plain.guards(), "{what}: bytes around it changed");
     }
 
     let mut opened = sealed;
@@ -235,14 +235,14 @@ fn burst(seed: u64, levels: &[Level]) -> Vec<Level> {
     }
     let verdicts = open_tested(&keys, &mut opened);
     for (at, ((plain, opened), ok)) in plain.iter().zip(&opened).zip(verdicts).enumerate() {
-        let what = format!("seed {seed}, packet {at} of {count}, {} octets", plain.len);
+        let what = format!("seed {seed}, packet {at} of {count}, {} bytes", plain.len);
         assert_eq!(ok, !opened.forged, "{what}: verdict");
         if ok {
             assert!(opened.data() == plain.data(), "{what}: plaintext");
         } else {
-            assert!(opened.data().iter().all(|&octet| octet == 0), "{what}: not wiped");
+            assert!(opened.data().iter().all(|&byte| byte == 0), "{what}: not wiped");
         }
-        assert!(opened.guards() == plain.guards(), "{what}: octets around it changed");
+        assert!(opened.guards() == plain.guards(), "{what}: bytes around it changed");
     }
     plain.iter().map(|packet| keys[packet.key].tested.level()).collect()
 }
@@ -267,12 +267,12 @@ pub(crate) fn is_emulated(level: Level) -> bool {
 }
 
 #[test]
-fn aead_levels_match_portable_crates_in_random_bursts() {
+fn aead_implementations_match_portable_crates_in_random_bursts() {
     let first = setting("HOLDFAST_ORACLE_SEED", 1);
     let wanted = setting("HOLDFAST_ORACLE_PACKETS", PACKETS);
     let levels = available();
     let own: Vec<Level> = levels.iter().copied().filter(|level| !is_emulated(*level)).collect();
-    let wanted_of = |level| if is_emulated(level) { wanted / EMULATED_PART } else { wanted };
+    let wanted_of = |level| if is_emulated(level) { wanted / EMULATED_DIVISOR } else { wanted };
     let mut packets: BTreeMap<Level, u64> = levels.iter().map(|&level| (level, 0)).collect();
     let mut seed = first;
     while packets.iter().any(|(&level, &done)| done < wanted_of(level)) {
@@ -290,16 +290,16 @@ fn aead_levels_match_portable_crates_in_random_bursts() {
 /// Checks bursts of five packets of one length with one implementation, so that four are processed
 /// together and one alone. Uses random AADs, and AADs of a single SA with 32-bit and 64-bit
 /// sequence numbers.
-fn every_way(level: Level, algorithm: AeadAlgorithm, len: usize, offset: usize) {
+fn check_all_aad_forms(level: Level, algorithm: AeadAlgorithm, len: usize, offset: usize) {
     for aad_len in [None, Some(8), Some(12)] {
-        one_way(level, false, algorithm, len, offset, aad_len);
+        check_aad_form(level, false, algorithm, len, offset, aad_len);
         if level == Level::Vaes512 {
-            one_way(level, true, algorithm, len, offset, aad_len);
+            check_aad_form(level, true, algorithm, len, offset, aad_len);
         }
     }
 }
 
-fn one_way(
+fn check_aad_form(
     level: Level,
     is_halved: bool,
     algorithm: AeadAlgorithm,
@@ -349,7 +349,7 @@ fn aes_gcm_matches_portable_crate_at_lengths_up_to_9000() {
                 // A short run tests one algorithm per length, and only some of the longer lengths.
                 let is_left_out = len % 3 != number || len > 300 && len % 16 > 0;
                 if !is_left_out || is_long() && !is_emulated(level) {
-                    every_way(level, algorithm, len, len * 7 % 64);
+                    check_all_aad_forms(level, algorithm, len, len * 7 % 64);
                 }
             }
         }
@@ -360,7 +360,7 @@ fn aes_gcm_matches_portable_crate_at_lengths_up_to_9000() {
 fn chacha20_poly1305_matches_portable_crate_at_lengths_up_to_9000() {
     for level in available() {
         for len in (0..=300).chain([511, 512, 513, 1024, 1424, 1500, 4096, 9000]) {
-            every_way(level, AeadAlgorithm::ChaCha20Poly1305, len, len * 7 % 64);
+            check_all_aad_forms(level, AeadAlgorithm::ChaCha20Poly1305, len, len * 7 % 64);
         }
     }
 }
@@ -373,7 +373,7 @@ fn aes_gcm_matches_portable_crate_at_every_alignment() {
                 (0..64).flat_map(|offset| [40, 64, 200, 1420].map(|len| (offset, len)))
             {
                 if offset % 3 == number || is_long() {
-                    every_way(level, algorithm, len, offset);
+                    check_all_aad_forms(level, algorithm, len, offset);
                 }
             }
         }
@@ -395,8 +395,8 @@ fn aead_rejects_and_wipes_a_packet_with_any_flipped_bit() {
                     let mut packets: Vec<(Vec<u8>, [u8; 16])> =
                         bits.iter().map(|_| (sealed.clone(), tag)).collect();
                     for ((data, tag), bit) in packets.iter_mut().zip(bits) {
-                        let octet = data.iter_mut().chain(tag).nth(bit / 8).expect("in range");
-                        *octet ^= 1 << (bit % 8);
+                        let byte = data.iter_mut().chain(tag).nth(bit / 8).expect("in range");
+                        *byte ^= 1 << (bit % 8);
                     }
                     let mut jobs: Vec<OpenJob<'_>> = packets
                         .iter_mut()
@@ -411,7 +411,7 @@ fn aead_rejects_and_wipes_a_packet_with_any_flipped_bit() {
                         .collect();
                     Engine.open(&mut jobs);
                     assert!(jobs.iter().all(|job| !job.ok), "{level} {algorithm:?} {len} {bits:?}");
-                    let left = jobs.iter().flat_map(|job| job.data.iter()).any(|&octet| octet != 0);
+                    let left = jobs.iter().flat_map(|job| job.data.iter()).any(|&byte| byte != 0);
                     assert!(!left, "{level} {algorithm:?} {len} {bits:?}: plaintext left");
                 }
             }

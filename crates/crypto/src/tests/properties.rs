@@ -26,8 +26,8 @@ impl TryRng for Counter {
     }
 
     fn try_fill_bytes(&mut self, into: &mut [u8]) -> Result<(), Self::Error> {
-        for octet in into {
-            *octet = (self.try_next_u64()? >> 24) as u8;
+        for byte in into {
+            *byte = (self.try_next_u64()? >> 24) as u8;
         }
         Ok(())
     }
@@ -65,8 +65,8 @@ fn debug_output_of_keys_hides_key_material() {
     let secret = [0x5A; 32];
     let printed = [
         format!("{:?}", AeadKey::aes_256(&secret)),
-        format!("{:?}", CbcKey::new(&secret).expect("32 octets")),
-        format!("{:?}", PrivateKey::from_bytes(Group::Curve25519, &secret).expect("32 octets")),
+        format!("{:?}", CbcKey::new(&secret).expect("32 bytes")),
+        format!("{:?}", PrivateKey::from_bytes(Group::Curve25519, &secret).expect("32 bytes")),
         format!("{:?}", SecretBytes::from(&secret[..])),
     ];
     for text in printed {
@@ -75,13 +75,16 @@ fn debug_output_of_keys_hides_key_material() {
 }
 
 #[test]
-fn a_key_of_the_wrong_length_is_refused() {
+fn aead_key_of_the_wrong_length_is_refused() {
     assert!(AeadKey::new(AeadAlgorithm::Aes128Gcm16, &[0; 32]).is_err());
     assert!(AeadKey::new(AeadAlgorithm::Aes256Gcm16, &[0; 36]).is_err());
     for &group in Group::ALL {
         assert!(PrivateKey::from_bytes(group, &[1; 5]).is_err());
     }
-    assert!(PrivateKey::from_bytes(Group::Ecp256, &[0; 32]).is_err(), "zero is no private value");
+    assert!(
+        PrivateKey::from_bytes(Group::Ecp256, &[0; 32]).is_err(),
+        "zero is not a valid private value"
+    );
     assert!(PrivateKey::from_bytes(Group::Ecp256, &[0xFF; 32]).is_err(), "above the order");
 }
 
@@ -151,9 +154,9 @@ proptest! {
         for (packet, forgery) in packets.iter_mut().zip(&forged) {
             let bits = (packet.data.len() + packet.tag.len()) * 8;
             if let Some(bit) = forgery.map(|index| index.index(bits)) {
-                let mut octets = packet.data.iter_mut().chain(&mut packet.tag);
-                if let Some(octet) = octets.nth(bit / 8) {
-                    *octet ^= 1 << (bit % 8);
+                let mut bytes = packet.data.iter_mut().chain(&mut packet.tag);
+                if let Some(byte) = bytes.nth(bit / 8) {
+                    *byte ^= 1 << (bit % 8);
                 }
             }
         }
@@ -163,13 +166,13 @@ proptest! {
             if ok {
                 prop_assert_eq!(&packet.data, &packet.plain);
             } else {
-                prop_assert!(packet.data.iter().all(|&octet| octet == 0));
+                prop_assert!(packet.data.iter().all(|&byte| byte == 0));
             }
         }
     }
 
     #[test]
-    fn arbitrary_peer_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_peer_input_to_crypto_primitives_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         for &group in Group::ALL {
             let key = PrivateKey::generate(group, &mut Counter(7));
             let _ = key.agree(&bytes);

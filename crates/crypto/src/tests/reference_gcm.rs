@@ -21,8 +21,8 @@ fn times(mut a: u8, mut b: u8) -> u8 {
 
 /// Computes the AES S-box (FIPS 197, section 5.1.1): the inverse, which is the 254th power,
 /// followed by an affine map.
-fn substitute(octet: u8) -> u8 {
-    let inverse = (0..254).fold(1, |power, _| times(power, octet));
+fn substitute(byte: u8) -> u8 {
+    let inverse = (0..254).fold(1, |power, _| times(power, byte));
     (0..5).fold(0x63, |sum, bits| sum ^ inverse.rotate_left(bits))
 }
 
@@ -35,7 +35,7 @@ impl Software {
     /// Expands the key (FIPS 197, section 5.2).
     fn new(key: &[u8]) -> Self {
         let substitution: Vec<u8> = (0..=255).map(substitute).collect();
-        let of = |octet: u8| substitution[usize::from(octet)];
+        let of = |byte: u8| substitution[usize::from(byte)];
         let mut words: Vec<[u8; 4]> = key.as_chunks().0.to_vec();
         let (key_words, mut constant) = (words.len(), 1);
         for index in key_words..4 * (key_words + 7) {
@@ -78,10 +78,10 @@ impl Software {
 
     /// Encrypts with GCM (SP 800-38D, section 7.1) and a 96-bit nonce, and returns the tag.
     fn seal(&self, aad: &[u8], data: &mut [u8]) -> [u8; 16] {
-        let first = NONCE.iter().fold(0, |all, octet| all << 8 | u128::from(*octet)) << 32 | 1;
+        let first = NONCE.iter().fold(0, |all, byte| all << 8 | u128::from(*byte)) << 32 | 1;
         for (counter, block) in (first + 1..).zip(data.chunks_mut(16)) {
             let stream = self.encrypt(counter).to_be_bytes();
-            block.iter_mut().zip(stream).for_each(|(octet, mask)| *octet ^= mask);
+            block.iter_mut().zip(stream).for_each(|(byte, mask)| *byte ^= mask);
         }
         let lengths = (aad.len() as u128 * 8) << 64 | (data.len() as u128 * 8);
         let blocks = aad.chunks(16).chain(data.chunks(16)).map(|block| {
@@ -116,7 +116,7 @@ fn reference_aes_matches_fips_197_vector() {
 }
 
 #[test]
-fn aes_gcm_levels_match_the_reference_implementation() {
+fn aes_gcm_implementations_match_the_reference_implementation() {
     // Lengths around block and vector group boundaries, and beyond 256 counter values.
     let lens = (0..150).chain([255, 256, 300, 511, 512, 1420, 4064, 4081, 4200, 9000]);
     for (len, &algorithm) in lens.flat_map(|len| AeadAlgorithm::GCM.iter().map(move |a| (len, a))) {
@@ -133,7 +133,7 @@ fn aes_gcm_levels_match_the_reference_implementation() {
                 jobs.map(|(data, tag)| SealJob { key, nonce: NONCE, aad, data, tag }).collect();
             Engine.seal(&mut jobs);
             let same = packets.iter().all(|packet| packet.0 == sealed && packet.1 == tag);
-            assert!(same, "{level} {algorithm:?} seals {len} octets otherwise");
+            assert!(same, "{level} {algorithm:?} encrypts {len} bytes differently");
 
             let jobs = packets.iter_mut();
             let mut jobs: Vec<OpenJob<'_>> = jobs
@@ -141,7 +141,7 @@ fn aes_gcm_levels_match_the_reference_implementation() {
                 .collect();
             Engine.open(&mut jobs);
             let same = jobs.iter().all(|job| job.ok && *job.data == plain);
-            assert!(same, "{level} {algorithm:?} opens {len} octets otherwise");
+            assert!(same, "{level} {algorithm:?} decrypts {len} bytes differently");
         }
     }
 }

@@ -58,7 +58,7 @@ impl CaptureFate {
 
 impl CaptureFilter {
     /// Returns whether a frame matches all fields of the filter except `fate`.
-    pub(super) fn takes(&self, side: Side, frame: &[u8]) -> bool {
+    pub(super) fn matches(&self, side: Side, frame: &[u8]) -> bool {
         if self.side.is_some_and(|wanted| wanted != side) {
             return false;
         }
@@ -67,39 +67,39 @@ impl CaptureFilter {
         }
         let Ok(link) = ethernet::View::parse(frame) else { return false };
         match link.ether_type() {
-            TYPE_ARP => self.takes_arp(link.payload()),
-            TYPE_IPV4 => self.takes_packet(link.payload()),
+            TYPE_ARP => self.matches_arp(link.payload()),
+            TYPE_IPV4 => self.matches_packet(link.payload()),
             TYPE_IPV6 => ipv6::View::parse(link.payload())
-                .is_ok_and(|packet| self.takes_headers(&Headers::of_v6(&packet))),
+                .is_ok_and(|packet| self.matches_headers(&Headers::of_v6(&packet))),
             _ => false,
         }
     }
 
-    fn takes_arp(&self, payload: &[u8]) -> bool {
+    fn matches_arp(&self, payload: &[u8]) -> bool {
         let is_wanted = matches!(self.protocol, None | Some(CaptureProtocol::Arp));
         is_wanted
             && (self.port, self.spi) == (None, None)
             && arp::Repr::parse(payload)
-                .is_ok_and(|arp| self.takes_one_of([arp.source.into(), arp.target.into()]))
+                .is_ok_and(|arp| self.matches_either([arp.source.into(), arp.target.into()]))
     }
 
-    fn takes_packet(&self, bytes: &[u8]) -> bool {
+    fn matches_packet(&self, bytes: &[u8]) -> bool {
         let Ok(packet) = ipv4::View::parse(bytes) else { return false };
-        self.takes_headers(&Headers::of(&packet))
-            || marked(&packet).is_some_and(|inner| self.takes_headers(&inner))
+        self.matches_headers(&Headers::of(&packet))
+            || marked(&packet).is_some_and(|inner| self.matches_headers(&inner))
     }
 
-    fn takes_headers(&self, packet: &Headers<'_>) -> bool {
+    fn matches_headers(&self, packet: &Headers<'_>) -> bool {
         let protocol = CaptureProtocol::Ip(packet.protocol);
         let takes_port =
             |port| packet.ports.is_some_and(|(source, target)| [source, target].contains(&port));
         self.protocol.is_none_or(|wanted| wanted == protocol)
-            && self.takes_one_of(packet.addresses)
+            && self.matches_either(packet.addresses)
             && self.port.is_none_or(takes_port)
             && self.spi.is_none_or(|wanted| packet.spi() == Some(wanted))
     }
 
-    fn takes_one_of(&self, addresses: [IpAddr; 2]) -> bool {
+    fn matches_either(&self, addresses: [IpAddr; 2]) -> bool {
         self.host.is_none_or(|host| addresses.iter().any(|address| host.contains(*address)))
     }
 }

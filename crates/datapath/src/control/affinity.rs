@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(of(ANN).len(), 1);
         assert_eq!(of(ANN), of(ANNS_OTHER));
         assert_ne!(of(ANN), of(BOB));
-        let stranger = [10, 77, 0, 3];
-        assert_eq!(of(stranger), places(Spread::Peer, stranger, &identities));
+        let unknown = [10, 77, 0, 3];
+        assert_eq!(of(unknown), places(Spread::Peer, unknown, &identities));
     }
 }

@@ -86,7 +86,7 @@ pub(crate) struct EventSink {
     punted: bool,
     resolving: [Option<(Side, IpAddr, Nanos)>; RESOLVE_SLOTS],
     polled: Nanos,
-    pile: PacketBacklog,
+    packet_backlog: PacketBacklog,
 }
 
 /// A backlog of packets that arrived over some time but are processed at once, because the worker
@@ -94,7 +94,7 @@ pub(crate) struct EventSink {
 #[derive(Debug, Clone, Copy, Default)]
 struct PacketBacklog {
     /// The time over which the packets arrived.
-    grew_ns: u64,
+    age_ns: u64,
     /// The time by which all of the packets will have been processed.
     until: Nanos,
 }
@@ -109,23 +109,23 @@ impl EventSink {
             punted: false,
             resolving: [None; RESOLVE_SLOTS],
             polled: Nanos::ZERO,
-            pile: PacketBacklog::default(),
+            packet_backlog: PacketBacklog::default(),
         }
     }
 
     /// Records that the packets processed next have been accumulating since `since`.
     #[inline]
-    pub(crate) fn note_pile(&mut self, since: Nanos, now: Nanos) {
-        let grew_ns = now.since(since);
-        if grew_ns >= self.pile.grew_ns || now >= self.pile.until {
-            self.pile = PacketBacklog { grew_ns, until: now.plus_ns(grew_ns) };
+    pub(crate) fn note_backlog(&mut self, since: Nanos, now: Nanos) {
+        let age_ns = now.since(since);
+        if age_ns >= self.packet_backlog.age_ns || now >= self.packet_backlog.until {
+            self.packet_backlog = PacketBacklog { age_ns, until: now.plus_ns(age_ns) };
         }
     }
 
     /// Returns the time, in nanoseconds, over which the packets that are now being processed
     /// accumulated, or 0 if they did not wait.
-    pub(crate) fn piled_ns(&self, now: Nanos) -> u64 {
-        if now < self.pile.until { self.pile.grew_ns } else { 0 }
+    pub(crate) fn backlog_age_ns(&self, now: Nanos) -> u64 {
+        if now < self.packet_backlog.until { self.packet_backlog.age_ns } else { 0 }
     }
 
     /// Begins a poll.
@@ -133,7 +133,7 @@ impl EventSink {
     pub(crate) fn begin(&mut self, now: Nanos) {
         let polled = std::mem::replace(&mut self.polled, now);
         if polled > Nanos::ZERO {
-            self.note_pile(polled, now);
+            self.note_backlog(polled, now);
         }
         self.pushed = false;
         self.punted = false;

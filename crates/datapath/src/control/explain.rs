@@ -55,7 +55,7 @@ impl<P: Port> Nodes<P> {
     /// would be handled.
     pub(crate) fn explain(&self, context: &Context<'_>, flow: &Flow) -> Explanation {
         // Apply the handover state to the lease, as the packet path does.
-        let (lease, _) = self.handover.judge(context.lease);
+        let (lease, _) = self.handover.effective_lease(context.lease);
         let context = &Context { lease, ..*context };
         let tables = context.tables;
         let (seed, now) = (tables.flow_seed, context.now);
@@ -111,8 +111,8 @@ impl<P: Port> Nodes<P> {
         let (_, destination) = flow.addresses();
         if !context.tables.serves(destination) {
             let hop = context.tables.inside_hop(destination)?.into();
-            let station = context.tables.inside_routes.neighbours.get(&hop);
-            station.ok_or(DropReason::NeighbourUnresolved)?;
+            let mac_address = context.tables.inside_routes.neighbours.get(&hop);
+            mac_address.ok_or(DropReason::NeighbourUnresolved)?;
             return Ok(self.io.mtu(Side::Inside));
         }
         let target = target.ok_or(DropReason::NoTarget)?;
@@ -145,8 +145,9 @@ impl<P: Port> Nodes<P> {
         let outbound = self.sad.outbound(place).ok_or(DropReason::NoSa)?;
         let sa = &outbound.sa;
         let (tables, peer) = (context.tables, sa.remote());
-        let station = tables.next_hop(sa.local(), peer).and_then(|hop| tables.neighbours.get(&hop));
-        station.ok_or(DropReason::NeighbourUnresolved)?;
+        let mac_address =
+            tables.next_hop(sa.local(), peer).and_then(|hop| tables.neighbours.get(&hop));
+        mac_address.ok_or(DropReason::NeighbourUnresolved)?;
         if sa.range().is_empty() {
             return Err(sa.exhaustion_reason());
         }

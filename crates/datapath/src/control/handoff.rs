@@ -51,9 +51,9 @@ type Doorbell = Arc<CachePadded<AtomicU32>>;
 pub(crate) enum Kind {
     /// An unchanged ESP frame from outside.
     Esp,
-    /// An IPv4 frame from inside, with its [`Finding`].
+    /// An IPv4 frame from inside, with its [`PolicyMatch`].
     ClearV4,
-    /// An IPv6 frame from inside, with its [`Finding`].
+    /// An IPv6 frame from inside, with its [`PolicyMatch`].
     ClearV6,
     /// A fragment from outside that the receiver reassembles.
     OutsideFragment,
@@ -67,7 +67,7 @@ impl Kind {
 
 /// The result of the sender's policy lookup for a packet from inside.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Finding {
+pub(crate) struct PolicyMatch {
     /// The SA that the policy names.
     pub(crate) spi: Spi,
     pub(crate) inner: InnerPacket,
@@ -80,7 +80,7 @@ pub(crate) struct HandoffPacket<B> {
     pub(crate) kind: Kind,
     /// The version of the lookup tables that the sending worker used.
     pub(crate) generation: u64,
-    pub(crate) finding: Option<Finding>,
+    pub(crate) policy_match: Option<PolicyMatch>,
 }
 
 /// The numbers of packets that were given to other workers.
@@ -187,12 +187,12 @@ impl<B> Handoff<B> {
         kind: Kind,
         generation: u64,
         buf: B,
-        finding: Option<Finding>,
+        policy_match: Option<PolicyMatch>,
     ) {
         self.has_outgoing = true;
         if (self.has_room(worker) || self.has_room_after_recount(worker))
             && let Some(link) = self.link(worker)
-            && link.outgoing.push(HandoffPacket { buf, kind, generation, finding }).is_ok()
+            && link.outgoing.push(HandoffPacket { buf, kind, generation, policy_match }).is_ok()
         {
             link.queued += 1;
             self.queued += 1;

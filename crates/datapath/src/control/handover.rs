@@ -42,7 +42,7 @@ use crate::control::counters::Metric;
 use crate::control::events::EventSink;
 use crate::control::lease::LeaseState;
 use crate::control::tables::PortMacs;
-use crate::state::switchover_queue::{Kept, Missing};
+use crate::state::switchover_queue::{HeldFrames, Missing};
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::{DropReason, Spi};
@@ -63,7 +63,7 @@ const MISSING_PER_POLL: usize = 32;
 
 /// The handover state of a worker, which determines how it handles packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Stance {
+pub(crate) enum HandoverState {
     /// Packets are processed while the lease is valid, and dropped otherwise.
     #[default]
     Serving,
@@ -82,10 +82,10 @@ pub(crate) enum Stance {
 /// The handover state with its frame queue and report progress.
 #[derive(Debug)]
 pub(crate) struct Handover<B> {
-    pub(crate) stance: Stance,
-    pub(crate) kept: Kept<B>,
+    pub(crate) handover_state: HandoverState,
+    pub(crate) held: HeldFrames<B>,
     /// Whether queued frames remain for the next poll.
-    treating: bool,
+    has_more_to_process: bool,
     missing_left: usize,
     /// The ID of the `Suspend` command and the next SA table position to report, while the report
     /// of final sequence numbers is incomplete.
@@ -96,9 +96,9 @@ pub(crate) struct Handover<B> {
 impl<B> Handover<B> {
     pub(crate) fn new(budget: usize, buffers: usize) -> Self {
         Self {
-            stance: Stance::Serving,
-            kept: Kept::new(budget, buffers),
-            treating: false,
+            handover_state: HandoverState::Serving,
+            held: HeldFrames::new(budget, buffers),
+            has_more_to_process: false,
             missing_left: 0,
             reporting: None,
             forwarded: 0,
@@ -127,65 +127,69 @@ impl<B> Handover<B> {
 
     /// Returns whether reporting or queued frames remain, in which case the worker must not sleep.
     pub(crate) fn is_busy(&self) -> bool {
-        self.reporting.is_some() || self.treating
+        self.reporting.is_some() || self.has_more_to_process
     }
 
     /// Returns whether frames queued during a change of owner wait to be processed by this worker.
     pub(crate) fn is_releasing(&self) -> bool {
-        matches!(self.stance, Stance::Filling { .. } | Stance::Releasing) && self.kept.has_arrived()
+        matches!(self.handover_state, HandoverState::Filling { .. } | HandoverState::Releasing)
+            && self.held.has_arrived()
     }
 
     /// Cancels the report of final sequence numbers, because all SAs are being removed.
-    pub(crate) fn report_no_more(&mut self) {
+    pub(crate) fn cancel_report(&mut self) {
         self.reporting = None;
     }
 
     /// Starts forwarding frames to the member `to`, beginning with the queued frames.
     pub(crate) fn forward(&mut self, to: PortMacs, until: Nanos) {
-        self.kept.release_all();
-        self.stance = Stance::Forwarding { to, until };
+        self.held.release_all();
+        self.handover_state = HandoverState::Forwarding { to, until };
     }
 
     /// Starts queuing frames for a switchover.
     pub(crate) fn hold(&mut self, until: Nanos) {
-        self.kept.release_all();
-        self.kept.is_planned = true;
-        self.stance = Stance::Holding { until };
+        self.held.release_all();
+        self.held.is_planned = true;
+        self.handover_state = HandoverState::Holding { until };
     }
 
     /// Starts processing traffic for installed SAs and queuing all other frames.
     pub(crate) fn fill(&mut self, keep_ms: u64) {
         self.reporting = None;
-        self.kept.release_all();
-        self.kept.ask_anew();
-        self.stance = Stance::Filling { keep_ms };
+        self.held.release_all();
+        self.held.reset_requests();
+        self.handover_state = HandoverState::Filling { keep_ms };
     }
 
     /// Records that an SA was installed.
     pub(crate) fn note_installed(&mut self) {
-        self.kept.note_installed();
+        self.held.note_installed();
     }
 
     /// Returns to normal operation, after the queued frames have been processed.
     pub(crate) fn serve(&mut self) {
         self.reporting = None;
-        self.kept.release_all();
-        self.kept.is_planned &= !self.kept.is_empty();
-        self.stance = if self.kept.is_empty() { Stance::Serving } else { Stance::Releasing };
+        self.held.release_all();
+        self.held.is_planned &= !self.held.is_empty();
+        self.handover_state =
+            if self.held.is_empty() { HandoverState::Serving } else { HandoverState::Releasing };
     }
 
     /// Returns the effective lease states for processing packets and for sending anything at all,
     /// given the actual lease.
-    pub(crate) fn judge(&self, lease: LeaseState) -> (LeaseState, LeaseState) {
-        match self.stance {
-            Stance::Serving => (lease, lease),
-            Stance::Filling { .. } if !self.kept.has_arrived() && !self.kept.is_stalled() => {
+    pub(crate) fn effective_lease(&self, lease: LeaseState) -> (LeaseState, LeaseState) {
+        match self.handover_state {
+            HandoverState::Serving => (lease, lease),
+            HandoverState::Filling { .. }
+                if !self.held.has_arrived() && !self.held.is_stalled() =>
+            {
                 (lease, lease)
             }
-            Stance::Forwarding { .. } => (LeaseState::None, LeaseState::None),
-            Stance::Filling { .. } | Stance::Holding { .. } | Stance::Releasing => {
-                (LeaseState::None, lease)
-            }
+            HandoverState::Forwarding { .. } => (LeaseState::None, LeaseState::None),
+            HandoverState::Filling { .. }
+            | HandoverState::Holding { .. }
+            | HandoverState::Releasing => (LeaseState::None, lease),
         }
     }
 }
@@ -194,46 +198,46 @@ impl<P: Port> Nodes<P> {
     /// Returns how many of the buffers reserved for holding packets are free, that is, neither
     /// queued for a change of owner nor waiting for a higher sequence number limit.
     pub(crate) fn free_holding_buffers(&self) -> usize {
-        self.holding_budget.saturating_sub(self.handover.kept.len() + self.ahead.len())
+        self.holding_budget.saturating_sub(self.handover.held.len() + self.above_horizon.len())
     }
 
     /// Frees the storage for held packets (copies of dropped packets, and spare buffers) once no
     /// packet is held.
     pub(crate) fn reset_parking_if_unused(&mut self) {
-        if self.handover.kept.is_empty() && self.ahead.len() == 0 {
+        if self.handover.held.is_empty() && self.above_horizon.len() == 0 {
             self.parking.reset();
         }
     }
 
     /// Does the handover work that is due before a poll processes packets. `context` must hold the
     /// actual lease state.
-    pub(crate) fn attend(&mut self, context: &Context<'_>) {
-        self.handover.treating = false;
+    pub(crate) fn poll_handover(&mut self, context: &Context<'_>) {
+        self.handover.has_more_to_process = false;
         let leased = context.lease == LeaseState::Valid;
-        match self.handover.stance {
-            Stance::Serving => {}
-            Stance::Forwarding { to, until } => {
+        match self.handover.handover_state {
+            HandoverState::Serving => {}
+            HandoverState::Forwarding { to, until } => {
                 self.report_stopped(context);
                 if context.now >= until {
                     self.sad.begin_clear();
-                    self.give_up_kept(context);
+                    self.drop_held(context);
                 } else {
-                    self.treat_kept(|nodes, side, buf| nodes.pass_frame(context, side, buf, to));
+                    self.process_held(|nodes, side, buf| nodes.pass_frame(context, side, buf, to));
                 }
             }
-            Stance::Holding { until } if context.now >= until => self.give_up_kept(context),
-            Stance::Holding { .. } => {}
-            Stance::Filling { keep_ms } => {
-                self.expire_kept(context, keep_ms);
+            HandoverState::Holding { until } if context.now >= until => self.drop_held(context),
+            HandoverState::Holding { .. } => {}
+            HandoverState::Filling { keep_ms } => {
+                self.expire_held(context, keep_ms);
                 if leased {
                     self.fill(context);
                 }
             }
-            Stance::Releasing if leased => {
+            HandoverState::Releasing if leased => {
                 self.release(context);
                 self.handover.serve();
             }
-            Stance::Releasing => self.give_up_kept(context),
+            HandoverState::Releasing => self.drop_held(context),
         }
         self.reset_parking_if_unused();
     }
@@ -241,59 +245,59 @@ impl<P: Port> Nodes<P> {
     /// Processes queued frames, starting with those whose SA has just been installed.
     fn fill(&mut self, context: &Context<'_>) {
         self.handover.missing_left = MISSING_PER_POLL;
-        self.handover.kept.release_ready(&self.sad);
+        self.handover.held.release_ready(&self.sad);
         self.release(context);
-        let Self { handover: Handover { kept, missing_left, .. }, events, .. } = self;
-        kept.ask_for_rest(|id| ask(events, missing_left, id, context));
+        let Self { handover: Handover { held, missing_left, .. }, events, .. } = self;
+        held.ask_for_rest(|id| ask(events, missing_left, id, context));
     }
 
     fn release(&mut self, context: &Context<'_>) {
         self.io.mark_leased();
-        if let Some(since) = self.handover.kept.arrived_since() {
-            self.events.note_pile(since, context.now);
+        if let Some(since) = self.handover.held.arrived_since() {
+            self.events.note_backlog(since, context.now);
         }
         self.plan_retries(context);
         for _ in 0..RELEASED_BURSTS_PER_POLL {
-            if !self.handover.kept.has_arrived()
+            if !self.handover.held.has_arrived()
                 || !self.may_release(context)
-                || self.handover.kept.is_stalled()
+                || self.handover.held.is_stalled()
             {
                 break;
             }
-            for (side, burst) in &mut self.next_kept_bursts() {
+            for (side, burst) in &mut self.next_held_bursts() {
                 if !burst.is_empty() {
                     self.dispatch(context, *side, burst, Origin::Port);
                 }
             }
         }
-        self.handover.treating =
-            self.handover.kept.has_arrived() && !self.handover.kept.is_stalled();
+        self.handover.has_more_to_process =
+            self.handover.held.has_arrived() && !self.handover.held.is_stalled();
     }
 
-    fn next_kept_bursts(&mut self) -> [(Side, ArrayVec<P::Buf, BURST>); 2] {
+    fn next_held_bursts(&mut self) -> [(Side, ArrayVec<P::Buf, BURST>); 2] {
         self.handover
-            .kept
+            .held
             .next_bursts(&mut self.parking, |side, len| self.io.alloc_or_count(side, len))
     }
 
-    fn treat_kept(&mut self, mut treat: impl FnMut(&mut Self, Side, P::Buf)) {
+    fn process_held(&mut self, mut process: impl FnMut(&mut Self, Side, P::Buf)) {
         for _ in 0..RELEASED_BURSTS_PER_POLL {
-            for (side, burst) in self.next_kept_bursts() {
-                burst.into_iter().for_each(|buf| treat(self, side, buf));
+            for (side, burst) in self.next_held_bursts() {
+                burst.into_iter().for_each(|buf| process(self, side, buf));
             }
         }
-        self.handover.treating = self.handover.kept.has_arrived();
+        self.handover.has_more_to_process = self.handover.held.has_arrived();
     }
 
-    fn expire_kept(&mut self, context: &Context<'_>, keep_ms: u64) {
+    fn expire_held(&mut self, context: &Context<'_>, keep_ms: u64) {
         let oldest = Nanos(context.now.0.saturating_sub(keep_ms.saturating_mul(1_000_000)));
-        let late = self.handover.kept.expire(oldest);
+        let late = self.handover.held.expire(oldest);
         context.counters.drop_packets(DropReason::HoldExpired, late);
     }
 
     /// Drops all queued frames and returns to normal operation.
-    fn give_up_kept(&mut self, context: &Context<'_>) {
-        let late = self.handover.kept.clear();
+    fn drop_held(&mut self, context: &Context<'_>) {
+        let late = self.handover.held.clear();
         context.counters.drop_packets(DropReason::HoldExpired, late);
         self.handover.serve();
     }
@@ -302,9 +306,9 @@ impl<P: Port> Nodes<P> {
         let Some((number, slot)) = self.handover.reporting else { return };
         let (sas, next) = self.sad.stopped(slot, STOPPED_SAS_PER_POLL);
         let last = next.is_none();
-        let tells = last || !sas.is_empty();
+        let has_report = last || !sas.is_empty();
         let report = WorkerEvent::Stopped { number, sas, last };
-        if !tells || self.events.raise(report, context.counters) {
+        if !has_report || self.events.raise(report, context.counters) {
             self.handover.reporting = next.map(|slot| (number, slot));
         }
     }
@@ -317,19 +321,19 @@ impl<P: Port> Nodes<P> {
         buf: P::Buf,
         reason: DropReason,
     ) {
-        match self.handover.stance {
-            Stance::Serving => context.drop_packet(reason),
+        match self.handover.handover_state {
+            HandoverState::Serving => context.drop_packet(reason),
             _ if !is_ours(context, side, buf.bytes()) => context.drop_packet(reason),
             // Forward directly only if nothing is queued, to preserve the order.
-            Stance::Forwarding { to, .. } if !self.handover.kept.has_arrived() => {
+            HandoverState::Forwarding { to, .. } if !self.handover.held.has_arrived() => {
                 self.pass_frame(context, side, buf, to);
             }
-            _ if self.handover.kept.is_full(self.free_holding_buffers()) => {
+            _ if self.handover.held.is_full(self.free_holding_buffers()) => {
                 context.drop_packet(DropReason::HoldFull);
             }
             _ => {
                 context.counters.add(Metric::Held, 1);
-                self.handover.kept.push(side, context.now, buf, &mut self.parking);
+                self.handover.held.push(side, context.now, buf, &mut self.parking);
             }
         }
     }
@@ -344,27 +348,27 @@ impl<P: Port> Nodes<P> {
         buf: P::Buf,
         missing: Missing,
     ) {
-        if !matches!(self.handover.stance, Stance::Filling { .. }) {
+        if !matches!(self.handover.handover_state, HandoverState::Filling { .. }) {
             return self.give_up(context, missing);
         }
         let free = self.free_holding_buffers();
-        let Self { handover: Handover { kept, missing_left, .. }, events, .. } = self;
+        let Self { handover: Handover { held, missing_left, .. }, events, .. } = self;
         let id = missing.id();
-        let asked = kept.was_asked(id) || ask(events, missing_left, id, context);
+        let asked = held.was_asked(id) || ask(events, missing_left, id, context);
         if asked {
-            kept.note_asked(id);
+            held.note_asked(id);
         }
-        if !kept.may_await(free) {
+        if !held.may_await(free) {
             return context.drop_packet(DropReason::HoldFull);
         }
         context.counters.add(Metric::Awaiting, 1);
-        kept.await_sa(side, context.now, buf, missing, asked);
+        held.await_sa(side, context.now, buf, missing, asked);
     }
 
     /// Drops the frames that wait for an SA that the controller has reported as nonexistent.
     pub(crate) fn no_such_sa(&mut self, context: &Context<'_>, id: Spi) {
         let (mut inbound, mut outbound) = ((0, None), 0);
-        self.handover.kept.give_up(id, |missing| match missing {
+        self.handover.held.give_up(id, |missing| match missing {
             Missing::Inbound { source, .. } => inbound = (inbound.0 + 1, Some(source)),
             Missing::Outbound { .. } => outbound += 1,
         });
@@ -372,7 +376,7 @@ impl<P: Port> Nodes<P> {
         let (count, source) = inbound;
         context.counters.drop_packets(DropReason::UnknownSpi, count);
         if let Some(source) = source {
-            self.tell_unknown_spi(context, id.get(), source);
+            self.report_unknown_spi(context, id.get(), source);
         }
     }
 
@@ -390,7 +394,7 @@ impl<P: Port> Nodes<P> {
         mut buf: P::Buf,
         to: PortMacs,
     ) {
-        match pass_on(context, side, buf.bytes_mut(), to) {
+        match forward_to_successor(context, side, buf.bytes_mut(), to) {
             Ok(()) => {
                 self.handover.forwarded = self.handover.forwarded.wrapping_add(1);
                 context.counters.add(Metric::Forwarded, 1);
@@ -445,14 +449,14 @@ fn destination_v6(frame: &[u8]) -> Option<Ipv6Addr> {
     packet.map(|packet| packet.destination())
 }
 
-fn pass_on(
+fn forward_to_successor(
     context: &Context<'_>,
     side: Side,
     frame: &mut [u8],
     to: PortMacs,
 ) -> Result<(), DropReason> {
     let source = ethernet::View::parse(frame).map_err(|_| DropReason::Runt)?.source();
-    if is_members(context, side, source) {
+    if is_member_mac(context, side, source) {
         return Err(DropReason::ForwardedTwice);
     }
     ethernet::set_addresses(frame, to.on(side), context.tables.port_mac(side));
@@ -460,6 +464,6 @@ fn pass_on(
 }
 
 /// Returns whether `source` is the MAC address of another member's port.
-pub(crate) fn is_members(context: &Context<'_>, side: Side, source: MacAddr) -> bool {
+pub(crate) fn is_member_mac(context: &Context<'_>, side: Side, source: MacAddr) -> bool {
     context.tables.members.iter().any(|stations| stations.on(side) == source)
 }

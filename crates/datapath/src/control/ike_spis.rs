@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changing_a_set_of_ike_spis_leaves_its_published_clone_alone() {
+    fn changing_a_set_of_ike_spis_does_not_change_its_published_clone() {
         let mut spis: IkeSpis = [513, 1, 257].into_iter().collect();
         let published = spis.clone();
         assert!(spis.set(257, false) && spis.set(769, true));

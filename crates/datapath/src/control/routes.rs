@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_reached_directly_and_others_through_the_gateway() {
+    fn inside_routes_reach_local_hosts_directly_and_others_through_the_gateway() {
         let ends = ["192.0.2.53", "203.0.113.9", "2001:db8:9::1"];
         let host = Ok(Ipv4Addr::new(192, 0, 2, 53));
         let (gateway, nobody) = (Ok(GATEWAY), Err(DropReason::NoRoute));
@@ -149,8 +149,8 @@ mod tests {
             "::1",
             "::",
         ];
-        let told = hops(&tables(true, Some(GATEWAY)), &ends);
-        assert_eq!(told, [Err(DropReason::NotForUs); 13]);
+        let next_hops = hops(&tables(true, Some(GATEWAY)), &ends);
+        assert_eq!(next_hops, [Err(DropReason::NotForUs); 13]);
     }
 
     #[test]

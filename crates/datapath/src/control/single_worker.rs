@@ -37,7 +37,7 @@ impl<P: Port> WorkerParts<P> {
     ///
     /// The worker's clock is frozen, so only the time passed to a poll can end a lease. A caller
     /// that uses threads replaces it with the real clock.
-    pub fn alone(
+    pub fn single_worker(
         outside: P,
         inside: P,
         aead: Box<dyn AeadBurst>,
@@ -68,17 +68,17 @@ impl Tables {
     /// Creates the tables of an owner with one SA pair and one target, and with the MAC addresses
     /// of peer and target resolved. The tunnel runs over IPv4, and its local address is also the
     /// service address.
-    pub fn alone(
+    pub fn single_tunnel(
         sa: &ChildSaParameters,
         outside_mac: MacAddr,
         (inside, inside_mac): (Ipv4Addr, MacAddr),
         peer: MacAddr,
-        (target, station): (Ipv4Addr, MacAddr),
+        (target, mac_address): (Ipv4Addr, MacAddr),
     ) -> Self {
         let IpAddr::V4(common) = sa.local else { return Self::empty() };
         let target = TargetEntry {
             address: target.into(),
-            mac: Some(station),
+            mac: Some(mac_address),
             draining: false,
             keeps: Keeps::All,
             way: Way::Clear,

@@ -435,11 +435,12 @@ impl Tables {
         self.virtual_router.map_or_else(|| self.own_mac(side), |router| router.ports.on(side))
     }
 
-    /// Returns whether this member, as the owner, accepts frames sent to the MAC address `station`.
-    pub fn receives(&self, side: Side, station: MacAddr) -> bool {
-        let is_other =
-            |router: VirtualRouter| station == router.ports.on(side) || station == router.v6;
-        station == self.own_mac(side) || self.virtual_router.is_some_and(is_other)
+    /// Returns whether this member, as the owner, accepts frames sent to the MAC address `mac_address`.
+    pub fn receives(&self, side: Side, mac_address: MacAddr) -> bool {
+        let is_other = |router: VirtualRouter| {
+            mac_address == router.ports.on(side) || mac_address == router.v6
+        };
+        mac_address == self.own_mac(side) || self.virtual_router.is_some_and(is_other)
     }
 }
 
@@ -601,11 +602,11 @@ impl TablesReader {
 
 /// A rate limiter that allows one action per interval.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Pace {
+pub(crate) struct RateLimit {
     next: Nanos,
 }
 
-impl Pace {
+impl RateLimit {
     /// Returns true at most once per `interval_ms`.
     pub(crate) fn allows(&mut self, now: Nanos, interval_ms: u64) -> bool {
         let due = now >= self.next;
@@ -656,7 +657,7 @@ mod tests {
     }
 
     #[test]
-    fn next_hop_is_the_peer_or_the_gateway() {
+    fn next_hop_is_the_peer_if_it_is_on_link_and_otherwise_the_gateway() {
         let gateway = Ipv4Addr::new(198, 51, 100, 1);
         let tables = Tables {
             outside_prefix: Prefix { address: [198, 51, 100, 0].into(), length: 24 },

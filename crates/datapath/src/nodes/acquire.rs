@@ -9,7 +9,7 @@ use holdfast_packet::{FlowKey, FlowKeyV6, PacketBuf, Port, Side, ethernet};
 use std::net::IpAddr;
 
 /// Time between two reports of traffic that waits for an SA.
-const AWAITED_INTERVAL_MS: u64 = 20;
+const ACQUIRE_INTERVAL_MS: u64 = 20;
 
 impl<P: Port> Nodes<P> {
     /// Drops a frame from inside that matches no policy, unless it is addressed to this member.
@@ -22,7 +22,7 @@ impl<P: Port> Nodes<P> {
             return;
         }
         if let Some((source, destination)) = awaited(context.tables, buf.bytes())
-            && self.awaited.allows(context.now, AWAITED_INTERVAL_MS)
+            && self.awaited.allows(context.now, ACQUIRE_INTERVAL_MS)
         {
             let event = WorkerEvent::Awaited { source, destination };
             self.events.raise(event, context.counters);

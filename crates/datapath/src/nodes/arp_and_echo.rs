@@ -1,7 +1,7 @@
 //! Nodes: ARP and echo requests, which the worker answers itself.
 
 use crate::control::counters::Metric;
-use crate::control::handover::is_members;
+use crate::control::handover::is_member_mac;
 use crate::control::lease::LeaseState;
 use crate::nodes::classify::ends_of;
 use crate::worker::{Context, Nodes};
@@ -21,22 +21,22 @@ impl<P: Port> Nodes<P> {
         else {
             return context.drop_packet(DropReason::ArpMalformed);
         };
-        let is_members = context.tables.member.v4_on(side) == Some(packet.target);
+        let is_member_mac = context.tables.member.v4_on(side) == Some(packet.target);
         let is_ours = packet.target == address
             || side == Side::Outside && context.tables.is_common(packet.target.into());
-        let is_question = packet.operation == arp::Operation::Request && (is_ours || is_members);
-        let tells_something = packet.operation == arp::Operation::Reply
+        let is_question = packet.operation == arp::Operation::Request && (is_ours || is_member_mac);
+        let reveals_mac = packet.operation == arp::Operation::Reply
             || packet.is_announcement()
             || (is_question && !packet.source.is_unspecified());
-        if tells_something {
+        if reveals_mac {
             let is_reply = packet.operation == arp::Operation::Reply;
             self.punt_neighbour(context, side, buf.bytes(), packet.source.into(), is_reply);
         } else if !is_question {
             context.drop_packet(DropReason::ArpIgnored);
         }
-        let may_answer = is_members || context.voice == LeaseState::Valid;
+        let may_answer = is_member_mac || context.announce_lease == LeaseState::Valid;
         if is_question && !packet.is_announcement() && may_answer {
-            let mac = if is_members { context.tables.port_mac(side) } else { mac };
+            let mac = if is_member_mac { context.tables.port_mac(side) } else { mac };
             self.answer_arp(context, side, buf, packet.reply(mac));
         }
     }
@@ -54,12 +54,15 @@ impl<P: Port> Nodes<P> {
 
     /// Turns an echo request, which classification has checked, into its reply in place.
     pub(crate) fn answer_echo(&mut self, context: &Context<'_>, side: Side, mut buf: P::Buf) {
-        let hop = self.asker(context, side, buf.bytes());
+        let hop = self.reply_mac(context, side, buf.bytes());
         let asked = buf.bytes().get(ethernet::HEADER_LEN..).map(ipv4::View::parse);
         let asked = asked.and_then(Result::ok).map(|packet| packet.destination());
-        let is_members = asked.is_some() && asked == context.tables.member.v4_on(side);
-        let mac =
-            if is_members { context.tables.port_mac(side) } else { context.tables.own_mac(side) };
+        let is_member_mac = asked.is_some() && asked == context.tables.member.v4_on(side);
+        let mac = if is_member_mac {
+            context.tables.port_mac(side)
+        } else {
+            context.tables.own_mac(side)
+        };
         match echo_reply(buf.bytes_mut(), mac, hop) {
             Some(()) => {
                 context.counters.add(Metric::EchoAnswered, 1);
@@ -72,15 +75,15 @@ impl<P: Port> Nodes<P> {
     /// Returns the destination MAC address for a reply. This is the request's source MAC address,
     /// unless another member forwarded the request from outside, in which case the next hop is
     /// looked up.
-    pub(crate) fn asker(&self, context: &Context<'_>, side: Side, frame: &[u8]) -> MacAddr {
+    pub(crate) fn reply_mac(&self, context: &Context<'_>, side: Side, frame: &[u8]) -> MacAddr {
         let Ok(view) = ethernet::View::parse(frame) else { return MacAddr::ZERO };
-        let station = view.source();
-        if side == Side::Inside || !is_members(context, side, station) {
-            return station;
+        let mac_address = view.source();
+        if side == Side::Inside || !is_member_mac(context, side, mac_address) {
+            return mac_address;
         }
         let (peer, own) = ends_of(frame);
         let hop = context.tables.next_hop(own, peer);
-        hop.and_then(|hop| context.tables.neighbours.get(&hop).copied()).unwrap_or(station)
+        hop.and_then(|hop| context.tables.neighbours.get(&hop).copied()).unwrap_or(mac_address)
     }
 }
 
@@ -93,7 +96,7 @@ fn own(context: &Context<'_>, side: Side) -> (Ipv4Addr, MacAddr) {
 }
 
 /// Rewrites an echo request into its reply in place.
-fn echo_reply(frame: &mut [u8], own: MacAddr, asker: MacAddr) -> Option<()> {
+fn echo_reply(frame: &mut [u8], own: MacAddr, reply_mac: MacAddr) -> Option<()> {
     let packet = ipv4::View::parse(frame.get(ethernet::HEADER_LEN..)?).ok()?;
     let (source, destination) = (packet.source(), packet.destination());
     let payload_len = packet.payload().len();
@@ -103,7 +106,7 @@ fn echo_reply(frame: &mut [u8], own: MacAddr, asker: MacAddr) -> Option<()> {
         identification: packet.identification(),
         ..ipv4::Repr::new(destination, source, ipv4::PROTOCOL_ICMP, payload_len)
     };
-    ethernet::set_addresses(frame, asker, own);
+    ethernet::set_addresses(frame, reply_mac, own);
     let packet = frame.get_mut(ethernet::HEADER_LEN..)?;
     header.emit(packet).ok()?;
     icmp::answer_echo(packet.get_mut(ipv4::HEADER_LEN..)?.get_mut(..payload_len)?);

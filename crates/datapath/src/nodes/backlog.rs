@@ -12,7 +12,7 @@
 //! so that packets are lost only once.
 
 use crate::control::counters::Metric;
-use crate::control::handover::Stance;
+use crate::control::handover::HandoverState;
 use crate::control::lease::LeaseState;
 use crate::nodes::classify::is_tunnel_traffic;
 use crate::nodes::io::LONG_BURST;
@@ -51,7 +51,7 @@ pub(crate) struct Backlog {
     shortest: usize,
     /// Whether the backlog of held packets grew by [`GROWTH_PACKETS_MAX`] during its release and
     /// has not been worked off since.
-    is_outrun: bool,
+    is_falling_behind: bool,
 }
 
 impl Backlog {
@@ -67,7 +67,7 @@ impl Backlog {
 
 impl<P: Port> Nodes<P> {
     fn has_backlog(&self) -> bool {
-        self.ahead.is_releasing() || self.handover.is_releasing()
+        self.above_horizon.is_releasing() || self.handover.is_releasing()
     }
 
     /// Decides whether frames that a port refuses are retried, which lasts until the last released
@@ -76,12 +76,12 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn plan_retries(&mut self, context: &Context<'_>) {
         let has_rest = self.io.is_retrying() && self.io.has_unsent();
         let is_busy = context.lease == LeaseState::Valid && (self.has_backlog() || has_rest);
-        let Self { backlog, io, handover, ahead, .. } = self;
-        let waiting = ahead.len() + handover.kept.len();
-        let restarts = backlog.since.is_none() || handover.kept.is_stalled();
+        let Self { backlog, io, handover, above_horizon, .. } = self;
+        let waiting = above_horizon.len() + handover.held.len();
+        let restarts = backlog.since.is_none() || handover.held.is_stalled();
         backlog.shortest = if restarts { waiting } else { backlog.shortest.min(waiting) };
-        backlog.is_outrun =
-            waiting - backlog.shortest > GROWTH_PACKETS_MAX || backlog.is_outrun && waiting > BURST;
+        backlog.is_falling_behind = waiting - backlog.shortest > GROWTH_PACKETS_MAX
+            || backlog.is_falling_behind && waiting > BURST;
         if backlog.since.is_none() {
             backlog.sent_at = context.now;
         }
@@ -116,7 +116,7 @@ impl<P: Port> Nodes<P> {
         mut received: usize,
     ) -> usize {
         if !self.has_backlog()
-            || self.backlog.is_outrun
+            || self.backlog.is_falling_behind
             || !self.backlog.is_catching_up(context.now)
         {
             return 0;
@@ -142,19 +142,19 @@ impl<P: Port> Nodes<P> {
         side: Side,
         burst: &mut ArrayVec<P::Buf, BURST>,
     ) {
-        if self.io.is_tapped() || self.handover.stance == Stance::Serving {
+        if self.io.is_tapped() || self.handover.handover_state == HandoverState::Serving {
             return;
         }
         let is_plain = |buf: &&P::Buf| is_tunnel_traffic(side, buf.bytes(), context.tables);
         let count = burst.iter().take_while(is_plain).count();
-        if let Stance::Forwarding { to, .. } = self.handover.stance
-            && !self.handover.kept.has_arrived()
+        if let HandoverState::Forwarding { to, .. } = self.handover.handover_state
+            && !self.handover.held.has_arrived()
         {
             return burst.drain(..count).for_each(|buf| self.pass_frame(context, side, buf, to));
         }
-        let count = count.min(self.handover.kept.room(self.free_holding_buffers()));
+        let count = count.min(self.handover.held.room(self.free_holding_buffers()));
         for buf in burst.drain(..count) {
-            self.handover.kept.push(side, context.now, buf, &mut self.parking);
+            self.handover.held.push(side, context.now, buf, &mut self.parking);
         }
         context.counters.add(Metric::Held, count as u64);
     }

@@ -7,7 +7,7 @@
 //!            outside, to common address-> Esp | Ike | Echo | Fragment | KeepAlive ...
 //!            inside, to inside address--> Echo
 //!            inside, to anywhere else --> Outbound
-//!            plain IPv6 to encrypt -----> fast path: `usual_packet_v6`
+//!            plain IPv6 to encrypt -----> fast path: `fast_path_packet_v6`
 //!            other IPv6 ----------------> see `outside_v6` and `inside_v6`
 //! ```
 
@@ -18,8 +18,8 @@ use holdfast_packet::ethernet::{self, TYPE_ARP, TYPE_IPV4, TYPE_IPV6, TYPE_TAGGE
 use holdfast_packet::pmtu::TooNarrow;
 use holdfast_packet::udp::{NatTraversal, PORT_IKE};
 use holdfast_packet::{
-    FastPathHeader, FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6, PackedMac, Side, UsualHeaderV6,
-    WireError, esp, icmp, ipv4, ipv6, ndp, probe, tcp, udp,
+    FastPathHeader, FastPathHeaderV6, FlowKey, FlowKeyV6, PackedFlow, PackedFlowV6, PackedMac,
+    Side, WireError, esp, icmp, ipv4, ipv6, ndp, probe, tcp, udp,
 };
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -65,7 +65,7 @@ pub(crate) struct InnerPacket {
     pub(crate) hops: u8,
     /// Whether the packet was reassembled here from its sender's fragments, so that it may be
     /// fragmented again even over IPv6.
-    pub(crate) was_cut: bool,
+    pub(crate) was_reassembled: bool,
 }
 
 impl InnerPacket {
@@ -77,7 +77,7 @@ impl InnerPacket {
             len: packet.total_len() as u16,
             opens: packet.protocol() == ipv4::PROTOCOL_TCP && tcp::opens(packet.bytes()),
             hops: packet.ttl(),
-            was_cut: false,
+            was_reassembled: false,
         };
         Ok((flow.packed(), inner))
     }
@@ -90,7 +90,7 @@ impl InnerPacket {
             len: u16::try_from(packet.total_len()).unwrap_or(u16::MAX),
             opens: flow.protocol == ipv4::PROTOCOL_TCP && tcp::may_be_syn_v6(packet.bytes()),
             hops: packet.hop_limit(),
-            was_cut: false,
+            was_reassembled: false,
         };
         Ok((flow.packed(), inner))
     }
@@ -114,7 +114,7 @@ pub(crate) enum FromOutside {
     Ipv6,
     /// The frame is not processed now, because this member has no valid ownership lease or is in a
     /// switchover.
-    Unleased(DropReason),
+    NoLease(DropReason),
     Drop(DropReason),
 }
 
@@ -148,7 +148,7 @@ pub(crate) enum FromInside {
     Echo,
     /// The frame is not processed now, because this member has no valid ownership lease or is in a
     /// switchover.
-    Unleased(DropReason),
+    NoLease(DropReason),
     Drop(DropReason),
 }
 
@@ -156,18 +156,18 @@ pub(crate) enum FromInside {
 enum Link<'a> {
     Arp,
     Probe,
-    Unleased(DropReason),
+    NoLease(DropReason),
     Ipv4(ipv4::View<'a>),
 }
 
 /// Returns the header of a fast-path packet addressed to our MAC address `own` and the first common
 /// address.
 ///
-/// If this returns `None`, or neither [`usual_esp`] nor [`esp_in_udp`] finds ESP, the caller falls
+/// If this returns `None`, or neither [`fast_path_esp`] nor [`esp_in_udp`] finds ESP, the caller falls
 /// back to [`from_outside`]. Together, the three fast-path functions make all of that function's
 /// checks.
 #[inline]
-pub(crate) fn usual_to_common(
+pub(crate) fn fast_path_to_common(
     frame: &[u8],
     own: PackedMac,
     tables: &Tables,
@@ -179,7 +179,7 @@ pub(crate) fn usual_to_common(
 
 /// Returns the SPI and position of a fast-path ESP packet addressed to an additional common
 /// address. `None` means that the frame needs full classification.
-pub(crate) fn usual_to_further(
+pub(crate) fn fast_path_to_additional_common(
     frame: &[u8],
     tables: &Tables,
     lease: LeaseState,
@@ -188,7 +188,7 @@ pub(crate) fn usual_to_further(
     if lease != LeaseState::Valid || !tables.is_further_common(packet.destination.into()) {
         return None;
     }
-    usual_esp(&packet).or_else(|| esp_in_udp(frame, &packet, tables.nat_traversal_port))
+    fast_path_esp(&packet).or_else(|| esp_in_udp(frame, &packet, tables.nat_traversal_port))
 }
 
 /// Returns whether a quick check shows that a frame is ESP from a peer or a packet for a peer.
@@ -197,9 +197,9 @@ pub(crate) fn usual_to_further(
 pub(crate) fn is_tunnel_traffic(side: Side, frame: &[u8], tables: &Tables) -> bool {
     match side {
         Side::Outside => {
-            usual_to_common(frame, tables.outside_mac.into(), tables, LeaseState::Valid)
+            fast_path_to_common(frame, tables.outside_mac.into(), tables, LeaseState::Valid)
                 .is_some_and(|packet| {
-                    usual_esp(&packet).is_some()
+                    fast_path_esp(&packet).is_some()
                         || esp_in_udp(frame, &packet, tables.nat_traversal_port).is_some()
                 })
         }
@@ -215,7 +215,7 @@ pub(crate) fn is_tunnel_traffic(side: Side, frame: &[u8], tables: &Tables) -> bo
 
 /// Returns the SPI and position of a fast-path ESP packet without UDP encapsulation.
 #[inline]
-pub(crate) fn usual_esp(packet: &FastPathHeader) -> Option<(u32, EspAt)> {
+pub(crate) fn fast_path_esp(packet: &FastPathHeader) -> Option<(u32, EspAt)> {
     if packet.protocol != ipv4::PROTOCOL_ESP
         || usize::from(packet.len) < ipv4::HEADER_LEN + esp::HEADER_LEN
     {
@@ -258,7 +258,7 @@ pub(crate) fn from_outside(frame: &[u8], tables: &Tables, lease: LeaseState) -> 
     let verdict = link(frame, tables, Side::Outside, lease).and_then(|link| match link {
         Link::Arp => Ok(FromOutside::Arp),
         Link::Probe => Ok(FromOutside::Probe),
-        Link::Unleased(reason) => Ok(FromOutside::Unleased(reason)),
+        Link::NoLease(reason) => Ok(FromOutside::NoLease(reason)),
         Link::Ipv4(packet) if !tables.is_common(packet.destination().into()) => {
             Err(DropReason::NotForUs)
         }
@@ -272,7 +272,7 @@ pub(crate) fn from_outside(frame: &[u8], tables: &Tables, lease: LeaseState) -> 
 /// address `own` and is to be encrypted. On `None`, the caller falls back to [`from_inside`], all
 /// of whose checks are also made here.
 #[inline]
-pub(crate) fn usual_packet(
+pub(crate) fn fast_path_packet(
     frame: &[u8],
     own: PackedMac,
     tables: &Tables,
@@ -287,7 +287,7 @@ pub(crate) fn usual_packet(
         len: packet.len,
         opens: packet.protocol == ipv4::PROTOCOL_TCP && opens(),
         hops: packet.ttl,
-        was_cut: false,
+        was_reassembled: false,
     };
     Some((packet.flow()?, inner))
 }
@@ -295,20 +295,20 @@ pub(crate) fn usual_packet(
 /// Returns the flow and metadata of a fast-path IPv6 packet from inside that is to be encrypted.
 /// `None` means that the frame needs full classification.
 #[inline]
-pub(crate) fn usual_packet_v6(
+pub(crate) fn fast_path_packet_v6(
     frame: &[u8],
-    station: PackedMac,
+    mac_address: PackedMac,
     tables: &Tables,
     lease: LeaseState,
 ) -> Option<(PackedFlowV6, InnerPacket)> {
-    let UsualHeaderV6 { len, hop_limit, flow } = UsualHeaderV6::in_frame(frame, station)?;
+    let FastPathHeaderV6 { len, hop_limit, flow } = FastPathHeaderV6::in_frame(frame, mac_address)?;
     let own = tables.v6.as_ref()?;
     if flow.dst() == own.inside || lease != LeaseState::Valid {
         return None;
     }
     let may_open = || tcp::may_be_syn_v6(frame.get(ethernet::HEADER_LEN..).unwrap_or_default());
     let opens = flow.protocol() == ipv4::PROTOCOL_TCP && may_open();
-    Some((flow, InnerPacket { len, opens, hops: hop_limit, was_cut: false }))
+    Some((flow, InnerPacket { len, opens, hops: hop_limit, was_reassembled: false }))
 }
 
 /// Classifies a frame received inside.
@@ -322,7 +322,7 @@ pub(crate) fn from_inside(frame: &[u8], tables: &Tables, lease: LeaseState) -> F
     let verdict = link(frame, tables, Side::Inside, lease).and_then(|link| match link {
         Link::Arp => Ok(FromInside::Arp),
         Link::Probe => Ok(FromInside::Probe),
-        Link::Unleased(reason) => Ok(FromInside::Unleased(reason)),
+        Link::NoLease(reason) => Ok(FromInside::NoLease(reason)),
         Link::Ipv4(packet) if packet.destination() == tables.inside => {
             echo(&packet).map(|()| FromInside::Echo)
         }
@@ -348,7 +348,7 @@ pub(crate) fn from_local(frame: &[u8], tables: &Tables) -> Result<(), DropReason
         (TYPE_IPV6, Some(own)) => match link_v6(frame, tables, Side::Inside, LeaseState::Valid)? {
             LinkV6::Packet(packet) => packet.destination() == own.inside,
             LinkV6::Neighbour(_) => return Err(DropReason::NdpIgnored),
-            LinkV6::Unleased(reason) => return Err(reason),
+            LinkV6::NoLease(reason) => return Err(reason),
         },
         (other, _) => return Err(foreign(other)),
     };
@@ -375,7 +375,7 @@ fn link<'a>(
         return Ok(Link::Probe);
     }
     if let Some(reason) = lease.refusal() {
-        return Ok(Link::Unleased(reason));
+        return Ok(Link::NoLease(reason));
     }
     if ethernet.ether_type() != TYPE_IPV4 {
         return Err(foreign(ethernet.ether_type()));
@@ -392,7 +392,7 @@ const fn foreign(ether_type: u16) -> DropReason {
 /// The link-layer classification of an IPv6 frame.
 pub(crate) enum LinkV6<'a> {
     Neighbour(ndp::Repr),
-    Unleased(DropReason),
+    NoLease(DropReason),
     Packet(ipv6::View<'a>),
 }
 
@@ -417,7 +417,7 @@ pub(crate) fn link_v6<'a>(
     if destination.is_group() {
         return Err(DropReason::NotUnicast);
     }
-    Ok(lease.refusal().map_or(LinkV6::Packet(packet), LinkV6::Unleased))
+    Ok(lease.refusal().map_or(LinkV6::Packet(packet), LinkV6::NoLease))
 }
 
 /// Parses an IPv4 packet and verifies its lengths and header checksum.
@@ -441,9 +441,9 @@ fn outside_protocol(packet: &ipv4::View<'_>, esp_port: u16) -> Result<FromOutsid
             let is_valid = |datagram: &udp::View<'_>| {
                 datagram.checksum_is_valid(packet.source(), packet.destination())
             };
-            Ok(match carried(packet.payload(), esp_port, is_valid)? {
-                Carried::Ike => FromOutside::Ike,
-                Carried::Esp(esp) => {
+            Ok(match classify_udp(packet.payload(), esp_port, is_valid)? {
+                UdpPayload::Ike => FromOutside::Ike,
+                UdpPayload::Esp(esp) => {
                     let headers_len = headers_len + udp::HEADER_LEN;
                     let (spi, at) = EspAt::behind(headers_len, esp, packet.ecn())?;
                     FromOutside::Esp(spi, at)
@@ -462,18 +462,18 @@ fn outside_protocol(packet: &ipv4::View<'_>, esp_port: u16) -> Result<FromOutsid
 
 /// The payload of a UDP datagram to the common address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Carried<'a> {
+pub(crate) enum UdpPayload<'a> {
     Ike,
     Esp(&'a [u8]),
 }
 
 /// Classifies a UDP datagram as IKE or, on `esp_port`, as ESP. The checksum is verified only for
 /// IKE, because receivers must not rely on it for ESP (RFC 3948, 2.1).
-pub(crate) fn carried<'a>(
+pub(crate) fn classify_udp<'a>(
     bytes: &'a [u8],
     esp_port: u16,
     checksum_is_valid: impl Fn(&udp::View<'_>) -> bool,
-) -> Result<Carried<'a>, DropReason> {
+) -> Result<UdpPayload<'a>, DropReason> {
     let datagram = udp::View::parse(bytes).map_err(|_| DropReason::UdpMalformed)?;
     let ike = |message: &[u8]| {
         if message.len() < IKE_HEADER_LEN {
@@ -482,14 +482,14 @@ pub(crate) fn carried<'a>(
         if !checksum_is_valid(&datagram) {
             return Err(DropReason::BadChecksum);
         }
-        Ok(Carried::Ike)
+        Ok(UdpPayload::Ike)
     };
     match datagram.destination_port() {
         PORT_IKE => ike(datagram.payload()),
         port if port == esp_port => match NatTraversal::parse(datagram.payload()) {
             NatTraversal::KeepAlive => Err(DropReason::KeepAlive),
             NatTraversal::Ike(message) => ike(message),
-            NatTraversal::Esp(esp) => Ok(Carried::Esp(esp)),
+            NatTraversal::Esp(esp) => Ok(UdpPayload::Esp(esp)),
             NatTraversal::Malformed => Err(DropReason::EspMalformed),
         },
         _ => Err(DropReason::UdpPort),

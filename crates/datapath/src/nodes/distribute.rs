@@ -7,7 +7,7 @@ use crate::control::counters::Metric;
 use crate::control::tables::{TargetEntry, Way};
 use crate::nodes::classify::from_local;
 use crate::nodes::fragmentation::TooLong;
-use crate::nodes::icmp_errors::Obstacle;
+use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::{Connections, Inner, Parts};
 use crate::nodes::too_big::clamp;
 use crate::state::flows::{FlowTable, Inserted, Role, TargetNumber};
@@ -50,7 +50,7 @@ impl<B: PacketBuf> Passed<B> {
     pub(crate) fn whole(buf: B, flow: FlowKey) -> Self {
         let is_icmp = flow.protocol == ipv4::PROTOCOL_ICMP;
         let icmp = if is_icmp { ipv4::View::parse(buf.bytes()).ok() } else { None };
-        let connection = icmp.and_then(|view| FlowKey::of_connection(&view)).unwrap_or(flow);
+        let connection = icmp.and_then(|view| FlowKey::for_load_balancing(&view)).unwrap_or(flow);
         Self { buf, flow: flow.packed(), connection: connection.packed() }
     }
 }
@@ -68,9 +68,9 @@ struct ForwardingKey<K> {
 /// Decrypted packets for the targets, grouped into runs of consecutive packets with the same
 /// `ForwardingKey`.
 #[derive(Debug)]
-pub(crate) struct Onward<B, K = PackedFlow> {
+pub(crate) struct DecryptedPackets<B, K = PackedFlow> {
     packets: ArrayVec<B, BURST>,
-    courses: Runs<ForwardingKey<K>>,
+    forwarding_keys: Runs<ForwardingKey<K>>,
     /// The flow table hash of the connection of each run of packets.
     hashes: ArrayVec<u64, BURST>,
     /// The own flows of the packets that are load-balanced by another flow, such as ICMP errors, in
@@ -78,12 +78,12 @@ pub(crate) struct Onward<B, K = PackedFlow> {
     flows: ArrayVec<K, BURST>,
 }
 
-impl<B, K: Inner> Onward<B, K> {
+impl<B, K: Inner> DecryptedPackets<B, K> {
     #[inline]
     pub(crate) fn new() -> Self {
         Self {
             packets: ArrayVec::new(),
-            courses: Runs::new(),
+            forwarding_keys: Runs::new(),
             hashes: ArrayVec::new(),
             flows: ArrayVec::new(),
         }
@@ -94,7 +94,7 @@ impl<B, K: Inner> Onward<B, K> {
     #[inline(always)]
     pub(crate) fn push(&mut self, flow: K, buf: B, table: &FlowTable<K>, seed: u64) {
         self.packets.push(buf);
-        if self.courses.extend(ForwardingKey { connection: flow, has_flow: false }, 1) {
+        if self.forwarding_keys.extend(ForwardingKey { connection: flow, has_flow: false }, 1) {
             let hash = flow.quick_hash(seed);
             table.prefetch_set(hash);
             self.hashes.push(hash);
@@ -103,9 +103,9 @@ impl<B, K: Inner> Onward<B, K> {
 
     /// Adds a packet of the same flow as the previous packet.
     #[inline]
-    pub(crate) fn push_alike(&mut self, buf: B) {
+    pub(crate) fn push_same_flow(&mut self, buf: B) {
         self.packets.push(buf);
-        self.courses.lengthen();
+        self.forwarding_keys.lengthen();
     }
 
     /// Adds any packet, including one that is not load-balanced by its own flow, such as an ICMP
@@ -117,7 +117,7 @@ impl<B, K: Inner> Onward<B, K> {
         }
         self.packets.push(buf);
         self.flows.push(flow);
-        self.courses.add(ForwardingKey { connection, has_flow: true });
+        self.forwarding_keys.add(ForwardingKey { connection, has_flow: true });
         self.hashes.push(connection.quick_hash(seed));
     }
 
@@ -137,15 +137,15 @@ impl<B, K: Inner> Onward<B, K> {
 
 /// The inner packets decrypted from one burst of ESP.
 #[derive(Debug)]
-pub(crate) struct OnwardBurst<B> {
-    pub(crate) v4: Onward<B>,
-    pub(crate) v6: Onward<B, PackedFlowV6>,
+pub(crate) struct DecryptedBurst<B> {
+    pub(crate) v4: DecryptedPackets<B>,
+    pub(crate) v6: DecryptedPackets<B, PackedFlowV6>,
 }
 
-impl<B> OnwardBurst<B> {
+impl<B> DecryptedBurst<B> {
     #[inline]
     pub(crate) fn new() -> Self {
-        Self { v4: Onward::new(), v6: Onward::new() }
+        Self { v4: DecryptedPackets::new(), v6: DecryptedPackets::new() }
     }
 }
 
@@ -156,7 +156,7 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn distribute_burst(
         &mut self,
         context: &Context<'_>,
-        onward: &mut OnwardBurst<P::Buf>,
+        onward: &mut DecryptedBurst<P::Buf>,
     ) {
         if !onward.v4.is_empty() {
             self.distribute(context, &mut onward.v4);
@@ -167,7 +167,7 @@ impl<P: Port> Nodes<P> {
         if !self.too_long.is_empty() {
             self.fragment_and_send(context);
         }
-        self.distribute_followers(context);
+        self.distribute_held_fragments(context);
     }
 
     /// Sends each inner packet to the target of its connection, and leaves `onward` empty.
@@ -175,29 +175,29 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn distribute<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        onward: &mut Onward<P::Buf, K>,
+        onward: &mut DecryptedPackets<P::Buf, K>,
     ) {
         if !context.tables.mapped_ports.is_empty() {
             context.map_ports_in(onward.inner_packets());
         }
-        let Onward { packets, courses, hashes, flows } = onward;
+        let DecryptedPackets { packets, forwarding_keys, hashes, flows } = onward;
         let mut known = ArrayVec::new();
-        self.find_targets(context, courses, hashes, &mut known);
+        self.find_targets(context, forwarding_keys, hashes, &mut known);
         let mut count = 0;
         let (mut packets, mut flows) = (packets.drain(..), flows.drain(..));
         let found = hashes.drain(..).zip(known.iter().copied());
         for ((ForwardingKey { connection, has_flow }, len), (hash, known)) in
-            courses.iter().zip(found)
+            forwarding_keys.iter().zip(found)
         {
             let packets = packets.by_ref().take(len);
             let flow = if has_flow { flows.next() } else { None }.unwrap_or(connection);
             if flow.is_served(context.tables) {
-                count += self.send_on(context, &flow, &connection, hash, known, packets);
+                count += self.forward_run(context, &flow, &connection, hash, known, packets);
             } else {
-                count += self.send_elsewhere(context, &flow, &connection, packets);
+                count += self.route_inside(context, &flow, &connection, packets);
             }
         }
-        courses.clear();
+        forwarding_keys.clear();
         context.counters.add(Metric::Opened, count);
         if !self.too_long.is_empty() {
             self.fragment_and_send(context);
@@ -210,7 +210,7 @@ impl<P: Port> Nodes<P> {
     fn find_targets<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        courses: &Runs<ForwardingKey<K>>,
+        forwarding_keys: &Runs<ForwardingKey<K>>,
         hashes: &[u64],
         known: &mut ArrayVec<Option<TargetNumber>, BURST>,
     ) {
@@ -219,14 +219,14 @@ impl<P: Port> Nodes<P> {
         if FlowTable::<K>::NEEDS_TWO_STEPS {
             hashes.iter().for_each(|hash| flows.prefetch_flow(*hash));
         }
-        for (course, hash) in courses.keys().zip(hashes) {
-            known.push(flows.lookup(*hash, &course.connection.words(), context.now));
+        for (forwarding_key, hash) in forwarding_keys.keys().zip(hashes) {
+            known.push(flows.lookup(*hash, &forwarding_key.connection.words(), context.now));
         }
     }
 
     /// Forwards a run of packets with the same `ForwardingKey`, and returns the number sent.
     #[inline]
-    fn send_on<K: Inner>(
+    fn forward_run<K: Inner>(
         &mut self,
         context: &Context<'_>,
         flow: &K,
@@ -358,14 +358,15 @@ impl<P: Port> Nodes<P> {
             self.clamp_request(context, &mut buf, flow);
         }
         let is_local = matches!(target.way, Way::Local);
-        let mac = if is_local { None } else { Some(self.station_of(context, target)?) };
+        let mac = if is_local { None } else { Some(self.mac_of(context, target)?) };
         let largest = self.largest_to::<K>(target);
         if buf.bytes().len() > largest {
-            self.report_to_peer(context, buf.bytes(), Obstacle::TooBig(largest));
+            self.report_to_peer(context, buf.bytes(), IcmpErrorKind::TooBig(largest));
             // In IPv6, only the sender fragments (RFC 8200, 5). Transport mode packets were already
             // fragmented.
-            let ahead = K::in_pieces(*flow, *connection).ok_or(DropReason::TooBig)?;
-            self.set_aside(context, TooLong::new(buf, largest, ahead));
+            let fragment_destination =
+                K::target_fragment_destination(*flow, *connection).ok_or(DropReason::TooBig)?;
+            self.set_aside(context, TooLong::new(buf, largest, fragment_destination));
             return Ok(Delivery::Aside);
         }
         let Some(mac) = mac else {
@@ -384,7 +385,7 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Returns a target's MAC address, and requests address resolution if it is unknown.
-    fn station_of(
+    fn mac_of(
         &mut self,
         context: &Context<'_>,
         target: &TargetEntry,
@@ -524,8 +525,8 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         mut buf: P::Buf,
     ) -> Result<(), DropReason> {
-        let station = self.io.local_mac().ok_or(DropReason::NoTarget)?;
-        put_link::<K, _>(context, &mut buf, station)?;
+        let mac_address = self.io.local_mac().ok_or(DropReason::NoTarget)?;
+        put_link::<K, _>(context, &mut buf, mac_address)?;
         self.io.send_local(buf);
         Ok(())
     }

@@ -4,7 +4,7 @@
 use crate::control::mutation::{Mutation, mutated};
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::inner::Inner;
-use crate::nodes::outbound::{Leaving, Places};
+use crate::nodes::outbound::{OutboundPacket, Places};
 use crate::nodes::outer::{Outer, OuterRules};
 use crate::nodes::too_big::clamp;
 use crate::state::sad::Outbound;
@@ -16,45 +16,45 @@ use holdfast_packet::{BURST, IpFlow, PacketBuf, Port, ethernet};
 
 impl<P: Port> Nodes<P> {
     /// Returns whether all SAs of a burst qualify for the encrypt-then-MAC fast path.
-    pub(crate) fn are_only_composed(&self, places: &Places) -> bool {
+    pub(crate) fn are_all_etm_fast_path(&self, places: &Places) -> bool {
         let mut sas = places.keys().filter_map(|place| self.sad.outbound(place?));
         sas.all(|outbound| outbound.sa.is_etm_fast_path() && !outbound.outer.is_v6())
     }
 
     /// Encrypts and sends a burst on the encrypt-then-MAC fast path.
-    pub(crate) fn leave_composed<K: Inner>(
+    pub(crate) fn send_etm_burst<K: Inner>(
         &mut self,
         context: &Context<'_>,
         places: &Places,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
         origin: Origin,
     ) {
         let mut numbers = ArrayVec::new();
-        self.number::<K, true>(context, places, leaving, origin, &mut numbers);
-        self.seal_composed::<K>(context, places, &mut numbers, leaving);
-        self.send_numbered(context, places, &mut numbers, leaving);
+        self.number::<K, true>(context, places, outgoing, origin, &mut numbers);
+        self.seal_etm::<K>(context, places, &mut numbers, outgoing);
+        self.send_numbered(context, places, &mut numbers, outgoing);
     }
 
     /// Encapsulates all packets in ESP and encrypts them in one call, across SAs. The sequence
     /// numbers of packets without buffer room stay in `numbers`.
     #[inline(never)]
-    fn seal_composed<K: Inner>(
+    fn seal_etm<K: Inner>(
         &self,
         context: &Context<'_>,
         places: &Places,
         numbers: &mut [SequenceRange],
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) {
         let rules = OuterRules::of(&context.tables.tunnel);
         let mut jobs: ArrayVec<ComposedPacket<'_>, BURST> = ArrayVec::new();
         let mut verdicts: ArrayVec<&mut bool, BURST> = ArrayVec::new();
-        for ((place, packets), numbers) in places.over(leaving).zip(numbers) {
+        for ((place, packets), numbers) in places.over(outgoing).zip(numbers) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             let Some(Outbound { sa, outer, .. }) = outbound else { continue };
-            let Some(composer) = sa.composer() else { continue };
+            let Some(etm_encapsulator) = sa.etm_encapsulator() else { continue };
             for packet in packets {
                 let inner = packet.inner();
-                let Leaving { buf: Some(buf), sealed, .. } = packet else { continue };
+                let OutboundPacket { buf: Some(buf), sealed, .. } = packet else { continue };
                 if inner.opens {
                     let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..);
                     clamp(
@@ -63,14 +63,16 @@ impl<P: Port> Nodes<P> {
                         self.largest_through(context, place),
                     );
                 }
-                if let Some(job) = enclose::<K, _>(&composer, outer, numbers, buf, &inner, rules) {
+                if let Some(job) =
+                    enclose::<K, _>(&etm_encapsulator, outer, numbers, buf, &inner, rules)
+                {
                     jobs.push(job);
                     verdicts.push(sealed);
                 }
             }
         }
         if !mutated(Mutation::SealSkipped) {
-            self.aead.seal_composed(&mut jobs);
+            self.aead.seal_etm(&mut jobs);
         }
         for (job, verdict) in jobs.iter().zip(&mut verdicts) {
             **verdict = job.ok;
@@ -82,7 +84,7 @@ impl<P: Port> Nodes<P> {
 /// 5.1.2.1). Returns the encryption job, or `None` if the buffer has no room.
 #[inline]
 fn enclose<'a, K: Inner, B: PacketBuf>(
-    composer: &EtmEncapsulator<'a>,
+    etm_encapsulator: &EtmEncapsulator<'a>,
     outer: &Outer,
     numbers: &mut SequenceRange,
     buf: &'a mut B,
@@ -90,15 +92,15 @@ fn enclose<'a, K: Inner, B: PacketBuf>(
     rules: OuterRules,
 ) -> Option<ComposedPacket<'a>> {
     let (inner_len, headers_len) = (usize::from(inner.len), outer.len());
-    let (in_front, esp_len) = composer.lens(inner_len);
+    let (in_front, esp_len) = etm_encapsulator.lens(inner_len);
     let start = buf.headroom().checked_sub(headers_len + in_front - ethernet::HEADER_LEN)?;
     let frame = buf.reframe(start, headers_len + esp_len).ok()?;
     let esp = frame.get_mut(headers_len..)?;
     let packet = esp.get_mut(in_front..)?;
-    let traits = K::traits(packet);
+    let tos_and_df = K::tos_and_df(packet);
     // Packets with an expired TTL were dropped before sequence numbers were assigned.
-    K::take_spare_hop(packet)?;
-    let sequence = composer.enclose(numbers, esp, inner_len, K::Unpacked::PROTOCOL)?;
-    outer.write(frame, rules.of_packet(traits, sequence));
-    Some(composer.job(sequence, frame.get_mut(headers_len..)?))
+    K::decrement_ttl_unchecked(packet)?;
+    let sequence = etm_encapsulator.enclose(numbers, esp, inner_len, K::Unpacked::PROTOCOL)?;
+    outer.write(frame, rules.of_packet(tos_and_df, sequence));
+    Some(etm_encapsulator.job(sequence, frame.get_mut(headers_len..)?))
 }

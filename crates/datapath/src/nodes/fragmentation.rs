@@ -12,9 +12,9 @@
 
 use crate::control::counters::Metric;
 use crate::nodes::classify::InnerPacket;
-use crate::nodes::distribute::{Onward, Passed};
+use crate::nodes::distribute::{DecryptedPackets, Passed};
 use crate::nodes::inner::Inner;
-use crate::nodes::outbound::{Leaving, LeavingBurst};
+use crate::nodes::outbound::{OutboundBurst, OutboundPacket};
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_ipsec::DropReason;
@@ -24,14 +24,14 @@ use holdfast_packet::{
 };
 
 /// An IPv4 or IPv6 fragment that still borrows its data from the original packet.
-pub(crate) trait Cut {
+pub(crate) trait FragmentRef {
     /// Returns the fragment's length in bytes, including headers.
     fn len(&self) -> usize;
     /// Writes the fragment to the start of `into`. Returns `None` if `into` is too short.
     fn emit(&self, into: &mut [u8]) -> Option<()>;
 }
 
-impl Cut for fragment::Piece<'_> {
+impl FragmentRef for fragment::Piece<'_> {
     fn len(&self) -> usize {
         self.buffer_len()
     }
@@ -41,7 +41,7 @@ impl Cut for fragment::Piece<'_> {
     }
 }
 
-impl Cut for fragment_v6::Piece<'_> {
+impl FragmentRef for fragment_v6::Piece<'_> {
     fn len(&self) -> usize {
         self.buffer_len()
     }
@@ -60,22 +60,26 @@ pub(crate) type SetAside<B> = ArrayVec<TooLong<B>, SET_ASIDE_MAX>;
 /// A packet that is to be fragmented.
 #[derive(Debug)]
 pub(crate) struct TooLong<B> {
-    /// The packet, preceded by [`Ahead::link_len`] bytes of link header.
+    /// The packet, preceded by [`FragmentDestination::link_len`] bytes of link header.
     buf: B,
     /// The length in bytes of the longest packet that fits.
     largest: usize,
-    ahead: Ahead,
+    fragment_destination: FragmentDestination,
 }
 
 impl<B> TooLong<B> {
-    pub(crate) const fn new(buf: B, largest: usize, ahead: Ahead) -> Self {
-        Self { buf, largest, ahead }
+    pub(crate) const fn new(
+        buf: B,
+        largest: usize,
+        fragment_destination: FragmentDestination,
+    ) -> Self {
+        Self { buf, largest, fragment_destination }
     }
 }
 
 /// The destination of a packet's fragments.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Ahead {
+pub(crate) enum FragmentDestination {
     /// The fragments go into a tunnel. The origin of the original packet determines which SAs they
     /// may use.
     Tunnel(PackedFlow, InnerPacket, Origin),
@@ -87,7 +91,7 @@ pub(crate) enum Ahead {
     TargetV6(PackedFlowV6, PackedFlowV6, u32),
 }
 
-impl Ahead {
+impl FragmentDestination {
     /// Returns the length of the link header in front of the packet, which the next node removes.
     const fn link_len(&self) -> usize {
         match self {
@@ -101,7 +105,7 @@ impl<P: Port> Nodes<P> {
     /// Sets aside an IPv6 transport mode packet that is too long for its target's network. Its
     /// sender fragments only after encryption.
     #[cold]
-    pub(crate) fn set_onward_aside_v6(
+    pub(crate) fn set_decrypted_aside_v6(
         &mut self,
         context: &Context<'_>,
         passed: Passed<P::Buf, PackedFlowV6>,
@@ -109,8 +113,8 @@ impl<P: Port> Nodes<P> {
         largest: usize,
     ) {
         let Passed { buf, flow, connection } = passed;
-        let ahead = Ahead::TargetV6(flow, connection, identification);
-        self.set_aside(context, TooLong { buf, largest, ahead });
+        let fragment_destination = FragmentDestination::TargetV6(flow, connection, identification);
+        self.set_aside(context, TooLong { buf, largest, fragment_destination });
     }
 
     #[cold]
@@ -133,27 +137,27 @@ impl<P: Port> Nodes<P> {
     }
 
     fn cut(&mut self, context: &Context<'_>, packet: &TooLong<P::Buf>) -> Result<(), WireError> {
-        let TooLong { buf, largest, ahead } = packet;
-        let whole = buf.bytes().get(ahead.link_len()..).unwrap_or_default();
-        match *ahead {
-            Ahead::Tunnel(flow, inner, origin) => {
+        let TooLong { buf, largest, fragment_destination } = packet;
+        let whole = buf.bytes().get(fragment_destination.link_len()..).unwrap_or_default();
+        match *fragment_destination {
+            FragmentDestination::Tunnel(flow, inner, origin) => {
                 let pieces = fragment::Pieces::of(&ipv4::View::parse(whole)?, *largest)?;
-                self.leave_in_pieces(context, flow, &inner, pieces, origin);
+                self.encrypt_fragments(context, flow, &inner, pieces, origin);
             }
-            Ahead::Target(flow, connection) => {
+            FragmentDestination::Target(flow, connection) => {
                 let pieces = fragment::Pieces::of(&ipv4::View::parse(whole)?, *largest)?;
-                self.distribute_in_pieces(context, flow, connection, pieces);
+                self.distribute_fragments(context, flow, connection, pieces);
             }
-            Ahead::TargetV6(flow, connection, identification) => {
+            FragmentDestination::TargetV6(flow, connection, identification) => {
                 let whole = ipv6::View::parse(whole)?;
                 let pieces = fragment_v6::Pieces::of(&whole, *largest, identification)?;
-                self.distribute_in_pieces(context, flow, connection, pieces);
+                self.distribute_fragments(context, flow, connection, pieces);
             }
         }
         Ok(())
     }
 
-    fn leave_in_pieces(
+    fn encrypt_fragments(
         &mut self,
         context: &Context<'_>,
         flow: PackedFlow,
@@ -161,12 +165,12 @@ impl<P: Port> Nodes<P> {
         pieces: fragment::Pieces<'_>,
         origin: Origin,
     ) {
-        let mut burst = LeavingBurst::new();
+        let mut burst = OutboundBurst::new();
         for piece in pieces {
             // The cast is safe: a fragment is no longer than the original packet.
             let inner = InnerPacket { len: piece.buffer_len() as u16, ..*whole };
             let buf = self.buffer_of(context, Side::Inside, &piece, ethernet::HEADER_LEN);
-            burst.extend(buf.map(|buf| (flow, Leaving::new(buf, inner))));
+            burst.extend(buf.map(|buf| (flow, OutboundPacket::new(buf, inner))));
             if burst.is_full() {
                 self.outbound(context, &mut burst, origin);
             }
@@ -174,14 +178,14 @@ impl<P: Port> Nodes<P> {
         self.outbound(context, &mut burst, origin);
     }
 
-    fn distribute_in_pieces<K: Inner>(
+    fn distribute_fragments<K: Inner>(
         &mut self,
         context: &Context<'_>,
         flow: K,
         connection: K,
-        pieces: impl Iterator<Item = impl Cut>,
+        pieces: impl Iterator<Item = impl FragmentRef>,
     ) {
-        let mut burst = Onward::new();
+        let mut burst = DecryptedPackets::new();
         for piece in pieces {
             let buf = self.buffer_of(context, Side::Outside, &piece, 0);
             if let Some(buf) = buf {
@@ -202,7 +206,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         side: Side,
-        piece: &impl Cut,
+        piece: &impl FragmentRef,
         link_len: usize,
     ) -> Option<P::Buf> {
         let buf = self.io.alloc(side, link_len + piece.len()).and_then(|mut buf| {
@@ -217,11 +221,11 @@ impl<P: Port> Nodes<P> {
 
     /// Sends the fragments of an ESP packet on the outside port, each with the Ethernet header
     /// `link`.
-    pub(crate) fn send_in_pieces(
+    pub(crate) fn send_fragments(
         &mut self,
         context: &Context<'_>,
         link: &[u8],
-        pieces: impl Iterator<Item = impl Cut>,
+        pieces: impl Iterator<Item = impl FragmentRef>,
     ) {
         context.counters.add(Metric::Fragmented, 1);
         for piece in pieces {

@@ -5,13 +5,13 @@
 //!                                      --> forwarded, followed by the held fragments
 //!   other fragment --> recorded? ------yes--> forwarded with the connection of the first
 //!                          |no
-//!                          +--> held, for `PATIENCE_MS` at most
+//!                          +--> held, for `HOLD_TIMEOUT_MS` at most
 //! ```
 //!
 //! A load balancer need not reassemble a datagram: all fragments only have to reach the same
 //! target, which reassembles them. All state is bounded, and the oldest entries expire first.
 
-use crate::nodes::distribute::{Onward, Passed};
+use crate::nodes::distribute::{DecryptedPackets, Passed};
 use crate::nodes::inner::{Connections, Inner};
 use crate::state::key::Key;
 use crate::worker::{Context, Nodes};
@@ -27,13 +27,13 @@ const SETS: usize = 256;
 const WAYS: usize = 4;
 /// The idle time after which a datagram is forgotten. Identifications wrap after 2^16 datagrams,
 /// which takes two seconds at 30000 per second.
-const MEMORY_MS: u64 = 2_000;
+const IDLE_TIMEOUT_MS: u64 = 2_000;
 /// The maximum number of fragments that wait for their first fragment. Each occupies a packet
 /// buffer.
 pub(crate) const WAITING_MAX: usize = 128;
 /// The maximum time for which a fragment is held. Reordering in the network takes less, and buffers
 /// are scarce.
-pub(crate) const PATIENCE_MS: u64 = 500;
+pub(crate) const HOLD_TIMEOUT_MS: u64 = 500;
 
 /// A datagram whose first fragment has been seen.
 #[derive(Debug, Clone, Copy)]
@@ -98,7 +98,7 @@ impl<B, K: Key> FragmentTable<B, K> {
     pub(crate) fn connection(&mut self, datagram: &K, now: Nanos, seed: u64) -> Option<K> {
         let mut known = self.set(datagram, seed)?.iter_mut().flatten();
         let known = known.find(|known| known.datagram == *datagram)?;
-        if now.ms_since(known.seen) >= MEMORY_MS {
+        if now.ms_since(known.seen) >= IDLE_TIMEOUT_MS {
             return None;
         }
         known.seen = now;
@@ -116,7 +116,7 @@ impl<B, K: Key> FragmentTable<B, K> {
 
     /// Removes a held fragment whose first fragment has arrived, and returns it with its datagram's
     /// key.
-    pub(crate) fn follower(&mut self) -> Option<(K, B)> {
+    pub(crate) fn pop_ready(&mut self) -> Option<(K, B)> {
         while let Some(datagram) = self.begun.last() {
             let at = self.waiting.iter().position(|waiting| waiting.datagram == *datagram);
             if let Some(Waiting { datagram, buf, .. }) = at.and_then(|at| self.waiting.remove(at)) {
@@ -133,15 +133,15 @@ impl<B, K: Key> FragmentTable<B, K> {
         if self.waiting.is_empty() {
             return;
         }
-        while self.given_up(context.now).is_some() {
+        while self.pop_expired(context.now).is_some() {
             context.drop_packet(DropReason::FragmentAlone);
         }
     }
 
     /// Removes and returns the oldest held fragment if it has timed out.
-    fn given_up(&mut self, now: Nanos) -> Option<B> {
+    fn pop_expired(&mut self, now: Nanos) -> Option<B> {
         let oldest = self.waiting.front()?;
-        if now.ms_since(oldest.since) < PATIENCE_MS {
+        if now.ms_since(oldest.since) < HOLD_TIMEOUT_MS {
             return None;
         }
         self.waiting.pop_front().map(|waiting| waiting.buf)
@@ -176,7 +176,7 @@ impl<P: Port> Nodes<P> {
 
     /// Forwards the held fragments whose first fragment was in the burst just distributed.
     #[inline]
-    pub(crate) fn distribute_followers(&mut self, context: &Context<'_>) {
+    pub(crate) fn distribute_held_fragments(&mut self, context: &Context<'_>) {
         if !self.v4.fragments.begun.is_empty() {
             self.distribute_begun::<PackedFlow>(context);
         }
@@ -188,10 +188,10 @@ impl<P: Port> Nodes<P> {
     #[cold]
     fn distribute_begun<K: Inner>(&mut self, context: &Context<'_>) {
         let (now, seed) = (context.now, context.tables.flow_seed);
-        let mut onward = Onward::new();
+        let mut onward = DecryptedPackets::new();
         loop {
             let Connections { fragments, flows, .. } = K::parts(self).connections;
-            let Some((datagram, (buf, flow))) = fragments.follower() else { break };
+            let Some((datagram, (buf, flow))) = fragments.pop_ready() else { break };
             match fragments.connection(&datagram, now, seed) {
                 Some(connection) => onward.add(Passed { buf, flow, connection }, flows, seed),
                 None => context.drop_packet(DropReason::FragmentAlone),
@@ -205,7 +205,7 @@ impl<P: Port> Nodes<P> {
 
     /// Drops the held IPv4 and IPv6 fragments that have timed out.
     #[inline]
-    pub(crate) fn give_up_fragments(&mut self, context: &Context<'_>) {
+    pub(crate) fn expire_fragments(&mut self, context: &Context<'_>) {
         self.v4.fragments.give_up(context);
         self.v6.fragments.give_up(context);
     }

@@ -14,11 +14,11 @@
 //! measurements.
 
 use crate::control::counters::Metric;
-use crate::control::handoff::{Finding, HandoffPacket, Kind, Sent, Taken};
+use crate::control::handoff::{HandoffPacket, Kind, PolicyMatch, Sent, Taken};
 use crate::control::lease::LeaseState;
 use crate::control::tables::SaRef;
 use crate::nodes::inner::Inner;
-use crate::nodes::outbound::Leaving;
+use crate::nodes::outbound::OutboundPacket;
 use crate::state::runs::Runs;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
@@ -26,25 +26,30 @@ use holdfast_ipsec::DropReason;
 use holdfast_packet::{BURST, PackedFlow, PackedFlowV6, PacketBuf, Port, Side, ethernet};
 
 /// A burst of packets of one kind that other workers handed off to this worker.
-struct Bundle<B> {
+struct HandoffBurst<B> {
     kind: Kind,
     /// The version of the lookup tables that the sending workers used.
     generation: u64,
     packets: ArrayVec<B, BURST>,
     /// The sender's policy lookup result for each packet, for the kinds that have one.
-    findings: ArrayVec<Finding, BURST>,
+    policy_matches: ArrayVec<PolicyMatch, BURST>,
 }
 
-impl<B> Bundle<B> {
+impl<B> HandoffBurst<B> {
     fn new() -> Self {
-        Self { kind: Kind::Esp, generation: 0, packets: ArrayVec::new(), findings: ArrayVec::new() }
+        Self {
+            kind: Kind::Esp,
+            generation: 0,
+            packets: ArrayVec::new(),
+            policy_matches: ArrayVec::new(),
+        }
     }
 }
 
 impl<P: Port> Nodes<P> {
     /// Returns whether packets from `origin` may be handed off to another worker.
     #[inline]
-    pub(crate) fn may_hand_on(&self, origin: Origin) -> bool {
+    pub(crate) fn may_hand_off(&self, origin: Origin) -> bool {
         self.spi_mask != 0 && origin == Origin::Port
     }
 
@@ -58,37 +63,37 @@ impl<P: Port> Nodes<P> {
 
     /// Queues an ESP frame for the worker that has its SA.
     #[inline(always)]
-    pub(crate) fn hand_on_esp(&mut self, context: &Context<'_>, worker: u32, frame: P::Buf) {
+    pub(crate) fn hand_off_esp(&mut self, context: &Context<'_>, worker: u32, frame: P::Buf) {
         self.handoff.give(worker, Kind::Esp, context.tables.generation, frame, None);
     }
 
     /// Hands packets from inside off to the workers that have their SAs, and encrypts the remaining
-    /// packets. Leaves `leaving` empty.
+    /// packets. Leaves `outgoing` empty.
     #[inline(never)]
-    pub(crate) fn share_out<K: Inner>(
+    pub(crate) fn hand_off_or_encrypt<K: Inner>(
         &mut self,
         context: &Context<'_>,
         named: &Runs<Option<SaRef>>,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) {
         let kind = if K::ETHER_TYPE == ethernet::TYPE_IPV4 { Kind::ClearV4 } else { Kind::ClearV6 };
         let (own, generation) = (self.handoff.own(), context.tables.generation);
         let (mut own_named, mut staying) = (Runs::new(), ArrayVec::new());
-        for (sa, packets) in named.over(leaving) {
+        for (sa, packets) in named.over(outgoing) {
             let sa = sa.map(|named| self.nearest(context, named));
             let others = sa.filter(|sa| sa.worker != own && *sa != SaRef::MEMBER);
             for packet in packets {
                 let (inner, Some(buf)) = (packet.inner(), packet.buf.take()) else { continue };
                 if let Some(SaRef { worker, spi }) = others {
-                    let finding = Some(Finding { spi, inner });
-                    self.handoff.give(worker, kind, generation, buf, finding);
+                    let policy_match = Some(PolicyMatch { spi, inner });
+                    self.handoff.give(worker, kind, generation, buf, policy_match);
                 } else {
                     own_named.extend(sa, 1);
-                    staying.push(Leaving::new(buf, inner));
+                    staying.push(OutboundPacket::new(buf, inner));
                 }
             }
         }
-        leaving.clear();
+        outgoing.clear();
         self.protect::<K>(context, &own_named, &mut staying, Origin::Port);
     }
 
@@ -113,34 +118,36 @@ impl<P: Port> Nodes<P> {
     /// Processes the packets from other workers in as few bursts as possible, and returns their
     /// number.
     #[inline(never)]
-    pub(crate) fn take_over(&mut self, context: &Context<'_>) -> usize {
+    pub(crate) fn receive_handoffs(&mut self, context: &Context<'_>) -> usize {
         let mut taken = Taken::new();
         self.handoff.take(&mut taken);
         let count = taken.len();
         context.counters.add(Metric::HandoffsReceived, count as u64);
         prefetch(taken.iter().map(|parcel| (&parcel.buf, parcel.kind)));
         // Separate variables, because building an array would copy all of their unused room.
-        let (mut esp, mut clear_v4, mut clear_v6) = (Bundle::new(), Bundle::new(), Bundle::new());
-        let (mut outside_fragments, mut inside_fragments) = (Bundle::new(), Bundle::new());
+        let (mut esp, mut clear_v4, mut clear_v6) =
+            (HandoffBurst::new(), HandoffBurst::new(), HandoffBurst::new());
+        let (mut outside_fragments, mut inside_fragments) =
+            (HandoffBurst::new(), HandoffBurst::new());
         let mut bundles: [_; Kind::COUNT] =
             [&mut esp, &mut clear_v4, &mut clear_v6, &mut outside_fragments, &mut inside_fragments];
-        for HandoffPacket { buf, kind, generation, finding } in taken.drain(..) {
+        for HandoffPacket { buf, kind, generation, policy_match } in taken.drain(..) {
             let Some(bundle) = bundles.get_mut(kind as usize) else { continue };
             if bundle.packets.is_full() || bundle.generation != generation {
-                self.treat_bundle(context, bundle);
+                self.process_handoff_burst(context, bundle);
             }
             (bundle.kind, bundle.generation) = (kind, generation);
             bundle.packets.push(buf);
-            if let Some(finding) = finding {
-                bundle.findings.push(finding);
+            if let Some(policy_match) = policy_match {
+                bundle.policy_matches.push(policy_match);
             }
         }
-        bundles.into_iter().for_each(|bundle| self.treat_bundle(context, bundle));
+        bundles.into_iter().for_each(|bundle| self.process_handoff_burst(context, bundle));
         count
     }
 
     /// Processes a burst of packets that other workers handed off, and leaves it empty.
-    fn treat_bundle(&mut self, context: &Context<'_>, bundle: &mut Bundle<P::Buf>) {
+    fn process_handoff_burst(&mut self, context: &Context<'_>, bundle: &mut HandoffBurst<P::Buf>) {
         if bundle.packets.is_empty() {
             return;
         }
@@ -152,8 +159,12 @@ impl<P: Port> Nodes<P> {
         let packets = &mut bundle.packets;
         match bundle.kind {
             Kind::Esp => self.dispatch(context, Side::Outside, packets, Origin::OtherWorker),
-            Kind::ClearV4 if findings_hold => self.go_by_findings::<PackedFlow>(context, bundle),
-            Kind::ClearV6 if findings_hold => self.go_by_findings::<PackedFlowV6>(context, bundle),
+            Kind::ClearV4 if findings_hold => {
+                self.encrypt_with_policy_matches::<PackedFlow>(context, bundle)
+            }
+            Kind::ClearV6 if findings_hold => {
+                self.encrypt_with_policy_matches::<PackedFlowV6>(context, bundle)
+            }
             Kind::ClearV4 | Kind::ClearV6 => {
                 self.dispatch(context, Side::Inside, packets, Origin::OtherWorker);
             }
@@ -163,19 +174,25 @@ impl<P: Port> Nodes<P> {
             Kind::InsideFragment => self.dispatch(context, Side::Inside, packets, Origin::Port),
         }
         bundle.packets.clear();
-        bundle.findings.clear();
+        bundle.policy_matches.clear();
     }
 
     /// Encrypts packets using the sending worker's policy lookup results, which must still be
     /// valid.
-    fn go_by_findings<K: Inner>(&mut self, context: &Context<'_>, bundle: &mut Bundle<P::Buf>) {
+    fn encrypt_with_policy_matches<K: Inner>(
+        &mut self,
+        context: &Context<'_>,
+        bundle: &mut HandoffBurst<P::Buf>,
+    ) {
         let worker = self.handoff.own();
-        let (mut named, mut leaving) = (Runs::new(), ArrayVec::new());
-        for (buf, &Finding { spi, inner }) in bundle.packets.drain(..).zip(&bundle.findings) {
+        let (mut named, mut outgoing) = (Runs::new(), ArrayVec::new());
+        for (buf, &PolicyMatch { spi, inner }) in
+            bundle.packets.drain(..).zip(&bundle.policy_matches)
+        {
             named.extend(Some(SaRef { worker, spi }), 1);
-            leaving.push(Leaving::new(buf, inner));
+            outgoing.push(OutboundPacket::new(buf, inner));
         }
-        self.protect::<K>(context, &named, &mut leaving, Origin::OtherWorker);
+        self.protect::<K>(context, &named, &mut outgoing, Origin::OtherWorker);
     }
 }
 

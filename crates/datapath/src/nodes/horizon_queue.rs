@@ -19,9 +19,9 @@
 
 use crate::capture::Captured;
 use crate::control::counters::Metric;
-use crate::control::handover::Stance;
+use crate::control::handover::HandoverState;
 use crate::control::lease::LeaseState;
-use crate::nodes::distribute::OnwardBurst;
+use crate::nodes::distribute::DecryptedBurst;
 use crate::nodes::inbound::InboundPacket;
 use crate::nodes::io::Io;
 use crate::state::holding::{Queues, share_of};
@@ -56,7 +56,7 @@ const QUEUES_VISITED_PER_POLL: usize = 32;
 
 /// The maximum time for which a packet is held. After that, its sender has given up or
 /// retransmitted.
-const KEPT_MS: u64 = 100;
+const HOLD_TIMEOUT_MS: u64 = 100;
 
 #[derive(Debug)]
 struct Early<B> {
@@ -80,19 +80,19 @@ struct Ready<B> {
 /// The authentic packets that are held until the cluster raises their SA's inbound sequence number
 /// limit (horizon).
 #[derive(Debug)]
-pub(crate) struct Ahead<B> {
+pub(crate) struct HorizonQueue<B> {
     queues: Queues<Early<B>>,
 }
 
-impl<B: PacketBuf> Ahead<B> {
+impl<B: PacketBuf> HorizonQueue<B> {
     /// Allocates room for `packets` packets of `sas` SAs.
     pub(crate) fn new(packets: usize, sas: usize, worker_bits: u32) -> Self {
         Self { queues: Queues::new(packets, sas, worker_bits) }
     }
 
     /// Pre-faults the memory of the queues, so that the first held packets cause no page faults.
-    pub(crate) fn touch(&mut self) {
-        self.queues.touch();
+    pub(crate) fn prefault(&mut self) {
+        self.queues.prefault();
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -215,14 +215,14 @@ fn too_early<P: Port>(io: &mut Io<P>) -> impl FnMut(Box<Captured>) {
 impl<P: Port> Nodes<P> {
     /// Holds the leading `packets` of an SA as long as they are authentic, their sequence numbers
     /// are above the committed limit (horizon), and there is room. Returns the number held.
-    pub(crate) fn keep_ahead(
+    pub(crate) fn hold_above_horizon(
         &mut self,
         context: &Context<'_>,
         place: Place,
         packets: &mut [InboundPacket<P::Buf>],
     ) -> usize {
         let free = self.free_holding_buffers();
-        let Self { ahead, sad, events, parking, io, .. } = self;
+        let Self { above_horizon, sad, events, parking, io, .. } = self;
         let Some(inbound) = sad.inbound_mut(place) else { return 0 };
         let (spi, horizon) = (inbound.sa.spi(), inbound.sa.horizon());
         let number_if_ahead =
@@ -231,25 +231,25 @@ impl<P: Port> Nodes<P> {
             return 0;
         }
         let share = || share_of(context.tables.flow_seed, inbound.sa.remote());
-        let room = ahead.queues.admit(spi, free, share);
+        let room = above_horizon.queues.admit(spi, free, share);
         let (mut highest, mut new) = (inbound.sa.highest_authenticated(), 0);
         // A captured packet keeps its buffer, so that its release cannot fail.
-        let waiting = if io.is_tapped() { 0 } else { ahead.len() };
+        let waiting = if io.is_tapped() { 0 } else { above_horizon.len() };
         let early = packets.iter_mut().take(room).map_while(|packet| {
             let sequence = number_if_ahead(packet)?;
             new += usize::from(sequence > highest);
             highest = highest.max(sequence);
             Some(Early { since: context.now, packet: packet.park(parking, waiting), copy: None })
         });
-        let kept = ahead.queues.extend(spi, early);
+        let kept = above_horizon.queues.extend(spi, early);
         if kept == 0 {
             return 0;
         }
         if new < kept {
-            ahead.queues.note_reordered(spi);
+            above_horizon.queues.note_reordered(spi);
         }
         inbound.sa.record_above_horizon(highest);
-        inbound.note_waiting(ahead.queues.len_of(spi));
+        inbound.note_waiting(above_horizon.queues.len_of(spi));
         // The next accepted packet will reveal whether the peer's address has changed.
         inbound.note_authentic(new, context.now, |_| None, events, context.counters);
         context.counters.add(Metric::Ahead, kept as u64);
@@ -257,9 +257,9 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Discards the held packets of an inbound SA that is being removed or replaced.
-    pub(crate) fn forget_ahead(&mut self, context: &Context<'_>, spi: Spi) {
-        self.ahead.queues.void_horizon(spi);
-        let gone = self.ahead.queues.discard(spi);
+    pub(crate) fn discard_above_horizon(&mut self, context: &Context<'_>, spi: Spi) {
+        self.above_horizon.queues.void_horizon(spi);
+        let gone = self.above_horizon.queues.discard(spi);
         context.counters.drop_packets(DropReason::HorizonExceeded, gone as u64);
     }
 
@@ -268,7 +268,7 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn raise_horizon(&mut self, spi: Spi, horizon: u64) {
         let Some(inbound) = self.sad.inbound_by_spi(spi) else { return };
         inbound.note_committed(horizon);
-        if !self.ahead.queues.raise(spi, horizon) {
+        if !self.above_horizon.queues.raise(spi, horizon) {
             inbound.sa.extend_horizon(horizon);
         }
     }
@@ -277,36 +277,38 @@ impl<P: Port> Nodes<P> {
     /// returns their number. `context.lease` must be the plain lease state, not adjusted for a
     /// handover.
     #[inline]
-    pub(crate) fn treat_ahead(&mut self, context: &Context<'_>) -> usize {
-        if self.ahead.queues.count() == 0 && !self.backlog.is_draining() {
+    pub(crate) fn process_above_horizon(&mut self, context: &Context<'_>) -> usize {
+        if self.above_horizon.queues.count() == 0 && !self.backlog.is_draining() {
             return 0;
         }
-        let is_short = self.ahead.len() <= SHORT_BACKLOG_PACKETS;
+        let is_short = self.above_horizon.len() <= SHORT_BACKLOG_PACKETS;
         let most = if is_short { usize::MAX } else { RELEASED_BURSTS_PER_POLL * BURST };
-        self.release_ahead(context, most)
+        self.release_above_horizon(context, most)
     }
 
     /// Releases about `most` waiting packets. A worker that may not accept packets drops all of
     /// them instead.
     #[inline(never)]
-    fn release_ahead(&mut self, context: &Context<'_>, most: usize) -> usize {
-        let stopped =
-            matches!(self.handover.stance, Stance::Forwarding { .. } | Stance::Holding { .. });
+    fn release_above_horizon(&mut self, context: &Context<'_>, most: usize) -> usize {
+        let stopped = matches!(
+            self.handover.handover_state,
+            HandoverState::Forwarding { .. } | HandoverState::Holding { .. }
+        );
         if stopped || context.lease != LeaseState::Valid {
-            self.drop_all_ahead(context);
+            self.drop_all_above_horizon(context);
         } else {
             self.io.mark_leased();
             self.visit_queues(context);
         }
-        self.ahead.free_discarded(too_early(&mut self.io));
+        self.above_horizon.free_discarded(too_early(&mut self.io));
         self.plan_retries(context);
         let mut released = 0;
-        while released < most && self.ahead.is_releasing() {
+        while released < most && self.above_horizon.is_releasing() {
             if !self.may_release(context) {
                 break;
             }
             let Ready { places, burst, copy, taken } =
-                self.ahead.next_burst(&mut self.sad, &mut self.parking, |len| {
+                self.above_horizon.next_burst(&mut self.sad, &mut self.parking, |len| {
                     self.io.alloc_or_count(Side::Outside, len)
                 });
             released += taken;
@@ -322,10 +324,10 @@ impl<P: Port> Nodes<P> {
         released
     }
 
-    fn drop_all_ahead(&mut self, context: &Context<'_>) {
-        for _ in 0..self.ahead.queues.count() {
-            let Some(spi) = self.ahead.queues.visit_next() else { continue };
-            let gone = self.ahead.queues.discard(spi);
+    fn drop_all_above_horizon(&mut self, context: &Context<'_>) {
+        for _ in 0..self.above_horizon.queues.count() {
+            let Some(spi) = self.above_horizon.queues.visit_next() else { continue };
+            let gone = self.above_horizon.queues.discard(spi);
             context.counters.drop_packets(DropReason::HorizonExceeded, gone as u64);
         }
     }
@@ -334,17 +336,22 @@ impl<P: Port> Nodes<P> {
     /// SAs' requests for a higher sequence number limit. Without this, the end of a burst would
     /// wait for a later packet to trigger the request.
     fn visit_queues(&mut self, context: &Context<'_>) {
-        let oldest = Nanos(context.now.0.saturating_sub(KEPT_MS * 1_000_000));
-        for _ in 0..self.ahead.queues.count().min(QUEUES_VISITED_PER_POLL) {
-            let Some(spi) = self.ahead.queues.visit_next() else { continue };
-            let late = self.ahead.expire(spi, oldest, too_early(&mut self.io));
+        let oldest = Nanos(context.now.0.saturating_sub(HOLD_TIMEOUT_MS * 1_000_000));
+        for _ in 0..self.above_horizon.queues.count().min(QUEUES_VISITED_PER_POLL) {
+            let Some(spi) = self.above_horizon.queues.visit_next() else { continue };
+            let late = self.above_horizon.expire(spi, oldest, too_early(&mut self.io));
             context.counters.drop_packets(DropReason::HorizonExceeded, late);
             let Some(inbound) = self.sad.inbound_by_spi(spi) else { continue };
-            let waiting = self.ahead.queues.len_of(spi);
+            let waiting = self.above_horizon.queues.len_of(spi);
             inbound.note_waiting(waiting);
             if waiting > 0 {
-                let committed = self.ahead.queues.raised_to(spi).unwrap_or(0);
-                inbound.ask_if_beyond(committed, context.now, &mut self.events, context.counters);
+                let committed = self.above_horizon.queues.raised_to(spi).unwrap_or(0);
+                inbound.request_horizon_if_exceeded(
+                    committed,
+                    context.now,
+                    &mut self.events,
+                    context.counters,
+                );
             }
         }
     }
@@ -355,11 +362,11 @@ impl<P: Port> Nodes<P> {
         places: &Runs<Option<Place>>,
         mut burst: ArrayVec<InboundPacket<P::Buf>, BURST>,
     ) {
-        let mut onward = OnwardBurst::new();
+        let mut onward = DecryptedBurst::new();
         if places
             .keys()
             .filter_map(|place| self.sad.inbound(place?))
-            .all(|inbound| inbound.sa.is_usual())
+            .all(|inbound| inbound.sa.is_fast_path())
         {
             self.accept::<AeadLayout, false>(context, places, &mut burst, &mut onward);
         } else {

@@ -19,14 +19,14 @@ use std::net::{IpAddr, Ipv4Addr};
 const REPORTS_PER_POLL: usize = 8;
 /// The maximum number of bytes quoted in an ICMP error, which is at most 576 bytes long (RFC 1812,
 /// 4.3.2.3).
-const QUOTATION_LEN: usize = 576 - ipv4::HEADER_LEN - icmp::HEADER_LEN;
+const QUOTED_LEN_MAX: usize = 576 - ipv4::HEADER_LEN - icmp::HEADER_LEN;
 /// The most bytes of a packet quoted in an ICMPv6 error, which is no longer than the smallest MTU
 /// (RFC 4443, 2.4).
-const QUOTATION_LEN_V6: usize = ipv6::MIN_MTU - ipv6::HEADER_LEN - icmpv6::HEADER_LEN;
+const QUOTED_LEN_MAX_V6: usize = ipv6::MIN_MTU - ipv6::HEADER_LEN - icmpv6::HEADER_LEN;
 
 /// The reason why a packet cannot be forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Obstacle {
+pub(crate) enum IcmpErrorKind {
     /// The packet is longer than this many bytes.
     TooBig(usize),
     /// The packet's TTL or hop limit has expired.
@@ -37,7 +37,7 @@ pub(crate) enum Obstacle {
     NoRoute,
 }
 
-impl Obstacle {
+impl IcmpErrorKind {
     /// Returns the ICMP and ICMPv6 Destination Unreachable codes, or `None` if another error type
     /// applies.
     const fn unreachable(self) -> Option<(u8, u8)> {
@@ -65,11 +65,11 @@ impl ReportsLeft {
     }
 
     /// Uses up one error of this kind. Returns `None` if the budget is exhausted.
-    fn take(&mut self, obstacle: Obstacle) -> Option<()> {
-        let left = match obstacle {
-            Obstacle::TooBig(_) => &mut self.too_big,
-            Obstacle::Expired => &mut self.expired,
-            Obstacle::Prohibited | Obstacle::NoRoute => &mut self.unreachable,
+    fn take(&mut self, error_kind: IcmpErrorKind) -> Option<()> {
+        let left = match error_kind {
+            IcmpErrorKind::TooBig(_) => &mut self.too_big,
+            IcmpErrorKind::Expired => &mut self.expired,
+            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute => &mut self.unreachable,
         };
         *left = left.checked_sub(1)?;
         Some(())
@@ -83,13 +83,13 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         frame: &[u8],
-        obstacle: Obstacle,
+        error_kind: IcmpErrorKind,
     ) {
         let Ok(link) = ethernet::View::parse(frame) else { return };
-        let station = link.source();
-        let error = self.error(context, Side::Inside, station, link.payload(), obstacle);
+        let mac_address = link.source();
+        let error = self.error(context, Side::Inside, mac_address, link.payload(), error_kind);
         let Some(error) = error else { return };
-        if self.io.local_mac() == Some(station) {
+        if self.io.local_mac() == Some(mac_address) {
             self.io.send_local(error);
         } else {
             self.io.send(Side::Inside, error);
@@ -103,10 +103,10 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         packet: &[u8],
-        obstacle: Obstacle,
+        error_kind: IcmpErrorKind,
     ) {
         let own = context.tables.inside_mac;
-        if let Some(error) = self.error(context, Side::Outside, own, packet, obstacle) {
+        if let Some(error) = self.error(context, Side::Outside, own, packet, error_kind) {
             self.inside(context, &mut ArrayVec::from_iter([error]), Origin::Port);
         }
     }
@@ -117,20 +117,24 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         side: Side,
-        station: MacAddr,
+        mac_address: MacAddr,
         packet: &[u8],
-        obstacle: Obstacle,
+        error_kind: IcmpErrorKind,
     ) -> Option<P::Buf> {
         let error = match ipv4::View::parse(packet) {
-            Ok(packet) => self.error_v4(context, side, station, &packet, obstacle),
-            Err(_) => {
-                self.error_v6(context, side, station, &ipv6::View::parse(packet).ok()?, obstacle)
-            }
+            Ok(packet) => self.error_v4(context, side, mac_address, &packet, error_kind),
+            Err(_) => self.error_v6(
+                context,
+                side,
+                mac_address,
+                &ipv6::View::parse(packet).ok()?,
+                error_kind,
+            ),
         }?;
-        let metric = match obstacle {
-            Obstacle::TooBig(_) => Metric::TooBigReported,
-            Obstacle::Expired => Metric::TimeExceededReported,
-            Obstacle::Prohibited | Obstacle::NoRoute => Metric::UnreachableReported,
+        let metric = match error_kind {
+            IcmpErrorKind::TooBig(_) => Metric::TooBigReported,
+            IcmpErrorKind::Expired => Metric::TimeExceededReported,
+            IcmpErrorKind::Prohibited | IcmpErrorKind::NoRoute => Metric::UnreachableReported,
         };
         context.counters.add(metric, 1);
         Some(error)
@@ -140,69 +144,77 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         side: Side,
-        station: MacAddr,
+        mac_address: MacAddr,
         packet: &ipv4::View<'_>,
-        obstacle: Obstacle,
+        error_kind: IcmpErrorKind,
     ) -> Option<P::Buf> {
         let own = match side {
             Side::Inside => context.tables.inside,
             Side::Outside => {
                 let (first, asked) = (context.tables.service, packet.destination());
-                if speaks_as(context.tables, asked.into(), obstacle)? { asked } else { first }
+                if uses_destination_as_source(context.tables, asked.into(), error_kind)? {
+                    asked
+                } else {
+                    first
+                }
             }
         };
-        if !is_reportable(packet, obstacle) {
+        if !is_reportable(packet, error_kind) {
             return None;
         }
-        self.reports_left.take(obstacle)?;
-        let quoted = packet.bytes().get(..packet.total_len().min(QUOTATION_LEN))?;
-        let message = match obstacle {
-            Obstacle::TooBig(largest) => {
+        self.reports_left.take(error_kind)?;
+        let quoted = packet.bytes().get(..packet.total_len().min(QUOTED_LEN_MAX))?;
+        let message = match error_kind {
+            IcmpErrorKind::TooBig(largest) => {
                 let mtu = u16::try_from(largest).unwrap_or(u16::MAX);
                 icmp::Repr::FragmentationNeeded { mtu, packet: quoted }
             }
-            _ => match obstacle.unreachable() {
+            _ => match error_kind.unreachable() {
                 Some((code, _)) => icmp::Repr::Unreachable { code, packet: quoted },
                 None => icmp::Repr::TimeExceeded { packet: quoted },
             },
         };
-        let stations = (station, context.tables.inside_mac);
-        self.icmp_frame(side, stations, (own, packet.source()), &message)
+        let macs = (mac_address, context.tables.inside_mac);
+        self.icmp_frame(side, macs, (own, packet.source()), &message)
     }
 
     fn error_v6(
         &mut self,
         context: &Context<'_>,
         side: Side,
-        station: MacAddr,
+        mac_address: MacAddr,
         packet: &ipv6::View<'_>,
-        obstacle: Obstacle,
+        error_kind: IcmpErrorKind,
     ) -> Option<P::Buf> {
         let addresses = context.tables.v6?;
         let own = match side {
             Side::Inside => addresses.inside,
             Side::Outside => {
                 let (first, asked) = (addresses.service, packet.destination());
-                if speaks_as(context.tables, asked.into(), obstacle)? { asked } else { first }
+                if uses_destination_as_source(context.tables, asked.into(), error_kind)? {
+                    asked
+                } else {
+                    first
+                }
             }
         };
-        if !is_reportable_v6(packet, obstacle) {
+        if !is_reportable_v6(packet, error_kind) {
             return None;
         }
-        self.reports_left.take(obstacle)?;
-        let quoted = packet.bytes().get(..packet.total_len().min(QUOTATION_LEN_V6))?;
-        let message = match obstacle {
-            Obstacle::TooBig(largest) => {
+        self.reports_left.take(error_kind)?;
+        let quoted = packet.bytes().get(..packet.total_len().min(QUOTED_LEN_MAX_V6))?;
+        let message = match error_kind {
+            IcmpErrorKind::TooBig(largest) => {
                 let mtu = u32::try_from(largest).unwrap_or(u32::MAX);
                 icmpv6::Repr::PacketTooBig { mtu, packet: quoted }
             }
-            _ => match obstacle.unreachable() {
+            _ => match error_kind.unreachable() {
                 Some((_, code)) => icmpv6::Repr::Unreachable { code, packet: quoted },
                 None => icmpv6::Repr::TimeExceeded { packet: quoted },
             },
         };
-        let stations = (station, context.tables.inside_mac);
-        self.icmpv6_frame(side, stations, (own, packet.source()), &message)
+        let macs = (mac_address, context.tables.inside_mac);
+        self.icmpv6_frame(side, macs, (own, packet.source()), &message)
     }
 
     /// Builds an Ethernet frame that carries an ICMP message.
@@ -230,15 +242,19 @@ impl<P: Port> Nodes<P> {
 ///
 /// Returns `None` if no error should be sent, because the destination is neither served nor routed.
 /// Only a Destination Unreachable error is sent about such a packet.
-fn speaks_as(tables: &Tables, destination: IpAddr, obstacle: Obstacle) -> Option<bool> {
+fn uses_destination_as_source(
+    tables: &Tables,
+    destination: IpAddr,
+    error_kind: IcmpErrorKind,
+) -> Option<bool> {
     let is_served = tables.serves(destination);
-    let is_routed = obstacle.unreachable().is_some() || !tables.inside_routes.are_closed();
+    let is_routed = error_kind.unreachable().is_some() || !tables.inside_routes.are_closed();
     (is_served || is_routed).then_some(is_served)
 }
 
 /// Returns whether an ICMP error may be sent about a packet (RFC 1122, 3.2.2; RFC 1812, 4.3.2.7).
 /// Fragmentation Needed is sent only if DF is set (RFC 1191, 4; RFC 4301, 8.2.1).
-fn is_reportable(packet: &ipv4::View<'_>, obstacle: Obstacle) -> bool {
+fn is_reportable(packet: &ipv4::View<'_>, error_kind: IcmpErrorKind) -> bool {
     let [network, ..] = packet.source().octets();
     // Excludes "this network", loopback, multicast, and the reserved range including broadcast.
     let from_one_host = !matches!(network, 0 | 127 | 224..);
@@ -246,14 +262,14 @@ fn is_reportable(packet: &ipv4::View<'_>, obstacle: Obstacle) -> bool {
     let message_type = packet.payload().first();
     let is_error = packet.protocol() == ipv4::PROTOCOL_ICMP
         && message_type.is_none_or(|message_type| icmp::is_error(*message_type));
-    let is_asked_for = !matches!(obstacle, Obstacle::TooBig(_)) || packet.dont_fragment();
+    let is_asked_for = !matches!(error_kind, IcmpErrorKind::TooBig(_)) || packet.dont_fragment();
     from_one_host && to_one_host && packet.fragment_offset() == 0 && !is_error && is_asked_for
 }
 
 /// Returns whether an ICMPv6 error may be sent about a packet (RFC 4443, 2.4). Packet Too Big is
 /// also sent for multicast packets and non-initial fragments, because only the sender can fragment
 /// them.
-fn is_reportable_v6(packet: &ipv6::View<'_>, obstacle: Obstacle) -> bool {
+fn is_reportable_v6(packet: &ipv6::View<'_>, error_kind: IcmpErrorKind) -> bool {
     let (source, destination) = (packet.source(), packet.destination());
     let from_one_host = !source.is_unspecified() && !source.is_multicast();
     let is_first = packet.fragment().is_none_or(|fragment| fragment.offset == 0);
@@ -261,7 +277,7 @@ fn is_reportable_v6(packet: &ipv6::View<'_>, obstacle: Obstacle) -> bool {
     let is_error = is_first
         && packet.protocol() == PROTOCOL_ICMPV6
         && message_type.is_none_or(|message_type| icmpv6::is_error(*message_type));
-    let is_too_big = matches!(obstacle, Obstacle::TooBig(_));
+    let is_too_big = matches!(error_kind, IcmpErrorKind::TooBig(_));
     from_one_host && !is_error && (is_too_big || is_first && !destination.is_multicast())
 }
 
@@ -273,11 +289,11 @@ mod tests {
 
     const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
     const OTHER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
-    const TOO_BIG: Obstacle = Obstacle::TooBig(1400);
+    const TOO_BIG: IcmpErrorKind = IcmpErrorKind::TooBig(1400);
 
-    fn told(packet: &[u8]) -> [bool; 2] {
+    fn reportable(packet: &[u8]) -> [bool; 2] {
         let view = ipv4::View::parse(packet).unwrap();
-        [TOO_BIG, Obstacle::Expired].map(|obstacle| is_reportable(&view, obstacle))
+        [TOO_BIG, IcmpErrorKind::Expired].map(|error_kind| is_reportable(&view, error_kind))
     }
 
     fn packet(source: Ipv4Addr, destination: Ipv4Addr, protocol: u8, first: u8) -> Vec<u8> {
@@ -287,7 +303,8 @@ mod tests {
 
     #[test]
     fn icmp_errors_require_unicast_source_and_destination() {
-        let udp = |source, destination| told(&packet(source, destination, ipv4::PROTOCOL_UDP, 0));
+        let udp =
+            |source, destination| reportable(&packet(source, destination, ipv4::PROTOCOL_UDP, 0));
         assert_eq!(udp(HOST, OTHER), [true; 2]);
         for nobody in ["0.0.0.0", "0.1.2.3", "127.0.0.1", "224.0.0.1", "240.0.0.1"] {
             assert_eq!(udp(nobody.parse().unwrap(), OTHER), [false; 2], "{nobody}");
@@ -300,44 +317,51 @@ mod tests {
 
     #[test]
     fn no_icmp_error_is_sent_about_icmp_errors_or_non_initial_fragments() {
-        let icmp = |kind| told(&packet(HOST, OTHER, ipv4::PROTOCOL_ICMP, kind));
+        let icmp = |kind| reportable(&packet(HOST, OTHER, ipv4::PROTOCOL_ICMP, kind));
         let reported: Vec<u8> = (0..=18).filter(|kind| icmp(*kind) == [true; 2]).collect();
         assert_eq!(reported, [0, 1, 2, 6, 7, 8, 9, 10, 13, 14, 15, 16, 17, 18]);
         let mut fragment = packet(HOST, OTHER, ipv4::PROTOCOL_UDP, 0);
         fragment[6] |= 0x20;
-        assert_eq!(told(&fragment), [true; 2], "the first");
+        assert_eq!(reportable(&fragment), [true; 2], "the first");
         fragment[7] = 1;
-        assert_eq!(told(&fragment), [false; 2]);
+        assert_eq!(reportable(&fragment), [false; 2]);
     }
 
     #[test]
     fn packet_without_df_gets_time_exceeded_but_not_fragmentation_needed() {
         let mut packet = packet(HOST, OTHER, ipv4::PROTOCOL_UDP, 0);
         packet[6] = 0;
-        assert_eq!(told(&packet), [false, true]);
+        assert_eq!(reportable(&packet), [false, true]);
     }
 
     #[test]
     fn icmpv6_packet_too_big_is_also_sent_for_multicast_and_non_initial_fragments() {
         let host = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x10);
         let many = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-        let told = |source, destination, protocol, payload: &[u8]| {
+        let reportable = |source, destination, protocol, payload: &[u8]| {
             let header = ipv6::Repr::new(source, destination, protocol, 0);
             let packet = frame::ipv6_packet(&header, payload);
             let view = ipv6::View::parse(&packet).unwrap();
-            [TOO_BIG, Obstacle::Expired].map(|obstacle| is_reportable_v6(&view, obstacle))
+            [TOO_BIG, IcmpErrorKind::Expired].map(|error_kind| is_reportable_v6(&view, error_kind))
         };
-        let udp = |source, destination| told(source, destination, ipv4::PROTOCOL_UDP, &[0; 8]);
+        let udp =
+            |source, destination| reportable(source, destination, ipv4::PROTOCOL_UDP, &[0; 8]);
         assert_eq!(udp(host, host), [true; 2]);
         assert_eq!(udp(host, many), [true, false]);
         assert_eq!(udp(many, host), [false; 2]);
         assert_eq!(udp(Ipv6Addr::UNSPECIFIED, host), [false; 2]);
-        assert_eq!(told(host, host, PROTOCOL_ICMPV6, &[icmpv6::TYPE_ECHO_REQUEST; 8]), [true; 2]);
-        assert_eq!(told(host, host, PROTOCOL_ICMPV6, &[icmpv6::TYPE_TIME_EXCEEDED; 8]), [false; 2]);
+        assert_eq!(
+            reportable(host, host, PROTOCOL_ICMPV6, &[icmpv6::TYPE_ECHO_REQUEST; 8]),
+            [true; 2]
+        );
+        assert_eq!(
+            reportable(host, host, PROTOCOL_ICMPV6, &[icmpv6::TYPE_TIME_EXCEEDED; 8]),
+            [false; 2]
+        );
         // A Fragment header whose next header is ICMPv6. Only in the first fragment is the next
         // byte the ICMPv6 type.
         let fragment = |place| [PROTOCOL_ICMPV6, 0, 0, place, 0, 0, 0, 1, 1, 1, 1, 1, 1, 1, 1, 1];
-        assert_eq!(told(host, host, 44, &fragment(1)), [false; 2]);
-        assert_eq!(told(host, host, 44, &fragment(8)), [true, false]);
+        assert_eq!(reportable(host, host, 44, &fragment(1)), [false; 2]);
+        assert_eq!(reportable(host, host, 44, &fragment(8)), [true, false]);
     }
 }

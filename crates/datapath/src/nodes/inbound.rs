@@ -6,24 +6,24 @@
 //!       -> decapsulate -> distribute
 //! ```
 //!
-//! Each node processes the whole burst before the next begins. The prefetch step (`touch_inbound`)
+//! Each node processes the whole burst before the next begins. The prefetch step (`prefetch_inbound_sas`)
 //! requests the memory that later nodes read, so that the cache misses of many packets and SAs
 //! overlap.
 //!
 //! The outer source address is not compared with the SA's peer: an SA is found by its SPI alone
 //! (RFC 4301, 4.1), the ICV authenticates the sender, and a peer behind a NAT may move (RFC 7296,
-//! 2.23), also between ESP with and without UDP. The `moved` module detects such moves.
+//! 2.23), also between ESP with and without UDP. The `nat_rebinding` module detects such moves.
 
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;
 use crate::control::tables::Tables;
 use crate::nodes::classify::{ESP_START, EspAt, checked_packet, source_of};
-use crate::nodes::distribute::{Onward, OnwardBurst, Passed};
-use crate::nodes::icmp_errors::Obstacle;
+use crate::nodes::distribute::{DecryptedBurst, DecryptedPackets, Passed};
+use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::{Connections, Inner, Parts};
 use crate::nodes::nat_rebinding::{source_of_newest, udp_source};
 use crate::nodes::outer::{ECN_NOT_ECT, combine_ecn, identification};
-use crate::nodes::source_check::{check_source, is_others};
+use crate::nodes::source_check::{belongs_to_other_peer, check_source};
 use crate::nodes::transport::{OuterHeader, outer_header};
 use crate::state::parked::{Parked, Parking};
 use crate::state::runs::Runs;
@@ -34,8 +34,8 @@ use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_crypto::{ComposedPacket, OpenJob};
 use holdfast_ipsec::{
-    AddressRange, AeadLayout, DropReason, EtmLayout, FastPathBatch, InboundSa, Opened, OpenedUsual,
-    Opening, Shape, Spi, TransportLayout,
+    AddressRange, AeadLayout, DropReason, EtmLayout, FastPathBatch, FastPathOpened, InboundSa,
+    Opened, Opening, PacketLayout, Spi, TransportLayout,
 };
 use holdfast_packet::{BURST, Flow, FlowKeyV6, PacketBuf, Port, Side, ipv4};
 use std::cell::OnceCell;
@@ -143,23 +143,24 @@ impl<B: PacketBuf> InboundPacket<B> {
     /// outer header has no ECN mark. `None` means that the packet is unchanged and needs the slow
     /// path. See [`FastPathBatch::finish`] for `allowed`.
     #[inline]
-    fn pass_usual<K: Inner, S: Shape>(
+    fn decapsulate_fast_path<K: Inner, S: PacketLayout>(
         &mut self,
         run: &mut FastPathBatch<'_, S>,
         allowed: Option<K>,
         tables: &Tables,
-    ) -> Option<(B, OpenedUsual<K>)> {
+    ) -> Option<(B, FastPathOpened<K>)> {
         if !self.authentic || self.ecn != ECN_NOT_ECT {
             return None;
         }
         if S::IS_TRANSPORT {
-            return self.pass_transport(run, allowed, tables);
+            return self.decapsulate_transport(run, allowed, tables);
         }
         let (buf, opening) = (self.buf.as_mut()?, self.opening.as_ref().ok()?);
         let esp = buf.bytes_mut();
-        let is_others = |spi, flow: &K, around: &AddressRange| is_others(tables, spi, flow, around);
-        let opened = K::finish_usual(run, opening, esp, allowed, is_others)?;
-        K::take_spare_hop(esp.get_mut(run.header_len()..).unwrap_or_default());
+        let belongs_to_other_peer =
+            |spi, flow: &K, around: &AddressRange| belongs_to_other_peer(tables, spi, flow, around);
+        let opened = K::finish_fast_path(run, opening, esp, allowed, belongs_to_other_peer)?;
+        K::decrement_ttl_unchecked(esp.get_mut(run.header_len()..).unwrap_or_default());
         let _ = buf.reframe(buf.headroom() + run.header_len(), opened.len);
         Some((self.buf.take()?, opened))
     }
@@ -169,12 +170,12 @@ impl<B: PacketBuf> InboundPacket<B> {
     /// Decapsulates a transport mode packet on the fast path, and writes its IP header over the ESP
     /// header.
     #[inline]
-    fn pass_transport<K: Inner, S: Shape>(
+    fn decapsulate_transport<K: Inner, S: PacketLayout>(
         &mut self,
         run: &mut FastPathBatch<'_, S>,
         allowed: Option<K>,
         tables: &Tables,
-    ) -> Option<(B, OpenedUsual<K>)> {
+    ) -> Option<(B, FastPathOpened<K>)> {
         if self.start != ESP_START {
             return None;
         }
@@ -182,8 +183,10 @@ impl<B: PacketBuf> InboundPacket<B> {
         let (start, len) = (buf.headroom(), buf.bytes().len());
         let packet = buf.reframe(start.checked_sub(ipv4::HEADER_LEN)?, ipv4::HEADER_LEN + len);
         let (outer, esp) = packet.ok()?.split_first_chunk()?;
-        let is_others = |spi, flow: &K, around: &AddressRange| is_others(tables, spi, flow, around);
-        let finished = K::finish_transport(run, opening, esp, outer, allowed, is_others);
+        let belongs_to_other_peer =
+            |spi, flow: &K, around: &AddressRange| belongs_to_other_peer(tables, spi, flow, around);
+        let finished =
+            K::finish_transport(run, opening, esp, outer, allowed, belongs_to_other_peer);
         let Some((opened, header)) = finished else {
             // Restoring the previous bounds cannot fail.
             let _ = buf.reframe(start, len);
@@ -208,11 +211,11 @@ impl<P: Port> Nodes<P> {
     ) {
         let mut places = Runs::new();
         self.find_inbound(context, spis, arriving, origin, &mut places);
-        let mut onward = OnwardBurst::new();
+        let mut onward = DecryptedBurst::new();
         // Separate integrity algorithms (whose packet layout differs), transport mode and rate
         // limits are rare. One check per burst keeps them off the fast path.
-        if self.touch_inbound(&places) {
-            self.inbound_generally(context, &places, arriving, &mut onward);
+        if self.prefetch_inbound_sas(&places) {
+            self.inbound_slow_path(context, &places, arriving, &mut onward);
         } else {
             self.open::<false>(&places, arriving);
             self.accept::<AeadLayout, false>(context, &places, arriving, &mut onward);
@@ -224,22 +227,22 @@ impl<P: Port> Nodes<P> {
     /// differ only in using encrypt-then-MAC, as many clients do, or only in using transport mode
     /// have fast paths of their own.
     #[inline(never)]
-    fn inbound_generally(
+    fn inbound_slow_path(
         &mut self,
         context: &Context<'_>,
         places: &Runs<Option<Place>>,
         arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
-        onward: &mut OnwardBurst<P::Buf>,
+        onward: &mut DecryptedBurst<P::Buf>,
     ) {
         let sas = || places.keys().filter_map(|place| self.sad.inbound(place?));
         if sas().all(|inbound| inbound.sa.is_etm_fast_path()) {
-            self.open_composed(places, arriving);
+            self.open_etm(places, arriving);
             self.accept::<EtmLayout, true>(context, places, arriving, onward);
         } else if sas().all(|inbound| inbound.sa.is_transport_fast_path()) {
             self.open::<false>(places, arriving);
             self.accept::<TransportLayout, true>(context, places, arriving, onward);
         } else {
-            self.hold_to_limits(context, places, arriving);
+            self.enforce_inbound_limits(context, places, arriving);
             self.open::<true>(places, arriving);
             self.accept::<AeadLayout, true>(context, places, arriving, onward);
         }
@@ -255,7 +258,7 @@ impl<P: Port> Nodes<P> {
         origin: Origin,
         places: &mut Runs<Option<Place>>,
     ) {
-        spis.keys().for_each(|spi| self.sad.approach_inbound(spi));
+        spis.keys().for_each(|spi| self.sad.prefetch_inbound_index(spi));
         let own = self.handoff.own();
         for (spi, packets) in spis.over(arriving) {
             // Skip the lookup for another worker's SPI: a miss is slow when SPIs are dense.
@@ -292,7 +295,7 @@ impl<P: Port> Nodes<P> {
     ) {
         let Some(buf) = packet.take_frame() else { return };
         if let Some(worker) = self.other_worker_of(number).filter(|_| origin == Origin::Port) {
-            return self.hand_on_esp(context, worker, buf);
+            return self.hand_off_esp(context, worker, buf);
         }
         let source = source_of(buf.bytes());
         match Spi::new(number) {
@@ -305,10 +308,10 @@ impl<P: Port> Nodes<P> {
 
     pub(crate) fn unknown_spi(&mut self, context: &Context<'_>, spi: u32, source: IpAddr) {
         context.drop_packet(DropReason::UnknownSpi);
-        self.tell_unknown_spi(context, spi, source);
+        self.report_unknown_spi(context, spi, source);
     }
 
-    pub(crate) fn tell_unknown_spi(&mut self, context: &Context<'_>, spi: u32, source: IpAddr) {
+    pub(crate) fn report_unknown_spi(&mut self, context: &Context<'_>, spi: u32, source: IpAddr) {
         if self.unknown_spi.allows(context.now, UNKNOWN_SPI_INTERVAL_MS) {
             self.events.raise(WorkerEvent::UnknownSpi { spi, source }, context.counters);
         }
@@ -317,7 +320,7 @@ impl<P: Port> Nodes<P> {
     /// Prefetches the SAs of a burst. Returns whether any has a separate integrity algorithm or
     /// rate limits or uses transport mode, in which case the whole burst takes the general path.
     #[inline(never)]
-    fn touch_inbound(&self, places: &Runs<Option<Place>>) -> bool {
+    fn prefetch_inbound_sas(&self, places: &Runs<Option<Place>>) -> bool {
         let mut general = false;
         let sas = || places.keys().filter_map(|place| self.sad.inbound(place?));
         for inbound in sas() {
@@ -325,7 +328,7 @@ impl<P: Port> Nodes<P> {
         }
         for inbound in sas() {
             inbound.sa.prefetch_window();
-            general |= !inbound.sa.is_usual();
+            general |= !inbound.sa.is_fast_path();
         }
         general
     }
@@ -333,7 +336,7 @@ impl<P: Port> Nodes<P> {
     /// Drops packets that exceed their SA's rate limit before they are decrypted. Only authentic
     /// packets count towards the limit, so an attacker cannot exhaust it for a peer.
     #[cold]
-    fn hold_to_limits(
+    fn enforce_inbound_limits(
         &mut self,
         context: &Context<'_>,
         places: &Runs<Option<Place>>,
@@ -363,7 +366,7 @@ impl<P: Port> Nodes<P> {
         arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
     ) {
         if GENERAL {
-            self.open_composed(places, arriving);
+            self.open_etm(places, arriving);
         }
         let mut jobs: ArrayVec<OpenJob<'_>, BURST> = ArrayVec::new();
         let mut verdicts: ArrayVec<&mut bool, BURST> = ArrayVec::new();
@@ -393,7 +396,7 @@ impl<P: Port> Nodes<P> {
     /// Checks and decrypts the encrypt-then-MAC packets of a burst, like [`open`](Self::open), and
     /// skips all others.
     #[inline(never)]
-    fn open_composed(
+    fn open_etm(
         &self,
         places: &Runs<Option<Place>>,
         arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
@@ -417,7 +420,7 @@ impl<P: Port> Nodes<P> {
                 }
             }
         }
-        self.aead.open_composed(&mut jobs);
+        self.aead.open_etm(&mut jobs);
         for (job, verdict) in jobs.iter().zip(&mut verdicts) {
             **verdict = job.ok;
         }
@@ -427,27 +430,31 @@ impl<P: Port> Nodes<P> {
     /// `onward`. With `GENERAL`, all packets that do not have the AEAD layout must have the layout
     /// `S`.
     #[inline(never)]
-    pub(crate) fn accept<S: Shape, const GENERAL: bool>(
+    pub(crate) fn accept<S: PacketLayout, const GENERAL: bool>(
         &mut self,
         context: &Context<'_>,
         places: &Runs<Option<Place>>,
         arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
-        onward: &mut OnwardBurst<P::Buf>,
+        onward: &mut DecryptedBurst<P::Buf>,
     ) {
         let mut authenticated = 0;
         for (place, mut rest) in places.over(arriving) {
             let Some(place) = place else { continue };
             while !rest.is_empty() {
-                let is_tunnel = !S::IS_COMPOSED && !S::IS_TRANSPORT;
-                let usual = match rest.first() {
+                let is_tunnel = !S::IS_ETM && !S::IS_TRANSPORT;
+                let fast_path = match rest.first() {
                     Some(_) if GENERAL && is_tunnel => 0,
                     Some(first) if is_tunnel && first.aead_carries_v6() => {
-                        self.accept_usual::<_, S>(context, place, rest, &mut onward.v6)
+                        self.accept_fast_path::<_, S>(context, place, rest, &mut onward.v6)
                     }
-                    _ => self.accept_usual::<_, S>(context, place, rest, &mut onward.v4),
+                    _ => self.accept_fast_path::<_, S>(context, place, rest, &mut onward.v4),
                 };
-                authenticated += usual;
-                let done = if usual > 0 { usual } else { self.keep_ahead(context, place, rest) };
+                authenticated += fast_path;
+                let done = if fast_path > 0 {
+                    fast_path
+                } else {
+                    self.hold_above_horizon(context, place, rest)
+                };
                 if done == 0
                     && let Some(packet) = rest.first_mut()
                 {
@@ -464,12 +471,12 @@ impl<P: Port> Nodes<P> {
     /// Accepts the leading packets of an SA as long as they qualify for the fast path, and returns
     /// their number. Work that is common to all of them is done once.
     #[inline]
-    fn accept_usual<K: Inner, S: Shape>(
+    fn accept_fast_path<K: Inner, S: PacketLayout>(
         &mut self,
         context: &Context<'_>,
         place: Place,
         packets: &mut [InboundPacket<P::Buf>],
-        onward: &mut Onward<P::Buf, K>,
+        onward: &mut DecryptedPackets<P::Buf, K>,
     ) -> usize {
         let Parts { sad, connections: Connections { flows, .. }, events, .. } = K::parts(self);
         let Some(inbound) = sad.inbound_mut(place) else { return 0 };
@@ -479,15 +486,17 @@ impl<P: Port> Nodes<P> {
         // A single packet needs no limit.
         let until = match packets.len() {
             0..=1 => packets.len(),
-            all => inbound.before_asking(context.now).min(all),
+            all => inbound.packets_until_request(context.now).min(all),
         };
         let mut run = inbound.sa.fast_path_batch::<S>();
         for packet in packets.get_mut(..until).unwrap_or_default() {
-            let Some((buf, opened)) = packet.pass_usual(&mut run, allowed, context.tables) else {
+            let Some((buf, opened)) =
+                packet.decapsulate_fast_path(&mut run, allowed, context.tables)
+            else {
                 break;
             };
-            if opened.is_alike {
-                onward.push_alike(buf);
+            if opened.is_same_flow {
+                onward.push_same_flow(buf);
             } else {
                 onward.push(opened.flow, buf, flows, context.tables.flow_seed);
                 allowed = Some(opened.flow);
@@ -516,7 +525,7 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         place: Place,
         packet: &mut InboundPacket<P::Buf>,
-        onward: &mut OnwardBurst<P::Buf>,
+        onward: &mut DecryptedBurst<P::Buf>,
     ) -> Result<(), DropReason> {
         let Some(mut buf) = packet.buf.take() else { return Ok(()) };
         let inbound = self.sad.inbound_mut(place).ok_or(DropReason::UnknownSpi)?;
@@ -535,8 +544,8 @@ impl<P: Port> Nodes<P> {
             None
         };
         let authentic = packet.authentic;
-        let looks = authentic && inbound.looks(context.now);
-        let source = looks.then(|| udp_source(&mut buf, packet.start())).flatten();
+        let is_source_check_due = authentic && inbound.is_source_check_due(context.now);
+        let source = is_source_check_due.then(|| udp_source(&mut buf, packet.start())).flatten();
         let sa = &mut inbound.sa;
         let identification = outer.is_some().then(|| identification(sa.spi(), sequence));
         let finished = match outer {
@@ -605,7 +614,7 @@ impl<P: Port> Nodes<P> {
             Ok(Extent::Fragment) => self.follow(context, buf, opened.flow.packed()),
             Err(reason) => {
                 if reason == DropReason::TtlExpired {
-                    self.report_to_peer(context, buf.bytes(), Obstacle::Expired);
+                    self.report_to_peer(context, buf.bytes(), IcmpErrorKind::Expired);
                 }
                 Err(reason)
             }

@@ -2,7 +2,7 @@
 
 use crate::control::tables::Way;
 use crate::nodes::distribute::Passed;
-use crate::nodes::icmp_errors::Obstacle;
+use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::outer::combine_ecn;
 use crate::state::mark::mark_overhead;
 use crate::worker::{Context, Nodes};
@@ -26,11 +26,11 @@ impl<P: Port> Nodes<P> {
     ) -> Result<Option<Passed<P::Buf, PackedFlowV6>>, DropReason> {
         buf.narrow(opened.inner.start, opened.inner.len());
         let view = ipv6::View::parse(buf.bytes()).map_err(|_| DropReason::InnerMalformed)?;
-        let connection = FlowKeyV6::of_connection(&view).ok_or(DropReason::InnerMalformed)?;
+        let connection = FlowKeyV6::for_load_balancing(&view).ok_or(DropReason::InnerMalformed)?;
         let (is_fragment, ecn) = (view.fragment().is_some(), view.ecn());
         let marked = combine_ecn(ecn, outer_ecn).ok_or(DropReason::EcnCongested)?;
         if ipv6::decrement_hop_limit(buf.bytes_mut()).is_none() {
-            self.report_to_peer(context, buf.bytes(), Obstacle::Expired);
+            self.report_to_peer(context, buf.bytes(), IcmpErrorKind::Expired);
             return Err(DropReason::TtlExpired);
         }
         if marked != ecn {
@@ -44,7 +44,7 @@ impl<P: Port> Nodes<P> {
         if let Some(identification) = identification {
             let largest = self.largest_to_any(context);
             if passed.buf.bytes().len() > largest {
-                self.set_onward_aside_v6(context, passed, identification, largest);
+                self.set_decrypted_aside_v6(context, passed, identification, largest);
                 return Ok(None);
             }
         }

@@ -2,19 +2,19 @@
 //! separately for each IP version.
 
 use crate::control::events::EventSink;
-use crate::control::tables::{Pace, SaRef, Tables};
+use crate::control::tables::{RateLimit, SaRef, Tables};
 use crate::nodes::classify::InnerPacket;
-use crate::nodes::fragmentation::Ahead;
+use crate::nodes::fragmentation::FragmentDestination;
 use crate::nodes::fragments::FragmentTable;
 use crate::nodes::io::Io;
-use crate::nodes::outer::Traits;
+use crate::nodes::outer::TosAndDf;
 use crate::nodes::target_headers::TargetHeaders;
 use crate::state::flows::FlowTable;
 use crate::state::key::Key;
 use crate::state::sad::Sad;
 use crate::worker::{Nodes, Origin};
 use holdfast_ipsec::{
-    AddressRange, DropReason, FastPathBatch, OpenedUsual, Opening, Shape, Spd, Spi,
+    AddressRange, DropReason, FastPathBatch, FastPathOpened, Opening, PacketLayout, Spd, Spi,
 };
 use holdfast_packet::{
     FlowKey, FlowKeyV6, IpFlow, PackedFlow, PackedFlowV6, Port, ethernet, ipv4, ipv6, tcp,
@@ -33,7 +33,7 @@ pub(crate) struct Connections<B, K: Key> {
     /// Fragments from peers, each with its flow.
     pub(crate) fragments: FragmentTable<(B, K), K>,
     /// The rate limiter for reports that `flows` has no room for established connections.
-    pub(crate) overflows: Pace,
+    pub(crate) overflows: RateLimit,
 }
 
 impl<B, K: Key> Connections<B, K> {
@@ -43,7 +43,7 @@ impl<B, K: Key> Connections<B, K> {
             flows: FlowTable::new(flows),
             hops: TargetHeaders::new(),
             fragments: FragmentTable::new(),
-            overflows: Pace::default(),
+            overflows: RateLimit::default(),
         }
     }
 }
@@ -81,19 +81,19 @@ pub(crate) trait Inner: Key {
     /// [`Spd::lookup_narrower`].
     fn narrower_policy(&self, spd: &Spd<SaRef>, addresses: &AddressRange) -> Option<SaRef>;
     /// For an ICMP error, returns the flow of the replies to the packet that it quotes; see
-    /// [`FlowKey::of_answers`].
-    fn of_answers(packet: &[u8]) -> Option<Self> {
+    /// [`FlowKey::reply_key_of_icmp_error`].
+    fn reply_key_of_icmp_error(packet: &[u8]) -> Option<Self> {
         let packet = Self::Unpacked::view(packet).ok()?;
-        Some(Self::Unpacked::of_answers(&packet)?.packed())
+        Some(Self::Unpacked::reply_key_of_icmp_error(&packet)?.packed())
     }
 
     /// Returns the fields of a packet that may be copied to the outer header.
-    fn traits(packet: &[u8]) -> Traits;
+    fn tos_and_df(packet: &[u8]) -> TosAndDf;
     /// Decrements the TTL or hop limit. Returns `None` if it has expired.
-    fn take_hop(packet: &mut [u8]) -> Option<u8>;
+    fn decrement_ttl_in_place(packet: &mut [u8]) -> Option<u8>;
     /// Decrements a TTL or hop limit that is known to be above 1. Returns `None` if the packet is
     /// shorter than a header.
-    fn take_spare_hop(packet: &mut [u8]) -> Option<u8>;
+    fn decrement_ttl_unchecked(packet: &mut [u8]) -> Option<u8>;
     /// Returns whether a TCP packet may open a connection.
     fn may_open(packet: &[u8]) -> bool;
     /// Returns whether a TCP packet may have SYN, FIN or RST set. This costs as much as
@@ -108,9 +108,9 @@ pub(crate) trait Inner: Key {
         Self::Unpacked::view(packet).is_ok_and(|packet| Self::Unpacked::is_fragment(&packet))
     }
     /// Returns whether routers may fragment a packet.
-    fn may_be_cut(packet: &[u8]) -> bool;
+    fn may_be_fragmented(packet: &[u8]) -> bool;
     /// Parses a packet into its flow and its [`InnerPacket`] metadata.
-    fn described(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason>;
+    fn parse_packet(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason>;
     /// Returns the key of a fragment's datagram and, for the first fragment, its connection.
     /// Returns `None` if the packet is malformed or a first fragment is too short to hold the
     /// ports.
@@ -118,34 +118,38 @@ pub(crate) trait Inner: Key {
 
     /// Runs the fast path's checks on a decrypted tunnel mode packet; see
     /// [`FastPathBatch::finish`].
-    fn finish_usual<S: Shape>(
+    fn finish_fast_path<S: PacketLayout>(
         run: &mut FastPathBatch<'_, S>,
         opening: &Opening,
         esp: &[u8],
         allowed: Option<Self>,
-        is_others: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
-    ) -> Option<OpenedUsual<Self>>;
+        belongs_to_other_peer: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
+    ) -> Option<FastPathOpened<Self>>;
 
     /// Runs the fast path's checks on a decrypted transport mode packet; see
     /// [`FastPathBatch::finish_transport`]. IPv6 has no transport mode fast path.
     #[inline]
-    fn finish_transport<S: Shape>(
+    fn finish_transport<S: PacketLayout>(
         _run: &mut FastPathBatch<'_, S>,
         _opening: &Opening,
         _esp: &[u8],
         _outer: &[u8; ipv4::HEADER_LEN],
         _allowed: Option<Self>,
         _is_others: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
-    ) -> Option<(OpenedUsual<Self>, [u8; ipv4::HEADER_LEN])> {
+    ) -> Option<(FastPathOpened<Self>, [u8; ipv4::HEADER_LEN])> {
         None
     }
 
     /// Returns the destination for the fragments of a packet that is too long for its tunnel, or
     /// `None` if only the sender may fragment it.
-    fn in_pieces_before(flow: Self, inner: InnerPacket, origin: Origin) -> Option<Ahead>;
+    fn tunnel_fragment_destination(
+        flow: Self,
+        inner: InnerPacket,
+        origin: Origin,
+    ) -> Option<FragmentDestination>;
     /// Returns the destination for the fragments of a packet that is too long for its target, or
     /// `None` if only the sender may fragment it.
-    fn in_pieces(flow: Self, connection: Self) -> Option<Ahead>;
+    fn target_fragment_destination(flow: Self, connection: Self) -> Option<FragmentDestination>;
 }
 
 impl Inner for PackedFlow {
@@ -189,18 +193,18 @@ impl Inner for PackedFlow {
     }
 
     #[inline]
-    fn traits(packet: &[u8]) -> Traits {
-        Traits::of_v4(packet)
+    fn tos_and_df(packet: &[u8]) -> TosAndDf {
+        TosAndDf::of_v4(packet)
     }
 
     #[inline]
-    fn take_hop(packet: &mut [u8]) -> Option<u8> {
+    fn decrement_ttl_in_place(packet: &mut [u8]) -> Option<u8> {
         ipv4::decrement_ttl(packet)
     }
 
     #[inline]
-    fn take_spare_hop(packet: &mut [u8]) -> Option<u8> {
-        packet.first_chunk_mut().map(ipv4::take_hop)
+    fn decrement_ttl_unchecked(packet: &mut [u8]) -> Option<u8> {
+        packet.first_chunk_mut().map(ipv4::decrement_ttl_in_place)
     }
 
     #[inline]
@@ -223,11 +227,11 @@ impl Inner for PackedFlow {
         0
     }
 
-    fn may_be_cut(packet: &[u8]) -> bool {
+    fn may_be_fragmented(packet: &[u8]) -> bool {
         ipv4::View::parse(packet).is_ok_and(|packet| !packet.dont_fragment())
     }
 
-    fn described(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason> {
+    fn parse_packet(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason> {
         let packet = ipv4::View::parse(packet).map_err(|_| DropReason::Ipv4Malformed)?;
         InnerPacket::of(&packet)
     }
@@ -242,34 +246,38 @@ impl Inner for PackedFlow {
     }
 
     #[inline]
-    fn finish_usual<S: Shape>(
+    fn finish_fast_path<S: PacketLayout>(
         run: &mut FastPathBatch<'_, S>,
         opening: &Opening,
         esp: &[u8],
         allowed: Option<Self>,
-        is_others: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
-    ) -> Option<OpenedUsual<Self>> {
-        run.finish(opening, esp, allowed, is_others)
+        belongs_to_other_peer: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
+    ) -> Option<FastPathOpened<Self>> {
+        run.finish(opening, esp, allowed, belongs_to_other_peer)
     }
 
     #[inline]
-    fn finish_transport<S: Shape>(
+    fn finish_transport<S: PacketLayout>(
         run: &mut FastPathBatch<'_, S>,
         opening: &Opening,
         esp: &[u8],
         outer: &[u8; ipv4::HEADER_LEN],
         allowed: Option<Self>,
-        is_others: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
-    ) -> Option<(OpenedUsual<Self>, [u8; ipv4::HEADER_LEN])> {
-        run.finish_transport(opening, esp, outer, allowed, is_others)
+        belongs_to_other_peer: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
+    ) -> Option<(FastPathOpened<Self>, [u8; ipv4::HEADER_LEN])> {
+        run.finish_transport(opening, esp, outer, allowed, belongs_to_other_peer)
     }
 
-    fn in_pieces_before(flow: Self, inner: InnerPacket, origin: Origin) -> Option<Ahead> {
-        Some(Ahead::Tunnel(flow, inner, origin))
+    fn tunnel_fragment_destination(
+        flow: Self,
+        inner: InnerPacket,
+        origin: Origin,
+    ) -> Option<FragmentDestination> {
+        Some(FragmentDestination::Tunnel(flow, inner, origin))
     }
 
-    fn in_pieces(flow: Self, connection: Self) -> Option<Ahead> {
-        Some(Ahead::Target(flow, connection))
+    fn target_fragment_destination(flow: Self, connection: Self) -> Option<FragmentDestination> {
+        Some(FragmentDestination::Target(flow, connection))
     }
 }
 
@@ -315,17 +323,17 @@ impl Inner for PackedFlowV6 {
     }
 
     #[inline]
-    fn traits(packet: &[u8]) -> Traits {
-        Traits::of_v6(packet)
+    fn tos_and_df(packet: &[u8]) -> TosAndDf {
+        TosAndDf::of_v6(packet)
     }
 
     #[inline]
-    fn take_hop(packet: &mut [u8]) -> Option<u8> {
+    fn decrement_ttl_in_place(packet: &mut [u8]) -> Option<u8> {
         ipv6::decrement_hop_limit(packet)
     }
 
     #[inline]
-    fn take_spare_hop(packet: &mut [u8]) -> Option<u8> {
+    fn decrement_ttl_unchecked(packet: &mut [u8]) -> Option<u8> {
         ipv6::decrement_hop_limit(packet)
     }
 
@@ -351,11 +359,11 @@ impl Inner for PackedFlowV6 {
         ipv6::View::parse(packet).map_or(0, |packet| packet.flow_label())
     }
 
-    fn may_be_cut(_: &[u8]) -> bool {
+    fn may_be_fragmented(_: &[u8]) -> bool {
         false
     }
 
-    fn described(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason> {
+    fn parse_packet(packet: &[u8]) -> Result<(Self, InnerPacket), DropReason> {
         let packet = ipv6::View::parse(packet).map_err(|_| DropReason::Ipv6Malformed)?;
         InnerPacket::of_v6(&packet)
     }
@@ -372,21 +380,25 @@ impl Inner for PackedFlowV6 {
     }
 
     #[inline]
-    fn finish_usual<S: Shape>(
+    fn finish_fast_path<S: PacketLayout>(
         run: &mut FastPathBatch<'_, S>,
         opening: &Opening,
         esp: &[u8],
         allowed: Option<Self>,
-        is_others: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
-    ) -> Option<OpenedUsual<Self>> {
-        run.finish_v6(opening, esp, allowed, is_others)
+        belongs_to_other_peer: impl FnOnce(Spi, &Self, &AddressRange) -> bool,
+    ) -> Option<FastPathOpened<Self>> {
+        run.finish_v6(opening, esp, allowed, belongs_to_other_peer)
     }
 
-    fn in_pieces_before(_: Self, _: InnerPacket, _: Origin) -> Option<Ahead> {
+    fn tunnel_fragment_destination(
+        _: Self,
+        _: InnerPacket,
+        _: Origin,
+    ) -> Option<FragmentDestination> {
         None
     }
 
-    fn in_pieces(_: Self, _: Self) -> Option<Ahead> {
+    fn target_fragment_destination(_: Self, _: Self) -> Option<FragmentDestination> {
         None
     }
 }

@@ -1,8 +1,8 @@
 //! Node: dispatches frames received on the inside port.
 
-use crate::nodes::classify::{FromInside, from_inside, usual_packet, usual_packet_v6};
+use crate::nodes::classify::{FromInside, fast_path_packet, fast_path_packet_v6, from_inside};
 use crate::nodes::io::finish_checksums;
-use crate::nodes::outbound::{Leaving, LeavingBurst};
+use crate::nodes::outbound::{OutboundBurst, OutboundPacket};
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
 use holdfast_packet::{BURST, PackedFlowV6, PackedMac, PacketBuf, Port, Side, ethernet};
@@ -22,38 +22,47 @@ impl<P: Port> Nodes<P> {
         if !context.tables.mapped_ports.is_empty() {
             context.map_ports_out(burst);
         }
-        let mut leaving = LeavingBurst::new();
-        let mut leaving_v6 = LeavingBurst::new();
+        let mut outgoing = OutboundBurst::new();
+        let mut outgoing_v6 = OutboundBurst::new();
         let own = PackedMac::from(context.tables.inside_mac);
         for buf in burst.drain(..) {
             let frame = buf.bytes();
-            if let Some((flow, inner)) = usual_packet(frame, own, context.tables, context.lease) {
-                leaving.push_asking(flow, Leaving::new(buf, inner), &context.tables.spd);
-            } else if let Some((flow, inner)) =
-                usual_packet_v6(frame, own, context.tables, context.lease)
+            if let Some((flow, inner)) = fast_path_packet(frame, own, context.tables, context.lease)
             {
-                leaving_v6.push_asking(flow, Leaving::new(buf, inner), &context.tables.spd);
+                outgoing.push_and_prefetch(
+                    flow,
+                    OutboundPacket::new(buf, inner),
+                    &context.tables.spd,
+                );
+            } else if let Some((flow, inner)) =
+                fast_path_packet_v6(frame, own, context.tables, context.lease)
+            {
+                outgoing_v6.push_and_prefetch(
+                    flow,
+                    OutboundPacket::new(buf, inner),
+                    &context.tables.spd,
+                );
             } else {
-                self.other_from_inside(context, buf, &mut leaving, &mut leaving_v6);
+                self.other_from_inside(context, buf, &mut outgoing, &mut outgoing_v6);
             }
         }
-        if !leaving.is_empty() {
-            self.outbound(context, &mut leaving, origin);
+        if !outgoing.is_empty() {
+            self.outbound(context, &mut outgoing, origin);
         }
-        if !leaving_v6.is_empty() {
-            self.outbound(context, &mut leaving_v6, origin);
+        if !outgoing_v6.is_empty() {
+            self.outbound(context, &mut outgoing_v6, origin);
         }
     }
 
-    /// Classifies a frame that missed the fast path. Adds a packet to be encrypted to `leaving` or
-    /// `leaving_v6`, and handles any other frame here.
+    /// Classifies a frame that missed the fast path. Adds a packet to be encrypted to `outgoing` or
+    /// `outgoing_v6`, and handles any other frame here.
     #[inline(never)]
     fn other_from_inside(
         &mut self,
         context: &Context<'_>,
         mut buf: P::Buf,
-        leaving: &mut LeavingBurst<P::Buf>,
-        leaving_v6: &mut LeavingBurst<P::Buf, PackedFlowV6>,
+        outgoing: &mut OutboundBurst<P::Buf>,
+        outgoing_v6: &mut OutboundBurst<P::Buf, PackedFlowV6>,
     ) {
         // The earlier checksum pass skipped priority-tagged frames.
         if ethernet::drop_priority_tag(&mut buf) && context.tables.tunnel.finish_checksums {
@@ -61,12 +70,14 @@ impl<P: Port> Nodes<P> {
         }
         let Some(buf) = self.for_this_member(context, Side::Inside, buf) else { return };
         match from_inside(buf.bytes(), context.tables, context.lease) {
-            FromInside::Outbound(flow, inner) => leaving.push(flow, Leaving::new(buf, inner)),
-            FromInside::Ipv6(own) => leaving_v6.extend(self.inside_v6(context, buf, &own)),
+            FromInside::Outbound(flow, inner) => {
+                outgoing.push(flow, OutboundPacket::new(buf, inner))
+            }
+            FromInside::Ipv6(own) => outgoing_v6.extend(self.inside_v6(context, buf, &own)),
             FromInside::Arp => self.arp(context, Side::Inside, buf),
             FromInside::Probe => self.probe(context, Side::Inside, buf),
             FromInside::Echo => self.answer_echo(context, Side::Inside, buf),
-            FromInside::Unleased(reason) => {
+            FromInside::NoLease(reason) => {
                 self.without_lease(context, Side::Inside, buf, reason);
             }
             FromInside::Drop(reason) => context.drop_packet(reason),

@@ -17,7 +17,7 @@ use crate::control::handover;
 use crate::control::lease::LeaseState;
 use crate::control::tables::{AddressesV6, Tables};
 use crate::nodes::classify::{InnerPacket, LinkV6, link_v6};
-use crate::nodes::outbound::Leaving;
+use crate::nodes::outbound::OutboundPacket;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::ipv6::{self, PROTOCOL_ICMPV6};
@@ -32,7 +32,7 @@ enum FromInside {
     Echo,
     /// The frame is not processed now, because this member has no valid ownership lease or is in a
     /// switchover.
-    Unleased(DropReason),
+    NoLease(DropReason),
 }
 
 fn classify(
@@ -43,7 +43,7 @@ fn classify(
 ) -> Result<FromInside, DropReason> {
     let packet = match link_v6(frame, tables, Side::Inside, lease)? {
         LinkV6::Neighbour(message) => return Ok(FromInside::Neighbour(message)),
-        LinkV6::Unleased(reason) => return Ok(FromInside::Unleased(reason)),
+        LinkV6::NoLease(reason) => return Ok(FromInside::NoLease(reason)),
         LinkV6::Packet(packet) => packet,
     };
     if packet.destination() == own.inside {
@@ -57,11 +57,12 @@ fn classify(
 }
 
 /// Returns the MAC address for one of our IPv6 addresses.
-fn station_of(context: &Context<'_>, side: Side, address: Ipv6Addr) -> MacAddr {
+fn mac_of(context: &Context<'_>, side: Side, address: Ipv6Addr) -> MacAddr {
     let tables = context.tables;
     let port = tables.port_mac(side);
-    let is_members = tables.member.v6_on(side) == Some(address) || address == ndp::link_local(port);
-    if is_members { port } else { tables.own_mac_v6(side) }
+    let is_member_mac =
+        tables.member.v6_on(side) == Some(address) || address == ndp::link_local(port);
+    if is_member_mac { port } else { tables.own_mac_v6(side) }
 }
 
 impl<P: Port> Nodes<P> {
@@ -73,10 +74,12 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         buf: P::Buf,
         own: &AddressesV6,
-    ) -> Option<(PackedFlowV6, Leaving<P::Buf>)> {
+    ) -> Option<(PackedFlowV6, OutboundPacket<P::Buf>)> {
         let done = match classify(buf.bytes(), context.tables, own, context.lease) {
-            Ok(FromInside::Outbound(flow, inner)) => return Some((flow, Leaving::new(buf, inner))),
-            Ok(FromInside::Unleased(reason)) => {
+            Ok(FromInside::Outbound(flow, inner)) => {
+                return Some((flow, OutboundPacket::new(buf, inner)));
+            }
+            Ok(FromInside::NoLease(reason)) => {
                 self.without_lease(context, Side::Inside, buf, reason);
                 Ok(())
             }
@@ -101,16 +104,16 @@ impl<P: Port> Nodes<P> {
             ndp::Repr::Solicitation(question) => question.target,
             ndp::Repr::Advertisement(news) => news.target,
         };
-        let is_members = context.tables.member.v6_on(Side::Inside) == Some(target)
+        let is_member_mac = context.tables.member.v6_on(Side::Inside) == Some(target)
             || target == ndp::link_local(context.tables.port_mac(Side::Inside));
-        let is_told = matches!(message, ndp::Repr::Advertisement(_));
+        let is_advertisement = matches!(message, ndp::Repr::Advertisement(_));
         let sender = ethernet::View::parse(buf.bytes()).map_err(|_| DropReason::Runt)?.source();
-        let is_from_member = handover::is_members(context, Side::Inside, sender);
-        let is_answer =
-            is_told && (is_from_member || context.tables.targets.has_address(target.into()));
+        let is_from_member = handover::is_member_mac(context, Side::Inside, sender);
+        let is_answer = is_advertisement
+            && (is_from_member || context.tables.targets.has_address(target.into()));
         if target == own.inside {
-            context.voice.refusal().map_or(Ok(()), Err)?;
-        } else if !is_members && !is_answer {
+            context.announce_lease.refusal().map_or(Ok(()), Err)?;
+        } else if !is_member_mac && !is_answer {
             return Err(DropReason::NdpIgnored);
         }
         let ndp::Repr::Solicitation(question) = message else {
@@ -129,11 +132,11 @@ impl<P: Port> Nodes<P> {
         buf: &P::Buf,
         question: &ndp::Solicitation,
     ) -> Result<(), DropReason> {
-        let mac = station_of(context, side, question.target);
+        let mac = mac_of(context, side, question.target);
         let router = side == Side::Inside;
         let answer = ndp::Advertisement { router, ..question.answer(mac) };
-        let asker = ethernet::View::parse(buf.bytes()).map_err(|_| DropReason::Runt)?.source();
-        let to = answer.solicited.then(|| question.source_mac.unwrap_or(asker));
+        let reply_mac = ethernet::View::parse(buf.bytes()).map_err(|_| DropReason::Runt)?.source();
+        let to = answer.solicited.then(|| question.source_mac.unwrap_or(reply_mac));
         let frame = self.io.copy_of(side, &answer.frame(to, mac));
         self.io.send(side, frame.ok_or(DropReason::NoBuffer)?);
         context.counters.add(Metric::NdpAnswered, 1);
@@ -148,17 +151,17 @@ impl<P: Port> Nodes<P> {
     ) -> Result<(), DropReason> {
         let frame = ethernet::View::parse(buf.bytes()).map_err(|_| DropReason::Runt)?;
         let packet = ipv6::View::parse(frame.payload()).map_err(|_| DropReason::Ipv6Malformed)?;
-        let (asker, own) = (packet.source(), packet.destination());
+        let (reply_mac, own) = (packet.source(), packet.destination());
         if packet.fragment().is_some() {
             return Err(DropReason::Fragment);
         }
-        let question = icmpv6::Repr::parse(packet.payload(), asker, own);
+        let question = icmpv6::Repr::parse(packet.payload(), reply_mac, own);
         let Ok(icmpv6::Repr::EchoRequest { identifier, sequence, data }) = question else {
             return Err(DropReason::IcmpIgnored);
         };
         let answer = icmpv6::Repr::EchoReply { identifier, sequence, data };
-        let stations = (self.asker(context, side, buf.bytes()), station_of(context, side, own));
-        let answer = self.icmpv6_frame(side, stations, (own, asker), &answer);
+        let macs = (self.reply_mac(context, side, buf.bytes()), mac_of(context, side, own));
+        let answer = self.icmpv6_frame(side, macs, (own, reply_mac), &answer);
         self.io.send(side, answer.ok_or(DropReason::NoBuffer)?);
         context.counters.add(Metric::EchoAnswered, 1);
         Ok(())

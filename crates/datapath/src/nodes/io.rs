@@ -149,7 +149,7 @@ fn prefetch_received<B: PacketBuf>(buf: &B) -> u64 {
 struct LocalQueue<P: Port> {
     queue: Queue<P>,
     /// The MAC address of the host's end of the local port.
-    station: MacAddr,
+    mac_address: MacAddr,
 }
 
 /// The ports of a worker.
@@ -170,14 +170,14 @@ impl<P: Port> Io<P> {
         Self { outside, inside, local: None, counters, guard, tap: None }
     }
 
-    /// Adds the port to the target on this host. `station` is the MAC address of the host's end.
-    pub(crate) fn set_local(&mut self, port: P, station: MacAddr) {
-        self.local = Some(LocalQueue { queue: Queue::new(port, None), station });
+    /// Adds the port to the target on this host. `mac_address` is the MAC address of the host's end.
+    pub(crate) fn set_local(&mut self, port: P, mac_address: MacAddr) {
+        self.local = Some(LocalQueue { queue: Queue::new(port, None), mac_address });
     }
 
     /// Returns the MAC address of the host's end of the local port, if there is a local port.
     pub(crate) fn local_mac(&self) -> Option<MacAddr> {
-        self.local.as_ref().map(|local| local.station)
+        self.local.as_ref().map(|local| local.mac_address)
     }
 
     /// Returns the MTU of the port to the target on this host, or 0 if there is no such port.
@@ -201,7 +201,7 @@ impl<P: Port> Io<P> {
         };
         let mtu = usize::from(queue.port.mtu());
         if frame.bytes().len() > ethernet::HEADER_LEN + mtu {
-            return self.send_local_in_pieces(&frame, mtu);
+            return self.send_local_fragments(&frame, mtu);
         }
         if queue.outgoing.is_full() {
             queue.flush(Metric::LOCAL_TX, &self.counters, &self.guard, None);
@@ -212,7 +212,7 @@ impl<P: Port> Io<P> {
     /// Fragments a packet for the target on this host, or drops it if its sender forbids
     /// fragmentation.
     #[cold]
-    fn send_local_in_pieces(&mut self, frame: &P::Buf, mtu: usize) {
+    fn send_local_fragments(&mut self, frame: &P::Buf, mtu: usize) {
         let whole =
             frame.bytes().split_at_checked(ethernet::HEADER_LEN).and_then(|(link, packet)| {
                 let packet = ipv4::View::parse(packet).ok()?;

@@ -18,7 +18,7 @@ use crate::control::mutation::{Mutation, mutated};
 use crate::control::tables::SaRef;
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::fragmentation::TooLong;
-use crate::nodes::icmp_errors::Obstacle;
+use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::Inner;
 use crate::nodes::outer::OuterRules;
 use crate::nodes::too_big::{TunnelMtu, clamp};
@@ -36,61 +36,66 @@ use holdfast_packet::{BURST, PackedFlow, PacketBuf, Port, Side, ethernet};
 /// An outbound packet in the pipeline. `buf` is `None` once the packet has been dropped or
 /// diverted.
 #[derive(Debug)]
-pub(crate) struct Leaving<B> {
+pub(crate) struct OutboundPacket<B> {
     pub(crate) buf: Option<B>,
     /// The length of the inner packet. This and the next three fields are those of [`InnerPacket`],
     /// inlined so that each is written directly to its final location.
     len: u16,
     opens: bool,
     hops: u8,
-    was_cut: bool,
+    was_reassembled: bool,
     pub(crate) sealing: Option<Sealing>,
     pub(crate) sealed: bool,
 }
 
-impl<B> Leaving<B> {
+impl<B> OutboundPacket<B> {
     #[inline]
     pub(crate) const fn new(buf: B, inner: InnerPacket) -> Self {
-        let InnerPacket { len, opens, hops, was_cut } = inner;
-        Self { buf: Some(buf), len, opens, hops, was_cut, sealing: None, sealed: false }
+        let InnerPacket { len, opens, hops, was_reassembled } = inner;
+        Self { buf: Some(buf), len, opens, hops, was_reassembled, sealing: None, sealed: false }
     }
 
     #[inline]
     pub(crate) const fn inner(&self) -> InnerPacket {
-        let Self { len, opens, hops, was_cut, .. } = *self;
-        InnerPacket { len, opens, hops, was_cut }
+        let Self { len, opens, hops, was_reassembled, .. } = *self;
+        InnerPacket { len, opens, hops, was_reassembled }
     }
 }
 
 /// A burst of outbound packets, grouped into runs of consecutive packets of the same flow.
 #[derive(Debug)]
-pub(crate) struct LeavingBurst<B, K = PackedFlow> {
-    packets: ArrayVec<Leaving<B>, BURST>,
+pub(crate) struct OutboundBurst<B, K = PackedFlow> {
+    packets: ArrayVec<OutboundPacket<B>, BURST>,
     flows: Runs<K>,
 }
 
-impl<B, K: Inner> LeavingBurst<B, K> {
+impl<B, K: Inner> OutboundBurst<B, K> {
     #[inline]
     pub(crate) fn new() -> Self {
         Self { packets: ArrayVec::new(), flows: Runs::new() }
     }
 
     #[inline(always)]
-    pub(crate) fn push(&mut self, flow: K, packet: Leaving<B>) {
+    pub(crate) fn push(&mut self, flow: K, packet: OutboundPacket<B>) {
         self.packets.push(packet);
         self.flows.extend(flow, 1);
     }
 
     /// Adds a packet and prefetches its policy, which loads while the next packets are classified.
     #[inline(always)]
-    pub(crate) fn push_asking(&mut self, flow: K, packet: Leaving<B>, spd: &Spd<SaRef>) {
+    pub(crate) fn push_and_prefetch(
+        &mut self,
+        flow: K,
+        packet: OutboundPacket<B>,
+        spd: &Spd<SaRef>,
+    ) {
         self.packets.push(packet);
         if self.flows.extend(flow, 1) {
             flow.prefetch_policy(spd);
         }
     }
 
-    pub(crate) fn extend(&mut self, packet: Option<(K, Leaving<B>)>) {
+    pub(crate) fn extend(&mut self, packet: Option<(K, OutboundPacket<B>)>) {
         if let Some((flow, packet)) = packet {
             self.push(flow, packet);
         }
@@ -114,43 +119,43 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn outbound<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        burst: &mut LeavingBurst<P::Buf, K>,
+        burst: &mut OutboundBurst<P::Buf, K>,
         origin: Origin,
     ) {
-        let LeavingBurst { packets: leaving, flows } = burst;
+        let OutboundBurst { packets: outgoing, flows } = burst;
         let mut named = Runs::new();
-        policies(context, flows, leaving, &mut named);
+        policies(context, flows, outgoing, &mut named);
         flows.clear();
-        let is_others = |sa: SaRef| sa.worker != self.handoff.own();
-        if self.may_hand_on(origin) && named.keys().flatten().any(is_others) {
-            return self.share_out::<K>(context, &named, leaving);
+        let belongs_to_other_peer = |sa: SaRef| sa.worker != self.handoff.own();
+        if self.may_hand_off(origin) && named.keys().flatten().any(belongs_to_other_peer) {
+            return self.hand_off_or_encrypt::<K>(context, &named, outgoing);
         }
-        self.protect::<K>(context, &named, leaving, origin);
+        self.protect::<K>(context, &named, outgoing, origin);
     }
 
-    /// Encrypts and sends packets with the SAs in `named`, and leaves `leaving` empty.
+    /// Encrypts and sends packets with the SAs in `named`, and leaves `outgoing` empty.
     #[inline]
     pub(crate) fn protect<K: Inner>(
         &mut self,
         context: &Context<'_>,
         named: &Runs<Option<SaRef>>,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
         origin: Origin,
     ) {
         let mut places = Runs::new();
-        self.find_outbound(context, named, leaving, &mut places);
+        self.find_outbound(context, named, outgoing, &mut places);
         // Separate integrity algorithms (whose packet layout differs), transport mode, rate limits
         // and IPv6 tunnels are rare. One check per burst keeps them off the fast path.
-        if self.touch_outbound(context, &places, leaving)
-            || !K::ROUTERS_MAY_FRAGMENT && self.are_too_long(&places, leaving)
+        if self.prefetch_outbound_sas(context, &places, outgoing)
+            || !K::ROUTERS_MAY_FRAGMENT && self.are_too_long(&places, outgoing)
         {
-            self.leave_generally::<K>(context, &places, leaving, origin);
-            leaving.clear();
+            self.send_on_slow_path::<K>(context, &places, outgoing, origin);
+            outgoing.clear();
         } else {
             let mut numbers = ArrayVec::new();
-            self.number::<K, false>(context, &places, leaving, origin, &mut numbers);
-            self.seal::<K>(context, &places, &mut numbers, leaving);
-            self.send_numbered(context, &places, &mut numbers, leaving);
+            self.number::<K, false>(context, &places, outgoing, origin, &mut numbers);
+            self.seal::<K>(context, &places, &mut numbers, outgoing);
+            self.send_numbered(context, &places, &mut numbers, outgoing);
         }
         if !self.too_long.is_empty() {
             self.fragment_and_send(context);
@@ -162,10 +167,10 @@ impl<P: Port> Nodes<P> {
     fn are_too_long(
         &self,
         places: &Places,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) -> bool {
         let largest = self.largest();
-        places.over(leaving).any(|(place, packets)| {
+        places.over(outgoing).any(|(place, packets)| {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             outbound.is_some_and(|outbound| {
                 let largest = largest.over::<false>(outbound);
@@ -180,12 +185,12 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         named: &Runs<Option<SaRef>>,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
         places: &mut Places,
     ) {
-        named.keys().flatten().for_each(|named| self.sad.approach_outbound(named.spi));
+        named.keys().flatten().for_each(|named| self.sad.prefetch_outbound_index(named.spi));
         let own = self.handoff.own();
-        for (sa, packets) in named.over(leaving) {
+        for (sa, packets) in named.over(outgoing) {
             let here = sa.filter(|sa| sa.worker == own);
             let place = here.and_then(|sa| self.sad.find_outbound(sa.spi));
             places.extend(place, packets.len());
@@ -211,11 +216,11 @@ impl<P: Port> Nodes<P> {
     /// key), so each node prefetches what the next nodes read. Prefetching the keys later, between
     /// the cipher's work, is slower.
     #[inline(never)]
-    fn touch_outbound(
+    fn prefetch_outbound_sas(
         &mut self,
         context: &Context<'_>,
         places: &Places,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) -> bool {
         let (mut general, mut outdated) = (false, false);
         let sas = || places.keys().filter_map(|place| self.sad.outbound(place?));
@@ -223,11 +228,11 @@ impl<P: Port> Nodes<P> {
             outbound.sa.prefetch();
         }
         for outbound in sas() {
-            general |= !outbound.sa.is_usual() || outbound.outer.is_v6();
+            general |= !outbound.sa.is_fast_path() || outbound.outer.is_v6();
             outdated |= !outbound.outer.is_of(context.tables.generation);
         }
         if outdated {
-            self.renew_outers(context, places, leaving);
+            self.renew_outers(context, places, outgoing);
         }
         general
     }
@@ -239,9 +244,9 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         places: &Places,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) {
-        for (place, packets) in places.over(leaving) {
+        for (place, packets) in places.over(outgoing) {
             let Some(Err(reason)) = place.map(|place| self.renew_outer(context, place)) else {
                 continue;
             };
@@ -259,12 +264,12 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         places: &Places,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
         origin: Origin,
         numbers: &mut ArrayVec<SequenceRange, BURST>,
     ) {
         let largest = self.largest();
-        for (place, packets) in places.over(leaving) {
+        for (place, packets) in places.over(outgoing) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             let (Some(place), Some(outbound)) = (place, outbound) else {
                 numbers.push(SequenceRange::empty());
@@ -280,26 +285,26 @@ impl<P: Port> Nodes<P> {
                     bytes += u64::from(packet.len);
                 }
             }
-            numbers.push(self.take_numbers(context, place, packets, count, bytes));
+            numbers.push(self.reserve_sequence_numbers(context, place, packets, count, bytes));
         }
     }
 
     /// Takes sequence numbers for `count` packets of an SA, with a total length of `bytes`. Drops
     /// the packets for which no number is left.
     #[inline(always)]
-    fn take_numbers(
+    fn reserve_sequence_numbers(
         &mut self,
         context: &Context<'_>,
         place: Place,
-        packets: &mut [Leaving<P::Buf>],
+        packets: &mut [OutboundPacket<P::Buf>],
         count: u64,
         bytes: u64,
     ) -> SequenceRange {
         let Some(outbound) = self.sad.outbound_mut(place) else { return SequenceRange::empty() };
-        if outbound.sa.remaining() < count || outbound.asks_within(count, context.now) {
+        if outbound.sa.remaining() < count || outbound.request_due_within(count, context.now) {
             return take_one_by_one(context, outbound, packets, &mut self.events);
         }
-        let numbers = outbound.sa.take_numbers(count, bytes).unwrap_or_default();
+        let numbers = outbound.sa.reserve_sequence_numbers(count, bytes).unwrap_or_default();
         if count > 0 {
             outbound.note(count as u32, context.now, &mut self.events, context.counters);
         }
@@ -313,18 +318,18 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         place: Place,
-        packet: &mut Leaving<P::Buf>,
+        packet: &mut OutboundPacket<P::Buf>,
         largest: TunnelMtu,
         origin: Origin,
     ) {
         let Some(outbound) = self.sad.outbound(place) else { return };
         // Check the TTL first, because the fragments would expire too.
-        let obstacle = if packet.hops <= 1 {
-            Obstacle::Expired
+        let error_kind = if packet.hops <= 1 {
+            IcmpErrorKind::Expired
         } else {
-            Obstacle::TooBig(largest.over::<true>(outbound))
+            IcmpErrorKind::TooBig(largest.over::<true>(outbound))
         };
-        self.reject_or_fragment::<K>(context, packet, obstacle, origin);
+        self.reject_or_fragment::<K>(context, packet, error_kind, origin);
     }
 
     /// Sends an ICMP error about a packet where that is allowed, and drops the packet. An oversized
@@ -333,18 +338,22 @@ impl<P: Port> Nodes<P> {
     pub(crate) fn reject_or_fragment<K: Inner>(
         &mut self,
         context: &Context<'_>,
-        packet: &mut Leaving<P::Buf>,
-        obstacle: Obstacle,
+        packet: &mut OutboundPacket<P::Buf>,
+        error_kind: IcmpErrorKind,
         origin: Origin,
     ) {
         let Some(buf) = packet.buf.take() else { return };
-        self.report_inside(context, buf.bytes(), obstacle);
-        let Obstacle::TooBig(largest) = obstacle else {
+        self.report_inside(context, buf.bytes(), error_kind);
+        let IcmpErrorKind::TooBig(largest) = error_kind else {
             return context.drop_packet(DropReason::TtlExpired);
         };
         let packet = buf.bytes().get(ethernet::HEADER_LEN..).unwrap_or_default();
-        match K::described(packet).map(|(flow, inner)| K::in_pieces_before(flow, inner, origin)) {
-            Ok(Some(ahead)) => self.set_aside(context, TooLong::new(buf, largest, ahead)),
+        match K::parse_packet(packet)
+            .map(|(flow, inner)| K::tunnel_fragment_destination(flow, inner, origin))
+        {
+            Ok(Some(fragment_destination)) => {
+                self.set_aside(context, TooLong::new(buf, largest, fragment_destination))
+            }
             Ok(None) => context.drop_packet(DropReason::TooBig),
             Err(reason) => context.drop_packet(reason),
         }
@@ -379,10 +388,10 @@ impl<P: Port> Nodes<P> {
         if let Some(mac) = tables.neighbours.get(&hop) {
             let mtu = self.io.port(Side::Outside).mtu();
             let path = tables.path_mtus.get(&outbound.sa.remote()).copied().unwrap_or(mtu);
-            let narrower = mtu.saturating_sub(path);
+            let mtu_reduction = mtu.saturating_sub(path);
             let is_v6 = hop.is_ipv6();
             let own = if is_v6 { tables.own_mac_v6(Side::Outside) } else { tables.outside_mac };
-            outbound.outer.renew(tables.generation, &outbound.sa, own, *mac, narrower);
+            outbound.outer.renew(tables.generation, &outbound.sa, own, *mac, mtu_reduction);
             return Ok(());
         }
         self.events.resolve(Side::Outside, hop, context.now, context.counters);
@@ -397,10 +406,10 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         places: &Places,
         numbers: &mut [SequenceRange],
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) {
         let rules = OuterRules::of(&context.tables.tunnel);
-        self.seal_by(context, places, numbers, leaving, |outbound, numbers, buf, inner| {
+        self.seal_by(context, places, numbers, outgoing, |outbound, numbers, buf, inner| {
             enclose::<K, _>(outbound, numbers, buf, inner, rules)
         });
     }
@@ -413,7 +422,7 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         places: &Places,
         numbers: &mut [SequenceRange],
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
         enclose: impl for<'a> Fn(
             &Outbound,
             &mut SequenceRange,
@@ -422,13 +431,15 @@ impl<P: Port> Nodes<P> {
         ) -> Option<(&'a mut [u8], Sealing)>,
     ) {
         let mut jobs: ArrayVec<SealJob<'_>, BURST> = ArrayVec::new();
-        for ((place, packets), numbers) in places.over(leaving).zip(numbers) {
+        for ((place, packets), numbers) in places.over(outgoing).zip(numbers) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             let Some(outbound) = outbound else { continue };
             outbound.sa.key().approach();
             for packet in packets {
                 let inner = packet.inner();
-                let Leaving { buf: Some(buf), sealing, sealed, .. } = packet else { continue };
+                let OutboundPacket { buf: Some(buf), sealing, sealed, .. } = packet else {
+                    continue;
+                };
                 if inner.opens {
                     let packet = buf.bytes_mut().get_mut(ethernet::HEADER_LEN..);
                     clamp(
@@ -458,20 +469,20 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         places: &Places,
         numbers: &mut [SequenceRange],
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) {
         if numbers.iter().any(|numbers| !numbers.is_empty()) {
-            self.give_back(places, numbers);
+            self.release_sequence_numbers(places, numbers);
         }
-        self.send_sealed(context, leaving);
+        self.send_sealed(context, outgoing);
     }
 
     /// Returns unused sequence numbers to their SAs.
     #[cold]
-    fn give_back(&mut self, places: &Places, numbers: &mut [SequenceRange]) {
+    fn release_sequence_numbers(&mut self, places: &Places, numbers: &mut [SequenceRange]) {
         for (place, numbers) in places.keys().zip(numbers) {
             if let Some(outbound) = place.and_then(|place| self.sad.outbound_mut(place)) {
-                outbound.sa.give_back(std::mem::take(numbers));
+                outbound.sa.release_sequence_numbers(std::mem::take(numbers));
             }
         }
     }
@@ -481,10 +492,10 @@ impl<P: Port> Nodes<P> {
     fn send_sealed(
         &mut self,
         context: &Context<'_>,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) {
         let mut count = 0;
-        for packet in leaving.drain(..) {
+        for packet in outgoing.drain(..) {
             let Some(buf) = packet.buf else { continue };
             if packet.sealed {
                 count += 1;
@@ -504,12 +515,12 @@ impl<P: Port> Nodes<P> {
 fn take_one_by_one<B>(
     context: &Context<'_>,
     outbound: &mut Outbound,
-    packets: &mut [Leaving<B>],
+    packets: &mut [OutboundPacket<B>],
     events: &mut EventSink,
 ) -> SequenceRange {
     let mut numbers = SequenceRange::empty();
     for packet in packets.iter_mut().filter(|packet| packet.buf.is_some()) {
-        let number = outbound.sa.take_numbers(1, packet.len.into());
+        let number = outbound.sa.reserve_sequence_numbers(1, packet.len.into());
         let refused = number.is_none().then(|| outbound.sa.exhaustion_reason());
         outbound.note_one(refused, context.now, events, context.counters);
         numbers.append(number.unwrap_or_default());
@@ -538,11 +549,11 @@ fn enclose<'a, K: Inner, B: PacketBuf>(
     let frame = buf.reframe(start, headers_len + OutboundSa::sealed_len(inner_len)).ok()?;
     let esp = frame.get_mut(headers_len..)?;
     let packet = esp.get_mut(ESP_HEADER_LEN..)?;
-    let traits = K::traits(packet);
+    let tos_and_df = K::tos_and_df(packet);
     // Packets with an expired TTL were dropped before sequence numbers were assigned.
-    K::take_spare_hop(packet)?;
+    K::decrement_ttl_unchecked(packet)?;
     let sequence = numbers.next();
     let sealing = sa.enclose::<K::Unpacked>(numbers, esp, inner_len)?;
-    outer.write(frame, rules.of_packet(traits, sequence));
+    outer.write(frame, rules.of_packet(tos_and_df, sequence));
     Some((frame.get_mut(headers_len..)?, sealing))
 }

@@ -24,9 +24,9 @@ const PROTOCOL_AT: usize = ethernet::HEADER_LEN + 9;
 /// A packet's type of service and DF bit, laid out as in the first eight bytes of an IPv4 header,
 /// in wire order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Traits(u64);
+pub(crate) struct TosAndDf(u64);
 
-impl Traits {
+impl TosAndDf {
     pub(crate) const fn new(service: u8, dont_fragment: bool) -> Self {
         let flags = if dont_fragment { DONT_FRAGMENT } else { 0 };
         Self(u64::from_ne_bytes([0, service, 0, 0, 0, 0, flags, 0]))
@@ -59,7 +59,7 @@ impl Traits {
 /// The outer header fields that vary between the packets of an SA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PerPacket {
-    traits: Traits,
+    tos_and_df: TosAndDf,
     /// The low 16 bits of the sequence number.
     number: u16,
 }
@@ -67,12 +67,12 @@ pub(crate) struct PerPacket {
 impl PerPacket {
     /// Sets or clears the DF bit.
     pub(crate) const fn with_dont_fragment(self, dont_fragment: bool) -> Self {
-        Self { traits: Traits::new(self.traits.service(), dont_fragment), ..self }
+        Self { tos_and_df: TosAndDf::new(self.tos_and_df.service(), dont_fragment), ..self }
     }
 }
 
 /// A tunnel's rules for the outer header (RFC 4301, 5.1.2.1; RFC 6040, 4.1), as masks of the
-/// [`Traits`] bits that are copied from the inner header and the bits that are set.
+/// [`TosAndDf`] bits that are copied from the inner header and the bits that are set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OuterRules {
     kept: u64,
@@ -87,17 +87,17 @@ impl OuterRules {
             Some(dscp) => dscp << 2,
             None => 0,
         };
-        let Traits(kept) =
-            Traits::new(service_kept, matches!(rules.dont_fragment, DontFragment::Copy));
-        let Traits(set) =
-            Traits::new(service_set, matches!(rules.dont_fragment, DontFragment::Set));
+        let TosAndDf(kept) =
+            TosAndDf::new(service_kept, matches!(rules.dont_fragment, DontFragment::Copy));
+        let TosAndDf(set) =
+            TosAndDf::new(service_set, matches!(rules.dont_fragment, DontFragment::Set));
         Self { kept, set }
     }
 
     /// Returns the variable outer header fields for a packet.
     #[inline]
-    pub(crate) const fn of_packet(self, inner: Traits, sequence: u64) -> PerPacket {
-        PerPacket { traits: Traits(inner.0 & self.kept | self.set), number: sequence as u16 }
+    pub(crate) const fn of_packet(self, inner: TosAndDf, sequence: u64) -> PerPacket {
+        PerPacket { tos_and_df: TosAndDf(inner.0 & self.kept | self.set), number: sequence as u16 }
     }
 }
 
@@ -148,7 +148,7 @@ pub(crate) struct Outer {
     sum: [u8; 2],
     id: Spi,
     /// The port's MTU minus the path MTU, in bytes.
-    narrower: u16,
+    mtu_reduction: u16,
     /// The header template; for IPv6, only the Ethernet header. The IPv4 length, type of service
     /// and flags are 0, and the identification is that of sequence number 0.
     bytes: [u8; LEN_MAX],
@@ -168,7 +168,7 @@ impl Outer {
         let udp_len = if sa.encapsulation() == Encapsulation::Esp { 0 } else { udp::HEADER_LEN };
         // 62 at most.
         let len = (ethernet::HEADER_LEN + ip_len + udp_len) as u8;
-        Self { generation: u64::MAX, sum: [0; 2], id, narrower: 0, bytes, len, is_v6 }
+        Self { generation: u64::MAX, sum: [0; 2], id, mtu_reduction: 0, bytes, len, is_v6 }
     }
 
     /// Returns the SPI that identifies the SA pair.
@@ -184,8 +184,8 @@ impl Outer {
 
     /// Returns the port's MTU minus the path MTU, in bytes.
     #[inline]
-    pub(crate) const fn narrower(&self) -> u16 {
-        self.narrower
+    pub(crate) const fn mtu_reduction(&self) -> u16 {
+        self.mtu_reduction
     }
 
     /// Returns whether the outer header is IPv6.
@@ -206,7 +206,7 @@ impl Outer {
         self.len as usize
     }
 
-    /// Rebuilds the template for a table generation. `narrower` is the port's MTU minus the path
+    /// Rebuilds the template for a table generation. `mtu_reduction` is the port's MTU minus the path
     /// MTU, in bytes.
     pub(crate) fn renew(
         &mut self,
@@ -214,9 +214,9 @@ impl Outer {
         sa: &OutboundSa,
         own: MacAddr,
         next_hop: MacAddr,
-        narrower: u16,
+        mtu_reduction: u16,
     ) {
-        self.narrower = narrower;
+        self.mtu_reduction = mtu_reduction;
         self.generation = generation;
         let ether_type = if self.is_v6 { ethernet::TYPE_IPV6 } else { ethernet::TYPE_IPV4 };
         let link = ethernet::Repr { destination: next_hop, source: own, ether_type };
@@ -288,8 +288,8 @@ impl Outer {
         *front = self.bytes.first_chunk::<{ ethernet::HEADER_LEN }>().copied().unwrap_or_default();
         let payload_len = rest.len().saturating_sub(ipv6::HEADER_LEN);
         let header = ipv6::Repr {
-            dscp: packet.traits.service() >> 2,
-            ecn: packet.traits.service() & ECN_BITS,
+            dscp: packet.tos_and_df.service() >> 2,
+            ecn: packet.tos_and_df.service() & ECN_BITS,
             flow_label,
             hop_limit,
             ..ipv6::Repr::new(local, remote, protocol_of(sa.encapsulation()), payload_len)
@@ -322,14 +322,14 @@ impl Outer {
     /// template.
     #[inline]
     fn complete(&self, header: &mut [u8; ipv4::HEADER_LEN], total: u16, packet: PerPacket) {
-        let PerPacket { traits: Traits(traits), number } = packet;
+        let PerPacket { tos_and_df: TosAndDf(tos_and_df), number } = packet;
         let numbers = u64::from(total) << 32 | u64::from(number) << 16;
         // Read from the template: these header bytes were just written by two stores, and a load
         // would wait for both.
         let common = self.bytes.get(ethernet::HEADER_LEN..).and_then(<[u8]>::first_chunk);
         let (Some(front), Some(common)) = (header.first_chunk_mut(), common) else { return };
         // The same XOR combines the sequence number with the SA's base identification.
-        *front = (u64::from_ne_bytes(*common) ^ traits ^ numbers.to_be()).to_ne_bytes();
+        *front = (u64::from_ne_bytes(*common) ^ tos_and_df ^ numbers.to_be()).to_ne_bytes();
         let checksum = checksum::from_partial_sum(*front, self.sum);
         let [.., c0, c1, _, _, _, _, _, _, _, _] = header;
         [*c0, *c1] = checksum;

@@ -1,7 +1,8 @@
 //! Node: dispatches frames received on the outside port.
 
 use crate::nodes::classify::{
-    EspAt, FromOutside, esp_in_udp, from_outside, usual_esp, usual_to_common, usual_to_further,
+    EspAt, FromOutside, esp_in_udp, fast_path_esp, fast_path_to_additional_common,
+    fast_path_to_common, from_outside,
 };
 use crate::nodes::inbound::InboundPacket;
 use crate::nodes::io::finish_checksums;
@@ -21,20 +22,20 @@ impl<P: Port> Nodes<P> {
     ) {
         let mut esp = ArrayVec::new();
         let mut spis = Runs::new();
-        if self.may_hand_on(origin) {
-            self.sort_outside::<true>(context, burst, &mut spis, &mut esp);
+        if self.may_hand_off(origin) {
+            self.classify_outside::<true>(context, burst, &mut spis, &mut esp);
         } else {
-            self.sort_outside::<false>(context, burst, &mut spis, &mut esp);
+            self.classify_outside::<false>(context, burst, &mut spis, &mut esp);
         }
         if !esp.is_empty() {
             self.inbound(context, &spis, &mut esp, origin);
         }
     }
 
-    /// Moves ESP packets from `burst` to `esp`. With `HANDS_ON`, fast-path packets for another
+    /// Moves ESP packets from `burst` to `esp`. With `HANDS_OFF`, fast-path packets for another
     /// worker are handed off immediately.
     #[inline(always)]
-    fn sort_outside<const HANDS_ON: bool>(
+    fn classify_outside<const HANDS_OFF: bool>(
         &mut self,
         context: &Context<'_>,
         burst: &mut ArrayVec<P::Buf, BURST>,
@@ -44,14 +45,16 @@ impl<P: Port> Nodes<P> {
         let own = PackedMac::from(context.tables.outside_mac);
         for buf in burst.drain(..) {
             let frame = buf.bytes();
-            let usual = usual_to_common(frame, own, context.tables, context.lease);
+            let fast_path = fast_path_to_common(frame, own, context.tables, context.lease);
             let port = context.tables.nat_traversal_port;
             // Each branch pushes its own packet, so that most packets are written directly to their
             // final slot.
-            if let Some(found) = usual.as_ref().and_then(usual_esp) {
-                self.add_esp::<HANDS_ON>(context, buf, found, spis, esp);
-            } else if let Some(found) = usual.and_then(|packet| esp_in_udp(frame, &packet, port)) {
-                self.add_esp::<HANDS_ON>(context, buf, found, spis, esp);
+            if let Some(found) = fast_path.as_ref().and_then(fast_path_esp) {
+                self.add_esp::<HANDS_OFF>(context, buf, found, spis, esp);
+            } else if let Some(found) =
+                fast_path.and_then(|packet| esp_in_udp(frame, &packet, port))
+            {
+                self.add_esp::<HANDS_OFF>(context, buf, found, spis, esp);
             } else if let Some((spi, packet)) = self.other_from_outside(context, buf) {
                 spis.extend(spi, 1);
                 esp.push(packet);
@@ -60,7 +63,7 @@ impl<P: Port> Nodes<P> {
     }
 
     #[inline(always)]
-    fn add_esp<const HANDS_ON: bool>(
+    fn add_esp<const HANDS_OFF: bool>(
         &mut self,
         context: &Context<'_>,
         buf: P::Buf,
@@ -68,8 +71,8 @@ impl<P: Port> Nodes<P> {
         spis: &mut Runs<u32>,
         esp: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
     ) {
-        if HANDS_ON && let Some(worker) = self.other_worker_of(spi) {
-            return self.hand_on_esp(context, worker, buf);
+        if HANDS_OFF && let Some(worker) = self.other_worker_of(spi) {
+            return self.hand_off_esp(context, worker, buf);
         }
         spis.extend(spi, 1);
         esp.push(InboundPacket::new(buf, at));
@@ -84,7 +87,8 @@ impl<P: Port> Nodes<P> {
         mut buf: P::Buf,
     ) -> Option<(u32, InboundPacket<P::Buf>)> {
         if !context.tables.further_commons.is_empty()
-            && let Some((spi, at)) = usual_to_further(buf.bytes(), context.tables, context.lease)
+            && let Some((spi, at)) =
+                fast_path_to_additional_common(buf.bytes(), context.tables, context.lease)
         {
             return Some((spi, InboundPacket::new(buf, at)));
         }
@@ -106,7 +110,7 @@ impl<P: Port> Nodes<P> {
             FromOutside::Probe => self.probe(context, Side::Outside, buf),
             FromOutside::Echo => self.answer_echo(context, Side::Outside, buf),
             FromOutside::Ipv6 => return self.outside_v6(context, buf),
-            FromOutside::Unleased(reason) => {
+            FromOutside::NoLease(reason) => {
                 self.without_lease(context, Side::Outside, buf, reason);
             }
             FromOutside::Drop(reason) => context.drop_packet(reason),

@@ -13,7 +13,7 @@
 
 use crate::control::lease::LeaseState;
 use crate::control::tables::Tables;
-use crate::nodes::classify::{Carried, EspAt, LinkV6, carried, link_v6};
+use crate::nodes::classify::{EspAt, LinkV6, UdpPayload, classify_udp, link_v6};
 use crate::nodes::inbound::InboundPacket;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
@@ -35,13 +35,13 @@ enum FromOutsideV6 {
     Echo,
     /// The frame is not processed now, because this member has no valid ownership lease or is in a
     /// switchover.
-    Unleased(DropReason),
+    NoLease(DropReason),
 }
 
 fn classify(frame: &[u8], tables: &Tables, lease: LeaseState) -> Result<FromOutsideV6, DropReason> {
     let packet = match link_v6(frame, tables, Side::Outside, lease)? {
         LinkV6::Neighbour(message) => return Ok(FromOutsideV6::Neighbour(message)),
-        LinkV6::Unleased(reason) => return Ok(FromOutsideV6::Unleased(reason)),
+        LinkV6::NoLease(reason) => return Ok(FromOutsideV6::NoLease(reason)),
         LinkV6::Packet(packet) => packet,
     };
     if !tables.is_common(packet.destination().into()) {
@@ -62,9 +62,9 @@ fn upper_layer(packet: &ipv6::View<'_>, esp_port: u16) -> Result<FromOutsideV6, 
         ipv4::PROTOCOL_UDP => {
             let is_valid =
                 |datagram: &udp::View<'_>| datagram.checksum_is_valid_v6(source, destination);
-            Ok(match carried(packet.payload(), esp_port, is_valid)? {
-                Carried::Ike => FromOutsideV6::Ike,
-                Carried::Esp(esp) => {
+            Ok(match classify_udp(packet.payload(), esp_port, is_valid)? {
+                UdpPayload::Ike => FromOutsideV6::Ike,
+                UdpPayload::Esp(esp) => {
                     let headers_len = headers_len + udp::HEADER_LEN;
                     let (spi, at) = EspAt::behind(headers_len, esp, packet.ecn())?;
                     FromOutsideV6::Esp(spi, at)
@@ -109,7 +109,7 @@ impl<P: Port> Nodes<P> {
             }
             Ok(FromOutsideV6::Neighbour(message)) => self.outside_neighbour(context, &buf, message),
             Ok(FromOutsideV6::Echo) => self.answer_echo_v6(context, Side::Outside, &buf),
-            Ok(FromOutsideV6::Unleased(reason)) => {
+            Ok(FromOutsideV6::NoLease(reason)) => {
                 self.without_lease(context, Side::Outside, buf, reason);
                 Ok(())
             }
@@ -135,7 +135,7 @@ impl<P: Port> Nodes<P> {
                 return Ok(());
             }
         };
-        let speaks = context.voice == LeaseState::Valid;
+        let speaks = context.announce_lease == LeaseState::Valid;
         let is_common = context.tables.is_common(question.target.into());
         let answers = match question.target {
             _ if is_common => speaks,
@@ -146,13 +146,13 @@ impl<P: Port> Nodes<P> {
         };
         // We will probably send to a host that solicits the common address, so learn its MAC
         // address.
-        let tells = is_common && question.source_mac.is_some();
-        if tells {
+        let reveals_mac = is_common && question.source_mac.is_some();
+        if reveals_mac {
             self.punt_neighbour(context, Side::Outside, buf.bytes(), question.source.into(), false);
         }
         if answers {
             return self.answer_solicitation(context, Side::Outside, buf, &question);
         }
-        if tells { Ok(()) } else { Err(DropReason::NdpIgnored) }
+        if reveals_mac { Ok(()) } else { Err(DropReason::NdpIgnored) }
     }
 }

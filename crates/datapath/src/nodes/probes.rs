@@ -1,6 +1,6 @@
 //! Node: health probes of other members, which are answered with and without a lease.
 
-use crate::control::handover::is_members;
+use crate::control::handover::is_member_mac;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
 use holdfast_packet::{PacketBuf, Port, Side, ethernet, probe};
@@ -20,7 +20,7 @@ impl<P: Port> Nodes<P> {
             let reply = probe::Repr { kind: probe::Kind::Reply, ..probe };
             reply.write(buf.bytes_mut(), sender, context.tables.port_mac(side));
             self.io.send(side, buf);
-        } else if is_members(context, side, sender) {
+        } else if is_member_mac(context, side, sender) {
             let len = frame.len().min(ethernet::MIN_FRAME_LEN);
             buf.narrow(0, len);
             self.punt_neighbour(context, side, buf.bytes(), Ipv4Addr::UNSPECIFIED.into(), true);

@@ -1,7 +1,7 @@
 //! Node: punts frames to the controller, subject to rate limits per class and per source.
 
 use crate::control::counters::Metric;
-use crate::control::handover::is_members;
+use crate::control::handover::is_member_mac;
 use crate::control::punts::PuntClass;
 use crate::control::tables::Tables;
 use crate::nodes::classify::source_of;
@@ -48,7 +48,7 @@ impl<P: Port> Nodes<P> {
     ) {
         let Ok(link) = ethernet::View::parse(frame) else { return };
         let mac = link.source();
-        let class = if is_members(context, side, mac) {
+        let class = if is_member_mac(context, side, mac) {
             PuntClass::KnownNeighbour(side)
         } else if !is_reply || !context.tables.receives(side, link.destination()) {
             PuntClass::NeighbourRequest(side)

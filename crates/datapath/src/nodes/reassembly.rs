@@ -3,7 +3,7 @@
 //! ```text
 //!   fragment from outside --> its datagram --complete?--> one packet in a fresh buffer --> classify
 //!                                  |no
-//!                                  +--> waits, for [`PATIENCE_MS`] at most
+//!                                  +--> waits, for [`TIMEOUT_MS`] at most
 //! ```
 //!
 //! Fragments cannot be authenticated until the whole packet is decrypted, so resources are tightly
@@ -32,7 +32,7 @@ use holdfast_packet::{
 const DATAGRAMS_MAX: usize = 64;
 /// The maximum number of fragments per datagram. This suffices for the longest datagram at a path
 /// MTU of 612 bytes or more.
-pub(crate) const PIECES_MAX: usize = 16;
+pub(crate) const FRAGMENTS_MAX: usize = 16;
 /// The maximum payload of a datagram in bytes: the room in a buffer after the longest headers.
 const PAYLOAD_MAX: usize = LONG_FRAME_MAX - ethernet::HEADER_LEN - fragment::HEADER_MAX;
 /// The maximum total number of held fragments. Each occupies a packet buffer; the smallest pool has
@@ -40,11 +40,11 @@ const PAYLOAD_MAX: usize = LONG_FRAME_MAX - ethernet::HEADER_LEN - fragment::HEA
 const BUFFERS_MAX: usize = 256;
 /// The reassembly timeout. It is much shorter than that of hosts (RFC 791 suggests 15 s), because
 /// the fragments of a tunnel packet are sent back to back.
-pub(crate) const PATIENCE_MS: u64 = 1_000;
+pub(crate) const TIMEOUT_MS: u64 = 1_000;
 
 /// A frame that carries a fragment, and the position of its payload.
 #[derive(Debug)]
-struct Piece<B> {
+struct HeldFragment<B> {
     buf: B,
     /// The offset of the payload in the frame.
     start: usize,
@@ -60,7 +60,7 @@ struct Partial<B> {
     name: Flow,
     since: Nanos,
     /// The fragments, sorted by offset and without overlaps.
-    pieces: ArrayVec<Piece<B>, PIECES_MAX>,
+    pieces: ArrayVec<HeldFragment<B>, FRAGMENTS_MAX>,
     /// Whether any fragment was marked ECN Congestion Experienced (RFC 3168, 5.3).
     congested: bool,
 }
@@ -78,18 +78,19 @@ enum Progress {
 }
 
 impl<B> Partial<B> {
-    fn add(&mut self, piece: Piece<B>) -> Progress {
-        let same = |known: &Piece<B>| known.offset == piece.offset && known.len == piece.len;
+    fn add(&mut self, piece: HeldFragment<B>) -> Progress {
+        let same = |known: &HeldFragment<B>| known.offset == piece.offset && known.len == piece.len;
         if self.pieces.iter().any(same) {
             return Progress::Repeated;
         }
         let end = piece.offset + piece.len;
         let at = self.pieces.iter().take_while(|known| known.offset < piece.offset).count();
         let overlaps =
-            |known: &Piece<B>| known.offset < end && piece.offset < known.offset + known.len;
-        let behind_last =
-            |known: &Piece<B>| known.is_last && (piece.is_last || known.offset < piece.offset);
-        let before = |known: &Piece<B>| piece.is_last && known.offset > piece.offset;
+            |known: &HeldFragment<B>| known.offset < end && piece.offset < known.offset + known.len;
+        let behind_last = |known: &HeldFragment<B>| {
+            known.is_last && (piece.is_last || known.offset < piece.offset)
+        };
+        let before = |known: &HeldFragment<B>| piece.is_last && known.offset > piece.offset;
         let contradicts = |known| overlaps(known) || behind_last(known) || before(known);
         if self.pieces.iter().any(contradicts) {
             return Progress::Broken(DropReason::FragmentOverlap);
@@ -187,8 +188,8 @@ impl<P: Port> Nodes<P> {
         kind: Kind,
         worker_of: impl FnOnce(&Flow) -> Option<u32>,
     ) -> Option<P::Buf> {
-        let (name, piece, congested) = match described(buf) {
-            Ok(described) => described,
+        let (name, piece, congested) = match parse_packet(buf) {
+            Ok(parse_packet) => parse_packet,
             Err(reason) => {
                 context.drop_packet(reason);
                 return None;
@@ -242,9 +243,9 @@ impl<P: Port> Nodes<P> {
 
     /// Drops the datagrams whose reassembly has timed out.
     #[inline]
-    pub(crate) fn give_up_reassembly(&mut self, context: &Context<'_>) {
+    pub(crate) fn expire_reassembly(&mut self, context: &Context<'_>) {
         while let Some(oldest) = self.reassembly.partials.first()
-            && context.now.ms_since(oldest.since) >= PATIENCE_MS
+            && context.now.ms_since(oldest.since) >= TIMEOUT_MS
         {
             self.abandon(context, 0, DropReason::ReassemblyExpired);
         }
@@ -295,24 +296,24 @@ impl<P: Port> Nodes<P> {
 
 /// Parses a frame that carries a fragment. Returns the datagram's key, the fragment, and whether it
 /// is marked ECN Congestion Experienced.
-fn described<B: PacketBuf>(buf: B) -> Result<(Flow, Piece<B>, bool), DropReason> {
+fn parse_packet<B: PacketBuf>(buf: B) -> Result<(Flow, HeldFragment<B>, bool), DropReason> {
     let link = ethernet::View::parse(buf.bytes()).map_err(|_| DropReason::Runt)?;
     if link.ether_type() == ethernet::TYPE_IPV6 {
-        return described_v6(buf);
+        return parse_fragment_v6(buf);
     }
     let packet = checked_packet(link.payload())?;
     let name = Flow::V4(FlowKey::reassembly_key(&packet));
     let (offset, len) = (packet.fragment_offset(), packet.payload().len());
     let is_last = !packet.more_fragments();
-    if is_odd(offset, len, is_last) || offset + len + packet.header_len() > ipv4::MAX_LEN {
+    if is_malformed(offset, len, is_last) || offset + len + packet.header_len() > ipv4::MAX_LEN {
         return Err(DropReason::Ipv4Malformed);
     }
     let congested = packet.ecn() == ipv4::ECN_CE;
     let start = ethernet::HEADER_LEN + packet.header_len();
-    Ok((name, Piece { buf, start, offset, len, is_last }, congested))
+    Ok((name, HeldFragment { buf, start, offset, len, is_last }, congested))
 }
 
-fn described_v6<B: PacketBuf>(buf: B) -> Result<(Flow, Piece<B>, bool), DropReason> {
+fn parse_fragment_v6<B: PacketBuf>(buf: B) -> Result<(Flow, HeldFragment<B>, bool), DropReason> {
     let packet = buf.bytes().get(ethernet::HEADER_LEN..).map(ipv6::View::parse);
     let packet = packet.and_then(Result::ok).ok_or(DropReason::Ipv6Malformed)?;
     // Senders fragment ESP directly, with no other extension headers in front.
@@ -320,16 +321,16 @@ fn described_v6<B: PacketBuf>(buf: B) -> Result<(Flow, Piece<B>, bool), DropReas
         Fragment::of(&packet).ok_or(DropReason::Fragment)?;
     let name = FlowKeyV6::reassembly_key(packet.source(), packet.destination(), identification);
     let len = packet.total_len().saturating_sub(fragment_v6::HEADERS_LEN);
-    if is_odd(offset, len, !more) || offset + len > usize::from(u16::MAX) {
+    if is_malformed(offset, len, !more) || offset + len > usize::from(u16::MAX) {
         return Err(DropReason::Ipv6Malformed);
     }
     let congested = packet.ecn() == ipv4::ECN_CE;
     let start = ethernet::HEADER_LEN + fragment_v6::HEADERS_LEN;
-    Ok((Flow::V6(name), Piece { buf, start, offset, len, is_last: !more }, congested))
+    Ok((Flow::V6(name), HeldFragment { buf, start, offset, len, is_last: !more }, congested))
 }
 
 /// Returns whether a fragment is malformed: empty, not 8-byte aligned, or not the last and of a
 /// length that is not a multiple of 8.
-const fn is_odd(offset: usize, len: usize, is_last: bool) -> bool {
+const fn is_malformed(offset: usize, len: usize, is_last: bool) -> bool {
     len == 0 || !offset.is_multiple_of(8) || !(is_last || len.is_multiple_of(8))
 }

@@ -10,10 +10,10 @@
 //! traffic is encrypted like any other reply.
 
 use crate::control::counters::Metric;
-use crate::control::tables::Pace;
+use crate::control::tables::RateLimit;
 use crate::nodes::distribute::put_link;
 use crate::nodes::fragmentation::TooLong;
-use crate::nodes::icmp_errors::Obstacle;
+use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::Inner;
 use crate::worker::{Context, Nodes};
 use holdfast_ipsec::DropReason;
@@ -22,20 +22,20 @@ use std::net::IpAddr;
 
 /// The limit on ICMP unreachable errors, 2000 per second. Full-tunnel peers keep sending despite
 /// the errors.
-const REFUSALS_PER_PERIOD: u32 = 20;
-const REFUSAL_PERIOD_MS: u64 = 10;
+const UNREACHABLES_PER_PERIOD: u32 = 20;
+const UNREACHABLE_PERIOD_MS: u64 = 10;
 
 /// The rate limiter for ICMP unreachable errors to peers.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Refusals {
-    period: Pace,
+pub(crate) struct UnreachableLimiter {
+    period: RateLimit,
     left: u32,
 }
 
-impl Refusals {
+impl UnreachableLimiter {
     fn allow(&mut self, now: Nanos) -> bool {
-        if self.period.allows(now, REFUSAL_PERIOD_MS) {
-            self.left = REFUSALS_PER_PERIOD;
+        if self.period.allows(now, UNREACHABLE_PERIOD_MS) {
+            self.left = UNREACHABLES_PER_PERIOD;
         }
         let is_left = self.left > 0;
         self.left = self.left.saturating_sub(1);
@@ -47,7 +47,7 @@ impl<P: Port> Nodes<P> {
     /// Routes the packets of one flow that is not addressed to a service, and returns the number
     /// sent.
     #[inline(never)]
-    pub(crate) fn send_elsewhere<K: Inner>(
+    pub(crate) fn route_inside<K: Inner>(
         &mut self,
         context: &Context<'_>,
         flow: &K,
@@ -55,11 +55,11 @@ impl<P: Port> Nodes<P> {
         packets: impl Iterator<Item = P::Buf>,
     ) -> u64 {
         let (_, destination) = flow.into_flow().addresses();
-        let station = self.station_inside(context, destination);
+        let mac_address = self.inside_next_hop_mac(context, destination);
         let mut count = 0;
         for buf in packets {
-            let went = match station {
-                Ok(station) => self.route(context, buf, flow, connection, station),
+            let went = match mac_address {
+                Ok(mac_address) => self.route(context, buf, flow, connection, mac_address),
                 Err(reason) => self.refuse(context, &buf, reason),
             };
             match went {
@@ -73,20 +73,20 @@ impl<P: Port> Nodes<P> {
 
     /// Returns the MAC address of the next hop to `destination`, and requests address resolution if
     /// it is unknown.
-    fn station_inside(
+    fn inside_next_hop_mac(
         &mut self,
         context: &Context<'_>,
         destination: IpAddr,
     ) -> Result<MacAddr, DropReason> {
         let hop = context.tables.inside_hop(destination)?.into();
-        let station = context.tables.inside_routes.neighbours.get(&hop).copied();
-        if station.is_none() {
+        let mac_address = context.tables.inside_routes.neighbours.get(&hop).copied();
+        if mac_address.is_none() {
             self.events.resolve(Side::Inside, hop, context.now, context.counters);
         }
-        station.ok_or(DropReason::NeighbourUnresolved)
+        mac_address.ok_or(DropReason::NeighbourUnresolved)
     }
 
-    /// Sends a packet to the MAC address `station`. Returns `false` if the packet was set aside for
+    /// Sends a packet to the MAC address `mac_address`. Returns `false` if the packet was set aside for
     /// fragmentation instead.
     fn route<K: Inner>(
         &mut self,
@@ -94,19 +94,20 @@ impl<P: Port> Nodes<P> {
         mut buf: P::Buf,
         flow: &K,
         connection: &K,
-        station: MacAddr,
+        mac_address: MacAddr,
     ) -> Result<bool, DropReason> {
         if flow.protocol() == ipv4::PROTOCOL_TCP && K::may_open(buf.bytes()) {
             self.clamp_request(context, &mut buf, flow);
         }
         let largest = self.io.mtu(Side::Inside);
         if buf.bytes().len() > largest {
-            self.report_to_peer(context, buf.bytes(), Obstacle::TooBig(largest));
-            let ahead = K::in_pieces(*flow, *connection).ok_or(DropReason::TooBig)?;
-            self.set_aside(context, TooLong::new(buf, largest, ahead));
+            self.report_to_peer(context, buf.bytes(), IcmpErrorKind::TooBig(largest));
+            let fragment_destination =
+                K::target_fragment_destination(*flow, *connection).ok_or(DropReason::TooBig)?;
+            self.set_aside(context, TooLong::new(buf, largest, fragment_destination));
             return Ok(false);
         }
-        put_link::<K, _>(context, &mut buf, station)?;
+        put_link::<K, _>(context, &mut buf, mac_address)?;
         self.io.send(Side::Inside, buf);
         Ok(true)
     }
@@ -119,15 +120,15 @@ impl<P: Port> Nodes<P> {
         buf: &P::Buf,
         reason: DropReason,
     ) -> Result<bool, DropReason> {
-        let obstacle = match reason {
-            DropReason::NotForUs => Some(Obstacle::Prohibited),
-            DropReason::NoRoute => Some(Obstacle::NoRoute),
+        let error_kind = match reason {
+            DropReason::NotForUs => Some(IcmpErrorKind::Prohibited),
+            DropReason::NoRoute => Some(IcmpErrorKind::NoRoute),
             _ => None,
         };
-        if let Some(obstacle) = obstacle
-            && self.refusals.allow(context.now)
+        if let Some(error_kind) = error_kind
+            && self.unreachable_limiter.allow(context.now)
         {
-            self.report_to_peer(context, buf.bytes(), obstacle);
+            self.report_to_peer(context, buf.bytes(), error_kind);
         }
         Err(reason)
     }

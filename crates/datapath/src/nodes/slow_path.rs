@@ -11,9 +11,9 @@ use crate::control::counters::Metric;
 use crate::control::mutation::{Mutation, mutated};
 use crate::control::tables::SaRef;
 use crate::nodes::classify::InnerPacket;
-use crate::nodes::icmp_errors::Obstacle;
+use crate::nodes::icmp_errors::IcmpErrorKind;
 use crate::nodes::inner::Inner;
-use crate::nodes::outbound::{Leaving, LeavingBurst, Places};
+use crate::nodes::outbound::{OutboundBurst, OutboundPacket, Places};
 use crate::nodes::outer::{OuterRules, identification};
 use crate::nodes::too_big::{clamp, longest_over};
 use crate::nodes::transport::header_kept;
@@ -33,40 +33,40 @@ use std::cell::OnceCell;
 enum Fit {
     Whole,
     /// The ESP packet exceeds the path MTU and is fragmented here or by IPv4 routers.
-    Cut,
+    Fragmented,
     /// The packet does not fit. The value is the longest length that does.
     TooLong(usize),
 }
 
 impl<P: Port> Nodes<P> {
     /// Encrypts and sends packets of any SA type and length.
-    pub(crate) fn leave_generally<K: Inner>(
+    pub(crate) fn send_on_slow_path<K: Inner>(
         &mut self,
         context: &Context<'_>,
         places: &Places,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
         origin: Origin,
     ) {
-        if K::ROUTERS_MAY_FRAGMENT && self.are_only_composed(places) {
-            return self.leave_composed::<K>(context, places, leaving, origin);
+        if K::ROUTERS_MAY_FRAGMENT && self.are_all_etm_fast_path(places) {
+            return self.send_etm_burst::<K>(context, places, outgoing, origin);
         }
-        if K::ROUTERS_MAY_FRAGMENT && self.are_usual_in_transport(places, leaving) {
-            return self.leave_in_transport::<K>(context, places, leaving, origin);
+        if K::ROUTERS_MAY_FRAGMENT && self.are_all_transport_fast_path(places, outgoing) {
+            return self.send_transport_burst::<K>(context, places, outgoing, origin);
         }
-        let (len, load) = (leaving.len(), OnceCell::new());
-        for (place, packets) in places.over(leaving) {
+        let (len, load) = (outgoing.len(), OnceCell::new());
+        for (place, packets) in places.over(outgoing) {
             let Some(place) = place else { continue };
             if let Some(limiter) = self.sad.outbound_mut(place).and_then(|it| it.sa.limiter()) {
                 let observe = || self.load.observe(context.counters, Side::Inside, len);
-                hold_to_limit(context, limiter, packets, *load.get_or_init(observe));
+                enforce_outbound_limit(context, limiter, packets, *load.get_or_init(observe));
             }
             for packet in packets {
                 self.join_for_transport::<K>(context, place, packet);
                 self.number_one::<K>(context, place, packet, origin);
             }
         }
-        self.seal_some(places, leaving);
-        self.send_some(context, places, leaving);
+        self.seal_some(places, outgoing);
+        self.send_some(context, places, outgoing);
     }
 
     /// Holds a fragment for a transport mode SA until its packet is reassembled, then sends that
@@ -75,19 +75,19 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         place: Place,
-        leaving: &mut Leaving<P::Buf>,
+        outgoing: &mut OutboundPacket<P::Buf>,
     ) {
         let Some(outbound) = self.sad.outbound(place) else { return };
-        let is_piece =
+        let is_a_fragment =
             |buf: &mut P::Buf| outbound.sa.is_transport() && K::is_fragment(packet_in(buf));
-        let Some(buf) = leaving.buf.take_if(is_piece) else { return };
+        let Some(buf) = outgoing.buf.take_if(is_a_fragment) else { return };
         let sa = SaRef { worker: self.handoff.own(), spi: outbound.outer.id() };
         let Some(whole) = self.reassemble_for(context, buf, sa) else { return };
-        match K::described(packet_in(&whole)) {
+        match K::parse_packet(packet_in(&whole)) {
             Ok((flow, inner)) => {
-                let inner = InnerPacket { was_cut: true, ..inner };
-                let mut burst = LeavingBurst::new();
-                burst.push(flow, Leaving::new(whole, inner));
+                let inner = InnerPacket { was_reassembled: true, ..inner };
+                let mut burst = OutboundBurst::new();
+                burst.push(flow, OutboundPacket::new(whole, inner));
                 // The whole packet has ports, so its policy may name an SA on another worker.
                 self.outbound(context, &mut burst, Origin::Port);
             }
@@ -101,21 +101,21 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         place: Place,
-        leaving: &mut Leaving<P::Buf>,
+        outgoing: &mut OutboundPacket<P::Buf>,
         origin: Origin,
     ) {
-        let inner = leaving.inner();
-        let (Some(outbound), Some(buf)) = (self.sad.outbound(place), &mut leaving.buf) else {
+        let inner = outgoing.inner();
+        let (Some(outbound), Some(buf)) = (self.sad.outbound(place), &mut outgoing.buf) else {
             return;
         };
         let fit = fit::<K>(self.io.mtu(Side::Outside), outbound, packet_in(buf), &inner);
-        let obstacle = match fit {
-            _ if inner.hops <= 1 => Some(Obstacle::Expired),
-            Fit::TooLong(largest) => Some(Obstacle::TooBig(largest)),
-            Fit::Whole | Fit::Cut => None,
+        let error_kind = match fit {
+            _ if inner.hops <= 1 => Some(IcmpErrorKind::Expired),
+            Fit::TooLong(largest) => Some(IcmpErrorKind::TooBig(largest)),
+            Fit::Whole | Fit::Fragmented => None,
         };
-        if let Some(obstacle) = obstacle {
-            return self.reject_or_fragment::<K>(context, leaving, obstacle, origin);
+        if let Some(error_kind) = error_kind {
+            return self.reject_or_fragment::<K>(context, outgoing, error_kind, origin);
         }
         let segment_max = self.largest_through(context, Some(place));
         let Some(outbound) = self.sad.outbound_mut(place) else { return };
@@ -123,25 +123,26 @@ impl<P: Port> Nodes<P> {
         let refused = begun.as_ref().err().copied();
         outbound.note_one(refused, context.now, &mut self.events, context.counters);
         match begun {
-            Ok(sealing) => leaving.sealing = Some(sealing),
+            Ok(sealing) => outgoing.sealing = Some(sealing),
             Err(reason) => {
-                leaving.buf = None;
+                outgoing.buf = None;
                 context.drop_packet(reason);
             }
         }
     }
 
     /// Encrypts the packets of all SAs in two calls: one for AEAD and one for encrypt-then-MAC.
-    fn seal_some(&self, places: &Places, leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>) {
+    fn seal_some(&self, places: &Places, outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>) {
         let mut jobs: ArrayVec<SealJob<'_>, BURST> = ArrayVec::new();
         let mut composed: ArrayVec<ComposedPacket<'_>, BURST> = ArrayVec::new();
         let mut verdicts: ArrayVec<&mut bool, BURST> = ArrayVec::new();
-        for (place, packets) in places.over(leaving) {
+        for (place, packets) in places.over(outgoing) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             let Some(Outbound { sa, outer, .. }) = outbound else { continue };
             sa.key().approach();
             for packet in packets {
-                let Leaving { buf: Some(buf), sealing: Some(sealing), sealed, .. } = packet else {
+                let OutboundPacket { buf: Some(buf), sealing: Some(sealing), sealed, .. } = packet
+                else {
                     continue;
                 };
                 let esp = buf.bytes_mut().get_mut(outer.len()..);
@@ -158,7 +159,7 @@ impl<P: Port> Nodes<P> {
         }
         if !mutated(Mutation::SealSkipped) {
             self.aead.seal(&mut jobs);
-            self.aead.seal_composed(&mut composed);
+            self.aead.seal_etm(&mut composed);
         }
         for (packet, verdict) in composed.iter().zip(&mut verdicts) {
             **verdict = packet.ok;
@@ -171,9 +172,9 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         places: &Places,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) {
-        for (place, packets) in places.over(leaving) {
+        for (place, packets) in places.over(outgoing) {
             for packet in packets {
                 let outbound = place.and_then(|place| self.sad.outbound(place));
                 let (Some(Outbound { sa, outer, .. }), Some(mut buf)) =
@@ -188,14 +189,14 @@ impl<P: Port> Nodes<P> {
                 };
                 context.counters.add(Metric::Sealed, 1);
                 outer.finish_v6(sa, buf.bytes_mut());
-                let mtu = self.io.mtu(Side::Outside).saturating_sub(outer.narrower().into());
+                let mtu = self.io.mtu(Side::Outside).saturating_sub(outer.mtu_reduction().into());
                 let is_cut = outer.is_v6() || sa.is_transport();
                 if !is_cut || buf.bytes().len() <= ethernet::HEADER_LEN + mtu {
                     self.io.send(Side::Outside, buf);
                     continue;
                 }
                 let identification = identification(outer.id(), sealing.sequence());
-                if self.send_cut(context, &buf, mtu, identification).is_err() {
+                if self.send_fragmented(context, &buf, mtu, identification).is_err() {
                     context.drop_packet(DropReason::TooBig);
                 }
             }
@@ -203,7 +204,7 @@ impl<P: Port> Nodes<P> {
     }
 
     /// Sends a frame in fragments no longer than `mtu`.
-    fn send_cut(
+    fn send_fragmented(
         &mut self,
         context: &Context<'_>,
         buf: &P::Buf,
@@ -213,21 +214,21 @@ impl<P: Port> Nodes<P> {
         let frame = buf.bytes().split_at_checked(ethernet::HEADER_LEN);
         let (link, packet) = frame.ok_or(WireError::Truncated)?;
         if let Ok(packet) = ipv4::View::parse(packet) {
-            self.send_in_pieces(context, link, fragment::Pieces::of(&packet, mtu)?);
+            self.send_fragments(context, link, fragment::Pieces::of(&packet, mtu)?);
         } else {
             let packet = ipv6::View::parse(packet)?;
             let pieces = fragment_v6::Pieces::of(&packet, mtu, identification)?;
-            self.send_in_pieces(context, link, pieces);
+            self.send_fragments(context, link, pieces);
         }
         Ok(())
     }
 }
 
 /// Drops the packets that exceed the rate limits of their SA. See [`Limiter::admits`] for `load`.
-fn hold_to_limit<B>(
+fn enforce_outbound_limit<B>(
     context: &Context<'_>,
     limiter: &mut Limiter,
-    packets: &mut [Leaving<B>],
+    packets: &mut [OutboundPacket<B>],
     load: Option<usize>,
 ) {
     for packet in packets.iter_mut().filter(|packet| packet.buf.is_some()) {
@@ -247,22 +248,22 @@ fn packet_in<B: PacketBuf>(frame: &B) -> &[u8] {
 /// Determines whether a packet fits an SA's tunnel and path MTU. `mtu` is the port's MTU.
 fn fit<K: Inner>(mtu: usize, outbound: &Outbound, packet: &[u8], inner: &InnerPacket) -> Fit {
     let len = usize::from(inner.len);
-    let path = mtu.saturating_sub(outbound.outer.narrower().into());
+    let path = mtu.saturating_sub(outbound.outer.mtu_reduction().into());
     let through_path = longest_over::<K>(path, outbound);
     if len <= through_path {
         return Fit::Whole;
     }
     if K::ROUTERS_MAY_FRAGMENT {
         // In tunnel mode, packets are fragmented before encryption instead.
-        let is_cut_later = outbound.sa.is_transport() && K::may_be_cut(packet);
-        return if is_cut_later { Fit::Cut } else { Fit::TooLong(through_path) };
+        let is_cut_later = outbound.sa.is_transport() && K::may_be_fragmented(packet);
+        return if is_cut_later { Fit::Fragmented } else { Fit::TooLong(through_path) };
     }
     let over_v6 = outbound.outer.is_v6();
     // Fragment after encryption if the sender had already fragmented the packet, or if the packet
     // is within the IPv6 minimum MTU that every link must carry.
     let is_narrow = len <= ipv6::MIN_MTU && (over_v6 || len <= longest_over::<K>(mtu, outbound));
-    if is_narrow || over_v6 && inner.was_cut {
-        Fit::Cut
+    if is_narrow || over_v6 && inner.was_reassembled {
+        Fit::Fragmented
     } else {
         Fit::TooLong(through_path.max(ipv6::MIN_MTU))
     }
@@ -278,9 +279,9 @@ fn begin<K: Inner, B: PacketBuf>(
     segment_max: usize,
 ) -> Result<Sealing, DropReason> {
     buf.narrow(ethernet::HEADER_LEN, usize::from(inner.len));
-    let (traits, label) = (K::traits(buf.bytes()), K::flow_label(buf.bytes()));
+    let (tos_and_df, label) = (K::tos_and_df(buf.bytes()), K::flow_label(buf.bytes()));
     // Forwarding decrements the TTL (RFC 4301, 5.1.2.1) and clamps the MSS.
-    K::take_hop(buf.bytes_mut()).ok_or(DropReason::TtlExpired)?;
+    K::decrement_ttl_in_place(buf.bytes_mut()).ok_or(DropReason::TtlExpired)?;
     if inner.opens {
         clamp(context, buf.bytes_mut(), segment_max);
     }
@@ -292,8 +293,8 @@ fn begin<K: Inner, B: PacketBuf>(
     } else {
         (*tunnel, ipv6::DEFAULT_HOP_LIMIT)
     };
-    let mut per_packet = OuterRules::of(&rules).of_packet(traits, sealing.sequence());
-    if fit == Fit::Cut {
+    let mut per_packet = OuterRules::of(&rules).of_packet(tos_and_df, sealing.sequence());
+    if fit == Fit::Fragmented {
         per_packet = per_packet.with_dont_fragment(false);
     }
     if outer.is_v6() {

@@ -35,7 +35,7 @@ impl Nested {
 /// Returns whether the source of a flow received on SA `spi` belongs to another peer. That is the
 /// case if replies match that peer's policy and it is narrower than `around`, the SA's own range
 /// that contains the source.
-pub(crate) fn is_others<K: Inner>(
+pub(crate) fn belongs_to_other_peer<K: Inner>(
     tables: &Tables,
     spi: Spi,
     flow: &K,
@@ -55,9 +55,9 @@ pub(crate) fn check_source(tables: &Tables, sa: &InboundSa, flow: &Flow) -> Resu
     else {
         return Ok(());
     };
-    let is_others = match flow {
-        Flow::V4(flow) => is_others(tables, sa.spi(), &flow.packed(), &around),
-        Flow::V6(flow) => is_others(tables, sa.spi(), &flow.packed(), &around),
+    let belongs_to_other_peer = match flow {
+        Flow::V4(flow) => belongs_to_other_peer(tables, sa.spi(), &flow.packed(), &around),
+        Flow::V6(flow) => belongs_to_other_peer(tables, sa.spi(), &flow.packed(), &around),
     };
-    if is_others { Err(DropReason::SelectorMismatch) } else { Ok(()) }
+    if belongs_to_other_peer { Err(DropReason::SelectorMismatch) } else { Ok(()) }
 }

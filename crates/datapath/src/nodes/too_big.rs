@@ -36,10 +36,10 @@ impl TunnelMtu {
     /// Returns the longest inner packet that fits an SA's tunnel and path MTU.
     #[inline]
     pub(crate) fn over<const GENERAL: bool>(self, outbound: &Outbound) -> usize {
-        match usize::from(outbound.outer.narrower()) {
+        match usize::from(outbound.outer.mtu_reduction()) {
             0 => self.through::<GENERAL>(outbound),
-            narrower => {
-                let path = Self::of(self.mtu.saturating_sub(narrower), self.inside_mtu);
+            mtu_reduction => {
+                let path = Self::of(self.mtu.saturating_sub(mtu_reduction), self.inside_mtu);
                 path.through::<GENERAL>(outbound)
             }
         }

@@ -4,8 +4,8 @@
 
 use crate::nodes::classify::InnerPacket;
 use crate::nodes::inner::Inner;
-use crate::nodes::outbound::{Leaving, Places};
-use crate::nodes::outer::{OuterRules, Traits};
+use crate::nodes::outbound::{OutboundPacket, Places};
+use crate::nodes::outer::{OuterRules, TosAndDf};
 use crate::nodes::transport::header_kept;
 use crate::state::sad::Outbound;
 use crate::worker::{Context, Nodes, Origin};
@@ -15,43 +15,43 @@ use holdfast_packet::{BURST, PacketBuf, Port, ethernet, ipv4};
 
 impl<P: Port> Nodes<P> {
     /// Returns whether all packets of a burst qualify for the transport mode fast path.
-    pub(crate) fn are_usual_in_transport(
+    pub(crate) fn are_all_transport_fast_path(
         &self,
         places: &Places,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) -> bool {
         let largest = self.largest();
-        places.over(leaving).all(|(place, packets)| {
+        places.over(outgoing).all(|(place, packets)| {
             let outbound = place.and_then(|place| self.sad.outbound(place));
             outbound.is_none_or(|outbound| {
                 let largest = largest.over::<true>(outbound);
                 outbound.sa.is_transport_fast_path()
                     && !outbound.outer.is_v6()
-                    && packets.iter().all(|packet| is_usual(packet, largest))
+                    && packets.iter().all(|packet| is_fast_path(packet, largest))
             })
         })
     }
 
     /// Encrypts and sends a burst on the transport mode fast path.
-    pub(crate) fn leave_in_transport<K: Inner>(
+    pub(crate) fn send_transport_burst<K: Inner>(
         &mut self,
         context: &Context<'_>,
         places: &Places,
-        leaving: &mut ArrayVec<Leaving<P::Buf>, BURST>,
+        outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
         origin: Origin,
     ) {
         let mut numbers = ArrayVec::new();
-        self.number::<K, true>(context, places, leaving, origin, &mut numbers);
+        self.number::<K, true>(context, places, outgoing, origin, &mut numbers);
         let rules = OuterRules::of(&header_kept(context.tables.tunnel));
-        self.seal_by(context, places, &mut numbers, leaving, |outbound, numbers, buf, inner| {
+        self.seal_by(context, places, &mut numbers, outgoing, |outbound, numbers, buf, inner| {
             enclose(outbound, numbers, buf, inner, rules)
         });
-        self.send_numbered(context, places, &mut numbers, leaving);
+        self.send_numbered(context, places, &mut numbers, outgoing);
     }
 }
 
 /// Returns whether a packet is unfragmented, has no IP options and is at most `largest` bytes long.
-fn is_usual<B: PacketBuf>(packet: &Leaving<B>, largest: usize) -> bool {
+fn is_fast_path<B: PacketBuf>(packet: &OutboundPacket<B>, largest: usize) -> bool {
     let Some(buf) = &packet.buf else { return true };
     let header = buf.bytes().get(ethernet::HEADER_LEN..).and_then(|packet| packet.first_chunk());
     usize::from(packet.inner().len) <= largest && header.is_some_and(ipv4::is_plain)
@@ -69,14 +69,15 @@ fn enclose<'a, B: PacketBuf>(
 ) -> Option<(&'a mut [u8], Sealing)> {
     const OWN_HEADERS_LEN: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
     let (headers_len, packet) = (outer.len(), buf.bytes().get(ethernet::HEADER_LEN..)?);
-    let (traits, protocol) = (Traits::of_v4(packet), ipv4::protocol_of(packet.first_chunk()?));
+    let (tos_and_df, protocol) =
+        (TosAndDf::of_v4(packet), ipv4::protocol_of(packet.first_chunk()?));
     let payload_len = usize::from(inner.len).checked_sub(ipv4::HEADER_LEN)?;
     let start = (buf.headroom() + OWN_HEADERS_LEN).checked_sub(headers_len + ESP_HEADER_LEN)?;
     let frame = buf.reframe(start, headers_len + OutboundSa::sealed_len(payload_len)).ok()?;
     let sequence = numbers.next();
     let esp = frame.get_mut(headers_len..)?;
     let sealing = sa.encapsulate_payload(numbers, esp, payload_len, protocol)?;
-    outer.write(frame, rules.of_packet(traits, sequence));
+    outer.write(frame, rules.of_packet(tos_and_df, sequence));
     // Packets with an expired TTL were dropped before sequence numbers were assigned.
     ipv4::set_ttl(frame.get_mut(ethernet::HEADER_LEN..)?, inner.hops.saturating_sub(1));
     Some((frame.get_mut(headers_len..)?, sealing))

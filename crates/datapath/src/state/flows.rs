@@ -16,7 +16,7 @@
 mod eviction;
 
 use crate::state::key::Key;
-use eviction::{Resident, Shares, Worth};
+use eviction::{EvictionCandidate, EvictionCost, Shares};
 use holdfast_packet::{Flow, Nanos, PackedFlow, ipv4};
 use std::mem::{offset_of, size_of};
 
@@ -71,14 +71,14 @@ const fn idle_ticks(idle_s: u64) -> u32 {
 }
 
 /// The number of IPv4 keys in one cache line.
-const WAYS_A_LINE: usize = WAYS / 2;
+const WAYS_PER_LINE: usize = WAYS / 2;
 
 /// Returns the first of the slots that a flow prefers within its set, whose keys share a cache
 /// line. The choice uses a hash bit that selects neither the tag nor the set, unless the table has
 /// more than 2^52 flows.
 #[inline]
 const fn preferred(hash: u64) -> usize {
-    (hash >> 55) as usize % 2 * WAYS_A_LINE
+    (hash >> 55) as usize % 2 * WAYS_PER_LINE
 }
 
 /// Returns the slot tag for a hash: its top byte, but never 0, which marks a free slot.
@@ -165,18 +165,18 @@ impl<K: Key> Set<K> {
     }
 
     /// Returns the cost of evicting the flow in a slot.
-    fn worth(&self, way: usize, now: Nanos) -> Worth {
+    fn eviction_cost(&self, way: usize, now: Nanos) -> EvictionCost {
         let (Some(&seen), Some(&closed)) = (self.seen.get(way), self.closed.get(way)) else {
-            return Worth::Brief;
+            return EvictionCost::Brief;
         };
         let is_active = self.idle(way, now) <= idle_ticks(QUIET_S);
         // The last ACK follows a FIN at once. Later segments belong to a download on a half-closed
         // connection.
         let is_half_closed = is_active && close_time(seen).wrapping_sub(closed) > 2;
         match (seen & REPEATED != 0, self.is_tcp(way)) {
-            (true, true) if closed == 0 || is_half_closed => Worth::Established,
-            (true, false) if is_active => Worth::Stream,
-            _ => Worth::Brief,
+            (true, true) if closed == 0 || is_half_closed => EvictionCost::Established,
+            (true, false) if is_active => EvictionCost::Stream,
+            _ => EvictionCost::Brief,
         }
     }
 
@@ -254,7 +254,7 @@ pub(crate) struct FlowTable<K: Key = PackedFlow> {
 impl<K: Key> FlowTable<K> {
     /// Whether the key needs a separate prefetch after [`prefetch_set`](Self::prefetch_set),
     /// because a flow's preferred keys span more than one cache line.
-    pub(crate) const NEEDS_TWO_STEPS: bool = size_of::<[K::Words; WAYS_A_LINE]>() > 64;
+    pub(crate) const NEEDS_TWO_STEPS: bool = size_of::<[K::Words; WAYS_PER_LINE]>() > 64;
 
     /// Creates a table for `flows` flows, rounded up to a power of two and to at least one set.
     pub(crate) fn new(flows: usize) -> Self {
@@ -324,7 +324,7 @@ impl<K: Key> FlowTable<K> {
             key: K::from_words(*set.keys.get(way)?).into_flow(),
             target: self.target(TargetNumber(*set.targets.get(way)?))?,
             idle_ms: (u64::from(set.idle(way, now)) << TICK_NS_LOG) / 1_000_000,
-            is_brief: set.worth(way, now) == Worth::Brief,
+            is_brief: set.eviction_cost(way, now) == EvictionCost::Brief,
         })
     }
 
@@ -364,13 +364,13 @@ impl<K: Key> FlowTable<K> {
         let (way, inserted) = if let Some(way) = free {
             (way, Inserted::Room)
         } else {
-            let residents = std::array::from_fn(|way| Resident {
+            let residents = std::array::from_fn(|way| EvictionCandidate {
                 peer: peers.get(way).copied().unwrap_or_default(),
-                worth: set.worth(way, now),
+                eviction_cost: set.eviction_cost(way, now),
                 idle: set.idle(way, now),
             });
             match self.shares.victim(&residents, peer, role) {
-                Some((way, Worth::Established)) => (way, Inserted::EvictedEstablished),
+                Some((way, EvictionCost::Established)) => (way, Inserted::EvictedEstablished),
                 Some((way, _)) => (way, Inserted::Evicted),
                 None => return Inserted::Refused,
             }
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn full_set_evicts_the_longest_idle_flow() {
+    fn full_flow_table_set_evicts_the_longest_idle_flow() {
         let mut table = full_set();
         let now = Nanos::from_ms(200);
         assert_eq!(insert(&mut table, 99, key(99, 6), 2, now), Inserted::EvictedEstablished);
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn a_half_closed_connection_is_established_while_its_download_goes_on() {
+    fn half_closed_tcp_connection_counts_as_established_while_it_is_active() {
         let mut table = full_set();
         assert!(table.track(&key(0, 6), 0, Role::Closes));
         let is_brief = |table: &FlowTable, now| table.peek(0, &key(0, 6), now).unwrap().is_brief;
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirected_flow_keeps_its_slot_and_its_state() {
+    fn flow_moved_to_another_target_keeps_its_table_slot_and_state() {
         let mut table = FlowTable::new(8);
         insert(&mut table, 1, key(1, 6), 5, Nanos::ZERO);
         table.redirect(&key(1, 6), 1, 6);

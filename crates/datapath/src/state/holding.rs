@@ -47,7 +47,7 @@ pub(crate) const fn room(own: usize, free: usize) -> usize {
 
 /// Writes to the unused capacity of a vector, so that the first packets that wait there cause no
 /// page faults.
-pub(crate) fn touch<T>(vector: &mut Vec<T>) {
+pub(crate) fn prefault<T>(vector: &mut Vec<T>) {
     std::hint::black_box(vector.spare_capacity_mut()).fill_with(MaybeUninit::zeroed);
 }
 
@@ -189,9 +189,9 @@ impl<T> Queues<T> {
         self.rotation.len()
     }
 
-    /// Pre-faults the memory of all slots; see [`touch`].
-    pub(crate) fn touch(&mut self) {
-        touch(&mut self.slots);
+    /// Pre-faults the memory of all slots; see [`prefault`].
+    pub(crate) fn prefault(&mut self) {
+        prefault(&mut self.slots);
     }
 
     /// Returns how many packets the SA may queue while `free` buffers of the budget are free, and
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_gets_half_of_the_free_buffers_however_many_sas_it_has() {
+    fn peer_gets_half_of_the_free_holding_buffers_however_many_sas_it_has() {
         let mut queues = Queues::new(BUDGET, 16, 0);
         let greedy: usize = (256..266).map(|value| fill(&mut queues, spi(value), 1)).sum();
         assert_eq!(greedy, BUDGET / 2);
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_keep_their_order_and_reuse_their_memory() {
+    fn held_packet_queues_keep_their_order_and_reuse_their_memory() {
         let mut queues = Queues::new(BUDGET, 2, 0);
         for round in 0..10 {
             let sas = [spi(256 + round), spi(512 + round)];
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_discarded_queue_is_freed_in_portions() {
+    fn discarded_queue_of_held_packets_is_freed_incrementally() {
         let mut queues = Queues::new(BUDGET, 2, 0);
         assert_eq!(fill(&mut queues, spi(256), 1), 32);
         assert_eq!((queues.discard(spi(256)), queues.len_of(spi(256))), (32, 0));
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_front_of_a_reordered_queue_is_searched_and_nothing_is_lost() {
+    fn search_of_reordered_held_packets_is_limited_to_the_queue_front_and_loses_none() {
         let len = SEARCHED_PACKETS_MAX + 2;
         let mut queues = Queues::new(len, 1, 0);
         assert_eq!(queues.admit(spi(256), 2 * len, || 0), len);
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_with_few_ready_packets_is_searched_only_a_few_times_per_horizon() {
+    fn held_queue_with_few_releasable_packets_is_searched_a_limited_number_of_times() {
         let mut queues = Queues::new(BUDGET, 1, 0);
         fill(&mut queues, spi(256), 1);
         queues.note_reordered(spi(256));
@@ -474,14 +474,14 @@ mod tests {
     }
 
     #[test]
-    fn no_more_packets_wait_than_there_are_buffers_even_if_shares_allow_it() {
+    fn held_packets_never_exceed_the_buffers_even_if_peer_shares_allow_more() {
         let mut queues = Queues::new(BUDGET / 2, 16, 0);
         assert_eq!(fill(&mut queues, spi(256), 1), BUDGET / 2);
         assert_eq!(fill(&mut queues, spi(300), 2), 0);
     }
 
     #[test]
-    fn the_addresses_of_an_ipv6_subnet_have_one_share() {
+    fn addresses_of_an_ipv6_subnet_count_as_one_peer_for_holding_buffers() {
         let share = |address: &str| share_of(7, address.parse().unwrap());
         assert_eq!(share("2001:db8::1"), share("2001:db8::2"));
         assert_ne!(share("2001:db8::1"), share("2001:db8:1::1"));

@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn mark_key_is_hidden_in_debug_output_and_needs_16_bytes() {
+    fn gue_key_is_hidden_in_debug_output_and_needs_16_bytes() {
         assert_eq!(format!("{:?}", marker(1).key), "MarkKey");
         assert_eq!(MarkKey::new(&[0; 15]), None);
     }

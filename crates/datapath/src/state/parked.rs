@@ -8,7 +8,7 @@
 //!
 //! A copied packet still counts as one holding buffer, so that a buffer is free for its release.
 
-use crate::state::holding::touch;
+use crate::state::holding::prefault;
 use holdfast_crypto::{prefetch_near, prefetch_to_write};
 use holdfast_packet::{BURST, HEADROOM, PacketBuf, TAILROOM};
 
@@ -80,10 +80,10 @@ impl<B: PacketBuf> Parking<B> {
         }
     }
 
-    /// Pre-faults the memory of all cells; see [`touch`].
-    pub(crate) fn touch(&mut self) {
-        touch(&mut self.cells);
-        touch(&mut self.free);
+    /// Pre-faults the memory of all cells; see [`prefault`].
+    pub(crate) fn prefault(&mut self) {
+        prefault(&mut self.cells);
+        prefault(&mut self.free);
     }
 
     /// Frees all cells and spare buffers. No packet may be waiting.
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_short_packet_in_a_long_queue_gives_up_its_buffer() {
+    fn only_short_held_packets_in_a_long_queue_are_copied_out_of_their_buffers() {
         let parking = &mut Parking::new(8);
         let mut is_copied = |len, waiting| park(parking, &vec![1; len], waiting).buffer().is_none();
         assert!(is_copied(CELL_BYTES, COPIED_FROM_PACKETS));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn copied_packets_come_back_with_their_outer_headers_in_spare_buffers() {
+    fn copied_held_packets_are_restored_with_their_outer_headers_into_spare_buffers() {
         let parking = &mut Parking::new(8);
         let frames = [(0..100).collect::<Vec<u8>>(), (100..250).collect()];
         let parked = frames.each_ref().map(|frame| park(parking, frame, COPIED_FROM_PACKETS));
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_are_reused_after_a_release_or_a_reset() {
+    fn storage_for_copied_held_packets_is_reused_after_a_release_or_a_reset() {
         let parking = &mut Parking::new(1);
         let next = |parking: &mut _| park(parking, &[1; 60], COPIED_FROM_PACKETS);
         let first = next(parking);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_that_is_too_small_for_the_copy_is_kept_unchanged() {
+    fn buffer_too_small_to_restore_a_held_packet_is_kept_unchanged() {
         let small = HeapBuf::with_room(&[7; 60], 0, 0);
         let parked = Parking::new(1).park(small, 0, COPIED_FROM_PACKETS);
         assert_eq!(parked.buffer().map(PacketBuf::bytes), Some(&[7; 60][..]));

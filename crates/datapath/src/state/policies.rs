@@ -2,7 +2,7 @@
 
 use crate::control::tables::SaRef;
 use crate::nodes::inner::Inner;
-use crate::nodes::outbound::Leaving;
+use crate::nodes::outbound::OutboundPacket;
 use crate::state::runs::Runs;
 use crate::worker::Context;
 use arrayvec::ArrayVec;
@@ -14,7 +14,7 @@ use holdfast_packet::{BURST, PacketBuf, ethernet};
 pub(crate) fn policies<K: Inner, B: PacketBuf>(
     context: &Context<'_>,
     flows: &Runs<K>,
-    leaving: &mut ArrayVec<Leaving<B>, BURST>,
+    outgoing: &mut ArrayVec<OutboundPacket<B>, BURST>,
     named: &mut Runs<Option<SaRef>>,
 ) {
     let spd = &context.tables.spd;
@@ -25,7 +25,7 @@ pub(crate) fn policies<K: Inner, B: PacketBuf>(
         named.extend(policy, packets);
     }
     if !is_complete {
-        *named = policies_of_errors::<K, B>(spd, named, leaving);
+        *named = policies_of_errors::<K, B>(spd, named, outgoing);
     }
 }
 
@@ -35,17 +35,17 @@ pub(crate) fn policies<K: Inner, B: PacketBuf>(
 fn policies_of_errors<K: Inner, B: PacketBuf>(
     spd: &Spd<SaRef>,
     by_flow: &Runs<Option<SaRef>>,
-    leaving: &mut ArrayVec<Leaving<B>, BURST>,
+    outgoing: &mut ArrayVec<OutboundPacket<B>, BURST>,
 ) -> Runs<Option<SaRef>> {
     let mut named = Runs::new();
-    for (sa, packets) in by_flow.over(leaving) {
+    for (sa, packets) in by_flow.over(outgoing) {
         if sa.is_some() {
             named.extend(sa, packets.len());
             continue;
         }
         for packet in packets {
             let frame = packet.buf.as_ref().map_or(&[][..], PacketBuf::bytes);
-            let answers = frame.get(ethernet::HEADER_LEN..).and_then(K::of_answers);
+            let answers = frame.get(ethernet::HEADER_LEN..).and_then(K::reply_key_of_icmp_error);
             named.extend(answers.and_then(|answers| answers.policy(spd)), 1);
         }
     }

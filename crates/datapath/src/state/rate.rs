@@ -58,10 +58,11 @@ impl RateMeter {
 
     /// Returns the greater of the average and the current window's rate, so that a fast start is
     /// seen before the first window ends. The window's packets are assumed to have taken at least
-    /// `piled_ns` to arrive.
-    pub(crate) fn pps(&self, now: Nanos, piled_ns: u64) -> u64 {
+    /// `backlog_age_ns` to arrive.
+    pub(crate) fn pps(&self, now: Nanos, backlog_age_ns: u64) -> u64 {
         let running = Self { packets: without_newest_burst(self.packets), ..*self };
-        u64::from(self.rate_pps).max(running.pps_over(now.since(self.window_start).max(piled_ns)))
+        u64::from(self.rate_pps)
+            .max(running.pps_over(now.since(self.window_start).max(backlog_age_ns)))
     }
 
     fn pps_over(&self, elapsed_ns: u64) -> u64 {
@@ -77,7 +78,7 @@ const RESEND_LIMIT_MS: u8 = 64;
 
 /// The retry timer of a request, with exponential backoff from 2 ms to 64 ms.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Asking {
+pub(crate) struct RequestBackoff {
     /// The time at which the next request is due, or zero if none is outstanding.
     next: Nanos,
     /// The current retry delay, or 0 if no request is outstanding.
@@ -88,7 +89,7 @@ pub(crate) struct Asking {
     pub(crate) waiting: u32,
 }
 
-impl Asking {
+impl RequestBackoff {
     /// Returns whether a request may be sent now.
     #[inline]
     pub(crate) fn is_due(&self, now: Nanos) -> bool {
@@ -158,16 +159,16 @@ mod tests {
 
     #[test]
     fn sequence_number_requests_back_off_until_answered() {
-        let mut asking = Asking::default();
+        let mut request_backoff = RequestBackoff::default();
         let mut asked_at_ms = Vec::new();
         for ms in 0..200 {
-            if asking.is_due(Nanos::from_ms(ms)) {
-                asking.asked(Nanos::from_ms(ms));
+            if request_backoff.is_due(Nanos::from_ms(ms)) {
+                request_backoff.asked(Nanos::from_ms(ms));
                 asked_at_ms.push(ms);
             }
         }
         assert_eq!(asked_at_ms, [0, 2, 6, 14, 30, 62, 126, 190]);
-        asking.answered();
-        assert!(asking.is_due(Nanos::from_ms(191)));
+        request_backoff.answered();
+        assert!(request_backoff.is_due(Nanos::from_ms(191)));
     }
 }

@@ -91,7 +91,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_packet_is_in_the_run_of_its_key(keys in prop::collection::vec(0u8..3, 0..BURST)) {
+        fn burst_grouping_puts_every_packet_in_a_run_with_its_key(keys in prop::collection::vec(0u8..3, 0..BURST)) {
             let mut runs = Runs::new();
             let begun = keys.iter().filter(|key| runs.extend(**key, 1)).count();
             prop_assert_eq!(begun, runs.keys().count());

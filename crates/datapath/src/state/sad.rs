@@ -5,7 +5,7 @@ use crate::control::command::{Refused, Retired, SaInfo, StoppedSa, WorkerEvent};
 use crate::control::counters::Counters;
 use crate::control::events::EventSink;
 use crate::nodes::outer::Outer;
-use crate::state::rate::{Asking, RateMeter};
+use crate::state::rate::{RateMeter, RequestBackoff};
 use crate::state::spi_table::{Place, SpiTable};
 use holdfast_ipsec::{DropReason, Encapsulation, InboundSa, OutboundSa, SequenceRange, Spi};
 use holdfast_packet::Nanos;
@@ -26,7 +26,7 @@ const ORDINARY_NUMBERS_MIN: u64 = 1_024;
 const SCANNED_PLACES_MAX: usize = 4_096;
 
 /// The interval between checks of an SA's source address for a changed NAT mapping.
-const LOOK_MS: u64 = 500;
+const SOURCE_CHECK_INTERVAL_MS: u64 = 500;
 
 /// An inbound SA with the state of its horizon (the committed limit for sequence numbers), in one
 /// cache line.
@@ -36,10 +36,10 @@ pub(crate) struct Inbound {
     pub(crate) sa: Box<InboundSa>,
     pub(crate) refused: Refused,
     rate: RateMeter,
-    asking: Asking,
+    request_backoff: RequestBackoff,
     /// The sequence number at which a higher limit (horizon) is requested: halfway to the limit, as
     /// of when the limit was last set.
-    ask_from: u64,
+    request_threshold: u64,
     ambiguity_raised: bool,
     use_raised: bool,
     /// Whether the SA is UDP-encapsulated, so that the peer may be behind a NAT.
@@ -49,12 +49,12 @@ pub(crate) struct Inbound {
 impl Inbound {
     fn new(sa: Box<InboundSa>) -> Self {
         Self {
-            ask_from: ask_from(&sa, sa.horizon()),
+            request_threshold: request_threshold(&sa, sa.horizon()),
             in_udp: sa.encapsulation() != Encapsulation::Esp,
             sa,
             refused: Refused::default(),
             rate: RateMeter::default(),
-            asking: Asking::default(),
+            request_backoff: RequestBackoff::default(),
             ambiguity_raised: false,
             use_raised: false,
         }
@@ -63,19 +63,19 @@ impl Inbound {
     /// Records how many of the SA's packets are held for a higher sequence number limit, to be
     /// reported with its next request.
     pub(crate) fn note_waiting(&mut self, packets: u32) {
-        self.asking.waiting = packets;
+        self.request_backoff.waiting = packets;
     }
 
     /// Plans the next request after the cluster has committed a higher sequence number limit
     /// (horizon). The caller raises the limit in the SA itself.
     pub(crate) fn note_committed(&mut self, horizon: u64) {
-        self.ask_from = ask_from(&self.sa, horizon.max(self.sa.horizon()));
-        self.asking.answered();
+        self.request_threshold = request_threshold(&self.sa, horizon.max(self.sa.horizon()));
+        self.request_backoff.answered();
     }
 
     /// Requests a higher sequence number limit (horizon) if a request is due and a packet lies
     /// beyond both the SA's current limit and `committed`.
-    pub(crate) fn ask_if_beyond(
+    pub(crate) fn request_horizon_if_exceeded(
         &mut self,
         committed: u64,
         now: Nanos,
@@ -83,7 +83,7 @@ impl Inbound {
         counters: &Counters,
     ) {
         let is_beyond = self.sa.highest_authenticated() > committed.max(self.sa.horizon());
-        if is_beyond && self.asking.is_due(now) {
+        if is_beyond && self.request_backoff.is_due(now) {
             self.ask(now, events, counters);
         }
     }
@@ -123,9 +123,9 @@ impl Inbound {
         events: &mut EventSink,
         counters: &Counters,
     ) {
-        if self.sa.highest_authenticated() >= self.ask_from {
+        if self.sa.highest_authenticated() >= self.request_threshold {
             // Keep requesting until the horizon is set again, whichever packets arrive.
-            self.ask_from = 0;
+            self.request_threshold = 0;
         }
         self.note_new(new, now, source, events, counters);
     }
@@ -167,9 +167,9 @@ impl Inbound {
         events: &mut EventSink,
         counters: &Counters,
     ) {
-        let looks = self.looks(now);
+        let is_source_check_due = self.is_source_check_due(now);
         self.rate.begin_window(now);
-        if looks
+        if is_source_check_due
             && let Some(source) = source(self.sa.right_edge())
             && let Encapsulation::Udp { remote_port, .. } = self.sa.encapsulation()
             && source != SocketAddr::new(self.sa.remote(), remote_port)
@@ -180,9 +180,12 @@ impl Inbound {
     }
 
     /// Returns whether the source of the next new packet should be checked. Only UDP-encapsulated
-    /// SAs are checked, at most once per [`LOOK_MS`] and staggered by SPI.
-    pub(crate) fn looks(&self, now: Nanos) -> bool {
-        let turn = |at: Nanos| at.plus_ms(u64::from(self.sa.spi().get()) % LOOK_MS).ms() / LOOK_MS;
+    /// SAs are checked, at most once per [`SOURCE_CHECK_INTERVAL_MS`] and staggered by SPI.
+    pub(crate) fn is_source_check_due(&self, now: Nanos) -> bool {
+        let turn = |at: Nanos| {
+            at.plus_ms(u64::from(self.sa.spi().get()) % SOURCE_CHECK_INTERVAL_MS).ms()
+                / SOURCE_CHECK_INTERVAL_MS
+        };
         self.in_udp && self.rate.window_is_over(now) && turn(now) != turn(self.rate.window_start())
     }
 
@@ -190,37 +193,37 @@ impl Inbound {
     /// must be called, so that a burst does not delay the request for a higher sequence number
     /// limit.
     #[inline]
-    pub(crate) fn before_asking(&self, now: Nanos) -> usize {
-        if !self.asking.is_due(now) {
+    pub(crate) fn packets_until_request(&self, now: Nanos) -> usize {
+        if !self.request_backoff.is_due(now) {
             return usize::MAX;
         }
-        let left = self.ask_from.saturating_sub(self.sa.right_edge());
+        let left = self.request_threshold.saturating_sub(self.sa.right_edge());
         usize::try_from(left).unwrap_or(usize::MAX).max(1)
     }
 
     /// Returns whether a higher inbound sequence number limit (horizon) should be requested now.
     #[inline]
     fn wants_more(&self, now: Nanos) -> bool {
-        self.sa.right_edge() >= self.ask_from && self.asking.is_due(now)
+        self.sa.right_edge() >= self.request_threshold && self.request_backoff.is_due(now)
     }
 
     #[cold]
     fn ask(&mut self, now: Nanos, events: &mut EventSink, counters: &Counters) {
         // An early repetition only serves to move the horizon past waiting packets. With many SAs
         // and slow commits, needless ones would slow the controller and the commits further.
-        if self.asking.is_recent() && self.sa.highest_authenticated() < self.sa.horizon() {
-            return self.asking.asked(now);
+        if self.request_backoff.is_recent() && self.sa.highest_authenticated() < self.sa.horizon() {
+            return self.request_backoff.asked(now);
         }
         let event = WorkerEvent::HorizonLow {
             spi: self.sa.spi(),
             right_edge: self.sa.highest_authenticated(),
             horizon: self.sa.horizon(),
-            waiting: self.asking.waiting,
+            waiting: self.request_backoff.waiting,
             bytes: self.sa.bytes(),
-            rate_pps: self.rate.pps(now, events.piled_ns(now)),
+            rate_pps: self.rate.pps(now, events.backlog_age_ns(now)),
         };
         if events.raise(event, counters) {
-            self.asking.asked(now);
+            self.request_backoff.asked(now);
         }
     }
 
@@ -241,7 +244,7 @@ impl Inbound {
 
 /// Returns the first sequence number that is more than halfway from the highest authenticated
 /// number to `horizon`.
-fn ask_from(sa: &InboundSa, horizon: u64) -> u64 {
+fn request_threshold(sa: &InboundSa, horizon: u64) -> u64 {
     let span = horizon.saturating_sub(sa.highest_authenticated());
     (horizon - span / 2).saturating_add(1)
 }
@@ -253,9 +256,9 @@ fn ask_from(sa: &InboundSa, horizon: u64) -> u64 {
 pub(crate) struct Outbound {
     pub(crate) sa: Box<OutboundSa>,
     rate: RateMeter,
-    asking: Asking,
-    /// The sequence number at which more numbers are requested; see [`ask_outbound_from`].
-    ask_from: u64,
+    request_backoff: RequestBackoff,
+    /// The sequence number at which more numbers are requested; see [`outbound_request_threshold`].
+    request_threshold: u64,
     end_raised: bool,
     /// The outer headers for the SA's packets.
     pub(crate) outer: Outer,
@@ -268,19 +271,19 @@ const _: () = assert!(size_of::<Option<Outbound>>() == 128);
 impl Outbound {
     fn new(id: Spi, sa: Box<OutboundSa>) -> Self {
         Self {
-            ask_from: ask_outbound_from(&sa),
+            request_threshold: outbound_request_threshold(&sa),
             outer: Outer::unknown(id, &sa),
             sa,
             rate: RateMeter::default(),
-            asking: Asking::default(),
+            request_backoff: RequestBackoff::default(),
             end_raised: false,
         }
     }
 
     fn grant(&mut self, range: SequenceRange) {
         self.sa.grant(range);
-        self.ask_from = ask_outbound_from(&self.sa);
-        self.asking.answered();
+        self.request_threshold = outbound_request_threshold(&self.sa);
+        self.request_backoff.answered();
     }
 
     /// Records packets that used a sequence number or found none left, and requests more numbers
@@ -319,18 +322,20 @@ impl Outbound {
     /// Returns whether a request for more sequence numbers falls due before the last of `packets`
     /// packets is sent.
     #[inline]
-    pub(crate) fn asks_within(&self, packets: u64, now: Nanos) -> bool {
+    pub(crate) fn request_due_within(&self, packets: u64, now: Nanos) -> bool {
         let next = self.sa.range().next();
         packets > 1
-            && next.saturating_add(packets) > self.ask_from
+            && next.saturating_add(packets) > self.request_threshold
             && !self.end_raised
-            && self.asking.is_due(now)
+            && self.request_backoff.is_due(now)
     }
 
     /// Returns whether more sequence numbers should be requested now.
     #[inline]
     fn wants_more(&self, now: Nanos) -> bool {
-        self.sa.range().next() >= self.ask_from && !self.end_raised && self.asking.is_due(now)
+        self.sa.range().next() >= self.request_threshold
+            && !self.end_raised
+            && self.request_backoff.is_due(now)
     }
 
     #[cold]
@@ -340,10 +345,10 @@ impl Outbound {
             next: self.sa.range().next(),
             remaining: self.sa.remaining(),
             bytes: self.sa.bytes(),
-            rate_pps: self.rate.pps(now, events.piled_ns(now)),
+            rate_pps: self.rate.pps(now, events.backlog_age_ns(now)),
         };
         if events.raise(event, counters) {
-            self.asking.asked(now);
+            self.request_backoff.asked(now);
         }
     }
 
@@ -358,7 +363,7 @@ impl Outbound {
 
 /// Returns the sequence number at which an outbound SA requests more: when half of its granted
 /// range is used, without counting its reserve.
-fn ask_outbound_from(sa: &OutboundSa) -> u64 {
+fn outbound_request_threshold(sa: &OutboundSa) -> u64 {
     let len = sa.range().len();
     let ordinary = len
         .saturating_sub(sa.reserve().into())
@@ -396,14 +401,14 @@ impl Sad {
     /// Prefetches the index slot for [`find_inbound`](Self::find_inbound), so that the cache misses
     /// of many SAs overlap.
     #[inline]
-    pub(crate) fn approach_inbound(&self, spi: u32) {
+    pub(crate) fn prefetch_inbound_index(&self, spi: u32) {
         self.inbound.approach(spi);
     }
 
     /// Prefetches the index slot for [`find_outbound`](Self::find_outbound), so that the cache
     /// misses of many SAs overlap.
     #[inline]
-    pub(crate) fn approach_outbound(&self, id: Spi) {
+    pub(crate) fn prefetch_outbound_index(&self, id: Spi) {
         self.outbound.approach(id.get());
     }
 

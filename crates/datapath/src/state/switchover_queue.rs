@@ -15,7 +15,7 @@
 //! `arrived` is not empty, frames from a port are appended to it instead of being processed.
 
 use crate::control::aggregation::frame_packets;
-use crate::state::holding::{room, touch};
+use crate::state::holding::{prefault, room};
 use crate::state::parked::{Parked, Parking};
 use crate::state::sad::Sad;
 use arrayvec::ArrayVec;
@@ -33,7 +33,7 @@ const AWAITING_FRAMES_MAX: usize = 4_096;
 /// The number of frames for nonexistent SAs after which a switchover no longer waits for room in
 /// the `waiting` queue. Anyone can send such frames, and they must not hold up the SAs that are
 /// loaded.
-const STRAYS_MAX: usize = 64;
+const UNKNOWN_SA_FRAMES_MAX: usize = 64;
 
 /// The size of the cache of requested SAs. A collision only causes a repeated request.
 const ASKED_SLOTS: usize = 256;
@@ -81,7 +81,7 @@ struct Waiting<B> {
 
 /// The frames that a worker has queued during a change of owner.
 #[derive(Debug)]
-pub(crate) struct Kept<B> {
+pub(crate) struct HeldFrames<B> {
     arrived: VecDeque<Frame<B>>,
     waiting: VecDeque<Waiting<B>>,
     /// Whether SAs were installed since `waiting` was last scanned.
@@ -95,12 +95,12 @@ pub(crate) struct Kept<B> {
     /// The number of holding buffers that a switchover leaves to packets that wait for a higher
     /// sequence number limit.
     spared: usize,
-    /// The number of frames since the last [`Self::ask_anew`] that waited for an SA that does not
+    /// The number of frames since the last [`Self::reset_requests`] that waited for an SA that does not
     /// exist.
-    strays: usize,
+    unknown_sa_frames: usize,
 }
 
-impl<B> Kept<B> {
+impl<B> HeldFrames<B> {
     /// Creates the queues, with capacity for the share of the `budget` of holding buffers that a
     /// change of owner may use. The budget may exceed the `buffers` that exist, because no user
     /// gets more than half of a small budget.
@@ -110,7 +110,7 @@ impl<B> Kept<B> {
             arrived: VecDeque::with_capacity(most),
             is_planned: false,
             spared: budget - most,
-            strays: 0,
+            unknown_sa_frames: 0,
             waiting: VecDeque::with_capacity(AWAITING_FRAMES_MAX.min(budget)),
             installed: false,
             unasked: false,
@@ -141,10 +141,10 @@ impl<B> Kept<B> {
         if self.is_planned { free.saturating_sub(self.spared) } else { room(self.len(), free) }
     }
 
-    /// Pre-faults the memory for the frames; see [`touch`].
-    pub(crate) fn touch(&mut self) {
+    /// Pre-faults the memory for the frames; see [`prefault`].
+    pub(crate) fn prefault(&mut self) {
         let mut arrived = Vec::from(std::mem::take(&mut self.arrived));
-        touch(&mut arrived);
+        prefault(&mut arrived);
         self.arrived = arrived.into();
     }
 
@@ -161,14 +161,14 @@ impl<B> Kept<B> {
     /// SAs that are already loaded take precedence.
     pub(crate) fn is_stalled(&self) -> bool {
         self.is_planned
-            && self.strays < STRAYS_MAX
+            && self.unknown_sa_frames < UNKNOWN_SA_FRAMES_MAX
             && self.waiting.len() * frame_packets() >= AWAITING_FRAMES_MAX / 2
     }
 
     /// Forgets which SAs were requested, and resets the count of frames for nonexistent SAs.
-    pub(crate) fn ask_anew(&mut self) {
+    pub(crate) fn reset_requests(&mut self) {
         self.asked = [None; ASKED_SLOTS];
-        self.strays = 0;
+        self.unknown_sa_frames = 0;
     }
 
     /// Queues a frame without examining it. The caller must check [`Self::is_full`] first.
@@ -267,7 +267,7 @@ impl<B> Kept<B> {
         self.waiting.retain(|waiting| {
             let keeps = waiting.missing.id() != id;
             if !keeps {
-                self.strays = self.strays.saturating_add(1);
+                self.unknown_sa_frames = self.unknown_sa_frames.saturating_add(1);
                 give_up(waiting.missing);
             }
             keeps

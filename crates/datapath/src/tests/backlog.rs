@@ -70,7 +70,7 @@ fn poll_receives_as_many_frames_as_it_releases_even_with_short_rx_bursts() {
 }
 
 #[test]
-fn a_worker_that_cannot_catch_up_gives_its_backlog_precedence() {
+fn overloaded_worker_processes_held_frames_before_receiving_new_ones() {
     let mut bench = new_owner();
     bench.poll();
     bench.now = bench.now.plus_ms(2_000);
@@ -80,7 +80,7 @@ fn a_worker_that_cannot_catch_up_gives_its_backlog_precedence() {
 }
 
 #[test]
-fn switchover_holds_more_frames_than_can_wait_for_their_sa() {
+fn switchover_delivers_more_held_frames_than_fit_the_queue_for_missing_sas() {
     let mut bench = Bench::with_holding_buffers(16_384);
     let pair = parameters(0, Encapsulation::Esp);
     bench.add_policy(&pair, 0);
@@ -124,13 +124,13 @@ fn frames_for_sas_that_do_not_exist_do_not_stall_a_switchover() {
     bench.install(&parameters(0, Encapsulation::Esp));
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
     bench.command(WorkerCommand::Fill { keep_ms: 1_000 });
-    let strays = [1, 2].map(|n| parameters(n, Encapsulation::Esp));
-    for (stray, bursts) in strays.iter().zip([2, 60]) {
+    let unknown_sa_frames = [1, 2].map(|n| parameters(n, Encapsulation::Esp));
+    for (stray, bursts) in unknown_sa_frames.iter().zip([2, 60]) {
         let burst = vec![Peer::new(stray).seal(&request(1)); 50];
         (0..bursts).for_each(|_| assert!(bench.inbound(&burst).is_empty()));
     }
     assert!(bench.outbound(&[reply(0)]).is_empty(), "the SAs might exist");
-    bench.command(WorkerCommand::NoSuchSa(strays[0].inbound_spi));
+    bench.command(WorkerCommand::NoSuchSa(unknown_sa_frames[0].inbound_spi));
     for _ in 0..5 {
         bench.poll();
     }
@@ -138,7 +138,7 @@ fn frames_for_sas_that_do_not_exist_do_not_stall_a_switchover() {
 }
 
 #[test]
-fn a_backlog_that_keeps_growing_takes_precedence_until_it_is_gone() {
+fn growing_backlog_of_held_frames_has_priority_over_new_frames_until_it_is_empty() {
     let mut bench = Bench::with_holding_buffers(32_768);
     bench.install(&parameters(0, Encapsulation::Esp));
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });
@@ -176,7 +176,7 @@ fn packet_for_the_member_itself_does_not_wait_behind_held_frames() {
 }
 
 #[test]
-fn held_frames_that_get_no_buffer_back_are_counted() {
+fn held_frames_are_counted_as_dropped_if_no_buffer_is_free_at_release() {
     let mut bench = Bench::with_holding_buffers(16_384);
     bench.install(&parameters(0, Encapsulation::Esp));
     bench.command(WorkerCommand::Hold { until: Nanos::MAX });

@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// The number of buffers in which a test worker can hold packets.
 const HELD_PACKETS: usize = crate::HELD_PACKETS_MIN;
 /// The share of the holding buffers that one peer can get.
-pub(super) const AHEAD_PACKETS_MAX: usize = HELD_PACKETS / 2;
+pub(super) const HELD_PER_PEER_MAX: usize = HELD_PACKETS / 2;
 /// The share of the holding buffers available to frames that wait for their SA on a new owner.
 pub(super) const HELD_FRAMES_MAX: usize = HELD_PACKETS / 2;
 /// The maximum number of frames that a worker holds during a switchover.
@@ -373,12 +373,12 @@ impl Bench {
         self.publish();
     }
 
-    /// Adds a port with the address `mac` that leads to a target on the same host. `station` is the
+    /// Adds a port with the address `mac` that leads to a target on the same host. `mac_address` is the
     /// target's MAC address.
-    pub(super) fn add_local(&mut self, mac: MacAddr, station: MacAddr) {
+    pub(super) fn add_local(&mut self, mac: MacAddr, mac_address: MacAddr) {
         let bench = Self::bare(Handoff::mesh(1).remove(0), 16);
         let worker = std::mem::replace(&mut self.worker, bench.worker);
-        self.worker = worker.with_local(MemoryPort::new(mac, MTU), station);
+        self.worker = worker.with_local(MemoryPort::new(mac, MTU), mac_address);
     }
 
     /// Publishes `tables` as the next generation.
@@ -576,7 +576,7 @@ pub(super) fn cut(packet: &[u8], mtu: usize) -> Vec<Vec<u8>> {
 }
 
 /// Reassembles the IPv4 fragments in the frames `pieces` into one frame.
-pub(super) fn whole_of(pieces: &[Vec<u8>]) -> Vec<u8> {
+pub(super) fn reassemble_frames(pieces: &[Vec<u8>]) -> Vec<u8> {
     let mut pieces = pieces.to_vec();
     let place = |piece: &Vec<u8>| u16::from_be_bytes([piece[20] & 0x1f, piece[21]]);
     pieces.sort_by_key(place);
@@ -603,7 +603,7 @@ pub(super) fn long_request(len: usize) -> Vec<u8> {
 }
 
 /// Returns `pieces` in three orders: unchanged, reversed, and odd positions before even positions.
-pub(super) fn orders(pieces: &[Vec<u8>]) -> [Vec<Vec<u8>>; 3] {
+pub(super) fn permutations(pieces: &[Vec<u8>]) -> [Vec<Vec<u8>>; 3] {
     let (odd, even): (Vec<_>, Vec<_>) =
         pieces.iter().cloned().enumerate().partition(|(at, _)| at % 2 == 1);
     let mixed = odd.into_iter().chain(even).map(|(_, piece)| piece);

@@ -89,7 +89,7 @@ fn forged_packet_beyond_the_horizon_is_not_held() {
 fn packets_held_beyond_the_horizon_are_bounded() {
     let mut bench = begun();
     bench.peer.jump_to(HORIZON + 1);
-    let room = AHEAD_PACKETS_MAX as u16;
+    let room = HELD_PER_PEER_MAX as u16;
     let burst = requests(&mut bench, 0..room + 3);
     assert!(arrive(&mut bench, &burst).is_empty());
     assert_eq!(bench.dropped(DropReason::HorizonExceeded), 3);
@@ -140,7 +140,7 @@ fn long_backlog() -> Bench {
 }
 
 #[test]
-fn a_long_backlog_is_released_over_several_polls_and_newer_packets_stay_behind_it() {
+fn many_held_packets_are_released_over_several_polls_and_before_newer_packets() {
     let mut bench = long_backlog();
     commit(&mut bench, 10_000);
     let newer = requests(&mut bench, 1_000..1_010);
@@ -188,7 +188,7 @@ fn blocked_release() -> Bench {
 }
 
 #[test]
-fn a_release_waits_for_room_in_the_transmit_ring() {
+fn release_of_held_packets_waits_for_room_in_the_transmit_ring() {
     let mut bench = blocked_release();
     assert_eq!(drain(&mut bench), Vec::from_iter(0..500));
     assert_eq!(bench.drops().len(), 0, "{:?}", bench.drops());
@@ -226,7 +226,7 @@ fn packet_far_ahead_does_not_block_packets_within_the_horizon() {
 }
 
 #[test]
-fn a_committed_horizon_does_not_apply_to_a_later_sa_with_the_same_spi() {
+fn committed_sequence_limit_does_not_apply_to_a_later_sa_with_the_same_spi() {
     let mut bench = long_backlog();
     commit(&mut bench, 10_000);
     bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, HORIZON);
@@ -235,7 +235,7 @@ fn a_committed_horizon_does_not_apply_to_a_later_sa_with_the_same_spi() {
 }
 
 #[test]
-fn the_end_of_a_burst_requests_its_horizon_without_a_further_packet() {
+fn held_packets_request_a_higher_sequence_limit_without_further_traffic() {
     let mut bench = begun();
     let burst = requests(&mut bench, 0..500);
     arrive(&mut bench, &burst);
@@ -248,7 +248,7 @@ fn the_end_of_a_burst_requests_its_horizon_without_a_further_packet() {
 }
 
 #[test]
-fn held_packets_that_get_no_buffer_back_are_dropped_in_portions() {
+fn held_packets_are_dropped_incrementally_if_no_buffer_is_free_at_release() {
     let mut bench = Bench::with_holding_buffers(16_384);
     bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 0);
     let frames = requests(&mut bench, 0..3_000);
@@ -264,7 +264,7 @@ fn held_packets_that_get_no_buffer_back_are_dropped_in_portions() {
 }
 
 #[test]
-fn a_request_is_repeated_early_only_when_the_horizon_is_reached() {
+fn sequence_limit_request_is_repeated_early_only_when_the_limit_is_reached() {
     let requests_at_ms = |sent_before: u16| {
         let mut bench = begun();
         let first = requests(&mut bench, 0..sent_before);

@@ -18,8 +18,8 @@ const PACKETS: u16 = 257;
 const LEVEL: &str = "HOLDFAST_TEST_LEVEL";
 
 fn parameters_of(algorithm: AeadAlgorithm, encapsulation: Encapsulation) -> ChildSaParameters {
-    let octets: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
-    let key = SaKey::new(algorithm, &octets).unwrap();
+    let bytes: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
+    let key = SaKey::new(algorithm, &bytes).unwrap();
     let plain = parameters(0, encapsulation);
     // The replay window must still cover the first packet when the last packet arrives.
     ChildSaParameters {
@@ -35,7 +35,8 @@ fn bench(parameters: &ChildSaParameters) -> Bench {
     let mut bench = Bench::with_sas(parameters);
     let (outside, inside) = (MemoryPort::new(OUTSIDE_MAC, MTU), MemoryPort::new(INSIDE_MAC, MTU));
     let limits = WorkerLimits { sas: 64, flows: 1_024, ..WorkerLimits::default() };
-    let (parts, mut controls) = WorkerParts::alone(outside, inside, Box::new(Engine), limits);
+    let (parts, mut controls) =
+        WorkerParts::single_worker(outside, inside, Box::new(Engine), limits);
     controls.lease.set(Nanos::from_secs(1_000));
     controls.publisher.publish(Arc::new(bench.tables.clone()));
     let order = |command| controls.commands.push(command).unwrap();
@@ -101,9 +102,9 @@ fn bursts_pass_both_ways(algorithm: AeadAlgorithm, encapsulation: Encapsulation)
 /// A process expands keys for only one CPU feature level, so each level runs in its own child
 /// process.
 #[test]
-fn bursts_of_every_algorithm_pass_both_ways_at_every_level_of_the_processor() {
+fn bursts_of_every_algorithm_pass_both_ways_with_every_cipher_implementation() {
     const TEST: &str =
-        "tests::bursts::bursts_of_every_algorithm_pass_both_ways_at_every_level_of_the_processor";
+        "tests::bursts::bursts_of_every_algorithm_pass_both_ways_with_every_cipher_implementation";
     if let Ok(level) = env::var(LEVEL) {
         level.parse::<Level>().unwrap().choose().unwrap();
         for algorithm in AeadAlgorithm::every() {

@@ -15,7 +15,7 @@ const SLOTS: usize = 64;
 /// bytes.
 type Seen = (Side, bool, Option<DropReason>, Vec<u8>);
 
-fn look_on(bench: &mut Bench, filter: CaptureFilter) -> CaptureReader {
+fn start_capture(bench: &mut Bench, filter: CaptureFilter) -> CaptureReader {
     let (tap, reader) = tap(filter, SNAP_LEN, SLOTS);
     bench.command(WorkerCommand::Capture(Some(Box::new(tap))));
     bench.poll();
@@ -32,7 +32,7 @@ fn seen(reader: &CaptureReader) -> Vec<Seen> {
 #[test]
 fn capture_shows_ciphertext_outside_and_cleartext_inside_in_both_directions() {
     let mut bench = Bench::new();
-    let reader = look_on(&mut bench, CaptureFilter::default());
+    let reader = start_capture(&mut bench, CaptureFilter::default());
     let sealed = bench.peer.seal(&request(1));
     let delivered = bench.inbound(std::slice::from_ref(&sealed));
     let answer = from_target(&reply(1));
@@ -51,7 +51,7 @@ fn capture_shows_ciphertext_outside_and_cleartext_inside_in_both_directions() {
 #[test]
 fn capture_records_original_bytes_and_drop_reason_of_each_packet() {
     let mut bench = Bench::new();
-    let reader = look_on(
+    let reader = start_capture(
         &mut bench,
         CaptureFilter { side: Some(Side::Outside), ..CaptureFilter::default() },
     );
@@ -83,7 +83,7 @@ fn capture_filter_selects_all_drops_or_one_drop_reason() {
         (CaptureFate::DroppedFor(DropReason::NoSa), 0),
     ] {
         let mut bench = Bench::new();
-        let reader = look_on(&mut bench, CaptureFilter { fate, ..CaptureFilter::default() });
+        let reader = start_capture(&mut bench, CaptureFilter { fate, ..CaptureFilter::default() });
         let nowhere = frame::udp_packet(COMMON, 80, [10, 99, 0, 1].into(), 1, b"");
         bench.outbound(&[reply(1), nowhere]);
         bench.receive(Side::Outside, &[0; 9]);
@@ -116,7 +116,7 @@ fn capture_filter_matches_address_protocol_port_and_spi() {
         (CaptureFilter { protocol: Some(CaptureProtocol::Arp), port: Some(1), ..any }, 0),
     ] {
         let mut bench = Bench::new();
-        let reader = look_on(&mut bench, filter);
+        let reader = start_capture(&mut bench, filter);
         let sealed = bench.peer.seal(&request(1));
         bench.receive(Side::Outside, &arp.frame(OUTSIDE_MAC));
         bench.inbound(&[sealed]);
@@ -130,7 +130,7 @@ fn capture_filter_matches_address_protocol_port_and_spi() {
 fn packets_over_the_capture_limit_are_forwarded_and_counted_as_missed() {
     let mut bench = Bench::new();
     let filter = CaptureFilter { side: Some(Side::Outside), ..CaptureFilter::default() };
-    let reader = look_on(&mut bench, filter);
+    let reader = start_capture(&mut bench, filter);
     let burst: Vec<_> = (0..40).map(|port| bench.peer.seal(&request(port))).collect();
     let delivered = bench.inbound(&burst);
     assert_eq!(delivered.len(), 40, "none is lost for being looked at");
@@ -171,7 +171,7 @@ fn capture_truncates_to_snap_length_and_records_original_length() {
 fn capture_marks_only_frames_rejected_by_the_port_as_tx_full() {
     let mut bench = Bench::new();
     let filter = CaptureFilter { side: Some(Side::Inside), ..CaptureFilter::default() };
-    let reader = look_on(&mut bench, filter);
+    let reader = start_capture(&mut bench, filter);
     bench.worker.port_mut(Side::Inside).limit_tx(2);
     let burst: Vec<_> = (0..3).map(|port| bench.peer.seal(&request(port))).collect();
     assert_eq!(bench.inbound(&burst).len(), 2);
@@ -188,7 +188,10 @@ fn handed_off_packet_is_captured_once_on_the_receiving_worker() {
     second.install(&pair);
     second.poll();
     let readers = [&mut first, &mut second].map(|bench| {
-        look_on(bench, CaptureFilter { side: Some(Side::Outside), ..CaptureFilter::default() })
+        start_capture(
+            bench,
+            CaptureFilter { side: Some(Side::Outside), ..CaptureFilter::default() },
+        )
     });
     let mut peer = Peer::new(&pair);
     let request = frame::udp_packet([10, 77, 1, 1].into(), 1, COMMON, 80, b"");
@@ -204,7 +207,7 @@ fn packets_waiting_for_a_horizon_are_captured_with_their_final_outcome() {
     let mut bench = Bench::new();
     bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 1);
     let filter = CaptureFilter { side: Some(Side::Outside), ..CaptureFilter::default() };
-    let reader = look_on(&mut bench, filter);
+    let reader = start_capture(&mut bench, filter);
     let [first, second, third] = [1, 2, 3].map(|port| bench.peer.seal(&request(port)));
     let received = |end, frame: &Vec<u8>| (Side::Outside, false, end, frame.clone());
     bench.inbound(&[first.clone(), second.clone(), second.clone(), third.clone()]);
@@ -238,7 +241,7 @@ fn packets_waiting_for_a_horizon_are_captured_with_their_final_outcome() {
 fn packet_still_waiting_when_capture_stops_is_counted_as_missed() {
     let mut bench = Bench::new();
     bench.install_inbound(&parameters(0, Encapsulation::Esp), 0, 1);
-    let reader = look_on(&mut bench, CaptureFilter::default());
+    let reader = start_capture(&mut bench, CaptureFilter::default());
     bench.peer.jump_to(2);
     let early = bench.peer.seal(&request(1));
     bench.inbound(&[early]);
@@ -251,7 +254,7 @@ fn packet_still_waiting_when_capture_stops_is_counted_as_missed() {
 #[test]
 fn stopping_a_capture_returns_the_tap_to_the_controller() {
     let mut bench = Bench::new();
-    let _reader = look_on(&mut bench, CaptureFilter::default());
+    let _reader = start_capture(&mut bench, CaptureFilter::default());
     bench.retired();
     bench.command(WorkerCommand::Capture(None));
     bench.poll();

@@ -374,7 +374,7 @@ fn forged_sequence_number_does_not_advance_the_replay_window() {
 }
 
 #[test]
-fn early_failures_do_not_harm_later_packets_of_the_burst() {
+fn dropped_packets_do_not_affect_later_packets_of_the_burst() {
     let mut bench = Bench::new();
     let seen = bench.peer.seal(&request(1));
     bench.inbound(std::slice::from_ref(&seen));
@@ -396,7 +396,7 @@ fn packet_encrypted_with_the_wrong_key_fails_the_icv_check() {
 }
 
 #[test]
-fn reserved_spis_are_unknown() {
+fn esp_with_a_reserved_spi_is_dropped_as_unknown_spi() {
     let mut bench = Bench::new();
     for spi in [0u32, 255] {
         let esp = [spi.to_be_bytes().as_slice(), &[0; 60]].concat();
@@ -489,7 +489,7 @@ fn set_checksum(packet: &mut [u8]) {
 }
 
 #[test]
-fn a_removed_sa_is_unknown_at_once() {
+fn esp_for_a_removed_sa_is_dropped_as_unknown_spi_immediately() {
     let mut bench = Bench::new();
     bench.command(WorkerCommand::RemoveInbound(bench.spi()));
     seal_one(&mut bench);

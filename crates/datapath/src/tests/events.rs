@@ -49,10 +49,10 @@ fn sequence_range_is_requested_when_half_used_and_again_if_unanswered() {
     bench.outbound(&vec![reply(1); 49]);
     assert!(range_requests(&bench.events()).is_empty());
     bench.outbound(&vec![reply(1); 10]);
-    assert_eq!(range_requests(&bench.events()), [50], "once, not for every packet");
+    assert_eq!(range_requests(&bench.events()), [50], "once, not forevery packet");
     bench.now = bench.now.plus_ms(2);
     bench.outbound(&[reply(1)]);
-    assert_eq!(range_requests(&bench.events()).len(), 1, "not answered: asked again");
+    assert_eq!(range_requests(&bench.events()).len(), 1, "an unanswered request is repeated");
     bench.outbound(&[reply(1)]);
     assert!(range_requests(&bench.events()).is_empty());
 }
@@ -130,13 +130,13 @@ fn authentic_packets_below_the_replay_floor_are_dropped_and_reported_once() {
     let frames: Vec<Vec<u8>> = (40..60).map(|_| bench.peer.seal(&request(1))).collect();
     assert_eq!(bench.inbound(&frames).len(), 9, "51 to 59");
     assert_eq!(bench.dropped(DropReason::Ambiguous), 11);
-    let told = bench.events();
-    let first = told.iter().filter_map(|event| match event {
+    let reported = bench.events();
+    let first = reported.iter().filter_map(|event| match event {
         WorkerEvent::Ambiguous { sequence, .. } => Some(*sequence),
         _ => None,
     });
     assert_eq!(first.collect::<Vec<_>>(), [40]);
-    let in_use = told.iter().filter(|event| matches!(event, WorkerEvent::InUse { .. }));
+    let in_use = reported.iter().filter(|event| matches!(event, WorkerEvent::InUse { .. }));
     assert_eq!(in_use.count(), 1, "once, when the peer counts beyond the floor");
 }
 
@@ -163,7 +163,7 @@ fn rate_after_three_packets(bench: &mut Bench) -> u64 {
         WorkerEvent::HorizonLow { rate_pps, .. } => Some(*rate_pps),
         _ => None,
     });
-    rate.expect("half of the way is gone")
+    rate.expect("half of the numbers up to the horizon are used")
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn full_event_ring_defers_requests_and_leaks_no_memory() {
 }
 
 #[test]
-fn clear_removes_all_sas_and_returns_them_to_the_controller() {
+fn clear_command_removes_all_sas_and_returns_them_to_the_controller() {
     let mut bench = Bench::new();
     for n in 1..30 {
         bench.install(&parameters(n, Encapsulation::Esp));
@@ -326,7 +326,7 @@ fn traffic_awaiting_an_on_demand_sa_is_reported_with_a_rate_limit() {
     let mut bench = Bench::new();
     bench.outbound(&[packet(elsewhere)]);
     assert_eq!(bench.dropped(DropReason::NoPolicy), 1);
-    assert!(bench.events().is_empty(), "nobody waits for it");
+    assert!(bench.events().is_empty(), "no on-demand connection covers this traffic");
     let mut awaited = Spd::new();
     let local = vec![TrafficSelector::host(COMMON)];
     let remote = vec![TrafficSelector::prefix(elsewhere, 24)];
@@ -335,12 +335,12 @@ fn traffic_awaiting_an_on_demand_sa_is_reported_with_a_rate_limit() {
     bench.publish();
     let other = packet(Ipv4Addr::new(10, 98, 0, 1));
     bench.outbound(&[other, packet(elsewhere), packet(elsewhere)]);
-    let is_told = |event: &WorkerEvent| {
+    let is_reported = |event: &WorkerEvent| {
         matches!(event, WorkerEvent::Awaited { source, destination }
             if (*source, *destination) == (COMMON.into(), elsewhere.into()))
     };
     let events = bench.events();
-    assert_eq!((events.len(), events.iter().all(is_told)), (1, true), "{events:?}");
+    assert_eq!((events.len(), events.iter().all(is_reported)), (1, true), "{events:?}");
     bench.now = bench.now.plus_ms(20);
     bench.outbound(&[packet(elsewhere)]);
     assert_eq!(bench.events().len(), 1);

@@ -35,19 +35,19 @@ fn packet(len: usize, to_client: bool) -> Vec<u8> {
     }
 }
 
-/// Asserts that one direction of the flow behaves as `told` predicts.
+/// Asserts that one direction of the flow behaves as `predicted` predicts.
 ///
 /// With `Ok(longest)`, a packet of that length passes whole and a packet one byte longer is
 /// fragmented. With `Err(reason)`, a packet is dropped for that reason.
 fn assert_as_explained(
     bench: &mut Bench,
-    told: Result<usize, DropReason>,
+    predicted: Result<usize, DropReason>,
     mut send: impl FnMut(&mut Bench, usize) -> usize,
 ) {
-    match told {
+    match predicted {
         Ok(longest) => {
-            assert_eq!(send(bench, longest), 1, "{longest} octets go whole");
-            assert_eq!(send(bench, longest + 1), 2, "{longest} octets and one do not");
+            assert_eq!(send(bench, longest), 1, "{longest} bytes pass unfragmented");
+            assert_eq!(send(bench, longest + 1), 2, "one byte more than {longest} is fragmented");
         }
         Err(reason) => {
             let before = bench.dropped(reason);
@@ -59,7 +59,7 @@ fn assert_as_explained(
 
 /// Requests an explanation of the flow, checks it against packets in both directions, and returns
 /// it.
-fn told(bench: &mut Bench) -> Explanation {
+fn predicted(bench: &mut Bench) -> Explanation {
     let explanation = explain(bench, flow(PORT));
     assert_eq!(explain(bench, flow(PORT)), explanation, "asking changes nothing");
     assert_as_explained(bench, explanation.to_target, |bench, len| {
@@ -80,13 +80,13 @@ fn told(bench: &mut Bench) -> Explanation {
 #[test]
 fn explain_reports_sa_maglev_row_and_target() {
     let mut bench = Bench::new();
-    let new = told(&mut bench);
+    let new = predicted(&mut bench);
     assert_eq!(new.sa, Some(SaRef { worker: 0, spi: bench.spi() }));
     assert_eq!((new.known, new.pair.unwrap().inbound_packets), (None, 0));
     let (row, rows) = new.row;
     assert!(row < rows && rows == bench.tables.targets.table.size());
 
-    let known = told(&mut bench);
+    let known = predicted(&mut bench);
     assert_eq!(known.known.map(|flow| flow.target), new.target);
     assert_eq!(known.pair.unwrap().inbound_packets, 2);
     assert_eq!((known.row, known.target), (new.row, new.target));
@@ -95,18 +95,18 @@ fn explain_reports_sa_maglev_row_and_target() {
 #[test]
 fn explain_shows_flow_staying_on_draining_target_and_leaving_removed_target() {
     let mut bench = Bench::new();
-    let first = told(&mut bench).target.unwrap();
+    let first = predicted(&mut bench).target.unwrap();
     let others: Vec<u64> = (1..=3).filter(|id| *id != first).collect();
 
     bench.tables.targets = targets(&others);
     let draining = crate::TargetEntry { draining: true, ..target(first) };
     bench.tables.targets.by_id.insert(first, draining);
     bench.publish();
-    assert_eq!(told(&mut bench).target, Some(first));
+    assert_eq!(predicted(&mut bench).target, Some(first));
 
     bench.tables.targets = targets(&others);
     bench.publish();
-    let moved = told(&mut bench);
+    let moved = predicted(&mut bench);
     assert_eq!(moved.known.map(|flow| flow.target), Some(first));
     assert!(others.contains(&moved.target.unwrap()));
 }
@@ -130,7 +130,7 @@ fn explain_predicts_drops_on_the_path_to_a_target() {
             (entry.way, entry.mac) = (way.clone(), entry.mac.filter(|_| mac));
         }
         bench.publish();
-        assert_eq!(told(&mut bench).to_target.err(), end, "{way:?}");
+        assert_eq!(predicted(&mut bench).to_target.err(), end, "{way:?}");
     }
 }
 
@@ -139,11 +139,11 @@ fn explain_predicts_drops_for_missing_target_service_or_policy() {
     let mut bench = Bench::new();
     bench.tables.targets = targets(&[]);
     bench.publish();
-    assert_eq!(told(&mut bench).to_target, Err(DropReason::NoTarget));
+    assert_eq!(predicted(&mut bench).to_target, Err(DropReason::NoTarget));
 
     bench.tables.service = [198, 51, 100, 200].into();
     bench.publish();
-    assert_eq!(told(&mut bench).to_target, Err(DropReason::NotForUs));
+    assert_eq!(predicted(&mut bench).to_target, Err(DropReason::NotForUs));
 
     bench.tables.spd = holdfast_ipsec::Spd::new();
     bench.publish();
@@ -166,12 +166,12 @@ fn explain_predicts_mtu_and_drops_on_the_path_to_a_peer() {
             bench.command(WorkerCommand::RemoveOutbound(bench.spi()));
         }
         bench.publish();
-        assert_eq!(told(&mut bench).to_peer.err(), end);
+        assert_eq!(predicted(&mut bench).to_peer.err(), end);
     }
     let mut bench = Bench::new();
     bench.tables.neighbours.clear();
     bench.publish();
-    assert_eq!(told(&mut bench).to_peer, Err(DropReason::NeighbourUnresolved));
+    assert_eq!(predicted(&mut bench).to_peer, Err(DropReason::NeighbourUnresolved));
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn explain_predicts_drops_when_sequence_numbers_are_exhausted() {
         let sa =
             Box::new(OutboundSa::new(&parameters(0, holdfast_ipsec::Encapsulation::Esp), range));
         bench.command(WorkerCommand::InstallOutbound { id: bench.spi(), sa });
-        assert_eq!(told(&mut bench).to_peer, Err(end));
+        assert_eq!(predicted(&mut bench).to_peer, Err(end));
     }
 }
 
@@ -193,13 +193,13 @@ fn explain_predicts_drops_when_sequence_numbers_are_exhausted() {
 fn explain_predicts_drops_without_sa_or_lease() {
     let mut bench = Bench::new();
     bench.command(WorkerCommand::RemoveInbound(bench.spi()));
-    assert_eq!(told(&mut bench).to_target, Err(DropReason::UnknownSpi));
+    assert_eq!(predicted(&mut bench).to_target, Err(DropReason::UnknownSpi));
 
     for (end, reason) in [(Nanos::ZERO, DropReason::NotOwner), (Nanos(1), DropReason::LeaseExpired)]
     {
         let mut bench = Bench::new();
         bench.lease.set(end);
-        let silent = told(&mut bench);
+        let silent = predicted(&mut bench);
         assert_eq!((silent.to_target, silent.to_peer), (Err(reason), Err(reason)));
         assert!(bench.sent(Side::Inside).is_empty());
     }

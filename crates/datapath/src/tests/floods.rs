@@ -22,7 +22,7 @@ const INITIATOR: u8 = 0x08;
 const POLLS: u32 = 200;
 /// The poll from which a legitimate frame is mixed into the flood, once in twenty polls. The
 /// earlier polls exhaust the rate limit.
-const HONEST_FROM: u32 = 100;
+const LEGITIMATE_FROM: u32 = 100;
 
 fn ike_header((initiator_spi, responder_spi): (u64, u64), exchange: u8, flags: u8) -> Vec<u8> {
     let rest = [0, 0x20, exchange, flags, 0, 0, 0, 0, 0, 0, 0, 28];
@@ -79,7 +79,7 @@ fn assert_survives(
             bench.receive(side, &flood(flooded));
             flooded += 1;
         }
-        if poll >= HONEST_FROM && poll % 20 == 0 {
+        if poll >= LEGITIMATE_FROM && poll % 20 == 0 {
             bench.receive(side, honest);
             sent += 1;
         }
@@ -97,7 +97,7 @@ fn assert_survives(
 }
 
 #[test]
-fn an_ike_flood_from_one_host_leaves_room_for_a_newcomer() {
+fn ike_flood_from_one_host_does_not_block_a_new_client() {
     let newcomer = ike(PEER, 500, 0, IKE_SA_INIT);
     let floods: [fn(u32) -> Vec<u8>; 3] = [
         |_| ike(NOISY, 500, 0, IKE_SA_INIT),
@@ -112,7 +112,7 @@ fn an_ike_flood_from_one_host_leaves_room_for_a_newcomer() {
 }
 
 #[test]
-fn an_ike_flood_from_a_whole_ipv6_network_leaves_room_for_a_newcomer() {
+fn ike_flood_from_a_whole_ipv6_network_does_not_block_a_new_client() {
     let mut bench = bench();
     let prefix = crate::Prefix { address: COMMON_V6.into(), length: 64 };
     bench.tables.outside_v6 = Some(crate::OutsideV6 { common: COMMON_V6, prefix, gateway: None });
@@ -152,7 +152,7 @@ fn a_flood_with_the_spi_of_one_established_peer_does_not_affect_another_peer() {
 }
 
 #[test]
-fn a_thousand_clients_behind_one_nat_address_are_not_limited() {
+fn ike_from_a_thousand_clients_behind_one_nat_address_is_not_rate_limited() {
     let mut bench = bench();
     for port in 0..1_000 {
         bench.receive(Side::Outside, &ike(PEER, 2_000 + port, 0, IKE_SA_INIT));
@@ -162,7 +162,7 @@ fn a_thousand_clients_behind_one_nat_address_are_not_limited() {
 }
 
 #[test]
-fn one_flooding_host_gets_a_thousand_ike_messages_a_second_after_its_burst() {
+fn ike_flood_from_one_host_is_limited_to_a_thousand_messages_per_second() {
     let (mut bench, init) = (bench(), ike(NOISY, 500, 0, IKE_SA_INIT));
     let mut punted_in_half_a_second = || {
         let poll = |_| {
@@ -222,7 +222,7 @@ fn a_flood_of_icmp_errors_leaves_room_for_another_router() {
 }
 
 #[test]
-fn sequence_range_request_does_not_wait_behind_punts() {
+fn sequence_range_request_does_not_wait_behind_frames_for_the_controller() {
     let mut bench = bench();
     for n in 0..5_000 {
         bench.receive(Side::Outside, &ike(forged(n), 500, 0, IKE_SA_INIT));

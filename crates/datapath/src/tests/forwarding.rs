@@ -44,7 +44,7 @@ fn priority_tag_with_vlan_id_0_is_accepted() {
     assert_eq!(bench.peer.open(&out[0]), Ok(with_ttl_decremented(&reply(4000))));
     bench.receive(Side::Inside, &tagged(&answer, 1));
     bench.poll();
-    assert_eq!(bench.dropped(DropReason::OtherVlan), 1, "another VLAN is none of ours");
+    assert_eq!(bench.dropped(DropReason::OtherVlan), 1, "frames of another VLAN are not accepted");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn ethernet_padding_is_not_sent_through_the_tunnel() {
 }
 
 #[test]
-fn whole_bursts_keep_their_order() {
+fn full_bursts_are_forwarded_in_order() {
     let mut bench = Bench::new();
     let packets: Vec<Vec<u8>> = (0..64).map(|n| reply(4000 + n)).collect();
     let out = bench.outbound(&packets);
@@ -75,12 +75,12 @@ fn whole_bursts_keep_their_order() {
 }
 
 #[test]
-fn several_sas_share_one_burst() {
+fn burst_with_packets_of_several_sas_is_forwarded() {
     sas_share_one_burst([AeadAlgorithm::Aes128Gcm16; 5]);
 }
 
 #[test]
-fn sas_of_every_kind_of_algorithm_share_one_burst() {
+fn burst_that_mixes_all_kinds_of_algorithm_is_forwarded() {
     let pair = |mode, integrity| AeadAlgorithm::Composed(Composition { mode, integrity });
     sas_share_one_burst([
         AeadAlgorithm::Aes192Gcm16,
@@ -115,8 +115,8 @@ fn tunnel_mtu_depends_on_the_algorithm_of_the_sa() {
 }
 
 fn with_algorithm(parameters: ChildSaParameters, algorithm: AeadAlgorithm) -> ChildSaParameters {
-    let octets: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
-    let key = SaKey::new(algorithm, &octets).unwrap();
+    let bytes: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
+    let key = SaKey::new(algorithm, &bytes).unwrap();
     ChildSaParameters { inbound_key: key.clone(), outbound_key: key, ..parameters }
 }
 

@@ -15,7 +15,7 @@ fn long_reply(payload_len: usize) -> Vec<u8> {
 }
 
 /// Returns the fragments of a request from `port`, each at most 500 bytes long.
-fn request_pieces(port: u16, identification: u16, payload_len: usize) -> Vec<Vec<u8>> {
+fn request_fragments(port: u16, identification: u16, payload_len: usize) -> Vec<Vec<u8>> {
     let header =
         ipv4::Repr { identification, ..ipv4::Repr::new(CLIENT, COMMON, ipv4::PROTOCOL_UDP, 0) };
     let whole = frame::udp_packet(CLIENT, port, COMMON, 80, &vec![3; payload_len]);
@@ -97,7 +97,7 @@ fn fragments_reach_the_target_of_their_flow_in_any_order() {
     let mut used = BTreeSet::new();
     for port in 1..30 {
         let target = target_of(&mut bench, port);
-        let pieces = request_pieces(port, port, 1300);
+        let pieces = request_fragments(port, port, 1300);
         assert_eq!(pieces.len(), 3);
         for order in [[0, 1, 2], [1, 0, 2], [2, 1, 0]] {
             let arrived = arrive(&mut bench, &order.map(|at| pieces[at].clone()));
@@ -105,7 +105,7 @@ fn fragments_reach_the_target_of_their_flow_in_any_order() {
             assert!(arrived.iter().all(|frame| destination(frame) == target));
             let mut packets: Vec<_> = arrived.iter().map(|frame| packet_of(frame)).collect();
             packets.sort_by_key(|p| ipv4::View::parse(p).map(|view| view.fragment_offset()).ok());
-            let whole = request_pieces(port, port, 1300).concat().len() - 3 * ipv4::HEADER_LEN;
+            let whole = request_fragments(port, port, 1300).concat().len() - 3 * ipv4::HEADER_LEN;
             assert_eq!(joined(&packets).len(), whole);
             bench.now = bench.now.plus_secs(3);
         }
@@ -118,9 +118,9 @@ fn fragments_reach_the_target_of_their_flow_in_any_order() {
 #[test]
 fn later_fragments_wait_across_bursts_for_the_first_fragment() {
     let mut bench = Bench::new();
-    let pieces = request_pieces(7, 1, 1300);
+    let pieces = request_fragments(7, 1, 1300);
     assert!(arrive(&mut bench, &pieces[1..2]).is_empty());
-    assert!(arrive(&mut bench, &request_pieces(8, 2, 600)[1..]).is_empty());
+    assert!(arrive(&mut bench, &request_fragments(8, 2, 600)[1..]).is_empty());
     assert!(arrive(&mut bench, &pieces[2..]).is_empty());
     let arrived = arrive(&mut bench, &pieces[..1]);
     assert_eq!(arrived.len(), 3);
@@ -132,10 +132,10 @@ fn later_fragments_wait_across_bursts_for_the_first_fragment() {
 #[test]
 fn full_fragment_table_evicts_the_least_recently_seen_datagram() {
     let mut bench = Bench::new();
-    let (kept, forgotten) = (request_pieces(7, 60_001, 600), request_pieces(8, 60_000, 600));
+    let (kept, forgotten) = (request_fragments(7, 60_001, 600), request_fragments(8, 60_000, 600));
     arrive(&mut bench, &[forgotten[0].clone(), kept[0].clone()]);
     for identification in 0..20_000 {
-        let first = request_pieces(9, identification, 600).swap_remove(0);
+        let first = request_fragments(9, identification, 600).swap_remove(0);
         assert_eq!(arrive(&mut bench, &[first]).len(), 1);
         if identification % 16 == 0 {
             assert_eq!(arrive(&mut bench, &kept[1..]).len(), 1, "{identification}");

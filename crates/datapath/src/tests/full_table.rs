@@ -69,7 +69,7 @@ fn reset_by_a_drain(bench: &mut Bench, tunnel: &mut Tunnel, before: &[MacAddr]) 
 }
 
 #[test]
-fn a_drain_resets_no_idle_connection_after_short_flows_have_filled_the_table() {
+fn draining_a_target_resets_no_idle_connection_after_short_flows_filled_the_flow_table() {
     let aborted = &[FLAG_SYN, FLAG_ACK, FLAG_RST];
     for flags in [SHORT_REQUEST, aborted, &[FLAG_SYN], &[FLAG_SYN, FLAG_SYN]] {
         let mut bench = Bench::new();
@@ -84,7 +84,7 @@ fn a_drain_resets_no_idle_connection_after_short_flows_have_filled_the_table() {
 }
 
 #[test]
-fn datagrams_evict_no_established_connection() {
+fn udp_flows_evict_no_established_tcp_connection_from_the_flow_table() {
     let mut bench = Bench::new();
     let mut tunnel = Tunnel::open(&mut bench, 1, 1);
     let before = tunnel.send_all(&mut bench, IDLE, HANDSHAKE);
@@ -119,7 +119,7 @@ fn peer_that_floods_the_flow_table_evicts_only_its_own_flows() {
 }
 
 #[test]
-fn a_small_peer_evicts_no_established_connection_of_large_peers() {
+fn peer_with_few_flows_evicts_no_established_connection_of_peers_with_many() {
     let targets_after = |flood: &[u8]| {
         let mut bench = Bench::new();
         let mut peers: Vec<_> = (1..10).map(|it| Tunnel::open(&mut bench, it, it.into())).collect();
@@ -163,7 +163,7 @@ fn evicting_established_connections_is_counted_and_reported_once_a_second() {
 }
 
 #[test]
-fn a_syn_that_finds_no_room_goes_to_the_same_target_as_the_rest_of_its_connection() {
+fn connection_that_does_not_fit_the_flow_table_still_goes_to_one_target() {
     let mut bench = Bench::new();
     let mut tunnel = Tunnel::open(&mut bench, 1, 1);
     bench.tables.targets.inherited = Some(Placement::new(targets(&[1]).table, Vec::new()).into());
@@ -176,7 +176,7 @@ fn a_syn_that_finds_no_room_goes_to_the_same_target_as_the_rest_of_its_connectio
 }
 
 #[test]
-fn tcp_flows_stay_on_a_target_with_keeps_tcp_and_move_with_keeps_nothing() {
+fn tcp_flows_stay_on_a_target_whose_service_is_down_and_move_if_its_host_is_gone() {
     let mut bench = Bench::new();
     let mut tunnel = Tunnel::open(&mut bench, 1, 1);
     let before = tunnel.send_all(&mut bench, IDLE, HANDSHAKE);

@@ -19,7 +19,7 @@ const HOST_MAC: MacAddr = MacAddr([2, 0, 0, 0, 4, 1]);
 const GATEWAY_MAC: MacAddr = MacAddr([2, 0, 0, 0, 4, 2]);
 
 /// Returns the SA parameters of a full-tunnel client with a single inner address.
-fn phone() -> ChildSaParameters {
+fn full_tunnel_client() -> ChildSaParameters {
     let everything = |length| TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, length);
     let selectors =
         Selectors { local: vec![everything(0)], remote: vec![TrafficSelector::host(CLIENT)] };
@@ -46,7 +46,7 @@ fn arrive(bench: &mut Bench, packets: &[Vec<u8>]) -> Vec<Vec<u8>> {
 
 #[test]
 fn every_service_is_load_balanced_over_the_targets() {
-    let mut bench = Bench::with_sas(&phone());
+    let mut bench = Bench::with_sas(&full_tunnel_client());
     bench.tables.more_services = SERVICES.map(IpAddr::from).into();
     bench.publish();
     for service in [COMMON, SERVICES[0], SERVICES[1]] {
@@ -63,7 +63,7 @@ fn every_service_is_load_balanced_over_the_targets() {
 }
 
 #[test]
-fn every_ipv6_service_is_served() {
+fn packets_for_every_ipv6_service_address_reach_a_target() {
     let mut bench = v6::full_tunnel_bench();
     bench.tables.more_services = [SERVICE_V6.into()].into();
     bench.publish();
@@ -75,13 +75,13 @@ fn every_ipv6_service_is_served() {
 
 #[test]
 fn inside_hosts_are_reached_directly_and_other_destinations_via_the_gateway() {
-    let mut bench = Bench::with_sas(&phone());
+    let mut bench = Bench::with_sas(&full_tunnel_client());
     open(&mut bench, true, true);
     let packets = [HOST, BEYOND, COMMON, HOST].map(|to| datagram(1, to));
     let sent = arrive(&mut bench, &packets);
-    for (to, station) in [(HOST, HOST_MAC), (BEYOND, GATEWAY_MAC)] {
-        let of_station = |frame: &&Vec<u8>| destination(frame) == station;
-        let frames: Vec<_> = sent.iter().filter(of_station).collect();
+    for (to, mac_address) in [(HOST, HOST_MAC), (BEYOND, GATEWAY_MAC)] {
+        let of_mac = |frame: &&Vec<u8>| destination(frame) == mac_address;
+        let frames: Vec<_> = sent.iter().filter(of_mac).collect();
         assert_eq!(frames.len(), packets.iter().filter(|it| **it == datagram(1, to)).count());
         assert!(
             frames.iter().all(|frame| packet_of(frame) == with_ttl_decremented(&datagram(1, to)))
@@ -97,7 +97,7 @@ fn inside_hosts_are_reached_directly_and_other_destinations_via_the_gateway() {
 }
 
 #[test]
-fn ipv6_goes_to_the_gateway() {
+fn ipv6_for_non_service_addresses_is_routed_to_the_inside_gateway() {
     let mut bench = v6::full_tunnel_bench();
     open(&mut bench, true, true);
     let packet = frame::udp_packet_v6(v6::CLIENT, 1, BEYOND_V6, 53, b"who is there?");
@@ -108,7 +108,7 @@ fn ipv6_goes_to_the_gateway() {
 
 #[test]
 fn unknown_mac_address_of_an_inside_host_triggers_resolution() {
-    let mut bench = Bench::with_sas(&phone());
+    let mut bench = Bench::with_sas(&full_tunnel_client());
     open(&mut bench, true, false);
     bench.tables.inside_routes.neighbours.clear();
     bench.publish();
@@ -126,7 +126,7 @@ fn unknown_mac_address_of_an_inside_host_triggers_resolution() {
 
 #[test]
 fn routed_packets_are_mss_clamped_and_fragmented() {
-    let mut bench = Bench::with_sas(&phone());
+    let mut bench = Bench::with_sas(&full_tunnel_client());
     open(&mut bench, true, true);
     let mut syn = [1_u16.to_be_bytes(), 443_u16.to_be_bytes()].concat();
     syn.extend([0, 0, 0, 1, 0, 0, 0, 0, 0x60, tcp::FLAG_SYN, 255, 255, 0, 0, 0, 0, 2, 4, 5, 180]);
@@ -141,7 +141,7 @@ fn routed_packets_are_mss_clamped_and_fragmented() {
 }
 
 /// Returns the source address, type and code of each ICMP error sent to the client.
-fn told(bench: &mut Bench) -> Vec<(IpAddr, [u8; 2])> {
+fn icmp_errors(bench: &mut Bench) -> Vec<(IpAddr, [u8; 2])> {
     let sent = bench.sent(Side::Outside);
     let read = |frame: &Vec<u8>| {
         let packet = bench.peer.open(frame).unwrap();
@@ -162,10 +162,10 @@ fn told(bench: &mut Bench) -> Vec<(IpAddr, [u8; 2])> {
 fn unroutable_packet_gets_icmp_unreachable() {
     for (hosts, reason, code) in [(false, DropReason::NotForUs, 13), (true, DropReason::NoRoute, 0)]
     {
-        let mut bench = Bench::with_sas(&phone());
+        let mut bench = Bench::with_sas(&full_tunnel_client());
         open(&mut bench, hosts, false);
         assert!(arrive(&mut bench, &[datagram(1, BEYOND)]).is_empty());
-        assert_eq!(told(&mut bench), [(COMMON.into(), [3, code])]);
+        assert_eq!(icmp_errors(&mut bench), [(COMMON.into(), [3, code])]);
         assert_eq!(bench.drops().into_iter().collect::<Vec<_>>(), [(reason, 1)]);
         assert_eq!(bench.metric(Metric::UnreachableReported), 1);
     }
@@ -175,23 +175,23 @@ fn unroutable_packet_gets_icmp_unreachable() {
         open(&mut bench, hosts, false);
         let packet = frame::udp_packet_v6(v6::CLIENT, 1, BEYOND_V6, 53, b"who is there?");
         assert!(arrive(&mut bench, &[packet]).is_empty());
-        assert_eq!(told(&mut bench), [(OWN.service.into(), [1, code])]);
+        assert_eq!(icmp_errors(&mut bench), [(OWN.service.into(), [1, code])]);
         assert_eq!(bench.drops().into_iter().collect::<Vec<_>>(), [(reason, 1)]);
     }
 }
 
 #[test]
 fn icmp_unreachable_is_rate_limited() {
-    let mut bench = Bench::with_sas(&phone());
+    let mut bench = Bench::with_sas(&full_tunnel_client());
     let mut refusals = 0;
     for _ in 0..1_000 {
         assert!(arrive(&mut bench, &[datagram(1, BEYOND), datagram(2, BEYOND)]).is_empty());
-        refusals += told(&mut bench).len();
+        refusals += icmp_errors(&mut bench).len();
     }
     // Each poll advances the clock by 10 us, so the loop covered 10 ms.
     assert!((20..=40).contains(&refusals), "{refusals}");
     assert_eq!(bench.dropped(DropReason::NotForUs), 2_000);
     bench.now = bench.now.plus_secs(1);
     arrive(&mut bench, &[datagram(1, BEYOND)]);
-    assert_eq!(told(&mut bench).len(), 1, "but others are told soon");
+    assert_eq!(icmp_errors(&mut bench).len(), 1, "ICMP errors resume soon");
 }

@@ -173,8 +173,8 @@ fn expired_suspension_removes_all_sas_even_with_a_valid_lease() {
     poll_some(&mut bench);
     assert!(bench.outbound(&[reply(1)]).is_empty());
     assert_eq!((bench.metric(Metric::Sealed), bench.dropped(DropReason::NoSa)), (1, 2));
-    let anew = parameters(0, Encapsulation::Esp);
-    bench.install(&anew);
+    let replacement = parameters(0, Encapsulation::Esp);
+    bench.install(&replacement);
     bench.poll();
     assert_eq!(bench.outbound(&[reply(1)]).len(), 1, "an SA of a new ownership serves");
 }
@@ -233,7 +233,7 @@ fn held_frames_are_processed_in_order_once_the_member_is_owner() {
 }
 
 #[test]
-fn poll_reports_on_duty_with_a_lease_and_during_switchover() {
+fn poll_reports_the_worker_as_active_with_a_lease_and_during_switchover() {
     let mut bench = Bench::new();
     assert!(bench.poll().is_on_duty);
     bench.lease.set(Nanos::ZERO);

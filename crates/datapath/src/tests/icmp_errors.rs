@@ -8,10 +8,10 @@ use holdfast_packet::{Side, frame, icmp, icmpv6, ipv4, ipv6};
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The source, destination and quoted packet of an ICMP error.
-type Told = (IpAddr, IpAddr, Vec<u8>);
+type IcmpError = (IpAddr, IpAddr, Vec<u8>);
 
 /// Parses an ICMP or ICMPv6 Time Exceeded message and verifies its checksums.
-fn time_exceeded(packet: &[u8]) -> Told {
+fn time_exceeded(packet: &[u8]) -> IcmpError {
     if let Ok(view) = ipv6::View::parse(packet) {
         let (from, to) = (view.source(), view.destination());
         assert_eq!(view.payload()[..2], [3, 0], "type and code");
@@ -28,7 +28,7 @@ fn time_exceeded(packet: &[u8]) -> Told {
 }
 
 /// Returns `packet` with a TTL or hop limit of 1.
-fn dying(mut packet: Vec<u8>) -> Vec<u8> {
+fn with_ttl_1(mut packet: Vec<u8>) -> Vec<u8> {
     match packet[0] >> 4 {
         6 => packet[7] = 1,
         _ => ipv4::set_ttl(&mut packet, 1),
@@ -65,14 +65,14 @@ fn expired_ttl_sends_time_exceeded_to_the_target() {
         bench.publish();
         let probes =
             [frame::udp_packet(COMMON, 80, CLIENT, 1, &[5; 900]), echo(COMMON, CLIENT, 60)];
-        for probe in probes.map(dying) {
+        for probe in probes.map(with_ttl_1) {
             assert!(bench.outbound(std::slice::from_ref(&probe)).is_empty());
             let sent = bench.sent(Side::Inside);
             assert_eq!((sent.len(), destination(&sent[0])), (1, target_mac(1)));
             // The error is at most 576 bytes long, including 28 bytes of headers.
             let quoted = probe[..probe.len().min(548)].to_vec();
-            let told = time_exceeded(&packet_of(&sent[0]));
-            assert_eq!(told, (INSIDE.into(), COMMON.into(), quoted));
+            let response = time_exceeded(&packet_of(&sent[0]));
+            assert_eq!(response, (INSIDE.into(), COMMON.into(), quoted));
         }
         assert_eq!(bench.metric(Metric::TimeExceededReported), 2);
         assert_eq!(bench.drops().into_iter().collect::<Vec<_>>(), [(DropReason::TtlExpired, 2)]);
@@ -85,13 +85,13 @@ fn expired_ttl_sends_time_exceeded_to_the_peer_through_the_tunnel() {
     // A congestion mark on the outer header does not change the quoted packet.
     bench.peer.ecn = ipv4::ECN_CE;
     let capable = ipv4::Repr { ecn: 2, ..ipv4::Repr::new(CLIENT, COMMON, ipv4::PROTOCOL_UDP, 0) };
-    let probe = dying(frame::ipv4_packet(&capable, &[5; 900]));
+    let probe = with_ttl_1(frame::ipv4_packet(&capable, &[5; 900]));
     let sealed = bench.peer.seal(&probe);
     assert!(bench.inbound(&[sealed]).is_empty());
     let sent = bench.sent(Side::Outside);
     assert_eq!(sent.len(), 1);
-    let told = time_exceeded(&bench.peer.open(&sent[0]).unwrap());
-    assert_eq!(told, (COMMON.into(), CLIENT.into(), probe[..548].to_vec()));
+    let response = time_exceeded(&bench.peer.open(&sent[0]).unwrap());
+    assert_eq!(response, (COMMON.into(), CLIENT.into(), probe[..548].to_vec()));
     assert_eq!(bench.metric(Metric::TimeExceededReported), 1);
     assert_eq!(bench.drops().into_iter().collect::<Vec<_>>(), [(DropReason::TtlExpired, 1)]);
 }
@@ -99,21 +99,21 @@ fn expired_ttl_sends_time_exceeded_to_the_peer_through_the_tunnel() {
 #[test]
 fn expired_hop_limit_sends_icmpv6_time_exceeded_to_target_and_peer() {
     let mut bench = v6::bench();
-    let from_target = dying(frame::udp_packet_v6(OWN.service, 80, v6::CLIENT, 1, &[5; 1300]));
+    let from_target = with_ttl_1(frame::udp_packet_v6(OWN.service, 80, v6::CLIENT, 1, &[5; 1300]));
     assert!(bench.outbound(std::slice::from_ref(&from_target)).is_empty());
     let sent = bench.sent(Side::Inside);
     assert_eq!((sent.len(), destination(&sent[0])), (1, target_mac(1)));
-    let told = time_exceeded(&inner_of(&sent[0]));
+    let response = time_exceeded(&inner_of(&sent[0]));
     // The error is 1280 bytes long, including 48 bytes of headers.
-    assert_eq!(told, (OWN.inside.into(), OWN.service.into(), from_target[..1232].to_vec()));
+    assert_eq!(response, (OWN.inside.into(), OWN.service.into(), from_target[..1232].to_vec()));
 
-    let from_peer = dying(frame::udp_packet_v6(v6::CLIENT, 1, OWN.service, 80, &[5; 1300]));
+    let from_peer = with_ttl_1(frame::udp_packet_v6(v6::CLIENT, 1, OWN.service, 80, &[5; 1300]));
     let sealed = bench.peer.seal(&from_peer);
     assert!(bench.inbound(&[sealed]).is_empty());
     let sent = bench.sent(Side::Outside);
     assert_eq!(sent.len(), 1);
-    let told = time_exceeded(&bench.peer.open(&sent[0]).unwrap());
-    assert_eq!(told, (OWN.service.into(), v6::CLIENT.into(), from_peer[..1232].to_vec()));
+    let response = time_exceeded(&bench.peer.open(&sent[0]).unwrap());
+    assert_eq!(response, (OWN.service.into(), v6::CLIENT.into(), from_peer[..1232].to_vec()));
     assert_eq!(bench.metric(Metric::TimeExceededReported), 2);
     assert_eq!(bench.drops().into_iter().collect::<Vec<_>>(), [(DropReason::TtlExpired, 2)]);
 }
@@ -121,7 +121,8 @@ fn expired_hop_limit_sends_icmpv6_time_exceeded_to_target_and_peer() {
 #[test]
 fn expired_ttl_does_not_affect_other_packets_of_the_burst() {
     let mut bench = Bench::new();
-    let left = bench.outbound(&[reply(1), dying(reply(1)), reply(1), dying(reply(2)), reply(2)]);
+    let left =
+        bench.outbound(&[reply(1), with_ttl_1(reply(1)), reply(1), with_ttl_1(reply(2)), reply(2)]);
     let opened: Vec<_> = left.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
     assert_eq!(opened, [1, 1, 2].map(|port| with_ttl_decremented(&reply(port))));
     assert_eq!(bench.sent(Side::Inside).len(), 2);
@@ -130,7 +131,7 @@ fn expired_ttl_does_not_affect_other_packets_of_the_burst() {
 #[test]
 fn ttl_is_checked_before_fragmentation() {
     let mut bench = Bench::new();
-    let long = dying(frame::udp_packet(COMMON, 80, CLIENT, 1, &[5; 1472]));
+    let long = with_ttl_1(frame::udp_packet(COMMON, 80, CLIENT, 1, &[5; 1472]));
     for probe in [with_df(&long), long] {
         assert!(bench.outbound(std::slice::from_ref(&probe)).is_empty());
         let sent = bench.sent(Side::Inside);
@@ -173,10 +174,10 @@ fn icmp_errors_with_expired_ttl_are_dropped_silently() {
     let mut bench = v6::bench();
     let error_v6 = icmpv6::Repr::TimeExceeded { packet: &[5; 60] };
     let (service, client) = (OWN.service, v6::CLIENT);
-    let from_target =
-        [error(COMMON, CLIENT, 60), frame::icmpv6_packet(service, client, &error_v6)].map(dying);
-    let from_peer =
-        [error(CLIENT, COMMON, 60), frame::icmpv6_packet(client, service, &error_v6)].map(dying);
+    let from_target = [error(COMMON, CLIENT, 60), frame::icmpv6_packet(service, client, &error_v6)]
+        .map(with_ttl_1);
+    let from_peer = [error(CLIENT, COMMON, 60), frame::icmpv6_packet(client, service, &error_v6)]
+        .map(with_ttl_1);
     assert!(bench.outbound(&from_target).is_empty());
     let sealed = from_peer.map(|packet| bench.peer.seal(&packet));
     assert!(bench.inbound(&sealed).is_empty());
@@ -189,7 +190,7 @@ fn time_exceeded_is_not_sent_from_an_address_that_is_not_served() {
     let mut bench = Bench::new();
     bench.tables.service = INSIDE;
     bench.publish();
-    let sealed = bench.peer.seal(&dying(request(1)));
+    let sealed = bench.peer.seal(&with_ttl_1(request(1)));
     assert!(bench.inbound(&[sealed]).is_empty());
     assert!(bench.sent(Side::Outside).is_empty());
     assert_eq!(bench.dropped(DropReason::TtlExpired), 1);
@@ -199,15 +200,15 @@ fn time_exceeded_is_not_sent_from_an_address_that_is_not_served() {
 fn icmp_errors_are_limited_per_poll_and_per_type() {
     let mut bench = v6::bench();
     let long = with_df(&echo(COMMON, CLIENT, 1500));
-    let dying_v6 = dying(frame::udp_packet_v6(OWN.service, 80, v6::CLIENT, 1, b""));
-    let burst = [vec![dying(reply(1)); 20], vec![dying_v6; 20], vec![long; 20]].concat();
+    let dying_v6 = with_ttl_1(frame::udp_packet_v6(OWN.service, 80, v6::CLIENT, 1, b""));
+    let burst = [vec![with_ttl_1(reply(1)); 20], vec![dying_v6; 20], vec![long; 20]].concat();
     for poll in 1..=2 {
         assert!(bench.outbound(&burst).is_empty());
         assert_eq!(bench.sent(Side::Inside).len(), 16);
         assert_eq!(bench.metric(Metric::TimeExceededReported), 8 * poll);
         assert_eq!(bench.metric(Metric::TooBigReported), 8 * poll);
     }
-    let sealed: Vec<_> = (0..40).map(|_| bench.peer.seal(&dying(request(1)))).collect();
+    let sealed: Vec<_> = (0..40).map(|_| bench.peer.seal(&with_ttl_1(request(1)))).collect();
     assert!(bench.inbound(&sealed).is_empty());
     assert_eq!(bench.sent(Side::Outside).len(), 8);
     assert_eq!(bench.dropped(DropReason::TtlExpired), 120);

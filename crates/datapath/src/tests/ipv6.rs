@@ -145,7 +145,7 @@ fn icmpv6_error_goes_to_the_target_of_the_quoted_flow() {
 }
 
 #[test]
-fn a_successor_chooses_the_same_targets() {
+fn next_owner_chooses_the_same_targets_for_ipv6_flows() {
     let chosen = || {
         let mut bench = bench();
         (0..40).map(|port| target_of(&mut bench, port)).collect::<Vec<_>>()
@@ -161,7 +161,7 @@ fn ipv6_is_served_only_on_a_configured_service_address() {
     let sealed = bench.peer.seal(&request_v6(1));
     assert!(bench.inbound(&[sealed]).is_empty());
     assert_eq!(bench.dropped(DropReason::NotForUs), 1);
-    assert_eq!(bench.sent(Side::Outside).len(), 1, "the client is told");
+    assert_eq!(bench.sent(Side::Outside).len(), 1, "the client gets an ICMPv6 error");
     bench.tables.v6 = None;
     bench.publish();
     let sealed = bench.peer.seal(&request_v6(1));
@@ -183,15 +183,15 @@ fn packets_without_a_matching_policy_are_dropped() {
 
 #[test]
 fn only_the_owner_answers_neighbour_solicitations_for_the_inside_address() {
-    let asker = target_mac(1);
-    let question = ndp::Solicitation::new(asker, TARGET, OWN.inside).frame(None, asker);
-    let other = ndp::Solicitation::new(asker, TARGET, CLIENT).frame(None, asker);
+    let reply_mac = target_mac(1);
+    let question = ndp::Solicitation::new(reply_mac, TARGET, OWN.inside).frame(None, reply_mac);
+    let other = ndp::Solicitation::new(reply_mac, TARGET, CLIENT).frame(None, reply_mac);
     let mut bench = bench();
     bench.receive(Side::Inside, &other);
     bench.receive(Side::Inside, &question);
     bench.poll();
-    let answer = ndp::Solicitation::new(asker, TARGET, OWN.inside).answer(INSIDE_MAC);
-    assert_eq!(bench.sent(Side::Inside), [answer.frame(Some(asker), INSIDE_MAC)]);
+    let answer = ndp::Solicitation::new(reply_mac, TARGET, OWN.inside).answer(INSIDE_MAC);
+    assert_eq!(bench.sent(Side::Inside), [answer.frame(Some(reply_mac), INSIDE_MAC)]);
     assert_eq!((bench.metric(Metric::NdpAnswered), bench.dropped(DropReason::NdpIgnored)), (1, 1));
 
     for (end, reason) in [(Nanos::ZERO, DropReason::NotOwner), (Nanos(1), DropReason::LeaseExpired)]
@@ -249,12 +249,13 @@ fn neighbour_advertisements_are_accepted_from_targets_and_not_other_hosts() {
         target.address = TARGET.into();
     }
     bench.publish();
-    let told = ndp::Advertisement::unsolicited(target_mac(1), TARGET).frame(None, target_mac(1));
+    let response =
+        ndp::Advertisement::unsolicited(target_mac(1), TARGET).frame(None, target_mac(1));
     let other = ndp::Advertisement::unsolicited(target_mac(2), CLIENT).frame(None, target_mac(2));
-    bench.receive(Side::Inside, &told);
+    bench.receive(Side::Inside, &response);
     bench.receive(Side::Inside, &other);
     bench.poll();
-    assert_eq!(punted(&mut bench), told);
+    assert_eq!(punted(&mut bench), response);
     assert_eq!(bench.dropped(DropReason::NdpIgnored), 1);
 
     // The target in turn resolves the link-local address of the port that solicited it.
@@ -263,13 +264,13 @@ fn neighbour_advertisements_are_accepted_from_targets_and_not_other_hosts() {
     bench.receive(Side::Inside, &question.frame(None, target_mac(1)));
     bench.poll();
     let answer = question.answer(INSIDE_MAC).frame(Some(target_mac(1)), INSIDE_MAC);
-    let told = bench.sent(Side::Inside);
-    assert_eq!(told.len(), 1);
-    assert_eq!(told[0][..12], answer[..12], "to who asked, from the port");
+    let response = bench.sent(Side::Inside);
+    assert_eq!(response.len(), 1);
+    assert_eq!(response[0][..12], answer[..12], "the reply goes from the port to the solicitor");
 }
 
 #[test]
-fn the_inside_address_answers_an_echo() {
+fn icmpv6_echo_to_the_inside_address_is_answered() {
     let mut bench = bench();
     let question = icmpv6::Repr::EchoRequest { identifier: 7, sequence: 1, data: b"hello" };
     let answer = icmpv6::Repr::EchoReply { identifier: 7, sequence: 1, data: b"hello" };
@@ -458,8 +459,8 @@ fn expired_hop_limit_gets_time_exceeded_and_other_packets_pass() {
     let left = bench.outbound(&[reply_v6(1), last.clone(), reply_v6(3)]);
     let opened: Vec<_> = left.iter().map(|frame| bench.peer.open(frame).unwrap()).collect();
     assert_eq!(opened, [1, 3].map(|port| after_a_hop(&reply_v6(port))));
-    let told = inner_of(&bench.sent(Side::Inside)[0]);
-    let view = ipv6::View::parse(&told).unwrap();
+    let response = inner_of(&bench.sent(Side::Inside)[0]);
+    let view = ipv6::View::parse(&response).unwrap();
     let message = icmpv6::Repr::parse(view.payload(), view.source(), view.destination());
     assert_eq!(message, Ok(icmpv6::Repr::TimeExceeded { packet: &last }));
     assert_eq!(bench.dropped(DropReason::TtlExpired), 1);
@@ -497,9 +498,9 @@ fn explain_matches_the_handling_of_an_ipv6_flow() {
             false => frame::udp_packet_v6(CLIENT, 7, OWN.service, 80, &payload),
         }
     };
-    let told = explain(&mut bench);
-    assert!(told.known.is_none() && told.target.is_some());
-    let (to_target, to_peer) = (told.to_target.unwrap(), told.to_peer.unwrap());
+    let response = explain(&mut bench);
+    assert!(response.known.is_none() && response.target.is_some());
+    let (to_target, to_peer) = (response.to_target.unwrap(), response.to_peer.unwrap());
     let sealed = bench.peer.seal(&packet(to_target.min(1_400), false));
     assert_eq!(bench.inbound(&[sealed]).len(), 1);
     assert!(explain(&mut bench).known.is_some());
@@ -508,9 +509,9 @@ fn explain_matches_the_handling_of_an_ipv6_flow() {
     assert_eq!(bench.dropped(DropReason::TooBig), 1);
     bench.tables.v6 = None;
     bench.publish();
-    let told = explain(&mut bench);
-    assert_eq!(told.to_target, Err(DropReason::NotForUs));
-    assert_eq!(told.to_peer, Err(DropReason::NotIpv4));
+    let response = explain(&mut bench);
+    assert_eq!(response.to_target, Err(DropReason::NotForUs));
+    assert_eq!(response.to_peer, Err(DropReason::NotIpv4));
 }
 
 #[test]
@@ -530,9 +531,9 @@ fn gue_target_receives_packets_authenticated_for_the_current_epoch() {
     let sealed = [room, room + 1].map(|len| bench.peer.seal(&long(len)));
     assert_eq!(bench.inbound(&sealed).len(), 1);
     assert_eq!(bench.dropped(DropReason::TooBig), 1);
-    let told = bench.sent(Side::Outside).pop().unwrap();
-    let told = bench.peer.open(&told).unwrap();
-    let (from, to, mtu, quoted) = too_big(&told);
+    let response = bench.sent(Side::Outside).pop().unwrap();
+    let response = bench.peer.open(&response).unwrap();
+    let (from, to, mtu, quoted) = too_big(&response);
     assert_eq!((from, to, mtu as usize), (OWN.service, CLIENT, room));
     assert_eq!(quoted, after_a_hop(&long(room + 1))[..quoted.len()]);
 }

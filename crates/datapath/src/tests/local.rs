@@ -37,7 +37,7 @@ fn arp_for_others_and_announcements_are_not_answered() {
     assert!(ask(&mut bench, Side::Outside, arp::Repr::announcement(PEER_MAC, COMMON)).is_empty());
     assert!(
         matches!(bench.events()[..], [WorkerEvent::Punt { .. }]),
-        "somebody claims our address"
+        "another host claims our address"
     );
 }
 

@@ -26,15 +26,16 @@ fn answer(bench: &mut Bench, side: Side, frame: &[u8]) -> Vec<u8> {
 fn expect_answers(bench: &mut Bench) {
     for ((side, mac), own) in SIDES.into_iter().zip(OWN) {
         let question = arp::Repr::request(PEER_MAC, PEER, own);
-        let told = answer(bench, side, &question.frame(MacAddr::BROADCAST));
-        let told = arp::Repr::parse(ethernet::View::parse(&told).unwrap().payload());
-        assert_eq!(told, Ok(question.reply(mac)));
+        let response = answer(bench, side, &question.frame(MacAddr::BROADCAST));
+        let response = arp::Repr::parse(ethernet::View::parse(&response).unwrap().payload());
+        assert_eq!(response, Ok(question.reply(mac)));
 
         let echo = icmp::Repr::EchoRequest { identifier: 1, sequence: 2, data: b"there?" };
         let echo = frame::icmp_packet(PEER, own, &echo);
-        let told = packet_of(&answer(bench, side, &frame::ethernet_frame(mac, PEER_MAC, &echo)));
-        let told = ipv4::View::parse(&told).unwrap();
-        assert_eq!((told.source(), told.destination()), (own, PEER));
+        let response =
+            packet_of(&answer(bench, side, &frame::ethernet_frame(mac, PEER_MAC, &echo)));
+        let response = ipv4::View::parse(&response).unwrap();
+        assert_eq!((response.source(), response.destination()), (own, PEER));
     }
 }
 

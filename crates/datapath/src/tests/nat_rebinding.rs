@@ -15,8 +15,8 @@ const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(ADDRESS), 61_000);
 fn nat_rebinding_is_reported_repeatedly_with_a_rate_limit() {
     let from_host = frame::udp_packet(PEER, 4000, COMMON, 80, b"host");
     for algorithm in AeadAlgorithm::every() {
-        let octets: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
-        let key = SaKey::new(algorithm, &octets).unwrap();
+        let bytes: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
+        let key = SaKey::new(algorithm, &bytes).unwrap();
         // In transport mode the address is part of the negotiated SA, so only the port changes.
         let modes = [
             (parameters(0, NAT), request(1), ELSEWHERE),
@@ -34,7 +34,7 @@ fn nat_rebinding_is_reported_repeatedly_with_a_rate_limit() {
             let sealed = sent_from(elsewhere, &bench.peer.seal(&packet));
             bench.now = bench.now.plus_ms(20);
             bench.inbound(&[sealed]);
-            assert!(bench.events().is_empty(), "not for every packet");
+            assert!(bench.events().is_empty(), "not forevery packet");
             assert!(bench.drops().is_empty(), "{algorithm:?}: {:?}", bench.drops());
         }
     }

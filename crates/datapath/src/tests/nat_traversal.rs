@@ -2,7 +2,7 @@
 
 use super::bench::*;
 use crate::control::lease::LeaseState;
-use crate::nodes::classify::{FromOutside, esp_in_udp, from_outside, usual_to_common};
+use crate::nodes::classify::{FromOutside, esp_in_udp, fast_path_to_common, from_outside};
 use crate::{DropReason, WorkerEvent};
 use holdfast_ipsec::Encapsulation;
 use holdfast_packet::{Side, checksum, esp, frame, ipv4, udp};
@@ -83,13 +83,13 @@ proptest! {
         let frame = from_peer(&frame::ipv4_packet(&ip, &[&header, &payload[..]].concat()));
         let stepwise = from_outside(&frame, &tables, LeaseState::Valid);
         let own = tables.outside_mac.into();
-        let packet = usual_to_common(&frame, own, &tables, LeaseState::Valid).unwrap();
+        let packet = fast_path_to_common(&frame, own, &tables, LeaseState::Valid).unwrap();
         let at_once = esp_in_udp(&frame, &packet, CHOSEN);
-        let is_usual = port == CHOSEN && spi != 0 && longer == 0 && payload.len() >= esp::HEADER_LEN;
-        prop_assert_eq!(at_once.is_some(), is_usual);
+        let is_fast_path = port == CHOSEN && spi != 0 && longer == 0 && payload.len() >= esp::HEADER_LEN;
+        prop_assert_eq!(at_once.is_some(), is_fast_path);
         if let Some((spi, at)) = at_once {
             prop_assert_eq!(stepwise, FromOutside::Esp(spi, at));
         }
-        prop_assert_eq!(usual_to_common(&frame, own, &tables, LeaseState::None), None);
+        prop_assert_eq!(fast_path_to_common(&frame, own, &tables, LeaseState::None), None);
     }
 }

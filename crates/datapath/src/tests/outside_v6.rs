@@ -151,12 +151,16 @@ fn long_packets_go_both_ways_in_transport_mode() {
         let packet = frame::udp_packet_v6(PEER_V6, 9, COMMON_V6, 80, &vec![3; len]);
         let sealed = bench.peer.seal(&packet);
         let arrived = bench.inbound(&pieces(&sealed, 1_280));
-        assert_eq!(packet_v6(&whole_of_v6(&arrived)), after_a_hop(&packet), "{len}");
+        assert_eq!(packet_v6(&reassemble_frames_v6(&arrived)), after_a_hop(&packet), "{len}");
 
         let answer = frame::udp_packet_v6(COMMON_V6, 80, PEER_V6, 9, &vec![4; len]);
         let cut: Vec<_> = pieces(&from_peer(&answer), 1_280).iter().map(|p| packet_v6(p)).collect();
         let left = bench.outbound(&cut);
-        assert_eq!(bench.peer.open(&whole_of_v6(&left)).unwrap(), after_a_hop(&answer), "{len}");
+        assert_eq!(
+            bench.peer.open(&reassemble_frames_v6(&left)).unwrap(),
+            after_a_hop(&answer),
+            "{len}"
+        );
     }
     assert!(bench.drops().is_empty(), "{:?}", bench.drops());
 
@@ -200,7 +204,10 @@ fn neighbour_solicitation_for_the_common_address_is_answered_only_with_a_lease()
     let ndp::Repr::Advertisement(answer) = answer else { panic!("{answer:?}") };
     assert_eq!((answer.target, answer.target_mac), (COMMON_V6, Some(OUTSIDE_MAC)));
     assert!(answer.solicited && answer.overrides && !answer.router);
-    assert!(matches!(bench.other_events()[..], [WorkerEvent::Punt { .. }]), "tells where it is");
+    assert!(
+        matches!(bench.other_events()[..], [WorkerEvent::Punt { .. }]),
+        "the solicitation reveals a MAC address"
+    );
 
     bench.lease.set(Nanos::ZERO);
     bench.receive(Side::Outside, &question);
@@ -317,7 +324,7 @@ fn invalid_ipv6_packets_are_dropped_with_the_right_reason() {
     bench.publish();
     let sealed = bench.peer.seal(&request(1));
     assert!(bench.inbound(&[sealed]).is_empty());
-    assert_eq!(bench.dropped(DropReason::NotIpv4), 1, "where nobody is reached over IPv6");
+    assert_eq!(bench.dropped(DropReason::NotIpv4), 1, "IPv6 is not configured outside");
 }
 
 /// Covers hop-by-hop options, destination options, and a routing header with no segments left (RFC
@@ -356,7 +363,7 @@ fn pieces(frame: &[u8], mtu: usize) -> Vec<Vec<u8>> {
 
 /// Reassembles in-order IPv6 fragments into one frame. A single unfragmented frame is returned
 /// unchanged.
-fn whole_of_v6(frames: &[Vec<u8>]) -> Vec<u8> {
+fn reassemble_frames_v6(frames: &[Vec<u8>]) -> Vec<u8> {
     let (mut whole, mut header, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
     for piece in frames.iter().map(|frame| packet_v6(frame)) {
         assert!(piece.len() <= usize::from(MTU));
@@ -397,8 +404,12 @@ fn oversized_inner_ipv4_is_fragmented_and_inner_ipv6_gets_packet_too_big() {
             let packet = long_request(len);
             for turn in 0..3 {
                 let pieces = pieces(&bench.peer.seal(&packet), 1_280);
-                let arrived = bench.inbound(&orders(&pieces)[turn]);
-                assert_eq!(packet_of(&whole_of(&arrived)), with_ttl_decremented(&packet), "{len}");
+                let arrived = bench.inbound(&permutations(&pieces)[turn]);
+                assert_eq!(
+                    packet_of(&reassemble_frames(&arrived)),
+                    with_ttl_decremented(&packet),
+                    "{len}"
+                );
             }
         }
         assert!(bench.drops().is_empty(), "{:?}", bench.drops());
@@ -407,12 +418,15 @@ fn oversized_inner_ipv4_is_fragmented_and_inner_ipv6_gets_packet_too_big() {
         let sealed = bench.peer.seal(&request_v6(9_000));
         assert!(bench.inbound(&pieces(&sealed, 1_500)).is_empty());
         let sent = bench.sent(Side::Outside);
-        let told = bench.peer.open(&sent[0]).unwrap();
-        let told = ipv6::View::parse(&told).unwrap();
-        let (from, to) = (told.source(), told.destination());
+        let response = bench.peer.open(&sent[0]).unwrap();
+        let response = ipv6::View::parse(&response).unwrap();
+        let (from, to) = (response.source(), response.destination());
         assert_eq!((from, to), (OWN.service, INNER_CLIENT));
-        let told = icmpv6::Repr::parse(told.payload(), from, to);
-        assert!(matches!(told, Ok(icmpv6::Repr::PacketTooBig { mtu: 1_500, .. })), "{told:?}");
+        let response = icmpv6::Repr::parse(response.payload(), from, to);
+        assert!(
+            matches!(response, Ok(icmpv6::Repr::PacketTooBig { mtu: 1_500, .. })),
+            "{response:?}"
+        );
     }
 }
 
@@ -427,7 +441,7 @@ fn minimum_mtu_packet_crosses_a_minimum_mtu_path_in_outer_fragments() {
     let left = bench.outbound(std::slice::from_ref(&packet));
     assert_eq!(left.len(), 2);
     assert!(left.iter().all(|frame| packet_v6(frame).len() <= 1280));
-    assert_eq!(bench.peer.open(&whole_of_v6(&left)).unwrap(), after_a_hop(&packet));
+    assert_eq!(bench.peer.open(&reassemble_frames_v6(&left)).unwrap(), after_a_hop(&packet));
 
     let left = bench.outbound(&[reply_v6(1281 - 48)]);
     assert!(left.is_empty(), "a longer one does not");

@@ -37,9 +37,13 @@ fn reassembled_packet_over_the_mtu_reaches_its_target_in_fragments() {
             let packet = long_request(len);
             for turn in 0..3 {
                 let pieces = pieces(&bench.peer.seal(&packet), 1_500);
-                let arrived = bench.inbound(&orders(&pieces)[turn]);
+                let arrived = bench.inbound(&permutations(&pieces)[turn]);
                 assert_eq!(arrived.len(), (len - 20).div_ceil(1_480));
-                assert_eq!(packet_of(&whole_of(&arrived)), with_ttl_decremented(&packet), "{len}");
+                assert_eq!(
+                    packet_of(&reassemble_frames(&arrived)),
+                    with_ttl_decremented(&packet),
+                    "{len}"
+                );
             }
         }
         assert!(bench.drops().is_empty(), "{:?}", bench.drops());
@@ -58,13 +62,13 @@ fn reassembled_df_packet_over_the_mtu_gets_fragmentation_needed() {
     assert!(bench.inbound(&pieces(&sealed, 1_500)).is_empty());
     assert_eq!(bench.dropped(DropReason::TooBig), 1);
     let sent = bench.sent(Side::Outside);
-    let told = bench.peer.open(&sent[0]).unwrap();
-    let told = ipv4::View::parse(&told).unwrap();
-    assert_eq!((told.source(), told.destination()), (COMMON, CLIENT));
+    let response = bench.peer.open(&sent[0]).unwrap();
+    let response = ipv4::View::parse(&response).unwrap();
+    assert_eq!((response.source(), response.destination()), (COMMON, CLIENT));
     let Ok(icmp::Repr::FragmentationNeeded { mtu: MTU, packet: quoted }) =
-        icmp::Repr::parse(told.payload())
+        icmp::Repr::parse(response.payload())
     else {
-        panic!("{told:?}")
+        panic!("{response:?}")
     };
     assert_eq!(quoted[ipv4::HEADER_LEN..], packet[ipv4::HEADER_LEN..quoted.len()]);
 }
@@ -159,7 +163,7 @@ fn reassembly_without_a_buffer_counts_each_fragment_as_dropped() {
 
 proptest! {
     #[test]
-    fn any_fragments_are_safe_and_each_is_accounted_for(
+    fn arbitrary_fragments_do_not_panic_and_each_is_counted(
         fragments in prop::collection::vec((0u16..3, 0u16..12, any::<bool>(), 0usize..60), 0..200),
     ) {
         let mut bench = Bench::new();

@@ -72,7 +72,7 @@ fn numbers(frames: &[Vec<u8>]) -> Vec<u32> {
 }
 
 #[test]
-fn an_installed_sa_is_served_while_others_are_missing() {
+fn new_owner_serves_an_installed_sa_while_others_are_still_loading() {
     let (mut bench, pairs) = filling(2);
     bench.install_inbound(&pairs[0], 0, HORIZON);
     install_outbound(&bench, &pairs[0], 1);
@@ -82,7 +82,7 @@ fn an_installed_sa_is_served_while_others_are_missing() {
     assert_eq!(bench.outbound(&[reply_to(1, 1), reply_to(0, 1)]).len(), 1);
     assert_eq!(bench.metric(Metric::Awaiting), 2);
     assert_eq!(bench.drops().len(), 0);
-    assert_eq!(asked(&bench), [pairs[1].inbound_spi], "asked for once");
+    assert_eq!(asked(&bench), [pairs[1].inbound_spi], "the SA is requested once");
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn frames_held_without_a_lease_expire_unprocessed() {
 }
 
 #[test]
-fn a_frame_whose_sa_comes_too_late_is_dropped() {
+fn held_frame_is_dropped_if_its_sa_is_loaded_too_late() {
     let (mut bench, pairs) = filling(1);
     bench.outbound(&[reply_to(0, 1)]);
     bench.now = bench.now.plus_ms(KEEP_MS);
@@ -193,8 +193,8 @@ fn horizon_floor_and_replay_window_apply_to_held_frames() {
 #[test]
 fn packet_is_never_sent_in_cleartext_when_its_sa_is_not_loaded() {
     let (mut bench, pairs) = filling(1);
-    let stranger = frame::udp_packet(COMMON, 80, Ipv4Addr::new(10, 99, 0, 1), 1, b"no policy");
-    assert!(bench.outbound(&[reply_to(0, 1), stranger]).is_empty());
+    let unknown = frame::udp_packet(COMMON, 80, Ipv4Addr::new(10, 99, 0, 1), 1, b"no policy");
+    assert!(bench.outbound(&[reply_to(0, 1), unknown]).is_empty());
     assert_eq!(bench.dropped(DropReason::NoPolicy), 1);
     bench.command(WorkerCommand::NoSuchSa(pairs[0].inbound_spi));
     bench.poll();
@@ -209,25 +209,25 @@ fn packet_is_never_sent_in_cleartext_when_its_sa_is_not_loaded() {
 #[test]
 fn held_frames_are_dropped_as_unknown_spi_once_the_sa_is_known_not_to_exist() {
     let (mut bench, _) = filling(1);
-    let mut stranger = Peer::new(&parameters(9, Encapsulation::Esp));
+    let mut unknown = Peer::new(&parameters(9, Encapsulation::Esp));
     let spi = parameters(9, Encapsulation::Esp).inbound_spi;
-    bench.inbound(&[stranger.seal(&request_of(9, 1)), stranger.seal(&request_of(9, 2))]);
+    bench.inbound(&[unknown.seal(&request_of(9, 1)), unknown.seal(&request_of(9, 2))]);
     assert_eq!(asked(&bench), [spi]);
     bench.command(WorkerCommand::NoSuchSa(spi));
     bench.poll();
     assert_eq!(bench.dropped(DropReason::UnknownSpi), 2);
-    let told = |bench: &Bench| {
-        let told = |event: &WorkerEvent| matches!(event, WorkerEvent::UnknownSpi { .. });
-        bench.events().iter().filter(|event| told(event)).count()
+    let reported = |bench: &Bench| {
+        let reported = |event: &WorkerEvent| matches!(event, WorkerEvent::UnknownSpi { .. });
+        bench.events().iter().filter(|event| reported(event)).count()
     };
-    assert_eq!(told(&bench), 1);
-    bench.inbound(&[stranger.seal(&request_of(9, 3))]);
+    assert_eq!(reported(&bench), 1);
+    bench.inbound(&[unknown.seal(&request_of(9, 3))]);
     assert_eq!(asked(&bench), [spi], "it may be there by now");
     bench.now = bench.now.plus_ms(20);
     bench.command(WorkerCommand::Serve);
     bench.poll();
     bench.poll();
-    assert_eq!((bench.dropped(DropReason::UnknownSpi), told(&bench)), (3, 1));
+    assert_eq!((bench.dropped(DropReason::UnknownSpi), reported(&bench)), (3, 1));
 }
 
 #[test]

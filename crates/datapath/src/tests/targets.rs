@@ -34,7 +34,7 @@ fn flows_are_load_balanced_and_keep_their_target() {
 }
 
 #[test]
-fn a_new_target_takes_no_running_connections() {
+fn adding_a_target_moves_no_existing_connections() {
     let mut bench = Bench::new();
     let before = probe(&mut bench, 40);
     bench.tables.targets = targets(&[1, 2, 3, 4, 5]);
@@ -114,7 +114,7 @@ fn connections_of_a_removed_target_move_and_others_stay() {
 }
 
 #[test]
-fn two_members_choose_the_same_targets() {
+fn two_members_load_balance_flows_to_the_same_targets() {
     let (mut one, mut other) = (Bench::new(), Bench::new());
     assert_eq!(probe(&mut one, 50), probe(&mut other, 50));
 }
@@ -159,7 +159,7 @@ fn packets_for_a_non_service_address_are_dropped() {
 }
 
 #[test]
-fn flows_are_listed() {
+fn list_flows_command_returns_the_flows_with_their_targets() {
     let mut bench = Bench::new();
     let flows = probe(&mut bench, 5);
     bench.now = bench.now.plus_ms(500);
@@ -319,7 +319,7 @@ fn oversized_packet_to_a_local_target_is_fragmented() {
         let delivered = local_port(&mut bench).take_sent();
         assert_eq!(delivered.len(), count);
         assert!(delivered.iter().all(|frame| destination(frame) == HOST_MAC));
-        assert_eq!(packet_of(&whole_of(&delivered)), with_ttl_decremented(&packet));
+        assert_eq!(packet_of(&reassemble_frames(&delivered)), with_ttl_decremented(&packet));
     }
     assert!(bench.drops().is_empty());
     let forbids = ipv4::Repr { dont_fragment: true, ..ipv4::Repr::new(CLIENT, COMMON, 17, 0) };

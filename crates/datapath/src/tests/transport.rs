@@ -37,8 +37,8 @@ fn marked() -> ipv4::Repr {
 fn transport_mode_works_in_both_directions_with_every_algorithm() {
     for algorithm in AeadAlgorithm::every() {
         for encapsulation in [Encapsulation::Esp, NAT] {
-            let octets: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
-            let key = SaKey::new(algorithm, &octets).unwrap();
+            let bytes: Vec<u8> = (0_u8..).take(SaKey::keymat_len(algorithm)).collect();
+            let key = SaKey::new(algorithm, &bytes).unwrap();
             let mut parameters = transport(0, encapsulation, PEER);
             (parameters.inbound_key, parameters.outbound_key) = (key.clone(), key);
             let mut bench = Bench::with_sas(&parameters);
@@ -74,8 +74,8 @@ fn transport_mode_keeps_the_original_header_and_ignores_tunnel_rules() {
     let sealed = bench.peer.seal(&frame::udp_packet(PEER, 4000, COMMON, 80, b"x"));
     let arrived = packet_of(&bench.inbound(&[sealed])[0]);
     assert_eq!(ipv4::View::parse(&arrived).unwrap().ecn(), ipv4::ECN_CE);
-    let dying = ipv4::Repr { ttl: 1, ..marked() };
-    assert!(bench.outbound(&[behind(dying, &to_peer(b"x"))]).is_empty());
+    let with_ttl_1 = ipv4::Repr { ttl: 1, ..marked() };
+    assert!(bench.outbound(&[behind(with_ttl_1, &to_peer(b"x"))]).is_empty());
     assert_eq!(bench.dropped(DropReason::TtlExpired), 1);
 }
 
@@ -105,15 +105,15 @@ fn oversized_packet_is_fragmented_after_encryption_or_gets_fragmentation_needed(
         let (too_long, banned) = (to_peer(&vec![7; largest(around) - 27]), largest(around) - 27);
         assert_eq!(bench.outbound(&[behind(marked(), &fits)]).len(), 1);
         assert!(bench.outbound(&[behind(marked(), &to_peer(&vec![7; banned]))]).is_empty());
-        let told = bench.sent(Side::Inside);
-        let told_mtu = u16::from_be_bytes([told[0][40], told[0][41]]);
-        assert_eq!(usize::from(told_mtu), largest(around));
+        let response = bench.sent(Side::Inside);
+        let reported_mtu = u16::from_be_bytes([response[0][40], response[0][41]]);
+        assert_eq!(usize::from(reported_mtu), largest(around));
         assert_eq!(bench.dropped(DropReason::TooBig), 1);
 
         let pieces = bench.outbound(std::slice::from_ref(&too_long));
         assert_eq!((pieces.len(), bench.metric(Metric::Fragmented)), (2, 1));
         assert!(pieces.iter().all(|piece| packet_of(piece).len() <= usize::from(MTU)));
-        let opened = bench.peer.open(&whole_of(&pieces)).unwrap();
+        let opened = bench.peer.open(&reassemble_frames(&pieces)).unwrap();
         assert_eq!(opened[ipv4::HEADER_LEN..], too_long[ipv4::HEADER_LEN..]);
     }
 }
@@ -133,7 +133,7 @@ fn fragments_from_a_target_are_reassembled_before_encryption() {
     let long = to_peer(&[9; 9_000]);
     let left = bench.outbound(&cut(&long, 1_500));
     assert_eq!((left.len(), bench.metric(Metric::Sealed)), (7, 2));
-    let opened = bench.peer.open(&whole_of(&left)).unwrap();
+    let opened = bench.peer.open(&reassemble_frames(&left)).unwrap();
     assert_eq!(opened[ipv4::HEADER_LEN..], long[ipv4::HEADER_LEN..]);
     assert!(bench.drops().is_empty());
 }

@@ -26,12 +26,12 @@ fn two_workers() -> (Bench, Bench) {
     second.tables.spd.retain(|reference| reference.spi != pairs[1].inbound_spi);
     second.add_policy(&pairs[1], 1);
     second.peer = Peer::new(&pairs[1]);
-    publish_alike([&mut first, &mut second]);
+    publish_to_both([&mut first, &mut second]);
     (first, second)
 }
 
 /// Publishes the tables of both workers with the same generation number, as the controller does.
-fn publish_alike(benches: [&mut Bench; 2]) {
+fn publish_to_both(benches: [&mut Bench; 2]) {
     let newest = benches.iter().map(|bench| bench.tables.generation).max().unwrap();
     for bench in benches {
         bench.tables.generation = newest;
@@ -125,7 +125,7 @@ fn policy_lookup_is_repeated_after_handoff_only_if_table_generations_differ() {
     // A controller never does this. The empty SPD reveals whether the second worker looks the
     // policy up.
     second.tables.spd.retain(|_| false);
-    publish_alike([&mut first, &mut second]);
+    publish_to_both([&mut first, &mut second]);
     first.outbound(&reply);
     second.poll();
     assert_eq!(second.sent(Side::Outside).len(), 1);
@@ -148,7 +148,7 @@ fn ipv4_and_ipv6_replies_are_handed_off_together() {
     owner.install(&pair);
     other.add_policy(&pair, 0);
     (owner.tables.v6, other.tables.v6) = (Some(v6::OWN), Some(v6::OWN));
-    publish_alike([&mut owner, &mut other]);
+    publish_to_both([&mut owner, &mut other]);
     // The packets handed off in two polls are processed as one burst.
     for port in [1, 2] {
         assert!(other.outbound(&[v6::reply_v6(port), reply(port)]).is_empty());
@@ -201,11 +201,11 @@ fn replies_use_the_workers_own_sibling_sa_without_handoff() {
     let flow = FlowKey::parse(&packet).unwrap().reversed();
     first.command(WorkerCommand::explain(1, Flow::V4(flow)));
     first.poll();
-    let told = first.events().into_iter().find_map(|event| match event {
+    let reported = first.events().into_iter().find_map(|event| match event {
         WorkerEvent::Explained { explanation, .. } => explanation.sa,
         _ => None,
     });
-    assert_eq!(told, Some(own));
+    assert_eq!(reported, Some(own));
 }
 
 #[test]
@@ -278,7 +278,7 @@ fn lease_is_checked_again_after_handoff() {
 }
 
 #[test]
-fn an_spi_of_a_worker_that_does_not_exist_is_unknown() {
+fn esp_with_the_spi_of_a_nonexistent_worker_is_dropped_as_unknown_spi() {
     let mut handoffs = Handoff::mesh(3);
     let mut bench = Bench::bare(handoffs.remove(0), 64);
     let sealed = Peer::new(&parameters(3, Encapsulation::Esp)).seal(&request(1));

@@ -105,12 +105,12 @@ impl Accounting {
         }
         let Some(time_s) = time_s else { return };
         let Traffic { octets_in, octets_out, packets_in, packets_out } = self.traffic;
-        for (octets, low, high) in [
+        for (bytes, low, high) in [
             (octets_in, ACCT_INPUT_OCTETS, ACCT_INPUT_GIGAWORDS),
             (octets_out, ACCT_OUTPUT_OCTETS, ACCT_OUTPUT_GIGAWORDS),
         ] {
             // The 64-bit counter is split into two 32-bit attributes (RFC 2869 section 5.1).
-            let [a, b, c, d, e, f, g, h] = octets.to_be_bytes();
+            let [a, b, c, d, e, f, g, h] = bytes.to_be_bytes();
             builder.put(low, &[e, f, g, h]).put(high, &[a, b, c, d]);
         }
         let packets = |packets| u32::try_from(packets).unwrap_or(u32::MAX);

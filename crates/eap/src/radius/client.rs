@@ -37,9 +37,9 @@ pub const TIMEOUT_S_DEFAULT: u32 = 60;
 /// [`Server::timeout_s`].
 pub const TIMEOUT_S_MAX: u32 = 300;
 /// Milliseconds between the retransmissions that follow the first [`ATTEMPTS`].
-const REPEAT_LATE_MS: u64 = 5_000;
+const RETRANSMIT_LATE_MS: u64 = 5_000;
 /// Milliseconds before a request is retransmitted.
-const REPEAT_MS: u64 = 2_000;
+const RETRANSMIT_MS: u64 = 2_000;
 /// The number of transmissions of a request, and how many of them go to the first server.
 const ATTEMPTS: u8 = 4;
 const ATTEMPTS_FIRST: u8 = 2;
@@ -53,7 +53,7 @@ const MSK_LEN: usize = 64;
 /// fragmentation is not needed.
 const EAP_MTU: u32 = 1_024;
 /// The Framed-IP-Address value that tells the gateway to choose the address (RFC 2865 section 5.8).
-const OUR_CHOICE: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 254);
+const NAS_SELECTS_ADDRESS: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 254);
 
 /// One RADIUS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,7 +124,7 @@ pub struct Client {
     servers: Vec<Server>,
     /// The index of the server that responded last, which new requests try first.
     preferred: u8,
-    open: BTreeMap<Slot, Open>,
+    open: BTreeMap<Slot, PendingRequest>,
     due: BTreeSet<(Nanos, Slot)>,
     last: u16,
     datagrams: VecDeque<Datagram>,
@@ -136,7 +136,7 @@ pub struct Client {
 type Slot = (u8, u8);
 
 #[derive(Debug)]
-struct Open {
+struct PendingRequest {
     ticket: u64,
     subject: Subject,
     random: [u8; 16],
@@ -224,7 +224,7 @@ impl Client {
             (None, Subject::Access(..)) => self.preferred,
             (None, Subject::Accounting(_)) => self.next_accounting_server(self.preferred)?,
         };
-        let mut open = Open {
+        let mut open = PendingRequest {
             ticket,
             subject,
             random,
@@ -261,7 +261,7 @@ impl Client {
         slots.find(|slot| !self.open.contains_key(slot))
     }
 
-    fn send(&mut self, now: Nanos, slot: Slot, mut open: Open) {
+    fn send(&mut self, now: Nanos, slot: Slot, mut open: PendingRequest) {
         let Some(server) = self.servers.get(usize::from(open.server)) else { return };
         let to = match open.subject {
             Subject::Access(..) => Some(server.access),
@@ -272,20 +272,21 @@ impl Client {
         self.datagrams.push_back(Datagram { socket: slot.0, server: to, payload });
         self.counters.sent += 1;
         open.attempt = open.attempt.saturating_add(1);
-        let next = now.plus_ms(if open.attempt <= ATTEMPTS { REPEAT_MS } else { REPEAT_LATE_MS });
+        let next =
+            now.plus_ms(if open.attempt <= ATTEMPTS { RETRANSMIT_MS } else { RETRANSMIT_LATE_MS });
         open.due = open.until.map_or(next, |until| next.min(until));
         self.due.insert((open.due, slot));
         self.open.insert(slot, open);
     }
 
-    fn encode(&self, slot: Slot, open: &Open) -> Result<Vec<u8>, EapError> {
+    fn encode(&self, slot: Slot, open: &PendingRequest) -> Result<Vec<u8>, EapError> {
         let server = self.servers.get(usize::from(open.server)).ok_or(EapError::NoServer)?;
         match &open.subject {
             Subject::Accounting(accounting) => {
                 let mut builder = Builder::new(ACCOUNTING_REQUEST, slot.1, [0; 16]);
                 builder.put(NAS_IDENTIFIER, self.name.as_bytes());
                 accounting.put(&mut builder);
-                builder.digested(&server.secret)
+                builder.finish_accounting_request(&server.secret)
             }
             Subject::Access(question, origin) => {
                 let mut builder = Builder::new(ACCESS_REQUEST, slot.1, open.random);
@@ -308,7 +309,7 @@ impl Client {
                 for piece in question.eap.chunks(VALUE_MAX) {
                     builder.put(EAP_MESSAGE, piece);
                 }
-                builder.authenticated(&server.secret)
+                builder.finish_access_request(&server.secret)
             }
         }
     }
@@ -345,10 +346,10 @@ impl Client {
             Subject::Accounting(_) => open.payload.get(4..).and_then(|rest| rest.first_chunk()),
         };
         let Some(authenticator) = authenticator else { return };
-        let is_authentic = packet.answers(authenticator, &server.secret)
+        let has_valid_message_authenticator = packet.answers(authenticator, &server.secret)
             && (packet.code == ACCOUNTING_RESPONSE
-                || packet.is_authentic(authenticator, &server.secret));
-        if !is_authentic {
+                || packet.has_valid_message_authenticator(authenticator, &server.secret));
+        if !has_valid_message_authenticator {
             self.counters.forged += 1;
             self.open.entry(slot).and_modify(|open| open.has_invalid_answer = true);
             return;
@@ -461,7 +462,7 @@ fn read(
 }
 
 /// Builds the MSK from the server's receive key, its send key and zero padding. The layout is the
-/// same for every EAP method.
+/// same forevery EAP method.
 fn msk(packet: &Packet<'_>, request: &[u8; 16], secret: &SecretBytes) -> Option<SecretBytes> {
     let receive = packet.mppe_key(MPPE_RECV_KEY, request, secret)?;
     let send = packet.mppe_key(MPPE_SEND_KEY, request, secret)?;
@@ -478,10 +479,11 @@ fn terms(packet: &Packet<'_>) -> Terms {
     let all = |wanted| packet.attributes().filter(move |(kind, _)| *kind == wanted);
     let address = four(packet.first(FRAMED_IP_ADDRESS)).map(Ipv4Addr::from);
     let dns = MS_DNS.into_iter().filter_map(|kind| four(packet.microsoft(kind)));
-    let dns = dns.map(|octets| IpAddr::from(Ipv4Addr::from(octets)));
+    let dns = dns.map(|bytes| IpAddr::from(Ipv4Addr::from(bytes)));
     let dns_v6 = all(DNS_SERVER_IPV6_ADDRESS).filter_map(sixteen).map(IpAddr::from);
     Terms {
-        address: address.filter(|address| *address != OUR_CHOICE && !address.is_broadcast()),
+        address: address
+            .filter(|address| *address != NAS_SELECTS_ADDRESS && !address.is_broadcast()),
         address_v6: all(FRAMED_IPV6_ADDRESS)
             .find_map(sixteen)
             .or_else(|| address_from_prefix(packet)),
@@ -502,13 +504,13 @@ fn address_from_prefix(packet: &Packet<'_>) -> Option<Ipv6Addr> {
     else {
         return None;
     };
-    let mut octets = [0; 16];
-    octets.get_mut(..prefix.len())?.copy_from_slice(prefix);
+    let mut bytes = [0; 16];
+    bytes.get_mut(..prefix.len())?.copy_from_slice(prefix);
     let interface = packet.first(FRAMED_INTERFACE_ID);
     match (length, interface.and_then(|it| <[u8; 8]>::try_from(it).ok())) {
         (128, _) => {}
-        (..=64, Some(interface)) => octets.last_chunk_mut::<8>()?.copy_from_slice(&interface),
+        (..=64, Some(interface)) => bytes.last_chunk_mut::<8>()?.copy_from_slice(&interface),
         _ => return None,
     }
-    Some(octets.into())
+    Some(bytes.into())
 }

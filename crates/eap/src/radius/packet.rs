@@ -57,9 +57,9 @@ pub(super) struct Builder(Vec<u8>);
 
 impl Builder {
     pub(super) fn new(code: u8, identifier: u8, authenticator: [u8; 16]) -> Self {
-        let mut octets = vec![code, identifier, 0, 0];
-        octets.extend(authenticator);
-        Self(octets)
+        let mut bytes = vec![code, identifier, 0, 0];
+        bytes.extend(authenticator);
+        Self(bytes)
     }
 
     /// Appends an attribute, and truncates a value that is too long.
@@ -88,24 +88,27 @@ impl Builder {
 
     /// Finishes an Access-Request by filling in its Message-Authenticator, which must be the first
     /// attribute and all zeros.
-    pub(super) fn authenticated(self, secret: &SecretBytes) -> Result<Vec<u8>, EapError> {
-        let mut octets = self.with_length()?;
-        let mac = hmac(secret, &[&octets]);
-        if let Some(value) = octets.get_mut(HEADER_LEN + 2..HEADER_LEN + 18) {
+    pub(super) fn finish_access_request(self, secret: &SecretBytes) -> Result<Vec<u8>, EapError> {
+        let mut bytes = self.with_length()?;
+        let mac = hmac(secret, &[&bytes]);
+        if let Some(value) = bytes.get_mut(HEADER_LEN + 2..HEADER_LEN + 18) {
             value.copy_from_slice(&mac);
         }
-        Ok(octets)
+        Ok(bytes)
     }
 
     /// Finishes an Accounting-Request by setting its authenticator to a digest of the packet (RFC
     /// 2866 section 3).
-    pub(super) fn digested(self, secret: &SecretBytes) -> Result<Vec<u8>, EapError> {
-        let mut octets = self.with_length()?;
-        let digest = Md5::new().chain_update(&octets).chain_update(secret.as_bytes()).finalize();
-        if let Some(authenticator) = octets.get_mut(AUTHENTICATOR) {
+    pub(super) fn finish_accounting_request(
+        self,
+        secret: &SecretBytes,
+    ) -> Result<Vec<u8>, EapError> {
+        let mut bytes = self.with_length()?;
+        let digest = Md5::new().chain_update(&bytes).chain_update(secret.as_bytes()).finalize();
+        if let Some(authenticator) = bytes.get_mut(AUTHENTICATOR) {
             authenticator.copy_from_slice(&digest);
         }
-        Ok(octets)
+        Ok(bytes)
     }
 }
 
@@ -173,7 +176,11 @@ impl<'a> Packet<'a> {
     /// Returns whether the packet has exactly one Message-Authenticator, at any position, and that
     /// attribute is valid (RFC 3579 section 3.2). Without this check, an on-path attacker could
     /// forge any response (CVE-2024-3596).
-    pub(super) fn is_authentic(&self, request: &[u8; 16], secret: &SecretBytes) -> bool {
+    pub(super) fn has_valid_message_authenticator(
+        &self,
+        request: &[u8; 16],
+        secret: &SecretBytes,
+    ) -> bool {
         let mut at = HEADER_LEN;
         let mut place = None;
         for (kind, value) in self.attributes() {
@@ -234,7 +241,7 @@ fn decrypt(
     let mut before = [&request[..], salt].concat();
     for block in hidden.chunks(16) {
         let pad = Md5::new().chain_update(secret.as_bytes()).chain_update(&before).finalize();
-        open.extend(block.iter().zip(pad).map(|(octet, pad)| octet ^ pad));
+        open.extend(block.iter().zip(pad).map(|(byte, pad)| byte ^ pad));
         before = block.to_vec();
     }
     let open = SecretBytes::new(open);

@@ -54,12 +54,16 @@ fn answer(
         builder.put(*kind, value);
     }
     let secret = server(number).secret;
-    let mut octets =
-        if proves { builder.authenticated(&secret) } else { builder.digested(&secret) }.unwrap();
-    octets[4..20].copy_from_slice(&asked);
-    let digest = Md5::new().chain_update(&octets).chain_update(secret.as_bytes()).finalize();
-    octets[4..20].copy_from_slice(&digest);
-    Datagram { payload: octets, ..request.clone() }
+    let mut bytes = if proves {
+        builder.finish_access_request(&secret)
+    } else {
+        builder.finish_accounting_request(&secret)
+    }
+    .unwrap();
+    bytes[4..20].copy_from_slice(&asked);
+    let digest = Md5::new().chain_update(&bytes).chain_update(secret.as_bytes()).finalize();
+    bytes[4..20].copy_from_slice(&digest);
+    Datagram { payload: bytes, ..request.clone() }
 }
 
 #[test]
@@ -72,8 +76,8 @@ fn access_request_has_the_expected_attributes_and_a_message_authenticator() {
     assert_eq!(request.server, server(2).access, "who remembers the conversation");
     let packet = Packet::parse(&request.payload).unwrap();
     assert_eq!(packet.code, ACCESS_REQUEST);
-    assert!(packet.is_authentic(&RANDOM, &server(2).secret));
-    assert!(!packet.is_authentic(&RANDOM, &server(1).secret));
+    assert!(packet.has_valid_message_authenticator(&RANDOM, &server(2).secret));
+    assert!(!packet.has_valid_message_authenticator(&RANDOM, &server(1).secret));
     let attributes: Vec<(u8, &[u8])> = packet.attributes().collect();
     assert_eq!(attributes[0].0, MESSAGE_AUTHENTICATOR);
     assert_eq!(
@@ -148,9 +152,12 @@ fn client_fails_over_to_the_next_radius_server_except_within_a_conversation() {
     let places: Vec<(u64, SocketAddr)> = all.iter().map(|(at, sent)| (*at, sent.server)).collect();
     let [a, b] = [server(1).access, server(2).access];
     assert_eq!(places, [(0, a), (2_000, a), (4_000, b), (6_000, b)]);
-    assert_eq!((&all[0].1, &all[2].1), (&all[1].1, &all[3].1), "octet for octet");
+    assert_eq!((&all[0].1, &all[2].1), (&all[1].1, &all[3].1), "the retransmission is identical");
     let packet = Packet::parse(&all[2].1.payload).unwrap();
-    assert!(packet.is_authentic(&RANDOM, &server(2).secret), "with the other's secret");
+    assert!(
+        packet.has_valid_message_authenticator(&RANDOM, &server(2).secret),
+        "with the other's secret"
+    );
     assert_eq!(client.poll_answer(), Some((7, Answer::Silent)));
     assert_eq!(client.counters().silent, 1);
 
@@ -172,7 +179,7 @@ fn client_fails_over_to_the_next_radius_server_except_within_a_conversation() {
 }
 
 #[test]
-fn a_server_that_has_answered_gets_its_timeout_and_identical_retransmissions() {
+fn radius_server_that_has_answered_gets_its_full_timeout_and_identical_retransmissions() {
     for timeout_s in [1, 60, 300] {
         let first = Server { timeout_s, trust_user_name: true, ..server(1) };
         let mut client = Client::new("gateway", vec![first, server(2)]);
@@ -192,7 +199,11 @@ fn a_server_that_has_answered_gets_its_timeout_and_identical_retransmissions() {
         client.handle_timeout(end);
         assert_eq!(client.poll_answer(), Some((8, Answer::Silent)));
         client.ask(end, 9, question(b"eap", None), origin(), RANDOM).unwrap();
-        assert_eq!(sent(&mut client)[0].server, server(1).access, "it is still asked first");
+        assert_eq!(
+            sent(&mut client)[0].server,
+            server(1).access,
+            "the same server is still tried first"
+        );
     }
 }
 
@@ -247,7 +258,7 @@ fn hidden(kind: u8, key: &[u8]) -> Vec<u8> {
     let mut value = salt.to_vec();
     for block in open.chunks(16) {
         let pad = Md5::digest([server(1).secret.as_bytes(), &before].concat());
-        before = block.iter().zip(pad).map(|(octet, pad)| octet ^ pad).collect();
+        before = block.iter().zip(pad).map(|(byte, pad)| byte ^ pad).collect();
         value.extend(&before);
     }
     let len = u8::try_from(value.len() + 2).unwrap();
@@ -330,11 +341,11 @@ fn ipv6_address_can_be_built_from_framed_prefix_and_interface_id() {
 #[test]
 fn radius_packets_with_inconsistent_lengths_are_rejected() {
     let packet = |len: u16, attributes: &[u8]| {
-        let mut octets = vec![ACCESS_REJECT, 0];
-        octets.extend(len.to_be_bytes());
-        octets.extend([0; 16]);
-        octets.extend(attributes);
-        Packet::parse(&octets).map(|packet| packet.attributes().count())
+        let mut bytes = vec![ACCESS_REJECT, 0];
+        bytes.extend(len.to_be_bytes());
+        bytes.extend([0; 16]);
+        bytes.extend(attributes);
+        Packet::parse(&bytes).map(|packet| packet.attributes().count())
     };
     assert_eq!(packet(23, &[18, 3, b'a']), Ok(1));
     assert_eq!(packet(22, &[18, 2, 0, 0, 0]), Ok(1), "what follows is padding");

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use holdfast_packet::{
-    FastPathHeader, FlowKey, FlowKeyV6, IpFlow, PackedFlow, PackedFlowV6, UsualHeaderV6, ipv4,
+    FastPathHeader, FastPathHeaderV6, FlowKey, FlowKeyV6, IpFlow, PackedFlow, PackedFlowV6, ipv4,
 };
 
 use super::{InboundSa, Opening};
@@ -23,13 +23,13 @@ const TRAILERS: [(u64, u64); ALIGNMENT] = [
 ];
 
 /// The length of the shortest ESP packet that contains an IPv4 header and ports, in bytes.
-const USUAL_LEN_MIN: usize = ESP_HEADER_LEN + ipv4::HEADER_LEN + 4 + ICV_LEN;
+const FAST_PATH_LEN_MIN: usize = ESP_HEADER_LEN + ipv4::HEADER_LEN + 4 + ICV_LEN;
 
 /// The layout of an SA's packets, for code that decapsulates packets in batches. The default
 /// methods describe AEAD algorithms.
-pub trait Shape: Copy + Debug {
+pub trait PacketLayout: Copy + Debug {
     /// Whether the SA has a separate integrity algorithm.
-    const IS_COMPOSED: bool = false;
+    const IS_ETM: bool = false;
     /// Whether the SA is in transport mode.
     const IS_TRANSPORT: bool = false;
     /// Returns the layout of the packets of `sa`.
@@ -59,7 +59,7 @@ pub trait Shape: Copy + Debug {
 #[derive(Clone, Copy, Debug)]
 pub struct AeadLayout;
 
-impl Shape for AeadLayout {
+impl PacketLayout for AeadLayout {
     #[inline(always)]
     fn of(_: &InboundSa) -> Self {
         Self
@@ -68,7 +68,7 @@ impl Shape for AeadLayout {
     #[inline(always)]
     fn encrypted(self, esp: &[u8]) -> Option<&[u8]> {
         // This single length check makes the bounds checks in later steps unnecessary.
-        if esp.len() < USUAL_LEN_MIN { None } else { encrypted(esp) }
+        if esp.len() < FAST_PATH_LEN_MIN { None } else { encrypted(esp) }
     }
 }
 
@@ -76,7 +76,7 @@ impl Shape for AeadLayout {
 #[derive(Clone, Copy, Debug)]
 pub struct TransportLayout;
 
-impl Shape for TransportLayout {
+impl PacketLayout for TransportLayout {
     const IS_TRANSPORT: bool = true;
 
     #[inline(always)]
@@ -89,8 +89,8 @@ impl Shape for TransportLayout {
 #[derive(Clone, Copy, Debug)]
 pub struct EtmLayout(pub(super) Layout);
 
-impl Shape for EtmLayout {
-    const IS_COMPOSED: bool = true;
+impl PacketLayout for EtmLayout {
+    const IS_ETM: bool = true;
 
     #[inline]
     fn of(sa: &InboundSa) -> Self {
@@ -119,55 +119,55 @@ impl Shape for EtmLayout {
     }
 }
 
-/// An inner packet accepted on the fast path. It begins at offset [`Shape::header_len`] in the ESP
+/// An inner packet accepted on the fast path. It begins at offset [`PacketLayout::header_len`] in the ESP
 /// packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenedUsual<F = PackedFlow> {
+pub struct FastPathOpened<F = PackedFlow> {
     /// The length of the inner packet, in bytes.
     pub len: usize,
     /// The inner packet's flow key.
     pub flow: F,
     /// Whether the packet belongs to the same flow as the previous packet, which the caller passed
     /// in as `allowed`.
-    pub is_alike: bool,
+    pub is_same_flow: bool,
 }
 
 /// The fast-path state for consecutive packets of one SA. Updates to the SA's counters and replay
 /// window are batched and written when this value is dropped.
 #[derive(Debug)]
-pub struct FastPathBatch<'a, S: Shape = AeadLayout> {
+pub struct FastPathBatch<'a, S: PacketLayout = AeadLayout> {
     sa: &'a mut InboundSa,
     /// The next expected sequence number. All numbers between the window's right edge and this
     /// number have been accepted.
     next: u64,
     packets: u64,
     bytes: u64,
-    shape: S,
+    packet_layout: S,
 }
 
 impl InboundSa {
     /// Starts fast-path processing of consecutive packets of this SA.
     #[inline]
-    pub fn fast_path_batch<S: Shape>(&mut self) -> FastPathBatch<'_, S> {
+    pub fn fast_path_batch<S: PacketLayout>(&mut self) -> FastPathBatch<'_, S> {
         FastPathBatch {
             next: self.window.right_edge().saturating_add(1),
-            shape: S::of(self),
+            packet_layout: S::of(self),
             sa: self,
             packets: 0,
             bytes: 0,
         }
     }
 
-    /// Returns whether a flow matches the selectors. For a tunnel to remote networks, `is_others`
+    /// Returns whether a flow matches the selectors. For a tunnel to remote networks, `belongs_to_other_peer`
     /// must also report that no other peer owns the source address.
     ///
     /// This function is not inlined, so that it does not take registers from the path for further
     /// packets of the same flow.
     #[inline(never)]
-    fn takes<F: IpFlow>(
+    fn matches<F: IpFlow>(
         &self,
         flow: &F::Packed,
-        is_others: impl FnOnce(Spi, &F::Packed, &AddressRange) -> bool,
+        belongs_to_other_peer: impl FnOnce(Spi, &F::Packed, &AddressRange) -> bool,
     ) -> bool {
         let key = F::of_packed(flow);
         if let (Some(pair), Some(key)) = (&self.pair, key.as_v4()) {
@@ -177,16 +177,16 @@ impl InboundSa {
         networks.matches_inbound(&key)
             && networks
                 .narrowest_remote_range(key.source().0.into())
-                .is_some_and(|around| !is_others(self.spi, flow, &around))
+                .is_some_and(|around| !belongs_to_other_peer(self.spi, flow, &around))
     }
 }
 
-impl<S: Shape> FastPathBatch<'_, S> {
+impl<S: PacketLayout> FastPathBatch<'_, S> {
     /// Returns the offset of the inner packets, in bytes.
     #[inline(always)]
     #[must_use]
     pub fn header_len(&self) -> usize {
-        self.shape.header_len()
+        self.packet_layout.header_len()
     }
 
     /// Finishes an authentic packet on the fast path, like [`InboundSa::finish`].
@@ -197,7 +197,7 @@ impl<S: Shape> FastPathBatch<'_, S> {
     ///
     /// `allowed` is the flow of the last packet that this SA accepted on the fast path, if any.
     /// Packets of that flow skip the selector check. For a flow from one of the SA's [remote
-    /// networks](InboundSa::networks), `is_others` must return whether another peer owns the source
+    /// networks](InboundSa::networks), `belongs_to_other_peer` must return whether another peer owns the source
     /// address. It receives the SPI, the flow and the SA's narrowest address range that contains
     /// the source.
     ///
@@ -209,22 +209,22 @@ impl<S: Shape> FastPathBatch<'_, S> {
         opening: &Opening,
         esp: &[u8],
         allowed: Option<PackedFlow>,
-        is_others: impl FnOnce(Spi, &PackedFlow, &AddressRange) -> bool,
-    ) -> Option<OpenedUsual> {
-        let data = self.shape.encrypted(esp)?;
+        belongs_to_other_peer: impl FnOnce(Spi, &PackedFlow, &AddressRange) -> bool,
+    ) -> Option<FastPathOpened> {
+        let data = self.packet_layout.encrypted(esp)?;
         let inner = FastPathHeader::parse(data)?;
         if inner.ttl <= 1 || usize::from(inner.len) > S::payload_len::<NEXT_HEADER_IPV4>(data)? {
             return None;
         }
         let flow = inner.flow()?;
-        let is_alike = allowed == Some(flow);
+        let is_same_flow = allowed == Some(flow);
         let is_taken =
-            is_alike || self.sa.pair.as_ref().is_some_and(|pair| pair.matches_by_address(flow));
-        if !is_taken && !self.sa.takes::<FlowKey>(&flow, is_others) {
+            is_same_flow || self.sa.pair.as_ref().is_some_and(|pair| pair.matches_by_address(flow));
+        if !is_taken && !self.sa.matches::<FlowKey>(&flow, belongs_to_other_peer) {
             return None;
         }
         self.accept(opening, inner.len)?;
-        Some(OpenedUsual { len: usize::from(inner.len), flow, is_alike })
+        Some(FastPathOpened { len: usize::from(inner.len), flow, is_same_flow })
     }
 
     /// Finishes an authentic transport mode packet on the fast path, like
@@ -236,7 +236,7 @@ impl<S: Shape> FastPathBatch<'_, S> {
     /// payload.
     ///
     /// Returns `None` and changes nothing if the packet does not qualify. For `allowed` and
-    /// `is_others`, see [`finish`](Self::finish).
+    /// `belongs_to_other_peer`, see [`finish`](Self::finish).
     #[inline]
     pub fn finish_transport(
         &mut self,
@@ -244,27 +244,27 @@ impl<S: Shape> FastPathBatch<'_, S> {
         esp: &[u8],
         outer: &[u8; ipv4::HEADER_LEN],
         allowed: Option<PackedFlow>,
-        is_others: impl FnOnce(Spi, &PackedFlow, &AddressRange) -> bool,
-    ) -> Option<(OpenedUsual, [u8; ipv4::HEADER_LEN])> {
-        let data = self.shape.encrypted(esp)?;
+        belongs_to_other_peer: impl FnOnce(Spi, &PackedFlow, &AddressRange) -> bool,
+    ) -> Option<(FastPathOpened, [u8; ipv4::HEADER_LEN])> {
+        let data = self.packet_layout.encrypted(esp)?;
         let protocol = *data.last()?;
         if protocol != ipv4::PROTOCOL_UDP && protocol != ipv4::PROTOCOL_TCP {
             return None;
         }
         let payload_len = u16::try_from(payload_len_before(data, protocol)?).ok()?;
-        let header = ipv4::renewed(outer, protocol, payload_len)?;
+        let header = ipv4::forwarded_header(outer, protocol, payload_len)?;
         let ports: [u8; 4] = *data.first_chunk().filter(|_| payload_len >= 4)?;
         let flow = PackedFlow::new(*outer.last_chunk()?, protocol, ports);
-        let is_alike = allowed == Some(flow);
+        let is_same_flow = allowed == Some(flow);
         let is_taken =
-            is_alike || self.sa.pair.as_ref().is_some_and(|pair| pair.matches_by_address(flow));
-        if !is_taken && !self.sa.takes::<FlowKey>(&flow, is_others) {
+            is_same_flow || self.sa.pair.as_ref().is_some_and(|pair| pair.matches_by_address(flow));
+        if !is_taken && !self.sa.matches::<FlowKey>(&flow, belongs_to_other_peer) {
             return None;
         }
         // This cannot overflow: both lengths were part of one packet's total length.
         let len = payload_len + ipv4::HEADER_LEN as u16;
         self.accept(opening, len)?;
-        Some((OpenedUsual { len: usize::from(len), flow, is_alike }, header))
+        Some((FastPathOpened { len: usize::from(len), flow, is_same_flow }, header))
     }
 
     /// Finishes an authentic packet that carries IPv6 on the fast path, like
@@ -274,28 +274,28 @@ impl<S: Shape> FastPathBatch<'_, S> {
     /// unfragmented TCP or UDP packet with no extension headers and a hop limit above 1.
     ///
     /// Returns `None` and changes nothing if the packet does not qualify. For `allowed` and
-    /// `is_others`, see [`finish`](Self::finish).
+    /// `belongs_to_other_peer`, see [`finish`](Self::finish).
     #[inline]
     pub fn finish_v6(
         &mut self,
         opening: &Opening,
         esp: &[u8],
         allowed: Option<PackedFlowV6>,
-        is_others: impl FnOnce(Spi, &PackedFlowV6, &AddressRange) -> bool,
-    ) -> Option<OpenedUsual<PackedFlowV6>> {
-        let data = self.shape.encrypted(esp)?;
-        let UsualHeaderV6 { len, hop_limit, flow, .. } = UsualHeaderV6::parse(data)?;
+        belongs_to_other_peer: impl FnOnce(Spi, &PackedFlowV6, &AddressRange) -> bool,
+    ) -> Option<FastPathOpened<PackedFlowV6>> {
+        let data = self.packet_layout.encrypted(esp)?;
+        let FastPathHeaderV6 { len, hop_limit, flow, .. } = FastPathHeaderV6::parse(data)?;
         if hop_limit <= 1 || usize::from(len) > S::payload_len::<NEXT_HEADER_IPV6>(data)? {
             return None;
         }
-        let is_alike = allowed == Some(flow);
+        let is_same_flow = allowed == Some(flow);
         let pair = self.sa.pair_v6();
-        let is_taken = is_alike || pair.is_some_and(|pair| pair.matches_inbound(&flow.key()));
-        if !is_taken && !self.sa.takes::<FlowKeyV6>(&flow, is_others) {
+        let is_taken = is_same_flow || pair.is_some_and(|pair| pair.matches_inbound(&flow.key()));
+        if !is_taken && !self.sa.matches::<FlowKeyV6>(&flow, belongs_to_other_peer) {
             return None;
         }
         self.accept(opening, len)?;
-        Some(OpenedUsual { len: usize::from(len), flow, is_alike })
+        Some(FastPathOpened { len: usize::from(len), flow, is_same_flow })
     }
 
     /// Records an authentic packet whose inner packet has `len` bytes. Returns `None` unless the
@@ -303,7 +303,7 @@ impl<S: Shape> FastPathBatch<'_, S> {
     #[inline]
     fn accept(&mut self, opening: &Opening, len: u16) -> Option<()> {
         let sequence = opening.sequence();
-        if sequence <= self.sa.begun_at || sequence > self.sa.horizon {
+        if sequence <= self.sa.initial_edge || sequence > self.sa.horizon {
             return None;
         }
         if sequence == self.next {
@@ -325,7 +325,7 @@ impl<S: Shape> FastPathBatch<'_, S> {
     }
 }
 
-impl<S: Shape> Drop for FastPathBatch<'_, S> {
+impl<S: PacketLayout> Drop for FastPathBatch<'_, S> {
     #[inline]
     fn drop(&mut self) {
         self.sa.window.accept_below(self.next);

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
     use crate::testing::{Tunnel, inner, parameters, with_trailer};
     use crate::{
-        AddressRange, AeadLayout, ChildSaParameters, DropReason, ESP_HEADER_LEN, OpenedUsual,
+        AddressRange, AeadLayout, ChildSaParameters, DropReason, ESP_HEADER_LEN, FastPathOpened,
         OutboundSa, SequenceRange, TrafficSelector,
     };
 
@@ -90,7 +90,7 @@ mod tests {
         let refused = |tunnel: &mut Tunnel, sequence, payload, next_header| {
             let mut esp = tunnel.craft(sequence, &with_trailer(payload, next_header));
             let reason = tunnel.receiver.open_either(&mut esp).expect_err("to be refused");
-            assert!(esp.iter().skip(16).all(|octet| *octet == 0), "{reason}");
+            assert!(esp.iter().skip(16).all(|byte| *byte == 0), "{reason}");
             reason
         };
         assert_eq!(refused(&mut tunnel, 1, inner_v6(9), 41), DropReason::SelectorMismatch);
@@ -103,30 +103,30 @@ mod tests {
         #[test]
         fn ipv6_fast_path_agrees_with_the_general_path(
             numbers in prop::collection::vec(1..200_u64, 1..40), floor in 0..50_u64, len in 0..20_usize,
-            at in 0..70_usize, octet: u8, change: bool, last_hop: bool,
+            at in 0..70_usize, byte: u8, change: bool, last_hop: bool,
         ) {
             let parameters = both(AeadAlgorithm::Aes128Gcm16);
             let tunnel = Tunnel::new(true);
             let mut receivers = [0, 1].map(|_| InboundSa::new(&parameters, floor, 150));
-            let (mut usual_ones, mut allowed) = (0, None);
+            let (mut fast_path_count, mut allowed) = (0, None);
             for number in numbers {
                 let mut packet = inner_v6(len);
                 packet[7] = if last_hop { 1 } else { 64 };
                 let mut plain = with_trailer(packet, 41);
                 if let (true, Some(changed)) = (change, plain.get_mut(at)) {
-                    *changed = octet;
+                    *changed = byte;
                 }
                 let esp = tunnel.craft(number, &plain);
                 let [one, other] = &mut receivers;
                 let expected = one.open_either(&mut esp.clone());
                 let mut copy = esp;
-                let judged = other.prepare(&copy).and_then(|opening| {
+                let open_and_report_path = other.prepare(&copy).and_then(|opening| {
                     let job = opening.job(other, &mut copy).expect("long enough");
                     job.key.open_one(&job.nonce, job.aad, job.data, job.tag).expect("authentic");
-                    let usual = other.fast_path_batch::<AeadLayout>().finish_v6(&opening, &copy, allowed, |_, _, _| false);
-                    if let Some(opened) = usual {
-                        let OpenedUsual { len, flow, .. } = opened;
-                        (usual_ones, allowed) = (usual_ones + 1, Some(flow));
+                    let fast_path = other.fast_path_batch::<AeadLayout>().finish_v6(&opening, &copy, allowed, |_, _, _| false);
+                    if let Some(opened) = fast_path {
+                        let FastPathOpened { len, flow, .. } = opened;
+                        (fast_path_count, allowed) = (fast_path_count + 1, Some(flow));
                         return Ok((ESP_HEADER_LEN..ESP_HEADER_LEN + len, Flow::V6(flow.key())));
                     }
                     if other.carries_v6(&copy) {
@@ -136,14 +136,14 @@ mod tests {
                     let opened = other.finish(opening, true, &mut copy)?;
                     Ok((opened.inner, Flow::V4(opened.flow)))
                 });
-                prop_assert_eq!(judged, expected);
+                prop_assert_eq!(open_and_report_path, expected);
             }
             let state = |sa: &InboundSa| {
                 (sa.packets(), sa.bytes(), sa.replay_edge(), sa.highest_authenticated())
             };
             prop_assert_eq!(state(&receivers[0]), state(&receivers[1]));
             // Every accepted packet that was not modified must take the fast path.
-            prop_assert!(change || last_hop || usual_ones == receivers[1].packets());
+            prop_assert!(change || last_hop || fast_path_count == receivers[1].packets());
         }
     }
 }

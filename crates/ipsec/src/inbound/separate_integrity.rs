@@ -22,7 +22,7 @@ impl InboundSa {
     }
 
     /// Runs the checks that are possible before decryption, like [`prepare`](Self::prepare), for an
-    /// SA with a separate integrity algorithm. `shape` is the SA's packet layout, which the caller
+    /// SA with a separate integrity algorithm. `packet_layout` is the SA's packet layout, which the caller
     /// looks up once for all packets.
     ///
     /// # Errors
@@ -31,13 +31,13 @@ impl InboundSa {
     #[inline]
     pub fn prepare_separate(
         &self,
-        shape: EtmLayout,
+        packet_layout: EtmLayout,
         esp: &mut [u8],
     ) -> Result<Opening, DropReason> {
-        let parts = shape.0.split(esp).ok_or(DropReason::EspMalformed)?;
+        let parts = packet_layout.0.split(esp).ok_or(DropReason::EspMalformed)?;
         let [s0, s1, s2, s3, n0, n1, n2, n3] = *parts.numbers;
         let low = u32::from_be_bytes([n0, n1, n2, n3]);
-        let sequence = self.judge(u32::from_be_bytes([s0, s1, s2, s3]), low)?;
+        let sequence = self.check_sequence(u32::from_be_bytes([s0, s1, s2, s3]), low)?;
         Ok(Opening(Aad::new(self.spi, sequence, self.width)))
     }
 
@@ -56,17 +56,17 @@ impl InboundSa {
         authentic: bool,
         esp: &mut [u8],
     ) -> Result<Opened<F>, DropReason> {
-        let judged = self.accept(&opening, authentic).and_then(|()| {
+        let open_and_report_path = self.accept(&opening, authentic).and_then(|()| {
             let layout = self.layout();
             let parts = layout.split(esp).ok_or(DropReason::EspMalformed)?;
             self.decapsulate(&opening, parts.data, layout.header_len)
         });
-        if judged.is_err()
+        if open_and_report_path.is_err()
             && let Some(refused) = esp.get_mut(SPI_AND_SEQUENCE_LEN..)
         {
             refused.fill(0);
         }
-        judged
+        open_and_report_path
     }
 
     /// Returns the SA's algorithm.
@@ -77,7 +77,7 @@ impl InboundSa {
 }
 
 impl Opening {
-    /// Returns the job for [`AeadBurst::open_composed`](holdfast_crypto::AeadBurst::open_composed)
+    /// Returns the job for [`AeadBurst::open_etm`](holdfast_crypto::AeadBurst::open_etm)
     /// that verifies and decrypts the packet. `esp` is the complete ESP packet that `sa` prepared.
     /// Returns `None` if `sa` has no separate integrity algorithm.
     #[must_use]
@@ -102,24 +102,27 @@ mod tests {
 
     use super::*;
     use crate::testing::{inner, parameters};
-    use crate::{OpenedUsual, OutboundSa, SequenceRange, Shape};
+    use crate::{FastPathOpened, OutboundSa, PacketLayout, SequenceRange};
 
     /// Opens an authentic packet on the fast path, falling back to the general path. Returns the
     /// result and whether the fast path was used.
-    fn judged(receiver: &mut InboundSa, esp: &mut [u8]) -> (Result<Opened, DropReason>, bool) {
+    fn open_and_report_path(
+        receiver: &mut InboundSa,
+        esp: &mut [u8],
+    ) -> (Result<Opened, DropReason>, bool) {
         let opening = match receiver.prepare_separate(EtmLayout::of(receiver), esp) {
             Ok(opening) => opening,
             Err(reason) => return (Err(reason), false),
         };
         let mut packets = [opening.composed(receiver, esp).expect("it has such algorithms")];
-        Engine.open_composed(&mut packets);
+        Engine.open_etm(&mut packets);
         assert!(packets[0].ok, "authentic");
         let mut run = receiver.fast_path_batch::<EtmLayout>();
         let start = run.header_len();
-        let usual = run.finish(&opening, esp, None, |_, _, _| false);
+        let fast_path = run.finish(&opening, esp, None, |_, _, _| false);
         drop(run);
-        match usual {
-            Some(OpenedUsual { len, flow, .. }) => {
+        match fast_path {
+            Some(FastPathOpened { len, flow, .. }) => {
                 let (inner, sequence) = (start..start + len, opening.sequence());
                 (Ok(Opened { inner, flow: flow.key(), sequence }), true)
             }
@@ -133,7 +136,7 @@ mod tests {
             let parameters = parameters(AeadAlgorithm::Composed(composition), true);
             let mut sender = OutboundSa::new(&parameters, SequenceRange::new(1, 10_000));
             let mut receivers = [0, 1].map(|_| InboundSa::new(&parameters, 0, 10_000));
-            let mut usual_ones = 0;
+            let mut fast_path_count = 0;
             // Try every padding length, both intact and with one of the last bytes corrupted.
             for (len, changed) in (28..60).flat_map(|len| (0..20).map(move |at| (len, at))) {
                 let mut buf = HeapBuf::from_frame(&inner(len));
@@ -143,16 +146,20 @@ mod tests {
                     buf.bytes_mut()[at] ^= 1;
                 }
                 let mut packets = [sealing.composed(&sender, buf.bytes_mut()).expect("as above")];
-                Engine.seal_composed(&mut packets);
+                Engine.seal_etm(&mut packets);
                 let [one, other] = &mut receivers;
                 let expected = one.open(&mut buf.bytes().to_vec());
-                let (judged, is_usual) = judged(other, buf.bytes_mut());
-                assert_eq!(judged, expected, "{composition:?}, {len} octets, {changed}");
+                let (open_and_report_path, is_fast_path) =
+                    open_and_report_path(other, buf.bytes_mut());
+                assert_eq!(
+                    open_and_report_path, expected,
+                    "{composition:?}, {len} bytes, {changed}"
+                );
                 assert!(changed > 0 || expected.is_ok());
-                usual_ones += usize::from(changed == 0 && is_usual);
+                fast_path_count += usize::from(changed == 0 && is_fast_path);
             }
             // Intact packets take the fast path, except those with the longest padding.
-            assert!(usual_ones >= 30, "{composition:?}: {usual_ones}");
+            assert!(fast_path_count >= 30, "{composition:?}: {fast_path_count}");
             let [one, other] =
                 receivers.each_ref().map(|sa| (sa.packets(), sa.bytes(), sa.replay_edge()));
             assert_eq!(one, other);

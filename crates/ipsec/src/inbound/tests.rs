@@ -16,7 +16,7 @@ fn refused(mut esp: Vec<u8>, receiver: &mut InboundSa) -> DropReason {
     let before = esp.clone();
     let reason = receiver.open(&mut esp).expect_err("the packet is to be refused");
     let untouched = esp == before;
-    let wiped = esp.iter().skip(ESP_HEADER_LEN).all(|&octet| octet == 0);
+    let wiped = esp.iter().skip(ESP_HEADER_LEN).all(|&byte| byte == 0);
     assert!(untouched || wiped, "{reason}: still ciphertext, or zeroes");
     reason
 }
@@ -68,7 +68,7 @@ fn rfc_7634_chacha20_poly1305_test_vector_decrypts() {
     assert_eq!(opened.flow.src, Ipv4Addr::new(198, 51, 100, 5));
 }
 
-/// Checks RFC 4303 sections 3.4.3 and 2.2.1 for every combination of cipher and integrity
+/// Checks RFC 4303 sections 3.4.3 and 2.2.1 forevery combination of cipher and integrity
 /// algorithm.
 #[test]
 fn separate_integrity_rejects_replays_bit_flips_and_wrong_esn_high_bits() {
@@ -121,7 +121,7 @@ fn duplicates_within_a_burst_are_accepted_only_once() {
         .collect();
     assert_eq!(verdicts[0], Ok(()));
     assert!(verdicts[1..].iter().all(|verdict| *verdict == Err(DropReason::Replayed)));
-    assert!(copies[31][ESP_HEADER_LEN..].iter().all(|&octet| octet == 0), "wiped");
+    assert!(copies[31][ESP_HEADER_LEN..].iter().all(|&byte| byte == 0), "wiped");
 }
 
 #[test]
@@ -186,10 +186,10 @@ fn invalid_length_or_unknown_spi_is_rejected_before_decryption() {
 #[test]
 fn authentic_malformed_packet_is_rejected_but_consumes_its_sequence_number() {
     let good = with_trailer(inner(100), 4);
-    let with = |index: usize, octet: u8| {
+    let with = |index: usize, byte: u8| {
         let mut plain = with_trailer(inner(101), 4);
         let at = plain.len() - 1 - index;
-        plain[at] = octet;
+        plain[at] = byte;
         plain
     };
     let mut not_ipv4 = inner(100);
@@ -319,7 +319,7 @@ fn packets_above_the_horizon_are_dropped_until_it_is_extended() {
 }
 
 #[test]
-fn finish_rechecks_the_replay_window_after_it_has_advanced() {
+fn replay_window_is_checked_again_after_decryption() {
     let mut tunnel = Tunnel::new(false);
     let mut early = tunnel.numbered(1);
     let opening = tunnel.receiver.prepare(&early).expect("acceptable yet");
@@ -328,7 +328,7 @@ fn finish_rechecks_the_replay_window_after_it_has_advanced() {
     job.key.open_one(&job.nonce, job.aad, job.data, job.tag).expect("authentic");
     let verdict = tunnel.receiver.finish(opening, true, &mut early);
     assert_eq!(verdict, Err(DropReason::TooOld));
-    assert!(early[ESP_HEADER_LEN..].iter().all(|&octet| octet == 0));
+    assert!(early[ESP_HEADER_LEN..].iter().all(|&byte| byte == 0));
 }
 
 #[test]
@@ -373,11 +373,11 @@ proptest! {
     #[test]
     fn ipv4_fast_path_agrees_with_the_general_path(
         numbers in prop::collection::vec(1..200_u64, 1..40), floor in 0..50_u64, esn: bool,
-        len in 40..60_usize, at in 0..70_usize, octet: u8, change: bool, last_hop: bool,
+        len in 40..60_usize, at in 0..70_usize, byte: u8, change: bool, last_hop: bool,
     ) {
         let tunnel = Tunnel::new(esn);
         let mut receivers = [0, 1].map(|_| InboundSa::new(&tunnel.parameters, floor, 150));
-        let (mut usual_ones, mut allowed) = (0, None);
+        let (mut fast_path_count, mut allowed) = (0, None);
         for number in numbers {
             let mut packet = inner(len);
             if last_hop {
@@ -388,33 +388,33 @@ proptest! {
             }
             let mut plain = with_trailer(packet, 4);
             if let (true, Some(changed)) = (change, plain.get_mut(at)) {
-                *changed = octet;
+                *changed = byte;
             }
             let esp = tunnel.craft(number, &plain);
             let [one, other] = &mut receivers;
             let expected = one.open(&mut esp.clone());
             let mut copy = esp;
-            let judged = other.prepare(&copy).and_then(|opening| {
+            let open_and_report_path = other.prepare(&copy).and_then(|opening| {
                 let job = opening.job(other, &mut copy).expect("long enough");
                 job.key.open_one(&job.nonce, job.aad, job.data, job.tag).expect("authentic");
-                let usual = other.fast_path_batch::<AeadLayout>().finish(&opening, &copy, allowed, |_, _, _| false);
-                match usual {
-                    Some(OpenedUsual { len, flow, .. }) => {
-                        (usual_ones, allowed) = (usual_ones + 1, Some(flow));
+                let fast_path = other.fast_path_batch::<AeadLayout>().finish(&opening, &copy, allowed, |_, _, _| false);
+                match fast_path {
+                    Some(FastPathOpened { len, flow, .. }) => {
+                        (fast_path_count, allowed) = (fast_path_count + 1, Some(flow));
                         let inner = ESP_HEADER_LEN..ESP_HEADER_LEN + len;
                         Ok(Opened { inner, flow: flow.key(), sequence: opening.sequence() })
                     }
                     None => other.finish(opening, true, &mut copy),
                 }
             });
-            prop_assert_eq!(judged, expected);
+            prop_assert_eq!(open_and_report_path, expected);
         }
         let state = |sa: &InboundSa| {
             (sa.packets(), sa.bytes(), sa.replay_edge(), sa.highest_authenticated())
         };
         prop_assert_eq!(state(&receivers[0]), state(&receivers[1]));
         // Every accepted packet that was not modified must take the fast path.
-        prop_assert!(change || last_hop || usual_ones == receivers[1].packets());
+        prop_assert!(change || last_hop || fast_path_count == receivers[1].packets());
     }
 
     #[test]

@@ -41,12 +41,12 @@ impl InboundSa {
         buf: &mut B,
         outer: F::Repr,
     ) -> Result<Opened<F>, DropReason> {
-        let judged =
+        let open_and_report_path =
             self.accept(&opening, authentic).and_then(|()| self.restore(&opening, buf, outer));
-        if judged.is_err() {
+        if open_and_report_path.is_err() {
             buf.bytes_mut().fill(0);
         }
-        judged
+        open_and_report_path
     }
 
     /// Checks, decrypts and decapsulates a single IPv4 transport mode packet.

@@ -36,12 +36,13 @@ impl OutboundSa {
             return Err(self.exhaustion_reason());
         }
         let inner_len = buf.bytes().len();
-        let (in_front, len) = self.composer().ok_or(DropReason::NoRoom)?.lens(inner_len);
+        let (in_front, len) = self.etm_encapsulator().ok_or(DropReason::NoRoom)?.lens(inner_len);
         let esp = grow(buf, in_front, len - in_front - inner_len)?;
-        let number = self.take_numbers(1, inner_len as u64);
+        let number = self.reserve_sequence_numbers(1, inner_len as u64);
         let mut number = number.ok_or(DropReason::RangeExhausted)?;
-        let sequence =
-            self.composer().and_then(|it| it.enclose(&mut number, esp, inner_len, next_header));
+        let sequence = self
+            .etm_encapsulator()
+            .and_then(|it| it.enclose(&mut number, esp, inner_len, next_header));
         Ok(Sealing(Aad::new(self.spi, sequence.ok_or(DropReason::NoRoom)?, self.width)))
     }
 
@@ -49,7 +50,7 @@ impl OutboundSa {
     /// AEAD SA.
     #[must_use]
     #[inline]
-    pub fn composer(&self) -> Option<EtmEncapsulator<'_>> {
+    pub fn etm_encapsulator(&self) -> Option<EtmEncapsulator<'_>> {
         let key = self.key.composed()?;
         Some(EtmEncapsulator {
             key,
@@ -116,14 +117,14 @@ impl<'a> EtmEncapsulator<'a> {
         } else {
             // The padding bytes are 1, 2, 3 and so on (RFC 4303 section 2.4).
             let trailer = (1..=padding as u8).chain([padding as u8, next_header]);
-            for (octet, value) in rest.iter_mut().rev().zip(trailer.rev()) {
-                *octet = value;
+            for (byte, value) in rest.iter_mut().rev().zip(trailer.rev()) {
+                *byte = value;
             }
         }
         Some(sequence)
     }
 
-    /// Returns the job for [`AeadBurst::seal_composed`](holdfast_crypto::AeadBurst::seal_composed)
+    /// Returns the job for [`AeadBurst::seal_etm`](holdfast_crypto::AeadBurst::seal_etm)
     /// that encrypts and authenticates `esp`, the complete ESP packet with sequence number
     /// `number`.
     #[must_use]
@@ -151,6 +152,6 @@ impl Sealing {
         sa: &'a OutboundSa,
         esp: &'a mut [u8],
     ) -> Option<ComposedPacket<'a>> {
-        Some(sa.composer()?.job(self.sequence(), esp))
+        Some(sa.etm_encapsulator()?.job(self.sequence(), esp))
     }
 }

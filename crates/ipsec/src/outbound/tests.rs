@@ -7,8 +7,12 @@ use holdfast_packet::HeapBuf;
 use proptest::prelude::*;
 
 use super::*;
-use crate::ESP_OVERHEAD_MAX;
+use crate::esp::{ALIGNMENT, ICV_LEN, TRAILER_LEN};
 use crate::testing::{inner, parameters};
+
+/// The maximum number of bytes that ESP with an AEAD adds to a packet: header, padding, trailer and
+/// ICV.
+const ESP_OVERHEAD_MAX: usize = ESP_HEADER_LEN + (ALIGNMENT - 1) + TRAILER_LEN + ICV_LEN;
 
 fn sa(esn: bool, range: SequenceRange) -> OutboundSa {
     OutboundSa::new(&parameters(AeadAlgorithm::Aes128Gcm16, esn), range)
@@ -44,12 +48,12 @@ fn esp_packet_layout_nonce_and_aad_follow_the_rfcs() {
         // The nonce is salt and IV (RFC 4106 section 4). The AAD is the SPI and the full sequence
         // number (section 5).
         let nonce: [u8; 12] =
-            [salt, &number.to_be_bytes()].concat().try_into().expect("4 and 8 octets");
+            [salt, &number.to_be_bytes()].concat().try_into().expect("4 and 8 bytes");
         let whole = number.to_be_bytes();
         let aad = [&spi[..], if esn { &whole } else { &low }].concat();
         let mut plain = data.to_vec();
         let key = AeadKey::new(algorithm, key).expect("the length fits");
-        key.open_one(&nonce, &aad, &mut plain, icv.try_into().expect("16 octets"))
+        key.open_one(&nonce, &aad, &mut plain, icv.try_into().expect("16 bytes"))
             .expect("authentic under the hand-made nonce and AAD");
         // 49 payload bytes, one padding byte, Pad Length and Next Header.
         assert_eq!(plain, [&inner(49)[..], &[1, 1, 4]].concat());
@@ -122,20 +126,20 @@ fn too_small_buffer_consumes_no_sequence_number() {
 #[test]
 fn returned_sequence_numbers_are_used_at_most_once() {
     let mut sa = sa(true, SequenceRange::new(1, 10));
-    assert_eq!(sa.take_numbers(10, 0), None);
-    let mut run = sa.take_numbers(5, 100).expect("there are nine");
+    assert_eq!(sa.reserve_sequence_numbers(10, 0), None);
+    let mut run = sa.reserve_sequence_numbers(5, 100).expect("there are nine");
     let mut esp = vec![0; OutboundSa::sealed_len(30)];
     let used = sa.enclose::<FlowKey>(&mut run, &mut esp, 30).expect("there is room");
     assert!(sa.enclose::<FlowKey>(&mut run, &mut esp, 31).is_none(), "of another length");
-    sa.give_back(run);
+    sa.release_sequence_numbers(run);
     assert_eq!((used.sequence(), sa.packets(), sa.remaining()), (1, 1, 8));
 
-    let early = sa.take_numbers(2, 0).expect("there are eight");
+    let early = sa.reserve_sequence_numbers(2, 0).expect("there are eight");
     assert_eq!(early, SequenceRange::new(2, 4));
-    let late = sa.take_numbers(2, 0).expect("there are six");
-    sa.give_back(early);
+    let late = sa.reserve_sequence_numbers(2, 0).expect("there are six");
+    sa.release_sequence_numbers(early);
     assert_eq!(sa.remaining(), 4, "a later run has numbers behind these");
-    sa.give_back(late);
+    sa.release_sequence_numbers(late);
     assert_eq!(drain(&mut sa).0, (4..10).collect::<Vec<_>>());
 }
 
@@ -154,7 +158,7 @@ fn sequence_numbers_do_not_wrap_without_esn() {
     assert_eq!(drain(&mut sa), (vec![last - 1, last], DropReason::SequenceEnd));
     sa.grant(SequenceRange::new(last + 1, last + 2000));
     sa.grant(SequenceRange::new(1, 500));
-    assert_eq!(drain(&mut sa), (vec![], DropReason::SequenceEnd), "for good");
+    assert_eq!(drain(&mut sa), (vec![], DropReason::SequenceEnd), "the exhaustion is permanent");
 }
 
 #[test]
@@ -212,7 +216,7 @@ proptest! {
     }
 
     #[test]
-    fn any_inner_bytes_can_be_sealed(inner in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_inner_bytes_can_be_encrypted(inner in prop::collection::vec(any::<u8>(), 0..300)) {
         let mut buf = HeapBuf::from_frame(&inner);
         prop_assert_eq!(sa(true, SequenceRange::new(1, 2)).seal(&mut buf), Ok(1));
     }

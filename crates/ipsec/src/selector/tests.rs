@@ -42,7 +42,7 @@ fn prefix_length_is_returned_only_for_cidr_ranges() {
 }
 
 #[test]
-fn ports_matter_only_to_protocols_that_have_them() {
+fn selector_ports_apply_only_to_protocols_that_have_ports() {
     let web = ts(TCP, (WEB, WEB), [10, 0, 0, 1], [10, 0, 0, 1]);
     let address = Ipv4Addr::new(10, 0, 0, 1);
     assert!(web.contains(TCP, address, WEB));
@@ -186,7 +186,7 @@ fn few_packets() -> impl Strategy<Value = (u8, Ipv4Addr, u16)> {
         .prop_map(|(protocol, host, port)| (protocol, [10, 0, 0, host].into(), port))
 }
 
-fn takes(selectors: &[TrafficSelector], (protocol, address, port): (u8, Ipv4Addr, u16)) -> bool {
+fn matches(selectors: &[TrafficSelector], (protocol, address, port): (u8, Ipv4Addr, u16)) -> bool {
     selectors.iter().any(|selector| selector.contains(protocol, address, port))
 }
 
@@ -220,9 +220,9 @@ proptest! {
         a in few_selectors(), b in few_selectors(), packet in few_packets(),
     ) {
         let common: Vec<TrafficSelector> = a.intersect(&b).into_iter().collect();
-        prop_assert_eq!(takes(&common, packet), takes(&[a], packet) && takes(&[b], packet));
+        prop_assert_eq!(matches(&common, packet), matches(&[a], packet) && matches(&[b], packet));
         let reversed: Vec<TrafficSelector> = b.intersect(&a).into_iter().collect();
-        prop_assert_eq!(takes(&common, packet), takes(&reversed, packet));
+        prop_assert_eq!(matches(&common, packet), matches(&reversed, packet));
     }
 
     #[test]
@@ -232,8 +232,8 @@ proptest! {
         packet in few_packets(),
     ) {
         let narrowed = narrow(&proposed, &configured);
-        let both_take = takes(&proposed, packet) && takes(&configured, packet);
-        prop_assert_eq!(takes(&narrowed, packet), both_take);
+        let both_take = matches(&proposed, packet) && matches(&configured, packet);
+        prop_assert_eq!(matches(&narrowed, packet), both_take);
         for (i, a) in narrowed.iter().enumerate() {
             for (j, b) in narrowed.iter().enumerate() {
                 prop_assert!(i == j || !a.covers(b), "{:?} covers {:?}", a, b);

@@ -24,7 +24,7 @@ pub(super) trait Address: Copy + Ord + Debug + Into<IpAddr> {
     fn pair_of(selectors: &Selectors) -> Option<Self::Pair>;
 
     /// Returns whether an outbound packet matches `pair`.
-    fn takes(pair: &Self::Pair, flow: &Self::Flow) -> bool;
+    fn matches(pair: &Self::Pair, flow: &Self::Flow) -> bool;
 
     /// Returns the first address of `range`, or `None` if the range has the other IP version.
     fn first_of(range: &AddressRange) -> Option<Self>;
@@ -49,7 +49,7 @@ impl Address for Ipv4Addr {
     }
 
     #[inline]
-    fn takes(pair: &PairOfSelectors, flow: &FlowKey) -> bool {
+    fn matches(pair: &PairOfSelectors, flow: &FlowKey) -> bool {
         pair.matches_outbound(flow)
     }
 
@@ -87,7 +87,7 @@ impl Address for Ipv6Addr {
     }
 
     #[inline]
-    fn takes(pair: &PairOfPrefixes, flow: &FlowKeyV6) -> bool {
+    fn matches(pair: &PairOfPrefixes, flow: &FlowKeyV6) -> bool {
         pair.matches_outbound(flow)
     }
 

@@ -76,10 +76,10 @@ impl<A: Address, T> Policies<A, T> {
         found: Option<&'a Policy<A, T>>,
     ) -> Option<&'a Policy<A, T>> {
         let destination = flow.destination().0.into();
-        let ranges = self.ranges.iter().filter(|policy| policy.takes(flow));
+        let ranges = self.ranges.iter().filter(|policy| policy.matches(flow));
         let place = |policy: &&Policy<A, T>| {
             let span = policy.selectors.remote_span(destination);
-            (span.unwrap_or(u128::MAX), Reverse(policy.age))
+            (span.unwrap_or(u128::MAX), Reverse(policy.priority))
         };
         ranges.chain(found).min_by_key(place)
     }
@@ -183,12 +183,12 @@ mod tests {
     use std::net::Ipv4Addr;
 
     #[test]
-    fn only_prefix_lengths_in_use_have_a_table() {
+    fn spd_keeps_a_table_only_for_prefix_lengths_in_use() {
         let prefix = |length| TrafficSelector::prefix([10, 1, 2, 3].into(), length);
         let mut policies = Policies::<Ipv4Addr, u8>::new();
-        for (age, length) in (1..).zip([32, 24, 24, 16]) {
+        for (priority, length) in (1..).zip([32, 24, 24, 16]) {
             let selectors = Selectors { local: Vec::new(), remote: vec![prefix(length)] };
-            policies.insert(&Policy::new(age, &selectors.into(), length));
+            policies.insert(&Policy::new(priority, &selectors.into(), length));
         }
         let lengths = |policies: &Policies<_, _>| -> Vec<u8> {
             policies.networks.iter().map(|(length, _)| *length).collect()

@@ -45,13 +45,13 @@ impl<A: Address, T> Shard<A, T> {
     #[inline]
     pub(super) fn lookup(&self, address: A, flow: &A::Flow) -> Option<&Policy<A, T>> {
         let entry = self.slots.get(self.find(address).ok()?)?.as_ref()?;
-        if entry.newest.takes(flow) {
+        if entry.newest.matches(flow) {
             return Some(&entry.newest);
         }
         if !entry.has_older {
             return None;
         }
-        self.older.as_ref()?.get(&address)?.iter().find(|policy| policy.takes(flow))
+        self.older.as_ref()?.get(&address)?.iter().find(|policy| policy.matches(flow))
     }
 
     #[inline]
@@ -161,12 +161,12 @@ mod tests {
     use holdfast_packet::FlowKey;
     use proptest::prelude::*;
 
-    fn policy(address: Ipv4Addr, age: u64) -> Policy<Ipv4Addr, u64> {
+    fn policy(address: Ipv4Addr, priority: u64) -> Policy<Ipv4Addr, u64> {
         let selectors = Selectors {
             local: vec![TrafficSelector::prefix(Ipv4Addr::UNSPECIFIED, 0)],
             remote: vec![TrafficSelector::host(address)],
         };
-        Policy::new(age, &Arc::new(selectors), age)
+        Policy::new(priority, &Arc::new(selectors), priority)
     }
 
     fn flow(dst: Ipv4Addr) -> FlowKey {
@@ -175,21 +175,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn shard_behaves_like_a_map(ops in prop::collection::vec((0u32..40, 0usize..3), 0..200)) {
+        fn spd_shard_behaves_like_a_map(ops in prop::collection::vec((0u32..40, 0usize..3), 0..200)) {
             let mut shard = Shard::new();
             let mut model: BTreeMap<Ipv4Addr, Vec<u64>> = BTreeMap::new();
-            for (age, (n, count)) in (1..).zip(ops) {
+            for (priority, (n, count)) in (1..).zip(ops) {
                 let address = Ipv4Addr::from_bits(0x0a00_0000 | n << 8 | 5);
-                let taken: Vec<u64> = shard.take(address).iter().map(|policy| policy.age).collect();
+                let taken: Vec<u64> = shard.take(address).iter().map(|policy| policy.priority).collect();
                 prop_assert_eq!(taken, model.remove(&address).unwrap_or_default());
-                let ages: Vec<u64> = (0..count as u64).map(|older| age * 10 - older).collect();
-                shard.put(address, ages.iter().map(|age| policy(address, *age)).collect());
+                let ages: Vec<u64> = (0..count as u64).map(|older| priority * 10 - older).collect();
+                shard.put(address, ages.iter().map(|priority| policy(address, *priority)).collect());
                 if count > 0 { model.insert(address, ages); }
                 prop_assert_eq!(shard.addresses().count(), model.len());
             }
             for n in 0..40 {
                 let address = Ipv4Addr::from_bits(0x0a00_0000 | n << 8 | 5);
-                let found = shard.lookup(address, &flow(address)).map(|policy| policy.protects);
+                let found = shard.lookup(address, &flow(address)).map(|policy| policy.value);
                 prop_assert_eq!(found, model.get(&address).and_then(|ages| ages.first().copied()));
             }
         }

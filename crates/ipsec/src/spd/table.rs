@@ -72,7 +72,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn changing_a_published_table_copies_only_one_shard() {
+    fn changing_a_published_policy_table_copies_only_one_shard() {
         let policy = Policy::new(1, &Arc::new(Selectors::default()), ());
         let mut table = Table::new();
         for n in 0..5_000 {

@@ -75,10 +75,11 @@ fn newest_of_equal_policies_wins_regardless_of_insertion_order() {
     for remote in [host, range, TrafficSelector::prefix([10, 0, 0, 0].into(), 8)] {
         for ages in [[1, 2, 3], [3, 1, 2], [2, 3, 1]] {
             let mut spd = Spd::new();
-            ages.into_iter().for_each(|age| spd.insert_with_priority(age, to(remote), age));
+            ages.into_iter()
+                .for_each(|priority| spd.insert_with_priority(priority, to(remote), priority));
             for newest in [3, 2, 1] {
                 assert_eq!(spd.lookup(&flow([10, 0, 0, 1])), Some(&newest), "{remote:?} {ages:?}");
-                spd.remove(&to(remote), |age| *age == newest);
+                spd.remove(&to(remote), |priority| *priority == newest);
             }
         }
     }
@@ -226,8 +227,8 @@ fn found<'a>(
     dst: IpAddr,
     (protocol, dst_port): (u8, u16),
 ) -> [Option<&'a usize>; 2] {
-    let best = |takes: &dyn Fn(&Selectors) -> bool| {
-        let taking = model.iter().rev().filter(|(_, selectors)| takes(selectors));
+    let best = |matches: &dyn Fn(&Selectors) -> bool| {
+        let taking = model.iter().rev().filter(|(_, selectors)| matches(selectors));
         taking.min_by_key(|(_, selectors)| selectors.remote_span(dst)).map(|(name, _)| name)
     };
     match dst {

@@ -11,9 +11,9 @@ fn der(pem: &str) -> Vec<u8> {
 
 #[test]
 fn trust_anchor_is_found_by_key_through_intermediate_cas() {
-    let root = Authority::root(authority_parameters("root"));
-    let namesake = Authority::root(authority_parameters("root"));
-    let middle = root.below(authority_parameters("middle"));
+    let root = TestCa::root(ca_parameters("root"));
+    let namesake = TestCa::root(ca_parameters("root"));
+    let middle = root.below(ca_parameters("middle"));
     let own = alice().signed_by(&rsa_key(), &middle.issuer).unwrap().pem();
     let certificates = [middle.pem.as_str(), &own].concat();
     let shown = |authorities: &[&str]| {
@@ -25,7 +25,7 @@ fn trust_anchor_is_found_by_key_through_intermediate_cas() {
     assert_eq!(known.issuer_common_name().as_deref(), Some("middle"));
     assert!(known.names().contains(&alice_name()) && known.is_rsa());
     assert_eq!(shown(&[&namesake.pem]).anchor(), None, "it has the name and not the key");
-    assert_eq!(shown(&[]).anchor(), None, "a public authority is nobody's here");
+    assert_eq!(shown(&[]).anchor(), None, "a public CA is not known locally");
     assert_eq!(shown(&[&middle.pem]).anchor(), Some(der(&middle.pem).as_slice()));
 }
 
@@ -38,7 +38,7 @@ fn self_signed_certificate_is_its_own_trust_anchor() {
         assert_eq!((shown.anchor(), shown.curve_bits()), (Some(der(&own).as_slice()), bits));
         assert!(!shown.is_rsa());
     }
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     assert_eq!(Shown::new(root.pem.as_bytes(), &[]).unwrap_err(), PkiError::Usage);
     assert_eq!(Shown::new(b"", &[]).unwrap_err(), PkiError::Missing);
 }

@@ -8,7 +8,7 @@ use rcgen::{PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 
 #[test]
 fn auth_method_matches_the_key_type_and_the_hashes_that_the_peer_announced() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     let trust = root.trust();
     let only_sha512 = Hashes::parse(&[0, 4]);
     for (key, of_old, of_sha512) in [
@@ -18,14 +18,14 @@ fn auth_method_matches_the_key_type_and_the_hashes_that_the_peer_announced() {
         (KeyPair::generate_for(&PKCS_ED25519).unwrap(), None, 0),
     ] {
         let credential = root.issue(&alice(), &key, "");
-        assert_eq!(tried(&trust, &credential, &alice_name()), Ok(()));
+        assert_eq!(sign_and_verify(&trust, &credential, &alice_name()), Ok(()));
         for (hashes, method) in [(Hashes::NONE, of_old), (only_sha512, Some(of_sha512))] {
             let Some(method) = method.filter(|method| *method != 0) else {
                 assert!(!credential.can_sign_for(hashes));
-                assert_eq!(credential.sign(hashes, OCTETS), Err(PkiError::Method));
+                assert_eq!(credential.sign(hashes, SIGNED_BYTES), Err(PkiError::Method));
                 continue;
             };
-            let auth = credential.sign(hashes, OCTETS).unwrap();
+            let auth = credential.sign(hashes, SIGNED_BYTES).unwrap();
             assert_eq!(auth.method, method);
             let certificates = [credential.chain()[0].as_slice()];
             let mut presented = Presented {
@@ -33,7 +33,7 @@ fn auth_method_matches_the_key_type_and_the_hashes_that_the_peer_announced() {
                 name: &alice_name(),
                 method,
                 data: &auth.data,
-                octets: OCTETS,
+                octets: SIGNED_BYTES,
             };
             assert_eq!(trust.verify_peer(NOW, &presented).map(drop), Ok(()));
             presented.octets = b"something else";
@@ -44,17 +44,17 @@ fn auth_method_matches_the_key_type_and_the_hashes_that_the_peer_announced() {
 
 #[test]
 fn rsa_and_ed25519_signatures_are_deterministic() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     for key in [rsa_key(), KeyPair::generate_for(&PKCS_ED25519).unwrap()] {
         let credential = root.issue(&alice(), &key, "");
-        let sign = || credential.sign(Hashes::OURS, OCTETS).unwrap();
+        let sign = || credential.sign(Hashes::OURS, SIGNED_BYTES).unwrap();
         assert_eq!(sign(), sign());
     }
 }
 
 #[test]
 fn private_key_is_read_as_pkcs8_sec1_or_pkcs1() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     let group = EcGroup::from_curve_name(Nid::X9_62_PRIME256V1).unwrap();
     let ec = EcKey::generate(&group).unwrap();
     let rsa = PKey::private_key_from_pem(RSA_KEY.as_bytes()).unwrap();
@@ -76,21 +76,21 @@ fn private_key_is_read_as_pkcs8_sec1_or_pkcs1() {
 
 #[test]
 fn chain_is_loaded_in_any_order_and_sent_leaf_first_without_the_root() {
-    let root = Authority::root(authority_parameters("root"));
-    let middle = root.below(authority_parameters("middle"));
+    let root = TestCa::root(ca_parameters("root"));
+    let middle = root.below(ca_parameters("middle"));
     let key = KeyPair::generate().unwrap();
     let own = alice().signed_by(&key, &middle.issuer).unwrap();
     let text = [root.pem.as_str(), &middle.pem, &own.pem()].concat();
     let credential = Credential::from_pem(text.as_bytes(), key.serialize_pem().as_bytes()).unwrap();
     assert_eq!(credential.chain().len(), 2);
     assert_eq!(credential.chain()[0], own.der().to_vec());
-    assert_eq!(tried(&root.trust(), &credential, &alice_name()), Ok(()));
+    assert_eq!(sign_and_verify(&root.trust(), &credential, &alice_name()), Ok(()));
     assert!(!format!("{credential:?}").contains("PRIVATE"));
 }
 
 #[test]
 fn missing_or_mismatched_certificate_and_key_give_specific_errors() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     let key = KeyPair::generate().unwrap();
     let own = alice().signed_by(&key, &root.issuer).unwrap().pem();
     let (own, key) = (own.as_bytes(), key.serialize_pem());
@@ -110,19 +110,19 @@ fn missing_or_mismatched_certificate_and_key_give_specific_errors() {
 
 #[test]
 fn certreq_hash_is_the_sha1_of_the_ca_public_key() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     let public = rcgen::PublicKeyData::subject_public_key_info(root.issuer.key());
     assert_eq!(root.trust().key_hashes(), [openssl::sha::sha1(&public)]);
 }
 
 #[test]
-fn a_chain_is_sent_in_order_and_its_gaps_are_found() {
+fn certificate_chain_is_sent_in_order_and_missing_cas_are_detected() {
     use crate::ChainProblem::{Broken, Incomplete};
-    let root = Authority::root(authority_parameters("root"));
-    let policy = root.below(authority_parameters("policy"));
-    let issuing = policy.below(authority_parameters("issuing"));
+    let root = TestCa::root(ca_parameters("root"));
+    let policy = root.below(ca_parameters("policy"));
+    let issuing = policy.below(ca_parameters("issuing"));
     let key = KeyPair::generate().unwrap();
-    let having = |parameters: &CertificateParams, cas: &[&Authority]| {
+    let having = |parameters: &CertificateParams, cas: &[&TestCa]| {
         issuing.issue(parameters, &key, &cas.iter().map(|ca| ca.pem.as_str()).collect::<String>())
     };
     let reversed = having(&alice(), &[&root, &policy, &issuing]);

@@ -38,7 +38,7 @@ fn stack(pem: &str) -> Stack<X509> {
 
 #[test]
 fn private_keys_are_read_in_every_supported_format() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     for pair in [KeyPair::generate().unwrap(), rsa_key()] {
         let own = alice().signed_by(&pair, &root.issuer).unwrap().pem();
         let key = PKey::private_key_from_pem(pair.serialize_pem().as_bytes()).unwrap();
@@ -115,7 +115,7 @@ fn chains_are_read_in_every_supported_format_without_including_the_private_key()
 }
 
 #[test]
-fn a_bundle_with_rc2_is_reported_as_obsolete() {
+fn pkcs12_bundle_encrypted_with_rc2_is_reported_as_obsolete() {
     let bundle = include_bytes!("rc2.p12.base64");
     assert_eq!(plain_pem(bundle, Wanted::Keys, Some("word")), Err(PkiError::ObsoleteCipher));
     assert_eq!(plain_pem(bundle, Wanted::Keys, Some("other")), Err(PkiError::WrongPassphrase));
@@ -136,7 +136,7 @@ fn plain_pem_is_unchanged_and_disabled_certificates_stay_disabled() {
 }
 
 #[test]
-fn no_crl_of_a_file_is_dropped() {
+fn conversion_to_pem_keeps_every_crl_of_a_file() {
     let (root, issuing) = root_and_issuing();
     let (first, second) = (crl(&root, &[1]), crl(&issuing, &[2]));
     for form in mangled(&second) {

@@ -29,7 +29,7 @@ fn distinguished_name_comparison_ignores_only_the_string_type() {
     };
     assert_eq!(of(0x0c), of(0x13));
     assert_eq!(of(0x0c), name("CN=alice"));
-    assert_ne!(of(0x04), of(0x0c), "an octet string is no text");
+    assert_ne!(of(0x04), of(0x0c), "an OCTET STRING is not text");
     assert_ne!(name("CN=alice"), name("CN=Alice"));
     assert_ne!(name("O=a, CN=b"), name("CN=b, O=a"));
     assert_ne!(name("CN=a\\, O=b"), name("CN=a, O=b"));
@@ -40,13 +40,13 @@ fn malformed_distinguished_names_are_rejected() {
     for text in ["", "alice", "CN=", "CN=a,", "X=a", "CN=a, b", &"CN=a, ".repeat(200)] {
         assert!(text.parse::<DistinguishedName>().is_err(), "{text}");
     }
-    assert_eq!(DistinguishedName::from_der(&[0x30, 0]), None, "an empty one is nobody's");
+    assert_eq!(DistinguishedName::from_der(&[0x30, 0]), None, "an empty name is rejected");
     let whole = name("CN=alice").der().to_vec();
     assert_eq!(DistinguishedName::from_der(&[whole.as_slice(), &[0]].concat()), None);
 }
 
 #[test]
-fn a_wildcard_matches_any_value_of_its_attribute_and_nothing_else() {
+fn distinguished_name_wildcard_matches_any_value_of_only_its_attribute() {
     let pattern = name("O=Example, CN=*");
     assert_eq!(
         [pattern.wildcards(), name("O=*, CN=*").wildcards(), name("CN=a*").wildcards()],
@@ -67,7 +67,7 @@ fn a_wildcard_matches_any_value_of_its_attribute_and_nothing_else() {
 }
 
 #[test]
-fn folding_keeps_characters_outside_ascii() {
+fn distinguished_name_normalization_keeps_non_ascii_characters() {
     assert_ne!(name("CN=北京").folded(), name("CN=上海").folded());
     assert_eq!(name("CN=北京 CA").folded(), name("CN=北京ca").folded());
 }

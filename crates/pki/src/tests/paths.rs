@@ -8,7 +8,7 @@ use crate::trust::read_certificates;
 /// Returns the parameters of a CA. Its certificate has an Authority Key Identifier if `names_keys`
 /// is set.
 fn ca(name: &str, names_keys: bool) -> CertificateParams {
-    with(authority_parameters(name), |it| it.use_authority_key_identifier_extension = names_keys)
+    with(ca_parameters(name), |it| it.use_authority_key_identifier_extension = names_keys)
 }
 
 fn parsed(pem: &str) -> Vec<Certificate> {
@@ -17,7 +17,7 @@ fn parsed(pem: &str) -> Vec<Certificate> {
 
 /// Returns the verification error, if any, for a certificate from `issuer` that is presented with
 /// the certificates in `others`.
-fn verdict(trust: &Trust, issuer: &Authority, names_keys: bool, others: &str) -> Option<PkiError> {
+fn verdict(trust: &Trust, issuer: &TestCa, names_keys: bool, others: &str) -> Option<PkiError> {
     let parameters = with(alice(), |it| it.use_authority_key_identifier_extension = names_keys);
     let leaf = parameters.signed_by(&KeyPair::generate().unwrap(), &issuer.issuer).unwrap();
     let all = parsed(&(leaf.pem() + others));
@@ -27,8 +27,8 @@ fn verdict(trust: &Trust, issuer: &Authority, names_keys: bool, others: &str) ->
 
 #[test]
 fn certificates_that_share_a_name_produce_few_and_short_paths() {
-    let root = Authority::root(ca("root", false));
-    let decoys: Vec<_> = (0..7).map(|_| Authority::root(ca("root", false))).collect();
+    let root = TestCa::root(ca("root", false));
+    let decoys: Vec<_> = (0..7).map(|_| TestCa::root(ca("root", false))).collect();
     let pem: String = decoys.iter().map(|decoy| decoy.pem.as_str()).collect();
     // With all seven at once, webpki spends its whole budget of 100 signatures and reports that the
     // chain is too long.
@@ -40,7 +40,7 @@ fn certificates_that_share_a_name_produce_few_and_short_paths() {
 
 #[test]
 fn key_identifiers_select_the_issuer_among_certificates_with_its_name() {
-    let root = Authority::root(ca("root", true));
+    let root = TestCa::root(ca("root", true));
     let issuers: Vec<_> = (0..7).map(|_| root.below(ca("issuing", true))).collect();
     let pem: String = issuers.iter().map(|issuer| issuer.pem.as_str()).collect();
     assert_eq!(verdict(&root.trust(), &issuers[6], true, &pem), None);
@@ -50,7 +50,7 @@ fn key_identifiers_select_the_issuer_among_certificates_with_its_name() {
 fn cross_signed_and_rekeyed_cas_are_accepted_in_any_order() {
     for names_keys in [false, true] {
         let ca = |name| ca(name, names_keys);
-        let (old_root, new_root) = (Authority::root(ca("old")), Authority::root(ca("new")));
+        let (old_root, new_root) = (TestCa::root(ca("old")), TestCa::root(ca("new")));
         let cross = ca("new").signed_by(new_root.issuer.key(), &old_root.issuer).unwrap().pem();
         let back = ca("old").signed_by(old_root.issuer.key(), &new_root.issuer).unwrap().pem();
         let issuing = new_root.below(ca("issuing"));
@@ -68,10 +68,10 @@ fn cross_signed_and_rekeyed_cas_are_accepted_in_any_order() {
 
 #[test]
 fn expired_copies_of_renewed_cas_do_not_hide_the_valid_path() {
-    let root = Authority::root(ca("root", true));
+    let root = TestCa::root(ca("root", true));
     let policy = root.below(ca("policy", true));
     let issuing = policy.below(ca("issuing", true));
-    let expired = |name: &str, own: &Authority, above: &Authority| {
+    let expired = |name: &str, own: &TestCa, above: &TestCa| {
         let parameters = with(ca(name, true), |it| it.not_after = date_time_ymd(2021, 1, 1));
         parameters.signed_by(own.issuer.key(), &above.issuer).unwrap().pem()
     };
@@ -88,6 +88,6 @@ fn expired_copies_of_renewed_cas_do_not_hide_the_valid_path() {
 
 #[test]
 fn an_oversized_certificate_is_refused_before_it_is_parsed() {
-    let trust = Authority::root(ca("root", false)).trust();
+    let trust = TestCa::root(ca("root", false)).trust();
     assert_eq!(trust.identify(NOW, &[&[0x30; 16_385]], ""), Err(PkiError::TooLarge));
 }

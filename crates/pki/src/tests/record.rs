@@ -24,8 +24,8 @@ fn stored_path_is_small_and_malformed_encodings_are_rejected() {
 }
 
 #[test]
-fn a_stored_path_of_version_1_keeps_its_meaning() {
-    let root = Authority::root(authority_parameters("root"));
+fn certificate_path_stored_in_format_version_1_is_still_read_correctly() {
+    let root = TestCa::root(ca_parameters("root"));
     let key =
         openssl::sha::sha256(&rcgen::PublicKeyData::subject_public_key_info(root.issuer.key()));
     let path = CertificatePath::from_bytes(&[&[1, 1], &key[..16], &[0; 16], &[1, 7]].concat());
@@ -37,12 +37,12 @@ fn a_stored_path_of_version_1_keeps_its_meaning() {
 #[test]
 fn stored_path_stays_trusted_unless_its_ca_is_removed_or_a_certificate_is_revoked() {
     let (root, issuing) = root_and_issuing();
-    let namesake = Authority::root(authority_parameters("issuing"));
+    let namesake = TestCa::root(ca_parameters("issuing"));
     let reissued = |change: fn(&mut CertificateParams)| {
-        let parameters = with(numbered(authority_parameters("issuing"), 10), change);
+        let parameters = with(numbered(ca_parameters("issuing"), 10), change);
         let pem = parameters.signed_by(issuing.issuer.key(), &root.issuer).unwrap().pem();
         let key = KeyPair::from_pem(&issuing.issuer.key().serialize_pem()).unwrap();
-        Authority { issuer: Issuer::new(parameters, key), pem }
+        TestCa { issuer: Issuer::new(parameters, key), pem }
     };
     let expired = reissued(|it| it.not_after = date_time_ymd(2021, 1, 1));
     let mut stale = List::of(&issuing, &[8]);
@@ -68,8 +68,8 @@ fn stored_path_stays_trusted_unless_its_ca_is_removed_or_a_certificate_is_revoke
     }
 }
 
-fn store(entries: &[(&Authority, Option<String>, bool)]) -> Arc<CaStore> {
-    let entry = |(ca, crl, allow_missing): &(&Authority, Option<String>, bool)| {
+fn store(entries: &[(&TestCa, Option<String>, bool)]) -> Arc<CaStore> {
+    let entry = |(ca, crl, allow_missing): &(&TestCa, Option<String>, bool)| {
         let crls: Vec<&[u8]> = crl.iter().map(String::as_bytes).collect();
         CaEntry::new(&[ca.pem.as_bytes()], &crls, *allow_missing).unwrap()
     };
@@ -82,28 +82,28 @@ fn crl_applies_to_connections_that_do_not_reference_its_ca_entry() {
     let path = path_of(&issuing.trust(), &peer(&issuing, 7));
     let store = store(&[(&root, Some(crl(&root, &[9])), false), (&issuing, None, false)]);
     let trust = Trust::of(&store, &[1]);
-    assert_eq!(tried(&trust, &peer(&issuing, 7), &alice_name()), Err(PkiError::Revoked));
+    assert_eq!(sign_and_verify(&trust, &peer(&issuing, 7), &alice_name()), Err(PkiError::Revoked));
     assert!(!trust.still_trusts(&path));
     assert_eq!(trust.problems(), [CrlProblem::Revoked("O=Example, CN=issuing".into())].into());
 }
 
 #[test]
-fn a_missing_crl_is_allowed_for_each_entry_separately() {
+fn allow_missing_crl_applies_to_each_ca_entry_separately() {
     let (root, issuing) = root_and_issuing();
-    let other = Authority::root(authority_parameters("other"));
+    let other = TestCa::root(ca_parameters("other"));
     for (allow_missing, expected) in [(false, Err(PkiError::NotInCrl)), (true, Ok(()))] {
         let store = store(&[(&root, Some(crl(&root, &[7])), allow_missing), (&other, None, false)]);
         let trust = Trust::of(&store, &[0, 1]);
-        assert_eq!(tried(&trust, &peer(&issuing, 7), &alice_name()), expected);
-        assert_eq!(tried(&trust, &peer(&root, 7), &alice_name()), Err(PkiError::Revoked));
-        assert_eq!(tried(&trust, &peer(&other, 7), &alice_name()), Ok(()));
+        assert_eq!(sign_and_verify(&trust, &peer(&issuing, 7), &alice_name()), expected);
+        assert_eq!(sign_and_verify(&trust, &peer(&root, 7), &alice_name()), Err(PkiError::Revoked));
+        assert_eq!(sign_and_verify(&trust, &peer(&other, 7), &alice_name()), Ok(()));
     }
 }
 
 #[test]
 fn crls_without_a_ca_and_cas_without_a_crl_are_reported() {
     let (root, issuing) = root_and_issuing();
-    let other = Authority::root(authority_parameters("other"));
+    let other = TestCa::root(ca_parameters("other"));
     let name = |name: &str| format!("O=Example, CN={name}");
     assert!(trust(&[&root, &issuing], &[&crl(&issuing, &[])]).problems().is_empty());
     let foreign = trust(&[&root], &[&crl(&other, &[])]);

@@ -38,7 +38,7 @@ pub(super) struct List {
 }
 
 impl List {
-    pub(super) fn of(ca: &Authority, revoked: &[u8]) -> Self {
+    pub(super) fn of(ca: &TestCa, revoked: &[u8]) -> Self {
         Self {
             issuer: read_certificates(ca.pem.as_bytes()).unwrap()[0].subject.clone(),
             revoked: revoked.to_vec(),
@@ -50,7 +50,7 @@ impl List {
         }
     }
 
-    pub(super) fn signed(&self, ca: &Authority) -> String {
+    pub(super) fn signed(&self, ca: &TestCa) -> String {
         let time =
             |year: u8, month: u8| der(0x17, &[format!("{year:02}{month:02}01000000Z").as_bytes()]);
         let algorithm = der(0x30, &[&[6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2]]);
@@ -72,7 +72,7 @@ impl List {
     }
 }
 
-pub(super) fn crl(ca: &Authority, revoked: &[u8]) -> String {
+pub(super) fn crl(ca: &TestCa, revoked: &[u8]) -> String {
     List::of(ca, revoked).signed(ca)
 }
 
@@ -81,32 +81,32 @@ pub(super) fn numbered(parameters: CertificateParams, serial: u64) -> Certificat
 }
 
 /// Returns a peer with this serial number, which sends the certificate of its issuer along.
-pub(super) fn peer(ca: &Authority, serial: u64) -> Credential {
+pub(super) fn peer(ca: &TestCa, serial: u64) -> Credential {
     ca.issue(&numbered(alice(), serial), &KeyPair::generate().unwrap(), &ca.pem)
 }
 
-pub(super) fn trust(cas: &[&Authority], crls: &[&str]) -> Trust {
+pub(super) fn trust(cas: &[&TestCa], crls: &[&str]) -> Trust {
     let cas: String = cas.iter().map(|ca| ca.pem.as_str()).collect();
     let crls: Vec<&[u8]> = crls.iter().map(|crl| crl.as_bytes()).collect();
     Trust::new(&[cas.as_bytes()], &crls).unwrap()
 }
 
 /// Returns the errors for the peers of `ca` with the serial numbers 7 and 8.
-fn verdicts(trust: &Trust, ca: &Authority) -> [Option<PkiError>; 2] {
-    [7, 8].map(|serial| tried(trust, &peer(ca, serial), &alice_name()).err())
+fn verdicts(trust: &Trust, ca: &TestCa) -> [Option<PkiError>; 2] {
+    [7, 8].map(|serial| sign_and_verify(trust, &peer(ca, serial), &alice_name()).err())
 }
 
 const ONLY_7_REVOKED: [Option<PkiError>; 2] = [Some(PkiError::Revoked), None];
 const UNKNOWN: [Option<PkiError>; 2] = [Some(PkiError::NotInCrl); 2];
 
-pub(super) fn root_and_issuing() -> (Authority, Authority) {
-    let root = Authority::root(authority_parameters("root"));
-    let issuing = root.below(numbered(authority_parameters("issuing"), 9));
+pub(super) fn root_and_issuing() -> (TestCa, TestCa) {
+    let root = TestCa::root(ca_parameters("root"));
+    let issuing = root.below(numbered(ca_parameters("issuing"), 9));
     (root, issuing)
 }
 
 #[test]
-fn a_crl_is_bound_by_its_signature_whatever_its_issuer_name_looks_like() {
+fn crl_is_matched_to_its_ca_by_signature_regardless_of_its_issuer_name() {
     let (root, issuing) = root_and_issuing();
     for (ca, name) in [
         (&root, "O=Example, CN=root"),
@@ -123,7 +123,7 @@ fn a_crl_is_bound_by_its_signature_whatever_its_issuer_name_looks_like() {
 
 #[test]
 fn version_1_crls_and_crls_without_extensions_are_applied() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     for is_version_1 in [true, false] {
         let list = List { is_version_1, extensions: Vec::new(), ..List::of(&root, &[7]) };
         assert_eq!(verdicts(&trust(&[&root], &[&list.signed(&root)]), &root), ONLY_7_REVOKED);
@@ -133,14 +133,14 @@ fn version_1_crls_and_crls_without_extensions_are_applied() {
 #[test]
 fn an_issuer_without_a_crl_is_refused_if_there_are_crls() {
     let (root, issuing) = root_and_issuing();
-    let other = Authority::root(authority_parameters("other"));
+    let other = TestCa::root(ca_parameters("other"));
     assert_eq!(verdicts(&trust(&[&root], &[&crl(&other, &[7])]), &root), UNKNOWN);
     assert_eq!(verdicts(&trust(&[&root], &[&crl(&root, &[])]), &issuing), UNKNOWN);
     assert_eq!(verdicts(&trust(&[&root, &issuing], &[&crl(&issuing, &[])]), &root), UNKNOWN);
 }
 
 #[test]
-fn the_crl_of_the_issuing_ca_is_enough() {
+fn peer_is_accepted_with_only_the_crl_of_its_issuing_ca() {
     let (root, issuing) = root_and_issuing();
     for cas in [&[&root][..], &[&root, &issuing], &[&issuing]] {
         assert_eq!(verdicts(&trust(cas, &[&crl(&issuing, &[7])]), &issuing), ONLY_7_REVOKED);
@@ -175,8 +175,8 @@ fn the_newest_crl_of_a_ca_applies_regardless_of_file_order() {
 
 #[test]
 fn cas_with_the_same_name_each_have_their_own_crl() {
-    let [old, new] = [(); 2].map(|()| Authority::root(authority_parameters("root")));
-    let entry = |ca: &Authority, serial| {
+    let [old, new] = [(); 2].map(|()| TestCa::root(ca_parameters("root")));
+    let entry = |ca: &TestCa, serial| {
         CaEntry::new(&[ca.pem.as_bytes()], &[crl(ca, &[serial]).as_bytes()], false).unwrap()
     };
     let trust = Trust::of(&Arc::new(CaStore::new(vec![entry(&old, 7), entry(&new, 8)])), &[0, 1]);
@@ -187,7 +187,7 @@ fn cas_with_the_same_name_each_have_their_own_crl() {
 #[test]
 fn the_crl_of_the_root_revokes_a_configured_intermediate_ca() {
     let (root, issuing) = root_and_issuing();
-    let below = issuing.below(authority_parameters("below"));
+    let below = issuing.below(ca_parameters("below"));
     let crls = [crl(&root, &[9]), crl(&issuing, &[]), crl(&below, &[])].concat();
     let revoked = [Some(PkiError::Revoked); 2];
     for cas in [&[&root, &issuing, &below][..], &[&below, &issuing]] {
@@ -198,7 +198,7 @@ fn the_crl_of_the_root_revokes_a_configured_intermediate_ca() {
 
 #[test]
 fn a_partitioned_crl_covers_only_its_own_certificates() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     let part = |uri: &str, month, revoked: &[u8]| {
         let point = der(0x30, &[&der(0xa0, &[&der(0xa0, &[&der(0x86, &[uri.as_bytes()])])])]);
         let mut list = List { month, ..List::of(&root, revoked) };
@@ -215,13 +215,13 @@ fn a_partitioned_crl_covers_only_its_own_certificates() {
         let points = vec![CrlDistributionPoint { uris: vec![uri.to_owned()] }];
         let parameters = with(numbered(alice(), serial), |it| it.crl_distribution_points = points);
         let peer = root.issue(&parameters, &KeyPair::generate().unwrap(), "");
-        assert_eq!(tried(&trust, &peer, &alice_name()), expected, "{uri} {serial}");
+        assert_eq!(sign_and_verify(&trust, &peer, &alice_name()), expected, "{uri} {serial}");
     }
 }
 
 #[test]
 fn a_crl_for_ca_certificates_does_not_cover_peers() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     let mut list = List::of(&root, &[]);
     list.extensions.push(extension(28, true, &[0x30, 3, 0x82, 1, 0xff]));
     assert_eq!(verdicts(&trust(&[&root], &[&list.signed(&root)]), &root), UNKNOWN);
@@ -229,7 +229,7 @@ fn a_crl_for_ca_certificates_does_not_cover_peers() {
 
 #[test]
 fn crls_that_cannot_be_applied_are_refused_with_the_reason() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     let plain = List::of(&root, &[7]);
     let having = |extension| List { extensions: vec![extension], ..plain.clone() };
     let entry = |extension| List { entry_extension: Some(extension), ..plain.clone() };
@@ -251,7 +251,7 @@ fn crls_that_cannot_be_applied_are_refused_with_the_reason() {
 
 #[test]
 fn the_crl_of_a_new_key_revokes_certificates_of_the_old_key_but_does_not_cover_them() {
-    let [old, new] = [(); 2].map(|()| Authority::root(authority_parameters("root")));
+    let [old, new] = [(); 2].map(|()| TestCa::root(ca_parameters("root")));
     let both = trust(&[&old, &new], &[&crl(&old, &[]), &crl(&new, &[7])]);
     assert_eq!(verdicts(&both, &old), ONLY_7_REVOKED);
     let only_new = trust(&[&old, &new], &[&crl(&new, &[7])]);
@@ -261,7 +261,7 @@ fn the_crl_of_a_new_key_revokes_certificates_of_the_old_key_but_does_not_cover_t
 #[test]
 fn crl_is_not_superseded_by_that_of_an_unconfigured_ca_with_the_same_name() {
     let (root, issuing) = root_and_issuing();
-    let namesake = root.below(authority_parameters("issuing"));
+    let namesake = root.below(ca_parameters("issuing"));
     let path = verified_at(NOW, &root.trust(), &peer(&issuing, 7), &alice_name()).unwrap();
     let newer = List { month: 2, ..List::of(&namesake, &[]) }.signed(&namesake);
     assert!(!trust(&[&root], &[&crl(&issuing, &[7]), &newer]).still_trusts(&path));
@@ -272,7 +272,7 @@ fn expired_certificate_for_the_key_of_a_revoked_ca_is_not_trusted() {
     let (root, issuing) = root_and_issuing();
     let path = verified_at(NOW, &issuing.trust(), &peer(&issuing, 7), &alice_name()).unwrap();
     for (year, expected) in [(2021, false), (2121, true)] {
-        let mut twin = numbered(authority_parameters("issuing"), 10);
+        let mut twin = numbered(ca_parameters("issuing"), 10);
         twin.not_after = date_time_ymd(year, 1, 1);
         let twin = twin.signed_by(issuing.issuer.key(), &root.issuer).unwrap().pem();
         let store = CaStore::new(vec![
@@ -281,7 +281,7 @@ fn expired_certificate_for_the_key_of_a_revoked_ca_is_not_trusted() {
         ]);
         let trust = Trust::of(&Arc::new(store), &[1]);
         assert_eq!(trust.still_trusts(&path), expected);
-        assert_eq!(tried(&trust, &peer(&issuing, 7), &alice_name()).is_ok(), expected);
+        assert_eq!(sign_and_verify(&trust, &peer(&issuing, 7), &alice_name()).is_ok(), expected);
     }
 }
 

@@ -22,7 +22,7 @@ fn user(
     names: Vec<SanType>,
     claimed: &str,
 ) -> Result<(String, crate::CertificatePath), PkiError> {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     let parameters = with(subject(common_name), |it| it.subject_alt_names = names);
     let credential = root.issue(&parameters, &KeyPair::generate().unwrap(), "");
     let certificates: Vec<&[u8]> = credential.chain().iter().map(Vec::as_slice).collect();
@@ -67,10 +67,7 @@ fn subject_is_stored_exactly_and_other_names_cannot_impersonate_it() {
 
 #[test]
 fn eap_tls_user_with_an_untrusted_or_missing_certificate_is_rejected() {
-    let (root, other) = (
-        Authority::root(authority_parameters("root")),
-        Authority::root(authority_parameters("other")),
-    );
+    let (root, other) = (TestCa::root(ca_parameters("root")), TestCa::root(ca_parameters("other")));
     let credential = other.issue(&alice(), &KeyPair::generate().unwrap(), "");
     let certificates: Vec<&[u8]> = credential.chain().iter().map(Vec::as_slice).collect();
     assert_eq!(root.trust().identify(NOW, &certificates, ""), Err(PkiError::Untrusted));
@@ -79,7 +76,7 @@ fn eap_tls_user_with_an_untrusted_or_missing_certificate_is_rejected() {
 
 #[test]
 fn every_kind_of_key_signs_for_tls() {
-    let root = Authority::root(authority_parameters("root"));
+    let root = TestCa::root(ca_parameters("root"));
     for key in [
         rsa_key(),
         KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap(),
@@ -89,7 +86,7 @@ fn every_kind_of_key_signs_for_tls() {
         let credential = root.issue(&alice(), &key, "");
         let public = X509::from_der(&credential.chain()[0]).unwrap().public_key().unwrap();
         for scheme in credential.tls_schemes() {
-            let signature = credential.sign_for_tls(*scheme, OCTETS).unwrap();
+            let signature = credential.sign_for_tls(*scheme, SIGNED_BYTES).unwrap();
             let hash = match scheme >> 8 {
                 _ if *scheme == 0x0807 => None,
                 4 => Some(MessageDigest::sha256()),
@@ -107,8 +104,8 @@ fn every_kind_of_key_signs_for_tls() {
                 verifier.set_rsa_padding(Padding::PKCS1_PSS).unwrap();
                 verifier.set_rsa_pss_saltlen(RsaPssSaltlen::DIGEST_LENGTH).unwrap();
             }
-            assert!(verifier.verify_oneshot(&signature, OCTETS).unwrap(), "{scheme:x}");
+            assert!(verifier.verify_oneshot(&signature, SIGNED_BYTES).unwrap(), "{scheme:x}");
         }
-        assert_eq!(credential.sign_for_tls(0x0201, OCTETS), Err(PkiError::Method));
+        assert_eq!(credential.sign_for_tls(0x0201, SIGNED_BYTES), Err(PkiError::Method));
     }
 }

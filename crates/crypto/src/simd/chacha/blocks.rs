@@ -56,15 +56,15 @@ impl States {
 
     #[inline(always)]
     pub(super) fn set_key(&mut self, lane: usize, key: &[u8; 32]) {
-        for (word, octets) in self.0[4..12].iter_mut().zip(key.as_chunks().0) {
-            word[lane % LANES] = u32::from_le_bytes(*octets);
+        for (word, bytes) in self.0[4..12].iter_mut().zip(key.as_chunks().0) {
+            word[lane % LANES] = u32::from_le_bytes(*bytes);
         }
     }
 
     #[inline(always)]
     pub(super) fn set_nonce(&mut self, lane: usize, nonce: &[u8; 12]) {
-        for (word, octets) in self.0[13..].iter_mut().zip(nonce.as_chunks().0) {
-            word[lane % LANES] = u32::from_le_bytes(*octets);
+        for (word, bytes) in self.0[13..].iter_mut().zip(nonce.as_chunks().0) {
+            word[lane % LANES] = u32::from_le_bytes(*bytes);
         }
     }
 

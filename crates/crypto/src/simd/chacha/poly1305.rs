@@ -34,7 +34,7 @@ impl State {
         let low = u128::from(self.sum[1]) << 64 | u128::from(self.sum[0]);
         let (low, carry) = low.overflowing_add(block);
         let (a, b) = (low as u64, (low >> 64) as u64);
-        // Add the 2^128 bit, which is set for every block in the AEAD construction.
+        // Add the 2^128 bit, which is set forevery block in the AEAD construction.
         let c = self.sum[2] + u64::from(carry) + 1;
         let [r, r_upper] = self.r;
         let lower = wide(a, r) + wide(b, self.around);
@@ -49,13 +49,13 @@ impl State {
 
     /// Absorbs the bytes, padding the last block with zeroes.
     #[inline(always)]
-    fn take_padded(&mut self, octets: &[u8]) {
-        let (blocks, rest) = octets.as_chunks();
+    fn take_padded(&mut self, bytes: &[u8]) {
+        let (blocks, rest) = bytes.as_chunks();
         blocks.iter().for_each(|block| self.take(block));
         if !rest.is_empty() {
             let mut block = [0; 16];
-            for (octet, value) in block.iter_mut().zip(rest) {
-                *octet = *value;
+            for (byte, value) in block.iter_mut().zip(rest) {
+                *byte = *value;
             }
             self.take(&block);
         }

@@ -4,7 +4,7 @@ use std::arch::x86_64::*;
 
 use super::blocks::{BLOCK_LEN, CONSTANTS};
 use super::wide_poly1305::tags;
-use super::{PART, place, settle};
+use super::{BATCH_MAX, place, write_or_verify_tag};
 use crate::simd::encrypt_then_mac::unrolled;
 use crate::simd::job::{Expanded, Job};
 use crate::simd::multi_buffer::{keep_lanes_busy, put_row, row, transpose_sixteen};
@@ -60,7 +60,7 @@ fn run_group<J: Job>(jobs: &mut [J], group: &[u64]) {
     let tags = tags(&[a, b, c, d, e, f, g, h], &aad, &data);
     let mut authentic = [NO_JOB; LANES];
     for ((job, tag), authentic) in group.iter().zip(tags).zip(&mut authentic) {
-        if settle(&mut jobs[place(*job)], tag) {
+        if write_or_verify_tag(&mut jobs[place(*job)], tag) {
             *authentic = *job;
         }
     }
@@ -127,7 +127,7 @@ fn block(states: &States, counter: u32) -> States {
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
 fn add_streams<J: Job>(states: &States, jobs: &mut [J], group: &[u64]) {
-    let mut lane_of = [u8::MAX; PART];
+    let mut lane_of = [u8::MAX; BATCH_MAX];
     for (lane, job) in (0..).zip(group).filter(|(_, job)| **job != NO_JOB) {
         lane_of[place(*job)] = lane;
     }

@@ -214,22 +214,22 @@ impl Half {
 /// Absorbs the bytes of each message, padding its last block with zeroes. Returns the lengths.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,avx512ifma,vaes,vpclmulqdq,bmi2")]
-fn take_padded(halves: &mut [Half; 2], octets: &[&[u8]; LANES]) -> [__m512i; 2] {
-    let lens = octets.map(|octets| octets.len() as u64);
+fn take_padded(halves: &mut [Half; 2], bytes: &[&[u8]; LANES]) -> [__m512i; 2] {
+    let lens = bytes.map(|bytes| bytes.len() as u64);
     let longest = lens.into_iter().max().unwrap_or(0) as usize;
     let shortest = lens.into_iter().min().unwrap_or(0) as usize;
     let lens = [load_eight(&lens.as_chunks().0[0]), load_eight(&lens.as_chunks().0[1])];
     let common = if shortest >= ROWS_MIN * VECTOR { shortest / VECTOR } else { 0 };
     if common > 0 {
-        for (half, eight) in halves.iter_mut().zip(octets.as_chunks().0) {
+        for (half, eight) in halves.iter_mut().zip(bytes.as_chunks().0) {
             half.take_rows(eight, common);
         }
     }
     for from in (common * VECTOR..longest).step_by(VECTOR) {
         let mut words = [[_mm512_setzero_si512(); HALF]; 2];
-        for (words, eight) in words.iter_mut().zip(octets.as_chunks::<HALF>().0) {
-            for (words, octets) in words.iter_mut().zip(eight) {
-                *words = row(octets, from);
+        for (words, eight) in words.iter_mut().zip(bytes.as_chunks::<HALF>().0) {
+            for (words, bytes) in words.iter_mut().zip(eight) {
+                *words = row(bytes, from);
             }
             *words = transpose_eight(words);
         }
@@ -295,11 +295,11 @@ mod tests {
                 // With r = 1, a 32-byte message and its length block sum to just under 2^130, near
                 // the modulus.
                 let message = |lane: usize| {
-                    let mut octets = vec![0xFF; len];
-                    octets[0] = (16 * first + lane) as u8;
-                    octets[8] -= len as u8;
-                    octets.iter_mut().skip(16).take(16).for_each(|octet| *octet = 0);
-                    octets
+                    let mut bytes = vec![0xFF; len];
+                    bytes[0] = (16 * first + lane) as u8;
+                    bytes[8] -= len as u8;
+                    bytes.iter_mut().skip(16).take(16).for_each(|byte| *byte = 0);
+                    bytes
                 };
                 let messages: [Vec<u8>; LANES] = std::array::from_fn(message);
                 let data = messages.each_ref().map(Vec::as_slice);

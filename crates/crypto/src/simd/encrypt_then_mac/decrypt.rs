@@ -98,14 +98,14 @@ pub(super) fn decrypt<D: Decrypt, K: Vectors, const ROUNDS: usize>(
     while let Some(job) = packets.at(next) {
         next += 1;
         let iv_at = packets.iv_at(job);
-        let (octets, data) = packets.take(job);
-        let blocks = octets.get_mut(iv_at..).unwrap_or_default().as_chunks_mut().0;
+        let (bytes, data) = packets.take(job);
+        let blocks = bytes.get_mut(iv_at..).unwrap_or_default().as_chunks_mut().0;
         if let Some(keys) = packets.keys(job)
             && let Some(blocks) = blocks.get_mut(..=data)
         {
             // SAFETY: the key can only be created on a CPU that supports the required instructions.
             unsafe { D::decrypt::<ROUNDS>(&keys.decrypt, blocks) };
         }
-        packets.give_back(job, octets);
+        packets.give_back(job, bytes);
     }
 }

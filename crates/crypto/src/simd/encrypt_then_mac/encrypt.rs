@@ -147,13 +147,13 @@ pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const 
         chains: [zero; LANES],
         next: [std::ptr::null_mut(); LANES],
     };
-    let mut under_way: [Packet<'_>; LANES] =
+    let mut in_flight: [Packet<'_>; LANES] =
         std::array::from_fn(|_| Packet { job: 0, octets: &mut [], at: 0, left: 0 });
     let mut next = 0;
     let mut has_table = false;
     loop {
         let mut count = usize::MAX;
-        for (lane, packet) in under_way.iter_mut().enumerate() {
+        for (lane, packet) in in_flight.iter_mut().enumerate() {
             // Loop, because a packet may have no data.
             while packet.left == 0 {
                 packets.give_back(packet.job, mem::take(&mut packet.octets));
@@ -173,13 +173,13 @@ pub(super) fn encrypt<E: Encrypt<LANES>, K: Vectors, const ROUNDS: usize, const 
                 count = count.min(packet.left);
             }
         }
-        let Some(busy) = under_way.iter().position(|packet| packet.left > 0) else { break };
-        for (lane, packet) in under_way.iter_mut().enumerate() {
+        let Some(busy) = in_flight.iter().position(|packet| packet.left > 0) else { break };
+        for (lane, packet) in in_flight.iter_mut().enumerate() {
             if packet.left > 0 {
                 lanes.next[lane] = packet.take_blocks(count);
             }
         }
-        for (lane, packet) in under_way.iter().enumerate() {
+        for (lane, packet) in in_flight.iter().enumerate() {
             // A lane without a packet duplicates a busy lane.
             if packet.octets.is_empty() {
                 lanes.keys[lane] = lanes.keys[busy];

@@ -131,8 +131,8 @@ impl<const BLOCK: usize> Lane<BLOCK> {
     #[inline(always)]
     fn blocks<'a, K: Vectors>(&'a self, packets: &'a Packets<'_, '_, K>) -> &'a [[u8; BLOCK]] {
         if self.stage == Stage::Body {
-            let octets = packets.octets(self.job);
-            octets.get(self.taken..).unwrap_or_default().as_chunks().0
+            let bytes = packets.octets(self.job);
+            bytes.get(self.taken..).unwrap_or_default().as_chunks().0
         } else {
             self.end.get(self.end_taken..).unwrap_or_default()
         }
@@ -143,7 +143,7 @@ impl<const BLOCK: usize> Lane<BLOCK> {
     fn begin(&mut self, job: usize, message: &[u8], behind: Option<[u8; 4]>) {
         (self.job, self.taken) = (job, 0);
         if message.len() + 4 + 1 + Self::LENGTH_LEN <= END * BLOCK {
-            return self.put_end_together(message, behind);
+            return self.assemble_final_blocks(message, behind);
         }
         (self.stage, self.left) = (Stage::Body, message.len() / BLOCK);
     }
@@ -151,7 +151,7 @@ impl<const BLOCK: usize> Lane<BLOCK> {
     /// Assembles the last blocks to hash in `end`: the rest of the message, the authenticated bytes
     /// that are not in the packet, and the padding.
     #[inline(always)]
-    fn put_end_together(&mut self, message: &[u8], behind: Option<[u8; 4]>) {
+    fn assemble_final_blocks(&mut self, message: &[u8], behind: Option<[u8; 4]>) {
         let end = self.end.as_flattened_mut();
         let rest = message.get(self.taken..).unwrap_or_default();
         let mut at = rest.len();
@@ -190,8 +190,8 @@ pub(super) fn keyed<H: Hash<LANES, BLOCK>, const LANES: usize, const BLOCK: usiz
     pad: u8,
 ) -> [u64; 8] {
     let mut block = [[pad; BLOCK]];
-    for (octet, key) in block.as_flattened_mut().iter_mut().zip(key) {
-        *octet ^= key;
+    for (byte, key) in block.as_flattened_mut().iter_mut().zip(key) {
+        *byte ^= key;
     }
     let mut states = [H::INITIAL; LANES];
     // SAFETY: keys are only created on a CPU that supports the instructions of their kernels.
@@ -260,7 +260,7 @@ fn next_stage<H: Hash<LANES, BLOCK>, K, const SEALS: bool, const LANES: usize, c
     match lane.stage {
         Stage::Body => {
             let (message, behind) = packets.message(lane.job);
-            lane.put_end_together(message, behind);
+            lane.assemble_final_blocks(message, behind);
         }
         Stage::End => {
             let end = lane.end.as_flattened_mut();

@@ -5,7 +5,7 @@
 /// Forces the compiler to evaluate `$value` at this point. Otherwise it computes the whole message
 /// schedule first and spills it to memory, and it moves additions that could run early onto a
 /// round's critical path.
-macro_rules! here {
+macro_rules! evaluate_now {
     ($registers:ident, $value:expr) => {{
         let mut value = $value;
         // SAFETY: the assembly contains no instruction.
@@ -17,7 +17,7 @@ macro_rules! here {
         value
     }};
 }
-pub(super) use here;
+pub(super) use evaluate_now;
 
 /// Defines the compression function `$name` for SHA-256 or SHA-512, which absorbs one block of each
 /// message.
@@ -66,7 +66,7 @@ macro_rules! sha2_rounds {
                     let majority = $xor($and($xor(a, b), $xor(b, c)), b);
                     let constant = $set($key[$round].cast_signed());
                     let early = $add($add(now[at(7)], constant), words[$round]);
-                    let sum = $add($add(super::rounds::here!($registers, early), choice),
+                    let sum = $add($add(super::rounds::evaluate_now!($registers, early), choice),
                         mixed!(rotated!(e, $e1), rotated!(e, $e2), rotated!(e, $e3)));
                     now[at(3)] = $add(now[at(3)], sum);
                     now[at(7)] = $add($add(sum, majority),
@@ -84,7 +84,7 @@ macro_rules! sha2_rounds {
                     let high = mixed!(
                         rotated!(late, $h1), rotated!(late, $h2), $right::<$h3>(late));
                     let sum = $add(words[ROUND], words[(ROUND + 9) % 16]);
-                    words[ROUND] = super::rounds::here!($registers, $add($add(sum, low), high));
+                    words[ROUND] = super::rounds::evaluate_now!($registers, $add($add(sum, low), high));
                 });
             }
             super::unrolled!(ROUND in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 => {
@@ -130,8 +130,8 @@ macro_rules! sha1_rounds {
                         let word = words[($first + ROUND) % 16];
                         let [a, $b, $c, $d] = [now[at(0)], now[at(1)], now[at(2)], now[at(3)]];
                         let early = $add($add(now[at(4)], constant), word);
-                        let sum = $add(super::rounds::here!($registers, early), $mixed);
-                        now[at(4)] = $add(super::rounds::here!($registers, sum), turned!(a, 5));
+                        let sum = $add(super::rounds::evaluate_now!($registers, early), $mixed);
+                        now[at(4)] = $add(super::rounds::evaluate_now!($registers, sum), turned!(a, 5));
                         now[at(1)] = turned!($b, 30);
                     });
                 };

@@ -42,8 +42,8 @@ fn compress<const N: usize>(states: &mut [[u32; 8]; N], blocks: [&[[u8; 64]]; N]
         let mut words = [[_mm_setzero_si128(); 4]; N];
         for (words, blocks) in words.iter_mut().zip(&blocks) {
             let Some(block) = blocks.get(number) else { return };
-            for (words, octets) in words.iter_mut().zip(block.as_chunks().0) {
-                *words = _mm_shuffle_epi8(super::load(octets), order);
+            for (words, bytes) in words.iter_mut().zip(block.as_chunks().0) {
+                *words = _mm_shuffle_epi8(super::load(bytes), order);
             }
         }
         unrolled!(GROUP in 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 => {

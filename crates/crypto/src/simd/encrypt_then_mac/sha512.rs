@@ -218,10 +218,10 @@ fn from_vectors([a, b, c, d, e, f, g, h]: [__m256i; 8]) -> [[u64; 8]; LANES] {
     let mut states = [[0; 8]; LANES];
     for ((state, first), second) in states.iter_mut().zip(first).zip(second) {
         for (words, half) in state.as_chunks_mut::<4>().0.iter_mut().zip([first, second]) {
-            let mut octets = [0; 32];
-            store_wide(&mut octets, half);
-            for (word, octets) in words.iter_mut().zip(octets.as_chunks().0) {
-                *word = u64::from_le_bytes(*octets);
+            let mut bytes = [0; 32];
+            store_wide(&mut bytes, half);
+            for (word, bytes) in words.iter_mut().zip(bytes.as_chunks().0) {
+                *word = u64::from_le_bytes(*bytes);
             }
         }
     }

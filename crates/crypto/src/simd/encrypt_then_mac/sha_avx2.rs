@@ -65,8 +65,8 @@ fn words_of(blocks: &[&[[u8; 64]]; LANES], number: usize) -> Option<[__m256i; 16
     for (half, words) in words.as_chunks_mut::<8>().0.iter_mut().enumerate() {
         let mut rows = [_mm256_setzero_si256(); LANES];
         for (row, blocks) in rows.iter_mut().zip(blocks) {
-            let octets = &blocks.get(number)?.as_chunks().0[half];
-            *row = _mm256_shuffle_epi8(load_wide(octets), order);
+            let bytes = &blocks.get(number)?.as_chunks().0[half];
+            *row = _mm256_shuffle_epi8(load_wide(bytes), order);
         }
         *words = transpose(rows);
     }

@@ -126,14 +126,14 @@ pub(super) fn encrypt<K: Vectors, const ROUNDS: usize>(packets: &mut Packets<'_,
             taken[lane] = packets.take(job);
         }
         let mut behind_header: [&mut [[u8; BLOCK_LEN]]; LANES] = Default::default();
-        for ((own, (octets, blocks)), job) in behind_header.iter_mut().zip(&mut taken).zip(group) {
+        for ((own, (bytes, blocks)), job) in behind_header.iter_mut().zip(&mut taken).zip(group) {
             let iv_at = packets.iv_at(usize::from(*job));
-            let all = octets.get_mut(iv_at..).unwrap_or_default().as_chunks_mut().0;
+            let all = bytes.get_mut(iv_at..).unwrap_or_default().as_chunks_mut().0;
             *own = all.get_mut(..=*blocks).unwrap_or_default();
         }
         encrypt_group::<ROUNDS>(&mut table, &keys, &numbers, &mut behind_header);
-        for (job, (octets, _)) in group.iter().zip(taken) {
-            packets.give_back(usize::from(*job), octets);
+        for (job, (bytes, _)) in group.iter().zip(taken) {
+            packets.give_back(usize::from(*job), bytes);
         }
     }
 }

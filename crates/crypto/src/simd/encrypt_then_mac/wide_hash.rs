@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use std::mem;
 
 use super::rounds::{sha1_rounds, sha2_rounds};
-use super::{PART, Packets, Vectors, unrolled};
+use super::{BATCH_MAX, Packets, Vectors, unrolled};
 use crate::IntegrityAlgorithm::{
     self, HmacSha1_96, HmacSha256_128, HmacSha384_192, HmacSha512_256,
 };
@@ -284,7 +284,7 @@ impl<const LONG: bool> Hash<LONG> {
     /// `packets.order`.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
     fn run<K: Vectors, const SEALS: bool>(self, packets: &mut Packets<'_, '_, K>) {
-        let order: [u16; PART] = packets.order;
+        let order: [u16; BATCH_MAX] = packets.order;
         let mut rest = order.get(..mem::take(&mut packets.count)).unwrap_or_default();
         while let Some((longest, shorter)) = rest.split_first() {
             let (group, behind) = rest.split_at(rest.len().min(Self::LANES));

@@ -15,9 +15,9 @@ impl<'a> Keys<'a, true> {
     /// Returns the keys for a run of similar packets of one SA, or `None` if their key is not for
     /// these kernels.
     #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
-    pub(super) fn same(alike: &SameSaRun<'a, impl Expanded>) -> Option<Self> {
-        let key = alike.key::<Narrow>()?;
-        let [tag, aad_power] = alike.hash(key.schedule);
+    pub(super) fn same(same_sa: &SameSaRun<'a, impl Expanded>) -> Option<Self> {
+        let key = same_sa.key::<Narrow>()?;
+        let [tag, aad_power] = same_sa.hash(key.schedule);
         let hashed = [_mm256_broadcastsi128_si256(tag), _mm256_broadcastsi128_si256(aad_power)];
         Some(Self::new([key.schedule; LOCKSTEP], key.size, hashed))
     }

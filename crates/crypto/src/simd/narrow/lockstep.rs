@@ -33,8 +33,8 @@ use crate::simd::schedule::Schedule;
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 fn counters(first: usize, second: usize) -> __m256i {
-    let octets = |counter: usize| (counter as u32).swap_bytes().cast_signed();
-    _mm256_set_epi32(octets(second), 0, 0, 0, octets(first), 0, 0, 0)
+    let bytes = |counter: usize| (counter as u32).swap_bytes().cast_signed();
+    _mm256_set_epi32(bytes(second), 0, 0, 0, bytes(first), 0, 0, 0)
 }
 
 /// The AES states of two of the four packets (pair number `PAIR`). Each packet has `OWN` vectors to
@@ -108,7 +108,7 @@ impl<const PAIR: usize, const OWN: usize, const SHARED: usize> Pair<PAIR, OWN, S
                 products.add_two([shared[0], shared[1]], powers);
             }
         }
-        hand_over([a, b], _mm256_xor_si256(reverse(products.reduced()), mask));
+        write_or_verify_tags([a, b], _mm256_xor_si256(reverse(products.reduced()), mask));
     }
 }
 
@@ -289,7 +289,7 @@ fn aad_block(aad: &[u8]) -> __m128i {
 /// Writes or verifies a pair's tags.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
-fn hand_over<J: Job>([a, b]: [&mut J; 2], tags: __m256i) {
+fn write_or_verify_tags<J: Job>([a, b]: [&mut J; 2], tags: __m256i) {
     if J::SEALS {
         if let (Some(a), Some(b)) = (a.tag_mut(), b.tag_mut()) {
             store_block(a, first(tags));

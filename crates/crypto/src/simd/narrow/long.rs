@@ -130,13 +130,13 @@ impl<const ROUNDS: usize, const SEALS: bool> Stream<'_, ROUNDS, SEALS> {
         lengths: __m128i,
     ) {
         let mut input = [_mm256_setzero_si256(); GROUP];
-        for (vector, octets) in input.iter_mut().zip(full.iter()) {
-            *vector = load(octets);
+        for (vector, bytes) in input.iter_mut().zip(full.iter()) {
+            *vector = load(bytes);
         }
         input[N - 1] = load_part(tail);
         let output = self.cipher_and_hash::<N>(input, pending);
-        for (vector, octets) in output.iter().zip(full.iter_mut()) {
-            store(octets, *vector);
+        for (vector, bytes) in output.iter().zip(full.iter_mut()) {
+            store(bytes, *vector);
         }
         store_part(tail, output[N - 1]);
         let mut hashed = [_mm256_setzero_si256(); N];

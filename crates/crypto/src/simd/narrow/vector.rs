@@ -121,17 +121,17 @@ pub(super) fn store_part(into: &mut [u8], vector: __m256i) {
     }
 }
 
-/// Zeroes all but the first `octets` bytes of a vector.
+/// Zeroes all but the first `bytes` bytes of a vector.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
-pub(super) fn keep_part(octets: usize, vector: __m256i) -> __m256i {
-    let from = VECTOR - octets.min(VECTOR);
+pub(super) fn keep_part(bytes: usize, vector: __m256i) -> __m256i {
+    let from = VECTOR - bytes.min(VECTOR);
     let mask = KEEP[from..].first_chunk().unwrap_or_else(|| unreachable!());
     _mm256_and_si256(vector, load(mask))
 }
 
 /// Reverses the bytes of each block. Inline assembly hides the shuffle from the compiler, which
-/// would otherwise repeat it for every half block that is moved later.
+/// would otherwise repeat it forevery half block that is moved later.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn reverse(vector: __m256i) -> __m256i {

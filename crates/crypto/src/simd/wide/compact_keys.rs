@@ -41,9 +41,9 @@ pub(in crate::simd) struct RebuiltSchedule {
 
 /// Scratch space for one rebuilt schedule per lockstep packet, initialized when a burst first needs
 /// it.
-pub(in crate::simd) struct Room(ArrayVec<RebuiltSchedule, LOCKSTEP>);
+pub(in crate::simd) struct Scratch(ArrayVec<RebuiltSchedule, LOCKSTEP>);
 
-impl Room {
+impl Scratch {
     /// Creates empty scratch space. A burst without half-size keys pays only for writing one word.
     #[inline(always)]
     pub(in crate::simd) fn new() -> Self {
@@ -111,32 +111,32 @@ impl Drop for RebuiltSchedule {
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_one<J: Job>(
-    room: &mut Room,
+    room: &mut Scratch,
     half: HalfKey<'_>,
     job: &mut J,
     upcoming: Upcoming,
 ) {
     let [room] = room.first();
     let key = room.key(half, job.data_len());
-    super::run_under(&key, job, upcoming);
+    super::run_with_key(&key, job, upcoming);
 }
 
-/// Processes leading jobs in groups of four while they have the key, lengths and SPI in `alike`,
+/// Processes leading jobs in groups of four while they have the key, lengths and SPI in `same_sa`,
 /// with the half-size key `half`. Returns the number of jobs processed.
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(in crate::simd) fn run_alike<J: Job>(
-    room: &mut Room,
+pub(in crate::simd) fn run_same_sa<J: Job>(
+    room: &mut Scratch,
     half: HalfKey<'_>,
-    alike: &SameSaRun<'_, J::Key>,
+    same_sa: &SameSaRun<'_, J::Key>,
     layout: u8,
     jobs: &mut [J],
 ) -> usize {
-    use super::run_alike;
+    use super::run_same_sa;
     let data_len = jobs.first().map_or(0, Job::data_len);
     let [room] = room.first();
     let key = room.key(half, data_len);
-    for_layout!(layout, run_alike::<J>(alike, &key, jobs))
+    for_layout!(layout, run_same_sa::<J>(same_sa, &key, jobs))
 }
 
 /// Processes four jobs of one layout and AES key size. Each key must be for the 512-bit kernels,
@@ -144,7 +144,7 @@ pub(in crate::simd) fn run_alike<J: Job>(
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
 pub(in crate::simd) fn run_four<'k, J: Keyed<'k>>(
-    room: &mut Room,
+    room: &mut Scratch,
     size: Size,
     layout: u8,
     jobs: [&mut J; LOCKSTEP],
@@ -154,7 +154,7 @@ pub(in crate::simd) fn run_four<'k, J: Keyed<'k>>(
         AND_A_BLOCK => run_short::<J, 2, false>(size, jobs),
         AND_TWO_BLOCKS => run_short::<J, 3, false>(size, jobs),
         PART_OF_ONE => run_short::<J, 1, true>(size, jobs),
-        _ => run_unfolded(room, size, layout, jobs),
+        _ => run_with_rebuilt_keys(room, size, layout, jobs),
     }
 }
 
@@ -173,15 +173,15 @@ fn run_short<'k, J: Keyed<'k>, const SHARED: usize, const PART: bool>(
     };
     let [a, b, c, d] = &jobs;
     let (Some(a), Some(b), Some(c), Some(d)) = (half(a), half(b), half(c), half(d)) else {
-        return jobs.into_iter().for_each(Job::run_alone);
+        return jobs.into_iter().for_each(Job::run_portable);
     };
     Four::<1, SHARED, PART>::run(&Keys::each([a, b, c, d], size), jobs);
 }
 
 #[inline(never)]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-fn run_unfolded<'k, J: Keyed<'k>>(
-    room: &mut Room,
+fn run_with_rebuilt_keys<'k, J: Keyed<'k>>(
+    room: &mut Scratch,
     size: Size,
     layout: u8,
     jobs: [&mut J; LOCKSTEP],
@@ -195,7 +195,7 @@ fn run_unfolded<'k, J: Keyed<'k>>(
         *found = key.map(|key| key.schedule);
     }
     let [Some(a), Some(b), Some(c), Some(d)] = found else {
-        return jobs.into_iter().for_each(Job::run_alone);
+        return jobs.into_iter().for_each(Job::run_portable);
     };
     // SAFETY: this function enables the required target features.
     unsafe { Wide::run_four(burst::Keys { schedules: [a, b, c, d], size }, layout, jobs) }

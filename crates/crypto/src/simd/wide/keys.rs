@@ -16,8 +16,8 @@ pub(super) type Keys<'a, const SAME: bool, const B: usize = BLOCKS> =
 impl<'a> Keys<'a, true> {
     /// Returns the keys for a run of similar packets of one SA.
     #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-    pub(super) fn same(alike: &SameSaRun<'_, impl Expanded>, key: &Key<'a, Wide>) -> Self {
-        let [tag, aad_power] = alike.hash(key.schedule);
+    pub(super) fn same(same_sa: &SameSaRun<'_, impl Expanded>, key: &Key<'a, Wide>) -> Self {
+        let [tag, aad_power] = same_sa.hash(key.schedule);
         let hashed = [broadcast_block(tag), broadcast_block(aad_power)];
         Self::new([key.schedule; LOCKSTEP], key.size, hashed)
     }

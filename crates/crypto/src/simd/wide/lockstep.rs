@@ -66,7 +66,7 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
         let each = [own!(0), own!(1), own!(2), own!(3)];
         products.add_sums(each);
         Self::add_headers(&mut products, keys, &jobs);
-        hand_over(jobs, _mm512_xor_si512(reverse(products.reduced()), masks));
+        write_or_verify_tags(jobs, _mm512_xor_si512(reverse(products.reduced()), masks));
     }
 
     /// Runs all but the last AES round on the counter blocks of four packets, and returns the
@@ -135,8 +135,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
             *input = if Self::may_be_short(index) {
                 load_part(rest)
             } else {
-                let Some(octets) = rest.first_chunk() else { unreachable!() };
-                load(octets)
+                let Some(bytes) = rest.first_chunk() else { unreachable!() };
+                load(bytes)
             };
         }
         input
@@ -163,8 +163,8 @@ impl<const OWN: usize, const SHARED: usize, const PART: bool> Four<OWN, SHARED, 
                     hashed = keep_part(rest.len(), output);
                 }
             } else {
-                let Some(octets) = rest.first_chunk_mut() else { unreachable!() };
-                store(octets, output);
+                let Some(bytes) = rest.first_chunk_mut() else { unreachable!() };
+                store(bytes, output);
             }
             *vector = reverse(hashed);
         }
@@ -323,7 +323,7 @@ fn all_lengths<J: Job>(jobs: &[&mut J; LOCKSTEP]) -> __m512i {
 /// Writes or verifies the four tags.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-fn hand_over<J: Job>(jobs: [&mut J; LOCKSTEP], tags: __m512i) {
+fn write_or_verify_tags<J: Job>(jobs: [&mut J; LOCKSTEP], tags: __m512i) {
     let [a, b, c, d] = jobs;
     if J::SEALS {
         if let (Some(a), Some(b), Some(c), Some(d)) =

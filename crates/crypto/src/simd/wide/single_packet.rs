@@ -137,8 +137,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
     ) {
         let mut input = [_mm512_setzero_si512(); N];
         input[0] = load_behind_block(head);
-        for (vector, octets) in input.iter_mut().skip(1).zip(full.iter()) {
-            *vector = load(octets);
+        for (vector, bytes) in input.iter_mut().skip(1).zip(full.iter()) {
+            *vector = load(bytes);
         }
         if N > 1 {
             input[N - 1] = load_part(tail);
@@ -146,8 +146,8 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         let output = self.cipher::<N, true>(input);
         self.mask = _mm512_castsi512_si128(output[0]);
         store_behind_block(head, output[0]);
-        for (vector, octets) in output.iter().skip(1).zip(full.iter_mut()) {
-            store(octets, *vector);
+        for (vector, bytes) in output.iter().skip(1).zip(full.iter_mut()) {
+            store(bytes, *vector);
         }
         if N > 1 {
             store_part(tail, output[N - 1]);
@@ -171,17 +171,17 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         let mut pending = self.first(head, first);
         let mut blocks_left = blocks - 4 * GROUP;
         // The number of groups that are accumulated lane by lane.
-        let mut by_place = blocks.div_ceil(4).saturating_sub(LAST_VECTORS).div_ceil(GROUP);
+        let mut per_lane_powers = blocks.div_ceil(4).saturating_sub(LAST_VECTORS).div_ceil(GROUP);
         let (groups, rest) = full.as_chunks_mut();
         for group in groups {
             // The pending group is accumulated lane by lane in every iteration.
-            by_place = by_place.wrapping_sub(1);
+            per_lane_powers = per_lane_powers.wrapping_sub(1);
             self.upcoming.fetch(PREFETCHED_PER_GROUP);
-            pending = self.next(group, pending, by_place);
+            pending = self.next(group, pending, per_lane_powers);
             blocks_left = blocks_left.wrapping_sub(4 * GROUP);
         }
         self.upcoming.fetch(PREFETCHED_PER_GROUP);
-        let is_by_place = by_place != 0;
+        let is_by_place = per_lane_powers != 0;
         match rest.len() {
             0 => self.last::<1>(rest, tail, pending, is_by_place, blocks_left),
             1 => self.last::<2>(rest, tail, pending, is_by_place, blocks_left),
@@ -223,7 +223,7 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         // One group uses H^32, H^28, H^24 and H^20, and the next uses H^16, H^12, H^8 and H^4. Both
         // are then reduced together.
         let is_reduced = followed_by.is_multiple_of(2);
-        let weights = by_place(self.key.powers_from(if is_reduced { 16 } else { 32 }));
+        let weights = per_lane_powers(self.key.powers_from(if is_reduced { 16 } else { 32 }));
         let output = cipher_and_hash!(self, GROUP, input, pending, weights);
         store(a, output[0]);
         store(b, output[1]);
@@ -249,19 +249,19 @@ impl<const ROUNDS: usize, const SEALS: bool> Packet<'_, ROUNDS, SEALS> {
         blocks: usize,
     ) {
         let mut input = [_mm512_setzero_si512(); N];
-        for (vector, octets) in input.iter_mut().zip(full.iter()) {
-            *vector = load(octets);
+        for (vector, bytes) in input.iter_mut().zip(full.iter()) {
+            *vector = load(bytes);
         }
         input[N - 1] = load_part(tail);
         let weights = if is_by_place {
-            by_place(self.key.powers_from(16))
+            per_lane_powers(self.key.powers_from(16))
         } else {
             each(self.key.powers_from(blocks + 4 * GROUP))
         };
         let output = cipher_and_hash!(self, N, input, pending, weights);
         let carried = if is_by_place { self.take_sum() } else { _mm512_setzero_si512() };
-        for (vector, octets) in output.iter().zip(full.iter_mut()) {
-            store(octets, *vector);
+        for (vector, bytes) in output.iter().zip(full.iter_mut()) {
+            store(bytes, *vector);
         }
         store_part(tail, output[N - 1]);
         let mut hashed = if SEALS { output } else { input };
@@ -361,7 +361,7 @@ fn each(powers: &[[u8; 16]; 4 * GROUP]) -> [__m512i; GROUP] {
 /// blocks of a vector use the same power of the hash key: that of its first block.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-fn by_place(powers: &[[u8; 16]; 4 * GROUP]) -> [__m512i; GROUP] {
+fn per_lane_powers(powers: &[[u8; 16]; 4 * GROUP]) -> [__m512i; GROUP] {
     let mut weights = [_mm512_setzero_si512(); GROUP];
     for (weight, [power, ..]) in weights.iter_mut().zip(powers.as_chunks::<4>().0) {
         *weight = broadcast(power);

@@ -62,12 +62,12 @@ pub(super) fn broadcast_from_memory(from: &[u8; 16]) -> __m512i {
     vector
 }
 
-/// Returns a mask for the first `octets` bytes, at most 64. Only the low eight bits of the count
-/// are used, so the mask never selects more than `octets` bytes.
+/// Returns a mask for the first `bytes` bytes, at most 64. Only the low eight bits of the count
+/// are used, so the mask never selects more than `bytes` bytes.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-fn first(octets: usize) -> __mmask64 {
-    _bzhi_u64(u64::MAX, octets as u32)
+fn first(bytes: usize) -> __mmask64 {
+    _bzhi_u64(u64::MAX, bytes as u32)
 }
 
 /// Loads up to 64 bytes into a zero-padded vector.
@@ -90,11 +90,11 @@ pub(in crate::simd) fn store_part(into: &mut [u8], vector: __m512i) {
     unsafe { _mm512_mask_storeu_epi8(into.as_mut_ptr().cast(), mask, vector) }
 }
 
-/// Zeroes all but the first `octets` bytes of a vector.
+/// Zeroes all but the first `bytes` bytes of a vector.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(super) fn keep_part(octets: usize, vector: __m512i) -> __m512i {
-    _mm512_maskz_mov_epi8(first(octets), vector)
+pub(super) fn keep_part(bytes: usize, vector: __m512i) -> __m512i {
+    _mm512_maskz_mov_epi8(first(bytes), vector)
 }
 
 /// Reads up to 48 bytes into the last three blocks; the rest is zero.
@@ -117,11 +117,11 @@ pub(super) fn store_behind_block(into: &mut [u8], vector: __m512i) {
     unsafe { _mm512_mask_storeu_epi8(into.as_mut_ptr().wrapping_sub(16).cast(), mask, vector) }
 }
 
-/// Zeroes the first block, and everything except the `octets` bytes that follow it.
+/// Zeroes the first block, and everything except the `bytes` bytes that follow it.
 #[inline]
 #[target_feature(enable = "avx512bw,avx512dq,avx512vl,vaes,vpclmulqdq,bmi2")]
-pub(super) fn keep_behind_block(octets: usize, vector: __m512i) -> __m512i {
-    _mm512_maskz_mov_epi8(first(octets) << 16, vector)
+pub(super) fn keep_behind_block(bytes: usize, vector: __m512i) -> __m512i {
+    _mm512_maskz_mov_epi8(first(bytes) << 16, vector)
 }
 
 /// Loads up to 16 bytes into a zero-padded block.

@@ -33,7 +33,7 @@ fn others(worker: &Worker) -> impl Iterator<Item = u32> + use<> {
 }
 
 #[test]
-fn packets_reach_the_named_worker_in_order() {
+fn handed_off_packets_reach_the_named_worker_in_order() {
     let mut mesh = Worker::mesh(2);
     assert_eq!(give(&mut mesh[0], 1, 0..500), Sent { packets: 500, refused: 0 });
     assert!(mesh[0].is_empty());
@@ -41,7 +41,7 @@ fn packets_reach_the_named_worker_in_order() {
 }
 
 #[test]
-fn a_full_ring_and_a_missing_worker_refuse_packets() {
+fn handoff_refuses_packets_for_a_full_ring_or_a_missing_worker() {
     let mut mesh = Worker::mesh(2);
     for missing in [0, 7, 40] {
         assert_eq!(give(&mut mesh[0], missing, 0..1), Sent { packets: 0, refused: 1 });
@@ -53,7 +53,7 @@ fn a_full_ring_and_a_missing_worker_refuse_packets() {
 }
 
 #[test]
-fn a_worker_never_has_more_than_its_bound_in_flight() {
+fn handoff_limits_the_packets_that_one_worker_has_in_flight() {
     for workers in [3, 16, 32] {
         let mut mesh = Worker::mesh(workers);
         for _ in 0..3 {
@@ -66,7 +66,7 @@ fn a_worker_never_has_more_than_its_bound_in_flight() {
 }
 
 #[test]
-fn stopped_workers_do_not_hinder_the_others() {
+fn stalled_workers_do_not_block_handoff_to_other_workers() {
     let mut mesh = Worker::mesh(32);
     // Worker 1 stops between queuing a packet and ringing the doorbell. Worker 2 never polls.
     mesh[1].give(31, Kind::Esp, 1, (1, 0), None);
@@ -81,7 +81,7 @@ fn stopped_workers_do_not_hinder_the_others() {
 }
 
 #[test]
-fn an_overloaded_receiver_serves_all_senders_equally() {
+fn overloaded_worker_takes_handoffs_from_all_senders_equally() {
     let mut mesh = Worker::mesh(32);
     let mut served = [0; 32];
     for _ in 0..31 {
@@ -95,7 +95,7 @@ fn an_overloaded_receiver_serves_all_senders_equally() {
 }
 
 #[test]
-fn a_packet_that_arrives_while_its_bit_is_being_cleared_is_not_forgotten() {
+fn packet_handed_off_while_the_notification_is_being_cleared_is_not_lost() {
     let mut mesh = Worker::mesh(2);
     give(&mut mesh[0], 1, 0..1);
     poll(&mut mesh[1]);
@@ -119,7 +119,7 @@ fn ring_levels(mesh: &[Worker]) -> BTreeMap<usize, usize> {
 }
 
 #[test]
-fn each_ring_is_written_only_by_the_two_workers_of_its_pair() {
+fn each_handoff_ring_is_used_only_by_its_two_workers() {
     for workers in [16, 32] {
         let mut mesh = Worker::mesh(workers);
         let mut writers: BTreeMap<usize, Vec<usize>> = BTreeMap::new();

@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 
 /// The loss that evicting a flow causes, from least to most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Worth {
+pub(super) enum EvictionCost {
     /// A closed or half-open TCP connection, a single datagram, or a stream that has gone quiet.
     Brief,
     /// A non-TCP flow of several datagrams.
@@ -24,9 +24,9 @@ pub(super) enum Worth {
 
 /// A flow in a full set of the flow table, which is a candidate for eviction.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Resident {
+pub(super) struct EvictionCandidate {
     pub(super) peer: u32,
-    pub(super) worth: Worth,
+    pub(super) eviction_cost: EvictionCost,
     /// The time since the flow's last packet, in ticks of the flow table.
     pub(super) idle: u32,
 }
@@ -76,26 +76,28 @@ impl Shares {
     /// evicting it.
     pub(super) fn victim(
         &self,
-        residents: &[Resident; WAYS],
+        residents: &[EvictionCandidate; WAYS],
         peer: u32,
         role: Role,
-    ) -> Option<(usize, Worth)> {
+    ) -> Option<(usize, EvictionCost)> {
         let all = || residents.iter().enumerate();
-        let brief = all().filter(|(_, flow)| flow.worth == Worth::Brief);
+        let brief = all().filter(|(_, flow)| flow.eviction_cost == EvictionCost::Brief);
         let victim = brief.max_by_key(|(_, flow)| flow.idle).or_else(|| {
             let own = self.held(peer);
             let equal_share = self.slots / (self.peers + usize::from(own == 0)).max(1);
-            let may_evict = |flow: &Resident| {
+            let may_evict = |flow: &EvictionCandidate| {
                 let (is_own, held) = (flow.peer == peer, self.held(flow.peer));
-                if flow.worth == Worth::Established {
+                if flow.eviction_cost == EvictionCost::Established {
                     role == Role::Continues && (is_own || held > (self.slots / 2).max(2 * own))
                 } else {
                     is_own || held > equal_share.max(2 * own)
                 }
             };
             let allowed = all().filter(|(_, flow)| may_evict(flow));
-            allowed.max_by_key(|(_, flow)| (Reverse(flow.worth), self.held(flow.peer), flow.idle))
+            allowed.max_by_key(|(_, flow)| {
+                (Reverse(flow.eviction_cost), self.held(flow.peer), flow.idle)
+            })
         });
-        victim.map(|(way, flow)| (way, flow.worth))
+        victim.map(|(way, flow)| (way, flow.eviction_cost))
     }
 }

@@ -137,7 +137,7 @@ fn zero_udp_checksum_stays_zero_after_nat() {
 }
 
 #[test]
-fn without_a_nat_no_checksum_changes() {
+fn transport_mode_leaves_checksums_unchanged_without_nat() {
     assert_eq!(plain(), Mode::Transport { checksum_change: 0 });
     // Swapping the addresses does not change the sum.
     let swapped = Mode::transport([COMMON.into(), HOST.into()], [HOST.into(), COMMON.into()]);
@@ -174,7 +174,7 @@ fn source_address_outside_the_selectors_is_rejected_and_the_payload_zeroed() {
     let mut receiver = InboundSa::new(&parameters, 0, 100);
     let verdict = receiver.open_transport(&mut buf, elsewhere);
     assert_eq!(verdict, Err(DropReason::SelectorMismatch));
-    assert!(buf.bytes().iter().all(|octet| *octet == 0));
+    assert!(buf.bytes().iter().all(|byte| *byte == 0));
     let mut again = sealed(&parameters, &packet);
     assert_eq!(receiver.open_transport(&mut again, outer()), Err(DropReason::Replayed));
 }
