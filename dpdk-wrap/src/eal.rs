@@ -223,14 +223,6 @@ impl Eal {
         // not know.
         unsafe { sys::holdfast_run_timers() };
     }
-
-    /// Returns DPDK's name and version.
-    pub fn version(self) -> String {
-        // SAFETY: returns a pointer to a static string.
-        let text = unsafe { sys::rte_version() };
-        // SAFETY: that string ends with a zero byte and lives forever.
-        unsafe { std::ffi::CStr::from_ptr(text) }.to_string_lossy().into_owned()
-    }
 }
 
 /// A thread's registration with DPDK, which gives the thread its own cache of buffers.

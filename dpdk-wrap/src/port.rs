@@ -155,21 +155,6 @@ impl Port<Stopped> {
         self.state.device.mac()
     }
 
-    /// Returns the MTU in bytes, excluding the Ethernet header.
-    ///
-    /// # Errors
-    /// Returns [`DpdkError::Refused`] if the device has been removed.
-    pub fn mtu(&self) -> Result<u16, DpdkError> {
-        self.state.device.mtu()
-    }
-
-    /// Returns the device's NUMA node, or `None` if it belongs to no particular node.
-    pub fn numa_node(&self) -> Option<u16> {
-        // SAFETY: an open port.
-        let node = unsafe { sys::rte_eth_dev_socket_id(self.state.device.id) };
-        u16::try_from(node).ok()
-    }
-
     /// Sets the port's MAC address.
     ///
     /// # Errors

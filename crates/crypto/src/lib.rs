@@ -27,7 +27,7 @@
 //!   selection           the process-wide level and its users: `Engine`, `AeadKey::new`
 //!   self_test           checks each level against plain AES and GHASH, and portable crates
 //!   jobs                bursts of packets
-//!   aead                keys forevery algorithm
+//!   aead                keys for every algorithm
 //!   encrypt_then_mac    AES-CBC or AES-CTR with HMAC
 //!   gmac                AES-GMAC
 //!   simd                SIMD kernels

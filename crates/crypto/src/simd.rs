@@ -1,6 +1,6 @@
 //! SIMD kernels for x86-64. AES-GCM processes one, two or four blocks per instruction. The `chacha`
-//! and `encrypt_then_mac` modules implement ChaCha20-Poly1305 and AES-CBC with HMAC on several packets in
-//! parallel.
+//! and `encrypt_then_mac` modules implement ChaCha20-Poly1305 and AES-CBC with HMAC on several
+//! packets in parallel.
 //!
 //! ```text
 //!   jobs ─┬─ burst ─┬─ wide: 512 bits (AVX-512) ──┬─ short packets of similar size, four at once
@@ -11,10 +11,10 @@
 //! This is the only module of the crate with `unsafe` code, which is used for:
 //!
 //! * Inline assembly on registers and round keys, prefetching, and loads and stores whose bounds
-//!   come from a slice or an array (`multi_buffer`, `assembly`, `blocks`, `schedule`, `words`, and the
-//!   `rounds` and `vector` modules).
-//! * Raw pointers to the blocks of packets that were moved out of their jobs (`encrypt_then_mac::encrypt`
-//!   and `encrypt_then_mac::wide_cbc`).
+//!   come from a slice or an array (`multi_buffer`, `assembly`, `blocks`, `schedule`, `words`, and
+//!   the `rounds` and `vector` modules).
+//! * Raw pointers to the blocks of packets that were moved out of their jobs
+//!   (`encrypt_then_mac::encrypt` and `encrypt_then_mac::wide_cbc`).
 //! * Calls into functions with target features. A [`GcmKey`] cannot be created on a CPU that lacks
 //!   an instruction of its vector width.
 //! * The test-only `emulation` module, which runs the VAES kernels on any CPU with wide enough

@@ -119,7 +119,7 @@ pub fn tap(filter: CaptureFilter, snap_len: usize, slots: usize) -> (Tap, Captur
     let (giver, free) = ring(slots);
     let (full, taker) = ring(slots);
     for _ in 0..slots {
-        // The ring has room forevery slot.
+        // The ring has room for every slot.
         let _given = giver.push(Box::new(Captured::new(snap_len)));
     }
     let counts = Arc::new(Counts::default());
@@ -163,7 +163,7 @@ impl CaptureReader {
     pub fn next<R>(&self, look: impl FnOnce(&Captured) -> R) -> Option<R> {
         let captured = self.full.pop()?;
         let seen = look(&captured);
-        // The ring has room forevery slot.
+        // The ring has room for every slot.
         let _given = self.free.push(captured);
         Some(seen)
     }
@@ -197,7 +197,7 @@ impl Tap {
             return self.spares.push(copy);
         }
         Counts::add_one(&self.counts.copied, copy.side);
-        // The ring has room forevery slot.
+        // The ring has room for every slot.
         self.spares.extend(self.full.push(copy).err());
     }
 

@@ -266,8 +266,8 @@ impl<P: Port> Worker<P> {
     /// Runs one iteration: processes commands, one burst from each port (more while a backlog is
     /// released), and packets from other workers.
     ///
-    /// The lease is read after the tables and the commands, and compared with `now`, which the caller must have read
-    /// after the previous poll or taken from [`Self::sent_at`].
+    /// The lease is read after the tables and the commands, and compared with `now`, which the
+    /// caller must have read after the previous poll or taken from [`Self::sent_at`].
     pub fn poll(&mut self, now: Nanos) -> PollResult {
         let has_new_tables = self.tables.refresh();
         self.nodes.begin(now);
@@ -309,9 +309,9 @@ impl<P: Port> Worker<P> {
 
     /// Executes commands so that the SAs match the tables, and returns the number of commands.
     ///
-    /// The controller installs an SA before it publishes tables that refer to the SA, and removes an
-    /// SA after it has published tables without it. New tables therefore need the commands before
-    /// them, and a removal needs the tables before it.
+    /// The controller installs an SA before it publishes tables that refer to the SA, and removes
+    /// an SA after it has published tables without it. New tables therefore need the commands
+    /// before them, and a removal needs the tables before it.
     #[inline(never)]
     fn follow_controller(&mut self, now: Nanos, mut has_new_tables: bool) -> usize {
         let Self { commands, lease, tables, counters, nodes } = self;

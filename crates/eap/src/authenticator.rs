@@ -240,8 +240,8 @@ pub(crate) enum Stage {
 }
 
 impl Authenticator {
-    /// Starts a conversation, and returns it with the Identity request to send. `default_identity` is used
-    /// as the name if the peer sends an empty identity, as Android does.
+    /// Starts a conversation, and returns it with the Identity request to send. `default_identity`
+    /// is used as the name if the peer sends an empty identity, as Android does.
     #[must_use]
     pub fn begin(offer: Offer, default_identity: &str, identifier: u8) -> (Self, Vec<u8>) {
         let new = Self {

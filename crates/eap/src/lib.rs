@@ -11,8 +11,8 @@
 //! ```text
 //!  EAP response ─> Authenticator::handle ─┬─> Reply::Request ───────────> the peer
 //!                                         ├─> Reply::Ask ─> radius::Client::ask ─> RADIUS request
-//!                                         │             └─> local TLS for EAP-TLS: see Pieces
-//!                  Authenticator::answered <── radius::Client::poll_answer <────── RADIUS response
+//!                                         │             └─> local TLS for EAP-TLS: see TlsFragments
+//!             Authenticator::handle_answer <── radius::Client::poll_answer <────── RADIUS response
 //!                                         └─> Reply::Success { identity, … } or Reply::Failure
 //! ```
 //!

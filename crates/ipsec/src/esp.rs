@@ -111,7 +111,7 @@ pub(crate) fn esn_high_bits(sequence: u64, width: Width) -> Option<[u8; 4]> {
 /// Builds the nonce from the salt and IV (RFC 4106 section 4).
 #[inline]
 pub(crate) fn nonce(salt: [u8; SALT_LEN], iv: [u8; 8]) -> [u8; NONCE_LEN] {
-    // Copy whole words instead of single bytes, because this runs forevery packet.
+    // Copy whole words instead of single bytes, because this runs for every packet.
     let mut nonce = [0; NONCE_LEN];
     if let Some((front, rest)) = nonce.split_first_chunk_mut() {
         *front = salt;

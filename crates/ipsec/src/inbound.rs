@@ -36,7 +36,7 @@ pub use fast_path::{
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub struct InboundSa {
-    // Fields used forevery packet come first. The window's bitmap and the expanded key are behind
+    // Fields used for every packet come first. The window's bitmap and the expanded key are behind
     // pointers.
     spi: Spi,
     salt: [u8; SALT_LEN],
@@ -69,7 +69,6 @@ pub struct InboundSa {
     /// The selectors of a tunnel to remote networks, which may contain addresses that belong to
     /// other peers.
     networks: Option<Box<Selectors>>,
-    local: IpAddr,
     remote: IpAddr,
     encapsulation: Encapsulation,
     limiter: Option<Box<Limiter>>,
@@ -140,7 +139,6 @@ impl InboundSa {
             key,
             selectors,
             networks,
-            local: parameters.local,
             remote: parameters.remote,
             encapsulation: parameters.encapsulation,
         }
@@ -160,16 +158,16 @@ impl InboundSa {
         matches!(self.path, ProcessingPath::AeadTunnel)
     }
 
-    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in having
-    /// a separate integrity algorithm.
+    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in
+    /// having a separate integrity algorithm.
     #[must_use]
     #[inline]
     pub fn is_etm_fast_path(&self) -> bool {
         self.path == ProcessingPath::Composed
     }
 
-    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in using
-    /// transport mode, with no NAT on the path.
+    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in
+    /// using transport mode, with no NAT on the path.
     #[must_use]
     #[inline]
     pub fn is_transport_fast_path(&self) -> bool {
@@ -375,14 +373,8 @@ impl InboundSa {
         if self.above_horizon > self.right_edge() { self.above_horizon } else { self.right_edge() }
     }
 
-    /// Returns the expanded key.
-    #[must_use]
-    pub const fn key(&self) -> &AeadKey {
-        &self.key
-    }
-
     /// Prefetches the fields that [`prepare`](Self::prepare) and [`finish`](Self::finish) read. A
-    /// worker calls this forevery packet of a burst before processing the burst, so that the cache
+    /// worker calls this for every packet of a burst before processing the burst, so that the cache
     /// misses overlap.
     #[inline]
     pub fn prefetch(&self) {
@@ -425,12 +417,6 @@ impl InboundSa {
     #[must_use]
     pub fn networks(&self) -> Option<&Selectors> {
         self.networks.as_deref()
-    }
-
-    /// Returns the local tunnel endpoint.
-    #[must_use]
-    pub const fn local(&self) -> IpAddr {
-        self.local
     }
 
     /// Returns the peer's tunnel endpoint.

@@ -1,6 +1,6 @@
 //! Per-SA limits, which prevent one peer from starving the others on a member.
 //!
-//! * The rate limit advances `paid_until` forevery byte. A packet passes if `paid_until` is at
+//! * The rate limit advances `paid_until` for every byte. A packet passes if `paid_until` is at
 //!   most one burst ahead of the current time.
 //! * The share limit caps the SA's share of the packets in each poll of a busy worker. It does not
 //!   apply while the worker has spare capacity.

@@ -23,12 +23,13 @@ pub use separate_integrity::EtmEncapsulator;
 /// Sealing takes three steps, so that a worker can encrypt packets in batches: call
 /// [`begin_seal`](Self::begin_seal) for each packet, collect a [`Sealing::job`] for each packet,
 /// and run [`AeadBurst::seal`](holdfast_crypto::AeadBurst::seal) on all jobs. For consecutive
-/// packets of one SA, it is cheaper to call [`reserve_sequence_numbers`](Self::reserve_sequence_numbers) once and then
+/// packets of one SA, it is cheaper to call
+/// [`reserve_sequence_numbers`](Self::reserve_sequence_numbers) once and then
 /// [`enclose`](Self::enclose) for each packet.
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub struct OutboundSa {
-    // Fields used forevery packet come first. The expanded key is behind a pointer.
+    // Fields used for every packet come first. The expanded key is behind a pointer.
     range: SequenceRange,
     packets: u64,
     bytes: u64,
@@ -97,16 +98,16 @@ impl OutboundSa {
         matches!(self.path, ProcessingPath::AeadTunnel)
     }
 
-    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in having
-    /// a separate integrity algorithm.
+    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in
+    /// having a separate integrity algorithm.
     #[must_use]
     #[inline]
     pub fn is_etm_fast_path(&self) -> bool {
         self.path == ProcessingPath::Composed
     }
 
-    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in using
-    /// transport mode.
+    /// Returns whether the SA differs from the [standard fast path](Self::is_fast_path) only in
+    /// using transport mode.
     #[must_use]
     #[inline]
     pub fn is_transport_fast_path(&self) -> bool {
@@ -208,8 +209,8 @@ impl OutboundSa {
     ///
     /// `esp` must be [`sealed_len`](Self::sealed_len) bytes long and hold the inner packet at
     /// offset [`ESP_HEADER_LEN`]. The packet gets the first number in `numbers`, which must come
-    /// from this SA's [`reserve_sequence_numbers`](Self::reserve_sequence_numbers): numbers from another SA could repeat a
-    /// nonce.
+    /// from this SA's [`reserve_sequence_numbers`](Self::reserve_sequence_numbers): numbers from
+    /// another SA could repeat a nonce.
     ///
     /// Returns `None` if `numbers` is empty or `esp` has the wrong length.
     #[inline]
@@ -341,8 +342,8 @@ impl OutboundSa {
         self.range = SequenceRange::new(next, granted.end());
     }
 
-    /// Prefetches the fields that [`reserve_sequence_numbers`](Self::reserve_sequence_numbers) reads, so that the cache
-    /// misses of several SAs overlap.
+    /// Prefetches the fields that [`reserve_sequence_numbers`](Self::reserve_sequence_numbers)
+    /// reads, so that the cache misses of several SAs overlap.
     #[inline]
     pub fn prefetch(&self) {
         holdfast_crypto::prefetch(self, 1);
@@ -370,12 +371,6 @@ impl OutboundSa {
     #[must_use]
     pub const fn spi(&self) -> Spi {
         self.spi
-    }
-
-    /// Returns the width of the sequence numbers.
-    #[must_use]
-    pub const fn width(&self) -> Width {
-        self.width
     }
 
     /// Returns the source address of the outer header.

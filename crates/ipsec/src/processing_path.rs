@@ -1,5 +1,5 @@
 //! Selects the processing path for the packets of an SA. The value is stored in the cache line that
-//! is read forevery packet anyway.
+//! is read for every packet anyway.
 
 use holdfast_crypto::AeadKey;
 

@@ -131,8 +131,8 @@ impl<T: Clone> Spd<T> {
         self.insert_with_priority(self.newest.saturating_add(1), selectors, value);
     }
 
-    /// Adds a policy at position `priority` in the order of all policies. `priority` must be unique; higher
-    /// is newer.
+    /// Adds a policy at position `priority` in the order of all policies. `priority` must be
+    /// unique; higher is newer.
     pub fn insert_with_priority(
         &mut self,
         priority: u64,

@@ -99,11 +99,6 @@ impl Table {
         self.slots.len()
     }
 
-    /// Returns whether the table has no targets.
-    pub fn is_empty(&self) -> bool {
-        self.ids.is_empty()
-    }
-
     /// Returns the number of slots of each target, keyed by ID.
     pub fn shares(&self) -> BTreeMap<u64, usize> {
         let mut shares: BTreeMap<u64, usize> = self.ids.iter().map(|id| (*id, 0)).collect();

@@ -10,7 +10,7 @@
 
 use crate::WireError;
 use crate::ethernet::{self, MacAddr};
-use crate::field::{array_at, emit, put, u16_at, u32_at};
+use crate::field::{array_at, put, u16_at, u32_at};
 use std::net::Ipv4Addr;
 
 /// The length of an ARP packet for IPv4 over Ethernet, in bytes.
@@ -140,11 +140,6 @@ impl Repr {
         self.source == self.target && !self.source.is_unspecified()
     }
 
-    /// Returns the number of bytes that [`Repr::emit`] writes.
-    pub const fn buffer_len(&self) -> usize {
-        PACKET_LEN
-    }
-
     /// Returns the serialized packet.
     pub fn bytes(&self) -> [u8; PACKET_LEN] {
         let operation: u16 = match self.operation {
@@ -159,14 +154,6 @@ impl Repr {
         put(&mut packet, 18, &self.target_mac.0);
         put(&mut packet, 24, &self.target.octets());
         packet
-    }
-
-    /// Writes the packet to the start of `into`.
-    ///
-    /// # Errors
-    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
-    pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
-        emit(into, &self.bytes())
     }
 
     /// Builds an Ethernet frame from `source_mac` to `destination`, padded to the minimum frame

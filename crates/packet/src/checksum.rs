@@ -129,7 +129,8 @@ pub const fn from_partial_sum(front: [u8; FRONT_LEN], rest: [u8; 2]) -> [u8; 2] 
     (!(sum + (sum >> 16)) as u16).to_ne_bytes()
 }
 
-/// Folds a sum of unswapped network-order words into the form that [`from_partial_sum`] takes as `rest`.
+/// Folds a sum of unswapped network-order words into the form that [`from_partial_sum`] takes as
+/// `rest`.
 #[inline]
 pub(crate) const fn folded(sum: u64) -> [u8; 2] {
     fold(sum).to_ne_bytes()

@@ -8,7 +8,7 @@
 //! ```
 
 use crate::WireError;
-use crate::field::{emit, put, rest, u32_at};
+use crate::field::{put, rest, u32_at};
 
 /// The length of an ESP header in bytes, excluding the IV.
 pub const HEADER_LEN: usize = 8;
@@ -64,25 +64,12 @@ impl Repr {
         Ok(Self { spi: view.spi(), sequence_low: view.sequence_low() })
     }
 
-    /// Returns the number of bytes that [`Repr::emit`] writes.
-    pub const fn buffer_len(&self) -> usize {
-        HEADER_LEN
-    }
-
     /// Returns the serialized header.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
         put(&mut header, 0, &self.spi.to_be_bytes());
         put(&mut header, 4, &self.sequence_low.to_be_bytes());
         header
-    }
-
-    /// Writes the header to the start of `into`.
-    ///
-    /// # Errors
-    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
-    pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
-        emit(into, &self.bytes())
     }
 }
 

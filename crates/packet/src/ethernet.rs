@@ -161,11 +161,6 @@ impl Repr {
         })
     }
 
-    /// Returns the number of bytes that [`Repr::emit`] writes.
-    pub const fn buffer_len(&self) -> usize {
-        HEADER_LEN
-    }
-
     /// Returns the serialized header.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
@@ -177,7 +172,7 @@ impl Repr {
     /// Writes the header to the start of `into`.
     ///
     /// # Errors
-    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`HEADER_LEN`].
     #[inline]
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         // Write each field directly. Building the header elsewhere and copying it in wider words

@@ -73,12 +73,6 @@ impl Repr {
         Ok((Self { epoch, tag, inner }, rest(bytes, HEADER_LEN)))
     }
 
-    /// Returns the length of [`Repr::bytes`].
-    #[must_use]
-    pub const fn buffer_len(&self) -> usize {
-        HEADER_LEN
-    }
-
     /// Returns the serialized header.
     #[must_use]
     pub fn bytes(&self) -> [u8; HEADER_LEN] {

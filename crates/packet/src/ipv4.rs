@@ -348,11 +348,6 @@ impl Repr {
         }
     }
 
-    /// Returns the number of bytes that [`Repr::emit`] writes, which is the header length.
-    pub const fn buffer_len(&self) -> usize {
-        HEADER_LEN
-    }
-
     /// Returns the serialized header, including the checksum.
     pub fn bytes(&self) -> [u8; HEADER_LEN] {
         let total_len =
@@ -374,7 +369,7 @@ impl Repr {
     /// Writes the header to the start of `into`.
     ///
     /// # Errors
-    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
+    /// Returns [`WireError::Truncated`] if `into` is shorter than [`HEADER_LEN`].
     pub fn emit(&self, into: &mut [u8]) -> Result<(), WireError> {
         emit(into, &self.bytes())
     }

@@ -5,7 +5,7 @@
 //! This crate defines the types that all other crates use to handle packets: buffers with headroom
 //! and tailroom, NIC ports, timestamps and protocol headers. Most headers have two types. A `View`
 //! validates the bytes once and then reads fields without further checks. A `Repr` holds the parsed
-//! fields and has the methods `parse`, `buffer_len` and `emit`.
+//! fields and serializes them with `bytes` or `emit`.
 //!
 //! The crate does not depend on security associations, policies, DPDK, sockets or a clock.
 //!

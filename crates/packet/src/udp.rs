@@ -9,7 +9,7 @@
 
 use crate::WireError;
 use crate::checksum::Sum;
-use crate::field::{emit, put, rest, u16_at};
+use crate::field::{put, rest, u16_at};
 use crate::ipv4::PROTOCOL_UDP;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -96,11 +96,6 @@ impl Repr {
         Ok(Self { source_port: view.source_port(), destination_port: view.destination_port() })
     }
 
-    /// Returns the number of bytes that [`Repr::emit`] writes, which is the header length.
-    pub const fn buffer_len(&self) -> usize {
-        HEADER_LEN
-    }
-
     /// Returns the header for `payload_len` bytes of payload with a zero checksum, as RFC 3948 2.1
     /// specifies for ESP.
     pub fn bytes_without_checksum(&self, payload_len: usize) -> [u8; HEADER_LEN] {
@@ -129,20 +124,6 @@ impl Repr {
         let sum = if sum == 0 { 0xffff } else { sum };
         put(&mut header, 6, &sum.to_be_bytes());
         header
-    }
-
-    /// Writes the header for `payload`, including the checksum, to the start of `into`.
-    ///
-    /// # Errors
-    /// Returns [`WireError::Truncated`] if `into` is shorter than [`Repr::buffer_len`].
-    pub fn emit(
-        &self,
-        source: Ipv4Addr,
-        destination: Ipv4Addr,
-        payload: &[u8],
-        into: &mut [u8],
-    ) -> Result<(), WireError> {
-        emit(into, &self.bytes(source, destination, payload))
     }
 }
 

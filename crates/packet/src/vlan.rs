@@ -29,11 +29,6 @@ impl VlanId {
     pub const fn new(id: u16) -> Option<Self> {
         if id >= *Self::RANGE.start() && id <= *Self::RANGE.end() { Some(Self(id)) } else { None }
     }
-
-    /// Returns the ID as a number.
-    pub const fn get(self) -> u16 {
-        self.0
-    }
 }
 
 impl fmt::Display for VlanId {

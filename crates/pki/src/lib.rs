@@ -13,7 +13,7 @@
 //!                      ──identify──> name                for EAP-TLS; TLS checks the signature
 //!                      ──still_trusts──> bool            rechecks a stored path after a change
 //!                                   └──> PkiError        the reason for a rejection
-//!   PEM ──> Shown                                        local certificate and the CA clients need
+//!   PEM ──> CertificateInfo                              local certificate and the CA clients need
 //! ```
 //!
 //! # Contract

@@ -9,7 +9,7 @@
 use crate::case::{Case, Shape};
 use crate::scapy::Scapy;
 use holdfast_crypto::{AeadBurst, Engine};
-use holdfast_ipsec::{DropReason, EtmLayout, InboundSa, Opening, Shape as _};
+use holdfast_ipsec::{DropReason, EtmLayout, InboundSa, Opening, PacketLayout as _};
 use holdfast_packet::FlowKey;
 
 /// The size of a subspace: the sequence numbers that share their high 32 bits.

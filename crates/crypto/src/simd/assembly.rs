@@ -12,7 +12,7 @@ macro_rules! inner_round {
         [$($more:literal)*], $($operands:tt)*
     ) => {
         // SAFETY: the instructions work only on the named registers and read one round key. The
-        // referenced array has an entry forevery round of every AES key size.
+        // referenced array has an entry for every round of every AES key size.
         unsafe {
             std::arch::asm!(
                 concat!($load, " {key}, [{keys} + {offset}]"),

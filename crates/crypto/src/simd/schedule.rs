@@ -41,7 +41,7 @@ impl Size {
 }
 
 /// The number of precomputed powers of H, which take eight cache lines. GHASH needs one reduction
-/// forevery 512 bytes.
+/// for every 512 bytes.
 pub(super) const POWERS: usize = 32;
 /// The number of powers of the GHASH key in a [`HalfSchedule`], enough for 96 bytes of data.
 pub(super) const HALF_POWERS: usize = 8;

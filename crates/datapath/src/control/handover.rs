@@ -34,8 +34,8 @@
 //! The `Filling` state preserves the invariants too. Packets are processed only under the lease,
 //! and an SA is used only after it is installed with the sequence numbers, window and horizon that
 //! its record grants. A packet whose SA is missing is queued unchanged or dropped, and never leaves
-//! in clear. The frames of an SA stay in order ([`crate::state::switchover_queue`]). Without a lease, queued
-//! frames expire unprocessed.
+//! in clear. The frames of an SA stay in order ([`crate::state::switchover_queue`]). Without a
+//! lease, queued frames expire unprocessed.
 
 use crate::control::command::WorkerEvent;
 use crate::control::counters::Metric;

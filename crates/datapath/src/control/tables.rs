@@ -435,7 +435,8 @@ impl Tables {
         self.virtual_router.map_or_else(|| self.own_mac(side), |router| router.ports.on(side))
     }
 
-    /// Returns whether this member, as the owner, accepts frames sent to the MAC address `mac_address`.
+    /// Returns whether this member, as the owner, accepts frames sent to the MAC address
+    /// `mac_address`.
     pub fn receives(&self, side: Side, mac_address: MacAddr) -> bool {
         let is_other = |router: VirtualRouter| {
             mac_address == router.ports.on(side) || mac_address == router.v6

@@ -163,9 +163,9 @@ enum Link<'a> {
 /// Returns the header of a fast-path packet addressed to our MAC address `own` and the first common
 /// address.
 ///
-/// If this returns `None`, or neither [`fast_path_esp`] nor [`esp_in_udp`] finds ESP, the caller falls
-/// back to [`from_outside`]. Together, the three fast-path functions make all of that function's
-/// checks.
+/// If this returns `None`, or neither [`fast_path_esp`] nor [`esp_in_udp`] finds ESP, the caller
+/// falls back to [`from_outside`]. Together, the three fast-path functions make all of that
+/// function's checks.
 #[inline]
 pub(crate) fn fast_path_to_common(
     frame: &[u8],

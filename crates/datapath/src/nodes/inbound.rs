@@ -6,9 +6,9 @@
 //!       -> decapsulate -> distribute
 //! ```
 //!
-//! Each node processes the whole burst before the next begins. The prefetch step (`prefetch_inbound_sas`)
-//! requests the memory that later nodes read, so that the cache misses of many packets and SAs
-//! overlap.
+//! Each node processes the whole burst before the next begins. The prefetch step
+//! (`prefetch_inbound_sas`) requests the memory that later nodes read, so that the cache misses of
+//! many packets and SAs overlap.
 //!
 //! The outer source address is not compared with the SA's peer: an SA is found by its SPI alone
 //! (RFC 4301, 4.1), the ICV authenticates the sender, and a peer behind a NAT may move (RFC 7296,

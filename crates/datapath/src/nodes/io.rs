@@ -170,7 +170,8 @@ impl<P: Port> Io<P> {
         Self { outside, inside, local: None, counters, guard, tap: None }
     }
 
-    /// Adds the port to the target on this host. `mac_address` is the MAC address of the host's end.
+    /// Adds the port to the target on this host. `mac_address` is the MAC address of the host's
+    /// end.
     pub(crate) fn set_local(&mut self, port: P, mac_address: MacAddr) {
         self.local = Some(LocalQueue { queue: Queue::new(port, None), mac_address });
     }

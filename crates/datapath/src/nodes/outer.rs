@@ -206,8 +206,8 @@ impl Outer {
         self.len as usize
     }
 
-    /// Rebuilds the template for a table generation. `mtu_reduction` is the port's MTU minus the path
-    /// MTU, in bytes.
+    /// Rebuilds the template for a table generation. `mtu_reduction` is the port's MTU minus the
+    /// path MTU, in bytes.
     pub(crate) fn renew(
         &mut self,
         generation: u64,

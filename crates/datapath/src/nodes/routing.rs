@@ -86,8 +86,8 @@ impl<P: Port> Nodes<P> {
         mac_address.ok_or(DropReason::NeighbourUnresolved)
     }
 
-    /// Sends a packet to the MAC address `mac_address`. Returns `false` if the packet was set aside for
-    /// fragmentation instead.
+    /// Sends a packet to the MAC address `mac_address`. Returns `false` if the packet was set aside
+    /// for fragmentation instead.
     fn route<K: Inner>(
         &mut self,
         context: &Context<'_>,

@@ -85,8 +85,8 @@ fn join<T>(slots: &mut [Slot<T>], front: Ends, back: Ends) -> Ends {
     Some((first, last))
 }
 
-/// Moves slots from the front of a list to the back of the `free` list as long as `take` empties them, and
-/// returns their number.
+/// Moves slots from the front of a list to the back of the `free` list as long as `take` empties
+/// them, and returns their number.
 #[inline]
 fn pop_while<T>(
     slots: &mut [Slot<T>],

@@ -1,10 +1,10 @@
 //! The storage of packets that wait in a worker's queues.
 //!
 //! Packet buffers lie 2 KiB or more apart, so each packet of a long queue costs misses in the cache
-//! and the TLB: when its buffer is filled, and again when it is released. For a short packet that is
-//! more than its decryption costs, and the worker could not catch up. Short packets of a long queue
-//! are therefore copied into adjacent cells, and their buffers are reused while they are in the
-//! cache.
+//! and the TLB: when its buffer is filled, and again when it is released. For a short packet that
+//! is more than its decryption costs, and the worker could not catch up. Short packets of a long
+//! queue are therefore copied into adjacent cells, and their buffers are reused while they are in
+//! the cache.
 //!
 //! A copied packet still counts as one holding buffer, so that a buffer is free for its release.
 

@@ -95,8 +95,8 @@ pub(crate) struct HeldFrames<B> {
     /// The number of holding buffers that a switchover leaves to packets that wait for a higher
     /// sequence number limit.
     spared: usize,
-    /// The number of frames since the last [`Self::reset_requests`] that waited for an SA that does not
-    /// exist.
+    /// The number of frames since the last [`Self::reset_requests`] that waited for an SA that does
+    /// not exist.
     unknown_sa_frames: usize,
 }
 

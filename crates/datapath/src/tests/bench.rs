@@ -373,8 +373,8 @@ impl Bench {
         self.publish();
     }
 
-    /// Adds a port with the address `mac` that leads to a target on the same host. `mac_address` is the
-    /// target's MAC address.
+    /// Adds a port with the address `mac` that leads to a target on the same host. `mac_address` is
+    /// the target's MAC address.
     pub(super) fn add_local(&mut self, mac: MacAddr, mac_address: MacAddr) {
         let bench = Self::bare(Handoff::mesh(1).remove(0), 16);
         let worker = std::mem::replace(&mut self.worker, bench.worker);

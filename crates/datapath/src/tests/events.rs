@@ -49,7 +49,7 @@ fn sequence_range_is_requested_when_half_used_and_again_if_unanswered() {
     bench.outbound(&vec![reply(1); 49]);
     assert!(range_requests(&bench.events()).is_empty());
     bench.outbound(&vec![reply(1); 10]);
-    assert_eq!(range_requests(&bench.events()), [50], "once, not forevery packet");
+    assert_eq!(range_requests(&bench.events()), [50], "once, not for every packet");
     bench.now = bench.now.plus_ms(2);
     bench.outbound(&[reply(1)]);
     assert_eq!(range_requests(&bench.events()).len(), 1, "an unanswered request is repeated");

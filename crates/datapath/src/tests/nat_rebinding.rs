@@ -34,7 +34,7 @@ fn nat_rebinding_is_reported_repeatedly_with_a_rate_limit() {
             let sealed = sent_from(elsewhere, &bench.peer.seal(&packet));
             bench.now = bench.now.plus_ms(20);
             bench.inbound(&[sealed]);
-            assert!(bench.events().is_empty(), "not forevery packet");
+            assert!(bench.events().is_empty(), "not for every packet");
             assert!(bench.drops().is_empty(), "{algorithm:?}: {:?}", bench.drops());
         }
     }

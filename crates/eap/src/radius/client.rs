@@ -462,7 +462,7 @@ fn read(
 }
 
 /// Builds the MSK from the server's receive key, its send key and zero padding. The layout is the
-/// same forevery EAP method.
+/// same for every EAP method.
 fn msk(packet: &Packet<'_>, request: &[u8; 16], secret: &SecretBytes) -> Option<SecretBytes> {
     let receive = packet.mppe_key(MPPE_RECV_KEY, request, secret)?;
     let send = packet.mppe_key(MPPE_SEND_KEY, request, secret)?;

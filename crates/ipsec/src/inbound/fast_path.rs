@@ -119,8 +119,8 @@ impl PacketLayout for EtmLayout {
     }
 }
 
-/// An inner packet accepted on the fast path. It begins at offset [`PacketLayout::header_len`] in the ESP
-/// packet.
+/// An inner packet accepted on the fast path. It begins at offset [`PacketLayout::header_len`] in
+/// the ESP packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FastPathOpened<F = PackedFlow> {
     /// The length of the inner packet, in bytes.
@@ -158,8 +158,8 @@ impl InboundSa {
         }
     }
 
-    /// Returns whether a flow matches the selectors. For a tunnel to remote networks, `belongs_to_other_peer`
-    /// must also report that no other peer owns the source address.
+    /// Returns whether a flow matches the selectors. For a tunnel to remote networks,
+    /// `belongs_to_other_peer` must also report that no other peer owns the source address.
     ///
     /// This function is not inlined, so that it does not take registers from the path for further
     /// packets of the same flow.
@@ -197,9 +197,9 @@ impl<S: PacketLayout> FastPathBatch<'_, S> {
     ///
     /// `allowed` is the flow of the last packet that this SA accepted on the fast path, if any.
     /// Packets of that flow skip the selector check. For a flow from one of the SA's [remote
-    /// networks](InboundSa::networks), `belongs_to_other_peer` must return whether another peer owns the source
-    /// address. It receives the SPI, the flow and the SA's narrowest address range that contains
-    /// the source.
+    /// networks](InboundSa::networks), `belongs_to_other_peer` must return whether another peer
+    /// owns the source address. It receives the SPI, the flow and the SA's narrowest address range
+    /// that contains the source.
     ///
     /// Returns `None` and changes nothing if the packet does not qualify. The caller must then use
     /// `InboundSa::finish`.

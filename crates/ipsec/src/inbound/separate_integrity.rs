@@ -1,7 +1,7 @@
 //! Inbound processing for SAs with a cipher and a separate integrity algorithm (RFC 4303 section
 //! 3.4.4.1). It differs from AEAD processing in the packet layout and the type of crypto job.
 
-use holdfast_crypto::{AeadAlgorithm, ComposedPacket};
+use holdfast_crypto::ComposedPacket;
 use holdfast_packet::IpFlow;
 
 use super::{InboundSa, Opened, Opening};
@@ -22,8 +22,8 @@ impl InboundSa {
     }
 
     /// Runs the checks that are possible before decryption, like [`prepare`](Self::prepare), for an
-    /// SA with a separate integrity algorithm. `packet_layout` is the SA's packet layout, which the caller
-    /// looks up once for all packets.
+    /// SA with a separate integrity algorithm. `packet_layout` is the SA's packet layout, which the
+    /// caller looks up once for all packets.
     ///
     /// # Errors
     /// Returns [`DropReason::EspMalformed`], [`DropReason::UnknownSpi`], [`DropReason::Replayed`]
@@ -68,12 +68,6 @@ impl InboundSa {
         }
         open_and_report_path
     }
-
-    /// Returns the SA's algorithm.
-    #[must_use]
-    pub const fn algorithm(&self) -> AeadAlgorithm {
-        self.key.algorithm()
-    }
 }
 
 impl Opening {
@@ -97,7 +91,7 @@ impl Opening {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_crypto::{AeadBurst, Composition, Engine};
+    use holdfast_crypto::{AeadAlgorithm, AeadBurst, Composition, Engine};
     use holdfast_packet::{FlowKey, HeapBuf, PacketBuf};
 
     use super::*;

@@ -68,7 +68,7 @@ fn rfc_7634_chacha20_poly1305_test_vector_decrypts() {
     assert_eq!(opened.flow.src, Ipv4Addr::new(198, 51, 100, 5));
 }
 
-/// Checks RFC 4303 sections 3.4.3 and 2.2.1 forevery combination of cipher and integrity
+/// Checks RFC 4303 sections 3.4.3 and 2.2.1 for every combination of cipher and integrity
 /// algorithm.
 #[test]
 fn separate_integrity_rejects_replays_bit_flips_and_wrong_esn_high_bits() {

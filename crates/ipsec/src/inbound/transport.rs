@@ -21,12 +21,6 @@ impl InboundSa {
         self.mode.is_transport()
     }
 
-    /// Returns the mode: tunnel or transport.
-    #[must_use]
-    pub const fn mode(&self) -> Mode {
-        self.mode
-    }
-
     /// Completes the processing of a transport mode packet after its job has run, and replaces the
     /// ESP packet in `buf` with the peer's original IP packet. `outer` is the IP header that the
     /// ESP packet arrived with.

@@ -143,8 +143,8 @@ impl<'a> EtmEncapsulator<'a> {
 }
 
 impl Sealing {
-    /// Returns the [job](EtmEncapsulator::job) for the complete ESP packet `esp` that `sa` framed, or
-    /// `None` if `sa` has no separate integrity algorithm.
+    /// Returns the [job](EtmEncapsulator::job) for the complete ESP packet `esp` that `sa` framed,
+    /// or `None` if `sa` has no separate integrity algorithm.
     #[must_use]
     #[inline]
     pub fn composed<'a>(

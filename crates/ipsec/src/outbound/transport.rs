@@ -4,7 +4,7 @@
 use holdfast_packet::{FlowKey, FlowKeyV6, IpFlow, PacketBuf};
 
 use super::{OutboundSa, Sealing};
-use crate::{DropReason, Mode};
+use crate::DropReason;
 
 impl OutboundSa {
     /// Returns whether the SA is in transport mode. If so, use [`begin`](Self::begin) or
@@ -14,12 +14,6 @@ impl OutboundSa {
     #[inline]
     pub const fn is_transport(&self) -> bool {
         self.mode.is_transport()
-    }
-
-    /// Returns the mode: tunnel or transport.
-    #[must_use]
-    pub const fn mode(&self) -> Mode {
-        self.mode
     }
 
     /// Removes the IP header from the packet in `buf` and frames the payload as an ESP packet. See

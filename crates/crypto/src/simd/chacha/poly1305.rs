@@ -34,7 +34,7 @@ impl State {
         let low = u128::from(self.sum[1]) << 64 | u128::from(self.sum[0]);
         let (low, carry) = low.overflowing_add(block);
         let (a, b) = (low as u64, (low >> 64) as u64);
-        // Add the 2^128 bit, which is set forevery block in the AEAD construction.
+        // Add the 2^128 bit, which is set for every block in the AEAD construction.
         let c = self.sum[2] + u64::from(carry) + 1;
         let [r, r_upper] = self.r;
         let lower = wide(a, r) + wide(b, self.around);

@@ -1,5 +1,5 @@
-//! Poly1305 (RFC 8439, section 2.5) on sixteen messages [in parallel](crate::simd::multi_buffer), using
-//! 52-bit multiplication (IFMA).
+//! Poly1305 (RFC 8439, section 2.5) on sixteen messages [in parallel](crate::simd::multi_buffer),
+//! using 52-bit multiplication (IFMA).
 //!
 //! A number has three limbs of 44, 44 and 42 bits, and a vector holds one limb of eight numbers.
 //! Two groups of eight are interleaved, because each product depends on the previous one.

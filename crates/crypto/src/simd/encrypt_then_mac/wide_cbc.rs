@@ -1,6 +1,6 @@
 //! AES-CBC (RFC 3602) in 512-bit vectors. Encryption processes sixteen packets [in
-//! parallel](crate::simd::multi_buffer), and each vector holds one block of four packets. In decryption,
-//! each vector holds four blocks of one packet.
+//! parallel](crate::simd::multi_buffer), and each vector holds one block of four packets. In
+//! decryption, each vector holds four blocks of one packet.
 
 use std::arch::x86_64::*;
 

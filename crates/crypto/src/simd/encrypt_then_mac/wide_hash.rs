@@ -1,5 +1,5 @@
-//! HMAC (RFC 2104) of packets [in parallel](crate::simd::multi_buffer): sixteen with SHA-1 and SHA-256,
-//! and eight with SHA-384 and SHA-512.
+//! HMAC (RFC 2104) of packets [in parallel](crate::simd::multi_buffer): sixteen with SHA-1 and
+//! SHA-256, and eight with SHA-384 and SHA-512.
 //!
 //! No data is copied and the state stays in vectors. Padding is inserted into the last 64-byte rows
 //! as they are loaded, and the inner hash's final state directly forms the outer hash's block.

@@ -131,7 +131,7 @@ pub(super) fn keep_part(bytes: usize, vector: __m256i) -> __m256i {
 }
 
 /// Reverses the bytes of each block. Inline assembly hides the shuffle from the compiler, which
-/// would otherwise repeat it forevery half block that is moved later.
+/// would otherwise repeat it for every half block that is moved later.
 #[inline]
 #[target_feature(enable = "avx2,vaes,vpclmulqdq,bmi2")]
 pub(super) fn reverse(vector: __m256i) -> __m256i {
