@@ -145,7 +145,7 @@ impl PacketBuf for Mbuf {
     }
 
     #[inline]
-    fn approach(&self) {
+    fn prefetch(&self) {
         #[cfg(target_arch = "x86_64")]
         // SAFETY: a prefetch is valid for any address, and CPUs without this instruction ignore it.
         unsafe {

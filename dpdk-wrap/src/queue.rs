@@ -196,8 +196,8 @@ impl QueuePair {
         Self { rx, tx, pool, long: None, mac, mtu, is_bond: false }
     }
 
-    /// Makes [`keep_up`](PacketPort::keep_up) call the driver, so that the bonding driver can send
-    /// its own frames.
+    /// Makes [`send_control_frames`](PacketPort::send_control_frames) call the driver, so that the
+    /// bonding driver can send its own frames.
     #[must_use]
     pub fn for_bond(self) -> Self {
         Self { is_bond: true, ..self }
@@ -222,7 +222,7 @@ impl PacketPort for QueuePair {
         self.tx.send(from)
     }
 
-    fn keep_up(&mut self) {
+    fn send_control_frames(&mut self) {
         if self.is_bond {
             self.tx.send_empty_burst();
         }

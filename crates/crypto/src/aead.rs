@@ -129,7 +129,7 @@ impl AeadKey {
         }
     }
 
-    /// Returns the cipher and HMAC keys for a [`ComposedPacket`](crate::ComposedPacket), or `None`
+    /// Returns the cipher and HMAC keys for a [`EtmPacket`](crate::EtmPacket), or `None`
     /// unless this is an encrypt-then-MAC key.
     #[must_use]
     pub const fn composed(&self) -> Option<&ComposedKey> {

@@ -31,7 +31,7 @@ pub enum AeadAlgorithm {
     /// AES-GMAC with a 256-bit key: authentication without encryption (RFC 4543).
     Aes256Gmac,
     /// Encrypt-then-MAC with separate cipher and integrity transforms. These packets have their own
-    /// format and job type, [`ComposedPacket`](crate::ComposedPacket).
+    /// format and job type, [`EtmPacket`](crate::EtmPacket).
     Composed(Composition),
 }
 

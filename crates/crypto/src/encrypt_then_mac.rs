@@ -27,7 +27,7 @@ use crate::{CbcKey, CryptoError, IntegrityAlgorithm, Level, SecretBytes};
 const IV_KEY_LABEL: &[u8] = b"IVs of AES-CBC";
 
 /// An encrypt-then-MAC packet to encrypt or decrypt in place, with its cipher and HMAC keys.
-pub type ComposedPacket<'a> = crate::etm_suite::ComposedPacket<'a, ComposedKey>;
+pub type EtmPacket<'a> = crate::etm_suite::EtmPacket<'a, ComposedKey>;
 
 /// The expanded cipher and HMAC keys for encrypt-then-MAC, wiped when dropped.
 pub struct ComposedKey {
@@ -98,7 +98,7 @@ impl ComposedKey {
 /// For AES-CTR the IV is `number` itself, because it only has to be unique (RFC 3686 section 3.1).
 /// For AES-CBC the IV must be unpredictable (RFC 3602 section 3), so it is `number` encrypted under
 /// a separate key.
-pub(crate) fn seal(packets: &mut [ComposedPacket<'_>]) {
+pub(crate) fn seal(packets: &mut [EtmPacket<'_>]) {
     #[cfg(target_arch = "x86_64")]
     simd::run_etm(packets, true);
     #[cfg(not(target_arch = "x86_64"))]
@@ -106,7 +106,7 @@ pub(crate) fn seal(packets: &mut [ComposedPacket<'_>]) {
 }
 
 /// Verifies each packet's ICV, and only then decrypts its data in place.
-pub(crate) fn open(packets: &mut [ComposedPacket<'_>]) {
+pub(crate) fn open(packets: &mut [EtmPacket<'_>]) {
     #[cfg(target_arch = "x86_64")]
     simd::run_etm(packets, false);
     #[cfg(not(target_arch = "x86_64"))]
@@ -115,7 +115,7 @@ pub(crate) fn open(packets: &mut [ComposedPacket<'_>]) {
 
 /// Encrypts or decrypts one packet with the portable crates. Wipes a packet that has an invalid
 /// length or is not authentic.
-fn run_portable(packet: &mut ComposedPacket<'_>, seals: bool) {
+fn run_portable(packet: &mut EtmPacket<'_>, seals: bool) {
     let (key, number, behind) = (packet.key, packet.number, packet.behind);
     let behind = behind.as_ref().map_or(&[][..], |behind| behind);
     let done = match (&key.keys, packet.parts(key.composition)) {
@@ -180,7 +180,7 @@ impl simd::Vectors for ComposedKey {
         }
     }
 
-    fn run_portable(packet: &mut ComposedPacket<'_>, seals: bool) {
+    fn run_portable(packet: &mut EtmPacket<'_>, seals: bool) {
         run_portable(packet, seals);
     }
 }

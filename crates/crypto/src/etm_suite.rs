@@ -100,7 +100,7 @@ impl Composition {
 ///   hashed    before | IV | data | behind
 /// ```
 #[derive(Debug)]
-pub struct ComposedPacket<'a, K> {
+pub struct EtmPacket<'a, K> {
     /// The SA's key.
     pub key: &'a K,
     /// The number from which the IV is derived when encrypting. It must never repeat under this
@@ -127,7 +127,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) icv: &'a mut [u8],
 }
 
-impl<K> ComposedPacket<'_, K> {
+impl<K> EtmPacket<'_, K> {
     /// Returns the data length in bytes, or `None` if the packet length is invalid for
     /// `composition`.
     pub(crate) fn data_len(&self, composition: Composition) -> Option<usize> {

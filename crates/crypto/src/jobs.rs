@@ -9,7 +9,7 @@ use zeroize::Zeroize;
 
 use crate::aead::AeadKey;
 use crate::algorithm::{NONCE_LEN, TAG_LEN};
-use crate::encrypt_then_mac::{self, ComposedPacket};
+use crate::encrypt_then_mac::{self, EtmPacket};
 #[cfg(target_arch = "x86_64")]
 use crate::simd;
 
@@ -76,12 +76,12 @@ pub trait AeadBurst: Send {
     fn open(&self, jobs: &mut [OpenJob<'_>]);
     /// Encrypts and authenticates encrypt-then-MAC packets in place. Sets `ok` for each packet of
     /// valid length, and wipes the other packets.
-    fn seal_etm(&self, packets: &mut [ComposedPacket<'_>]) {
+    fn seal_etm(&self, packets: &mut [EtmPacket<'_>]) {
         encrypt_then_mac::seal(packets);
     }
     /// Verifies and decrypts encrypt-then-MAC packets in place. Sets `ok` for each authentic
     /// packet, and wipes the other packets.
-    fn open_etm(&self, packets: &mut [ComposedPacket<'_>]) {
+    fn open_etm(&self, packets: &mut [EtmPacket<'_>]) {
         encrypt_then_mac::open(packets);
     }
     /// Returns the implementation's name for logs and benchmarks.

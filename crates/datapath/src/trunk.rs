@@ -90,7 +90,7 @@ impl<P: Port> Nic<P> {
     fn receive(&mut self, own: usize, into: &mut ArrayVec<P::Buf, BURST>) -> usize {
         let before = into.len();
         if self.networks.iter().all(|network| network.aside.is_empty()) {
-            self.port.keep_up();
+            self.port.send_control_frames();
             let mut burst = ArrayVec::new();
             self.port.rx(&mut burst);
             burst.into_iter().for_each(|frame| self.sort(frame));

@@ -44,7 +44,7 @@ pub trait PacketBuf: Send {
 
     /// Prefetches the buffer's metadata, which may be in another core's cache. Does not block.
     #[inline]
-    fn approach(&self) {}
+    fn prefetch(&self) {}
 
     /// Grows the packet by `n` bytes at the front.
     ///

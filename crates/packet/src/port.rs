@@ -61,7 +61,7 @@ pub trait Port {
     /// Lets the driver send its own control frames. Some drivers only do so during a transmit call;
     /// the bonding driver sends LACP frames this way. Call this at least about ten times per
     /// second.
-    fn keep_up(&mut self) {}
+    fn send_control_frames(&mut self) {}
 
     /// Allocates a buffer of `len` bytes with unspecified contents and headroom for all headers.
     /// Returns `None` if the pool is empty or `len` exceeds the buffer size.

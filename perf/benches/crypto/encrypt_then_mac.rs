@@ -2,7 +2,7 @@
 //! AEAD.
 
 use holdfast_crypto::{
-    AeadAlgorithm, AeadBurst, AeadKey, BlockMode, ComposedKey, ComposedPacket, Composition, Engine,
+    AeadAlgorithm, AeadBurst, AeadKey, BlockMode, ComposedKey, EtmPacket, Composition, Engine,
     IntegrityAlgorithm, Level,
 };
 
@@ -56,9 +56,9 @@ impl Ours {
     }
 }
 
-fn packet<'a>(key: &'a AeadKey, bytes: &'a mut [u8]) -> ComposedPacket<'a> {
+fn packet<'a>(key: &'a AeadKey, bytes: &'a mut [u8]) -> EtmPacket<'a> {
     let key: &ComposedKey = key.composed().expect("an encrypt-then-MAC key");
-    ComposedPacket { key, number: 1, octets: bytes, iv_at: BEFORE, behind: None, ok: false }
+    EtmPacket { key, number: 1, octets: bytes, iv_at: BEFORE, behind: None, ok: false }
 }
 
 impl Candidate for Ours {
@@ -76,7 +76,7 @@ impl Candidate for Ours {
         let Self { keys, images: templates, rooms: buffers, .. } = self;
         let burst = |number: usize| {
             let buffers = buffers.chunks_mut(ROOM).enumerate();
-            let mut packets: Vec<ComposedPacket<'_>> = buffers
+            let mut packets: Vec<EtmPacket<'_>> = buffers
                 .map(|(at, room)| {
                     let sa = (number * BURST + at) % templates.len();
                     let bytes = &mut room[HEAD..HEAD + templates[sa].len()];

@@ -5,7 +5,7 @@ use crate::support::clock::Tsc;
 use crate::support::frames::{self, Frames, INSIDE_MAC, Load, OUTSIDE_MAC};
 use crate::support::report;
 use crate::support::setup::{self, Direction};
-use holdfast_crypto::{AeadBurst, ComposedPacket, OpenJob, SealJob};
+use holdfast_crypto::{AeadBurst, EtmPacket, OpenJob, SealJob};
 use holdfast_datapath::{CaptureFilter, CaptureReader, Controls, Worker, WorkerCommand, tap};
 use holdfast_packet::{Nanos, Side};
 use std::time::Instant;
@@ -37,11 +37,11 @@ impl AeadBurst for NoAead {
         }
     }
 
-    fn seal_etm(&self, packets: &mut [ComposedPacket<'_>]) {
+    fn seal_etm(&self, packets: &mut [EtmPacket<'_>]) {
         self.open_etm(packets);
     }
 
-    fn open_etm(&self, packets: &mut [ComposedPacket<'_>]) {
+    fn open_etm(&self, packets: &mut [EtmPacket<'_>]) {
         for packet in packets {
             packet.ok = true;
         }

@@ -38,7 +38,7 @@ impl PooledBuf {
 
     /// Prefetches the cache lines that [`touch`](Self::touch) writes to.
     pub(crate) fn prefetch_all(&self) {
-        self.approach();
+        self.prefetch();
         for line in SHORT_LINES {
             holdfast_crypto::prefetch_to_write(&self.0.room[line], 0);
         }
@@ -70,7 +70,7 @@ impl PacketBuf for PooledBuf {
     }
 
     #[inline]
-    fn approach(&self) {
+    fn prefetch(&self) {
         holdfast_crypto::prefetch_to_write(&self.0.start, 0);
     }
 

@@ -31,8 +31,8 @@ fn packet<'a>(
     number: u64,
     octets: &'a mut [u8],
     behind: Option<[u8; 4]>,
-) -> ComposedPacket<'a> {
-    ComposedPacket { key, number, octets, iv_at: BEFORE, behind, ok: false }
+) -> EtmPacket<'a> {
+    EtmPacket { key, number, octets, iv_at: BEFORE, behind, ok: false }
 }
 
 fn len_of(composition: Composition, data_len: usize) -> usize {

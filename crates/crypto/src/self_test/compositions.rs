@@ -1,7 +1,7 @@
 //! Self-test of AES-CBC with HMAC bursts against the portable crates.
 
 use super::check;
-use crate::encrypt_then_mac::{self, ComposedKey, ComposedPacket};
+use crate::encrypt_then_mac::{self, ComposedKey, EtmPacket};
 use crate::etm_suite::Composition;
 use crate::{CryptoError, Level};
 
@@ -64,13 +64,13 @@ fn keys(level: Level, composition: Composition) -> Result<[ComposedKey; 2], Cryp
 fn run(
     keys: &[ComposedKey; 2],
     packets: &mut [Vec<u8>],
-    what: fn(&mut [ComposedPacket<'_>]),
+    what: fn(&mut [EtmPacket<'_>]),
 ) -> Vec<bool> {
     let packets = packets.iter_mut().zip(keys.iter().cycle()).zip(1..);
-    let mut packets: Vec<ComposedPacket<'_>> = packets
+    let mut packets: Vec<EtmPacket<'_>> = packets
         .map(|((octets, key), number)| {
             let behind = (number % 3 == 0).then_some(*b"high");
-            ComposedPacket { key, number, octets, iv_at: BEFORE, behind, ok: false }
+            EtmPacket { key, number, octets, iv_at: BEFORE, behind, ok: false }
         })
         .collect();
     what(&mut packets);

@@ -33,7 +33,7 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 use super::blocks::prefetch_l2;
 use super::schedule::{RoundKeys, expand};
 use super::width::{Lanes, Wide, Width, has_vector_aes};
-use crate::etm_suite::{ComposedPacket, Composition};
+use crate::etm_suite::{Composition, EtmPacket};
 use crate::{IntegrityAlgorithm, Level};
 use decrypt::decrypt;
 use encrypt::{Pairs, Singles, encrypt};
@@ -236,12 +236,12 @@ pub(crate) trait Vectors: Sized {
     /// Returns the expanded keys, or `None` if the key is not for these kernels.
     fn vectors(&self) -> Option<&CbcHmac>;
     /// Encrypts or decrypts one packet with portable code.
-    fn run_portable(packet: &mut ComposedPacket<'_, Self>, seals: bool);
+    fn run_portable(packet: &mut EtmPacket<'_, Self>, seals: bool);
 }
 
 /// The packets of a batch that have the same AES key size and hash.
 struct Packets<'p, 'a, K> {
-    jobs: &'p mut [ComposedPacket<'a, K>],
+    jobs: &'p mut [EtmPacket<'a, K>],
     kind: Kind,
     /// The indices of these packets in `jobs`, longest packet first.
     order: [u16; BATCH_MAX],
@@ -394,7 +394,7 @@ impl<'a, K: Vectors> Packets<'_, 'a, K> {
 }
 
 /// Seals or opens every packet in place, in any order.
-pub(crate) fn run<K: Vectors>(mut packets: &mut [ComposedPacket<'_, K>], seals: bool) {
+pub(crate) fn run<K: Vectors>(mut packets: &mut [EtmPacket<'_, K>], seals: bool) {
     prefetch_keys(packets.get(..STEP).unwrap_or(packets), seals);
     while !packets.is_empty() {
         let mut len = 0;
@@ -414,13 +414,13 @@ pub(crate) fn run<K: Vectors>(mut packets: &mut [ComposedPacket<'_, K>], seals: 
 }
 
 /// Returns the total size in bytes of the packets, plus one key schedule for each change of key.
-fn len_of<K: Vectors>(packets: &[ComposedPacket<'_, K>]) -> usize {
+fn len_of<K: Vectors>(packets: &[EtmPacket<'_, K>]) -> usize {
     let keys = 1 + packets.windows(2).filter(|two| !std::ptr::eq(two[0].key, two[1].key)).count();
     packets.iter().map(|packet| packet.octets.len()).sum::<usize>() + keys * size_of::<Schedule>()
 }
 
 /// Prefetches the packets' keys, so that the cache misses for many SAs overlap.
-fn prefetch_keys<K: Vectors>(packets: &[ComposedPacket<'_, K>], seals: bool) {
+fn prefetch_keys<K: Vectors>(packets: &[EtmPacket<'_, K>], seals: bool) {
     let mut last = std::ptr::null();
     for packet in packets {
         if std::ptr::eq(packet.key, last) {
@@ -436,7 +436,7 @@ fn prefetch_keys<K: Vectors>(packets: &[ComposedPacket<'_, K>], seals: bool) {
 }
 
 /// Groups a batch by [`Kind`] and processes each group.
-fn run_batch<K: Vectors>(jobs: &mut [ComposedPacket<'_, K>], seals: bool) {
+fn run_batch<K: Vectors>(jobs: &mut [EtmPacket<'_, K>], seals: bool) {
     let mut done = 0_u64;
     for first in 0..jobs.len() {
         if done >> first & 1 != 0 {
@@ -475,7 +475,7 @@ fn run_batch<K: Vectors>(jobs: &mut [ComposedPacket<'_, K>], seals: bool) {
 /// Returns the packet's kind, or `None` if its key is not for these kernels or its length is
 /// invalid.
 #[inline(always)]
-fn kind_of<K: Vectors>(job: &ComposedPacket<'_, K>) -> Option<Kind> {
+fn kind_of<K: Vectors>(job: &EtmPacket<'_, K>) -> Option<Kind> {
     let kind = job.key.vectors()?.kind;
     job.data_len(kind.composition).map(|_| kind)
 }

@@ -10,7 +10,7 @@ use crate::nodes::too_big::clamp;
 use crate::state::sad::Outbound;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
-use holdfast_crypto::ComposedPacket;
+use holdfast_crypto::EtmPacket;
 use holdfast_ipsec::{EtmEncapsulator, SequenceRange};
 use holdfast_packet::{BURST, IpFlow, PacketBuf, Port, ethernet};
 
@@ -46,7 +46,7 @@ impl<P: Port> Nodes<P> {
         outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>,
     ) {
         let rules = OuterRules::of(&context.tables.tunnel);
-        let mut jobs: ArrayVec<ComposedPacket<'_>, BURST> = ArrayVec::new();
+        let mut jobs: ArrayVec<EtmPacket<'_>, BURST> = ArrayVec::new();
         let mut verdicts: ArrayVec<&mut bool, BURST> = ArrayVec::new();
         for ((place, packets), numbers) in places.over(outgoing).zip(numbers) {
             let outbound = place.and_then(|place| self.sad.outbound(place));
@@ -90,7 +90,7 @@ fn enclose<'a, K: Inner, B: PacketBuf>(
     buf: &'a mut B,
     inner: &InnerPacket,
     rules: OuterRules,
-) -> Option<ComposedPacket<'a>> {
+) -> Option<EtmPacket<'a>> {
     let (inner_len, headers_len) = (usize::from(inner.len), outer.len());
     let (in_front, esp_len) = etm_encapsulator.lens(inner_len);
     let start = buf.headroom().checked_sub(headers_len + in_front - ethernet::HEADER_LEN)?;

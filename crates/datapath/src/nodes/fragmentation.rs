@@ -24,14 +24,14 @@ use holdfast_packet::{
 };
 
 /// An IPv4 or IPv6 fragment that still borrows its data from the original packet.
-pub(crate) trait FragmentRef {
+pub(crate) trait IpFragment {
     /// Returns the fragment's length in bytes, including headers.
     fn len(&self) -> usize;
     /// Writes the fragment to the start of `into`. Returns `None` if `into` is too short.
     fn emit(&self, into: &mut [u8]) -> Option<()>;
 }
 
-impl FragmentRef for fragment::Piece<'_> {
+impl IpFragment for fragment::Piece<'_> {
     fn len(&self) -> usize {
         self.buffer_len()
     }
@@ -41,7 +41,7 @@ impl FragmentRef for fragment::Piece<'_> {
     }
 }
 
-impl FragmentRef for fragment_v6::Piece<'_> {
+impl IpFragment for fragment_v6::Piece<'_> {
     fn len(&self) -> usize {
         self.buffer_len()
     }
@@ -183,7 +183,7 @@ impl<P: Port> Nodes<P> {
         context: &Context<'_>,
         flow: K,
         connection: K,
-        pieces: impl Iterator<Item = impl FragmentRef>,
+        pieces: impl Iterator<Item = impl IpFragment>,
     ) {
         let mut burst = DecryptedPackets::new();
         for piece in pieces {
@@ -206,7 +206,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         side: Side,
-        piece: &impl FragmentRef,
+        piece: &impl IpFragment,
         link_len: usize,
     ) -> Option<P::Buf> {
         let buf = self.io.alloc(side, link_len + piece.len()).and_then(|mut buf| {
@@ -225,7 +225,7 @@ impl<P: Port> Nodes<P> {
         &mut self,
         context: &Context<'_>,
         link: &[u8],
-        pieces: impl Iterator<Item = impl FragmentRef>,
+        pieces: impl Iterator<Item = impl IpFragment>,
     ) {
         context.counters.add(Metric::Fragmented, 1);
         for piece in pieces {

@@ -199,7 +199,7 @@ impl<P: Port> Nodes<P> {
 /// Prefetches packets that are in another core's cache: first the metadata of each, then the three
 /// cache lines that the processing of a short packet touches.
 fn prefetch<'a, B: PacketBuf + 'a>(packets: impl Iterator<Item = (&'a B, Kind)> + Clone) {
-    packets.clone().for_each(|(packet, _)| packet.approach());
+    packets.clone().for_each(|(packet, _)| packet.prefetch());
     for (packet, kind) in packets {
         let Some(first) = packet.bytes().first() else { continue };
         // Headers are put in front of a clear packet, whereas the ICV of ESP is at the end.

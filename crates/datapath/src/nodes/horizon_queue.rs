@@ -150,7 +150,7 @@ impl<B: PacketBuf> HorizonQueue<B> {
             trailer.into_iter().for_each(|trailer| prefetch_near(trailer, 1));
         }
         if has_buffers {
-            packets.take(RELEASED_TOGETHER).filter_map(Parked::buffer).for_each(B::approach);
+            packets.take(RELEASED_TOGETHER).filter_map(Parked::buffer).for_each(B::prefetch);
         }
     }
 

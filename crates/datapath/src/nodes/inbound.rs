@@ -32,7 +32,7 @@ use crate::state::spi_table::Place;
 use crate::state::switchover_queue::Missing;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
-use holdfast_crypto::{ComposedPacket, OpenJob};
+use holdfast_crypto::{EtmPacket, OpenJob};
 use holdfast_ipsec::{
     AddressRange, AeadLayout, DropReason, EtmLayout, FastPathBatch, FastPathOpened, InboundSa,
     Opened, Opening, PacketLayout, Spi, TransportLayout,
@@ -401,7 +401,7 @@ impl<P: Port> Nodes<P> {
         places: &Runs<Option<Place>>,
         arriving: &mut ArrayVec<InboundPacket<P::Buf>, BURST>,
     ) {
-        let mut jobs: ArrayVec<ComposedPacket<'_>, BURST> = ArrayVec::new();
+        let mut jobs: ArrayVec<EtmPacket<'_>, BURST> = ArrayVec::new();
         let mut verdicts: ArrayVec<&mut bool, BURST> = ArrayVec::new();
         for (place, packets) in places.over(arriving) {
             let inbound = place.and_then(|place| self.sad.inbound(place));

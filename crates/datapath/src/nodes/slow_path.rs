@@ -21,7 +21,7 @@ use crate::state::sad::Outbound;
 use crate::state::spi_table::Place;
 use crate::worker::{Context, Nodes, Origin};
 use arrayvec::ArrayVec;
-use holdfast_crypto::{ComposedPacket, SealJob};
+use holdfast_crypto::{EtmPacket, SealJob};
 use holdfast_ipsec::{DropReason, Limiter, Sealing};
 use holdfast_packet::{
     BURST, PacketBuf, Port, Side, WireError, ethernet, fragment, fragment_v6, ipv4, ipv6,
@@ -134,7 +134,7 @@ impl<P: Port> Nodes<P> {
     /// Encrypts the packets of all SAs in two calls: one for AEAD and one for encrypt-then-MAC.
     fn seal_some(&self, places: &Places, outgoing: &mut ArrayVec<OutboundPacket<P::Buf>, BURST>) {
         let mut jobs: ArrayVec<SealJob<'_>, BURST> = ArrayVec::new();
-        let mut composed: ArrayVec<ComposedPacket<'_>, BURST> = ArrayVec::new();
+        let mut composed: ArrayVec<EtmPacket<'_>, BURST> = ArrayVec::new();
         let mut verdicts: ArrayVec<&mut bool, BURST> = ArrayVec::new();
         for (place, packets) in places.over(outgoing) {
             let outbound = place.and_then(|place| self.sad.outbound(place));

@@ -320,7 +320,7 @@ impl<B> HeldFrames<B> {
         let mut bufs = self.arrived.iter().map(|frame| frame.packet.buffer());
         let headers = bufs.by_ref().take(BURST).filter_map(|buf| buf?.bytes().first());
         headers.for_each(|first| prefetch_near(first, 2));
-        bufs.take(BURST).flatten().for_each(PacketBuf::approach);
+        bufs.take(BURST).flatten().for_each(PacketBuf::prefetch);
         [(Side::Outside, outside), (Side::Inside, inside)]
     }
 }

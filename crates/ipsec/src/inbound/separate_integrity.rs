@@ -1,7 +1,7 @@
 //! Inbound processing for SAs with a cipher and a separate integrity algorithm (RFC 4303 section
 //! 3.4.4.1). It differs from AEAD processing in the packet layout and the type of crypto job.
 
-use holdfast_crypto::ComposedPacket;
+use holdfast_crypto::EtmPacket;
 use holdfast_packet::IpFlow;
 
 use super::{InboundSa, Opened, Opening};
@@ -76,9 +76,9 @@ impl Opening {
     /// Returns `None` if `sa` has no separate integrity algorithm.
     #[must_use]
     #[inline]
-    pub fn composed<'a>(&self, sa: &'a InboundSa, esp: &'a mut [u8]) -> Option<ComposedPacket<'a>> {
+    pub fn composed<'a>(&self, sa: &'a InboundSa, esp: &'a mut [u8]) -> Option<EtmPacket<'a>> {
         let number = self.sequence();
-        Some(ComposedPacket {
+        Some(EtmPacket {
             key: sa.key.composed()?,
             number,
             octets: esp,

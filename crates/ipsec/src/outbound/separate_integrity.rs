@@ -1,7 +1,7 @@
 //! Outbound processing for SAs with a cipher and a separate integrity algorithm (RFC 4303 section
 //! 3.3.2.1). It differs from AEAD processing in the packet layout and the type of crypto job.
 
-use holdfast_crypto::{ComposedKey, ComposedPacket};
+use holdfast_crypto::{ComposedKey, EtmPacket};
 use holdfast_packet::PacketBuf;
 
 use super::{OutboundSa, Sealing, grow};
@@ -129,9 +129,9 @@ impl<'a> EtmEncapsulator<'a> {
     /// `number`.
     #[must_use]
     #[inline]
-    pub fn job(&self, number: u64, esp: &'a mut [u8]) -> ComposedPacket<'a> {
+    pub fn job(&self, number: u64, esp: &'a mut [u8]) -> EtmPacket<'a> {
         let behind = esn_high_bits(number, self.width);
-        ComposedPacket {
+        EtmPacket {
             key: self.key,
             number,
             octets: esp,
@@ -147,11 +147,7 @@ impl Sealing {
     /// or `None` if `sa` has no separate integrity algorithm.
     #[must_use]
     #[inline]
-    pub fn composed<'a>(
-        &self,
-        sa: &'a OutboundSa,
-        esp: &'a mut [u8],
-    ) -> Option<ComposedPacket<'a>> {
+    pub fn composed<'a>(&self, sa: &'a OutboundSa, esp: &'a mut [u8]) -> Option<EtmPacket<'a>> {
         Some(sa.etm_encapsulator()?.job(self.sequence(), esp))
     }
 }
